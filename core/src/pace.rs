@@ -4,9 +4,16 @@
 //! takes lets one publish go on, the oldest first, and all go on once it has caught up or left. So its queue grows by no more than what its publishers
 //! may have in flight, however much was in it before.
 //!
-//! A receiver that has not taken a window's worth within [`Window::patience`] has *stalled*: nobody waits for it until it has caught up, down to half of
-//! its window. So one slow receiver does not slow others down for long, and nothing waits in a circle for ever, not even clients that acknowledge a
-//! message only when their answer to it has been acknowledged.
+//! What it takes within [`Window::patience`] decides whether publishers go on waiting, until it has caught up, down to half of its window:
+//!
+//! | it has taken | it is | publishers wait |
+//! |---|---|---|
+//! | a window's worth | keeping up | yes |
+//! | a message for each publish that waits | *slow* | only while its queue is half full: a burst costs them nothing, and it loses nothing |
+//! | less | *stalled* | no |
+//!
+//! So no publish waits for long, and nothing waits in a circle for ever, not even clients that acknowledge a message only when their answer to it has been
+//! acknowledged.
 
 use crate::ids::Slot;
 use crate::limits::BEHIND_MESSAGES_MAX;
@@ -20,6 +27,12 @@ use hashbrown::HashMap;
 /// Of so many receivers of a message the slowest one is not waited for: what it costs the others would be out of proportion.
 const RECEIVERS_PER_STRAGGLER: usize = 20;
 
+/// What operators are told of a receiver.
+const SLOW: &str = "it takes messages more slowly than they come: they are queued, and its publishers wait for it when half of \
+                    inbox_messages_max or inbox_bytes_max is reached";
+const STALLED: &str = "it has kept publishers waiting for stalled_subscriber_ms: they wait for it no more, and messages are \
+                       dropped when its queue is full";
+
 /// What may wait for a receiver before its publishers do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Window {
@@ -27,6 +40,8 @@ pub struct Window {
     pub messages: usize,
     /// Their bytes.
     pub bytes: u64,
+    /// Messages and bytes that may wait for a slow one.
+    pub for_slow: (usize, u64),
     /// So long it may need for as much; zero: nobody ever waits for it.
     pub patience: Duration,
 }
@@ -37,6 +52,7 @@ impl Window {
         Self {
             messages: (settings.inbox_messages_max as usize / 2).min(BEHIND_MESSAGES_MAX),
             bytes: settings.inbox_bytes_max / 8,
+            for_slow: (settings.inbox_messages_max as usize / 2, settings.inbox_bytes_max / 2),
             patience: Duration::from_millis(settings.stalled_subscriber_ms.into()),
         }
     }
@@ -44,6 +60,10 @@ impl Window {
     /// Whether a receiver is behind.
     pub fn is_exceeded_by(&self, backlog: &Backlog) -> bool {
         !self.patience.is_zero() && (backlog.messages > self.messages || backlog.bytes > self.bytes)
+    }
+
+    const fn is_half_full(&self, backlog: &Backlog) -> bool {
+        backlog.messages >= self.for_slow.0 || backlog.bytes >= self.for_slow.1
     }
 
     /// Whether a receiver that was behind has caught up.
@@ -63,6 +83,14 @@ pub struct Backlog {
     pub taken: u64,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    /// Its time runs until then; as listed in [`Pace::due`].
+    Timed(Instant),
+    Slow,
+    Stalled,
+}
+
 #[derive(Debug)]
 struct Receiver<W> {
     window: Window,
@@ -73,17 +101,17 @@ struct Receiver<W> {
     /// What it had taken when it got its time, and how much more it is to take until that is over.
     start: u64,
     goal: u64,
-    /// When its time is over; as listed in [`Pace::due`].
-    due_at: Instant,
-    has_stalled: bool,
+    state: State,
 }
 
 impl<W> Receiver<W> {
-    /// Gives it time for a window's worth, or for what waits for it if that is less.
-    fn begin(&mut self, now: Instant) {
+    /// Gives it time for a window's worth, or for what waits for it if that is less. Returns when that is over.
+    fn begin(&mut self, now: Instant) -> Instant {
         self.start = self.backlog.taken;
         self.goal = self.window.messages.min(self.backlog.messages) as u64;
-        self.due_at = now + self.window.patience;
+        let due_at = now + self.window.patience;
+        self.state = State::Timed(due_at);
+        due_at
     }
 }
 
@@ -106,23 +134,25 @@ impl<W> Pace<W> {
         self.receivers.is_empty()
     }
 
-    /// Whether a receiver that is behind is waited for: not if it has stalled.
-    pub fn counts(&self, receiver: Slot) -> bool {
-        self.receivers.get(&receiver).is_none_or(|of| !of.has_stalled)
+    /// Whether a receiver that is behind is waited for.
+    pub fn counts(&self, receiver: Slot, backlog: &Backlog) -> bool {
+        self.receivers.get(&receiver).is_none_or(|of| match of.state {
+            State::Timed(_) => true,
+            State::Slow => of.window.is_half_full(backlog),
+            State::Stalled => false,
+        })
     }
 
     /// Has `waiter` wait for a receiver that counts and is behind.
     pub fn wait(&mut self, now: Instant, receiver: Slot, window: Window, backlog: Backlog, waiter: W) {
-        let Self { receivers, due } = self;
-        let of = receivers.entry(receiver).or_insert_with(|| {
-            let waiters = VecDeque::new();
-            let mut of = Receiver { window, waiters, backlog, start: 0, goal: 0, due_at: now, has_stalled: false };
-            of.begin(now);
-            due.insert((of.due_at, receiver));
-            of
-        });
+        let new = || Receiver { window, waiters: VecDeque::new(), backlog, start: 0, goal: 0, state: State::Slow };
+        let of = self.receivers.entry(receiver).or_insert_with(new);
         of.window = window;
         of.waiters.push_back(waiter);
+        if !matches!(of.state, State::Timed(_)) {
+            of.backlog = backlog;
+            self.due.insert((of.begin(now), receiver));
+        }
     }
 
     /// A receiver may have taken messages, or has left, if there is no `backlog`. Returns those who go on.
@@ -135,7 +165,9 @@ impl<W> Pace<W> {
             let count = if of.window.is_exceeded_by(&backlog) { taken.min(all) } else { all };
             return of.waiters.drain(..count).collect();
         }
-        self.due.remove(&(of.due_at, receiver));
+        if let State::Timed(due_at) = of.state {
+            self.due.remove(&(due_at, receiver));
+        }
         self.receivers.remove(&receiver).map(|of| of.waiters).unwrap_or_default()
     }
 
@@ -150,22 +182,24 @@ impl<W> Pace<W> {
         self.due.first().map(|(at, _)| *at)
     }
 
-    /// Receivers that have stalled, and those who need not wait for them any more.
-    pub fn expire(&mut self, now: Instant) -> Vec<(Slot, VecDeque<W>)> {
+    /// Receivers that are slow or have stalled, which of both in words, and those who need not wait for them any more.
+    pub fn expire(&mut self, now: Instant) -> Vec<(Slot, &'static str, VecDeque<W>)> {
         let mut stalled = Vec::new();
         while let Some(&(at, receiver)) = self.due.first()
             && at <= now
         {
             self.due.pop_first();
             let Some(of) = self.receivers.get_mut(&receiver) else { continue };
+            let taken = of.backlog.taken.wrapping_sub(of.start);
+            let is_steady = taken >= of.waiters.len() as u64;
             if of.waiters.is_empty() {
                 self.receivers.remove(&receiver);
-            } else if of.backlog.taken.wrapping_sub(of.start) >= of.goal {
-                of.begin(now);
-                self.due.insert((of.due_at, receiver));
+            } else if taken >= of.goal || is_steady && of.window.is_half_full(&of.backlog) {
+                self.due.insert((of.begin(now), receiver));
             } else {
-                of.has_stalled = true;
-                stalled.push((receiver, core::mem::take(&mut of.waiters)));
+                let (state, words) = if is_steady { (State::Slow, SLOW) } else { (State::Stalled, STALLED) };
+                of.state = state;
+                stalled.push((receiver, words, core::mem::take(&mut of.waiters)));
             }
         }
         stalled
@@ -187,7 +221,8 @@ pub fn pacemaker(behind: &mut [(usize, Slot)], receivers: usize) -> Option<Slot>
 mod tests {
     use super::*;
 
-    const WINDOW: Window = Window { messages: 10, bytes: 1_000, patience: Duration::from_secs(3) };
+    const WINDOW: Window =
+        Window { messages: 10, bytes: 1_000, for_slow: (500, 4_000), patience: Duration::from_secs(3) };
     const START: Instant = Instant::from_micros(1_000_000);
 
     const fn slot(index: u32) -> Slot {
@@ -224,19 +259,23 @@ mod tests {
     }
 
     #[test]
-    fn who_needs_too_long_for_a_windows_worth_does_not_count_until_it_has_caught_up() {
+    fn who_keeps_publishes_waiting_for_too_long_does_not_count_until_it_has_caught_up() {
         let mut pace = waiting(15);
         let (first, second) = (START + WINDOW.patience, START + 2 * WINDOW.patience);
         assert_eq!(pace.look(slot(1), Some(backlog(900, 15))).len(), 10);
         assert!(pace.expire(first).is_empty(), "it has taken ten");
-        assert_eq!(pace.look(slot(1), Some(backlog(900, 18))).len(), 3);
+        assert_eq!(pace.look(slot(1), Some(backlog(900, 17))).len(), 2);
         assert_eq!(pace.next_timeout(), Some(second));
-        assert_eq!(pace.expire(second), [(slot(1), [13, 14].into())]);
-        assert!(!pace.counts(slot(1)) && pace.counts(slot(2)) && pace.next_timeout().is_none());
+        assert_eq!(pace.expire(second), [(slot(1), STALLED, [12, 13, 14].into())]);
+        assert!(
+            !pace.counts(slot(1), &backlog(900, 0))
+                && pace.counts(slot(2), &backlog(900, 0))
+                && pace.next_timeout().is_none()
+        );
         assert!(pace.look(slot(1), Some(backlog(6, 950))).is_empty());
-        assert!(!pace.counts(slot(1)), "it gets on, but is behind still");
+        assert!(!pace.counts(slot(1), &backlog(900, 0)), "it gets on, but is behind still");
         assert!(pace.look(slot(1), Some(backlog(5, 951))).is_empty());
-        assert!(pace.counts(slot(1)) && pace.is_idle());
+        assert!(pace.counts(slot(1), &backlog(900, 0)) && pace.is_idle());
     }
 
     /// It is never behind by more than the one message that its only publisher waits for.
@@ -248,7 +287,24 @@ mod tests {
             assert_eq!(pace.look(slot(1), Some(backlog(10, 5 + second))), [second as u32 - 1]);
             pace.wait(now, slot(1), WINDOW, backlog(11, 5 + second), second as u32);
         }
-        assert_eq!(pace.expire(START + WINDOW.patience), [(slot(1), [2].into())]);
+        assert_eq!(pace.expire(START + WINDOW.patience), [(slot(1), SLOW, [2].into())]);
+    }
+
+    #[test]
+    fn a_slow_receiver_sets_the_pace_once_its_queue_is_half_full() {
+        let mut pace = waiting(3);
+        assert_eq!(pace.look(slot(1), Some(backlog(11, 7))), [0, 1]);
+        let mut now = START + WINDOW.patience;
+        assert_eq!(pace.expire(now), [(slot(1), SLOW, [2].into())]);
+        assert!(!pace.counts(slot(1), &backlog(499, 7)) && pace.counts(slot(1), &backlog(500, 7)));
+        pace.wait(now, slot(1), WINDOW, backlog(501, 7), 7);
+        for taken in 8..12 {
+            assert_eq!(pace.look(slot(1), Some(backlog(500, taken.into()))), [taken - 1]);
+            pace.wait(now, slot(1), WINDOW, backlog(501, taken.into()), taken);
+            now = now + WINDOW.patience;
+            assert!(pace.expire(now).is_empty());
+        }
+        assert_eq!(pace.expire(now + WINDOW.patience), [(slot(1), STALLED, [11].into())]);
     }
 
     #[test]

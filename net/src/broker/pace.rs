@@ -62,7 +62,7 @@ impl Paces {
     /// A connection was given a message that waits for its turn.
     pub(super) fn note_waiting(&mut self, conn: &Conn, settings: &TenantSettings) {
         let backlog = conn.session.backlog();
-        if Window::of(settings).is_exceeded_by(&backlog) && self.receivers.counts(conn.slot) {
+        if Window::of(settings).is_exceeded_by(&backlog) && self.receivers.counts(conn.slot, &backlog) {
             self.behind.push((backlog.messages, conn.slot));
         }
     }
@@ -183,9 +183,8 @@ impl<S: Services> Broker<S> {
                 self.let_go_all(slot);
             }
         }
-        for (slot, waiters) in self.paces.receivers.expire(self.now) {
+        for (slot, detail, waiters) in self.paces.receivers.expire(self.now) {
             let client = self.conns.get(slot).and_then(|conn| conn.session.client());
-            let detail = "it is behind and too slow: its publishers do not wait for it any more";
             self.report(Event::of(EventKind::SubStalled, client, detail));
             waiters.into_iter().for_each(|publish| self.caught_up(publish));
         }

@@ -15,7 +15,7 @@ impl InboxTable {
     pub(super) fn lag(&self, window: &Window, slot: Slot) -> Option<(usize, Slot)> {
         let inbox = self.inboxes.occupant(slot).filter(|inbox| inbox.has_owner())?;
         let backlog = inbox.queue.backlog();
-        (window.is_exceeded_by(&backlog) && self.pace.counts(slot)).then_some((backlog.messages, slot))
+        (window.is_exceeded_by(&backlog) && self.pace.counts(slot, &backlog)).then_some((backlog.messages, slot))
     }
 
     /// Has whoever publishes a message wait for one of those that are `behind` of all its `receivers`.
@@ -49,11 +49,10 @@ impl InboxTable {
         go_on(self.pace.look(slot, None), effects);
     }
 
-    /// Nobody waits any more for clients that take nothing.
+    /// Nobody waits any more for clients that are too slow.
     pub(super) fn give_up_stalled(&mut self, now: Instant, effects: &mut Vec<InboxEffect>) {
-        for (slot, waiters) in self.pace.expire(now) {
+        for (slot, detail, waiters) in self.pace.expire(now) {
             if let Some(inbox) = self.inboxes.occupant(slot) {
-                let detail = "it is behind and too slow: its publishers do not wait for it any more";
                 effects.push(InboxEffect::Event(Event::of(EventKind::SubStalled, Some(&inbox.client), detail)));
             }
             go_on(waiters, effects);
