@@ -72,6 +72,8 @@ pub struct TenantSettings {
     pub receive_maximum: u16,
     /// QoS 1 and 2 messages in flight to one client at most, even if its Receive Maximum is larger.
     pub send_maximum: u16,
+    /// The same for a client of MQTT 3 once it is sent QoS 2: it cannot say how many it takes.
+    pub mqtt_3_qos2_send_maximum: u16,
     /// Bytes per second accepted from one connection; 0 = unlimited.
     pub inbound_bytes_per_s_max: u64,
     /// Bytes per second sent to one connection; 0 = unlimited.
@@ -108,7 +110,7 @@ pub struct TenantSettings {
     pub inbox_messages_max: u32,
     /// Most bytes queued for one session.
     pub inbox_bytes_max: u64,
-    /// Publishers of QoS 1 and 2 wait for a connected subscriber that is behind, unless it needs longer than this for as much, in
+    /// Publishers of QoS 1 and 2 wait for a connected subscriber that is behind, unless it keeps them waiting for longer than this, in
     /// milliseconds; 0 = they never wait.
     pub stalled_subscriber_ms: u32,
     /// When the queue is full, drop the oldest QoS 0 message for the new one.
@@ -150,6 +152,7 @@ impl Default for TenantSettings {
             publish_rate_max: 0,
             receive_maximum: 64,
             send_maximum: 64,
+            mqtt_3_qos2_send_maximum: 20,
             inbound_bytes_per_s_max: 0,
             outbound_bytes_per_s_max: 0,
             will_bytes_max: 262_144,

@@ -42,6 +42,7 @@ pub(super) const BOUNDS: &[(&str, i64, i64)] = &[
     ("tenant_defaults.publish_rate_max", 0, U32_MAX),
     ("tenant_defaults.receive_maximum", 1, 65_535),
     ("tenant_defaults.send_maximum", 1, 65_535),
+    ("tenant_defaults.mqtt_3_qos2_send_maximum", 1, 65_535),
     ("tenant_defaults.inbound_bytes_per_s_max", 0, i64::MAX),
     ("tenant_defaults.outbound_bytes_per_s_max", 0, i64::MAX),
     ("tenant_defaults.will_bytes_max", 0, PAYLOAD_MAX),

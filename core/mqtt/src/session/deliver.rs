@@ -158,6 +158,9 @@ impl Session {
         if let Some(rule) = rule {
             outbound.resend_at.get_or_insert(cx.now + rule.after);
         }
+        if delivery.qos == QoS::ExactlyOnce && self.version != Version::V5 {
+            outbound.window_max = cx.tenant.settings.mqtt_3_qos2_send_maximum;
+        }
         let awaits = if delivery.qos == QoS::ExactlyOnce { Awaits::Receipt } else { Awaits::Acknowledgement };
         outbound.in_flight.push_back(InFlight { packet_id, awaits, seq: delivery.seq, kept });
     }

@@ -31,6 +31,8 @@ const IDS: u16 = u16::MAX;
 pub(super) struct Outbound {
     pub(super) in_flight: VecDeque<InFlight>,
     pub(super) queue: Queue,
+    /// Narrows the send window.
+    pub(super) window_max: u16,
     /// Identifiers given out begin here; those below belong to messages of a durable inbox.
     first_id: u16,
     /// The identifier to use next.
@@ -106,6 +108,7 @@ impl Default for Outbound {
         Self {
             in_flight: VecDeque::new(),
             queue: Queue::default(),
+            window_max: u16::MAX,
             first_id: 1,
             next_id: 1,
             free_ahead: IDS,
@@ -118,7 +121,7 @@ impl Default for Outbound {
 impl Outbound {
     /// Whether one more QoS 1 or 2 message may be sent.
     pub(super) fn has_room(&self, window: u16) -> bool {
-        self.in_flight.len() < usize::from(window)
+        self.in_flight.len() < usize::from(window.min(self.window_max))
     }
 
     /// Nothing waits.

@@ -316,3 +316,13 @@ fn a_session_that_has_ended_takes_nothing() {
     rig.closed();
     assert_eq!(rig.deliver(AtMostOnce, "a", "x").0, Delivered::Dropped(DropReason::SessionClosed));
 }
+
+#[test]
+fn a_client_of_mqtt_3_gets_no_more_of_qos_2_at_once_than_mosquittos_bridge_takes() {
+    for (mut rig, qos, expected) in
+        [(v311(), ExactlyOnce, 20), (v311(), AtLeastOnce, 64), (window(100), ExactlyOnce, 64)]
+    {
+        let sent: usize = (0..100).map(|_| rig.deliver(qos, "a", "x").1.len()).sum();
+        assert_eq!(sent, expected, "{qos:?}");
+    }
+}
