@@ -26,6 +26,15 @@ pub const REATTACH_WITHIN: Duration = Duration::from_secs(5);
 /// time a turn spends on a tenant whose sessions all expire together.
 pub const SESSIONS_EXPIRED_PER_CALL_MAX: usize = 256;
 
+/// Subscriptions, and as many messages, that are removed of an ended session in one step.
+pub const REMOVED_PER_STEP_MAX: usize = if cfg!(test) { 16 } else { 1_024 };
+
+/// Between two such steps. Without it many would wait for one write to the disk, and be applied in one turn.
+pub const REMOVAL_PAUSE: Duration = Duration::from_millis(2);
+
+/// For each of its messages, the time between two searches of a full queue for expired ones: some hundred times what a search takes.
+pub const EXPIRY_SEARCH_PAUSE: Duration = Duration::from_micros(10);
+
 /// Records of sessions written anew in one call of the timer after the clock was set; the others follow in the next one, which is due at once.
 pub const SESSIONS_REDATED_PER_CALL_MAX: usize = if cfg!(test) { 4 } else { 1_000 };
 

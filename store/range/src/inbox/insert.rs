@@ -64,7 +64,7 @@ impl InboxTable {
         let mut deliveries: SmallVec<[(Slot, Delivery); 4]> = SmallVec::new();
         for same_inbox in sorted.chunk_by(|(one, _), (other, _)| one == other) {
             let slot = same_inbox[0].0;
-            let Some(inbox) = self.inboxes.occupant(slot) else { continue };
+            let Some(inbox) = self.inboxes.occupant(slot).filter(|inbox| !inbox.has_ended()) else { continue };
             deliveries.extend(inbox.merge(same_inbox, &view).map(|delivery| (slot, delivery)));
         }
         let result = self.reserve_all(&deliveries, queued_bytes(message));
@@ -225,6 +225,7 @@ impl Inbox {
     /// How it stands to take a message that needs so many bytes. A connection that may go on counts.
     fn standing(&self, settings: &TenantSettings, bytes: u64) -> Standing {
         match self.presence {
+            _ if self.has_ended() => Standing::Gone,
             _ if self.limit(settings, bytes).is_some() => Standing::Full,
             Presence::Detached { .. } => Standing::Away,
             _ if self.queue.has_backlog() => Standing::Busy,

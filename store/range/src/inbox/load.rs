@@ -146,7 +146,7 @@ impl Loader {
         (inbox.in_flight, inbox.is_apart) = (in_flight, is_apart);
         // Or a session that was resumed until its connection ends: that one has subscriptions.
         inbox.keeps_only_a_will = matches!(&presence, PresenceRecord::Attached { expiry_s: 0, will: Some(_) });
-        let is_counted = !inbox.keeps_only_a_will;
+        let is_counted = inbox.is_counted();
         if table.index.insert(key, slot).is_some() || !table.inboxes.restore(slot, inbox) {
             return Err(RecordError::Value("place of a session"));
         }

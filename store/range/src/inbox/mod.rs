@@ -19,6 +19,7 @@
 mod books;
 mod dates;
 mod effect;
+mod ending;
 mod exchange;
 mod insert;
 mod load;

@@ -4,7 +4,7 @@
 
 use super::queued_bytes;
 use crate::dist::RouteFilter;
-use crate::limits::QUEUED_OVERHEAD_BYTES;
+use crate::limits::{EXPIRY_SEARCH_PAUSE, QUEUED_OVERHEAD_BYTES};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -97,7 +97,7 @@ pub(super) struct Queue {
     waiting_qos0: BTreeSet<InboxSeq>,
     resting: Resting,
     bytes: u64,
-    /// No waiting message expires before this.
+    /// Before this nobody searches for messages that have expired.
     expiry_hint: Option<Instant>,
 }
 
@@ -158,9 +158,10 @@ impl Queue {
         self.entries.iter().map(|(&seq, queued)| (seq, queued))
     }
 
-    /// Everything, in order.
-    pub(super) fn drain(self) -> impl Iterator<Item = (InboxSeq, Queued)> {
-        self.entries.into_iter()
+    /// Takes out the oldest.
+    pub(super) fn pop_first(&mut self) -> Option<(InboxSeq, Queued)> {
+        let seq = *self.entries.first_key_value()?.0;
+        Some((seq, self.remove(seq)?))
     }
 
     pub(super) fn store(&mut self, message: InboxMessage, shared: SharedSources, stored: Stored) -> InboxSeq {
@@ -235,8 +236,14 @@ impl Queue {
         self.remove(seq)
     }
 
-    /// Takes out waiting messages that have expired [MQTT5-3.3.2-5]. Looks at the queue only if one may have.
+    /// Takes out waiting messages that have expired [MQTT5-3.3.2-5]. As a rule those are the oldest; all others are looked at only if
+    /// one may have, and the more seldom the more there are.
     pub(super) fn purge_expired(&mut self, now: Instant, expired: &mut Vec<(InboxSeq, Queued)>) {
+        let mut oldest = self.first_waiting();
+        while self.entry(oldest).is_some_and(|queued| is_expired(queued, now)) {
+            expired.extend(self.remove(oldest).map(|queued| (oldest, queued)));
+            oldest = self.first_waiting();
+        }
         if self.expiry_hint.is_none_or(|hint| hint > now) {
             return;
         }
@@ -248,7 +255,8 @@ impl Queue {
             expired.extend(self.remove(seq).map(|queued| (seq, queued)));
         }
         let later = |queued: &Queued| queued.expiry_at.filter(|&at| at > now);
-        self.expiry_hint = self.entries.values().filter_map(later).min();
+        let not_before = now + EXPIRY_SEARCH_PAUSE * u32::try_from(self.len()).unwrap_or(u32::MAX);
+        self.expiry_hint = self.entries.values().filter_map(later).min().map(|first| first.max(not_before));
     }
 
     /// The owner has gone: what it was pushed waits again, except what it had sent to the client.

@@ -102,15 +102,14 @@ impl InboxTable {
         for slot in slots {
             let Some(mut inbox) = self.inboxes.remove(slot) else { continue };
             let tenant = inbox.tenant;
-            let subscriptions: Vec<_> = inbox.subscriptions.drain().collect();
-            for (subscription, entry) in subscriptions {
+            for (subscription, entry) in inbox.subscriptions.take_last(usize::MAX) {
                 inbox.release_subscription(entry.target.group.is_some());
                 let receiver = Receiver::Inbox { range, inbox: slot, subscription };
                 effects.push(InboxEffect::RemoveRoute { tenant, route: entry.target, receiver });
             }
             drop(core::mem::take(&mut inbox.queue));
             inbox.settle(&mut self.books);
-            if !inbox.keeps_only_a_will {
+            if inbox.is_counted() {
                 inbox.quota.release(Resource::TotalPersistentSessions, 1);
             }
         }

@@ -2,7 +2,7 @@
 
 use super::books::{Books, PresenceRecord, is_kept};
 use super::effect::InboxEffect;
-use super::queue::{Carried, Queue, Queued, SharedSources, Stage, Stored};
+use super::queue::{Queue, Queued, SharedSources, Stored};
 use super::queued_bytes;
 use super::subscriptions::{Route, Subscription, Subscriptions};
 use alloc::borrow::Cow;
@@ -13,7 +13,7 @@ use bifro_core::client::Client;
 use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::{ConnRef, InboxSeq, PublisherKey, RangeIdx, Slot, TenantIdx};
 use bifro_core::limits::INBOX_PUSH_WINDOW;
-use bifro_core::message::{Message, QoS};
+use bifro_core::message::Message;
 use bifro_core::overflow::Overflow;
 use bifro_core::ports::{
     Attached, FutureWill, Given, InFlight, InHand, InboxMessage, Left, PortError, Receiver, SubOptions,
@@ -372,55 +372,6 @@ impl Inbox {
             let member = Receiver::Inbox { range, inbox, subscription };
             InboxEffect::Mark { tenant, route: entry.target.clone(), member, is_away }
         }));
-    }
-
-    /// The session ends: will, routes, quotas, and what its shared groups can still deliver to others.
-    pub(super) fn end(mut self, now: Instant, range: RangeIdx, books: &mut Books, effects: &mut Vec<InboxEffect>) {
-        if let Presence::Detached { will: Some((_, will)), .. } = &self.presence {
-            // The will is published when the session ends, if not before [MQTT5-3.1.2-8] [MQTT5-3.1.3-9].
-            effects.push(InboxEffect::WillDue { client: self.client.clone(), will: will.clone() });
-        }
-        let ended: Vec<_> = self.subscriptions.drain().collect();
-        for (subscription_place, subscription) in ended {
-            let receiver = Receiver::Inbox { range, inbox: self.slot, subscription: subscription_place };
-            books.delete_subscription(self.slot, subscription_place);
-            self.drop_subscription(receiver, subscription, Some(PortError::NotOwner), effects);
-        }
-        self.end_overflow(true, effects);
-        let queue = core::mem::take(&mut self.queue);
-        self.settle(books);
-        books.delete_session(self.slot);
-        for &packet_id in &self.received_qos2 {
-            books.delete_received(self.slot, packet_id);
-        }
-        for (packet_id, given) in &self.given {
-            books.delete_given(self.slot, *packet_id, given.group);
-        }
-        for (seq, queued) in queue.drain() {
-            books.delete_queued(self.slot, seq, &queued);
-            // What rests came through no shared group.
-            let Some(carried) = queued.carried else { continue };
-            let again = match queued.qos {
-                QoS::AtMostOnce => false,
-                QoS::AtLeastOnce => true,
-                // What may have reached the client must not go to anybody else [MQTT5-4.8.2-5].
-                QoS::ExactlyOnce => queued.stage == Stage::Waiting,
-            };
-            let Carried { message, shared } = *carried;
-            if !again || message.message.view().expiry_at.is_some_and(|expiry_at| expiry_at <= now) {
-                continue;
-            }
-            for route in shared {
-                let message = message.message.clone();
-                effects.push(InboxEffect::Redeliver { tenant: self.tenant, route, message });
-            }
-        }
-        if !self.keeps_only_a_will {
-            books.totals.inboxes -= 1;
-            self.quota.release(Resource::TotalPersistentSessions, 1);
-            let stopped = Event::of(EventKind::MqttSessionStop, Some(&self.client), "the persistent session has ended");
-            effects.push(InboxEffect::Event(stopped));
-        }
     }
 
     /// Replaces the options of a subscription in place: no message between the old and the new is missed

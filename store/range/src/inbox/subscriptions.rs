@@ -100,9 +100,18 @@ impl Subscriptions {
         Some((place, removed))
     }
 
-    pub(super) fn drain(&mut self) -> impl Iterator<Item = (u32, Subscription)> {
-        self.places.clear();
-        self.ordered.drain(..).filter_map(|(place, subscription)| Some((place, subscription?)))
+    pub(super) fn len(&self) -> usize {
+        self.places.len()
+    }
+
+    /// Takes out the newest ones, so many at most.
+    pub(super) fn take_last(&mut self, most: usize) -> Vec<(u32, Subscription)> {
+        let last = self.ordered.drain(self.ordered.len().saturating_sub(most)..);
+        let taken: Vec<_> = last.filter_map(|(place, subscription)| Some((place, subscription?))).collect();
+        for (_, subscription) in &taken {
+            self.places.remove(&subscription.full);
+        }
+        taken
     }
 
     fn index(&self, place: u32) -> Option<usize> {

@@ -8,7 +8,7 @@ use crate::changes::Changes;
 use crate::deadlines::Deadlines;
 use crate::dist::RouteFilter;
 use crate::key::{ReplyTo, TenantKey, TenantKeyRef};
-use crate::limits::SESSIONS_EXPIRED_PER_CALL_MAX;
+use crate::limits::{REMOVED_PER_STEP_MAX, SESSIONS_EXPIRED_PER_CALL_MAX};
 use crate::slots::SlotTable;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -236,7 +236,7 @@ impl InboxTable {
         state: DetachState,
         effects: &mut Vec<InboxEffect>,
     ) {
-        match self.inboxes.occupant_mut(owner.inbox) {
+        match self.inboxes.occupant_mut(owner.inbox).filter(|inbox| !inbox.has_ended()) {
             // It is held for lost already, or this is said a second time, since an earlier leader has not answered.
             Some(inbox) if matches!(inbox.presence, Presence::Detached { .. }) => {}
             Some(inbox) if inbox.epoch == owner.epoch => {
@@ -390,14 +390,19 @@ impl InboxTable {
     }
 
     /// Publishes wills and ends sessions whose time has come, at most
-    /// [`SESSIONS_EXPIRED_PER_CALL_MAX`] of them.
+    /// [`SESSIONS_EXPIRED_PER_CALL_MAX`] of them, and fewer if they hold much.
     pub fn handle_timeout(&mut self, now: Instant, effects: &mut Vec<InboxEffect>) {
         self.redate();
         self.give_up_stalled(now, effects);
+        let mut held = 0;
         for _ in 0..SESSIONS_EXPIRED_PER_CALL_MAX {
+            if held >= REMOVED_PER_STEP_MAX {
+                return;
+            }
             let Some(slot) = self.deadlines.pop_due(now) else { return };
             if let Some(inbox) = self.inboxes.occupant_mut(slot) {
                 inbox.deadline = None;
+                held += inbox.queue.len() + inbox.subscriptions.len();
             }
             if !self.fire(now, slot, effects) {
                 self.put_detached(slot);
@@ -452,21 +457,11 @@ impl InboxTable {
         }
     }
 
-    fn end(&mut self, now: Instant, slot: Slot, effects: &mut Vec<InboxEffect>) {
-        let Some(inbox) = self.inboxes.remove(slot) else { return };
-        self.index.remove(&TenantKeyRef { tenant: inbox.tenant, name: &inbox.id() });
-        if let Some(at) = inbox.deadline {
-            self.deadlines.clear(at, slot);
-        }
-        inbox.end(now, self.range, &mut self.books, effects);
-        self.release_pace(slot, effects);
-    }
-
     fn owned(&mut self, owner: OwnerRef) -> Option<&mut Inbox> {
         self.inboxes.occupant_mut(owner.inbox).filter(|inbox| inbox.epoch == owner.epoch)
     }
 
-    const fn take_epoch(&mut self) -> u64 {
+    pub(super) const fn take_epoch(&mut self) -> u64 {
         self.last_epoch += 1;
         self.last_epoch
     }
@@ -483,7 +478,7 @@ impl InboxTable {
             assert_eq!(*key.name, *inbox.id());
             assert_eq!(inbox.deadline, inbox.next_deadline(), "a session's deadline is the one that was set");
             inbox.queue.validate();
-            sessions += u64::from(!inbox.keeps_only_a_will);
+            sessions += u64::from(inbox.is_counted());
             messages += inbox.queue.len() as u64;
             bytes += inbox.queue.bytes();
             resident += inbox.queue.resident_bytes();

@@ -1,5 +1,6 @@
 //! Inboxes at rest: exact changes, and sessions that another process goes on with.
 
+mod ending;
 mod exchanges;
 
 use super::*;

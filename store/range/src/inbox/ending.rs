@@ -1,0 +1,125 @@
+//! The end of a session: will, routes, quotas, and what its shared groups can still deliver to others.
+//!
+//! For clients a session ends at once. If it holds more than one step may remove, its remains stay in the table and in the records, as an
+//! expired session of a user that nobody can be. So whoever loads the records in the middle goes on removing them.
+
+use super::books::Books;
+use super::effect::InboxEffect;
+use super::queue::{Carried, Queued, Stage};
+use super::session::{Inbox, Presence};
+use super::table::InboxTable;
+use crate::key::{TenantKey, TenantKeyRef};
+use crate::limits::{REMOVAL_PAUSE, REMOVED_PER_STEP_MAX};
+use alloc::format;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use bifro_core::event::{Event, EventKind};
+use bifro_core::ids::{RangeIdx, Slot};
+use bifro_core::message::QoS;
+use bifro_core::ports::{PortError, Receiver};
+use bifro_core::settings::Resource;
+use bifro_core::time::Instant;
+
+/// What the user of a session's remains begins with.
+const REMAINS: &str = "\0ended ";
+
+impl InboxTable {
+    /// Ends a session, or removes more of its remains.
+    pub(super) fn end(&mut self, now: Instant, slot: Slot, effects: &mut Vec<InboxEffect>) {
+        let range = self.range();
+        let Some(inbox) = self.inboxes.occupant_mut(slot) else { return };
+        self.index.remove(&TenantKeyRef { tenant: inbox.tenant, name: &inbox.id() });
+        if let Presence::Detached { will: Some((_, will)), .. } = &inbox.presence {
+            // The will is published when the session ends, if not before [MQTT5-3.1.2-8] [MQTT5-3.1.3-9].
+            effects.push(InboxEffect::WillDue { client: inbox.client.clone(), will: will.clone() });
+        }
+        let is_empty = inbox.remove_some(now, range, &mut self.books, effects);
+        if inbox.is_counted() {
+            self.books.totals.inboxes -= 1;
+            inbox.quota.release(Resource::TotalPersistentSessions, 1);
+            let detail = "the persistent session has ended";
+            effects.push(InboxEffect::Event(Event::of(EventKind::MqttSessionStop, Some(&inbox.client), detail)));
+        }
+        if is_empty {
+            if let Some(at) = inbox.deadline {
+                self.deadlines.clear(at, slot);
+            }
+            self.books.delete_session(slot);
+            self.inboxes.remove(slot);
+        } else {
+            self.keep_remains(now + REMOVAL_PAUSE, slot);
+        }
+        self.release_pace(slot, effects);
+    }
+
+    fn keep_remains(&mut self, until: Instant, slot: Slot) {
+        let epoch = self.take_epoch();
+        let Some(inbox) = self.inboxes.occupant_mut(slot) else { return };
+        Arc::make_mut(&mut inbox.client).user = format!("{REMAINS}{}", slot.index).into();
+        (inbox.is_apart, inbox.epoch) = (true, epoch);
+        inbox.presence = Presence::Detached { expires_at: Some(until), will: None };
+        self.index.insert(TenantKey { tenant: inbox.tenant, name: inbox.id().into() }, slot);
+        self.set_deadline(slot);
+        self.put_detached(slot);
+    }
+}
+
+impl Inbox {
+    /// Whether these are the remains of a session: they take no messages.
+    pub(super) fn has_ended(&self) -> bool {
+        self.is_apart && self.client.user.starts_with(REMAINS)
+    }
+
+    /// Whether it counts as a session of its tenant.
+    pub(super) fn is_counted(&self) -> bool {
+        !self.keeps_only_a_will && !self.has_ended()
+    }
+
+    /// One step; true if nothing is left.
+    fn remove_some(
+        &mut self,
+        now: Instant,
+        range: RangeIdx,
+        books: &mut Books,
+        effects: &mut Vec<InboxEffect>,
+    ) -> bool {
+        for (place, subscription) in self.subscriptions.take_last(REMOVED_PER_STEP_MAX) {
+            let receiver = Receiver::Inbox { range, inbox: self.slot, subscription: place };
+            books.delete_subscription(self.slot, place);
+            self.drop_subscription(receiver, subscription, Some(PortError::NotOwner), effects);
+        }
+        self.end_overflow(true, effects);
+        for packet_id in self.received_qos2.drain(..) {
+            books.delete_received(self.slot, packet_id);
+        }
+        for (packet_id, given) in self.given.drain(..) {
+            books.delete_given(self.slot, packet_id, given.group);
+        }
+        // What was sent to the client is at the front, and goes in the first step.
+        for _ in 0..REMOVED_PER_STEP_MAX.max(self.queue.outstanding()) {
+            let Some((seq, queued)) = self.queue.pop_first() else { break };
+            books.delete_queued(self.slot, seq, &queued);
+            self.hand_back(now, queued, effects);
+        }
+        self.settle(books);
+        self.queue.len() + self.subscriptions.len() == 0
+    }
+
+    /// Has another member get a message that came through a shared group.
+    fn hand_back(&self, now: Instant, queued: Queued, effects: &mut Vec<InboxEffect>) {
+        // What rests came through no shared group.
+        let Some(carried) = queued.carried else { return };
+        let again = match queued.qos {
+            QoS::AtMostOnce => false,
+            QoS::AtLeastOnce => true,
+            // What may have reached the client must not go to anybody else [MQTT5-4.8.2-5].
+            QoS::ExactlyOnce => queued.stage == Stage::Waiting,
+        };
+        let Carried { message, shared } = *carried;
+        if again && message.message.view().expiry_at.is_none_or(|expiry_at| expiry_at > now) {
+            for route in shared {
+                effects.push(InboxEffect::Redeliver { tenant: self.tenant, route, message: message.message.clone() });
+            }
+        }
+    }
+}
