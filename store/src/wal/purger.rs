@@ -3,6 +3,8 @@
 use super::batch::GroupId;
 use super::port::WalEvent;
 use super::shared::{Log, Shared};
+use crate::fatal::panic_message;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 /// Rounds left out at most after several that failed.
 const PAUSE_MAX: u32 = 16;
@@ -19,9 +21,23 @@ pub(super) fn run(shared: &Shared, log: &Log) {
     }
 }
 
+/// Has the engine clear old files, and returns the groups that pin some.
+///
+/// raft-engine 0.4.2 moves a group's entries in several writes, and fails an assertion if a new leader's entries have replaced them in between. It has
+/// changed nothing for that write and deleted no file by then, as after an entry that cannot be read: the next round begins again.
+pub(super) fn purge_files(log: &Log) -> raft_engine::Result<Vec<u64>> {
+    catch_unwind(AssertUnwindSafe(|| log.purge_expired_files())).unwrap_or_else(|panic| {
+        if !panic_message(&*panic).contains("self.entry_indexes[pos - 1]") {
+            resume_unwind(panic);
+        }
+        tracing::info!("entries were replaced while the log moved them; nothing is lost, and it is tried again");
+        Ok(Vec::new())
+    })
+}
+
 /// False if it failed; `is_news` if the round before did not.
 fn purge(shared: &Shared, log: &Log, is_news: bool) -> bool {
-    let Some(result) = shared.guarded(log, "syncing a rewritten file", Log::purge_expired_files) else { return false };
+    let Some(result) = shared.guarded(log, "syncing a rewritten file", purge_files) else { return false };
     shared.metrics.wal_purges.add(1);
     let tell = |groups: Vec<u64>| {
         groups.into_iter().for_each(|group| shared.tell_all(&WalEvent::Pinned { group: GroupId(group) }));

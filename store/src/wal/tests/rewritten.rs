@@ -16,11 +16,15 @@ fn quiet() -> WalConfig {
 
 /// The engine alone, without a look at its files before.
 fn engine(dir: &Path) -> Log {
+    engine_with(dir, quiet())
+}
+
+fn engine_with(dir: &Path, config: WalConfig) -> Log {
     drop(DataDir::open(dir).expect("a data directory"));
     let wal = dir.join("wal");
     std::fs::create_dir_all(&wal).expect("a directory");
     let fatal: Fatal = Arc::new(|reason| panic!("fatal: {reason}"));
-    let shared = Arc::new(Shared::new(quiet(), fatal));
+    let shared = Arc::new(Shared::new(config, fatal));
     open_engine(&wal, &shared, note::Note::open(&wal).expect("a note")).expect("the engine opens")
 }
 
@@ -165,6 +169,29 @@ fn an_old_entry_that_is_damaged_is_given_up_and_clearing_goes_on() {
         assert!(Instant::now() < patience, "what is needed of old files is never moved");
         std::thread::yield_now();
     }
+}
+
+#[test]
+fn entries_that_are_replaced_while_they_are_moved_stay_replaced() {
+    let dir = tempfile::tempdir().expect("a directory");
+    // At the first sync of the purge.
+    let armed = Arc::<Mutex<Option<Arc<Log>>>>::default();
+    let trigger = armed.clone();
+    let replace: SyncProbe = Arc::new(move || {
+        let log = trigger.lock().expect("not poisoned").take();
+        log.iter().for_each(|log| add(log, IDLE, 1..7, b"of the next leader"));
+        Ok(())
+    });
+    let log = Arc::new(engine_with(dir.path(), WalConfig { sync_probe: Some(replace), ..quiet() }));
+    add(&log, IDLE, 1..7, &vec![1; 200 << 10]);
+    traffic(&log, 1);
+    *armed.lock().expect("not poisoned") = Some(log.clone());
+    purger::purge_files(&log).expect("it is no failure");
+    assert!(armed.lock().expect("not poisoned").is_none(), "they were replaced");
+    traffic(&log, 41);
+    purger::purge_files(&log).expect("purged");
+    drop(log);
+    assert_eq!(idle(dir.path()), Ok(entries(1..7, b"of the next leader")));
 }
 
 #[test]
