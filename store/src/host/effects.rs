@@ -109,7 +109,12 @@ impl Host {
         for entry in entries {
             let Some(range) = self.ranges.get_mut(&id) else { return };
             let applied = match &entry.kind {
-                EntryKind::Data(data) => range.apply(entry.id, data),
+                EntryKind::Data(data) => {
+                    let before = range.space.overlay_bytes();
+                    let applied = range.apply(entry.id, data);
+                    self.overlay_bytes = self.overlay_bytes.map(|all| all + range.space.overlay_bytes() - before);
+                    applied
+                }
                 EntryKind::Noop => {
                     range.mark_applied(entry.id);
                     Ok(())

@@ -12,7 +12,7 @@ use super::reads::Reads;
 use super::restore::{Found, Replica, restore};
 use super::{Genesis, Node, Replication};
 use crate::fatal::{Fatal, Wake};
-use crate::kv::{KvDone, KvShard, Outcome, Page, Scan, SpaceId};
+use crate::kv::{KvDone, KvShard, Scan, SpaceId};
 use crate::wal::{GroupId, Space, Token, WalBatch, WalEvent, WalPort};
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::time::{Instant, earlier};
@@ -72,6 +72,8 @@ pub struct Host {
     pub(super) submitted: VecDeque<Submitted>,
     /// The first of them waits for long.
     is_stalled: bool,
+    /// Of all ranges; none if they have to be counted again, since the engine has done something.
+    pub(super) overlay_bytes: Option<usize>,
     pub(super) fatal: Fatal,
     pub(super) effects: Vec<(RangeId, Effect)>,
     wal_events: Vec<WalEvent>,
@@ -165,6 +167,7 @@ impl Host {
             batch_writes: Vec::new(),
             submitted: VecDeque::new(),
             is_stalled: false,
+            overlay_bytes: None,
             fatal,
             effects: Vec::new(),
             wal_events: Vec::new(),
@@ -212,49 +215,21 @@ impl Host {
     /// # Panics
     /// If the range is not hosted here.
     pub fn for_each(
-        &mut self,
-        storage: &Node,
-        now: Instant,
+        &self,
         range: RangeId,
         mut take: impl FnMut(&[u8], &[u8]) -> Result<(), RecordError>,
     ) -> Result<(), HostError> {
         let mut from = Some(Vec::new());
         while let Some(first) = from {
             let (limit, bytes_max) = LOAD_PAGE;
-            let page = self.page(storage, now, range, Scan { from: first, to: None, limit, bytes_max })?;
+            let page =
+                self.kv.scan_now(&self.ranges[&range].space, &Scan { from: first, to: None, limit, bytes_max })?;
             for (key, value) in &page.pairs {
                 take(key, value).map_err(|source| HostError::Record { range, key: key.to_vec(), source })?;
             }
             from = page.next;
         }
         Ok(())
-    }
-
-    fn page(&mut self, storage: &Node, now: Instant, range: RangeId, scan: Scan) -> Result<Page, HostError> {
-        let hosted = self.ranges.get_mut(&range).expect("the range is hosted here");
-        if hosted.space.is_all_hot() {
-            return Ok(hosted.space.scan_overlay(&scan));
-        }
-        assert!(hosted.space.scan(0, scan), "nothing else reads at this time");
-        loop {
-            self.kv.poll(&mut self.kv_done);
-            let mut answer = None;
-            for done in std::mem::take(&mut self.kv_done) {
-                let id = RangeId(done.space.0);
-                match self.complete(now, id, done) {
-                    Some(Outcome::Scanned { request: 0, page }) => answer = Some(Ok(page)),
-                    Some(Outcome::Failed { request: Some(0), error }) => answer = Some(Err(error.into())),
-                    Some(read) => self.handle_read(id, read),
-                    None => {}
-                }
-            }
-            if let Some(answer) = answer {
-                return answer;
-            }
-            if self.kv.is_quiet() {
-                storage.wait();
-            }
-        }
     }
 
     /// Takes what a range's machine has changed in this turn. It is proposed when the turn ends. From a machine of no reign, or of one
@@ -301,8 +276,10 @@ impl Host {
     }
 
     /// Bytes that have been recorded and are not in the base yet, roughly.
-    pub fn held_bytes(&self) -> u64 {
-        self.ranges.values().map(|range| (range.waiting_bytes() + range.space.overlay_bytes()) as u64).sum()
+    pub fn held_bytes(&mut self) -> u64 {
+        let count = || self.ranges.values().map(|range| range.space.overlay_bytes()).sum();
+        let waiting = self.unproposed.iter().filter_map(|id| self.ranges.get(id)).map(HostedRange::waiting_bytes);
+        (*self.overlay_bytes.get_or_insert_with(count) + waiting.sum::<usize>()) as u64
     }
 
     /// When [`Host::poll`] wants to be called next, whatever happens.
@@ -335,6 +312,7 @@ impl Host {
             }
             self.kv.poll(&mut self.kv_done);
             for done in std::mem::take(&mut self.kv_done) {
+                self.overlay_bytes = None;
                 let id = RangeId(done.space.0);
                 if let Some(read) = self.complete(now, id, done) {
                     self.handle_read(id, read);

@@ -81,7 +81,7 @@ impl Rig {
     }
 
     /// Turns until it holds.
-    fn turn_until(&mut self, wanted: impl Fn(&Self) -> bool) {
+    fn turn_until(&mut self, wanted: impl Fn(&mut Self) -> bool) {
         let patience = std::time::Instant::now() + Duration::from_secs(20);
         while !wanted(self) {
             assert!(std::time::Instant::now() < patience, "it never comes");
@@ -96,7 +96,7 @@ impl Rig {
 
     fn records(&mut self, range: RangeId) -> Records {
         let mut records = Records::new();
-        let took = self.host.for_each(&self.node, self.now, range, |key, value| {
+        let took = self.host.for_each(range, |key, value| {
             assert!(records.insert(key.to_vec(), value.to_vec()).is_none(), "each key once");
             Ok(())
         });

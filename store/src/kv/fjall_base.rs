@@ -10,9 +10,11 @@
 
 use super::base::{Commit, KvBase, KvInstall, KvView, Page, Pair, Scan, SpaceId, SpaceState};
 use super::error::KvError;
+use super::flushing::CHANGE_BYTES;
 use super::{complaint, journal, keyspaces, record, room};
 use crate::data_dir::DataDir;
 use fjall::compaction::Leveled;
+use fjall::config::BlockSizePolicy;
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, LsmError, PersistMode, Readable, Snapshot};
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -26,8 +28,8 @@ use std::sync::{Arc, PoisonError, RwLock};
 pub struct FjallConfig {
     /// Block cache of all spaces together.
     pub cache_bytes: u64,
-    /// fjall's own journal, which holds checkpoints until they are in tables; at least 64 MiB.
-    pub journal_bytes_max: u64,
+    /// Bytes of checkpoints that gather in fjall's journal and in memory until all spaces are flushed to tables.
+    pub journal_bytes: u64,
     /// Memtable of one space, flushed when it is reached.
     pub memtable_bytes: u64,
     /// Files of tables that are kept open at most; at least 10.
@@ -40,7 +42,7 @@ impl Default for FjallConfig {
     fn default() -> Self {
         Self {
             cache_bytes: 64 << 20,
-            journal_bytes_max: 256 << 20,
+            journal_bytes: 128 << 20,
             memtable_bytes: 16 << 20,
             files_max: files_cached(u64::MAX),
             reserve_bytes: 128 << 20,
@@ -53,8 +55,11 @@ impl Default for FjallConfig {
 const WORKERS: usize = 1;
 
 /// Tables of a space that are merged into its first level at once. What is stored for many sessions lies all over the keys, so that each time the whole level is written
-/// anew: with fjall's 4, a quarter of what was stored while ten million messages were queued went there.
-const TABLES_MERGED: u8 = 8;
+/// anew: with fjall's 4, a quarter of what was stored while ten million messages were queued went there. Spaces differ in it, or all would be merged at the same time.
+const TABLES_MERGED: [u8; 7] = [7, 8, 9, 10, 11, 12, 13];
+
+/// Bytes of a table that are read at a time. Queues are read in a row, and a start reads everything.
+const BLOCK_BYTES: u32 = 16 << 10;
 
 /// Files of tables that fjall keeps open at most, where the process may have `descriptors` open: its own default, and less where they are scarce.
 pub fn files_cached(descriptors: u64) -> usize {
@@ -80,7 +85,9 @@ pub(super) struct Inner {
     pub(super) database: Database,
     pub(super) catalog: Keyspace,
     path: PathBuf,
-    config: FjallConfig,
+    pub(super) config: FjallConfig,
+    /// Bytes written since all spaces were flushed.
+    pub(super) journaled: AtomicU64,
     pub(super) places: RwLock<HashMap<SpaceId, Place>>,
     next_generation: AtomicU64,
 }
@@ -141,14 +148,24 @@ impl FjallBase {
         }
         journal::mend(&path)?;
         let next_number = keyspaces::next_number(&path)?;
+        keyspaces::limit_jobs(&path)?;
         let builder = Database::builder(&path).cache_size(config.cache_bytes).worker_threads(WORKERS);
-        let builder = builder.max_journaling_size(config.journal_bytes_max).manual_journal_persist(true);
+        // `flushing` bounds the journals.
+        let builder = builder.max_journaling_size(u64::MAX).manual_journal_persist(true);
         let builder = builder.max_cached_files(Some(config.files_max));
         let database = builder.open().map_err(complaint::failed)?;
         database.supervisor.seqno.fetch_max(next_number);
         let catalog = database.keyspace("catalog", KeyspaceCreateOptions::default).map_err(complaint::failed)?;
-        let inner =
-            Inner { database, catalog, path, config, places: RwLock::default(), next_generation: AtomicU64::new(1) };
+        let journaled = AtomicU64::new(database.journal_disk_space().map_err(complaint::failed)?);
+        let inner = Inner {
+            database,
+            catalog,
+            path,
+            config,
+            journaled,
+            places: RwLock::default(),
+            next_generation: AtomicU64::new(1),
+        };
         inner.recover()?;
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -196,7 +213,9 @@ impl Inner {
     fn keyspace(&self, name: &str) -> Result<Keyspace, KvError> {
         let options = || {
             let options = KeyspaceCreateOptions::default().manual_journal_persist(true);
-            let compaction = Leveled::default().with_l0_threshold(TABLES_MERGED);
+            let options = options.data_block_size_policy(BlockSizePolicy::all(BLOCK_BYTES));
+            let merged = TABLES_MERGED[generation_of(name).unwrap_or(0) as usize % TABLES_MERGED.len()];
+            let compaction = Leveled::default().with_l0_threshold(merged);
             options.max_memtable_size(self.config.memtable_bytes).compaction_strategy(Arc::new(compaction))
         };
         self.database.keyspace(name, options).map_err(complaint::failed)
@@ -311,7 +330,9 @@ impl KvBase for FjallBase {
             None => self.inner.fresh_place(space)?,
         };
         let mut batch = self.inner.database.batch();
+        let mut bytes = CHANGE_BYTES + commit.meta.len();
         for (key, value) in commit.changes {
+            bytes += CHANGE_BYTES + key.len() + value.map_or(0, <[u8]>::len);
             match value {
                 Some(value) => {
                     place.state.is_inhabited = true;
@@ -324,6 +345,7 @@ impl KvBase for FjallBase {
         place.state.meta = commit.meta.to_vec();
         place.rests = commit.rests;
         self.inner.settle(space, place, batch)?;
+        self.inner.note_journaled(bytes)?;
         if commit.rests { self.give_back(space) } else { Ok(()) }
     }
 
@@ -374,7 +396,8 @@ impl KvInstall for FjallInstall {
             place.state.is_inhabited = true;
             batch.insert(&place.data, &**key, record::seal(key, value));
         }
-        batch.commit().map_err(complaint::failed)
+        batch.commit().map_err(complaint::failed)?;
+        self.inner.note_journaled(bytes + pairs.len() * CHANGE_BYTES)
     }
 
     fn finish(mut self: Box<Self>, applied: u64, meta: &[u8]) -> Result<(), KvError> {

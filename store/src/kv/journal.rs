@@ -82,6 +82,23 @@ pub(super) fn mend(dir: &Path) -> Result<(), KvError> {
     Ok(())
 }
 
+/// Makes one journal of all, which have been mended. A crash in the middle leaves some batches twice, which is as good as once.
+pub(super) fn join(dir: &Path) -> io::Result<()> {
+    let journals = journals(dir)?;
+    let Some((newest, older)) = journals.split_last().filter(|(_, older)| !older.is_empty()) else { return Ok(()) };
+    let unfinished = dir.join("journal.new");
+    let mut joined = File::create(&unfinished)?;
+    for path in &journals {
+        let (whole, _) = whole_batches(&File::open(path)?)?;
+        io::copy(&mut File::open(path)?.take(whole), &mut joined)?;
+    }
+    joined.sync_all()?;
+    std::fs::rename(unfinished, newest)?;
+    File::open(dir)?.sync_all()?;
+    older.iter().try_for_each(std::fs::remove_file)?;
+    File::open(dir)?.sync_all()
+}
+
 /// The journals, oldest first.
 fn journals(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
@@ -113,12 +130,18 @@ enum Found {
 
 fn examine(path: &Path) -> io::Result<Found> {
     let file = File::open(path)?;
-    let mut batches = Batches { source: BufReader::with_capacity(WINDOW_BYTES, &file), at: 0 };
+    let (whole, last) = whole_batches(&file)?;
+    remains(&file, whole, last)
+}
+
+/// Bytes of the whole batches that a journal begins with, and the number of the last.
+fn whole_batches(file: &File) -> io::Result<(u64, u64)> {
+    let mut batches = Batches { source: BufReader::with_capacity(WINDOW_BYTES, file), at: 0 };
     let (mut whole, mut last) = (0, 0);
     while let Some(number) = batches.next()? {
         (whole, last) = (batches.at, number);
     }
-    remains(&file, whole, last)
+    Ok((whole, last))
 }
 
 /// Walks from batch to batch.

@@ -20,6 +20,7 @@ mod complaint;
 pub mod conformance;
 mod error;
 mod fjall_base;
+mod flushing;
 mod jobs;
 mod journal;
 mod keyspaces;
@@ -118,6 +119,14 @@ impl KvShard {
         let state = self.base.state(id)?;
         let (queue, lane, metrics) = (self.queue.clone(), self.lane.clone(), self.metrics.clone());
         Ok(KvSpace::new(id, state, self.limits.clone(), queue, lane, metrics))
+    }
+
+    /// A page of a space, read on this thread: for the start, at which all shards read side by side.
+    ///
+    /// # Errors
+    /// What the base says.
+    pub fn scan_now(&self, space: &KvSpace, scan: &Scan) -> Result<Page, KvError> {
+        Ok(merge::merge(space.layers(), self.base.scan(space.id(), scan)?, scan))
     }
 
     /// Removes a space from the base, after what it has queued. Answers for it that come later are for nobody; an id is not to be

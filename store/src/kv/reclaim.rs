@@ -9,7 +9,6 @@ use super::base::{KvBase, Scan, SpaceId};
 use super::error::KvError;
 use super::fjall_base::{FjallBase, Place, sorted};
 use fjall::{AbstractTree, Keyspace};
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
 /// Bytes in tables and memtables below which nothing is moved.
@@ -84,15 +83,6 @@ impl FjallBase {
     /// Flushes what is in the way of old journals, if there are any, and large memtables.
     fn flush_resting(&self) -> Result<(), KvError> {
         let has_old_journals = self.inner.database.journal_count() > 1;
-        let places = self.inner.places.read().unwrap_or_else(PoisonError::into_inner);
-        let resting: Vec<_> = places.values().filter(|place| place.rests).map(|place| place.data.clone()).collect();
-        drop(places);
-        for keyspace in resting.iter().chain([&self.inner.catalog]) {
-            let bytes = keyspace.tree.active_memtable().size();
-            if has_old_journals || bytes > MEMTABLE_BYTES_MAX {
-                keyspace.rotate_memtable().map_err(super::complaint::failed)?;
-            }
-        }
-        Ok(())
+        self.inner.flush(|place| place.rests, if has_old_journals { 0 } else { MEMTABLE_BYTES_MAX })
     }
 }

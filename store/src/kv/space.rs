@@ -258,7 +258,7 @@ impl KvSpace {
         !self.base.is_inhabited
     }
 
-    fn layers(&self) -> [Option<&Overlay>; 2] {
+    pub(super) fn layers(&self) -> [Option<&Overlay>; 2] {
         [Some(&self.active), self.frozen.as_ref().map(|frozen| &*frozen.overlay)]
     }
 

@@ -176,7 +176,7 @@ impl RangeServices {
     #[must_use]
     pub fn join(mut self, me: NodeId) -> Self {
         self.cluster = Some(Box::new(Cluster::new(me, self.shard, self.cells.clone())));
-        self.retained.iter_mut().for_each(|range| range.machine.replicate(me));
+        self.retained.change_all(|machine| machine.replicate(me));
         self
     }
 

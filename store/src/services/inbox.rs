@@ -34,6 +34,10 @@ impl Machine for InboxTable {
     fn changes(&mut self) -> Option<&mut Changes> {
         self.changes()
     }
+
+    fn next_timeout(&self) -> Option<Instant> {
+        self.next_timeout()
+    }
 }
 
 /// An attach that waits until every range has forgotten the session's publishes.
@@ -390,10 +394,8 @@ impl RangeServices {
     }
 
     pub(super) fn handle_inbox_timeout(&mut self, now: Instant) {
-        for at in 0..self.inboxes.len() {
-            if self.inboxes[at].machine.next_timeout().is_some_and(|due| due <= now) {
-                self.with_inboxes(self.inboxes[at].idx, |table, _, effects| table.handle_timeout(now, effects));
-            }
+        for range in self.inboxes.due(now) {
+            self.with_inboxes(range, |table, _, effects| table.handle_timeout(now, effects));
         }
     }
 

@@ -162,6 +162,7 @@ impl RangeServices {
         let (term, tenants) = (*term, std::mem::take(tenants));
         if let State::Loading { loader, .. } = std::mem::replace(&mut self.states[at], State::Following) {
             self.states[at] = State::Loaded { term, loader };
+            self.has_loaded = true;
         }
         let mut tenants: Vec<_> = tenants.into_values().collect();
         repeat_order(&mut tenants, |tenant| tenant.idx.0);
@@ -173,6 +174,9 @@ impl RangeServices {
 
     /// Makes machines of what has been read. In a turn after it was: see [`State::Loaded`].
     pub(super) fn open_loaded(&mut self, now: Instant) {
+        if !std::mem::take(&mut self.has_loaded) {
+            return;
+        }
         for at in 0..self.states.len() {
             let range = self.inboxes[at].idx;
             let (term, loader) = match std::mem::replace(&mut self.states[at], State::Following) {
@@ -199,8 +203,8 @@ impl RangeServices {
         }
     }
 
-    pub(super) fn has_loaded(&self) -> bool {
-        self.states.iter().any(|state| matches!(state, State::Loaded { .. }))
+    fn ranges_led(&self) -> usize {
+        self.states.iter().filter(|state| state.leads()).count()
     }
 
     /// A subscription is known to all; after the last of them the range serves.
@@ -216,6 +220,7 @@ impl RangeServices {
         if routes.is_empty() {
             let term = *term;
             self.states[at] = State::Leading { term };
+            self.metrics.ranges_led.set(self.ranges_led() as u64);
             if let Some(reigns) = &mut self.reigns {
                 reigns.place_at = Instant::default();
             }
@@ -234,6 +239,7 @@ impl RangeServices {
         let at = self.local(range);
         let Some(term) = std::mem::replace(&mut self.states[at], State::Following).reign() else { return };
         tracing::info!(range = range.0, term, "does not lead any more");
+        self.metrics.ranges_led.set(self.ranges_led() as u64);
         let mut routes = Vec::new();
         for effect in self.inboxes[at].drop_held().collect::<Vec<_>>() {
             match effect {
@@ -301,12 +307,12 @@ impl RangeServices {
             // would only hand them on.
             self.hand_over_to(now, |node| node.is_well && !node.duties.is_draining);
         }
+        let mut transfers = 1 + self.ranges_led() / TRANSFER_SHARE;
         let (Some(cluster), Some(host)) = (&self.cluster, &mut self.host) else { return };
         let nodes = cluster.nodes.clone();
         let is_calm = now.since(cluster.changed_at) >= CALM;
         let (mut moving, mut degraded) = (0, 0);
-        let mut transfers = 1 + self.states.iter().filter(|state| state.leads()).count() / TRANSFER_SHARE;
-        for (range, _) in self.inboxes.iter().zip(&self.states).filter(|(_, state)| state.leads()) {
+        for (range, _) in self.inboxes.all().iter().zip(&self.states).filter(|(_, state)| state.leads()) {
             let id = RangeId::of(Service::Inbox, range.idx);
             let Some(members) = host.membership(id) else { continue };
             let lives = |node: NodeId| node == nodes.me || nodes.lives(node);
@@ -336,7 +342,7 @@ impl RangeServices {
         }
         self.metrics.ranges_moving.set(moving);
         self.metrics.ranges_degraded.set(degraded);
-        let held = self.inboxes.iter().filter(|range| host.has_replica(RangeId::of(Service::Inbox, range.idx)));
+        let held = self.inboxes.all().iter().filter(|range| host.has_replica(RangeId::of(Service::Inbox, range.idx)));
         self.metrics.ranges_held.set(held.count() as u64);
     }
 
@@ -348,7 +354,7 @@ impl RangeServices {
     /// Hands over every range that is led here to one of these nodes: to one that is well, if there is any, and of those to the one that lacks least.
     fn hand_over_to(&mut self, now: Instant, may_lead: impl Fn(&Node) -> bool) {
         let (Some(cluster), Some(host)) = (&self.cluster, &mut self.host) else { return };
-        for range in &self.inboxes {
+        for range in self.inboxes.all() {
             let id = RangeId::of(Service::Inbox, range.idx);
             let Some(members) = host.membership(id) else { continue };
             // Of a range that is led elsewhere nobody's lag is known here.
@@ -366,7 +372,7 @@ impl RangeServices {
     /// Whether no range is on its way any more to the node that is to lead it.
     pub(super) fn are_ranges_handed_over(&self) -> bool {
         let is_on_its_way = |host: &Host, idx| host.is_transferring(RangeId::of(Service::Inbox, idx));
-        self.host.as_ref().is_none_or(|host| !self.inboxes.iter().any(|range| is_on_its_way(host, range.idx)))
+        self.host.as_ref().is_none_or(|host| !self.inboxes.all().iter().any(|range| is_on_its_way(host, range.idx)))
     }
 
     /// Whether a session of this shard has the subscription, and a machine here knows it.

@@ -71,7 +71,7 @@ use bifro_range::dist::{MatchCache, RoutePartition};
 use bifro_range::inbox::{InboxEffect, InboxTable, Loader};
 use bifro_range::retain::{RetainEffect, RetainTable};
 use leading::State;
-use ranges::{Range, Service};
+use ranges::{RangeSet, Service};
 use reigns::Reigns;
 use slab::Slab;
 use std::collections::VecDeque;
@@ -106,8 +106,8 @@ pub struct RangeServices {
     /// Retained messages that another node is asked for, or that others ask for here.
     lookups: lookups::Lookups,
     /// The ranges here, in order.
-    inboxes: Vec<Range<InboxTable>>,
-    retained: Vec<Range<RetainTable>>,
+    inboxes: RangeSet<InboxTable, 6>,
+    retained: RangeSet<RetainTable, 3>,
     /// Attaches that wait for all ranges, by the token this shard gave them.
     settling: Slab<inbox::Settling>,
     /// Attaches that are to wait so.
@@ -120,6 +120,8 @@ pub struct RangeServices {
     reigns: Option<Box<Reigns>>,
     /// What this node is to each range of persistent sessions here, if others have replicas too.
     states: Vec<State>,
+    /// One of them may be [`State::Loaded`].
+    has_loaded: bool,
     /// Routes of the sessions that an earlier process left, to be added in the first turn, when all tenants are known.
     recovered: Vec<(RangeIdx, InboxEffect)>,
     is_recovered: bool,
@@ -204,8 +206,8 @@ impl RangeServices {
         drop(host.take_changes());
         let mut services = Self::new(placement, genesis.ranges, genesis.seed);
         for range in here {
-            services.load_retained((node, &mut host), range, now, tenant)?;
-            services.load_inboxes((node, &mut host), range, now, tenant)?;
+            services.load_retained(&host, range, tenant)?;
+            services.load_inboxes(&host, range, now, tenant)?;
         }
         services.host = Some(host);
         Ok(services)
@@ -238,7 +240,7 @@ impl RangeServices {
         host.recover(node, now);
         let mut services = Self::new(placement, genesis.ranges, genesis.seed);
         for range in here {
-            services.load_retained((node, &mut host), range, now, &*tenant)?;
+            services.load_retained(&host, range, &*tenant)?;
             services.states.push(State::Following);
         }
         services.host = Some(host);
@@ -251,27 +253,26 @@ impl RangeServices {
 
     fn load_retained(
         &mut self,
-        (node, host): (&Node, &mut Host),
+        host: &Host,
         range: RangeIdx,
-        now: Instant,
         tenant: &dyn Fn(&str) -> Arc<TenantCtx>,
     ) -> Result<(), HostError> {
         let at = self.local(range);
         let retained = &mut self.retained[at].machine;
         *retained = RetainTable::durable();
-        host.for_each(node, now, RangeId::of(Service::Retain, range), |_, record| retained.load(record, tenant))
+        host.for_each(RangeId::of(Service::Retain, range), |_, record| retained.load(record, tenant))
     }
 
     fn load_inboxes(
         &mut self,
-        (node, host): (&Node, &mut Host),
+        host: &Host,
         range: RangeIdx,
         now: Instant,
         tenant: &dyn Fn(&str) -> Arc<TenantCtx>,
     ) -> Result<(), HostError> {
         let at = self.local(range);
         let mut loader = Loader::new(InboxTable::durable(range, self.seed));
-        host.for_each(node, now, RangeId::of(Service::Inbox, range), |key, value| loader.load(key, value, tenant))?;
+        host.for_each(RangeId::of(Service::Inbox, range), |key, value| loader.load(key, value, tenant))?;
         let mut effects = Vec::new();
         self.inboxes[at].machine = loader.finish(now, None, &mut effects);
         self.recovered.extend(effects.into_iter().map(|effect| (range, effect)));
@@ -298,14 +299,15 @@ impl RangeServices {
             replications: Slab::new(),
             mergings: Slab::new(),
             lookups: lookups::Lookups::default(),
-            inboxes: here.clone().map(|range| Range::new(range, InboxTable::new(range, seed))).collect(),
-            retained: here.map(|range| Range::new(range, RetainTable::new())).collect(),
+            inboxes: RangeSet::new(here.clone().map(|idx| (idx, InboxTable::new(idx, seed))), figures::of_inboxes),
+            retained: RangeSet::new(here.map(|idx| (idx, RetainTable::new())), figures::of_retained),
             settling: Slab::new(),
             settlements: Vec::new(),
             searches: retain::Searches::default(),
             host: None,
             reigns: None,
             states: Vec::new(),
+            has_loaded: false,
             recovered: Vec::new(),
             is_recovered: false,
             is_touched: true,
@@ -391,38 +393,6 @@ impl RangeServices {
         }
     }
 
-    /// Calls a range's inboxes, and carries out what need not wait.
-    fn with_inboxes(&mut self, range: RangeIdx, call: impl FnOnce(&mut InboxTable, &Tenants, &mut Vec<InboxEffect>)) {
-        let at = self.local(range);
-        let mut effects = std::mem::take(&mut self.inbox_effects);
-        call(&mut self.inboxes[at].machine, &self.tenants, &mut effects);
-        let answers_at_once = self.is_planted(Mutation::AnswerAtOnce);
-        if let Some(host) = &mut self.host {
-            if !answers_at_once {
-                self.inboxes[at].gate(host, &mut effects);
-            }
-            self.inboxes[at].record_many(host);
-        }
-        self.carry_out_inbox(range, &mut effects);
-        self.inbox_effects = effects;
-    }
-
-    /// Calls a range's retained messages, likewise.
-    fn with_retained(
-        &mut self,
-        range: RangeIdx,
-        call: impl FnOnce(&mut RetainTable, &Tenants, &mut Vec<RetainEffect>),
-    ) {
-        let at = self.local(range);
-        let mut effects = std::mem::take(&mut self.retain_effects);
-        call(&mut self.retained[at].machine, &self.tenants, &mut effects);
-        if let Some(host) = &self.host {
-            self.retained[at].gate(host, &mut effects);
-        }
-        self.carry_out_retain(&mut effects);
-        self.retain_effects = effects;
-    }
-
     /// New messages are to be refused for want of space; what makes room goes on.
     fn is_short_of_space(&self) -> bool {
         self.host.as_ref().is_some_and(|host| host.space() == Space::Short)
@@ -457,11 +427,11 @@ impl Services for RangeServices {
     }
 
     fn next_timeout(&self) -> Option<Instant> {
-        let inboxes = self.inboxes.iter().filter_map(|range| range.machine.next_timeout()).min();
-        let retained = self.retained.iter().filter_map(|range| range.machine.next_timeout()).min();
+        let inboxes = self.inboxes.next_timeout();
+        let retained = self.retained.next_timeout();
         let host = self.host.as_ref().and_then(Host::next_timeout);
         let links = self.cluster.as_ref().and_then(|cluster| cluster.next_timeout());
-        let loaded = self.has_loaded().then(Instant::default);
+        let loaded = self.has_loaded.then(Instant::default);
         let reigns = earlier(loaded, self.reigns.as_ref().and_then(|reigns| reigns.next_timeout()));
         let links = earlier(earlier(links, reigns), self.lookups.next_timeout());
         earlier(links, earlier(earlier(self.owners.next_timeout(), host), earlier(inboxes, retained)))
@@ -489,8 +459,8 @@ impl Services for RangeServices {
         }
         self.release(now);
         if let Some(host) = &mut self.host {
-            self.inboxes.iter_mut().for_each(|range| range.record(host));
-            self.retained.iter_mut().for_each(|range| range.record(host));
+            self.inboxes.record(host);
+            self.retained.record(host);
             host.end_turn(now);
             self.metrics.store_held_bytes.set(host.held_bytes());
         }
@@ -503,7 +473,7 @@ impl Services for RangeServices {
         }
         self.follow_host(now);
         self.settle(now);
-        self.is_touched = self.has_loaded();
+        self.is_touched = self.has_loaded;
         self.tell_metrics();
         !self.out.is_empty()
     }

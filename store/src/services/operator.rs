@@ -41,11 +41,11 @@ impl RangeServices {
         match service {
             Service::Inbox => {
                 let is_served = self.reigns.is_none() || self.states.get(at)?.leads();
-                let totals = self.inboxes.get(at).filter(|_| is_served)?.machine.totals();
+                let totals = self.inboxes.all().get(at).filter(|_| is_served)?.machine.totals();
                 Some(Held { sessions: totals.inboxes, messages: totals.messages, bytes: totals.bytes })
             }
             Service::Retain => {
-                let machine = &self.retained.get(at)?.machine;
+                let machine = &self.retained.all().get(at)?.machine;
                 Some(Held { sessions: 0, messages: machine.messages(), bytes: machine.bytes() })
             }
         }

@@ -1,11 +1,18 @@
 //! The ranges of one shard: each a machine, with the answers that wait until its changes are durable.
 
-use super::RangeServices;
+mod set;
+
+pub(super) use set::RangeSet;
+
+use super::tenants::Tenants;
+use super::{Mutation, RangeServices};
 use crate::host::{Gate, Host};
 pub(super) use bifro_core::ids::RangeKind as Service;
 use bifro_core::ids::{RangeId, RangeIdx};
 use bifro_core::time::{Calendar, Instant};
 use bifro_range::changes::Changes;
+use bifro_range::inbox::{InboxEffect, InboxTable};
+use bifro_range::retain::{RetainEffect, RetainTable};
 use std::collections::VecDeque;
 
 /// Bytes of changes that are enough for an entry of the log.
@@ -21,6 +28,9 @@ pub(super) trait Machine {
 
     /// What has changed at rest and was not taken yet; none if nothing is to be kept.
     fn changes(&mut self) -> Option<&mut Changes>;
+
+    /// When it wants to be called next.
+    fn next_timeout(&self) -> Option<Instant>;
 }
 
 /// A range: the machine, and the effects that depend on changes which are not durable yet, in order.
@@ -32,7 +42,7 @@ pub(super) struct Range<M: Machine> {
 }
 
 impl<M: Machine> Range<M> {
-    pub(super) const fn new(idx: RangeIdx, machine: M) -> Self {
+    const fn new(idx: RangeIdx, machine: M) -> Self {
         Self { idx, machine, held: VecDeque::new() }
     }
 
@@ -41,7 +51,7 @@ impl<M: Machine> Range<M> {
     }
 
     /// Holds effects back that must wait; the others stay in `effects`.
-    pub(super) fn gate(&mut self, host: &Host, effects: &mut Vec<M::Effect>) {
+    fn gate(&mut self, host: &Host, effects: &mut Vec<M::Effect>) {
         let recorded = host.recorded(self.id());
         let has_changed = self.machine.changes().is_some_and(|changes| !changes.is_empty());
         let gate = if has_changed { Gate(recorded.0 + 1) } else { recorded };
@@ -76,14 +86,14 @@ impl<M: Machine> Range<M> {
     }
 
     /// Hands changes to the host before the turn ends, if they are many: they are one entry, which has to travel.
-    pub(super) fn record_many(&mut self, host: &mut Host) {
+    fn record_many(&mut self, host: &mut Host) {
         if self.machine.changes().is_some_and(|changes| changes.len() >= ENTRY_BYTES) {
             self.record(host);
         }
     }
 
     /// Hands the turn's changes to the host.
-    pub(super) fn record(&mut self, host: &mut Host) {
+    fn record(&mut self, host: &mut Host) {
         let id = self.id();
         if let Some(changes) = self.machine.changes().filter(|changes| !changes.is_empty()) {
             host.record(id, changes.take());
@@ -92,10 +102,46 @@ impl<M: Machine> Range<M> {
 }
 
 impl RangeServices {
+    /// Calls a range's inboxes, and carries out what need not wait.
+    pub(super) fn with_inboxes(
+        &mut self,
+        range: RangeIdx,
+        call: impl FnOnce(&mut InboxTable, &Tenants, &mut Vec<InboxEffect>),
+    ) {
+        let at = self.local(range);
+        let mut effects = std::mem::take(&mut self.inbox_effects);
+        call(&mut self.inboxes[at].machine, &self.tenants, &mut effects);
+        let answers_at_once = self.is_planted(Mutation::AnswerAtOnce);
+        if let Some(host) = &mut self.host {
+            if !answers_at_once {
+                self.inboxes[at].gate(host, &mut effects);
+            }
+            self.inboxes[at].record_many(host);
+        }
+        self.carry_out_inbox(range, &mut effects);
+        self.inbox_effects = effects;
+    }
+
+    /// Calls a range's retained messages, likewise.
+    pub(super) fn with_retained(
+        &mut self,
+        range: RangeIdx,
+        call: impl FnOnce(&mut RetainTable, &Tenants, &mut Vec<RetainEffect>),
+    ) {
+        let at = self.local(range);
+        let mut effects = std::mem::take(&mut self.retain_effects);
+        call(&mut self.retained[at].machine, &self.tenants, &mut effects);
+        if let Some(host) = &self.host {
+            self.retained[at].gate(host, &mut effects);
+        }
+        self.carry_out_retain(&mut effects);
+        self.retain_effects = effects;
+    }
+
     /// Dates in the records here go by another clock from now on.
     pub(super) fn date_ranges(&mut self, calendar: Calendar) {
-        self.inboxes.iter_mut().for_each(|range| range.machine.set_calendar(calendar));
-        self.retained.iter_mut().for_each(|range| range.machine.set_calendar(calendar));
+        self.inboxes.change_all(|machine| machine.set_calendar(calendar));
+        self.retained.change_all(|machine| machine.set_calendar(calendar));
     }
 
     /// Carries out what waited for changes that are durable by now.

@@ -15,6 +15,7 @@ use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 use bifro_range::ReplyTo;
 use bifro_range::changes::Changes;
+use bifro_range::limits::RETAINED_FIND_STEPS_MAX;
 use bifro_range::retain::{Find, FindLimits, Reached, RetainEffect, RetainTable};
 use hashbrown::HashMap;
 use std::sync::Arc;
@@ -27,6 +28,10 @@ impl Machine for RetainTable {
     fn changes(&mut self) -> Option<&mut Changes> {
         self.changes()
     }
+
+    fn next_timeout(&self) -> Option<Instant> {
+        self.next_timeout()
+    }
 }
 
 /// Messages that each range is asked for at first. If none has more, all is found, and answered in order of topics.
@@ -35,14 +40,17 @@ const FIRST_PART_MESSAGES: usize = 32;
 /// Messages that are answered at a time of what is found in one range after the other.
 const PART_MESSAGES: usize = 512;
 
-/// Ranges that are searched in a turn at most for searches of all ranges; the others have their turn later.
-const SEARCHED_PER_TURN: usize = 4_096;
+/// Topics that searches of all ranges may have to look at in a turn; the other ranges have their turn later.
+const SEARCHED_PER_TURN: usize = 8 * RETAINED_FIND_STEPS_MAX;
+
+/// What asking a range costs, in topics looked at.
+const RANGE_STEPS: usize = 8;
 
 /// Searches under way.
 #[derive(Debug, Default)]
 pub(super) struct Searches {
     open: HashMap<ReqId, Search>,
-    /// Ranges searched at this time.
+    /// Topics that may have been looked at at this time.
     searched: (Instant, usize),
 }
 
@@ -52,12 +60,12 @@ impl Searches {
         self.open.is_empty()
     }
 
-    /// Whether one more range can be searched now.
-    fn has_time(&mut self, now: Instant) -> bool {
+    /// Whether one more range, which has so many topics, can be searched now.
+    fn has_time(&mut self, now: Instant, topics: u64) -> bool {
         if self.searched.0 != now {
             self.searched = (now, 0);
         }
-        self.searched.1 += 1;
+        self.searched.1 += (topics as usize).clamp(RANGE_STEPS, RETAINED_FIND_STEPS_MAX);
         self.searched.1 <= SEARCHED_PER_TURN
     }
 }
@@ -144,12 +152,12 @@ impl RangeServices {
     /// Searches all ranges here. Most clients subscribe to topics of which nothing is retained, and some to thousands of filters.
     fn search_all(&mut self, now: Instant, to: ReplyTo, find: &Find) {
         let mut ranges = 0;
-        for at in 0..self.retained.len() {
+        for at in 0..self.retained.all().len() {
             if !self.retained[at].machine.has_any(find.tenant) {
                 ranges += 1;
                 continue;
             }
-            let (is_later, find) = (!self.searches.has_time(now), find.clone());
+            let (is_later, find) = (!self.searches.has_time(now, self.retained[at].machine.messages()), find.clone());
             self.search_retained(self.retained[at].idx, |table, _, effects| match is_later {
                 true => table.find_later(to, find),
                 false => table.find(now, to, find, effects),
@@ -221,10 +229,8 @@ impl RangeServices {
     }
 
     pub(super) fn handle_retain_timeout(&mut self, now: Instant) {
-        for at in 0..self.retained.len() {
-            if self.retained[at].machine.next_timeout().is_some_and(|due| due <= now) {
-                self.search_retained(self.retained[at].idx, |table, _, effects| table.handle_timeout(now, effects));
-            }
+        for range in self.retained.due(now) {
+            self.search_retained(range, |table, _, effects| table.handle_timeout(now, effects));
         }
     }
 

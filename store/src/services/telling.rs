@@ -31,7 +31,7 @@ impl RangeServices {
         self.ask_again(node);
         let has_copies = self.keeps_retained() && self.is_keeper(node);
         let Some(cluster) = &mut self.cluster else { return };
-        let kept = self.retained.iter().filter(|_| has_copies);
+        let kept = self.retained.all().iter().filter(|_| has_copies);
         let versions = kept.flat_map(|range| range.machine.versions());
         let mut topics: Vec<_> = versions.map(|(tenant, topic, version)| (tenant, Arc::from(topic), version)).collect();
         let mut routes: Vec<_> = cluster.announced.keys().cloned().collect();

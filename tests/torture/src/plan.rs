@@ -99,7 +99,12 @@ impl Life {
                 reserve_bytes: 32 << 20,
                 ..WalConfig::default()
             },
-            kv: FjallConfig { memtable_bytes: self.memtable_bytes, reserve_bytes: 8 << 20, ..FjallConfig::default() },
+            kv: FjallConfig {
+                memtable_bytes: self.memtable_bytes,
+                journal_bytes: 4 * self.memtable_bytes,
+                reserve_bytes: 8 << 20,
+                ..FjallConfig::default()
+            },
             space: SpaceLimits { overlay_bytes: self.overlay_bytes, ..SpaceLimits::default() },
             replication: Replication {
                 raft: bifro_raft::Config {

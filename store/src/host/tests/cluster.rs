@@ -206,10 +206,9 @@ impl Cluster {
 
     /// Everything that a replica has applied.
     pub(super) fn records(&mut self, at: usize) -> Records {
-        let now = self.now;
         let mut records = Records::new();
-        let Seat { host, node, .. } = self.seats[at].as_mut().expect("it is up");
-        let took = host.for_each(node, now, RANGE, |key, value| {
+        let Seat { host, .. } = self.seats[at].as_mut().expect("it is up");
+        let took = host.for_each(RANGE, |key, value| {
             records.insert(key.to_vec(), value.to_vec());
             Ok(())
         });

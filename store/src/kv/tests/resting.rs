@@ -57,10 +57,27 @@ fn an_emptied_space_gives_back_all_but_what_is_left() {
     assert_eq!(base.scan(SPACE, &all).expect("read").pairs, left);
 }
 
+fn flushing_at(dir: &std::path::Path, journal_bytes: u64) -> FjallBase {
+    let data = crate::data_dir::DataDir::open(dir).expect("a data directory");
+    FjallBase::open(&data, FjallConfig { journal_bytes, reserve_bytes: 0, ..FjallConfig::default() }).expect("it opens")
+}
+
+#[test]
+fn spaces_that_fill_evenly_are_flushed_long_before_one_is_full() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (base, value) = (flushing_at(dir.path(), 1 << 20), "x".repeat(100_000));
+    for n in 0..80 {
+        conformance::commit(&base, SpaceId(n % 20), &[(&n.to_string(), Some(&value))], n).expect("committed");
+        let places = (0..20).filter_map(|space| base.inner.place(SpaceId(space)));
+        let unflushed: u64 = places.map(|place| fjall::AbstractTree::active_memtable(&place.data.tree).size()).sum();
+        assert!(unflushed < 1 << 20, "{unflushed} bytes after {n} checkpoints");
+    }
+}
+
 #[test]
 fn journals_go_once_all_spaces_rest() {
     let dir = tempfile::tempdir().expect("a directory");
-    let base = fjall(dir.path());
+    let base = flushing_at(dir.path(), u64::MAX);
     conformance::commit(&base, SpaceId(2), &[("small", Some("1"))], 1).expect("committed");
     for part in 0..16 {
         commit(&base, part * 100..part * 100 + 100, Some(&[7; 100_000]), part.into(), false);
@@ -112,5 +129,35 @@ fn damage_tables(keyspace: &Path) {
     for table in tables.map(|table| table.expect("readable").path()) {
         let file = std::fs::OpenOptions::new().write(true).open(&table).expect("a file");
         std::os::unix::fs::FileExt::write_all_at(&file, &[0xff; 20_000], 0).expect("written");
+    }
+}
+
+/// `store.ranges = 1024` makes twice as many.
+#[test]
+fn a_base_with_more_spaces_than_fjall_has_places_for_jobs_opens() {
+    const SPACES: std::ops::Range<u64> = 2..1_022;
+    let dir = tempfile::tempdir().expect("a directory");
+    let base = flushing_at(dir.path(), u64::MAX);
+    for (applied, value) in (1..).zip(["in the last level", "in level 0", "in an older journal"]) {
+        base.inner.flush(|_| true, 0).expect("flushed");
+        while base.inner.database.outstanding_flushes() > 0 {
+            std::thread::yield_now();
+        }
+        for space in SPACES.map(SpaceId) {
+            let changes = [(value, Some("")), ("key", Some(value))];
+            conformance::commit(&base, space, &changes, applied).expect("committed");
+        }
+    }
+    commit(&base, 0..700, Some(&[7; 100_000]), 1, false);
+    held(&base);
+    assert!(base.inner.database.journal_count() > 1);
+    drop(base);
+    let (path, (done, opened)) = (dir.path().to_owned(), std::sync::mpsc::channel());
+    std::thread::spawn(move || drop(done.send(fjall(&path))));
+    let base = opened.recv_timeout(std::time::Duration::from_secs(120)).expect("it opens");
+    let all = Scan { from: Vec::new(), to: None, limit: 10, bytes_max: usize::MAX };
+    for space in SPACES.map(SpaceId) {
+        let pairs = base.scan(space, &all).expect("read").pairs;
+        assert_eq!((pairs.len(), &*pairs[3].1), (4, &b"in an older journal"[..]), "{space}");
     }
 }

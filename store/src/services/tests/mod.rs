@@ -152,8 +152,8 @@ impl Sim {
             assert!(services.additions.is_empty() && services.searches.is_empty() && services.owners.is_empty());
             assert_eq!(services.routes.adding(), 0);
             services.owners.validate();
-            services.inboxes.iter().for_each(|range| range.machine.validate());
-            services.retained.iter().for_each(|range| range.machine.validate());
+            services.inboxes.all().iter().for_each(|range| range.machine.validate());
+            services.retained.all().iter().for_each(|range| range.machine.validate());
             services.cache.validate();
         }
     }
