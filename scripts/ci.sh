@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Everything a change must pass, on a bare Debian with rustup's toolchain. Installs what it needs: packages by apt-get (root or
-# sudo, only those that are missing), Python and JavaScript clients into the checkout (.venv, tests/js/node_modules).
+# sudo, only those that are missing), Python and JavaScript clients into the checkout (.venv, tests/js/node_modules), those of
+# tests/clients and their linters into the user's cache.
 #
 #   scripts/ci.sh             everything
 #   scripts/ci.sh STEP...     only these steps: see the list at the end; tools are installed first
@@ -28,11 +29,11 @@ failed=()
 left_out=()
 summary=()
 
-# Whether a step would end in time on a slow machine. The tests run in any case.
+# Whether a step would end in time on a slow machine. The tests and the quick clients run in any case.
 has_time_for() {
     local seconds
     case $1 in
-        test) return 0 ;;
+        test | clients-quick) return 0 ;;
         again) seconds=900 ;;                    # what failed, built already
         simulate | instructions) seconds=2700 ;; # a release build
         *) seconds=900 ;;
@@ -53,7 +54,7 @@ step() {
         outcome=FAILED
         failed+=("$name")
     fi
-    summary+=("$(printf '%-12s %-7s %4d s' "$name" "$outcome" $((SECONDS - begin)))")
+    summary+=("$(printf '%-13s %-7s %4d s' "$name" "$outcome" $((SECONDS - begin)))")
 }
 
 as_root() {
@@ -189,6 +190,12 @@ soak() {
     scripts/soak.sh --minutes "${BIFRO_SOAK_MINUTES:-2}" && scripts/soak.sh --cluster --minutes "${BIFRO_SOAK_MINUTES:-1}"
 }
 
+# Real client libraries, with the binaries of the test build. The suite installs them.
+clients() {
+    cargo build --quiet --locked --workspace --bins --tests --examples || return 1
+    BIFRO_BINARIES="$CARGO_TARGET_DIR/debug" scripts/clients.sh "$@"
+}
+
 run_step() {
     case $1 in
         test) step test run_tests ;;
@@ -198,6 +205,9 @@ run_step() {
         licences) step licences licences ;;
         simulate) step simulate simulate ;;
         soak) step soak soak ;;
+        lint) step lint tests/clients/lint.sh ;;
+        clients-quick) step clients-quick clients --quick ;;
+        clients) step clients clients ;;
         torture) step torture torture ;;
         fuzz) step fuzz fuzz ;;
         instructions) step instructions scripts/instructions.sh ;;
@@ -210,7 +220,7 @@ run_step() {
 
 steps=("$@")
 # What is quick and often wrong comes first.
-[ ${#steps[@]} -eq 0 ] && steps=(format licences clippy doc test torture soak fuzz simulate instructions)
+[ ${#steps[@]} -eq 0 ] && steps=(format licences lint clippy doc test clients-quick torture soak clients fuzz simulate instructions)
 
 step tools install_tools
 for name in "${steps[@]}"; do

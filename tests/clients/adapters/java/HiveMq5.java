@@ -1,0 +1,37 @@
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import com.hivemq.client.mqtt.MqttGlobalPublishFilter;
+import com.hivemq.client.mqtt.datatypes.MqttQos;
+import com.hivemq.client.mqtt.mqtt5.Mqtt5AsyncClient;
+import com.hivemq.client.mqtt.mqtt5.Mqtt5Client;
+
+/** Adapter for HiveMQ's client with MQTT 5. The library has separate types for each version. */
+final class HiveMq5 implements Adapter {
+    private final Mqtt5AsyncClient client;
+    private final MqttQos qos;
+
+    HiveMq5(Job job) {
+        qos = MqttQos.fromCode(job.qos());
+        client = Mqtt5Client.builder()
+                .identifier(job.role())
+                .serverHost(job.url().getHost())
+                .serverPort(job.url().getPort())
+                .automaticReconnectWithDefaultConfig()
+                .addConnectedListener(context -> Adapter.connected())
+                .buildAsync();
+        client.publishes(MqttGlobalPublishFilter.ALL, message -> Adapter.got(message.getPayloadAsBytes()));
+        client.connectWith().cleanStart(false).sessionExpiryInterval(SESSION_EXPIRY_S).send().join();
+    }
+
+    @Override
+    public void subscribe() {
+        client.subscribeWith().topicFilter(TOPIC).qos(qos).send().join();
+    }
+
+    @Override
+    public void publish(String payload) {
+        var sent = client.publishWith().topic(TOPIC).qos(qos).payload(payload.getBytes(UTF_8)).send();
+        sent.whenComplete((result, error) ->
+                Adapter.report(payload, error != null ? error : result.getError().orElse(null)));
+    }
+}

@@ -1,0 +1,1 @@
+"""Drives real MQTT clients against a real broker: see docs/clients.md."""
