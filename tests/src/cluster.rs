@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 /// What all nodes of a test share.
 pub const SECRET: &[u8] = b"a secret that is long enough\n";
 
-/// Tables that let sessions keep what is published while their clients cannot come: the default of a thousand messages is soon reached.
+/// Tables that let sessions keep what is published while their clients cannot come: the default limit is soon reached.
 pub const LONG_QUEUES: &str = "[tenant_defaults]\ninbox_messages_max = 1000000\n";
 
 /// Ports from which the system chooses none by itself, so that what a test has been given stays free until it is used, and used again.

@@ -8,6 +8,7 @@ pub mod history;
 pub mod http;
 pub mod load;
 pub mod process;
+pub mod release;
 pub mod stream;
 pub mod tls;
 

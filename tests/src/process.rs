@@ -12,6 +12,9 @@ use std::time::{Duration, Instant};
 /// Ranges of persistent sessions of the brokers here, unless a test says otherwise: so few that it can wait for each.
 pub const RANGES: u16 = 8;
 
+/// A table for a broker that is to have as many ranges as users have.
+pub const DEFAULT_RANGES: &str = "[store]\n";
+
 static BUILD: Once = Once::new();
 static NEXT: AtomicU32 = AtomicU32::new(0);
 

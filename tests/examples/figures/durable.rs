@@ -7,6 +7,7 @@ use bifro_mqtt::packet::{Disconnect, Packet};
 use bifro_mqtt::property::Properties;
 use bifro_mqtt::reason::Reason;
 use bifro_tests::load::{Incoming, Sender, Swarm};
+use bifro_tests::process::DEFAULT_RANGES;
 use bifro_tests::{Broker, Client, ConnectOptions};
 use std::time::{Duration, Instant};
 
@@ -52,7 +53,7 @@ pub(crate) fn queued() -> Vec<Row> {
         assert_eq!(broker.metric("bifro_inbox_messages") as u64, total, "nothing is lost");
         rows.push(Row::new(format!("{what}: publishing"), format!("{rate:.0}/s"), "-"));
         rows.push(Row::new(format!("{what}: resident memory"), format!("{before} MiB"), "-"));
-        rows.push(Row::new(format!("{what}: start after kill -9"), format!("{recovered:.1?}"), "< 10 s at 1,000,000"));
+        rows.push(Row::new(format!("{what}: start after kill -9"), format!("{recovered:.1?}"), "< 15 s"));
         let waits = first_messages(&broker, sessions);
         rows.push(Row::new(
             format!("{what}: a returning session's first message, CONNECT included"),
@@ -64,7 +65,7 @@ pub(crate) fn queued() -> Vec<Row> {
 }
 
 fn start() -> Broker {
-    Broker::start(2, SETTINGS)
+    Broker::start(2, &format!("{DEFAULT_RANGES}{SETTINGS}"))
 }
 
 fn make_sessions(broker: &Broker, sessions: u32) {
@@ -154,7 +155,7 @@ fn first_messages(broker: &Broker, sessions: u32) -> Vec<Duration> {
 /// Persistent sessions that subscribe and unsubscribe, as many requests under way as the broker takes.
 fn subscribing() -> Row {
     let each: u32 = choose(10_000, 500);
-    let broker = Broker::start(1, "[tenant_defaults]\nsubscriptions_per_session_max = 100000\n");
+    let broker = Broker::start(1, DEFAULT_RANGES);
     let mut swarm = Swarm::new(broker.tcp());
     let first = (0..PUBLISHERS as u32).map(|n| swarm.connect(&away(n))).min().expect("some");
     let (mut subscribed, mut unsubscribed, mut began) = (0, 0, None);

@@ -1,6 +1,6 @@
 //! The measured acceptance figures, as a Markdown table: `scripts/figures.sh` builds everything and runs this.
 //!
-//! `figures [idle] [syscalls] [isolation] [throughput] [queued] [durable] [cluster] [replicated] [forwarding] [rolling]`, all of them by default. `BIFRO_FIGURES_SHORT=1` measures in
+//! `figures [idle] [syscalls] [isolation] [throughput] [queued] [durable] [cluster] [replicated] [forwarding] [rolling] [upgrade]`, all of them by default. `BIFRO_FIGURES_SHORT=1` measures in
 //! seconds what otherwise takes minutes. Broker and generator are separate processes; where it says "pinned", the broker has
 //! CPU 0 and the generator CPU 1.
 
@@ -52,7 +52,7 @@ fn span() -> Duration {
 
 fn main() {
     let wanted: Vec<String> = std::env::args().skip(1).collect();
-    let all: [(&str, Measure); 10] = [
+    let all: [(&str, Measure); 11] = [
         ("throughput", throughput::measure),
         ("syscalls", syscalls::measure),
         ("isolation", isolation::measure),
@@ -63,6 +63,7 @@ fn main() {
         ("replicated", replicated::measure),
         ("forwarding", forwarding::measure),
         ("rolling", rolling::measure),
+        ("upgrade", rolling::upgrade),
     ];
     let mut rows = Vec::new();
     for (name, measure) in all {

@@ -1,4 +1,4 @@
-//! A rolling restart of three nodes under ten thousand messages a second: what its clients see of it.
+//! A rolling restart of three nodes under load, and a rolling upgrade with the way back: what clients see of them.
 //!
 //! Each publisher sends to a persistent session of its own, on another node. Clients know one node each and connect to it again as soon as it
 //! is back, so a client is away for as long as its node is.
@@ -11,22 +11,31 @@ use bifro_mqtt::packet::{Packet, PacketId};
 use bifro_tests::client::{AckKind, ConnectOptions};
 use bifro_tests::cluster::{LONG_QUEUES, cluster_with, wait_for};
 use bifro_tests::load::{Incoming, Sender, Swarm};
+use bifro_tests::process::{DEFAULT_RANGES, binaries};
+use bifro_tests::release::{released, three};
 use bifro_tests::{Broker, PATIENCE};
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 const PUBLISHERS: usize = 20;
-/// Between two messages of a publisher: five hundred a second.
-const INTERVAL: Duration = Duration::from_millis(2);
 /// Messages without an acknowledgement at most. What there is no room for waits, and is sent as soon as there is.
 const WINDOW: usize = 256;
 const PAYLOAD_BYTES: usize = 256;
 /// Times without an answer that are worth a line.
 const LONG: Duration = Duration::from_millis(500);
 const BETWEEN_ATTEMPTS: Duration = Duration::from_millis(20);
+
+/// What the publishers send together.
+#[derive(Clone, Copy)]
+struct Traffic {
+    per_s: u32,
+    /// One for each publisher, in turn.
+    qos: &'static [QoS],
+}
 
 /// Where nodes are reached; none while one is down.
 type Addresses = Mutex<[Option<SocketAddr>; 3]>;
@@ -69,7 +78,11 @@ impl Session {
 struct Publisher {
     session: Session,
     topic: String,
+    qos: QoS,
+    interval: Duration,
     in_flight: VecDeque<(PacketId, u32)>,
+    /// Of those, the ones whose PUBREC has come.
+    released: HashSet<PacketId>,
     /// When the next message is due, and its number.
     due: Instant,
     next: u32,
@@ -84,12 +97,15 @@ struct Publisher {
 }
 
 impl Publisher {
-    fn new(n: usize) -> Self {
+    fn new(n: usize, traffic: Traffic) -> Self {
         let now = Instant::now();
         Self {
             session: Session::new(n % 3, &format!("publisher-{n}")),
             topic: format!("rolling/{n}"),
+            qos: traffic.qos[n % traffic.qos.len()],
+            interval: Duration::from_secs(PUBLISHERS as u64) / traffic.per_s,
             in_flight: VecDeque::new(),
+            released: HashSet::new(),
             due: now,
             next: 0,
             acknowledged: Vec::new(),
@@ -112,15 +128,18 @@ impl Publisher {
             };
             self.in_flight.push_back((id, self.next));
             self.send(sender, id, self.next, false);
-            self.due += INTERVAL;
+            self.due += self.interval;
             self.next += 1;
         }
     }
 
     fn send(&self, sender: &mut Sender, id: PacketId, number: u32, dup: bool) {
+        if self.released.contains(&id) {
+            return sender.ack(AckKind::PubRel, id);
+        }
         let mut payload = [0; PAYLOAD_BYTES];
         payload[..4].copy_from_slice(&number.to_be_bytes());
-        sender.publish(&self.topic, &payload, QoS::AtLeastOnce, Some(id), dup);
+        sender.publish(&self.topic, &payload, self.qos, Some(id), dup);
     }
 
     fn handle(&mut self, sender: &mut Sender, packet: &Packet<'_>) {
@@ -129,7 +148,12 @@ impl Publisher {
                 self.session.is_connected = true;
                 self.in_flight.iter().for_each(|&(id, number)| self.send(sender, id, number, true));
             }
-            Packet::PubAck(ack) => {
+            Packet::PubRec(ack) => {
+                self.released.insert(ack.packet_id);
+                sender.ack(AckKind::PubRel, ack.packet_id);
+            }
+            Packet::PubAck(ack) | Packet::PubComp(ack) => {
+                self.released.remove(&ack.packet_id);
                 let Some(at) = self.in_flight.iter().position(|(id, _)| *id == ack.packet_id) else { return };
                 self.acknowledged.extend(self.in_flight.remove(at).map(|(_, number)| number));
                 let since = self.last_answer.elapsed();
@@ -152,12 +176,22 @@ struct Subscriber {
     is_subscribed: bool,
     /// How often each number has come.
     heard: Vec<u32>,
+    unreleased: HashSet<PacketId>,
+    /// When the last message came, and the longest time between two.
+    silence: (Instant, Duration),
 }
 
 impl Subscriber {
     fn new(n: usize) -> Self {
         let session = Session::new((n + 1) % 3, &format!("subscriber-{n}"));
-        Self { session, filter: format!("rolling/{n}"), is_subscribed: false, heard: Vec::new() }
+        Self {
+            session,
+            filter: format!("rolling/{n}"),
+            is_subscribed: false,
+            heard: Vec::new(),
+            unreleased: HashSet::new(),
+            silence: (Instant::now(), Duration::ZERO),
+        }
     }
 
     fn handle(&mut self, sender: &mut Sender, packet: &Packet<'_>) {
@@ -166,19 +200,27 @@ impl Subscriber {
                 self.session.is_connected = true;
                 assert_eq!(ack.session_present, self.is_subscribed, "{}", self.filter);
                 if !self.is_subscribed {
-                    sender.subscribe([(&*self.filter, QoS::AtLeastOnce)]);
+                    sender.subscribe([(&*self.filter, QoS::ExactlyOnce)]);
                 }
             }
             Packet::SubAck(_) => self.is_subscribed = true,
+            Packet::PubRel(ack) => {
+                self.unreleased.remove(&ack.packet_id);
+                sender.ack(AckKind::PubComp, ack.packet_id);
+            }
             Packet::Publish(publish) => {
-                if let Some(id) = publish.packet_id {
-                    sender.ack(AckKind::PubAck, id);
+                let (id, is_once) = (publish.packet_id.expect("QoS 1 or 2"), publish.qos == QoS::ExactlyOnce);
+                sender.ack(if is_once { AckKind::PubRec } else { AckKind::PubAck }, id);
+                if is_once && !self.unreleased.insert(id) {
+                    return;
                 }
+                self.silence = (Instant::now(), self.silence.1.max(self.silence.0.elapsed()));
                 let number = publish.payload.first_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes) as usize);
                 if self.heard.len() <= number {
                     self.heard.resize(number + 1, 0);
                 }
                 self.heard[number] += 1;
+                assert!(!is_once || self.heard[number] == 1, "{} {number} came twice", self.filter);
             }
             _ => {}
         }
@@ -208,8 +250,8 @@ struct Load {
 }
 
 impl Load {
-    fn new(any: SocketAddr) -> Self {
-        let publishers = (0..PUBLISHERS).map(Publisher::new).collect();
+    fn new(any: SocketAddr, traffic: Traffic) -> Self {
+        let publishers = (0..PUBLISHERS).map(|n| Publisher::new(n, traffic)).collect();
         let subscribers = (0..PUBLISHERS).map(Subscriber::new).collect();
         Self { swarm: Swarm::new(any), roles: HashMap::new(), publishers, subscribers }
     }
@@ -263,8 +305,8 @@ impl Load {
     }
 }
 
-/// What was done to the nodes, one after the other, and how long each was down.
-fn restart_all(nodes: &mut Vec<Broker>, addresses: &Addresses) -> Vec<Duration> {
+/// Restarts the nodes with this program, one after the other. Returns how long each was down.
+fn restart_all(nodes: &mut Vec<Broker>, addresses: &Addresses, program: &Path) -> Vec<Duration> {
     let start = Instant::now();
     let place = |at: usize, address| addresses.lock().expect("nobody panics with it")[at] = address;
     let mut down = Vec::new();
@@ -275,7 +317,7 @@ fn restart_all(nodes: &mut Vec<Broker>, addresses: &Addresses) -> Vec<Duration> 
         let began = Instant::now();
         let stopped = node.stop();
         let ended = began.elapsed();
-        nodes.insert(at, stopped.restart());
+        nodes.insert(at, stopped.restart_as(program));
         down.push(began.elapsed());
         eprintln!(
             "{:.2?}: a node ended in {ended:.2?} and was ready {:.2?} later",
@@ -293,12 +335,22 @@ fn restart_all(nodes: &mut Vec<Broker>, addresses: &Addresses) -> Vec<Duration> 
 }
 
 pub(crate) fn measure() -> Vec<Row> {
-    // A client is away for as long as its node is down, at five hundred messages a second.
-    let mut nodes = cluster_with(3, LONG_QUEUES);
+    let nodes = cluster_with(3, &format!("{DEFAULT_RANGES}{LONG_QUEUES}"));
+    roll(nodes, &[&binaries().join("bifro-uring")], Traffic { per_s: 10_000, qos: &[QoS::AtLeastOnce] })
+}
+
+pub(crate) fn upgrade() -> Vec<Row> {
+    let Some(before) = released() else { return Vec::new() };
+    let traffic = Traffic { per_s: 2_000, qos: &[QoS::AtLeastOnce, QoS::ExactlyOnce] };
+    roll(three(&before), &[&binaries().join("bifro-uring"), &before], traffic)
+}
+
+/// All nodes get each of the programs in turn.
+fn roll(mut nodes: Vec<Broker>, programs: &[&Path], traffic: Traffic) -> Vec<Row> {
     until_led(&nodes);
     let reached = |at: usize| Some(nodes[at].tcp());
     let addresses = Mutex::new([reached(0), reached(1), reached(2)]);
-    let mut load = Load::new(nodes[0].tcp());
+    let mut load = Load::new(nodes[0].tcp(), traffic);
     while !load.subscribers.iter().all(|subscriber| subscriber.is_subscribed) {
         load.turn(&addresses, false);
     }
@@ -307,7 +359,8 @@ pub(crate) fn measure() -> Vec<Row> {
     load.begin();
     let down = std::thread::scope(|scope| {
         let weather = scope.spawn(|| {
-            let down = restart_all(&mut nodes, &addresses);
+            let down: Vec<_> =
+                programs.iter().flat_map(|program| restart_all(&mut nodes, &addresses, program)).collect();
             is_over.store(true, Ordering::Relaxed);
             down
         });
@@ -335,20 +388,21 @@ fn rows(load: &Load, lasted: Duration, down: &[Duration]) -> Vec<Row> {
     let disconnects: u32 = sessions().map(|session| session.disconnects).sum();
     let refused: u32 = sessions().map(|session| session.refused).sum();
     let worst = |stall: fn(&Publisher) -> Duration| load.publishers.iter().map(stall).max().unwrap_or_default();
+    let silence = load.subscribers.iter().map(|subscriber| subscriber.silence.1).max().unwrap_or_default();
     let rate = acknowledged as f64 / lasted.as_secs_f64();
     let down: Vec<String> = down.iter().map(|time| format!("{time:.2?}")).collect();
     vec![
         Row::new(
-            "rolling restart of three nodes under 20 publishers of QoS 1: acknowledged",
+            format!("{} restarts of three nodes in turn, under {PUBLISHERS} publishers: acknowledged", down.len()),
             format!("{acknowledged} ({rate:.0}/s over {lasted:.0?})"),
-            "10,000/s",
+            "-",
         ),
         Row::new("acknowledged and lost; without an answer", format!("{}; {}", load.lost(), load.in_flight()), "0"),
-        Row::new("came more than once", repeated.to_string(), "-"),
+        Row::new("QoS 1 that came more than once", repeated.to_string(), "-"),
         Row::new(
             format!("disconnections of a client at most; of {} altogether; refused attempts", 2 * PUBLISHERS),
             format!("{most}; {disconnects}; {refused}"),
-            "1",
+            "1 for each restart of its node",
         ),
         Row::new(
             "longest time without an acknowledgement, of publishers that stayed connected",
@@ -360,5 +414,6 @@ fn rows(load: &Load, lasted: Duration, down: &[Duration]) -> Vec<Row> {
             format!("{:.2?}", worst(|publisher| publisher.stall_away)),
             "< 2 s",
         ),
+        Row::new("longest time without a message for a subscriber", format!("{silence:.2?}"), "< 3 s"),
     ]
 }

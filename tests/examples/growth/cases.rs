@@ -14,17 +14,18 @@ use bifro_tests::{Broker, Client, ConnectOptions};
 /// Name, usual number, and what is measured with a number.
 type Case = (&'static str, usize, fn(usize) -> Vec<Step>);
 
-pub(crate) const CASES: [Case; 10] = [
-    ("subscriptions", 200, subscriptions),
-    ("topics", 1_000, topics),
-    ("retained", 500, retained),
-    ("sessions", 50, sessions),
-    ("queue", 100, queue),
-    ("groups", 2, groups),
-    ("connections", 20, connections),
-    ("tenants", 50, tenants),
-    ("rules", 100, rules),
-    ("payloads", 1_000, payloads),
+pub(crate) const CASES: [Case; 11] = [
+    ("subscriptions", 1_000, subscriptions),
+    ("topics", 2_000, topics),
+    ("retained", 10_000, retained),
+    ("sessions", 200, sessions),
+    ("queue", 10_000, queue),
+    ("groups", 10, groups),
+    ("connections", 100, connections),
+    ("tenants", 300, tenants),
+    ("users", 1_000, users),
+    ("rules", 1_000, rules),
+    ("payloads", 10_000, payloads),
 ];
 
 /// Packets under way at a time.
@@ -32,7 +33,7 @@ const WINDOW: usize = 50;
 /// Filters in one packet.
 const FILTERS: usize = 100;
 const LIMITS: &str = "[tenant_defaults]\nsubscriptions_per_session_max = 1000000\ninbox_messages_max = 1000000\n\
-                      shared_group_members_max = 1000000\n[store]\nranges = 8\ndurability = \"os\"\n";
+                      shared_group_members_max = 1000000\ninbox_bytes_max = 1073741824\n[store]\ndurability = \"os\"\n";
 
 fn client(broker: &Broker, id: &str) -> Client {
     Client::connect(broker.tcp(), Version::V311, id)
@@ -149,7 +150,14 @@ fn retained(count: usize) -> Vec<Step> {
         reader.subscribe("#", QoS::AtMostOnce);
         assert_eq!((0..count).map(|_| reader.recv()).count(), count);
     });
-    vec![set, read]
+    let searched = measure(&broker, "searched in vain", count, || {
+        let mut reader = client(&broker, "reader");
+        reader.subscribe("+/+/humidity", QoS::AtMostOnce);
+        // Retained messages come in the order of the subscriptions.
+        reader.subscribe("building/0/temperature", QoS::AtMostOnce);
+        reader.recv_publish();
+    });
+    vec![set, read, searched]
 }
 
 fn sessions(count: usize) -> Vec<Step> {
@@ -174,13 +182,20 @@ fn queue(count: usize) -> Vec<Step> {
     subscriber.disconnect();
     let fill = || exchange(&mut client(&broker, "publisher"), (0..count).map(|n| publish("job", b"work", false, n)));
     let filled = measure(&broker, "filled", count, fill);
-    let discarded = measure(&broker, "discarded", count, || client(&broker, "away").disconnect());
-    vec![filled, discarded]
+    let visited = measure(&broker, "its client comes and goes", count, || {
+        Client::connect_with(broker.tcp(), &away).0.recv_publish();
+        broker.wait_for_metric("bifro_connections", |connections| connections <= 1.0);
+    });
+    let discarded = measure(&broker, "discarded", count, || {
+        client(&broker, "away").disconnect();
+        broker.wait_for_metric("bifro_inbox_messages", |messages| messages < 1.0);
+    });
+    vec![filled, visited, discarded]
 }
 
 /// The same number of joins at each size.
 fn groups(members: usize) -> Vec<Step> {
-    const JOINS: usize = 1_000;
+    const JOINS: usize = 10_000;
     let broker = Broker::start(1, LIMITS);
     let groups = JOINS / members;
     let filters: Vec<String> = (0..groups).map(|group| format!("$share/workers/job/{group}")).collect();
@@ -214,6 +229,27 @@ fn tenants(count: usize) -> Vec<Step> {
     let tables = (0..count).map(|n| format!("[tenant.t{n}]\npublish_rate_max = 1000\n"));
     let broker = Broker::start(1, &tables.collect::<String>());
     vec![measure(&broker, "reloaded", count, || drop(broker.reload()))]
+}
+
+/// As many logins at each size.
+fn users(count: usize) -> Vec<Step> {
+    const LOGINS: usize = 500;
+    // Of "secret", as mosquitto writes it: cheap to verify, so that finding the user shows.
+    const HASH: &str =
+        "$6$Z3Jvd3RoLXNhbHQh$+Tef0IopOhq+Vnk1X8i2FlOiJi8AHon+ecZlEkrq6wiJYjMQovzb11ffjsQeqdH+Nxxmu8bZyFwpU/ZeQM7HKw==";
+    let lines: String = (0..count).map(|n| format!("user-{n}:{HASH}\n")).collect();
+    let config = "[[listener]]\nprotocol = \"tcp\"\nbind = \"127.0.0.1:0\"\nauth = [\"password_file\", \"anonymous\"]\n\
+                  [auth.password_file]\npath = \"passwd\"\n";
+    let broker = Broker::start_with(1, config, &[("passwd", lines.as_bytes())]);
+    let logged_in = measure(&broker, "logged in", LOGINS, || {
+        for user in (0..count).step_by(count / LOGINS).map(|n| format!("user-{n}")) {
+            let options = ConnectOptions::new(Version::V311, &user);
+            let options = ConnectOptions { credentials: Some((user, "secret".into())), ..options };
+            let (_client, hello) = Client::connect_with(broker.tcp(), &options);
+            assert!(matches!(hello.packet(), Packet::ConnAck(ack) if ack.reason.0 == 0), "{hello:?}");
+        }
+    });
+    vec![logged_in, measure(&broker, "reloaded", count, || drop(broker.reload()))]
 }
 
 /// As many publishes at each size.

@@ -7,6 +7,11 @@ use std::fmt::{Display, Formatter};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+/// The threads that others wait for.
+const SHARDS: &[&str] = &["shard"];
+/// Those, and the ones that reload files and verify passwords. Storage works when it sees fit, and cannot be put down to a step.
+const WORKERS: &[&str] = &["shard", "bifro-uring", "auth"];
+
 /// A step of a case.
 pub(crate) struct Step {
     pub(crate) what: &'static str,
@@ -51,7 +56,7 @@ impl Drop for StopOnDrop<'_> {
 /// Has `work` done, which consists of so many units.
 pub(crate) fn measure(broker: &Broker, what: &'static str, units: usize, work: impl FnOnce()) -> Step {
     let is_over = AtomicBool::new(false);
-    let (cpu, bytes) = (cpu_of(broker), resident(broker));
+    let (cpu, bytes) = (cpu_of(broker, WORKERS), resident(broker));
     let pause = std::thread::scope(|scope| {
         let quiet = scope.spawn(|| longest_pause(broker, &is_over));
         let stop = StopOnDrop(&is_over);
@@ -59,7 +64,7 @@ pub(crate) fn measure(broker: &Broker, what: &'static str, units: usize, work: i
         drop(stop);
         quiet.join().expect("the quiet client is answered")
     });
-    let cost = Cost { units, cpu: cpu_of(broker) - cpu, bytes: resident(broker) - bytes, pause };
+    let cost = Cost { units, cpu: cpu_of(broker, WORKERS) - cpu, bytes: resident(broker) - bytes, pause };
     Step { what, cost }
 }
 
@@ -67,10 +72,10 @@ fn longest_pause(broker: &Broker, is_over: &AtomicBool) -> Duration {
     let mut quiet = Client::connect(broker.tcp(), Version::V311, "quiet");
     let mut longest = Duration::ZERO;
     while !is_over.load(Ordering::Relaxed) {
-        let before = cpu_of(broker);
+        let before = cpu_of(broker, SHARDS);
         quiet.send(&Packet::PingReq);
         quiet.recv();
-        longest = longest.max(cpu_of(broker) - before);
+        longest = longest.max(cpu_of(broker, SHARDS) - before);
         std::thread::sleep(Duration::from_millis(2));
     }
     longest
@@ -80,14 +85,14 @@ fn resident(broker: &Broker) -> i64 {
     i64::try_from(broker.resident_bytes()).expect("less than 8 EiB")
 }
 
-/// Processor time of the shard, which is what others wait for.
-fn cpu_of(broker: &Broker) -> Duration {
+/// Processor time of the threads whose names begin so.
+fn cpu_of(broker: &Broker, threads: &[&str]) -> Duration {
     let tasks = std::fs::read_dir(format!("/proc/{}/task", broker.pid())).expect("the broker lives");
     let times = tasks.flatten().filter_map(|task| {
         // A thread may end meanwhile.
         let name = std::fs::read_to_string(task.path().join("comm")).ok()?;
         let spent = std::fs::read_to_string(task.path().join("schedstat")).ok()?;
-        spent.split_whitespace().next()?.parse::<u64>().ok().filter(|_| name.starts_with("shard"))
+        spent.split_whitespace().next()?.parse::<u64>().ok().filter(|_| threads.iter().any(|one| name.starts_with(one)))
     });
     Duration::from_nanos(times.sum())
 }

@@ -10,6 +10,7 @@ use bifro_core::rng::Prng;
 use bifro_mqtt::packet::Packet;
 use bifro_tests::client::ConnectOptions;
 use bifro_tests::cluster::{LONG_QUEUES, cluster_with};
+use bifro_tests::process::DEFAULT_RANGES;
 use bifro_tests::{Broker, Client};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -20,6 +21,8 @@ const IDLE: u32 = 20;
 const RETAINED: u64 = 40;
 /// After so many rounds a session that came and went is ended.
 const LIVES: u32 = 3;
+/// One in so many restarts comes after a long absence.
+const LONG_ABSENCE_EVERY: usize = 50;
 /// How long a cluster may take to have all replicas where they belong.
 const SETTLING: Duration = Duration::from_secs(180);
 /// The file through which libfaketime is told the time; `scripts/soak.sh` sets it where the library is installed.
@@ -114,17 +117,21 @@ fn is_present(hello: Packet<'_>) -> bool {
 pub(crate) fn weather(fleet: &Fleet, plan: Plan) -> Result<Curve, String> {
     let (begin, mut rng) = (Instant::now(), Prng::new(plan.seed ^ 0x50a4));
     // What comes while a subscriber finds another node.
-    let queues = format!("{LONG_QUEUES}inbox_bytes_max = {}\n", 1_u64 << 30);
+    let queues = format!("{DEFAULT_RANGES}{LONG_QUEUES}inbox_bytes_max = {}\n", 1_u64 << 30);
     let mut nodes = if plan.nodes == 1 { vec![Broker::start(2, &queues)] } else { cluster_with(plan.nodes, &queues) };
     settle(&nodes)?;
     let mut kept = Kept::begin(&nodes[0]);
     (0..).zip(&nodes).for_each(|(at, node)| fleet.set(at, Some(node.tcp())));
     let mut curve = Curve::begin();
     while begin.elapsed() < plan.time && !fleet.has_failed() {
-        std::thread::sleep(Duration::from_millis(3_000 + rng.below(12_000)));
+        disturb(&nodes, &mut rng);
+        std::thread::sleep(Duration::from_millis(2_000 + rng.below(6_000)));
         kept.change(&nodes[rng.below(plan.nodes as u64) as usize], &mut rng);
         let at = rng.below(plan.nodes as u64) as usize;
-        let start = restart(&mut nodes, at, fleet, &mut rng);
+        // Others go on without it, now and then for a gigabyte.
+        let is_long = curve.len() % LONG_ABSENCE_EVERY == 2;
+        let absence = if is_long { (1 << 30, plan.time / 10) } else { (64 << 20, Duration::from_secs(3)) };
+        let start = restart(&mut nodes, at, absence, fleet, &mut rng);
         settle(&nodes)?;
         kept.check(&nodes[rng.below(plan.nodes as u64) as usize]);
         curve.push(Line {
@@ -147,24 +154,37 @@ pub(crate) fn weather(fleet: &Fleet, plan: Plan) -> Result<Curve, String> {
     Ok(curve)
 }
 
-/// Ends a node in one way or another, and starts it again, perhaps with other cores and another time. Returns how long the start took.
-fn restart(nodes: &mut Vec<Broker>, at: usize, fleet: &Fleet, rng: &mut Prng) -> Duration {
-    if nodes.len() > 1 && rng.below(5) == 0 {
-        nodes[at].signal(libc::SIGSTOP);
-        std::thread::sleep(Duration::from_millis(500 + rng.below(5_000)));
-        nodes[at].signal(libc::SIGCONT);
-        return Duration::ZERO;
+/// Now and then the clock jumps under the running nodes, or one of several stands still.
+fn disturb(nodes: &[Broker], rng: &mut Prng) {
+    match rng.below(6) {
+        0 => jump(rng),
+        1 if nodes.len() > 1 => {
+            let node = &nodes[rng.below(nodes.len() as u64) as usize];
+            node.signal(libc::SIGSTOP);
+            std::thread::sleep(Duration::from_millis(500 + rng.below(5_000)));
+            node.signal(libc::SIGCONT);
+        }
+        _ => {}
     }
+}
+
+/// Ends a node in one way or another, and starts it again, perhaps with other cores and another time. In a cluster it is away until `most` bytes have
+/// passed, or for `patience`. Returns how long the start took.
+fn restart(
+    nodes: &mut Vec<Broker>,
+    at: usize,
+    (most, patience): (u64, Duration),
+    fleet: &Fleet,
+    rng: &mut Prng,
+) -> Duration {
     fleet.set(at, None);
     let node = nodes.remove(at);
     let ended = if rng.below(2) == 0 { node.stop() } else { node.crash() };
     if nodes.is_empty() {
         jump(rng);
     } else {
-        // Others go on without it, now and then for a long time.
         let (bytes, since) = (fleet.bytes(), Instant::now());
-        let (most, patience) = if rng.below(6) == 0 { (1 << 30, 40) } else { (64 << 20, 3) };
-        while fleet.bytes() < bytes + most && since.elapsed() < Duration::from_secs(patience) {
+        while fleet.bytes() < bytes + most && since.elapsed() < patience {
             std::thread::sleep(Duration::from_millis(20));
         }
     }

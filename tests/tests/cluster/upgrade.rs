@@ -1,25 +1,17 @@
 //! Nodes of the release before this one are upgraded one after the other, and taken back, while clients publish and receive with QoS 1 and 2 on all of them.
-//!
-//! `BIFRO_RELEASED` names the older broker, as a binary or packed with xz; without it the tests look for `shared/released/*-bifro-uring.xz` beside the checkout. To make one:
-//! ```sh
-//! git worktree add ../released 91fbade && cargo build --release --manifest-path ../released/Cargo.toml --bin bifro-uring
-//! BIFRO_RELEASED=../released/target/release/bifro-uring cargo test -p bifro-tests --test cluster upgrade
-//! ```
 
 use super::replication::resume;
 use super::storm::{Addresses, Clients, addresses_of, moved, under};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::{Packet, PacketId, Publish, PublishProperties};
+use bifro_tests::Broker;
 use bifro_tests::client::{AckKind, Client};
-use bifro_tests::cluster::{LONG_QUEUES, SECRET, free_address, table, wait_for};
-use bifro_tests::process::{binaries, fresh_dir};
-use bifro_tests::{Broker, PATIENCE};
+use bifro_tests::process::binaries;
+use bifro_tests::release::{released, three, until_served};
 use std::collections::{BTreeMap, HashSet};
-use std::fs::File;
-use std::net::{SocketAddr, TcpStream};
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::net::TcpStream;
+use std::path::Path;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
@@ -29,63 +21,6 @@ use std::time::{Duration, Instant};
 const SHORT: Duration = Duration::from_secs(3);
 /// Sessions that nobody is connected to.
 const AWAY: usize = 8;
-
-/// The broker of the release before; none: there is none here, which has been said.
-fn released() -> Option<PathBuf> {
-    let named = std::env::var_os("BIFRO_RELEASED").map(PathBuf::from);
-    let beside = || {
-        let above = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().map(|dir| dir.join("shared/released"));
-        let found = above.filter_map(|dir| std::fs::read_dir(dir).ok()).flatten().filter_map(Result::ok);
-        found.map(|entry| entry.path()).find(|path| path.to_string_lossy().ends_with("-bifro-uring.xz"))
-    };
-    let Some(path) = named.or_else(beside) else {
-        eprintln!(
-            "SKIPPED: no broker of an earlier release; BIFRO_RELEASED names one, and this file says how to make it"
-        );
-        return None;
-    };
-    if path.extension().is_none_or(|extension| extension != "xz") {
-        return Some(std::path::absolute(path).expect("a path"));
-    }
-    let program = fresh_dir("released").join("bifro-uring");
-    let unpacked = File::create(&program).expect("a file");
-    let status = Command::new("xz").arg("-dc").arg(&path).stdout(unpacked).status().expect("xz runs");
-    assert!(status.success(), "{} cannot be unpacked", path.display());
-    assert!(Command::new("chmod").arg("+x").arg(&program).status().expect("chmod runs").success());
-    Some(program)
-}
-
-/// Three nodes of this release.
-fn three(program: &Path) -> Vec<Broker> {
-    let bind: Vec<SocketAddr> = (0..3).map(|_| free_address()).collect();
-    let begin = |&here: &SocketAddr| {
-        let listener = "[[listener]]\nprotocol = \"tcp\"\nbind = \"127.0.0.1:0\"\n";
-        let config = format!("{listener}{}", table(here, &bind[..1], LONG_QUEUES));
-        Broker::begin_as(program, 1, &config, &[("cluster.secret", SECRET)])
-    };
-    let nodes: Vec<Broker> = bind.iter().map(begin).collect();
-    let nodes: Vec<Broker> = nodes.into_iter().map(Broker::until_ready).collect();
-    until_served(&nodes);
-    nodes
-}
-
-/// Waits until all know each other, and every range has a leader and its replicas. How many ranges there are the first release has decided.
-fn until_served(nodes: &[Broker]) {
-    nodes.iter().for_each(|node| _ = wait_for(node, &vec!["alive"; nodes.len()]));
-    let (start, mut since) = (Instant::now(), None);
-    loop {
-        let sum = |name: &str| nodes.iter().map(|node| node.metric(name)).sum::<f64>();
-        let lacking = ["bifro_ranges_unled", "bifro_ranges_moving", "bifro_nodes_unheard"].map(sum);
-        if lacking != [0.0; 3] {
-            since = None;
-        } else if since.get_or_insert_with(Instant::now).elapsed() > Duration::from_millis(300) {
-            // A leader looks at once where its range's replicas belong, when it hears of a node.
-            return;
-        }
-        assert!(start.elapsed() < 3 * PATIENCE, "unled, moving, unheard: {lacking:?}");
-        sleep(Duration::from_millis(50));
-    }
-}
 
 /// A client that publishes or receives with QoS 2 wherever a node takes it, and keeps its session.
 struct Roamer<'a> {

@@ -1,7 +1,7 @@
-//! The data directory of a node of version 0.1 as it was killed: `tests/fixtures/v0.1/data`. This version starts on a copy and has all that is in it.
+//! Data directories that version 0.1 has left, in `tests/fixtures/v0.1`: this version starts on copies and has all that is in them.
 //!
 //! ```sh
-//! BIFRO_RECORD=1 cargo test -p bifro-tests --test durable recorded    # records it anew, after a change on purpose
+//! BIFRO_RECORD=1 cargo test -p bifro-tests --test durable recorded    # has the released broker leave the archives anew
 //! ```
 //! If this version cannot read it, and that is on purpose, `FORMAT` in store/src/data_dir.rs has to change first: then an older version refuses
 //! what a newer one has written, in words. And whoever updates needs a way from the old one to the new.
@@ -12,18 +12,22 @@ use bifro_core::message::QoS::{AtLeastOnce, ExactlyOnce};
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::property::{PropertyId, PropertyWriter};
 use bifro_mqtt::reason::Reason;
-use bifro_tests::cluster::{SECRET, free_address, node, table};
+use bifro_tests::cluster::{SECRET, free_address, table};
 use bifro_tests::foreign::checkout;
-use bifro_tests::process::fresh_dir;
+use bifro_tests::process::{Crashed, binaries, fresh_dir};
+use bifro_tests::release::{released, until_served};
 use bifro_tests::{Broker, Client, ConnectOptions};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Sessions may be kept for ever: a recording is read years later.
 const ENDLESS: &str = "[tenant_defaults]\nsession_expiry_max_s = 4294967295\n";
 
-fn recorded() -> PathBuf {
-    checkout().join("tests/fixtures/v0.1/data")
+const SESSIONS: [(bifro_core::client::Version, &str); 2] = [(V5, "five"), (V311, "three")];
+
+fn fixture(name: &str) -> PathBuf {
+    checkout().join("tests/fixtures/v0.1").join(name)
 }
 
 /// A session that never ends, where [`ENDLESS`] lets it.
@@ -35,9 +39,24 @@ fn endless(version: bifro_core::client::Version, client_id: &str) -> ConnectOpti
     options
 }
 
-fn copy(from: &Path, to: &Path) {
-    let copied = Command::new("cp").arg("-a").arg(from).arg(to).status().expect("cp runs");
-    assert!(copied.success(), "{} cannot be copied", from.display());
+fn run(command: &mut Command) {
+    assert!(command.status().expect("it runs").success(), "{command:?}");
+}
+
+/// Nodes with these data directories: a cluster on these addresses, or, without any, one that stands alone.
+fn start(program: &Path, data: &[PathBuf], addresses: &[SocketAddr]) -> Vec<Broker> {
+    let begin = |(at, data): (usize, &PathBuf)| {
+        let listener = "[[listener]]\nprotocol = \"tcp\"\nbind = \"127.0.0.1:0\"\n";
+        let cluster = addresses.get(at).map(|&here| table(here, addresses, "")).unwrap_or_default();
+        let config = format!("[node]\ndata_dir = {data:?}\n{listener}{cluster}{ENDLESS}");
+        Broker::begin_as(program, 1, &config, &[("cluster.secret", SECRET)])
+    };
+    let nodes: Vec<Broker> = data.iter().enumerate().map(begin).collect();
+    let nodes: Vec<Broker> = nodes.into_iter().map(Broker::until_ready).collect();
+    if !addresses.is_empty() {
+        until_served(&nodes);
+    }
+    nodes
 }
 
 fn publish(publisher: &mut Client, topic: &str, text: &str, is_retained: bool) {
@@ -46,11 +65,12 @@ fn publish(publisher: &mut Client, topic: &str, text: &str, is_retained: bool) {
     assert!(matches!(answer.packet(), Packet::PubAck(ack) if !ack.reason.is_error()), "{answer:?}");
 }
 
-/// Some of it is in the key-value base, some in the log only.
-fn record() {
-    let address = free_address();
-    let broker = node(address, &[address], ENDLESS, SECRET);
-    for (version, id) in [(V5, "five"), (V311, "three")] {
+/// Has the released broker fill the directories, with a restart in between, and end so.
+fn record(data: &[PathBuf], addresses: &[SocketAddr], end: fn(Broker) -> Crashed) {
+    let program = released().expect("the broker that is to leave them");
+    let nodes = start(&program, data, addresses);
+    let broker = &nodes[0];
+    for (version, id) in SESSIONS {
         let (mut client, _) = Client::connect_with(broker.tcp(), &endless(version, id));
         client.subscribe("q/#", ExactlyOnce);
         client.disconnect();
@@ -59,44 +79,62 @@ fn record() {
     publish(&mut publisher, "q/1", "in the base", false);
     publish(&mut publisher, "r/1", "retained in the base", true);
     publish(&mut publisher, "r/cleared", "for a while", true);
-    let broker = broker.stop().restart();
-    let mut publisher = Client::connect(broker.tcp(), V5, "publisher");
+    nodes.into_iter().for_each(|node| _ = node.terminate());
+    let nodes = start(&program, data, addresses);
+    let mut publisher = Client::connect(nodes[0].tcp(), V5, "publisher");
     publish(&mut publisher, "q/2", "in the log", false);
     assert_eq!(publisher.publish_exactly_once("q/3", b"exactly once"), Reason::SUCCESS);
     publish(&mut publisher, "r/2", "retained in the log", true);
     publish(&mut publisher, "r/cleared", "", true);
-    let crashed = broker.crash();
-    let _ = std::fs::remove_dir_all(recorded());
-    copy(&crashed.dir.join("data"), &recorded());
-    std::fs::remove_file(recorded().join("LOCK")).expect("a node locks its directory");
-    drop_unwritten(&recorded().join("wal"));
+    nodes.into_iter().for_each(|node| _ = end(node));
 }
 
-/// Log files have megabytes of zeros for what is still to be written.
-fn drop_unwritten(wal: &Path) {
-    for entry in std::fs::read_dir(wal).expect("a log").map(|entry| entry.expect("a file").path()) {
-        let bytes = std::fs::read(&entry).expect("a file");
-        let written = bytes.iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1).next_multiple_of(4096);
-        std::fs::write(&entry, &bytes[..written.min(bytes.len())]).expect("a file");
+/// An archive with the directories of so many nodes, which ended so.
+fn open_archive(name: &str, nodes: u16, end: fn(Broker) -> Crashed) {
+    let data = |dir: &Path| (0..nodes).map(|node| dir.join(node.to_string())).collect::<Vec<_>>();
+    let members = 0..if nodes > 1 { nodes } else { 0 };
+    if std::env::var_os("BIFRO_RECORD").is_some() {
+        let dir = fresh_dir("recording");
+        // Nodes remember these addresses, so no test may have them.
+        let addresses: Vec<_> = members.clone().map(|node| ([127, 0, 0, 1], 19_700 + 3 * node).into()).collect();
+        record(&data(&dir), &addresses, end);
+        run(Command::new("tar").args(["--exclude=LOCK", "-czSf"]).arg(fixture(name)).arg(".").current_dir(&dir));
     }
+    let dir = fresh_dir("recorded");
+    run(Command::new("tar").arg("-xzf").arg(fixture(name)).current_dir(&dir));
+    check(&data(&dir), &members.map(|_| free_address()).collect::<Vec<_>>());
+    std::fs::remove_dir_all(dir).expect("the directory is ours");
 }
 
 #[test]
-fn a_recorded_directory_of_a_node_is_read_with_all_that_is_in_it() {
-    if std::env::var_os("BIFRO_RECORD").is_some() {
-        record();
-    }
-    let (dir, address) = (fresh_dir("recorded"), free_address());
-    copy(&recorded(), &dir.join("data"));
-    let admin = "[admin]\nbind = \"127.0.0.1:0\"\n[log]\nformat = \"json\"\n";
-    let listener = "[[listener]]\nprotocol = \"tcp\"\nbind = \"127.0.0.1:0\"\n";
-    let config = format!("{admin}{listener}{}", table(address, &[address], ENDLESS));
-    std::fs::write(dir.join("node.toml"), config).expect("a configuration");
-    std::fs::write(dir.join("cluster.secret"), SECRET).expect("a secret");
-    let broker = Broker::start_in(1, dir);
-    assert_eq!(broker.metric("bifro_retained_messages"), 2.0);
-    let sessions = [(V5, "five"), (V311, "three")];
-    let mut clients = sessions.map(|(version, id)| {
+fn a_node_that_stood_alone_and_was_stopped_has_everything() {
+    open_archive("single-stopped.tar.gz", 1, Broker::stop);
+}
+
+#[test]
+fn a_node_that_stood_alone_and_was_killed_has_everything() {
+    open_archive("single-killed.tar.gz", 1, Broker::crash);
+}
+
+#[test]
+fn three_nodes_that_were_killed_have_everything() {
+    open_archive("cluster-killed.tar.gz", 3, Broker::crash);
+}
+
+#[test]
+fn the_only_node_of_a_cluster_that_was_killed_has_everything() {
+    let dir = fresh_dir("recorded");
+    run(Command::new("cp").arg("-a").arg(fixture("data")).arg(&dir));
+    check(&[dir.join("data")], &[free_address()]);
+    std::fs::remove_dir_all(dir).expect("the directory is ours");
+}
+
+/// What each recording must hold.
+fn check(data: &[PathBuf], addresses: &[SocketAddr]) {
+    let nodes = start(&binaries().join("bifro-uring"), data, addresses);
+    nodes.iter().for_each(|node| assert_eq!(node.metric("bifro_retained_messages"), 2.0));
+    let broker = nodes.last().expect("one at least");
+    let mut clients = SESSIONS.map(|(version, id)| {
         let (mut client, connack) = Client::connect_with(broker.tcp(), &endless(version, id));
         assert!(matches!(connack.packet(), Packet::ConnAck(ack) if ack.session_present), "{id}");
         let texts: Vec<String> = client.recv_publishes(3).iter().map(payload).collect();

@@ -1,0 +1,80 @@
+//! The broker of the release before this one, and clusters of it.
+//!
+//! `BIFRO_RELEASED` names the older broker, as a binary or packed with xz; without it the tests look for `shared/released/*-bifro-uring.xz` beside the checkout. To make one:
+//! ```sh
+//! git worktree add ../released 91fbade && cargo build --release --manifest-path ../released/Cargo.toml --bin bifro-uring
+//! BIFRO_RELEASED=../released/target/release/bifro-uring cargo test -p bifro-tests --test cluster upgrade
+//! ```
+
+use crate::cluster::{LONG_QUEUES, SECRET, free_address, table, wait_for};
+use crate::process::fresh_dir;
+use crate::{Broker, PATIENCE};
+use std::fs::File;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+/// The broker of the release before; none: there is none here, which has been said.
+///
+/// # Panics
+/// If it cannot be unpacked.
+pub fn released() -> Option<PathBuf> {
+    let named = std::env::var_os("BIFRO_RELEASED").map(PathBuf::from);
+    let beside = || {
+        let above = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().map(|dir| dir.join("shared/released"));
+        let found = above.filter_map(|dir| std::fs::read_dir(dir).ok()).flatten().filter_map(Result::ok);
+        found.map(|entry| entry.path()).find(|path| path.to_string_lossy().ends_with("-bifro-uring.xz"))
+    };
+    let Some(path) = named.or_else(beside) else {
+        eprintln!(
+            "SKIPPED: no broker of an earlier release; BIFRO_RELEASED names one, and tests/src/release.rs says how to make it"
+        );
+        return None;
+    };
+    if path.extension().is_none_or(|extension| extension != "xz") {
+        return Some(std::path::absolute(path).expect("a path"));
+    }
+    let program = fresh_dir("released").join("bifro-uring");
+    let unpacked = File::create(&program).expect("a file");
+    let status = Command::new("xz").arg("-dc").arg(&path).stdout(unpacked).status().expect("xz runs");
+    assert!(status.success(), "{} cannot be unpacked", path.display());
+    assert!(Command::new("chmod").arg("+x").arg(&program).status().expect("chmod runs").success());
+    Some(program)
+}
+
+/// A cluster of three nodes that run this program.
+pub fn three(program: &Path) -> Vec<Broker> {
+    let bind: Vec<SocketAddr> = (0..3).map(|_| free_address()).collect();
+    let begin = |&here: &SocketAddr| {
+        let listener = "[[listener]]\nprotocol = \"tcp\"\nbind = \"127.0.0.1:0\"\n";
+        let config = format!("{listener}{}", table(here, &bind[..1], LONG_QUEUES));
+        Broker::begin_as(program, 1, &config, &[("cluster.secret", SECRET)])
+    };
+    let nodes: Vec<Broker> = bind.iter().map(begin).collect();
+    let nodes: Vec<Broker> = nodes.into_iter().map(Broker::until_ready).collect();
+    until_served(&nodes);
+    nodes
+}
+
+/// Waits until all know each other, and every range has a leader and its replicas. How many ranges there are the first release has decided.
+///
+/// # Panics
+/// If that takes too long.
+pub fn until_served(nodes: &[Broker]) {
+    nodes.iter().for_each(|node| _ = wait_for(node, &vec!["alive"; nodes.len()]));
+    let (start, mut since) = (Instant::now(), None);
+    loop {
+        let sum = |name: &str| nodes.iter().map(|node| node.metric(name)).sum::<f64>();
+        let lacking = ["bifro_ranges_unled", "bifro_ranges_moving", "bifro_nodes_unheard"].map(sum);
+        if lacking != [0.0; 3] {
+            since = None;
+        } else if since.get_or_insert_with(Instant::now).elapsed() > Duration::from_millis(300) {
+            // A leader looks at once where its range's replicas belong, when it hears of a node.
+            return;
+        }
+        assert!(start.elapsed() < 3 * PATIENCE, "unled, moving, unheard: {lacking:?}");
+        sleep(Duration::from_millis(50));
+    }
+}
