@@ -19,6 +19,10 @@ const LEISURE: Pace = Pace { round: Duration::from_secs(60), step: Duration::fro
 /// The same while there is no space for new messages.
 const HASTE: Pace = Pace { round: Duration::from_secs(5), step: Duration::from_millis(50) };
 
+/// While all overlays together have less than one in so many of their limits, a range may exceed its own. Each of hundreds has room for a few large
+/// messages only, and a busy one among idle ones would write to the base what is consumed a moment later.
+const LENT_SHARE: usize = 8;
+
 struct Pace {
     round: Duration,
     step: Duration,
@@ -51,8 +55,10 @@ impl Host {
             self.go_round(now);
         }
         for id in std::mem::take(&mut self.swollen) {
+            let has_room =
+                self.overlay_bytes() < self.kv.limits().overlay_bytes.saturating_mul(self.ranges.len() / LENT_SHARE);
             let Some(range) = self.ranges.get_mut(&id) else { continue };
-            if !range.wants_checkpoint() {
+            if !range.wants_checkpoint() || has_room && !range.is_pinning && !range.is_resting {
                 continue;
             }
             if range.checkpoint_at > now {

@@ -277,9 +277,12 @@ impl Host {
 
     /// Bytes that have been recorded and are not in the base yet, roughly.
     pub fn held_bytes(&mut self) -> u64 {
-        let count = || self.ranges.values().map(|range| range.space.overlay_bytes()).sum();
         let waiting = self.unproposed.iter().filter_map(|id| self.ranges.get(id)).map(HostedRange::waiting_bytes);
-        (*self.overlay_bytes.get_or_insert_with(count) + waiting.sum::<usize>()) as u64
+        (waiting.sum::<usize>() + self.overlay_bytes()) as u64
+    }
+
+    pub(super) fn overlay_bytes(&mut self) -> usize {
+        *self.overlay_bytes.get_or_insert_with(|| self.ranges.values().map(|range| range.space.overlay_bytes()).sum())
     }
 
     /// When [`Host::poll`] wants to be called next, whatever happens.

@@ -47,6 +47,10 @@ fn wake() -> Wake {
 
 impl Rig {
     fn open(dir: &tempfile::TempDir, config: StoreConfig) -> Self {
+        Self::with_ranges(dir, config, 2)
+    }
+
+    fn with_ranges(dir: &tempfile::TempDir, config: StoreConfig, ranges: u64) -> Self {
         let fatal = Arc::new(AtomicUsize::new(0));
         let count = fatal.clone();
         let hook: Fatal = Arc::new(move |_| {
@@ -56,11 +60,11 @@ impl Rig {
         let cluster = dir.alone(2).expect("a cluster of its own");
         let node = Node::open(dir, cluster, config, hook.clone()).expect("a usable directory");
         let now = Instant::from_micros(1_000_000);
-        let alone = [A, B].map(|range| (range, Membership::single(node.genesis().node)));
+        let alone = (1..=ranges).map(|range| (RangeId(range), Membership::single(node.genesis().node)));
         let mut host = Host::open(&node, alone, wake(), hook, now).expect("replicas as they were left");
         host.recover(&node, now);
         let leads = host.take_changes().iter().filter(|change| matches!(change, Change::Leads { .. })).count();
-        assert_eq!(leads, 2, "a range with one voter is led once it is recovered");
+        assert_eq!(leads as u64, ranges, "a range with one voter is led once it is recovered");
         Self { host, node, fatal, now }
     }
 

@@ -145,6 +145,11 @@ impl KvShard {
         self.lane.done.is_empty()
     }
 
+    /// Those of each space.
+    pub const fn limits(&self) -> &SpaceLimits {
+        &self.limits
+    }
+
     /// Its figures.
     pub fn metrics(&self) -> Arc<KvMetrics> {
         self.metrics.clone()

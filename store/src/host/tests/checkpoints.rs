@@ -43,3 +43,19 @@ fn a_node_short_of_space_makes_checkpoints_at_once() {
     pass(&mut rig, Duration::from_secs(6));
     rig.turn_until(|rig| figure(rig, "kv_checkpoints") == 1);
 }
+
+#[test]
+fn a_busy_range_has_a_part_of_the_memory_that_idle_ones_do_not_use() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let space = SpaceLimits { overlay_bytes: 10_000, ..SpaceLimits::default() };
+    let mut rig = Rig::with_ranges(&dir, StoreConfig { space, ..config() }, 64);
+    for key in 0..7 {
+        let gate = rig.record(A, &[key], Some(&[0; 10_000]));
+        rig.wait(A, gate);
+    }
+    assert!(!rig.host.ranges[&A].space.is_checkpointing() && figure(&rig, "kv_checkpoints") == 0);
+    assert!((70_000..80_000).contains(&rig.host.held_bytes()));
+    rig.record(A, b"more", Some(&[0; 10_000]));
+    rig.turn_until(|rig| figure(rig, "kv_checkpoints") == 1);
+    assert_eq!(rig.host.held_bytes(), 0);
+}

@@ -20,7 +20,7 @@ const TICK: Duration = Duration::from_millis(2);
 pub(super) struct Seat {
     pub(super) host: Host,
     /// Dropped after the host.
-    node: Node,
+    _node: Node,
     is_ready: bool,
     pub(super) loaded: Records,
     /// What was acknowledged when its reign began.
@@ -84,7 +84,7 @@ impl Cluster {
         let mut host = Host::open(&node, ranges, super::wake(), fatal, self.now).expect("replicas as they were left");
         host.recover(&node, self.now);
         let (loaded, expected, held, lost) = Default::default();
-        self.seats[at] = Some(Seat { host, node, is_ready: false, loaded, expected, held, lost });
+        self.seats[at] = Some(Seat { host, _node: node, is_ready: false, loaded, expected, held, lost });
     }
 
     /// What the directory holds is what a crash leaves: nothing is ended in order.
