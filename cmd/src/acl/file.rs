@@ -12,6 +12,7 @@
 //! Rules are found by the names of whom they are for and by topic (`index.rs`), so that files with a section per tenant, user or device
 //! stay fast.
 
+use super::doubts::doubt;
 use super::index::{Names, RuleIndex};
 use crate::auth::LoadError;
 use crate::auth::grant::PATTERN_LIMITS;
@@ -27,6 +28,9 @@ const FILE_BYTES_MAX: usize = 16 << 20;
 
 /// Most rules.
 const RULES_MAX: usize = 100_000;
+
+/// Rules of a file that are warned of.
+const DOUBTS_MAX: usize = 20;
 
 /// One rule of the file.
 #[derive(Debug, PartialEq, Eq)]
@@ -73,6 +77,10 @@ impl RuleFile {
                 ));
             }
             file.push(rule);
+        }
+        let doubts = file.rules.iter().filter_map(|one| Some((one.line, doubt(one.names(), &one.rule.pattern)?)));
+        for (line, why) in doubts.take(DOUBTS_MAX) {
+            tracing::warn!("{}:{line}: this rule may never apply: {why}", path.display());
         }
         Ok(file)
     }
@@ -139,7 +147,11 @@ impl Network {
         let address: IpAddr = address.parse().ok()?;
         let bits = if address.is_ipv4() { 32 } else { 128 };
         let prefix = prefix.map_or(Some(bits), |prefix| prefix.parse().ok().filter(|prefix| *prefix <= bits))?;
-        Some(Self { address, prefix })
+        Some(match address.to_canonical() {
+            // Clients' addresses are compared in this form.
+            plain if plain != address && prefix >= 96 => Self { address: plain, prefix: prefix - 96 },
+            _ => Self { address, prefix },
+        })
     }
 
     fn contains(&self, peer: IpAddr) -> bool {
@@ -178,7 +190,7 @@ fn parse_rule(line: &str) -> Result<FileRule, String> {
     for word in words {
         let Some((name, value)) = word.split_once('=') else {
             return Err(format!(
-                "expected `user=`, `client=`, `tenant=` or `peer=`, found {word:?}; quote topics with blanks"
+                "expected `user=`, `client=`, `tenant=` or `peer=`, found {word:?}; quote topics with blanks, and give comments lines of their own"
             ));
         };
         let field = match name {
@@ -254,6 +266,7 @@ mod tests {
         assert!(all.contains(IpAddr::from([1, 2, 3, 4])));
         assert!(all.contains("::ffff:1.2.3.4".parse().expect("valid")), "a mapped address is the one it maps");
         assert!(!all.contains("2001:db8::1".parse().expect("valid")));
+        assert_eq!(Network::parse("::ffff:10.0.0.0/104"), Network::parse("10.0.0.0/8"));
         let one = Network::parse("::1").expect("valid");
         assert!(one.contains("::1".parse().expect("valid")));
         assert!(!one.contains("::2".parse().expect("valid")));

@@ -11,6 +11,7 @@
 //! is read literally: `#` is everything. A name that cannot safely stand in a pattern makes an allow void and a deny wider, see
 //! `pattern`.
 
+mod doubts;
 mod file;
 mod index;
 mod pattern;

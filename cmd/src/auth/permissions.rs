@@ -68,14 +68,27 @@ impl Permission {
             PermissionAction::Subscribe => Some(Action::Subscribe),
             PermissionAction::All => None,
         };
-        // With "eq" the rule is about this very filter, and nobody can publish to one that has wildcards.
-        match self.topic.strip_prefix("eq ") {
-            Some(filter) if effect == Effect::Allow && filter.contains(['+', '#']) => match action {
-                Some(Action::Publish) => Ok(()),
-                _ => push_rule(rules, effect, Some(Action::Subscribe), filter),
-            },
-            filter => push_rule(rules, effect, action, filter.unwrap_or(&self.topic)),
-        }
+        add(rules, effect, action, &self.topic)
+    }
+}
+
+/// Adds the rule for a topic as EMQX writes it.
+///
+/// # Errors
+/// What is wrong with the topic.
+pub(super) fn add(
+    rules: &mut Vec<Rule>,
+    effect: Effect,
+    action: Option<Action>,
+    topic: &str,
+) -> Result<(), &'static str> {
+    // With "eq" the rule is about this very filter, and nobody can publish to one that has wildcards.
+    match topic.strip_prefix("eq ") {
+        Some(filter) if effect == Effect::Allow && filter.contains(['+', '#']) => match action {
+            Some(Action::Publish) => Ok(()),
+            _ => push_rule(rules, effect, Some(Action::Subscribe), filter),
+        },
+        filter => push_rule(rules, effect, action, filter.unwrap_or(topic)),
     }
 }
 

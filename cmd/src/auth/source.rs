@@ -45,5 +45,9 @@ pub(crate) fn read_lines(path: &Path, bytes_max: usize) -> Result<Vec<(usize, St
     let text = read_text(path, bytes_max)?;
     let lines = text.lines().enumerate().map(|(index, line)| (index + 1, line.trim()));
     let telling = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
-    Ok(telling.map(|(number, line)| (number, line.to_owned())).collect())
+    let lines: Vec<_> = telling.map(|(number, line)| (number, line.to_owned())).collect();
+    if lines.is_empty() {
+        tracing::warn!("{} has no entries, so it admits nobody and allows nothing", path.display());
+    }
+    Ok(lines)
 }

@@ -136,7 +136,10 @@ impl<'t> Document<'t> {
             let span = error.span().unwrap_or_default();
             let key = self.key_at(&span).map_or_else(String::new, |entry| entry.path.clone());
             let line = (!span.is_empty()).then(|| line_of(self.text, span.start));
-            ConfigError { file: self.file.clone(), line, key, problem: error.message().to_owned() }.into()
+            // The library repeats the value, and those of headers are secrets.
+            let problem =
+                if key.contains(".headers") { "write headers = { Name = \"value\" }" } else { error.message() };
+            ConfigError { file: self.file.clone(), line, key, problem: problem.to_owned() }.into()
         })
     }
 

@@ -5,7 +5,7 @@
 
 use super::keys::Claims;
 use crate::auth::config::JwtConfig;
-use crate::auth::grant::{close_rules, push_rule};
+use crate::auth::grant::close_rules;
 use crate::auth::name::{check_tenant, check_user};
 use crate::auth::permissions::{self, Permission};
 use bifro_core::plugin::{Action, AuthRequest, Effect, Grant, Rule};
@@ -140,7 +140,7 @@ fn rules(acl: &Value) -> Result<Vec<Rule>, String> {
         for pattern in patterns {
             let pattern =
                 pattern.as_str().ok_or_else(|| format!("a topic of its permissions {name:?} is no string"))?;
-            push_rule(&mut rules, Effect::Allow, action, pattern)?;
+            permissions::add(&mut rules, Effect::Allow, action, pattern)?;
         }
     }
     close_rules(&mut rules);

@@ -120,6 +120,15 @@ impl KeySet {
             let problem = format!("a secret of {} bytes is too short; use {SECRET_BYTES_MIN} or more", secret.len());
             return Err(LoadError::content(path, problem));
         }
+        let text = String::from_utf8_lossy(&secret);
+        if ["PUBLIC KEY-----", "CERTIFICATE-----", "\"kty\""].iter().any(|mark| text.contains(mark)) {
+            let problem =
+                "is no secret: whoever knows this key could make tokens; name it as public_key_file or jwks_file";
+            return Err(LoadError::content(path, problem));
+        }
+        if secret.is_ascii() && (secret.trim_ascii() != secret || secret.contains(&b'\n')) {
+            tracing::warn!("{}:1: blanks at its ends and further lines count as part of the secret", path.display());
+        }
         Ok(Self::of(KeyKind::Secret, DecodingKey::from_secret(&secret)))
     }
 
@@ -154,9 +163,15 @@ impl KeySet {
         if raw.keys.len() > KEYS_MAX {
             return Err(format!("{} keys, but {KEYS_MAX} are possible at most", raw.keys.len()));
         }
-        let keys: Vec<_> = raw.keys.into_iter().filter_map(|key| from_jwk(key, is_private)).collect();
+        let (mut keys, mut problems) = (Vec::new(), String::new());
+        for (at, key) in raw.keys.into_iter().enumerate() {
+            match from_jwk(key, is_private) {
+                Ok(key) => keys.push(key),
+                Err(problem) => problems += &format!("; keys[{at}] {problem}"),
+            }
+        }
         if keys.is_empty() {
-            return Err("no key in it that can verify tokens".to_owned());
+            return Err(format!("no key in it that can verify tokens{problems}"));
         }
         Ok(Self { keys })
     }
@@ -214,13 +229,18 @@ fn signature_only(algorithm: Algorithm) -> Validation {
     validation
 }
 
-fn from_jwk(value: Value, is_private: bool) -> Option<VerifyingKey> {
-    let jwk: Jwk = serde_json::from_value(value).ok()?;
+/// # Errors
+/// Why the key is left out.
+fn from_jwk(value: Value, is_private: bool) -> Result<VerifyingKey, &'static str> {
+    let unknown = "needs a known alg, and as strings kty RSA with n and e, EC with crv, x and y, OKP with crv and x, or oct with k";
+    let jwk: Jwk = serde_json::from_value(value).map_err(|_| unknown)?;
     if matches!(jwk.common.public_key_use, Some(PublicKeyUse::Encryption)) {
-        return None;
+        return Err("is for encryption");
     }
     let algorithm = match jwk.common.key_algorithm {
-        Some(algorithm) => Some(Algorithm::from_str(&algorithm.to_string()).ok()?),
+        Some(algorithm) => {
+            Some(Algorithm::from_str(&algorithm.to_string()).map_err(|_| "has an alg that does not sign")?)
+        }
         None => None,
     };
     let kind = match &jwk.algorithm {
@@ -230,11 +250,12 @@ fn from_jwk(value: Value, is_private: bool) -> Option<VerifyingKey> {
         AlgorithmParameters::OctetKeyPair(_) => KeyKind::Edwards,
     };
     if let AlgorithmParameters::OctetKey(secret) = &jwk.algorithm {
-        let secret = URL_SAFE_NO_PAD.decode(&secret.value).ok().filter(|secret| is_private && !secret.is_empty())?;
+        let secret = URL_SAFE_NO_PAD.decode(&secret.value).ok().filter(|secret| is_private && !secret.is_empty());
+        let secret = secret.ok_or("is a secret, which must be Base64url and come from a file")?;
         check_length(&secret, jwk.common.key_id.as_deref());
     }
-    let key = DecodingKey::from_jwk(&jwk).ok()?;
-    Some(VerifyingKey { id: jwk.common.key_id, kind, algorithm, key })
+    let key = DecodingKey::from_jwk(&jwk).map_err(|_| "has a value that is not Base64url without padding")?;
+    Ok(VerifyingKey { id: jwk.common.key_id, kind, algorithm, key })
 }
 
 /// A short secret is used all the same, since tokens are made with it, and the operator is told.

@@ -357,8 +357,12 @@ fn unusable_keys_are_refused_at_load() {
     let file = |content: &str| TempFile::new(content);
     let short = file("short");
     assert!(load(format!("secret_file = '{}'", short.path().display())).contains("too short"));
+    let public = file("-----BEGIN PUBLIC KEY-----\nAAAA\n-----END PUBLIC KEY-----\n");
+    assert!(load(format!("secret_file = '{}'", public.path().display())).contains("is no secret"));
     let private = file("-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n");
     assert!(load(format!("public_key_file = '{}'", private.path().display())).contains("private key"));
+    let misspelt = file(r#"{"keys": [{"kty": "rsa", "n": "AQAB", "e": "AQAB"}]}"#);
+    assert!(load(format!("jwks_file = '{}'", misspelt.path().display())).contains("keys[0] needs"));
     let garbage = file("garbage");
     assert!(load(format!("public_key_file = '{}'", garbage.path().display())).contains("no PEM public key"));
     assert!(load(format!("jwks_file = '{}'", garbage.path().display())).contains("not a JSON Web Key Set"));

@@ -1,0 +1,53 @@
+//! Rules that are well-formed, and hardly mean what they say. A `deny` among them leaves a door open, so they are warned of; names and topics may
+//! be anything, so they are not refused.
+
+use super::index::Names;
+
+/// Why a rule for these names, tenant, user and client, may never apply.
+pub(super) fn doubt(names: Names<'_>, pattern: &str) -> Option<&'static str> {
+    let [_, user, _] = names;
+    let names = || names.into_iter().flatten();
+    let texts = || names().chain([pattern]);
+    let is_invisible = |sign| matches!(sign, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}');
+    Some(if ["user=", "client=", "tenant=", "peer="].iter().any(|name| pattern.starts_with(name)) {
+        "its last word is taken for the topic filter; end it with `#` for all topics"
+    } else if pattern.contains("${") {
+        "`${…}` is taken literally; write %c for the client id and %u for the user"
+    } else if pattern.starts_with("$share/") || pattern.starts_with("$oshare/") {
+        "shared subscriptions are judged by the filter behind the group's name; leave out the prefix"
+    } else if texts().any(|text| text.starts_with(['\'', '‘', '“', '„', '”'])) {
+        "these quotes count as part of the word; write straight double quotes"
+    } else if texts().any(|text| text.contains(is_invisible)) {
+        "it has an invisible character; type it anew"
+    } else if names().any(|name| name.contains(',') && !name.contains('=')) {
+        "a comma counts as part of the name; write a rule for each"
+    } else if user.is_some_and(|user| user.matches('/').count() == 1) {
+        "who logs in as acme/alice is `tenant=acme user=alice`"
+    } else {
+        return None;
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slips_are_named_and_ordinary_rules_are_not() {
+        for (user, pattern, expected) in [
+            (None, "user=al", "last word"),
+            (None, "s/${username}/#", "%u"),
+            (None, "$share/#", "prefix"),
+            (Some("'al'"), "#", "quotes"),
+            (None, "“a”", "quotes"),
+            (Some("al\u{200b}"), "#", "invisible"),
+            (Some("al,bo"), "#", "comma"),
+            (Some("acme/al"), "#", "tenant=acme"),
+        ] {
+            assert!(doubt([None, user, None], pattern).is_some_and(|said| said.contains(expected)), "{expected}");
+        }
+        for user in ["", "o'neill", "CN=al,O=acme", "spiffe://acme/al"] {
+            assert_eq!(doubt([Some("acme"), Some(user), Some("a/b")], "$SYS/%u/a,b/#"), None, "{user}");
+        }
+    }
+}
