@@ -3,6 +3,7 @@
 
 use crate::client::Client;
 use crate::message::QoS;
+use crate::tenant::TenantName;
 use alloc::boxed::Box;
 use core::net::SocketAddr;
 
@@ -208,6 +209,8 @@ pub struct Event {
     pub client: Option<Client>,
     /// Whom it concerns before that.
     pub stranger: Option<Box<Stranger>>,
+    /// The tenant, where no single client is known.
+    pub tenant: Option<TenantName>,
     /// The key that has decided, where one has.
     pub setting: Option<&'static Setting>,
     /// Topic or filter, where there is one.
@@ -227,6 +230,7 @@ impl Event {
             kind,
             client: client.cloned(),
             stranger: None,
+            tenant: None,
             setting: None,
             topic: None,
             qos: None,
@@ -240,6 +244,18 @@ impl Event {
     pub fn by(mut self, stranger: Stranger) -> Self {
         self.stranger = Some(Box::new(stranger));
         self
+    }
+
+    /// About a tenant, where no single client is known.
+    #[must_use]
+    pub fn in_tenant(mut self, tenant: &TenantName) -> Self {
+        self.tenant = Some(tenant.clone());
+        self
+    }
+
+    /// The tenant that it concerns.
+    pub fn tenant(&self) -> Option<&str> {
+        self.client.as_ref().map(|client| &*client.tenant).or(self.tenant.as_deref())
     }
 
     /// With the key that has decided.

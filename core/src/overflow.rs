@@ -1,6 +1,7 @@
 //! What operators hear of a session's queue that is full and drops messages: one line when that begins, one when it is over, with how many they were.
 
-use crate::settings::TenantSettings;
+use crate::event::Setting;
+use crate::settings::{Resource, TenantSettings};
 use alloc::boxed::Box;
 use alloc::format;
 use core::fmt;
@@ -19,6 +20,16 @@ pub enum QueueLimit {
 }
 
 impl QueueLimit {
+    /// Its key.
+    pub const fn setting(self) -> &'static Setting {
+        match self {
+            Self::Messages(_) => &Setting::Tenant("inbox_messages_max"),
+            Self::Bytes(_) => &Setting::Tenant("inbox_bytes_max"),
+            Self::Memory => &Setting::Node("node.memory_budget_mib"),
+            Self::TenantSpace => Resource::TotalPersistentSessionSpaceBytes.setting(),
+        }
+    }
+
     /// The limit at which a queue of so many messages and bytes is, with `more` bytes; none if there is room.
     pub const fn reached(settings: &TenantSettings, messages: usize, bytes: u64, more: u64) -> Option<Self> {
         if messages >= settings.inbox_messages_max as usize {

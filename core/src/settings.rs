@@ -1,8 +1,9 @@
 //! Per-tenant settings (BifroMQ's `Setting` enum, with saner defaults) and resource quotas (its 21 resource types).
 
+use crate::event::Setting;
 use crate::time::Instant;
 use alloc::string::String;
-use core::sync::atomic::{AtomicU64, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use serde::{Deserialize, Serialize};
 
 /// To whom a session belongs, within its tenant.
@@ -203,6 +204,11 @@ macro_rules! resources {
             /// The key in `[tenant.NAME.quota]`, also the metric's label.
             pub const fn key(self) -> &'static str { match self { $(Self::$variant => stringify!($key)),* } }
 
+            /// The key, as events name it.
+            pub const fn setting(self) -> &'static Setting {
+                match self { $(Self::$variant => &Setting::Tenant(concat!("quota.", stringify!($key)))),* }
+            }
+
             /// Whether the limit is per second rather than on a level.
             pub const fn is_rate(self) -> bool { match self { $(Self::$variant => $rate),* } }
         }
@@ -277,6 +283,8 @@ pub struct Quota {
     used: [AtomicU64; RESOURCES],
     /// The second a rate's count belongs to.
     second: [AtomicU64; RESOURCES],
+    /// See [`Quota::take_refusal`].
+    has_refused: [AtomicBool; RESOURCES],
 }
 
 impl Quota {
@@ -285,6 +293,7 @@ impl Quota {
         let quota = Self {
             limits: [const { AtomicU64::new(0) }; RESOURCES],
             used: [const { AtomicU64::new(0) }; RESOURCES],
+            has_refused: [const { AtomicBool::new(false) }; RESOURCES],
             second: [const { AtomicU64::new(0) }; RESOURCES],
         };
         quota.set_limits(limits);
@@ -318,7 +327,19 @@ impl Quota {
         if !admitted {
             used.fetch_sub(amount, Ordering::Relaxed);
         }
+        self.note(resource, admitted)
+    }
+
+    fn note(&self, resource: Resource, admitted: bool) -> bool {
+        if !admitted {
+            self.has_refused[resource.index()].store(true, Ordering::Relaxed);
+        }
         admitted
+    }
+
+    /// The key of the one among these that has said no since it was last asked for: for the log of whoever only hears that some limit was reached.
+    pub fn take_refusal(&self, among: &[Resource]) -> Option<&'static Setting> {
+        among.iter().find(|one| self.has_refused[one.index()].swap(false, Ordering::Relaxed)).map(|one| one.setting())
     }
 
     /// Counts `held` instead of `counted` of a level, whatever the limit says: for what can only be measured afterwards.
@@ -349,7 +370,7 @@ impl Quota {
         if second.swap(now.as_unix_secs(), Ordering::Relaxed) != now.as_unix_secs() {
             used.store(0, Ordering::Relaxed);
         }
-        used.fetch_add(amount, Ordering::Relaxed).saturating_add(amount) <= limit
+        self.note(resource, used.fetch_add(amount, Ordering::Relaxed).saturating_add(amount) <= limit)
     }
 }
 

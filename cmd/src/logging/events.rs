@@ -107,7 +107,6 @@ const fn default_level(kind: EventKind) -> LogLevel {
         | E::ListenerPaused => LogLevel::Warn,
         E::PingReq
         | E::Probed
-        | E::Discard
         | E::WillDisted
         | E::PubAcked
         | E::PubReced
@@ -119,10 +118,6 @@ const fn default_level(kind: EventKind) -> LogLevel {
         | E::Confirmed
         | E::SubAcked
         | E::UnsubAcked
-        | E::OversizePacketDropped
-        | E::GroupFanoutThrottled
-        | E::PersistentFanoutThrottled
-        | E::PersistentFanoutBytesThrottled
         | E::MqttSessionStart
         | E::MqttSessionStop => LogLevel::Debug,
         _ => LogLevel::Info,
@@ -138,7 +133,7 @@ fn shown(text: &str) -> &str {
 
 /// A user name that nobody has confirmed. JSON Web Tokens come as user names, too, and are secrets.
 fn shown_claim(user: &str) -> &str {
-    if user.starts_with("eyJ") { "(a token)" } else { shown(user) }
+    if user.contains("eyJ") && user.contains('.') || user.starts_with("eyJ") { "(a token)" } else { shown(user) }
 }
 
 /// What a line says.
@@ -160,7 +155,7 @@ impl<'e> Line<'e> {
         let claims = stranger.and_then(|stranger| stranger.user.as_deref());
         Self {
             event,
-            tenant: client.map(|client| &*client.tenant),
+            tenant: event.tenant(),
             client_id: client.map(|client| &*client.client_id).or(claimed).map(shown),
             user: client.map(|client| shown(&client.user)).or(claims.map(shown_claim)),
             peer: client.map_or_else(|| stranger?.peer, |client| client.peer.map(SocketAddr::from)),

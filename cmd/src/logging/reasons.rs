@@ -52,7 +52,7 @@ impl Reasons {
                 vec![format!("listener[{listener}].{key}")]
             }
             Setting::Tenant(key) => {
-                let own = event.client.as_ref().map(|client| format!("tenant.{}.{key}", client.tenant));
+                let own = event.tenant().map(|tenant| format!("tenant.{tenant}.{key}"));
                 own.into_iter().chain([format!("tenant_defaults.{key}")]).collect()
             }
         };

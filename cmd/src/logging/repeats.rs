@@ -1,7 +1,7 @@
 //! Which events get a line of their own, so that neither a client nor an outage floods the log.
 //!
 //! The first event of a kind about one client gets a line. Those that follow within [`WINDOW`] are counted, and one line tells how many there were.
-//! What concerns the node and not a client, such as an authentication service that does not answer, is one subject whoever meets it.
+//! What concerns the node and not a client, such as an authentication service that does not answer, is one subject for each tenant.
 
 use bifro_core::event::{Event, EventKind};
 use std::collections::HashMap;
@@ -58,15 +58,19 @@ impl Repeats {
         let most = if event.client.is_some() { CLIENTS_MAX } else { STRANGERS_MAX };
         let lines = self.lines[event.kind as usize];
         let new = |is_rest| Subject { kind: event.kind, until: now + WINDOW, count: 0, sample: None, is_rest };
-        let mut key = self.subject(event);
-        if !self.subjects.contains_key(&key) {
-            if lines < most {
+        // Beyond the limit each address has a line, so that a noisy one does not hide the others.
+        let peer = event.stranger.as_ref().and_then(|stranger| stranger.peer);
+        let by_address = peer.map(|peer| (self.hasher.hash_one((event.kind, peer.ip())), 2 * most));
+        let mut keys = [(self.subject(event), most)].into_iter().chain(by_address);
+        let key = match keys.find(|(key, most)| lines < *most || self.subjects.contains_key(key)) {
+            Some((key, _)) if !self.subjects.contains_key(&key) => {
                 self.lines[event.kind as usize] += 1;
                 self.subjects.insert(key, new(false));
                 return true;
             }
-            key = self.hasher.hash_one(event.kind);
-        }
+            Some((key, _)) => key,
+            None => self.hasher.hash_one(event.kind),
+        };
         let subject = self.subjects.entry(key).or_insert_with(|| new(true));
         subject.count += 1;
         subject.sample.get_or_insert_with(|| event.clone());
@@ -94,10 +98,10 @@ impl Repeats {
 
     fn subject(&self, event: &Event) -> u64 {
         let mut hasher = self.hasher.build_hasher();
-        event.kind.hash(&mut hasher);
+        (event.kind, event.setting, event.tenant()).hash(&mut hasher);
         match (&event.client, &event.stranger) {
             _ if concerns_node(event.kind) => event.detail.hash(&mut hasher),
-            (Some(client), _) => (&client.tenant, &client.user, &client.client_id).hash(&mut hasher),
+            (Some(client), _) => (&client.user, &client.client_id).hash(&mut hasher),
             (None, Some(stranger)) => match &stranger.client_id {
                 Some(client_id) => (client_id, &stranger.user).hash(&mut hasher),
                 None => (stranger.listener, stranger.peer.map(|peer| peer.ip())).hash(&mut hasher),
@@ -160,6 +164,19 @@ mod tests {
         let lines = (0..5_000).filter(|n| repeats.admit(start, &by(&n.to_string()))).count();
         assert_eq!(lines, STRANGERS_MAX as usize);
         assert_eq!(counts(repeats.due(start + WINDOW)), [5_000 - u64::from(STRANGERS_MAX)]);
+    }
+
+    #[test]
+    fn a_noisy_address_or_tenant_hides_no_other() {
+        let (mut repeats, start) = (Repeats::default(), Instant::now());
+        let from = |host: u8, n: u32| {
+            let (peer, client_id) = (Some(([10, 0, 0, host], 1).into()), Some(n.to_string().into()));
+            by("").by(Stranger { peer, client_id, ..Stranger::default() })
+        };
+        assert_eq!((0..500).filter(|&n| repeats.admit(start, &from(1, n))).count(), STRANGERS_MAX as usize + 1);
+        assert!(repeats.admit(start, &from(2, 500)));
+        let of = |tenant: &str| Event::of(EventKind::MsgRetainedError, None, "full").in_tenant(&tenant.into());
+        assert_eq!(["one", "one", "two"].map(|tenant| repeats.admit(start, &of(tenant))), [true, false, true]);
     }
 
     #[test]

@@ -6,11 +6,12 @@ use super::publish::Publisher;
 use super::shared::Offer;
 use bifro_core::client::Client;
 use bifro_core::delivered::Over;
-use bifro_core::event::{Event, EventKind};
+use bifro_core::event::{Event, EventKind, Setting};
 use bifro_core::ids::{ConnRef, NodeIdx, ReqId, Slot, TenantIdx};
 use bifro_core::message::Message;
 use bifro_core::plugin::AuthOutcome;
 use bifro_core::ports::{Attached, Completion, InboxMessage, Matches, PortError, Services};
+use bifro_core::settings::Resource;
 use bifro_core::time::Instant;
 use bifro_mqtt::packet::PacketId;
 use bifro_mqtt::reason::Reason;
@@ -60,7 +61,7 @@ pub(super) enum Awaited {
     /// A publish waits for a node to forget it.
     Forgotten { node: NodeIdx, publish: ReqId, over: Box<Over> },
     /// A retained message is being set.
-    Retain { publish: Option<ReqId>, message: Arc<Message>, client: Client },
+    Retain { tenant: TenantIdx, publish: Option<ReqId>, message: Arc<Message>, client: Client },
 }
 
 /// The services, and whether they have been asked for anything since they were last drained: most messages do not concern
@@ -111,6 +112,14 @@ impl<S: Services> Asked<S> {
         self.asked
     }
 }
+
+/// The quotas that can refuse a retained message.
+const RETAIN_QUOTAS: [Resource; 4] = [
+    Resource::TotalRetainTopics,
+    Resource::TotalRetainMessageSpaceBytes,
+    Resource::TotalRetainedMessagesPerSeconds,
+    Resource::TotalRetainedBytesPerSecond,
+];
 
 impl<S: Services> Broker<S> {
     /// Carries out what sessions and services have asked for, until nothing is left.
@@ -314,13 +323,23 @@ impl<S: Services> Broker<S> {
     }
 
     pub(super) fn handle_retain_set(&mut self, req: ReqId, result: Result<(), PortError>) {
-        let Some(Awaited::Retain { publish, message, client }) = self.requests.remove(&req) else { return };
+        let Some(Awaited::Retain { publish, message, client, tenant }) = self.requests.remove(&req) else { return };
         let (kind, detail) = match result {
+            Err(PortError::QuotaExceeded) => {
+                (EventKind::MsgRetainedError, "not retained: a limit is reached, or the disk is nearly full".into())
+            }
             Err(error) => (EventKind::MsgRetainedError, format!("not retained: {error:?}")),
             Ok(()) if message.payload().is_empty() => (EventKind::RetainMsgCleared, "retained message cleared".into()),
             Ok(()) => (EventKind::MsgRetained, format!("{} bytes retained", message.payload().len())),
         };
-        self.report(Event::of(kind, Some(&client), detail).on(message.topic()));
+        let setting = match result {
+            Err(PortError::QuotaExceeded) if self.budget.is_exhausted() => {
+                Some(&Setting::Node("node.memory_budget_mib"))
+            }
+            Err(PortError::QuotaExceeded) => self.tenants.ctx(tenant).quota.take_refusal(&RETAIN_QUOTAS),
+            _ => None,
+        };
+        self.report(Event { setting, ..Event::of(kind, Some(&client), detail).on(message.topic()) });
         if let Some(publish) = publish {
             if result.is_err() {
                 self.publishes.give_up_tries(publish);

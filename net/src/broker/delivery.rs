@@ -1,7 +1,7 @@
 //! Delivering a message to the subscribers that a shard has itself.
 
 use super::Broker;
-use bifro_core::event::DropReason;
+use bifro_core::event::{DropReason, Event, EventKind};
 use bifro_core::ids::{Slot, TenantIdx};
 use bifro_core::message::{Message, MessageView, QoS};
 use bifro_core::ports::{LivePlaces, Services};
@@ -100,7 +100,18 @@ impl<S: Services> Broker<S> {
     fn may_fan_out(&self, tenant: TenantIdx, view: &MessageView<'_>, subscribers: usize) -> bool {
         let bytes = ((view.topic.len() + view.payload.len()) * subscribers) as u64;
         let quota = &self.tenants.ctx(tenant).quota;
-        quota.spend(Resource::TotalTransientFanOutBytesPerSeconds, bytes, self.now)
+        let is_within = quota.spend(Resource::TotalTransientFanOutBytesPerSeconds, bytes, self.now);
+        if !is_within {
+            self.report_fan_out(tenant, view.topic);
+        }
+        is_within
+    }
+
+    #[cold]
+    fn report_fan_out(&self, tenant: TenantIdx, topic: &str) {
+        let detail = "a message is dropped for subscribers without a persistent session";
+        let event = Event::of(EventKind::OutOfTenantResource, None, detail).in_tenant(&self.tenants.ctx(tenant).name);
+        self.report(event.on(topic).because_of(Resource::TotalTransientFanOutBytesPerSeconds.setting()));
     }
 
     /// Delivers to one connection.

@@ -17,7 +17,7 @@ use super::completion::Awaited;
 use super::exactly_once::Exchange;
 use super::shared::is_all_here;
 use bifro_core::client::Client;
-use bifro_core::event::{Event, EventKind};
+use bifro_core::event::{Event, EventKind, Setting};
 use bifro_core::ids::{ReqId, Slot, TenantIdx};
 use bifro_core::inquiry::Holder;
 use bifro_core::message::{Message, MessageView, QoS};
@@ -248,8 +248,11 @@ impl<S: Services> Broker<S> {
             most => most,
         };
         if matches.groups.len() > most {
-            let detail = format!("more than {most} groups");
-            self.report(Event::of(EventKind::GroupFanoutThrottled, None, detail).on(message.topic()));
+            let detail = format!("{} shared groups do not get a message", matches.groups.len() - most);
+            let event = Event::of(EventKind::GroupFanoutThrottled, None, detail).on(message.topic());
+            self.report(
+                event.in_tenant(&self.tenants.ctx(tenant).name).because_of(&Setting::Tenant("group_fanout_max")),
+            );
         }
         for group in matches.groups.iter().take(most) {
             let is_ours = matches!(scope, Scope::Everywhere(_)) || is_all_here(group);
@@ -268,8 +271,9 @@ impl<S: Services> Broker<S> {
         publisher: &mut Publisher,
     ) {
         let inboxes = matches.inboxes.iter().map(|(_, places)| places.len() as u64).sum::<u64>();
-        if let Some((kind, detail)) = self.persistent_fanout_refused(tenant, message, inboxes) {
-            self.report(Event::of(kind, None, detail).on(message.topic()));
+        if let Some((kind, setting)) = self.persistent_fanout_refused(tenant, message, inboxes) {
+            let event = Event::of(kind, None, format!("a message for {inboxes} persistent sessions is refused"));
+            self.report(event.on(message.topic()).in_tenant(&self.tenants.ctx(tenant).name).because_of(setting));
             if let Some(part) = self.open_part(publisher) {
                 self.publish_part_done(part, Err(PortError::QuotaExceeded));
             }
@@ -295,26 +299,21 @@ impl<S: Services> Broker<S> {
         tenant: TenantIdx,
         message: &Message,
         inboxes: u64,
-    ) -> Option<(EventKind, String)> {
+    ) -> Option<(EventKind, &'static Setting)> {
         let ctx = self.tenants.ctx(tenant);
         let bytes = inboxes.saturating_mul(message.footprint_bytes() as u64);
         if self.budget.is_exhausted() {
-            return Some((EventKind::ServerBusy, "memory budget exhausted".into()));
+            return Some((EventKind::ServerBusy, &Setting::Node("node.memory_budget_mib")));
         }
         let (most, most_bytes) = (ctx.settings.persistent_fanout_max, ctx.settings.persistent_fanout_bytes_max);
         if most != 0 && inboxes > u64::from(most) {
-            return Some((
-                EventKind::PersistentFanoutThrottled,
-                format!("{inboxes} sessions, persistent_fanout_max {most}"),
-            ));
+            return Some((EventKind::PersistentFanoutThrottled, &Setting::Tenant("persistent_fanout_max")));
         }
         if most_bytes != 0 && bytes > most_bytes {
-            let detail = format!("{bytes} bytes, persistent_fanout_bytes_max {most_bytes}");
-            return Some((EventKind::PersistentFanoutBytesThrottled, detail));
+            return Some((EventKind::PersistentFanoutBytesThrottled, &Setting::Tenant("persistent_fanout_bytes_max")));
         }
         if !ctx.quota.spend(Resource::TotalPersistentFanOutBytesPerSeconds, bytes, self.now) {
-            let detail = Resource::TotalPersistentFanOutBytesPerSeconds.key().into();
-            return Some((EventKind::OutOfTenantResource, detail));
+            return Some((EventKind::OutOfTenantResource, Resource::TotalPersistentFanOutBytesPerSeconds.setting()));
         }
         None
     }
@@ -324,12 +323,11 @@ impl<S: Services> Broker<S> {
         let publish = self.open_part(publisher);
         let tenant = self.tenants.ctx(tenant).clone();
         let cleared = message.payload().is_empty();
+        let awaited = Awaited::Retain { tenant: tenant.idx, publish, message: message.clone(), client: client.clone() };
+        self.requests.insert(req, awaited);
         if self.budget.is_exhausted() && !cleared {
-            self.requests.insert(req, Awaited::Retain { publish, message: message.clone(), client });
-            self.handle_retain_set(req, Err(PortError::QuotaExceeded));
-            return;
+            return self.handle_retain_set(req, Err(PortError::QuotaExceeded));
         }
-        self.requests.insert(req, Awaited::Retain { publish, message: message.clone(), client: client.clone() });
         self.services.ask().set(self.now, req, &tenant, &client, message);
     }
 

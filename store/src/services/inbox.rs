@@ -10,7 +10,7 @@ use super::wire::{Remote, RemoteInbox};
 use crate::host::{Host, ReadDone};
 use crate::kv::Scan;
 use bifro_core::client::Client;
-use bifro_core::event::{Event, EventKind};
+use bifro_core::event::{Event, EventKind, Setting};
 use bifro_core::ids::{ConnRef, InboxSeq, NodeIdx, RangeId, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::{Message as Published, QoS};
 use bifro_core::ports::{
@@ -561,6 +561,7 @@ impl RangeServices {
 
 fn refuse_for_space(to: ReplyTo, message: &Published, effects: &mut Vec<InboxEffect>) {
     let detail = "a message could not be queued: the node's disk is nearly full";
-    effects.push(InboxEffect::Event(Event::of(EventKind::OutOfTenantResource, None, detail).on(message.topic())));
+    let event = Event::of(EventKind::OutOfTenantResource, None, detail).on(message.topic());
+    effects.push(InboxEffect::Event(event.because_of(&Setting::Node("store.disk_reserve_mib"))));
     effects.push(InboxEffect::Inserted { to, result: Err(PortError::QuotaExceeded) });
 }

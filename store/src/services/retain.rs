@@ -6,7 +6,7 @@ use super::message::{Message, Retain as RetainMessage};
 use super::ranges::{Machine, Service};
 use super::tenants::Tenants;
 use bifro_core::client::Client;
-use bifro_core::event::{Event, EventKind};
+use bifro_core::event::{Event, EventKind, Setting};
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, TenantIdx};
 use bifro_core::message::Message as Published;
 use bifro_core::ports::{Completion, PortError, Retain, RetainedMessage, RetainedRest};
@@ -109,11 +109,6 @@ impl Retain for RangeServices {
     }
 
     fn find(&mut self, now: Instant, req: ReqId, tenant: &TenantCtx, filter: &str) {
-        if !tenant.quota.spend(Resource::TotalRetainMatchPerSeconds, 1, now) {
-            self.refuse_matches(filter);
-            self.complete(Completion::Retained { req, messages: Vec::new(), rest: None });
-            return;
-        }
         if self.keeps_retained() {
             self.search(req, tenant, filter, FindLimits::of(&tenant.settings));
         } else {
@@ -316,9 +311,12 @@ impl RangeServices {
         let within_limits = search.messages.iter().take_while(|retained| search.limits.admit(retained)).count();
         search.messages.truncate(within_limits);
         if within_limits < found || search.is_limited {
-            let detail = "the limits retained_match_bytes_max and retained_matches_max have left out retained messages";
-            let event = Event::of(EventKind::OutOfTenantResource, None, detail).on(&search.filter);
-            self.complete(Completion::Event(event));
+            let setting = if search.limits.left().0 == 0 {
+                &Setting::Tenant("retained_matches_max")
+            } else {
+                &Setting::Tenant("retained_match_bytes_max")
+            };
+            self.refuse_matches(&tenant, &search.filter, setting);
         }
         let within_rate = (search.messages.iter())
             .take_while(|retained| {
@@ -328,7 +326,7 @@ impl RangeServices {
             .count();
         if within_rate < search.messages.len() {
             search.messages.truncate(within_rate);
-            self.refuse_matches(&search.filter);
+            self.refuse_matches(&tenant, &search.filter, Resource::TotalRetainMatchBytesPerSecond.setting());
         }
         let within = search.limits.left();
         let rest = next.filter(|_| search.messages.len() == found);
@@ -336,9 +334,9 @@ impl RangeServices {
         self.answer_search(now, req, search.messages, rest);
     }
 
-    fn refuse_matches(&mut self, filter: &str) {
-        let detail = "retained messages were not delivered: the tenant's rate is used up";
-        self.complete(Completion::Event(Event::of(EventKind::OutOfTenantResource, None, detail).on(filter)));
+    fn refuse_matches(&mut self, tenant: &TenantCtx, filter: &str, setting: &'static Setting) {
+        let event = Event::of(EventKind::OutOfTenantResource, None, "retained messages are left out for a subscriber");
+        self.complete(Completion::Event(event.on(filter).in_tenant(&tenant.name).because_of(setting)));
     }
 }
 

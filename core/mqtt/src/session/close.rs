@@ -11,7 +11,7 @@ use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
 use bifro_core::client::Version;
-use bifro_core::event::{Event, EventKind};
+use bifro_core::event::{Event, EventKind, Setting};
 use bifro_core::ports::DetachState;
 use bifro_core::settings::Resource;
 
@@ -32,7 +32,7 @@ impl Session {
     pub(super) fn fail_because(&mut self, cx: &Cx<'_>, violation: Violation, why: &str, out: &mut Outbox<'_>) {
         let separator = if why.is_empty() { "" } else { ": " };
         let mut event = self.event_of(violation.event(), &format!("{}{separator}{why}", violation.detail()));
-        event.setting = violation.setting();
+        event.setting = violation.setting(self.version);
         self.fail_with(cx, violation.reason(), violation.detail(), event, violation.is_peers_fault(), out);
     }
 
@@ -100,7 +100,8 @@ impl Session {
             let connack = ConnAck { session_present: false, reason, properties };
             encode(&Packet::ConnAck(connack), version, &mut out.wire.bytes);
         }
-        self.event(kind, &detail, out);
+        let setting = (error == DecodeError::PacketTooLarge).then_some(&Setting::Listener("pre_auth_packet_bytes_max"));
+        out.event(Event { setting, ..self.event_of(kind, &detail) });
         self.end(cx, Ending { closed: Closed::Violation(reason), publishes_will: false }, out);
     }
 

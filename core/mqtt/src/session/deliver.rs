@@ -14,7 +14,7 @@ use crate::packet::PacketId;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bifro_core::client::Version;
-use bifro_core::event::{DropReason, EventKind};
+use bifro_core::event::{DropReason, EventKind, Setting};
 use bifro_core::ids::InboxSeq;
 use bifro_core::message::QoS;
 use bifro_core::overflow::QueueLimit;
@@ -108,7 +108,8 @@ impl Session {
             packet_bytes_max: self.client_packet_bytes_max,
         };
         if !message.append(&spec, out.wire) {
-            out.event(self.event_of(EventKind::OversizePacketDropped, "PUBLISH").on(message.view.topic));
+            let detail = "a message is dropped: it is larger than the Maximum Packet Size that the client has set";
+            out.event(self.event_of(EventKind::OversizePacketDropped, detail).on(message.view.topic));
             return self.discard(cx, DropReason::Oversize, message.view.topic, delivery, out); // [MQTT5-3.1.2-25]
         }
         out.tally.publishes_sent = out.tally.publishes_sent.wrapping_add(1);
@@ -176,6 +177,10 @@ impl Session {
         // What an inbox has stored waits however small its QoS.
         let exempt = delivery.seq.is_some();
         if out.congested && delivery.qos == QoS::AtMostOnce && !exempt {
+            if !core::mem::replace(&mut self.outbound.get_or_insert_default().has_dropped_qos0, true) {
+                let detail = "it reads too slowly: messages of QoS 0 are dropped; this is said once for a connection";
+                self.limit_event(EventKind::Overflowed, detail, &Setting::Node("limits.write_high_water_bytes"), out);
+            }
             return self.discard(cx, DropReason::ChannelError, message.view.topic, delivery, out);
         }
         let view = &message.view;
@@ -209,7 +214,7 @@ impl Session {
             let told = queue.overflow(limit);
             let oldest = if settings.qos0_drop_oldest { queue.take_oldest_qos0() } else { None };
             if let Some(told) = told {
-                self.event(EventKind::Overflowed, &told, out);
+                self.limit_event(EventKind::Overflowed, &told, limit.setting(), out);
             }
             let Some(oldest) = oldest else { return false };
             self.discard(cx, DropReason::Overflow, oldest.message.topic(), &oldest.delivery(), out);

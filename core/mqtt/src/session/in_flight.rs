@@ -33,6 +33,8 @@ pub(super) struct Outbound {
     pub(super) queue: Queue,
     /// Narrows the send window.
     pub(super) window_max: u16,
+    /// Operators have been told that the connection was too congested for QoS 0.
+    pub(super) has_dropped_qos0: bool,
     /// Identifiers given out begin here; those below belong to messages of a durable inbox.
     first_id: u16,
     /// The identifier to use next.
@@ -109,6 +111,7 @@ impl Default for Outbound {
             in_flight: VecDeque::new(),
             queue: Queue::default(),
             window_max: u16::MAX,
+            has_dropped_qos0: false,
             first_id: 1,
             next_id: 1,
             free_ahead: IDS,

@@ -24,7 +24,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bifro_core::client::Version;
-use bifro_core::event::EventKind;
+use bifro_core::event::{EventKind, Setting};
 use bifro_core::message::QoS;
 use bifro_core::ports::PortError;
 use bifro_core::settings::Resource;
@@ -301,6 +301,13 @@ impl Session {
         let shown = cut.map_or(topic, |(end, _)| &topic[..end]);
         let mut event = self.event_of(kind, &detail(cx, denial, topic)).on(shown);
         event.qos = Some(qos);
+        event.setting = match denial {
+            Denial::Permission => None,
+            Denial::PayloadFormat => Some(&Setting::Tenant("payload_format_validation")),
+            Denial::TenantRate => Some(Resource::TotalInboundBytesPerSecond.setting()),
+            Denial::Topic => topic_limit(cx, topic),
+            Denial::Payload(_) | Denial::Packet(_) => Some(&Setting::Tenant("payload_bytes_max")),
+        };
         out.event(event);
         let Some(token) = token else { return Ok(()) };
         let answer = if self.version == Version::V5 { answer } else { v3_answer };
@@ -444,6 +451,21 @@ fn detail(cx: &Cx<'_>, denial: Denial, topic: &str) -> String {
             settings.topic_levels_max,
             settings.topic_level_bytes_max
         ),
-        Denial::Permission | Denial::PayloadFormat | Denial::TenantRate => String::new(),
+        Denial::PayloadFormat => Violation::PayloadFormat.detail().into(),
+        Denial::TenantRate => Violation::TenantRate.detail().into(),
+        Denial::Permission => String::new(),
+    }
+}
+
+/// The limit that a topic or filter is beyond.
+pub(super) fn topic_limit(cx: &Cx<'_>, topic: &str) -> Option<&'static Setting> {
+    let settings = &cx.tenant.settings;
+    if topic.len() > settings.topic_bytes_max as usize {
+        Some(&Setting::Tenant("topic_bytes_max"))
+    } else if topic.split('/').count() > settings.topic_levels_max as usize {
+        Some(&Setting::Tenant("topic_levels_max"))
+    } else {
+        let is_long = |level: &str| level.len() > settings.topic_level_bytes_max as usize;
+        topic.split('/').any(is_long).then_some(&Setting::Tenant("topic_level_bytes_max"))
     }
 }

@@ -61,7 +61,7 @@ use alias::Aliases;
 use alloc::boxed::Box;
 use auth::ReAuth;
 use bifro_core::client::{Client, Version};
-use bifro_core::event::{Event, EventKind, Stranger};
+use bifro_core::event::{Event, EventKind, Setting, Stranger};
 use bifro_core::ids::{InboxSeq, PublisherKey, RangeIdx, Slot, TenantIdx};
 use bifro_core::pace::Backlog;
 use bifro_core::time::Instant;
@@ -398,6 +398,11 @@ impl Session {
     /// Tells operators about this session.
     fn event(&self, kind: EventKind, detail: &str, out: &mut Outbox<'_>) {
         out.event(self.event_of(kind, detail));
+    }
+
+    /// An event that a key of the configuration has caused.
+    fn limit_event(&self, kind: EventKind, detail: &str, setting: &'static Setting, out: &mut Outbox<'_>) {
+        out.event(self.event_of(kind, detail).because_of(setting));
     }
 
     fn event_of(&self, kind: EventKind, detail: &str) -> Event {

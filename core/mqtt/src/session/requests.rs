@@ -189,9 +189,10 @@ impl Session {
         if !filter.wants_retained || !is_subscribed {
             return;
         }
-        if !cx.tenant.quota.spend(Resource::TotalRetainMatchPerSeconds, 1, cx.now) {
-            out.event(self.event_of(EventKind::MatchRetainError, "too many lookups per second").on(&filter.full));
-            return;
+        let rate = Resource::TotalRetainMatchPerSeconds;
+        if !cx.tenant.quota.spend(rate, 1, cx.now) {
+            let event = self.event_of(EventKind::MatchRetainError, "too many lookups per second");
+            return out.event(event.on(&filter.full).because_of(rate.setting()));
         }
         let token = self.take_token();
         out.effects.push(Effect::FindRetained { token, filter: take_apart(&filter.full).0.into(), rest: None });

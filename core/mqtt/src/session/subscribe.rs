@@ -17,6 +17,14 @@ use bifro_core::ports::{PortError, SubOptions};
 use bifro_core::settings::Resource;
 use core::num::NonZeroU32;
 
+/// The quotas that a session asks before it subscribes.
+const QUOTAS: [Resource; 4] = [
+    Resource::TotalTransientSubscriptions,
+    Resource::TotalSharedSubscriptions,
+    Resource::TotalTransientSubscribePerSecond,
+    Resource::TotalPersistentSubscribePerSecond,
+];
+
 /// A filter that may be subscribed to.
 struct Admitted<'a> {
     parsed: ParsedFilter<'a>,
@@ -44,7 +52,8 @@ impl Session {
         };
         let is_v5 = self.version == Version::V5;
         if count > settings.filters_per_packet_max as usize {
-            self.event(EventKind::TooLargeSubscription, "too many filters in SUBSCRIBE", out);
+            let setting = &Setting::Tenant("filters_per_packet_max");
+            self.limit_event(EventKind::TooLargeSubscription, "too many filters in SUBSCRIBE", setting, out);
             request.codes.fill(Reason::QUOTA_EXCEEDED.0);
         } else if is_v5 && self.requests.as_deref().is_some_and(|requests| requests.holds_id(subscribe.packet_id)) {
             request.codes.fill(Reason::PACKET_IDENTIFIER_IN_USE.0);
@@ -58,7 +67,7 @@ impl Session {
                         request.codes[code_at] = reason.0;
                         let mut event = self.event_of(kind, &format!("{reason}")).on(filter.filter);
                         event.qos = Some(filter.qos);
-                        event.setting = self.refusing_key(cx, reason);
+                        event.setting = self.refusing_key(cx, filter.filter, reason);
                         out.event(event);
                     }
                 }
@@ -120,12 +129,14 @@ impl Session {
     }
 
     /// The key of the configuration that has refused a subscription with `reason`.
-    fn refusing_key(&self, cx: &Cx<'_>, reason: Reason) -> Option<&'static Setting> {
+    fn refusing_key(&self, cx: &Cx<'_>, filter: &str, reason: Reason) -> Option<&'static Setting> {
         let most = cx.tenant.settings.subscriptions_per_session_max as usize;
         let is_full = self.subscriptions.as_deref().is_some_and(|table| table.len() >= most);
         Some(match reason {
             Reason::QUOTA_EXCEEDED if is_full => &Setting::Tenant("subscriptions_per_session_max"),
-            Reason::QUOTA_EXCEEDED => &Setting::Tenant("quota"),
+            Reason::QUOTA_EXCEEDED if cx.over_budget => &Setting::Node("node.memory_budget_mib"),
+            Reason::QUOTA_EXCEEDED => cx.tenant.quota.take_refusal(&QUOTAS)?,
+            Reason::TOPIC_FILTER_INVALID => super::inbound::topic_limit(cx, filter)?,
             Reason::SHARED_SUBSCRIPTIONS_NOT_SUPPORTED => &Setting::Tenant("shared_subscription_enabled"),
             Reason::WILDCARD_SUBSCRIPTIONS_NOT_SUPPORTED => &Setting::Tenant("wildcard_subscription_enabled"),
             Reason::SUBSCRIPTION_IDENTIFIERS_NOT_SUPPORTED => &Setting::Tenant("subscription_identifier_enabled"),
@@ -207,6 +218,14 @@ impl Session {
         if result.is_err() {
             let (full, previous) = (filter.full.clone(), filter.previous);
             self.undo_subscription(cx, token, &full, previous);
+            if result == Err(PortError::QuotaExceeded) {
+                let detail = "the subscription is refused: a limit is reached, or the disk is nearly full";
+                let mut event = self.event_of(EventKind::OutOfTenantResource, detail).on(&full);
+                let quotas = [Resource::TotalPersistentSubscriptions, Resource::TotalSharedSubscriptions];
+                let members = is_share_syntax(&full).then_some(&Setting::Tenant("shared_group_members_max"));
+                event.setting = cx.tenant.quota.take_refusal(&quotas).or(members);
+                out.event(event);
+            }
         }
         self.flush_requests(cx, out);
     }

@@ -9,7 +9,7 @@ use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
 use bifro_core::client::Version;
-use bifro_core::event::EventKind;
+use bifro_core::event::{EventKind, Setting};
 use bifro_core::settings::Resource;
 
 impl Session {
@@ -27,16 +27,23 @@ impl Session {
         let is_v5 = self.version == Version::V5;
         // UNSUBACK of 3.x knows no failure, so its limits are not enforced there: only what exists costs anything.
         if is_v5 && count > cx.tenant.settings.filters_per_packet_max as usize {
-            self.event(EventKind::TooLargeUnsubscription, "too many filters in UNSUBSCRIBE", out);
+            let setting = &Setting::Tenant("filters_per_packet_max");
+            self.limit_event(EventKind::TooLargeUnsubscription, "too many filters in UNSUBSCRIBE", setting, out);
             request.codes.fill(Reason::IMPLEMENTATION_SPECIFIC_ERROR.0);
         } else if is_v5 && self.requests.as_deref().is_some_and(|requests| requests.holds_id(unsubscribe.packet_id)) {
             request.codes.fill(Reason::PACKET_IDENTIFIER_IN_USE.0);
         } else {
             for (code, full) in request.codes.iter_mut().zip(unsubscribe.filters.iter()) {
                 // [MQTT-3.10.4-6] [MQTT5-3.10.4-6]: as if each filter had come in a packet of its own.
-                if !self.spend_unsubscribe(cx) && is_v5 {
+                if !cx.tenant.quota.spend(self.unsubscribe_rate(), 1, cx.now) && is_v5 {
                     *code = Reason::IMPLEMENTATION_SPECIFIC_ERROR.0;
-                    self.event(EventKind::OutOfTenantResource, "too many unsubscriptions per second", out);
+                    let setting = self.unsubscribe_rate().setting();
+                    self.limit_event(
+                        EventKind::OutOfTenantResource,
+                        "too many unsubscriptions per second",
+                        setting,
+                        out,
+                    );
                 // [MQTT-3.10.4-1] [MQTT5-3.10.4-1]: compared character by character.
                 } else if self.end_subscription(cx, full, out) {
                     *code = Reason::SUCCESS.0;
@@ -49,13 +56,12 @@ impl Session {
         self.flush_requests(cx, out);
     }
 
-    fn spend_unsubscribe(&self, cx: &Cx<'_>) -> bool {
-        let resource = if self.is_persistent() {
+    fn unsubscribe_rate(&self) -> Resource {
+        if self.is_persistent() {
             Resource::TotalPersistentUnsubscribePerSecond
         } else {
             Resource::TotalTransientUnsubscribePerSecond
-        };
-        cx.tenant.quota.spend(resource, 1, cx.now)
+        }
     }
 
     /// Ends a subscription, if there is such a one [MQTT-3.10.4-2] [MQTT5-3.10.4-2].

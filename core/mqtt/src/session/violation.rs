@@ -1,6 +1,7 @@
 //! Every way a client can be refused or put out: one variant each, with what the client is told and what operators see.
 
 use crate::reason::Reason;
+use bifro_core::client::Version;
 use bifro_core::event::{EventKind, Setting};
 
 macro_rules! violations {
@@ -133,7 +134,7 @@ violations! {
 
 impl Violation {
     /// The key of the configuration that has decided.
-    pub(super) const fn setting(self) -> Option<&'static Setting> {
+    pub(super) const fn setting(self, version: Version) -> Option<&'static Setting> {
         Some(match self {
             Self::OverBudget => &Setting::Node("node.memory_budget_mib"),
             Self::ClientIdTooLong => &Setting::Tenant("client_id_bytes_max"),
@@ -144,7 +145,15 @@ impl Violation {
             Self::ConnectionQuota => &Setting::Tenant("quota.total_connections"),
             Self::MemoryQuota => &Setting::Tenant("quota.total_session_memory_bytes"),
             Self::PersistentQuota => &Setting::Tenant("quota.total_persistent_sessions"),
-            Self::PayloadTooLarge => &Setting::Tenant("payload_bytes_max"),
+            Self::VersionDisabled => match version {
+                Version::V31 => &Setting::Tenant("mqtt_31_enabled"),
+                Version::V311 => &Setting::Tenant("mqtt_311_enabled"),
+                Version::V5 => &Setting::Tenant("mqtt_5_enabled"),
+            },
+            Self::ClientIdDenied => &Setting::Node("auth.client_id"),
+            Self::AliasInvalid => &Setting::Tenant("topic_alias_max"),
+            Self::TenantRate => &Setting::Tenant("quota.total_inbound_bytes_per_second"),
+            Self::PayloadTooLarge | Self::PacketTooLarge => &Setting::Tenant("payload_bytes_max"),
             Self::ReceiveMaximum => &Setting::Tenant("receive_maximum"),
             Self::PublishRate => &Setting::Tenant("publish_rate_max"),
             _ => return None,

@@ -89,6 +89,7 @@ impl InboxTable {
         } else {
             let detail = "a message could not be queued: the tenant's persistent space is used up";
             let event = Event::of(EventKind::OutOfTenantResource, None, detail).on(view.topic);
+            let event = event.in_tenant(&tenant.name).because_of(QueueLimit::TenantSpace.setting());
             effects.push(InboxEffect::Event(event));
         }
         effects.push(InboxEffect::Inserted { to, result });
@@ -278,6 +279,7 @@ impl Inbox {
         let told = Overflow::drop_one(&mut self.overflow, self.queue.len(), limit);
         let Some(detail) = told.or_else(|| settings.debug_mode.then(|| "its queue is full".into())) else { return };
         let mut event = Event::of(EventKind::Overflowed, Some(&self.client), detail).on(dropped.message.topic());
+        event.setting = Some(limit.setting());
         event.qos = Some(dropped.qos);
         event.dropped = Some(DropReason::Overflow);
         effects.push(InboxEffect::Event(event));

@@ -124,10 +124,10 @@ fn quotas_hold_over_all_shards() {
 }
 
 #[test]
-fn searches_and_their_bytes_have_rates() {
+fn what_searches_find_has_a_rate() {
     let bytes = message("a", "x", QoS::AtLeastOnce).footprint_bytes() as u64;
     let limits = QuotaLimits {
-        total_retain_match_per_second: 2,
+        total_retain_match_per_second: 1, // counted by sessions, not here once more
         total_retain_match_bytes_per_second: 2 * bytes,
         ..QuotaLimits::default()
     };
@@ -139,7 +139,7 @@ fn searches_and_their_bytes_have_rates() {
     sim.advance(1);
     assert_eq!(find(&mut sim, ShardId(1), "a").len(), 1);
     assert_eq!(find(&mut sim, ShardId(1), "a").len(), 1);
-    assert_eq!(find(&mut sim, ShardId(1), "a").len(), 0, "a search too many");
+    assert_eq!(find(&mut sim, ShardId(1), "a").len(), 0, "the bytes are used up");
     sim.advance(1);
     assert_eq!(find(&mut sim, ShardId(1), "a").len(), 1);
 }

@@ -1,6 +1,7 @@
 //! What the log answers to "why not?", and what a node does without descriptors.
 
 use bifro_core::client::Version;
+use bifro_core::message::QoS;
 use bifro_mqtt::packet::Packet;
 use bifro_tests::{Broker, Client, ConnectOptions, http};
 
@@ -39,6 +40,52 @@ fn a_limit_is_named_with_its_line() {
     let at = 1 + config.lines().position(|line| line.starts_with("connections_max")).expect("it is set");
     let decided_by = line["decided_by"].as_str().expect("a key");
     assert!(decided_by.ends_with(&format!("node.toml:{at}: listener[0].connections_max")), "{decided_by}");
+}
+
+/// Enough to pass any limit of 1: clients of both kinds subscribe, before and after messages are published and retained.
+fn do_a_bit_of_everything(broker: &Broker) {
+    let subscriber = |id: &str, clean, filter: &str| {
+        let options = ConnectOptions { clean, ..ConnectOptions::new(Version::V311, id) };
+        let mut client = Client::connect_with(broker.tcp(), &options).0;
+        client.subscribe(filter, QoS::AtLeastOnce);
+        client
+    };
+    ["a", "b"].into_iter().for_each(|id| subscriber(id, false, "t/+").disconnect());
+    let filters = [("c", "t/+"), ("d", "$share/g/t/+"), ("e", "$share/g/t/+"), ("f", "$share/h/t/+")];
+    let _connected = filters.map(|(id, filter)| subscriber(id, true, filter));
+    let mut publisher = Client::connect(broker.tcp(), Version::V5, "publisher");
+    for topic in ["t/1", "t/2"] {
+        publisher.publish(topic, b"some bytes", QoS::AtLeastOnce, true);
+        publisher.recv();
+    }
+    subscriber("late", true, "t/+");
+}
+
+#[test]
+fn whatever_a_tenants_limit_refuses_or_drops_is_logged_with_its_key() {
+    for key in [
+        "payload_bytes_max",
+        "topic_levels_max",
+        "inbox_messages_max",
+        "group_fanout_max",
+        "persistent_fanout_max",
+        "shared_group_members_max",
+        "retained_matches_max",
+        "quota.total_inbound_bytes_per_second",
+        "quota.total_transient_fan_out_bytes_per_second",
+        "quota.total_persistent_fan_out_bytes_per_second",
+        "quota.total_persistent_session_space_bytes",
+        "quota.total_transient_subscriptions",
+        "quota.total_persistent_subscriptions",
+        "quota.total_shared_subscriptions",
+        "quota.total_retain_topics",
+        "quota.total_retain_match_bytes_per_second",
+    ] {
+        let broker = Broker::start(1, &format!("[tenant.default]\n{key} = 1\n"));
+        do_a_bit_of_everything(&broker);
+        let line = broker.wait_for_log(key, |line| line.contains(&format!(": tenant.default.{key}\"")));
+        assert!(line.contains("node.toml:") && line.contains("\"tenant\":\"default\""), "{line}");
+    }
 }
 
 /// The log of a node that stores messages has to open its next file, and whoever supervises it has to see that it lives.
