@@ -2,7 +2,6 @@
 
 use super::Broker;
 use super::fanout::Route;
-use super::publish::Publisher;
 use super::shared::Offer;
 use bifro_core::client::Client;
 use bifro_core::delivered::Over;
@@ -45,7 +44,7 @@ pub(super) enum Awaited {
     /// Messages of a topic wait for their receivers.
     Match { tenant: TenantIdx, topic: Rc<str> },
     /// A message for a group.
-    Group { tenant: TenantIdx, message: Arc<Message> },
+    Group,
     /// A message for a group waits for a member of another node, or one with an inbox.
     Member(Offer),
     /// A message for a group waits until its publisher's inbox has noted that this member is given it.
@@ -216,7 +215,7 @@ impl<S: Services> Broker<S> {
                 }
             }
             Completion::Redeliver { tenant, filter, group, message } => {
-                self.redeliver(tenant, &filter, &group, message);
+                self.redeliver(tenant, filter, group, message);
             }
             Completion::Event(event) => self.report(event),
         }
@@ -226,11 +225,7 @@ impl<S: Services> Broker<S> {
     fn handle_receivers(&mut self, req: ReqId, matches: &Rc<Matches>) {
         match self.requests.remove(&req) {
             Some(Awaited::Match { tenant, topic }) => self.handle_matched(tenant, topic, matches),
-            Some(Awaited::Group { tenant, message }) => {
-                if let Some(group) = matches.groups.first() {
-                    self.deliver_shared(tenant, &message, group, &mut Publisher::Nobody);
-                }
-            }
+            Some(Awaited::Group) => self.redeliver_to(req, matches),
             _ => {}
         }
     }

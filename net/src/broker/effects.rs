@@ -138,7 +138,7 @@ impl<S: Services> Broker<S> {
                 let Some((_, tenant)) = self.identity(slot) else { return };
                 // Only a session that has ended gives back: it must not be found among the members any more.
                 self.leave_groups(slot);
-                self.redeliver(tenant, &filter, &group, message);
+                self.redeliver(tenant, filter, group, message);
             }
             Effect::Unregister => self.give_up_client_id(slot),
             Effect::Reidentified(_) => self.schedule(slot),

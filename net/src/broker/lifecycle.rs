@@ -252,6 +252,9 @@ impl<S: Services> Broker<S> {
         if self.requests.values().any(is_left) && drain.may_wait(self.now) {
             return false;
         }
+        if self.redeliveries.are_moving(self.now, self.settings.publish_deadline) {
+            return false;
+        }
         if drain.announce() {
             for shard in (0..self.settings.shards).map(ShardId).filter(|&shard| shard != self.shard) {
                 self.to_peers.push((shard, ShardMessage::Drained));
@@ -265,6 +268,6 @@ impl<S: Services> Broker<S> {
         let is_draining = self.draining.is_some() || self.is_evacuating();
         let drain = is_draining.then_some(self.now + DRAIN_STEP);
         let own = earlier(self.wheel.next(), earlier(self.publishes.next_deadline(), self.paces.next_timeout()));
-        earlier(earlier(own, self.services.peek().next_timeout()), drain)
+        earlier(earlier(own, self.services.peek().next_timeout()), earlier(drain, self.redeliveries.next_timeout()))
     }
 }

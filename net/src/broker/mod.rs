@@ -36,6 +36,7 @@ mod lifecycle;
 mod pace;
 mod peer;
 mod publish;
+mod redelivery;
 mod remote;
 mod settings;
 mod shaping;
@@ -128,6 +129,7 @@ pub(crate) struct Broker<S: Services> {
     /// Ways to other nodes.
     remotes: remote::Remotes,
     clocks: clocks::Clocks,
+    redeliveries: redelivery::Redeliveries,
     /// Acknowledgements owed to other shards' publishes.
     taken: Vec<Vec<u64>>,
     /// Connections with bytes to send, each once.
@@ -203,6 +205,7 @@ impl<S: Services> Broker<S> {
             early: Some(Vec::new()),
             remotes: remote::Remotes::default(),
             clocks: clocks::Clocks::default(),
+            redeliveries: redelivery::Redeliveries::default(),
             dirty: Vec::new(),
             ring_ops: VecDeque::new(),
             resumable: Vec::new(),
@@ -257,8 +260,9 @@ impl<S: Services> Broker<S> {
         self.continue_evacuation();
         self.continue_reload();
         self.continue_leaving();
+        self.continue_redelivery();
         self.resume_sessions();
-        let waiting_bytes = self.publishes.held_bytes() + self.remotes.bytes() + mesh_bytes;
+        let waiting_bytes = self.publishes.held_bytes() + self.remotes.bytes() + self.redeliveries.bytes() + mesh_bytes;
         self.budget.observe(waiting_bytes, &self.metrics);
         self.relieve();
         self.advance_pace();
@@ -276,7 +280,11 @@ impl<S: Services> Broker<S> {
 
     /// Whether something is left to do that nothing will wake the shard for.
     pub(crate) fn has_more(&self) -> bool {
-        self.reload_at.is_some() || !self.leaving.is_empty() || !self.resumable.is_empty() || !self.dirty.is_empty()
+        self.reload_at.is_some()
+            || !self.leaving.is_empty()
+            || !self.resumable.is_empty()
+            || !self.dirty.is_empty()
+            || self.may_redeliver()
     }
 }
 

@@ -400,7 +400,7 @@ impl<S: Services> Broker<S> {
 
     /// One completion of a publish has come; after the last one its publisher is told.
     pub(super) fn publish_part_done(&mut self, publish: ReqId, result: Result<(), PortError>) {
-        let Some(waiting) = self.publishes.waiting.get_mut(&publish) else { return };
+        let Some(waiting) = self.publishes.waiting.get_mut(&publish) else { return self.redelivered(publish, result) };
         waiting.parts -= 1;
         let is_first_failure = waiting.failed.is_none() && result.is_err();
         waiting.failed = waiting.failed.or(result.err());

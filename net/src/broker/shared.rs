@@ -36,8 +36,8 @@ pub struct Offer {
     pub(super) message: Arc<Message>,
     pub(super) group: Arc<GroupMatch>,
     round: Round,
-    /// Another node offers it to the members here, and may have others to ask.
-    is_of_node: bool,
+    /// Whoever offers it has others to ask, or asks again: another node, or a redelivery.
+    may_be_declined: bool,
     pub(super) publish: WaitsOn,
     /// Whose publish it is, if that may be repeated.
     pub(super) origin: Option<Box<Origin>>,
@@ -106,7 +106,7 @@ impl<S: Services> Broker<S> {
         tenant: TenantIdx,
         message: &Arc<Message>,
         group: &Arc<GroupMatch>,
-        (round, is_of_node): (Round, bool),
+        (round, may_be_declined): (Round, bool),
         publisher: &mut Publisher,
     ) {
         let part = self.open_part(publisher);
@@ -114,7 +114,7 @@ impl<S: Services> Broker<S> {
         let origin = recognised.and_then(|publish| self.publishes.origin_for(publish, group));
         let publish = part.map(|req| (self.shard, req.0));
         let (message, group) = (message.clone(), group.clone());
-        self.offer(Offer { tenant, message, group, round, is_of_node, publish, origin });
+        self.offer(Offer { tenant, message, group, round, may_be_declined, publish, origin });
     }
 
     /// Offers a message to the member whose turn it is, then to the ones after it.
@@ -167,7 +167,7 @@ impl<S: Services> Broker<S> {
     fn offer_after(&mut self, mut offer: Offer, standing: Standing) {
         match offer.pass_on(standing) {
             Ok(()) => self.offer(offer),
-            Err(best) if offer.is_of_node || self.services.peek().is_replicated() => {
+            Err(best) if offer.may_be_declined || self.services.peek().is_replicated() => {
                 self.nobody_took_over(&offer, best);
             }
             // Members do not move, so they have left.
@@ -178,7 +178,7 @@ impl<S: Services> Broker<S> {
     /// No member was there. One that lives and cannot be reached may be there again when the message is tried again, and one whose session has moved to another node is there.
     fn nobody_took_over(&mut self, offer: &Offer, best: Standing) {
         let result = match is_all_here(&offer.group) {
-            _ if offer.is_of_node => Err(PortError::Declined(best)),
+            _ if offer.may_be_declined => Err(PortError::Declined(best)),
             true => Ok(()),
             false if is_too_long(&offer.message.view()) => Err(PortError::QuotaExceeded),
             false => Err(PortError::Unavailable),
@@ -267,11 +267,17 @@ impl<S: Services> Broker<S> {
         }
     }
 
-    /// A departed member gave this back: another one gets it.
-    pub(super) fn redeliver(&mut self, tenant: TenantIdx, filter: &str, group: &GroupName, message: Arc<Message>) {
-        let req = self.next_req_id();
-        self.requests.insert(req, Awaited::Group { tenant, message });
-        self.services.ask().request_group(self.now, req, tenant, filter, group);
+    /// Offers what a departed member has left to a group of at least one; `req` hears of it.
+    pub(super) fn offer_again(
+        &mut self,
+        req: ReqId,
+        tenant: TenantIdx,
+        message: Arc<Message>,
+        group: &Arc<GroupMatch>,
+    ) {
+        let round = self.first_round(message.view().publisher, group, Standing::Full);
+        let (group, publish) = (group.clone(), Some((self.shard, req.0)));
+        self.offer(Offer { tenant, message, group, round, may_be_declined: true, publish, origin: None });
     }
 
     /// How a member of this shard stands to take a message.

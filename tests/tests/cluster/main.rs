@@ -7,6 +7,7 @@ mod exactly_once;
 mod faults;
 mod foreign;
 mod genesis;
+mod groups;
 mod identities;
 mod overlay;
 mod partitions;
