@@ -50,7 +50,7 @@ impl Clocks {
 
     /// There is a way to another node: its clock is of interest at once, before anything is dated.
     pub(super) fn has_met(&mut self) {
-        self.compare_at = Instant::default();
+        (self.look_at, self.compare_at) = Default::default();
     }
 
     /// When the wall clock of this machine will show a date.
@@ -144,6 +144,7 @@ impl<S: Services> Broker<S> {
     pub(super) fn hear_date(&mut self, node: NodeIdx, asked_at: Instant, date: Instant) {
         let took = self.now.since(asked_at);
         if asked_at > self.now || took > ANSWER {
+            self.clocks.compare_at = self.now;
             return;
         }
         let here = self.clocks.own.date(asked_at + took / 2);

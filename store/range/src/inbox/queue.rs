@@ -10,7 +10,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::ids::InboxSeq;
-use bifro_core::message::QoS;
+use bifro_core::message::{MessageView, QoS};
 use bifro_core::pace::Backlog;
 use bifro_core::ports::{InHand, InboxMessage};
 use bifro_core::time::{Instant, earlier};
@@ -93,6 +93,8 @@ pub(super) struct Queue {
     /// Where the search for the next message to push begins.
     cursor: u64,
     next: u64,
+    /// Messages below this place were dated by an earlier process or leader.
+    pub(super) inherited: InboxSeq,
     waiting: usize,
     waiting_qos0: BTreeSet<InboxSeq>,
     resting: Resting,
@@ -310,8 +312,13 @@ impl Queue {
     }
 
     /// A message that rested is here again. Nothing happens if it has gone meanwhile.
-    pub(super) fn wake(&mut self, seq: InboxSeq, carried: Carried) {
+    pub(super) fn wake(&mut self, seq: InboxSeq, mut carried: Carried) {
         let Some(queued) = self.entries.get_mut(&seq).filter(|queued| queued.carried.is_none()) else { return };
+        let view = carried.message.message.view();
+        if seq >= self.inherited && view.expiry_at != queued.expiry_at {
+            // The clock was set since its record was written: it keeps the time that it has left.
+            carried.message.message = MessageView { expiry_at: queued.expiry_at, ..view }.to_message();
+        }
         queued.carried = Some(Box::new(carried));
         self.resting.remove(queued);
     }

@@ -531,3 +531,16 @@ proptest! {
         prop_assert_eq!(moving.kept.table.totals().messages, 0);
     }
 }
+
+#[test]
+fn a_message_at_rest_keeps_its_time_when_the_clock_is_set() {
+    let mut kept = Kept::new();
+    kept.attach(1, false);
+    kept.subscribe(1, "a/b", QOS1);
+    kept.detach(1, 100);
+    let message = message_with("m", QoS::AtLeastOnce, Some(at(60)), PublisherKey(1));
+    kept.run(|kept, effects| kept.table.insert(kept.now, TO, &kept.tenant, &kept.places, &message, None, effects));
+    kept.table.set_calendar(bifro_core::time::Calendar::ahead_by(3_600_000_000));
+    kept.attach(1, false);
+    assert_eq!((kept.fetches, kept.pushed[&name(1)][0].message.view().expiry_at), (1, Some(at(60))));
+}
