@@ -10,7 +10,7 @@
 //! |---|---|---|
 //! | a window's worth | keeping up | yes |
 //! | a message for each publish that waits | *slow* | only while its queue is half full: a burst costs them nothing, and it loses nothing |
-//! | less | *stalled* | no |
+//! | less | *stalled* | no; it counts as slow when it has taken several times as much |
 //!
 //! So no publish waits for long, and nothing waits in a circle for ever, not even clients that acknowledge a message only when their answer to it has been
 //! acknowledged.
@@ -26,6 +26,10 @@ use hashbrown::HashMap;
 
 /// Of so many receivers of a message the slowest one is not waited for: what it costs the others would be out of proportion.
 const RECEIVERS_PER_STRAGGLER: usize = 20;
+
+/// Messages that a stalled receiver has to take, for each publish that it has kept waiting, until it is waited for again. So one that is too slow for
+/// good holds its publishers up for a small part of the time.
+const PROBATION: u64 = 8;
 
 /// What operators are told of a receiver.
 const SLOW: &str = "it takes messages more slowly than they come: they are queued, and its publishers wait for it when half of \
@@ -98,7 +102,7 @@ struct Receiver<W> {
     waiters: VecDeque<W>,
     /// As it was seen last.
     backlog: Backlog,
-    /// What it had taken when it got its time, and how much more it is to take until that is over.
+    /// What it had taken when it got its time, and how much more it is to take until that is over, or to be stalled no more.
     start: u64,
     goal: u64,
     state: State,
@@ -161,6 +165,9 @@ impl<W> Pace<W> {
         if let Some(backlog) = backlog.filter(|backlog| !of.window.is_regained_by(backlog)) {
             let taken = usize::try_from(backlog.taken.wrapping_sub(of.backlog.taken)).unwrap_or(usize::MAX);
             of.backlog = backlog;
+            if of.state == State::Stalled && backlog.taken.wrapping_sub(of.start) >= of.goal {
+                of.state = State::Slow;
+            }
             let all = of.waiters.len();
             let count = if of.window.is_exceeded_by(&backlog) { taken.min(all) } else { all };
             return of.waiters.drain(..count).collect();
@@ -198,7 +205,7 @@ impl<W> Pace<W> {
                 self.due.insert((of.begin(now), receiver));
             } else {
                 let (state, words) = if is_steady { (State::Slow, SLOW) } else { (State::Stalled, STALLED) };
-                of.state = state;
+                (of.state, of.start, of.goal) = (state, of.backlog.taken, PROBATION * of.waiters.len() as u64);
                 stalled.push((receiver, words, core::mem::take(&mut of.waiters)));
             }
         }
@@ -259,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn who_keeps_publishes_waiting_for_too_long_does_not_count_until_it_has_caught_up() {
+    fn who_keeps_publishes_waiting_for_too_long_does_not_count_until_it_reads_again() {
         let mut pace = waiting(15);
         let (first, second) = (START + WINDOW.patience, START + 2 * WINDOW.patience);
         assert_eq!(pace.look(slot(1), Some(backlog(900, 15))).len(), 10);
@@ -272,8 +279,10 @@ mod tests {
                 && pace.counts(slot(2), &backlog(900, 0))
                 && pace.next_timeout().is_none()
         );
-        assert!(pace.look(slot(1), Some(backlog(6, 950))).is_empty());
-        assert!(!pace.counts(slot(1), &backlog(900, 0)), "it gets on, but is behind still");
+        assert!(pace.look(slot(1), Some(backlog(900, 40))).is_empty());
+        assert!(!pace.counts(slot(1), &backlog(900, 40)), "it gets on, but has taken little");
+        assert!(pace.look(slot(1), Some(backlog(900, 41))).is_empty());
+        assert!(pace.counts(slot(1), &backlog(900, 41)) && !pace.counts(slot(1), &backlog(499, 41)), "it is slow");
         assert!(pace.look(slot(1), Some(backlog(5, 951))).is_empty());
         assert!(pace.counts(slot(1), &backlog(900, 0)) && pace.is_idle());
     }
