@@ -40,6 +40,7 @@ fn an_emptied_space_gives_back_all_but_what_is_left() {
     for part in 0..8 {
         commit(&base, part * 100..part * 100 + 100, Some(&[7; 100_000]), part.into(), false);
     }
+    assert!(held(&base) > 50 << 20);
     let view = base.view(SPACE).expect("there");
     commit(&base, 3..800, None, 8, false);
     assert!(held(&base) > 50 << 20, "fjall keeps what is deleted");

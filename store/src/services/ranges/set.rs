@@ -73,8 +73,8 @@ impl<M: Machine, const N: usize> RangeSet<M, N> {
     /// When the first machine wants to be called.
     pub(in crate::services) fn next_timeout(&self) -> Option<Instant> {
         let untouched = self.timeouts.iter().find(|(_, at)| !self.counted[*at].is_touched);
-        let touched = self.touched.iter().filter_map(|&at| self.ranges[at].machine.next_timeout());
-        touched.chain(untouched.map(|(timeout, _)| *timeout)).min()
+        let candidates = self.touched.iter().chain(untouched.map(|(_, at)| at));
+        candidates.filter_map(|&at| self.ranges[at].machine.next_timeout()).min()
     }
 
     /// Ranges whose time has come, the most overdue first.
