@@ -125,14 +125,16 @@ impl Host {
         }
     }
 
-    /// The base has everything up to `applied`: the log need not, but for peers that are a little behind.
+    /// The base has everything up to `applied`: the log need not, but for peers that are a little behind, or catch up from a snapshot.
     pub(super) fn compact(&mut self, id: RangeId, applied: Index) {
         let (Some(group), Some(range)) = (self.multi.input(id), self.ranges.get_mut(&id)) else { return };
         let hard_state = range.hard_state;
         let kept = if std::mem::take(&mut range.is_unpinning) { 0 } else { self.replication.kept_entries };
         let lacking = group.membership().members().into_iter().filter_map(|node| group.matched(node)).min();
         let least = Index(applied.0.saturating_sub(kept));
-        group.compact(lacking.map_or(applied, |matched| matched.clamp(least, applied)));
+        let to = lacking.map_or(applied, |matched| matched.clamp(least, applied));
+        let needed = range.offers.needed_after(group).filter(|_| self.wal.space() != Space::Short);
+        group.compact(needed.map_or(to, |needed| needed.min(to)));
         let start = group.log_start();
         let group = GroupId(id.0);
         self.batch.compact_to(group, start.index.0 + 1);

@@ -1,4 +1,7 @@
 //! Snapshots for peers, on the leader: made when Raft asks for one, kept while the peer fetches it piece by piece.
+//!
+//! Meanwhile the log keeps what comes after the snapshot, and then for as long as the peer gains on the leader. A busy range would otherwise be past
+//! each snapshot by the time that it is installed.
 
 use super::entry::read_meta;
 use super::frame::Part;
@@ -6,7 +9,7 @@ use super::shard::Host;
 use crate::kv::{KvError, KvSnapshot, Pair};
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::time::Instant;
-use bifro_raft::LogId;
+use bifro_raft::{Group, Index, LogId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -26,9 +29,12 @@ pub(super) struct Offers {
 
 struct Offer {
     last: LogId,
-    /// Away while a piece is read.
+    /// Away while a piece is read, and gone when the peer has it.
     snapshot: Option<KvSnapshot>,
+    /// When the peer has last asked for a piece, or come nearer than ever.
     used_at: Instant,
+    /// The fewest entries that it has lacked since it has the snapshot.
+    least_lag: u64,
 }
 
 /// A piece being read.
@@ -39,7 +45,26 @@ pub(super) struct Reading {
     from: Vec<u8>,
 }
 
+impl Offer {
+    /// Follows the peer, which has the log up to `matched`; false once it lacks no more than so many entries, or does not get on.
+    fn is_needed(&mut self, now: Instant, (matched, last): (Index, Index), lag_max: u64) -> bool {
+        if matched >= self.last.index {
+            self.snapshot = None;
+            let lag = last.0.saturating_sub(matched.0);
+            if lag < self.least_lag {
+                (self.least_lag, self.used_at) = (lag, now);
+            }
+        }
+        self.least_lag > lag_max && now.since(self.used_at) < OFFER_KEPT
+    }
+}
+
 impl Offers {
+    /// The entry after which peers that catch up need the log.
+    pub(super) fn needed_after(&self, group: &Group) -> Option<Index> {
+        self.made.iter().filter_map(|(node, offer)| Some(group.matched(*node)?.max(offer.last.index))).min()
+    }
+
     fn is_idle(&self) -> bool {
         self.wanted.is_empty() && self.made.is_empty()
     }
@@ -68,9 +93,10 @@ impl Host {
                 self.offering.remove(&id);
                 continue;
             };
-            let lacks = |node: NodeId, last: LogId| group.matched(node).is_some_and(|matched| matched < last.index);
-            let fresh = |offer: &Offer| now.since(offer.used_at) < OFFER_KEPT;
-            range.offers.made.retain(|node, offer| lacks(*node, offer.last) && fresh(offer));
+            let (last, lag_max) = (group.last().index, self.replication.kept_entries / 8);
+            range.offers.made.retain(|node, offer| {
+                group.matched(*node).is_some_and(|matched| offer.is_needed(now, (matched, last), lag_max))
+            });
             if range.offers.is_idle() {
                 self.offering.remove(&id);
             } else if !range.offers.wanted.is_empty() && !range.offers.is_making && range.checkpoint_at <= now {
@@ -89,7 +115,7 @@ impl Host {
         };
         // Nobody wants it if the reign that did is over.
         let Some(to) = range.offers.wanted.pop_first() else { return };
-        let offer = Offer { last: meta.last, snapshot: Some(snapshot), used_at: now };
+        let offer = Offer { last: meta.last, snapshot: Some(snapshot), used_at: now, least_lag: u64::MAX };
         range.offers.made.insert(to, offer);
         self.with_group(id, |group| group.offer_snapshot(now, to, meta));
     }

@@ -128,3 +128,28 @@ fn a_snapshot_takes_the_place_of_a_longer_log_that_came_to_nothing() {
     cluster.await_agreement(&[0, 1, 2]);
     assert!(!cluster.records(old).contains_key(&1_000_u64.to_be_bytes()[..]));
 }
+
+#[test]
+fn one_snapshot_is_enough_however_much_is_written_meanwhile() {
+    let mut cluster = small();
+    cluster.settings.replication.chunk_pause = Duration::from_millis(200);
+    let behind = leave_behind(&mut cluster);
+    cluster.stop(behind);
+    cluster.start(behind);
+    cluster.net.cut.clear();
+    cluster.until("some of it is there", |cluster| has_pieces(cluster, behind));
+    let mut key = 1_000_000;
+    while is_receiving(&cluster, behind) {
+        cluster.write(key..key + 1, 200);
+        key += 1;
+    }
+    let leader = cluster.await_leader();
+    let end = cluster.group(leader).expect("it is up").last().index;
+    cluster.until("it has caught up", |cluster| {
+        assert!(!is_receiving(cluster, behind), "it needs another one");
+        cluster.group(behind).is_some_and(|group| group.last().index >= end)
+    });
+    cluster.until("the log is kept for nobody", |cluster| {
+        cluster.seats.iter().flatten().all(|seat| seat.host.offering.is_empty())
+    });
+}
