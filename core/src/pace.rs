@@ -153,6 +153,8 @@ impl<W> Pace<W> {
         let of = self.receivers.entry(receiver).or_insert_with(new);
         of.window = window;
         of.waiters.push_back(waiter);
+        // What it has taken is for `look` to count.
+        of.backlog = Backlog { taken: of.backlog.taken, ..backlog };
         if !matches!(of.state, State::Timed(_)) {
             of.backlog = backlog;
             self.due.insert((of.begin(now), receiver));
@@ -308,7 +310,7 @@ mod tests {
         assert!(!pace.counts(slot(1), &backlog(499, 7)) && pace.counts(slot(1), &backlog(500, 7)));
         pace.wait(now, slot(1), WINDOW, backlog(501, 7), 7);
         for taken in 8..12 {
-            assert_eq!(pace.look(slot(1), Some(backlog(500, taken.into()))), [taken - 1]);
+            assert_eq!(pace.look(slot(1), Some(backlog(499, taken.into()))), [taken - 1]);
             pace.wait(now, slot(1), WINDOW, backlog(501, taken.into()), taken);
             now = now + WINDOW.patience;
             assert!(pace.expire(now).is_empty());
