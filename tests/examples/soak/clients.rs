@@ -23,6 +23,9 @@ const PRESENT: u32 = 2;
 const PASSING: u32 = 4;
 /// Messages without an acknowledgement at most.
 const WINDOW: usize = 40;
+/// Messages by which the fastest publisher may be ahead of the subscribers that are present. Without it, it keeps their queues at a gigabyte, and
+/// the disk is busy with little else.
+const LEAD_MAX: u32 = 40;
 const BETWEEN_ATTEMPTS: Duration = Duration::from_millis(50);
 /// A client that has heard nothing for so long tries another node.
 const PATIENCE: Duration = Duration::from_secs(8);
@@ -183,8 +186,13 @@ impl Publisher {
         }
     }
 
-    fn fill(&mut self, sender: &mut Sender) {
-        while self.in_flight.len() < WINDOW && self.due <= Instant::now() {
+    fn fill(&mut self, sender: &mut Sender, present: &[Subscriber]) {
+        let is_near =
+            |(stream, next): (Stream, u32)| present.iter().all(|one| next < one.heard[&stream].next + LEAD_MAX);
+        while self.in_flight.len() < WINDOW
+            && (!self.interval.is_zero() || is_near(self.streams[0]))
+            && self.due <= Instant::now()
+        {
             self.due = if self.interval.is_zero() { self.due } else { Instant::now() + self.interval };
             let id = loop {
                 let id = sender.packet_id();
@@ -388,7 +396,7 @@ impl Crowd {
             owners.extend(publisher.session.tend(swarm, &up, rng).map(|key| (key, number)));
             let key = publisher.session.key.filter(|_| may_publish && publisher.session.is_connected);
             if let Some(sender) = key.and_then(|key| swarm.sender(key)) {
-                publisher.fill(sender);
+                publisher.fill(sender, &subscribers[..PRESENT as usize]);
             }
         }
         for (number, subscriber) in subscribers.iter_mut().enumerate() {

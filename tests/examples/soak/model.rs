@@ -33,7 +33,7 @@ impl Stream {
         let mut rng = Prng::new(u64::from(self.number()) << 32 | u64::from(seq));
         let length = match rng.below(200) {
             // The fastest publisher sends the gigabytes.
-            0..120 if self.publisher == 0 => 60_000 + rng.below(140_000),
+            0..150 if self.publisher == 0 => 60_000 + rng.below(140_000),
             0 => 60_000 + rng.below(140_000),
             1..20 => 2_000 + rng.below(14_000),
             _ => 50 + rng.below(1_500),

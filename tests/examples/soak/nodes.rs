@@ -117,7 +117,8 @@ fn is_present(hello: Packet<'_>) -> bool {
 pub(crate) fn weather(fleet: &Fleet, plan: Plan) -> Result<Curve, String> {
     let (begin, mut rng) = (Instant::now(), Prng::new(plan.seed ^ 0x50a4));
     // What comes while a subscriber finds another node.
-    let queues = format!("{DEFAULT_RANGES}{LONG_QUEUES}inbox_bytes_max = {}\n", 1_u64 << 30);
+    let queues =
+        format!("{DEFAULT_RANGES}{LONG_QUEUES}inbox_bytes_max = {}\nmqtt_3_qos2_send_maximum = 64\n", 1_u64 << 30);
     let mut nodes = if plan.nodes == 1 { vec![Broker::start(2, &queues)] } else { cluster_with(plan.nodes, &queues) };
     settle(&nodes)?;
     let mut kept = Kept::begin(&nodes[0]);

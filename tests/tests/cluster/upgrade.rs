@@ -143,9 +143,10 @@ fn find_things(nodes: &[Broker]) {
         assert!(!publisher.publish_acked(&format!("away/{n}"), b"after").is_error());
         let (mut client, present) = resume(&nodes[n % 3], &format!("away-{n}"));
         assert!(present, "session {n}");
-        for expected in ["before", "after"] {
-            assert_eq!(super::replication::payload(&mut client), expected, "session {n}");
-        }
+        assert_eq!(super::replication::payload(&mut client), "before", "session {n}");
+        // QoS 1 is stored again if it meets a change of leader.
+        let next = (0..3).map(|_| super::replication::payload(&mut client)).find(|next| next != "before");
+        assert_eq!(next.as_deref(), Some("after"), "session {n}");
     }
     for node in nodes {
         let mut client = Client::connect(node.tcp(), Version::V5, "looks-for-what-is-kept");
