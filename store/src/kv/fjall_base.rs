@@ -16,12 +16,13 @@ use crate::data_dir::DataDir;
 use fjall::compaction::Leveled;
 use fjall::config::BlockSizePolicy;
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, LsmError, PersistMode, Readable, Snapshot};
+use lsm_tree::AnyTree;
 use std::collections::{HashMap, HashSet};
 use std::io;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 /// Settings of the base.
 #[derive(Clone, Debug)]
@@ -90,6 +91,8 @@ pub(super) struct Inner {
     pub(super) journaled: AtomicU64,
     pub(super) places: RwLock<HashMap<SpaceId, Place>>,
     next_generation: AtomicU64,
+    /// Of keyspaces that are deleted, and may have files open.
+    pub(super) deleted: Mutex<Vec<AnyTree>>,
 }
 
 /// The base. Clones are the same base.
@@ -164,6 +167,7 @@ impl FjallBase {
             config,
             journaled,
             places: RwLock::default(),
+            deleted: Mutex::default(),
             next_generation: AtomicU64::new(1),
         };
         inner.recover()?;
@@ -202,7 +206,7 @@ impl Inner {
             let Some(generation) = generation_of(&name) else { continue };
             highest = highest.max(generation);
             if !named.contains(&*name) {
-                self.database.delete_keyspace(self.keyspace(&name)?).map_err(complaint::failed)?;
+                self.delete(self.keyspace(&name)?)?;
             }
         }
         self.next_generation.store(highest + 1, Ordering::Relaxed);
@@ -248,9 +252,7 @@ impl Inner {
         let old = places.insert(space, place.clone());
         drop(places);
         match old {
-            Some(old) if old.generation != place.generation => {
-                self.database.delete_keyspace(old.data).map_err(complaint::failed)
-            }
+            Some(old) if old.generation != place.generation => self.delete(old.data),
             _ => Ok(()),
         }
     }
@@ -350,6 +352,7 @@ impl KvBase for FjallBase {
     }
 
     fn check(&self) -> Result<(), KvError> {
+        self.inner.close_deleted();
         self.inner.database.persist(PersistMode::Buffer).map_err(complaint::failed)
     }
 
@@ -375,7 +378,7 @@ impl KvBase for FjallBase {
         batch.remove(&self.inner.catalog, space.0.to_be_bytes());
         batch.commit().map_err(complaint::failed)?;
         self.inner.places.write().unwrap_or_else(PoisonError::into_inner).remove(&space);
-        self.inner.database.delete_keyspace(place.data).map_err(complaint::failed)
+        self.inner.delete(place.data)
     }
 }
 
@@ -413,7 +416,7 @@ impl Drop for FjallInstall {
     fn drop(&mut self) {
         if let Some(place) = self.place.take() {
             // If this fails, the next start drops it: the catalog does not name it.
-            let _dropped = self.inner.database.delete_keyspace(place.data);
+            let _dropped = self.inner.delete(place.data);
         }
     }
 }

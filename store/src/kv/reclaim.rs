@@ -7,8 +7,9 @@
 
 use super::base::{KvBase, Scan, SpaceId};
 use super::error::KvError;
-use super::fjall_base::{FjallBase, Place, sorted};
+use super::fjall_base::{FjallBase, Inner, Place, sorted};
 use fjall::{AbstractTree, Keyspace};
+use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
 /// Bytes in tables and memtables below which nothing is moved.
@@ -28,6 +29,25 @@ const SEALED_BYTES: u64 = 16 << 20;
 /// Bytes of a keyspace's tables and memtables, about.
 pub(super) fn held_bytes(data: &Keyspace) -> u64 {
     data.tree.disk_space() + data.tree.active_memtable().size() + data.sealed_memtable_count() as u64 * SEALED_BYTES
+}
+
+impl Inner {
+    /// Has a keyspace's folder removed as soon as nobody reads it.
+    pub(super) fn delete(&self, keyspace: Keyspace) -> Result<(), KvError> {
+        self.deleted.lock().unwrap_or_else(PoisonError::into_inner).push(keyspace.tree.clone());
+        self.database.delete_keyspace(keyspace).map_err(super::complaint::failed)
+    }
+
+    /// Closes the files of removed folders. fjall leaves them in its cache of open files, where they keep their room on the disk.
+    pub(super) fn close_deleted(&self) {
+        let mut deleted = self.deleted.lock().unwrap_or_else(PoisonError::into_inner);
+        for tree in deleted.extract_if(.., |tree| !tree.tree_config().path.exists()) {
+            let Some(open) = &tree.tree_config().descriptor_table else { continue };
+            tree.current_version()
+                .iter_tables()
+                .for_each(|table| open.remove_for_table(&(tree.id(), table.id()).into()));
+        }
+    }
 }
 
 impl FjallBase {

@@ -33,6 +33,11 @@ fn held(base: &FjallBase) -> u64 {
     super::super::reclaim::held_bytes(&data)
 }
 
+fn has_deleted_files_open(dir: &std::path::Path) -> bool {
+    let open = std::fs::read_dir("/proc/self/fd").expect("Linux has it").flatten();
+    open.filter_map(|one| std::fs::read_link(one.path()).ok()).any(|path| path.starts_with(dir) && !path.exists())
+}
+
 #[test]
 fn an_emptied_space_gives_back_all_but_what_is_left() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -49,6 +54,11 @@ fn an_emptied_space_gives_back_all_but_what_is_left() {
     let all = Scan { from: Vec::new(), to: None, limit: 1000, bytes_max: usize::MAX };
     assert_eq!(view.scan(&all).expect("read").pairs.len(), 800, "views stay as they are");
     drop(view);
+    let patience = std::time::Instant::now() + std::time::Duration::from_secs(20);
+    while has_deleted_files_open(dir.path()) {
+        assert!(std::time::Instant::now() < patience, "deleted files keep their room");
+        base.check().expect("it works");
+    }
     let left = base.scan(SPACE, &all).expect("read").pairs;
     assert_eq!(left.len(), 3);
     drop(base);
