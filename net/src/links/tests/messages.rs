@@ -149,9 +149,10 @@ fn a_message_may_be_queued_in_the_turn_that_brings_the_link_up() {
 
 #[test]
 fn an_owner_that_holds_gets_no_messages_and_all_of_them_afterwards_while_its_peer_is_held_back() {
+    // Before there is a link that could idle out meanwhile.
+    let messages: Vec<Vec<u8>> = (0..64).map(|number| message(number, 1 << 19)).collect();
     let (mut pair, at_one, _) = Pair::linked(config(1, "secret"), config(2, "secret"));
     pair.two.links.hold(true);
-    let messages: Vec<Vec<u8>> = (0..64).map(|number| message(number, 1 << 19)).collect();
     for bytes in &messages {
         pair.one.links.send(at_one, Lane::Control, bytes).expect("room");
     }

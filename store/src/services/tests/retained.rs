@@ -37,6 +37,8 @@ fn searches_beyond_what_a_turn_has_time_for_are_answered_later() {
         sim.call(ShardId(0), |services, now, tenant| services.find(now, req, tenant, "a/+"));
     }
     sim.settle();
+    assert!(sim.heard.len() < 5_000, "some wait for the next turns");
+    sim.advance(0);
     let found = |(_, completion): &(ShardId, Completion)| matches!(completion, Completion::Retained { messages, .. } if messages.len() == 1);
     assert_eq!(sim.take_heard().iter().filter(|heard| found(heard)).count(), 5_000);
 }
