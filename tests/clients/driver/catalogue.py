@@ -47,7 +47,6 @@ CLIENTS = (
         "mosquitto",
         python("with_mosquitto_bridge.py"),
         quirks=quirks.MOSQUITTO_BRIDGE,
-        needs=(quirks.SMALL_WINDOW,),
     ),
 )
 

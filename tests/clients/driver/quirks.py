@@ -58,10 +58,3 @@ NO_TOPIC_ALIASES = Need(
     "that again and again, by mosquitto too.",
     version="5",
 )
-SMALL_WINDOW = Need(
-    "send_maximum = 20",
-    "With MQTT 3.1.1 it cannot say that it takes only 20 messages of QoS 2 at once, and closes each connection on "
-    "which more arrive. That happens with mosquitto 2.0.11 at the other end too.",
-    version="3.1.1",
-    qos=(2,),
-)
