@@ -1,4 +1,4 @@
-//! What was begun and what was acknowledged, per range, in a file that is not on the disk under test: it outlives every crash.
+//! What was begun and what was acknowledged, per range or client, in a file that is not on the disk under test: it outlives every crash.
 
 use std::fs::File;
 use std::io;

@@ -5,6 +5,7 @@
 //! life ── spawns one process after the other in one directory, and judges how each ends
 //!   └─ step ── a process: disk inserted, storage opened, a thread per shard
 //!        ├─ seat ── compares what its ranges hold with the model, records batches, acknowledges
+//!        ├─ served ── in its place, for every third seed: clients of the services, with sessions and retained messages
 //!        └─ disk ── under raft-engine and fjall, by the C library's names
 //! ```
 //! A seed decides the settings, the batches of each range, and what befalls each process (`plan.rs`). How the threads take turns is the machine's business, so
@@ -18,4 +19,5 @@ pub mod model;
 pub mod payload;
 pub mod plan;
 pub mod seat;
+pub mod served;
 pub mod step;

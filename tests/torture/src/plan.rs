@@ -30,6 +30,8 @@ pub struct Life {
     pub nodes: usize,
     /// Ranges that are stored.
     pub ranges: usize,
+    /// Clients that use the ranges through the services; if there are none, batches go straight to the hosts.
+    pub clients: usize,
     /// Processes, one after the other.
     pub steps: u64,
     /// What all payloads are made of; any if absent.
@@ -85,7 +87,13 @@ impl Life {
             purge_interval: Duration::from_millis(pick(&mut rng, &[3, 20, 100])),
             overlay_bytes: pick(&mut rng, &[8 << 10, 64 << 10, 512 << 10, 4 << 20]),
             memtable_bytes: pick(&mut rng, &[64 << 10, 1 << 20, 16 << 20]),
+            clients: if options.nodes == 1 && seed.is_multiple_of(3) { 3 + rng.below(40) as usize } else { 0 },
         }
+    }
+
+    /// How many the ledger counts for: clients, or else ranges.
+    pub const fn writers(&self) -> usize {
+        if self.clients > 0 { self.clients } else { self.ranges }
     }
 
     /// The settings of the storage.

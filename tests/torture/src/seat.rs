@@ -24,7 +24,7 @@ pub struct Shared {
     pub life: Life,
     /// What was acknowledged.
     pub ledger: Ledger,
-    /// Ranges that have been compared, a bit each.
+    /// Ranges or clients that have been compared, a bit each.
     pub compared: AtomicU64,
     /// Work is over.
     pub is_over: AtomicBool,
@@ -33,7 +33,7 @@ pub struct Shared {
 impl Shared {
     /// Whether all that the directory holds is as it must be.
     pub fn is_compared(&self) -> bool {
-        self.compared.load(Ordering::Relaxed).count_ones() as usize == self.life.ranges
+        self.compared.load(Ordering::Relaxed).count_ones() as usize == self.life.writers()
     }
 
     fn empty(&self, range: usize) -> Model {

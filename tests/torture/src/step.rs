@@ -5,6 +5,7 @@ use crate::ledger::Ledger;
 use crate::links::Links;
 use crate::plan::{Life, Step};
 use crate::seat::{Seat, Shared, id_of, time};
+use crate::served::{self, Shards};
 use bifro_core::ids::NodeId;
 use bifro_core::rng::Prng;
 use bifro_raft::Membership;
@@ -61,7 +62,7 @@ pub fn run(dir: &Path, life: Life, number: u64, is_quiet: bool) {
     for dir in [&aside, &root] {
         std::fs::create_dir_all(dir).expect("a directory that can be written to");
     }
-    let ledger = Ledger::open(&dir.join("ledger"), life.ranges).expect("a directory that can be written to");
+    let ledger = Ledger::open(&dir.join("ledger"), life.writers()).expect("a directory that can be written to");
     let (directories, faults, seed) = (life.directories, step.faults, step.seed);
     disk::insert(Setting { root: root.clone(), aside, directories, faults, seed });
     let shared = Shared { life, ledger, compared: AtomicU64::new(0), is_over: AtomicBool::new(false) };
@@ -94,11 +95,15 @@ fn open_and_work(root: &Path, shared: &Shared, step: &Step, round: u64) {
     };
     let nodes: Vec<Node> = (0..shared.life.nodes).map(open).collect();
     std::thread::scope(|scope| {
-        for (number, part) in parts(&nodes, &shared.life, step.shards).into_iter().enumerate() {
-            let (fatal, rng) = (fatal.clone(), Prng::new(step.seed).derive(round).derive(number as u64));
-            let work = move || sit(part, shared, fatal, rng, began);
-            let name = format!("shard {number}");
-            std::thread::Builder::new().name(name).spawn_scoped(scope, work).expect("a thread");
+        if shared.life.clients > 0 {
+            scope.spawn(|| serve(&nodes[0], step.shards as u16, shared, &fatal));
+        } else {
+            for (number, part) in parts(&nodes, &shared.life, step.shards).into_iter().enumerate() {
+                let (fatal, rng) = (fatal.clone(), Prng::new(step.seed).derive(round).derive(number as u64));
+                let work = move || sit(part, shared, fatal, rng, began);
+                let name = format!("shard {number}");
+                std::thread::Builder::new().name(name).spawn_scoped(scope, work).expect("a thread");
+            }
         }
         watch(shared, step, round, began, &is_started);
         shared.is_over.store(true, Ordering::Relaxed);
@@ -132,12 +137,24 @@ fn parts<'a>(nodes: &'a [Node], life: &Life, shards: usize) -> Vec<Part<'a>> {
     ends.map(part).collect()
 }
 
+/// Wakes the calling thread.
+fn wake() -> Wake {
+    let thread = std::thread::current();
+    Arc::new(move || thread.unpark())
+}
+
+fn serve(node: &Node, shards: u16, shared: &Shared, fatal: &Fatal) {
+    let shards = Shards::open(node, shards, &wake(), fatal).unwrap_or_else(|error| end(REFUSED, &chain(&error)));
+    if let Err(wrong) = served::run(shards, shared) {
+        end(WRONG, &wrong);
+    }
+}
+
 fn sit(part: Part<'_>, shared: &Shared, fatal: Fatal, rng: Prng, began: Instant) {
     let Part { node, links, ranges, founders } = part;
-    let thread = std::thread::current();
-    let wake: Wake = Arc::new(move || thread.unpark());
     let founded = ranges.iter().map(|number| (id_of(*number), founders.clone()));
-    let host = Host::open(node, founded, wake, fatal, time(began)).unwrap_or_else(|error| end(REFUSED, &chain(&error)));
+    let host =
+        Host::open(node, founded, wake(), fatal, time(began)).unwrap_or_else(|error| end(REFUSED, &chain(&error)));
     let mut seat = Seat::new(shared, (host, links), &ranges, rng, began);
     if let Err(wrong) = seat.run(node) {
         end(WRONG, &wrong);

@@ -6,11 +6,14 @@ use std::process::Command;
 #[test]
 fn nothing_acknowledged_is_lost_whatever_ends_the_process() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_bifro-torture"));
-    let run = command
-        .args(["--minutes", "0.1", "--seed", "2", "--lives", "1", "--dir"])
-        .arg(dir.path())
-        .output()
-        .expect("the program runs");
-    assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stdout));
+    // The second goes through the services.
+    for seed in ["2", "3"] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_bifro-torture"));
+        let run = command
+            .args(["--minutes", "0.1", "--seed", seed, "--lives", "1", "--dir"])
+            .arg(dir.path())
+            .output()
+            .expect("the program runs");
+        assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stdout));
+    }
 }

@@ -1,0 +1,102 @@
+//! The services of all shards of a node, and the mesh between them.
+
+use crate::seat::time;
+use bifro_core::ids::{ConnRef, ReqId, ShardId, TenantIdx};
+use bifro_core::ports::{Completion, InboxMessage, Out, Services};
+use bifro_core::settings::{Quota, QuotaLimits, TenantSettings};
+use bifro_core::tenant::TenantCtx;
+use bifro_core::time::Instant;
+use bifro_store::fatal::{Fatal, Wake};
+use bifro_store::host::{HostError, Node};
+use bifro_store::services::{HearingCells, Message, Placement, RangeServices};
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+
+/// A node's services, stepped by one thread.
+pub struct Shards {
+    services: Vec<RangeServices>,
+    /// For each shard, with the senders.
+    mesh: Vec<Vec<(ShardId, Message)>>,
+    tenant: Arc<TenantCtx>,
+    began: std::time::Instant,
+    last_req: u64,
+    pub(super) answers: HashMap<ReqId, Completion>,
+    pub(super) pushed: HashMap<ConnRef, VecDeque<InboxMessage>>,
+}
+
+impl Shards {
+    /// Loads what the node's storage holds.
+    ///
+    /// # Errors
+    /// The storage is refused.
+    pub fn open(node: &Node, shards: u16, wake: &Wake, fatal: &Fatal) -> Result<Self, HostError> {
+        let (settings, quota) = (TenantSettings::default(), Arc::new(Quota::new(&QuotaLimits::default())));
+        let tenant = Arc::new(TenantCtx { idx: TenantIdx(0), name: "t".into(), settings, quota });
+        let (cells, began) = (HearingCells::new(shards), std::time::Instant::now());
+        let open = |shard| {
+            let placement = Placement { shard: ShardId(shard), shards, metrics: Arc::default(), cells: cells.clone() };
+            let mut services =
+                RangeServices::durable(placement, node, wake.clone(), fatal.clone(), time(began), &|_| tenant.clone())?;
+            services.set_tenant(tenant.clone());
+            Ok(services)
+        };
+        let services = (0..shards).map(open).collect::<Result<_, HostError>>()?;
+        let mesh = (0..shards).map(|_| Vec::new()).collect();
+        Ok(Self { services, mesh, tenant, began, last_req: 0, answers: HashMap::new(), pushed: HashMap::new() })
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.services.len()
+    }
+
+    pub(super) fn are_recovered(&self) -> bool {
+        self.services.iter().all(Services::is_recovered)
+    }
+
+    /// Makes a request of one shard.
+    pub(super) fn call(
+        &mut self,
+        shard: ShardId,
+        call: impl FnOnce(&mut RangeServices, Instant, ReqId, &TenantCtx),
+    ) -> ReqId {
+        self.last_req += 1;
+        call(&mut self.services[shard.index()], time(self.began), ReqId(self.last_req), &self.tenant);
+        ReqId(self.last_req)
+    }
+
+    /// A turn of each shard. False if none had anything to do.
+    pub(super) fn turn(&mut self) -> bool {
+        let mut worked = false;
+        for (shard, services) in (0..).map(ShardId).zip(&mut self.services) {
+            let (now, mut out) = (time(self.began), Out::default());
+            services.begin_turn(now);
+            worked |= services.poll(now);
+            for (from, message) in self.mesh[shard.index()].drain(..) {
+                services.receive(now, from, message);
+            }
+            if services.next_timeout().is_some_and(|at| at <= now) {
+                services.handle_timeout(now);
+            }
+            services.end_turn(now);
+            services.drain(&mut out);
+            worked |= !out.is_empty();
+            for (to, message) in out.sends {
+                self.mesh[to.index()].push((shard, message));
+            }
+            for completion in out.completions {
+                match completion {
+                    Completion::Attached { req, .. }
+                    | Completion::Detached { req }
+                    | Completion::InboxSubscribed { req, .. }
+                    | Completion::Matched { req, .. }
+                    | Completion::Inserted { req, .. }
+                    | Completion::RetainSet { req, .. }
+                    | Completion::Retained { req, .. } => drop(self.answers.insert(req, completion)),
+                    Completion::InboxPush { conn, messages } => self.pushed.entry(conn).or_default().extend(messages),
+                    _ => {}
+                }
+            }
+        }
+        worked
+    }
+}
