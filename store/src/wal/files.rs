@@ -73,6 +73,11 @@ impl Handle for LogFile {
                 self.shared.die(&format!("write-ahead log: closing a file failed: {error}"));
                 Ok(())
             }
+            // So it would while it opens, and a second panic aborts the process without a word.
+            Err(error) if !self.shared.is_open() || std::thread::panicking() => {
+                self.shared.die(&format!("write-ahead log: syncing a file failed: {error}"));
+                Ok(())
+            }
             synced => synced,
         }
     }

@@ -99,6 +99,9 @@ impl Wal {
         let gauge = space::SpaceGauge::new(&dir, &config).map_err(failed)?;
         let shared = Arc::new(Shared::new(config, fatal));
         let log = Arc::new(open_engine(&dir, &shared, note)?);
+        if shared.is_dead() {
+            return Err(failed(std::io::Error::other("a file cannot be synced")));
+        }
         // The engine syncs its first file, but not that file's name.
         for named_in in [&dir, data.path()] {
             std::fs::File::open(named_in).and_then(|names| names.sync_all()).map_err(failed)?;

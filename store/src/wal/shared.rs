@@ -140,6 +140,11 @@ impl Shared {
         }
     }
 
+    /// Nothing more is written; what was reported durable is sound.
+    pub(super) fn abandon(&self) {
+        self.dead.store(true, Ordering::Release);
+    }
+
     /// Runs engine code that panics when the device fails. `None` if it did; the process is then as good as dead.
     pub(super) fn guarded<T>(&self, log: &Log, doing: &str, run: impl FnOnce(&Log) -> T) -> Option<T> {
         match catch_unwind(AssertUnwindSafe(|| run(log))) {

@@ -191,7 +191,11 @@ impl Writer {
         loop {
             match self.write() {
                 Written::NoSpace if self.shared.is_stopping() => {
-                    self.shared.die("write-ahead log: no space to write a record before stopping");
+                    // Nobody was told that these records are durable, so the next start does without them, as after a kill.
+                    tracing::warn!(
+                        "the disk is full: the node stops without its last records; nothing acknowledged is lost"
+                    );
+                    self.shared.abandon();
                     return Written::Dead;
                 }
                 Written::NoSpace => std::thread::park_timeout(LOOK_INTERVALS.1),

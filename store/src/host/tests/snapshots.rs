@@ -60,8 +60,8 @@ fn who_lacks_what_was_compacted_gets_a_snapshot_even_over_a_bad_network() {
     }
 }
 
-#[test]
-fn a_snapshot_survives_the_end_of_its_leader() {
+/// A cluster and its node that has the first pieces of a slow snapshot.
+fn amid_a_snapshot() -> (Cluster, usize) {
     let mut cluster = small();
     cluster.settings.replication.chunk_pause = Duration::from_millis(200);
     let behind = leave_behind(&mut cluster);
@@ -69,6 +69,12 @@ fn a_snapshot_survives_the_end_of_its_leader() {
     cluster.start(behind);
     cluster.net.cut.clear();
     cluster.until("some of it is there", |cluster| has_pieces(cluster, behind));
+    (cluster, behind)
+}
+
+#[test]
+fn a_snapshot_survives_the_end_of_its_leader() {
+    let (mut cluster, _) = amid_a_snapshot();
     let old = cluster.await_leader();
     cluster.cut_off(old);
     cluster.until("another leads", |cluster| cluster.leader().is_some_and(|at| at != old));
@@ -131,13 +137,7 @@ fn a_snapshot_takes_the_place_of_a_longer_log_that_came_to_nothing() {
 
 #[test]
 fn one_snapshot_is_enough_however_much_is_written_meanwhile() {
-    let mut cluster = small();
-    cluster.settings.replication.chunk_pause = Duration::from_millis(200);
-    let behind = leave_behind(&mut cluster);
-    cluster.stop(behind);
-    cluster.start(behind);
-    cluster.net.cut.clear();
-    cluster.until("some of it is there", |cluster| has_pieces(cluster, behind));
+    let (mut cluster, behind) = amid_a_snapshot();
     let mut key = 1_000_000;
     while is_receiving(&cluster, behind) {
         cluster.write(key..key + 1, 200);

@@ -32,6 +32,16 @@ fn a_device_that_fails_while_the_log_is_closed_is_named_once() {
 }
 
 #[test]
+fn a_device_that_fails_while_the_log_is_opened_is_named_once() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let reasons = Reasons::default();
+    let (failing, config) = device();
+    failing.store(true, Ordering::Relaxed);
+    assert!(try_open(dir.path(), config, noting(&reasons)).is_err());
+    assert_eq!(*reasons.lock().expect("not poisoned"), ["write-ahead log: syncing a file failed: the device is gone"]);
+}
+
+#[test]
 fn a_failed_fsync_ends_the_process_and_is_never_reported_durable() {
     let dir = tempfile::tempdir().expect("a directory");
     let reasons = Reasons::default();
