@@ -62,7 +62,7 @@ pub use simulated::Disk;
 
 use crate::fatal::Fatal;
 use crate::kv::{FjallBase, FjallConfig, KvEngine, SpaceLimits};
-use crate::wal::{GroupId, RecoveredGroup, Wal, WalConfig};
+use crate::wal::{GroupId, RecoveredGroup, Wal, WalConfig, WalEntry};
 use bifro_core::ids::RangeId;
 use bifro_genesis::ClusterGenesis;
 use std::collections::HashMap;
@@ -120,6 +120,8 @@ pub struct Node {
     replication: Replication,
     /// What the log held at start, until the group's host takes it.
     recovered: Mutex<HashMap<GroupId, RecoveredGroup>>,
+    /// The first entries of those groups, likewise.
+    replayed: Mutex<HashMap<GroupId, Vec<WalEntry>>>,
     cells: Arc<StorageCells>,
     kv: KvEngine,
     wal: Wal,
@@ -135,11 +137,15 @@ impl Node {
     pub fn open(dir: NodeDir, cluster: ClusterGenesis, config: StoreConfig, fatal: Fatal) -> Result<Self, HostError> {
         let genesis = Genesis::new(dir.node(), cluster);
         let (wal, groups) = Wal::open(&dir.data, config.wal, fatal.clone())?;
-        let kv = KvEngine::new(Arc::new(FjallBase::open(&dir.data, config.kv)?), fatal).map_err(HostError::Threads)?;
+        let (base, replayed) = std::thread::scope(|scope| {
+            let replay = scope.spawn(|| wal.replay(&dir.data, &groups));
+            (FjallBase::open(&dir.data, config.kv), Mutex::new(replay.join().unwrap_or_default()))
+        });
+        let kv = KvEngine::new(Arc::new(base?), fatal).map_err(HostError::Threads)?;
         let recovered = groups.into_iter().map(|group| (group.group, group)).collect();
         let (cells, recovered) = (Arc::new(StorageCells::new(wal.metrics())), Mutex::new(recovered));
         let (space, replication) = (config.space, config.replication);
-        Ok(Self { genesis, space, replication, recovered, cells, kv, wal, _dir: Some(dir) })
+        Ok(Self { genesis, space, replication, recovered, replayed, cells, kv, wal, _dir: Some(dir) })
     }
 
     /// Who the node is.
@@ -169,6 +175,10 @@ impl Node {
             return Duration::ZERO;
         }
         since.elapsed()
+    }
+
+    fn take_replayed(&self, range: RangeId) -> Vec<WalEntry> {
+        self.replayed.lock().unwrap_or_else(PoisonError::into_inner).remove(&GroupId(range.0)).unwrap_or_default()
     }
 
     fn take_recovered(&self, range: RangeId) -> Option<RecoveredGroup> {

@@ -66,7 +66,8 @@ pub(super) fn restore(
     }
     let log_start = begins_behind(log_start.unwrap_or(LogId::ZERO), &held, checkpoint.last);
     let open = |hard_state| {
-        let mut entries = Entries { node, range, next: held.start, end: held.end, page: VecDeque::new(), error: None };
+        let page = node.take_replayed(range).into();
+        let mut entries = Entries { node, range, next: held.start, end: held.end, page, error: None };
         let given_up_before = entries.give_up_old(log_start);
         let restored = Restored { hard_state, checkpoint: checkpoint.clone(), log_start };
         let (identity, rng) = (identity(genesis, range), rng(genesis, range, now));
@@ -150,6 +151,7 @@ impl Entries<'_> {
         if self.next < self.end {
             self.next = self.next.max(first).min(self.end);
         }
+        self.page.retain(|entry| entry.index() >= self.next);
         self.fill();
         if self.page.front().and_then(from_wal).is_some_and(|entry| entry.id.term < log_start.term) {
             self.page.clear();

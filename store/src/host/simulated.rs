@@ -32,7 +32,17 @@ impl Node {
         let (wal, groups) = Wal::stepped(&disk.log, wal, fatal);
         let recovered = Mutex::new(groups.into_iter().map(|group| (group.group, group)).collect());
         let (kv, cells) = (KvEngine::stepped(Arc::new(disk.base.clone())), Arc::new(StorageCells::new(wal.metrics())));
-        Ok(Self { genesis: Genesis::new(node, cluster), space, replication, recovered, cells, kv, wal, _dir: None })
+        Ok(Self {
+            genesis: Genesis::new(node, cluster),
+            space,
+            replication,
+            recovered,
+            replayed: Mutex::default(),
+            cells,
+            kv,
+            wal,
+            _dir: None,
+        })
     }
 
     pub(super) fn is_simulated(&self) -> bool {

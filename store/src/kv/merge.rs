@@ -12,27 +12,29 @@ pub(super) fn merge(layers: [Option<&Overlay>; 2], base: Page, scan: &Scan) -> P
     let to = base.next.as_deref().or(scan.to.as_deref());
     let mut above = layers.map(|layer| layer.into_iter().flat_map(|layer| layer.range(&scan.from, to)).peekable());
     let mut below = base.pairs.into_iter().peekable();
-    let (mut page, mut bytes) = (Page { pairs: Vec::new(), next: base.next.clone() }, 0);
+    let (mut page, mut bytes) = (Page { pairs: Vec::with_capacity(below.len()), next: base.next.clone() }, 0);
     for visits in 0_usize.. {
         let [active, frozen] = &mut above;
         let keys = [active.peek().map(|(key, _)| *key), frozen.peek().map(|(key, _)| *key)];
         let next = keys.into_iter().flatten().chain(below.peek().map(|(key, _)| &**key)).min();
-        let Some(key) = next.map(Box::<[u8]>::from) else { return page };
+        let Some(key) = next else { return page };
         if visits >= VISITS_MAX
             || page.pairs.len() >= scan.limit.max(1)
             || bytes >= scan.bytes_max && !page.pairs.is_empty()
         {
-            page.next = Some(key.into_vec());
+            page.next = Some(key.to_vec());
             return page;
         }
-        let in_active = active.next_if(|(found, _)| **found == *key).map(|(_, value)| value);
-        let in_frozen = frozen.next_if(|(found, _)| **found == *key).map(|(_, value)| value);
-        let in_base = below.next_if(|(found, _)| *found == key).map(|(_, value)| value);
-        let value = match (in_active, in_frozen) {
-            (Some(value), _) | (None, Some(value)) => value.map(Box::from),
-            (None, None) => in_base,
+        let in_active = active.next_if(|(found, _)| *found == key);
+        let in_frozen = frozen.next_if(|(found, _)| *found == key);
+        let pair = match in_active.or(in_frozen) {
+            Some((key, value)) => {
+                below.next_if(|(found, _)| **found == *key);
+                value.map(|value| (Box::from(key), Box::from(value)))
+            }
+            None => below.next(),
         };
-        if let Some(value) = value {
+        if let Some((key, value)) = pair {
             bytes += key.len() + value.len();
             page.pairs.push((key, value));
         }

@@ -28,6 +28,7 @@ mod port;
 mod purger;
 mod reader;
 mod records;
+mod replay;
 mod shared;
 mod space;
 mod spans;
@@ -51,6 +52,7 @@ use crate::fatal::{Fatal, Wake};
 use files::LogFiles;
 use shared::{Log, Shared};
 use spans::Spans;
+use std::collections::HashMap;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -166,6 +168,12 @@ impl Wal {
             }
             std::thread::park();
         }
+    }
+
+    /// The first entries of `groups`, all of them as a rule: far faster than group by group. For the start, on a thread that has read no other log.
+    pub fn replay(&self, data: &DataDir, groups: &[RecoveredGroup]) -> HashMap<GroupId, Vec<WalEntry>> {
+        let read = |log| replay::read(&data.path().join("wal"), &self.shared, log, groups);
+        self.log.as_deref().map(read).unwrap_or_default()
     }
 
     /// Its figures.

@@ -167,3 +167,23 @@ fn several_ports_share_one_write_and_each_hears_of_its_own() {
     assert_eq!(metrics.wal_write_batches.read(), 800);
     assert!(metrics.wal_writes.read() < 800, "some writes carried several batches");
 }
+
+#[test]
+fn a_replay_has_what_each_group_holds_and_nothing_that_was_replaced_or_compacted() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut bench = open(dir.path(), small());
+    for index in 1..200 {
+        let mut batch = append(A, index..index + 1, &[1; 400]);
+        batch.append(B, entries(index..index + 1, b"old"));
+        bench.write(batch);
+    }
+    let mut batch = append(B, 100..150, b"new");
+    batch.compact_to(A, 20);
+    bench.write(batch);
+    drop(bench);
+
+    let bench = open(dir.path(), small());
+    let replayed = bench.wal().replay(&DataDir::open(dir.path()).expect("a data directory"), &bench.groups);
+    assert_eq!(replayed[&A], entries(20..200, &[1; 400]));
+    assert_eq!(replayed[&B], [entries(1..100, b"old"), entries(100..150, b"new")].concat());
+}

@@ -1,0 +1,47 @@
+//! Reads the entries of all groups at the start, in the order of the files.
+//!
+//! A block of the log has entries of many groups, and the engine reads and verifies all of it for any one of them; it keeps the last block. Group
+//! by group, 124 MB of 256 busy ranges take 20 GB of reads. The files decide the order alone: what is read comes from the engine, and what is not
+//! read here is read later, where its errors are told.
+
+use super::shared::{Log, Shared};
+use super::{GroupId, RecoveredGroup, WalEntry, reader};
+use std::collections::HashMap;
+use std::path::Path;
+
+/// Bytes of entries that are kept in memory until their groups are restored.
+const KEPT_BYTES_MAX: usize = 512 << 20;
+/// Marks an item of a batch as one that lists entries.
+const ENTRIES: u64 = 1;
+
+/// The first entries of each group; all of them as a rule.
+pub(super) fn read(
+    dir: &Path,
+    shared: &Shared,
+    log: &Log,
+    groups: &[RecoveredGroup],
+) -> HashMap<GroupId, Vec<WalEntry>> {
+    let mut unread: HashMap<_, _> = groups.iter().map(|found| (found.group, found.entries.clone())).collect();
+    let (mut read, mut bytes, mut encoded) = (HashMap::<_, Vec<_>>::new(), 0, Vec::new());
+    for item in raft_engine::Engine::dump(dir).into_iter().flatten().flatten() {
+        encoded.clear();
+        let Some((group, end)) = item.encode(&mut encoded).ok().and_then(|()| listed(&encoded)) else { continue };
+        let Some(rest) = unread.get_mut(&group).filter(|rest| rest.start < end.min(rest.end)) else { continue };
+        let Ok(entries) = reader::read(shared, log, group, rest.start..end, KEPT_BYTES_MAX - bytes) else { break };
+        rest.start += entries.len() as u64;
+        bytes += entries.iter().map(|entry| entry.payload().len()).sum::<usize>();
+        read.entry(group).or_default().extend(entries);
+        if bytes >= KEPT_BYTES_MAX {
+            break;
+        }
+    }
+    read
+}
+
+/// The group of an item that lists entries, and the index behind the last of them. The engine does not export the item's type, so this reads its form on disk.
+fn listed(item: &[u8]) -> Option<(GroupId, u64)> {
+    let mut numbers = protobuf::CodedInputStream::from_bytes(item);
+    let mut next = || numbers.read_raw_varint64().ok();
+    let (group, kind, count, first) = (next()?, next()?, next()?, next()?);
+    (kind == ENTRIES).then(|| (GroupId(group), first + count))
+}
