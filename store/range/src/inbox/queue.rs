@@ -263,25 +263,26 @@ impl Queue {
 
     /// The owner has gone: what it was pushed waits again, except what it had sent to the client.
     pub(super) fn rewind(&mut self, sent: impl Iterator<Item = InboxSeq>) {
-        self.waiting = 0;
-        self.waiting_qos0.clear();
-        for queued in self.entries.values_mut() {
+        // As a rule they are the first of a queue that may be long.
+        let outstanding = self.outstanding();
+        let handed_out = self.entries.iter_mut().filter(|(_, queued)| queued.stage != Stage::Waiting);
+        for (&seq, queued) in handed_out.take(outstanding) {
             queued.stage = Stage::Waiting;
-        }
-        for seq in sent {
-            if let Some(queued) = self.entries.get_mut(&seq) {
-                queued.stage = Stage::Sent;
+            if queued.qos == QoS::AtMostOnce {
+                self.waiting_qos0.insert(seq);
             }
+            self.expiry_hint = earlier(self.expiry_hint, queued.expiry_at);
         }
+        self.waiting = self.entries.len();
         self.cursor = self.entries.first_key_value().map_or(self.next, |(seq, _)| seq.0);
-        for (&seq, queued) in &self.entries {
-            if queued.stage == Stage::Waiting {
-                self.waiting += 1;
-                if queued.qos == QoS::AtMostOnce {
-                    self.waiting_qos0.insert(seq);
-                }
-                self.expiry_hint = earlier(self.expiry_hint, queued.expiry_at);
-            }
+        sent.for_each(|seq| self.hand_out(seq, Stage::Sent));
+    }
+
+    fn hand_out(&mut self, seq: InboxSeq, stage: Stage) {
+        if let Some(queued) = self.entries.get_mut(&seq).filter(|queued| queued.stage == Stage::Waiting) {
+            queued.stage = stage;
+            self.waiting -= 1;
+            self.waiting_qos0.remove(&seq);
         }
     }
 
@@ -301,10 +302,8 @@ impl Queue {
 
     /// Lets go of all messages that wait.
     pub(super) fn rest_all(&mut self) {
-        if self.carried_waiting() == 0 {
-            return;
-        }
-        for (&seq, queued) in &mut self.entries {
+        let carried = self.entries.len() - self.resting.count;
+        for (&seq, queued) in self.entries.iter_mut().filter(|(_, queued)| queued.carried.is_some()).take(carried) {
             if queued.let_go() {
                 self.resting.add(seq, queued);
             }
@@ -352,13 +351,7 @@ impl Queue {
         let done: Vec<InboxSeq> = pushed.filter(|seq| !held.contains(seq)).collect();
         let done = done.into_iter().filter_map(|seq| self.remove(seq).map(|queued| (seq, queued))).collect();
         self.rewind(core::iter::empty());
-        for seq in &held {
-            if let Some(queued) = self.entries.get_mut(seq) {
-                queued.stage = Stage::Pushed;
-                self.waiting -= 1;
-                self.waiting_qos0.remove(seq);
-            }
-        }
+        held.into_iter().for_each(|seq| self.hand_out(seq, Stage::Pushed));
         done
     }
 
