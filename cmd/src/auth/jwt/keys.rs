@@ -7,6 +7,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::jwk::{AlgorithmParameters, Jwk, PublicKeyUse};
 use jsonwebtoken::{Algorithm, DecodingKey, Validation};
 use serde::Deserialize;
+use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 use std::fmt;
 use std::path::Path;
@@ -108,8 +109,9 @@ struct Header {
 }
 
 #[derive(Deserialize)]
-struct RawKeySet {
-    keys: Vec<Value>,
+struct RawKeySet<'a> {
+    #[serde(borrow)]
+    keys: Vec<&'a RawValue>,
 }
 
 impl KeySet {
@@ -158,7 +160,7 @@ impl KeySet {
     /// # Errors
     /// What is wrong with it, as a sentence; also if no key remains.
     pub(super) fn from_jwks(bytes: &[u8], is_private: bool) -> Result<Self, String> {
-        let raw: RawKeySet =
+        let raw: RawKeySet<'_> =
             serde_json::from_slice(bytes).map_err(|error| format!("not a JSON Web Key Set ({error})"))?;
         if raw.keys.len() > KEYS_MAX {
             return Err(format!("{} keys, but {KEYS_MAX} are possible at most", raw.keys.len()));
@@ -167,7 +169,12 @@ impl KeySet {
         for (at, key) in raw.keys.into_iter().enumerate() {
             match from_jwk(key, is_private) {
                 Ok(key) => keys.push(key),
-                Err(problem) => problems += &format!("; keys[{at}] {problem}"),
+                Err(problem) => {
+                    // The key is a part of the text.
+                    let before = &bytes[..key.get().as_ptr().addr() - bytes.as_ptr().addr()];
+                    let line = before.split(|&byte| byte == b'\n').count();
+                    problems += &format!("; line {line}: keys[{at}] {problem}");
+                }
             }
         }
         if keys.is_empty() {
@@ -231,9 +238,9 @@ fn signature_only(algorithm: Algorithm) -> Validation {
 
 /// # Errors
 /// Why the key is left out.
-fn from_jwk(value: Value, is_private: bool) -> Result<VerifyingKey, &'static str> {
+fn from_jwk(text: &RawValue, is_private: bool) -> Result<VerifyingKey, &'static str> {
     let unknown = "needs a known alg, and as strings kty RSA with n and e, EC with crv, x and y, OKP with crv and x, or oct with k";
-    let jwk: Jwk = serde_json::from_value(value).map_err(|_| unknown)?;
+    let jwk: Jwk = serde_json::from_str(text.get()).and_then(serde_json::from_value).map_err(|_| unknown)?;
     if matches!(jwk.common.public_key_use, Some(PublicKeyUse::Encryption)) {
         return Err("is for encryption");
     }

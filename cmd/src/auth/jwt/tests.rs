@@ -361,8 +361,8 @@ fn unusable_keys_are_refused_at_load() {
     assert!(load(format!("secret_file = '{}'", public.path().display())).contains("is no secret"));
     let private = file("-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n");
     assert!(load(format!("public_key_file = '{}'", private.path().display())).contains("private key"));
-    let misspelt = file(r#"{"keys": [{"kty": "rsa", "n": "AQAB", "e": "AQAB"}]}"#);
-    assert!(load(format!("jwks_file = '{}'", misspelt.path().display())).contains("keys[0] needs"));
+    let misspelt = file(concat!("{\"keys\": [\n", r#"{"kty": "rsa", "n": "AQAB", "e": "AQAB"}]}"#));
+    assert!(load(format!("jwks_file = '{}'", misspelt.path().display())).contains("line 2: keys[0] needs"));
     let garbage = file("garbage");
     assert!(load(format!("public_key_file = '{}'", garbage.path().display())).contains("no PEM public key"));
     assert!(load(format!("jwks_file = '{}'", garbage.path().display())).contains("not a JSON Web Key Set"));
