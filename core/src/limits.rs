@@ -18,6 +18,9 @@ pub const MATCH_CACHE_BUDGET_PARTS: usize = 8;
 /// Messages an inbox pushes to its live owner ahead of commits; beyond it they wait in the inbox.
 pub const INBOX_PUSH_WINDOW: usize = 128;
 
+/// What a persistent session counts as in the memory budget, without subscriptions and messages.
+pub const INBOX_OVERHEAD_BYTES: u64 = 1_024;
+
 /// Messages that wait for a connected subscriber at which it is behind, so that its publishers wait for it; less if its queue takes less than twice as many.
 pub const BEHIND_MESSAGES_MAX: usize = 1_000;
 

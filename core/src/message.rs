@@ -101,6 +101,7 @@ impl Message {
     }
 
     /// The borrowed view of this message.
+    #[inline]
     pub fn view(&self) -> MessageView<'_> {
         let (topic, rest) = self.body.split_at(self.topic_len as usize);
         let (properties, payload) = rest.split_at(self.properties_len as usize);

@@ -55,7 +55,7 @@ impl EventLog {
         let kind = event.kind as usize;
         self.stripes[shard % self.stripes.len()].0[kind].fetch_add(1, Ordering::Relaxed);
         let level = self.levels[kind].load(Ordering::Relaxed);
-        if level == LogLevel::Off as u8 {
+        if !is_written(level) {
             return;
         }
         let is_counted = level <= LogLevel::Info as u8;
@@ -189,12 +189,26 @@ macro_rules! log_line {
     }};
 }
 
+const ERROR: u8 = LogLevel::Error as u8;
+const WARN: u8 = LogLevel::Warn as u8;
+const INFO: u8 = LogLevel::Info as u8;
+const DEBUG: u8 = LogLevel::Debug as u8;
+const TRACE: u8 = LogLevel::Trace as u8;
+
+/// Whether the log's filter lets any line of this level through. If not, an event takes no lock and is not explained.
+fn is_written(level: u8) -> bool {
+    let level = match level {
+        ERROR => tracing::Level::ERROR,
+        WARN => tracing::Level::WARN,
+        INFO => tracing::Level::INFO,
+        DEBUG => tracing::Level::DEBUG,
+        TRACE => tracing::Level::TRACE,
+        _ => return false,
+    };
+    level <= tracing::level_filters::LevelFilter::current()
+}
+
 fn log_at(level: u8, line: &Line<'_>) {
-    const ERROR: u8 = LogLevel::Error as u8;
-    const WARN: u8 = LogLevel::Warn as u8;
-    const INFO: u8 = LogLevel::Info as u8;
-    const DEBUG: u8 = LogLevel::Debug as u8;
-    const TRACE: u8 = LogLevel::Trace as u8;
     match level {
         ERROR => log_line!(ERROR, line),
         WARN => log_line!(WARN, line),

@@ -37,7 +37,8 @@ impl Reasons {
             return Some(self.place_of(*setting, event));
         }
         let action = match event.kind {
-            EventKind::PubActionDisallow => Action::Publish,
+            // A refused client has a topic if its will is the reason.
+            EventKind::PubActionDisallow | EventKind::NotAuthorizedClient => Action::Publish,
             EventKind::SubActionDisallow | EventKind::SubRevoked => Action::Subscribe,
             _ => return None,
         };

@@ -8,6 +8,7 @@
 //! | overrun | transit memory from 100 % | messages that would have to wait for a connection are dropped, and connections that are in the middle of a large packet are closed (0x89) |
 //! | exhausted | from 100 % | CONNECT is refused (0x97, 3.x: 3), and so are new subscriptions, storing for offline sessions and retaining |
 
+use bifro_core::limits::INBOX_OVERHEAD_BYTES;
 use bifro_core::metrics::ShardMetrics;
 
 /// High-water mark of a connection while the budget is tight, in bytes.
@@ -51,7 +52,8 @@ impl Budget {
             &metrics.subscription_bytes,
             &metrics.route_bytes,
         ];
-        self.stored_bytes = stored.map(|bytes| bytes.read()).iter().sum();
+        self.stored_bytes =
+            stored.map(|bytes| bytes.read()).iter().sum::<u64>() + metrics.inboxes.read() * INBOX_OVERHEAD_BYTES;
         metrics.write_buffer_bytes.set(self.held_bytes);
         metrics.memory_used_bytes.set(self.used_bytes());
     }
@@ -114,7 +116,8 @@ mod tests {
         assert!(!budget.is_starved());
         budget.observe(250 << 20, &metrics);
         assert!(budget.is_starved() && !budget.is_exhausted());
-        metrics.inbox_resident_bytes.set(250 << 20);
+        metrics.inbox_resident_bytes.set(150 << 20);
+        metrics.inboxes.set((100 << 20) / INBOX_OVERHEAD_BYTES);
         budget.observe(250 << 20, &metrics);
         assert!(budget.is_exhausted());
         budget.recount(&mut accounted, 0);

@@ -122,26 +122,33 @@ const RETAIN_QUOTAS: [Resource; 4] = [
 
 impl<S: Services> Broker<S> {
     /// Carries out what sessions and services have asked for, until nothing is left.
+    #[inline]
     pub(super) fn settle(&mut self) {
         while self.services.asked || !self.effects.is_empty() {
-            if std::mem::take(&mut self.services.asked) {
-                self.services.services.drain(&mut self.services_out);
-                let sends = self.services_out.sends.drain(..);
-                self.to_peers.extend(sends.map(|(shard, message)| (shard, super::ShardMessage::Service(message))));
-                let mut remote = std::mem::take(&mut self.services_out.remote);
-                for send in remote.drain(..) {
-                    self.send_service(&send);
-                }
-                self.services_out.remote = remote;
-                let mut completions = std::mem::take(&mut self.services_out.completions);
-                for completion in completions.drain(..) {
-                    self.handle_completion(completion);
-                }
-                self.services_out.completions = completions;
+            self.settle_once();
+        }
+    }
+
+    /// Out of line: after most packets there is nothing to do.
+    #[inline(never)]
+    fn settle_once(&mut self) {
+        if std::mem::take(&mut self.services.asked) {
+            self.services.services.drain(&mut self.services_out);
+            let sends = self.services_out.sends.drain(..);
+            self.to_peers.extend(sends.map(|(shard, message)| (shard, super::ShardMessage::Service(message))));
+            let mut remote = std::mem::take(&mut self.services_out.remote);
+            for send in remote.drain(..) {
+                self.send_service(&send);
             }
-            while let Some((slot, effect)) = self.effects.pop_front() {
-                self.carry_out(slot, effect);
+            self.services_out.remote = remote;
+            let mut completions = std::mem::take(&mut self.services_out.completions);
+            for completion in completions.drain(..) {
+                self.handle_completion(completion);
             }
+            self.services_out.completions = completions;
+        }
+        while let Some((slot, effect)) = self.effects.pop_front() {
+            self.carry_out(slot, effect);
         }
     }
 

@@ -183,6 +183,8 @@ pub(crate) struct Conn {
     pub(crate) congested: bool,
     /// The peer has ended its side; it may still read.
     pub(crate) ended: bool,
+    /// The client has said DISCONNECT, and no stage has anything to add: nothing unread can be left in the socket.
+    pub(crate) said_all: bool,
     /// The socket takes and gives nothing any more.
     pub(crate) broken: bool,
     /// The stages have said goodbye.
@@ -225,6 +227,7 @@ impl Conn {
             closing: false,
             congested: false,
             ended: false,
+            said_all: false,
             broken: false,
             stages_closed: false,
             leaving: false,
@@ -286,6 +289,7 @@ impl Conn {
     }
 
     /// The call of the wheel that this connection needs and that is not known to come.
+    #[inline]
     pub(crate) fn next_alarm(&mut self) -> Option<Instant> {
         let shaper = self.shaper.as_deref().and_then(|shaper| earlier(shaper.receive_at, shaper.send_at));
         let next = earlier(earlier(self.session_due_at(), self.deadline.at()), shaper)?;

@@ -3,7 +3,7 @@
 use super::Broker;
 use bifro_core::event::{DropReason, Event, EventKind};
 use bifro_core::ids::{Slot, TenantIdx};
-use bifro_core::message::{Message, MessageView, QoS};
+use bifro_core::message::{Message, MessageView};
 use bifro_core::ports::{LivePlaces, Services};
 use bifro_core::settings::Resource;
 use bifro_mqtt::codec::Fanout;
@@ -97,6 +97,7 @@ impl<S: Services> Broker<S> {
         }
     }
 
+    #[inline]
     fn may_fan_out(&self, tenant: TenantIdx, view: &MessageView<'_>, subscribers: usize) -> bool {
         let bytes = ((view.topic.len() + view.payload.len()) * subscribers) as u64;
         let quota = &self.tenants.ctx(tenant).quota;
@@ -159,14 +160,8 @@ impl<S: Services> Broker<S> {
             self.dirty.push(conn.slot);
         }
         let slot = conn.slot;
-        // The message may have to be sent again some time.
-        if delivery.qos != QoS::AtMostOnce
-            && let Some(at) = conn.next_alarm()
-        {
-            self.wheel.schedule(slot, at);
-        }
         if !self.effect_scratch.is_empty() {
-            self.effects.extend(self.effect_scratch.drain(..).map(|effect| (slot, effect)));
+            self.queue_effects(slot);
         }
     }
 }

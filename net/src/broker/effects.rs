@@ -27,7 +27,7 @@ struct Subscription {
 }
 
 impl<S: Services> Broker<S> {
-    /// Calls the session of a connection, then looks after what it left behind: effects to carry out, bytes to send, a timer.
+    /// Calls the session of a connection, then looks after what it left behind: effects to carry out; bytes to send and a timer when the turn ends.
     pub(super) fn with_session<R>(
         &mut self,
         slot: Slot,
@@ -64,13 +64,18 @@ impl<S: Services> Broker<S> {
             self.metrics.sessions.add(1);
             self.metrics.connects_accepted.add(1);
         }
-        if let Some(at) = conn.next_alarm() {
-            self.wheel.schedule(slot, at);
-        }
         if !self.effect_scratch.is_empty() {
-            self.effects.extend(self.effect_scratch.drain(..).map(|effect| (slot, effect)));
+            self.queue_effects(slot);
         }
         Some(result)
+    }
+
+    /// Queues the effects that a session has just left in the scratch.
+    #[inline(never)]
+    pub(super) fn queue_effects(&mut self, slot: Slot) {
+        for effect in self.effect_scratch.drain(..) {
+            self.effects.push_back((slot, effect));
+        }
     }
 
     /// Moves what sessions have counted into the metrics.
@@ -194,7 +199,7 @@ impl<S: Services> Broker<S> {
             share: self.settings.turn_bytes_per_conn,
         };
         conn.session.handle_identified(&cx, tenant.idx, key, &mut out);
-        self.effects.extend(self.effect_scratch.drain(..).map(|effect| (slot, effect)));
+        self.queue_effects(slot);
     }
 
     fn register(&mut self, slot: Slot) {
@@ -344,7 +349,12 @@ impl<S: Services> Broker<S> {
         match closed {
             Closed::Refused(_) => self.metrics.connects_refused.add(1),
             Closed::Violation(_) => self.metrics.protocol_violations.add(1),
-            Closed::ByClient | Closed::Transport | Closed::Server(_) => {}
+            Closed::ByClient => {
+                if let Some(conn) = self.conns.get_mut(slot) {
+                    conn.said_all = conn.staged.is_none();
+                }
+            }
+            Closed::Transport | Closed::Server(_) => {}
         }
         let awaiting = self.conns.get_mut(slot).and_then(Conn::take_awaited);
         if let Some((req, Awaited::Auth(_))) = awaiting.and_then(|req| Some((req, self.requests.remove(&req)?))) {

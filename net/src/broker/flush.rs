@@ -93,9 +93,8 @@ impl<S: Services> Broker<S> {
                 self.ring_ops.push_back(RingOp::Send(slot, wire));
             }
         }
-        if held_back {
-            self.schedule(slot);
-        }
+        // Once a turn, not for each packet: whatever moves a timer nearer makes its connection dirty.
+        self.schedule(slot);
         self.after_write(slot);
         if !sendable {
             // The stages take nothing any more, say because their keys are used up: neither can the session.
@@ -147,7 +146,8 @@ impl<S: Services> Broker<S> {
         if conn.closing && !conn.subs.is_empty() {
             // It is closed when it has left the fan-out table.
         } else if conn.closing {
-            if conn.broken {
+            // A close first reads what is left, which takes a system call.
+            if conn.broken || conn.said_all && conn.outgoing_bytes() == 0 {
                 self.ring_ops.push_back(RingOp::Abort(slot));
             } else if conn.outgoing_bytes() == 0 {
                 self.ring_ops.push_back(RingOp::Close(slot));

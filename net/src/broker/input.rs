@@ -208,13 +208,9 @@ impl<S: Services> Broker<S> {
             conn.dirty = true;
             self.dirty.push(slot);
         }
-        // A publish moves no timer nearer.
-        if !publishes && let Some(at) = conn.next_alarm() {
-            self.wheel.schedule(slot, at);
-        }
         let (tenant, key) = (conn.session.tenant(), conn.session.publisher_key());
         if !self.effect_scratch.is_empty() {
-            self.effects.extend(self.effect_scratch.drain(..).map(|effect| (slot, effect)));
+            self.queue_effects(slot);
         }
         if publishes {
             self.metrics.publishes_received.add(1);

@@ -121,6 +121,7 @@ impl<S: Services> Broker<S> {
     }
 
     /// Makes sure that the wheel calls for whatever is due next.
+    #[inline]
     pub(super) fn schedule(&mut self, slot: Slot) {
         if let Some(at) = self.conns.get_mut(slot).and_then(|conn| conn.next_alarm()) {
             self.wheel.schedule(slot, at);

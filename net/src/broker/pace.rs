@@ -68,7 +68,11 @@ impl Paces {
     }
 
     /// The connection that the publisher of the message at hand is to wait for, which so many were given.
+    #[inline]
     pub(super) fn pacemaker(&mut self, receivers: usize) -> Option<Slot> {
+        if self.behind.is_empty() {
+            return None;
+        }
         let found = pacemaker(&mut self.behind, receivers);
         self.behind.clear();
         found
@@ -193,8 +197,9 @@ impl<S: Services> Broker<S> {
 
     /// Tells other shards of their publishes. Goes before what says that they have been taken over.
     pub(super) fn send_pace(&mut self) {
-        let news = std::mem::take(&mut self.paces.news).into_iter();
-        self.to_peers.extend(news.map(|(shard, news)| (shard, ShardMessage::Paced(Box::new(news)))));
+        while let Some((shard, news)) = self.paces.news.pop_first() {
+            self.to_peers.push((shard, ShardMessage::Paced(Box::new(news))));
+        }
     }
 
     pub(super) fn handle_pace(&mut self, news: &PaceNews) {

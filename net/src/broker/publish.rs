@@ -49,6 +49,7 @@ impl<S: Services> Broker<S> {
     }
 
     /// As [`Broker::route`], but no farther than `scope`.
+    #[inline(always)]
     pub(super) fn route_to(
         &mut self,
         tenant: TenantIdx,
@@ -117,6 +118,7 @@ impl<S: Services> Broker<S> {
     }
 
     /// The receivers of a topic, if they are remembered and no earlier message waits for them.
+    #[inline(always)]
     pub(super) fn known_receivers(&mut self, tenant: TenantIdx, topic: &str) -> Option<Rc<Matches>> {
         let waits_behind =
             !self.publishes.unmatched.is_empty() && self.publishes.unmatched.contains_key(&TopicKeyRef(tenant, topic));

@@ -100,8 +100,12 @@ impl<S: Services> Broker<S> {
         let Some((_, Redelivery { tenant, message, .. })) = self.redeliveries.offered.get(&req) else { return };
         match matches.groups.first().filter(|group| !group.members.is_empty()) {
             Some(group) => self.offer_again(req, *tenant, message.clone(), group),
-            // The group has ended with its last member.
-            None if self.services.peek().are_receivers_known() => self.redelivered(req, Ok(())),
+            None if self.services.peek().are_receivers_known() => {
+                let detail = "a message is dropped: its shared group has ended with the session of its last member";
+                let event = Event::of(EventKind::PubDistError, None, detail).on(message.topic());
+                self.report(event.in_tenant(&self.tenants.ctx(*tenant).name));
+                self.redelivered(req, Ok(()));
+            }
             None => self.redelivered(req, Err(PortError::NotOwner)),
         }
     }

@@ -336,6 +336,9 @@ impl<S: Services> Broker<S> {
         matches: &Matches,
         publisher: &mut Publisher,
     ) {
+        if matches.nodes.is_empty() && self.services.peek().unheard_nodes().is_empty() {
+            return;
+        }
         let unheard: smallvec::SmallVec<[NodeIdx; 4]> = self.services.peek().unheard_nodes().into();
         for &node in matches.nodes.iter().filter(|node| !unheard.contains(node)) {
             self.forward(node, tenant, view, false, publisher);

@@ -20,6 +20,7 @@ use bifro_core::ports::Services;
 use bifro_core::time::{Instant, earlier};
 use std::collections::VecDeque;
 use std::io;
+use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -40,6 +41,10 @@ const PEER_MESSAGES: usize = 128;
 const BYTES_PER_WORK: usize = 8;
 /// What a new connection counts as, in deliveries.
 const ACCEPT_WORK: usize = 64;
+/// Connections whose end one turn handles, at some 20 µs each. When thousands break off together, those that live on come first.
+const ENDS_PER_TURN: usize = 256;
+/// Ends that one turn looks behind.
+const ENDS_SKIPPED_MAX: usize = 4_096;
 /// How long a listener that cannot accept waits.
 const ACCEPT_BACK_OFF: Duration = Duration::from_millis(200);
 /// A shard turns at least this often, so that the admin thread sees that it lives.
@@ -103,6 +108,8 @@ pub struct Shard<S: Services> {
     ring_events: Vec<RingEvent>,
     /// Events of the ring that wait for their turn.
     events: VecDeque<RingEvent>,
+    /// Connections that have ended and wait for their turn, and whether they broke.
+    ended: VecDeque<(Slot, bool)>,
     /// Received buffers of connections that have used up their share of a turn.
     bulk: VecDeque<(Slot, BufferId, u32)>,
     /// They wait until another shard has caught up, or a node.
@@ -166,6 +173,7 @@ impl<S: Services> Shard<S> {
             beat: parts.beat,
             ring_events: Vec::new(),
             events: VecDeque::new(),
+            ended: VecDeque::new(),
             bulk: VecDeque::new(),
             bulk_waits: false,
             peer_scratch: Vec::new(),
@@ -199,7 +207,7 @@ impl<S: Services> Shard<S> {
 
     fn turn(&mut self) -> io::Result<Turn> {
         (self.beat)();
-        self.ring.turn(&mut self.ring_events)?;
+        self.turn_ring()?;
         let before = self.broker.now;
         // What has come was sent before: so it is judged by what held when it was sent, or later.
         self.broker.begin_turn(self.clock.now());
@@ -211,7 +219,7 @@ impl<S: Services> Shard<S> {
             self.handle_uplinks();
         }
         self.events.extend(self.ring_events.drain(..));
-        let worked = !self.events.is_empty();
+        let worked = !self.events.is_empty() || !self.ended.is_empty();
         let worked = self.broker.poll_services() || worked;
         self.handle_ring_events();
         let heard = self.handle_bulk() | self.handle_peers() | self.handle_commands() | self.handle_uplinks();
@@ -230,6 +238,19 @@ impl<S: Services> Shard<S> {
             (false, true) => Turn::Worked,
             (false, false) => Turn::Idle,
         })
+    }
+
+    /// The kernel tells some 20 events at a time. While it tells nothing but ends, which can wait, it is asked for what is behind them.
+    fn turn_ring(&mut self) -> io::Result<()> {
+        loop {
+            let before = self.ring_events.len();
+            self.ring.turn(&mut self.ring_events)?;
+            let told = &self.ring_events[before..];
+            let are_ends = told.len() > 1 && told.iter().all(|event| matches!(event, RingEvent::Closed { .. }));
+            if !are_ends || before >= ENDS_SKIPPED_MAX {
+                return Ok(());
+            }
+        }
     }
 
     /// Hands everything that was produced to the mesh and the ring.
@@ -257,16 +278,22 @@ impl<S: Services> Shard<S> {
     fn handle_ring_events(&mut self) {
         // Whoever has sent more than its share gets its part of the turn even so.
         let most = if self.bulk.is_empty() { TURN_WORK } else { TURN_WORK - BULK_WORK };
+        let mut ends = 0;
         while self.broker.work < most {
+            while ends < ENDS_PER_TURN
+                && let Some((slot, is_broken)) = self.ended.pop_front()
+            {
+                ends += 1;
+                if is_broken { self.broker.handle_broken(slot) } else { self.broker.handle_peer_ended(slot) }
+            }
             let Some(event) = self.events.pop_front() else { return };
             match event {
-                RingEvent::Accepted { listener, fd } => self.accept(listener, fd),
+                RingEvent::Accepted { listener, fd, peer } => self.accept(listener, fd, peer),
                 RingEvent::AcceptFailed { listener, error } => {
                     self.wait_to_accept(listener, format!("connections cannot be accepted ({error})"));
                 }
                 RingEvent::Received { slot, buffer, len } => self.received(slot, buffer, len),
-                RingEvent::Closed { slot, error: None } => self.broker.handle_peer_ended(slot),
-                RingEvent::Closed { slot, error: Some(_) } => self.broker.handle_broken(slot),
+                RingEvent::Closed { slot, error } => self.ended.push_back((slot, error.is_some())),
                 RingEvent::Readable { token: _ } => {
                     if let Some(uplinks) = &mut self.uplinks {
                         uplinks.set_readable();
@@ -333,6 +360,9 @@ impl<S: Services> Shard<S> {
         while self.broker.work < own + TURN_WORK / 2 && (handled < PEER_MESSAGES || self.broker.work < own + own / 2) {
             if self.from_peers.is_empty() {
                 self.mesh.drain(MESH_CHUNK, &mut self.peer_scratch);
+                if self.peer_scratch.is_empty() {
+                    break;
+                }
                 self.from_peers.extend(self.peer_scratch.drain(..));
                 // What a peer has sent is not from the future: else a message would have longer to live than it was given.
                 self.broker.now = self.clock.now();
@@ -380,13 +410,12 @@ impl<S: Services> Shard<S> {
         self.overflow_bytes = (self.overflow_bytes / before.max(1)).saturating_mul(left);
     }
 
-    fn accept(&mut self, listener: u16, fd: OwnedFd) {
+    fn accept(&mut self, listener: u16, fd: OwnedFd, peer: Option<SocketAddr>) {
         self.broker.work += ACCEPT_WORK;
         if self.broker.is_draining() {
             // Accepted before the listeners were closed; nobody would tell it to go.
             return;
         }
-        let peer = crate::ring::peer_addr(&fd);
         let settings = &self.broker.settings.listeners[usize::from(listener)];
         let proxy = settings.stages.proxy.as_ref();
         // Behind a proxy the client's address is known only later.

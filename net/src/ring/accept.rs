@@ -1,38 +1,52 @@
-//! Accepts: a few are with the kernel for each listening socket, and each brings one connection. So a listener that is paused gets no more than
-//! those; a multishot accept would take whatever waits, and with it the last descriptors.
+//! Accepts: the ring polls a listening socket, and a few connections are taken from it with `accept4`, which brings their addresses too. A multishot
+//! accept would need a system call for each address as well, and would take whatever waits, with it the last descriptors.
 
-use super::kernel::Completion;
 use super::user_data::{INDEX_MAX, Op};
 use super::{Event, Ring};
 use io_uring::{opcode, types};
+use socket2::Socket;
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd};
 
-/// Accepts of one listening socket that are with the kernel at once, and so the connections that one turn takes from it.
+/// Connections that one turn takes from a listening socket.
 pub const ACCEPTS: u32 = 8;
 
 /// A listening socket.
 #[derive(Debug)]
 pub(super) struct Acceptor {
     /// None once it has stopped for good.
-    fd: Option<OwnedFd>,
+    socket: Option<Socket>,
     listener: u16,
-    /// Accepts that are with the kernel.
-    armed: u32,
-    /// No more are made for now.
+    /// A poll is with the kernel.
+    armed: bool,
+    /// The turn in which it was queued.
+    armed_in: u64,
+    /// Nothing is accepted for now.
     paused: bool,
     stopping: bool,
 }
 
 impl Ring {
-    /// Accepts connections from a blocking listening socket; its events carry `listener`.
+    /// Accepts connections from a listening socket; its events carry `listener`.
+    ///
+    /// # Panics
+    /// If it is no socket.
     pub fn listen(&mut self, fd: OwnedFd, listener: u16) {
         let index = next_index(self.acceptors.len());
-        self.acceptors.push(Acceptor { fd: Some(fd), listener, armed: 0, paused: false, stopping: false });
-        self.arm_accepts(index);
+        let socket = Socket::from(fd);
+        socket.set_nonblocking(true).expect("an open socket takes the flag");
+        self.acceptors.push(Acceptor {
+            socket: Some(socket),
+            listener,
+            armed: false,
+            armed_in: 0,
+            paused: false,
+            stopping: false,
+        });
+        self.arm_accept(index);
     }
 
-    /// Accepts no more than is under way, up to [`ACCEPTS`] connections, until [`Self::resume_accept`]. False if that is so already.
+    /// Accepts no more until [`Self::resume_accept`]. False if that is so already.
     pub fn pause_accept(&mut self, listener: u16) -> bool {
         let mut was_running = false;
         for acceptor in self.acceptors.iter_mut().filter(|acceptor| acceptor.listener == listener) {
@@ -46,68 +60,54 @@ impl Ring {
         for index in 0..self.acceptors.len() {
             if self.acceptors[index].listener == listener {
                 self.acceptors[index].paused = false;
-                self.arm_accepts(next_index(index));
+                self.arm_accept(next_index(index));
             }
         }
     }
 
-    /// Closes every listening socket. Connections accepted but not yet reported are dropped.
+    /// Closes every listening socket.
     pub fn stop_listening(&mut self) {
         for index in 0..self.acceptors.len() {
             let acceptor = &mut self.acceptors[index];
             acceptor.stopping = true;
-            if acceptor.armed > 0 {
-                self.kernel.push_cancel_all(Op::Accept(next_index(index)));
+            if acceptor.armed {
+                self.kernel.push_cancel(Op::Accept(next_index(index)));
             } else {
-                acceptor.fd = None;
+                acceptor.socket = None;
             }
         }
     }
 
-    fn arm_accepts(&mut self, index: u32) {
+    fn arm_accept(&mut self, index: u32) {
         let acceptor = &mut self.acceptors[index as usize];
-        let Some(fd) = acceptor.fd.as_ref().filter(|_| !acceptor.paused && !acceptor.stopping) else { return };
-        for _ in std::mem::replace(&mut acceptor.armed, ACCEPTS)..ACCEPTS {
-            let accept = opcode::Accept::new(types::Fd(fd.as_raw_fd()), std::ptr::null_mut(), std::ptr::null_mut());
-            self.kernel.push(accept.flags(libc::SOCK_CLOEXEC).build(), Op::Accept(index));
-        }
+        let Some(socket) = acceptor.socket.as_ref().filter(|_| !acceptor.paused && !acceptor.armed) else { return };
+        (acceptor.armed, acceptor.armed_in) = (true, self.turns);
+        let poll = opcode::PollAdd::new(types::Fd(socket.as_raw_fd()), libc::POLLIN as u32);
+        self.kernel.push(poll.build(), Op::Accept(index));
     }
 
-    pub(super) fn complete_accept(&mut self, index: u32, completion: Completion, events: &mut Vec<Event>) {
+    pub(super) fn complete_accept(&mut self, index: u32, events: &mut Vec<Event>) {
         let acceptor = &mut self.acceptors[index as usize];
         let listener = acceptor.listener;
-        if let Some(fd) = accepted(&completion)
-            && !acceptor.stopping
-        {
-            events.push(Event::Accepted { listener, fd });
-        }
-        acceptor.armed -= 1;
+        acceptor.armed = false;
         if acceptor.stopping {
-            acceptor.fd = acceptor.fd.take().filter(|_| acceptor.armed > 0);
-            return;
+            acceptor.socket = None;
         }
-        match completion.error() {
-            Some(error) if !is_passing(&error) => {
-                // The others fail for the same reason.
-                if !std::mem::replace(&mut acceptor.paused, true) {
-                    events.push(Event::AcceptFailed { listener, error });
+        let Some(socket) = acceptor.socket.as_ref().filter(|_| !acceptor.paused) else { return };
+        // An accept that finds nothing makes a socket and destroys it. So several are tried only if the poll did not have to wait.
+        let has_backlog = self.turns == acceptor.armed_in + 1;
+        for _ in 0..if has_backlog { ACCEPTS } else { 1 } {
+            match socket.accept() {
+                Ok((fd, peer)) => events.push(Event::Accepted { listener, fd: fd.into(), peer: peer.as_socket() }),
+                Err(error) if is_passing(&error) => break,
+                Err(error) => {
+                    acceptor.paused = true;
+                    return events.push(Event::AcceptFailed { listener, error });
                 }
             }
-            _ => self.arm_accepts(index),
         }
+        self.arm_accept(index);
     }
-}
-
-/// Closes what a completion nobody will see has brought.
-pub(super) fn dispose(completion: Completion) {
-    if matches!(completion.op, Op::Accept(_)) {
-        drop(accepted(&completion));
-    }
-}
-
-fn accepted(completion: &Completion) -> Option<OwnedFd> {
-    // SAFETY: a non-negative result of an accept is a new descriptor, and each completion is looked at once.
-    (completion.result >= 0).then(|| unsafe { OwnedFd::from_raw_fd(completion.result) })
 }
 
 /// Errors of one connection that died in the backlog, or of nobody; accepting simply goes on [accept(2)].
@@ -118,7 +118,6 @@ fn is_passing(error: &io::Error) -> bool {
             libc::ECONNABORTED
                 | libc::EINTR
                 | libc::EAGAIN
-                | libc::ECANCELED
                 | libc::EPROTO
                 | libc::ENETDOWN
                 | libc::ENOPROTOOPT

@@ -93,12 +93,6 @@ impl Kernel {
         self.push_silent(opcode::AsyncCancel::new(op.pack()).build());
     }
 
-    /// The same for several requests of one `op`.
-    pub(super) fn push_cancel_all(&mut self, op: Op) {
-        let which = types::CancelBuilder::user_data(op.pack()).all();
-        self.push_silent(opcode::AsyncCancel2::new(which).build());
-    }
-
     /// Queues a request whose outcome is of no interest.
     pub(super) fn push_silent(&mut self, entry: squeue::Entry) {
         self.push_entry(entry.user_data(Op::Ignored.pack()).flags(squeue::Flags::SKIP_SUCCESS));
@@ -193,9 +187,9 @@ impl Kernel {
         }
     }
 
-    /// Cancels everything and waits until the kernel is done with it, handing each completion to `dispose`. False if it
+    /// Cancels everything and waits until the kernel is done with it. False if it
     /// is not done: then no memory the requests point to may be freed.
-    pub(super) fn quiesce(&mut self, mut dispose: impl FnMut(Completion)) -> bool {
+    pub(super) fn quiesce(&mut self) -> bool {
         self.push_silent(opcode::AsyncCancel2::new(types::CancelBuilder::any()).build());
         let mut reaped = Vec::new();
         loop {
@@ -203,7 +197,7 @@ impl Kernel {
                 return false;
             }
             self.reap(&mut reaped);
-            reaped.drain(..).for_each(&mut dispose);
+            reaped.clear();
             if self.in_flight == 0 {
                 return true;
             }

@@ -1,9 +1,9 @@
 //! Making listening sockets, and asking a connection for its peer.
 
-use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, Type};
+use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::Path;
 
@@ -58,14 +58,10 @@ fn remove_stale(path: &Path) -> io::Result<()> {
     }
 }
 
-/// The peer's internet address; None for a unix socket or a connection that is already gone.
-pub fn peer_addr(fd: impl AsFd) -> Option<SocketAddr> {
-    SockRef::from(&fd).peer_addr().ok().and_then(|addr| addr.as_socket())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use socket2::SockRef;
 
     #[test]
     fn the_kernel_looks_after_clients_that_have_no_keep_alive() {

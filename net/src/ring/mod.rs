@@ -4,7 +4,7 @@
 //! The loop of a shard:
 //! ```text
 //! loop {
-//!     ring.turn(&mut events)?;             // at most one system call: submit, collect
+//!     ring.turn(&mut events)?;             // at most one system call, but for accepts: submit, collect
 //!     for event in events.drain(..) { /* handle; queue sends; recycle buffers */ }
 //!     ring.park(next_deadline).await?;     // returns at once if anything is queued or complete
 //! }
@@ -13,7 +13,7 @@
 //! - a ring never leaves the thread that made it (`SINGLE_ISSUER`), hence `!Send`;
 //! - a slot is reused, with the next generation, only when no kernel operation names its old occupant;
 //! - a [`Wire`] handed to [`Ring::send`] stays put until its completion; there is one send in flight per slot;
-//! - sockets are blocking descriptors: with `O_NONBLOCK` the kernel would answer `EAGAIN` instead of waiting.
+//! - connections are blocking descriptors: with `O_NONBLOCK` the kernel would answer `EAGAIN` instead of waiting.
 //!
 //! What is deliberately absent: timers other than the deadline of `park`, knowledge of bytes, limits on what a connection may
 //! queue. Those belong to the driver.
@@ -34,7 +34,7 @@ mod tests;
 
 pub use accept::ACCEPTS;
 pub use buffers::BufferId;
-pub use listener::{listener_tcp, listener_unix, peer_addr};
+pub use listener::{listener_tcp, listener_unix};
 pub use park::Waker;
 pub use unavailable::explain;
 
@@ -49,6 +49,7 @@ use sending::Sending;
 use sockets::{Life, Sockets};
 use std::collections::VecDeque;
 use std::io;
+use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 use user_data::Op;
@@ -90,6 +91,8 @@ pub enum Event {
         listener: u16,
         /// The connection, to be passed to [`Ring::add`] or dropped.
         fd: OwnedFd,
+        /// Where it comes from; none for a Unix socket.
+        peer: Option<SocketAddr>,
     },
     /// Accepting stopped, typically for want of descriptors. It goes on after [`Ring::resume_accept`], for which the
     /// owner should wait a little.
@@ -158,6 +161,7 @@ pub struct Ring {
     buffers: Buffers,
     sockets: Sockets,
     acceptors: Vec<Acceptor>,
+    turns: u64,
     watched: Vec<Watched>,
     /// Sockets whose receive ended for want of a buffer, oldest first.
     starved: VecDeque<Slot>,
@@ -183,6 +187,7 @@ impl Ring {
             buffers,
             sockets: Sockets::default(),
             acceptors: Vec::new(),
+            turns: 0,
             watched: Vec::new(),
             starved: VecDeque::new(),
             reaped: Vec::new(),
@@ -285,6 +290,7 @@ impl Ring {
     /// # Errors
     /// Only errors after which the ring is unusable.
     pub fn turn(&mut self, events: &mut Vec<Event>) -> io::Result<()> {
+        self.turns += 1;
         self.buffers.publish();
         self.rearm_starved();
         self.kernel.enter()?;
@@ -364,7 +370,7 @@ impl Ring {
         match completion.op {
             Op::Recv(slot) => self.complete_recv(slot, completion, events),
             Op::Send(slot) => self.complete_send(slot, completion, events),
-            Op::Accept(index) => self.complete_accept(index, completion, events),
+            Op::Accept(index) => self.complete_accept(index, events),
             Op::Watch(index) => self.complete_watch(index, completion, events),
             Op::Wake if !completion.more() => self.arm_wake(),
             Op::Wake | Op::Ignored => {}
@@ -445,7 +451,7 @@ impl Ring {
 impl Drop for Ring {
     fn drop(&mut self) {
         // The kernel reads from wires and writes to buffers for as long as a request lives: end them all first.
-        if !self.kernel.quiesce(accept::dispose) {
+        if !self.kernel.quiesce() {
             tracing::error!("the kernel did not let go of a ring's requests; leaking their memory");
             self.buffers.leak();
             self.sockets.leak_sends();

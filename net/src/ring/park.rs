@@ -96,7 +96,7 @@ impl Ring {
     /// Looks for work for the time configured. True if there is some.
     fn spin_for_work(&mut self, deadline: Option<Duration>) -> bool {
         let spin = deadline.map_or(self.sleeper.spin, |delay| delay.min(self.sleeper.spin));
-        let start = Instant::now();
+        let start = self.sleeper.rested_at;
         loop {
             if self.has_work() {
                 return true;

@@ -113,6 +113,8 @@ pub struct OwnerTable {
     losses: Losses,
     /// Tenants whose client ids belong to nobody.
     shared: HashSet<TenantIdx>,
+    /// Two users have had the same client id. Until then nobody is entered under an id of a user, and none has to be made up for a look.
+    has_namesakes: bool,
 }
 
 impl OwnerTable {
@@ -146,13 +148,14 @@ impl OwnerTable {
     }
 
     /// The client as it is to be entered: under an id of its user if there is such a one already, or if another user has the client id.
-    fn entrant(&self, tenant: TenantIdx, client: &Client) -> Client {
-        let own = client.id_of_user();
-        let is_entered = || self.owners.contains(&TenantKeyRef { tenant, name: &own });
+    fn entrant(&mut self, tenant: TenantIdx, client: &Client) -> Client {
+        let is_entered =
+            || self.has_namesakes && self.owners.contains(&TenantKeyRef { tenant, name: &client.id_of_user() });
         let owned = self.owners.get(&TenantKeyRef { tenant, name: &client.client_id });
         let is_apart = !self.shared.contains(&tenant)
             && (is_entered() || owned.is_some_and(|owned| !are_of_one_user(&owned.client, client)));
-        if is_apart { Arc::new(client.entered_as(&own)) } else { client.clone() }
+        self.has_namesakes |= is_apart;
+        if is_apart { Arc::new(client.entered_as(&client.id_of_user())) } else { client.clone() }
     }
 
     /// Makes `conn` the owner of `client`'s id, at once or when everybody before it has gone.
@@ -241,8 +244,9 @@ impl OwnerTable {
         conn: ConnRef,
         effects: &mut Vec<DictEffect>,
     ) {
-        for name in [&*client.client_id, &client.id_of_user()] {
-            self.release(now, TenantKeyRef { tenant, name }, conn, effects);
+        self.release(now, TenantKeyRef { tenant, name: &client.client_id }, conn, effects);
+        if self.has_namesakes {
+            self.release(now, TenantKeyRef { tenant, name: &client.id_of_user() }, conn, effects);
         }
     }
 

@@ -127,6 +127,8 @@ pub struct RangeServices {
     is_recovered: bool,
     /// Something may have changed since the last turn ended; most turns deliver messages and ask nothing of the services.
     is_touched: bool,
+    /// [`Self::ranges_timeout`] as of the end of the last turn: it holds until something is touched.
+    ranges_due_at: Option<Instant>,
     out: Out<Message>,
     /// Messages to this shard itself; empty between calls.
     local: VecDeque<Message>,
@@ -311,6 +313,7 @@ impl RangeServices {
             recovered: Vec::new(),
             is_recovered: false,
             is_touched: true,
+            ranges_due_at: None,
             out: Out::default(),
             local: VecDeque::new(),
             inbox_effects: Vec::new(),
@@ -393,6 +396,12 @@ impl RangeServices {
         }
     }
 
+    /// When the first range, or the storage under them, wants to be called.
+    fn ranges_timeout(&self) -> Option<Instant> {
+        let host = self.host.as_ref().and_then(Host::next_timeout);
+        earlier(host, earlier(self.inboxes.next_timeout(), self.retained.next_timeout()))
+    }
+
     /// New messages are to be refused for want of space; what makes room goes on.
     fn is_short_of_space(&self) -> bool {
         self.host.as_ref().is_some_and(|host| host.space() == Space::Short)
@@ -427,17 +436,19 @@ impl Services for RangeServices {
     }
 
     fn next_timeout(&self) -> Option<Instant> {
-        let inboxes = self.inboxes.next_timeout();
-        let retained = self.retained.next_timeout();
-        let host = self.host.as_ref().and_then(Host::next_timeout);
+        let ranges = if self.is_touched { self.ranges_timeout() } else { self.ranges_due_at };
+        debug_assert_eq!(ranges, self.ranges_timeout(), "whatever moves a timer touches the services");
         let links = self.cluster.as_ref().and_then(|cluster| cluster.next_timeout());
         let loaded = self.has_loaded.then(Instant::default);
         let reigns = earlier(loaded, self.reigns.as_ref().and_then(|reigns| reigns.next_timeout()));
         let links = earlier(earlier(links, reigns), self.lookups.next_timeout());
-        earlier(links, earlier(earlier(self.owners.next_timeout(), host), earlier(inboxes, retained)))
+        earlier(links, earlier(self.owners.next_timeout(), ranges))
     }
 
     fn poll(&mut self, now: Instant) -> bool {
+        if !self.is_touched && self.is_quiet() && self.ranges_due_at.is_none_or(|at| at > now) {
+            return false;
+        }
         let worked = self.host.as_mut().is_some_and(|host| host.poll(now));
         if worked {
             self.release(now);
@@ -475,6 +486,7 @@ impl Services for RangeServices {
         self.settle(now);
         self.is_touched = self.has_loaded;
         self.tell_metrics();
+        self.ranges_due_at = self.ranges_timeout();
         !self.out.is_empty()
     }
 
@@ -503,6 +515,7 @@ impl Services for RangeServices {
     }
 
     fn set_calendar(&mut self, calendar: Calendar) {
+        self.is_touched = true;
         self.date_ranges(calendar);
     }
 
@@ -528,6 +541,7 @@ impl Services for RangeServices {
     }
 
     fn operate(&mut self, now: Instant, order: RangeOrder) -> RangeAnswer {
+        self.is_touched = true;
         self.obey(now, order)
     }
 

@@ -185,6 +185,7 @@ impl<'m> Fanout<'m> {
     /// # Panics
     /// If there is a packet identifier with QoS 0, or none with another QoS [MQTT-2.3.1-5] [MQTT5-2.2.1-2]; if the topic
     /// is longer than 65,535 bytes or a subscription identifier above 268,435,455, which no decoded packet has.
+    #[inline(always)]
     pub fn append(&mut self, spec: &PublishSpec<'_>, wire: &mut Wire) -> bool {
         assert!(
             spec.packet_id.is_some() == (spec.qos != QoS::AtMostOnce),
@@ -218,6 +219,7 @@ impl<'m> Fanout<'m> {
         self.view.payload.len() >= SHARED_PAYLOAD_BYTES_MIN
     }
 
+    #[inline(always)]
     fn append_kept(
         &mut self,
         spec: &PublishSpec<'_>,
@@ -242,6 +244,7 @@ impl<'m> Fanout<'m> {
     }
 
     /// Keeps `packet`, which is what `append_encoded` has just written, for the next of its kind.
+    #[inline(never)]
     fn keep(&mut self, spec: &PublishSpec<'_>, lengths: Lengths, packet: &[u8]) {
         if packet.len() > KEPT_BYTES_MAX {
             return;
@@ -296,6 +299,7 @@ impl<'m> Fanout<'m> {
     }
 
     /// Appends everything but the payload.
+    #[inline(always)]
     fn put_head(&self, spec: &PublishSpec<'_>, lengths: Lengths, out: &mut Vec<u8>) {
         out.push(spec.first_byte());
         put_varint(out, lengths.remaining);

@@ -154,7 +154,7 @@ pub fn packet_len(bytes: &[u8], packet_bytes_max: u32) -> Result<Option<usize>, 
 }
 
 /// What [`super::decode`] looks at first: the first byte, then the lengths. None if more bytes are needed.
-#[inline]
+#[inline(always)]
 pub(super) fn decode(bytes: &[u8], options: &DecodeOptions) -> Result<Option<(FirstByte, Lengths)>, DecodeError> {
     let Some(&first) = bytes.first() else { return Ok(None) };
     let first = FirstByte::decode(first, options.version)?;

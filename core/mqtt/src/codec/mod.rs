@@ -44,6 +44,7 @@ pub struct DecodeOptions {
 ///
 /// # Errors
 /// One variant per way a peer can be wrong; the connection is to be closed.
+#[inline]
 pub fn decode<'a>(bytes: &'a [u8], options: &DecodeOptions) -> Result<Option<(Packet<'a>, usize)>, DecodeError> {
     let Some((first, lengths)) = header::decode(bytes, options)? else { return Ok(None) };
     let Some(body) = bytes.get(lengths.header..lengths.packet) else { return Ok(None) };
@@ -77,6 +78,7 @@ pub fn decode_oversize<'a>(
     }
 }
 
+#[inline(always)]
 fn decode_body(first: FirstByte, body: Reader<'_>, version: Version) -> Result<Packet<'_>, DecodeError> {
     let packet_type = first.packet_type;
     Ok(match packet_type {

@@ -18,6 +18,7 @@ pub(super) const fn first_byte(dup: bool, qos: QoS, retain: bool) -> u8 {
 }
 
 /// Decodes the body of a PUBLISH; `flags` are those of its first byte.
+#[inline(always)]
 pub(super) fn decode(flags: u8, mut body: Reader<'_>, version: Version) -> Result<Publish<'_>, DecodeError> {
     let qos = QoS::from_bits(flags >> 1 & 3).ok_or(DecodeError::QosReserved)?;
     // [MQTT-3.3.2-1] [MQTT5-3.3.2-1]

@@ -33,6 +33,9 @@ impl Session {
         let separator = if why.is_empty() { "" } else { ": " };
         let mut event = self.event_of(violation.event(), &format!("{}{separator}{why}", violation.detail()));
         event.setting = violation.setting(self.version);
+        if let (Violation::WillDenied, Some(will)) = (violation, &self.will) {
+            event = event.on(&will.topic);
+        }
         self.fail_with(cx, violation.reason(), violation.detail(), event, violation.is_peers_fault(), out);
     }
 

@@ -24,6 +24,7 @@ use core::time::Duration;
 
 impl Session {
     /// Delivers a message that matched a subscription of this session.
+    #[inline]
     pub fn deliver(
         &mut self,
         cx: &Cx<'_>,
@@ -135,6 +136,7 @@ impl Session {
     }
 
     /// Enters a message that has just been sent in the books.
+    #[inline(never)]
     fn fly(
         &mut self,
         cx: &Cx<'_>,
@@ -222,6 +224,7 @@ impl Session {
     }
 
     /// Drops a message, counts it and commits it.
+    #[cold]
     fn discard(
         &self,
         cx: &Cx<'_>,

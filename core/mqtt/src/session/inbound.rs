@@ -15,7 +15,7 @@
 use super::ack_order::{Answer, Known, Ready, Release};
 use super::exchange::{PublishRequest, PublishToken, Published, TopicName};
 use super::{Cx, Effect, Outbox, Session, Violation};
-use crate::codec::OversizePublish;
+use crate::codec::{AckKind, OversizePublish, encode_ack};
 use crate::packet::{Ack, Packet, PacketId, Publish};
 use crate::property::{Properties, PropertyId, PropertyWriter};
 use crate::reason::Reason;
@@ -59,6 +59,7 @@ pub(super) fn is_response_topic(topic: &str) -> bool {
 }
 
 impl Session {
+    #[inline]
     pub(super) fn handle_publish<'p>(
         &mut self,
         cx: &Cx<'_>,
@@ -103,6 +104,7 @@ impl Session {
 
     /// # Errors
     /// What ends the session.
+    #[inline]
     fn accept_publish<'p>(
         &mut self,
         cx: &Cx<'_>,
@@ -145,6 +147,10 @@ impl Session {
             self.deny(cx, denial, (topic.as_str(), publish.qos), token, out)?;
             return Ok(None);
         }
+        if publish.retain && !settings.retain_enabled {
+            let event = self.event_of(EventKind::MsgRetainedError, "the message is delivered, but not retained");
+            out.event(event.on(topic.as_str()).because_of(&Setting::Tenant("retain_enabled")));
+        }
         Ok(Some(PublishRequest {
             topic,
             properties: publish.properties.forward(),
@@ -158,6 +164,7 @@ impl Session {
 
     /// # Errors
     /// What the client was told at CONNECT that it must not use.
+    #[inline]
     fn check_features(&self, cx: &Cx<'_>, publish: &Publish<'_>) -> Result<(), Violation> {
         let settings = &cx.tenant.settings;
         if publish.qos as u8 > settings.maximum_qos {
@@ -178,6 +185,7 @@ impl Session {
 
     /// # Errors
     /// There is no valid topic.
+    #[inline]
     fn resolve_topic<'p>(&mut self, cx: &Cx<'_>, publish: &Publish<'p>) -> Result<TopicName<'p>, Violation> {
         let alias = publish.properties.topic_alias;
         if alias.is_some_and(|alias| alias == 0 || alias > self.alias_max) {
@@ -240,6 +248,7 @@ impl Session {
     }
 
     /// The generic cell rate algorithm: on average at most the tenant's rate, with bursts of one second's worth.
+    #[inline]
     fn is_within_rate(&mut self, cx: &Cx<'_>) -> bool {
         let per_second = cx.tenant.settings.publish_rate_max;
         if per_second == 0 {
@@ -254,6 +263,7 @@ impl Session {
         admitted
     }
 
+    #[inline]
     fn check_denial(&mut self, cx: &Cx<'_>, publish: &Publish<'_>, topic: &str) -> Result<(), Denial> {
         let settings = &cx.tenant.settings;
         if publish.properties.payload_is_utf8
@@ -357,6 +367,11 @@ impl Session {
             match ready.answer {
                 Answer::Nothing => continue,
                 Answer::TooLarge => self.refuse_as_too_large(cx, &ready, out),
+                // No longer than the CONNACK that the client has taken.
+                Answer::Send(Reason::SUCCESS) => {
+                    let kind = if ready.qos2 { AckKind::PubRec } else { AckKind::PubAck };
+                    encode_ack(kind, ready.packet_id, &mut out.wire.bytes);
+                }
                 Answer::Send(reason) => {
                     self.acknowledge_publish(&ready, reason, &[], out);
                 }

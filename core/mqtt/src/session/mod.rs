@@ -191,6 +191,7 @@ impl Session {
     }
 
     /// Takes a packet. Returns what is to be routed, if it was a PUBLISH that may be.
+    #[inline]
     pub fn handle_packet<'p>(
         &mut self,
         cx: &Cx<'_>,
@@ -215,6 +216,7 @@ impl Session {
         None
     }
 
+    #[inline]
     fn handle_connected_packet<'p>(
         &mut self,
         cx: &Cx<'_>,

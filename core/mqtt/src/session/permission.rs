@@ -29,6 +29,14 @@ impl Verdicts {
 }
 
 impl PermissionCache {
+    fn get_mut(&mut self, topic: &str) -> Option<&mut Verdicts> {
+        // Most devices have one topic, which need not be hashed.
+        if self.entries.len() == 1 {
+            return self.entries.iter_mut().next().filter(|(only, _)| ***only == *topic).map(|(_, verdicts)| verdicts);
+        }
+        self.entries.get_mut(topic)
+    }
+
     /// Bytes on the heap, roughly.
     pub(super) fn memory_bytes(&self) -> usize {
         let entry = size_of::<(Box<str>, Verdicts)>() + 1;
@@ -51,7 +59,7 @@ impl Session {
         // Nobody is permitted anything before authentication has said who it is.
         let Some(client) = self.client.as_deref() else { return false };
         let cache = self.permissions.get_or_insert_default();
-        if let Some(verdicts) = cache.entries.get_mut(topic) {
+        if let Some(verdicts) = cache.get_mut(topic) {
             let verdict = verdicts.of(action);
             return *verdict.get_or_insert_with(|| cx.authorizer.check(client, action, topic) == Verdict::Allowed);
         }

@@ -153,6 +153,7 @@ impl Queue {
     }
 
     /// Puts a message last.
+    #[inline(always)]
     pub(super) fn push(&mut self, queued: Queued) {
         let bytes = queued.message.footprint_bytes();
         let is_qos0 = queued.qos == QoS::AtMostOnce;
@@ -168,6 +169,7 @@ impl Queue {
     }
 
     /// Takes the first message that may be sent.
+    #[inline(always)]
     pub(super) fn pop(&mut self, has_room: bool) -> Option<Queued> {
         let lane = self.next_lane(has_room)?;
         let (_, queued) = lane.pop_front()?;

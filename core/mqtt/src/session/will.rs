@@ -18,7 +18,7 @@ use core::time::Duration;
 /// A will, as CONNECT brought it.
 #[derive(Debug)]
 pub(super) struct Will {
-    topic: Box<str>,
+    pub(super) topic: Box<str>,
     /// Encoded, as [`MessageView::properties`].
     properties: Box<[u8]>,
     payload: Box<[u8]>,

@@ -31,8 +31,8 @@ fn the_peer_address_of_an_accepted_connection_is_known() {
     while events.is_empty() {
         ring.turn(&mut events).expect("turn");
     }
-    let Some(Event::Accepted { listener: 42, fd }) = events.pop() else { panic!("not accepted") };
-    assert_eq!(peer_addr(&fd), client.local_addr().ok());
+    let Some(Event::Accepted { listener: 42, peer, .. }) = events.pop() else { panic!("not accepted") };
+    assert_eq!(peer, client.local_addr().ok());
     drop(client);
 }
 
@@ -189,8 +189,8 @@ fn a_socket_file_is_replaced_only_if_nobody_listens() {
     while !matches!(events.last(), Some(Event::Accepted { listener: 1, .. })) {
         bench.ring.turn(&mut events).expect("turn");
     }
-    let Some(Event::Accepted { fd, .. }) = events.pop() else { panic!("just seen") };
-    assert_eq!(peer_addr(&fd), None);
+    let Some(Event::Accepted { fd, peer, .. }) = events.pop() else { panic!("just seen") };
+    assert_eq!(peer, None);
     let slot = bench.ring.add(fd);
     bench.ring.recv(slot);
     client.write_all(b"local").expect("write");

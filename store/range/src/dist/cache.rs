@@ -220,6 +220,7 @@ impl MatchCache {
         *self.current.entry((tenant, partition)).or_insert_with(|| place(self.areas.insert(Area::default())))
     }
 
+    #[inline(always)]
     fn find(&self, topic: TenantKeyRef<'_>, hash: u64) -> Option<u32> {
         let is_it = |&(of, id): &(u64, u32)| {
             let key = &self.topics[id as usize].key;

@@ -88,6 +88,20 @@ fn whatever_a_tenants_limit_refuses_or_drops_is_logged_with_its_key() {
     }
 }
 
+#[test]
+fn a_message_that_is_not_retained_and_a_will_that_is_refused_name_what_has_decided() {
+    let config = format!("{LISTENER}[tenant.default]\nretain_enabled = false\n[acl]\nfile = \"acl\"\n");
+    let broker = Broker::start_with(1, &config, &[("acl", b"allow all open/#\ndeny publish secret/#\n")]);
+    Client::connect(broker.tcp(), Version::V311, "old").publish("open/t", b"x", QoS::AtMostOnce, true);
+    let line = logged(&broker, "msg_retained_error");
+    assert!(line["decided_by"].as_str().is_some_and(|key| key.ends_with("tenant.default.retain_enabled")), "{line}");
+    let will = Some(("secret/will".into(), Vec::new(), QoS::AtMostOnce, false, Vec::new()));
+    let options = ConnectOptions { will, ..ConnectOptions::new(Version::V5, "testator") };
+    Client::open(broker.tcp(), Version::V5).login(&options).expect_err("its will is denied");
+    let line = logged(&broker, "not_authorized_client");
+    assert!(line["decided_by"].as_str().is_some_and(|rule| rule.contains("acl:2")), "{line}");
+}
+
 /// The log of a node that stores messages has to open its next file, and whoever supervises it has to see that it lives.
 #[test]
 fn without_descriptors_clients_wait_and_the_node_goes_on() {
