@@ -1,6 +1,6 @@
 //! The measured acceptance figures, as a Markdown table: `scripts/figures.sh` builds everything and runs this.
 //!
-//! `figures [idle] [syscalls] [isolation] [throughput] [queued] [durable] [cluster] [replicated] [forwarding] [rolling] [upgrade]`, all of them by default. `BIFRO_FIGURES_SHORT=1` measures in
+//! `figures [idle] [syscalls] [isolation] [straggler] [throughput] [queued] [durable] [cluster] [replicated] [forwarding] [rolling] [upgrade]`, all of them by default. `BIFRO_FIGURES_SHORT=1` measures in
 //! seconds what otherwise takes minutes. Broker and generator are separate processes; where it says "pinned", the broker has
 //! CPU 0 and the generator CPU 1.
 
@@ -13,6 +13,7 @@ mod idle;
 mod isolation;
 mod replicated;
 mod rolling;
+mod straggler;
 mod syscalls;
 mod target;
 mod throughput;
@@ -52,10 +53,11 @@ fn span() -> Duration {
 
 fn main() {
     let wanted: Vec<String> = std::env::args().skip(1).collect();
-    let all: [(&str, Measure); 11] = [
+    let all: [(&str, Measure); 12] = [
         ("throughput", throughput::measure),
         ("syscalls", syscalls::measure),
         ("isolation", isolation::measure),
+        ("straggler", straggler::measure),
         ("idle", idle::measure),
         ("queued", durable::queued),
         ("durable", durable::measure),

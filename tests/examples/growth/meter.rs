@@ -10,7 +10,7 @@ use std::time::Duration;
 /// The threads that others wait for.
 const SHARDS: &[&str] = &["shard"];
 /// Those, and the ones that reload files and verify passwords. Storage works when it sees fit, and cannot be put down to a step.
-const WORKERS: &[&str] = &["shard", "bifro-uring", "auth"];
+const WORKERS: &[&str] = &["shard", "signals", "auth"];
 
 /// A step of a case.
 pub(crate) struct Step {

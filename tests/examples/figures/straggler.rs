@@ -1,0 +1,47 @@
+//! What a thousand subscribers lose if one more reads slowly.
+
+use crate::flow::Flow;
+use crate::target::Target;
+use crate::{Row, choose};
+use bifro_core::client::Version;
+use bifro_core::message::QoS;
+use bifro_tests::Client;
+use std::time::{Duration, Instant};
+
+/// The slow one takes so long for each message.
+const READING: Duration = Duration::from_millis(50);
+/// Long enough for it to fall far behind.
+const SPAN: Duration = Duration::from_secs(4);
+
+pub(crate) fn measure() -> Vec<Row> {
+    let target = Target::bifro();
+    let mut flow = Flow::new(target.address, 1, 1_000, QoS::AtLeastOnce, 20, 64);
+    let mut rate = || {
+        let (delivered, elapsed) = flow.run(SPAN);
+        delivered as f64 / elapsed.as_secs_f64()
+    };
+    let round = |_| {
+        let alone = rate();
+        let mut slow = Client::connect(target.address, Version::V311, "slow");
+        slow.subscribe("#", QoS::AtLeastOnce);
+        let began = Instant::now();
+        std::thread::scope(|scope| {
+            scope.spawn(move || {
+                while began.elapsed() < SPAN {
+                    slow.recv_publish();
+                    std::thread::sleep(READING);
+                }
+            });
+            (100.0 * rate() / alone, alone)
+        })
+    };
+    let mut rounds: Vec<(f64, f64)> = (0..choose(9, 3)).map(round).collect();
+    rounds.sort_by(|one, other| one.0.total_cmp(&other.0));
+    crate::target::unpin();
+    let ((least, _), (median, alone), (most, _)) = (rounds[0], rounds[rounds.len() / 2], rounds[rounds.len() - 1]);
+    vec![Row::new(
+        "fan-out 1 → 1000, QoS 1, beside a subscriber that reads 20 messages/s: rate of the others",
+        format!("{median:.0} % [{least:.0} to {most:.0}] of {alone:.0}/s"),
+        "> 95 %",
+    )]
+}
