@@ -215,7 +215,13 @@ fn store_config(loaded: &Loaded, ranges: u16) -> StoreConfig {
     let disk = disk_bytes(Path::new(&loaded.config.node.data_dir)).unwrap_or(u64::MAX);
     let purge_bytes = (disk / LOG_SHARE).clamp(LOG_BYTES.0, LOG_BYTES.1);
     StoreConfig {
-        wal: WalConfig { durability, reserve_bytes, purge_bytes, ..WalConfig::default() },
+        wal: WalConfig {
+            durability,
+            reserve_bytes,
+            purge_bytes,
+            replay_bytes: budget / CHANGES_SHARE,
+            ..WalConfig::default()
+        },
         kv: FjallConfig {
             cache_bytes: (budget / CACHE_SHARE).clamp(CACHE_BYTES.0, CACHE_BYTES.1),
             reserve_bytes: reserve_bytes / 4,

@@ -106,6 +106,8 @@ impl<S: Services> Broker<S> {
             self.paces.news.entry(shard).or_default().behind.push(publish);
         } else if let Some(waiting) = self.publishes.waiting.get_mut(&ReqId(publish)) {
             waiting.behind += 1;
+        } else {
+            self.redeliveries.hold(ReqId(publish));
         }
     }
 
@@ -123,6 +125,8 @@ impl<S: Services> Broker<S> {
             }
         } else if let Some(waiting) = self.publishes.waiting.get_mut(&publish) {
             waiting.behind = waiting.behind.saturating_sub(1);
+        } else {
+            self.redeliveries.release(publish);
         }
     }
 

@@ -1,7 +1,7 @@
 //! Messages that a departed member of a shared group leaves, on their way to another member [MQTT5-4.8.2-4].
 //!
 //! Their publishers have long been answered, so nobody else would repeat them. They are offered a window at a time, since a whole queue does not fit
-//! into a link, and again if no member could be reached. They are in memory only.
+//! into a link, and again if no member could be reached. They go at the pace of the members, as publishes do, unless the shard is about to end: they are in memory only.
 
 use super::Broker;
 use super::completion::Awaited;
@@ -37,6 +37,9 @@ pub(super) struct Redeliveries {
     queue: VecDeque<Redelivery>,
     /// With their deadlines; the oldest first.
     offered: BTreeMap<ReqId, (Instant, Redelivery)>,
+    /// Those given to a member that is behind, with deadlines and bytes: each keeps its place in the window until the member has taken a message.
+    held: BTreeMap<ReqId, (Instant, usize)>,
+    held_bytes: usize,
     /// With the ends of their pauses.
     paused: VecDeque<(Instant, Redelivery)>,
     offered_bytes: usize,
@@ -56,7 +59,23 @@ impl Redeliveries {
     }
 
     pub(super) fn next_timeout(&self) -> Option<Instant> {
-        earlier(self.offered.values().next().map(|(at, _)| *at), self.paused.front().map(|(at, _)| *at))
+        let (offered, held) = (self.offered.values().next(), self.held.values().next());
+        let deadline = earlier(offered.map(|(at, _)| *at), held.map(|(at, _)| *at));
+        earlier(deadline, self.paused.front().map(|(at, _)| *at))
+    }
+
+    /// The member that is given a message is behind.
+    pub(super) fn hold(&mut self, req: ReqId) {
+        let Some((deadline, one)) = self.offered.get(&req) else { return };
+        let bytes = one.message.footprint_bytes();
+        if self.held.insert(req, (*deadline, bytes)).is_none() {
+            self.held_bytes += bytes;
+        }
+    }
+
+    /// It is waited for no longer.
+    pub(super) fn release(&mut self, req: ReqId) {
+        self.held_bytes -= self.held.remove(&req).map_or(0, |(_, bytes)| bytes);
     }
 }
 
@@ -70,8 +89,9 @@ impl<S: Services> Broker<S> {
 
     /// Whether a message waits that can be offered now.
     pub(super) fn may_redeliver(&self) -> bool {
-        let Redeliveries { queue, offered, offered_bytes, .. } = &self.redeliveries;
-        let has_room = offered.len() < WINDOW && *offered_bytes < WINDOW_BYTES;
+        let Redeliveries { queue, offered, offered_bytes, held, held_bytes, .. } = &self.redeliveries;
+        let (held, held_bytes) = if self.is_draining() { (0, 0) } else { (held.len(), *held_bytes) };
+        let has_room = offered.len() + held < WINDOW && offered_bytes + held_bytes < WINDOW_BYTES;
         !queue.is_empty() && has_room && self.services.peek().are_receivers_known()
     }
 
@@ -80,6 +100,11 @@ impl<S: Services> Broker<S> {
             && deadline <= self.now
         {
             self.redelivered(req, Err(PortError::Unavailable));
+        }
+        while let Some((&req, &(deadline, _))) = self.redeliveries.held.first_key_value()
+            && deadline <= self.now
+        {
+            self.redeliveries.release(req);
         }
         while let Some((_, due)) = self.redeliveries.paused.pop_front_if(|(at, _)| *at <= self.now) {
             self.redeliveries.queue.push_back(due);

@@ -71,7 +71,7 @@ impl Host {
 
     /// When the round over the ranges goes on.
     pub(super) fn next_round(&self) -> Instant {
-        self.round.next(self.space())
+        self.round.next(self.told_space)
     }
 
     /// Lets the next range rest that has something to give back, or ends the round.

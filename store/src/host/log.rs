@@ -73,7 +73,7 @@ impl Host {
                 }
             }
             // It is asked for when it matters.
-            WalEvent::SpaceChanged(_) => {}
+            WalEvent::SpaceChanged(space) => self.told_space = space,
         }
     }
 

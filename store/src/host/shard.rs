@@ -86,6 +86,8 @@ pub struct Host {
     pub(super) swollen: BTreeSet<RangeId>,
     /// Over the ranges that are due for no checkpoint.
     pub(super) round: Round,
+    /// As the log has told last. Timers go by this, so that they move only in a call.
+    pub(super) told_space: Space,
     /// Ranges that are being loaded.
     pub(super) loading: BTreeSet<RangeId>,
     /// Ranges with snapshots for peers.
@@ -155,6 +157,7 @@ impl Host {
             genesis: node.genesis().clone(),
             replication,
             multi: Multi::default(),
+            told_space: wal.space(),
             wal,
             kv,
             ranges: BTreeMap::new(),

@@ -88,10 +88,12 @@ pub(super) fn join(dir: &Path) -> io::Result<()> {
     let Some((newest, older)) = journals.split_last().filter(|(_, older)| !older.is_empty()) else { return Ok(()) };
     let unfinished = dir.join("journal.new");
     let mut joined = File::create(&unfinished)?;
-    for path in &journals {
+    let copied = journals.iter().try_for_each(|path| {
         let (whole, _) = whole_batches(&File::open(path)?)?;
-        io::copy(&mut File::open(path)?.take(whole), &mut joined)?;
-    }
+        io::copy(&mut File::open(path)?.take(whole), &mut joined).map(drop)
+    });
+    // Half a copy would keep the disk full.
+    copied.inspect_err(|_| drop(std::fs::remove_file(&unfinished)))?;
     joined.sync_all()?;
     std::fs::rename(unfinished, newest)?;
     File::open(dir)?.sync_all()?;

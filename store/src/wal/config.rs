@@ -42,6 +42,8 @@ pub struct WalConfig {
     /// Free bytes below which [`super::Space::Short`] is announced, and new proposals are to be refused. Below half of it appends
     /// themselves are refused; the rest is kept for hard states, compaction, checkpoints and the LSM's own work.
     pub reserve_bytes: u64,
+    /// Bytes of entries that a start reads ahead; the rest is read group by group, which is slower.
+    pub replay_bytes: u64,
     /// For tests.
     pub sync_probe: Option<SyncProbe>,
     /// For tests.
@@ -60,6 +62,7 @@ impl Default for WalConfig {
             purge_bytes: 256 << 20,
             purge_interval: Duration::from_secs(3),
             reserve_bytes: 512 << 20,
+            replay_bytes: 512 << 20,
             sync_probe: None,
             space_probe: None,
         }

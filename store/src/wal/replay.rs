@@ -9,8 +9,6 @@ use super::{GroupId, RecoveredGroup, WalEntry, reader};
 use std::collections::HashMap;
 use std::path::Path;
 
-/// Bytes of entries that are kept in memory until their groups are restored.
-const KEPT_BYTES_MAX: usize = 512 << 20;
 /// Marks an item of a batch as one that lists entries.
 const ENTRIES: u64 = 1;
 
@@ -23,15 +21,16 @@ pub(super) fn read(
 ) -> HashMap<GroupId, Vec<WalEntry>> {
     let mut unread: HashMap<_, _> = groups.iter().map(|found| (found.group, found.entries.clone())).collect();
     let (mut read, mut bytes, mut encoded) = (HashMap::<_, Vec<_>>::new(), 0, Vec::new());
+    let bytes_max = usize::try_from(shared.config.replay_bytes).unwrap_or(usize::MAX);
     for item in raft_engine::Engine::dump(dir).into_iter().flatten().flatten() {
         encoded.clear();
         let Some((group, end)) = item.encode(&mut encoded).ok().and_then(|()| listed(&encoded)) else { continue };
         let Some(rest) = unread.get_mut(&group).filter(|rest| rest.start < end.min(rest.end)) else { continue };
-        let Ok(entries) = reader::read(shared, log, group, rest.start..end, KEPT_BYTES_MAX - bytes) else { break };
+        let Ok(entries) = reader::read(shared, log, group, rest.start..end, bytes_max - bytes) else { break };
         rest.start += entries.len() as u64;
-        bytes += entries.iter().map(|entry| entry.payload().len()).sum::<usize>();
+        bytes += entries.iter().map(|entry| size_of_val(entry) + entry.payload().len()).sum::<usize>();
         read.entry(group).or_default().extend(entries);
-        if bytes >= KEPT_BYTES_MAX {
+        if bytes >= bytes_max {
             break;
         }
     }

@@ -9,6 +9,7 @@ use crate::packet::PacketId;
 use crate::reason::Reason;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use bifro_core::client::Version;
 use bifro_core::event::EventKind;
 use bifro_core::message::QoS;
 use bifro_core::ports::{self, Attached, DetachState, InHand, InboxMessage, Left};
@@ -57,6 +58,13 @@ impl Session {
         }
         // Permissions may have changed while the client was away.
         self.flags.checks_all = present;
+        if let Some(outbound) = self.outbound.as_deref_mut()
+            && !outbound.in_flight.is_empty()
+            && self.version != Version::V5
+        {
+            // All of them are of QoS 2.
+            outbound.window_max = cx.tenant.settings.mqtt_3_qos2_send_maximum;
+        }
         self.resend_released(out);
         self.drain(cx, out);
         self.recheck_subscriptions(cx, out);

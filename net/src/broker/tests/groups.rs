@@ -123,6 +123,27 @@ fn a_message_is_dropped_only_when_all_queues_are_full() {
 }
 
 #[test]
+fn what_a_member_leaves_goes_at_the_pace_of_the_others_and_does_not_overflow() {
+    for (shard, is_persistent) in [(0, false), (1, false), (1, true)] {
+        let mut node = Node::new(Setup {
+            shards: 2,
+            tenant: TenantSettings { inbox_messages_max: 1_000, ..TenantSettings::default() },
+            ..Setup::default()
+        });
+        let office = node.client(0, "office");
+        let stays = if is_persistent { node.persistent(shard, "stays") } else { node.client(shard, "stays") };
+        let leave = ["a", "b", "c", "d"].map(|id| node.client(0, id));
+        for worker in leave.into_iter().chain([stays]) {
+            node.subscribed(worker, FILTER, QoS::AtLeastOnce);
+        }
+        (0..30).for_each(|_| publish(&mut node, office, 50));
+        leave.into_iter().for_each(|worker| node.end(worker));
+        node.settle();
+        assert_eq!(work_off(&mut node, stays).len(), 1_500, "shard {shard}, {is_persistent}");
+    }
+}
+
+#[test]
 fn members_of_another_node_that_are_away_leave_messages_to_those_here() {
     let mut cluster = Cluster::speaking(LinkVersion::PACE, 2);
     let connect_to = |cluster: &mut Cluster, node: usize, id: &str| {
