@@ -30,4 +30,5 @@ pub mod settings;
 pub mod tenant;
 pub mod text;
 pub mod time;
+pub mod timing;
 pub mod traffic;

@@ -12,9 +12,9 @@
 //! publishes says for which groups ([`Origins::inquire`]). What is still on its way of the tries before is late from then on.
 
 use crate::ids::{Slot, keyed_hash};
-use crate::limits::ORIGINS_FENCED_FOR;
 use crate::ports::{GroupName, Origin};
 use crate::time::Instant;
+use crate::timing::ORIGINS_FENCED_FOR;
 use alloc::vec::Vec;
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;

@@ -515,7 +515,7 @@ pub trait Services: SessionDict + Dist + Inbox + Retain {
     fn is_followed_by(&self, node: NodeIdx, shard: ShardId) -> bool;
 
     /// Changes whenever what this node leads does, as far as this shard knows.
-    fn reigns_seen(&self) -> u64;
+    fn leaderships_seen(&self) -> u64;
 
     /// Ranges of persistent sessions that there are.
     fn inbox_ranges(&self) -> u16;

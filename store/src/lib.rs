@@ -6,11 +6,11 @@
 //! - [`services`] implements the ports. The state machines are bifro-range's; it places them on shards, carries their effects between them,
 //!   and holds back what depends on changes that are not durable.
 
-mod bed;
 pub mod data_dir;
 pub mod fatal;
 pub mod host;
 pub mod kv;
+mod parker;
 #[cfg(test)]
 #[path = "../../tests/fixtures/recorded.rs"]
 mod recorded;

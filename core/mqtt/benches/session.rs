@@ -32,7 +32,7 @@ impl Authorizer for Everything {
 }
 
 /// A connected session and where its output goes.
-struct Bed {
+struct Fixture {
     session: Session,
     tenant: TenantCtx,
     wire: Wire,
@@ -40,7 +40,7 @@ struct Bed {
     tally: Tally,
 }
 
-impl Bed {
+impl Fixture {
     fn connected() -> Self {
         let origin = Origin {
             listener: 0,
@@ -58,7 +58,7 @@ impl Bed {
             quota: Arc::new(Quota::new(&QuotaLimits::default())),
         };
         let session = Session::new(origin, NOW);
-        let mut bed = Self { session, tenant, wire: Wire::default(), effects: Vec::new(), tally: Tally::default() };
+        let mut fixture = Self { session, tenant, wire: Wire::default(), effects: Vec::new(), tally: Tally::default() };
         let connect = Connect {
             version: Version::V5,
             bridge: false,
@@ -70,13 +70,13 @@ impl Bed {
             username: None,
             password: None,
         };
-        bed.step(|session, cx, out| drop(session.handle_packet(cx, Packet::Connect(connect), out)));
-        bed.step(|session, cx, out| session.handle_auth(cx, AuthOutcome::Granted(Box::<Grant>::default()), out));
-        bed.step(|session, cx, out| session.handle_identified(cx, TenantIdx(0), PublisherKey(1), out));
-        bed.step(|session, cx, out| session.handle_registered(cx, out));
-        bed.step(|session, cx, out| session.handle_attached(cx, Ok(Box::<Attached>::default()), out));
-        assert!(bed.session.is_connected());
-        bed
+        fixture.step(|session, cx, out| drop(session.handle_packet(cx, Packet::Connect(connect), out)));
+        fixture.step(|session, cx, out| session.handle_auth(cx, AuthOutcome::Granted(Box::<Grant>::default()), out));
+        fixture.step(|session, cx, out| session.handle_identified(cx, TenantIdx(0), PublisherKey(1), out));
+        fixture.step(|session, cx, out| session.handle_registered(cx, out));
+        fixture.step(|session, cx, out| session.handle_attached(cx, Ok(Box::<Attached>::default()), out));
+        assert!(fixture.session.is_connected());
+        fixture
     }
 
     fn step<R>(&mut self, act: impl FnOnce(&mut Session, &Cx<'_>, &mut Outbox<'_>) -> R) -> R {
@@ -115,23 +115,23 @@ fn message(qos: QoS) -> Arc<Message> {
 fn session(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("session");
     group.throughput(Throughput::Elements(1));
-    let mut bed = Bed::connected();
+    let mut fixture = Fixture::connected();
     group.bench_function("publish in, QoS 0", |b| {
         b.iter(|| {
             let routed =
-                bed.step(|session, cx, out| session.handle_packet(cx, publish(QoS::AtMostOnce), out).is_some());
+                fixture.step(|session, cx, out| session.handle_packet(cx, publish(QoS::AtMostOnce), out).is_some());
             assert!(black_box(routed));
         });
     });
     group.bench_function("publish in, QoS 1, acknowledged", |b| {
         b.iter(|| {
-            let token = bed.step(|session, cx, out| {
+            let token = fixture.step(|session, cx, out| {
                 session.handle_packet(cx, publish(QoS::AtLeastOnce), out).and_then(|request| request.token)
             });
             let done = Published::Done { matched: true };
             let token = token.expect("QoS 1 is answered");
-            bed.step(|session, cx, out| session.handle_published(cx, token, done, out));
-            assert!(!black_box(bed.wire.is_empty()));
+            fixture.step(|session, cx, out| session.handle_published(cx, token, done, out));
+            assert!(!black_box(fixture.wire.is_empty()));
         });
     });
     for (name, qos) in [("message out, QoS 0", QoS::AtMostOnce), ("message out, QoS 1, acknowledged", QoS::AtLeastOnce)]
@@ -142,12 +142,12 @@ fn session(criterion: &mut Criterion) {
         group.bench_function(name, |b| {
             b.iter(|| {
                 let mut fanout = Fanout::new(message.view(), Some(message.clone()), NOW);
-                black_box(bed.step(|session, cx, out| session.deliver(cx, &mut fanout, &delivery, out)));
+                black_box(fixture.step(|session, cx, out| session.deliver(cx, &mut fanout, &delivery, out)));
                 if qos == QoS::AtLeastOnce {
                     let packet_id = PacketId::new(next).expect("counts from 1");
                     next = next.checked_add(1).unwrap_or(1);
                     let ack = Ack { packet_id, reason: Reason::SUCCESS, properties: Properties::default() };
-                    bed.step(|session, cx, out| drop(session.handle_packet(cx, Packet::PubAck(ack), out)));
+                    fixture.step(|session, cx, out| drop(session.handle_packet(cx, Packet::PubAck(ack), out)));
                 }
             });
         });

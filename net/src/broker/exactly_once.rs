@@ -11,7 +11,7 @@
 //!
 //! # Over nodes
 //! What is forwarded says whose it is too ([`Origin`]), and who takes it over there answers which ranges have noted it. When a link ends or a range changes its leader, nobody knows
-//! whether it was stored. Then it is tried again as a publish of QoS 1 is ([`super::again`]), by the notes without a second copy; and since nobody has
+//! whether it was stored. Then it is tried again as a publish of QoS 1 is ([`super::retry`]), by the notes without a second copy; and since nobody has
 //! named all the ranges that may have a note, every one is asked to forget it.
 //! A publish that somebody may have has no deadline while its client is connected: should the client not hear that it failed, its repetition would come twice. If the client leaves, it is not tried
 //! again, the notes stay, and the client's repetition on whatever node is recognised by them.

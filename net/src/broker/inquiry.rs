@@ -2,16 +2,16 @@
 //! for one that has gone meanwhile: so all ranges, all nodes and all shards are asked before it is offered to a group.
 //!
 //! [`bifro_core::inquiry`] has what is known of a publish. One that its client may have sent before begins as *unknown*. Whoever answers takes nothing more of what is on its way of the tries before ([`bifro_core::origins`]), so
-//! that no group gets the publish by a try that was held for lost after all. What the same client publishes to the same topic meanwhile waits in line ([`super::again`]).
+//! that no group gets the publish by a try that was held for lost after all. What the same client publishes to the same topic meanwhile waits in line ([`super::retry`]).
 //!
 //! A process that has died, or is taken for dead and lives, cannot be asked of its connections without sessions. So before such a member is given the message, the publisher's inbox notes by whom
 //! ([`bifro_core::ports::Inbox::note_given`]). Nobody can tell whether the member had received it, so the group does without [MQTT5-4.8.2-5].
 
 use super::Broker;
-use super::again::line_of;
 use super::completion::Awaited;
 use super::exactly_once::Exchange;
 use super::publish::{Parts, PublishTable, Publisher, Waiter, Waiting};
+use super::retry::ordering_key;
 use bifro_core::delivered::content_of;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId};
 use bifro_core::inquiry::{Groups, Holder, Inquiry};
@@ -74,11 +74,11 @@ impl<S: Services> Broker<S> {
 
     /// A publish is routed once it is known which groups have it, to the same receivers, and others wait for it meanwhile.
     fn wait_to_inquire(&mut self, publish: ReqId, parts: Parts) {
-        let again = self.publishes.waiting.get_mut(&publish).and_then(|waiting| waiting.again.as_mut());
-        if let Some(again) = again {
-            again.parts = parts;
-            let line = line_of(again);
-            self.publishes.retries.hold(self.now, line, publish);
+        let retry = self.publishes.waiting.get_mut(&publish).and_then(|waiting| waiting.retry.as_mut());
+        if let Some(retry) = retry {
+            retry.parts = parts;
+            let key = ordering_key(retry);
+            self.publishes.retries.hold(self.now, key, publish);
         }
     }
 
@@ -139,11 +139,11 @@ impl<S: Services> Broker<S> {
     /// tried again.
     pub(super) fn ends_inquiry(&mut self, publish: ReqId) -> bool {
         let waiting = self.publishes.waiting.get_mut(&publish).filter(|waiting| waiting.failed.is_none());
-        let Some(Waiting { exchange: Some(exchange), again, parts, .. }) = waiting else { return false };
+        let Some(Waiting { exchange: Some(exchange), retry, parts, .. }) = waiting else { return false };
         // Another node's question has nothing to route.
-        let Some(again) = again.take_if(|_| exchange.groups.settle()) else { return false };
+        let Some(retry) = retry.take_if(|_| exchange.groups.settle()) else { return false };
         *parts = 1;
-        self.publishes.retries.push(self.now, publish, *again);
+        self.publishes.retries.push(self.now, publish, *retry);
         true
     }
 }

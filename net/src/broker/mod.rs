@@ -12,7 +12,6 @@
 //! - Nothing here blocks, and nothing here is shared: what other shards need travels over the mesh.
 //! - A turn is bounded in bytes taken in and in messages delivered; one publish is the most by which it goes beyond.
 
-mod again;
 mod budget;
 mod clocks;
 mod command;
@@ -38,6 +37,7 @@ mod peer;
 mod publish;
 mod redelivery;
 mod remote;
+mod retry;
 mod settings;
 mod shaping;
 mod shard;

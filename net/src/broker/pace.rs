@@ -133,7 +133,7 @@ impl<S: Services> Broker<S> {
     /// All have taken a publish over, and some are behind.
     pub(super) fn hold_back(&mut self, publish: ReqId, mut waiting: Waiting) {
         let outcome = Published::Done { matched: waiting.matched };
-        waiting.again = None;
+        waiting.retry = None;
         match waiting.waiter {
             Waiter::Session(conn, _) if !self.has_left(waiting.waiter) => {
                 self.paces.by_conn.insert((conn, publish));

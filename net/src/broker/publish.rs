@@ -3,7 +3,7 @@
 //!
 //! # Invariants
 //! - Messages of one topic leave this shard in the order in which they were published: while a match is being asked for,
-//!   later messages of the topic queue behind the first, and so do those behind one that is tried again ([`super::again`]).
+//!   later messages of the topic queue behind the first, and so do those behind one that is tried again ([`super::retry`]).
 //! - A publish in the table has at least one open part; it leaves with its last part or at its deadline, whichever is first.
 
 mod overdue;
@@ -12,9 +12,9 @@ mod table;
 pub(super) use table::{Parts, PublishTable, Publisher, Scope, Waiter, Waiting};
 
 use super::Broker;
-use super::again::line_of;
 use super::completion::Awaited;
 use super::exactly_once::Exchange;
+use super::retry::ordering_key;
 use super::shared::is_all_here;
 use bifro_core::client::Client;
 use bifro_core::event::{Event, EventKind, Setting};
@@ -69,7 +69,7 @@ impl<S: Services> Broker<S> {
         {
             self.enter_publish(&mut publisher);
             let message = owned.unwrap_or_else(|| view.to_message());
-            return self.wait_in_line(tenant, message, parts, publisher);
+            return self.queue_behind_retry(tenant, message, parts, publisher);
         }
         self.route_in_order(tenant, view, owned, publisher, scope);
     }
@@ -87,7 +87,7 @@ impl<S: Services> Broker<S> {
             && self.awaits_owner(publisher)
         {
             let message = owned.unwrap_or_else(|| view.to_message());
-            return self.wait_in_line(tenant, message, parts, publisher);
+            return self.queue_behind_retry(tenant, message, parts, publisher);
         }
         let services = self.services.peek();
         let is_known = match scope {
@@ -110,8 +110,8 @@ impl<S: Services> Broker<S> {
             Publisher::Entered(publish) => queue.iter().position(|of| of.is_behind(publish, message.view().publisher)),
             _ => None,
         };
-        let reigns_seen = self.services.peek().reigns_seen();
-        queue.insert(behind.unwrap_or(queue.len()), Unmatched { message, publisher, scope, reigns_seen });
+        let leaderships_seen = self.services.peek().leaderships_seen();
+        queue.insert(behind.unwrap_or(queue.len()), Unmatched { message, publisher, scope, leaderships_seen });
         if queue.len() == 1 {
             self.ask_for_matches(tenant, key.1);
         }
@@ -138,7 +138,7 @@ impl<S: Services> Broker<S> {
             return self.ask_for_matches(tenant, topic);
         }
         let Some(queue) = self.publishes.unmatched.remove(&TopicKey(tenant, topic)) else { return };
-        for Unmatched { message, mut publisher, scope, reigns_seen } in queue {
+        for Unmatched { message, mut publisher, scope, leaderships_seen } in queue {
             self.publishes.unmatched_bytes -= message.footprint_bytes() as u64;
             if self.is_routed_no_more(publisher) {
                 continue;
@@ -149,13 +149,13 @@ impl<S: Services> Broker<S> {
                     if self.awaits_owner(publisher)
                         || is_ordered && self.publishes.retries.concern(tenant, &message.view()) =>
                 {
-                    self.wait_in_line(tenant, message, parts, publisher);
+                    self.queue_behind_retry(tenant, message, parts, publisher);
                     continue;
                 }
                 Scope::Here(_)
                     if is_ordered
                         && !matches.inboxes.is_empty()
-                        && reigns_seen != self.services.peek().reigns_seen() =>
+                        && leaderships_seen != self.services.peek().leaderships_seen() =>
                 {
                     self.refuse_late(publisher);
                     continue;
@@ -233,7 +233,7 @@ impl<S: Services> Broker<S> {
             self.note_handing_out(view.qos, *publisher, !matches.groups.is_empty());
             self.forward_to_nodes(tenant, &view, matches, publisher);
             self.metrics.publishes_unmatched.add(u64::from(matches.is_empty()));
-            self.keep_for_another_try(tenant, &view, owned, *publisher);
+            self.keep_for_retry(tenant, &view, owned, *publisher);
         }
     }
 
@@ -353,7 +353,7 @@ impl<S: Services> Broker<S> {
 
     /// Enters a publish, whose match is its first part.
     pub(super) fn enter_as(&mut self, publish: ReqId, waiter: Waiter, exchange: Option<Box<Exchange>>) {
-        let waiting = Waiting { waiter, parts: 1, matched: false, failed: None, exchange, again: None, behind: 0 };
+        let waiting = Waiting { waiter, parts: 1, matched: false, failed: None, exchange, retry: None, behind: 0 };
         self.publishes.enter(publish, waiting, self.now + self.settings.publish_deadline);
     }
 
@@ -410,16 +410,16 @@ impl<S: Services> Broker<S> {
             exchange.doubt(error);
         }
         if waiting.failed == Some(PortError::Unavailable)
-            && let Some(again) = &waiting.again
+            && let Some(retry) = &waiting.retry
         {
             if is_first_failure {
-                self.publishes.retries.hold(self.now, line_of(again), publish);
+                self.publishes.retries.hold(self.now, ordering_key(retry), publish);
             }
             if waiting.parts == 0
-                && let Some(again) = waiting.again.take()
+                && let Some(retry) = waiting.retry.take()
             {
                 (waiting.failed, waiting.parts) = (None, 1);
-                return self.publishes.retries.push(self.now, publish, *again);
+                return self.publishes.retries.push(self.now, publish, *retry);
             }
         }
         if waiting.parts > 0 {
@@ -448,7 +448,7 @@ impl<S: Services> Broker<S> {
             return false;
         }
         let Some(mut exchange) = waiting.exchange.take() else { return false };
-        waiting.again = None;
+        waiting.retry = None;
         let has_left = self.has_left(waiter);
         let parts = self.advance_exchange(publish, &mut exchange, failed, has_left);
         let (Some(parts), Some(waiting)) = (parts, self.publishes.waiting.get_mut(&publish)) else { return false };

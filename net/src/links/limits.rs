@@ -40,9 +40,9 @@ pub const REASON_CHARS: usize = 256;
 /// How long a link may take to be made and proven.
 pub const HANDSHAKE: Duration = Duration::from_secs(5);
 /// A link with nothing to say says so this often.
-pub const KEEP_ALIVE: Duration = Duration::from_millis(500);
+pub const KEEP_ALIVE: Duration = bifro_core::timing::LINK_KEEP_ALIVE;
 /// A peer that was not heard for so long is gone.
-pub const IDLE: Duration = Duration::from_secs(3);
+pub const IDLE: Duration = bifro_core::timing::LINK_IDLE;
 /// The round trip that is assumed before one was measured: nodes are near each other, and a lost packet of a handshake is not to
 /// cost a second.
 pub const INITIAL_RTT: Duration = Duration::from_millis(50);
@@ -54,7 +54,6 @@ const _: () =
 const _: () = assert!(MESSAGE_BYTES < QUEUED_BYTES, "a message fits the queue");
 const _: () =
     assert!(SEND_WINDOW_BYTES > LINK_WINDOW_BYTES as u64, "the peer's windows hold Bulk back, not the send window");
-const _: () = assert!(KEEP_ALIVE.as_millis() * 3 <= IDLE.as_millis(), "two keep-alives may be lost");
 const _: () = assert!(UNPROVEN_WINDOW_BYTES as usize >= super::hello::FRAME_BYTES, "the greeting fits");
 
 /// The limits that can be chosen, each with the constant of its name as default.

@@ -5,7 +5,7 @@ use bifro_core::ids::NodeId;
 use bytes::Bytes;
 use core::fmt;
 
-/// A reign of at most one leader. Zero before the first election.
+/// A period with at most one leader. Zero before the first election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub struct Term(pub u64);
 

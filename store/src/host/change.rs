@@ -7,7 +7,7 @@ use bifro_raft::Term;
 /// Something about a range that its owner has to know. Told in order, by [`super::Host::take_changes`].
 #[derive(Clone, Debug)]
 pub enum Change {
-    /// This node leads the range and has applied everything before its reign: the range's space is the whole committed truth, and nothing
+    /// This node leads the range and has applied everything before its leadership: the range's space is the whole committed truth, and nothing
     /// changes it from now on but what is recorded here. Load it, build a machine from it, record.
     Leads {
         /// Which.

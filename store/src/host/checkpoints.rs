@@ -104,7 +104,7 @@ impl Host {
             Err(done) => done,
         };
         let Some(range) = self.ranges.get_mut(&id) else {
-            self.complete_buried(id, done);
+            self.complete_removed(id, done);
             return None;
         };
         match range.space.complete(done) {

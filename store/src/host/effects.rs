@@ -48,26 +48,26 @@ impl Host {
         }
     }
 
-    /// A reign ends at once, and begins when everything before it is applied.
+    /// A leadership ends at once, and begins when everything before it is applied.
     fn handle_role(&mut self, now: Instant, id: RangeId, role: Role, term: Term, leader: Option<NodeId>) {
         tracing::debug!(range = %id, ?role, term = term.0, "role changed");
         let Some(range) = self.ranges.get_mut(&id) else { return };
         range.leaderless_since = if leader.is_some() { None } else { range.leaderless_since.or(Some(now)) };
-        let goes_on = role == Role::Leader && range.reign().is_none_or(|reign| reign == term);
+        let goes_on = role == Role::Leader && range.leadership().is_none_or(|leadership| leadership == term);
         if !goes_on {
-            range.end_reign();
+            range.end_leadership();
             self.reads.forget(id);
             self.unproposed.remove(&id);
             self.changes.push(Change::Follows { range: id, leader: leader.filter(|_| role != Role::Leader), term });
         }
     }
 
-    /// Whether a reign begins with what was just applied: an entry of the leader's own term, before which everything is its predecessors'.
-    fn begin_reign(&mut self, id: RangeId) {
+    /// Whether a leadership begins with what was just applied: an entry of the leader's own term, before which everything is its predecessors'.
+    fn begin_leadership(&mut self, id: RangeId) {
         let (Some(range), Some(group)) = (self.ranges.get_mut(&id), self.multi.group(id)) else { return };
         let term = group.term();
-        if group.role() == Role::Leader && range.reign().is_none() && range.applied_id().term == term {
-            range.begin_reign(term);
+        if group.role() == Role::Leader && range.leadership().is_none() && range.applied_id().term == term {
+            range.begin_leadership(term);
             self.changes.push(Change::Leads { range: id, term });
         }
     }
@@ -102,7 +102,7 @@ impl Host {
     }
 
     /// Applies what is committed, whoever leads. What a deposed leader proposed is among it if another leader had it: see
-    /// [`super::range::HostedRange::end_reign`].
+    /// [`super::range::HostedRange::end_leadership`].
     fn apply(&mut self, now: Instant, id: RangeId, entries: &[Entry]) {
         let Some(last) = entries.last() else { return };
         let before = self.applied(id);
@@ -136,7 +136,7 @@ impl Host {
         if self.applied(id) != before {
             self.reached.push(id);
         }
-        self.begin_reign(id);
+        self.begin_leadership(id);
         self.with_group(id, |group| group.handle_applied(now, last.id.index));
     }
 }

@@ -23,7 +23,7 @@ pub(super) struct Load {
 
 impl Host {
     /// Begins to give the owner everything that a range holds, which this node leads: [`Change::Loaded`] answers, page by page. Nothing is to
-    /// be recorded for the range meanwhile. Ends silently with the reign, after which there is [`Change::Follows`]; begun without one, it
+    /// be recorded for the range meanwhile. Ends silently with the leadership, after which there is [`Change::Follows`]; begun without one, it
     /// comes to nothing.
     pub fn begin_load(&mut self, range: RangeId) {
         let Some(hosted) = self.ranges.get_mut(&range).filter(|hosted| hosted.is_heard_to_lead()) else { return };

@@ -35,7 +35,7 @@ impl Host {
                     for written in writes {
                         match written {
                             Written::Group(range, write) => self.handle_durable(now, range, write),
-                            Written::Burial(range) => self.handle_burial_durable(range),
+                            Written::Removal(range) => self.handle_removal_durable(range),
                         }
                     }
                 }

@@ -15,17 +15,16 @@
 //! - a [`crate::kv::KvSpace`] is never ahead of what its group has committed, and the log is compacted only behind a durable checkpoint;
 //! - a replica that cannot be restored from what the disk holds does not start.
 //!
-//! # Reigns
+//! # Leadership
 //! A range's machine lives where its group is led. [`Change::Leads`] says that this node leads and that the space is the whole committed truth:
 //! the owner loads it ([`Host::begin_load`]), builds the machine, and records what it changes. [`Change::Follows`] ends that: the owner
-//! throws the machine away with everything that it held back, and the host whatever was recorded and is not applied. Gates of a reign that
+//! throws the machine away with everything that it held back, and the host whatever was recorded and is not applied. Gates of a leadership that
 //! is over stay closed for ever ([`Gate`]).
 //!
 //! # Peers
 //! Hosts speak in frames ([`frame`]), which somebody else carries. The log of a peer that lags behind this one's beginning is replaced by a
-//! snapshot (`offers.rs`, `incoming.rs`); replicas that were removed go, and come when they are spoken to (`burial.rs`).
+//! snapshot (`offers.rs`, `incoming.rs`); replicas that were removed go, and come when they are spoken to (`removal.rs`).
 
-mod burial;
 mod cells;
 mod change;
 mod checkpoints;
@@ -41,6 +40,7 @@ mod offers;
 mod peers;
 mod range;
 mod reads;
+mod removal;
 mod report;
 mod restore;
 mod shard;

@@ -113,7 +113,7 @@ impl Host {
         let Some(meta) = read_meta(snapshot.meta()) else {
             return (self.fatal)(&format!("{id}: the checkpoint just made has a damaged record"));
         };
-        // Nobody wants it if the reign that did is over.
+        // Nobody wants it if the leadership that did is over.
         let Some(to) = range.offers.wanted.pop_first() else { return };
         let offer = Offer { last: meta.last, snapshot: Some(snapshot), used_at: now, least_lag: u64::MAX };
         range.offers.made.insert(to, offer);

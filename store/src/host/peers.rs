@@ -64,7 +64,7 @@ impl Host {
         self.carry_out(now);
     }
 
-    /// What has happened since the last call, in order. Gates stand still from the end of a reign until the next [`Change::Leads`] is taken
+    /// What has happened since the last call, in order. Gates stand still from the end of a leadership until the next [`Change::Leads`] is taken
     /// here: what [`Host::applied`] had let go before that may still be released, or be thrown away with the machine. What is recorded for a
     /// range counts from the moment that its [`Change::Leads`] was taken, until there is a [`Change::Follows`], taken or not.
     pub fn take_changes(&mut self) -> Vec<Change> {
@@ -80,9 +80,9 @@ impl Host {
         changes
     }
 
-    fn hear(&mut self, range: RangeId, reign: Option<bifro_raft::Term>) {
+    fn hear(&mut self, range: RangeId, leadership: Option<bifro_raft::Term>) {
         if let Some(hosted) = self.ranges.get_mut(&range) {
-            hosted.hear(reign);
+            hosted.hear(leadership);
         }
     }
 
@@ -91,10 +91,10 @@ impl Host {
         self.multi.group(range)?.leader()
     }
 
-    /// Whether this node leads a range, and has applied all before its reign: [`Change::Leads`] was or will be told.
+    /// Whether this node leads a range, and has applied all before its leadership: [`Change::Leads`] was or will be told.
     #[cfg(test)]
     pub(super) fn leads(&self, range: RangeId) -> bool {
-        self.ranges.get(&range).is_some_and(|hosted| hosted.reign().is_some())
+        self.ranges.get(&range).is_some_and(|hosted| hosted.leadership().is_some())
     }
 
     /// The members of a range as of the newest entry here that changes them, committed or not. `None` if there is no replica.

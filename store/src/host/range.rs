@@ -14,15 +14,15 @@ use std::collections::VecDeque;
 
 /// Counts the batches of a range: what depends on a batch waits until the range has applied its gate.
 ///
-/// Gates of a reign of this node grow by one with each batch. Those of a later reign are all *below* those of an earlier one: a gate that a
-/// lost reign has left closed stays above whatever is applied later, and so stays closed for ever.
+/// Gates of a leadership of this node grow by one with each batch. Those of a later leadership are all *below* those of an earlier one: a gate that a
+/// lost leadership has left closed stays above whatever is applied later, and so stays closed for ever.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Gate(pub u64);
 
-/// Bits for the batches of a reign: at a hundred thousand a second they last for years.
+/// Bits for the batches of a leadership: at a hundred thousand a second they last for years.
 const BATCH_BITS: u32 = 44;
-/// Reigns of one range between two starts of a node, whatever replicas it has meanwhile.
-pub(super) const REIGNS_MAX: u64 = u64::MAX >> BATCH_BITS;
+/// Leaderships of one range between two starts of a node, whatever replicas it has meanwhile.
+pub(super) const LEADERSHIPS_MAX: u64 = u64::MAX >> BATCH_BITS;
 
 /// Entries without an effect that a range at rest may have in the log: each leader begins with one.
 const RESTING_ENTRIES: u64 = 64;
@@ -57,10 +57,10 @@ pub(super) struct HostedRange {
     /// Term and vote as handed to the log.
     pub(super) hard_state: HardState,
     /// The term this replica leads in, once all before it is applied.
-    reign: Option<Term>,
+    leadership: Option<Term>,
     /// As the owner was last told. Whatever it records while the two differ comes from a machine that is out of date.
     heard: Option<Term>,
-    reigns_left: u64,
+    leaderships_left: u64,
     pub(super) refused: Option<RefusedAppend>,
     /// A checkpoint failed: not before then again.
     pub(super) checkpoint_at: Instant,
@@ -79,9 +79,9 @@ pub(super) struct HostedRange {
 }
 
 impl HostedRange {
-    /// A replica whose state machine is what `checkpoint` says. `reigns_left` goes on from the replica before it.
-    pub(super) fn new(space: KvSpace, checkpoint: SnapshotMeta, hard_state: HardState, reigns_left: u64) -> Self {
-        let start = Gate(reigns_left << BATCH_BITS);
+    /// A replica whose state machine is what `checkpoint` says. `leaderships_left` goes on from the replica before it.
+    pub(super) fn new(space: KvSpace, checkpoint: SnapshotMeta, hard_state: HardState, leaderships_left: u64) -> Self {
+        let start = Gate(leaderships_left << BATCH_BITS);
         Self {
             space,
             waiting: VecDeque::new(),
@@ -93,9 +93,9 @@ impl HostedRange {
             members: (checkpoint.last, checkpoint.membership),
             leaderless_since: None,
             hard_state,
-            reign: None,
+            leadership: None,
             heard: None,
-            reigns_left,
+            leaderships_left,
             refused: None,
             checkpoint_at: Instant::default(),
             is_pinning: false,
@@ -107,7 +107,7 @@ impl HostedRange {
         }
     }
 
-    /// Takes a batch. False if it was dropped, because its machine is one of a reign that is over or was none: its gate stays closed.
+    /// Takes a batch. False if it was dropped, because its machine is one of a leadership that is over or was none: its gate stays closed.
     pub(super) fn record(&mut self, changes: Vec<u8>) -> bool {
         self.recorded = Gate(self.recorded.0 + 1);
         if !self.is_heard_to_lead() {
@@ -120,15 +120,15 @@ impl HostedRange {
 
     /// Whether this replica leads and the owner knows.
     pub(super) fn is_heard_to_lead(&self) -> bool {
-        self.reign.is_some() && self.reign == self.heard
+        self.leadership.is_some() && self.leadership == self.heard
     }
 
-    pub(super) const fn reigns_left(&self) -> u64 {
-        self.reigns_left
+    pub(super) const fn leaderships_left(&self) -> u64 {
+        self.leaderships_left
     }
 
-    pub(super) const fn reign(&self) -> Option<Term> {
-        self.reign
+    pub(super) const fn leadership(&self) -> Option<Term> {
+        self.leadership
     }
 
     pub(super) const fn applied_id(&self) -> LogId {
@@ -141,15 +141,15 @@ impl HostedRange {
     }
 
     /// The replica leads in this term and has applied what came before.
-    pub(super) fn begin_reign(&mut self, term: Term) {
-        self.reign = Some(term);
+    pub(super) fn begin_leadership(&mut self, term: Term) {
+        self.leadership = Some(term);
     }
 
-    /// The reign is over, and with it what was recorded and is not applied. Entries that were proposed may still be committed, by another
-    /// leader, and are then applied like any other: the machines of the next reign are built from the space, so they have them. Only that
+    /// The leadership is over, and with it what was recorded and is not applied. Entries that were proposed may still be committed, by another
+    /// leader, and are then applied like any other: the machines of the next leadership are built from the space, so they have them. Only that
     /// nobody hears of it from here: what was held for their gates goes with the machine. To a client that is an answer lost, no more.
-    pub(super) fn end_reign(&mut self) {
-        self.reign = None;
+    pub(super) fn end_leadership(&mut self) {
+        self.leadership = None;
         self.waiting.clear();
         self.waiting_bytes = 0;
         self.proposed.clear();
@@ -157,19 +157,19 @@ impl HostedRange {
         self.offers = Offers::default();
     }
 
-    /// The owner has been told of a reign, or of the end of one.
+    /// The owner has been told of a leadership, or of the end of one.
     ///
     /// # Panics
-    /// After a million reigns.
-    pub(super) fn hear(&mut self, reign: Option<Term>) {
-        self.heard = reign;
-        if reign.is_some() {
+    /// After a million leaderships.
+    pub(super) fn hear(&mut self, leadership: Option<Term>) {
+        self.heard = leadership;
+        if leadership.is_some() {
             assert!(
-                self.reigns_left > 0,
+                self.leaderships_left > 0,
                 "a range changes its leader a million times at most before the node is started again"
             );
-            self.reigns_left -= 1;
-            let start = Gate(self.reigns_left << BATCH_BITS);
+            self.leaderships_left -= 1;
+            let start = Gate(self.leaderships_left << BATCH_BITS);
             (self.recorded, self.applied) = (start, start);
         }
     }

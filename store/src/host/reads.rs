@@ -29,13 +29,13 @@ struct Wanted {
 #[derive(Default)]
 pub(super) struct Reads {
     waiting: VecDeque<Wanted>,
-    /// By request. Those of a reign that is over are nobody's.
+    /// By request. Those of a leadership that is over are nobody's.
     under_way: HashMap<u64, Option<(RangeId, u64)>>,
     done: Vec<ReadDone>,
 }
 
 impl Reads {
-    /// The reign in which they were asked for is over.
+    /// The leadership in which they were asked for is over.
     pub(super) fn forget(&mut self, range: RangeId) {
         self.waiting.retain(|wanted| wanted.range != range);
         self.done.retain(|done| done.range != range);
@@ -46,7 +46,7 @@ impl Reads {
 }
 
 impl Host {
-    /// Asks for records of a range that this node leads, as they are applied by now; [`Host::take_reads`] answers. With the reign the answer is
+    /// Asks for records of a range that this node leads, as they are applied by now; [`Host::take_reads`] answers. With the leadership the answer is
     /// forgotten. What the base cannot read ends the process.
     pub fn read(&mut self, range: RangeId, token: u64, scan: Scan) {
         self.reads.waiting.push_back(Wanted { range, token, scan });

@@ -9,7 +9,7 @@
 
 use super::entry::{LOG_START, from_wal, read_hard_state, read_log_id, read_meta};
 use super::error::HostError;
-use super::range::{HostedRange, REIGNS_MAX};
+use super::range::{HostedRange, LEADERSHIPS_MAX};
 use super::{Genesis, Node};
 use crate::kv::KvSpace;
 use crate::wal::{GroupId, Record, RecoveredGroup, WalEntry};
@@ -83,7 +83,7 @@ pub(super) fn restore(
         (group, given_up_before) = open(hard_state)?;
     }
     let group = group.map_err(|source| HostError::Restore { range, source })?;
-    let hosted = HostedRange::new(space, checkpoint, hard_state, REIGNS_MAX);
+    let hosted = HostedRange::new(space, checkpoint, hard_state, LEADERSHIPS_MAX);
     Ok(Found::Replica(Box::new(Replica { group, hosted, given_up_before })))
 }
 

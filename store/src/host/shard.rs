@@ -1,14 +1,14 @@
 //! A shard's host: turns of its groups carried out on the log and the key-value engine.
 
-use super::burial::{Absent, Burial};
 use super::change::Change;
 use super::checkpoints::Round;
 use super::error::HostError;
 use super::frame::FrameWriter;
 use super::load::LOAD_PAGE;
 use super::offers::Reading;
-use super::range::{Gate, HostedRange, REIGNS_MAX};
+use super::range::{Gate, HostedRange, LEADERSHIPS_MAX};
 use super::reads::Reads;
+use super::removal::{Absent, Removal};
 use super::restore::{Found, Replica, restore};
 use super::{Genesis, Node, Replication};
 use crate::fatal::{Fatal, Wake};
@@ -44,7 +44,7 @@ pub(super) enum Written {
     /// A group.
     Group(RangeId, WriteId),
     /// The removal of one.
-    Burial(RangeId),
+    Removal(RangeId),
 }
 
 /// The replicas of one shard. Owned by it; nothing blocks but [`Host::recover`] and [`Host::for_each`], before the shard runs.
@@ -58,7 +58,7 @@ pub struct Host {
     /// Ranges without a replica here, and what the next one starts from.
     pub(super) absent: BTreeMap<RangeId, Absent>,
     /// Replicas on their way out.
-    pub(super) burials: BTreeMap<RangeId, Burial>,
+    pub(super) removals: BTreeMap<RangeId, Removal>,
     /// Ranges whose replica is removed by what it has applied, and when it is to ask whether that is the last word.
     pub(super) leaving: BTreeMap<RangeId, Instant>,
     /// Replicas that were made on somebody's word, and have not learned yet that they are members.
@@ -139,9 +139,9 @@ impl Host {
                     host.ranges.insert(range, hosted);
                 }
                 Found::Nothing(hard_state, space) => {
-                    let rest = Absent { hard_state, reigns_left: REIGNS_MAX };
+                    let rest = Absent { hard_state, leaderships_left: LEADERSHIPS_MAX };
                     match space {
-                        Some(space) => host.bury_rest(range, rest, *space),
+                        Some(space) => host.remove_rest(range, rest, *space),
                         None => drop(host.absent.insert(range, rest)),
                     }
                 }
@@ -162,7 +162,7 @@ impl Host {
             kv,
             ranges: BTreeMap::new(),
             absent: BTreeMap::new(),
-            burials: BTreeMap::new(),
+            removals: BTreeMap::new(),
             leaving: BTreeMap::new(),
             unproven: BTreeSet::new(),
             unproposed: BTreeSet::new(),
@@ -235,7 +235,7 @@ impl Host {
         Ok(())
     }
 
-    /// Takes what a range's machine has changed in this turn. It is proposed when the turn ends. From a machine of no reign, or of one
+    /// Takes what a range's machine has changed in this turn. It is proposed when the turn ends. From a machine of no leadership, or of one
     /// that is over, it is dropped, and its gate never opens: [`Change::Follows`] says or will say so.
     pub fn record(&mut self, range: RangeId, changes: Vec<u8>) {
         if self.ranges.get_mut(&range).is_some_and(|hosted| hosted.record(changes)) {
@@ -359,16 +359,16 @@ impl Host {
         self.drive_loads();
         // A snapshot may have failed, or a removal be known by now.
         self.carry_out(now);
-        self.bury_leaving(now);
-        self.bury_unproven(now);
+        self.remove_leaving(now);
+        self.remove_unproven(now);
         self.submit(now);
     }
 
     fn propose(&mut self, now: Instant, id: RangeId) {
         let (Some(range), Some(group)) = (self.ranges.get_mut(&id), self.multi.input(id)) else { return };
-        // Leadership may have been lost in this very turn, and even won again: what was recorded is of the reign before. Its end is told
+        // Leadership may have been lost in this very turn, and even won again: what was recorded is of the leadership before. Its end is told
         // when the group's turn ends.
-        if group.role() != Role::Leader || range.reign() != Some(group.term()) {
+        if group.role() != Role::Leader || range.leadership() != Some(group.term()) {
             return;
         }
         while let Some(proposal) = range.next_proposal(JOINED_BYTES) {

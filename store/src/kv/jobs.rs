@@ -8,8 +8,8 @@ use super::error::KvError;
 use super::overlay::Overlay;
 use super::snapshot::KvSnapshot;
 use super::transfer::{InstallStep, Transfer, install_piece, read_piece};
-use crate::bed::Bed;
 use crate::fatal::{Fatal, Wake, panic_message};
+use crate::parker::Parker;
 use crossbeam_queue::SegQueue;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -152,7 +152,7 @@ fn watch(benches: &Benches, base: &dyn KvBase, fatal: &Fatal) {
 #[derive(Default)]
 struct Bench {
     jobs: SegQueue<Job>,
-    bed: Bed,
+    parker: Parker,
 }
 
 /// What runner and engine share.
@@ -163,7 +163,7 @@ struct Benches {
     transfers: Bench,
     /// Counts the beginnings and the ends of the committer's jobs: odd while it is at one.
     committing: AtomicU64,
-    watch: Bed,
+    watch: Parker,
     stopping: AtomicBool,
 }
 
@@ -210,7 +210,7 @@ impl JobRunner {
                     return;
                 }
                 let has_work = || !bench.jobs.is_empty() || benches.stopping.load(Ordering::Acquire);
-                bench.bed.sleep(Duration::from_secs(60), has_work);
+                bench.parker.sleep(Duration::from_secs(60), has_work);
             }
         };
         self.threads.push(std::thread::Builder::new().name(name.to_owned()).spawn(run)?);
@@ -254,9 +254,9 @@ impl JobRunner {
 impl Drop for JobRunner {
     fn drop(&mut self) {
         self.benches.stopping.store(true, Ordering::Release);
-        self.benches.reads.bed.ring();
-        self.benches.commits.bed.ring();
-        self.benches.transfers.bed.ring();
+        self.benches.reads.parker.ring();
+        self.benches.commits.parker.ring();
+        self.benches.transfers.parker.ring();
         self.benches.watch.ring();
         for thread in self.threads.drain(..) {
             // Jobs catch their panics; there is nobody left to tell of another.
@@ -275,6 +275,6 @@ impl JobQueue {
     pub(super) fn push(&self, job: Job) {
         let bench = job.bench(&self.benches);
         bench.jobs.push(job);
-        bench.bed.ring();
+        bench.parker.ring();
     }
 }

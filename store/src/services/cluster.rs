@@ -8,23 +8,23 @@
 //! A link that ends may have lost announcements. So a node whose shards have not all said [`Remote::Told`] since their links are up is *unheard*: it is
 //! sent every message, and finds out itself who listens. A subscriber waits for every live node, but for those whose link has been down for
 //! [`LINK_LEASE`]: by then the other end has noticed too, and holds this node for unheard. A node that is taken for dead may live, and one of its shards may stand still: how
-//! long it is waited for is the matter of [`super::reliance`].
+//! long it is waited for is the matter of [`super::lease`].
 
 use super::dist::Origin;
 use super::hearing::Extent;
+use super::lease::{HearingCells, Lease, Trust};
 use super::message::{Dict, Message};
 use super::mutation::Mutation;
 use super::registrations::Mine;
-use super::reliance::{HearingCells, Reliance, Trust};
 use super::telling::Telling;
 use super::wire::{Remote, Route};
 use super::{RangeServices, repeat_order};
 use bifro_core::ids::{ConnRef, NodeId, NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
-use bifro_core::limits::LINK_LEASE;
 use bifro_core::nodes::{Member, Node, Nodes};
 use bifro_core::ports::{Receiver, RemoteSend, Via};
 use bifro_core::roles::{Duties, Roles};
 use bifro_core::time::{Instant, earlier};
+use bifro_core::timing::LINK_LEASE;
 use bifro_range::dist::RouteFilter;
 use hashbrown::{HashMap, HashSet};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -72,7 +72,7 @@ pub(super) struct Heard {
     /// Routes of this session on their way into the partitions here.
     adding: usize,
     told: bool,
-    pub(super) reliance: Reliance,
+    pub(super) lease: Lease,
 }
 
 /// A node of the cluster that a route waits for.
@@ -266,9 +266,9 @@ impl RangeServices {
             cluster.changed_at = now;
             cluster.kept.clear();
         }
-        if let Some(reigns) = &mut self.reigns {
-            reigns.place_at = now;
-            reigns.newest.count(nodes);
+        if let Some(leaderships) = &mut self.leaderships {
+            leaderships.place_at = now;
+            leaderships.newest.count(nodes);
         }
         let mut come = Vec::new();
         for node in &nodes.others {
@@ -314,7 +314,7 @@ impl RangeServices {
         if let Some(host) = &mut self.host {
             host.node_down(now, gone.id);
         }
-        if !self.forget_claims(node) {
+        if !self.forget_announcements(node) {
             self.remove_node(node, None);
         }
         if !relies {
@@ -365,7 +365,7 @@ impl RangeServices {
                 let heard = cluster.heard.entry((node, shard)).or_default();
                 heard.session = heard.session.wrapping_add(1);
                 (heard.adding, heard.told) = (0, false);
-                self.begin_reliance(now, node, shard);
+                self.begin_lease(now, node, shard);
                 self.greet_peer(node, shard);
             }
         }
@@ -420,7 +420,7 @@ impl RangeServices {
                 }
                 cluster.find_unheard();
                 self.stop_telling(node);
-                self.drop_claims(now, node);
+                self.drop_announcements(now, node);
                 self.lose_keeper(now, node);
             }
             Via::From(node, shard) => {
@@ -430,7 +430,7 @@ impl RangeServices {
                 if let Some(heard) = cluster.heard.get_mut(&(node, shard)) {
                     heard.told = false;
                 }
-                self.end_reliance(node, shard);
+                self.end_lease(node, shard);
                 self.tell_shards_heard(node, shard, Extent::Nothing);
             }
         }
@@ -476,8 +476,8 @@ impl RangeServices {
                     return false;
                 }
             }
-            (via, None, message) if message.is_of_reigns() => {
-                if !self.hear_reign(now, via, &message) {
+            (via, None, message) if message.is_of_leaderships() => {
+                if !self.hear_leadership(now, via, &message) {
                     return false;
                 }
             }
@@ -538,9 +538,9 @@ impl RangeServices {
     /// What an earlier link has told, and this one has not, is gone; then the shard can be relied on.
     pub(super) fn finish_hearing(&mut self, node: NodeIdx, shard: ShardId) {
         let Some(cluster) = &mut self.cluster else { return };
-        let is_heard = |heard: &&mut Heard| heard.told && heard.adding == 0 && cluster.trust.holds(&heard.reliance);
+        let is_heard = |heard: &&mut Heard| heard.told && heard.adding == 0 && cluster.trust.holds(&heard.lease);
         let Some(heard) = cluster.heard.get_mut(&(node, shard)).filter(is_heard) else { return };
-        let is_news = !std::mem::replace(&mut heard.reliance.is_told, true);
+        let is_news = !std::mem::replace(&mut heard.lease.is_told, true);
         let session = heard.session;
         let stale = heard.routes.extract_if(|_, of| *of != session).map(|(route, _)| route);
         let mut stale: Vec<_> = stale.collect();

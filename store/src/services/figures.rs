@@ -28,8 +28,8 @@ impl RangeServices {
         self.metrics.store_stalled.set(self.host.as_ref().is_some_and(Host::is_stalled).into());
         self.metrics.match_cache_bytes.set(self.cache.bytes() as u64);
         self.metrics.routes.set(self.routes.routes());
-        if let Some(reigns) = &self.reigns {
-            self.metrics.ranges_unled.set(reigns.unled() as u64);
+        if let Some(leaderships) = &self.leaderships {
+            self.metrics.ranges_unled.set(leaderships.unled() as u64);
         }
         let (full, expired) = self.dropped_told;
         if (full, expired) != (dropped_full, dropped_expired) {

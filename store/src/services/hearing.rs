@@ -24,7 +24,7 @@ impl RangeServices {
         for to in self.all_shards() {
             self.send(to, Message::Dist(Dist::Heard { node, shard, extent }));
         }
-        self.show_reliance();
+        self.show_lease();
     }
 
     /// A shard here has heard everything of a shard of another node, or cannot rely on it any more.
@@ -70,7 +70,7 @@ impl RangeServices {
         let complete = self.cluster.as_ref().and_then(|cluster| cluster.complete.get(&node));
         let is_told = |shard| {
             let heard = self.cluster.as_ref().and_then(|cluster| cluster.heard.get(&(node, shard)));
-            heard.is_some_and(|heard| heard.reliance.is_told)
+            heard.is_some_and(|heard| heard.lease.is_told)
         };
         let here = complete.into_iter().flatten().filter(|(shard, at)| **at == self.shard && is_told(**shard));
         for shard in here.map(|(&shard, _)| shard).collect::<Vec<_>>() {

@@ -179,7 +179,7 @@ impl RangeServices {
         if self.is_led_here(range) {
             self.send_to_range(range, insert);
         } else {
-            // Its routes come before the claim, and go after it.
+            // Its routes come before the announcement, and go after it.
             self.complete(Completion::Inserted { req, result: Err(PortError::Unavailable) });
         }
         self.settle(now);
@@ -192,13 +192,13 @@ impl RangeServices {
 
     pub(super) fn handle_inbox(&mut self, now: Instant, from: ShardId, message: InboxRequest) {
         match message {
-            InboxRequest::Answer { node: NodeIdx::HERE, claim, answer, .. } => {
-                if self.is_waited_for(claim, &answer) {
+            InboxRequest::Answer { node: NodeIdx::HERE, announcement, answer, .. } => {
+                if self.is_waited_for(announcement, &answer) {
                     self.handle_inbox_answer(*answer);
                 }
             }
-            InboxRequest::Answer { node, shard, claim, answer } => {
-                self.tell_asker(now, (node, shard), claim, &answer);
+            InboxRequest::Answer { node, shard, announcement, answer } => {
+                self.tell_asker(now, (node, shard), announcement, &answer);
             }
             message => self.handle_inbox_request(now, (NodeIdx::HERE, from, 0), message),
         }
@@ -216,16 +216,20 @@ impl RangeServices {
         if ctx.is_none() && tenant.is_some() {
             return true;
         }
-        let Some((shard, term, claim, request)) = message.into_message(node, ctx.map(|ctx| &**ctx), now) else {
+        let Some((shard, term, announcement, request)) = message.into_message(node, ctx.map(|ctx| &**ctx), now) else {
             return false;
         };
         match request.range() {
             Some(range) if range.0 < self.ranges => {
-                self.send(self.home(range), Message::Asked(Box::new(Asked { node, shard, term, claim, request })));
+                self.send(
+                    self.home(range),
+                    Message::Asked(Box::new(Asked { node, shard, term, announcement, request })),
+                );
             }
             Some(_) => return false,
             None if shard.0 < self.shards => {
-                let answer = InboxRequest::Answer { node: NodeIdx::HERE, shard, claim, answer: Box::new(request) };
+                let answer =
+                    InboxRequest::Answer { node: NodeIdx::HERE, shard, announcement, answer: Box::new(request) };
                 self.send(shard, Message::Inbox(answer));
             }
             None => return false,
@@ -236,10 +240,10 @@ impl RangeServices {
     pub(super) fn handle_inbox_request(
         &mut self,
         now: Instant,
-        (node, shard, claim): (NodeIdx, ShardId, u32),
+        (node, shard, announcement): (NodeIdx, ShardId, u32),
         message: InboxRequest,
     ) {
-        let to = |req| ReplyTo { node, shard, claim, req };
+        let to = |req| ReplyTo { node, shard, announcement, req };
         match message {
             InboxRequest::Attach { req, range, conn, tenant, client, terms } => {
                 self.with_inboxes(range, |table, tenants, effects| match tenants.get(tenant) {
@@ -251,7 +255,7 @@ impl RangeServices {
                 table.discard(now, to(req), all.get(tenant).map(Arc::as_ref), &client, effects);
             }),
             InboxRequest::Reattach { range, conn, owner, in_hand } => self.with_inboxes(range, |table, _, effects| {
-                table.reattach(now, (conn, claim), owner, &in_hand, effects);
+                table.reattach(now, (conn, announcement), owner, &in_hand, effects);
             }),
             InboxRequest::Detach { req, range, owner, client, state } => {
                 self.with_inboxes(range, |table, _, effects| {
@@ -331,7 +335,7 @@ impl RangeServices {
     }
 
     /// Whether an answer is waited for, of a leader counted so: not if another leads by now, or the same again, who is asked as well.
-    fn is_waited_for(&mut self, claim: u32, answer: &InboxRequest) -> bool {
+    fn is_waited_for(&mut self, announcement: u32, answer: &InboxRequest) -> bool {
         let (asked, range) = match answer {
             InboxRequest::Attached { req, .. }
             | InboxRequest::Detached { req }
@@ -340,11 +344,11 @@ impl RangeServices {
             | InboxRequest::Done { req, .. }
             | InboxRequest::Found { req, .. } => (AskedAs::Req(*req), None),
             InboxRequest::Settled { token, range } => (AskedAs::Token(*token), Some(*range)),
-            InboxRequest::Push { conn, .. } => return self.is_attached(conn.slot, claim),
-            InboxRequest::Lost { conn } => return self.counts_on(conn.slot, claim),
+            InboxRequest::Push { conn, .. } => return self.is_attached(conn.slot, announcement),
+            InboxRequest::Lost { conn } => return self.counts_on(conn.slot, announcement),
             _ => return false,
         };
-        let request = self.take_asked(asked, range, claim);
+        let request = self.take_asked(asked, range, announcement);
         if let (Some(InboxRequest::Attach { conn, range, .. }), InboxRequest::Attached { result: Ok(_), .. }) =
             (&request, answer)
         {
@@ -430,11 +434,11 @@ impl RangeServices {
                     self.send(to.shard, Message::Inbox(InboxRequest::Behind { req: to.req }));
                 }
                 InboxEffect::CaughtUp { to } => self.tell_caught_up(to),
-                InboxEffect::Lost { conn, claim } => {
-                    self.send_to_asker((conn.node, conn.shard, claim), InboxRequest::Lost { conn });
+                InboxEffect::Lost { conn, announcement } => {
+                    self.send_to_asker((conn.node, conn.shard, announcement), InboxRequest::Lost { conn });
                 }
-                InboxEffect::Push { conn, claim, messages } => {
-                    self.send_to_asker((conn.node, conn.shard, claim), InboxRequest::Push { conn, messages });
+                InboxEffect::Push { conn, announcement, messages } => {
+                    self.send_to_asker((conn.node, conn.shard, announcement), InboxRequest::Push { conn, messages });
                 }
                 InboxEffect::Fetch { inbox, from, to } => self.fetch(range, inbox, from, to),
                 InboxEffect::AddRoute { tenant, route, receiver } => {
@@ -488,7 +492,7 @@ impl RangeServices {
     }
 
     fn answer(&mut self, to: ReplyTo, message: impl FnOnce(ReqId) -> InboxRequest) {
-        self.send_to_asker((to.node, to.shard, to.claim), message(to.req));
+        self.send_to_asker((to.node, to.shard, to.announcement), message(to.req));
     }
 
     /// Messages are inserted by shards of this node alone.
@@ -512,18 +516,24 @@ impl RangeServices {
         self.tell_inserted(to, result);
     }
 
-    fn send_to_asker(&mut self, (node, shard, claim): (NodeIdx, ShardId, u32), answer: InboxRequest) {
-        if self.reigns.is_none() {
+    fn send_to_asker(&mut self, (node, shard, announcement): (NodeIdx, ShardId, u32), answer: InboxRequest) {
+        if self.leaderships.is_none() {
             return self.send(shard, Message::Inbox(answer));
         }
         let to = if node == NodeIdx::HERE { shard } else { self.arrives_at(node, shard) };
-        self.send(to, Message::Inbox(InboxRequest::Answer { node, shard, claim, answer: Box::new(answer) }));
+        self.send(to, Message::Inbox(InboxRequest::Answer { node, shard, announcement, answer: Box::new(answer) }));
     }
 
     /// Over the link that the request has come by. If that has ended, the asker knows.
-    fn tell_asker(&mut self, now: Instant, (node, shard): (NodeIdx, ShardId), claim: u32, answer: &InboxRequest) {
+    fn tell_asker(
+        &mut self,
+        now: Instant,
+        (node, shard): (NodeIdx, ShardId),
+        announcement: u32,
+        answer: &InboxRequest,
+    ) {
         let is_current = self.cluster.as_ref().is_some_and(|cluster| cluster.is_current(node));
-        if let Some(answer) = RemoteInbox::of(answer, shard, 0, claim, now) {
+        if let Some(answer) = RemoteInbox::of(answer, shard, 0, announcement, now) {
             let answer = if is_current { answer } else { answer.for_older() };
             self.send_remote(Via::From(node, shard), None, &Remote::Inbox(answer));
         }

@@ -6,8 +6,8 @@
 //!     ▲                                          │                        │                                   │
 //!     └──────────────────────────────────────────┴────────────────────────┴────────── another term ───────────┘
 //! ```
-//! The machine is made anew for each reign, of what is committed: what an earlier one had in memory counts for nothing. Connections
-//! of its sessions go on with it (see [`super::reigns`]).
+//! The machine is made anew for each leadership, of what is committed: what an earlier one had in memory counts for nothing. Connections
+//! of its sessions go on with it (see [`super::leaderships`]).
 
 use super::message::Asked;
 use super::placement::{Step, attainable, heir, hosts, is_placed, next_step, wanted};
@@ -43,7 +43,7 @@ pub type FindTenant = Arc<dyn Fn(&str) -> Arc<TenantCtx> + Send + Sync>;
 pub(super) enum State {
     /// Not its leader.
     Following,
-    /// Its leader, as soon as the shards here have forgotten an earlier reign.
+    /// Its leader, as soon as the shards here have forgotten an earlier leadership.
     Waiting { term: u64 },
     /// Its leader, reading what there is.
     Loading { term: u64, loader: Box<Loader>, tenants: HashMap<TenantName, Arc<TenantCtx>> },
@@ -62,7 +62,7 @@ impl State {
     }
 
     /// The term in which it leads with a machine.
-    const fn reign(&self) -> Option<u64> {
+    const fn leadership(&self) -> Option<u64> {
         match self {
             Self::Opening { term, .. } | Self::Leading { term } => Some(*term),
             Self::Following | Self::Waiting { .. } | Self::Loading { .. } | Self::Loaded { .. } => None,
@@ -73,7 +73,7 @@ impl State {
 impl RangeServices {
     /// Takes in what has happened to the replicas here, and sends what they have for others.
     pub(super) fn follow_host(&mut self, now: Instant) {
-        if self.reigns.is_none() {
+        if self.leaderships.is_none() {
             return;
         }
         loop {
@@ -95,13 +95,13 @@ impl RangeServices {
         match change {
             Change::Leads { range, term } => {
                 let Some(range) = inbox_range(range) else { return };
-                self.end_reign(now, range);
+                self.end_leadership(now, range);
                 *self.state_mut(range) = State::Waiting { term: term.0 };
-                self.begin_reign_that_waits(range);
+                self.begin_leadership_that_waits(range);
             }
             Change::Follows { range, .. } => {
                 if let Some(range) = inbox_range(range) {
-                    self.end_reign(now, range);
+                    self.end_leadership(now, range);
                 }
             }
             Change::Loaded { range, pairs, is_last } => {
@@ -110,8 +110,8 @@ impl RangeServices {
                 }
             }
             Change::LoadFailed { range, error } => {
-                if let Some(reigns) = &self.reigns {
-                    (reigns.fatal)(&format!("{range} cannot be read: {error}"));
+                if let Some(leaderships) = &self.leaderships {
+                    (leaderships.fatal)(&format!("{range} cannot be read: {error}"));
                 }
             }
         }
@@ -122,8 +122,8 @@ impl RangeServices {
         &mut self.states[at]
     }
 
-    /// The reign that has begun goes on once nobody here takes the one before for it.
-    pub(super) fn begin_reign_that_waits(&mut self, range: RangeIdx) {
+    /// The leadership that has begun goes on once nobody here takes the one before for it.
+    pub(super) fn begin_leadership_that_waits(&mut self, range: RangeIdx) {
         if self.is_ending(range) {
             return;
         }
@@ -140,8 +140,8 @@ impl RangeServices {
 
     fn load(&mut self, range: RangeIdx, pairs: &[Pair], is_last: bool) {
         let at = self.local(range);
-        let Some(reigns) = &self.reigns else { return };
-        let (find, fatal) = (&reigns.find_tenant, &reigns.fatal);
+        let Some(leaderships) = &self.leaderships else { return };
+        let (find, fatal) = (&leaderships.find_tenant, &leaderships.fatal);
         let State::Loading { term, loader, tenants } = &mut self.states[at] else { return };
         for (key, value) in pairs {
             let mut met = |name: &str| match tenants.get(name) {
@@ -209,7 +209,7 @@ impl RangeServices {
 
     /// A subscription is known to all; after the last of them the range serves.
     pub(super) fn route_opened(&mut self, range: RangeIdx, subscription: Option<(Slot, u32)>) {
-        if self.reigns.is_none() {
+        if self.leaderships.is_none() {
             return;
         }
         let at = self.local(range);
@@ -221,11 +221,11 @@ impl RangeServices {
             let term = *term;
             self.states[at] = State::Leading { term };
             self.metrics.ranges_led.set(self.ranges_led() as u64);
-            if let Some(reigns) = &mut self.reigns {
-                reigns.place_at = Instant::default();
+            if let Some(leaderships) = &mut self.leaderships {
+                leaderships.place_at = Instant::default();
             }
             tracing::info!(range = range.0, term, sessions = self.inboxes[at].machine.totals().inboxes, "leads");
-            self.proclaim(range, term);
+            self.announce_leadership(range, term);
         }
     }
 
@@ -235,9 +235,9 @@ impl RangeServices {
         self.inboxes[at].machine.expect_owners(now);
     }
 
-    pub(super) fn end_reign(&mut self, now: Instant, range: RangeIdx) {
+    pub(super) fn end_leadership(&mut self, now: Instant, range: RangeIdx) {
         let at = self.local(range);
-        let Some(term) = std::mem::replace(&mut self.states[at], State::Following).reign() else { return };
+        let Some(term) = std::mem::replace(&mut self.states[at], State::Following).leadership() else { return };
         tracing::info!(range = range.0, term, "does not lead any more");
         self.metrics.ranges_led.set(self.ranges_led() as u64);
         let mut routes = Vec::new();
@@ -274,24 +274,24 @@ impl RangeServices {
         matches!(self.states.get(self.local(range)), Some(State::Leading { term: of }) if *of == term)
     }
 
-    /// Whether messages can be stored in the range here. Not before all know who leads it: see [`super::reigns`].
+    /// Whether messages can be stored in the range here. Not before all know who leads it: see [`super::leaderships`].
     pub(super) fn stores(&self, range: RangeIdx) -> bool {
-        self.reigns.is_none() || self.states[self.local(range)].leads()
+        self.leaderships.is_none() || self.states[self.local(range)].leads()
     }
 
     /// Somebody asks, here or on another node.
     pub(super) fn handle_asked(&mut self, now: Instant, asked: Asked) {
-        let Asked { node, shard, term, claim, request } = asked;
+        let Asked { node, shard, term, announcement, request } = asked;
         // Who is asked in another term has been or will be told, and asks again.
         if request.range().is_some_and(|range| self.serves(range, term)) {
-            self.handle_inbox_request(now, (node, shard, claim), request);
+            self.handle_inbox_request(now, (node, shard, announcement), request);
         }
     }
 
     /// Connections of other nodes are lost to all ranges of this shard; they may go on if their node lives.
     pub(super) fn lose_owners(&mut self, now: Instant, is_lost: &dyn Fn(ConnRef) -> bool, may_go_on: bool) {
         for at in 0..self.states.len() {
-            if self.states[at].reign().is_some() {
+            if self.states[at].leadership().is_some() {
                 let range = self.inboxes[at].idx;
                 self.with_inboxes(range, |table, _, effects| table.lose_owners(now, is_lost, may_go_on, effects));
             }
@@ -300,8 +300,10 @@ impl RangeServices {
 
     /// Sees to it that the replicas of the ranges that this shard leads are where they belong.
     pub(super) fn place_replicas(&mut self, now: Instant) {
-        let Some(reigns) = self.reigns.as_mut().filter(|reigns| reigns.place_at <= now) else { return };
-        reigns.place_at = now + PLACE_INTERVAL;
+        let Some(leaderships) = self.leaderships.as_mut().filter(|leaderships| leaderships.place_at <= now) else {
+            return;
+        };
+        leaderships.place_at = now + PLACE_INTERVAL;
         if self.host.as_ref().is_some_and(Host::is_impaired) {
             // Its ranges stand still or refuse messages, so it does not matter that all change their leaders at once. Whoever is to go itself
             // would only hand them on.
@@ -393,13 +395,13 @@ impl RangeServices {
     /// A frame of another node's replicas, for those here that it concerns. False if it cannot be read.
     pub(super) fn hear_frame(&mut self, node: NodeIdx, frame: &[u8]) -> bool {
         let id = self.cluster.as_ref().and_then(|cluster| cluster.nodes.get(node)).map(|node| node.id);
-        let (Some(from), true) = (id, self.reigns.is_some()) else { return true };
+        let (Some(from), true) = (id, self.leaderships.is_some()) else { return true };
         let shards = self.shards;
         let home = |range: RangeId| RangeIdx(range.0 as u16).0 % shards;
         let Some(parts) = split_frame(frame, home) else { return false };
         for (shard, bytes) in parts {
-            let message = super::message::Reign::Frame { from, bytes };
-            self.send(bifro_core::ids::ShardId(shard), super::Message::Reign(message));
+            let message = super::message::Leadership::Frame { from, bytes };
+            self.send(bifro_core::ids::ShardId(shard), super::Message::Leadership(message));
         }
         true
     }

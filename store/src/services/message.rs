@@ -33,14 +33,14 @@ pub enum Message {
     /// Of retain.
     Retain(Retain),
     /// Of who leads which range.
-    Reign(Reign),
+    Leadership(Leadership),
     /// To the range's shard: what is asked of its leader.
     Asked(Box<Asked>),
 }
 
 /// Of who leads which range.
 #[derive(Debug)]
-pub enum Reign {
+pub enum Leadership {
     /// To every shard: this node leads a range, and all live nodes know its routes.
     Leads {
         /// The range.
@@ -69,12 +69,12 @@ pub enum Reign {
         /// The term.
         term: u64,
     },
-    /// To every shard: nothing that a node has claimed is true any more. Answered by `Forgotten`.
+    /// To every shard: nothing that a node has announced is true any more. Answered by `Forgotten`.
     Forget {
         /// The node, which has died.
         node: NodeIdx,
     },
-    /// The shard does not count on its claims any more.
+    /// The shard does not count on its announcements any more.
     Forgotten {
         /// The node.
         node: NodeIdx,
@@ -461,7 +461,7 @@ pub enum Inbox {
         /// Its shard.
         shard: ShardId,
         /// How that shard counts the leader whose answer it is.
-        claim: u32,
+        announcement: u32,
         /// What it hears.
         answer: Box<Self>,
     },

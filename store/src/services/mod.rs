@@ -25,7 +25,9 @@ mod dist;
 mod figures;
 mod hearing;
 mod inbox;
+mod leaderships;
 mod leading;
+mod lease;
 mod lookups;
 pub mod message;
 mod mutation;
@@ -33,8 +35,6 @@ mod operator;
 mod placement;
 mod ranges;
 mod registrations;
-mod reigns;
-mod reliance;
 mod replicas;
 mod retain;
 #[cfg(feature = "simulation")]
@@ -46,12 +46,12 @@ mod tests;
 mod wire;
 
 pub use leading::FindTenant;
+pub use lease::HearingCells;
 pub use message::Message;
 #[cfg(feature = "mutations")]
 pub use mutation::Mutation;
 #[cfg(not(feature = "mutations"))]
 use mutation::Mutation;
-pub use reliance::HearingCells;
 
 use crate::fatal::{Fatal, Wake};
 use crate::host::{Host, HostError, Node};
@@ -70,9 +70,9 @@ use bifro_range::dict::OwnerTable;
 use bifro_range::dist::{MatchCache, RoutePartition};
 use bifro_range::inbox::{InboxEffect, InboxTable, Loader};
 use bifro_range::retain::{RetainEffect, RetainTable};
+use leaderships::Leaderships;
 use leading::State;
 use ranges::{RangeSet, Service};
-use reigns::Reigns;
 use slab::Slab;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -117,7 +117,7 @@ pub struct RangeServices {
     /// The storage; none if nothing is kept.
     host: Option<Host>,
     /// Who leads which range of persistent sessions; none if this node has all of them to itself.
-    reigns: Option<Box<Reigns>>,
+    leaderships: Option<Box<Leaderships>>,
     /// What this node is to each range of persistent sessions here, if others have replicas too.
     states: Vec<State>,
     /// One of them may be [`State::Loaded`].
@@ -247,7 +247,7 @@ impl RangeServices {
         }
         services.host = Some(host);
         let cells = (services.shard.0 == 0).then(|| node.cells());
-        services.reigns = Some(Box::new(Reigns::new(genesis.ranges, tenant, fatal, cells)));
+        services.leaderships = Some(Box::new(Leaderships::new(genesis.ranges, tenant, fatal, cells)));
         services.metrics.ranges_unled.set(genesis.ranges.into());
         services.follow_host(now);
         Ok(services.join(genesis.node))
@@ -307,7 +307,7 @@ impl RangeServices {
             settlements: Vec::new(),
             searches: retain::Searches::default(),
             host: None,
-            reigns: None,
+            leaderships: None,
             states: Vec::new(),
             has_loaded: false,
             recovered: Vec::new(),
@@ -391,7 +391,7 @@ impl RangeServices {
             Message::Dist(message) => self.handle_dist(now, from, message),
             Message::Inbox(message) => self.handle_inbox(now, from, message),
             Message::Retain(message) => self.handle_retain(now, from, message),
-            Message::Reign(message) => self.handle_reign(now, from, message),
+            Message::Leadership(message) => self.handle_leadership(now, from, message),
             Message::Asked(asked) => self.handle_asked(now, *asked),
         }
     }
@@ -424,8 +424,8 @@ impl Services for RangeServices {
         self.handle_dict_timeout(now);
         self.lapse_links(now);
         self.release_gone(now);
-        self.ask_for_reliance(now);
-        self.withdraw_reigns(now);
+        self.ask_for_lease(now);
+        self.withdraw_leaderships(now);
         self.give_up_orphaned(now);
         self.place_replicas(now);
         self.go_on_telling();
@@ -440,8 +440,8 @@ impl Services for RangeServices {
         debug_assert_eq!(ranges, self.ranges_timeout(), "whatever moves a timer touches the services");
         let links = self.cluster.as_ref().and_then(|cluster| cluster.next_timeout());
         let loaded = self.has_loaded.then(Instant::default);
-        let reigns = earlier(loaded, self.reigns.as_ref().and_then(|reigns| reigns.next_timeout()));
-        let links = earlier(earlier(links, reigns), self.lookups.next_timeout());
+        let leaderships = earlier(loaded, self.leaderships.as_ref().and_then(|leaderships| leaderships.next_timeout()));
+        let links = earlier(earlier(links, leaderships), self.lookups.next_timeout());
         earlier(links, earlier(self.owners.next_timeout(), ranges))
     }
 
@@ -550,11 +550,12 @@ impl Services for RangeServices {
     }
 
     fn is_complete(&self) -> bool {
-        self.reigns.as_ref().is_none_or(|reigns| reigns.is_complete()) || self.is_planted(Mutation::RouteUnled)
+        self.leaderships.as_ref().is_none_or(|leaderships| leaderships.is_complete())
+            || self.is_planted(Mutation::RouteUnled)
     }
 
     fn are_receivers_known(&self) -> bool {
-        self.reigns.is_none() || self.is_complete() && self.unheard_nodes().is_empty()
+        self.leaderships.is_none() || self.is_complete() && self.unheard_nodes().is_empty()
     }
 
     fn owns_inbox(&self, conn: Slot) -> bool {
@@ -562,7 +563,7 @@ impl Services for RangeServices {
     }
 
     fn is_replicated(&self) -> bool {
-        self.reigns.is_some()
+        self.leaderships.is_some()
     }
 
     fn unheard_nodes(&self) -> &[NodeIdx] {
@@ -570,11 +571,11 @@ impl Services for RangeServices {
     }
 
     fn is_followed_by(&self, node: NodeIdx, shard: ShardId) -> bool {
-        self.reigns.as_ref().is_none_or(|reigns| reigns.is_followed_by(node, shard))
+        self.leaderships.as_ref().is_none_or(|leaderships| leaderships.is_followed_by(node, shard))
     }
 
-    fn reigns_seen(&self) -> u64 {
-        self.reigns.as_ref().map_or(0, |reigns| reigns.seen())
+    fn leaderships_seen(&self) -> u64 {
+        self.leaderships.as_ref().map_or(0, |leaderships| leaderships.seen())
     }
 
     fn inbox_ranges(&self) -> u16 {

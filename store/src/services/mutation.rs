@@ -13,7 +13,7 @@ pub enum Mutation {
     AnswerAtOnce,
     /// A subscriber does not wait until the other nodes know of it.
     SubscribeAlone,
-    /// What a lost reign was to store is acknowledged.
+    /// What a lost leadership was to store is acknowledged.
     ConfirmLostInsertions,
     /// What is stored is not noted as its publisher's.
     StoreWithoutNote,

@@ -40,7 +40,7 @@ impl RangeServices {
         let at = self.local(idx);
         match service {
             Service::Inbox => {
-                let is_served = self.reigns.is_none() || self.states.get(at)?.leads();
+                let is_served = self.leaderships.is_none() || self.states.get(at)?.leads();
                 let totals = self.inboxes.all().get(at).filter(|_| is_served)?.machine.totals();
                 Some(Held { sessions: totals.inboxes, messages: totals.messages, bytes: totals.bytes })
             }
@@ -102,8 +102,8 @@ impl RangeServices {
                 nodes.me
             ));
         }
-        // A replica that begins anew knows no terms; others hear no claim of one that is past.
-        let heard = self.reigns.as_ref().map_or(0, |reigns| reigns.newest.term(idx));
+        // A replica that begins anew knows no terms; others hear no announcement of one that is past.
+        let heard = self.leaderships.as_ref().map_or(0, |leaderships| leaderships.newest.term(idx));
         host.force(now, id, Term(newest.max(heard)))
     }
 }

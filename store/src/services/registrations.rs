@@ -20,7 +20,7 @@ pub(super) struct Mine {
     tenant: TenantIdx,
     /// Where it is registered.
     pub(super) node: NodeIdx,
-    /// Another connection has its client id, or will: this one is on its way out, and claims it nowhere again.
+    /// Another connection has its client id, or will: this one is on its way out, and registers it nowhere again.
     is_kicked: bool,
     /// Nobody has answered it yet.
     req: Option<ReqId>,

@@ -1,7 +1,7 @@
 //! Retained messages on every node ([`bifro_range::retain`] has the rules of which one stays).
 //!
 //! What is set here is told to all nodes with copies that this shard's links reach, and the publisher hears of it when all of them have it safe; as with
-//! subscribers ([`super::cluster`]), a node whose link has been down for [`LINK_LEASE`](bifro_core::limits::LINK_LEASE) is not waited for. Nor is one that says it is impaired: its disk is full or
+//! subscribers ([`super::cluster`]), a node whose link has been down for [`LINK_LEASE`](bifro_core::timing::LINK_LEASE) is not waited for. Nor is one that says it is impaired: its disk is full or
 //! stalls, and it has the message safe when that is over. When a link comes up, each shard offers the versions of all its topics over it, and the node asks for those that it lacks.
 
 use super::RangeServices;

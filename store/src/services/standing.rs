@@ -17,13 +17,13 @@ impl RangeServices {
 
     /// Where this shard stands, for whoever looks for the reason that something is not as it should be.
     pub fn standing(&self) -> String {
-        let unclaimed: Vec<_> = self.reigns.iter().flat_map(|reigns| reigns.unclaimed()).collect();
+        let unannounced: Vec<_> = self.leaderships.iter().flat_map(|leaderships| leaderships.unannounced()).collect();
         let cluster = self.cluster.as_ref().map(|cluster| cluster.standing()).unwrap_or_default();
         let additions: Vec<_> = self.additions.iter().take(4).map(|(_, addition)| addition).collect();
         let held = self.inboxes.all().iter().map(|range| (range.idx, range.held(), range.machine.totals().messages));
         let held: Vec<_> = held.collect();
         format!(
-            "unclaimed {unclaimed:?}; states {:?}; {cluster}; additions {}, as {additions:?}; held {held:?}",
+            "unannounced {unannounced:?}; states {:?}; {cluster}; additions {}, as {additions:?}; held {held:?}",
             self.states,
             self.additions.len()
         )

@@ -7,8 +7,8 @@ use super::metrics::WalMetrics;
 use super::port::{Lane, WalEvent};
 use super::reader::ReadRequest;
 use super::space::Space;
-use crate::bed::Bed;
 use crate::fatal::{Fatal, panic_message};
+use crate::parker::Parker;
 use crossbeam_queue::SegQueue;
 use protobuf::well_known_types::BytesValue;
 use raft_engine::{Engine, MessageExt};
@@ -35,9 +35,9 @@ pub(super) type Log = Engine<LogFiles>;
 pub(super) struct Shared {
     pub(super) config: WalConfig,
     pub(super) metrics: Arc<WalMetrics>,
-    pub(super) writer: Bed,
-    pub(super) reader: Bed,
-    pub(super) purger: Bed,
+    pub(super) writer: Parker,
+    pub(super) reader: Parker,
+    pub(super) purger: Parker,
     /// Bounded by the ports' own limits.
     pub(super) reads: SegQueue<ReadRequest>,
     /// Locked when a port comes, and by the writer once per turn; never by a shard at work.
@@ -55,9 +55,9 @@ impl Shared {
         Self {
             config,
             metrics: Arc::default(),
-            writer: Bed::default(),
-            reader: Bed::default(),
-            purger: Bed::default(),
+            writer: Parker::default(),
+            reader: Parker::default(),
+            purger: Parker::default(),
             reads: SegQueue::new(),
             lanes: Mutex::default(),
             short: AtomicBool::new(false),
@@ -121,7 +121,7 @@ impl Shared {
     pub(super) fn stop(&self) {
         self.stopping.store(true, Ordering::Release);
         // Rung even if they are about to sleep: they look at the flag before.
-        [&self.writer, &self.reader, &self.purger].into_iter().for_each(Bed::ring);
+        [&self.writer, &self.reader, &self.purger].into_iter().for_each(Parker::ring);
     }
 
     /// The threads have ended, and the engine is about to close its files.

@@ -84,23 +84,23 @@ impl Node {
     }
 
     /// Removes a replica that has applied its own removal.
-    pub(crate) fn bury_removed(&mut self, world: &mut World, range: RangeId) {
+    pub(crate) fn drop_removed(&mut self, world: &mut World, range: RangeId) {
         let (group, _) = self.replica(range).expect("it lives");
         if group.is_removed() {
-            self.bury(world, range, LogId::ZERO);
+            self.remove_replica(world, range, LogId::ZERO);
         }
     }
 
     /// Removes a replica for good: what stays is its tombstone. `removed` is as in [`bifro_raft::HardState`], if others told it.
-    pub(crate) fn bury(&mut self, world: &mut World, range: RangeId, removed: LogId) {
+    pub(crate) fn remove_replica(&mut self, world: &mut World, range: RangeId, removed: LogId) {
         let shard = self.running();
         let group = shard.multi.group(range).expect("it lives");
-        world.report.burials += 1;
+        world.report.removals += 1;
         let mut tombstone = group.tombstone();
         tombstone.removed = tombstone.removed.max(removed);
         shard.multi.remove(range);
         let replica = shard.replicas.remove(&range).expect("it lives");
-        shard.burying.insert(range);
-        self.disk.write(Write { range, life: replica.life, what: What::Bury(tombstone) });
+        shard.is_removing.insert(range);
+        self.disk.write(Write { range, life: replica.life, what: What::Remove(tombstone) });
     }
 }

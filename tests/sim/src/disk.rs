@@ -27,7 +27,7 @@ pub(crate) struct Stored {
     pub(crate) log: LogCopy,
     pub(crate) checkpoint: Checkpoint,
     /// The replica was removed; only its hard state is kept.
-    pub(crate) buried: bool,
+    pub(crate) is_removed: bool,
 }
 
 /// One record.
@@ -47,7 +47,7 @@ pub(crate) enum What {
     /// Entries up to this are no longer needed.
     Compact { to: Index },
     /// The replica is removed, but for this.
-    Bury(HardState),
+    Remove(HardState),
 }
 
 /// The disk.
@@ -103,7 +103,7 @@ impl Disk {
     /// Makes a checkpoint durable: that is another file than the log, with syncs of its own.
     pub(crate) fn keep_checkpoint(&mut self, range: RangeId, checkpoint: Checkpoint) {
         let stored = self.groups.entry(range).or_default();
-        stored.buried = false;
+        stored.is_removed = false;
         stored.checkpoint = checkpoint;
     }
 
@@ -119,13 +119,13 @@ impl Disk {
         let stored = self.groups.entry(write.range).or_default();
         match &write.what {
             What::Persist { hard_state, log, .. } => {
-                stored.buried = false;
+                stored.is_removed = false;
                 stored.hard_state = hard_state.unwrap_or(stored.hard_state);
                 stored.log.write(log);
             }
             What::Compact { to } => stored.log.compact(*to),
-            What::Bury(tombstone) => {
-                *stored = Stored { hard_state: *tombstone, buried: true, ..Stored::default() };
+            What::Remove(tombstone) => {
+                *stored = Stored { hard_state: *tombstone, is_removed: true, ..Stored::default() };
             }
         }
     }

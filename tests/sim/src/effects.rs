@@ -136,7 +136,7 @@ impl Node {
         self.running().multi.input(range).expect("it lives").handle_applied(now, last);
         if let Some(life) = leaves {
             let delay = within(&mut world.rng, Duration::from_secs(3));
-            self.later(world, delay, Input::Bury { range, life });
+            self.later(world, delay, Input::Remove { range, life });
         }
         self.reaches(CrashPoint::AfterApply)
     }
@@ -157,7 +157,7 @@ impl Node {
             Ok(id) => {
                 let replica = shard.replicas.get_mut(&range).expect("it lives");
                 let before = replica.proposals.insert(id.index, (id.term, ticket));
-                // What stood there before in this replica's own reign was overwritten by another leader.
+                // What stood there before in this replica's own leadership was overwritten by another leader.
                 shard.answers.extend(before.map(|(_, ticket)| (ticket, Answer::Lost)));
                 Ok(())
             }

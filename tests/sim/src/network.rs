@@ -6,7 +6,7 @@ use crate::queue::Moment;
 use bifro_core::rng::Prng;
 use std::time::Duration;
 
-/// A straggler is late by up to this: long enough to come from another reign.
+/// A straggler is late by up to this: long enough to come from another term.
 const STRAGGLER_DELAY_MAX: Duration = Duration::from_secs(8);
 
 /// All links.

@@ -44,7 +44,7 @@ pub(crate) struct Shard {
     pub(crate) multi: Multi,
     pub(crate) replicas: BTreeMap<RangeId, Replica>,
     /// Groups whose removed replica is not gone from the disk yet: no new one is made before.
-    pub(crate) burying: BTreeSet<RangeId>,
+    pub(crate) is_removing: BTreeSet<RangeId>,
     /// When a wake-up is scheduled.
     wake_at: Option<Moment>,
     pub(crate) answers: Vec<(Ticket, Answer)>,
@@ -107,7 +107,7 @@ impl Node {
         let alive: Vec<(RangeId, Stored)> = self
             .disk
             .all_stored()
-            .filter(|(_, stored)| !stored.buried)
+            .filter(|(_, stored)| !stored.is_removed)
             .map(|(range, stored)| (range, stored.clone()))
             .collect();
         for (range, stored) in alive {
@@ -180,12 +180,12 @@ impl Node {
                 Refusal::NoReplica { range, message } => {
                     // A leader has made this node a member, or a candidate needs its vote.
                     let asks = matches!(message.body, Body::PreVote { .. } | Body::Vote { .. });
-                    if !(asks || message.body.is_from_leader()) || self.running().burying.contains(&range) {
+                    if !(asks || message.body.is_from_leader()) || self.running().is_removing.contains(&range) {
                         continue;
                     }
                     if self.running().multi.group(range).is_none() {
-                        let buried = self.disk.stored(range).cloned().unwrap_or_default();
-                        self.add_replica(world, range, &buried);
+                        let tombstone = self.disk.stored(range).cloned().unwrap_or_default();
+                        self.add_replica(world, range, &tombstone);
                         let replica = self.running().replicas.get_mut(&range).expect("it is there now");
                         replica.promise.begin_turn(released);
                     }
@@ -232,7 +232,7 @@ impl Node {
             Input::Checkpointed { range, life, checkpoint } if self.lives(range, life) => {
                 self.finish_checkpoint(world, range, *checkpoint);
             }
-            Input::Bury { range, life } if self.lives(range, life) => self.bury_removed(world, range),
+            Input::Remove { range, life } if self.lives(range, life) => self.drop_removed(world, range),
             // The replica has gone meanwhile. Snapshots are fetched from another node, so not here.
             _ => {}
         }
@@ -257,8 +257,8 @@ impl Node {
                 What::Persist { write, .. } if self.lives(range, life) => {
                     self.running().multi.handle_durable(now, range, write);
                 }
-                What::Bury(_) => {
-                    self.running().burying.remove(&range);
+                What::Remove(_) => {
+                    self.running().is_removing.remove(&range);
                 }
                 What::Persist { .. } | What::Compact { .. } => {}
             }

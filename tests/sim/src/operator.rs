@@ -21,7 +21,7 @@ impl Simulation {
             return;
         }
         match kind {
-            Kind::Changes if self.world.rng.below(4) == 0 => self.bury_forgotten(range),
+            Kind::Changes if self.world.rng.below(4) == 0 => self.drop_forgotten(range),
             Kind::Changes => self.change_members(range),
             Kind::Transfers => self.transfer(range),
             _ => {
@@ -55,7 +55,7 @@ impl Simulation {
 
     /// Tells replicas that do not know that they were removed. Not one that may have been added again since: its newest
     /// members are from a later entry then.
-    fn bury_forgotten(&mut self, range: RangeId) {
+    fn drop_forgotten(&mut self, range: RangeId) {
         let Some(at) = self.some_leader(range) else { return };
         let (group, replica) = self.nodes[at].replica(range).expect("it leads");
         let (members, since) = (group.membership().clone(), replica.seen.since);
@@ -66,7 +66,7 @@ impl Simulation {
         for node in &mut self.nodes {
             let forgotten = node.replica(range).is_some_and(|(_, replica)| replica.seen.since < since);
             if forgotten && !members.contains(node.id()) {
-                node.bury(&mut self.world, range, removed);
+                node.remove_replica(&mut self.world, range, removed);
             }
         }
     }

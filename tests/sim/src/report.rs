@@ -75,7 +75,7 @@ counters! {
     /// Groups that went quiet.
     quiet: "times a group went quiet",
     /// Replicas removed from their node.
-    burials: "replicas removed",
+    removals: "replicas removed",
     /// Batches sent.
     batches: "batches sent",
     /// Messages in them.

@@ -55,7 +55,7 @@ pub(crate) enum Input {
     /// A checkpoint is durable.
     Checkpointed { range: RangeId, life: u64, checkpoint: Box<Checkpoint> },
     /// A replica that was removed from its group can go.
-    Bury { range: RangeId, life: u64 },
+    Remove { range: RangeId, life: u64 },
 }
 
 /// What a client hears.

@@ -45,7 +45,7 @@ fn equal_seeds_give_equal_traces_and_others_give_others() {
 fn a_kind_of_fault_that_is_left_out_does_not_happen() {
     let without = vec![Kind::Crashes, Kind::Changes];
     let report = run(0..5, &Options { without, ..Options::new(3, 2) });
-    assert_eq!((report.crashes, report.changes, report.burials), (0, 0, 0));
+    assert_eq!((report.crashes, report.changes, report.removals), (0, 0, 0));
     assert!(report.cuts > 0);
 }
 

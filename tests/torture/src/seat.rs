@@ -215,7 +215,7 @@ impl Owned {
             return Err(format!("it holds {found} batches, and there were {counts:?}"));
         }
         if self.model.batches() > found {
-            // The last ones of an earlier reign were lost with it.
+            // The last ones of an earlier leadership were lost with it.
             self.model = shared.empty(self.number);
         }
         while self.model.batches() < found {

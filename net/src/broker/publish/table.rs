@@ -1,8 +1,8 @@
 //! What is known of publishes that are under way.
 
 use super::overdue::Overdue;
-use crate::broker::again::{Again, Retries};
 use crate::broker::exactly_once::Exchange;
+use crate::broker::retry::{Retries, Retry};
 use bifro_core::ids::{NodeIdx, PublisherKey, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::inquiry::Holder;
 use bifro_core::message::Message;
@@ -75,7 +75,7 @@ pub(in crate::broker) struct Waiting {
     /// QoS 2 of a client with a durable inbox: what has to follow.
     pub(in crate::broker) exchange: Option<Box<Exchange>>,
     /// For another try.
-    pub(in crate::broker) again: Option<Box<Again>>,
+    pub(in crate::broker) retry: Option<Box<Retry>>,
     /// Receivers that are behind, which its publisher waits for when all is done.
     pub(in crate::broker) behind: u32,
 }
@@ -93,8 +93,8 @@ pub(super) struct Unmatched {
     pub(super) message: Arc<Message>,
     pub(super) publisher: Publisher,
     pub(super) scope: Scope,
-    /// What this node led when it came ([`Services::reigns_seen`](bifro_core::ports::Services::reigns_seen)).
-    pub(super) reigns_seen: u64,
+    /// What this node led when it came ([`Services::leaderships_seen`](bifro_core::ports::Services::leaderships_seen)).
+    pub(super) leaderships_seen: u64,
 }
 
 impl Unmatched {

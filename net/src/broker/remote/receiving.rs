@@ -30,7 +30,7 @@ impl<S: Services> Broker<S> {
                 (Frame::ServicePart(bytes), _) => self.receive_part(via, bytes),
                 (Frame::Service { tenant, bytes }, _) => {
                     let understood = self.receive_service(via, tenant, bytes);
-                    // An answer behind the end of a reign is none any more.
+                    // An answer behind the end of a leadership is none any more.
                     self.settle();
                     understood
                 }

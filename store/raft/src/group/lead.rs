@@ -1,4 +1,4 @@
-//! The leader's reign: how it begins, what it commits, when it ends.
+//! Leadership: how it begins, what it commits, when it ends.
 
 use super::leader::Leader;
 use super::progress::Progress;

@@ -7,12 +7,12 @@ use alloc::collections::{BTreeMap, VecDeque};
 use bifro_core::ids::NodeId;
 use bifro_core::time::Instant;
 
-/// State of a reign. Gone with it.
+/// State of a leadership. Gone with it.
 #[derive(Debug)]
 pub(super) struct Leader {
     /// Everybody else who is sent the log.
     pub(super) peers: BTreeMap<NodeId, Progress>,
-    /// The reign's first entry; nothing is known to be committed before it is.
+    /// The leadership's first entry; nothing is known to be committed before it is.
     pub(super) first: Index,
     /// The current round.
     pub(super) round: Round,

@@ -1,6 +1,6 @@
 //! Linearizable reads: what was acknowledged before the read was asked for is in the state machine when it is answered.
 //!
-//! A read notes the commit index (at least the reign's first entry, before whose commit the leader does not know what is
+//! A read notes the commit index (at least the leadership's first entry, before whose commit the leader does not know what is
 //! committed), makes sure that this still is the leader, and waits until that index is applied (dissertation, 6.4). To make
 //! sure, either a quorum answers a message that was sent after the read was asked for, or the lease is running: a quorum
 //! answered a message sent less than [`crate::Config::lease`] ago, and until an election timeout after it none of them votes

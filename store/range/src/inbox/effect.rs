@@ -90,8 +90,8 @@ pub enum InboxEffect {
     Push {
         /// The owner.
         conn: ConnRef,
-        /// From its attach, or since then its reattach; see [`ReplyTo::claim`].
-        claim: u32,
+        /// From its attach, or since then its reattach; see [`ReplyTo::announcement`].
+        announcement: u32,
         /// The messages, in order.
         messages: Vec<InboxMessage>,
     },
@@ -112,7 +112,7 @@ pub enum InboxEffect {
         /// The connection.
         conn: ConnRef,
         /// As in [`InboxEffect::Push`].
-        claim: u32,
+        announcement: u32,
     },
     /// Add a route, then call [`InboxTable::route_added`](super::InboxTable::route_added).
     AddRoute {

@@ -190,15 +190,15 @@ impl Inbox {
             InboxMessage { seq: None, message: message.clone(), qos, retain, subscription_ids, check_delivery: check };
         if qos == QoS::AtMostOnce {
             match self.presence {
-                Presence::Attached(conn, claim, _) if self.passes_qos0() => {
+                Presence::Attached(conn, announcement, _) if self.passes_qos0() => {
                     let oldest = self.queue.evict_oldest_qos0().and_then(|queued| queued.carried);
                     let Some(oldest) = oldest else {
-                        effects.push(InboxEffect::Push { conn, claim, messages: vec![inbox_message] });
+                        effects.push(InboxEffect::Push { conn, announcement, messages: vec![inbox_message] });
                         return;
                     };
                     let Carried { message, .. } = *oldest;
                     let messages = vec![InboxMessage { seq: None, ..message }];
-                    effects.push(InboxEffect::Push { conn, claim, messages });
+                    effects.push(InboxEffect::Push { conn, announcement, messages });
                 }
                 Presence::Detached { .. } if !settings.qos0_queue_offline => return,
                 _ => {}

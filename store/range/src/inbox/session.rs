@@ -265,12 +265,12 @@ impl Inbox {
 
     /// Pushes as much as the window allows to the live owner.
     pub(super) fn push(&mut self, now: Instant, books: &mut Books, effects: &mut Vec<InboxEffect>) {
-        let Presence::Attached(conn, claim, _) = self.presence else { return };
+        let Presence::Attached(conn, announcement, _) = self.presence else { return };
         let (mut messages, mut expired) = (Vec::new(), Vec::new());
         self.queue.push(now, INBOX_PUSH_WINDOW, &mut messages, &mut expired);
         self.drop_expired(&expired, books);
         if !messages.is_empty() {
-            effects.push(InboxEffect::Push { conn, claim, messages });
+            effects.push(InboxEffect::Push { conn, announcement, messages });
         }
         self.fetch(effects);
     }

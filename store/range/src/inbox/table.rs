@@ -130,7 +130,7 @@ impl InboxTable {
             return;
         }
         let epoch = self.take_epoch();
-        let (quota, presence) = (tenant.quota.clone(), attached_by(conn, to.claim, &terms));
+        let (quota, presence) = (tenant.quota.clone(), attached_by(conn, to.announcement, &terms));
         let id: Arc<str> = if is_apart { client.id_of_user().into() } else { (&*client.client_id).into() };
         let publisher = publisher_key(self.seed, &tenant.name, &id);
         let slot = self.inboxes.insert(|slot| {
@@ -180,12 +180,12 @@ impl InboxTable {
         inbox.epoch = epoch;
         inbox.client = client.clone();
         inbox.is_dated_before = false;
-        let before = core::mem::replace(&mut inbox.presence, attached_by(conn, to.claim, &terms));
-        if let Presence::Attached(owner, claim, _) = before
+        let before = core::mem::replace(&mut inbox.presence, attached_by(conn, to.announcement, &terms));
+        if let Presence::Attached(owner, announcement, _) = before
             && owner != conn
         {
             // It has not left, or this request was under way for so long that the client has come back meanwhile: then it has to once more.
-            effects.push(InboxEffect::Lost { conn: owner, claim });
+            effects.push(InboxEffect::Lost { conn: owner, announcement });
         }
         inbox.rewind();
         let attached = inbox.resumed(range, durable);
@@ -493,7 +493,7 @@ fn answer(waiting: Waiting, effects: &mut Vec<InboxEffect>) {
     effects.extend(waiting.into_iter().map(|(to, existed)| InboxEffect::Subscribed { to, result: Ok(existed) }));
 }
 
-fn attached_by(conn: ConnRef, claim: u32, terms: &AttachTerms) -> Presence {
+fn attached_by(conn: ConnRef, announcement: u32, terms: &AttachTerms) -> Presence {
     let may_be_lost = conn.node != NodeIdx::HERE;
-    Presence::Attached(conn, claim, may_be_lost.then(|| Box::new((terms.expiry_s, terms.will.clone()))))
+    Presence::Attached(conn, announcement, may_be_lost.then(|| Box::new((terms.expiry_s, terms.will.clone()))))
 }

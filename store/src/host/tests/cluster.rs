@@ -23,7 +23,7 @@ pub(super) struct Seat {
     _node: Node,
     is_ready: bool,
     pub(super) loaded: Records,
-    /// What was acknowledged when its reign began.
+    /// What was acknowledged when its leadership began.
     expected: Records,
     held: VecDeque<(Gate, Vec<u8>, Vec<u8>)>,
     lost: Vec<Gate>,
@@ -163,7 +163,7 @@ impl Cluster {
         for at in 0..self.seats.len() {
             let Some(seat) = &mut self.seats[at] else { continue };
             seat.host.poll(self.now);
-            // What has opened before a reign ended in this turn has opened.
+            // What has opened before a leadership ended in this turn has opened.
             seat.release(&mut self.acknowledged);
             seat.hear(&self.acknowledged);
             seat.host.end_turn(self.now);
@@ -243,7 +243,7 @@ impl Seat {
         for change in self.host.take_changes() {
             match change {
                 Change::Leads { range, .. } => {
-                    assert!(self.held.is_empty() && !self.is_ready, "a reign begins from nothing");
+                    assert!(self.held.is_empty() && !self.is_ready, "a leadership begins from nothing");
                     self.loaded.clear();
                     self.expected = acknowledged.clone();
                     self.host.begin_load(range);
@@ -276,7 +276,7 @@ impl Seat {
         while let Some((_, key, value)) = self.held.pop_front_if(|(gate, ..)| *gate <= applied) {
             acknowledged.insert(key, value);
         }
-        assert!(self.lost.iter().all(|gate| *gate > applied), "the gate of a lost reign has opened");
+        assert!(self.lost.iter().all(|gate| *gate > applied), "the gate of a lost leadership has opened");
     }
 
     pub(super) fn has_lost(&self) -> bool {

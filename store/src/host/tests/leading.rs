@@ -57,7 +57,7 @@ fn another_leads_when_the_leader_is_cut_off_and_lost_gates_never_open() {
     let now = cluster.now;
     cluster.host(new).transfer_leadership(now, RANGE, back).expect("it leads");
     cluster.until("the old one leads again", |cluster| cluster.leader() == Some(old));
-    // Gates of this reign open, the lost one stays closed: the seat looks at it in every turn.
+    // Gates of this leadership open, the lost one stays closed: the seat looks at it in every turn.
     cluster.write(10..15, 10);
     cluster.await_agreement(&[0, 1, 2]);
 }

@@ -85,7 +85,7 @@ fn a_removal_that_a_crash_cuts_short_is_finished_at_the_start() {
     let now = cluster.now;
     cluster.host(leader).change_membership(now, RANGE, target).expect("it leads");
     let is_going =
-        |cluster: &Cluster| cluster.seats[removed].as_ref().is_some_and(|seat| seat.host.burials.contains_key(&RANGE));
+        |cluster: &Cluster| cluster.seats[removed].as_ref().is_some_and(|seat| seat.host.removals.contains_key(&RANGE));
     cluster.until("the replica is going", is_going);
     // The log is written to its end, but nobody is left to have the space dropped.
     cluster.stop(removed);

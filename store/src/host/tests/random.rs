@@ -25,7 +25,7 @@ fn disturb(cluster: &mut Cluster, rng: &mut Prng) {
         6 => {
             let (now, to) = (cluster.now, cluster.ids[at]);
             if let Some(leader) = cluster.leader() {
-                // It may be itself, or have lost its reign.
+                // It may be itself, or have lost its leadership.
                 let _may_be_refused = cluster.host(leader).transfer_leadership(now, RANGE, to);
             }
         }

@@ -13,7 +13,7 @@ pub struct Asked {
     /// Term in which it takes this node for the leader.
     pub term: u64,
     /// How it counts this leader.
-    pub claim: u32,
+    pub announcement: u32,
     /// A request.
     pub request: Inbox,
 }

@@ -1,10 +1,10 @@
 //! All shards of a node in one thread: N services, a first-in-first-out queue between each pair, delivered in random order
 //! from one seed. Whatever the mesh may do, the simulation does for some seed.
 
+#[cfg(feature = "simulation")]
+mod leadership;
 mod matching;
 mod nodes;
-#[cfg(feature = "simulation")]
-mod reign;
 mod retained;
 mod sessions;
 mod single;

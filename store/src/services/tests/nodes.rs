@@ -1,6 +1,6 @@
 //! Several nodes: links that come and go, nodes that die, and what must hold all the while.
 
-mod reliance;
+mod lease;
 mod replicas;
 mod returning;
 mod roles;
@@ -8,10 +8,10 @@ mod users;
 
 use super::*;
 use bifro_core::ids::NodeId;
-use bifro_core::limits::{LINK_LEASE, RELIANCE_OVER};
 use bifro_core::nodes::{Away, Member, Node};
 use bifro_core::ports::{Dist, GroupName, Receiver, SessionDict};
 use bifro_core::roles::Duties;
+use bifro_core::timing::{LINK_LEASE, ROUTE_LEASE_OVER};
 use bifro_core::traffic::Traffic;
 use bifro_mqtt::topic::filter_matches;
 
@@ -456,7 +456,7 @@ fn a_subscriber_waits_for_a_node_that_cannot_be_reached_until_it_dies_or_the_lea
     cluster.settle();
     assert!(!cluster.heard(0).iter().any(added(req)));
     cluster.kill(1);
-    cluster.advance_by(RELIANCE_OVER);
+    cluster.advance_by(ROUTE_LEASE_OVER);
     assert!(cluster.heard(0).iter().any(added(req)), "the dead need not know");
 }
 

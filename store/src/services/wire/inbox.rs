@@ -34,7 +34,7 @@ pub(in crate::services) enum RemoteInbox {
         /// The term in which it takes the receiver for the range's leader.
         term: u64,
         /// How it counts this leader: comes back.
-        claim: u32,
+        announcement: u32,
         /// What it is asked.
         request: Request,
     },
@@ -43,7 +43,7 @@ pub(in crate::services) enum RemoteInbox {
         /// The receiver's shard that has asked.
         shard: u16,
         /// How the receiver counts this leader.
-        claim: u32,
+        announcement: u32,
         /// What it hears.
         answer: Answer,
     },
@@ -52,7 +52,7 @@ pub(in crate::services) enum RemoteInbox {
         /// The connection.
         conn: Conn,
         /// How the receiver counts this leader.
-        claim: u32,
+        announcement: u32,
         /// The messages.
         messages: Vec<Queued>,
     },
@@ -160,26 +160,26 @@ impl RemoteInbox {
         message: &Inbox,
         shard: ShardId,
         term: u64,
-        claim: u32,
+        announcement: u32,
         now: Instant,
     ) -> Option<Self> {
         let shard = shard.0;
         if let Inbox::Push { conn, messages } = message {
-            return Some(Self::Push { conn: (*conn).into(), claim, messages: Queued::of_all(messages, now) });
+            return Some(Self::Push { conn: (*conn).into(), announcement, messages: Queued::of_all(messages, now) });
         }
         match message.range() {
             Some(range) => {
-                Some(Self::Request { shard, range: range.0, term, claim, request: Request::of(message, now)? })
+                Some(Self::Request { shard, range: range.0, term, announcement, request: Request::of(message, now)? })
             }
-            None => Some(Self::Answer { shard, claim, answer: Answer::of(message, now)? }),
+            None => Some(Self::Answer { shard, announcement, answer: Answer::of(message, now)? }),
         }
     }
 
     /// The same, as a node of the release before understands it.
     pub(in crate::services) fn for_older(self) -> Self {
         match self {
-            Self::Answer { shard, claim, answer: Answer::AttachedApart { req, session } } => {
-                Self::Answer { shard, claim, answer: Answer::Attached { req, result: Ok(session) } }
+            Self::Answer { shard, announcement, answer: Answer::AttachedApart { req, session } } => {
+                Self::Answer { shard, announcement, answer: Answer::Attached { req, result: Ok(session) } }
             }
             other => other,
         }
@@ -194,13 +194,15 @@ impl RemoteInbox {
         now: Instant,
     ) -> Option<(ShardId, u64, u32, Inbox)> {
         match self {
-            Self::Request { shard, range, term, claim, request } => {
-                Some((ShardId(shard), term, claim, request.into_message(node, tenant, RangeIdx(range), now)?))
+            Self::Request { shard, range, term, announcement, request } => {
+                Some((ShardId(shard), term, announcement, request.into_message(node, tenant, RangeIdx(range), now)?))
             }
-            Self::Answer { shard, claim, answer } => Some((ShardId(shard), 0, claim, answer.into_message(now)?)),
-            Self::Push { conn, claim, messages } => {
+            Self::Answer { shard, announcement, answer } => {
+                Some((ShardId(shard), 0, announcement, answer.into_message(now)?))
+            }
+            Self::Push { conn, announcement, messages } => {
                 let conn = conn.of(NodeIdx::HERE);
-                Some((conn.shard, 0, claim, Inbox::Push { conn, messages: Queued::read_all(messages, now)? }))
+                Some((conn.shard, 0, announcement, Inbox::Push { conn, messages: Queued::read_all(messages, now)? }))
             }
         }
     }

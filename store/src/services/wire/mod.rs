@@ -196,7 +196,7 @@ impl Remote {
     }
 
     /// Whether it is about who leads.
-    pub(super) const fn is_of_reigns(&self) -> bool {
+    pub(super) const fn is_of_leaderships(&self) -> bool {
         matches!(self, Self::Leads { .. } | Self::Ends { .. } | Self::Ended { .. } | Self::Follows)
     }
 

@@ -40,7 +40,7 @@ impl Promises {
                 assert!(kept, "promises: {from} votes for {to} in term {} before that is durable", term.0);
             }
             // What was confirmed in a term that is over may have been replaced since.
-            Body::Accepted { matched, .. } if durable.term == term && !stored.buried => {
+            Body::Accepted { matched, .. } if durable.term == term && !stored.is_removed => {
                 let kept = stored.log.last().index.max(stored.checkpoint.meta.last.index);
                 assert!(kept >= matched, "promises: {from} confirms {}, durable is only {}", matched.0, kept.0);
             }

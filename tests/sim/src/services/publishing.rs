@@ -1,4 +1,4 @@
-//! Publishes under way on a shard, as in bifro-net's `broker/publish.rs` and `broker/again.rs`: of QoS 1 and 2, to persistent sessions here and to other
+//! Publishes under way on a shard, as in bifro-net's `broker/publish.rs` and `broker/retry.rs`: of QoS 1 and 2, to persistent sessions here and to other
 //! nodes. What QoS 2 needs besides is in [`super::exactly_once`].
 //!
 //! Invariants as there: messages of one topic leave the shard in the order in which they came, also those that are tried again, and a publisher hears of
@@ -326,7 +326,7 @@ impl Shard {
                 return;
             }
         }
-        let seen_now = self.services.reigns_seen();
+        let seen_now = self.services.leaderships_seen();
         if !matches.inboxes.is_empty() && matches!(scope, Scope::Here { seen, .. } if *seen != seen_now) {
             // It may have been sent after one that fails.
             self.open_part(publish);

@@ -166,7 +166,7 @@ impl Shard {
                 (Frame::Service { tenant, bytes }, _) => {
                     let read = self.services.receive_remote(self.now, via, tenant.then_some(TENANT), &bytes);
                     assert!(read, "nodes of one version understand each other");
-                    // An answer behind the end of a reign is none any more.
+                    // An answer behind the end of a leadership is none any more.
                     self.settle();
                 }
                 (Frame::Deliver { publish, origin, group, message }, Via::From(node, shard)) => {
@@ -177,7 +177,7 @@ impl Shard {
                     let waiter = Waiter::Node(node, shard, publish);
                     let publish = self.next_req();
                     self.enter_as(publish, waiter, origin.map(Exchange::of_node));
-                    let seen = self.services.reigns_seen();
+                    let seen = self.services.leaderships_seen();
                     let here = Scope::Here { seen };
                     self.route(message, publish, group.map_or(here, |group| Scope::Member(Rc::new(group))));
                 }

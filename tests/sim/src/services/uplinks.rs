@@ -7,10 +7,10 @@
 use super::shard::Shard;
 use super::talk::{Hello, LinkId, LinkInput, LinkOutput, Note, Parcel};
 use bifro_core::ids::{NodeIdx, ShardId};
-use bifro_core::limits::LINK_IDLE;
 use bifro_core::nodes::Nodes;
 use bifro_core::ports::Via;
 use bifro_core::time::Instant;
+use bifro_core::timing::LINK_IDLE;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

@@ -143,7 +143,7 @@ impl Kept {
 
     fn attach_with(&mut self, who: u32, terms: AttachTerms) -> Vec<String> {
         self.pushed.remove(&name(who));
-        let to = ReplyTo { node: NodeIdx::HERE, shard: ShardId(1), claim: 0, req: ReqId(who.into()) };
+        let to = ReplyTo { node: NodeIdx::HERE, shard: ShardId(1), announcement: 0, req: ReqId(who.into()) };
         self.run(|kept, effects| {
             kept.table.attach(kept.now, to, conn(who), &client(&name(who)), &kept.tenant.clone(), terms, effects);
         })

@@ -2,9 +2,9 @@
 
 mod dates;
 mod durable;
+mod leadership;
 mod lifecycle;
 mod queueing;
-mod reign;
 mod rest;
 mod subscribing;
 mod users;
@@ -29,7 +29,7 @@ use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 
 const SEED: u64 = 7;
-const TO: ReplyTo = ReplyTo { node: NodeIdx::HERE, shard: ShardId(1), claim: 0, req: ReqId(1) };
+const TO: ReplyTo = ReplyTo { node: NodeIdx::HERE, shard: ShardId(1), announcement: 0, req: ReqId(1) };
 
 const QOS0: SubOptions = SubOptions {
     qos: QoS::AtMostOnce,

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 const NODE: NodeIdx = NodeIdx(3);
 const TERM: u64 = 77;
-const CLAIM: u32 = 7;
+const ANNOUNCEMENT: u32 = 7;
 const SHARD: ShardId = ShardId(5);
 const RANGE: RangeIdx = RangeIdx(11);
 const REQ: ReqId = ReqId(u64::MAX - 1);
@@ -190,7 +190,9 @@ fn answers(node: NodeIdx, now: Instant) -> Vec<Inbox> {
 pub(in crate::services::wire) fn all() -> Vec<RemoteInbox> {
     let mut all = requests(NodeIdx::HERE, SENT_AT);
     all.extend(answers(NODE, SENT_AT));
-    all.iter().map(|message| RemoteInbox::of(message, SHARD, TERM, CLAIM, SENT_AT).expect("it travels")).collect()
+    all.iter()
+        .map(|message| RemoteInbox::of(message, SHARD, TERM, ANNOUNCEMENT, SENT_AT).expect("it travels"))
+        .collect()
 }
 
 fn carry(message: &RemoteInbox) -> Option<RemoteInbox> {
@@ -214,8 +216,8 @@ fn everything_that_is_said_arrives_with_all_that_belongs_to_it() {
     for (message, expected) in all.iter().zip(expected) {
         let carried = carry(message).expect("just written");
         assert_eq!(carried, *message);
-        let (shard, term, claim, heard) = read(carried).expect("a node says so");
-        assert_eq!((shard, term, claim), (SHARD, if heard.range().is_some() { TERM } else { 0 }, CLAIM));
+        let (shard, term, announcement, heard) = read(carried).expect("a node says so");
+        assert_eq!((shard, term, announcement), (SHARD, if heard.range().is_some() { TERM } else { 0 }, ANNOUNCEMENT));
         assert_eq!(format!("{heard:?}"), format!("{expected:?}"));
         assert_eq!(heard.range(), expected.range());
     }
@@ -236,9 +238,9 @@ fn what_is_for_this_node_alone_never_travels() {
     let here = [
         insert,
         Inbox::Inserted { req: REQ, result: Ok(()) },
-        Inbox::Answer { node: NODE, shard: SHARD, claim: CLAIM, answer: of_another() },
+        Inbox::Answer { node: NODE, shard: SHARD, announcement: ANNOUNCEMENT, answer: of_another() },
     ];
-    assert!(here.iter().all(|message| RemoteInbox::of(message, SHARD, TERM, CLAIM, SENT_AT).is_none()));
+    assert!(here.iter().all(|message| RemoteInbox::of(message, SHARD, TERM, ANNOUNCEMENT, SENT_AT).is_none()));
 }
 
 /// Nodes of the release before hear of a session all the same.
@@ -246,7 +248,7 @@ fn what_is_for_this_node_alone_never_travels() {
 fn a_session_apart_is_told_to_nodes_of_this_release_only_as_such() {
     let attached = Attached { is_apart: true, ..attached(SENT_AT) };
     let answer = Inbox::Attached { req: REQ, result: Ok(Box::new(attached)) };
-    let message = RemoteInbox::of(&answer, SHARD, TERM, CLAIM, SENT_AT).expect("it travels");
+    let message = RemoteInbox::of(&answer, SHARD, TERM, ANNOUNCEMENT, SENT_AT).expect("it travels");
     let is_apart = |message: &RemoteInbox| match read(carry(message).expect("it can be read")) {
         Some((_, _, _, Inbox::Attached { result: Ok(attached), .. })) => attached.is_apart,
         other => panic!("{other:?}"),
@@ -287,7 +289,8 @@ fn a_client_is_of_the_tenant_under_whose_name_it_comes() {
 fn a_step_of_an_inbox_in_another_range_is_refused() {
     let of = origin(RangeIdx(0));
     for step in [Step::Receive(of), Step::Release(of), Step::Give(of, 1)] {
-        let message = RemoteInbox::of(&Inbox::Step { req: REQ, range: RANGE, step }, SHARD, TERM, CLAIM, SENT_AT);
+        let message =
+            RemoteInbox::of(&Inbox::Step { req: REQ, range: RANGE, step }, SHARD, TERM, ANNOUNCEMENT, SENT_AT);
         assert!(read(message.expect("it travels")).is_none());
     }
 }
@@ -297,7 +300,7 @@ fn what_no_client_can_have_subscribed_is_refused() {
     let subscribe = |filter: &str, subscription_id| {
         let (filter, options) = (filter.into(), options(subscription_id));
         let message = Inbox::Subscribe { req: REQ, range: RANGE, owner: owner(), filter, options };
-        read(RemoteInbox::of(&message, SHARD, TERM, CLAIM, SENT_AT).expect("it travels"))
+        read(RemoteInbox::of(&message, SHARD, TERM, ANNOUNCEMENT, SENT_AT).expect("it travels"))
     };
     assert!(subscribe("a", Some(id(268_435_455))).is_some());
     assert!(subscribe("a", Some(id(268_435_456))).is_none());
@@ -350,7 +353,7 @@ proptest! {
         if let Some(Remote::Inbox(message)) = Remote::decode(&bytes) {
             // What is read at all is something that can be said, and is written alike.
             if let Some((shard, _, _, heard)) = read(message) {
-                let again = RemoteInbox::of(&heard, shard, TERM, CLAIM, HEARD_AT).expect("it travels");
+                let again = RemoteInbox::of(&heard, shard, TERM, ANNOUNCEMENT, HEARD_AT).expect("it travels");
                 let (.., once_more) = read(carry(&again).expect("just written")).expect("as before");
                 prop_assert_eq!(format!("{once_more:?}"), format!("{heard:?}"));
             }

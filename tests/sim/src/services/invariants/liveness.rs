@@ -84,7 +84,7 @@ impl Simulation {
         for (at, process) in self.processes() {
             for (index, shard) in process.shards.iter().enumerate() {
                 if !shard.services.is_complete() {
-                    return Some(format!("shard {index} of n{at} misses claims: {}", shard.services.standing()));
+                    return Some(format!("shard {index} of n{at} misses announcements: {}", shard.services.standing()));
                 }
                 let unheard = shard.services.unheard_nodes();
                 if !unheard.is_empty() {

@@ -8,14 +8,14 @@ use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::thread::Thread;
 use std::time::Duration;
 
-/// A thread's bed: whoever puts work where it looks rings, and pays for a wake-up only if it sleeps.
+/// Where a thread sleeps: whoever puts work where it looks rings, and pays for a wake-up only if it sleeps.
 #[derive(Debug, Default)]
-pub(super) struct Bed {
+pub(super) struct Parker {
     asleep: AtomicBool,
     thread: OnceLock<Thread>,
 }
 
-impl Bed {
+impl Parker {
     /// To be called after the work is visible.
     pub(super) fn ring(&self) {
         fence(Ordering::SeqCst);

@@ -1,23 +1,23 @@
 //! For how long a node relies on what the shards of another have told it, and how those know when it does not any more.
 //!
 //! A subscriber that was told of on some node has its SUBACK only when that node has answered, or does not rely on what it was told. A node that died does
-//! not; but one that is taken for dead may live, cut off in one direction, and think nothing of it. So reliance is lent for a time, by the clock of whoever relies:
+//! not; but one that is taken for dead may live, cut off in one direction, and think nothing of it. So routes are leased for a time, by the clock of whoever relies:
 //!
 //! ```text
 //!   shard r of node A, which tells                       shard s of node B, which relies on it
-//!             │ ◄──────────── Relies { at: t } ──────────────────┤ at t, every RELIANCE_ASKED
-//!    at e ≥ t ├───────────────── MayRely { at: t } ────────────► │ until t + RELIANCE, whenever it arrives
+//!             │ ◄──────────── Relies { at: t } ──────────────────┤ at t, every ROUTE_LEASE_RENEWAL
+//!    at e ≥ t ├───────────────── MayRely { at: t } ────────────► │ until t + ROUTE_LEASE, whenever it arrives
 //! ```
-//! B relies on r until t + [`RELIANCE`] by its own clock. The question came before the answer: t ≤ e in true time. If B's clock is no more than a tenth slower
-//! than A's, reliance is over when A's shows e + [`RELIANCE_OVER`], however long anything was on its way and whoever stood still meanwhile. So that long r waits for
+//! B relies on r until t + [`ROUTE_LEASE`] by its own clock. The question came before the answer: t ≤ e in true time. If B's clock is no more than a tenth slower
+//! than A's, the lease is over when A's shows e + [`ROUTE_LEASE_OVER`], however long anything was on its way and whoever stood still meanwhile. So that long r waits for
 //! a node that it takes for dead, from its last answer on; it answers only those it takes to live, over the link by which it has told everything. A process that
 //! was killed asks no more from then on, and declaring it dead takes about as long (bifro-swim: a probe, then a suspicion of 800 ms): publishing and subscribing go on as soon as
-//! before. A node whose reliance is over holds A for unheard, and sends it every message: if A cannot be reached, publishers wait, for an answer or
+//! before. A node whose lease is over holds A for unheard, and sends it every message: if A cannot be reached, publishers wait, for an answer or
 //! for A's death. Pauses of some 100 ms do nothing: only after more than two lost questions anybody is unheard.
 //!
 //! # Between the shards of a node
 //! All shards of B rely on what s has heard, and s may stand still while they go on. So each shard shows in a cell until when everything holds that it says it has
-//! heard ([`HearingCells`]), and the others believe it until then. A shard whose reliance on somebody ends says so in a message, and shows a later time only
+//! heard ([`HearingCells`]), and the others believe it until then. A shard whose lease on somebody ends says so in a message, and shows a later time only
 //! then, with the number of losses that it has told: whoever has not heard that many from it does not believe it. What a shard looks at is at most
 //! as old as its turn, and [`Services::begin_turn`](bifro_core::ports::Services::begin_turn) has been told the time after what clients say was taken from the kernel: so a message
 //! that was published after a SUBACK is routed by what held after it.
@@ -26,9 +26,9 @@ use super::RangeServices;
 use super::hearing::Extent;
 use super::wire::Remote;
 use bifro_core::ids::{NodeIdx, ShardId};
-use bifro_core::limits::{RELIANCE, RELIANCE_ASKED, RELIANCE_OVER};
 use bifro_core::ports::Via;
 use bifro_core::time::{Instant, earlier};
+use bifro_core::timing::{ROUTE_LEASE, ROUTE_LEASE_OVER, ROUTE_LEASE_RENEWAL};
 use hashbrown::HashSet;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -58,7 +58,7 @@ impl HearingCells {
 
 /// What a shard here relies on of a shard of another node.
 #[derive(Debug, Default)]
-pub(super) struct Reliance {
+pub(super) struct Lease {
     /// There is a link.
     is_linked: bool,
     until: Instant,
@@ -129,8 +129,8 @@ impl Trust {
         !self.doubted[heard_by.index()] && !self.lapsed.contains(&of)
     }
 
-    pub(super) fn holds(&self, reliance: &Reliance) -> bool {
-        reliance.is_linked && reliance.until > self.now
+    pub(super) fn holds(&self, lease: &Lease) -> bool {
+        lease.is_linked && lease.until > self.now
     }
 
     /// This shard tells the others that it has lost something.
@@ -160,7 +160,7 @@ impl Trust {
 
     /// A node is taken for dead. True if it may rely on what it was told even so.
     pub(super) fn has_gone(&mut self, now: Instant, node: NodeIdx) -> bool {
-        let over = self.answered.remove(&node).map(|answered| answered + RELIANCE_OVER).filter(|over| *over > now);
+        let over = self.answered.remove(&node).map(|answered| answered + ROUTE_LEASE_OVER).filter(|over| *over > now);
         self.gone.extend(over.map(|over| (node, over)));
         over.is_some()
     }
@@ -187,11 +187,11 @@ impl RangeServices {
             if let Some(answered) = trust.answered.get_mut(&node) {
                 *answered = now;
             } else if let Some(over) = trust.gone.get_mut(&node) {
-                *over = now + RELIANCE_OVER;
+                *over = now + ROUTE_LEASE_OVER;
             }
         }
         if trust.until <= now {
-            self.lapse_reliance();
+            self.lapse_lease();
             self.settle(now);
             return true;
         }
@@ -202,11 +202,11 @@ impl RangeServices {
     }
 
     /// The link of another node's shard is there.
-    pub(super) fn begin_reliance(&mut self, now: Instant, node: NodeIdx, shard: ShardId) {
+    pub(super) fn begin_lease(&mut self, now: Instant, node: NodeIdx, shard: ShardId) {
         let Some(cluster) = &mut self.cluster else { return };
-        let new = Reliance { is_linked: true, ..Reliance::default() };
-        let before = cluster.heard.get_mut(&(node, shard)).map(|heard| std::mem::replace(&mut heard.reliance, new));
-        cluster.trust.ask_at.get_or_insert(now + RELIANCE_ASKED);
+        let new = Lease { is_linked: true, ..Lease::default() };
+        let before = cluster.heard.get_mut(&(node, shard)).map(|heard| std::mem::replace(&mut heard.lease, new));
+        cluster.trust.ask_at.get_or_insert(now + ROUTE_LEASE_RENEWAL);
         if before.is_some_and(|before| before.is_told) {
             // Nobody has said yet that the earlier link is over.
             self.tell_shards_heard(node, shard, Extent::Nothing);
@@ -215,10 +215,10 @@ impl RangeServices {
     }
 
     /// It has ended; the others hear of it next.
-    pub(super) fn end_reliance(&mut self, node: NodeIdx, shard: ShardId) {
+    pub(super) fn end_lease(&mut self, node: NodeIdx, shard: ShardId) {
         let heard = self.cluster.as_mut().and_then(|cluster| cluster.heard.get_mut(&(node, shard)));
         if let Some(heard) = heard {
-            heard.reliance = Reliance::default();
+            heard.lease = Lease::default();
         }
     }
 
@@ -228,7 +228,7 @@ impl RangeServices {
         cluster.trust.forget(node);
         let of_node = cluster.heard.iter_mut().filter(|((of, _), _)| *of == node);
         let mut lost: Vec<_> = of_node
-            .filter_map(|((_, shard), heard)| std::mem::take(&mut heard.reliance).is_told.then_some(*shard))
+            .filter_map(|((_, shard), heard)| std::mem::take(&mut heard.lease).is_told.then_some(*shard))
             .collect();
         lost.sort_unstable();
         for shard in lost {
@@ -237,14 +237,14 @@ impl RangeServices {
     }
 
     /// Asks those whose links arrive here whether they are to be relied on further.
-    pub(super) fn ask_for_reliance(&mut self, now: Instant) {
+    pub(super) fn ask_for_lease(&mut self, now: Instant) {
         let Some(cluster) = self.cluster.as_mut().filter(|of| of.trust.ask_at.is_some_and(|at| at <= now)) else {
             return;
         };
-        let linked = cluster.heard.iter().filter(|(_, heard)| heard.reliance.is_linked).map(|(&of, _)| of);
+        let linked = cluster.heard.iter().filter(|(_, heard)| heard.lease.is_linked).map(|(&of, _)| of);
         let mut linked: Vec<_> = linked.collect();
         linked.sort_unstable();
-        cluster.trust.ask_at = (!linked.is_empty()).then_some(now + RELIANCE_ASKED);
+        cluster.trust.ask_at = (!linked.is_empty()).then_some(now + ROUTE_LEASE_RENEWAL);
         for (node, shard) in linked {
             self.send_remote(Via::From(node, shard), None, &Remote::Relies { at: now.as_micros() });
         }
@@ -261,23 +261,23 @@ impl RangeServices {
     /// This node may.
     pub(super) fn hear_may_rely(&mut self, now: Instant, node: NodeIdx, shard: ShardId, at: u64) {
         let Some(cluster) = &mut self.cluster else { return };
-        let Some(heard) = cluster.heard.get_mut(&(node, shard)).filter(|heard| heard.reliance.is_linked) else {
+        let Some(heard) = cluster.heard.get_mut(&(node, shard)).filter(|heard| heard.lease.is_linked) else {
             return;
         };
         // Nobody has asked in the future.
         let asked = Instant::from_micros(at).min(now);
-        heard.reliance.until = heard.reliance.until.max(asked + RELIANCE);
-        self.show_reliance();
+        heard.lease.until = heard.lease.until.max(asked + ROUTE_LEASE);
+        self.show_lease();
         self.finish_hearing(node, shard);
     }
 
     /// Tells the shards here of whom nothing was heard for too long.
-    fn lapse_reliance(&mut self) {
+    fn lapse_lease(&mut self) {
         let Some(cluster) = &mut self.cluster else { return };
         let mut lapsed = Vec::new();
         for (&of, heard) in &mut cluster.heard {
-            if heard.reliance.is_told && heard.reliance.until <= cluster.trust.now {
-                heard.reliance.is_told = false;
+            if heard.lease.is_told && heard.lease.until <= cluster.trust.now {
+                heard.lease.is_told = false;
                 lapsed.push(of);
             }
         }
@@ -288,10 +288,10 @@ impl RangeServices {
     }
 
     /// Shows the other shards until when what they were told holds.
-    pub(super) fn show_reliance(&mut self) {
+    pub(super) fn show_lease(&mut self) {
         let Some(cluster) = &mut self.cluster else { return };
-        let told = cluster.heard.values().filter(|heard| heard.reliance.is_told);
-        let until = told.map(|heard| heard.reliance.until).min().unwrap_or(NEVER);
+        let told = cluster.heard.values().filter(|heard| heard.lease.is_told);
+        let until = told.map(|heard| heard.lease.until).min().unwrap_or(NEVER);
         cluster.trust.until = until;
         cluster.trust.cells.0[cluster.trust.shard.index()].until.store(until.as_micros(), Ordering::Release);
     }

@@ -1,4 +1,4 @@
-//! Owners on other nodes that are lost, and the end of a reign.
+//! Owners on other nodes that are lost, and the end of a leadership.
 
 use super::super::queue::{Queue, Stored};
 use super::*;
@@ -86,7 +86,7 @@ fn the_nodes_own_connections_are_never_lost_without_a_word() {
 }
 
 #[test]
-fn a_reign_that_ends_takes_its_routes_back_and_gives_the_tenants_quotas_back() {
+fn a_leadership_that_ends_takes_its_routes_back_and_gives_the_tenants_quotas_back() {
     let Led { table, tenant, owner } = Led::by(of_node(3));
     assert!(table.has_subscription(owner.inbox, 0) && !table.has_subscription(owner.inbox, 1));
     let mut effects = vec![];

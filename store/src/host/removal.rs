@@ -38,7 +38,7 @@ const ASK_AGAIN: Duration = Duration::from_secs(1);
 const SILENCE: Duration = Duration::from_secs(5);
 
 /// A replica on its way out.
-pub(super) struct Burial {
+pub(super) struct Removal {
     /// Until it can be dropped.
     space: Option<KvSpace>,
     rest: Absent,
@@ -49,18 +49,18 @@ pub(super) struct Burial {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Absent {
     pub(super) hard_state: HardState,
-    pub(super) reigns_left: u64,
+    pub(super) leaderships_left: u64,
 }
 
 impl Host {
     /// Removes the replicas whose own log says that they are.
-    pub(super) fn bury_leaving(&mut self, now: Instant) {
+    pub(super) fn remove_leaving(&mut self, now: Instant) {
         let node = self.genesis.node;
         for (id, ask_at) in std::mem::take(&mut self.leaving) {
             let Some(group) = self.multi.group(id).filter(|group| !group.membership().contains(node)) else { continue };
             // With everything applied, nothing of it is on its way to the space.
             if group.is_removed() && group.applied() == group.last().index {
-                self.bury(id, LogId::ZERO);
+                self.remove_replica(id, LogId::ZERO);
                 continue;
             }
             if ask_at > now {
@@ -87,12 +87,12 @@ impl Host {
     }
 
     /// Removes the replicas that were made on a word which came too late.
-    pub(super) fn bury_unproven(&mut self, now: Instant) {
+    pub(super) fn remove_unproven(&mut self, now: Instant) {
         for id in std::mem::take(&mut self.unproven) {
             match self.silent_at(id) {
                 None => {}
                 Some(at) if at > now => drop(self.unproven.insert(id)),
-                Some(_) => self.bury(id, LogId::ZERO),
+                Some(_) => self.remove_replica(id, LogId::ZERO),
             }
         }
     }
@@ -103,12 +103,12 @@ impl Host {
         let knows = !group.membership().contains(self.genesis.node);
         // It may end with its removal, and not know that this is committed.
         if group.members_since() < since.index || knows && (group.last() == since || group.last() < as_of) {
-            self.bury(id, as_of);
+            self.remove_replica(id, as_of);
         }
     }
 
     /// Removes a replica; `removed` is as others told it. If a snapshot is just being put in place, nothing happens, and it is told again.
-    fn bury(&mut self, id: RangeId, removed: LogId) {
+    fn remove_replica(&mut self, id: RangeId, removed: LogId) {
         let finishes = |range: &HostedRange| range.incoming.as_ref().is_some_and(|incoming| incoming.is_finishing());
         if self.ranges.get(&id).is_none_or(finishes) {
             return;
@@ -125,46 +125,46 @@ impl Host {
         self.changes.push(Change::Follows { range: id, leader: None, term: tombstone.term });
         self.batch.delete_group(GroupId(id.0));
         self.batch.put_record(GroupId(id.0), Record::HARD_STATE, write_hard_state(&tombstone));
-        self.batch_writes.push(Written::Burial(id));
-        let rest = Absent { hard_state: tombstone, reigns_left: range.reigns_left() };
-        self.burials.insert(id, Burial { space: Some(range.space), rest, is_durable: false });
+        self.batch_writes.push(Written::Removal(id));
+        let rest = Absent { hard_state: tombstone, leaderships_left: range.leaderships_left() };
+        self.removals.insert(id, Removal { space: Some(range.space), rest, is_durable: false });
     }
 
     /// Finishes a removal that a crash cut short.
-    pub(super) fn bury_rest(&mut self, id: RangeId, rest: Absent, space: KvSpace) {
-        self.burials.insert(id, Burial { space: Some(space), rest, is_durable: true });
-        self.drop_buried(id);
+    pub(super) fn remove_rest(&mut self, id: RangeId, rest: Absent, space: KvSpace) {
+        self.removals.insert(id, Removal { space: Some(space), rest, is_durable: true });
+        self.drop_removed(id);
     }
 
     /// The tombstone is durable.
-    pub(super) fn handle_burial_durable(&mut self, id: RangeId) {
-        if let Some(burial) = self.burials.get_mut(&id) {
-            burial.is_durable = true;
-            self.drop_buried(id);
+    pub(super) fn handle_removal_durable(&mut self, id: RangeId) {
+        if let Some(removal) = self.removals.get_mut(&id) {
+            removal.is_durable = true;
+            self.drop_removed(id);
         }
     }
 
     /// Has the space dropped when nothing reads or writes it any more.
-    fn drop_buried(&mut self, id: RangeId) {
-        let Some(burial) = self.burials.get_mut(&id).filter(|burial| burial.is_durable) else { return };
-        if let Some(space) = burial.space.take_if(|space| space.is_settled()) {
+    fn drop_removed(&mut self, id: RangeId) {
+        let Some(removal) = self.removals.get_mut(&id).filter(|removal| removal.is_durable) else { return };
+        if let Some(space) = removal.space.take_if(|space| space.is_settled()) {
             self.kv.drop_space(space);
         }
     }
 
     /// A job of a space whose replica is going has ended.
-    pub(super) fn complete_buried(&mut self, id: RangeId, done: KvDone) {
-        let Some(burial) = self.burials.get_mut(&id) else { return };
-        match (done.dropped(), &mut burial.space) {
+    pub(super) fn complete_removed(&mut self, id: RangeId, done: KvDone) {
+        let Some(removal) = self.removals.get_mut(&id) else { return };
+        match (done.dropped(), &mut removal.space) {
             (Some(Err(error)), _) => (self.fatal)(&format!("{id}: {error}; {}", error.advice())),
             (Some(Ok(())), _) => {
-                let rest = burial.rest;
-                self.burials.remove(&id);
+                let rest = removal.rest;
+                self.removals.remove(&id);
                 self.absent.insert(id, rest);
             }
             (None, Some(space)) => {
                 let _nobody_asks = space.complete(done);
-                self.drop_buried(id);
+                self.drop_removed(id);
             }
             (None, None) => {}
         }
@@ -198,7 +198,7 @@ impl Host {
         if self.multi.group(id).is_some() {
             return true;
         }
-        let Some(Absent { hard_state, reigns_left }) = self.absent.get(&id).copied() else { return false };
+        let Some(Absent { hard_state, leaderships_left }) = self.absent.get(&id).copied() else { return false };
         let space = match self.kv.open(SpaceId(id.0)) {
             Ok(space) => space,
             Err(error) => {
@@ -213,7 +213,7 @@ impl Host {
         let group = group.expect("a replica without a log has nothing that could contradict it");
         self.absent.remove(&id);
         self.multi.insert(group);
-        self.ranges.insert(id, HostedRange::new(space, SnapshotMeta::default(), hard_state, reigns_left));
+        self.ranges.insert(id, HostedRange::new(space, SnapshotMeta::default(), hard_state, leaderships_left));
         true
     }
 

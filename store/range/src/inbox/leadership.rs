@@ -1,5 +1,5 @@
 //! What happens to a table whose range is led now here and now there: owners on other nodes that are lost, those that go on, and the end of
-//! a reign.
+//! a leadership.
 
 use super::effect::InboxEffect;
 use super::load::Witness;
@@ -28,8 +28,8 @@ impl InboxTable {
         let slots: Vec<_> = self.index.values().copied().collect();
         for slot in slots {
             let Some(inbox) = self.inboxes.occupant_mut(slot) else { continue };
-            let Presence::Attached(conn, claim, terms) = &mut inbox.presence else { continue };
-            let (conn, claim) = (*conn, *claim);
+            let Presence::Attached(conn, announcement, terms) = &mut inbox.presence else { continue };
+            let (conn, announcement) = (*conn, *announcement);
             if !is_lost(conn) {
                 continue;
             }
@@ -41,14 +41,14 @@ impl InboxTable {
                 self.set_deadline(slot);
                 continue;
             }
-            effects.push(InboxEffect::Lost { conn, claim });
+            effects.push(InboxEffect::Lost { conn, announcement });
             if !self.fire(now, slot, effects) {
                 self.put_detached(slot);
             }
         }
     }
 
-    /// The range's reign begins: the time runs in which the connections of its sessions must have gone on with them.
+    /// The range's leadership begins: the time runs in which the connections of its sessions must have gone on with them.
     pub fn expect_owners(&mut self, now: Instant) {
         let slots: Vec<_> = self.index.values().copied().collect();
         for slot in slots {
@@ -60,30 +60,30 @@ impl InboxTable {
         }
     }
 
-    /// A connection, which counts this leader as `claim`, goes on with its session: what it has in hand is not pushed again.
+    /// A connection, which counts this leader as `announcement`, goes on with its session: what it has in hand is not pushed again.
     pub fn reattach(
         &mut self,
         now: Instant,
-        (conn, claim): (ConnRef, u32),
+        (conn, announcement): (ConnRef, u32),
         owner: OwnerRef,
         in_hand: &InHand,
         effects: &mut Vec<InboxEffect>,
     ) {
         let found = self.inboxes.occupant_mut(owner.inbox).filter(|inbox| inbox.epoch == owner.epoch);
         let Some(inbox) = found.filter(|inbox| matches!(inbox.presence, Presence::Expected { .. })) else {
-            effects.push(InboxEffect::Lost { conn, claim });
+            effects.push(InboxEffect::Lost { conn, announcement });
             return;
         };
-        let before = core::mem::replace(&mut inbox.presence, Presence::Attached(conn, claim, None));
+        let before = core::mem::replace(&mut inbox.presence, Presence::Attached(conn, announcement, None));
         if let Presence::Expected { terms, .. } = before {
-            inbox.presence = Presence::Attached(conn, claim, (conn.node != NodeIdx::HERE).then_some(terms));
+            inbox.presence = Presence::Attached(conn, announcement, (conn.node != NodeIdx::HERE).then_some(terms));
         }
         inbox.reclaim(in_hand, &mut self.books);
         let before = effects.len();
         inbox.push(now, &mut self.books, effects);
         if !effects[before..].iter().any(|effect| matches!(effect, InboxEffect::Push { .. })) {
             // So that the connection hears that it is the owner still.
-            effects.push(InboxEffect::Push { conn, claim, messages: Vec::new() });
+            effects.push(InboxEffect::Push { conn, announcement, messages: Vec::new() });
         }
         inbox.settle(&mut self.books);
         self.set_deadline(owner.inbox);

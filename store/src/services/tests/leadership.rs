@@ -1,4 +1,4 @@
-//! The end of a reign, over storage that does what the test says.
+//! The end of a leadership, over storage that does what the test says.
 
 use super::*;
 use crate::host::{Disk, Node, Replication, StoreConfig};
@@ -59,7 +59,7 @@ impl Alone {
 }
 
 #[test]
-fn a_subscription_that_ends_with_the_reign_leaves_no_route_behind() {
+fn a_subscription_that_ends_with_the_leadership_leaves_no_route_behind() {
     let mut alone = Alone::new();
     alone.settle();
     let (client, conn) = (client("c"), conn(ShardId(0), 1));
@@ -75,9 +75,9 @@ fn a_subscription_that_ends_with_the_reign_leaves_no_route_behind() {
     alone.services.subscribe(alone.now, ReqId(2), owner, "a", QOS1);
     alone.settle();
     assert_eq!(alone.services.routes.routes(), 1);
-    // The machine forgets it at once; the route goes when that is durable, and so it is not by the end of the reign.
+    // The machine forgets it at once; the route goes when that is durable, and so it is not by the end of the leadership.
     alone.services.unsubscribe(alone.now, ReqId(3), owner, "a");
-    alone.services.end_reign(alone.now, RangeIdx(0));
+    alone.services.end_leadership(alone.now, RangeIdx(0));
     alone.services.settle(alone.now);
     assert_eq!(alone.services.routes.routes(), 0);
 }

@@ -1,12 +1,12 @@
 //! The newest term in which anybody was heard to lead each range.
 //!
-//! A node that stood still claims what it led before, in the term of then, until it hears better; it knows the routes of then. Should whoever came after it be gone
-//! just then, its claim would be the only one, and what is published would pass all who have subscribed since. So a claim counts only if no newer term was heard.
+//! A node that stood still announces what it led before, in the term of then, until it hears better; it knows the routes of then. Should whoever came after it be gone
+//! just then, its announcement would be the only one, and what is published would pass all who have subscribed since. So an announcement counts only if no newer term was heard.
 //!
 //! Terms begin anew if all nodes that had replicas were started again and keep nothing on disk. So this holds against processes that were known when the
 //! newer term was heard: those that came later have heard of it from the others, or there are no others.
 
-use super::Claim;
+use super::Announcement;
 use bifro_core::ids::{NodeIdx, RangeIdx};
 use bifro_core::nodes::Nodes;
 
@@ -30,20 +30,20 @@ impl Newest {
         self.counted = self.counted.max(last.unwrap_or(NodeIdx::HERE));
     }
 
-    /// These claims have come.
-    pub(super) fn hear(&mut self, range: RangeIdx, claims: &[Claim]) {
+    /// These announcements have come.
+    pub(super) fn hear(&mut self, range: RangeIdx, announcements: &[Announcement]) {
         let heard = &mut self.heard[range.index()];
-        for claim in claims {
-            if claim.term > heard.0 || claim.node > heard.1 {
-                *heard = (claim.term, self.counted);
+        for announcement in announcements {
+            if announcement.term > heard.0 || announcement.node > heard.1 {
+                *heard = (announcement.term, self.counted);
             }
         }
     }
 
-    /// Whether a claim is of a reign that has been followed by another.
-    pub(super) fn is_past(&self, range: RangeIdx, claim: &Claim) -> bool {
+    /// Whether an announcement is of a leadership that has been followed by another.
+    pub(super) fn is_past(&self, range: RangeIdx, announcement: &Announcement) -> bool {
         let (term, counted) = self.heard[range.index()];
-        claim.term < term && claim.node <= counted
+        announcement.term < term && announcement.node <= counted
     }
 
     /// The newest term of a range.

@@ -6,12 +6,12 @@
 //!
 //! # How they keep their order
 //! [MQTT-4.6.0-6] [MQTT5-4.6.0-5]: what one client publishes to one topic reaches each subscriber in that order. As soon as a part of a publish has failed, so that it will be
-//! tried again, what the same client publishes to the same topic afterwards stands in *line* behind it: it is not routed before. Those that were
+//! tried again, what the same client publishes to the same topic afterwards has the same *ordering key* and is queued behind it: it is not routed before. Those that were
 //! routed before that fail with it or were taken over by the same leaders, since a leader takes nothing that was sent before its sender
-//! knew of its reign (`bifro_store::services`, `reigns.rs`), and when the sender hears of it whatever was on its way has failed. Publishes of a line are tried
+//! knew of its leadership (`bifro_store::services`, `leaderships.rs`), and when the sender hears of it whatever was on its way has failed. Publishes of a queue are tried
 //! in the order in which they were published, by their numbers.
 //!
-//! What stands in line counts against the shard's memory budget, and ends at its deadline like any publish.
+//! What is queued counts against the shard's memory budget, and ends at its deadline like any publish.
 
 use super::Broker;
 use super::completion::Awaited;
@@ -30,7 +30,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 
 /// What is needed to route a publish once more.
 #[derive(Debug)]
-pub(super) struct Again {
+pub(super) struct Retry {
     tenant: TenantIdx,
     message: Arc<Message>,
     /// To whom.
@@ -41,21 +41,21 @@ pub(super) struct Again {
 
 /// Whose messages to which topic keep their order.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Line(TenantIdx, PublisherKey, Arc<str>);
+pub(super) struct OrderingKey(TenantIdx, PublisherKey, Arc<str>);
 
-/// The line that a publish stands in.
-pub(super) fn line_of(again: &Again) -> Line {
-    let view = again.message.view();
-    Line(again.tenant, view.publisher, view.topic.into())
+/// The key of the queue that a publish waits in.
+pub(super) fn ordering_key(retry: &Retry) -> OrderingKey {
+    let view = retry.message.view();
+    OrderingKey(retry.tenant, view.publisher, view.topic.into())
 }
 
 /// Publishes that wait for another try, and those behind them.
 #[derive(Debug, Default)]
 pub(super) struct Retries {
     /// In the order in which they were published; none: it waits for its other parts.
-    lines: HashMap<Line, BTreeMap<ReqId, Option<Again>>>,
-    /// When each line is looked at next.
-    due: VecDeque<(Instant, Line)>,
+    queues: HashMap<OrderingKey, BTreeMap<ReqId, Option<Retry>>>,
+    /// When each queue is looked at next.
+    due: VecDeque<(Instant, OrderingKey)>,
     /// Of their messages.
     bytes: u64,
 }
@@ -71,83 +71,83 @@ impl Retries {
 
     #[cfg(test)]
     pub(super) fn is_empty(&self) -> bool {
-        self.lines.is_empty() && self.bytes == 0
+        self.queues.is_empty() && self.bytes == 0
     }
 
     /// Whether a message is to wait behind another one.
     pub(super) fn concern(&self, tenant: TenantIdx, view: &MessageView<'_>) -> bool {
         view.qos != QoS::AtMostOnce
-            && !self.lines.is_empty()
-            && self.lines.contains_key(&Line(tenant, view.publisher, view.topic.into()))
+            && !self.queues.is_empty()
+            && self.queues.contains_key(&OrderingKey(tenant, view.publisher, view.topic.into()))
     }
 
     /// A publish will be tried again once its other parts are done.
-    pub(super) fn hold(&mut self, now: Instant, line: Line, publish: ReqId) {
-        self.enter(now, line, publish, None);
+    pub(super) fn hold(&mut self, now: Instant, key: OrderingKey, publish: ReqId) {
+        self.enter(now, key, publish, None);
     }
 
     /// It can be.
-    pub(super) fn push(&mut self, now: Instant, publish: ReqId, again: Again) {
-        self.bytes += again.message.footprint_bytes() as u64;
-        self.enter(now, line_of(&again), publish, Some(again));
+    pub(super) fn push(&mut self, now: Instant, publish: ReqId, retry: Retry) {
+        self.bytes += retry.message.footprint_bytes() as u64;
+        self.enter(now, ordering_key(&retry), publish, Some(retry));
     }
 
-    fn enter(&mut self, now: Instant, line: Line, publish: ReqId, again: Option<Again>) {
-        if !self.lines.contains_key(&line) {
-            self.due.push_back((now + PAUSE, line.clone()));
+    fn enter(&mut self, now: Instant, key: OrderingKey, publish: ReqId, retry: Option<Retry>) {
+        if !self.queues.contains_key(&key) {
+            self.due.push_back((now + PAUSE, key.clone()));
         }
-        self.lines.entry(line).or_default().insert(publish, again);
+        self.queues.entry(key).or_default().insert(publish, retry);
     }
 
-    /// Whether a publish stands in a line.
-    fn has(&self, line: &Line, publish: ReqId) -> bool {
-        self.lines.get(line).is_some_and(|publishes| publishes.contains_key(&publish))
+    /// Whether a publish waits in a queue.
+    fn has(&self, key: &OrderingKey, publish: ReqId) -> bool {
+        self.queues.get(key).is_some_and(|publishes| publishes.contains_key(&publish))
     }
 
-    /// Whether nobody stands in a line any more: then there is none.
-    fn is_over(&mut self, line: &Line) -> bool {
-        let is_over = self.lines.get(line).is_none_or(BTreeMap::is_empty);
+    /// Whether nobody waits in a queue any more: then there is none.
+    fn is_over(&mut self, key: &OrderingKey) -> bool {
+        let is_over = self.queues.get(key).is_none_or(BTreeMap::is_empty);
         if is_over {
-            self.lines.remove(line);
+            self.queues.remove(key);
         }
         is_over
     }
 
-    /// The first of a line, unless it waits for its other parts. Those for which nobody `waits` any more are left out. The line stays, also without any, until
+    /// The first of a queue, unless it waits for its other parts. Those for which nobody `waits` any more are left out. The queue stays, also without any, until
     /// [`Self::is_over`] is asked.
-    fn next_of(&mut self, line: &Line, waits: impl Fn(ReqId) -> bool) -> Option<(ReqId, Again)> {
-        let publishes = self.lines.get_mut(line)?;
+    fn next_of(&mut self, key: &OrderingKey, waits: impl Fn(ReqId) -> bool) -> Option<(ReqId, Retry)> {
+        let publishes = self.queues.get_mut(key)?;
         let mut next = None;
         while let Some(first) = publishes.first_entry() {
             let publish = *first.key();
             if !waits(publish) {
                 let left = first.remove();
-                self.bytes -= left.map_or(0, |again| again.message.footprint_bytes() as u64);
+                self.bytes -= left.map_or(0, |retry| retry.message.footprint_bytes() as u64);
                 continue;
             }
             if first.get().is_some() {
-                next = first.remove().map(|again| (publish, again));
+                next = first.remove().map(|retry| (publish, retry));
             }
             break;
         }
-        self.bytes -= next.as_ref().map_or(0, |(_, again)| again.message.footprint_bytes() as u64);
+        self.bytes -= next.as_ref().map_or(0, |(_, retry)| retry.message.footprint_bytes() as u64);
         next
     }
 }
 
 impl PublishTable {
     /// Keeps what another try needs, if the publish has `parts` at least, its match among them, and has not failed in one.
-    fn keep(&mut self, publish: ReqId, parts: u32, again: impl FnOnce() -> Again) {
+    fn keep(&mut self, publish: ReqId, parts: u32, retry: impl FnOnce() -> Retry) {
         let waiting = self.waiting.get_mut(&publish);
         if let Some(waiting) = waiting.filter(|waiting| waiting.parts >= parts && waiting.failed.is_none()) {
-            waiting.again = Some(Box::new(again()));
+            waiting.retry = Some(Box::new(retry()));
         }
     }
 
     /// Another try would not do what has failed.
     pub(super) fn give_up_tries(&mut self, publish: ReqId) {
         if let Some(waiting) = self.waiting.get_mut(&publish) {
-            waiting.again = None;
+            waiting.retry = None;
         }
     }
 }
@@ -167,12 +167,12 @@ impl<S: Services> Broker<S> {
         let may_be_tried = self.services.peek().is_replicated() || !matches.groups.is_empty();
         if may_be_tried && !matches.is_empty() && self.publishes.is_exchange(publish) {
             let message = owned.get_or_insert_with(|| view.to_message()).clone();
-            self.publishes.keep(publish, 1, || Again { tenant, message, parts: Parts::NOTED, is_first: false });
+            self.publishes.keep(publish, 1, || Retry { tenant, message, parts: Parts::NOTED, is_first: false });
         }
     }
 
     /// Keeps what another try of a QoS 1 publish needs, if parts of it are under way that may fail for want of a leader.
-    pub(super) fn keep_for_another_try(
+    pub(super) fn keep_for_retry(
         &mut self,
         tenant: TenantIdx,
         view: &MessageView<'_>,
@@ -182,13 +182,13 @@ impl<S: Services> Broker<S> {
         let Publisher::Entered(publish) = publisher else { return };
         if view.qos == QoS::AtLeastOnce && self.services.peek().is_replicated() {
             let message = || owned.unwrap_or_else(|| view.to_message());
-            let again = || Again { tenant, message: message(), parts: Parts::ALL, is_first: false };
-            self.publishes.keep(publish, 2, again);
+            let retry = || Retry { tenant, message: message(), parts: Parts::ALL, is_first: false };
+            self.publishes.keep(publish, 2, retry);
         }
     }
 
     /// A message waits behind one that is to be tried again.
-    pub(super) fn wait_in_line(
+    pub(super) fn queue_behind_retry(
         &mut self,
         tenant: TenantIdx,
         message: Arc<Message>,
@@ -196,32 +196,32 @@ impl<S: Services> Broker<S> {
         publisher: Publisher,
     ) {
         if let Publisher::Entered(publish) = publisher {
-            self.publishes.retries.push(self.now, publish, Again { tenant, message, parts, is_first: true });
+            self.publishes.retries.push(self.now, publish, Retry { tenant, message, parts, is_first: true });
         }
     }
 
     /// Routes those once more whose time has come, and those behind them, if their publishers still wait.
-    pub(super) fn try_again(&mut self) {
+    pub(super) fn route_retries(&mut self) {
         let now = self.now;
-        while let Some((_, line)) = self.publishes.retries.due.pop_front_if(|(at, _)| *at <= now) {
+        while let Some((_, key)) = self.publishes.retries.due.pop_front_if(|(at, _)| *at <= now) {
             loop {
                 let PublishTable { retries, waiting, .. } = &mut self.publishes;
-                let next = retries.next_of(&line, |publish| waiting.contains_key(&publish));
-                let Some((publish, again)) = next else { break };
+                let next = retries.next_of(&key, |publish| waiting.contains_key(&publish));
+                let Some((publish, retry)) = next else { break };
                 if self.is_routed_no_more(Publisher::Entered(publish)) {
                     continue;
                 }
-                let Again { tenant, message, parts, is_first } = again;
+                let Retry { tenant, message, parts, is_first } = retry;
                 self.metrics.publishes_retried.add(u64::from(!is_first));
                 let (publisher, scope) = (Publisher::Entered(publish), Scope::Everywhere(parts));
                 self.route_in_order(tenant, message.view(), Some(message.clone()), publisher, scope);
-                if self.publishes.retries.has(&line, publish) {
+                if self.publishes.retries.has(&key, publish) {
                     // It has failed at once, and would do so again.
                     break;
                 }
             }
-            if !self.publishes.retries.is_over(&line) {
-                self.publishes.retries.due.push_back((now + PAUSE, line));
+            if !self.publishes.retries.is_over(&key) {
+                self.publishes.retries.due.push_back((now + PAUSE, key));
             }
         }
     }
@@ -241,7 +241,7 @@ impl<S: Services> Broker<S> {
     /// Nobody knows whether inboxes here will have what is on its way to them.
     pub(super) fn insertions_lost(&mut self) {
         let waiting = &self.publishes.waiting;
-        let is_retried = |publish: &ReqId| waiting.get(publish).is_some_and(|waiting| waiting.again.is_some());
+        let is_retried = |publish: &ReqId| waiting.get(publish).is_some_and(|waiting| waiting.retry.is_some());
         let lost = self.requests.extract_if(|_, awaited| matches!(awaited, Awaited::PublishPart(of) if is_retried(of)));
         for (_, awaited) in lost.collect::<Vec<_>>() {
             if let Awaited::PublishPart(publish) = awaited {
@@ -262,7 +262,7 @@ impl<S: Services> Broker<S> {
 mod tests {
     use super::*;
 
-    fn again(payload: &'static [u8]) -> Again {
+    fn retry(payload: &'static [u8]) -> Retry {
         let view = MessageView {
             topic: "t",
             properties: &[],
@@ -272,45 +272,45 @@ mod tests {
             expiry_at: None,
             publisher: PublisherKey(1),
         };
-        Again { tenant: TenantIdx(0), message: view.to_message(), parts: Parts::ALL, is_first: true }
+        Retry { tenant: TenantIdx(0), message: view.to_message(), parts: Parts::ALL, is_first: true }
     }
 
     #[test]
     fn what_was_published_behind_one_that_is_tried_again_waits_for_it_and_for_nobody_who_has_gone() {
         let (mut retries, now) = (Retries::default(), Instant::from_micros(1));
-        let (third, line) = (again(b"3"), line_of(&again(b"")));
-        retries.hold(now, line.clone(), ReqId(2));
+        let (third, key) = (retry(b"3"), ordering_key(&retry(b"")));
+        retries.hold(now, key.clone(), ReqId(2));
         assert!(retries.concern(TenantIdx(0), &third.message.view()));
         let other = MessageView { topic: "u", ..third.message.view() };
         assert!(!retries.concern(TenantIdx(0), &other), "another topic has its own order");
         retries.push(now, ReqId(3), third);
-        retries.hold(now, line.clone(), ReqId(1));
-        assert!(retries.next_of(&line, |_| true).is_none(), "the first waits for its other parts");
+        retries.hold(now, key.clone(), ReqId(1));
+        assert!(retries.next_of(&key, |_| true).is_none(), "the first waits for its other parts");
         assert_eq!(retries.next_at(), Some(now + PAUSE));
-        retries.push(now, ReqId(1), again(b"1"));
-        let tried = retries.next_of(&line, |_| true).map(|(publish, _)| publish);
+        retries.push(now, ReqId(1), retry(b"1"));
+        let tried = retries.next_of(&key, |_| true).map(|(publish, _)| publish);
         assert_eq!(tried, Some(ReqId(1)));
-        assert!(retries.next_of(&line, |_| true).is_none(), "so does the second");
+        assert!(retries.next_of(&key, |_| true).is_none(), "so does the second");
         // Its publisher has heard meanwhile that it failed.
-        let tried = retries.next_of(&line, |publish| publish != ReqId(2)).map(|(publish, _)| publish);
+        let tried = retries.next_of(&key, |publish| publish != ReqId(2)).map(|(publish, _)| publish);
         assert_eq!(tried, Some(ReqId(3)));
-        assert!(retries.concern(TenantIdx(0), &again(b"").message.view()), "while the third is routed");
-        assert!(retries.is_over(&line) && retries.is_empty());
+        assert!(retries.concern(TenantIdx(0), &retry(b"").message.view()), "while the third is routed");
+        assert!(retries.is_over(&key) && retries.is_empty());
     }
 
     #[test]
-    fn what_fails_while_it_is_routed_stands_in_its_line_and_has_it_looked_at_once() {
+    fn what_fails_while_it_is_routed_waits_in_its_queue_and_has_it_looked_at_once() {
         let (mut retries, now) = (Retries::default(), Instant::from_micros(1));
-        let line = line_of(&again(b""));
-        retries.push(now, ReqId(1), again(b"1"));
+        let key = ordering_key(&retry(b""));
+        retries.push(now, ReqId(1), retry(b"1"));
         retries.due.clear();
         for _ in 0..3 {
-            assert!(retries.next_of(&line, |_| true).is_some() && !retries.has(&line, ReqId(1)));
-            retries.hold(now, line.clone(), ReqId(1));
-            retries.push(now, ReqId(1), again(b"1"));
-            assert!(retries.has(&line, ReqId(1)) && !retries.is_over(&line));
+            assert!(retries.next_of(&key, |_| true).is_some() && !retries.has(&key, ReqId(1)));
+            retries.hold(now, key.clone(), ReqId(1));
+            retries.push(now, ReqId(1), retry(b"1"));
+            assert!(retries.has(&key, ReqId(1)) && !retries.is_over(&key));
         }
-        assert!(retries.due.is_empty(), "whoever looks at a line says when that is next");
-        assert_eq!(retries.bytes(), again(b"1").message.footprint_bytes() as u64);
+        assert!(retries.due.is_empty(), "whoever looks at a queue says when that is next");
+        assert_eq!(retries.bytes(), retry(b"1").message.footprint_bytes() as u64);
     }
 }
