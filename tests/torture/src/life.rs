@@ -62,12 +62,14 @@ pub struct Violation {
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { seed, options, step, before, meant, said, dir } = self;
-        let strict = if options.strict { " --strict" } else { "" };
-        let options = format!("{strict} --nodes {}", options.nodes);
+        let options = options.arguments().join(" ");
         let dir = dir.display();
         writeln!(f, "VIOLATION seed {seed}, start {step}, after {before:?}, with {meant:?}: {said}")?;
-        writeln!(f, "  again:              bifro-torture --seed {seed}{options} --lives 1")?;
-        write!(f, "  its directory only: bifro-torture step --seed {seed}{options} --number {step} --quiet --dir {dir}")
+        writeln!(f, "  again:              bifro-torture --seed {seed} {options} --lives 1")?;
+        write!(
+            f,
+            "  its directory only: bifro-torture step --seed {seed} {options} --number {step} --quiet --dir {dir}"
+        )
     }
 }
 
@@ -123,7 +125,7 @@ pub fn live(
         let mut command = Command::new(program);
         command.arg("step").arg("--dir").arg(dir);
         command.args(["--seed", &seed.to_string(), "--number", &number.to_string()]);
-        command.args(["--nodes", &options.nodes.to_string()]).args(options.strict.then_some("--strict"));
+        command.args(options.arguments());
         let mut child =
             command.stderr(File::create(&said).expect("a file for what it says")).spawn().expect("a process");
         let status = wait(&mut child).expect("a child can be waited for");

@@ -19,6 +19,18 @@ pub struct Options {
     /// Nodes with replicas of each range, all in one process; with more than three the members change now and then
     #[arg(long, default_value_t = 1)]
     pub nodes: usize,
+    /// Every fault meets one of the first syncs of these files, and processes are short: rare moments come often
+    #[arg(long)]
+    pub aim: Option<Target>,
+}
+
+impl Options {
+    /// As they are typed.
+    pub fn arguments(&self) -> Vec<String> {
+        let aim = self.aim.map(|aim| format!("--aim={aim:?}").to_lowercase());
+        let strict = self.strict.then(|| "--strict".to_owned());
+        [Some(format!("--nodes={}", self.nodes)), strict, aim].into_iter().flatten().collect()
+    }
 }
 
 /// The life of a data directory, from one start to the next.
@@ -28,6 +40,8 @@ pub struct Life {
     pub seed: u64,
     /// Nodes with replicas of them, each with a directory of its own; all in one process.
     pub nodes: usize,
+    /// See [`Options::aim`].
+    pub aim: Option<Target>,
     /// Ranges that are stored.
     pub ranges: usize,
     /// Clients that use the ranges through the services; if there are none, batches go straight to the hosts.
@@ -78,6 +92,7 @@ impl Life {
         Self {
             seed,
             nodes: options.nodes,
+            aim: options.aim,
             ranges: 2 + rng.below(9) as usize,
             steps: 10 + rng.below(30),
             kind: pick(&mut rng, &[None, None, None, Some(Kind::Counters), Some(Kind::Noise)]),
@@ -152,6 +167,11 @@ impl Life {
         let after = 1 + rng.below(if at_sync { calls_max } else { 4 * calls_max });
         let faults = Faults { target, at_sync, after, fault };
         let (shards, seed) = (1 + rng.below(3) as usize, rng.next_u64());
+        if let Some(target) = self.aim {
+            let syncs = if matches!(target, Target::Any | Target::Append) { 60 } else { 6 };
+            let faults = Faults { target, at_sync: true, after: 1 + rng.below(syncs), fault };
+            return Step { shards, rounds: 1, batches: batches.min(200), faults, seed };
+        }
         Step { shards, rounds: 1 + rng.below(3), batches, faults, seed }
     }
 }

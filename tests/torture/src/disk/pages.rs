@@ -97,9 +97,9 @@ impl Unsynced {
         let bytes_left = match left {
             Left::All => bytes,
             Left::Nothing => self.bytes_before,
-            Left::Some | Left::Earlier => match rng.below(3) {
+            Left::Some | Left::Earlier => match rng.below(4) {
                 0 => self.bytes_before,
-                1 => bytes,
+                1 | 2 => bytes,
                 _ => {
                     let (low, high) = (bytes.min(self.bytes_before), bytes.max(self.bytes_before));
                     low + rng.below(high - low + 1) / PAGE * PAGE
@@ -107,12 +107,14 @@ impl Unsynced {
             },
         };
         raw::truncate(self.fd, bytes_left);
+        // A single hole among whole pages is what readers expect least.
+        let one_lost_in = [2, self.pages.len().max(2) as u64][rng.below(2) as usize];
         let moment = rng.below(self.writes + 1);
         for (&number, page) in &self.pages {
             let sectors = match left {
                 Left::All => continue,
                 Left::Nothing => 0,
-                Left::Some if rng.below(2) == 0 => continue,
+                Left::Some if rng.below(one_lost_in) > 0 => continue,
                 Left::Some => 0,
                 Left::Earlier if page.written < moment => continue,
                 Left::Earlier if page.written == moment => rng.next_u64(),
