@@ -153,8 +153,9 @@ impl<W> Pace<W> {
         let of = self.receivers.entry(receiver).or_insert_with(new);
         of.window = window;
         of.waiters.push_back(waiter);
-        // What it has taken is for `look` to count.
-        of.backlog = Backlog { taken: of.backlog.taken, ..backlog };
+        // What it has taken is for `look` to count, unless it was within its window until now: then publishes that did not wait have used that room.
+        let was_within = backlog.messages == window.messages + 1;
+        of.backlog = if was_within { backlog } else { Backlog { taken: of.backlog.taken, ..backlog } };
         if !matches!(of.state, State::Timed(_)) {
             of.backlog = backlog;
             self.due.insert((of.begin(now), receiver));
@@ -246,6 +247,18 @@ mod tests {
         let mut pace = Pace::default();
         (0..count).for_each(|waiter| pace.wait(START, slot(1), WINDOW, backlog(11, 5), waiter));
         pace
+    }
+
+    #[test]
+    fn room_that_others_have_used_meanwhile_lets_nobody_go_on() {
+        let window = Window::of(&TenantSettings { inbox_messages_max: 50, ..TenantSettings::default() });
+        let (mut pace, receiver) = (Pace::default(), Slot { index: 0, generation: 0 });
+        let backlog = |messages, taken| Backlog { messages, bytes: 0, taken };
+        pace.wait(Instant::default(), receiver, window, backlog(26, 0), 26);
+        // In one turn it takes ten, nine publishes fit into its window, and more come.
+        (26..36).for_each(|nth| pace.wait(Instant::default(), receiver, window, backlog(nth, 10), nth));
+        assert_eq!(pace.look(receiver, Some(backlog(35, 10))).len(), 0);
+        assert_eq!(pace.look(receiver, Some(backlog(32, 13))).len(), 3);
     }
 
     #[test]
