@@ -6,7 +6,7 @@
 //! | tight | from 50 % | the mark shrinks to [`TIGHT_HIGH_WATER_BYTES`]: slow QoS 0 subscribers lose messages earlier |
 //! | starved | transit memory from 75 % | connections that publish are paused until it is below 60 % again, unless they have messages to acknowledge |
 //! | overrun | transit memory from 100 % | messages that would have to wait for a connection are dropped, and connections that are in the middle of a large packet are closed (0x89) |
-//! | exhausted | from 100 % | CONNECT is refused (0x97, 3.x: 3), and so are new subscriptions, storing for offline sessions and retaining |
+//! | exhausted | from 100 % | CONNECT is refused (0x97, 3.x: 3; without Clean Start from 125 %), and so are new subscriptions, storing for offline sessions and retaining |
 
 use bifro_core::limits::INBOX_OVERHEAD_BYTES;
 use bifro_core::metrics::ShardMetrics;
@@ -92,6 +92,11 @@ impl Budget {
     /// Queues of connections take nothing more, nor do packets that are not complete yet.
     pub(crate) const fn is_overrun(&self) -> bool {
         self.transit_percent() >= 100
+    }
+
+    /// Whether clients may still come back to their sessions. Bounded, since they may make new ones as well.
+    pub(crate) const fn admits_returning(&self) -> bool {
+        !self.is_overrun() && self.used_bytes() < self.budget_bytes + self.budget_bytes / 4
     }
 
     /// Nothing more is taken in.

@@ -189,11 +189,14 @@ impl<S: Services> Broker<S> {
     fn handle_packet(&mut self, slot: Slot, packet: Packet<'_>) {
         let Some(conn) = self.conns.get_mut(slot) else { return };
         let publishes = matches!(packet, Packet::Publish(_));
+        // Only the clients of stored sessions can free what those hold.
+        let may_resume =
+            || matches!(&packet, Packet::Connect(connect) if !connect.clean_start) && self.budget.admits_returning();
         let cx = Cx {
             now: self.now,
             tenant: self.tenants.ctx(conn.session.tenant()),
             authorizer: &*self.authorizer,
-            over_budget: self.budget.is_exhausted(),
+            over_budget: self.budget.is_exhausted() && !may_resume(),
         };
         self.wires.supply(&mut conn.wire);
         let mut out = Outbox {

@@ -310,6 +310,12 @@ impl<S: Services> Shard<S> {
             self.ring.recycle(buffer);
             return;
         };
+        // A client that has reset its connection before CONNECT is read may have another one by now, which this one would put out.
+        let is_reset =
+            matches!(self.events.front(), Some(RingEvent::Closed { slot: of, error: Some(_) }) if *of == slot);
+        if is_reset && !conn.admitted {
+            return self.ring.recycle(buffer);
+        }
         if conn.turn != turn {
             (conn.turn, conn.turn_bytes) = (turn, 0);
         }

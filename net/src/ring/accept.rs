@@ -11,6 +11,9 @@ use std::os::fd::{AsRawFd, OwnedFd};
 /// Connections that one turn takes from a listening socket.
 pub const ACCEPTS: u32 = 8;
 
+/// System calls with which a turn catches up after an accept.
+const CATCH_UPS_MAX: usize = 64;
+
 /// A listening socket.
 #[derive(Debug)]
 pub(super) struct Acceptor {
@@ -106,7 +109,22 @@ impl Ring {
                 }
             }
         }
-        self.arm_accept(index);
+        self.accepted.push(index);
+    }
+
+    /// Collects all that has happened before connections were accepted, of which the kernel tells some 20 at a time: a client's DISCONNECT must be read
+    /// before the CONNECT of its next connection. Then the listeners are polled again.
+    pub(super) fn finish_accepts(&mut self, events: &mut Vec<Event>) -> io::Result<()> {
+        for _ in 0..CATCH_UPS_MAX {
+            if self.accepted.is_empty() || !self.kernel.has_work() {
+                break;
+            }
+            self.collect(events)?;
+        }
+        while let Some(index) = self.accepted.pop() {
+            self.arm_accept(index);
+        }
+        Ok(())
     }
 }
 

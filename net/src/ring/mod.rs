@@ -161,6 +161,8 @@ pub struct Ring {
     buffers: Buffers,
     sockets: Sockets,
     acceptors: Vec<Acceptor>,
+    /// Those that have accepted in this turn.
+    accepted: Vec<u32>,
     turns: u64,
     watched: Vec<Watched>,
     /// Sockets whose receive ended for want of a buffer, oldest first.
@@ -187,6 +189,7 @@ impl Ring {
             buffers,
             sockets: Sockets::default(),
             acceptors: Vec::new(),
+            accepted: Vec::new(),
             turns: 0,
             watched: Vec::new(),
             starved: VecDeque::new(),
@@ -285,7 +288,7 @@ impl Ring {
     }
 
     /// Submits everything queued and appends what has completed to `events`: one system call, or none if there is
-    /// nothing to submit and nothing complete. Does not wait.
+    /// nothing to submit and nothing complete; more if connections arrive. Does not wait.
     ///
     /// # Errors
     /// Only errors after which the ring is unusable.
@@ -293,6 +296,11 @@ impl Ring {
         self.turns += 1;
         self.buffers.publish();
         self.rearm_starved();
+        self.collect(events)?;
+        self.finish_accepts(events)
+    }
+
+    fn collect(&mut self, events: &mut Vec<Event>) -> io::Result<()> {
         self.kernel.enter()?;
         let mut reaped = std::mem::take(&mut self.reaped);
         self.kernel.reap(&mut reaped);

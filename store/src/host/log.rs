@@ -72,7 +72,6 @@ impl Host {
                     self.handle_entries(now, range, fetch, result);
                 }
             }
-            // It is asked for when it matters.
             WalEvent::SpaceChanged(space) => self.told_space = space,
         }
     }

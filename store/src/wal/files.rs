@@ -73,7 +73,7 @@ impl Handle for LogFile {
                 self.shared.die(&format!("write-ahead log: closing a file failed: {error}"));
                 Ok(())
             }
-            // So it would while it opens, and a second panic aborts the process without a word.
+            // So it would after a start or a write that has failed, and a second panic aborts the process without a word.
             Err(error) if !self.shared.is_open() || std::thread::panicking() => {
                 self.shared.die(&format!("write-ahead log: syncing a file failed: {error}"));
                 Ok(())

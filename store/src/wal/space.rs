@@ -5,7 +5,7 @@
 //! reserve > free ≥ half   Short: shards refuse new proposals, what is on its way is still appended
 //! half > free             appends are refused too; records, compactions and deletes are written
 //! ```
-//! Ample again only a quarter above the reserve, lest the state flap.
+//! Ample again only 3 % above the reserve, lest the state flap. More might never be reached: an emptied log keeps its files.
 
 use super::config::{SpaceProbe, WalConfig};
 use super::error::WalError;
@@ -93,7 +93,7 @@ impl SpaceGauge {
     fn judge(&mut self) -> Space {
         let limit = match self.state {
             Space::Ample => self.reserve,
-            Space::Short => self.reserve + self.reserve / 4,
+            Space::Short => self.reserve + self.reserve / 32,
         };
         self.state = if self.free < limit { Space::Short } else { Space::Ample };
         self.state

@@ -117,6 +117,24 @@ fn an_exhausted_shard_refuses_connect() {
 }
 
 #[test]
+fn a_shard_that_queues_have_exhausted_admits_their_clients() {
+    let mut node = Node::new(Setup { budget_bytes: 400 * KIB as u64, ..Setup::default() });
+    let (publisher, away) = (node.client(0, "p"), node.persistent(0, "away"));
+    node.subscribed(away, "t", QoS::AtLeastOnce);
+    node.end(away);
+    for id in 1..=30 {
+        node.settle();
+        node.publish(publisher, "t", &[b'x'; 20 * KIB], Some(id));
+    }
+    for (id, properties, answer) in [("new", &[][..], "CONNACK 0x97"), ("away", &[0x11, 0, 0, 0, 60], "CONNACK 0x00")] {
+        let client = node.accept(0, Version::V5);
+        node.send(client, &connect(Version::V5, id, properties, 0));
+        node.settle();
+        assert!(node.hear(client)[0].starts_with(answer), "{id}");
+    }
+}
+
+#[test]
 fn subscriptions_count_in_the_budget_and_are_refused_when_it_is_exhausted() {
     let mut node = Node::new(Setup { budget_bytes: 400 * KIB as u64, ..Setup::default() });
     let client = node.client(0, "c");

@@ -37,7 +37,9 @@ fn a_device_that_fails_while_the_log_is_opened_is_named_once() {
     let reasons = Reasons::default();
     let (failing, config) = device();
     failing.store(true, Ordering::Relaxed);
-    assert!(try_open(dir.path(), config, noting(&reasons)).is_err());
+    let shared = Arc::new(Shared::new(config, noting(&reasons)));
+    // As when the directory cannot be synced: the engine is dropped before the log is open.
+    drop(open_engine(dir.path(), &shared, note::Note::open(dir.path()).expect("a note")));
     assert_eq!(*reasons.lock().expect("not poisoned"), ["write-ahead log: syncing a file failed: the device is gone"]);
 }
 
@@ -87,10 +89,10 @@ fn short_of_space_proposals_are_to_be_refused_while_appends_on_their_way_pass() 
     bench.events_until(|event| *event == WalEvent::SpaceChanged(Space::Short));
     assert_eq!(bench.port.space(), Space::Short);
     assert_eq!(bench.write(append(A, 1..2, b"on its way")), []);
-    // Not yet a quarter above the reserve.
-    free.store(1_200_000, Ordering::Relaxed);
+    // Not yet enough above the reserve.
+    free.store(1_020_000, Ordering::Relaxed);
     bench.write(append(A, 2..3, b"on its way"));
-    free.store(1_300_000, Ordering::Relaxed);
+    free.store(1_040_000, Ordering::Relaxed);
     bench.events_until(|event| *event == WalEvent::SpaceChanged(Space::Ample));
 }
 
