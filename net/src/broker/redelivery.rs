@@ -64,6 +64,10 @@ impl Redeliveries {
         earlier(deadline, self.paused.front().map(|(at, _)| *at))
     }
 
+    pub(super) fn is_offered(&self, req: ReqId) -> bool {
+        self.offered.contains_key(&req)
+    }
+
     /// The member that is given a message is behind.
     pub(super) fn hold(&mut self, req: ReqId) {
         let Some((deadline, one)) = self.offered.get(&req) else { return };

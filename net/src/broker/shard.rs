@@ -218,6 +218,7 @@ impl<S: Services> Shard<S> {
             // Other nodes may have taken this one for dead: what its clients send now must not be judged by what was known before.
             self.handle_uplinks();
         }
+        self.end_reset_newcomers();
         self.events.extend(self.ring_events.drain(..));
         let worked = !self.events.is_empty() || !self.ended.is_empty();
         let worked = self.broker.poll_services() || worked;
@@ -249,6 +250,17 @@ impl<S: Services> Shard<S> {
             let are_ends = told.len() > 1 && told.iter().all(|event| matches!(event, RingEvent::Closed { .. }));
             if !are_ends || before >= ENDS_SKIPPED_MAX {
                 return Ok(());
+            }
+        }
+    }
+
+    /// Ends connections that were reset before their CONNECT is read: their clients may have new ones by now, which these would put out.
+    fn end_reset_newcomers(&mut self) {
+        for event in &self.ring_events {
+            if let RingEvent::Closed { slot, error: Some(_) } = *event
+                && self.broker.conns.get(slot).is_some_and(|conn| !conn.admitted)
+            {
+                self.broker.handle_broken(slot);
             }
         }
     }
@@ -310,12 +322,6 @@ impl<S: Services> Shard<S> {
             self.ring.recycle(buffer);
             return;
         };
-        // A client that has reset its connection before CONNECT is read may have another one by now, which this one would put out.
-        let is_reset =
-            matches!(self.events.front(), Some(RingEvent::Closed { slot: of, error: Some(_) }) if *of == slot);
-        if is_reset && !conn.admitted {
-            return self.ring.recycle(buffer);
-        }
         if conn.turn != turn {
             (conn.turn, conn.turn_bytes) = (turn, 0);
         }

@@ -10,6 +10,7 @@ use super::frames::Refusal;
 use super::publish::{Publisher, Waiter};
 use super::remote::is_too_long;
 use super::{Broker, ShardMessage};
+use bifro_core::event::{Event, EventKind, Setting};
 use bifro_core::ids::{PublisherKey, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::inquiry::Holder;
 use bifro_core::message::{Message, QoS};
@@ -148,6 +149,18 @@ impl<S: Services> Broker<S> {
     }
 
     fn offer_to_inbox(&mut self, member: (RangeIdx, Slot, u32), mut offer: Offer) {
+        // What a member has handed back is in this shard's memory already.
+        let is_handed_back = |(shard, req)| shard == self.shard && self.redeliveries.is_offered(ReqId(req));
+        if self.budget.is_exhausted() && !offer.publish.is_some_and(is_handed_back) {
+            let event = Event::of(
+                EventKind::ServerBusy,
+                None,
+                "a message for a persistent member of a shared group is refused",
+            );
+            let event = event.on(offer.message.topic()).in_tenant(&self.tenants.ctx(offer.tenant).name);
+            self.report(event.because_of(&Setting::Node("node.memory_budget_mib")));
+            return self.group_part_done(offer.publish, Err(PortError::QuotaExceeded));
+        }
         let (req, worst) = (self.next_req_id(), offer.round.question());
         self.note_holder(&offer, Holder::Range(member.0));
         let (tenant, message, origin) = (offer.tenant, offer.message.clone(), offer.origin.as_deref().copied());

@@ -52,7 +52,7 @@ impl Payload {
             }
             Kind::Zeros => out.resize(end, 0),
             Kind::Counters => {
-                let mut number = self.seed % 200_000;
+                let mut number = self.seed % 3_000_000;
                 while out.len() < end {
                     out.extend_from_slice(&number.to_be_bytes());
                     number += self.seed % 3;

@@ -118,9 +118,13 @@ fn an_exhausted_shard_refuses_connect() {
 
 #[test]
 fn a_shard_that_queues_have_exhausted_admits_their_clients() {
+    ["t", "$share/g/t"].into_iter().for_each(exhaust_and_return);
+}
+
+fn exhaust_and_return(filter: &str) {
     let mut node = Node::new(Setup { budget_bytes: 400 * KIB as u64, ..Setup::default() });
     let (publisher, away) = (node.client(0, "p"), node.persistent(0, "away"));
-    node.subscribed(away, "t", QoS::AtLeastOnce);
+    node.subscribed(away, filter, QoS::AtLeastOnce);
     node.end(away);
     for id in 1..=30 {
         node.settle();

@@ -5,6 +5,7 @@ mod command_line;
 mod ctl;
 mod defaults;
 mod held;
+mod reconnects;
 mod refusals;
 mod shutdown;
 mod sockets;

@@ -102,40 +102,6 @@ fn a_message_that_is_not_retained_and_a_will_that_is_refused_name_what_has_decid
     assert!(line["decided_by"].as_str().is_some_and(|rule| rule.contains("acl:2")), "{line}");
 }
 
-#[test]
-fn a_connection_that_is_reset_before_its_connect_is_read_puts_nobody_out() {
-    let broker = Broker::start(1, "");
-    let mut living = Client::connect(broker.tcp(), Version::V5, "meter");
-    broker.signal(libc::SIGSTOP);
-    std::thread::sleep(std::time::Duration::from_millis(200));
-    let dead = socket2::Socket::from(std::net::TcpStream::connect(broker.tcp()).expect("the kernel takes it"));
-    dead.send(&ConnectOptions::new(Version::V5, "meter").encode()).expect("an open socket");
-    dead.set_linger(Some(std::time::Duration::ZERO)).expect("an open socket");
-    drop(dead);
-    broker.signal(libc::SIGCONT);
-    Client::connect(broker.tcp(), Version::V5, "behind it");
-    living.expect_silence();
-}
-
-#[test]
-fn what_clients_have_sent_before_they_connect_again_is_read_first() {
-    let broker = Broker::start(1, "");
-    let mut reader = Client::connect(broker.tcp(), Version::V5, "reader");
-    reader.subscribe("t", QoS::AtMostOnce);
-    let clients: Vec<_> = (0..100).map(|n| Client::connect(broker.tcp(), Version::V5, &format!("c{n}"))).collect();
-    broker.signal(libc::SIGSTOP);
-    std::thread::sleep(std::time::Duration::from_millis(200));
-    // The listener is the first that the kernel tells of.
-    let _first = Client::open(broker.tcp(), Version::V5);
-    for mut client in clients {
-        client.publish("t", b"last words", QoS::AtMostOnce, false);
-    }
-    let mut back = Client::open(broker.tcp(), Version::V5);
-    back.send_bytes(&ConnectOptions::new(Version::V5, "c99").encode());
-    broker.signal(libc::SIGCONT);
-    assert_eq!(reader.recv_publishes(100).len(), 100);
-}
-
 /// The log of a node that stores messages has to open its next file, and whoever supervises it has to see that it lives.
 #[test]
 fn without_descriptors_clients_wait_and_the_node_goes_on() {
