@@ -9,7 +9,7 @@ pub enum Kind {
     Text,
     /// Nothing but zeros.
     Zeros,
-    /// Numbers of 64 bits, big-endian, that grow slowly: trackers' frames. To a reader that looks for lengths, much of it looks like one.
+    /// Numbers of 64 bits, big-endian, a counter and a small reading in turn: trackers' frames. To a reader that looks for lengths, much of it looks like one.
     Counters,
     /// Compressed or encrypted: any bytes.
     Noise,
@@ -55,6 +55,7 @@ impl Payload {
                 let mut number = self.seed % 3_000_000;
                 while out.len() < end {
                     out.extend_from_slice(&number.to_be_bytes());
+                    out.extend_from_slice(&(number % 100).to_be_bytes());
                     number += self.seed % 3;
                 }
             }
