@@ -106,8 +106,7 @@ impl Host {
             let Some(range) = self.ranges.get_mut(&id) else { continue };
             let Some(refused) = range.refused.take_if(|refused| refused.retry_at <= now) else { continue };
             self.refused.remove(&id);
-            // A snapshot may have taken the place of some of them. What is not durable is written again in any case.
-            self.with_group(id, |group| group.handle_refused(now, refused.from.max(group.durable().next())));
+            self.multi.handle_refused(now, id, refused.from);
             if let Some(write) = refused.durable {
                 self.multi.handle_durable(now, id, write);
             }

@@ -12,7 +12,7 @@ use crate::effect::Effect;
 use crate::error::Violation;
 use crate::group::Group;
 use crate::message::Message;
-use crate::types::WriteId;
+use crate::types::{Index, WriteId};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use bifro_core::ids::{NodeId, RangeId};
@@ -117,6 +117,16 @@ impl Multi {
         if let Some(group) = self.input(range) {
             group.handle_durable(now, write);
             self.outbox.handle_durable(range, write);
+        }
+    }
+
+    /// The log has not taken a group's entries from `first` on; see [`Group::handle_refused`]. To be told before their write is.
+    pub fn handle_refused(&mut self, now: Instant, range: RangeId, first: Index) {
+        if let Some(group) = self.input(range) {
+            // A snapshot may have taken the place of some of them.
+            let first = first.max(group.durable().next());
+            group.handle_refused(now, first);
+            self.outbox.handle_refused(range, first);
         }
     }
 

@@ -2,8 +2,8 @@
 
 use super::batch::Batch;
 use crate::limits::MESSAGES_HELD_MAX;
-use crate::message::Message;
-use crate::types::WriteId;
+use crate::message::{Body, Message};
+use crate::types::{Index, WriteId};
 use alloc::collections::{BTreeMap, VecDeque};
 use bifro_core::ids::{NodeId, RangeId};
 
@@ -53,6 +53,13 @@ impl Outbox {
         }
         if held.is_empty() {
             self.held.remove(&range);
+        }
+    }
+
+    /// Drops the confirmations of entries from `first` on: the writes that they wait for were made without those. The leader asks again.
+    pub fn handle_refused(&mut self, range: RangeId, first: Index) {
+        if let Some(held) = self.held.get_mut(&range) {
+            held.retain(|held| !matches!(held.message.body, Body::Accepted { matched, .. } if matched >= first));
         }
     }
 

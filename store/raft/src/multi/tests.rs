@@ -3,7 +3,7 @@
 //! faults, everybody must get everything.
 
 use super::Multi;
-use crate::{Batch, EntryKind};
+use crate::{Batch, Body, EntryKind, Index, Message, Round, Term};
 use crate::{
     Config, Effect, Entry, Group, HardState, Identity, LogId, LogWrite, Membership, Restored, Role, SnapshotMeta,
     WriteId,
@@ -193,4 +193,26 @@ fn run(mut cluster: Cluster) {
 #[test]
 fn what_is_applied_is_the_same_everywhere_and_after_healing_everybody_gets_everything() {
     (0..40).for_each(|seed| run(Cluster::new(seed)));
+}
+
+#[test]
+fn a_follower_does_not_confirm_entries_that_a_full_disk_has_refused() {
+    let now = Instant::from_micros(1);
+    let mut multi = start(1, Default::default(), Prng::new(1), now);
+    let append = |multi: &mut Multi| {
+        let entries = alloc::vec![Entry { id: LogId::new(1, 1), kind: EntryKind::Noop }];
+        let body = Body::Append { prev: LogId::ZERO, entries, commit: Index(0), round: Round(1) };
+        let group = multi.input(RANGE).expect("a replica");
+        group.handle_message(now, NodeId(0), Message { term: Term(1), body }).expect("no violation");
+        multi.poll_effects(now, &mut Vec::new());
+    };
+    append(&mut multi);
+    multi.handle_refused(now, RANGE, Index(1));
+    multi.handle_durable(now, RANGE, WriteId(1));
+    append(&mut multi);
+    assert_eq!(multi.take_batches().count(), 0, "only the term is on its disk");
+    multi.handle_durable(now, RANGE, WriteId(2));
+    let said: Vec<_> =
+        multi.take_batches().flat_map(|(_, batch)| batch.into_messages()).map(|(_, said)| said.body).collect();
+    assert_eq!(said, [Body::Accepted { matched: Index(1), round: Round(1) }]);
 }
