@@ -38,6 +38,12 @@ impl Arena {
         Self::around(Broker::start(2, extra))
     }
 
+    /// The same with one shard, for tight bounds on memory. Each shard keeps the buffers and tables that a flood has
+    /// made it use, so with two the growth depends on where the kernel puts the connections.
+    pub(crate) fn on_one_shard(extra: &str) -> Self {
+        Self::around(Broker::start(1, extra))
+    }
+
     /// Any broker whose first TCP listener admits anonymous clients to `bystander/#`.
     pub(crate) fn around(broker: Broker) -> Self {
         let mut bystander = Bystander::start(broker.tcp());

@@ -141,7 +141,7 @@ fn shrink_receive_buffer(stream: &TcpStream) {
 
 #[test]
 fn row_29_answers_that_are_never_read_do_not_gather_without_end() {
-    let mut arena = Arena::with("[limits]\nwrite_high_water_bytes = 65536\n");
+    let mut arena = Arena::on_one_shard("[limits]\nwrite_high_water_bytes = 65536\n");
     let pubrels: Vec<u8> = [0x62, 2, 0, 1].repeat(16_384);
     let pings = PINGREQ.repeat(32_768);
     let limit = 24 << 20;

@@ -205,7 +205,7 @@ fn row_20_a_subscribe_with_64k_filters_is_refused_filter_by_filter() {
 #[test]
 fn row_20_where_64k_filters_are_allowed_they_come_and_go_with_their_session() {
     let limits = "[tenant_defaults]\nfilters_per_packet_max = 65535\nsubscriptions_per_session_max = 100000\n";
-    let mut arena = Arena::with(limits);
+    let mut arena = Arena::on_one_shard(limits);
     let names: Vec<String> = (0..40_000).map(|n| format!("{n:x}")).collect();
     let filters: Vec<(&[u8], u8)> = names.iter().map(|name| (name.as_bytes(), 0)).collect();
     for version in [Version::V311, Version::V5] {
