@@ -492,31 +492,31 @@ pub trait Services: SessionDict + Dist + Inbox + Retain {
     /// Whether that is done, or cannot be. What is left by a node that goes before is taken over only when its silence is noticed.
     fn is_handed_over(&self) -> bool;
 
-    /// Whether a topic's receivers are known but for those of [`Services::unheard_nodes`], whoever's sessions they are. If not, what [`Dist::matches`] remembers may lack some of
-    /// those that other nodes have.
-    fn is_complete(&self) -> bool;
+    /// What routing has to know of the cluster.
+    fn cluster(&self) -> ClusterView<'_>;
+}
 
-    /// Whether they are all known, where sessions of nodes that die go on elsewhere. If not, [`Dist::request_matches`] is answered when they are. What must not be lost waits for
-    /// that: an unheard node finds out itself who listens, but leaves a group that has members elsewhere to those.
-    fn are_receivers_known(&self) -> bool;
+/// The cluster as one shard sees it at this moment.
+#[derive(Clone, Copy, Debug)]
+pub struct ClusterView<'a> {
+    /// Sessions of a node that dies go on elsewhere.
+    pub is_replicated: bool,
+    /// Every range has an announced leader. If not, [`Dist::matches`] may lack persistent sessions.
+    pub are_ranges_led: bool,
+    /// Live nodes whose routes have not all arrived. Any message may concern them.
+    pub unsynced: &'a [NodeIdx],
+    /// Changes whenever this node gains or loses a leadership.
+    pub leadership_version: u64,
+    /// Number of ranges of persistent sessions.
+    pub inbox_ranges: u16,
+}
 
-    /// Whether sessions of a node that dies go on elsewhere.
-    fn is_replicated(&self) -> bool;
-
-    /// Whether a connection here is known to own its durable inbox. Not while the inbox has no leader that says so: the client may have gone on on another node
-    /// meanwhile, and what is read from the connection may be what it said long ago.
-    fn owns_inbox(&self, conn: Slot) -> bool;
-
-    /// Live nodes that have not told yet what all of their shards listen to: every message may concern them.
-    fn unheard_nodes(&self) -> &[NodeIdx];
-
-    /// Whether a shard of another node, whose link arrives here, knows which ranges this node leads and which it leads no more. If not, a message of it for inboxes here is
-    /// to be refused: it may have been sent after one that fails.
-    fn is_followed_by(&self, node: NodeIdx, shard: ShardId) -> bool;
-
-    /// Changes whenever what this node leads does, as far as this shard knows.
-    fn leaderships_seen(&self) -> u64;
-
-    /// Ranges of persistent sessions that there are.
-    fn inbox_ranges(&self) -> u16;
+impl ClusterView<'_> {
+    /// Whether a match finds every receiver. If not, [`Dist::request_matches`] is answered once it does.
+    ///
+    /// Messages that must not be lost wait for this. An unsynced node could find its own subscribers, but it leaves
+    /// a shared group with members elsewhere to those members.
+    pub const fn are_receivers_known(&self) -> bool {
+        !self.is_replicated || self.are_ranges_led && self.unsynced.is_empty()
+    }
 }

@@ -2,7 +2,7 @@
 
 use super::{GroupMatch, InboxPlaces, SubOptions};
 use crate::client::Client;
-use crate::ids::{ConnRef, InboxSeq, RangeIdx, ReqId, Slot, TenantIdx};
+use crate::ids::{ConnRef, InboxSeq, NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use crate::message::{Message, QoS};
 use crate::origins::group_id;
 use crate::round::Standing;
@@ -179,6 +179,14 @@ pub trait Inbox {
 
     /// PUBREC: the client has this QoS 2 message, and will be sent PUBREL for it whatever happens. PUBREL waits for the completion.
     fn hold(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, seq: InboxSeq);
+
+    /// Whether a connection here is known to own its durable inbox. Not while no leader confirms that: the client may
+    /// have moved to another node, and what is read from this connection may be old.
+    fn owns_inbox(&self, conn: Slot) -> bool;
+
+    /// Whether a shard of another node knows which ranges this node leads. If not, its messages for inboxes here must
+    /// be refused: they could overtake an earlier one that fails.
+    fn is_followed_by(&self, node: NodeIdx, shard: ShardId) -> bool;
 }
 
 /// What a connection asks of its inbox.

@@ -47,7 +47,7 @@ impl<S: Services> Broker<S> {
     /// A client has its session back. Whoever had it may have died before all had forgotten what its inbox has noted. Nobody waits for that: what the client
     /// publishes from now on goes the same ways.
     pub(super) fn settle_delivered(&mut self, attached: &Attached) {
-        if !attached.durable || !self.services.peek().is_replicated() {
+        if !attached.durable || !self.services.peek().cluster().is_replicated {
             return;
         }
         let Some(over) = Over::noted(attached) else { return };

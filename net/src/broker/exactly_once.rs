@@ -235,7 +235,7 @@ impl<S: Services> Broker<S> {
     /// Ranges that may have noted a publish. One that is repeated may have gone to others the first time, which have no receiver of it any more.
     fn noting(&self, exchange: &Exchange) -> SmallVec<[RangeIdx; 4]> {
         if exchange.is_anyones() {
-            return (0..self.services.peek().inbox_ranges()).map(RangeIdx).collect();
+            return (0..self.services.peek().cluster().inbox_ranges).map(RangeIdx).collect();
         }
         exchange.ranges.clone()
     }

@@ -83,7 +83,7 @@ impl<S: Services> Broker<S> {
     }
 
     fn inquire(&mut self, publish: ReqId, inquiry: &Inquiry) {
-        for range in (0..self.services.peek().inbox_ranges()).map(RangeIdx) {
+        for range in (0..self.services.peek().cluster().inbox_ranges).map(RangeIdx) {
             let req = self.next_req_id();
             self.requests.insert(req, Awaited::PublishPart(publish));
             self.publishes.expect_parts(publish, 1);

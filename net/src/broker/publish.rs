@@ -91,8 +91,8 @@ impl<S: Services> Broker<S> {
         }
         let services = self.services.peek();
         let is_known = match scope {
-            Scope::Everywhere(_) if view.qos == QoS::AtMostOnce => services.is_complete(),
-            Scope::Everywhere(_) => services.are_receivers_known(),
+            Scope::Everywhere(_) if view.qos == QoS::AtMostOnce => services.cluster().are_ranges_led,
+            Scope::Everywhere(_) => services.cluster().are_receivers_known(),
             Scope::Here(_) | Scope::Member(_) => true,
         };
         if is_known && let Some(matches) = self.known_receivers(tenant, view.topic) {
@@ -110,7 +110,7 @@ impl<S: Services> Broker<S> {
             Publisher::Entered(publish) => queue.iter().position(|of| of.is_behind(publish, message.view().publisher)),
             _ => None,
         };
-        let leaderships_seen = self.services.peek().leaderships_seen();
+        let leaderships_seen = self.services.peek().cluster().leadership_version;
         queue.insert(behind.unwrap_or(queue.len()), Unmatched { message, publisher, scope, leaderships_seen });
         if queue.len() == 1 {
             self.ask_for_matches(tenant, key.1);
@@ -133,7 +133,7 @@ impl<S: Services> Broker<S> {
 
     /// The receivers of a topic are known: everything that waited for them goes out in order.
     pub(super) fn handle_matched(&mut self, tenant: TenantIdx, topic: Rc<str>, matches: &Rc<Matches>) {
-        if !self.services.peek().are_receivers_known() {
+        if !self.services.peek().cluster().are_receivers_known() {
             // Since this was asked a range has lost its leader, whose sessions the answer may lack, or a node is there that has not been heard.
             return self.ask_for_matches(tenant, topic);
         }
@@ -155,7 +155,7 @@ impl<S: Services> Broker<S> {
                 Scope::Here(_)
                     if is_ordered
                         && !matches.inboxes.is_empty()
-                        && leaderships_seen != self.services.peek().leaderships_seen() =>
+                        && leaderships_seen != self.services.peek().cluster().leadership_version =>
                 {
                     self.refuse_late(publisher);
                     continue;
@@ -196,7 +196,9 @@ impl<S: Services> Broker<S> {
         }
         let (Scope::Everywhere(parts) | Scope::Here(parts)) = *scope else { return };
         let origin = match view.qos {
-            QoS::ExactlyOnce if parts.live && !matches.live.is_empty() && self.services.peek().is_replicated() => {
+            QoS::ExactlyOnce
+                if parts.live && !matches.live.is_empty() && self.services.peek().cluster().is_replicated =>
+            {
                 self.publishes.note_live(*publisher)
             }
             _ => None,

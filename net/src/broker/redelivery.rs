@@ -96,7 +96,7 @@ impl<S: Services> Broker<S> {
         let Redeliveries { queue, offered, offered_bytes, held, held_bytes, .. } = &self.redeliveries;
         let (held, held_bytes) = if self.is_draining() { (0, 0) } else { (held.len(), *held_bytes) };
         let has_room = offered.len() + held < WINDOW && offered_bytes + held_bytes < WINDOW_BYTES;
-        !queue.is_empty() && has_room && self.services.peek().are_receivers_known()
+        !queue.is_empty() && has_room && self.services.peek().cluster().are_receivers_known()
     }
 
     pub(super) fn continue_redelivery(&mut self) {
@@ -129,7 +129,7 @@ impl<S: Services> Broker<S> {
         let Some((_, Redelivery { tenant, message, .. })) = self.redeliveries.offered.get(&req) else { return };
         match matches.groups.first().filter(|group| !group.members.is_empty()) {
             Some(group) => self.offer_again(req, *tenant, message.clone(), group),
-            None if self.services.peek().are_receivers_known() => {
+            None if self.services.peek().cluster().are_receivers_known() => {
                 let detail = "a message is dropped: its shared group has ended with the session of its last member";
                 let event = Event::of(EventKind::PubDistError, None, detail).on(message.topic());
                 self.report(event.in_tenant(&self.tenants.ctx(*tenant).name));

@@ -214,7 +214,7 @@ impl<S: Services> Broker<S> {
         self.place_clients(nodes);
         self.services.ask().set_nodes(self.now, nodes);
         // Whoever listened there is gone with the node, or is a session that another one takes over.
-        let is_replicated = self.services.peek().is_replicated();
+        let is_replicated = self.services.peek().cluster().is_replicated;
         let refusal = if is_replicated { Refusal::Port(PortError::Unavailable) } else { Refusal::NoMember };
         self.forwards_lost(gone, refusal);
         paced.into_iter().for_each(|paced| self.caught_up(paced));
@@ -336,10 +336,10 @@ impl<S: Services> Broker<S> {
         matches: &Matches,
         publisher: &mut Publisher,
     ) {
-        if matches.nodes.is_empty() && self.services.peek().unheard_nodes().is_empty() {
+        if matches.nodes.is_empty() && self.services.peek().cluster().unsynced.is_empty() {
             return;
         }
-        let unheard: smallvec::SmallVec<[NodeIdx; 4]> = self.services.peek().unheard_nodes().into();
+        let unheard: smallvec::SmallVec<[NodeIdx; 4]> = self.services.peek().cluster().unsynced.into();
         for &node in matches.nodes.iter().filter(|node| !unheard.contains(node)) {
             self.forward(node, tenant, view, false, publisher);
         }
@@ -507,6 +507,6 @@ impl<S: Services> Broker<S> {
 
     /// Shows of how many nodes nobody knows what they listen to.
     pub(super) fn count_unheard(&self) {
-        self.metrics.nodes_unheard.set(self.services.peek().unheard_nodes().len() as u64);
+        self.metrics.nodes_unheard.set(self.services.peek().cluster().unsynced.len() as u64);
     }
 }

@@ -164,7 +164,7 @@ impl<S: Services> Broker<S> {
     ) {
         let Publisher::Entered(publish) = publisher else { return };
         // Without other nodes nothing is lost; but which groups have it may have to be asked.
-        let may_be_tried = self.services.peek().is_replicated() || !matches.groups.is_empty();
+        let may_be_tried = self.services.peek().cluster().is_replicated || !matches.groups.is_empty();
         if may_be_tried && !matches.is_empty() && self.publishes.is_exchange(publish) {
             let message = owned.get_or_insert_with(|| view.to_message()).clone();
             self.publishes.keep(publish, 1, || Retry { tenant, message, parts: Parts::NOTED, is_first: false });
@@ -180,7 +180,7 @@ impl<S: Services> Broker<S> {
         publisher: Publisher,
     ) {
         let Publisher::Entered(publish) = publisher else { return };
-        if view.qos == QoS::AtLeastOnce && self.services.peek().is_replicated() {
+        if view.qos == QoS::AtLeastOnce && self.services.peek().cluster().is_replicated {
             let message = || owned.unwrap_or_else(|| view.to_message());
             let retry = || Retry { tenant, message: message(), parts: Parts::ALL, is_first: false };
             self.publishes.keep(publish, 2, retry);

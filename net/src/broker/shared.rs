@@ -180,7 +180,7 @@ impl<S: Services> Broker<S> {
     fn offer_after(&mut self, mut offer: Offer, standing: Standing) {
         match offer.pass_on(standing) {
             Ok(()) => self.offer(offer),
-            Err(best) if offer.may_be_declined || self.services.peek().is_replicated() => {
+            Err(best) if offer.may_be_declined || self.services.peek().cluster().is_replicated => {
                 self.nobody_took_over(&offer, best);
             }
             // Members do not move, so they have left.

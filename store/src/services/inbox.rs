@@ -53,6 +53,14 @@ fn owner_ref(owner: &InboxOwner<'_>) -> OwnerRef {
 }
 
 impl Inbox for RangeServices {
+    fn owns_inbox(&self, conn: bifro_core::ids::Slot) -> bool {
+        self.has_firm_tie(conn)
+    }
+
+    fn is_followed_by(&self, node: bifro_core::ids::NodeIdx, shard: ShardId) -> bool {
+        self.leaderships.as_ref().is_none_or(|leaderships| leaderships.is_followed_by(node, shard))
+    }
+
     fn attach(
         &mut self,
         now: Instant,

@@ -276,7 +276,7 @@ impl RangeServices {
 
     /// True if the topic is asked for later.
     pub(super) fn puts_off(&mut self, req: ReqId, tenant: TenantIdx, topic: &str) -> bool {
-        if self.are_receivers_known() {
+        if self.cluster().are_receivers_known() {
             return false;
         }
         let Some(leaderships) = self.leaderships.as_mut() else { return false };
@@ -357,7 +357,7 @@ impl RangeServices {
     /// Asks for topics that were put off, if they need not be any more. False: there are none.
     pub(super) fn go_on_matching(&mut self) -> bool {
         let has_topics = self.leaderships.as_ref().is_some_and(|leaderships| !leaderships.topics.is_empty());
-        if !has_topics || !self.are_receivers_known() {
+        if !has_topics || !self.cluster().are_receivers_known() {
             return false;
         }
         let topics = self.leaderships.as_mut().map(|leaderships| std::mem::take(&mut leaderships.topics));

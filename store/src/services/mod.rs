@@ -56,11 +56,11 @@ use mutation::Mutation;
 use crate::fatal::{Fatal, Wake};
 use crate::host::{Host, HostError, Node};
 use crate::wal::Space;
-use bifro_core::ids::{NodeIdx, RangeId, RangeIdx, ShardId, Slot, TenantIdx, keyed_hash};
+use bifro_core::ids::{RangeId, RangeIdx, ShardId, TenantIdx, keyed_hash};
 use bifro_core::limits::{MATCH_CACHE_BUDGET_PARTS, MATCH_CACHE_BYTES_MAX};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::nodes::Nodes;
-use bifro_core::ports::{Attached, Completion, Out, Services, Via};
+use bifro_core::ports::{Attached, ClusterView, Completion, Out, Services, Via};
 use bifro_core::ranges::{RangeAnswer, RangeOrder};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant, earlier};
@@ -549,36 +549,15 @@ impl Services for RangeServices {
         self.are_ranges_handed_over()
     }
 
-    fn is_complete(&self) -> bool {
-        self.leaderships.as_ref().is_none_or(|leaderships| leaderships.is_complete())
-            || self.is_planted(Mutation::RouteUnled)
-    }
-
-    fn are_receivers_known(&self) -> bool {
-        self.leaderships.is_none() || self.is_complete() && self.unheard_nodes().is_empty()
-    }
-
-    fn owns_inbox(&self, conn: Slot) -> bool {
-        self.has_firm_tie(conn)
-    }
-
-    fn is_replicated(&self) -> bool {
-        self.leaderships.is_some()
-    }
-
-    fn unheard_nodes(&self) -> &[NodeIdx] {
-        self.cluster.as_ref().map_or(&[], |cluster| cluster.unheard())
-    }
-
-    fn is_followed_by(&self, node: NodeIdx, shard: ShardId) -> bool {
-        self.leaderships.as_ref().is_none_or(|leaderships| leaderships.is_followed_by(node, shard))
-    }
-
-    fn leaderships_seen(&self) -> u64 {
-        self.leaderships.as_ref().map_or(0, |leaderships| leaderships.seen())
-    }
-
-    fn inbox_ranges(&self) -> u16 {
-        self.ranges
+    #[inline]
+    fn cluster(&self) -> ClusterView<'_> {
+        let leaderships = self.leaderships.as_deref();
+        ClusterView {
+            is_replicated: leaderships.is_some(),
+            are_ranges_led: leaderships.is_none_or(Leaderships::is_complete) || self.is_planted(Mutation::RouteUnled),
+            unsynced: self.cluster.as_ref().map_or(&[], |cluster| cluster.unheard()),
+            leadership_version: leaderships.map_or(0, Leaderships::seen),
+            inbox_ranges: self.ranges,
+        }
     }
 }

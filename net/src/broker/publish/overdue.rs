@@ -112,7 +112,7 @@ impl<S: Services> Broker<S> {
             }
             self.expire(publish);
         }
-        if !closed.is_empty() && self.services.peek().is_replicated() {
+        if !closed.is_empty() && self.services.peek().cluster().is_replicated {
             let repeated = self.publishes.waiting.iter().filter(|(_, waiting)| waiting.is_repeated_by(&closed));
             for publish in repeated.map(|(publish, _)| *publish).collect::<Vec<_>>() {
                 self.expire(publish);

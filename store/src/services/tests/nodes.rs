@@ -259,7 +259,7 @@ impl Cluster {
     /// Nodes that a publish on this shard goes to: because they listen, or because nobody knows whether they do.
     fn reached(&mut self, node: usize, shard: ShardId, topic: &str) -> Option<(Vec<usize>, bool)> {
         let matches = self.call(node, shard, |services, _, tenant| services.matches(tenant.idx, topic))?;
-        let unheard = self.nodes[node].shards[shard.index()].unheard_nodes();
+        let unheard = self.nodes[node].shards[shard.index()].cluster().unsynced;
         let reached = matches.nodes.iter().chain(unheard).map(|&node| index(node)).collect();
         Some((reached, !matches.live.is_empty()))
     }
@@ -445,10 +445,10 @@ fn a_subscriber_waits_for_a_node_that_cannot_be_reached_until_it_dies_or_the_lea
     cluster.advance(LINK_LEASE.as_secs());
     assert!(cluster.heard(0).iter().any(added(req)), "node 1 knows that it does not know");
     assert_eq!(cluster.reached_in_the_end(1, "b"), [0]);
-    assert_eq!(cluster.nodes[1].shards[0].unheard_nodes(), [idx(0)]);
+    assert_eq!(cluster.nodes[1].shards[0].cluster().unsynced, [idx(0)]);
     cluster.link(key);
     cluster.settle();
-    assert!(cluster.nodes[1].shards[0].unheard_nodes().is_empty());
+    assert!(cluster.nodes[1].shards[0].cluster().unsynced.is_empty());
     assert_eq!(cluster.reached_in_the_end(1, "b"), [0]);
 
     cluster.cut(key);

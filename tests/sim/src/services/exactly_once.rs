@@ -271,7 +271,7 @@ impl Shard {
     /// Ranges that may have noted a publish.
     fn noting(&self, exchange: &Exchange) -> Vec<RangeIdx> {
         if exchange.is_anyones() {
-            return (0..self.services.inbox_ranges()).map(RangeIdx).collect();
+            return (0..self.services.cluster().inbox_ranges).map(RangeIdx).collect();
         }
         exchange.ranges()
     }

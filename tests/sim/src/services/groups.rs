@@ -226,7 +226,7 @@ impl Shard {
         let content = content_of(message.topic(), message.payload());
         let inquiry = Inquiry { origin: exchange.origin, content };
         self.wait_to_inquire(message, publish);
-        for range in (0..self.services.inbox_ranges()).map(RangeIdx) {
+        for range in (0..self.services.cluster().inbox_ranges).map(RangeIdx) {
             let req = self.await_completion(Awaited::Part { publish, is_retained: false });
             self.publishes.expect_parts(publish, 1);
             self.services.inquire(self.now, req, range, inquiry.origin);

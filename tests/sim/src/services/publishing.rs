@@ -271,7 +271,7 @@ impl Shard {
         }
         let topic: Arc<str> = message.topic().into();
         let waits_behind = self.publishes.unmatched.contains_key(&topic);
-        let is_known = scope != Scope::Everywhere || self.services.are_receivers_known();
+        let is_known = scope != Scope::Everywhere || self.services.cluster().are_receivers_known();
         if is_known
             && !waits_behind
             && let Some(matches) = self.services.matches(TENANT, &topic)
@@ -292,7 +292,7 @@ impl Shard {
 
     /// The receivers of a topic are known: everything that waited for them goes out in order.
     pub(super) fn handle_matched(&mut self, topic: Arc<str>, matches: &Rc<Matches>) {
-        if !self.services.are_receivers_known() {
+        if !self.services.cluster().are_receivers_known() {
             // Since this was asked a range has lost its leader, whose sessions the answer may lack, or a node is there that has not been heard.
             return self.ask_for_matches(&topic);
         }
@@ -326,7 +326,7 @@ impl Shard {
                 return;
             }
         }
-        let seen_now = self.services.leaderships_seen();
+        let seen_now = self.services.cluster().leadership_version;
         if !matches.inboxes.is_empty() && matches!(scope, Scope::Here { seen, .. } if *seen != seen_now) {
             // It may have been sent after one that fails.
             self.open_part(publish);

@@ -177,7 +177,7 @@ impl Shard {
                     let waiter = Waiter::Node(node, shard, publish);
                     let publish = self.next_req();
                     self.enter_as(publish, waiter, origin.map(Exchange::of_node));
-                    let seen = self.services.leaderships_seen();
+                    let seen = self.services.cluster().leadership_version;
                     let here = Scope::Here { seen };
                     self.route(message, publish, group.map_or(here, |group| Scope::Member(Rc::new(group))));
                 }

@@ -36,14 +36,18 @@ fn a_node_that_has_asked_for_nothing_lately_is_not_waited_for_when_it_dies() {
 #[test]
 fn what_a_shard_has_heard_is_not_relied_on_while_it_stands_still() {
     let mut cluster = Cluster::new(3, 2);
-    assert_eq!(cluster.nodes[1].shards[1].unheard_nodes(), []);
+    assert_eq!(cluster.nodes[1].shards[1].cluster().unsynced, []);
     // Node 0 tells the first shard of node 1, which stands still from now on; the second goes on.
     cluster.nodes[1].now = cluster.nodes[1].now + ROUTE_LEASE;
     let now = cluster.nodes[1].now;
     cluster.nodes[1].shards[1].begin_turn(now);
-    assert_eq!(cluster.nodes[1].shards[1].unheard_nodes(), [idx(0)], "node 0 may have subscribers who wait for nobody");
+    assert_eq!(
+        cluster.nodes[1].shards[1].cluster().unsynced,
+        [idx(0)],
+        "node 0 may have subscribers who wait for nobody"
+    );
     cluster.advance_by(Duration::ZERO);
-    assert_eq!(cluster.nodes[1].shards[1].unheard_nodes(), [], "the first shard runs again, and has asked");
+    assert_eq!(cluster.nodes[1].shards[1].cluster().unsynced, [], "the first shard runs again, and has asked");
 }
 
 #[test]
@@ -58,8 +62,8 @@ fn a_loss_that_has_been_told_and_not_heard_counts() {
     }
     let node = &mut cluster.nodes[1].shards[1];
     node.cluster.as_mut().expect("it is in a cluster").find_unheard();
-    assert_eq!(node.unheard_nodes(), [idx(0)]);
+    assert_eq!(node.cluster().unsynced, [idx(0)]);
     cluster.link((0, 0, 1));
     cluster.settle();
-    assert_eq!(cluster.nodes[1].shards[1].unheard_nodes(), []);
+    assert_eq!(cluster.nodes[1].shards[1].cluster().unsynced, []);
 }

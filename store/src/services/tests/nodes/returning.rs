@@ -76,7 +76,7 @@ fn a_node_that_has_told_everything_is_heard_also_by_a_shard_that_hears_late_of_i
     come_back_to_the_second_shard(&mut cluster);
     cluster.settle();
     for shard in &cluster.nodes[1].shards {
-        assert_eq!(shard.unheard_nodes(), []);
+        assert_eq!(shard.cluster().unsynced, []);
     }
 }
 
@@ -103,10 +103,10 @@ fn what_a_node_announcements_after_its_return_is_not_forgotten_with_what_it_anno
     let announcement = Remote::Leads { range: 0, term: 1 }.encode();
     let read = cluster
         .call(1, ShardId(0), |services, now, _| services.receive_remote(now, Via::To(idx(0)), None, &announcement));
-    assert!(read && cluster.nodes[1].shards[0].is_complete());
+    assert!(read && cluster.nodes[1].shards[0].cluster().are_ranges_led);
     come_back_to_the_second_shard(&mut cluster);
     cluster.settle();
-    assert!(cluster.nodes[1].shards[0].is_complete(), "it says so once");
+    assert!(cluster.nodes[1].shards[0].cluster().are_ranges_led, "it says so once");
 }
 
 #[test]
@@ -119,13 +119,13 @@ fn a_message_that_was_sent_before_its_sender_knew_of_the_leadership_is_told_apar
     let leads = Message::Leadership(crate::services::message::Leadership::Leads { range: RangeIdx(0), term: 1 });
     cluster.call(1, ShardId(0), |services, now, _| services.receive(now, ShardId(1), leads));
     let services = &cluster.nodes[1].shards[0];
-    assert!(services.is_complete() && !services.is_followed_by(peer.0, peer.1));
+    assert!(services.cluster().are_ranges_led && !services.is_followed_by(peer.0, peer.1));
     let follows = Remote::Follows.encode();
     let via = Via::From(peer.0, peer.1);
     cluster.call(1, ShardId(0), |services, now, _| services.receive_remote(now, via, None, &follows));
     assert!(cluster.nodes[1].shards[0].is_followed_by(peer.0, peer.1));
     // Another node leads in a later term: what was on its way to inboxes here has failed, and what is on its way there.
-    let seen = cluster.nodes[1].shards[0].leaderships_seen();
+    let seen = cluster.nodes[1].shards[0].cluster().leadership_version;
     let announcement = Remote::Leads { range: 0, term: 2 }.encode();
     cluster.call(1, ShardId(0), |services, now, _| services.receive_remote(now, Via::To(idx(0)), None, &announcement));
     let lost = cluster.heard(1).into_iter().filter_map(|completion| match completion {
@@ -134,14 +134,17 @@ fn a_message_that_was_sent_before_its_sender_knew_of_the_leadership_is_told_apar
     });
     assert_eq!(lost.collect::<Vec<_>>(), [NodeIdx::HERE, idx(0)]);
     assert_eq!(
-        cluster.nodes[1].shards[0].leaderships_seen(),
+        cluster.nodes[1].shards[0].cluster().leadership_version,
         seen,
         "this node has not heard yet that its own leadership is over"
     );
     let ends = Message::Leadership(crate::services::message::Leadership::Ends { range: RangeIdx(0), term: 1 });
     cluster.call(1, ShardId(0), |services, now, _| services.receive(now, ShardId(1), ends));
     let services = &cluster.nodes[1].shards[0];
-    assert!(services.leaderships_seen() != seen && !services.is_followed_by(peer.0, peer.1), "nor has the sender");
+    assert!(
+        services.cluster().leadership_version != seen && !services.is_followed_by(peer.0, peer.1),
+        "nor has the sender"
+    );
     let ended = Remote::Ended { range: 0, term: 1 }.encode();
     cluster.call(1, ShardId(0), |services, now, _| services.receive_remote(now, via, None, &ended));
     assert!(cluster.nodes[1].shards[0].is_followed_by(peer.0, peer.1));
@@ -188,7 +191,7 @@ fn a_node_that_announces_what_it_led_before_another_is_not_counted_on_also_when_
             services.receive_remote(now, Via::To(NodeIdx(of)), None, &leads);
         });
     };
-    let is_complete = |cluster: &Cluster| cluster.nodes[1].shards[0].is_complete();
+    let is_complete = |cluster: &Cluster| cluster.nodes[1].shards[0].cluster().are_ranges_led;
     announcement(&mut cluster, idx(0).0, 2);
     assert!(is_complete(&cluster));
     cluster.cut((1, 0, 0));

@@ -83,10 +83,10 @@ impl Simulation {
         let mut led = 0;
         for (at, process) in self.processes() {
             for (index, shard) in process.shards.iter().enumerate() {
-                if !shard.services.is_complete() {
+                if !shard.services.cluster().are_ranges_led {
                     return Some(format!("shard {index} of n{at} misses announcements: {}", shard.services.standing()));
                 }
-                let unheard = shard.services.unheard_nodes();
+                let unheard = shard.services.cluster().unsynced;
                 if !unheard.is_empty() {
                     let standing = shard.services.standing();
                     return Some(format!("shard {index} of n{at} has not heard {unheard:?}: {standing}"));
