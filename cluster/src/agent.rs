@@ -10,10 +10,11 @@ use crate::repeats::Repeats;
 use crate::seeds::look_up;
 use crate::view::{UnderlayMetrics, View, ViewCell};
 use bifro_core::ids::{ClusterId, NodeId};
-use bifro_core::ranges::{RangeAnswer, RangeOrder};
+use bifro_core::ranges::{RangeAnswer, RangeCommand};
 use bifro_core::rng::Prng;
 use bifro_core::roles::{Duties, Roles};
 use bifro_core::time::{Instant, earlier};
+use bifro_core::timing::ADMIN_SURVEY_TIMEOUT;
 use bifro_net::clock::Clock;
 use bifro_swim::{
     Announcement, Answer, Config, Effect, Event, Health, Incarnation, Key, Load, Member, Message, Order, Status, Swim,
@@ -37,8 +38,6 @@ const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 const FAREWELL: Duration = Duration::from_secs(2);
 /// How long what was said at last is given to arrive.
 const LINGER: Duration = Duration::from_millis(200);
-/// How long nodes may take to say what they bear: whoever asks wants to see the others in any case.
-const TELLING: Duration = Duration::from_millis(700);
 
 /// Answers about ranges that wait to be passed on.
 const RANGE_ANSWERS: usize = 256;
@@ -63,7 +62,7 @@ pub struct Settings {
     /// What it bears. Called on the underlay's thread.
     pub load: Box<dyn Fn() -> Load + Send>,
     /// Has its shards do what an operator wants of their ranges. Called on the underlay's thread, and must not wait.
-    pub ranges: Box<dyn Fn(RangeOrder, RangesDone) + Send>,
+    pub ranges: Box<dyn Fn(RangeCommand, RangesDone) + Send>,
     /// Has the process end in order, as an operator wants it to. Called on the underlay's thread.
     pub end: Box<dyn Fn() + Send>,
     /// How the node is. Called once a second, on the underlay's thread.
@@ -126,7 +125,12 @@ impl Handle {
         let nodes = present.map(|member| member.announcement.id).chain([view.me.id]);
         let asked = nodes.map(|node| {
             let handle = self.clone();
-            (node, tokio::spawn(async move { timeout(TELLING, handle.order(node, order)).await.ok().flatten() }))
+            (
+                node,
+                tokio::spawn(
+                    async move { timeout(ADMIN_SURVEY_TIMEOUT, handle.order(node, order)).await.ok().flatten() },
+                ),
+            )
         });
         let mut answers = BTreeMap::new();
         for (node, answer) in asked.collect::<Vec<_>>() {
@@ -202,7 +206,7 @@ pub(crate) struct Agent {
     keeper: Keeper,
     orders: Orders,
     load: Box<dyn Fn() -> Load + Send>,
-    ranges: Box<dyn Fn(RangeOrder, RangesDone) + Send>,
+    ranges: Box<dyn Fn(RangeCommand, RangesDone) + Send>,
     range_answers: mpsc::Sender<(RangeAnswer, Asker)>,
     end: Box<dyn Fn() + Send>,
     is_ending: bool,

@@ -3,16 +3,11 @@
 
 use bifro_core::ids::NodeId;
 use bifro_core::time::Instant;
+use bifro_core::timing::{ADMIN_COMMAND_RETRY, ADMIN_COMMAND_TIMEOUT};
 use bifro_swim::{Answer, Order};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::time::Duration;
 use tokio::sync::oneshot;
-
-/// Until an order is told again.
-const AGAIN: Duration = Duration::from_millis(200);
-/// Until it is given up. The node may have to write to a slow disk first.
-const PATIENCE: Duration = Duration::from_secs(3);
 
 /// Hears what the node says when it has obeyed; nothing if it does not.
 pub(crate) type Done = oneshot::Sender<Answer>;
@@ -48,7 +43,7 @@ impl Orders {
     /// Takes an order on. It is due at once.
     pub(crate) fn add(&mut self, node: NodeId, order: Order, done: Done, now: Instant) {
         self.last = self.last.wrapping_add(1);
-        self.open.insert(self.last, Open { node, order, again_at: now, until: now + PATIENCE, done });
+        self.open.insert(self.last, Open { node, order, again_at: now, until: now + ADMIN_COMMAND_TIMEOUT, done });
     }
 
     /// What is to be told now, by number. Orders that nobody waits for any more, or that took too long, are dropped.
@@ -56,7 +51,7 @@ impl Orders {
         self.open.retain(|_, open| open.until > now && !open.done.is_closed());
         let due = self.open.iter_mut().filter(|(_, open)| open.again_at <= now);
         let due = due.map(|(&seq, open)| {
-            open.again_at = now + AGAIN;
+            open.again_at = now + ADMIN_COMMAND_RETRY;
             (seq, open.node, open.order)
         });
         due.collect()
@@ -94,15 +89,15 @@ mod tests {
         orders.add(NodeId(2), Order::Tell, done, start);
         assert_eq!(orders.due(start), [(1, NodeId(2), Order::Tell)]);
         assert_eq!(orders.due(start), []);
-        assert_eq!(orders.next_timeout(), Some(start + AGAIN));
-        assert_eq!(orders.due(start + AGAIN), [(1, NodeId(2), Order::Tell)]);
+        assert_eq!(orders.next_timeout(), Some(start + ADMIN_COMMAND_RETRY));
+        assert_eq!(orders.due(start + ADMIN_COMMAND_RETRY), [(1, NodeId(2), Order::Tell)]);
         orders.obeyed(NodeId(3), 1, Answer::default());
         assert!(answer.try_recv().is_err(), "it is not that node's to say");
         orders.obeyed(NodeId(2), 1, Answer::default());
         assert_eq!((answer.try_recv(), orders.next_timeout()), (Ok(Answer::default()), None));
         let (done, mut answer) = oneshot::channel();
         orders.add(NodeId(2), Order::Leave, done, start);
-        assert_eq!(orders.due(start + PATIENCE), []);
+        assert_eq!(orders.due(start + ADMIN_COMMAND_TIMEOUT), []);
         assert_eq!(answer.try_recv(), Err(oneshot::error::TryRecvError::Closed));
         let (done, answer) = oneshot::channel();
         orders.add(NodeId(2), Order::Tell, done, start);

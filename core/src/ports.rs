@@ -15,7 +15,7 @@ use crate::client::Client;
 use crate::ids::{ConnRef, NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use crate::message::{Message, QoS};
 use crate::nodes::Nodes;
-use crate::ranges::{RangeAnswer, RangeOrder};
+use crate::ranges::{RangeAnswer, RangeCommand};
 use crate::round::Standing;
 use crate::tenant::{TenantCtx, TenantName};
 use crate::time::{Calendar, Instant};
@@ -487,7 +487,7 @@ pub trait Services: SessionDict + Dist + Inbox + Retain {
     fn hand_over(&mut self, now: Instant);
 
     /// Does what an operator wants of the ranges here, as far as they are this shard's.
-    fn operate(&mut self, now: Instant, order: RangeOrder) -> RangeAnswer;
+    fn operate(&mut self, now: Instant, command: RangeCommand) -> RangeAnswer;
 
     /// Whether that is done, or cannot be. What is left by a node that goes before is taken over only when its silence is noticed.
     fn is_handed_over(&self) -> bool;

@@ -1,4 +1,4 @@
-//! Replicas of ranges as operators see them, and what operators want of them.
+//! Admin commands to ranges, and the reports that operators see.
 
 use crate::ids::{NodeId, RangeId};
 use alloc::string::String;
@@ -58,26 +58,20 @@ pub struct Held {
     pub bytes: u64,
 }
 
-/// What an operator wants of the replicas of a node. All orders may come twice.
+/// An admin command to the replicas of a node. Every command must be safe to repeat.
+///
+/// A new command is a variant at the end of this list, its execution in `store/src/services/router/admin.rs`, its route
+/// in `cmd/src/admin/ranges.rs` and its subcommand in `cmd/src/ctl/range.rs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub enum RangeOrder {
-    /// To tell what they are.
+pub enum RangeCommand {
+    /// Report all replicas.
     Show,
-    /// To have the range led by the node. Told to its leader, which hands it over, and before to that node, which keeps it then.
+    /// Make this node the leader. The node gets the command first, so that it keeps the range. Then the current leader
+    /// gets it, and transfers the leadership.
     Lead(RangeId, NodeId),
-    /// To go on with the range alone, without a majority that is lost for good; with an empty replica, if it has none. In a term beyond this one,
-    /// the newest that any replica which is left has seen.
+    /// Continue as the only voter, because the majority is lost for good. A node without a replica starts an empty one.
+    /// The number is the newest term that any remaining replica has seen. The new term is higher.
     Recover(RangeId, u64),
-}
-
-impl RangeOrder {
-    /// The range it is about; none if it is about all.
-    pub const fn range(self) -> Option<RangeId> {
-        match self {
-            Self::Show => None,
-            Self::Lead(range, _) | Self::Recover(range, _) => Some(range),
-        }
-    }
 }
 
 /// What a node answers.
@@ -85,17 +79,17 @@ impl RangeOrder {
 pub struct RangeAnswer {
     /// Its replicas, if they were asked for.
     pub replicas: Vec<ReplicaReport>,
-    /// Why it does not do what is wanted.
+    /// Why the command is refused.
     pub refusal: Option<String>,
 }
 
 impl RangeAnswer {
-    /// What was wanted is done, or begun; or why not.
+    /// The command is done or started, or it is refused with a reason.
     pub fn of(outcome: Result<(), String>) -> Self {
         Self { replicas: Vec::new(), refusal: outcome.err() }
     }
 
-    /// With what another shard of the node answers.
+    /// Adds the answer of another shard of the node.
     pub fn join(&mut self, other: Self) {
         self.replicas.extend(other.replicas);
         self.refusal = self.refusal.take().or(other.refusal);

@@ -2,37 +2,78 @@
 
 use core::time::Duration;
 
-/// A link with nothing to say says so this often.
+/// An idle link sends a keep-alive this often.
 pub const LINK_KEEP_ALIVE: Duration = Duration::from_millis(500);
 
-/// A link between two nodes over which nothing has come for so long is over.
+/// A link ends when nothing has arrived for this long.
 pub const LINK_IDLE: Duration = Duration::from_secs(3);
 
-/// After so long both ends of a link know that it is over: whichever notices first, the other does within [`LINK_IDLE`], and its shard may take as long
-/// to act on it.
+/// After this time, both ends know that a link has ended. The second end notices within [`LINK_IDLE`], and its shard
+/// may need as long again to react.
 pub const LINK_LEASE: Duration = Duration::from_secs(6);
 
-/// How long what a publisher's earlier connection sent is refused once a later one had a QoS 2 publish forgotten: it may be on its way for as long as nobody
-/// has noticed the end of a link, which takes less than half of this.
+/// After a QoS 2 publish is forgotten, copies from the publisher's earlier connection are refused for this long. They
+/// can be in flight until the end of a link is noticed, which takes less than half of this.
 pub const ORIGINS_FENCED_FOR: Duration = Duration::from_secs(2 * LINK_LEASE.as_secs());
 
-/// So long a node relies on what a shard of another one has told it, from the moment at which it asked whether it still may: without an answer to a later
-/// question it holds that node for unheard.
+/// A lease on another shard's routes lasts this long from its request. Without a renewal, that node is unsynced.
 pub const ROUTE_LEASE: Duration = Duration::from_millis(900);
 
-/// So long after its last answer a shard takes a node that may be dead for one that relies on what it was told: [`ROUTE_LEASE`] by a clock that is a tenth faster than
-/// the other node's. Shorter than it takes to declare a node dead that was killed, so nobody waits for those.
+/// This long after its last grant, a shard knows that the lease is over, even if its clock is a tenth faster than the
+/// holder's. Declaring a killed node dead takes longer, so nobody waits for the lease of such a node.
 pub const ROUTE_LEASE_OVER: Duration = Duration::from_millis(1_000);
 
-/// How often a node asks. Two of three questions may be late.
+/// How often a lease is renewed. Two of three renewals may be late.
 pub const ROUTE_LEASE_RENEWAL: Duration = Duration::from_millis(250);
 
-/// So long a connection whose inbox nobody leads waits for the next leader; then it is closed, since its client may do better elsewhere.
+/// A connection waits this long for its inbox to get a leader. Then it is closed, so that its client can try elsewhere.
 pub const INBOX_ORPHANED_MAX: Duration = Duration::from_secs(10);
+
+/// A leader waits this long for the owners of its sessions, after it is announced or their link has ended. Connections
+/// that have not reattached by then count as broken: wills and expiry follow.
+pub const REATTACH_WITHIN: Duration = Duration::from_secs(5);
+
+/// A node that has been synced for this long has surely registered the client ids of all its connections.
+pub const CLIENT_IDS_SYNCED_AFTER: Duration = Duration::from_secs(10);
+
+/// How often a leader checks that the replicas of its ranges are where they belong.
+pub const PLACEMENT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Leaderships are balanced only when no node has come or gone for this long.
+pub const LEADERS_BALANCED_AFTER: Duration = Duration::from_secs(30);
+
+/// An append that found no space, or a checkpoint that failed, is retried after this time.
+pub const STORAGE_RETRY: Duration = Duration::from_millis(200);
+
+/// A log that has not confirmed a batch for this long is stalled. A healthy one needs milliseconds, and a busy one
+/// tenths of a second.
+pub const LOG_STALLED_AFTER: Duration = Duration::from_secs(3);
+
+/// How often a replica asks whether it has been removed, while it cannot be sure.
+pub const REMOVAL_QUERY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A replica that does not know whether it is a member removes itself when no leader has contacted it for this long.
+pub const REMOVAL_SILENCE: Duration = Duration::from_secs(5);
+
+/// An admin command to another node is repeated this often until it is answered.
+pub const ADMIN_COMMAND_RETRY: Duration = Duration::from_millis(200);
+
+/// How long a query to all nodes waits. It is short, because the operator wants to see the others if one is silent.
+pub const ADMIN_SURVEY_TIMEOUT: Duration = Duration::from_millis(700);
+
+/// An admin command is given up after this time. The node may have to write to a slow disk first.
+pub const ADMIN_COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
 
 const _: () = {
     assert!(LINK_KEEP_ALIVE.as_millis() * 3 <= LINK_IDLE.as_millis(), "two keep-alives may be lost");
     assert!(LINK_LEASE.as_millis() >= 2 * LINK_IDLE.as_millis(), "both ends know by then");
     assert!(ROUTE_LEASE.as_millis() * 11 <= ROUTE_LEASE_OVER.as_millis() * 10, "clocks may differ by a tenth");
     assert!(ROUTE_LEASE_RENEWAL.as_millis() * 3 < ROUTE_LEASE.as_millis(), "two renewals may be late");
+    assert!(LINK_IDLE.as_millis() < REATTACH_WITHIN.as_millis(), "an owner notices the end of its link in time");
+    assert!(LINK_LEASE.as_millis() < CLIENT_IDS_SYNCED_AFTER.as_millis(), "a broken sync is noticed by then");
+    assert!(PLACEMENT_INTERVAL.as_millis() < LEADERS_BALANCED_AFTER.as_millis(), "replicas move before leaders");
+    assert!(STORAGE_RETRY.as_millis() < LOG_STALLED_AFTER.as_millis(), "one retry is not a stall");
+    assert!(REMOVAL_QUERY_INTERVAL.as_millis() * 3 <= REMOVAL_SILENCE.as_millis(), "two queries may be lost");
+    assert!(ADMIN_COMMAND_RETRY.as_millis() * 3 <= ADMIN_SURVEY_TIMEOUT.as_millis(), "two datagrams may be lost");
+    assert!(ADMIN_SURVEY_TIMEOUT.as_millis() <= ADMIN_COMMAND_TIMEOUT.as_millis(), "a survey is made of commands");
 };

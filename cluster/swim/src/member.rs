@@ -3,7 +3,7 @@
 use crate::swim::Peer;
 use bifro_core::ids::{NodeId, NodeIdx};
 use bifro_core::nodes::Node;
-use bifro_core::ranges::{RangeAnswer, RangeOrder};
+use bifro_core::ranges::{RangeAnswer, RangeCommand};
 use bifro_core::roles::Duties;
 use bifro_core::time::Instant;
 use core::net::SocketAddr;
@@ -75,7 +75,7 @@ pub enum Order {
     /// To leave, if it is draining.
     Leave,
     /// Something of its ranges.
-    Ranges(RangeOrder),
+    Ranges(RangeCommand),
 }
 
 /// What a node bears, as it says itself.

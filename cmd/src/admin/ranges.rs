@@ -6,7 +6,7 @@ use axum::Json;
 use axum::http::StatusCode;
 use bifro_cluster::Handle;
 use bifro_core::ids::{NodeId, RangeId, RangeKind};
-use bifro_core::ranges::{Held, RangeAnswer, RangeOrder, ReplicaReport};
+use bifro_core::ranges::{Held, RangeAnswer, RangeCommand, ReplicaReport};
 use bifro_swim::{Order, Status};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -101,7 +101,7 @@ pub(super) async fn gather(state: &AdminState) -> Reports {
     let mut reports = Reports::default();
     match state.cluster.handle() {
         Some(handle) => {
-            for (node, answer) in handle.ask_all(Order::Ranges(RangeOrder::Show)).await {
+            for (node, answer) in handle.ask_all(Order::Ranges(RangeCommand::Show)).await {
                 match answer {
                     Some(answer) if answer.ranges.refusal.is_none() => reports.replicas.extend(answer.ranges.replicas),
                     _ => reports.silent.push(node),
@@ -111,7 +111,7 @@ pub(super) async fn gather(state: &AdminState) -> Reports {
         None => {
             let (said, heard) = oneshot::channel();
             // Whoever asked may have gone.
-            state.shards.ask(RangeOrder::Show, Box::new(move |answer| drop(said.send(answer))));
+            state.shards.ask(RangeCommand::Show, Box::new(move |answer| drop(said.send(answer))));
             let answer = tokio::time::timeout(PATIENCE, heard).await.ok().and_then(Result::ok);
             reports.replicas = answer.unwrap_or_default().replicas;
         }
@@ -223,11 +223,11 @@ async fn give_lead(state: &AdminState, range: &str, node: &str) -> Result<String
     }
     let leader = leader_of(state, range).await?;
     // It keeps what it leads already, too.
-    order(&handle, to, RangeOrder::Lead(range, to)).await?;
+    order(&handle, to, RangeCommand::Lead(range, to)).await?;
     if leader == to {
         return Ok(format!("{range} is led by {to} already, and stays so until a node comes or goes"));
     }
-    order(&handle, leader, RangeOrder::Lead(range, to)).await?;
+    order(&handle, leader, RangeCommand::Lead(range, to)).await?;
     let start = tokio::time::Instant::now();
     while start.elapsed() < ELECTION {
         if leader_of(state, range).await == Ok(to) {
@@ -251,7 +251,7 @@ async fn leader_of(state: &AdminState, range: RangeId) -> Result<NodeId, Told> {
 }
 
 /// Tells a node what is wanted of it, and why it does not do it.
-pub(super) async fn order(handle: &Handle, node: NodeId, order: RangeOrder) -> Result<RangeAnswer, Told> {
+pub(super) async fn order(handle: &Handle, node: NodeId, order: RangeCommand) -> Result<RangeAnswer, Told> {
     let answer = handle.order(node, Order::Ranges(order)).await;
     let silent = || (StatusCode::SERVICE_UNAVAILABLE, format!("{node} has not answered: try again\n"));
     let answer = answer.ok_or_else(silent)?.ranges;

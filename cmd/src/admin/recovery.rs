@@ -10,7 +10,7 @@ use super::ranges::{Reports, best, gather, named, order};
 use axum::http::StatusCode;
 use bifro_cluster::{Handle, View};
 use bifro_core::ids::{NodeId, RangeId, RangeKind};
-use bifro_core::ranges::{RangeOrder, ReplicaReport};
+use bifro_core::ranges::{RangeCommand, ReplicaReport};
 use bifro_core::roles::Roles;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -68,7 +68,7 @@ async fn try_recover(state: &AdminState, range: &str) -> Result<String, Told> {
     }
     for recovery in &recoveries {
         let Recovery { range, on, newest, .. } = *recovery;
-        order(handle, on, RangeOrder::Recover(range, newest)).await?;
+        order(handle, on, RangeCommand::Recover(range, newest)).await?;
     }
     until_served(state, handle, &recoveries).await?;
     Ok(recoveries.iter().map(told).collect())

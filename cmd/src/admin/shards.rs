@@ -1,7 +1,7 @@
 //! Asking the shards of this node about their ranges, without waiting for any of them: each answers in its own time, by a command like any
 //! other, and the last one passes on what all have said.
 
-use bifro_core::ranges::{RangeAnswer, RangeOrder};
+use bifro_core::ranges::{RangeAnswer, RangeCommand};
 use bifro_net::broker::{Command, RangeReply};
 use bifro_net::mesh::InletSender;
 use std::fmt;
@@ -35,7 +35,7 @@ impl ShardsCell {
     }
 
     /// Asks all shards. `done` is called when the last has answered, on its thread, unless one of them never does.
-    pub fn ask(&self, order: RangeOrder, done: Done) {
+    pub fn ask(&self, order: RangeCommand, done: Done) {
         let Some(shards) = self.0.get() else {
             return done(RangeAnswer::of(Err("the node is starting: try again".to_owned())));
         };
@@ -74,7 +74,7 @@ mod tests {
         let (said, heard) = mpsc::channel();
         let ask = |cell: &ShardsCell| {
             let said = said.clone();
-            cell.ask(RangeOrder::Show, Box::new(move |answer| said.send(answer.refusal).expect("the test waits")));
+            cell.ask(RangeCommand::Show, Box::new(move |answer| said.send(answer.refusal).expect("the test waits")));
         };
         ask(&cell);
         assert!(heard.try_recv().expect("at once").is_some_and(|why| why.contains("starting")));

@@ -14,7 +14,7 @@ use bifro_net::broker::TenantRegistry;
 use bifro_store::fatal::{Wake, exit_process};
 use bifro_store::host::{HostError, Node, NodeDir, Replication, StorageCells, StoreConfig, random};
 use bifro_store::kv::{FjallConfig, SpaceLimits, files_cached};
-use bifro_store::services::{FindTenant, HearingCells, Placement, RangeServices};
+use bifro_store::services::{FindTenant, LeaseCells, Placement, RangeServices};
 use bifro_store::wal::{Durability, WalConfig, disk_bytes};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -44,7 +44,7 @@ pub(super) struct Storage {
     /// Who the node is in its cluster, if it is in one.
     member: Option<NodeId>,
     roles: Roles,
-    hearing: Arc<HearingCells>,
+    leases: Arc<LeaseCells>,
     /// Shards whose services are not in their places yet, and one for the node, until it admits clients.
     pub(super) recovering: Arc<AtomicUsize>,
     reading: Reading,
@@ -109,7 +109,7 @@ impl Storage {
             shards,
             member,
             roles: loaded.config.roles.roles(),
-            hearing: HearingCells::new(shards),
+            leases: LeaseCells::new(shards),
             recovering: Arc::new(AtomicUsize::new(usize::from(shards) + 1)),
             reading: Reading::new(shards),
         })
@@ -134,7 +134,7 @@ impl Storage {
         now: Instant,
         tenants: &Arc<TenantRegistry>,
     ) -> Option<RangeServices> {
-        let placement = Placement { shard, shards: self.shards, metrics, cells: self.hearing.clone() };
+        let placement = Placement { shard, shards: self.shards, metrics, cells: self.leases.clone() };
         let Some(node) = &self.node else {
             let services = RangeServices::volatile(placement, self.seed);
             return Some(match self.member {

@@ -6,7 +6,7 @@ use bifro_core::ids::ReqId;
 use bifro_core::nodes::Nodes;
 use bifro_core::plugin::{AuthOutcome, Authorizer};
 use bifro_core::ports::Services;
-use bifro_core::ranges::{RangeAnswer, RangeOrder};
+use bifro_core::ranges::{RangeAnswer, RangeCommand};
 use bifro_core::tenant::TenantCtx;
 use std::fmt;
 use std::sync::Arc;
@@ -61,7 +61,7 @@ pub enum Command {
     /// An operator wants something of the ranges here.
     Ranges {
         /// What.
-        order: RangeOrder,
+        order: RangeCommand,
         /// Who hears the answer.
         reply: RangeReply,
     },

@@ -30,7 +30,7 @@ use bifro_core::time::{Instant, earlier};
 use core::hash::{Hash, Hasher};
 use hashbrown::{Equivalent, HashMap, HashSet};
 
-/// What the dictionary wants told, each to the shard of its connection.
+/// A notification for the shard of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DictEffect {
     /// The connection owns its client id now.
@@ -214,9 +214,9 @@ impl OwnerTable {
         }
     }
 
-    /// A node is heard, or cannot be heard any more, whether or not it lives.
-    pub fn hear_of(&mut self, now: Instant, node: NodeIdx, is_heard: bool) {
-        if is_heard { self.losses.find(now, node) } else { self.losses.lose(now, node) }
+    /// A node has become synced or unsynced. An unsynced node may still be alive.
+    pub fn set_synced(&mut self, now: Instant, node: NodeIdx, is_synced: bool) {
+        if is_synced { self.losses.find(now, node) } else { self.losses.lose(now, node) }
     }
 
     /// All connections of a node have gone with it.

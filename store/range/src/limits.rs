@@ -15,13 +15,6 @@ pub const TAKEOVERS_WAITING_MAX: usize = 1_024;
 /// that, of two connections with one id the one that is named last is kicked, though its client may be the one that lives.
 pub const LOSS_REMEMBERED_FOR: Duration = Duration::from_secs(3_600);
 
-/// So long a node must have been heard until it has surely said which client ids its connections have.
-pub const NODE_SETTLED_AFTER: Duration = Duration::from_secs(10);
-
-/// So long a range's new leader, or one whose link to a node has ended, expects the connections of its sessions to go on with them. Those that
-/// have not by then count as broken: wills and expiry follow.
-pub const REATTACH_WITHIN: Duration = Duration::from_secs(5);
-
 /// Sessions ended by expiry in one call of the timer; the others follow in the next one, which is due at once. Bounds the
 /// time a turn spends on a tenant whose sessions all expire together.
 pub const SESSIONS_EXPIRED_PER_CALL_MAX: usize = 256;

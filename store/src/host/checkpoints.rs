@@ -5,11 +5,12 @@
 //! short of space would stay so.
 
 use super::entry::{LOG_START, write_hard_state, write_log_id};
-use super::shard::{Host, RETRY};
+use super::shard::Host;
 use crate::kv::{KvDone, KvError, Outcome, Transfer};
 use crate::wal::{GroupId, Record, Space};
 use bifro_core::ids::RangeId;
 use bifro_core::time::Instant;
+use bifro_core::timing::STORAGE_RETRY;
 use bifro_raft::Index;
 use std::ops::Bound;
 use std::time::Duration;
@@ -150,7 +151,7 @@ impl Host {
                     if range.checkpoint_at == Instant::default() {
                         tracing::error!(range = %id, %error, "a checkpoint failed; it is tried again and again, and the log grows meanwhile");
                     }
-                    range.checkpoint_at = now + RETRY;
+                    range.checkpoint_at = now + STORAGE_RETRY;
                     // What was frozen is to be written whether or not more gathers.
                     range.is_pinning = true;
                 }

@@ -2,10 +2,11 @@
 
 use super::entry::from_wal;
 use super::range::RefusedAppend;
-use super::shard::{Host, RETRY, Submitted, Written};
+use super::shard::{Host, Submitted, Written};
 use crate::wal::{WalEntry, WalError, WalEvent};
 use bifro_core::ids::RangeId;
 use bifro_core::time::Instant;
+use bifro_core::timing::STORAGE_RETRY;
 use bifro_raft::{FetchError, FetchId, Index, WriteId};
 use std::time::Duration;
 
@@ -45,7 +46,7 @@ impl Host {
                 let Some(range) = self.ranges.get_mut(&id) else { return };
                 let durable = range.refused.and_then(|refused| refused.durable);
                 let first = range.refused.map_or(from, |refused| refused.from.0.min(from));
-                range.refused = Some(RefusedAppend { from: Index(first), retry_at: now + RETRY, durable });
+                range.refused = Some(RefusedAppend { from: Index(first), retry_at: now + STORAGE_RETRY, durable });
                 self.refused.insert(id);
                 let told_at = self.refusal.map(|(told_at, _)| told_at).filter(|at| now.since(*at) < TOLD_AGAIN);
                 if told_at.is_none() {
@@ -99,7 +100,7 @@ impl Host {
 
     /// Writes once more what the log has refused.
     pub(super) fn retry_refused(&mut self, now: Instant) {
-        if self.refusal.take_if(|(_, last)| self.refused.is_empty() && now.since(*last) > 5 * RETRY).is_some() {
+        if self.refusal.take_if(|(_, last)| self.refused.is_empty() && now.since(*last) > 5 * STORAGE_RETRY).is_some() {
             tracing::info!("the log takes entries again");
         }
         for id in self.refused.clone() {

@@ -64,6 +64,7 @@ use crate::fatal::Fatal;
 use crate::kv::{FjallBase, FjallConfig, KvEngine, SpaceLimits};
 use crate::wal::{GroupId, RecoveredGroup, Wal, WalConfig, WalEntry};
 use bifro_core::ids::RangeId;
+use bifro_core::timing::STORAGE_RETRY;
 use bifro_genesis::ClusterGenesis;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -165,7 +166,7 @@ impl Node {
             assert!(self.step(), "whoever waits for the storage has asked it for something");
             return;
         }
-        std::thread::park_timeout(shard::RETRY);
+        std::thread::park_timeout(STORAGE_RETRY);
     }
 
     /// How long it has been waited for since.

@@ -28,14 +28,8 @@ use crate::kv::{KvDone, KvSpace, SpaceId};
 use crate::wal::{GroupId, Record};
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::time::Instant;
+use bifro_core::timing::{REMOVAL_QUERY_INTERVAL, REMOVAL_SILENCE};
 use bifro_raft::{Body, Group, HardState, LogId, Membership, Message, Refusal, Restored, Role, SnapshotMeta, Term};
-use std::time::Duration;
-
-/// Until a replica that is removed and cannot be sure asks again.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
-
-/// How long no leader must have spoken to a replica that does not know whether it is a member, until it goes.
-const SILENCE: Duration = Duration::from_secs(5);
 
 /// A replica on its way out.
 pub(super) struct Removal {
@@ -70,7 +64,7 @@ impl Host {
             for member in group.membership().members() {
                 self.say(member, id, &Part::IsMember);
             }
-            self.leaving.insert(id, now + ASK_AGAIN);
+            self.leaving.insert(id, now + REMOVAL_QUERY_INTERVAL);
         }
     }
 
@@ -79,7 +73,7 @@ impl Host {
         let (group, range) = (self.multi.group(id)?, self.ranges.get(&id)?);
         // What its log says up to its removal is history.
         let is_proven = group.last() > range.hard_state.removed && group.membership().contains(self.genesis.node);
-        (!is_proven).then(|| group.heard().unwrap_or_default() + SILENCE)
+        (!is_proven).then(|| group.heard().unwrap_or_default() + REMOVAL_SILENCE)
     }
 
     pub(super) fn next_unproven(&self) -> Option<Instant> {

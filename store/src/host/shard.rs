@@ -16,20 +16,15 @@ use crate::kv::{KvDone, KvShard, Scan, SpaceId};
 use crate::wal::{GroupId, Space, Token, WalBatch, WalEvent, WalPort};
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::time::{Instant, earlier};
+use bifro_core::timing::LOG_STALLED_AFTER;
 use bifro_raft::{Config, Effect, FetchId, Membership, Multi, ProposeError, Role, WriteId};
 use bifro_range::record::RecordError;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
-use std::time::Duration;
 
-/// Until an append that found no space is tried again, and a checkpoint that failed.
-pub(super) const RETRY: Duration = Duration::from_millis(200);
 /// Bytes of one entry's changes at most: a turn of a shard changes far less.
 const PROPOSAL_BYTES_MAX: usize = 256 << 20;
 /// Batches of turns that have to wait are joined into entries of about this size.
 const JOINED_BYTES: usize = 1 << 20;
-
-/// A log that has not confirmed a batch for so long stalls: a sound one takes milliseconds, a busy one tenths of a second.
-const STALL: Duration = Duration::from_secs(3);
 
 /// A batch that the log has.
 pub(super) struct Submitted {
@@ -275,7 +270,7 @@ impl Host {
 
     /// From when on that is so, unless the log confirms something before.
     fn stalls_at(&self) -> Option<Instant> {
-        self.submitted.front().map(|first| first.at + STALL)
+        self.submitted.front().map(|first| first.at + LOG_STALLED_AFTER)
     }
 
     /// Bytes that have been recorded and are not in the base yet, roughly.

@@ -1,7 +1,5 @@
-//! Mistakes that can be planted, to show that the simulator finds them. Only with the feature `mutations`, which nothing but the simulator's tests turns on;
-//! without it every question below is answered `false` at compile time.
-
-use super::RangeServices;
+//! Mistakes that can be planted, to show that the simulator finds them. They need the feature `mutations`, which only
+//! the simulator's tests turn on. Without it, every check for one is `false` at compile time.
 
 /// One mistake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -9,15 +7,15 @@ use super::RangeServices;
 pub enum Mutation {
     /// Publishes are routed although some range has no leader.
     RouteUnled,
-    /// Answers do not wait until what they rest on is committed and durable.
+    /// Answers do not wait until their changes are committed and durable.
     AnswerAtOnce,
-    /// A subscriber does not wait until the other nodes know of it.
+    /// A subscriber does not wait until the other nodes have its route.
     SubscribeAlone,
-    /// What a lost leadership was to store is acknowledged.
+    /// An insertion is acknowledged although the leadership ended before it was stored.
     ConfirmLostInsertions,
-    /// What is stored is not noted as its publisher's.
+    /// A QoS 2 message is stored without its origin.
     StoreWithoutNote,
-    /// A step of an exchange of a connection that has lost its session is answered as if it was taken.
+    /// A QoS 2 step is confirmed to a connection that has lost its session.
     ConfirmStepsOfOthers,
 }
 
@@ -35,20 +33,9 @@ impl Mutation {
 }
 
 #[cfg(feature = "mutations")]
-impl RangeServices {
+impl super::RangeServices {
     /// Makes the services wrong from now on.
     pub fn plant(&mut self, mutation: Mutation) {
-        self.mutation = Some(mutation);
-    }
-
-    pub(super) fn is_planted(&self, mutation: Mutation) -> bool {
-        self.mutation == Some(mutation)
-    }
-}
-
-#[cfg(not(feature = "mutations"))]
-impl RangeServices {
-    pub(super) const fn is_planted(&self, _mutation: Mutation) -> bool {
-        false
+        self.cx.mutation = Some(mutation);
     }
 }

@@ -11,7 +11,7 @@ use crate::{Answer, Body, Key, Load, Message, Order, Record, Report, Rumour, Sta
 use alloc::vec;
 use alloc::vec::Vec;
 use bifro_core::ids::{NodeId, RangeId};
-use bifro_core::ranges::{Held, RangeAnswer, RangeOrder, ReplicaReport};
+use bifro_core::ranges::{Held, RangeAnswer, RangeCommand, ReplicaReport};
 use std::net::SocketAddr;
 
 /// As long as an announcement gets.
@@ -38,7 +38,7 @@ fn no_message_with_rumours_is_larger_than_a_datagram() {
             seq: u64::MAX,
             answer: Load { connections: u32::MAX, retained: u32::MAX, is_draining: true, ..Load::default() }.into(),
         },
-        Body::Order { seq: u64::MAX, order: Order::Ranges(RangeOrder::Lead(RangeId(u64::MAX), NodeId(u64::MAX))) },
+        Body::Order { seq: u64::MAX, order: Order::Ranges(RangeCommand::Lead(RangeId(u64::MAX), NodeId(u64::MAX))) },
     ];
     for body in bodies {
         let message =
@@ -105,7 +105,7 @@ fn messages() -> Vec<Message> {
     let answer = Answer { load, ranges: RangeAnswer { replicas, refusal } };
     let statuses = [Status::Alive, Status::Suspect, Status::Dead, Status::Left, Status::Removed];
     let report = |status| Report { announcement: announcement.clone(), status };
-    let about_ranges = [RangeOrder::Show, RangeOrder::Lead(RangeId(9), id), RangeOrder::Recover(RangeId(9), 10)];
+    let about_ranges = [RangeCommand::Show, RangeCommand::Lead(RangeId(9), id), RangeCommand::Recover(RangeId(9), 10)];
     let orders = [Order::Tell, Order::Drain(true), Order::Drain(false), Order::Leave];
     let record = |key| Record { key, version: Version { count: 11, by: 12 }, text: "blue=9".into() };
     let records = vec![record(Key::Node(id)), record(Key::Shared("traffic/mqtt/acme".into()))];

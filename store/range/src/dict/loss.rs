@@ -1,15 +1,16 @@
 //! Which owner is older, when a node comes back that was lost, and both it and the rest have given out a client id meanwhile.
 
-use crate::limits::{LOSS_REMEMBERED_FOR, NODE_SETTLED_AFTER};
+use crate::limits::LOSS_REMEMBERED_FOR;
 use alloc::collections::BTreeMap;
 use bifro_core::ids::{ConnRef, NodeIdx};
 use bifro_core::time::Instant;
+use bifro_core::timing::CLIENT_IDS_SYNCED_AFTER;
 use hashbrown::HashMap;
 
 /// Nodes that were lost, and who owns client ids since when, counted in losses.
 ///
-/// As long as a node is heard a client id has one owner there and here. So if an owner of then meets another connection with its id, on a node that was lost since, that one
-/// came later: its client has moved there.
+/// While a node is synced, a client id has one owner across both nodes. So if an owner from that time meets a
+/// connection with its id on a node that was lost since, that connection is newer: the client has moved there.
 #[derive(Debug, Default)]
 pub(super) struct Losses {
     count: u32,
@@ -24,28 +25,28 @@ pub(super) struct Losses {
 struct Lost {
     /// Which loss.
     number: u32,
-    /// Since when it is heard again.
-    heard_since: Option<Instant>,
+    /// Since when it is synced again.
+    synced_since: Option<Instant>,
 }
 
 impl Losses {
-    /// A node cannot be heard. If it was for a moment only, it may not have said whom it has.
+    /// A node is unsynced. If it was synced only briefly, it may not have registered all its connections.
     pub(super) fn lose(&mut self, now: Instant, node: NodeIdx) {
         self.forgotten_at = Some(now + LOSS_REMEMBERED_FOR);
         let is_new = self.nodes.get_mut(&node).is_none_or(|lost| {
-            let since = lost.heard_since.take();
-            since.is_some_and(|since| now.since(since) >= NODE_SETTLED_AFTER)
+            let since = lost.synced_since.take();
+            since.is_some_and(|since| now.since(since) >= CLIENT_IDS_SYNCED_AFTER)
         });
         if is_new {
             self.count += 1;
-            self.nodes.insert(node, Lost { number: self.count, heard_since: None });
+            self.nodes.insert(node, Lost { number: self.count, synced_since: None });
         }
     }
 
-    /// A node is heard.
+    /// A node is synced.
     pub(super) fn find(&mut self, now: Instant, node: NodeIdx) {
         if let Some(lost) = self.nodes.get_mut(&node) {
-            lost.heard_since.get_or_insert(now);
+            lost.synced_since.get_or_insert(now);
         }
     }
 

@@ -235,15 +235,15 @@ fn a_client_that_has_moved_here_since_a_node_was_lost_stays_here() {
 
 /// This node may have stood still while the others went on without it: to itself it has lost nobody, but could not hear them.
 #[test]
-fn a_node_that_could_not_be_heard_counts_as_lost_anew_once_it_has_told_everything() {
+fn a_node_counts_as_lost_anew_only_after_a_full_sync() {
     let mut dict = Driven::default();
-    dict.table.hear_of(at(0), far(0).node, false);
-    dict.table.hear_of(at(1), far(0).node, true);
+    dict.table.set_synced(at(0), far(0).node, false);
+    dict.table.set_synced(at(1), far(0).node, true);
     dict.register(10, 1);
-    dict.table.hear_of(at(2_000), far(0).node, false);
+    dict.table.set_synced(at(2_000), far(0).node, false);
     assert_eq!(dict.reregister(far(2)), [DictEffect::Kick { conn: far(2) }], "it may be from before the first loss");
-    dict.table.hear_of(at(3_000), far(0).node, true);
-    dict.table.hear_of(at(20_000), far(0).node, false);
+    dict.table.set_synced(at(3_000), far(0).node, true);
+    dict.table.set_synced(at(20_000), far(0).node, false);
     assert_eq!(dict.reregister(far(3)), [kicked(1)], "it would have been told before");
 }
 
@@ -260,7 +260,7 @@ fn a_loss_is_forgotten_in_time() {
 }
 
 #[test]
-fn users_with_the_same_client_id_do_not_hear_of_each_other() {
+fn users_with_the_same_client_id_do_not_set_synced_each_other() {
     let mut dict = Driven::default();
     assert_eq!(dict.register_of("ann", 0, 1), [registered(1)]);
     assert_eq!(dict.register_of("bob", 0, 2), [registered(2)]);

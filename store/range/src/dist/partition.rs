@@ -194,6 +194,16 @@ impl RoutePartition {
         Matches { groups: group.into_iter().collect(), ..Matches::default() }
     }
 
+    /// Checks the invariants. For tests and the simulator.
+    ///
+    /// # Panics
+    /// If one does not hold.
+    pub fn validate(&self) {
+        self.tenants.values().for_each(|partition| partition.routes.validate());
+        assert_eq!(self.routes, self.tenants.values().map(|partition| partition.routes.len()).sum::<u64>());
+        assert!(self.adding.iter().all(|(_, adding)| adding.unacknowledged > 0), "an open addition waits for a cache");
+    }
+
     fn drop_if_idle(&mut self, tenant: TenantIdx) {
         let idle = |partition: &TenantPartition| partition.routes.len() == 0 && partition.interested.is_empty();
         if self.tenants.get(&tenant).is_some_and(idle) {

@@ -106,6 +106,25 @@ impl RouteTable {
         let place = routes.group(route.group.as_ref()?).ok()?;
         Some(routes.groups[place].clone())
     }
+
+    pub(super) fn validate(&self) {
+        let mut len = 0;
+        for (filter, entries) in self.index.iter() {
+            let [routes] = entries else { panic!("{filter} has {} entries", entries.len()) };
+            assert!(!routes.direct.is_empty() || !routes.groups.is_empty(), "{filter} has no receiver");
+            assert!(routes.groups.is_sorted_by(|one, next| order(&one.group) < order(&next.group)));
+            len += routes.direct.len();
+            for group in &routes.groups {
+                assert_eq!(*group.filter, *filter);
+                assert!(!group.members.is_empty(), "{filter} has an empty group");
+                assert!(group.members.is_sorted_by(|one, next| one < next));
+                assert!(group.away.is_sorted_by(|one, next| one < next));
+                assert!(group.away.iter().all(|&at| (at as usize) < group.members.len()), "only members are away");
+                len += group.members.len();
+            }
+        }
+        assert_eq!(self.len, len as u64);
+    }
 }
 
 fn add_to(

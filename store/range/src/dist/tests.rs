@@ -56,6 +56,7 @@ impl Driven {
     fn run(&mut self, call: impl FnOnce(&mut RoutePartition, &mut Vec<DistEffect>)) -> Vec<String> {
         let mut effects = vec![];
         call(&mut self.partition, &mut effects);
+        self.partition.validate();
         effects.iter().map(line).collect()
     }
 

@@ -23,14 +23,14 @@ pub enum InboxEffect {
     },
     /// As [`InboxEffect::Attached`], once every range of the node has forgotten the publishes that
     /// [`Attached::received_qos2`] names: its last owner may not have seen to it.
-    SettleAndAttach {
+    Resume {
         /// Who asked.
         to: ReplyTo,
         /// The inbox.
         attached: Box<Attached>,
     },
-    /// Answer to [`InboxTable::settle`](super::InboxTable::settle).
-    Settled {
+    /// Answer to [`InboxTable::forget_origins`](super::InboxTable::forget_origins).
+    OriginsForgotten {
         /// Who asked.
         to: ReplyTo,
     },

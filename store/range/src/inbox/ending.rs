@@ -101,7 +101,7 @@ impl Inbox {
             books.delete_queued(self.slot, seq, &queued);
             self.hand_back(now, queued, effects);
         }
-        self.settle(books);
+        self.update_books(books);
         self.queue.len() + self.subscriptions.len() == 0
     }
 

@@ -94,10 +94,10 @@ impl InboxTable {
         effects.push(InboxEffect::Found { to, groups, given });
     }
 
-    /// As [`Self::forget`] of several, for an attach that waits: [`InboxEffect::Settled`] answers.
-    pub fn settle(&mut self, now: Instant, to: ReplyTo, origins: &[Origin], effects: &mut Vec<InboxEffect>) {
+    /// As [`Self::forget`] of several, for an attach that waits: [`InboxEffect::OriginsForgotten`] answers.
+    pub fn forget_origins(&mut self, now: Instant, to: ReplyTo, origins: &[Origin], effects: &mut Vec<InboxEffect>) {
         origins.iter().for_each(|origin| self.books.forget_origin(now, origin, false));
-        effects.push(InboxEffect::Settled { to });
+        effects.push(InboxEffect::OriginsForgotten { to });
     }
 }
 

@@ -76,7 +76,7 @@ impl InboxTable {
             for (slot, delivery) in deliveries {
                 let Some(inbox) = self.inboxes.occupant_mut(slot) else { continue };
                 inbox.accept(now, &tenant.settings, delivery, message, stored, &mut self.books, effects);
-                inbox.settle(&mut self.books);
+                inbox.update_books(&mut self.books);
                 behind.extend(self.lag(&window, slot));
             }
             self.books.release_place(stored);
@@ -125,7 +125,7 @@ impl InboxTable {
             }
             for (earlier, _) in &deliveries[..index] {
                 if let Some(inbox) = self.inboxes.occupant_mut(*earlier) {
-                    inbox.settle(&mut self.books);
+                    inbox.update_books(&mut self.books);
                 }
             }
             return Err(PortError::QuotaExceeded);

@@ -6,13 +6,13 @@ use super::load::Witness;
 use super::pace::go_on;
 use super::session::{Inbox, Presence};
 use super::table::{InboxTable, OwnerRef};
-use crate::limits::REATTACH_WITHIN;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bifro_core::ids::{ConnRef, NodeIdx, Slot};
 use bifro_core::ports::{FutureWill, InHand, Receiver};
 use bifro_core::settings::Resource;
 use bifro_core::time::Instant;
+use bifro_core::timing::REATTACH_WITHIN;
 use core::time::Duration;
 
 impl InboxTable {
@@ -35,7 +35,7 @@ impl InboxTable {
             }
             let Some(terms) = terms.take() else { continue };
             inbox.lose_owner(terms, Some(if may_go_on { now + REATTACH_WITHIN } else { now }));
-            inbox.settle(&mut self.books);
+            inbox.update_books(&mut self.books);
             self.release_pace(slot, effects);
             if may_go_on {
                 self.set_deadline(slot);
@@ -85,7 +85,7 @@ impl InboxTable {
             // So that the connection hears that it is the owner still.
             effects.push(InboxEffect::Push { conn, announcement, messages: Vec::new() });
         }
-        inbox.settle(&mut self.books);
+        inbox.update_books(&mut self.books);
         self.set_deadline(owner.inbox);
     }
 
@@ -108,7 +108,7 @@ impl InboxTable {
                 effects.push(InboxEffect::RemoveRoute { tenant, route: entry.target, receiver });
             }
             drop(core::mem::take(&mut inbox.queue));
-            inbox.settle(&mut self.books);
+            inbox.update_books(&mut self.books);
             if inbox.is_counted() {
                 inbox.quota.release(Resource::TotalPersistentSessions, 1);
             }

@@ -221,7 +221,7 @@ impl Loader {
                 None => inbox.give_up_owner(now),
             }
             inbox.recount();
-            inbox.settle(&mut table.books);
+            inbox.update_books(&mut table.books);
             for (subscription, entry) in inbox.subscriptions.iter() {
                 let receiver = Receiver::Inbox { range, inbox: slot, subscription };
                 effects.push(InboxEffect::AddRoute { tenant: inbox.tenant, route: entry.target.clone(), receiver });

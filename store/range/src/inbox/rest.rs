@@ -56,7 +56,7 @@ impl InboxTable {
             return Err(RecordError::Value("missing: a queued message"));
         }
         inbox.push(now, &mut self.books, effects);
-        inbox.settle(&mut self.books);
+        inbox.update_books(&mut self.books);
         Ok(())
     }
 }

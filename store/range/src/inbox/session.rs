@@ -309,7 +309,7 @@ impl Inbox {
 
     /// Gives back what was reserved and is not, or no longer, in the queue, and brings the totals up to date. Ends every
     /// change of the queue.
-    pub(super) fn settle(&mut self, books: &mut Books) {
+    pub(super) fn update_books(&mut self, books: &mut Books) {
         let totals = &mut books.totals;
         let bytes = self.queue.bytes();
         assert!(self.charged >= bytes, "nothing is stored that was not reserved");

@@ -191,13 +191,13 @@ impl InboxTable {
         let attached = inbox.resumed(range, durable);
         // Its last owner may have left before all ranges had forgotten what was noted here, and nobody else will see to that.
         effects.push(if durable && !inbox.received_qos2.is_empty() {
-            InboxEffect::SettleAndAttach { to, attached }
+            InboxEffect::Resume { to, attached }
         } else {
             InboxEffect::Attached { to, result: Ok(attached) }
         });
         inbox.push(now, &mut self.books, effects);
         inbox.mark(range, effects);
-        inbox.settle(&mut self.books);
+        inbox.update_books(&mut self.books);
         self.release_pace(slot, effects);
         self.set_deadline(slot);
         self.put_attached(slot, terms);
@@ -254,7 +254,7 @@ impl InboxTable {
                 let will = state.will.map(|(delay, will)| (now + delay, will));
                 inbox.presence = Presence::Detached { expires_at, will };
                 inbox.queue.rest_all();
-                inbox.settle(&mut self.books);
+                inbox.update_books(&mut self.books);
                 if !self.fire(now, owner.inbox, effects) {
                     self.put_detached(owner.inbox);
                 }
@@ -374,7 +374,7 @@ impl InboxTable {
         }
         inbox.push(now, &mut self.books, effects);
         inbox.end_overflow(false, effects);
-        inbox.settle(&mut self.books);
+        inbox.update_books(&mut self.books);
         self.advance_pace(owner.inbox, effects);
     }
 

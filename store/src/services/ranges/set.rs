@@ -1,5 +1,5 @@
-//! All ranges of one kind on a shard. There are hundreds and a turn uses few, so timers and sums are kept up to date from those that were
-//! borrowed for a change.
+//! All ranges of one kind on a shard. There are hundreds, and a turn uses few. So timers and sums are updated only from
+//! the ranges that were borrowed mutably.
 
 use super::{Machine, Range};
 use crate::host::Host;
@@ -11,7 +11,7 @@ use std::ops::{Index, IndexMut};
 /// Ranges whose timers are served in one turn; the others are due in the next.
 const DUE_PER_TURN: usize = if cfg!(test) { 2 } else { 8 };
 
-/// What a range was counted with last.
+/// The state of a range when it was last counted.
 #[derive(Clone, Copy, Debug)]
 struct Counted<const N: usize> {
     timeout: Option<Instant>,
@@ -20,23 +20,21 @@ struct Counted<const N: usize> {
 }
 
 /// Ranges by their place on the shard, with the sums of `N` figures.
-pub(in crate::services) struct RangeSet<M: Machine, const N: usize> {
+pub(crate) struct RangeSet<M: Machine, const N: usize> {
     ranges: Vec<Range<M>>,
     figures_of: fn(&M) -> [u64; N],
     counted: Vec<Counted<N>>,
     /// Ranges that may differ from what was counted, or have changes for the host.
     touched: Vec<usize>,
     timeouts: BTreeSet<(Instant, usize)>,
-    /// When timers were served last. A range that is due again at once is listed with this, behind those that were left out.
+    /// When timers were last served. A range that is due again at once gets this time, so that it comes after those
+    /// that were left out.
     served_at: Instant,
     sums: [u64; N],
 }
 
 impl<M: Machine, const N: usize> RangeSet<M, N> {
-    pub(in crate::services) fn new(
-        machines: impl Iterator<Item = (RangeIdx, M)>,
-        figures_of: fn(&M) -> [u64; N],
-    ) -> Self {
+    pub(crate) fn new(machines: impl Iterator<Item = (RangeIdx, M)>, figures_of: fn(&M) -> [u64; N]) -> Self {
         let ranges: Vec<_> = machines.map(|(idx, machine)| Range::new(idx, machine)).collect();
         let counted = vec![Counted { timeout: None, figures: [0; N], is_touched: true }; ranges.len()];
         let touched = (0..ranges.len()).collect();
@@ -51,37 +49,54 @@ impl<M: Machine, const N: usize> RangeSet<M, N> {
         }
     }
 
-    pub(in crate::services) fn all(&self) -> &[Range<M>] {
+    pub(crate) fn all(&self) -> &[Range<M>] {
         &self.ranges
     }
 
-    pub(in crate::services) fn change_all(&mut self, mut change: impl FnMut(&mut M)) {
+    pub(crate) fn change_all(&mut self, mut change: impl FnMut(&mut M)) {
         (0..self.ranges.len()).for_each(|at| change(&mut self[at].machine));
     }
 
     /// Hands the turn's changes to the host.
-    pub(in crate::services) fn record(&mut self, host: &mut Host) {
+    pub(crate) fn record(&mut self, host: &mut Host) {
         self.touched.iter().for_each(|&at| self.ranges[at].record(host));
     }
 
     /// The sums over all machines.
-    pub(in crate::services) fn sums(&mut self) -> [u64; N] {
+    pub(crate) fn sums(&mut self) -> [u64; N] {
         self.recount();
         self.sums
     }
 
     /// When the first machine wants to be called.
-    pub(in crate::services) fn next_timeout(&self) -> Option<Instant> {
+    pub(crate) fn next_timeout(&self) -> Option<Instant> {
         let untouched = self.timeouts.iter().find(|(_, at)| !self.counted[*at].is_touched);
         let candidates = self.touched.iter().chain(untouched.map(|(_, at)| at));
         candidates.filter_map(|&at| self.ranges[at].machine.next_timeout()).min()
     }
 
     /// Ranges whose time has come, the most overdue first.
-    pub(in crate::services) fn due(&mut self, now: Instant) -> Vec<RangeIdx> {
+    pub(crate) fn due(&mut self, now: Instant) -> Vec<RangeIdx> {
         self.recount();
         self.served_at = now;
         self.timeouts.range(..=(now, usize::MAX)).take(DUE_PER_TURN).map(|&(_, at)| self.ranges[at].idx).collect()
+    }
+
+    /// Checks each machine, and that sums and timers agree with the machines.
+    #[cfg(any(test, feature = "simulation"))]
+    pub(crate) fn validate(&self, validate_machine: impl Fn(&M)) {
+        for (at, (range, counted)) in self.ranges.iter().zip(&self.counted).enumerate() {
+            validate_machine(&range.machine);
+            assert!(range.held.iter().is_sorted_by_key(|(gate, _)| *gate), "effects are held in the order of the log");
+            assert_eq!(counted.is_touched, self.touched.contains(&at));
+            assert!(counted.timeout.is_none_or(|timeout| self.timeouts.contains(&(timeout, at))));
+            if !counted.is_touched {
+                assert_eq!(counted.figures, (self.figures_of)(&range.machine), "only touched ranges change");
+                assert_eq!(counted.timeout.is_some(), range.machine.next_timeout().is_some());
+            }
+        }
+        assert_eq!(self.timeouts.len(), self.counted.iter().filter(|counted| counted.timeout.is_some()).count());
+        assert_eq!(self.sums, std::array::from_fn(|n| self.counted.iter().map(|of| of.figures[n]).sum::<u64>()));
     }
 
     fn recount(&mut self) {
@@ -122,8 +137,8 @@ impl<M: Machine, const N: usize> IndexMut<usize> for RangeSet<M, N> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Service;
     use super::*;
+    use bifro_core::ids::RangeKind;
     use bifro_range::changes::Changes;
     use std::cell::Cell;
 
@@ -137,7 +152,7 @@ mod tests {
     impl Machine for Probe {
         type Effect = ();
 
-        const SERVICE: Service = Service::Inbox;
+        const KIND: RangeKind = RangeKind::Inbox;
 
         fn changes(&mut self) -> Option<&mut Changes> {
             None

@@ -1,6 +1,7 @@
 //! The end of a leadership, over storage that does what the test says.
 
 use super::*;
+use crate::fatal::Fatal;
 use crate::host::{Disk, Node, Replication, StoreConfig};
 use crate::kv::{FjallConfig, SpaceLimits};
 use crate::wal::WalConfig;
@@ -26,8 +27,7 @@ impl Alone {
         let config = StoreConfig { wal, kv, space, replication: Replication::default() };
         let fatal: Fatal = Arc::new(|reason| panic!("{reason}"));
         let storage = Node::simulated(ME, genesis, &Disk::default(), config, fatal.clone()).expect("nothing is wrong");
-        let placement =
-            Placement { shard: ShardId(0), shards: 1, metrics: Arc::default(), cells: HearingCells::new(1) };
+        let placement = Placement { shard: ShardId(0), shards: 1, metrics: Arc::default(), cells: LeaseCells::new(1) };
         let (now, found) = (Instant::from_micros(1_000_000), tenant.clone());
         let services = RangeServices::clustered(
             placement,
@@ -49,6 +49,7 @@ impl Alone {
             self.services.poll(self.now);
             self.services.end_turn(self.now);
             self.services.drain(&mut out);
+            self.services.validate();
             if self.storage.begin_write() {
                 self.storage.finish_write();
             }
@@ -74,10 +75,11 @@ fn a_subscription_that_ends_with_the_leadership_leaves_no_route_behind() {
     let owner = InboxOwner { conn, client: &client, tenant: TENANT, inbox, epoch: attached.epoch };
     alone.services.subscribe(alone.now, ReqId(2), owner, "a", QOS1);
     alone.settle();
-    assert_eq!(alone.services.routes.routes(), 1);
+    assert_eq!(alone.services.dist.partition().routes(), 1);
     // The machine forgets it at once; the route goes when that is durable, and so it is not by the end of the leadership.
     alone.services.unsubscribe(alone.now, ReqId(3), owner, "a");
-    alone.services.end_leadership(alone.now, RangeIdx(0));
-    alone.services.settle(alone.now);
-    assert_eq!(alone.services.routes.routes(), 0);
+    let RangeServices { cx, inbox, leaderships, .. } = &mut alone.services;
+    leaderships.as_mut().expect("it is clustered").step_down(cx, alone.now, inbox, RangeIdx(0));
+    alone.services.run_local(alone.now);
+    assert_eq!(alone.services.dist.partition().routes(), 0);
 }

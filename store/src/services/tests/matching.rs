@@ -101,7 +101,7 @@ impl World {
     }
 
     fn listen(&mut self) {
-        for (_, completion) in self.sim.take_heard() {
+        for (_, completion) in self.sim.take_completed() {
             match completion {
                 Completion::RouteAdded { req, result } => {
                     assert_eq!(result, Ok(()));
@@ -210,7 +210,7 @@ fn a_group_is_never_larger_than_allowed_and_partitions_agree_on_it() {
             });
         }
         sim.settle();
-        let results: Vec<Result<(), PortError>> = (sim.take_heard().into_iter())
+        let results: Vec<Result<(), PortError>> = (sim.take_completed().into_iter())
             .filter_map(|(_, completion)| match completion {
                 Completion::RouteAdded { result, .. } => Some(result),
                 _ => None,
@@ -223,8 +223,8 @@ fn a_group_is_never_larger_than_allowed_and_partitions_agree_on_it() {
             sim.call(ShardId(shard), |services, now, tenant| {
                 services.request_group(now, req, tenant.idx, "+/x", &group("g"));
             });
-            let heard = sim.take_heard();
-            let [(_, Completion::Matched { matches, .. })] = &heard[..] else { panic!("{heard:?}") };
+            let completed = sim.take_completed();
+            let [(_, Completion::Matched { matches, .. })] = &completed[..] else { panic!("{completed:?}") };
             assert_eq!(matches.groups.iter().map(|g| g.members.len()).sum::<usize>(), admitted, "seed {seed}");
         }
     }
@@ -245,8 +245,10 @@ fn the_members_of_a_group_are_found_on_the_shard_that_has_them() {
             services.request_group(now, req, tenant.idx, "a/+", &group(name));
         });
         sim.settle();
-        let heard = sim.take_heard();
-        let (_, Completion::Matched { matches, .. }) = heard.last().expect("answered") else { panic!("{heard:?}") };
+        let completed = sim.take_completed();
+        let (_, Completion::Matched { matches, .. }) = completed.last().expect("answered") else {
+            panic!("{completed:?}")
+        };
         assert_eq!(matches.groups.len(), members);
     }
 }

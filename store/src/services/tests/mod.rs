@@ -12,12 +12,16 @@ mod takeover;
 
 use super::*;
 use bifro_core::client::{Client, ClientInfo, Transport, Version};
-use bifro_core::ids::{ConnRef, NodeIdx, PublisherKey, ReqId, Slot};
+use bifro_core::ids::{ConnRef, NodeIdx, PublisherKey, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::{Message as Published, MessageView, QoS};
-use bifro_core::ports::{AttachTerms, RemoteSend, SubOptions};
+use bifro_core::metrics::ShardMetrics;
+use bifro_core::ports::{AttachTerms, Completion, Out, RemoteSend, Services, SubOptions, Via};
 use bifro_core::rng::Prng;
 use bifro_core::settings::{Quota, QuotaLimits, Resource, TenantSettings};
-use std::collections::BTreeMap;
+use bifro_core::tenant::TenantCtx;
+use bifro_core::time::Instant;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 const TENANT: TenantIdx = TenantIdx(0);
@@ -25,7 +29,7 @@ const TENANT: TenantIdx = TenantIdx(0);
 struct Sim {
     shards: Vec<RangeServices>,
     mesh: BTreeMap<(ShardId, ShardId), VecDeque<Message>>,
-    heard: VecDeque<(ShardId, Completion)>,
+    completed: VecDeque<(ShardId, Completion)>,
     /// For other nodes.
     remote: VecDeque<(ShardId, RemoteSend)>,
     rng: Prng,
@@ -46,7 +50,7 @@ impl Sim {
         let quota = Arc::new(Quota::new(limits));
         let tenant = Arc::new(TenantCtx { idx: TENANT, name: "t".into(), settings, quota });
         let metrics: Vec<Arc<ShardMetrics>> = (0..shards).map(|_| Arc::default()).collect();
-        let cells = HearingCells::new(shards);
+        let cells = LeaseCells::new(shards);
         let services = |shard: u16| {
             let metrics = metrics[shard as usize].clone();
             let placement = Placement { shard: ShardId(shard), shards, metrics, cells: cells.clone() };
@@ -57,7 +61,7 @@ impl Sim {
         Self {
             shards: (0..shards).map(services).collect(),
             mesh: BTreeMap::new(),
-            heard: VecDeque::new(),
+            completed: VecDeque::new(),
             remote: VecDeque::new(),
             rng: Prng::new(seed),
             now: Instant::from_micros(1_000_000),
@@ -89,6 +93,7 @@ impl Sim {
         services.end_turn(self.now);
         let mut out = Out::default();
         services.drain(&mut out);
+        services.validate();
         for (to, message) in out.sends {
             assert_ne!(to, shard, "nothing goes over the mesh to oneself");
             self.trace.push(format!("{}→{} {message:?}", shard.0, to.0));
@@ -97,7 +102,7 @@ impl Sim {
         self.remote.extend(out.remote.into_iter().map(|send| (shard, send)));
         for completion in out.completions {
             self.trace.push(format!("{} {completion:?}", shard.0));
-            self.heard.push_back((shard, completion));
+            self.completed.push_back((shard, completion));
         }
         result
     }
@@ -134,8 +139,8 @@ impl Sim {
         self.settle();
     }
 
-    fn take_heard(&mut self) -> Vec<(ShardId, Completion)> {
-        self.heard.drain(..).collect()
+    fn take_completed(&mut self) -> Vec<(ShardId, Completion)> {
+        self.completed.drain(..).collect()
     }
 
     fn gauge(&self, read: impl Fn(&ShardMetrics) -> u64) -> u64 {
@@ -149,12 +154,8 @@ impl Sim {
         assert_eq!(self.gauge(|m| m.inboxes.read() + m.inbox_messages.read() + m.inbox_bytes.read()), 0);
         assert_eq!(self.gauge(|m| m.routes.read()), 0, "routes");
         for services in &self.shards {
-            assert!(services.additions.is_empty() && services.searches.is_empty() && services.owners.is_empty());
-            assert_eq!(services.routes.adding(), 0);
-            services.owners.validate();
-            services.inboxes.all().iter().for_each(|range| range.machine.validate());
-            services.retained.all().iter().for_each(|range| range.machine.validate());
-            services.cache.validate();
+            assert!(!services.dist.is_adding() && services.retain.is_idle() && services.dict.is_empty());
+            assert_eq!(services.dist.partition().adding(), 0);
         }
     }
 }

@@ -8,7 +8,7 @@ mod users;
 
 use super::*;
 use bifro_core::ids::NodeId;
-use bifro_core::nodes::{Away, Member, Node};
+use bifro_core::nodes::{Away, Member, Node, Nodes};
 use bifro_core::ports::{Dist, GroupName, Receiver, SessionDict};
 use bifro_core::roles::Duties;
 use bifro_core::timing::{LINK_LEASE, ROUTE_LEASE_OVER};
@@ -252,15 +252,15 @@ impl Cluster {
         self.settle();
     }
 
-    fn heard(&mut self, node: usize) -> Vec<Completion> {
-        self.nodes[node].take_heard().into_iter().map(|(_, completion)| completion).collect()
+    fn completed(&mut self, node: usize) -> Vec<Completion> {
+        self.nodes[node].take_completed().into_iter().map(|(_, completion)| completion).collect()
     }
 
     /// Nodes that a publish on this shard goes to: because they listen, or because nobody knows whether they do.
     fn reached(&mut self, node: usize, shard: ShardId, topic: &str) -> Option<(Vec<usize>, bool)> {
         let matches = self.call(node, shard, |services, _, tenant| services.matches(tenant.idx, topic))?;
-        let unheard = self.nodes[node].shards[shard.index()].cluster().unsynced;
-        let reached = matches.nodes.iter().chain(unheard).map(|&node| index(node)).collect();
+        let unsynced = self.nodes[node].shards[shard.index()].cluster().unsynced;
+        let reached = matches.nodes.iter().chain(unsynced).map(|&node| index(node)).collect();
         Some((reached, !matches.live.is_empty()))
     }
 
@@ -401,7 +401,7 @@ fn a_publish_after_suback_matches_on_every_node_whatever_becomes_of_the_links() 
                 }
             }
             for node in 0..3 {
-                for completion in cluster.heard(node) {
+                for completion in cluster.completed(node) {
                     let Completion::RouteAdded { req, result } = completion else { continue };
                     assert_eq!(result, Ok(()));
                     let at = waiting.iter().position(|(of, (at, ..))| *of == req && *at == node).expect("asked for");
@@ -416,11 +416,11 @@ fn a_publish_after_suback_matches_on_every_node_whatever_becomes_of_the_links() 
 #[test]
 fn a_filter_reaches_the_other_nodes_with_its_first_subscriber_and_leaves_them_with_its_last() {
     let mut cluster = Cluster::new(1, 3);
-    assert_eq!(cluster.reached_in_the_end(0, "a/1"), [], "all are heard, and nobody listens");
+    assert_eq!(cluster.reached_in_the_end(0, "a/1"), [], "all are synced, and nobody listens");
     for at in 0..2 {
         let req = cluster.subscribe(2, at as u16, "a/+", None, at);
         cluster.settle();
-        assert!(cluster.heard(2).iter().any(added(req)));
+        assert!(cluster.completed(2).iter().any(added(req)));
     }
     assert_eq!(cluster.reached_in_the_end(0, "a/1"), [2]);
     assert_eq!(cluster.reached_in_the_end(1, "a/1"), [2]);
@@ -440,10 +440,10 @@ fn a_subscriber_waits_for_a_node_that_cannot_be_reached_until_it_dies_or_the_lea
     cluster.cut(key);
     let req = cluster.subscribe(0, 0, "b", None, 1);
     cluster.settle();
-    assert!(!cluster.heard(0).iter().any(added(req)), "node 1 relies on what it has heard");
+    assert!(!cluster.completed(0).iter().any(added(req)), "node 1 still holds a lease");
     cluster.notice(key);
     cluster.advance(LINK_LEASE.as_secs());
-    assert!(cluster.heard(0).iter().any(added(req)), "node 1 knows that it does not know");
+    assert!(cluster.completed(0).iter().any(added(req)), "node 1 knows that it does not know");
     assert_eq!(cluster.reached_in_the_end(1, "b"), [0]);
     assert_eq!(cluster.nodes[1].shards[0].cluster().unsynced, [idx(0)]);
     cluster.link(key);
@@ -454,10 +454,10 @@ fn a_subscriber_waits_for_a_node_that_cannot_be_reached_until_it_dies_or_the_lea
     cluster.cut(key);
     let req = cluster.subscribe(0, 0, "c/d", None, 2);
     cluster.settle();
-    assert!(!cluster.heard(0).iter().any(added(req)));
+    assert!(!cluster.completed(0).iter().any(added(req)));
     cluster.kill(1);
     cluster.advance_by(ROUTE_LEASE_OVER);
-    assert!(cluster.heard(0).iter().any(added(req)), "the dead need not know");
+    assert!(cluster.completed(0).iter().any(added(req)), "the dead need not know");
 }
 
 #[test]
@@ -491,7 +491,7 @@ fn a_group_has_its_members_of_all_nodes_on_each() {
             services.request_group(now, req, tenant.idx, "a/1", &group);
         });
         cluster.settle();
-        let matched = cluster.heard(1).into_iter().find_map(|completion| match completion {
+        let matched = cluster.completed(1).into_iter().find_map(|completion| match completion {
             Completion::Matched { req: of, matches } if of == req => Some(matches),
             _ => None,
         });
@@ -513,17 +513,17 @@ fn one_connection_owns_a_client_id_among_all_nodes() {
         let mut cluster = Cluster::new(seed, 3);
         let first = cluster.connect(0, 0, 1, "c");
         cluster.settle();
-        assert!(cluster.heard(0).iter().any(registered(first)));
+        assert!(cluster.completed(0).iter().any(registered(first)));
         let second = cluster.connect(2, 2, 2, "c");
         cluster.settle();
-        assert_eq!(kicked(&cluster.heard(0)), [1]);
-        assert!(!cluster.heard(2).iter().any(registered(second)), "the old one is still there");
+        assert_eq!(kicked(&cluster.completed(0)), [1]);
+        assert!(!cluster.completed(2).iter().any(registered(second)), "the old one is still there");
         cluster.disconnect(0, 0, 1, "c");
         cluster.settle();
-        assert!(cluster.heard(2).iter().any(registered(second)));
+        assert!(cluster.completed(2).iter().any(registered(second)));
         cluster.disconnect(2, 2, 2, "c");
         cluster.settle();
-        assert!(cluster.nodes.iter().flat_map(|node| &node.shards).all(|services| services.owners.is_empty()));
+        assert!(cluster.nodes.iter().flat_map(|node| &node.shards).all(|services| services.dict.is_empty()));
     }
 }
 
@@ -537,7 +537,7 @@ fn a_dead_nodes_connections_own_nothing() {
         // Whoever was responsible dies with it, or notices.
         cluster.kill(2);
         cluster.settle();
-        assert!(cluster.heard(0).iter().any(registered(second)), "seed {seed}");
+        assert!(cluster.completed(0).iter().any(registered(second)), "seed {seed}");
     }
 }
 
@@ -545,16 +545,19 @@ fn a_dead_nodes_connections_own_nothing() {
 fn a_request_that_a_link_has_lost_is_made_again_over_the_next() {
     let mut cluster = Cluster::new(5, 2);
     let remote = (0..).map(|n| format!("client-{n}"));
-    let id = remote.into_iter().find(|id| cluster.nodes[0].shards[0].responsible("t", id) == idx(1)).expect("half are");
+    let id = remote
+        .into_iter()
+        .find(|id| cluster.nodes[0].shards[0].cx.links.nodes().responsible(&[b"t", id.as_bytes()]) == idx(1))
+        .expect("half are");
     let key = (0, 0, 1);
     let req = cluster.connect(0, 0, 1, &id);
     cluster.cut(key);
     cluster.notice(key);
     cluster.settle();
-    assert!(!cluster.heard(0).iter().any(registered(req)));
+    assert!(!cluster.completed(0).iter().any(registered(req)));
     cluster.link(key);
     cluster.settle();
-    assert!(cluster.heard(0).iter().any(registered(req)));
+    assert!(cluster.completed(0).iter().any(registered(req)));
 }
 
 #[test]
@@ -566,13 +569,13 @@ fn an_answer_takes_the_link_of_the_question_for_there_may_be_no_other_yet() {
         // On its way to node 2 nothing goes over the others' links.
         let req = cluster.connect(2, 1, 1, "c");
         cluster.settle();
-        assert!(cluster.heard(2).iter().any(registered(req)), "seed {seed}");
+        assert!(cluster.completed(2).iter().any(registered(req)), "seed {seed}");
         let taken_over = cluster.connect(2, 2, 2, "c");
         cluster.settle();
-        assert_eq!(kicked(&cluster.heard(2)), [1], "seed {seed}");
+        assert_eq!(kicked(&cluster.completed(2)), [1], "seed {seed}");
         cluster.disconnect(2, 1, 1, "c");
         cluster.settle();
-        assert!(cluster.heard(2).iter().any(registered(taken_over)), "seed {seed}");
+        assert!(cluster.completed(2).iter().any(registered(taken_over)), "seed {seed}");
     }
 }
 
@@ -583,14 +586,14 @@ fn halves_that_come_together_keep_one_of_two_connections_with_one_client_id() {
         cluster.tell_nodes_that(|me, other| (me < 2) == (other < 2));
         let (one, other) = (cluster.connect(0, 0, 1, "c"), cluster.connect(3, 0, 2, "c"));
         cluster.settle();
-        assert!(cluster.heard(0).iter().any(registered(one)));
-        assert!(cluster.heard(3).iter().any(registered(other)));
+        assert!(cluster.completed(0).iter().any(registered(one)));
+        assert!(cluster.completed(3).iter().any(registered(other)));
         cluster.tell_nodes();
         for key in cluster.links.keys().copied().collect::<Vec<_>>() {
             cluster.link(key);
         }
         cluster.settle();
-        let kicks = [kicked(&cluster.heard(0)), kicked(&cluster.heard(3))].concat();
+        let kicks = [kicked(&cluster.completed(0)), kicked(&cluster.completed(3))].concat();
         assert_eq!(kicks.len(), 1, "seed {seed}: {kicks:?}");
     }
 }

@@ -12,12 +12,12 @@ fn set(sim: &mut Sim, shard: ShardId, topic: &str, payload: &str) {
 /// What a filter finds, asked on `shard`, as `topic=payload`.
 fn find(sim: &mut Sim, shard: ShardId, filter: &str) -> Vec<String> {
     sim.settle();
-    sim.take_heard();
+    sim.take_completed();
     let req = sim.req();
     sim.call(shard, |services, now, tenant| services.find(now, req, tenant, filter));
     sim.settle();
-    let heard = sim.take_heard();
-    let found = heard.into_iter().find_map(|(_, completion)| match completion {
+    let completed = sim.take_completed();
+    let found = completed.into_iter().find_map(|(_, completion)| match completion {
         Completion::Retained { req: answered, messages, .. } if answered == req => Some(messages),
         _ => None,
     });
@@ -31,16 +31,16 @@ fn searches_beyond_what_a_turn_has_time_for_are_answered_later() {
     let mut sim = Sim::new(1, 2);
     set(&mut sim, ShardId(0), "a/b", "x");
     sim.settle();
-    sim.take_heard();
+    sim.take_completed();
     for _ in 0..5_000 {
         let req = sim.req();
         sim.call(ShardId(0), |services, now, tenant| services.find(now, req, tenant, "a/+"));
     }
     sim.settle();
-    assert!(sim.heard.len() < 5_000, "some wait for the next turns");
+    assert!(sim.completed.len() < 5_000, "some wait for the next turns");
     sim.advance(0);
     let found = |(_, completion): &(ShardId, Completion)| matches!(completion, Completion::Retained { messages, .. } if messages.len() == 1);
-    assert_eq!(sim.take_heard().iter().filter(|heard| found(heard)).count(), 5_000);
+    assert_eq!(sim.take_completed().iter().filter(|completed| found(completed)).count(), 5_000);
 }
 
 /// HOSTILE 24, [MQTT-3.3.1-5] [MQTT5-3.3.1-5] [MQTT5-3.3.1-6]
@@ -121,7 +121,7 @@ fn quotas_hold_over_all_shards() {
     let refused = |(_, completion): &&(ShardId, Completion)| {
         matches!(completion, Completion::RetainSet { result: Err(PortError::QuotaExceeded), .. })
     };
-    assert_eq!(sim.take_heard().iter().filter(refused).count(), 20);
+    assert_eq!(sim.take_completed().iter().filter(refused).count(), 20);
     assert_eq!(find(&mut sim, ShardId(0), "#").len(), 10);
 }
 

@@ -163,7 +163,7 @@ impl World {
     }
 
     fn listen(&mut self) {
-        while let Some((shard, completion)) = self.sim.heard.pop_front() {
+        while let Some((shard, completion)) = self.sim.completed.pop_front() {
             match completion {
                 Completion::Registered { req } => {
                     let index = self.asked.remove(&req).expect("asked");
@@ -327,14 +327,14 @@ fn a_takeover_finds_the_session_as_the_old_connection_left_it() {
         let new = conn(shard, 1_000);
         world.sim.call(shard, |services, now, tenant| services.register(now, req, new, &client, tenant));
         world.sim.settle();
-        let heard = world.sim.take_heard();
-        assert!(matches!(heard[..], [(_, Completion::Kick { conn })] if conn == old), "{heard:?}");
+        let completed = world.sim.take_completed();
+        assert!(matches!(completed[..], [(_, Completion::Kick { conn })] if conn == old), "{completed:?}");
         world.disconnect(0, 3_600);
         world.devices[0].phase = Phase::Registering(new);
         world.asked.retain(|_, device| *device != 0);
         world.asked.insert(req, 0);
         loop {
-            world.sim.heard.retain(|(_, completion)| !matches!(completion, Completion::Detached { .. }));
+            world.sim.completed.retain(|(_, completion)| !matches!(completion, Completion::Detached { .. }));
             world.listen();
             if !world.sim.step() {
                 break;

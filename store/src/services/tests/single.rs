@@ -18,9 +18,9 @@ impl One {
         let (req, client) = (self.sim.req(), self.client.clone());
         self.sim.call(ShardId(0), |services, now, tenant| call(services, now, req, &client, tenant));
         assert!(self.sim.mesh.is_empty(), "there is nobody to send to");
-        let mut heard = self.sim.take_heard();
-        assert_eq!(heard.len(), 1, "{heard:?}");
-        heard.remove(0).1
+        let mut completed = self.sim.take_completed();
+        assert_eq!(completed.len(), 1, "{completed:?}");
+        completed.remove(0).1
     }
 }
 
@@ -31,38 +31,38 @@ fn every_request_is_completed_within_its_call() {
     let listener = Receiver::Live { shard: ShardId(0), slot: slot(1) };
     let published = message("a/b", "m", QoS::AtLeastOnce);
 
-    let heard = one.done(|s, now, req, client, tenant| s.register(now, req, here, client, tenant));
-    assert!(matches!(heard, Completion::Registered { .. }));
-    let heard =
+    let completed = one.done(|s, now, req, client, tenant| s.register(now, req, here, client, tenant));
+    assert!(matches!(completed, Completion::Registered { .. }));
+    let completed =
         one.done(|s, now, req, client, tenant| s.attach(now, req, here, client, tenant, AttachTerms::default()));
-    let Completion::Attached { result: Ok(attached), .. } = heard else { panic!("{heard:?}") };
+    let Completion::Attached { result: Ok(attached), .. } = completed else { panic!("{completed:?}") };
     let inbox = attached.inbox.expect("a place");
     let client = one.client.clone();
     let owner = InboxOwner { conn: here, client: &client, tenant: TENANT, inbox, epoch: attached.epoch };
-    let heard = one.done(|s, now, req, _, _| s.subscribe(now, req, owner, "a/#", QOS1));
-    assert!(matches!(heard, Completion::InboxSubscribed { result: Ok(false), .. }));
-    let heard = one.done(|s, now, req, _, tenant| s.add_route(now, req, tenant, "+/b", Some(&group), listener));
-    assert!(matches!(heard, Completion::RouteAdded { result: Ok(()), .. }));
-    let heard = one.done(|s, now, req, _, tenant| s.request_matches(now, req, tenant.idx, "a/b"));
-    let Completion::Matched { matches, .. } = heard else { panic!("{heard:?}") };
+    let completed = one.done(|s, now, req, _, _| s.subscribe(now, req, owner, "a/#", QOS1));
+    assert!(matches!(completed, Completion::InboxSubscribed { result: Ok(false), .. }));
+    let completed = one.done(|s, now, req, _, tenant| s.add_route(now, req, tenant, "+/b", Some(&group), listener));
+    assert!(matches!(completed, Completion::RouteAdded { result: Ok(()), .. }));
+    let completed = one.done(|s, now, req, _, tenant| s.request_matches(now, req, tenant.idx, "a/b"));
+    let Completion::Matched { matches, .. } = completed else { panic!("{completed:?}") };
     assert_eq!((matches.inboxes.len(), matches.groups[0].members.len()), (1, 1));
-    let heard = one.done(|s, now, req, _, tenant| s.request_group(now, req, tenant.idx, "+/b", &group));
-    assert!(matches!(heard, Completion::Matched { matches, .. } if matches.groups.len() == 1));
-    let heard = one.done(|s, now, req, client, tenant| s.set(now, req, tenant, client, &published));
-    assert!(matches!(heard, Completion::RetainSet { result: Ok(()), .. }));
-    let heard = one.done(|s, now, req, _, tenant| s.find(now, req, tenant, "#"));
-    assert!(matches!(heard, Completion::Retained { messages, .. } if messages.len() == 1));
-    let heard = one.done(|s, now, req, _, _| s.unsubscribe(now, req, owner, "a/#"));
-    assert!(matches!(heard, Completion::InboxUnsubscribed { existed: true, .. }));
+    let completed = one.done(|s, now, req, _, tenant| s.request_group(now, req, tenant.idx, "+/b", &group));
+    assert!(matches!(completed, Completion::Matched { matches, .. } if matches.groups.len() == 1));
+    let completed = one.done(|s, now, req, client, tenant| s.set(now, req, tenant, client, &published));
+    assert!(matches!(completed, Completion::RetainSet { result: Ok(()), .. }));
+    let completed = one.done(|s, now, req, _, tenant| s.find(now, req, tenant, "#"));
+    assert!(matches!(completed, Completion::Retained { messages, .. } if messages.len() == 1));
+    let completed = one.done(|s, now, req, _, _| s.unsubscribe(now, req, owner, "a/#"));
+    assert!(matches!(completed, Completion::InboxUnsubscribed { existed: true, .. }));
     let (_, places) = &matches.inboxes[0];
-    let heard =
+    let completed =
         one.done(|s, now, req, _, tenant| s.insert(now, req, tenant.idx, (RangeIdx(0), places), &published, None));
-    assert!(matches!(heard, Completion::Inserted { result: Ok(()), .. }), "unsubscribed: nothing is pushed");
+    assert!(matches!(completed, Completion::Inserted { result: Ok(()), .. }), "unsubscribed: nothing is pushed");
     let state = DetachState { expiry_s: 60, ..DetachState::default() };
-    let heard = one.done(|s, now, req, _, _| s.detach(now, req, owner, state));
-    assert!(matches!(heard, Completion::Detached { .. }));
-    let heard = one.done(|s, now, req, _, _| s.subscribe(now, req, InboxOwner { epoch: 0, ..owner }, "x", QOS1));
-    assert!(matches!(heard, Completion::InboxSubscribed { result: Err(PortError::NotOwner), .. }));
+    let completed = one.done(|s, now, req, _, _| s.detach(now, req, owner, state));
+    assert!(matches!(completed, Completion::Detached { .. }));
+    let completed = one.done(|s, now, req, _, _| s.subscribe(now, req, InboxOwner { epoch: 0, ..owner }, "x", QOS1));
+    assert!(matches!(completed, Completion::InboxSubscribed { result: Err(PortError::NotOwner), .. }));
 }
 
 /// [MQTT5-3.1.2-8] [MQTT5-3.1.3-9]
@@ -70,10 +70,10 @@ fn every_request_is_completed_within_its_call() {
 fn the_timer_publishes_wills_and_ends_sessions() {
     let mut one = One::new();
     let here = conn(ShardId(0), 1);
-    let heard = one.done(|s, now, req, client, tenant| {
+    let completed = one.done(|s, now, req, client, tenant| {
         s.attach(now, req, here, client, tenant, AttachTerms { clean_start: true, ..AttachTerms::default() })
     });
-    let Completion::Attached { result: Ok(attached), .. } = heard else { panic!("{heard:?}") };
+    let Completion::Attached { result: Ok(attached), .. } = completed else { panic!("{completed:?}") };
     let client = one.client.clone();
     let inbox = attached.inbox.expect("a place");
     let owner = InboxOwner { conn: here, client: &client, tenant: TENANT, inbox, epoch: attached.epoch };
@@ -81,9 +81,9 @@ fn the_timer_publishes_wills_and_ends_sessions() {
     let state = DetachState { will, expiry_s: 10, ..DetachState::default() };
     one.done(|s, now, req, _, _| s.detach(now, req, owner, state));
     one.sim.advance(5);
-    assert!(matches!(&one.sim.take_heard()[..], [(_, Completion::WillDue { will, .. })] if text(will) == "will"));
+    assert!(matches!(&one.sim.take_completed()[..], [(_, Completion::WillDue { will, .. })] if text(will) == "will"));
     one.sim.advance(5);
-    assert!(matches!(one.sim.take_heard()[..], [(_, Completion::Event(_))]));
+    assert!(matches!(one.sim.take_completed()[..], [(_, Completion::Event(_))]));
     one.sim.assert_nothing_used();
     assert_eq!(one.sim.shards[0].next_timeout(), None);
 }
@@ -91,17 +91,17 @@ fn the_timer_publishes_wills_and_ends_sessions() {
 #[test]
 fn a_tenant_nobody_was_told_of_is_refused_and_nothing_hangs() {
     let mut one = One::new();
-    one.sim.shards[0].tenants = Tenants::default();
+    one.sim.shards[0].cx.tenants = context::Tenants::default();
     let published = message("a/b", "m", QoS::AtLeastOnce);
     let here = conn(ShardId(0), 1);
     let unavailable = Err(PortError::Unavailable);
-    let heard =
+    let completed =
         one.done(|s, now, req, client, tenant| s.attach(now, req, here, client, tenant, AttachTerms::default()));
-    assert!(matches!(heard, Completion::Attached { result: Err(PortError::Unavailable), .. }));
-    let heard = one.done(|s, now, req, client, tenant| s.set(now, req, tenant, client, &published));
-    assert!(matches!(heard, Completion::RetainSet { result, .. } if result == unavailable));
-    let heard = one.done(|s, now, req, _, tenant| s.find(now, req, tenant, "#"));
-    assert!(matches!(heard, Completion::Retained { messages, .. } if messages.is_empty()));
+    assert!(matches!(completed, Completion::Attached { result: Err(PortError::Unavailable), .. }));
+    let completed = one.done(|s, now, req, client, tenant| s.set(now, req, tenant, client, &published));
+    assert!(matches!(completed, Completion::RetainSet { result, .. } if result == unavailable));
+    let completed = one.done(|s, now, req, _, tenant| s.find(now, req, tenant, "#"));
+    assert!(matches!(completed, Completion::Retained { messages, .. } if messages.is_empty()));
 }
 
 /// Dropped messages are told to the metrics once each.
@@ -110,9 +110,9 @@ fn messages_dropped_by_full_inboxes_are_counted() {
     let settings = TenantSettings { inbox_messages_max: 1, ..TenantSettings::default() };
     let mut one = One { sim: Sim::with(1, 1, settings, &QuotaLimits::default()), client: client("c") };
     let here = conn(ShardId(0), 1);
-    let heard =
+    let completed =
         one.done(|s, now, req, client, tenant| s.attach(now, req, here, client, tenant, AttachTerms::default()));
-    let Completion::Attached { result: Ok(attached), .. } = heard else { panic!("{heard:?}") };
+    let Completion::Attached { result: Ok(attached), .. } = completed else { panic!("{completed:?}") };
     let client = one.client.clone();
     let inbox = attached.inbox.expect("a place");
     let owner = InboxOwner { conn: here, client: &client, tenant: TENANT, inbox, epoch: attached.epoch };

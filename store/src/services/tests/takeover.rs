@@ -41,7 +41,7 @@ impl Storm {
     }
 
     fn listen(&mut self) {
-        for (shard, completion) in self.sim.take_heard() {
+        for (shard, completion) in self.sim.take_completed() {
             match completion {
                 Completion::Registered { req } => {
                     let index = self.reqs[&req];
@@ -133,11 +133,11 @@ fn a_connection_that_never_goes_is_succeeded_after_the_deadline() {
     storm.calm();
     storm.connect(ShardId(3));
     storm.sim.settle();
-    storm.sim.take_heard();
+    storm.sim.take_completed();
     storm.sim.advance(4);
-    assert!(storm.sim.take_heard().is_empty());
+    assert!(storm.sim.take_completed().is_empty());
     storm.sim.advance(1);
-    assert!(matches!(storm.sim.take_heard()[..], [(ShardId(3), Completion::Registered { .. })]));
+    assert!(matches!(storm.sim.take_completed()[..], [(ShardId(3), Completion::Registered { .. })]));
 }
 
 #[test]

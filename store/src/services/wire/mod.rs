@@ -1,9 +1,10 @@
-//! What the services of two nodes tell each other, as bytes: rkyv's archive of [`Remote`], without alignment, checked whenever it is read.
-//! Tenants do not stand in it: they have other numbers elsewhere, so the driver names them.
+//! Messages between the services of two nodes. The bytes are rkyv's unaligned archive of [`Remote`], and are checked
+//! when they are read. They contain no tenant index, because that differs between nodes: the driver adds the name.
 
 mod inbox;
+pub(crate) mod parts;
 
-pub(super) use inbox::RemoteInbox;
+pub(crate) use inbox::{Received, RemoteInbox};
 
 use bifro_core::ids::{ConnRef, NodeId, NodeIdx, ShardId, Slot};
 use bifro_core::limits::TOPIC_LEVELS_HARD_MAX;
@@ -14,201 +15,121 @@ use bifro_range::retain::Version;
 use rkyv::rancor::Error;
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// Whether a session of any tenant can have this filter: what all of them keep to [MQTT-1.5.3] [MQTT5-1.5.4].
-pub(super) fn is_filter(text: &str) -> bool {
+/// Whether the text is a valid filter within the limits that apply to all tenants [MQTT-1.5.3] [MQTT5-1.5.4].
+pub(crate) fn is_filter(text: &str) -> bool {
     let bytes_max = usize::from(u16::MAX);
     let limits = TopicLimits { bytes_max, levels_max: TOPIC_LEVELS_HARD_MAX, level_bytes_max: bytes_max };
     ParsedFilter::parse(text, &limits).is_ok()
 }
 
-/// A message of one shard's services to those of another node.
+/// A message from the services of a shard to those of another node.
+///
+/// Order and names are part of the recorded format. A message marked "back" travels over the receiver's link.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub(super) enum Remote {
-    /// The sender has a subscriber that no message has told of yet.
-    Add {
-        /// To be answered by `Added`, if the subscriber waits.
-        token: Option<u32>,
-        /// What it listens to.
-        route: Route,
-        /// Which member of the sender's it is, if it is in a group.
-        nth: u32,
-    },
-    /// From now on every publish here finds the route.
-    Added {
-        /// From `Add`.
-        token: u32,
-    },
-    /// The sender has no such subscriber any more.
-    Remove {
-        /// What it listened to.
-        route: Route,
-        /// As in `Add`.
-        nth: u32,
-    },
-    /// Since the link is up the sender has told everything it listens to.
+pub(crate) enum Remote {
+    /// The sender has a route. `nth` numbers the members of a group. With `token`, it is answered by `Added`.
+    Add { token: Option<u32>, route: Route, nth: u32 },
+    /// Back: from now on, every publish on the sender's node finds the route.
+    Added { token: u32 },
+    /// The sender no longer has the route.
+    Remove { route: Route, nth: u32 },
+    /// Ends the sync of routes: the sender has sent all of them over this link.
     Told,
-    /// Back over the receiver's link: may the sender's node go on relying on what it was told? Answered by `MayRely`.
-    Relies {
-        /// What its clock shows.
-        at: u64,
-    },
-    /// It may, for a while from then on.
-    MayRely {
-        /// From `Relies`.
-        at: u64,
-    },
-    /// A topic's retained message.
-    Retain {
-        /// To be answered by `Retained`, if somebody waits.
-        token: Option<u32>,
-        /// A [`bifro_range::retain::Replica`].
-        replica: Vec<u8>,
-    },
-    /// It is safe here.
-    Retained {
-        /// From `Retain`.
-        token: u32,
-    },
-    /// What the sender knows of topics with retained messages.
-    Offer {
-        /// Each with its version.
-        offers: Vec<Offer>,
-    },
-    /// Of what the receiver has offered, the sender lacks these topics.
-    Want {
-        /// The topics.
-        topics: Vec<String>,
-    },
-    /// The sender has no copies of retained messages: set, or clear, a topic's for it.
-    SetRetained {
-        /// Answered by `RetainedSet`.
-        req: u64,
-        /// A [`bifro_range::retain::Replica`] without a version of its own.
-        replica: Vec<u8>,
-    },
-    /// Back: all nodes with copies have it safe, or it was refused.
-    RetainedSet {
-        /// From `SetRetained`.
-        req: u64,
-        /// A quota is used up.
-        is_refused: bool,
-    },
-    /// The sender has no copies of retained messages: find those whose topics match.
-    FindRetained {
-        /// Answered by `FoundRetained`.
-        req: u64,
-        /// The filter.
-        filter: String,
-    },
-    /// Back: the next of those.
-    FoundRetained {
-        /// From `FindRetained`.
-        req: u64,
-        /// Where there are more, to be asked for by `FindOn`.
-        more: Option<u64>,
-        /// As in `SetRetained`.
-        replicas: Vec<Vec<u8>>,
-    },
-    /// The sender has taken in what came of `FoundRetained`.
-    FindOn {
-        /// From there.
-        guest: u64,
-    },
-    /// What replicas of ranges tell each other: a frame of their hosts.
-    Raft {
-        /// The frame.
-        frame: Vec<u8>,
-    },
-    /// Back over the receiver's link: the sender leads a range, whose routes the receiver's node has. Answered by `Follows`.
-    Leads {
-        /// The range.
-        range: u16,
-        /// In which term.
-        term: u64,
-    },
-    /// Likewise: not any more. Answered by `Ended`.
-    Ends {
-        /// The range.
-        range: u16,
-        /// The term.
-        term: u64,
-    },
-    /// The sender does not count on it any more.
-    Ended {
-        /// The range.
-        range: u16,
-        /// The term.
-        term: u64,
-    },
-    /// The sender has heard the next `Leads` of those that the link has brought.
+    /// Back: asks for a lease on the receiver's routes. `at` is the sender's time, in microseconds.
+    RenewLease { at: u64 },
+    /// Grants the lease that was requested at `at`.
+    LeaseGranted { at: u64 },
+    /// A [`bifro_range::retain::Replica`]. With `token`, it is answered by `Retained`.
+    Retain { token: Option<u32>, replica: Vec<u8> },
+    /// Back: the sender has stored it.
+    Retained { token: u32 },
+    /// The versions of the sender's retained topics.
+    Offer { offers: Vec<Offer> },
+    /// Back: asks for the offered topics that the sender lacks.
+    Want { topics: Vec<String> },
+    /// Asks a keeper to set or clear a retained message. The replica has no version yet.
+    SetRetained { req: u64, replica: Vec<u8> },
+    /// Back: all keepers have stored it, or a quota has refused it.
+    RetainedSet { req: u64, is_refused: bool },
+    /// Asks a keeper for the retained messages that match a filter.
+    FindRetained { req: u64, filter: String },
+    /// Back: one piece of the result. If there is `more`, `FindOn` fetches it.
+    FoundRetained { req: u64, more: Option<u64>, replicas: Vec<Vec<u8>> },
+    /// Asks for the next piece.
+    FindOn { guest: u64 },
+    /// Raft messages, as a frame of the hosts.
+    Raft { frame: Vec<u8> },
+    /// Back: the sender leads a range, and the receiver's node has its routes. Answered by `Follows`.
+    Leads { range: u16, term: u64 },
+    /// Back: that leadership is over. Answered by `Ended`.
+    Ends { range: u16, term: u64 },
+    /// The sender has dropped the announcement.
+    Ended { range: u16, term: u64 },
+    /// Acknowledges the oldest unacknowledged `Leads` of this link.
     Follows,
-    /// A connection wants to own its client id.
-    Register {
-        /// Answered by `Registered`; none: it owned it elsewhere, and needs no answer.
-        req: Option<u64>,
-        /// The connection, on the sending node.
-        conn: Conn,
-        /// The client id.
-        client_id: String,
-    },
-    /// A connection of the receiver's owns its client id.
-    Registered {
-        /// The connection.
-        conn: Conn,
-        /// Its request.
-        req: u64,
-    },
-    /// A connection of the receiver's has to go: another one has its client id.
-    Kick {
-        /// The connection.
-        conn: Conn,
-    },
-    /// A connection of the sender's has gone, or does not want its client id here any more.
-    Unregister {
-        /// The connection.
-        conn: Conn,
-        /// The client id.
-        client_id: String,
-    },
-    /// Of an inbox.
+    /// A connection of the sender wants its client id. Without `req`, it is the owner already and needs no answer.
+    Register { req: Option<u64>, conn: Conn, client_id: String },
+    /// Back: a connection of the receiver owns its client id now.
+    Registered { conn: Conn, req: u64 },
+    /// Back: a connection of the receiver must close, because another one takes its client id.
+    Kick { conn: Conn },
+    /// A connection of the sender has closed, or its registration moves to another node.
+    Unregister { conn: Conn, client_id: String },
+    /// A request to an inbox, or an answer.
     Inbox(RemoteInbox),
 }
 
+/// The part of the services that handles a [`Remote`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Recipient {
+    Dict,
+    Dist,
+    Inbox,
+    Retain,
+    Leaderships,
+    Host,
+}
+
 impl Remote {
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         rkyv::to_bytes::<Error>(self).expect("plain values can be archived").into_vec()
     }
 
-    /// Whether it is about retained messages.
-    pub(super) const fn is_of_retain(&self) -> bool {
-        matches!(
-            self,
+    pub(crate) const fn recipient(&self) -> Recipient {
+        match self {
+            Self::Register { .. } | Self::Registered { .. } | Self::Kick { .. } | Self::Unregister { .. } => {
+                Recipient::Dict
+            }
+            Self::Add { .. }
+            | Self::Added { .. }
+            | Self::Remove { .. }
+            | Self::Told
+            | Self::RenewLease { .. }
+            | Self::LeaseGranted { .. } => Recipient::Dist,
+            Self::Inbox(_) => Recipient::Inbox,
             Self::Retain { .. }
-                | Self::Retained { .. }
-                | Self::Offer { .. }
-                | Self::Want { .. }
-                | Self::SetRetained { .. }
-                | Self::RetainedSet { .. }
-                | Self::FindRetained { .. }
-                | Self::FoundRetained { .. }
-                | Self::FindOn { .. }
-        )
+            | Self::Retained { .. }
+            | Self::Offer { .. }
+            | Self::Want { .. }
+            | Self::SetRetained { .. }
+            | Self::RetainedSet { .. }
+            | Self::FindRetained { .. }
+            | Self::FoundRetained { .. }
+            | Self::FindOn { .. } => Recipient::Retain,
+            Self::Leads { .. } | Self::Ends { .. } | Self::Ended { .. } | Self::Follows => Recipient::Leaderships,
+            Self::Raft { .. } => Recipient::Host,
+        }
     }
 
-    /// Whether it is about who leads.
-    pub(super) const fn is_of_leaderships(&self) -> bool {
-        matches!(self, Self::Leads { .. } | Self::Ends { .. } | Self::Ended { .. } | Self::Follows)
-    }
-
-    /// None if the bytes are no message.
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+    /// None if the bytes are not a valid message.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         rkyv::from_bytes::<Self, Error>(bytes).ok()
     }
 }
 
 /// A filter, alone or with its group.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub(super) struct Route {
+pub(crate) struct Route {
     filter: String,
     /// Its name, and whether it is ordered.
     group: Option<(String, bool)>,
@@ -228,35 +149,35 @@ impl From<Route> for RouteFilter {
     }
 }
 
-/// A topic and the version of what is known of it.
+/// A topic, and the version of its message or deletion.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub(super) struct Offer {
-    pub(super) topic: String,
+pub(crate) struct Offer {
+    pub(crate) topic: String,
     at: u64,
     node: u64,
 }
 
 impl Offer {
-    pub(super) fn new(topic: &str, version: Version) -> Self {
+    pub(crate) fn new(topic: &str, version: Version) -> Self {
         Self { topic: topic.to_owned(), at: version.at, node: version.node.0 }
     }
 
-    pub(super) const fn version(&self) -> Version {
+    pub(crate) const fn version(&self) -> Version {
         Version { at: self.at, node: NodeId(self.node) }
     }
 }
 
 /// A connection of the node that sends or receives it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub(super) struct Conn {
+pub(crate) struct Conn {
     shard: u16,
     index: u32,
     generation: u32,
 }
 
 impl Conn {
-    /// The connection, which is one of `node`'s.
-    pub(super) const fn of(self, node: NodeIdx) -> ConnRef {
+    /// The connection, given that it is on `node`.
+    pub(crate) const fn of(self, node: NodeIdx) -> ConnRef {
         let slot = Slot { index: self.index, generation: self.generation };
         ConnRef { node, shard: ShardId(self.shard), slot }
     }

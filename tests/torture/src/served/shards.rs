@@ -8,7 +8,7 @@ use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 use bifro_store::fatal::{Fatal, Wake};
 use bifro_store::host::{HostError, Node};
-use bifro_store::services::{HearingCells, Message, Placement, RangeServices};
+use bifro_store::services::{LeaseCells, Message, Placement, RangeServices};
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ impl Shards {
     pub fn open(node: &Node, shards: u16, wake: &Wake, fatal: &Fatal) -> Result<Self, HostError> {
         let (settings, quota) = (TenantSettings::default(), Arc::new(Quota::new(&QuotaLimits::default())));
         let tenant = Arc::new(TenantCtx { idx: TenantIdx(0), name: "t".into(), settings, quota });
-        let (cells, began) = (HearingCells::new(shards), std::time::Instant::now());
+        let (cells, began) = (LeaseCells::new(shards), std::time::Instant::now());
         let open = |shard| {
             let placement = Placement { shard: ShardId(shard), shards, metrics: Arc::default(), cells: cells.clone() };
             let mut services =

@@ -100,7 +100,7 @@ impl Kept {
                 InboxEffect::Push { conn, messages, .. } => {
                     self.pushed.entry(name(conn.slot.index)).or_default().extend(messages);
                 }
-                InboxEffect::Attached { result: Ok(attached), to } | InboxEffect::SettleAndAttach { attached, to } => {
+                InboxEffect::Attached { result: Ok(attached), to } | InboxEffect::Resume { attached, to } => {
                     let owner = OwnerRef { inbox: attached.inbox.expect("a place").1, epoch: attached.epoch };
                     self.owners.insert(name(to.req.0 as u32), owner);
                 }
@@ -314,7 +314,7 @@ fn what_was_pushed_when_the_process_ended_comes_back_in_flight_under_its_identif
     kept.table.attach(kept.now, TO, conn(1), &client("c1"), &kept.tenant.clone(), terms, &mut effects);
     for effect in effects {
         match effect {
-            InboxEffect::SettleAndAttach { attached: found, .. } => attached = Some(found),
+            InboxEffect::Resume { attached: found, .. } => attached = Some(found),
             InboxEffect::Push { messages, .. } => panic!("{messages:?} may have reached the client: it is in flight"),
             _ => {}
         }

@@ -2,8 +2,8 @@
 
 use super::super::queue::{Queue, Stored};
 use super::*;
-use crate::limits::REATTACH_WITHIN;
 use bifro_core::ports::{InHand, InboxPlaces, Left};
+use bifro_core::timing::REATTACH_WITHIN;
 use core::time::Duration;
 
 fn tenant() -> Arc<TenantCtx> {
@@ -102,7 +102,7 @@ fn push_lines(effects: &[InboxEffect]) -> Vec<String> {
 }
 
 #[test]
-fn a_connection_that_is_heard_of_again_goes_on_and_is_pushed_only_what_it_lacks() {
+fn a_connection_that_is_synced_of_again_goes_on_and_is_pushed_only_what_it_lacks() {
     let mut led = Led::by(of_node(3));
     assert!(led.run(|led, effects| led.table.lose_owners(at(3), |_| true, true, effects)).is_empty());
     let in_hand = InHand { seqs: vec![], next: InboxSeq(1) };

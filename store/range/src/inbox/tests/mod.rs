@@ -77,8 +77,8 @@ fn line(effect: &InboxEffect) -> String {
     match effect {
         InboxEffect::Attached { result: Ok(attached), .. } => format!("attached present={}", attached.present),
         InboxEffect::Attached { result: Err(refusal), .. } => format!("attach refused {refusal:?}"),
-        InboxEffect::SettleAndAttach { .. } => "attached when settled".into(),
-        InboxEffect::Settled { .. } => "settled".into(),
+        InboxEffect::Resume { .. } => "attached when settled".into(),
+        InboxEffect::OriginsForgotten { .. } => "settled".into(),
         InboxEffect::Done { result, .. } => format!("done: {result:?}"),
         InboxEffect::Found { groups, given, .. } if given.is_empty() => format!("found {groups:?}"),
         InboxEffect::Found { groups, given, .. } => {

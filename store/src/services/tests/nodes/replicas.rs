@@ -27,7 +27,7 @@ impl Cluster {
 
     /// The answer to a search, if there is one.
     pub(super) fn found(&mut self, node: usize, req: ReqId) -> Option<Vec<String>> {
-        let found = self.heard(node).into_iter().find_map(|completion| match completion {
+        let found = self.completed(node).into_iter().find_map(|completion| match completion {
             Completion::Retained { req: of, messages, .. } if of == req => Some(messages),
             _ => None,
         });
@@ -45,7 +45,7 @@ fn a_retained_message_is_on_every_node_before_its_publisher_hears_of_it() {
     for seed in 0..20 {
         let mut cluster = Cluster::new(seed, 3);
         let req = cluster.retain(1, 1, "a/b", "x");
-        while !cluster.heard(1).iter().any(set(req)) {
+        while !cluster.completed(1).iter().any(set(req)) {
             assert!(cluster.step(), "it is answered");
         }
         for node in 0..3 {
@@ -66,15 +66,15 @@ fn a_publisher_does_not_wait_for_a_node_that_dies_or_whose_link_has_lapsed() {
     keys.iter().for_each(|&key| cluster.cut(key));
     let req = cluster.retain(0, 0, "a", "x");
     cluster.settle();
-    assert!(!cluster.heard(0).iter().any(set(req)));
+    assert!(!cluster.completed(0).iter().any(set(req)));
     keys.iter().for_each(|&key| cluster.notice(key));
     cluster.advance(LINK_LEASE.as_secs());
-    assert!(cluster.heard(0).iter().any(set(req)));
+    assert!(cluster.completed(0).iter().any(set(req)));
     let req = cluster.retain(2, 0, "b", "x");
     // Whatever is under way to it is lost with it.
     cluster.kill(1);
     cluster.settle();
-    assert!(cluster.heard(2).iter().any(set(req)));
+    assert!(cluster.completed(2).iter().any(set(req)));
 }
 
 /// Everything is delivered but what comes back over a link, which is returned.
@@ -94,13 +94,13 @@ fn a_publisher_does_not_wait_for_a_node_that_is_impaired_and_its_late_answers_ar
     let key = (0, 0, 2);
     let first = cluster.retain(0, 0, "a", "x");
     let late = settle_without(&mut cluster, key);
-    assert!(!cluster.heard(0).iter().any(set(first)));
+    assert!(!cluster.completed(0).iter().any(set(first)));
     cluster.impaired = Some(2);
     cluster.tell_nodes();
-    assert!(cluster.heard(0).iter().any(set(first)), "as soon as it says so");
+    assert!(cluster.completed(0).iter().any(set(first)), "as soon as it says so");
     let second = cluster.retain(0, 0, "b", "x");
     let later = settle_without(&mut cluster, key);
-    assert!(cluster.heard(0).iter().any(set(second)), "it is told, and not asked");
+    assert!(cluster.completed(0).iter().any(set(second)), "it is told, and not asked");
     cluster.impaired = None;
     cluster.tell_nodes();
     let third = cluster.retain(0, 0, "c", "x");
@@ -110,10 +110,10 @@ fn a_publisher_does_not_wait_for_a_node_that_is_impaired_and_its_late_answers_ar
         while !cluster.links[&key].back.is_empty() {
             cluster.carry(key, false);
         }
-        assert_eq!(cluster.heard(0).iter().any(set(third)), is_answered);
+        assert_eq!(cluster.completed(0).iter().any(set(third)), is_answered);
     }
     assert_eq!(cluster.retained(2), ["a=x", "b=x", "c=x"]);
-    assert!(cluster.nodes[0].shards[0].replications.is_empty());
+    assert!(cluster.nodes[0].shards[0].retain.is_idle());
 }
 
 #[test]
@@ -146,6 +146,6 @@ fn nodes_that_meet_again_have_the_same_retained_messages_whatever_each_was_told_
         let one = cluster.retained(0);
         assert_eq!(cluster.retained(1), one, "seed {seed}");
         assert_eq!(cluster.retained(2), one, "seed {seed}");
-        assert!(cluster.nodes.iter().flat_map(|node| &node.shards).all(|services| services.mergings.is_empty()));
+        assert!(cluster.nodes.iter().flat_map(|node| &node.shards).all(|services| services.retain.is_idle()));
     }
 }

@@ -1,9 +1,11 @@
 //! A node that is taken for dead and comes back, the same process as before, while the shards of another hear of it at different times.
 
 use super::*;
-use crate::services::leaderships::Leaderships;
+use crate::services::inbox::{Caller, InboxAnswer, InboxRequest};
+use crate::services::leaderships::{LeadershipMessage, Leaderships};
 use crate::services::wire::Remote;
 use bifro_core::nodes::Member;
+use bifro_core::ports::{InHand, Inbox, InboxOwner};
 use bifro_core::roles::Duties;
 
 /// Node 0 of one shard and node 1 of two, which counts on announcements for so many ranges.
@@ -12,7 +14,10 @@ fn two_nodes(ranges: u16) -> Cluster {
     let tenant = cluster.nodes[1].tenant.clone();
     for services in &mut cluster.nodes[1].shards {
         let (tenant, fatal) = (tenant.clone(), Arc::new(|reason: &str| panic!("{reason}")));
-        services.leaderships = Some(Box::new(Leaderships::new(ranges, Arc::new(move |_| tenant.clone()), fatal, None)));
+        let layout = context::Layout { ranges, ..services.cx.layout };
+        services.inbox.replicate(&layout);
+        services.leaderships =
+            Some(Box::new(Leaderships::new(&layout, Arc::new(move |_| tenant.clone()), fatal, None)));
     }
     cluster
 }
@@ -69,7 +74,7 @@ fn carry_all(cluster: &mut Cluster) {
 }
 
 #[test]
-fn a_node_that_has_told_everything_is_heard_also_by_a_shard_that_hears_late_of_its_return() {
+fn a_node_is_synced_also_on_a_shard_that_learns_late_of_its_return() {
     let mut cluster = two_nodes(0);
     come_back_to_the_first_shard(&mut cluster);
     cluster.settle();
@@ -81,9 +86,9 @@ fn a_node_that_has_told_everything_is_heard_also_by_a_shard_that_hears_late_of_i
 }
 
 #[test]
-fn what_a_node_tells_after_its_return_is_not_forgotten_with_what_it_told_before() {
+fn routes_sent_after_a_return_are_not_removed_with_the_old_ones() {
     let mut cluster = two_nodes(0);
-    let is_local = |topic: &String| cluster.nodes[1].shards[0].place(TENANT, topic) == ShardId(0);
+    let is_local = |topic: &String| cluster.nodes[1].shards[0].cx.layout.partition_of(TENANT, topic) == ShardId(0);
     let topic = (0..).map(|n| format!("t{n}")).find(is_local).expect("half of them are");
     cluster.subscribe(0, 0, &topic, None, 1);
     cluster.settle();
@@ -110,13 +115,12 @@ fn what_a_node_announcements_after_its_return_is_not_forgotten_with_what_it_anno
 }
 
 #[test]
-fn a_message_that_was_sent_before_its_sender_knew_of_the_leadership_is_told_apart_and_what_was_on_its_way_to_the_leader_has_failed()
- {
+fn a_new_leadership_refuses_earlier_messages_and_fails_those_in_flight() {
     let mut cluster = two_nodes(1);
     cluster.link((0, 0, 1));
     cluster.settle();
     let peer = (idx(0), ShardId(0));
-    let leads = Message::Leadership(crate::services::message::Leadership::Leads { range: RangeIdx(0), term: 1 });
+    let leads = Message::Leadership(LeadershipMessage::Leads { range: RangeIdx(0), term: 1 });
     cluster.call(1, ShardId(0), |services, now, _| services.receive(now, ShardId(1), leads));
     let services = &cluster.nodes[1].shards[0];
     assert!(services.cluster().are_ranges_led && !services.is_followed_by(peer.0, peer.1));
@@ -128,7 +132,7 @@ fn a_message_that_was_sent_before_its_sender_knew_of_the_leadership_is_told_apar
     let seen = cluster.nodes[1].shards[0].cluster().leadership_version;
     let announcement = Remote::Leads { range: 0, term: 2 }.encode();
     cluster.call(1, ShardId(0), |services, now, _| services.receive_remote(now, Via::To(idx(0)), None, &announcement));
-    let lost = cluster.heard(1).into_iter().filter_map(|completion| match completion {
+    let lost = cluster.completed(1).into_iter().filter_map(|completion| match completion {
         Completion::LeaderLost { node } => Some(node),
         _ => None,
     });
@@ -138,7 +142,7 @@ fn a_message_that_was_sent_before_its_sender_knew_of_the_leadership_is_told_apar
         seen,
         "this node has not heard yet that its own leadership is over"
     );
-    let ends = Message::Leadership(crate::services::message::Leadership::Ends { range: RangeIdx(0), term: 1 });
+    let ends = Message::Leadership(LeadershipMessage::Ends { range: RangeIdx(0), term: 1 });
     cluster.call(1, ShardId(0), |services, now, _| services.receive(now, ShardId(1), ends));
     let services = &cluster.nodes[1].shards[0];
     assert!(
@@ -156,25 +160,34 @@ fn a_connection_owns_its_inbox_again_only_when_the_next_leader_has_said_so() {
     let mut cluster = two_nodes(1);
     cluster.link((1, 0, 0));
     cluster.settle();
-    let (range, conn) = (RangeIdx(0), Slot { index: 7, generation: 1 });
+    let (req, range, conn, client) = (ReqId(1), RangeIdx(0), conn(ShardId(0), 7), client("c"));
+    let answer = |cluster: &mut Cluster, announcement, answer: InboxAnswer| {
+        let bytes = Remote::Inbox(answer.to_wire(Caller::of(conn, announcement), Instant::default())).encode();
+        cluster.call(1, ShardId(0), |services, now, _| services.receive_remote(now, Via::To(idx(0)), None, &bytes));
+    };
+    let push = || InboxAnswer::Push { conn, messages: Vec::new() };
     let announcement = |cluster: &mut Cluster, term| {
         let leads = Remote::Leads { range: 0, term }.encode();
         cluster.call(1, ShardId(0), |services, now, _| services.receive_remote(now, Via::To(idx(0)), None, &leads));
     };
-    let owns = |cluster: &Cluster| cluster.nodes[1].shards[0].owns_inbox(conn);
+    let owns = |cluster: &Cluster| cluster.nodes[1].shards[0].owns_inbox(conn.slot);
     announcement(&mut cluster, 1);
-    cluster.call(1, ShardId(0), |services, _, _| services.note_attached(conn, range));
+    let attach = InboxRequest::Attach { req, conn, tenant: TENANT, client: client.clone(), terms: Default::default() };
+    cluster.call(1, ShardId(0), |services, now, _| services.inbox.ask(&mut services.cx, now, range, attach));
+    answer(&mut cluster, 1, InboxAnswer::Attached { req, result: Ok(Box::default()) });
     assert!(owns(&cluster));
     announcement(&mut cluster, 2);
     assert!(!owns(&cluster), "another one leads");
-    assert!(cluster.call(1, ShardId(0), |services, _, _| services.note_reattached(conn)));
-    assert!(!owns(&cluster), "which has been told, and has not answered");
-    cluster.call(1, ShardId(0), |services, _, _| services.note_owner(conn));
+    let owner = InboxOwner { conn, client: &client, tenant: TENANT, inbox: (range, slot(0)), epoch: 0 };
+    cluster.call(1, ShardId(0), |services, now, _| services.reattach(now, owner, InHand::default()));
+    answer(&mut cluster, 1, push());
+    assert!(!owns(&cluster), "only the previous leader has answered");
+    answer(&mut cluster, 2, push());
     assert!(owns(&cluster));
     cluster.cut((1, 0, 0));
     cluster.notice((1, 0, 0));
     assert!(!owns(&cluster), "nobody leads");
-    cluster.call(1, ShardId(0), |services, _, _| services.note_owner(conn));
+    answer(&mut cluster, 2, push());
     assert!(!owns(&cluster), "what the last leader said is worth nothing any more");
 }
 
@@ -219,7 +232,7 @@ fn clients_that_have_moved_away_from_a_node_which_is_cut_off_stay_where_they_are
             cluster.settle();
         };
         connect(&mut cluster, 0);
-        // Nodes ask each other four times a second whether they may still rely on what they were told.
+        // Nodes renew their leases four times a second.
         (0..50).for_each(|_| cluster.advance_by(Duration::from_millis(250)));
         for key in cluster.links.keys().copied().filter(|(from, _, to)| *from == 0 || *to == 0).collect::<Vec<_>>() {
             cluster.cut(key);
@@ -227,14 +240,14 @@ fn clients_that_have_moved_away_from_a_node_which_is_cut_off_stay_where_they_are
         }
         cluster.tell_nodes_that(|me, other| (me == 0) == (other == 0));
         connect(&mut cluster, 1);
-        cluster.heard(1);
+        cluster.completed(1);
         cluster.tell_nodes();
         for key in cluster.links.keys().copied().collect::<Vec<_>>() {
             cluster.link(key);
         }
         cluster.settle();
-        assert_eq!(kicked(&cluster.heard(1)), [0; 0], "seed {seed}");
-        let mut left = kicked(&cluster.heard(0));
+        assert_eq!(kicked(&cluster.completed(1)), [0; 0], "seed {seed}");
+        let mut left = kicked(&cluster.completed(0));
         left.sort_unstable();
         left.dedup();
         assert_eq!(left, (0..20).collect::<Vec<u32>>(), "seed {seed}");

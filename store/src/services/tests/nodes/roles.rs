@@ -28,7 +28,7 @@ fn a_node_without_copies_sets_and_finds_retained_messages_on_those_that_have_the
         let topics: Vec<String> = (0..6).map(|n| format!("t/{n}")).collect();
         for topic in &topics {
             let req = cluster.retain(1, 1, topic, "some words");
-            while !cluster.heard(1).iter().any(set(req)) {
+            while !cluster.completed(1).iter().any(set(req)) {
                 assert!(cluster.step(), "it is answered");
             }
         }
@@ -43,7 +43,7 @@ fn a_node_without_copies_sets_and_finds_retained_messages_on_those_that_have_the
         cluster.settle();
         let found = cluster.retained(1);
         assert_eq!((found.len(), &*found[3]), (5, "t/4=other words"));
-        let is_done = |services: &RangeServices| services.lookups.is_empty();
+        let is_done = |services: &RangeServices| services.retain.is_idle();
         assert!(cluster.nodes.iter().flat_map(|node| &node.shards).all(is_done));
     }
 }
@@ -98,9 +98,9 @@ fn whatever_becomes_of_the_node_that_is_asked_another_one_answers() {
         }
         cluster.settle();
         cluster.advance(LINK_LEASE.as_secs());
-        let heard = cluster.heard(1);
-        assert!(heard.iter().any(set(kept)), "seed {seed}");
-        let found = heard.iter().find_map(|completion| match completion {
+        let completed = cluster.completed(1);
+        assert!(completed.iter().any(set(kept)), "seed {seed}");
+        let found = completed.iter().find_map(|completion| match completion {
             Completion::Retained { req, messages, .. } if *req == found => Some(messages.len()),
             _ => None,
         });
@@ -114,20 +114,23 @@ fn with_nobody_to_ask_for_long_nothing_is_set_or_found() {
     let mut cluster = without(1, Roles::RETAIN, &[0, 1, 2]);
     let (found, kept) = (cluster.find(1), cluster.retain(1, 0, "a", "lost"));
     cluster.settle();
-    assert!(cluster.heard(1).is_empty(), "somebody may come");
+    assert!(cluster.completed(1).is_empty(), "somebody may come");
     cluster.advance(6);
-    let heard = cluster.heard(1);
+    let completed = cluster.completed(1);
     let is_refused = |of: &Completion| matches!(of, Completion::RetainSet { req, result: Err(PortError::Unavailable) } if *req == kept);
-    assert!(heard.iter().any(is_refused), "{heard:?}");
+    assert!(completed.iter().any(is_refused), "{completed:?}");
     let is_empty = |of: &Completion| matches!(of, Completion::Retained { req, messages, .. } if *req == found && messages.is_empty());
-    assert!(heard.iter().any(is_empty), "{heard:?}");
+    assert!(completed.iter().any(is_empty), "{completed:?}");
     let (found, kept) = (cluster.find(1), cluster.retain(1, 0, "a", "in time"));
     cluster.duties[2].roles = Roles::ALL;
     cluster.tell_nodes();
     cluster.settle();
-    let heard = cluster.heard(1);
-    assert!(heard.iter().any(set(kept)), "{heard:?}");
-    assert!(heard.iter().any(|of| matches!(of, Completion::Retained { req, .. } if *req == found)), "{heard:?}");
+    let completed = cluster.completed(1);
+    assert!(completed.iter().any(set(kept)), "{completed:?}");
+    assert!(
+        completed.iter().any(|of| matches!(of, Completion::Retained { req, .. } if *req == found)),
+        "{completed:?}"
+    );
 }
 
 #[test]
@@ -140,7 +143,7 @@ fn persistent_sessions_are_refused_while_no_node_may_have_them() {
             services.attach(now, req, conn, &client, tenant, terms);
         });
         cluster.settle();
-        cluster.heard(0).into_iter().find_map(|completion| match completion {
+        cluster.completed(0).into_iter().find_map(|completion| match completion {
             Completion::Attached { req: of, result } if of == req => Some(result.map(|_| ())),
             _ => None,
         })

@@ -11,7 +11,8 @@ fn connect(cluster: &mut Cluster, node: usize, at: u32, user: &str) -> Vec<u32> 
     cluster.settle();
     let (mut gone, mut is_registered) = (Vec::new(), false);
     for other in 0..cluster.nodes.len() {
-        let completions: Vec<_> = cluster.nodes[other].take_heard().into_iter().map(|(_, heard)| heard).collect();
+        let completions: Vec<_> =
+            cluster.nodes[other].take_completed().into_iter().map(|(_, completed)| completed).collect();
         gone.extend(kicked(&completions));
         is_registered |= other == node && completions.iter().any(registered(req));
     }
@@ -35,7 +36,8 @@ fn with_nodes_of_the_release_before_a_user_has_one_connection_among_all() {
         // Node 1 is of that release: it names no users, and is told none.
         for (node, other) in [(0, idx(1)), (1, idx(0))] {
             for services in &mut cluster.nodes[node].shards {
-                assert!(services.cluster.as_mut().is_some_and(|cluster| cluster.current.remove(&other)));
+                assert!(services.cx.links.is_current(other));
+                services.cx.links.set_current(other, false);
             }
         }
         assert!(connect(&mut cluster, first, 1, "ann").is_empty());

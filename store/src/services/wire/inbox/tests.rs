@@ -1,15 +1,16 @@
 //! What one node says arrives on another, every field of it; what nobody says is refused, and never panics.
 
 use super::*;
-use crate::services::message::{AskedAs, Step};
+use crate::services::inbox::{InboxRequest, Step};
 use crate::services::wire::Remote;
-use bifro_core::client::{ClientInfo, Peer, Transport, Version};
-use bifro_core::ids::{ConnRef, PublisherKey, Slot, TenantIdx};
+use bifro_core::client::{Client, ClientInfo, Peer, Transport, Version};
+use bifro_core::ids::{ConnRef, InboxSeq, PublisherKey, ReqId, Slot, TenantIdx};
 use bifro_core::limits::TOPIC_LEVELS_HARD_MAX;
 use bifro_core::message::{Message, MessageView, QoS};
 use bifro_core::plugin::{Action, Effect, Rule};
 use bifro_core::ports::{
-    AttachTerms, Attached, DetachState, FutureWill, InFlight, InboxMessage, Left, Origin, SubOptions,
+    AttachTerms, Attached, DetachState, FutureWill, Given, InFlight, InHand, InboxMessage, Left, Origin, PortError,
+    SubOptions,
 };
 use bifro_core::settings::{Quota, QuotaLimits, TenantSettings};
 use bifro_range::inbox::OwnerRef;
@@ -26,7 +27,7 @@ const RANGE: RangeIdx = RangeIdx(11);
 const REQ: ReqId = ReqId(u64::MAX - 1);
 /// The clocks of the two nodes.
 const SENT_AT: Instant = Instant::from_micros(7_000_000_000);
-const HEARD_AT: Instant = Instant::from_micros(2_000_000_000);
+const READ_AT: Instant = Instant::from_micros(2_000_000_000);
 
 const fn slot(index: u32) -> Slot {
     Slot { index, generation: u32::MAX - index }
@@ -131,68 +132,76 @@ fn detach_state(now: Instant) -> DetachState {
 }
 
 /// Requests that travel, by the clock of the sender or the receiver; `node` is whom the connection is one of.
-fn requests(node: NodeIdx, now: Instant) -> Vec<Inbox> {
-    let (req, range, client, owner) = (REQ, RANGE, client(), owner());
+fn requests(node: NodeIdx, now: Instant) -> Vec<InboxRequest> {
+    let (req, client, owner) = (REQ, client(), owner());
     let tenant = TenantIdx(6);
     let conn = ConnRef { node, shard: ShardId(2), slot: slot(1) };
     let (delay, expiry) = (Duration::from_secs(u64::from(u32::MAX)), Some(Duration::from_secs(1)));
     let will = Some(FutureWill { delay, expiry, message: message(b"will", now) });
-    let step = |step| Inbox::Step { req, range, step };
+    let step = |step| InboxRequest::Step { req, step };
     vec![
-        Inbox::Attach {
+        InboxRequest::Attach {
             req,
-            range,
             conn,
             tenant,
             client: client.clone(),
             terms: AttachTerms { clean_start: true, expiry_s: 100, will },
         },
-        Inbox::Attach { req, range, conn, tenant, client: client.clone(), terms: AttachTerms::default() },
-        Inbox::Discard { req, range, tenant, client: client.clone() },
-        Inbox::Detach { req, range, owner, client: client.clone(), state: Box::new(detach_state(now)) },
-        Inbox::Detach { req, range, owner, client, state: Box::default() },
-        Inbox::Subscribe { req, range, owner, filter: "$oshare/g/a/#".into(), options: options(Some(id(1))) },
-        Inbox::Unsubscribe { req, range, owner, filter: "a/#".into() },
+        InboxRequest::Attach { req, conn, tenant, client: client.clone(), terms: AttachTerms::default() },
+        InboxRequest::Discard { req, tenant, client: client.clone() },
+        InboxRequest::Detach { req, owner, client: client.clone(), state: Box::new(detach_state(now)) },
+        InboxRequest::Detach { req, owner, client, state: Box::default() },
+        InboxRequest::Subscribe { req, owner, filter: "$oshare/g/a/#".into(), options: options(Some(id(1))) },
+        InboxRequest::Unsubscribe { req, owner, filter: "a/#".into() },
         step(Step::Receive(origin(RANGE))),
         step(Step::Release(origin(RANGE))),
         step(Step::Forget(origin(RangeIdx(0)), true)),
         step(Step::Inquire(origin(RangeIdx(0)))),
         step(Step::Give(Origin { group: u64::MAX, ..origin(RANGE) }, 7)),
         step(Step::Hold(owner, InboxSeq(u64::MAX))),
-        Inbox::Settle { token: u32::MAX, range, origins: [origin(RangeIdx(0)), origin(RANGE)].into() },
-        Inbox::Commit { range, owner, done: vec![InboxSeq(0), InboxSeq(u64::MAX)] },
-        Inbox::Reattach { range, conn, owner, in_hand: in_hand() },
+        InboxRequest::ForgetOrigins { token: u32::MAX, origins: [origin(RangeIdx(0)), origin(RANGE)].into() },
+        InboxRequest::Commit { owner, done: vec![InboxSeq(0), InboxSeq(u64::MAX)] },
+        InboxRequest::Reattach { conn, owner, in_hand: in_hand() },
     ]
 }
 
 /// Answers and pushes, likewise.
-fn answers(node: NodeIdx, now: Instant) -> Vec<Inbox> {
+fn answers(node: NodeIdx, now: Instant) -> Vec<InboxAnswer> {
     let (req, refusals) = (REQ, [PortError::QuotaExceeded, PortError::NotOwner, PortError::Unavailable]);
     let conn = ConnRef { node, shard: SHARD, slot: slot(1) };
     let mut answers = vec![
-        Inbox::Attached { req, result: Ok(Box::new(attached(now))) },
-        Inbox::Attached { req, result: Ok(Box::default()) },
-        Inbox::Detached { req },
-        Inbox::Subscribed { req, result: Ok(true) },
-        Inbox::Unsubscribed { req, existed: true },
-        Inbox::Done { req, result: Ok(()) },
-        Inbox::Found { req, groups: vec![1, u64::MAX], given: vec![Given { group: 2, nonce: u64::MAX }] },
-        Inbox::Settled { token: 1, range: RANGE },
-        Inbox::Lost { conn },
-        Inbox::Push { conn, messages: vec![queued(Some(u64::MAX), now), queued(None, now)] },
+        InboxAnswer::Attached { req, result: Ok(Box::new(attached(now))) },
+        InboxAnswer::Attached { req, result: Ok(Box::default()) },
+        InboxAnswer::Detached { req },
+        InboxAnswer::Subscribed { req, result: Ok(true) },
+        InboxAnswer::Unsubscribed { req, existed: true },
+        InboxAnswer::Done { req, result: Ok(()) },
+        InboxAnswer::Found { req, groups: vec![1, u64::MAX], given: vec![Given { group: 2, nonce: u64::MAX }] },
+        InboxAnswer::OriginsForgotten { token: 1, range: RANGE },
+        InboxAnswer::Lost { conn },
+        InboxAnswer::Push { conn, messages: vec![queued(Some(u64::MAX), now), queued(None, now)] },
     ];
-    answers.extend(refusals.map(|refusal| Inbox::Attached { req, result: Err(refusal) }));
-    answers.extend(refusals.map(|refusal| Inbox::Subscribed { req, result: Err(refusal) }));
+    answers.extend(refusals.map(|refusal| InboxAnswer::Attached { req, result: Err(refusal) }));
+    answers.extend(refusals.map(|refusal| InboxAnswer::Subscribed { req, result: Err(refusal) }));
     answers
+}
+
+const fn caller(node: NodeIdx) -> Caller {
+    Caller { node, shard: SHARD, announcement: ANNOUNCEMENT }
+}
+
+const fn to_leader(request: InboxRequest) -> LeaderRequest {
+    LeaderRequest { caller: caller(NODE), range: RANGE, term: TERM, request }
+}
+
+fn write(request: InboxRequest) -> RemoteInbox {
+    RemoteInbox::request(&to_leader(request), SENT_AT)
 }
 
 /// As the sender writes them.
 pub(in crate::services::wire) fn all() -> Vec<RemoteInbox> {
-    let mut all = requests(NodeIdx::HERE, SENT_AT);
-    all.extend(answers(NODE, SENT_AT));
-    all.iter()
-        .map(|message| RemoteInbox::of(message, SHARD, TERM, ANNOUNCEMENT, SENT_AT).expect("it travels"))
-        .collect()
+    let answers = answers(NODE, SENT_AT).into_iter().map(|answer| answer.to_wire(caller(NODE), SENT_AT));
+    requests(NodeIdx::HERE, SENT_AT).into_iter().map(write).chain(answers).collect()
 }
 
 fn carry(message: &RemoteInbox) -> Option<RemoteInbox> {
@@ -203,69 +212,53 @@ fn carry(message: &RemoteInbox) -> Option<RemoteInbox> {
 }
 
 /// As the receiver reads it under the name of tenant `t`.
-fn read(message: RemoteInbox) -> Option<(ShardId, u64, u32, Inbox)> {
-    message.into_message(NODE, Some(&tenant("t")), HEARD_AT)
+fn read(message: RemoteInbox) -> Option<Received> {
+    message.read(NODE, Some(&tenant("t")), READ_AT)
 }
 
 #[test]
 fn everything_that_is_said_arrives_with_all_that_belongs_to_it() {
-    let mut expected = requests(NODE, HEARD_AT);
-    expected.extend(answers(NodeIdx::HERE, HEARD_AT));
+    let requests = requests(NODE, READ_AT).into_iter().map(to_leader).map(Received::Request);
+    let answers = answers(NodeIdx::HERE, READ_AT).into_iter();
+    let expected: Vec<_> =
+        requests.chain(answers.map(|answer| Received::Answer(caller(NodeIdx::HERE), answer))).collect();
     let all = all();
     assert_eq!(all.len(), expected.len());
     for (message, expected) in all.iter().zip(expected) {
         let carried = carry(message).expect("just written");
         assert_eq!(carried, *message);
-        let (shard, term, announcement, heard) = read(carried).expect("a node says so");
-        assert_eq!((shard, term, announcement), (SHARD, if heard.range().is_some() { TERM } else { 0 }, ANNOUNCEMENT));
-        assert_eq!(format!("{heard:?}"), format!("{expected:?}"));
-        assert_eq!(heard.range(), expected.range());
+        let received = read(carried).expect("a node says so");
+        assert_eq!(format!("{received:?}"), format!("{expected:?}"));
     }
-}
-
-#[test]
-fn what_is_for_this_node_alone_never_travels() {
-    let of_another = || Box::new(Inbox::Done { req: REQ, result: Err(PortError::NotOwner) });
-    let insert = Inbox::Insert {
-        req: REQ,
-        range: RANGE,
-        tenant: TenantIdx(6),
-        places: [(slot(1), 2)].into(),
-        message: message(b"", SENT_AT),
-        origin: None,
-        worst: None,
-    };
-    let here = [
-        insert,
-        Inbox::Inserted { req: REQ, result: Ok(()) },
-        Inbox::Answer { node: NODE, shard: SHARD, announcement: ANNOUNCEMENT, answer: of_another() },
-    ];
-    assert!(here.iter().all(|message| RemoteInbox::of(message, SHARD, TERM, ANNOUNCEMENT, SENT_AT).is_none()));
 }
 
 /// Nodes of the release before hear of a session all the same.
 #[test]
 fn a_session_apart_is_told_to_nodes_of_this_release_only_as_such() {
     let attached = Attached { is_apart: true, ..attached(SENT_AT) };
-    let answer = Inbox::Attached { req: REQ, result: Ok(Box::new(attached)) };
-    let message = RemoteInbox::of(&answer, SHARD, TERM, ANNOUNCEMENT, SENT_AT).expect("it travels");
+    let answer = InboxAnswer::Attached { req: REQ, result: Ok(Box::new(attached)) };
+    let message = answer.to_wire(caller(NODE), SENT_AT);
     let is_apart = |message: &RemoteInbox| match read(carry(message).expect("it can be read")) {
-        Some((_, _, _, Inbox::Attached { result: Ok(attached), .. })) => attached.is_apart,
+        Some(Received::Answer(_, InboxAnswer::Attached { result: Ok(attached), .. })) => attached.is_apart,
         other => panic!("{other:?}"),
     };
     assert!(is_apart(&message));
-    assert!(!is_apart(&message.for_older()));
+    assert!(!is_apart(&message.for_previous_release()));
 }
 
 #[test]
 fn a_request_is_known_by_the_number_it_is_answered_by() {
-    for request in requests(NODE, HEARD_AT) {
-        let asked = match request {
-            Inbox::Settle { token, .. } => Some(AskedAs::Token(token)),
-            Inbox::Commit { .. } | Inbox::Reattach { .. } => None,
-            _ => Some(AskedAs::Req(REQ)),
-        };
-        assert_eq!(request.asked_as(), asked, "{request:?}");
+    let answered: Vec<_> = answers(NODE, READ_AT).iter().filter_map(InboxAnswer::key).collect();
+    for request in requests(NODE, READ_AT) {
+        match request {
+            InboxRequest::Commit { .. } | InboxRequest::Reattach { .. } => assert_eq!(request.key(RANGE), None),
+            InboxRequest::ForgetOrigins { token, .. } => {
+                let answer = InboxAnswer::OriginsForgotten { token, range: RANGE };
+                assert_eq!(request.key(RANGE), answer.key());
+                assert_ne!(request.key(RangeIdx(0)), answer.key());
+            }
+            _ => assert!(request.key(RANGE).is_some_and(|key| answered.contains(&key)), "{request:?}"),
+        }
     }
 }
 
@@ -274,11 +267,11 @@ fn a_client_is_of_the_tenant_under_whose_name_it_comes() {
     for message in all() {
         let RemoteInbox::Request { request, .. } = &message else { continue };
         let (needs_tenant, has_client) = match request {
-            Request::Attach { .. } | Request::Discard { .. } => (true, true),
-            Request::Detach { .. } => (false, true),
+            WireRequest::Attach { .. } | WireRequest::Discard { .. } => (true, true),
+            WireRequest::Detach { .. } => (false, true),
             _ => (false, false),
         };
-        let under = |tenant: Option<&TenantCtx>| message.clone().into_message(NODE, tenant, HEARD_AT).is_some();
+        let under = |tenant: Option<&TenantCtx>| message.clone().read(NODE, tenant, READ_AT).is_some();
         assert_eq!(under(None), !needs_tenant, "{request:?}");
         assert_eq!(under(Some(&tenant("other"))), !has_client, "{request:?}");
         assert!(under(Some(&tenant("t"))));
@@ -289,9 +282,7 @@ fn a_client_is_of_the_tenant_under_whose_name_it_comes() {
 fn a_step_of_an_inbox_in_another_range_is_refused() {
     let of = origin(RangeIdx(0));
     for step in [Step::Receive(of), Step::Release(of), Step::Give(of, 1)] {
-        let message =
-            RemoteInbox::of(&Inbox::Step { req: REQ, range: RANGE, step }, SHARD, TERM, ANNOUNCEMENT, SENT_AT);
-        assert!(read(message.expect("it travels")).is_none());
+        assert!(read(write(InboxRequest::Step { req: REQ, step })).is_none());
     }
 }
 
@@ -299,8 +290,8 @@ fn a_step_of_an_inbox_in_another_range_is_refused() {
 fn what_no_client_can_have_subscribed_is_refused() {
     let subscribe = |filter: &str, subscription_id| {
         let (filter, options) = (filter.into(), options(subscription_id));
-        let message = Inbox::Subscribe { req: REQ, range: RANGE, owner: owner(), filter, options };
-        read(RemoteInbox::of(&message, SHARD, TERM, ANNOUNCEMENT, SENT_AT).expect("it travels"))
+        let message = InboxRequest::Subscribe { req: REQ, owner: owner(), filter, options };
+        read(write(message))
     };
     assert!(subscribe("a", Some(id(268_435_455))).is_some());
     assert!(subscribe("a", Some(id(268_435_456))).is_none());
@@ -310,8 +301,8 @@ fn what_no_client_can_have_subscribed_is_refused() {
     }
 }
 
-/// An archive is read from its end, so the beginning of a long one may by chance be another message. Frames say how long they are; what
-/// matters is that no part is taken for the whole, and that none panics.
+/// An archive is read from its end, so a prefix of a long one may happen to be another message. Frames carry their
+/// length. What matters is that no prefix is taken for the whole, and that none panics.
 #[test]
 fn what_is_cut_short_is_never_taken_for_the_whole() {
     for message in all() {
@@ -331,9 +322,9 @@ fn a_record_that_is_cut_short_or_goes_on_is_refused_wherever_it_is() {
         let spoil = |bytes: &mut Vec<u8>| if cut { bytes.truncate(bytes.len() - 1) } else { bytes.push(0) };
         for mut message in all() {
             match &mut message {
-                RemoteInbox::Request { request: Request::Attach { client, .. }, .. }
-                | RemoteInbox::Request { request: Request::Discard { client, .. }, .. }
-                | RemoteInbox::Request { request: Request::Detach { client, .. }, .. } => spoil(client),
+                RemoteInbox::Request { request: WireRequest::Attach { client, .. }, .. }
+                | RemoteInbox::Request { request: WireRequest::Discard { client, .. }, .. }
+                | RemoteInbox::Request { request: WireRequest::Detach { client, .. }, .. } => spoil(client),
                 RemoteInbox::Push { messages, .. } => spoil(&mut messages[1].message),
                 _ => continue,
             }
@@ -352,10 +343,13 @@ proptest! {
         bytes[at] ^= flip;
         if let Some(Remote::Inbox(message)) = Remote::decode(&bytes) {
             // What is read at all is something that can be said, and is written alike.
-            if let Some((shard, _, _, heard)) = read(message) {
-                let again = RemoteInbox::of(&heard, shard, TERM, ANNOUNCEMENT, HEARD_AT).expect("it travels");
-                let (.., once_more) = read(carry(&again).expect("just written")).expect("as before");
-                prop_assert_eq!(format!("{once_more:?}"), format!("{heard:?}"));
+            if let Some(received) = read(message) {
+                let again = match &received {
+                    Received::Request(request) => RemoteInbox::request(request, READ_AT),
+                    Received::Answer(caller, answer) => answer.to_wire(*caller, READ_AT),
+                };
+                let once_more = read(carry(&again).expect("just written")).expect("as before");
+                prop_assert_eq!(format!("{once_more:?}"), format!("{received:?}"));
             }
         }
     }

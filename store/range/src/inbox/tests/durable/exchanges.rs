@@ -95,9 +95,7 @@ fn whoever_takes_a_session_over_or_comes_back_to_it_has_forgotten_everywhere_wha
     let terms = AttachTerms { expiry_s: 100, ..AttachTerms::default() };
     kept.table.attach(kept.now, TO, conn(2), &client("c1"), &kept.tenant.clone(), terms, &mut effects);
     let owner = effects.iter().find_map(|effect| match effect {
-        InboxEffect::SettleAndAttach { attached, .. } => {
-            Some(OwnerRef { inbox: attached.inbox?.1, epoch: attached.epoch })
-        }
+        InboxEffect::Resume { attached, .. } => Some(OwnerRef { inbox: attached.inbox?.1, epoch: attached.epoch }),
         _ => None,
     });
     let before = kept.owners.insert("c1".into(), owner.expect("it is settled first")).expect("it was attached");

@@ -1,0 +1,190 @@
+//! The surroundings of a service on its shard. Nothing here knows the state of any service.
+
+use super::Message;
+use super::links::Links;
+use super::mutation::Mutation;
+use super::wire::Remote;
+use crate::host::Host;
+use crate::wal::Space;
+use bifro_core::ids::{ConnRef, NodeIdx, RangeIdx, ShardId, Slot, TenantIdx, keyed_hash};
+use bifro_core::metrics::ShardMetrics;
+use bifro_core::ports::{Completion, Out, RemoteSend, Via};
+use bifro_core::tenant::TenantCtx;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// What every service is called with.
+pub(crate) struct Context {
+    pub(crate) layout: Layout,
+    pub(crate) tenants: Tenants,
+    pub(crate) links: Links,
+    pub(crate) out: Outbox,
+    /// The storage; none if nothing is stored.
+    pub(crate) host: Option<Host>,
+    pub(crate) metrics: Arc<ShardMetrics>,
+    pub(crate) mutation: Option<Mutation>,
+}
+
+impl Context {
+    pub(crate) fn new(layout: Layout, metrics: Arc<ShardMetrics>) -> Self {
+        let out = Outbox { layout, out: Out::default(), local: VecDeque::new() };
+        Self {
+            layout,
+            tenants: Tenants::default(),
+            links: Links::new(layout.shards),
+            out,
+            host: None,
+            metrics,
+            mutation: None,
+        }
+    }
+
+    /// Whether the disk is so full that new messages must be refused. Whatever frees space goes on.
+    pub(crate) fn is_short_of_space(&self) -> bool {
+        self.host.as_ref().is_some_and(|host| host.space() == Space::Short)
+    }
+
+    #[inline]
+    pub(crate) fn is_planted(&self, mutation: Mutation) -> bool {
+        cfg!(feature = "mutations") && self.mutation == Some(mutation)
+    }
+}
+
+/// Which shard has which range and which routes. All shards of a node compute the same answers.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Layout {
+    /// This shard.
+    pub(crate) shard: ShardId,
+    pub(crate) shards: u16,
+    /// Ranges of each kind. Fixed when the data directory is made, so that data stays in its range when the number of
+    /// cores changes. Without storage there is one for each shard.
+    pub(crate) ranges: u16,
+    /// The secret key of all hashes.
+    pub(crate) seed: u64,
+}
+
+impl Layout {
+    /// The shard that has the routes whose filters begin with `level`.
+    pub(crate) fn partition_of(&self, tenant: TenantIdx, level: &str) -> ShardId {
+        if self.shards == 1 {
+            return self.shard;
+        }
+        let hash = keyed_hash(self.seed, &[&tenant.0.to_le_bytes(), level.as_bytes()]);
+        ShardId((hash % u64::from(self.shards)) as u16)
+    }
+
+    /// The range of a client id or topic. It hashes the tenant's name, because its index differs in the next process.
+    pub(crate) fn range_of(&self, tenant: &TenantCtx, name: &str) -> RangeIdx {
+        if self.ranges == 1 {
+            return RangeIdx(0);
+        }
+        let hash = keyed_hash(self.seed, &[tenant.name.as_bytes(), name.as_bytes()]);
+        RangeIdx((hash % u64::from(self.ranges)) as u16)
+    }
+
+    /// The shard that has a range.
+    pub(crate) const fn home(&self, range: RangeIdx) -> ShardId {
+        ShardId(range.0 % self.shards)
+    }
+
+    /// The position of a range among [`Self::local_ranges`].
+    pub(crate) fn local(&self, range: RangeIdx) -> usize {
+        assert_eq!(self.home(range), self.shard, "requests go to where the range is");
+        usize::from(range.0 / self.shards)
+    }
+
+    /// The ranges of this shard, ascending.
+    pub(crate) fn local_ranges(&self) -> impl Iterator<Item = RangeIdx> + Clone + use<> {
+        (self.shard.0..self.ranges).step_by(self.shards.into()).map(RangeIdx)
+    }
+
+    /// A connection of this shard.
+    pub(crate) const fn conn(&self, slot: Slot) -> ConnRef {
+        ConnRef { node: NodeIdx::HERE, shard: self.shard, slot }
+    }
+}
+
+/// Tenants by index.
+#[derive(Debug, Default)]
+pub(crate) struct Tenants(Vec<Option<Arc<TenantCtx>>>);
+
+impl Tenants {
+    pub(crate) fn get(&self, tenant: TenantIdx) -> Option<&Arc<TenantCtx>> {
+        self.0.get(tenant.0 as usize)?.as_ref()
+    }
+
+    pub(crate) fn set(&mut self, tenant: Arc<TenantCtx>) {
+        let index = tenant.idx.0 as usize;
+        if self.0.len() <= index {
+            self.0.resize(index + 1, None);
+        }
+        self.0[index] = Some(tenant);
+    }
+}
+
+/// The effects of the services, in order: messages for shards and nodes, and completions for the driver.
+pub(crate) struct Outbox {
+    layout: Layout,
+    out: Out<Message>,
+    /// Messages for this shard itself. Empty between two calls of the driver.
+    local: VecDeque<Message>,
+}
+
+impl Outbox {
+    pub(crate) fn send(&mut self, to: ShardId, message: impl Into<Message>) {
+        if to == self.layout.shard {
+            self.local.push_back(message.into());
+        } else {
+            self.out.sends.push((to, message.into()));
+        }
+    }
+
+    /// Sends to the shard of this node that has the range.
+    pub(crate) fn send_to_range(&mut self, range: RangeIdx, message: impl Into<Message>) {
+        self.send(self.layout.home(range), message);
+    }
+
+    /// Sends to all shards of this node, including this one.
+    pub(crate) fn broadcast(&mut self, message: impl Into<Message> + Clone) {
+        for to in (0..self.layout.shards).map(ShardId) {
+            self.send(to, message.clone());
+        }
+    }
+
+    pub(crate) fn send_remote(&mut self, via: Via, tenant: Option<TenantIdx>, message: &Remote) {
+        self.out.remote.push(RemoteSend { via, tenant, bytes: message.encode() });
+    }
+
+    /// Sends one message to several nodes. It is encoded once.
+    pub(crate) fn send_to_nodes(&mut self, nodes: &[NodeIdx], tenant: TenantIdx, message: &Remote) {
+        if nodes.is_empty() {
+            return;
+        }
+        let (bytes, tenant) = (message.encode(), Some(tenant));
+        let send = |&node| RemoteSend { via: Via::To(node), tenant, bytes: bytes.clone() };
+        self.out.remote.extend(nodes.iter().map(send));
+    }
+
+    pub(crate) fn complete(&mut self, completion: Completion) {
+        self.out.completions.push(completion);
+    }
+
+    /// The next message that this shard has sent to itself.
+    #[inline]
+    pub(crate) fn pop_local(&mut self) -> Option<Message> {
+        self.local.pop_front()
+    }
+
+    /// Whether there is nothing for the driver.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.out.is_empty()
+    }
+
+    #[inline]
+    pub(crate) fn drain(&mut self, out: &mut Out<Message>) {
+        debug_assert!(self.local.is_empty(), "every call handles its local messages");
+        out.sends.append(&mut self.out.sends);
+        out.remote.append(&mut self.out.remote);
+        out.completions.append(&mut self.out.completions);
+    }
+}

@@ -1,0 +1,131 @@
+//! Registers the connections of this shard at the nodes that are responsible for their client ids.
+//!
+//! Responsibility moves when nodes come and go. Then each shard registers its connections again at the new node. Two
+//! connections with one id can exist if nodes disagreed or were cut off. They meet at that node, and one is kicked.
+
+use super::{DictMessage, DictService, send_to_table};
+use crate::services::context::Context;
+use crate::services::sort_for_replay;
+use crate::services::wire::Remote;
+use bifro_core::client::Client;
+use bifro_core::ids::{ConnRef, NodeIdx, ReqId, Slot, TenantIdx};
+use bifro_core::ports::Via;
+
+/// A connection of this shard that owns its client id, or wants to.
+#[derive(Debug)]
+pub(super) struct Registration {
+    client: Client,
+    tenant: TenantIdx,
+    /// Where it is registered.
+    node: NodeIdx,
+    /// Another connection takes the client id. This one is closing and never registers again.
+    is_kicked: bool,
+    /// The request, until it is answered.
+    req: Option<ReqId>,
+}
+
+impl Registration {
+    /// Does nothing while the link is down. The sync of the next link sends it.
+    fn send(&self, cx: &mut Context, slot: Slot) {
+        if self.is_kicked {
+            return;
+        }
+        let Self { tenant, node, req, .. } = *self;
+        let conn = cx.layout.conn(slot);
+        if node == NodeIdx::HERE {
+            send_to_table(cx, tenant, self.client.clone(), |client| DictMessage::Register {
+                req,
+                conn,
+                tenant,
+                client,
+            });
+        } else if cx.links.is_up(node) {
+            let client_id = id_for(cx, node, &self.client);
+            let message = Remote::Register { req: req.map(|req| req.0), conn: conn.into(), client_id };
+            cx.out.send_remote(Via::To(node), Some(tenant), &message);
+        }
+    }
+
+    #[cfg(any(test, feature = "simulation"))]
+    pub(super) fn validate(&self, cx: &Context) {
+        assert_eq!(self.node, responsible(cx, &self.client), "a client id is registered at the responsible node");
+    }
+}
+
+impl DictService {
+    pub(crate) fn register(&mut self, cx: &mut Context, req: ReqId, conn: ConnRef, client: &Client, tenant: TenantIdx) {
+        let (client, req) = (client.clone(), Some(req));
+        if !cx.links.is_clustered() {
+            return send_to_table(cx, tenant, client, |client| DictMessage::Register { req, conn, tenant, client });
+        }
+        let registration = Registration { node: responsible(cx, &client), client, tenant, is_kicked: false, req };
+        registration.send(cx, conn.slot);
+        self.registrations.insert(conn.slot, registration);
+    }
+
+    pub(crate) fn unregister(&mut self, cx: &mut Context, conn: ConnRef, client: &Client, tenant: TenantIdx) {
+        let node = self.registrations.remove(&conn.slot).map_or(NodeIdx::HERE, |registration| registration.node);
+        unregister_at(cx, node, conn, client, tenant);
+    }
+
+    /// The connection owns its client id. If the registration moves later, it arrives as an owner, not as a newcomer.
+    pub(super) fn note_registered(&mut self, conn: Slot, req: ReqId) {
+        if let Some(registration) = self.registrations.get_mut(&conn) {
+            registration.req.take_if(|open| *open == req);
+        }
+    }
+
+    pub(super) fn note_kicked(&mut self, conn: Slot) {
+        if let Some(registration) = self.registrations.get_mut(&conn) {
+            registration.is_kicked = true;
+        }
+    }
+
+    /// The connections of this shard that a node is responsible for.
+    pub(crate) fn registered_at(&self, node: NodeIdx) -> Vec<Slot> {
+        self.conns_where(|registration| registration.node == node)
+    }
+
+    /// Sends a registration again, if the node is still responsible for it.
+    pub(crate) fn resend(&self, cx: &mut Context, node: NodeIdx, conn: Slot) {
+        if let Some(registration) = self.registrations.get(&conn).filter(|registration| registration.node == node) {
+            registration.send(cx, conn);
+        }
+    }
+
+    /// Nodes have come or gone: moves registrations to the nodes that are responsible now.
+    pub(crate) fn nodes_changed(&mut self, cx: &mut Context) {
+        for slot in self.conns_where(|registration| registration.node != responsible(cx, &registration.client)) {
+            let registration = self.registrations.get_mut(&slot).expect("it was just listed");
+            unregister_at(cx, registration.node, cx.layout.conn(slot), &registration.client, registration.tenant);
+            registration.node = responsible(cx, &registration.client);
+            registration.send(cx, slot);
+        }
+    }
+
+    fn conns_where(&self, is_wanted: impl Fn(&Registration) -> bool) -> Vec<Slot> {
+        let wanted = self.registrations.iter().filter(|(_, registration)| is_wanted(registration));
+        let mut conns: Vec<_> = wanted.map(|(&slot, _)| slot).collect();
+        sort_for_replay(&mut conns, |slot| *slot);
+        conns
+    }
+}
+
+fn unregister_at(cx: &mut Context, node: NodeIdx, conn: ConnRef, client: &Client, tenant: TenantIdx) {
+    if node == NodeIdx::HERE {
+        send_to_table(cx, tenant, client.clone(), |client| DictMessage::Unregister { conn, tenant, client });
+    } else if cx.links.is_up(node) {
+        let message = Remote::Unregister { conn: conn.into(), client_id: id_for(cx, node, client) };
+        cx.out.send_remote(Via::To(node), Some(tenant), &message);
+    }
+}
+
+fn responsible(cx: &Context, client: &Client) -> NodeIdx {
+    cx.links.nodes().responsible(&[client.tenant.as_bytes(), client.client_id.as_bytes()])
+}
+
+/// The client id as a node gets it. Users with the same client id have one connection each, so the id includes the
+/// user. Nodes of the previous release do not understand that.
+fn id_for(cx: &Context, node: NodeIdx, client: &Client) -> String {
+    if cx.links.is_current(node) { client.id_of_user() } else { client.client_id.to_string() }
+}

@@ -1,0 +1,163 @@
+//! Adds and removes routes. An addition completes when all its partitions and all other nodes have confirmed it.
+
+use super::{DistMessage, DistService, Route, RouteKey};
+use crate::services::context::Context;
+use crate::services::links::{NodeList, Peer};
+use crate::services::mutation::Mutation;
+use crate::services::token_of;
+use crate::services::wire::Remote;
+use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, Slot};
+use bifro_core::ports::{PortError, Via};
+
+/// Who waits for a route to be added.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Requester {
+    Driver(ReqId),
+    /// An inbox of this shard.
+    Inbox {
+        range: RangeIdx,
+        inbox: Slot,
+        subscription: u32,
+    },
+    /// A shard of another node, over its link of this generation.
+    Peer {
+        peer: Peer,
+        generation: u32,
+        token: Option<u32>,
+    },
+}
+
+/// A completed addition, which the caller must pass on to the requester.
+#[derive(Debug)]
+pub(crate) struct Added {
+    pub(crate) requester: Requester,
+    pub(crate) result: Result<(), PortError>,
+}
+
+/// A route that is being added.
+#[derive(Debug)]
+pub(super) struct Addition {
+    requester: Requester,
+    route: Route,
+    awaited_partitions: usize,
+    awaited_nodes: NodeList,
+    /// The first refusal, if any.
+    result: Result<(), PortError>,
+}
+
+impl Addition {
+    fn is_complete(&self) -> bool {
+        self.awaited_partitions == 0 && self.awaited_nodes.is_empty()
+    }
+}
+
+impl DistService {
+    /// Adds a route to the partitions here. A route of this node is also sent to the other nodes.
+    pub(crate) fn add_route(&mut self, cx: &mut Context, requester: Requester, route: Route) {
+        let token = token_of(self.additions.vacant_key());
+        let mut awaited_nodes = NodeList::new();
+        if cx.links.is_clustered() && !matches!(requester, Requester::Peer { .. }) {
+            self.exports.add(cx, token, &route);
+            if !cx.is_planted(Mutation::SubscribeAlone) {
+                awaited_nodes = self.lease_holders(cx);
+            }
+        }
+        let partitions = route.partitions(&cx.layout);
+        let awaited_partitions = partitions.len();
+        for partition in partitions {
+            cx.out.send(partition, DistMessage::AddRoute { token, route: route.clone() });
+        }
+        self.additions.insert(Addition { requester, route, awaited_partitions, awaited_nodes, result: Ok(()) });
+    }
+
+    /// Adds a route that a peer has sent.
+    pub(crate) fn import_route(&mut self, cx: &mut Context, peer: Peer, token: Option<u32>, key: RouteKey, nth: u32) {
+        let generation = cx.links.generation(peer);
+        if let Some(route) = self.imports.add(peer, generation, key, nth) {
+            self.add_route(cx, Requester::Peer { peer, generation, token }, route);
+        }
+    }
+
+    /// Removes a route of this node, here and on the other nodes.
+    pub(crate) fn remove_route(&mut self, cx: &mut Context, route: &Route) {
+        route.remove_here(cx);
+        self.withdraw_route(cx, route);
+    }
+
+    /// Removes a route of this node on the other nodes only.
+    pub(crate) fn withdraw_route(&mut self, cx: &mut Context, route: &Route) {
+        self.exports.remove(cx, route);
+    }
+
+    pub(crate) fn is_adding(&self) -> bool {
+        !self.additions.is_empty()
+    }
+
+    /// Nodes that may assume that they have all routes of this shard.
+    fn lease_holders(&self, cx: &Context) -> NodeList {
+        cx.links.not_lapsed().into_iter().chain(self.grants.dead_holders()).collect()
+    }
+
+    /// The tokens of the additions that wait for one of these nodes.
+    pub(crate) fn waiting_for(&self, nodes: &[NodeIdx]) -> Vec<u32> {
+        let waits = |addition: &Addition| addition.awaited_nodes.iter().any(|node| nodes.contains(node));
+        self.additions.iter().filter(|(_, addition)| waits(addition)).map(|(key, _)| token_of(key)).collect()
+    }
+
+    /// Repeats over a new link what a node has not confirmed. Returns the tokens of routes that were removed
+    /// meanwhile: they need no confirmation.
+    pub(crate) fn resend_additions(&self, cx: &mut Context, node: NodeIdx) -> Vec<u32> {
+        let mut removed = Vec::new();
+        for token in self.waiting_for(&[node]) {
+            let route = &self.additions[token as usize].route;
+            if self.exports.contains(&route.key()) {
+                let message = Remote::Add { token: Some(token), route: route.filter.as_ref().into(), nth: 0 };
+                cx.out.send_remote(Via::To(node), Some(route.tenant), &message);
+            } else {
+                removed.push(token);
+            }
+        }
+        removed
+    }
+
+    /// These nodes have confirmed an addition, or need not confirm it.
+    #[must_use]
+    pub(crate) fn stop_waiting(&mut self, cx: &mut Context, token: u32, nodes: &[NodeIdx]) -> Option<Added> {
+        self.additions.get_mut(token as usize)?.awaited_nodes.retain(|node| !nodes.contains(node));
+        self.try_complete(cx, token)
+    }
+
+    pub(super) fn partition_answered(
+        &mut self,
+        cx: &mut Context,
+        token: u32,
+        result: Result<(), PortError>,
+    ) -> Option<Added> {
+        let addition = self.additions.get_mut(token as usize)?;
+        addition.awaited_partitions -= 1;
+        addition.result = addition.result.and(result);
+        self.try_complete(cx, token)
+    }
+
+    fn try_complete(&mut self, cx: &mut Context, token: u32) -> Option<Added> {
+        if !self.additions[token as usize].is_complete() {
+            return None;
+        }
+        let Addition { requester, route, result, .. } = self.additions.remove(token as usize);
+        if result.is_err() {
+            // Others may have accepted it. The removal follows the addition on the same channels.
+            self.remove_route(cx, &route);
+        }
+        Some(Added { requester, result })
+    }
+
+    #[cfg(any(test, feature = "simulation"))]
+    pub(super) fn validate_additions(&self, cx: &Context) {
+        for (_, addition) in &self.additions {
+            assert!(!addition.is_complete(), "{addition:?} waits for nothing");
+            let holders = self.lease_holders(cx);
+            let may_answer = |node| holders.contains(node);
+            assert!(addition.awaited_nodes.iter().all(may_answer), "{addition:?} waits for a node without a lease");
+        }
+    }
+}

@@ -1,0 +1,263 @@
+//! Dist: who listens to which topics.
+//!
+//! Each shard has one partition of the node's routes, and a cache of matches for its own publishers.
+//! [`bifro_range::dist`] explains why a cache never answers with what was true before a SUBACK.
+//!
+//! # Why a publish after SUBACK matches on every node
+//! Each shard [`exports`] its routes to every live node, those of persistent sessions included. The other node
+//! [`imports`] a route like one of its own clients, and confirms it when none of its caches contradicts it. Only then
+//! is SUBACK sent ([`additions`]).
+//!
+//! A link that ends may have lost routes. So a node is *unsynced* until each of its shards has sent all routes over
+//! its current link, and any message may concern it. A subscriber does not wait for a node whose link has lapsed,
+//! because that node counts this one as unsynced. It waits for a dead node until its [lease](super::leases) is over.
+
+mod additions;
+mod exports;
+mod imports;
+mod message;
+
+pub(crate) use additions::{Added, Requester};
+pub(crate) use message::DistMessage;
+
+use super::context::{Context, Layout};
+use super::leases::Grants;
+use additions::Addition;
+use bifro_core::ids::{ReqId, ShardId, TenantIdx};
+use bifro_core::limits::{MATCH_CACHE_BUDGET_PARTS, MATCH_CACHE_BYTES_MAX};
+use bifro_core::metrics::ShardMetrics;
+use bifro_core::ports::{Completion, GroupName, Matches, Receiver};
+use bifro_range::dist::{DistEffect, MatchCache, RouteFilter, RoutePartition, first_level, spans_partitions};
+use bifro_range::{TenantKey, TenantKeyRef};
+use exports::Exports;
+use imports::Imports;
+use slab::Slab;
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// Memory of a route in its partition and at its receiver, without the filter.
+const ROUTE_BYTES: usize = 300;
+/// Copies of the filter that a route keeps in memory.
+const FILTER_COPIES: usize = 4;
+
+/// A tenant's filter, with its group if it has one.
+pub(crate) type RouteKey = (TenantIdx, Arc<RouteFilter>);
+
+/// A total order of route keys.
+fn sort_key((tenant, filter): &RouteKey) -> impl Ord + use<> {
+    (tenant.0, filter.filter.clone(), filter.group.as_ref().map(|group| (group.name.clone(), group.ordered)))
+}
+
+/// One receiver of one filter.
+#[derive(Clone, Debug)]
+pub struct Route {
+    pub(crate) tenant: TenantIdx,
+    pub(crate) filter: Arc<RouteFilter>,
+    pub(crate) receiver: Receiver,
+}
+
+impl Route {
+    /// Removes the route from the partitions of this node. Other nodes keep it.
+    pub(crate) fn remove_here(&self, cx: &mut Context) {
+        for partition in self.partitions(&cx.layout) {
+            cx.out.send(partition, DistMessage::RemoveRoute(self.clone()));
+        }
+    }
+
+    /// Tells the partitions whether the client of this group member is disconnected.
+    pub(crate) fn mark(&self, cx: &mut Context, is_away: bool) {
+        for partition in self.partitions(&cx.layout) {
+            cx.out.send(partition, DistMessage::Mark { route: self.clone(), is_away });
+        }
+    }
+
+    /// The shards whose partitions need the route.
+    fn partitions(&self, layout: &Layout) -> impl ExactSizeIterator<Item = ShardId> + use<> {
+        let filter = &self.filter.filter;
+        if spans_partitions(filter) {
+            return (0..layout.shards).map(ShardId);
+        }
+        let ShardId(shard) = layout.partition_of(self.tenant, first_level(filter));
+        (shard..shard + 1).map(ShardId)
+    }
+
+    fn key(&self) -> RouteKey {
+        (self.tenant, self.filter.clone())
+    }
+
+    fn bytes(&self) -> u64 {
+        (ROUTE_BYTES + FILTER_COPIES * self.filter.filter.len()) as u64
+    }
+}
+
+/// One shard's part of dist.
+pub(crate) struct DistService {
+    partition: RoutePartition,
+    cache: MatchCache,
+    /// Matches that wait until all receivers are known.
+    deferred: Vec<(ReqId, TenantIdx, Box<str>)>,
+    /// Routes that this shard is adding, by token.
+    additions: Slab<Addition>,
+    exports: Exports,
+    imports: Imports,
+    grants: Grants,
+}
+
+impl DistService {
+    pub(crate) fn new() -> Self {
+        Self {
+            partition: RoutePartition::new(),
+            cache: MatchCache::new(MATCH_CACHE_BYTES_MAX),
+            deferred: Vec::new(),
+            additions: Slab::new(),
+            exports: Exports::default(),
+            imports: Imports::default(),
+            grants: Grants::default(),
+        }
+    }
+
+    pub(crate) const fn exports(&self) -> &Exports {
+        &self.exports
+    }
+
+    pub(crate) const fn imports_mut(&mut self) -> &mut Imports {
+        &mut self.imports
+    }
+
+    pub(crate) const fn grants(&self) -> &Grants {
+        &self.grants
+    }
+
+    pub(crate) const fn grants_mut(&mut self) -> &mut Grants {
+        &mut self.grants
+    }
+
+    pub(crate) fn set_memory_budget(&mut self, bytes: u64) {
+        let part = usize::try_from(bytes).unwrap_or(usize::MAX) / MATCH_CACHE_BUDGET_PARTS;
+        self.cache.set_bytes_max(part.min(MATCH_CACHE_BYTES_MAX));
+    }
+
+    /// The receivers of a topic, if they are cached.
+    #[inline]
+    pub(crate) fn matches(&mut self, cx: &Context, tenant: TenantIdx, topic: &str) -> Option<Rc<Matches>> {
+        let found = self.cache.matches(TenantKeyRef { tenant, name: topic }).cloned();
+        let counter = if found.is_some() { &cx.metrics.match_cache_hits } else { &cx.metrics.match_cache_misses };
+        counter.add(1);
+        found
+    }
+
+    /// Asks the topic's partition, unless an earlier request for the topic is still open.
+    pub(crate) fn request_matches(&mut self, cx: &mut Context, req: ReqId, tenant: TenantIdx, topic: &str) {
+        let partition = cx.layout.partition_of(tenant, first_level(topic));
+        if let Some(topic) = self.cache.ask(TenantKeyRef { tenant, name: topic }, partition, req) {
+            cx.out.send(partition, DistMessage::MatchTopic { tenant, topic });
+        }
+    }
+
+    /// Keeps a request until [`Self::request_deferred`].
+    pub(crate) fn defer_matches(&mut self, req: ReqId, tenant: TenantIdx, topic: &str) {
+        self.deferred.push((req, tenant, topic.into()));
+    }
+
+    pub(crate) const fn has_deferred(&self) -> bool {
+        !self.deferred.is_empty()
+    }
+
+    pub(crate) fn request_deferred(&mut self, cx: &mut Context) {
+        for (req, tenant, topic) in std::mem::take(&mut self.deferred) {
+            self.request_matches(cx, req, tenant, &topic);
+        }
+    }
+
+    /// Handles a message. Returns the addition that it completes, if any.
+    #[must_use]
+    pub(crate) fn handle(&mut self, cx: &mut Context, from: ShardId, message: DistMessage) -> Option<Added> {
+        let (mut effects, routes_before) = (Vec::new(), self.partition.routes());
+        match message {
+            DistMessage::AddRoute { token, route } => {
+                let tenant = cx.tenants.get(route.tenant);
+                let members_max = tenant.map_or(0, |tenant| tenant.settings.shared_group_members_max);
+                self.partition.add(from, token, route.tenant, &route.filter, route.receiver, members_max, &mut effects);
+                cx.metrics.route_bytes.add(route.bytes() * (self.partition.routes() - routes_before));
+            }
+            DistMessage::RouteAdded { token, result } => return self.partition_answered(cx, token, result),
+            DistMessage::RemoveRoute(route) => {
+                self.partition.remove(route.tenant, &route.filter, route.receiver, &mut effects);
+                cx.metrics.route_bytes.sub(route.bytes() * (routes_before - self.partition.routes()));
+            }
+            DistMessage::Mark { route, is_away } => {
+                self.partition.mark(route.tenant, &route.filter, route.receiver, is_away, &mut effects);
+            }
+            DistMessage::Forget { tenant, route, ack } => {
+                let interested = self.cache.forget(tenant, from, &route.filter);
+                if let Some(ack) = ack {
+                    cx.out.send(from, DistMessage::Forgotten { tenant, ack, interested });
+                }
+            }
+            DistMessage::Forgotten { tenant, ack, interested } => {
+                self.partition.forgotten(from, tenant, ack, interested, &mut effects);
+            }
+            DistMessage::MatchTopic { tenant, topic } => self.partition.match_topic(from, tenant, topic, &mut effects),
+            DistMessage::TopicMatched { tenant, topic, matches } => {
+                let (matches, waiting) = self.cache.answered(TenantKey { tenant, name: topic }, from, *matches);
+                for req in waiting {
+                    cx.out.complete(Completion::Matched { req, matches: matches.clone() });
+                }
+            }
+            DistMessage::MatchGroup { req, tenant, route } => {
+                let matches = Box::new(self.partition.match_group(tenant, &route));
+                cx.out.send(from, DistMessage::GroupMatched { req, matches });
+            }
+            DistMessage::GroupMatched { req, matches } => {
+                cx.out.complete(Completion::Matched { req, matches: Rc::new(*matches) });
+            }
+        }
+        carry_out(cx, effects);
+        None
+    }
+
+    pub(crate) fn update_metrics(&self, metrics: &ShardMetrics) {
+        metrics.match_cache_bytes.set(self.cache.bytes() as u64);
+        metrics.routes.set(self.partition.routes());
+    }
+
+    #[cfg(any(test, feature = "simulation"))]
+    pub(crate) fn validate(&self, cx: &Context) {
+        self.partition.validate();
+        self.cache.validate();
+        self.exports.validate();
+        self.validate_additions(cx);
+    }
+
+    #[cfg(test)]
+    pub(crate) const fn partition(&self) -> &RoutePartition {
+        &self.partition
+    }
+
+    #[cfg(feature = "simulation")]
+    pub(crate) fn describe(&self) -> String {
+        format!("additions {}, first {:?}", self.additions.len(), self.additions.iter().take(4).collect::<Vec<_>>())
+    }
+}
+
+/// Asks a partition for the members of a shared group. The answer is not cached.
+pub(crate) fn request_group(cx: &mut Context, req: ReqId, tenant: TenantIdx, filter: &str, group: &GroupName) {
+    // If all partitions have the filter, this shard's is as good as any.
+    let to =
+        if spans_partitions(filter) { cx.layout.shard } else { cx.layout.partition_of(tenant, first_level(filter)) };
+    let route = Arc::new(RouteFilter::new(filter, Some(group)));
+    cx.out.send(to, DistMessage::MatchGroup { req, tenant, route });
+}
+
+fn carry_out(cx: &mut Context, effects: Vec<DistEffect>) {
+    for effect in effects {
+        let (to, message) = match effect {
+            DistEffect::Forget { shard, tenant, route, ack } => (shard, DistMessage::Forget { tenant, route, ack }),
+            DistEffect::Added { shard, token, result } => (shard, DistMessage::RouteAdded { token, result }),
+            DistEffect::Matched { shard, tenant, topic, matches } => {
+                (shard, DistMessage::TopicMatched { tenant, topic, matches })
+            }
+        };
+        cx.out.send(to, message);
+    }
+}

@@ -1,0 +1,140 @@
+//! What an inbox range sends back: each answer, its completion for the driver, and its form between nodes.
+
+use super::Caller;
+use super::request::RequestKey;
+use crate::services::wire::parts::{Queued, Refusal, Session};
+use crate::services::wire::{Conn, RemoteInbox};
+use bifro_core::ids::{ConnRef, NodeIdx, RangeIdx, ReqId};
+use bifro_core::ports::{Attached, Completion, Given, InboxMessage, PortError};
+use bifro_core::time::Instant;
+use rkyv::{Archive, Deserialize, Serialize};
+
+/// The answer to an [`InboxRequest`](super::InboxRequest), or news for the owner of a session.
+#[derive(Debug)]
+pub enum InboxAnswer {
+    /// The session, for its new owner.
+    Attached { req: ReqId, result: Result<Box<Attached>, PortError> },
+    /// The session is detached or discarded.
+    Detached { req: ReqId },
+    /// The result says whether the subscription existed before.
+    Subscribed { req: ReqId, result: Result<bool, PortError> },
+    /// The subscription is gone.
+    Unsubscribed { req: ReqId, existed: bool },
+    /// The request is done and durable, or refused.
+    Done { req: ReqId, result: Result<(), PortError> },
+    /// The groups that have a publish, and the processes that were about to give it to a member.
+    Found { req: ReqId, groups: Vec<u64>, given: Vec<Given> },
+    /// One range has forgotten the origins.
+    OriginsForgotten { token: u32, range: RangeIdx },
+    /// Messages for the owner. An empty push only confirms the ownership.
+    Push { conn: ConnRef, messages: Vec<InboxMessage> },
+    /// The connection no longer owns its session.
+    Lost { conn: ConnRef },
+}
+
+impl InboxAnswer {
+    /// The request that it answers, if any.
+    pub(crate) const fn key(&self) -> Option<RequestKey> {
+        match self {
+            Self::Attached { req, .. }
+            | Self::Detached { req }
+            | Self::Subscribed { req, .. }
+            | Self::Unsubscribed { req, .. }
+            | Self::Done { req, .. }
+            | Self::Found { req, .. } => Some(RequestKey::Driver(*req)),
+            Self::OriginsForgotten { token, range } => Some(RequestKey::Resumption(*token, *range)),
+            Self::Push { .. } | Self::Lost { .. } => None,
+        }
+    }
+
+    /// None if it does not concern the driver.
+    #[inline]
+    pub(super) fn into_completion(self) -> Option<Completion> {
+        Some(match self {
+            Self::Attached { req, result } => Completion::Attached { req, result },
+            Self::Detached { req } => Completion::Detached { req },
+            Self::Subscribed { req, result } => Completion::InboxSubscribed { req, result },
+            Self::Unsubscribed { req, existed } => Completion::InboxUnsubscribed { req, existed },
+            Self::Done { req, result } => Completion::InboxDone { req, result },
+            Self::Found { req, groups, given } => Completion::Found { req, groups, given },
+            Self::Lost { conn } => Completion::InboxLost { conn },
+            Self::Push { conn, messages } if !messages.is_empty() => Completion::InboxPush { conn, messages },
+            Self::Push { .. } | Self::OriginsForgotten { .. } => return None,
+        })
+    }
+
+    pub(crate) fn to_wire(&self, Caller { shard, announcement, .. }: Caller, now: Instant) -> RemoteInbox {
+        let answer = match self {
+            Self::Attached { req, result: Ok(attached) } if attached.is_apart => {
+                WireAnswer::AttachedApart { req: req.0, session: Session::of(attached, now) }
+            }
+            Self::Attached { req, result } => {
+                let result = result.as_ref().map(|attached| Session::of(attached, now));
+                WireAnswer::Attached { req: req.0, result: result.map_err(|&error| error.into()) }
+            }
+            Self::Detached { req } => WireAnswer::Detached { req: req.0 },
+            Self::Subscribed { req, result } => {
+                WireAnswer::Subscribed { req: req.0, result: result.map_err(Into::into) }
+            }
+            Self::Unsubscribed { req, existed } => WireAnswer::Unsubscribed { req: req.0, existed: *existed },
+            Self::Done { req, result } => WireAnswer::Done { req: req.0, result: result.map_err(Into::into) },
+            Self::Found { req, groups, given } => {
+                let given = given.iter().map(|&Given { group, nonce }| (group, nonce)).collect();
+                WireAnswer::Found { req: req.0, groups: groups.clone(), given }
+            }
+            Self::OriginsForgotten { token, range } => WireAnswer::Settled { token: *token, range: range.0 },
+            Self::Lost { conn } => WireAnswer::Lost { conn: (*conn).into() },
+            Self::Push { conn, messages } => {
+                let messages = Queued::of_all(messages, now);
+                return RemoteInbox::Push { conn: (*conn).into(), announcement, messages };
+            }
+        };
+        RemoteInbox::Answer { shard: shard.0, announcement, answer }
+    }
+}
+
+/// An [`InboxAnswer`] between nodes. Order and names are part of the recorded format: add new variants at the end.
+///
+/// `AttachedApart` is `Attached` with [`Attached::is_apart`] set. The previous release does not know it.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub(crate) enum WireAnswer {
+    Attached { req: u64, result: Result<Session, Refusal> },
+    Detached { req: u64 },
+    Subscribed { req: u64, result: Result<bool, Refusal> },
+    Unsubscribed { req: u64, existed: bool },
+    Done { req: u64, result: Result<(), Refusal> },
+    Found { req: u64, groups: Vec<u64>, given: Vec<(u64, u64)> },
+    Settled { token: u32, range: u16 },
+    Lost { conn: Conn },
+    AttachedApart { req: u64, session: Session },
+}
+
+impl WireAnswer {
+    /// None if it is invalid.
+    pub(crate) fn read(self, now: Instant) -> Option<InboxAnswer> {
+        Some(match self {
+            Self::Attached { req, result: Ok(session) } => {
+                InboxAnswer::Attached { req: ReqId(req), result: Ok(Box::new(session.read(now)?)) }
+            }
+            Self::Attached { req, result: Err(refusal) } => {
+                InboxAnswer::Attached { req: ReqId(req), result: Err(refusal.into()) }
+            }
+            Self::AttachedApart { req, session } => {
+                let attached = Attached { is_apart: true, ..session.read(now)? };
+                InboxAnswer::Attached { req: ReqId(req), result: Ok(Box::new(attached)) }
+            }
+            Self::Detached { req } => InboxAnswer::Detached { req: ReqId(req) },
+            Self::Subscribed { req, result } => {
+                InboxAnswer::Subscribed { req: ReqId(req), result: result.map_err(Into::into) }
+            }
+            Self::Unsubscribed { req, existed } => InboxAnswer::Unsubscribed { req: ReqId(req), existed },
+            Self::Done { req, result } => InboxAnswer::Done { req: ReqId(req), result: result.map_err(Into::into) },
+            Self::Found { req, groups, given } => {
+                let given = given.into_iter().map(|(group, nonce)| Given { group, nonce }).collect();
+                InboxAnswer::Found { req: ReqId(req), groups, given }
+            }
+            Self::Settled { token, range } => InboxAnswer::OriginsForgotten { token, range: RangeIdx(range) },
+            Self::Lost { conn } => InboxAnswer::Lost { conn: conn.of(NodeIdx::HERE) },
+        })
+    }
+}

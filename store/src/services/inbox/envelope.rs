@@ -1,0 +1,105 @@
+//! How requests and answers of the inbox are addressed, between shards and between nodes. Nothing here depends on
+//! which operations exist.
+
+use super::{InboxAnswer, InboxRequest, Insertion};
+use crate::services::context::Context;
+use crate::services::wire::{Received, Remote, RemoteInbox};
+use bifro_core::ids::{ConnRef, NodeIdx, RangeIdx, ReqId, ShardId, TenantIdx};
+use bifro_core::ports::{PortError, Via};
+use bifro_core::time::Instant;
+use bifro_range::ReplyTo;
+
+/// Between the inbox services of two shards.
+#[derive(Debug)]
+pub enum Envelope {
+    /// A request to a range that is not replicated.
+    Request { range: RangeIdx, request: InboxRequest },
+    /// An answer of such a range.
+    Answer(InboxAnswer),
+    /// A request to the leader of a replicated range.
+    ToLeader(Box<LeaderRequest>),
+    /// A leader's answer. Goes to the caller's shard, or to the shard where the caller's link arrives.
+    FromLeader { caller: Caller, answer: Box<InboxAnswer> },
+    /// Stores a message. Answered by `Inserted`.
+    Insert(Insertion),
+    /// The message is stored, or refused.
+    Inserted { req: ReqId, result: Result<(), PortError> },
+    /// Comes just before `Inserted` if the publisher must wait for a slow subscriber.
+    Behind { req: ReqId },
+    /// These publishers need not wait any longer.
+    CaughtUp { reqs: Vec<ReqId> },
+}
+
+/// The shard that an answer goes to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Caller {
+    pub(crate) node: NodeIdx,
+    pub(crate) shard: ShardId,
+    /// The caller's number for the leader: [`Leader::announcement`](super::Leader::announcement).
+    pub(crate) announcement: u32,
+}
+
+impl Caller {
+    pub(crate) const fn of(conn: ConnRef, announcement: u32) -> Self {
+        Self { node: conn.node, shard: conn.shard, announcement }
+    }
+
+    pub(super) const fn reply_to(self, req: ReqId) -> ReplyTo {
+        ReplyTo { node: self.node, shard: self.shard, announcement: self.announcement, req }
+    }
+}
+
+impl From<ReplyTo> for Caller {
+    fn from(ReplyTo { node, shard, announcement, .. }: ReplyTo) -> Self {
+        Self { node, shard, announcement }
+    }
+}
+
+/// A request for the leader of one term. Any other receiver drops it.
+#[derive(Debug)]
+pub struct LeaderRequest {
+    pub(crate) caller: Caller,
+    pub(crate) range: RangeIdx,
+    pub(crate) term: u64,
+    pub(crate) request: InboxRequest,
+}
+
+impl LeaderRequest {
+    pub(super) fn send(self, cx: &mut Context, now: Instant, node: NodeIdx) {
+        if node == NodeIdx::HERE {
+            cx.out.send_to_range(self.range, Envelope::ToLeader(Box::new(self)));
+        } else {
+            cx.out.send_remote(Via::To(node), self.request.tenant(), &Remote::Inbox(RemoteInbox::request(&self, now)));
+        }
+    }
+}
+
+/// Answers over the link that brought the request. If that link has ended, the caller knows and asks again.
+pub(super) fn answer_remote(cx: &mut Context, now: Instant, caller: Caller, answer: &InboxAnswer) {
+    let answer = answer.to_wire(caller, now);
+    let answer = if cx.links.is_current(caller.node) { answer } else { answer.for_previous_release() };
+    cx.out.send_remote(Via::From(caller.node, caller.shard), None, &Remote::Inbox(answer));
+}
+
+/// Passes a message from another node to the shard that it is for. Returns false if it is invalid.
+pub(crate) fn receive_remote(
+    cx: &mut Context,
+    now: Instant,
+    via: Via,
+    tenant: Option<TenantIdx>,
+    message: RemoteInbox,
+) -> bool {
+    let (Via::To(node) | Via::From(node, _)) = via;
+    let known = tenant.and_then(|tenant| cx.tenants.get(tenant));
+    if known.is_none() && tenant.is_some() {
+        return true;
+    }
+    match message.read(node, known.map(AsRef::as_ref), now) {
+        Some(Received::Request(request)) if request.range.0 < cx.layout.ranges => request.send(cx, now, NodeIdx::HERE),
+        Some(Received::Answer(caller, answer)) if caller.shard.0 < cx.layout.shards => {
+            cx.out.send(caller.shard, Envelope::FromLeader { caller, answer: Box::new(answer) });
+        }
+        _ => return false,
+    }
+    true
+}

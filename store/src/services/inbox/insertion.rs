@@ -1,0 +1,103 @@
+//! Stores published messages in inboxes.
+//!
+//! The driver forwards a publish to the node that leads the range, so an insertion never leaves its node. Unlike a
+//! request, it is not repeated for the next leader: it fails, and the driver retries the publish in order.
+
+use super::{Envelope, InboxService};
+use crate::services::context::Context;
+use crate::services::dist::DistService;
+use crate::services::mutation::Mutation;
+use bifro_core::event::{Event, EventKind, Setting};
+use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, TenantIdx};
+use bifro_core::message::{Message, QoS};
+use bifro_core::ports::{Completion, InboxPlaces, Origin, PortError};
+use bifro_core::round::Standing;
+use bifro_core::time::Instant;
+use bifro_range::ReplyTo;
+use bifro_range::inbox::InboxEffect;
+use std::sync::Arc;
+
+/// One message for some inboxes of one range.
+#[derive(Debug)]
+pub struct Insertion {
+    pub(crate) req: ReqId,
+    pub(crate) range: RangeIdx,
+    pub(crate) tenant: TenantIdx,
+    pub(crate) places: InboxPlaces,
+    pub(crate) message: Arc<Message>,
+    /// Identifies a QoS 2 publish, so that a repetition is recognised.
+    pub(crate) origin: Option<Origin>,
+    /// Set for a member of a shared group. It declines if its standing is worse than this.
+    pub(crate) worst: Option<Standing>,
+}
+
+impl InboxService {
+    /// Hands a message to its range, if this node is the announced leader.
+    #[inline]
+    pub(crate) fn insert(&self, cx: &mut Context, insertion: Insertion) {
+        let Insertion { req, range, .. } = insertion;
+        if self.client.as_ref().is_none_or(|client| client.leader(range).is_some_and(|it| it.node == NodeIdx::HERE)) {
+            cx.out.send_to_range(range, Envelope::Insert(insertion));
+        } else {
+            // The routes of a range exist before its leadership is announced, and after that has ended.
+            cx.out.complete(Completion::Inserted { req, result: Err(PortError::Unavailable) });
+        }
+    }
+
+    pub(super) fn store(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        dist: &mut DistService,
+        to: ReplyTo,
+        insertion: &Insertion,
+    ) {
+        let Insertion { range, tenant, places, message, .. } = insertion;
+        if !self.serves(cx, *range) {
+            return refuse_unled(cx, to);
+        }
+        let origin = insertion.origin.filter(|_| !cx.is_planted(Mutation::StoreWithoutNote));
+        if let Some(standing) = self.declines(cx, insertion, origin.as_ref()) {
+            // Nothing has changed, so the answer need not wait for the disk.
+            return send_inserted(cx, to, Err(PortError::Declined(standing)));
+        }
+        let is_refused = message.view().qos != QoS::AtMostOnce && cx.is_short_of_space();
+        self.call(cx, dist, *range, |table, cx, effects| match cx.tenants.get(*tenant) {
+            Some(tenant) if !is_refused => table.insert(now, to, tenant, places, message, origin, effects),
+            Some(_) => refuse_for_space(to, message, effects),
+            None => effects.push(InboxEffect::Inserted { to, result: Err(PortError::Unavailable) }),
+        });
+    }
+
+    /// The standing of a group member that declines. None if it accepts, or if the message is not for a group.
+    fn declines(&self, cx: &Context, insertion: &Insertion, origin: Option<&Origin>) -> Option<Standing> {
+        let (worst, place) = (insertion.worst?, *insertion.places.first()?);
+        let settings = &cx.tenants.get(insertion.tenant)?.settings;
+        self.table(cx, insertion.range).declines(settings, place, &insertion.message, origin, worst)
+    }
+}
+
+pub(super) fn send_inserted(cx: &mut Context, to: ReplyTo, result: Result<(), PortError>) {
+    cx.out.send(to.shard, Envelope::Inserted { req: to.req, result });
+}
+
+/// Releases publishers that waited for a slow subscriber, with one message for each shard.
+pub(super) fn send_caught_up(cx: &mut Context, mut waiting: Vec<ReplyTo>) {
+    waiting.sort_by_key(|to| to.shard);
+    for run in waiting.chunk_by(|one, other| one.shard == other.shard) {
+        cx.out.send(run[0].shard, Envelope::CaughtUp { reqs: run.iter().map(|to| to.req).collect() });
+    }
+}
+
+/// Fails an insertion into a range that this node does not lead.
+pub(super) fn refuse_unled(cx: &mut Context, to: ReplyTo) {
+    let result = if cx.is_planted(Mutation::ConfirmLostInsertions) { Ok(()) } else { Err(PortError::Unavailable) };
+    send_inserted(cx, to, result);
+}
+
+fn refuse_for_space(to: ReplyTo, message: &Message, effects: &mut Vec<InboxEffect>) {
+    let detail = "a message could not be queued: the node's disk is nearly full";
+    let event = Event::of(EventKind::OutOfTenantResource, None, detail).on(message.topic());
+    effects.push(InboxEffect::Event(event.because_of(&Setting::Node("store.disk_reserve_mib"))));
+    effects.push(InboxEffect::Inserted { to, result: Err(PortError::QuotaExceeded) });
+}

@@ -1,0 +1,198 @@
+//! Persistent sessions.
+//!
+//! ```text
+//! driver ─► port ─► InboxClient ── InboxRequest ──► leader of the range: InboxTable
+//!   ▲                   │                                  │ effects, held until durable
+//!   └── Completion ◄────┴──────────◄── InboxAnswer ────────┘
+//! ```
+//! Without replication there is no [`InboxClient`]: a request goes straight to the range's shard. Messages are stored
+//! by [`insertion`], which never leaves the node.
+//!
+//! A new operation needs a method of [`InboxTable`], a variant in [`request`], and a caller. It needs a variant in
+//! [`answer`] only if [`InboxAnswer::Done`] is not enough.
+
+mod answer;
+mod client;
+mod envelope;
+mod insertion;
+mod ranges;
+mod request;
+mod resumption;
+
+pub(crate) use answer::{InboxAnswer, WireAnswer};
+pub(crate) use client::Leader;
+pub(crate) use envelope::{Caller, Envelope, LeaderRequest, receive_remote};
+pub(crate) use insertion::Insertion;
+pub(crate) use request::{InboxRequest, Step, WireRequest};
+
+use super::context::{Context, Layout};
+use super::dist::DistService;
+use super::links::Peer;
+use super::ranges::RangeSet;
+use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, Slot};
+use bifro_core::ports::{Completion, DetachState, InHand, InboxOwner};
+use bifro_core::time::Instant;
+use bifro_range::inbox::{InboxEffect, InboxTable, OwnerRef};
+use client::InboxClient;
+use resumption::Resumptions;
+
+/// One shard's part of the inbox service.
+pub(crate) struct InboxService {
+    ranges: RangeSet<InboxTable, 6>,
+    /// For each range here, the term in which this node serves it. Unused without replication.
+    terms: Vec<Option<u64>>,
+    /// None without replication.
+    client: Option<Box<InboxClient>>,
+    resumptions: Resumptions,
+    /// The routes of sessions that an earlier process left. They wait for the first turn, when all tenants are known.
+    recovered: Vec<(RangeIdx, InboxEffect)>,
+    /// Dropped messages that the metrics already count: from full queues, and expired.
+    dropped_reported: (u64, u64),
+    /// Scratch space, empty between calls.
+    effects: Vec<InboxEffect>,
+}
+
+impl InboxService {
+    pub(crate) fn new(layout: &Layout) -> Self {
+        let tables = layout.local_ranges().map(|range| (range, InboxTable::new(range, layout.seed)));
+        Self {
+            ranges: RangeSet::new(tables, ranges::figures),
+            terms: layout.local_ranges().map(|_| None).collect(),
+            client: None,
+            resumptions: Resumptions::default(),
+            recovered: Vec::new(),
+            dropped_reported: (0, 0),
+            effects: Vec::new(),
+        }
+    }
+
+    /// From now on, ranges have leaders that change. None is known yet.
+    pub(crate) fn replicate(&mut self, layout: &Layout) {
+        self.client = Some(Box::new(InboxClient::new(layout.ranges)));
+    }
+
+    /// Sends a request to the leader of a range, now or as soon as there is one.
+    pub(crate) fn ask(&mut self, cx: &mut Context, now: Instant, range: RangeIdx, request: InboxRequest) {
+        match &mut self.client {
+            Some(client) => client.ask(cx, now, range, request),
+            None => cx.out.send_to_range(range, Envelope::Request { range, request }),
+        }
+    }
+
+    pub(crate) fn reattach(&mut self, cx: &mut Context, now: Instant, owner: InboxOwner<'_>, in_hand: InHand) {
+        if self.client.as_mut().is_some_and(|client| client.begin_reattach(owner.conn.slot)) {
+            let request = InboxRequest::Reattach { conn: owner.conn, owner: owner_ref(&owner), in_hand };
+            self.ask(cx, now, owner.inbox.0, request);
+        }
+    }
+
+    pub(crate) fn detach(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        req: ReqId,
+        owner: InboxOwner<'_>,
+        mut state: DetachState,
+    ) {
+        if self.client.as_mut().is_some_and(|client| !client.detach(owner.conn.slot)) {
+            // The leader counts the connection as lost already, and publishes its will.
+            state.will = None;
+        }
+        let (client, state) = (owner.client.clone(), Box::new(state));
+        self.ask(cx, now, owner.inbox.0, InboxRequest::Detach { req, owner: owner_ref(&owner), client, state });
+    }
+
+    /// See [`Inbox::owns_inbox`](bifro_core::ports::Inbox::owns_inbox).
+    pub(crate) fn is_owner(&self, conn: Slot) -> bool {
+        self.client.as_ref().is_none_or(|client| client.is_confirmed(conn))
+    }
+
+    /// A range has another leader, or none.
+    pub(crate) fn set_leader(&mut self, cx: &mut Context, now: Instant, range: RangeIdx, leader: Option<Leader>) {
+        if let Some(client) = &mut self.client {
+            client.set_leader(cx, now, range, leader);
+        }
+    }
+
+    pub(crate) fn next_leader_timeout(&self) -> Option<Instant> {
+        self.client.as_ref()?.next_timeout()
+    }
+
+    /// Gives up on ranges that have had no leader for too long.
+    pub(crate) fn handle_leader_timeout(&mut self, cx: &mut Context, now: Instant) {
+        if let Some(client) = &mut self.client {
+            client.handle_timeout(cx, now);
+        }
+    }
+
+    /// Whether this node serves a range of this shard.
+    pub(crate) fn serves(&self, cx: &Context, range: RangeIdx) -> bool {
+        self.client.is_none() || self.terms[cx.layout.local(range)].is_some()
+    }
+
+    pub(crate) fn handle(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        dist: &mut DistService,
+        from: ShardId,
+        envelope: Envelope,
+    ) {
+        let sender = Caller { node: NodeIdx::HERE, shard: from, announcement: 0 };
+        match envelope {
+            Envelope::Request { range, request } => {
+                self.call(cx, dist, range, |table, cx, effects| request.apply(table, cx, now, sender, effects));
+            }
+            Envelope::Answer(answer) => self.deliver(cx, answer),
+            Envelope::ToLeader(request) => {
+                let LeaderRequest { caller, range, term, request } = *request;
+                // A caller with another term learns of the new leader, and asks again.
+                if self.terms[cx.layout.local(range)] == Some(term) {
+                    self.call(cx, dist, range, |table, cx, effects| request.apply(table, cx, now, caller, effects));
+                }
+            }
+            Envelope::FromLeader { caller, answer } if caller.node == NodeIdx::HERE => {
+                if self.client.as_mut().is_some_and(|client| client.accept(caller.announcement, &answer)) {
+                    self.deliver(cx, *answer);
+                }
+            }
+            Envelope::FromLeader { caller, answer } => envelope::answer_remote(cx, now, caller, &answer),
+            Envelope::Insert(insertion) => self.store(cx, now, dist, sender.reply_to(insertion.req), &insertion),
+            Envelope::Inserted { req, result } => cx.out.complete(Completion::Inserted { req, result }),
+            Envelope::Behind { req } => cx.out.complete(Completion::InboxBehind { req }),
+            Envelope::CaughtUp { reqs } => cx.out.complete(Completion::InboxCaughtUp { reqs }),
+        }
+    }
+
+    /// Sends an answer from a range here towards its caller.
+    fn answer(&self, cx: &mut Context, caller: impl Into<Caller>, answer: InboxAnswer) {
+        let caller @ Caller { node, shard, .. } = caller.into();
+        if self.client.is_none() {
+            return cx.out.send(shard, Envelope::Answer(answer));
+        }
+        let to = if node == NodeIdx::HERE { shard } else { cx.links.arrives_at(Peer { node, shard }) };
+        cx.out.send(to, Envelope::FromLeader { caller, answer: Box::new(answer) });
+    }
+
+    /// Takes an answer that has reached the caller's shard.
+    fn deliver(&mut self, cx: &mut Context, answer: InboxAnswer) {
+        if let InboxAnswer::OriginsForgotten { token, .. } = answer {
+            self.continue_resumption(cx, token);
+        } else if let Some(completion) = answer.into_completion() {
+            cx.out.complete(completion);
+        }
+    }
+
+    #[cfg(any(test, feature = "simulation"))]
+    pub(crate) fn validate(&self) {
+        assert!(self.effects.is_empty(), "all effects are carried out or held");
+        assert!(!self.has_resumptions_to_start(), "a resumption starts within the call that causes it");
+        self.ranges.validate(InboxTable::validate);
+        self.client.iter().for_each(|client| client.validate());
+    }
+}
+
+/// The owner as its range knows it.
+pub(crate) const fn owner_ref(owner: &InboxOwner<'_>) -> OwnerRef {
+    OwnerRef { inbox: owner.inbox.1, epoch: owner.epoch }
+}

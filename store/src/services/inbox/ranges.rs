@@ -1,0 +1,275 @@
+//! Loads, calls and retires the inbox tables of this shard, and carries out their effects.
+
+use super::insertion::{refuse_unled, send_caught_up, send_inserted};
+use super::{Caller, Envelope, InboxAnswer, InboxService};
+use crate::host::{Host, HostError, ReadDone};
+use crate::kv::Scan;
+use crate::services::context::Context;
+use crate::services::dist::{DistService, Requester, Route};
+use crate::services::mutation::Mutation;
+use crate::services::ranges::{Machine, RangeSet, inbox_id, inbox_range};
+use bifro_core::ids::{RangeIdx, RangeKind, Slot};
+use bifro_core::metrics::ShardMetrics;
+use bifro_core::ports::{Completion, Receiver};
+use bifro_core::tenant::TenantCtx;
+use bifro_core::time::{Calendar, Instant};
+use bifro_range::changes::Changes;
+use bifro_range::inbox::{InboxEffect, InboxTable, Loader, Totals};
+use bifro_range::limits::{INBOX_FETCH_BYTES_MAX, INBOX_FETCH_MESSAGES_MAX};
+use std::sync::Arc;
+
+impl Machine for InboxTable {
+    type Effect = InboxEffect;
+
+    const KIND: RangeKind = RangeKind::Inbox;
+
+    fn changes(&mut self) -> Option<&mut Changes> {
+        self.changes()
+    }
+
+    fn next_timeout(&self) -> Option<Instant> {
+        self.next_timeout()
+    }
+}
+
+pub(super) const fn figures(table: &InboxTable) -> [u64; 6] {
+    let Totals { inboxes, messages, bytes, resident_bytes, dropped_full, dropped_expired } = table.totals();
+    [inboxes, messages, bytes, resident_bytes, dropped_full, dropped_expired]
+}
+
+impl InboxService {
+    pub(crate) const fn ranges(&self) -> &RangeSet<InboxTable, 6> {
+        &self.ranges
+    }
+
+    pub(crate) fn table(&self, cx: &Context, range: RangeIdx) -> &InboxTable {
+        &self.ranges[cx.layout.local(range)].machine
+    }
+
+    /// Reads a range that is not replicated from storage. Blocks.
+    pub(crate) fn load(
+        &mut self,
+        cx: &Context,
+        host: &Host,
+        now: Instant,
+        range: RangeIdx,
+        find_tenant: &dyn Fn(&str) -> Arc<TenantCtx>,
+    ) -> Result<(), HostError> {
+        let mut loader = Loader::new(InboxTable::durable(range, cx.layout.seed));
+        host.for_each(inbox_id(range), |key, value| loader.load(key, value, find_tenant))?;
+        self.ranges[cx.layout.local(range)].machine = loader.finish(now, None, &mut self.effects);
+        self.recovered.extend(self.effects.drain(..).map(|effect| (range, effect)));
+        Ok(())
+    }
+
+    /// Adds the routes of the sessions that [`Self::load`] has found.
+    pub(crate) fn restore_routes(&mut self, cx: &mut Context, dist: &mut DistService) {
+        for (range, effect) in std::mem::take(&mut self.recovered) {
+            self.effects.push(effect);
+            self.carry_out(cx, dist, range);
+        }
+    }
+
+    /// Installs the table of a new leadership, with the effects of loading it. It is not served yet.
+    pub(crate) fn install(
+        &mut self,
+        cx: &mut Context,
+        dist: &mut DistService,
+        range: RangeIdx,
+        table: InboxTable,
+        effects: Vec<InboxEffect>,
+    ) {
+        self.replace_table(cx, range, table);
+        // They may be many, so their memory is not kept as scratch space.
+        let scratch = std::mem::replace(&mut self.effects, effects);
+        self.carry_out(cx, dist, range);
+        self.effects = scratch;
+    }
+
+    /// From now on, the range takes insertions and the requests of this term.
+    pub(crate) fn serve(&mut self, cx: &Context, range: RangeIdx, term: u64) {
+        self.terms[cx.layout.local(range)] = Some(term);
+    }
+
+    /// Starts the time in which the owners of a range's sessions may reattach.
+    pub(crate) fn expect_owners(&mut self, cx: &Context, now: Instant, range: RangeIdx) {
+        self.ranges[cx.layout.local(range)].machine.expect_owners(now);
+    }
+
+    /// Drops the table of a leadership that has ended, and releases its publishers. Returns its routes.
+    pub(crate) fn retire(&mut self, cx: &mut Context, range: RangeIdx) -> Vec<Route> {
+        let at = cx.layout.local(range);
+        self.terms[at] = None;
+        // These include routes that the table has forgotten already. Nobody else would remove them.
+        let mut effects: Vec<_> = self.ranges[at].drop_held().collect();
+        self.update_metrics(&cx.metrics);
+        let table = self.replace_table(cx, range, InboxTable::new(range, cx.layout.seed));
+        self.dropped_reported.0 -= table.totals().dropped_full;
+        self.dropped_reported.1 -= table.totals().dropped_expired;
+        table.retire(&mut effects);
+        let mut routes = Vec::new();
+        for effect in effects {
+            match effect {
+                InboxEffect::Inserted { to, .. } => refuse_unled(cx, to),
+                InboxEffect::CaughtUp { to } => send_caught_up(cx, to),
+                InboxEffect::RemoveRoute { tenant, route: filter, receiver } => {
+                    routes.push(Route { tenant, filter, receiver });
+                }
+                _ => {}
+            }
+        }
+        routes
+    }
+
+    /// The new table takes over the calendar. The clock may have been set while it was loaded.
+    fn replace_table(&mut self, cx: &Context, range: RangeIdx, mut table: InboxTable) -> InboxTable {
+        let current = &mut self.ranges[cx.layout.local(range)].machine;
+        table.set_calendar(current.calendar());
+        std::mem::replace(current, table)
+    }
+
+    pub(crate) fn set_calendar(&mut self, calendar: Calendar) {
+        self.ranges.change_all(|table| table.set_calendar(calendar));
+    }
+
+    pub(crate) fn handle_timeout(&mut self, cx: &mut Context, now: Instant, dist: &mut DistService) {
+        for range in self.ranges.due(now) {
+            self.call(cx, dist, range, |table, _, effects| table.handle_timeout(now, effects));
+        }
+    }
+
+    /// Calls a table. Its effects wait until its changes are durable.
+    pub(crate) fn call(
+        &mut self,
+        cx: &mut Context,
+        dist: &mut DistService,
+        idx: RangeIdx,
+        call: impl FnOnce(&mut InboxTable, &Context, &mut Vec<InboxEffect>),
+    ) {
+        let range = &mut self.ranges[cx.layout.local(idx)];
+        call(&mut range.machine, cx, &mut self.effects);
+        let answers_at_once = cx.is_planted(Mutation::AnswerAtOnce);
+        if let Some(host) = &mut cx.host {
+            if !answers_at_once {
+                range.gate(host, &mut self.effects);
+            }
+            range.record_if_large(host);
+        }
+        self.carry_out(cx, dist, idx);
+    }
+
+    /// Hands the turn's changes to the host.
+    pub(crate) fn record(&mut self, host: &mut Host) {
+        self.ranges.record(host);
+    }
+
+    /// Carries out the effects whose changes are durable now.
+    pub(crate) fn release(&mut self, cx: &mut Context, dist: &mut DistService, range: RangeIdx) {
+        let Some(host) = &cx.host else { return };
+        self.ranges[cx.layout.local(range)].release(host, &mut self.effects);
+        self.carry_out(cx, dist, range);
+    }
+
+    /// Gives the inboxes the messages that were read from disk for them.
+    pub(crate) fn take_fetched(&mut self, cx: &mut Context, now: Instant, dist: &mut DistService) {
+        while let Some(reads) = cx.host.as_mut().map(Host::take_reads).filter(|reads| !reads.is_empty()) {
+            for ReadDone { range: id, token, pairs } in reads {
+                let Some(range) = inbox_range(id) else { continue };
+                let inbox = Slot { index: (token >> 32) as u32, generation: token as u32 };
+                let records = pairs.iter().map(|(key, value)| (&**key, &**value));
+                let mut result = Ok(());
+                self.call(cx, dist, range, |table, _, effects| result = table.fetched(now, inbox, records, effects));
+                if let (Err(error), Some(host)) = (result, &cx.host) {
+                    host.fail(id, &error);
+                }
+            }
+        }
+    }
+
+    pub(crate) fn update_metrics(&mut self, metrics: &ShardMetrics) {
+        let [inboxes, messages, bytes, resident_bytes, full, expired] = self.ranges.sums();
+        metrics.inboxes.set(inboxes);
+        metrics.inbox_messages.set(messages);
+        metrics.inbox_bytes.set(bytes);
+        metrics.inbox_resident_bytes.set(resident_bytes);
+        if self.dropped_reported != (full, expired) {
+            metrics.dropped_queue_full.add(full - self.dropped_reported.0);
+            metrics.dropped_expired.add(expired - self.dropped_reported.1);
+            self.dropped_reported = (full, expired);
+        }
+    }
+
+    /// Carries out the effects in the scratch space.
+    fn carry_out(&mut self, cx: &mut Context, dist: &mut DistService, range: RangeIdx) {
+        if self.effects.is_empty() {
+            return;
+        }
+        let mut effects = std::mem::take(&mut self.effects);
+        for effect in effects.drain(..) {
+            self.carry_out_one(cx, dist, range, effect);
+        }
+        self.effects = effects;
+    }
+
+    fn carry_out_one(&mut self, cx: &mut Context, dist: &mut DistService, range: RangeIdx, effect: InboxEffect) {
+        match effect {
+            InboxEffect::Attached { to, result } => self.answer(cx, to, InboxAnswer::Attached { req: to.req, result }),
+            InboxEffect::Resume { to, attached } => self.resumptions.push(to, attached),
+            InboxEffect::Detached { to } => self.answer(cx, to, InboxAnswer::Detached { req: to.req }),
+            InboxEffect::Subscribed { to, result } => {
+                self.answer(cx, to, InboxAnswer::Subscribed { req: to.req, result });
+            }
+            InboxEffect::Unsubscribed { to, existed } => {
+                self.answer(cx, to, InboxAnswer::Unsubscribed { req: to.req, existed });
+            }
+            InboxEffect::Done { to, result } => {
+                let result = if cx.is_planted(Mutation::ConfirmStepsOfOthers) { Ok(()) } else { result };
+                self.answer(cx, to, InboxAnswer::Done { req: to.req, result });
+            }
+            InboxEffect::Found { to, groups, given } => {
+                self.answer(cx, to, InboxAnswer::Found { req: to.req, groups, given });
+            }
+            InboxEffect::OriginsForgotten { to } => {
+                let token = u32::try_from(to.req.0).expect("the request id was made from a token");
+                self.answer(cx, to, InboxAnswer::OriginsForgotten { token, range });
+            }
+            InboxEffect::Lost { conn, announcement } => {
+                self.answer(cx, Caller::of(conn, announcement), InboxAnswer::Lost { conn });
+            }
+            InboxEffect::Push { conn, announcement, messages } => {
+                self.answer(cx, Caller::of(conn, announcement), InboxAnswer::Push { conn, messages });
+            }
+            InboxEffect::Inserted { to, result } => send_inserted(cx, to, result),
+            InboxEffect::Behind { to } => cx.out.send(to.shard, Envelope::Behind { req: to.req }),
+            InboxEffect::CaughtUp { to } => send_caught_up(cx, to),
+            InboxEffect::Fetch { inbox, from, to } => fetch(cx, range, inbox, from, to),
+            InboxEffect::AddRoute { tenant, route: filter, receiver } => {
+                if let Receiver::Inbox { inbox, subscription, .. } = receiver {
+                    let requester = Requester::Inbox { range, inbox, subscription };
+                    dist.add_route(cx, requester, Route { tenant, filter, receiver });
+                }
+            }
+            InboxEffect::RemoveRoute { tenant, route: filter, receiver } => {
+                dist.remove_route(cx, &Route { tenant, filter, receiver });
+            }
+            InboxEffect::Mark { tenant, route: filter, member, is_away } => {
+                Route { tenant, filter, receiver: member }.mark(cx, is_away);
+            }
+            InboxEffect::WillDue { client, will } => cx.out.complete(Completion::WillDue { client, will }),
+            InboxEffect::Redeliver { tenant, route, message } => {
+                if let Some(group) = route.group.clone() {
+                    cx.out.complete(Completion::Redeliver { tenant, filter: route.filter.clone(), group, message });
+                }
+            }
+            InboxEffect::Event(event) => cx.out.complete(Completion::Event(event)),
+        }
+    }
+}
+
+fn fetch(cx: &mut Context, range: RangeIdx, inbox: Slot, from: Vec<u8>, to: Vec<u8>) {
+    let scan = Scan { from, to: Some(to), limit: INBOX_FETCH_MESSAGES_MAX, bytes_max: INBOX_FETCH_BYTES_MAX };
+    let token = u64::from(inbox.index) << 32 | u64::from(inbox.generation);
+    if let Some(host) = &mut cx.host {
+        host.read(inbox_id(range), token, scan);
+    }
+}

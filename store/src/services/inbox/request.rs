@@ -1,0 +1,251 @@
+//! What can be asked of an inbox range: each operation, the call that it makes, and its form between nodes.
+//!
+//! Every request must be safe to repeat, because it is sent again when the leader changes.
+
+use super::Caller;
+use crate::services::context::Context;
+use crate::services::wire::parts::{Exchange, Options, Owner, Source, State, Terms};
+use crate::services::wire::{Conn, is_filter};
+use bifro_core::client::Client;
+use bifro_core::ids::{ConnRef, InboxSeq, NodeIdx, RangeIdx, ReqId, TenantIdx};
+use bifro_core::ports::{AttachTerms, DetachState, InHand, Origin, PortError, SubOptions};
+use bifro_core::tenant::TenantCtx;
+use bifro_core::time::Instant;
+use bifro_range::inbox::{InboxEffect, InboxTable, OwnerRef};
+use bifro_range::record::{decode_client, encode_client};
+use rkyv::{Archive, Deserialize, Serialize};
+use std::sync::Arc;
+
+/// A request to an inbox range. [`bifro_core::ports::Inbox`] describes the operations.
+#[derive(Clone, Debug)]
+pub enum InboxRequest {
+    /// Makes `conn` the owner of its client's session. Answered by `Attached`.
+    Attach { req: ReqId, conn: ConnRef, tenant: TenantIdx, client: Client, terms: AttachTerms },
+    /// Ends the client's session. Answered by `Detached`.
+    Discard { req: ReqId, tenant: TenantIdx, client: Client },
+    /// The owner continues under a new leader. `Push` confirms that, and `Lost` refuses it.
+    Reattach { conn: ConnRef, owner: OwnerRef, in_hand: InHand },
+    /// The owner has disconnected. Answered by `Detached`.
+    Detach { req: ReqId, owner: OwnerRef, client: Client, state: Box<DetachState> },
+    /// Adds a subscription. Answered by `Subscribed`.
+    Subscribe { req: ReqId, owner: OwnerRef, filter: Box<str>, options: SubOptions },
+    /// Removes a subscription. Answered by `Unsubscribed`.
+    Unsubscribe { req: ReqId, owner: OwnerRef, filter: Box<str> },
+    /// A step of a QoS 2 exchange. Answered by `Done`, or by `Found` if it is an inquiry.
+    Step { req: ReqId, step: Step },
+    /// Forgets the origins of a resumed session's publishes. Answered by `OriginsForgotten`.
+    ForgetOrigins { token: u32, origins: Arc<[Origin]> },
+    /// The client has acknowledged these messages. Not answered.
+    Commit { owner: OwnerRef, done: Vec<InboxSeq> },
+}
+
+/// A step of a QoS 2 exchange.
+#[derive(Clone, Copy, Debug)]
+pub enum Step {
+    /// All receivers have the publish.
+    Receive(Origin),
+    /// PUBREL has arrived.
+    Release(Origin),
+    /// The publisher's inbox knows the publish, or it has failed. True if a copy may still be in flight.
+    Forget(Origin, bool),
+    /// Asks which groups have the publish.
+    Inquire(Origin),
+    /// The process with this nonce is about to give the publish to a connection without an inbox.
+    Give(Origin, u64),
+    /// PUBREC has arrived.
+    Hold(OwnerRef, InboxSeq),
+}
+
+/// What pairs an answer with its request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum RequestKey {
+    /// A request of the driver.
+    Driver(ReqId),
+    /// A request of a resumption, which asks every range with the same token.
+    Resumption(u32, RangeIdx),
+}
+
+impl InboxRequest {
+    /// None if the request is not answered.
+    pub(crate) const fn key(&self, range: RangeIdx) -> Option<RequestKey> {
+        match self {
+            Self::Attach { req, .. }
+            | Self::Discard { req, .. }
+            | Self::Detach { req, .. }
+            | Self::Subscribe { req, .. }
+            | Self::Unsubscribe { req, .. }
+            | Self::Step { req, .. } => Some(RequestKey::Driver(*req)),
+            Self::ForgetOrigins { token, .. } => Some(RequestKey::Resumption(*token, range)),
+            Self::Reattach { .. } | Self::Commit { .. } => None,
+        }
+    }
+
+    /// The tenant, if the range cannot find it from the session.
+    pub(super) const fn tenant(&self) -> Option<TenantIdx> {
+        match self {
+            Self::Attach { tenant, .. } | Self::Discard { tenant, .. } => Some(*tenant),
+            _ => None,
+        }
+    }
+
+    /// The request's id, if a CONNECT waits for it.
+    pub(super) const fn connect_req(&self) -> Option<ReqId> {
+        match self {
+            Self::Attach { req, .. } | Self::Discard { req, .. } => Some(*req),
+            _ => None,
+        }
+    }
+
+    /// Executes the request.
+    pub(super) fn apply(
+        self,
+        table: &mut InboxTable,
+        cx: &Context,
+        now: Instant,
+        caller: Caller,
+        effects: &mut Vec<InboxEffect>,
+    ) {
+        let to = |req| caller.reply_to(req);
+        match self {
+            Self::Attach { req, conn, tenant, client, terms } => match cx.tenants.get(tenant) {
+                Some(tenant) => table.attach(now, to(req), conn, &client, tenant, terms, effects),
+                None => effects.push(InboxEffect::Attached { to: to(req), result: Err(PortError::Unavailable) }),
+            },
+            Self::Discard { req, tenant, client } => {
+                table.discard(now, to(req), cx.tenants.get(tenant).map(Arc::as_ref), &client, effects);
+            }
+            Self::Reattach { conn, owner, in_hand } => {
+                table.reattach(now, (conn, caller.announcement), owner, &in_hand, effects);
+            }
+            Self::Detach { req, owner, client, state } => table.detach(now, to(req), owner, &client, *state, effects),
+            Self::Subscribe { req, .. } if cx.is_short_of_space() => {
+                effects.push(InboxEffect::Subscribed { to: to(req), result: Err(PortError::QuotaExceeded) });
+            }
+            Self::Subscribe { req, owner, filter, options } => {
+                table.subscribe(to(req), owner, &filter, options, effects);
+            }
+            Self::Unsubscribe { req, owner, filter } => table.unsubscribe(to(req), owner, &filter, effects),
+            Self::Step { req, step } => match step {
+                Step::Receive(origin) => table.receive(to(req), origin, effects),
+                Step::Release(origin) => table.release(to(req), origin, effects),
+                Step::Forget(origin, in_doubt) => table.forget(now, to(req), origin, in_doubt, effects),
+                Step::Inquire(origin) => table.inquire(now, to(req), origin, effects),
+                Step::Give(origin, nonce) => table.note_given(to(req), origin, nonce, effects),
+                Step::Hold(owner, seq) => table.hold(to(req), owner, seq, effects),
+            },
+            Self::ForgetOrigins { token, origins } => {
+                table.forget_origins(now, to(ReqId(token.into())), &origins, effects);
+            }
+            Self::Commit { owner, done } => table.commit(now, owner, &done, effects),
+        }
+    }
+
+    pub(crate) fn to_wire(&self, now: Instant) -> WireRequest {
+        let numbers = |seqs: &[InboxSeq]| seqs.iter().map(|seq| seq.0).collect();
+        match self {
+            Self::Attach { req, conn, tenant: _, client, terms } => WireRequest::Attach {
+                req: req.0,
+                conn: (*conn).into(),
+                client: encode_client(client),
+                terms: Terms::of(terms, now),
+            },
+            Self::Discard { req, tenant: _, client } => {
+                WireRequest::Discard { req: req.0, client: encode_client(client) }
+            }
+            Self::Reattach { conn, owner, in_hand } => WireRequest::Reattach {
+                conn: (*conn).into(),
+                owner: (*owner).into(),
+                seqs: numbers(&in_hand.seqs),
+                next: in_hand.next.0,
+            },
+            Self::Detach { req, owner, client, state } => WireRequest::Detach {
+                req: req.0,
+                owner: (*owner).into(),
+                client: encode_client(client),
+                state: State::of(state, now),
+            },
+            Self::Subscribe { req, owner, filter, options } => WireRequest::Subscribe {
+                req: req.0,
+                owner: (*owner).into(),
+                filter: filter.to_string(),
+                options: (*options).into(),
+            },
+            Self::Unsubscribe { req, owner, filter } => {
+                WireRequest::Unsubscribe { req: req.0, owner: (*owner).into(), filter: filter.to_string() }
+            }
+            Self::Step { req, step } => WireRequest::Step { req: req.0, step: (*step).into() },
+            Self::ForgetOrigins { token, origins } => {
+                WireRequest::Settle { token: *token, origins: origins.iter().map(|&origin| origin.into()).collect() }
+            }
+            Self::Commit { owner, done } => WireRequest::Commit { owner: (*owner).into(), done: numbers(done) },
+        }
+    }
+}
+
+/// An [`InboxRequest`] between nodes. Order and names are part of the recorded format: add new variants at the end.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub(crate) enum WireRequest {
+    Attach { req: u64, conn: Conn, client: Vec<u8>, terms: Terms },
+    Discard { req: u64, client: Vec<u8> },
+    Reattach { conn: Conn, owner: Owner, seqs: Vec<u64>, next: u64 },
+    Detach { req: u64, owner: Owner, client: Vec<u8>, state: State },
+    Subscribe { req: u64, owner: Owner, filter: String, options: Options },
+    Unsubscribe { req: u64, owner: Owner, filter: String },
+    Step { req: u64, step: Exchange },
+    Settle { token: u32, origins: Vec<Source> },
+    Commit { owner: Owner, done: Vec<u64> },
+}
+
+impl WireRequest {
+    /// Reads what `node` has sent under the name of `tenant`. None if it is invalid.
+    pub(crate) fn read(
+        self,
+        node: NodeIdx,
+        tenant: Option<&TenantCtx>,
+        range: RangeIdx,
+        now: Instant,
+    ) -> Option<InboxRequest> {
+        Some(match self {
+            Self::Attach { req, conn, client, terms } => InboxRequest::Attach {
+                req: ReqId(req),
+                conn: conn.of(node),
+                tenant: tenant?.idx,
+                client: read_client(&client, tenant)?,
+                terms: terms.read(now)?,
+            },
+            Self::Discard { req, client } => {
+                InboxRequest::Discard { req: ReqId(req), tenant: tenant?.idx, client: read_client(&client, tenant)? }
+            }
+            Self::Reattach { conn, owner, seqs, next } => {
+                let in_hand = InHand { seqs: seqs.into_iter().map(InboxSeq).collect(), next: InboxSeq(next) };
+                InboxRequest::Reattach { conn: conn.of(node), owner: owner.into(), in_hand }
+            }
+            Self::Detach { req, owner, client, state } => InboxRequest::Detach {
+                req: ReqId(req),
+                owner: owner.into(),
+                client: read_client(&client, tenant)?,
+                state: Box::new(state.read(now)?),
+            },
+            Self::Subscribe { req, owner, filter, options } => {
+                let filter = is_filter(&filter).then(|| filter.into())?;
+                InboxRequest::Subscribe { req: ReqId(req), owner: owner.into(), filter, options: options.read()? }
+            }
+            Self::Unsubscribe { req, owner, filter } => {
+                InboxRequest::Unsubscribe { req: ReqId(req), owner: owner.into(), filter: filter.into() }
+            }
+            Self::Step { req, step } => InboxRequest::Step { req: ReqId(req), step: step.read(range)? },
+            Self::Settle { token, origins } => {
+                InboxRequest::ForgetOrigins { token, origins: origins.into_iter().map(Into::into).collect() }
+            }
+            Self::Commit { owner, done } => {
+                InboxRequest::Commit { owner: owner.into(), done: done.into_iter().map(InboxSeq).collect() }
+            }
+        })
+    }
+}
+
+/// None if the record is invalid, or names another tenant than the request does.
+fn read_client(bytes: &[u8], tenant: Option<&TenantCtx>) -> Option<Client> {
+    let client = decode_client(bytes).ok()?;
+    tenant.is_none_or(|tenant| *tenant.name == *client.tenant).then_some(client)
+}

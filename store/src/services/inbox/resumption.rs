@@ -1,0 +1,69 @@
+//! Resumes a session that has open QoS 2 exchanges.
+//!
+//! The previous owner may have gone before all ranges had forgotten the origins of its publishes. A new publish with
+//! the same packet identifier would then look like a repetition. So the attach waits until every range has forgotten.
+
+use super::{InboxAnswer, InboxRequest, InboxService};
+use crate::services::context::Context;
+use crate::services::token_of;
+use bifro_core::ids::RangeIdx;
+use bifro_core::ports::{Attached, Origin, PortError};
+use bifro_core::time::Instant;
+use bifro_range::ReplyTo;
+use bifro_range::inbox::OwnerRef;
+use slab::Slab;
+use std::sync::Arc;
+
+#[derive(Debug)]
+struct Resumption {
+    to: ReplyTo,
+    attached: Box<Attached>,
+    awaited_ranges: u16,
+}
+
+/// Attaches whose answers are held back.
+#[derive(Debug, Default)]
+pub(super) struct Resumptions {
+    unstarted: Vec<(ReplyTo, Box<Attached>)>,
+    /// By token.
+    open: Slab<Resumption>,
+}
+
+impl Resumptions {
+    pub(super) fn push(&mut self, to: ReplyTo, attached: Box<Attached>) {
+        self.unstarted.push((to, attached));
+    }
+}
+
+impl InboxService {
+    pub(crate) const fn has_resumptions_to_start(&self) -> bool {
+        !self.resumptions.unstarted.is_empty()
+    }
+
+    /// Asks all ranges, for one resumption.
+    pub(crate) fn start_resumption(&mut self, cx: &mut Context, now: Instant) {
+        let Some((to, attached)) = self.resumptions.unstarted.pop() else { return };
+        let Some(inbox) = attached.inbox else { return };
+        let origin = |&packet_id| Origin::new(inbox, attached.epoch, packet_id, 0);
+        let origins: Arc<[Origin]> = attached.received_qos2.iter().map(origin).collect();
+        let ranges = cx.layout.ranges;
+        let token = token_of(self.resumptions.open.insert(Resumption { to, attached, awaited_ranges: ranges }));
+        for range in (0..ranges).map(RangeIdx) {
+            self.ask(cx, now, range, InboxRequest::ForgetOrigins { token, origins: origins.clone() });
+        }
+    }
+
+    /// One range has answered. After the last one, the attach is answered.
+    pub(super) fn continue_resumption(&mut self, cx: &mut Context, token: u32) {
+        let Some(resumption) = self.resumptions.open.get_mut(token as usize) else { return };
+        resumption.awaited_ranges -= 1;
+        if resumption.awaited_ranges > 0 {
+            return;
+        }
+        let Resumption { to, attached, .. } = self.resumptions.open.remove(token as usize);
+        // Another connection may have attached meanwhile. This one could not be notified then.
+        let is_owned = |(range, inbox)| self.table(cx, range).is_owned(OwnerRef { inbox, epoch: attached.epoch });
+        let result = if attached.inbox.is_some_and(is_owned) { Ok(attached) } else { Err(PortError::NotOwner) };
+        self.answer(cx, to, InboxAnswer::Attached { req: to.req, result });
+    }
+}

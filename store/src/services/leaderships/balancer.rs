@@ -1,0 +1,130 @@
+//! Moves replicas and leaderships of the ranges that this shard leads, as [`placement`](super::placement) plans it.
+
+use super::placement::{Step, attainable, hosts, is_placed, next_step, preferred_leader, wanted};
+use crate::host::Host;
+use crate::services::context::Context;
+use crate::services::ranges::inbox_id;
+use bifro_core::ids::{NodeId, RangeId, RangeIdx};
+use bifro_core::nodes::{Node, Nodes};
+use bifro_core::time::Instant;
+use bifro_core::timing::{LEADERS_BALANCED_AFTER, PLACEMENT_INTERVAL};
+use std::collections::BTreeSet;
+
+/// One run transfers this fraction of the shard's leaderships, plus one. Clients must reattach after a transfer, so
+/// not all ranges move at once. But a node with many ranges should not need minutes.
+const TRANSFER_SHARE: usize = 16;
+
+/// Decides when replicas and leaderships move.
+#[derive(Debug, Default)]
+pub(crate) struct Balancer {
+    run_at: Instant,
+    nodes_changed_at: Instant,
+    /// Ranges that an operator wants this node to lead, until a node comes, goes or changes.
+    pinned: BTreeSet<RangeIdx>,
+}
+
+impl Balancer {
+    pub(crate) fn set_pinned(&mut self, range: RangeIdx, is_pinned: bool) {
+        if is_pinned {
+            self.pinned.insert(range);
+        } else {
+            self.pinned.remove(&range);
+        }
+    }
+
+    pub(super) fn set_nodes(&mut self, now: Instant, before: &Nodes, nodes: &Nodes) {
+        self.run_at = now;
+        if before.others != nodes.others || before.members != nodes.members {
+            self.nodes_changed_at = now;
+            self.pinned.clear();
+        }
+    }
+
+    pub(super) fn run_soon(&mut self) {
+        self.run_at = Instant::default();
+    }
+
+    pub(super) const fn next_timeout(&self) -> Instant {
+        self.run_at
+    }
+
+    /// Takes at most one step for each range in `led`, if a run is due.
+    pub(super) fn handle_timeout(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        led: impl Iterator<Item = RangeIdx> + Clone,
+    ) {
+        if self.run_at > now {
+            return;
+        }
+        self.run_at = now + PLACEMENT_INTERVAL;
+        if cx.host.as_ref().is_some_and(Host::is_impaired) {
+            // The ranges are stuck or refuse messages, so all may move at once. A draining node would pass them on.
+            hand_over(cx, now, |node| node.is_well && !node.duties.is_draining);
+        }
+        let Some(host) = &mut cx.host else { return };
+        let nodes = cx.links.nodes();
+        let lives = |node: NodeId| node == nodes.me || nodes.lives(node);
+        let is_well = |node: NodeId| nodes.is_well(node);
+        let is_stable = now.since(self.nodes_changed_at) >= LEADERS_BALANCED_AFTER;
+        let mut transfers = 1 + led.clone().count() / TRANSFER_SHARE;
+        let (mut moving, mut degraded) = (0, 0);
+        for range in led {
+            let id = inbox_id(range);
+            let Some(members) = host.membership(id) else { continue };
+            let hosts = hosts(nodes, members);
+            let wanted = wanted(id, &hosts);
+            moving += u64::from(!is_placed(members, &wanted));
+            degraded += u64::from(!members.voters.iter().all(|voter| lives(*voter)));
+            // A node that is not a member yet lacks everything.
+            let lag = |node: NodeId| nodes.lives(node).then(|| host.lag(id, node).unwrap_or(u64::MAX));
+            let mut step = next_step(nodes.me, members, &attainable(members, &wanted, &hosts, lives), lag, is_well);
+            if step.is_none() && is_stable && !self.pinned.contains(&range) {
+                step = preferred_leader(nodes.me, members, &wanted, lag, is_well).map(Step::Transfer);
+            }
+            if let Some(step) = step.filter(|step| transfers > 0 || !matches!(step, Step::Transfer(_))) {
+                transfers -= usize::from(matches!(step, Step::Transfer(_)));
+                execute(host, now, id, &step);
+            }
+        }
+        cx.metrics.ranges_moving.set(moving);
+        cx.metrics.ranges_degraded.set(degraded);
+        let held = cx.layout.local_ranges().filter(|&range| host.has_replica(inbox_id(range)));
+        cx.metrics.ranges_held.set(held.count() as u64);
+    }
+}
+
+fn execute(host: &mut Host, now: Instant, id: RangeId, step: &Step) {
+    let outcome = match step {
+        Step::Change(target) => host.change_membership(now, id, target.clone()).map_err(|error| error.to_string()),
+        Step::Transfer(to) => host.transfer_leadership(now, id, *to).map_err(|error| error.to_string()),
+    };
+    match outcome {
+        Ok(()) => tracing::info!(range = %id, ?step, "replicas move"),
+        // The next run tries again.
+        Err(error) => tracing::debug!(range = %id, ?step, error, "replicas cannot move yet"),
+    }
+}
+
+/// Transfers every leadership of this shard to a voter that `may_lead`. It prefers healthy nodes, then the least lag.
+pub(crate) fn hand_over(cx: &mut Context, now: Instant, may_lead: impl Fn(&Node) -> bool) {
+    let Some(host) = &mut cx.host else { return };
+    for id in cx.layout.local_ranges().map(inbox_id) {
+        let Some(members) = host.membership(id) else { continue };
+        let voters = cx.links.nodes().others.iter().filter(|node| members.is_voter(node.id) && may_lead(node));
+        // Only a leader knows lags, so a range that is led elsewhere has no candidates.
+        let candidates = voters.filter_map(|node| Some((!node.is_well, host.lag(id, node.id)?, node.id)));
+        // Without a candidate, the others hold an election when they miss this node.
+        if let Some((_, _, to)) = candidates.min()
+            && let Err(error) = host.transfer_leadership(now, id, to)
+        {
+            tracing::debug!(range = %id, heir = %to, %error, "a range is not handed over");
+        }
+    }
+}
+
+/// Whether no leadership transfer is in progress.
+pub(crate) fn is_handed_over(cx: &Context) -> bool {
+    cx.host.as_ref().is_none_or(|host| !cx.layout.local_ranges().any(|range| host.is_transferring(inbox_id(range))))
+}

@@ -1,0 +1,24 @@
+//! Messages about leaderships between the shards of a node.
+
+use bifro_core::ids::{NodeId, NodeIdx, RangeIdx, ShardId};
+
+/// Between two shards of a node.
+#[derive(Clone, Debug)]
+pub enum LeadershipMessage {
+    /// To all shards: this node leads the range, and all live nodes have its routes.
+    Leads { range: RangeIdx, term: u64 },
+    /// To all shards: that leadership is over. Answered by `Ended`, and later by `Confirmed`.
+    Ends { range: RangeIdx, term: u64 },
+    /// The sender has dropped the announcement.
+    Ended { range: RangeIdx, term: u64 },
+    /// All peers whose links arrive at the sender have dropped it too.
+    Confirmed { range: RangeIdx, term: u64 },
+    /// To all shards: drop the announcements of a dead node. Answered by `Forgotten`.
+    Forget { node: NodeIdx },
+    /// The sender has dropped them.
+    Forgotten { node: NodeIdx },
+    /// The link from one shard of a node has ended. Without `shard`, the node has died.
+    OwnersLost { node: NodeIdx, shard: Option<ShardId> },
+    /// Raft messages from another node, for the receiver's host.
+    Frame { from: NodeId, bytes: Vec<u8> },
+}

@@ -1,0 +1,182 @@
+//! The leader announcements that this shard has received, and which of them count.
+//!
+//! A node that was paused still announces its old leaderships, with their old routes. If its successor has just died,
+//! that is the only announcement, and publishes would miss everyone who has subscribed since. So an announcement
+//! counts only if no newer term was seen.
+//!
+//! Terms start over if all replicas restart and keep nothing on disk. So the rule applies only to processes that were
+//! known when the newer term was seen. A later process has learned that term from the others, or there are no others.
+
+use crate::host::StorageCells;
+use crate::services::context::Context;
+use crate::services::inbox::{InboxService, Leader};
+use crate::services::ranges::inbox_id;
+use bifro_core::ids::{NodeIdx, RangeIdx};
+use bifro_core::nodes::Nodes;
+use bifro_core::ports::Completion;
+use bifro_core::time::Instant;
+use smallvec::SmallVec;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+#[derive(Clone, Debug)]
+struct Entry {
+    /// At most one for each node.
+    announced: SmallVec<[Leader; 2]>,
+    newest_term: u64,
+    /// The latest process that was known when `newest_term` was seen.
+    known_then: NodeIdx,
+}
+
+impl Entry {
+    fn leader(&self) -> Option<Leader> {
+        let counts = |leader: &&Leader| leader.term >= self.newest_term || leader.node > self.known_then;
+        self.announced.iter().filter(counts).max().copied()
+    }
+
+    fn announced_by(&self, node: NodeIdx) -> Option<Leader> {
+        self.announced.iter().find(|leader| leader.node == node).copied()
+    }
+}
+
+/// The announced leaders of all inbox ranges.
+pub(crate) struct LeaderTable {
+    /// By range.
+    entries: Vec<Entry>,
+    latest_process: NodeIdx,
+    /// Announcements received so far.
+    announcements: u32,
+    unled: usize,
+    version: u64,
+    cells: Option<Arc<StorageCells>>,
+}
+
+impl LeaderTable {
+    pub(super) fn new(ranges: u16, cells: Option<Arc<StorageCells>>) -> Self {
+        if let Some(cells) = &cells {
+            (0..ranges).for_each(|range| cells.set_unled(inbox_id(RangeIdx(range)), true));
+        }
+        let entry = Entry { announced: SmallVec::new(), newest_term: 0, known_then: NodeIdx::HERE };
+        let entries = vec![entry; ranges.into()];
+        Self { entries, latest_process: NodeIdx::HERE, announcements: 0, unled: ranges.into(), version: 0, cells }
+    }
+
+    /// The number of ranges without a leader.
+    #[inline]
+    pub(crate) const fn unled(&self) -> usize {
+        self.unled
+    }
+
+    /// Changes whenever this node gains or loses a leadership.
+    #[inline]
+    pub(crate) const fn version(&self) -> u64 {
+        self.version
+    }
+
+    pub(crate) fn newest_term(&self, range: RangeIdx) -> u64 {
+        self.entries[range.index()].newest_term
+    }
+
+    /// The ranges that this node has announced, with their terms.
+    pub(super) fn led_here(&self) -> impl Iterator<Item = (RangeIdx, u64)> {
+        self.iter().filter_map(|(range, entry)| Some((range, entry.announced_by(NodeIdx::HERE)?.term)))
+    }
+
+    pub(super) fn set_nodes(&mut self, nodes: &Nodes) {
+        self.latest_process = nodes.others.iter().map(|node| node.idx).fold(self.latest_process, Ord::max);
+    }
+
+    /// Takes an announcement. It replaces an earlier one of the same node.
+    pub(super) fn add(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        inbox: &mut InboxService,
+        range: RangeIdx,
+        node: NodeIdx,
+        term: u64,
+    ) {
+        self.announcements = self.announcements.wrapping_add(1);
+        self.replace(cx, now, inbox, range, node, Some(Leader { term, node, announcement: self.announcements }));
+    }
+
+    pub(super) fn remove(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        inbox: &mut InboxService,
+        range: RangeIdx,
+        node: NodeIdx,
+        term: u64,
+    ) {
+        let announced = self.entries.get(range.index()).and_then(|entry| entry.announced_by(node));
+        if announced.is_some_and(|leader| leader.term == term) {
+            self.replace(cx, now, inbox, range, node, None);
+        }
+    }
+
+    /// Drops all announcements of a node.
+    pub(super) fn remove_node(&mut self, cx: &mut Context, now: Instant, inbox: &mut InboxService, node: NodeIdx) {
+        for range in (0..).map(RangeIdx).take(self.entries.len()) {
+            self.replace(cx, now, inbox, range, node, None);
+        }
+    }
+
+    /// Replaces a node's announcement for a range, and notifies the driver and the inbox service.
+    fn replace(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        inbox: &mut InboxService,
+        range: RangeIdx,
+        node: NodeIdx,
+        new: Option<Leader>,
+    ) {
+        let Some(entry) = self.entries.get_mut(range.index()) else { return };
+        let (old, before) = (entry.announced_by(node), entry.leader());
+        if old == new {
+            return;
+        }
+        entry.announced.retain(|leader| leader.node != node);
+        entry.announced.extend(new);
+        if let Some(new) = new.filter(|new| new.term > entry.newest_term || node > entry.known_then) {
+            entry.newest_term = new.term;
+            entry.known_then = self.latest_process;
+        }
+        let after = entry.leader();
+        self.version += u64::from(node == NodeIdx::HERE);
+        // Nothing is handed to a range here before it is announced, so a new leadership of this node fails nothing.
+        let changed = (old.is_some() || node != NodeIdx::HERE).then_some(node);
+        let superseded = before.filter(|_| after != before).map(|leader| leader.node);
+        for node in changed.into_iter().chain(superseded).collect::<BTreeSet<_>>() {
+            cx.out.complete(Completion::LeaderLost { node });
+        }
+        if before.is_some() != after.is_some() {
+            self.set_unled(range, after.is_none());
+        }
+        if before != after {
+            inbox.set_leader(cx, now, range, after);
+        }
+    }
+
+    fn set_unled(&mut self, range: RangeIdx, is_unled: bool) {
+        self.unled = if is_unled { self.unled + 1 } else { self.unled - 1 };
+        if let Some(cells) = &self.cells {
+            cells.set_unled(inbox_id(range), is_unled);
+        }
+    }
+
+    fn iter(&self) -> impl Iterator<Item = (RangeIdx, &Entry)> {
+        (0..).map(RangeIdx).zip(&self.entries)
+    }
+
+    #[cfg(any(test, feature = "simulation"))]
+    pub(super) fn unled_ranges(&self) -> impl Iterator<Item = RangeIdx> {
+        self.iter().filter(|(_, entry)| entry.leader().is_none()).map(|(range, _)| range)
+    }
+
+    #[cfg(any(test, feature = "simulation"))]
+    pub(super) fn validate(&self) {
+        assert_eq!(self.unled, self.unled_ranges().count(), "ranges without a leader are counted");
+    }
+}

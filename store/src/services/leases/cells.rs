@@ -1,0 +1,87 @@
+//! How the shards of a node share their leases.
+//!
+//! All shards use the routes that one of them has received, and that shard may be paused while the others go on. So
+//! each shard publishes, in a shared cell, until when its reports are valid. The others trust it until then.
+//!
+//! A shard that loses a lease counts the loss in its cell and reports it by message. Only then does it publish a later
+//! time. A shard that has not yet received that many losses does not trust it.
+//!
+//! A reading is checked against the start of each turn, and that time is taken after the turn's input was read from
+//! the kernel. So a message published after a SUBACK is routed by leases that were valid after that SUBACK.
+
+use super::NEVER;
+use bifro_core::ids::ShardId;
+use bifro_core::time::Instant;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Written by one shard, read by all.
+#[derive(Debug)]
+#[repr(align(128))]
+struct Cell {
+    /// The shard's reports are valid until then, in microseconds.
+    until: AtomicU64,
+    /// Losses that it has reported.
+    losses: AtomicU64,
+}
+
+/// Where the shards of a node show each other until when their route leases are valid.
+#[derive(Debug)]
+pub struct LeaseCells(Box<[Cell]>);
+
+impl LeaseCells {
+    /// One cell for each shard.
+    pub fn new(shards: u16) -> Arc<Self> {
+        let empty = |_| Cell { until: AtomicU64::new(NEVER.as_micros()), losses: AtomicU64::new(0) };
+        Arc::new(Self((0..shards).map(empty).collect()))
+    }
+}
+
+/// One shard's access to the cells, with its latest reading.
+#[derive(Debug)]
+pub(super) struct CellView {
+    shard: ShardId,
+    cells: Arc<LeaseCells>,
+    /// Losses received, by shard.
+    losses: Vec<u64>,
+    /// By shard.
+    trusted: Vec<bool>,
+    stale_at: Instant,
+}
+
+impl CellView {
+    pub(super) fn new(shard: ShardId, cells: Arc<LeaseCells>) -> Self {
+        let shards = cells.0.len();
+        Self { shard, cells, losses: vec![0; shards], trusted: vec![true; shards], stale_at: NEVER }
+    }
+
+    pub(super) fn read(&mut self, now: Instant) {
+        self.stale_at = NEVER;
+        for (at, cell) in self.cells.0.iter().enumerate() {
+            let until = Instant::from_micros(cell.until.load(Ordering::Acquire));
+            self.trusted[at] = until > now && cell.losses.load(Ordering::Acquire) == self.losses[at];
+            self.stale_at = self.stale_at.min(if self.trusted[at] { until } else { Instant::default() });
+        }
+    }
+
+    /// Whether the cells must be read again. That is so in every turn while some shard is not trusted.
+    pub(super) fn is_stale(&self, now: Instant) -> bool {
+        self.stale_at <= now
+    }
+
+    pub(super) fn trusts(&self, shard: ShardId) -> bool {
+        self.trusted[shard.index()]
+    }
+
+    pub(super) fn count_loss_received(&mut self, from: ShardId) {
+        self.losses[from.index()] += 1;
+    }
+
+    pub(super) fn count_loss_sent(&self) {
+        self.cells.0[self.shard.index()].losses.fetch_add(1, Ordering::Release);
+    }
+
+    pub(super) fn publish(&self, until: Instant) {
+        self.cells.0[self.shard.index()].until.store(until.as_micros(), Ordering::Release);
+    }
+}

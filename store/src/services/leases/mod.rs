@@ -1,0 +1,257 @@
+//! Route leases: for how long a node may assume that it has all routes of another node.
+//!
+//! SUBACK waits until every other node has confirmed the route, or no longer assumes that it has all routes. A dead
+//! node assumes nothing. But a node that is declared dead may be alive, cut off in one direction, and unaware of it.
+//! So routes are leased, and the holder's clock ends the lease:
+//!
+//! ```text
+//!   shard r of node A, which grants                      shard s of node B, which holds
+//!             │ ◄────────── RenewLease { at: t } ────────────────┤ at t, every ROUTE_LEASE_RENEWAL
+//!    at e ≥ t ├──────────── LeaseGranted { at: t } ────────────► │ valid until t + ROUTE_LEASE
+//! ```
+//! The request comes before the grant, so t ≤ e in true time. If B's clock is at most a tenth slower than A's, the
+//! lease is over when A's clock shows e + `ROUTE_LEASE_OVER`, whatever was delayed or paused. That is how long r waits
+//! for a node that is declared dead ([`Grants`]). A killed process stops renewing at once, and declaring it dead takes
+//! about as long (a probe, then 800 ms of suspicion), so the lease adds no delay then.
+//!
+//! Without a lease, B counts A as *unsynced*: any message may concern A. If A is out of reach, publishers wait for its
+//! answer or its death. Short pauses do no harm, because two renewals may be lost.
+
+mod cells;
+mod grants;
+
+pub use cells::LeaseCells;
+pub(crate) use grants::Grants;
+
+use super::context::Context;
+use super::links::{Links, Peer};
+use super::wire::Remote;
+use bifro_core::ids::{NodeIdx, ShardId};
+use bifro_core::nodes::Node;
+use bifro_core::time::{Instant, earlier};
+use bifro_core::timing::{ROUTE_LEASE, ROUTE_LEASE_RENEWAL};
+use cells::CellView;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+const NEVER: Instant = Instant::from_micros(u64::MAX);
+
+/// Whether this node has the routes of a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SyncState {
+    /// It has all of them, and a lease.
+    Synced,
+    /// It had all of them, but the lease has expired.
+    Expired,
+    /// Some may be missing or out of date.
+    Unsynced,
+}
+
+/// Between the shards of a node.
+#[derive(Clone, Copy, Debug)]
+pub enum LeaseMessage {
+    /// The state of a peer whose link arrives at the sender.
+    Report { peer: Peer, state: SyncState },
+    /// Asks for a `Report` of each shard of the node that is synced with the receiver.
+    Query { node: NodeIdx },
+}
+
+#[derive(Debug, Default)]
+struct Lease {
+    until: Instant,
+    /// The latest report to the shards here was [`SyncState::Synced`].
+    is_synced: bool,
+}
+
+/// The leases that this shard holds, and which nodes are synced according to all shards here.
+#[derive(Debug)]
+pub(crate) struct Leases {
+    /// The start of the turn.
+    now: Instant,
+    /// One for each peer whose link to this shard is up.
+    held: BTreeMap<Peer, Lease>,
+    /// When the first lease of a synced peer ends.
+    until: Instant,
+    renew_at: Option<Instant>,
+    /// Peers whose lease has expired, on any shard here.
+    expired: BTreeSet<Peer>,
+    cells: CellView,
+    unsynced: Vec<NodeIdx>,
+}
+
+impl Leases {
+    pub(crate) fn new(shard: ShardId, cells: Arc<LeaseCells>) -> Self {
+        Self {
+            now: Instant::default(),
+            held: BTreeMap::new(),
+            until: NEVER,
+            renew_at: None,
+            expired: BTreeSet::new(),
+            cells: CellView::new(shard, cells),
+            unsynced: Vec::new(),
+        }
+    }
+
+    /// Live nodes whose routes may be incomplete here.
+    #[inline]
+    pub(crate) fn unsynced(&self) -> &[NodeIdx] {
+        &self.unsynced
+    }
+
+    /// Computes [`Self::unsynced`] again. A node is also unsynced while this shard has no link to it: a shard that was
+    /// paused learns from its own links that time has passed, whatever the other shards know.
+    pub(crate) fn refresh(&mut self, links: &Links) {
+        self.cells.read(self.now);
+        let is_valid = |(peer, at): &(Peer, ShardId)| self.cells.trusts(*at) && !self.expired.contains(peer);
+        let is_synced = |node: &Node| {
+            links.arrivals_of(node.idx).filter(is_valid).count() >= usize::from(node.shards) && links.is_up(node.idx)
+        };
+        self.unsynced = links.nodes().others.iter().filter(|node| !is_synced(node)).map(|node| node.idx).collect();
+    }
+
+    /// Returns true if leases have expired. Then messages were sent.
+    pub(crate) fn begin_turn(&mut self, cx: &mut Context, now: Instant) -> bool {
+        self.now = self.now.max(now);
+        if self.until <= now {
+            self.expire(cx);
+            return true;
+        }
+        if self.cells.is_stale(now) {
+            self.refresh(&cx.links);
+        }
+        false
+    }
+
+    fn expire(&mut self, cx: &mut Context) {
+        let mut expired = Vec::new();
+        for (&peer, lease) in &mut self.held {
+            if lease.is_synced && lease.until <= self.now {
+                lease.is_synced = false;
+                expired.push(peer);
+            }
+        }
+        for peer in expired {
+            self.report(cx, peer, SyncState::Expired);
+        }
+    }
+
+    pub(crate) fn peer_up(&mut self, cx: &mut Context, now: Instant, peer: Peer) {
+        self.renew_at.get_or_insert(now + ROUTE_LEASE_RENEWAL);
+        if self.held.insert(peer, Lease::default()).is_some_and(|before| before.is_synced) {
+            // The end of the previous link was not reported.
+            self.report(cx, peer, SyncState::Unsynced);
+        }
+        cx.out.send_remote(peer.via(), None, &Remote::RenewLease { at: now.as_micros() });
+    }
+
+    pub(crate) fn peer_down(&mut self, cx: &mut Context, peer: Peer) {
+        self.held.remove(&peer);
+        self.report(cx, peer, SyncState::Unsynced);
+    }
+
+    /// A node has died. Other shards may learn that later than this one.
+    pub(crate) fn remove_node(&mut self, cx: &mut Context, node: NodeIdx) {
+        self.expired.retain(|peer| peer.node != node);
+        let lost: Vec<_> = self.held.extract_if(.., |peer, _| peer.node == node).collect();
+        for (peer, _) in lost.into_iter().filter(|(_, lease)| lease.is_synced) {
+            self.report(cx, peer, SyncState::Unsynced);
+        }
+    }
+
+    pub(crate) fn next_timeout(&self) -> Option<Instant> {
+        earlier(self.renew_at, Some(self.until).filter(|until| *until < NEVER))
+    }
+
+    /// Asks all peers for a renewal, if that is due.
+    pub(crate) fn handle_timeout(&mut self, cx: &mut Context, now: Instant) {
+        if self.renew_at.is_none_or(|at| at > now) {
+            return;
+        }
+        self.renew_at = (!self.held.is_empty()).then_some(now + ROUTE_LEASE_RENEWAL);
+        for peer in self.held.keys() {
+            cx.out.send_remote(peer.via(), None, &Remote::RenewLease { at: now.as_micros() });
+        }
+    }
+
+    /// A peer has granted the renewal that was requested at `requested_at`.
+    pub(crate) fn extend(&mut self, now: Instant, peer: Peer, requested_at: Instant) {
+        let Some(lease) = self.held.get_mut(&peer) else { return };
+        // The time comes from the peer, and no request was made in the future.
+        lease.until = lease.until.max(requested_at.min(now) + ROUTE_LEASE);
+        self.publish();
+    }
+
+    pub(crate) fn holds(&self, peer: Peer) -> bool {
+        self.held.get(&peer).is_some_and(|lease| lease.until > self.now)
+    }
+
+    /// All routes of a peer are in place, and this shard holds its lease.
+    pub(crate) fn set_synced(&mut self, cx: &mut Context, peer: Peer) {
+        if let Some(lease) = self.held.get_mut(&peer).filter(|lease| !lease.is_synced) {
+            lease.is_synced = true;
+            self.report(cx, peer, SyncState::Synced);
+        }
+    }
+
+    pub(crate) fn handle(&mut self, cx: &mut Context, from: ShardId, message: LeaseMessage) {
+        match message {
+            LeaseMessage::Report { peer, state } => self.handle_report(&mut cx.links, from, peer, state),
+            LeaseMessage::Query { node } => {
+                for (peer, at) in cx.links.arrivals_of(node) {
+                    if at == cx.layout.shard && self.held.get(&peer).is_some_and(|lease| lease.is_synced) {
+                        cx.out.send(from, LeaseMessage::Report { peer, state: SyncState::Synced });
+                    }
+                }
+            }
+        }
+    }
+
+    fn handle_report(&mut self, links: &mut Links, from: ShardId, peer: Peer, state: SyncState) {
+        if state != SyncState::Synced {
+            self.cells.count_loss_received(from);
+        }
+        match state {
+            SyncState::Synced => {
+                links.set_arrival(peer, from);
+                self.expired.remove(&peer);
+            }
+            // Another shard may have synced with the peer since, over another link.
+            _ if links.arrival(peer) != Some(from) => {}
+            SyncState::Expired => {
+                self.expired.insert(peer);
+            }
+            SyncState::Unsynced => {
+                links.clear_arrival(peer);
+                self.expired.remove(&peer);
+            }
+        }
+        self.refresh(links);
+    }
+
+    fn report(&mut self, cx: &mut Context, peer: Peer, state: SyncState) {
+        if state != SyncState::Synced {
+            self.cells.count_loss_sent();
+        }
+        cx.out.broadcast(LeaseMessage::Report { peer, state });
+        self.publish();
+    }
+
+    /// Shows the other shards until when this shard's reports are valid.
+    fn publish(&mut self) {
+        self.until = self.first_expiry();
+        self.cells.publish(self.until);
+    }
+
+    fn first_expiry(&self) -> Instant {
+        self.held.values().filter(|lease| lease.is_synced).map(|lease| lease.until).min().unwrap_or(NEVER)
+    }
+
+    #[cfg(any(test, feature = "simulation"))]
+    pub(crate) fn validate(&self, links: &Links) {
+        assert_eq!(self.until, self.first_expiry(), "the published expiry is that of the first lease");
+        assert!(self.held.is_empty() || self.renew_at.is_some(), "leases are renewed");
+        for node in &links.nodes().others {
+            assert!(links.is_up(node.idx) || self.unsynced.contains(&node.idx), "a node without a link is unsynced");
+        }
+    }
+}

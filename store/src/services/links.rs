@@ -1,0 +1,240 @@
+//! The other nodes, and this shard's links to and from them.
+//!
+//! ```text
+//!                   link up             link down          LINK_LEASE later
+//! new node ─► Down ─────────► Up ─────────────────► Down ──────────────────► Lapsed
+//!                             ▲──────── link up ──────┴─────────────────────────┘
+//! ```
+
+use bifro_core::ids::{NodeId, NodeIdx, ShardId};
+use bifro_core::nodes::Nodes;
+use bifro_core::ports::Via;
+use bifro_core::roles::Roles;
+use bifro_core::time::Instant;
+use bifro_core::timing::LINK_LEASE;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// Some other nodes.
+pub(crate) type NodeList = smallvec::SmallVec<[NodeIdx; 4]>;
+
+/// A shard of another node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Peer {
+    pub(crate) node: NodeIdx,
+    pub(crate) shard: ShardId,
+}
+
+impl Peer {
+    /// Its link to this shard.
+    pub(crate) const fn via(self) -> Via {
+        Via::From(self.node, self.shard)
+    }
+}
+
+/// The link from this shard to a live node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Link {
+    Up,
+    /// The other end may not have noticed yet, and may still use what it got over the link.
+    Down {
+        lapses_at: Instant,
+    },
+    /// The other end has noticed that the link is down.
+    Lapsed,
+}
+
+impl Link {
+    const fn lapses_at(self) -> Option<Instant> {
+        match self {
+            Self::Down { lapses_at } => Some(lapses_at),
+            Self::Up | Self::Lapsed => None,
+        }
+    }
+}
+
+/// What one shard knows about other nodes. Empty on a node that is in no cluster.
+#[derive(Debug)]
+pub(crate) struct Links {
+    is_clustered: bool,
+    shards: u16,
+    nodes: Arc<Nodes>,
+    /// One for each live node.
+    outgoing: BTreeMap<NodeIdx, Link>,
+    /// Counts each peer's links to this shard.
+    generations: BTreeMap<Peer, u32>,
+    /// For each synced peer, the shard here where its link arrives. All shards agree on it, a few messages later.
+    arrivals: BTreeMap<Peer, ShardId>,
+    /// Nodes that are known to run this release.
+    current: BTreeSet<NodeIdx>,
+}
+
+impl Links {
+    pub(crate) fn new(shards: u16) -> Self {
+        Self {
+            is_clustered: false,
+            shards,
+            nodes: Arc::new(Nodes::alone(NodeId(0))),
+            outgoing: BTreeMap::new(),
+            generations: BTreeMap::new(),
+            arrivals: BTreeMap::new(),
+            current: BTreeSet::new(),
+        }
+    }
+
+    /// Becomes part of a cluster in which only this node is known so far.
+    pub(crate) fn join(&mut self, alone: Nodes) {
+        self.is_clustered = true;
+        self.nodes = Arc::new(alone);
+    }
+
+    pub(crate) const fn is_clustered(&self) -> bool {
+        self.is_clustered
+    }
+
+    pub(crate) const fn nodes(&self) -> &Arc<Nodes> {
+        &self.nodes
+    }
+
+    /// Whether this node has a role.
+    pub(crate) fn has_role(&self, role: Roles) -> bool {
+        !self.is_clustered || self.nodes.my_duties().roles.has(role)
+    }
+
+    /// Whether another node lives and has a role.
+    pub(crate) fn node_has_role(&self, node: NodeIdx, role: Roles) -> bool {
+        self.nodes.get(node).is_some_and(|node| node.duties.roles.has(role))
+    }
+
+    /// Whether any member has a role, alive or not.
+    pub(crate) fn any_has_role(&self, role: Roles) -> bool {
+        !self.is_clustered || self.nodes.members.iter().any(|member| member.duties.roles.has(role))
+    }
+
+    /// Replaces the nodes and returns the new ones. Call [`Self::remove_node`] for each that has gone.
+    pub(crate) fn set_nodes(&mut self, now: Instant, nodes: &Arc<Nodes>) -> NodeList {
+        self.nodes = nodes.clone();
+        let all = nodes.others.iter().map(|node| node.idx);
+        let new: NodeList = all.filter(|node| !self.outgoing.contains_key(node)).collect();
+        self.outgoing.extend(new.iter().map(|&node| (node, Link::Down { lapses_at: now + LINK_LEASE })));
+        new
+    }
+
+    pub(crate) fn remove_node(&mut self, node: NodeIdx) {
+        self.outgoing.remove(&node);
+        self.set_current(node, false);
+        self.arrivals.retain(|peer, _| peer.node != node);
+    }
+
+    /// Whether a node is known to run this release. If not, it may understand only the previous release's messages.
+    pub(crate) fn is_current(&self, node: NodeIdx) -> bool {
+        self.current.contains(&node)
+    }
+
+    pub(crate) fn set_current(&mut self, node: NodeIdx, is_current: bool) {
+        if is_current {
+            self.current.insert(node);
+        } else {
+            self.current.remove(&node);
+        }
+    }
+
+    pub(crate) fn is_up(&self, node: NodeIdx) -> bool {
+        self.outgoing.get(&node) == Some(&Link::Up)
+    }
+
+    /// Nodes whose link is up.
+    pub(crate) fn up(&self) -> NodeList {
+        self.outgoing.iter().filter(|(_, link)| **link == Link::Up).map(|(&node, _)| node).collect()
+    }
+
+    /// Nodes whose link is up, or that may believe so.
+    pub(crate) fn not_lapsed(&self) -> NodeList {
+        self.outgoing.iter().filter(|(_, link)| **link != Link::Lapsed).map(|(&node, _)| node).collect()
+    }
+
+    /// The link to a node is up. Returns false if the node counts as dead.
+    pub(crate) fn set_up(&mut self, node: NodeIdx) -> bool {
+        let Some(link) = self.outgoing.get_mut(&node) else { return false };
+        *link = Link::Up;
+        true
+    }
+
+    pub(crate) fn set_down(&mut self, now: Instant, node: NodeIdx) {
+        if let Some(link) = self.outgoing.get_mut(&node) {
+            *link = Link::Down { lapses_at: now + LINK_LEASE };
+        }
+    }
+
+    pub(crate) fn next_timeout(&self) -> Option<Instant> {
+        self.outgoing.values().filter_map(|link| link.lapses_at()).min()
+    }
+
+    /// Returns the nodes whose links lapse now.
+    pub(crate) fn handle_timeout(&mut self, now: Instant) -> NodeList {
+        let mut lapsed = NodeList::new();
+        for (&node, link) in &mut self.outgoing {
+            if link.lapses_at().is_some_and(|at| at <= now) {
+                *link = Link::Lapsed;
+                lapsed.push(node);
+            }
+        }
+        lapsed
+    }
+
+    /// Counts a new link from a peer.
+    pub(crate) fn accept(&mut self, peer: Peer) {
+        let generation = self.generations.entry(peer).or_default();
+        *generation = generation.wrapping_add(1);
+    }
+
+    /// The number of a peer's latest link; 0 if it had none.
+    pub(crate) fn generation(&self, peer: Peer) -> u32 {
+        self.generations.get(&peer).copied().unwrap_or(0)
+    }
+
+    /// The numbers of the latest links from a node's shards.
+    pub(crate) fn generations_of(&self, node: NodeIdx) -> Vec<(Peer, u32)> {
+        self.generations.iter().filter(|(peer, _)| peer.node == node).map(|(&peer, &nth)| (peer, nth)).collect()
+    }
+
+    /// Forgets a peer. Returns false, and keeps it, if it has made another link since `generation`.
+    pub(crate) fn remove_peer(&mut self, peer: Peer, generation: u32) -> bool {
+        self.generation(peer) == generation && self.generations.remove(&peer).is_some()
+    }
+
+    /// The shard here that can answer a peer. A relayed link may arrive at another shard than the one dialled.
+    pub(crate) fn arrives_at(&self, peer: Peer) -> ShardId {
+        self.arrival(peer).unwrap_or(ShardId(peer.shard.0 % self.shards))
+    }
+
+    /// The shard here that has synced with a peer.
+    pub(crate) fn arrival(&self, peer: Peer) -> Option<ShardId> {
+        self.arrivals.get(&peer).copied()
+    }
+
+    /// As [`Self::arrival`], for all shards of a node.
+    pub(crate) fn arrivals_of(&self, node: NodeIdx) -> impl Iterator<Item = (Peer, ShardId)> {
+        let peers = Peer { node, shard: ShardId(0) }..=Peer { node, shard: ShardId(u16::MAX) };
+        self.arrivals.range(peers).map(|(&peer, &at)| (peer, at))
+    }
+
+    pub(crate) fn set_arrival(&mut self, peer: Peer, at: ShardId) {
+        self.arrivals.insert(peer, at);
+    }
+
+    pub(crate) fn clear_arrival(&mut self, peer: Peer) {
+        self.arrivals.remove(&peer);
+    }
+
+    #[cfg(any(test, feature = "simulation"))]
+    pub(crate) fn validate(&self) {
+        assert_eq!(self.outgoing.len(), self.nodes.others.len(), "each live node has a link");
+        assert!(self.outgoing.keys().all(|&node| self.nodes.get(node).is_some()), "no dead node has a link");
+    }
+
+    #[cfg(feature = "simulation")]
+    pub(crate) fn describe(&self) -> String {
+        format!("links {:?}, arrivals {:?}", self.outgoing, self.arrivals)
+    }
+}

@@ -1,0 +1,104 @@
+//! The keeper's side of a [lookup](super::lookups). A *guest* is one request of a node without retained messages.
+
+use super::searches::{Page, Searches};
+use crate::services::context::Context;
+use crate::services::links::Peer;
+use crate::services::wire::Remote;
+use bifro_core::ids::{ReqId, TenantIdx};
+use bifro_core::ports::{PortError, RetainedMessage, RetainedRest};
+use bifro_core::time::Instant;
+use bifro_range::retain::{Replica, Version};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The approximate size of one piece of a result.
+const PIECE_BYTES: usize = if cfg!(test) { 64 } else { 512 << 10 };
+/// The largest result for one filter. The other node holds it in memory until its client has received it.
+pub(super) const GUEST_BYTES_MAX: u64 = 64 << 20;
+/// Request ids of guests start here. Those of the driver are lower.
+const FIRST_REQ: u64 = 1 << 63;
+
+/// The guest that a request id stands for; none if it is the driver's.
+pub(super) const fn guest_of(req: ReqId) -> Option<u64> {
+    req.0.checked_sub(FIRST_REQ)
+}
+
+#[derive(Debug)]
+struct Guest {
+    peer: Peer,
+    tenant: TenantIdx,
+    /// The peer's id of the request.
+    req: u64,
+    /// Empty if the guest sets a message.
+    filter: Arc<str>,
+    unsent: std::vec::IntoIter<RetainedMessage>,
+    /// Where the search continues after `unsent`.
+    rest: Option<Box<RetainedRest>>,
+}
+
+/// The guests that this shard serves.
+#[derive(Debug, Default)]
+pub(super) struct Guests {
+    open: BTreeMap<u64, Guest>,
+    last: u64,
+}
+
+impl Guests {
+    /// Returns the id that the request has on this node.
+    pub(super) fn admit(&mut self, peer: Peer, tenant: TenantIdx, req: u64, filter: &str) -> ReqId {
+        self.last += 1;
+        let guest = Guest { peer, tenant, req, filter: filter.into(), unsent: Vec::new().into_iter(), rest: None };
+        self.open.insert(self.last, guest);
+        ReqId(FIRST_REQ | self.last)
+    }
+
+    /// The peer's link has ended, so its requests cannot be answered.
+    pub(super) fn remove_peer(&mut self, peer: Peer) {
+        self.open.retain(|_, guest| guest.peer != peer);
+    }
+
+    pub(super) fn answer_set(&mut self, cx: &mut Context, id: u64, result: Result<(), PortError>) {
+        if let Some(Guest { peer, req, .. }) = self.open.remove(&id) {
+            cx.out.send_remote(peer.via(), None, &Remote::RetainedSet { req, is_refused: result.is_err() });
+        }
+    }
+
+    pub(super) fn answer_search(&mut self, cx: &mut Context, now: Instant, id: u64, page: Page) {
+        let Some(guest) = self.open.get_mut(&id) else { return };
+        guest.unsent = page.messages.into_iter();
+        guest.rest = page.rest;
+        self.send_piece(cx, now, id);
+    }
+
+    /// The peer asks for the next piece.
+    pub(super) fn send_more(&mut self, cx: &mut Context, now: Instant, searches: &mut Searches, peer: Peer, id: u64) {
+        let Some(guest) = self.open.get_mut(&id).filter(|guest| guest.peer == peer) else { return };
+        match guest.rest.take_if(|_| guest.unsent.len() == 0) {
+            Some(rest) => searches.resume(cx, ReqId(FIRST_REQ | id), guest.tenant, guest.filter.clone(), &rest),
+            None => self.send_piece(cx, now, id),
+        }
+    }
+
+    fn send_piece(&mut self, cx: &mut Context, now: Instant, id: u64) {
+        let Some(guest) = self.open.get_mut(&id) else { return };
+        let (mut replicas, mut bytes) = (Vec::new(), 0);
+        while bytes < PIECE_BYTES
+            && let Some(retained) = guest.unsent.next()
+        {
+            let replica = Replica { retained, version: Version::OLDEST }.encode(now);
+            bytes += replica.len();
+            replicas.push(replica);
+        }
+        let more = (guest.unsent.len() > 0 || guest.rest.is_some()).then_some(id);
+        let piece = Remote::FoundRetained { req: guest.req, more, replicas };
+        cx.out.send_remote(guest.peer.via(), Some(guest.tenant), &piece);
+        if more.is_none() {
+            self.open.remove(&id);
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+}

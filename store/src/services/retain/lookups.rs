@@ -1,0 +1,165 @@
+//! How a node without retained messages sets and finds them: it asks a keeper.
+//!
+//! Each shard asks over its own link. A node stays with one keeper while that lives, and different nodes choose
+//! different ones. If the link ends before the answer, the next keeper is asked. A search then starts over, and a
+//! message is set again, as a publisher without an answer would do. Results come in pieces, one at a time.
+
+use crate::services::context::Context;
+use crate::services::wire::Remote;
+use bifro_core::event::{Event, EventKind};
+use bifro_core::ids::{NodeIdx, ReqId, TenantIdx, keyed_hash};
+use bifro_core::nodes::Node;
+use bifro_core::ports::{Completion, PortError, RetainedMessage, Via};
+use bifro_core::roles::Roles;
+use bifro_core::time::Instant;
+use bifro_core::traffic::Service;
+use bifro_range::retain::{Replica, Version};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a lookup waits for a reachable keeper. Publishers give up at about the same time.
+const KEEPER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What a client of this shard wants.
+#[derive(Debug)]
+pub(super) enum Operation {
+    /// Set or clear a message.
+    Set(RetainedMessage),
+    /// Find the messages that match a filter.
+    Find(Arc<str>),
+}
+
+#[derive(Debug)]
+struct Lookup {
+    tenant: TenantIdx,
+    operation: Operation,
+    /// The node that was asked; none while no keeper is reachable.
+    keeper: Option<NodeIdx>,
+    /// When it fails, if it has no keeper.
+    deadline: Instant,
+    found: Vec<RetainedMessage>,
+}
+
+/// The open lookups of this shard.
+#[derive(Debug, Default)]
+pub(super) struct Lookups(BTreeMap<ReqId, Lookup>);
+
+impl Lookups {
+    /// Asks a keeper, now or as soon as one is reachable.
+    pub(super) fn start(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        req: ReqId,
+        tenant: TenantIdx,
+        operation: Operation,
+    ) {
+        let deadline = now + KEEPER_TIMEOUT;
+        self.0.insert(req, Lookup { tenant, operation, keeper: None, deadline, found: Vec::new() });
+        self.send_waiting(cx, now);
+    }
+
+    /// Sends the lookups that have no keeper yet.
+    pub(super) fn send_waiting(&mut self, cx: &mut Context, now: Instant) {
+        for (&ReqId(req), lookup) in self.0.iter_mut().filter(|(_, lookup)| lookup.keeper.is_none()) {
+            let Some(node) = choose_keeper(cx, lookup.tenant) else { continue };
+            lookup.keeper = Some(node);
+            let message = match &lookup.operation {
+                Operation::Set(retained) => {
+                    let replica = Replica { retained: retained.clone(), version: Version::OLDEST }.encode(now);
+                    Remote::SetRetained { req, replica }
+                }
+                Operation::Find(filter) => Remote::FindRetained { req, filter: filter.to_string() },
+            };
+            cx.out.send_remote(Via::To(node), Some(lookup.tenant), &message);
+        }
+    }
+
+    /// The link to a node has ended. Its lookups go to another keeper.
+    pub(super) fn fail_over(&mut self, cx: &mut Context, now: Instant, node: NodeIdx) {
+        for lookup in self.0.values_mut().filter(|lookup| lookup.keeper == Some(node)) {
+            lookup.keeper = None;
+            lookup.deadline = now + KEEPER_TIMEOUT;
+            lookup.found.clear();
+        }
+        self.send_waiting(cx, now);
+    }
+
+    pub(super) fn next_timeout(&self) -> Option<Instant> {
+        self.0.values().filter(|lookup| lookup.keeper.is_none()).map(|lookup| lookup.deadline).min()
+    }
+
+    pub(super) fn handle_timeout(&mut self, cx: &mut Context, now: Instant) {
+        for (req, lookup) in self.0.extract_if(.., |_, lookup| lookup.keeper.is_none() && lookup.deadline <= now) {
+            match lookup.operation {
+                Operation::Set(_) => {
+                    cx.out.complete(Completion::RetainSet { req, result: Err(PortError::Unavailable) });
+                }
+                Operation::Find(filter) => {
+                    let detail =
+                        "retained messages were not delivered: no node that has them (roles.retain) is reached";
+                    let event = Event::of(EventKind::MatchRetainError, None, detail).on(&filter);
+                    cx.out.complete(Completion::Event(event));
+                    cx.out.complete(Completion::Retained { req, messages: Vec::new(), rest: None });
+                }
+            }
+        }
+    }
+
+    /// Returns false if the answer is invalid.
+    pub(super) fn receive_answer(&mut self, cx: &mut Context, now: Instant, node: NodeIdx, answer: Remote) -> bool {
+        match answer {
+            Remote::RetainedSet { req, is_refused } => {
+                if self.sent_to(node, ReqId(req)).is_some() {
+                    self.0.remove(&ReqId(req));
+                    let result = if is_refused { Err(PortError::QuotaExceeded) } else { Ok(()) };
+                    cx.out.complete(Completion::RetainSet { req: ReqId(req), result });
+                }
+            }
+            Remote::FoundRetained { req, more, replicas } => {
+                let Some(lookup) = self.sent_to(node, ReqId(req)) else { return true };
+                for replica in &replicas {
+                    let Ok(replica) = Replica::decode(replica, now) else { return false };
+                    lookup.found.push(replica.retained);
+                }
+                if let Some(guest) = more {
+                    cx.out.send_remote(Via::To(node), None, &Remote::FindOn { guest });
+                } else if let Some(lookup) = self.0.remove(&ReqId(req)) {
+                    cx.out.complete(Completion::Retained { req: ReqId(req), messages: lookup.found, rest: None });
+                }
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    fn sent_to(&mut self, node: NodeIdx, req: ReqId) -> Option<&mut Lookup> {
+        self.0.get_mut(&req).filter(|lookup| lookup.keeper == Some(node))
+    }
+
+    #[cfg(any(test, feature = "simulation"))]
+    pub(super) fn validate(&self, links: &crate::services::links::Links) {
+        let mut keepers = self.0.values().filter_map(|lookup| lookup.keeper);
+        assert!(keepers.all(|node| links.is_up(node)), "a lookup fails over when its link ends");
+    }
+
+    #[cfg(test)]
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+/// The best reachable keeper. Health counts most, because an impaired node refuses to set messages. Next comes the
+/// group that a traffic rule names, then not being drained.
+fn choose_keeper(cx: &Context, tenant: TenantIdx) -> Option<NodeIdx> {
+    let nodes = cx.links.nodes();
+    let group = nodes.group_for(Service::Retain, &cx.tenants.get(tenant)?.name, nodes.me.0);
+    let rank = |node: &&Node| {
+        let is_in_group = group.is_some_and(|group| nodes.traffic.is_of(node.id, group));
+        let weight = keyed_hash(nodes.me.0, &[&node.id.0.to_le_bytes()]);
+        (node.is_well, is_in_group, node.duties.takes_on(Roles::RETAIN), weight, node.idx)
+    };
+    let is_reachable = |node: &&Node| node.duties.roles.has(Roles::RETAIN) && cx.links.is_up(node.idx);
+    nodes.others.iter().filter(is_reachable).max_by_key(rank).map(|node| node.idx)
+}

@@ -1,0 +1,29 @@
+//! Messages to and from the ranges of retained messages on a node.
+
+use crate::services::links::Peer;
+use bifro_core::ids::{RangeIdx, ReqId, TenantIdx};
+use bifro_core::ports::{PortError, RetainedMessage};
+use bifro_range::retain::{Find, Reached, Replica, Version};
+
+/// Between the retain services of two shards.
+#[derive(Debug)]
+pub enum RetainMessage {
+    /// Sets or clears a topic's message. Answered by `SetDone`.
+    Set { req: ReqId, range: RangeIdx, tenant: TenantIdx, retained: RetainedMessage },
+    /// The message is stored and replicated, or it is refused.
+    SetDone { req: ReqId, result: Result<(), PortError> },
+    /// Stores another node's message or deletion, if it is newer. With `req`, it is answered by `Merged`.
+    Merge { req: Option<ReqId>, range: RangeIdx, tenant: TenantIdx, replica: Box<Replica> },
+    /// The merge is durable.
+    Merged { req: ReqId },
+    /// The versions that a peer has of these topics. Answered by `Wanted` if some are newer.
+    Offered { peer: Peer, range: RangeIdx, tenant: TenantIdx, offers: Vec<(String, Version)> },
+    /// The topics to fetch from the peer.
+    Wanted { peer: Peer, tenant: TenantIdx, topics: Vec<String> },
+    /// Searches one range, in a later turn if `is_later`. Answered by `Found`.
+    Find { req: ReqId, range: RangeIdx, find: Box<Find>, is_later: bool },
+    /// Searches all ranges of a shard. Answered by one or more `Found`.
+    FindAll { req: ReqId, find: Box<Find> },
+    /// The answer of one range, or of several `ranges` that have nothing.
+    Found { req: ReqId, ranges: usize, messages: Vec<RetainedMessage>, reached: Reached },
+}

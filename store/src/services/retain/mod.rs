@@ -1,0 +1,159 @@
+//! Retained messages.
+//!
+//! A topic's message is in one range, so a filter with wildcards [`searches`] all ranges. In a cluster, each node with
+//! the retain role is a *keeper*: it has all messages, and [`replication`] keeps the copies equal. A node without the
+//! role sends [`lookups`] to a keeper, which serves them as [`guests`].
+
+mod guests;
+mod lookups;
+mod message;
+mod ranges;
+mod remote;
+mod replication;
+mod searches;
+
+pub(crate) use message::RetainMessage;
+
+use super::context::{Context, Layout};
+use super::ranges::RangeSet;
+use super::wire::Remote;
+use bifro_core::client::Client;
+use bifro_core::ids::{NodeIdx, ReqId, ShardId, TenantIdx};
+use bifro_core::message::Message;
+use bifro_core::ports::{Completion, RetainedMessage, RetainedRest};
+use bifro_core::roles::Roles;
+use bifro_core::tenant::TenantCtx;
+use bifro_core::time::Instant;
+use bifro_range::ReplyTo;
+use bifro_range::retain::{FindLimits, RetainEffect, RetainTable, Version};
+use guests::{Guests, guest_of};
+use lookups::{Lookups, Operation};
+use ranges::SearchBudget;
+use replication::Replication;
+use searches::Searches;
+use std::sync::Arc;
+
+/// A topic, and the version of its message or deletion.
+pub(crate) type TopicVersion = (TenantIdx, Arc<str>, Version);
+
+/// One shard's part of the retain service.
+pub(crate) struct RetainService {
+    ranges: RangeSet<RetainTable, 3>,
+    budget: SearchBudget,
+    searches: Searches,
+    replication: Replication,
+    lookups: Lookups,
+    guests: Guests,
+    /// Scratch space, empty between calls.
+    effects: Vec<RetainEffect>,
+}
+
+impl RetainService {
+    pub(crate) fn new(layout: &Layout) -> Self {
+        Self {
+            ranges: RangeSet::new(layout.local_ranges().map(|range| (range, RetainTable::new())), ranges::figures),
+            budget: SearchBudget::default(),
+            searches: Searches::default(),
+            replication: Replication::default(),
+            lookups: Lookups::default(),
+            guests: Guests::default(),
+            effects: Vec::new(),
+        }
+    }
+
+    pub(crate) fn set(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        req: ReqId,
+        tenant: &TenantCtx,
+        publisher: &Client,
+        message: &Arc<Message>,
+    ) {
+        let retained = RetainedMessage { message: message.clone(), publisher: publisher.clone() };
+        if cx.links.has_role(Roles::RETAIN) {
+            send_set(cx, req, tenant, retained);
+        } else {
+            self.lookups.start(cx, now, req, tenant.idx, Operation::Set(retained));
+        }
+    }
+
+    pub(crate) fn find(&mut self, cx: &mut Context, now: Instant, req: ReqId, tenant: &TenantCtx, filter: &str) {
+        if cx.links.has_role(Roles::RETAIN) {
+            self.searches.start(cx, req, tenant, filter, FindLimits::of(&tenant.settings));
+        } else {
+            self.lookups.start(cx, now, req, tenant.idx, Operation::Find(filter.into()));
+        }
+    }
+
+    pub(crate) fn find_more(
+        &mut self,
+        cx: &mut Context,
+        req: ReqId,
+        tenant: TenantIdx,
+        filter: &str,
+        rest: &RetainedRest,
+    ) {
+        self.searches.resume(cx, req, tenant, filter.into(), rest);
+    }
+
+    pub(crate) fn handle(&mut self, cx: &mut Context, now: Instant, from: ShardId, message: RetainMessage) {
+        let to = |req| ReplyTo { node: NodeIdx::HERE, shard: from, announcement: 0, req };
+        match message {
+            RetainMessage::Set { req, range, tenant, retained } => {
+                self.store(cx, now, to(req), range, tenant, &retained)
+            }
+            RetainMessage::SetDone { req, result } => match guest_of(req) {
+                Some(guest) => self.guests.answer_set(cx, guest, result),
+                None => cx.out.complete(Completion::RetainSet { req, result }),
+            },
+            RetainMessage::Merge { req, range, tenant, replica } => self.write(cx, range, |table, cx, effects| {
+                if let Some(tenant) = cx.tenants.get(tenant) {
+                    table.merge(now, tenant, *replica);
+                }
+                effects.extend(req.map(|req| RetainEffect::Merged { to: to(req) }));
+            }),
+            RetainMessage::Merged { req } => self.replication.handle_merged(cx, req),
+            RetainMessage::Offered { peer, range, tenant, mut offers } => {
+                let table = self.table(cx, range);
+                offers.retain(|(topic, version)| table.is_older(tenant, topic, *version));
+                if !offers.is_empty() {
+                    let topics = offers.into_iter().map(|(topic, _)| topic).collect();
+                    cx.out.send(from, RetainMessage::Wanted { peer, tenant, topics });
+                }
+            }
+            RetainMessage::Wanted { peer, tenant, topics } => {
+                cx.out.send_remote(peer.via(), Some(tenant), &Remote::Want { topics });
+            }
+            RetainMessage::Find { req, range, find, is_later } => self.search(cx, now, to(req), range, *find, is_later),
+            RetainMessage::FindAll { req, find } => self.search_all(cx, now, to(req), &find),
+            RetainMessage::Found { req, ranges, messages, reached } => {
+                let Some(page) = self.searches.handle_found(cx, now, req, ranges, messages, reached) else { return };
+                match guest_of(req) {
+                    Some(guest) => self.guests.answer_search(cx, now, guest, page),
+                    None => cx.out.complete(Completion::Retained { req, messages: page.messages, rest: page.rest }),
+                }
+            }
+        }
+    }
+
+    #[cfg(any(test, feature = "simulation"))]
+    pub(crate) fn validate(&self, cx: &Context) {
+        assert!(self.effects.is_empty(), "all effects are carried out or held");
+        self.ranges.validate(RetainTable::validate);
+        self.searches.validate();
+        self.replication.validate(&cx.links);
+        self.lookups.validate(&cx.links);
+    }
+
+    /// Whether no operation is open.
+    #[cfg(test)]
+    pub(crate) fn is_idle(&self) -> bool {
+        self.searches.is_empty() && self.replication.is_empty() && self.lookups.is_empty() && self.guests.is_empty()
+    }
+}
+
+fn send_set(cx: &mut Context, req: ReqId, tenant: &TenantCtx, retained: RetainedMessage) {
+    let range = cx.layout.range_of(tenant, retained.message.topic());
+    cx.out.send_to_range(range, RetainMessage::Set { req, range, tenant: tenant.idx, retained });
+}

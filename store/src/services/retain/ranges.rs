@@ -1,0 +1,208 @@
+//! Reads and writes the retain ranges of this shard, and carries out their effects.
+
+use super::{RetainMessage, RetainService};
+use crate::host::{Host, HostError};
+use crate::services::context::Context;
+use crate::services::ranges::{Machine, RangeSet};
+use bifro_core::ids::{RangeId, RangeIdx, RangeKind, TenantIdx};
+use bifro_core::metrics::ShardMetrics;
+use bifro_core::ports::{PortError, RetainedMessage};
+use bifro_core::tenant::TenantCtx;
+use bifro_core::time::{Calendar, Instant};
+use bifro_range::ReplyTo;
+use bifro_range::changes::Changes;
+use bifro_range::limits::RETAINED_FIND_STEPS_MAX;
+use bifro_range::retain::{Find, Reached, RetainEffect, RetainTable};
+use std::sync::Arc;
+
+/// Topics that searches of all ranges may visit in one turn. The remaining ranges are searched later.
+const SEARCHED_PER_TURN: usize = 8 * RETAINED_FIND_STEPS_MAX;
+
+/// The least cost of searching a range, in visited topics.
+const RANGE_STEPS: usize = 8;
+
+impl Machine for RetainTable {
+    type Effect = RetainEffect;
+
+    const KIND: RangeKind = RangeKind::Retain;
+
+    fn changes(&mut self) -> Option<&mut Changes> {
+        self.changes()
+    }
+
+    fn next_timeout(&self) -> Option<Instant> {
+        self.next_timeout()
+    }
+}
+
+pub(super) fn figures(table: &RetainTable) -> [u64; 3] {
+    [table.messages(), table.bytes(), table.cleared_bytes()]
+}
+
+/// How much of [`SEARCHED_PER_TURN`] is spent.
+#[derive(Debug, Default)]
+pub(super) struct SearchBudget {
+    turn: Instant,
+    spent: usize,
+}
+
+impl SearchBudget {
+    /// Returns whether a range with this many topics may be searched now.
+    fn spend(&mut self, now: Instant, topics: u64) -> bool {
+        if self.turn != now {
+            *self = Self { turn: now, spent: 0 };
+        }
+        self.spent += (topics as usize).clamp(RANGE_STEPS, RETAINED_FIND_STEPS_MAX);
+        self.spent <= SEARCHED_PER_TURN
+    }
+}
+
+impl RetainService {
+    pub(crate) const fn ranges(&self) -> &RangeSet<RetainTable, 3> {
+        &self.ranges
+    }
+
+    pub(crate) fn table(&self, cx: &Context, range: RangeIdx) -> &RetainTable {
+        &self.ranges[cx.layout.local(range)].machine
+    }
+
+    /// Reads a range from storage. Blocks.
+    pub(crate) fn load(
+        &mut self,
+        cx: &Context,
+        host: &Host,
+        range: RangeIdx,
+        find_tenant: &dyn Fn(&str) -> Arc<TenantCtx>,
+    ) -> Result<(), HostError> {
+        let table = &mut self.ranges[cx.layout.local(range)].machine;
+        *table = RetainTable::durable();
+        host.for_each(RangeId::of(RangeKind::Retain, range), |_, record| table.load(record, find_tenant))
+    }
+
+    pub(crate) fn set_calendar(&mut self, calendar: Calendar) {
+        self.ranges.change_all(|table| table.set_calendar(calendar));
+    }
+
+    pub(crate) fn handle_timeout(&mut self, cx: &mut Context, now: Instant) {
+        for range in self.ranges.due(now) {
+            self.read(cx, range, |table, effects| table.handle_timeout(now, effects));
+        }
+    }
+
+    /// Hands the turn's changes to the host.
+    pub(crate) fn record(&mut self, host: &mut Host) {
+        self.ranges.record(host);
+    }
+
+    /// Carries out the effects whose changes are durable now.
+    pub(crate) fn release(&mut self, cx: &mut Context, range: RangeIdx) {
+        let Some(host) = &cx.host else { return };
+        self.ranges[cx.layout.local(range)].release(host, &mut self.effects);
+        self.carry_out(cx);
+    }
+
+    pub(crate) fn update_metrics(&mut self, metrics: &ShardMetrics) {
+        let [messages, bytes, cleared_bytes] = self.ranges.sums();
+        metrics.retained_messages.set(messages);
+        metrics.retained_bytes.set(bytes);
+        metrics.retained_cleared_bytes.set(cleared_bytes);
+    }
+
+    pub(super) fn store(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        to: ReplyTo,
+        range: RangeIdx,
+        tenant: TenantIdx,
+        RetainedMessage { message, publisher }: &RetainedMessage,
+    ) {
+        self.write(cx, range, |table, cx, effects| {
+            let result = match cx.tenants.get(tenant) {
+                None => Err(PortError::Unavailable),
+                Some(_) if !message.payload().is_empty() && cx.is_short_of_space() => Err(PortError::QuotaExceeded),
+                Some(tenant) => table.set(now, tenant, publisher, message),
+            };
+            if result.is_ok()
+                && cx.links.is_clustered()
+                && let Some(replica) = table.replica(tenant, message.topic())
+            {
+                effects.push(RetainEffect::Changed { to, tenant, replica: replica.encode(now) });
+            } else {
+                effects.push(RetainEffect::Set { to, result });
+            }
+        });
+    }
+
+    pub(super) fn search(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        to: ReplyTo,
+        range: RangeIdx,
+        find: Find,
+        is_later: bool,
+    ) {
+        self.read(cx, range, |table, effects| match is_later {
+            true => table.find_later(to, find),
+            false => table.find(now, to, find, effects),
+        });
+    }
+
+    /// Searches all ranges here. Empty ranges share one answer, because most filters match nothing and some clients
+    /// subscribe to thousands.
+    pub(super) fn search_all(&mut self, cx: &mut Context, now: Instant, to: ReplyTo, find: &Find) {
+        let mut empty = 0;
+        for at in 0..self.ranges.all().len() {
+            let range = &self.ranges[at];
+            if range.machine.has_any(find.tenant) {
+                let is_later = !self.budget.spend(now, range.machine.messages());
+                self.search(cx, now, to, range.idx, find.clone(), is_later);
+            } else {
+                empty += 1;
+            }
+        }
+        if empty > 0 {
+            let found =
+                RetainMessage::Found { req: to.req, ranges: empty, messages: Vec::new(), reached: Reached::End };
+            cx.out.send(to.shard, found);
+        }
+    }
+
+    /// Changes a range. The effects wait until the change is durable.
+    pub(super) fn write(
+        &mut self,
+        cx: &mut Context,
+        range: RangeIdx,
+        call: impl FnOnce(&mut RetainTable, &Context, &mut Vec<RetainEffect>),
+    ) {
+        let range = &mut self.ranges[cx.layout.local(range)];
+        call(&mut range.machine, cx, &mut self.effects);
+        if let Some(host) = &cx.host {
+            range.gate(host, &mut self.effects);
+        }
+        self.carry_out(cx);
+    }
+
+    /// Reads a range. The effects do not wait: a message that a crash undoes was never acknowledged, and with a full
+    /// disk the wait would not end.
+    fn read(&mut self, cx: &mut Context, range: RangeIdx, call: impl FnOnce(&mut RetainTable, &mut Vec<RetainEffect>)) {
+        call(&mut self.ranges[cx.layout.local(range)].machine, &mut self.effects);
+        self.carry_out(cx);
+    }
+
+    fn carry_out(&mut self, cx: &mut Context) {
+        for effect in self.effects.drain(..) {
+            match effect {
+                RetainEffect::Changed { to, tenant, replica } => self.replication.start(cx, to, tenant, replica),
+                RetainEffect::Merged { to } => cx.out.send(to.shard, RetainMessage::Merged { req: to.req }),
+                RetainEffect::Set { to, result } => {
+                    cx.out.send(to.shard, RetainMessage::SetDone { req: to.req, result });
+                }
+                RetainEffect::Found { to, messages, reached } => {
+                    cx.out.send(to.shard, RetainMessage::Found { req: to.req, ranges: 1, messages, reached });
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Copies each change of a retained message to all keepers. [`bifro_range::retain`] decides which version wins.
+//!
+//! The publisher is answered when all keepers have stored the change. It does not wait for a node whose link has
+//! lapsed, which catches up over its next link. Nor does it wait for an impaired node (a full or stalled disk, a stuck
+//! shard), which stores the change when it can.
+
+use super::RetainMessage;
+use crate::services::context::Context;
+use crate::services::links::{Links, NodeList, Peer};
+use crate::services::token_of;
+use crate::services::wire::Remote;
+use bifro_core::ids::{NodeIdx, ReqId, TenantIdx};
+use bifro_core::ports::Via;
+use bifro_core::roles::Roles;
+use bifro_range::ReplyTo;
+use bifro_range::retain::Replica;
+use slab::Slab;
+
+/// A change made here that some keepers have not confirmed.
+#[derive(Debug)]
+struct Outgoing {
+    /// None once only impaired nodes are awaited. The entry stays, so that a late answer cannot hit a reused token.
+    to: Option<ReplyTo>,
+    tenant: TenantIdx,
+    replica: Vec<u8>,
+    awaited: NodeList,
+}
+
+/// A peer's change that is not durable here yet.
+#[derive(Debug)]
+struct Incoming {
+    peer: Peer,
+    /// Of the link that brought it. On a later link, the token may mean another change.
+    generation: u32,
+    token: u32,
+}
+
+/// Changes in flight between this shard and other nodes.
+#[derive(Debug, Default)]
+pub(super) struct Replication {
+    outgoing: Slab<Outgoing>,
+    incoming: Slab<Incoming>,
+}
+
+impl Replication {
+    /// Sends a change that is durable here to the other keepers.
+    pub(super) fn start(&mut self, cx: &mut Context, to: ReplyTo, tenant: TenantIdx, replica: Vec<u8>) {
+        let links = &cx.links;
+        let keepers = |nodes: NodeList| nodes.into_iter().filter(|&node| links.node_has_role(node, Roles::RETAIN));
+        let awaited: NodeList = keepers(links.not_lapsed()).filter(|&node| !is_impaired(links, node)).collect();
+        let (impaired, healthy): (NodeList, NodeList) = keepers(links.up()).partition(|&node| is_impaired(links, node));
+        if !impaired.is_empty() {
+            cx.out.send_to_nodes(&impaired, tenant, &Remote::Retain { token: None, replica: replica.clone() });
+        }
+        if awaited.is_empty() {
+            return cx.out.send(to.shard, RetainMessage::SetDone { req: to.req, result: Ok(()) });
+        }
+        let key = self.outgoing.insert(Outgoing { to: Some(to), tenant, replica: replica.clone(), awaited });
+        cx.out.send_to_nodes(&healthy, tenant, &Remote::Retain { token: Some(token_of(key)), replica });
+    }
+
+    /// These nodes have stored a change, or need not. Answers the publisher if no healthy node is left.
+    pub(super) fn confirm(&mut self, cx: &mut Context, token: u32, nodes: &[NodeIdx]) {
+        let Some(change) = self.outgoing.get_mut(token as usize) else { return };
+        change.awaited.retain(|node| !nodes.contains(node));
+        if change.awaited.iter().all(|&node| is_impaired(&cx.links, node))
+            && let Some(to) = change.to.take()
+        {
+            cx.out.send(to.shard, RetainMessage::SetDone { req: to.req, result: Ok(()) });
+        }
+        if change.awaited.is_empty() {
+            self.outgoing.remove(token as usize);
+        }
+    }
+
+    /// No publisher waits any longer for these nodes, or for impaired ones.
+    pub(super) fn stop_waiting(&mut self, cx: &mut Context, nodes: &[NodeIdx]) {
+        for token in self.outgoing.iter().map(|(key, _)| token_of(key)).collect::<Vec<_>>() {
+            self.confirm(cx, token, nodes);
+        }
+    }
+
+    pub(super) fn resend(&self, cx: &mut Context, node: NodeIdx) {
+        for (key, change) in self.outgoing.iter().filter(|(_, change)| change.awaited.contains(&node)) {
+            let message = Remote::Retain { token: Some(token_of(key)), replica: change.replica.clone() };
+            cx.out.send_remote(Via::To(node), Some(change.tenant), &message);
+        }
+    }
+
+    /// Passes a peer's change to its range.
+    pub(super) fn merge(
+        &mut self,
+        cx: &mut Context,
+        peer: Peer,
+        tenant: TenantIdx,
+        token: Option<u32>,
+        replica: Replica,
+    ) {
+        if !cx.links.has_role(Roles::RETAIN) {
+            // The sender does not know yet that this node is no keeper.
+            if let Some(token) = token {
+                cx.out.send_remote(peer.via(), None, &Remote::Retained { token });
+            }
+            return;
+        }
+        let Some(tenant) = cx.tenants.get(tenant) else { return };
+        let range = cx.layout.range_of(tenant, replica.retained.message.topic());
+        let generation = cx.links.generation(peer);
+        let req = token.map(|token| ReqId(self.incoming.insert(Incoming { peer, generation, token }) as u64));
+        let merge = RetainMessage::Merge { req, range, tenant: tenant.idx, replica: Box::new(replica) };
+        cx.out.send_to_range(range, merge);
+    }
+
+    pub(super) fn handle_merged(&mut self, cx: &mut Context, req: ReqId) {
+        if let Some(Incoming { peer, generation, token }) = self.incoming.try_remove(req.0 as usize)
+            && cx.links.generation(peer) == generation
+        {
+            cx.out.send_remote(peer.via(), None, &Remote::Retained { token });
+        }
+    }
+
+    #[cfg(any(test, feature = "simulation"))]
+    pub(super) fn validate(&self, links: &Links) {
+        for (_, change) in &self.outgoing {
+            assert!(!change.awaited.is_empty(), "a confirmed change is forgotten");
+            assert!(change.awaited.iter().all(|node| links.not_lapsed().contains(node)), "awaited nodes may answer");
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn is_empty(&self) -> bool {
+        self.outgoing.is_empty() && self.incoming.is_empty()
+    }
+}
+
+fn is_impaired(links: &Links, node: NodeIdx) -> bool {
+    links.nodes().get(node).is_some_and(|node| !node.is_well)
+}

@@ -1,0 +1,186 @@
+//! Searches across the retain ranges of this node.
+//!
+//! A filter with wildcards first asks all ranges at once, for a few messages each. If no range has more, the result is
+//! sorted by topic. Otherwise it is too large to sort: the search starts over and reads range after range, in pages.
+
+use super::RetainMessage;
+use crate::services::context::Context;
+use bifro_core::event::{Event, EventKind, Setting};
+use bifro_core::ids::{RangeIdx, ReqId, ShardId, TenantIdx};
+use bifro_core::ports::{Completion, RetainedMessage, RetainedRest};
+use bifro_core::settings::Resource;
+use bifro_core::tenant::TenantCtx;
+use bifro_core::time::Instant;
+use bifro_range::retain::{Find, FindLimits, Reached};
+use hashbrown::HashMap;
+use std::sync::Arc;
+
+/// Messages that each range returns when all are asked at once.
+const FIRST_PAGE_MESSAGES: usize = 32;
+
+/// Messages in a page of a single range.
+const PAGE_MESSAGES: usize = 512;
+
+/// A range, and the first topic to read in it.
+type Cursor = (RangeIdx, Box<str>);
+
+/// One part of a result.
+#[derive(Debug, Default)]
+pub(super) struct Page {
+    pub(super) messages: Vec<RetainedMessage>,
+    /// Where the search continues; none on the last page.
+    pub(super) rest: Option<Box<RetainedRest>>,
+}
+
+/// The searches that wait for ranges, by request.
+#[derive(Debug, Default)]
+pub(super) struct Searches(HashMap<ReqId, Search>);
+
+impl Searches {
+    pub(super) fn start(&mut self, cx: &mut Context, req: ReqId, tenant: &TenantCtx, filter: &str, limits: FindLimits) {
+        let find = Find { tenant: tenant.idx, filter: filter.into(), from: "".into(), limits, most: PAGE_MESSAGES };
+        if !has_wildcard(filter) || cx.layout.ranges == 1 {
+            return self.ask_range(cx, req, cx.layout.range_of(tenant, filter), find, false);
+        }
+        let find = Find { most: FIRST_PAGE_MESSAGES, ..find };
+        self.0.insert(req, Search::new(&find, None, cx.layout.ranges.into()));
+        for shard in 0..cx.layout.shards.min(cx.layout.ranges) {
+            cx.out.send(ShardId(shard), RetainMessage::FindAll { req, find: Box::new(find.clone()) });
+        }
+    }
+
+    /// Asks for the next page. The range reads it in its next turn.
+    pub(super) fn resume(
+        &mut self,
+        cx: &mut Context,
+        req: ReqId,
+        tenant: TenantIdx,
+        filter: Arc<str>,
+        rest: &RetainedRest,
+    ) {
+        let (from, limits) = (rest.topic.clone(), FindLimits::new(rest.within));
+        let range = RangeIdx(rest.range.0.min(cx.layout.ranges - 1));
+        self.ask_range(cx, req, range, Find { tenant, filter, from, limits, most: PAGE_MESSAGES }, true);
+    }
+
+    fn ask_range(&mut self, cx: &mut Context, req: ReqId, range: RangeIdx, find: Find, is_later: bool) {
+        self.0.insert(req, Search::new(&find, Some(range), 1));
+        cx.out.send_to_range(range, RetainMessage::Find { req, range, find: Box::new(find), is_later });
+    }
+
+    /// Takes the answer of `ranges` ranges. Returns a page if one is complete.
+    pub(super) fn handle_found(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        req: ReqId,
+        ranges: usize,
+        messages: Vec<RetainedMessage>,
+        reached: Reached,
+    ) -> Option<Page> {
+        let search = self.0.get_mut(&req)?;
+        search.messages.extend(messages);
+        search.awaited -= ranges;
+        search.is_limited |= reached == Reached::Limits;
+        search.has_more |= matches!(reached, Reached::Topic(_));
+        if search.awaited > 0 {
+            return None;
+        }
+        let mut search = self.0.remove(&req)?;
+        match search.advance(reached, cx.layout.ranges) {
+            Some((range, topic)) if search.messages.is_empty() => {
+                let rest = RetainedRest { range, topic, within: search.limits.left() };
+                self.resume(cx, req, search.tenant, search.filter, &rest);
+                None
+            }
+            next => Some(search.into_page(cx, now, next)),
+        }
+    }
+
+    #[cfg(any(test, feature = "simulation"))]
+    pub(super) fn validate(&self) {
+        assert!(self.0.values().all(|search| search.awaited > 0), "an open search waits for a range");
+    }
+
+    #[cfg(test)]
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+#[derive(Debug)]
+struct Search {
+    tenant: TenantIdx,
+    filter: Arc<str>,
+    limits: FindLimits,
+    /// The range that was asked; none if all were.
+    range: Option<RangeIdx>,
+    /// Ranges that have not answered.
+    awaited: usize,
+    messages: Vec<RetainedMessage>,
+    /// Some range has more within the limits.
+    has_more: bool,
+    /// Some range has more beyond the limits.
+    is_limited: bool,
+}
+
+impl Search {
+    fn new(find: &Find, range: Option<RangeIdx>, awaited: usize) -> Self {
+        let (tenant, filter, limits) = (find.tenant, find.filter.clone(), find.limits);
+        Self { tenant, filter, limits, range, awaited, messages: Vec::new(), has_more: false, is_limited: false }
+    }
+
+    /// All answers are in. Returns where the search continues.
+    fn advance(&mut self, reached: Reached, ranges: u16) -> Option<Cursor> {
+        match (self.range, reached) {
+            (None, _) if self.has_more => {
+                self.messages.clear();
+                Some((RangeIdx(0), "".into()))
+            }
+            (None, _) => {
+                self.messages.sort_by(|one, other| one.message.topic().cmp(other.message.topic()));
+                None
+            }
+            (Some(range), Reached::Topic(topic)) => Some((range, topic)),
+            (Some(range), Reached::End) if has_wildcard(&self.filter) && range.0 + 1 < ranges => {
+                Some((RangeIdx(range.0 + 1), "".into()))
+            }
+            (Some(_), _) => None,
+        }
+    }
+
+    /// Cuts the messages to the tenant's limits and rate. A page that was cut is the last one.
+    fn into_page(self, cx: &mut Context, now: Instant, next: Option<Cursor>) -> Page {
+        const RATE: Resource = Resource::TotalRetainMatchBytesPerSecond;
+        let Self { tenant, filter, mut limits, mut messages, is_limited, .. } = self;
+        let Some(tenant) = cx.tenants.get(tenant) else { return Page::default() };
+        let mut report = |setting| {
+            let detail = "retained messages are left out for a subscriber";
+            let event = Event::of(EventKind::OutOfTenantResource, None, detail);
+            cx.out.complete(Completion::Event(event.on(&filter).in_tenant(&tenant.name).because_of(setting)));
+        };
+        let found = messages.len();
+        let within_limits = messages.iter().take_while(|retained| limits.admit(retained)).count();
+        if within_limits < found || is_limited {
+            report(match limits.left() {
+                (0, _) => &Setting::Tenant("retained_matches_max"),
+                _ => &Setting::Tenant("retained_match_bytes_max"),
+            });
+        }
+        let sizes = messages[..within_limits].iter().map(|retained| retained.message.footprint_bytes() as u64);
+        let within_rate = sizes.take_while(|&bytes| tenant.quota.spend(RATE, bytes, now)).count();
+        if within_rate < within_limits {
+            report(RATE.setting());
+        }
+        messages.truncate(within_rate);
+        let next = next.filter(|_| within_rate == found);
+        Page {
+            messages,
+            rest: next.map(|(range, topic)| Box::new(RetainedRest { range, topic, within: limits.left() })),
+        }
+    }
+}
+
+fn has_wildcard(filter: &str) -> bool {
+    filter.split('/').any(|level| level == "+" || level == "#")
+}

@@ -1,0 +1,106 @@
+//! Executes admin commands on the ranges of a shard. Every shard of the node gets every command, maybe twice.
+
+use crate::services::RangeServices;
+use crate::services::ranges::inbox_id;
+use bifro_core::ids::{NodeId, RangeId, RangeIdx, RangeKind};
+use bifro_core::ranges::{Held, RangeAnswer, RangeCommand, ReplicaReport};
+use bifro_core::time::Instant;
+use bifro_raft::{Membership, Poll, Term, TransferError};
+
+impl RangeServices {
+    pub(super) fn execute(&mut self, now: Instant, command: RangeCommand) -> RangeAnswer {
+        match command {
+            RangeCommand::Show => RangeAnswer { replicas: self.report(now), refusal: None },
+            RangeCommand::Lead(id, to) => self.on_inbox_range(id, |this, range| this.lead(now, range, to)),
+            RangeCommand::Recover(id, term) => self.on_inbox_range(id, |this, range| this.recover(now, range, term)),
+        }
+    }
+
+    /// Runs a command if `id` is an inbox range of this shard.
+    fn on_inbox_range(
+        &mut self,
+        id: RangeId,
+        run: impl FnOnce(&mut Self, RangeIdx) -> Result<(), String>,
+    ) -> RangeAnswer {
+        let layout = self.cx.layout;
+        RangeAnswer::of(match id.parts() {
+            // Another shard answers for it.
+            Some((_, range)) if layout.home(range) != layout.shard => Ok(()),
+            Some((RangeKind::Inbox, range)) if range.0 < layout.ranges => run(self, range),
+            Some((RangeKind::Retain, _)) => Err(format!("{id}: each node leads its own copy of retained messages")),
+            _ => Err(format!("there is no range {id}")),
+        })
+    }
+
+    fn report(&self, now: Instant) -> Vec<ReplicaReport> {
+        let mut reports = self.cx.host.as_ref().map(|host| host.report(now)).unwrap_or_default();
+        for report in &mut reports {
+            report.held = self.held_in(report.range);
+        }
+        reports
+    }
+
+    /// The contents of a range, if it is served here.
+    fn held_in(&self, id: RangeId) -> Option<Held> {
+        match id.parts().filter(|(_, range)| range.0 < self.cx.layout.ranges)? {
+            (RangeKind::Inbox, range) => self.inbox.serves(&self.cx, range).then(|| {
+                let totals = self.inbox.table(&self.cx, range).totals();
+                Held { sessions: totals.inboxes, messages: totals.messages, bytes: totals.bytes }
+            }),
+            (RangeKind::Retain, range) => {
+                let table = self.retain.table(&self.cx, range);
+                Some(Held { sessions: 0, messages: table.messages(), bytes: table.bytes() })
+            }
+        }
+    }
+
+    /// Transfers the leadership to `to`. If that is this node, pins the range here instead.
+    fn lead(&mut self, now: Instant, range: RangeIdx, to: NodeId) -> Result<(), String> {
+        let (Some(leaderships), Some(host)) = (&mut self.leaderships, &mut self.cx.host) else {
+            return Err("this node is alone: nobody else can lead its ranges".to_owned());
+        };
+        let (id, nodes) = (inbox_id(range), self.cx.links.nodes());
+        let members = host.membership(id).ok_or_else(|| format!("{} has no replica of {id}", nodes.me))?;
+        if !members.is_voter(to) {
+            return Err(format!("{to} is no voter of {id}: `bifroctl range show {id}` tells who is"));
+        }
+        let is_here = to == nodes.me;
+        if !is_here && !nodes.lives(to) {
+            return Err(format!("{to} does not live"));
+        }
+        let is_well = if is_here { !host.is_impaired() } else { nodes.is_well(to) };
+        if !is_well {
+            return Err(format!(
+                "{to} is impaired, and would give {id} away at once: is its disk full, or does it stall?"
+            ));
+        }
+        leaderships.balancer_mut().set_pinned(range, is_here);
+        if is_here {
+            return Ok(());
+        }
+        match host.transfer_leadership(now, id, to) {
+            // The command is a repetition.
+            Err(TransferError::NotLeader { leader: Some(leader) }) if leader == to => Ok(()),
+            outcome => outcome.map_err(|error| format!("{id} is not handed over to {to}: {error}")),
+        }
+    }
+
+    /// Makes this node the only voter. The sender has checked that a majority of the voters is declared lost. This
+    /// node refuses if it sees a live majority.
+    fn recover(&mut self, now: Instant, range: RangeIdx, newest_term: u64) -> Result<(), String> {
+        let (Some(leaderships), Some(host)) = (&self.leaderships, &mut self.cx.host) else {
+            return Err("this node is alone: its ranges have no other replicas".to_owned());
+        };
+        let (id, nodes, none) = (inbox_id(range), self.cx.links.nodes(), Membership::default());
+        let (me, members) = (nodes.me, host.membership(id).unwrap_or(&none));
+        if members.is_sole_voter(me) {
+            // The command is a repetition.
+            return Ok(());
+        }
+        if members.poll(|node| Some(node == me || nodes.lives(node))) == Poll::Won {
+            return Err(format!("{id} has a majority of its voters, as {me} sees it: a leader comes by itself"));
+        }
+        // A new replica knows no terms, and the other nodes would ignore an announcement of a past one.
+        host.force(now, id, Term(newest_term.max(leaderships.table().newest_term(range))))
+    }
+}

@@ -1,0 +1,194 @@
+//! Routes the events of a cluster to the services: nodes, links, remote messages and their timers.
+
+use crate::services::leases::LeaseMessage;
+use crate::services::links::Peer;
+use crate::services::wire::{Recipient, Remote};
+use crate::services::{RangeServices, dict, inbox, leaderships};
+use bifro_core::ids::{NodeIdx, TenantIdx};
+use bifro_core::nodes::{Node, Nodes};
+use bifro_core::ports::Via;
+use bifro_core::time::{Instant, earlier};
+use std::sync::Arc;
+
+impl RangeServices {
+    pub(super) fn handle_nodes(&mut self, now: Instant, nodes: &Arc<Nodes>) {
+        let before = self.cx.links.nodes().clone();
+        let new = self.cx.links.set_nodes(now, nodes);
+        new.iter().for_each(|&node| self.dist.grants_mut().add_node(node));
+        if let Some(leaderships) = &mut self.leaderships {
+            leaderships.set_nodes(now, &before, nodes);
+        }
+        for gone in before.others.iter().filter(|node| nodes.get(node.idx).is_none()) {
+            self.remove_node(now, gone);
+        }
+        self.leases.refresh(&self.cx.links);
+        self.dict.nodes_changed(&mut self.cx);
+        self.retain.nodes_changed(&mut self.cx, now);
+        // Each shard learns by itself who comes and goes. Another shard may have reported a returning node as synced
+        // before this one learned of its death, and dropped that report.
+        for node in new {
+            self.cx.out.broadcast(LeaseMessage::Query { node });
+        }
+    }
+
+    /// A node has died or left. Its connections and subscribers have gone with it.
+    fn remove_node(&mut self, now: Instant, &Node { idx: node, id, .. }: &Node) {
+        let cx = &mut self.cx;
+        let may_hold_lease = self.dist.grants_mut().remove_node(now, node);
+        cx.links.remove_node(node);
+        self.syncs.cancel(node);
+        self.leases.remove_node(cx, node);
+        self.dict.remove_node(cx, now, node);
+        if let Some(host) = &mut cx.host {
+            host.node_down(now, id);
+        }
+        match &mut self.leaderships {
+            Some(leaderships) => leaderships.remove_node(cx, node),
+            None => self.dist.imports_mut().remove_peers(cx, &cx.links.generations_of(node)),
+        }
+        if !may_hold_lease {
+            self.release_additions(self.dist.waiting_for(&[node]), &[node]);
+        }
+        self.retain.stop_waiting(&mut self.cx, &[node]);
+        self.retain.link_down(&mut self.cx, now, node);
+    }
+
+    pub(super) fn handle_link_up(&mut self, now: Instant, node: NodeIdx) {
+        if !self.cx.links.set_up(node) {
+            return;
+        }
+        self.leases.refresh(&self.cx.links);
+        let removed = self.dist.resend_additions(&mut self.cx, node);
+        self.release_additions(removed, &[node]);
+        self.retain.resend_changes(&mut self.cx, node);
+        self.syncs.start(&mut self.cx, node, &self.dist, &self.dict, &self.retain);
+        self.retain.link_up(&mut self.cx, now);
+    }
+
+    pub(super) fn handle_link_down(&mut self, now: Instant, node: NodeIdx) {
+        self.cx.links.set_down(now, node);
+        self.leases.refresh(&self.cx.links);
+        self.syncs.cancel(node);
+        if let Some(leaderships) = &mut self.leaderships {
+            leaderships.link_down(&mut self.cx, now, &mut self.inbox, node);
+        }
+        self.retain.link_down(&mut self.cx, now, node);
+    }
+
+    pub(super) fn handle_peer_up(&mut self, now: Instant, peer: Peer) {
+        self.cx.links.accept(peer);
+        self.dist.imports_mut().peer_up(peer);
+        self.leases.peer_up(&mut self.cx, now, peer);
+        if let Some(leaderships) = &mut self.leaderships {
+            leaderships.peer_up(&mut self.cx, peer);
+        }
+    }
+
+    pub(super) fn handle_peer_down(&mut self, peer: Peer) {
+        if let Some(leaderships) = &mut self.leaderships {
+            leaderships.peer_down(&mut self.cx, peer);
+        }
+        self.retain.peer_down(peer);
+        self.dist.imports_mut().set_complete(peer, false);
+        self.leases.peer_down(&mut self.cx, peer);
+    }
+
+    /// Returns false if the message is invalid, or came over the wrong link.
+    pub(super) fn dispatch_remote(
+        &mut self,
+        now: Instant,
+        via: Via,
+        tenant: Option<TenantIdx>,
+        message: Remote,
+    ) -> bool {
+        let cx = &mut self.cx;
+        match (message.recipient(), via, tenant, message) {
+            (Recipient::Dict, .., message) => dict::receive_remote(cx, via, tenant, message),
+            (Recipient::Dist, Via::From(node, shard), _, message) => {
+                self.handle_exporter(now, Peer { node, shard }, tenant, message)
+            }
+            (Recipient::Dist, Via::To(node), None, message) => self.handle_importer(now, node, &message),
+            (Recipient::Inbox, .., Remote::Inbox(message)) => inbox::receive_remote(cx, now, via, tenant, message),
+            (Recipient::Retain, .., message) => self.retain.receive_remote(cx, now, via, tenant, message),
+            (Recipient::Leaderships, _, None, message) => {
+                if let Some(leaderships) = &mut self.leaderships {
+                    leaderships.receive_remote(cx, now, &mut self.inbox, via, &message);
+                }
+                leaderships::acknowledge(cx, via, &message)
+            }
+            (Recipient::Host, Via::From(node, _), None, Remote::Raft { frame }) => {
+                self.leaderships.is_none() || leaderships::route_frame(cx, node, &frame)
+            }
+            _ => false,
+        }
+    }
+
+    /// A peer sends its routes, or grants a lease on them.
+    fn handle_exporter(&mut self, now: Instant, peer: Peer, tenant: Option<TenantIdx>, message: Remote) -> bool {
+        let cx = &mut self.cx;
+        match (tenant, message) {
+            (Some(tenant), Remote::Add { token, route, nth }) => {
+                self.dist.import_route(cx, peer, token, (tenant, Arc::new(route.into())), nth);
+            }
+            (Some(tenant), Remote::Remove { route, nth }) => {
+                self.dist.imports_mut().remove(cx, peer, (tenant, Arc::new(route.into())), nth);
+            }
+            (None, Remote::Told) => {
+                self.dist.imports_mut().set_complete(peer, true);
+                self.dist.imports_mut().try_finish_sync(cx, &mut self.leases, peer);
+            }
+            (None, Remote::LeaseGranted { at }) => {
+                self.leases.extend(now, peer, Instant::from_micros(at));
+                self.dist.imports_mut().try_finish_sync(cx, &mut self.leases, peer);
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    /// A node confirms a route of this shard, or asks for a lease.
+    fn handle_importer(&mut self, now: Instant, node: NodeIdx, message: &Remote) -> bool {
+        match *message {
+            Remote::Added { token } => self.release_additions([token], &[node]),
+            Remote::RenewLease { at } => self.dist.grants_mut().grant(&mut self.cx, now, node, at),
+            _ => return false,
+        }
+        true
+    }
+
+    /// These additions of routes no longer wait for these nodes.
+    fn release_additions(&mut self, tokens: impl IntoIterator<Item = u32>, nodes: &[NodeIdx]) {
+        for token in tokens {
+            if let Some(added) = self.dist.stop_waiting(&mut self.cx, token, nodes) {
+                self.dispatch_added(added);
+            }
+        }
+    }
+
+    pub(super) fn cluster_timeout(&self) -> Option<Instant> {
+        let links = earlier(self.cx.links.next_timeout(), self.syncs.next_timeout());
+        let leases = earlier(self.dist.grants().next_timeout(), self.leases.next_timeout());
+        let requests = earlier(self.inbox.next_leader_timeout(), self.retain.next_lookup_timeout());
+        let leaderships = self.leaderships.as_ref().and_then(|leaderships| leaderships.next_timeout());
+        earlier(earlier(links, leases), earlier(requests, leaderships))
+    }
+
+    pub(super) fn handle_cluster_timeout(&mut self, now: Instant) {
+        let lapsed = self.cx.links.handle_timeout(now);
+        if !lapsed.is_empty() {
+            self.release_additions(self.dist.waiting_for(&lapsed), &lapsed);
+            self.retain.stop_waiting(&mut self.cx, &lapsed);
+        }
+        let expired = self.dist.grants_mut().handle_timeout(now);
+        if !expired.is_empty() {
+            self.release_additions(self.dist.waiting_for(&expired), &expired);
+        }
+        self.leases.handle_timeout(&mut self.cx, now);
+        if let Some(leaderships) = &mut self.leaderships {
+            leaderships.handle_timeout(&mut self.cx, now, &self.inbox, &mut self.dist);
+        }
+        self.inbox.handle_leader_timeout(&mut self.cx, now);
+        self.syncs.step(&mut self.cx, &self.dist, &self.dict);
+        self.retain.handle_lookup_timeout(&mut self.cx, now);
+    }
+}

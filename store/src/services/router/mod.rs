@@ -1,0 +1,324 @@
+//! Routes between the driver and the services: it decides who gets an event, and in which order.
+//!
+//! This file has the turn, the timers and the messages between shards. [`ports`] has the driver's requests,
+//! [`cluster`] the events from other nodes, and [`admin`] the operator's commands.
+
+mod admin;
+mod cluster;
+#[cfg(any(test, feature = "simulation"))]
+mod inspect;
+mod open;
+mod ports;
+
+pub use open::Placement;
+
+use super::dist::{Added, Requester};
+use super::leases::LeaseMessage;
+use super::links::Peer;
+use super::mutation::Mutation;
+use super::wire::Remote;
+use super::{Message, RangeServices, leaderships};
+use crate::host::Host;
+use bifro_core::ids::{RangeId, RangeKind, ShardId, TenantIdx};
+use bifro_core::nodes::Nodes;
+use bifro_core::ports::{ClusterView, Completion, Out, Services, Via};
+use bifro_core::ranges::{RangeAnswer, RangeCommand};
+use bifro_core::tenant::TenantCtx;
+use bifro_core::time::{Calendar, Instant, earlier};
+use std::sync::Arc;
+
+/// What the router remembers from turn to turn.
+#[derive(Debug, Default)]
+pub(super) struct Turn {
+    /// The routes of the sessions that an earlier process left are in place.
+    is_recovered: bool,
+    /// Something may have changed since the last turn. Most turns only deliver messages, and skip the services.
+    is_touched: bool,
+    /// The timeout of the ranges at the end of the last turn. Valid while nothing is touched.
+    ranges_due_at: Option<Instant>,
+    /// Scratch space for the ranges whose changes have become durable.
+    reached: Vec<RangeId>,
+}
+
+impl Services for RangeServices {
+    type Message = Message;
+
+    fn begin_turn(&mut self, now: Instant) -> bool {
+        if !self.cx.links.is_clustered() {
+            return false;
+        }
+        self.dist.grants_mut().begin_turn(now);
+        let have_expired = self.leases.begin_turn(&mut self.cx, now);
+        if have_expired {
+            self.run_local(now);
+        }
+        have_expired
+    }
+
+    fn receive(&mut self, now: Instant, from: ShardId, message: Message) {
+        self.dispatch(now, from, message);
+        self.run_local(now);
+    }
+
+    fn handle_timeout(&mut self, now: Instant) {
+        self.dict.handle_timeout(&mut self.cx, now);
+        if self.cx.links.is_clustered() {
+            self.handle_cluster_timeout(now);
+        }
+        self.inbox.handle_timeout(&mut self.cx, now, &mut self.dist);
+        self.retain.handle_timeout(&mut self.cx, now);
+        self.run_local(now);
+    }
+
+    fn next_timeout(&self) -> Option<Instant> {
+        let ranges = if self.turn.is_touched { self.ranges_timeout() } else { self.turn.ranges_due_at };
+        debug_assert_eq!(ranges, self.ranges_timeout(), "whatever moves a timer touches the services");
+        let here = earlier(self.dict.next_timeout(), ranges);
+        if self.cx.links.is_clustered() { earlier(here, self.cluster_timeout()) } else { here }
+    }
+
+    fn poll(&mut self, now: Instant) -> bool {
+        if !self.turn.is_touched && self.is_quiet() && self.turn.ranges_due_at.is_none_or(|at| at > now) {
+            return false;
+        }
+        let has_worked = self.cx.host.as_mut().is_some_and(|host| host.poll(now));
+        if has_worked {
+            self.release_durable(now);
+            self.inbox.take_fetched(&mut self.cx, now, &mut self.dist);
+            self.follow_host(now);
+            self.run_local(now);
+        }
+        has_worked
+    }
+
+    fn end_turn(&mut self, now: Instant) -> bool {
+        if !self.turn.is_touched && self.turn.is_recovered {
+            return false;
+        }
+        if let Some(leaderships) = &mut self.leaderships {
+            leaderships.open_loaded(&mut self.cx, now, &mut self.inbox, &mut self.dist);
+        }
+        self.inbox.take_fetched(&mut self.cx, now, &mut self.dist);
+        if let Some(host) = &mut self.cx.host {
+            host.catch_up(now);
+        }
+        self.release_durable(now);
+        if let Some(host) = &mut self.cx.host {
+            self.inbox.record(host);
+            self.retain.record(host);
+            host.end_turn(now);
+            self.cx.metrics.store_held_bytes.set(host.held_bytes());
+        }
+        if !self.turn.is_recovered {
+            self.inbox.restore_routes(&mut self.cx, &mut self.dist);
+            self.run_local(now);
+            self.turn.is_recovered = !self.dist.is_adding();
+        }
+        self.follow_host(now);
+        self.run_local(now);
+        self.update_metrics();
+        self.turn.is_touched = self.has_loaded();
+        self.turn.ranges_due_at = self.ranges_timeout();
+        !self.cx.out.is_empty()
+    }
+
+    fn is_quiet(&self) -> bool {
+        self.cx.host.as_ref().is_none_or(Host::is_quiet)
+    }
+
+    fn is_recovered(&self) -> bool {
+        self.turn.is_recovered
+    }
+
+    fn drain(&mut self, out: &mut Out<Message>) {
+        self.cx.out.drain(out);
+    }
+
+    fn set_tenant(&mut self, tenant: Arc<TenantCtx>) {
+        self.dict.set_tenant(&tenant);
+        self.cx.tenants.set(tenant);
+    }
+
+    fn set_memory_budget(&mut self, bytes: u64) {
+        self.dist.set_memory_budget(bytes);
+    }
+
+    fn set_calendar(&mut self, calendar: Calendar) {
+        self.turn.is_touched = true;
+        self.inbox.set_calendar(calendar);
+        self.retain.set_calendar(calendar);
+    }
+
+    fn set_nodes(&mut self, now: Instant, nodes: &Arc<Nodes>) {
+        if self.cx.links.is_clustered() {
+            self.handle_nodes(now, nodes);
+            self.run_local(now);
+        }
+    }
+
+    fn link_up(&mut self, now: Instant, via: Via, is_current: bool) {
+        if !self.cx.links.is_clustered() {
+            return;
+        }
+        if is_current {
+            let (Via::To(node) | Via::From(node, _)) = via;
+            self.cx.links.set_current(node, true);
+        }
+        match via {
+            Via::To(node) => self.handle_link_up(now, node),
+            Via::From(node, shard) => self.handle_peer_up(now, Peer { node, shard }),
+        }
+        self.run_local(now);
+    }
+
+    fn link_down(&mut self, now: Instant, via: Via) {
+        if !self.cx.links.is_clustered() {
+            return;
+        }
+        match via {
+            Via::To(node) => self.handle_link_down(now, node),
+            Via::From(node, shard) => self.handle_peer_down(Peer { node, shard }),
+        }
+        self.run_local(now);
+    }
+
+    fn receive_remote(&mut self, now: Instant, via: Via, tenant: Option<TenantIdx>, bytes: &[u8]) -> bool {
+        let is_valid = Remote::decode(bytes).is_some_and(|message| self.dispatch_remote(now, via, tenant, message));
+        if is_valid {
+            self.run_local(now);
+        }
+        is_valid
+    }
+
+    fn hand_over(&mut self, now: Instant) {
+        leaderships::hand_over(&mut self.cx, now, |_| true);
+        self.run_local(now);
+    }
+
+    fn is_handed_over(&self) -> bool {
+        leaderships::is_handed_over(&self.cx)
+    }
+
+    fn operate(&mut self, now: Instant, command: RangeCommand) -> RangeAnswer {
+        self.turn.is_touched = true;
+        self.execute(now, command)
+    }
+
+    #[inline]
+    fn cluster(&self) -> ClusterView<'_> {
+        let table = self.leaderships.as_ref().map(|leaderships| leaderships.table());
+        ClusterView {
+            is_replicated: table.is_some(),
+            are_ranges_led: table.is_none_or(|table| table.unled() == 0) || self.cx.is_planted(Mutation::RouteUnled),
+            unsynced: self.leases.unsynced(),
+            leadership_version: table.map_or(0, |table| table.version()),
+            inbox_ranges: self.cx.layout.ranges,
+        }
+    }
+}
+
+impl RangeServices {
+    /// Handles what this shard has sent to itself, and what follows from it. Ends every call that may send.
+    pub(super) fn run_local(&mut self, now: Instant) {
+        self.turn.is_touched = true;
+        loop {
+            while let Some(message) = self.cx.out.pop_local() {
+                self.dispatch(now, self.cx.layout.shard, message);
+            }
+            if self.inbox.has_resumptions_to_start() {
+                self.inbox.start_resumption(&mut self.cx, now);
+            } else if self.dist.has_deferred() && self.cluster().are_receivers_known() {
+                self.dist.request_deferred(&mut self.cx);
+            } else {
+                return;
+            }
+        }
+    }
+
+    fn dispatch(&mut self, now: Instant, from: ShardId, message: Message) {
+        let cx = &mut self.cx;
+        match message {
+            Message::Dict(message) => self.dict.handle(cx, now, message),
+            Message::Dist(message) => {
+                if let Some(added) = self.dist.handle(cx, from, message) {
+                    self.dispatch_added(added);
+                }
+            }
+            Message::Inbox(envelope) => self.inbox.handle(cx, now, &mut self.dist, from, envelope),
+            Message::Retain(message) => self.retain.handle(cx, now, from, message),
+            Message::Leadership(message) => {
+                if let Some(leaderships) = &mut self.leaderships {
+                    leaderships.handle(cx, now, &mut self.inbox, &mut self.dist, from, message);
+                }
+            }
+            Message::Lease(message) => {
+                if let LeaseMessage::Report { peer, state } = message {
+                    self.dict.set_sync_state(now, peer.node, state);
+                }
+                self.leases.handle(cx, from, message);
+            }
+        }
+    }
+
+    /// Passes the result of adding a route to its requester.
+    fn dispatch_added(&mut self, Added { requester, result }: Added) {
+        let cx = &mut self.cx;
+        match requester {
+            Requester::Driver(req) => cx.out.complete(Completion::RouteAdded { req, result }),
+            Requester::Inbox { range, inbox, subscription } => {
+                self.inbox.call(cx, &mut self.dist, range, |table, _, effects| {
+                    table.route_added(inbox, subscription, result, effects);
+                });
+                if let Some(leaderships) = &mut self.leaderships {
+                    leaderships.route_added(cx, &mut self.inbox, range, (inbox, subscription));
+                }
+            }
+            Requester::Peer { peer, generation, token } => {
+                self.dist.imports_mut().confirm(cx, &mut self.leases, peer, generation, token);
+            }
+        }
+    }
+
+    /// Carries out the effects whose changes have become durable.
+    fn release_durable(&mut self, now: Instant) {
+        let Some(host) = &mut self.cx.host else { return };
+        host.take_reached(&mut self.turn.reached);
+        if self.turn.reached.is_empty() {
+            return;
+        }
+        for (kind, range) in self.turn.reached.drain(..).filter_map(RangeId::parts) {
+            match kind {
+                RangeKind::Inbox => self.inbox.release(&mut self.cx, &mut self.dist, range),
+                RangeKind::Retain => self.retain.release(&mut self.cx, range),
+            }
+        }
+        self.run_local(now);
+    }
+
+    fn follow_host(&mut self, now: Instant) {
+        if let Some(leaderships) = &mut self.leaderships {
+            leaderships.follow_host(&mut self.cx, now, &mut self.inbox);
+        }
+    }
+
+    fn has_loaded(&self) -> bool {
+        self.leaderships.as_ref().is_some_and(|leaderships| leaderships.has_loaded())
+    }
+
+    /// The first timeout of a range or of the host.
+    fn ranges_timeout(&self) -> Option<Instant> {
+        let host = self.cx.host.as_ref().and_then(Host::next_timeout);
+        earlier(host, earlier(self.inbox.ranges().next_timeout(), self.retain.ranges().next_timeout()))
+    }
+
+    fn update_metrics(&mut self) {
+        let metrics = &*self.cx.metrics;
+        self.inbox.update_metrics(metrics);
+        self.retain.update_metrics(metrics);
+        self.dist.update_metrics(metrics);
+        metrics.store_stalled.set(self.cx.host.as_ref().is_some_and(Host::is_stalled).into());
+        if let Some(leaderships) = &self.leaderships {
+            metrics.ranges_unled.set(leaderships.table().unled() as u64);
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Builds the services of a shard: without storage, with storage, or with replicated storage.
+
+use super::Turn;
+use crate::fatal::{Fatal, Wake};
+use crate::host::{Host, HostError, Node};
+use crate::services::context::{Context, Layout};
+use crate::services::dict::DictService;
+use crate::services::dist::DistService;
+use crate::services::inbox::InboxService;
+use crate::services::leaderships::{Leaderships, founding};
+use crate::services::leases::Leases;
+use crate::services::ranges::inbox_id;
+use crate::services::retain::RetainService;
+use crate::services::sync::Syncs;
+use crate::services::{FindTenant, LeaseCells, RangeServices};
+use bifro_core::ids::{NodeId, RangeId, RangeKind, ShardId};
+use bifro_core::metrics::ShardMetrics;
+use bifro_core::nodes::{Member, Nodes};
+use bifro_core::roles::{Duties, Roles};
+use bifro_core::tenant::TenantCtx;
+use bifro_core::time::Instant;
+use bifro_raft::Membership;
+use std::sync::Arc;
+
+/// The place of a shard in its node.
+#[derive(Clone, Debug)]
+pub struct Placement {
+    /// This shard.
+    pub shard: ShardId,
+    /// The number of shards.
+    pub shards: u16,
+    /// This shard's metrics.
+    pub metrics: Arc<ShardMetrics>,
+    /// Shared by all shards of the node.
+    pub cells: Arc<LeaseCells>,
+}
+
+impl RangeServices {
+    /// Services that store nothing. `seed` is secret, and the same on all shards of the process.
+    ///
+    /// # Panics
+    /// If `placement.shard` is not below `placement.shards`.
+    pub fn volatile(placement: Placement, seed: u64) -> Self {
+        let ranges = placement.shards;
+        Self::new(placement, ranges, seed)
+    }
+
+    /// Services over the node's storage. Blocks while it loads what an earlier process left.
+    ///
+    /// `tenant` finds a tenant by its name. Before the first request, every shard must know all tenants that any shard
+    /// has found. Other threads call `wake` when `poll` has work. During this call, `wake` must unpark this thread.
+    ///
+    /// # Errors
+    /// [`HostError`] says what is wrong, and what to do.
+    ///
+    /// # Panics
+    /// As [`Self::volatile`].
+    pub fn durable(
+        placement: Placement,
+        node: &Node,
+        wake: Wake,
+        fatal: Fatal,
+        now: Instant,
+        tenant: &dyn Fn(&str) -> Arc<TenantCtx>,
+    ) -> Result<Self, HostError> {
+        let genesis = node.genesis();
+        let mut services = Self::new(placement, genesis.ranges, genesis.seed);
+        let layout = services.cx.layout;
+        let mut host = open_host(&layout, node, wake, fatal, now, |_| Membership::single(genesis.node))?;
+        // This node leads all ranges now, for as long as the process lives.
+        drop(host.take_changes());
+        for range in layout.local_ranges() {
+            services.retain.load(&services.cx, &host, range, tenant)?;
+            services.inbox.load(&services.cx, &host, now, range, tenant)?;
+        }
+        services.cx.host = Some(host);
+        Ok(services)
+    }
+
+    /// As [`Self::durable`], but inbox ranges are replicated. Each is loaded when this node becomes its leader.
+    ///
+    /// # Errors
+    /// As [`Self::durable`].
+    ///
+    /// # Panics
+    /// As [`Self::volatile`].
+    pub fn clustered(
+        placement: Placement,
+        node: &Node,
+        wake: Wake,
+        fatal: Fatal,
+        now: Instant,
+        tenant: FindTenant,
+    ) -> Result<Self, HostError> {
+        let genesis = node.genesis();
+        let mut services = Self::new(placement, genesis.ranges, genesis.seed);
+        let layout = services.cx.layout;
+        let host = open_host(&layout, node, wake, fatal.clone(), now, |range| founding(range, &genesis.founders))?;
+        for range in layout.local_ranges() {
+            services.retain.load(&services.cx, &host, range, &*tenant)?;
+        }
+        services.cx.host = Some(host);
+        services.cx.metrics.ranges_unled.set(layout.ranges.into());
+        services.inbox.replicate(&layout);
+        let cells = (layout.shard.0 == 0).then(|| node.cells());
+        services.leaderships = Some(Box::new(Leaderships::new(&layout, tenant, fatal, cells)));
+        services.follow_host(now);
+        Ok(services.join(genesis.node))
+    }
+
+    /// Takes part in a cluster as node `me`. Call it before the first request.
+    #[must_use]
+    pub fn join(mut self, me: NodeId) -> Self {
+        self.cx.links.join(Nodes::alone(me));
+        self.retain.join(me);
+        self
+    }
+
+    /// Sets this node's roles until the first `set_nodes`. Call it before the first request.
+    #[must_use]
+    pub fn with_roles(mut self, roles: Roles) -> Self {
+        if self.cx.links.is_clustered() {
+            let me = self.cx.links.nodes().me;
+            let members = vec![Member { id: me, duties: Duties { roles, is_draining: false } }];
+            self.cx.links.join(Nodes { members, ..Nodes::alone(me) });
+        }
+        self
+    }
+
+    fn new(Placement { shard, shards, metrics, cells }: Placement, ranges: u16, seed: u64) -> Self {
+        assert!(shard.0 < shards, "{shard:?} is not one of {shards} shards");
+        let layout = Layout { shard, shards, ranges, seed };
+        Self {
+            cx: Context::new(layout, metrics),
+            dict: DictService::new(),
+            dist: DistService::new(),
+            inbox: InboxService::new(&layout),
+            retain: RetainService::new(&layout),
+            leases: Leases::new(shard, cells),
+            syncs: Syncs::default(),
+            leaderships: None,
+            turn: Turn { is_touched: true, ..Turn::default() },
+        }
+    }
+}
+
+/// Opens and recovers the Raft groups of a shard. A retain range always has this node as its only member.
+fn open_host(
+    layout: &Layout,
+    node: &Node,
+    wake: Wake,
+    fatal: Fatal,
+    now: Instant,
+    inbox_founders: impl Fn(RangeId) -> Membership,
+) -> Result<Host, HostError> {
+    let groups = layout.local_ranges().flat_map(|range| {
+        let (inbox, retain) = (inbox_id(range), RangeId::of(RangeKind::Retain, range));
+        [(inbox, inbox_founders(inbox)), (retain, Membership::single(node.genesis().node))]
+    });
+    let mut host = Host::open(node, groups, wake, fatal, now)?;
+    host.recover(node, now);
+    Ok(host)
+}

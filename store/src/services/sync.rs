@@ -1,0 +1,99 @@
+//! The full sync over a link that has just come up: routes, then client ids and versions of retained messages.
+//!
+//! The other node knows nothing of this shard, or what it knows may be wrong. The sync goes in small steps, so that
+//! turns stay short. It lists what existed when the link came up. Later changes are sent as they happen.
+
+use super::context::Context;
+use super::dict::DictService;
+use super::dist::{DistService, RouteKey};
+use super::retain::{RetainService, TopicVersion};
+use super::wire::{Offer, Remote};
+use bifro_core::ids::{NodeIdx, Slot, TenantIdx};
+use bifro_core::ports::Via;
+use bifro_core::time::Instant;
+use std::collections::{BTreeMap, VecDeque};
+use std::vec::IntoIter;
+
+/// Routes, client ids and topics in one step. Few in tests, so that other events come between the steps.
+const STEP: usize = if cfg!(test) { 2 } else { 1_000 };
+
+/// What one node has not been sent yet.
+#[derive(Debug)]
+struct Backlog {
+    node: NodeIdx,
+    /// None once the end of the routes has been sent.
+    routes: Option<IntoIter<RouteKey>>,
+    /// Connections whose client ids the node is responsible for.
+    conns: IntoIter<Slot>,
+    topics: IntoIter<TopicVersion>,
+}
+
+impl Backlog {
+    /// Sends one step. Returns true if more is left.
+    fn send(&mut self, cx: &mut Context, dist: &DistService, dict: &DictService) -> bool {
+        let via = Via::To(self.node);
+        if let Some(routes) = &mut self.routes {
+            routes.take(STEP).for_each(|key| dist.exports().resend(cx, self.node, &key));
+            if routes.len() > 0 {
+                return true;
+            }
+            self.routes = None;
+            cx.out.send_remote(via, None, &Remote::Told);
+        }
+        self.conns.by_ref().take(STEP).for_each(|conn| dict.resend(cx, self.node, conn));
+        let mut offers: BTreeMap<TenantIdx, Vec<Offer>> = BTreeMap::new();
+        for (tenant, topic, version) in self.topics.by_ref().take(STEP) {
+            offers.entry(tenant).or_default().push(Offer::new(&topic, version));
+        }
+        for (tenant, offers) in offers {
+            cx.out.send_remote(via, Some(tenant), &Remote::Offer { offers });
+        }
+        self.conns.len() + self.topics.len() > 0
+    }
+}
+
+/// The syncs in progress, at most one for each node. They take turns.
+#[derive(Debug, Default)]
+pub(crate) struct Syncs(VecDeque<Backlog>);
+
+impl Syncs {
+    pub(crate) fn start(
+        &mut self,
+        cx: &mut Context,
+        node: NodeIdx,
+        dist: &DistService,
+        dict: &DictService,
+        retain: &RetainService,
+    ) {
+        self.cancel(node);
+        self.0.push_back(Backlog {
+            node,
+            routes: Some(dist.exports().keys().into_iter()),
+            conns: dict.registered_at(node).into_iter(),
+            topics: retain.versions_for(&cx.links, node).into_iter(),
+        });
+        self.step(cx, dist, dict);
+    }
+
+    pub(crate) fn cancel(&mut self, node: NodeIdx) {
+        self.0.retain(|backlog| backlog.node != node);
+    }
+
+    /// At once, if anything is left.
+    pub(crate) fn next_timeout(&self) -> Option<Instant> {
+        (!self.0.is_empty()).then(Instant::default)
+    }
+
+    pub(crate) fn step(&mut self, cx: &mut Context, dist: &DistService, dict: &DictService) {
+        if let Some(mut backlog) = self.0.pop_front()
+            && backlog.send(cx, dist, dict)
+        {
+            self.0.push_back(backlog);
+        }
+    }
+
+    #[cfg(any(test, feature = "simulation"))]
+    pub(crate) fn validate(&self, cx: &Context) {
+        assert!(self.0.iter().all(|backlog| cx.links.is_up(backlog.node)), "a sync ends with its link");
+    }
+}
