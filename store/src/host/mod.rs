@@ -119,10 +119,8 @@ pub struct Node {
     genesis: Genesis,
     space: SpaceLimits,
     replication: Replication,
-    /// What the log held at start, until the group's host takes it.
-    recovered: Mutex<HashMap<GroupId, RecoveredGroup>>,
-    /// The first entries of those groups, likewise.
-    replayed: Mutex<HashMap<GroupId, Vec<WalEntry>>>,
+    /// What the log held at the start, with each group's first entries, until the group's host takes it.
+    recovered: Mutex<HashMap<GroupId, (RecoveredGroup, Vec<WalEntry>)>>,
     cells: Arc<StorageCells>,
     kv: KvEngine,
     wal: Wal,
@@ -138,15 +136,18 @@ impl Node {
     pub fn open(dir: NodeDir, cluster: ClusterGenesis, config: StoreConfig, fatal: Fatal) -> Result<Self, HostError> {
         let genesis = Genesis::new(dir.node(), cluster);
         let (wal, groups) = Wal::open(&dir.data, config.wal, fatal.clone())?;
-        let (base, replayed) = std::thread::scope(|scope| {
+        let (base, mut replayed) = std::thread::scope(|scope| {
             let replay = scope.spawn(|| wal.replay(&dir.data, &groups));
-            (FjallBase::open(&dir.data, config.kv), Mutex::new(replay.join().unwrap_or_default()))
+            (FjallBase::open(&dir.data, config.kv), replay.join().unwrap_or_default())
         });
         let kv = KvEngine::new(Arc::new(base?), fatal).map_err(HostError::Threads)?;
-        let recovered = groups.into_iter().map(|group| (group.group, group)).collect();
-        let (cells, recovered) = (Arc::new(StorageCells::new(wal.metrics())), Mutex::new(recovered));
+        let recovered = groups.into_iter().map(|group| {
+            let entries = replayed.remove(&group.group).unwrap_or_default();
+            (group.group, (group, entries))
+        });
+        let (cells, recovered) = (Arc::new(StorageCells::new(wal.metrics())), Mutex::new(recovered.collect()));
         let (space, replication) = (config.space, config.replication);
-        Ok(Self { genesis, space, replication, recovered, replayed, cells, kv, wal, _dir: Some(dir) })
+        Ok(Self { genesis, space, replication, recovered, cells, kv, wal, _dir: Some(dir) })
     }
 
     /// Who the node is.
@@ -178,11 +179,7 @@ impl Node {
         since.elapsed()
     }
 
-    fn take_replayed(&self, range: RangeId) -> Vec<WalEntry> {
-        self.replayed.lock().unwrap_or_else(PoisonError::into_inner).remove(&GroupId(range.0)).unwrap_or_default()
-    }
-
-    fn take_recovered(&self, range: RangeId) -> Option<RecoveredGroup> {
+    fn take_recovered(&self, range: RangeId) -> Option<(RecoveredGroup, Vec<WalEntry>)> {
         self.recovered.lock().unwrap_or_else(PoisonError::into_inner).remove(&GroupId(range.0))
     }
 }

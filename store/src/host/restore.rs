@@ -50,7 +50,7 @@ pub(super) fn restore(
     now: Instant,
 ) -> Result<Found, HostError> {
     let genesis = node.genesis();
-    let recovered = node.take_recovered(range);
+    let (recovered, mut first_entries) = node.take_recovered(range).unzip();
     let checkpoint = checkpoint_of(range, &space, &founders)?;
     let (mut hard_state, log_start) =
         recovered.as_ref().map_or(Ok(Default::default()), |found| records_of(range, found))?;
@@ -65,8 +65,8 @@ pub(super) fn restore(
         }
     }
     let log_start = begins_behind(log_start.unwrap_or(LogId::ZERO), &held, checkpoint.last);
-    let open = |hard_state| {
-        let page = node.take_replayed(range).into();
+    let mut open = |hard_state| {
+        let page = first_entries.take().unwrap_or_default().into();
         let mut entries = Entries { node, range, next: held.start, end: held.end, page, error: None };
         let given_up_before = entries.give_up_old(log_start);
         let restored = Restored { hard_state, checkpoint: checkpoint.clone(), log_start };
