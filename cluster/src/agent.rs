@@ -1,11 +1,11 @@
 //! The underlay's thread: drives the machine, tells the rest of the process, keeps what the next process needs.
 
+use crate::commands::{Asker, Commands, Done};
 use crate::entrance::Standpoint;
 use crate::error::{ClaimError, EXPELLED};
 use crate::hello::Standing;
 use crate::identity::{Identity, Known};
 use crate::links::Links;
-use crate::orders::{Asker, Done, Orders};
 use crate::repeats::Repeats;
 use crate::seeds::look_up;
 use crate::view::{UnderlayMetrics, View, ViewCell};
@@ -17,7 +17,8 @@ use bifro_core::time::{Instant, earlier};
 use bifro_core::timing::ADMIN_SURVEY_TIMEOUT;
 use bifro_net::clock::Clock;
 use bifro_swim::{
-    Announcement, Answer, Config, Effect, Event, Health, Incarnation, Key, Load, Member, Message, Order, Status, Swim,
+    AdminCommand, Announcement, Answer, Config, Effect, Event, Health, Incarnation, Key, Load, Member, Message, Status,
+    Swim,
 };
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -105,21 +106,21 @@ impl Handle {
         let _ = self.requests.blocking_send(Request::Record { key, text: place, done });
     }
 
-    /// Has a node, this one or another, do what an operator wants. Returns what it says then; nothing if it does not answer.
-    pub async fn order(&self, node: NodeId, order: Order) -> Option<Answer> {
-        let (done, obeyed) = oneshot::channel();
-        self.requests.send(Request::Order { node, order, done }).await.ok()?;
-        obeyed.await.ok()
+    /// Sends an admin command to this node or another. Returns the answer; none if there is none in time.
+    pub async fn command(&self, node: NodeId, command: AdminCommand) -> Option<Answer> {
+        let (done, answered) = oneshot::channel();
+        self.requests.send(Request::AdminCommand { node, command, done }).await.ok()?;
+        answered.await.ok()
     }
 
     /// What each node bears that answers soon.
     pub async fn loads(&self) -> BTreeMap<NodeId, Load> {
-        let answers = self.ask_all(Order::Tell).await;
+        let answers = self.ask_all(AdminCommand::Tell).await;
         answers.into_iter().filter_map(|(node, answer)| Some((node, answer?.load))).collect()
     }
 
     /// What each node that lives answers soon, if it does.
-    pub async fn ask_all(&self, order: Order) -> BTreeMap<NodeId, Option<Answer>> {
+    pub async fn ask_all(&self, command: AdminCommand) -> BTreeMap<NodeId, Option<Answer>> {
         let view = self.view.get();
         let present = view.members.iter().filter(|member| member.status.is_present());
         let nodes = present.map(|member| member.announcement.id).chain([view.me.id]);
@@ -127,9 +128,9 @@ impl Handle {
             let handle = self.clone();
             (
                 node,
-                tokio::spawn(
-                    async move { timeout(ADMIN_SURVEY_TIMEOUT, handle.order(node, order)).await.ok().flatten() },
-                ),
+                tokio::spawn(async move {
+                    timeout(ADMIN_SURVEY_TIMEOUT, handle.command(node, command)).await.ok().flatten()
+                }),
             )
         });
         let mut answers = BTreeMap::new();
@@ -147,8 +148,8 @@ enum Request {
     Remove { id: NodeId, is_expelled: bool, done: oneshot::Sender<bool> },
     /// See [`Handle::put_record`].
     Record { key: Key, text: String, done: oneshot::Sender<bool> },
-    /// See [`Handle::order`].
-    Order { node: NodeId, order: Order, done: Done },
+    /// See [`Handle::command`].
+    AdminCommand { node: NodeId, command: AdminCommand, done: Done },
 }
 
 /// The running underlay. Dropping it ends it without a word; see [`Self::leave`].
@@ -193,7 +194,7 @@ pub(crate) struct Inputs {
     asked: mpsc::Receiver<Request>,
     kept: mpsc::Receiver<(bool, Asker)>,
     answered: mpsc::Receiver<(RangeAnswer, Asker)>,
-    told_to_leave: oneshot::Receiver<()>,
+    leave_requested: oneshot::Receiver<()>,
 }
 
 /// What the thread owns.
@@ -204,7 +205,7 @@ pub(crate) struct Agent {
     view: ViewCell,
     metrics: Arc<UnderlayMetrics>,
     keeper: Keeper,
-    orders: Orders,
+    commands: Commands,
     load: Box<dyn Fn() -> Load + Send>,
     ranges: Box<dyn Fn(RangeCommand, RangesDone) + Send>,
     range_answers: mpsc::Sender<(RangeAnswer, Asker)>,
@@ -246,7 +247,7 @@ impl Agent {
             records: Vec::new(),
         });
         let handle = Handle { view: view.clone(), metrics: place.metrics.clone(), requests };
-        let (leave, told_to_leave) = oneshot::channel();
+        let (leave, leave_requested) = oneshot::channel();
         let clock = Clock::start();
         let known = settings.identity.known().clone();
         let mut swim = Swim::new(settings.swim, me, known.peers, Prng::new(place.nonce), clock.now());
@@ -260,7 +261,7 @@ impl Agent {
             view,
             metrics: place.metrics.clone(),
             keeper: Keeper::new(settings.identity, keeps),
-            orders: Orders::new(place.nonce),
+            commands: Commands::new(place.nonce),
             load: settings.load,
             ranges: settings.ranges,
             range_answers,
@@ -271,24 +272,24 @@ impl Agent {
             fatal: settings.fatal,
             repeats: Repeats::default(),
         };
-        (agent, Inputs { messages, asked, kept, answered, told_to_leave }, handle, leave)
+        (agent, Inputs { messages, asked, kept, answered, leave_requested }, handle, leave)
     }
 
     pub(crate) async fn run(&mut self, seeds: Vec<String>, inputs: Inputs) {
-        let Inputs { mut messages, mut asked, mut kept, mut answered, mut told_to_leave } = inputs;
+        let Inputs { mut messages, mut asked, mut kept, mut answered, mut leave_requested } = inputs;
         let (resolved, mut addresses) = mpsc::channel(1);
         tokio::spawn(look_up(seeds, resolved));
         let mut look = interval(HEALTH_INTERVAL);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut leaving: Option<Instant> = None;
         loop {
-            let due = earlier(self.swim.next_timeout(), self.orders.next_timeout());
+            let due = earlier(self.swim.next_timeout(), self.commands.next_timeout());
             let due = due.map(|due| due.since(self.clock.now()));
             let mut looked = false;
             tokio::select! {
                 biased;
-                told = &mut told_to_leave, if leaving.is_none() => {
-                    if told.is_err() {
+                requested = &mut leave_requested, if leaving.is_none() => {
+                    if requested.is_err() {
                         return;
                     }
                     self.swim.leave();
@@ -319,13 +320,13 @@ impl Agent {
             if self.swim.next_timeout().is_some_and(|due| due <= now) {
                 self.swim.handle_timeout(now);
             }
-            for (seq, node, order) in self.orders.due(now) {
-                if !self.swim.order(node, seq, order) {
-                    self.orders.drop_order(seq);
+            for (seq, node, command) in self.commands.due(now) {
+                if !self.swim.command(node, seq, command) {
+                    self.commands.cancel(seq);
                 }
             }
             self.carry_out(looked);
-            if leaving.is_some_and(|deadline| self.swim.has_told() || now >= deadline) {
+            if leaving.is_some_and(|deadline| self.swim.has_announced_leave() || now >= deadline) {
                 sleep(LINGER).await;
                 self.links.close().await;
                 return;
@@ -340,23 +341,25 @@ impl Agent {
                 let _ = done.send(self.swim.remove(id, is_expelled, self.clock.now()));
             }
             Request::Record { key, text, done } => drop(done.send(self.swim.put_record(key, text))),
-            Request::Order { node, order, done } if node == self.swim.me().id => self.obey(order, Asker::Here(done)),
-            Request::Order { node, order, done } => self.orders.add(node, order, done, self.clock.now()),
+            Request::AdminCommand { node, command, done } if node == self.swim.me().id => {
+                self.execute(command, Asker::Here(done))
+            }
+            Request::AdminCommand { node, command, done } => self.commands.add(node, command, done, self.clock.now()),
         }
     }
 
     /// Does what an operator wants of this node.
-    fn obey(&mut self, order: Order, asker: Asker) {
+    fn execute(&mut self, command: AdminCommand, asker: Asker) {
         let is_draining = self.swim.me().duties.is_draining;
-        match order {
-            Order::Drain(wanted) if wanted != is_draining => return self.keeper.keep_draining(wanted, asker),
-            Order::Leave if is_draining && !std::mem::replace(&mut self.is_ending, true) => (self.end)(),
-            Order::Ranges(order) => {
+        match command {
+            AdminCommand::Drain(wanted) if wanted != is_draining => return self.keeper.keep_draining(wanted, asker),
+            AdminCommand::Leave if is_draining && !std::mem::replace(&mut self.is_ending, true) => (self.end)(),
+            AdminCommand::Ranges(command) => {
                 let answers = self.range_answers.clone();
                 // Too many at a time are asked for again.
-                return (self.ranges)(order, Box::new(move |answer| drop(answers.try_send((answer, asker)))));
+                return (self.ranges)(command, Box::new(move |answer| drop(answers.try_send((answer, asker)))));
             }
-            Order::Drain(_) | Order::Leave | Order::Tell => {}
+            AdminCommand::Drain(_) | AdminCommand::Leave | AdminCommand::Tell => {}
         }
         self.answer(asker, RangeAnswer::default());
     }
@@ -366,7 +369,7 @@ impl Agent {
         match asker {
             // It may have gone.
             Asker::Here(done) => drop(done.send(Answer { load, ranges })),
-            Asker::There { node, address, seq } => self.swim.obeyed(node, address, seq, Answer { load, ranges }),
+            Asker::There { node, address, seq } => self.swim.answer(node, address, seq, Answer { load, ranges }),
         }
     }
 
@@ -376,10 +379,10 @@ impl Agent {
         while let Some(effect) = self.swim.poll_effect() {
             match effect {
                 Effect::Send { address, message } => self.links.send(address, &message),
-                Effect::Obey { from, address, seq, order } => {
-                    self.obey(order, Asker::There { node: from, address, seq });
+                Effect::Execute { from, address, seq, command } => {
+                    self.execute(command, Asker::There { node: from, address, seq });
                 }
-                Effect::Obeyed { from, seq, answer } => self.orders.obeyed(from, seq, answer),
+                Effect::Answered { from, seq, answer } => self.commands.answered(from, seq, answer),
                 Effect::Event(event) => {
                     happened = true;
                     self.report(event);

@@ -17,6 +17,7 @@
 //! Files in the data directory: [`identity`] has the number of starts, the peers to look for at the next one, and whether the node is to go.
 mod agent;
 mod claiming;
+mod commands;
 mod entrance;
 mod error;
 mod founding;
@@ -24,7 +25,6 @@ mod frame;
 mod hello;
 pub mod identity;
 mod links;
-mod orders;
 #[cfg(test)]
 #[path = "../../tests/fixtures/recorded.rs"]
 mod recorded;

@@ -1,6 +1,6 @@
 //! What a host is to do.
 
-use crate::member::{Answer, Order};
+use crate::member::{AdminCommand, Answer};
 use crate::message::Message;
 use bifro_core::ids::NodeId;
 use core::net::SocketAddr;
@@ -15,22 +15,22 @@ pub enum Effect {
         /// What.
         message: Message,
     },
-    /// Do what an operator wants of this node, then [say so](crate::Swim::obeyed).
-    Obey {
+    /// Do what an operator wants of this node, then [say so](crate::Swim::answer).
+    Execute {
         /// Who passes it on.
         from: NodeId,
         /// Where from.
         address: SocketAddr,
-        /// Of the order.
+        /// Of the command.
         seq: u64,
         /// What.
-        order: Order,
+        command: AdminCommand,
     },
     /// Another node has done what an operator wants of it.
-    Obeyed {
+    Answered {
         /// Which node.
         from: NodeId,
-        /// Of the order.
+        /// Of the command.
         seq: u64,
         /// What it says.
         answer: Answer,

@@ -55,7 +55,7 @@ pub mod wire;
 pub use claim::{Claim, Verdict, Word};
 pub use config::Config;
 pub use effect::{Effect, Event};
-pub use member::{Announcement, Answer, Health, Incarnation, Load, Member, Order, Status};
+pub use member::{AdminCommand, Announcement, Answer, Health, Incarnation, Load, Member, Status};
 pub use message::{Body, Message, Report, Rumour};
 pub use records::{Key, Record, Version};
 pub use swim::{Peer, Swim};

@@ -65,16 +65,16 @@ impl Announcement {
     }
 }
 
-/// What an operator wants of a node, told to it by any other.
+/// An operator's command to a node. Any other node can pass it on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub enum Order {
-    /// Only to say what it bears.
+pub enum AdminCommand {
+    /// Only report the load.
     Tell,
-    /// To take on nothing new and give away what it has; or to be as any other again.
+    /// Start or stop draining: a draining node takes nothing new and gives away what it has.
     Drain(bool),
-    /// To leave, if it is draining.
+    /// Leave the cluster, if draining.
     Leave,
-    /// Something of its ranges.
+    /// A command to its ranges.
     Ranges(RangeCommand),
 }
 
@@ -95,12 +95,12 @@ pub struct Load {
     pub is_draining: bool,
 }
 
-/// What a node answers to an order.
+/// What a node answers to an admin command.
 #[derive(Clone, Debug, PartialEq, Eq, Default, Archive, Serialize, Deserialize)]
 pub struct Answer {
     /// What it bears.
     pub load: Load,
-    /// Of its ranges, if the order was of these.
+    /// Of its ranges, if the command was about them.
     pub ranges: RangeAnswer,
 }
 

@@ -1,6 +1,6 @@
 //! What nodes tell each other.
 
-use crate::member::{Announcement, Answer, Incarnation, Order, Status};
+use crate::member::{AdminCommand, Announcement, Answer, Incarnation, Status};
 use crate::records::Record;
 use alloc::vec::Vec;
 use bifro_core::ids::NodeId;
@@ -93,16 +93,16 @@ pub enum Body {
     },
     /// Only rumours.
     Gossip,
-    /// An operator wants this of you. It may come more than once.
+    /// An admin command. This name and the next are part of the recorded format.
     Order {
         /// Comes back in the answer.
         seq: u64,
         /// What.
-        order: Order,
+        order: AdminCommand,
     },
     /// It is done, or refused, and this is what I have to say. Over a stream if it is about ranges.
     Obeyed {
-        /// Of the order.
+        /// Of the command.
         seq: u64,
         /// Of the sender.
         answer: Answer,

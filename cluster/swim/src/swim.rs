@@ -5,7 +5,7 @@ use crate::effect::{Effect, Event};
 use crate::gossip::Gossip;
 use crate::heal::Healing;
 use crate::limits;
-use crate::member::{Announcement, Answer, Health, Incarnation, Member, Order, Status};
+use crate::member::{AdminCommand, Announcement, Answer, Health, Incarnation, Member, Status};
 use crate::message::{Body, Message, Report, Rumour};
 use crate::probe::Prober;
 use crate::records::Records;
@@ -163,19 +163,19 @@ impl Swim {
 
     /// Tells a member what an operator wants of it. It may be lost, and may be told again with the same number. False if there is no
     /// such member now.
-    pub fn order(&mut self, id: NodeId, seq: u64, order: Order) -> bool {
+    pub fn command(&mut self, id: NodeId, seq: u64, command: AdminCommand) -> bool {
         let member = self.members.get(&id).filter(|member| member.status.is_present());
         let Some(address) = member.map(|member| member.announcement.address) else { return false };
-        self.send(Some(id), address, Body::Order { seq, order });
+        self.send(Some(id), address, Body::Order { seq, order: command });
         true
     }
 
-    /// What [`Effect::Obey`] asked for is done.
-    pub fn obeyed(&mut self, to: NodeId, address: SocketAddr, seq: u64, answer: Answer) {
+    /// What [`Effect::Execute`] asked for is done.
+    pub fn answer(&mut self, to: NodeId, address: SocketAddr, seq: u64, answer: Answer) {
         self.send(Some(to), address, Body::Obeyed { seq, answer });
     }
 
-    /// Says that this node goes. It is to be driven on until [`Self::has_told`].
+    /// Says that this node goes. It is to be driven on until [`Self::has_announced_leave`].
     pub fn leave(&mut self) {
         if self.phase == Phase::Taking {
             self.phase = Phase::Leaving;
@@ -185,7 +185,7 @@ impl Swim {
     }
 
     /// Whether everything this node has to say was said as often as it is to be.
-    pub fn has_told(&self) -> bool {
+    pub fn has_announced_leave(&self) -> bool {
         self.gossip.is_empty() || self.addresses.is_empty()
     }
 
@@ -393,8 +393,10 @@ impl Swim {
             Body::Ack { seq } => self.handle_ack(seq, now),
             Body::Nack { seq } => self.prober.handle_nack(seq),
             Body::Gossip => {}
-            Body::Order { seq, order } => self.effects.push_back(Effect::Obey { from, address, seq, order }),
-            Body::Obeyed { seq, answer } => self.effects.push_back(Effect::Obeyed { from, seq, answer }),
+            Body::Order { seq, order: command } => {
+                self.effects.push_back(Effect::Execute { from, address, seq, command })
+            }
+            Body::Obeyed { seq, answer } => self.effects.push_back(Effect::Answered { from, seq, answer }),
             Body::Digest { digest } => {
                 if digest != self.digest() {
                     let table = self.table(true);

@@ -6,7 +6,7 @@ use bifro_cluster::{Handle, UnderlayMetrics, View};
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::roles::Roles;
 use bifro_core::traffic::Place;
-use bifro_swim::{Announcement, Answer, Health, Load, Order, Peer, Status};
+use bifro_swim::{AdminCommand, Announcement, Answer, Health, Load, Peer, Status};
 use serde::{Deserialize, Serialize};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -37,7 +37,7 @@ impl ClusterCell {
     }
 
     /// What can be asked of the cluster, or the refusal of a node that is in none.
-    pub(super) fn joined(&self) -> Result<&Handle, Told> {
+    pub(super) fn joined(&self) -> Result<&Handle, Reply> {
         self.0.get().ok_or_else(|| refused("this node is alone: its configuration has no [cluster]".to_owned()))
     }
 
@@ -180,14 +180,14 @@ pub(super) async fn page(cell: &ClusterCell, asks_loads: bool) -> Json<ClusterPa
 }
 
 /// What became of an operator's wish.
-pub(super) type Told = (StatusCode, String);
+pub(super) type Reply = (StatusCode, String);
 
-pub(super) fn refused(text: String) -> Told {
+pub(super) fn refused(text: String) -> Reply {
     (StatusCode::CONFLICT, text + "\n")
 }
 
 /// The node, and what is known of it: its status, if it is not this one.
-pub(super) fn find(cell: &ClusterCell, node: &str) -> Result<(Handle, NodeId, Option<Status>), Told> {
+pub(super) fn find(cell: &ClusterCell, node: &str) -> Result<(Handle, NodeId, Option<Status>), Reply> {
     let Ok(id) = node.parse::<NodeId>() else {
         return Err((StatusCode::BAD_REQUEST, format!("{node} is no id of a node\n")));
     };
@@ -206,10 +206,10 @@ pub(super) fn find(cell: &ClusterCell, node: &str) -> Result<(Handle, NodeId, Op
 }
 
 /// Has a node give away what it has, or be as any other again.
-pub(super) async fn drain(cell: &ClusterCell, node: &str, is_draining: bool) -> Told {
+pub(super) async fn drain(cell: &ClusterCell, node: &str, is_draining: bool) -> Reply {
     let (handle, id, status) = match find(cell, node) {
         Ok(found) => found,
-        Err(told) => return told,
+        Err(reply) => return reply,
     };
     if !status.is_none_or(Status::is_present) {
         return refused(format!("{id} does not live: `bifroctl node remove {id}` lets others take its place"));
@@ -220,7 +220,7 @@ pub(super) async fn drain(cell: &ClusterCell, node: &str, is_draining: bool) -> 
             "{id} is the last node for replicas of persistent sessions: there is nobody to give them to. Start another one first"
         ));
     }
-    let Some(Answer { load, .. }) = handle.order(id, Order::Drain(is_draining)).await else {
+    let Some(Answer { load, .. }) = handle.command(id, AdminCommand::Drain(is_draining)).await else {
         return (StatusCode::SERVICE_UNAVAILABLE, format!("{id} has not answered: try again\n"));
     };
     let text = match (is_draining, hosts) {
@@ -248,20 +248,20 @@ fn other_hosts(view: &View, id: NodeId) -> Option<usize> {
 /// Has others take the place of a node that does not come back: one that is dead, or one that is drained, which ends. `unled` are the
 /// ranges without a leader: what a node leaves can be made again only from a majority of the other replicas. One that is lost for good has
 /// nothing to leave, and is never let in again.
-pub(super) async fn remove(cell: &ClusterCell, node: &str, is_lost: bool, unled: impl Fn() -> Vec<RangeId>) -> Told {
+pub(super) async fn remove(cell: &ClusterCell, node: &str, is_lost: bool, unled: impl Fn() -> Vec<RangeId>) -> Reply {
     if is_lost {
         return remove_lost(cell, node).await;
     }
     let (handle, id, status) = match find(cell, node) {
         Ok(found) => found,
-        Err(told) => return told,
+        Err(reply) => return reply,
     };
     let Some(status) = status else {
         return refused(format!("{id} is this node: ask another one, by --admin"));
     };
     if status.is_present() {
-        if let Err(told) = have_leave(&handle, id).await {
-            return told;
+        if let Err(reply) = have_leave(&handle, id).await {
+            return reply;
         }
     } else if tokio::time::timeout(ELECTION, until(|| unled().is_empty())).await.is_err() {
         let ranges: Vec<_> = unled().iter().map(ToString::to_string).collect();
@@ -279,14 +279,14 @@ pub(super) async fn remove(cell: &ClusterCell, node: &str, is_lost: bool, unled:
 }
 
 /// A node's disk is lost, whether or not anything is left of what was on it. It need not be known: this one may have been started since.
-async fn remove_lost(cell: &ClusterCell, node: &str) -> Told {
+async fn remove_lost(cell: &ClusterCell, node: &str) -> Reply {
     let (handle, id) = match find(cell, node) {
         Ok((_, id, None)) => return refused(format!("{id} is this node: it is not lost")),
         Ok((_, id, Some(status))) if status.is_present() => return refused(format!("{id} lives: it is not lost")),
         Ok((handle, id, _)) => (handle, id),
-        Err(told) => match (cell.0.get(), node.parse::<NodeId>()) {
+        Err(reply) => match (cell.0.get(), node.parse::<NodeId>()) {
             (Some(handle), Ok(id)) => (handle.clone(), id),
-            _ => return told,
+            _ => return reply,
         },
     };
     match handle.remove(id, true).await {
@@ -296,9 +296,9 @@ async fn remove_lost(cell: &ClusterCell, node: &str) -> Told {
 }
 
 /// Ends a node that lives, if it has nothing left.
-async fn have_leave(handle: &Handle, id: NodeId) -> Result<(), Told> {
+async fn have_leave(handle: &Handle, id: NodeId) -> Result<(), Reply> {
     let advice = format!("`bifroctl node drain {id}` first");
-    let Some(Answer { load, .. }) = handle.order(id, Order::Tell).await else {
+    let Some(Answer { load, .. }) = handle.command(id, AdminCommand::Tell).await else {
         return Err(refused(format!("{id} does not answer, and is not known to be dead: try again")));
     };
     if !load.is_draining {
@@ -308,7 +308,7 @@ async fn have_leave(handle: &Handle, id: NodeId) -> Result<(), Told> {
         let (replicas, connections) = (load.replicas, load.connections);
         return Err(refused(format!("{id} has {replicas} replicas and {connections} connections left: {advice}")));
     }
-    if handle.order(id, Order::Leave).await.is_none() {
+    if handle.command(id, AdminCommand::Leave).await.is_none() {
         return Err(refused(format!("{id} does not answer: try again")));
     }
     let is_here = || {

@@ -1,7 +1,7 @@
 //! Keeps web pages from the admin endpoint. It has no authentication, so whoever reaches it may command, and a browser on the same machine
 //! reaches it for any page that it shows.
 //!
-//! A page can send orders without being able to read the answers: its browser says by `Origin` whose it is. Or it has its own name point to the
+//! A page can send commands without being able to read the answers: its browser says by `Origin` whose it is. Or it has its own name point to the
 //! endpoint's address, and is then its own: the browser calls that name in `Host`. Scripts and `bifroctl` send no `Origin`, and call the
 //! endpoint by an address or a name that nobody can have on the internet. [`FREE`] pages tell nothing that would matter.
 
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_was_pointed_here_reads_and_orders_nothing() {
+    fn a_name_that_was_pointed_here_reads_and_changes_nothing() {
         for host in [
             "evil.example:9091",
             "evil.example",
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_of_others_give_no_orders() {
+    fn pages_of_others_send_no_commands() {
         let host = ("host", "127.0.0.1:9091");
         for origin in ["https://evil.example", "null", "http://127.0.0.1:8000", "http://localhost:9091", "", "file://"]
         {

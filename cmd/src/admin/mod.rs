@@ -9,8 +9,7 @@
 //!   GET /readyz   200 while clients are welcome and can be served, else 503 and why not
 //!   GET /cluster  the nodes of the cluster, as JSON; ?loads asks each what it bears
 //!   GET /ranges   the ranges with their replicas, as JSON
-//!   POST /ranges/RANGE/lead/ID     that node is to lead the range
-//!   POST /ranges/RANGE/recover?accept-loss  it goes on without its majority, which is lost; all: all such ranges do
+//!   POST /ranges/RANGE/...  admin commands to a range: see ranges.rs
 //!   GET /traffic  traffic rules and groups of nodes, as JSON
 //!   POST /traffic/SERVICE?tenants=PREFIX&groups=WEIGHTS  those groups serve these tenants; without groups: the rule is taken back
 //!   POST /cluster/nodes/ID/drain   it is to give away what it has; undrain: it is not
@@ -54,7 +53,7 @@ use bifro_core::metrics::ShardMetrics;
 use bifro_core::settings::Quota;
 use bifro_core::tenant::TenantName;
 use bifro_store::host::StorageCells;
-use cluster::Told;
+use cluster::Reply;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicU64;
@@ -194,9 +193,7 @@ fn router(context: Arc<Context>) -> Router {
         .route("/foundedz", get(foundedz))
         .route("/readyz", get(readyz))
         .route("/cluster", get(cluster_page))
-        .route("/ranges", get(ranges_page))
-        .route("/ranges/{range}/lead/{node}", post(lead_range))
-        .route("/ranges/{range}/recover", post(recover_range))
+        .merge(ranges::routes())
         .route("/traffic", get(traffic_page))
         .route("/traffic/{service}", post(direct_traffic))
         .route("/cluster/nodes/{node}/drain", post(drain_node))
@@ -206,13 +203,25 @@ fn router(context: Arc<Context>) -> Router {
         .with_state(context)
 }
 
-async fn index() -> &'static str {
-    concat!(
-        "bifro-uring ",
-        env!("CARGO_PKG_VERSION"),
-        "\n\n/metrics            for Prometheus\n/metrics?per=shard  the same for each shard\n/healthz            does the \
-         node live\n/foundedz           does it know its cluster\n/readyz             are clients welcome\n/cluster            the nodes of the cluster\n/cluster?loads      and what each bears\n/ranges             the ranges with their replicas\n/traffic            traffic rules and groups of nodes\n\nPOST /ranges/RANGE/lead/ID, /ranges/RANGE/recover: `bifroctl range`\nPOST /traffic/SERVICE: `bifroctl service direct`\nPOST /cluster/nodes/ID/drain, \
-         undrain and remove: `bifroctl node`\n"
+async fn index() -> String {
+    let (version, range_commands) = (env!("CARGO_PKG_VERSION"), ranges::COMMANDS);
+    format!(
+        "bifro-uring {version}
+
+/metrics            for Prometheus
+/metrics?per=shard  the same for each shard
+/healthz            does the node live
+/foundedz           does it know its cluster
+/readyz             are clients welcome
+/cluster            the nodes of the cluster
+/cluster?loads      and what each bears
+/ranges             the ranges with their replicas
+/traffic            traffic rules and groups of nodes
+
+POST {range_commands}: `bifroctl range`
+POST /traffic/SERVICE: `bifroctl service direct`
+POST /cluster/nodes/ID/drain, undrain and remove: `bifroctl node`
+"
     )
 }
 
@@ -269,31 +278,6 @@ async fn cluster_page(State(context): State<Arc<Context>>, Query(query): Query<C
     cluster::page(&context.state.cluster, query.loads.is_some()).await.into_response()
 }
 
-async fn ranges_page(State(context): State<Arc<Context>>) -> axum::Json<RangesPage> {
-    ranges::page(&context.state).await
-}
-
-async fn lead_range(State(context): State<Arc<Context>>, Path((range, node)): Path<(String, String)>) -> Told {
-    ranges::lead(&context.state, &range, &node).await
-}
-
-#[derive(Debug, Default, serde::Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "kebab-case")]
-struct RecoverQuery {
-    accept_loss: Option<String>,
-}
-
-async fn recover_range(
-    State(context): State<Arc<Context>>,
-    Path(range): Path<String>,
-    Query(query): Query<RecoverQuery>,
-) -> Told {
-    if query.accept_loss.is_none() {
-        return (StatusCode::BAD_REQUEST, "what only lost replicas had is lost then: say ?accept-loss\n".to_owned());
-    }
-    recovery::recover(&context.state, &range).await
-}
-
 async fn traffic_page(State(context): State<Arc<Context>>) -> axum::Json<TrafficPage> {
     traffic::page(&context.state)
 }
@@ -310,15 +294,15 @@ async fn direct_traffic(
     State(context): State<Arc<Context>>,
     Path(service): Path<String>,
     Query(TrafficQuery { tenants, groups }): Query<TrafficQuery>,
-) -> Told {
+) -> Reply {
     traffic::direct(&context.state, &service, &tenants, groups.as_deref()).await
 }
 
-async fn drain_node(State(context): State<Arc<Context>>, Path(node): Path<String>) -> Told {
+async fn drain_node(State(context): State<Arc<Context>>, Path(node): Path<String>) -> Reply {
     cluster::drain(&context.state.cluster, &node, true).await
 }
 
-async fn undrain_node(State(context): State<Arc<Context>>, Path(node): Path<String>) -> Told {
+async fn undrain_node(State(context): State<Arc<Context>>, Path(node): Path<String>) -> Reply {
     cluster::drain(&context.state.cluster, &node, false).await
 }
 
@@ -332,7 +316,7 @@ async fn remove_node(
     State(context): State<Arc<Context>>,
     Path(node): Path<String>,
     Query(query): Query<RemoveQuery>,
-) -> Told {
+) -> Reply {
     cluster::remove(&context.state.cluster, &node, query.lost.is_some(), || context.state.unled()).await
 }
 

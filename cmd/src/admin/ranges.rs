@@ -1,15 +1,24 @@
-//! The ranges as the admin endpoint shows them, from what all nodes say of their replicas, and what operators change of them.
+//! The routes under `/ranges`: what all nodes report about their replicas, and admin commands to a range.
+//!
+//! ```text
+//!   GET  /ranges                            the ranges with their replicas, as JSON
+//!   POST /ranges/RANGE/lead/ID              makes that node the leader
+//!   POST /ranges/RANGE/recover?accept-loss  continues without a lost majority; RANGE may be `all`
+//! ```
 
-use super::AdminState;
-use super::cluster::{Told, find, refused};
-use axum::Json;
+use super::cluster::{Reply, find, refused};
+use super::{AdminState, Context, recovery};
+use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
+use axum::routing::{get, post};
+use axum::{Json, Router};
 use bifro_cluster::Handle;
 use bifro_core::ids::{NodeId, RangeId, RangeKind};
 use bifro_core::ranges::{Held, RangeAnswer, RangeCommand, ReplicaReport};
-use bifro_swim::{Order, Status};
+use bifro_swim::{AdminCommand, Status};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -89,9 +98,19 @@ pub(super) struct Reports {
     pub(super) silent: Vec<NodeId>,
 }
 
+/// The commands among [`routes`], as the index page lists them.
+pub(super) const COMMANDS: &str = "/ranges/RANGE/lead/ID, /ranges/RANGE/recover";
+
+pub(super) fn routes() -> Router<Arc<Context>> {
+    Router::new()
+        .route("/ranges", get(page))
+        .route("/ranges/{range}/lead/{node}", post(lead))
+        .route("/ranges/{range}/recover", post(recover))
+}
+
 /// All ranges.
-pub(super) async fn page(state: &AdminState) -> Json<RangesPage> {
-    let Reports { replicas, silent } = gather(state).await;
+async fn page(State(context): State<Arc<Context>>) -> Json<RangesPage> {
+    let Reports { replicas, silent } = gather(&context.state).await;
     let silent = silent.iter().map(ToString::to_string).collect();
     Json(RangesPage { ranges: pages(replicas), silent })
 }
@@ -101,7 +120,7 @@ pub(super) async fn gather(state: &AdminState) -> Reports {
     let mut reports = Reports::default();
     match state.cluster.handle() {
         Some(handle) => {
-            for (node, answer) in handle.ask_all(Order::Ranges(RangeCommand::Show)).await {
+            for (node, answer) in handle.ask_all(AdminCommand::Ranges(RangeCommand::Show)).await {
                 match answer {
                     Some(answer) if answer.ranges.refusal.is_none() => reports.replicas.extend(answer.ranges.replicas),
                     _ => reports.silent.push(node),
@@ -109,10 +128,10 @@ pub(super) async fn gather(state: &AdminState) -> Reports {
             }
         }
         None => {
-            let (said, heard) = oneshot::channel();
+            let (sender, receiver) = oneshot::channel();
             // Whoever asked may have gone.
-            state.shards.ask(RangeCommand::Show, Box::new(move |answer| drop(said.send(answer))));
-            let answer = tokio::time::timeout(PATIENCE, heard).await.ok().and_then(Result::ok);
+            state.shards.ask(RangeCommand::Show, Box::new(move |answer| drop(sender.send(answer))));
+            let answer = tokio::time::timeout(PATIENCE, receiver).await.ok().and_then(Result::ok);
             reports.replicas = answer.unwrap_or_default().replicas;
         }
     }
@@ -202,20 +221,37 @@ fn health(best: &ReplicaReport, replicas: &[ReplicaReport]) -> String {
 }
 
 /// Reads the name of a range in an address.
-pub(super) fn named(range: &str) -> Result<RangeId, Told> {
+pub(super) fn named(range: &str) -> Result<RangeId, Reply> {
     let wrong = format!("{range} is no range: `bifroctl range list` shows them\n");
     range.parse().map_err(|_| (StatusCode::BAD_REQUEST, wrong))
 }
 
-/// Has a range led by another of its voters.
-pub(super) async fn lead(state: &AdminState, range: &str, node: &str) -> Told {
-    match give_lead(state, range, node).await {
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+struct RecoverQuery {
+    accept_loss: Option<String>,
+}
+
+async fn recover(
+    State(context): State<Arc<Context>>,
+    Path(range): Path<String>,
+    Query(query): Query<RecoverQuery>,
+) -> Reply {
+    if query.accept_loss.is_none() {
+        return (StatusCode::BAD_REQUEST, "what only lost replicas had is lost then: say ?accept-loss\n".to_owned());
+    }
+    recovery::recover(&context.state, &range).await
+}
+
+/// Makes another voter the leader of a range.
+async fn lead(State(context): State<Arc<Context>>, Path((range, node)): Path<(String, String)>) -> Reply {
+    match give_lead(&context.state, &range, &node).await {
         Ok(text) => (StatusCode::OK, text + "\n"),
-        Err(told) => told,
+        Err(reply) => reply,
     }
 }
 
-async fn give_lead(state: &AdminState, range: &str, node: &str) -> Result<String, Told> {
+async fn give_lead(state: &AdminState, range: &str, node: &str) -> Result<String, Reply> {
     let range = named(range)?;
     let (handle, to, status) = find(&state.cluster, node)?;
     if !status.is_none_or(Status::is_present) {
@@ -223,11 +259,11 @@ async fn give_lead(state: &AdminState, range: &str, node: &str) -> Result<String
     }
     let leader = leader_of(state, range).await?;
     // It keeps what it leads already, too.
-    order(&handle, to, RangeCommand::Lead(range, to)).await?;
+    send_command(&handle, to, RangeCommand::Lead(range, to)).await?;
     if leader == to {
         return Ok(format!("{range} is led by {to} already, and stays so until a node comes or goes"));
     }
-    order(&handle, leader, RangeCommand::Lead(range, to)).await?;
+    send_command(&handle, leader, RangeCommand::Lead(range, to)).await?;
     let start = tokio::time::Instant::now();
     while start.elapsed() < ELECTION {
         if leader_of(state, range).await == Ok(to) {
@@ -240,7 +276,7 @@ async fn give_lead(state: &AdminState, range: &str, node: &str) -> Result<String
     )))
 }
 
-async fn leader_of(state: &AdminState, range: RangeId) -> Result<NodeId, Told> {
+async fn leader_of(state: &AdminState, range: RangeId) -> Result<NodeId, Reply> {
     let Reports { mut replicas, .. } = gather(state).await;
     replicas.retain(|one| one.range == range);
     match best(&replicas) {
@@ -250,9 +286,9 @@ async fn leader_of(state: &AdminState, range: RangeId) -> Result<NodeId, Told> {
     }
 }
 
-/// Tells a node what is wanted of it, and why it does not do it.
-pub(super) async fn order(handle: &Handle, node: NodeId, order: RangeCommand) -> Result<RangeAnswer, Told> {
-    let answer = handle.order(node, Order::Ranges(order)).await;
+/// Sends a command to a node. A refusal or a missing answer becomes the error.
+pub(super) async fn send_command(handle: &Handle, node: NodeId, command: RangeCommand) -> Result<RangeAnswer, Reply> {
+    let answer = handle.command(node, AdminCommand::Ranges(command)).await;
     let silent = || (StatusCode::SERVICE_UNAVAILABLE, format!("{node} has not answered: try again\n"));
     let answer = answer.ok_or_else(silent)?.ranges;
     match answer.refusal {
@@ -318,7 +354,7 @@ mod tests {
         let mut leader = replica(INBOX, 1, Some(1));
         assert_eq!(health(&leader, &[1, 2, 3].map(|node| replica(INBOX, node, Some(1)))), "well");
         leader.learners.push(NodeId(4));
-        let told = health(&leader, &[1, 3].map(|node| replica(INBOX, node, Some(1))));
-        assert_eq!(told, "members change, n2 does not answer");
+        let reply = health(&leader, &[1, 3].map(|node| replica(INBOX, node, Some(1))));
+        assert_eq!(reply, "members change, n2 does not answer");
     }
 }

@@ -5,8 +5,8 @@
 //! lives must have said what it has; and of the replicas that are left the one with the newest log goes on.
 
 use super::AdminState;
-use super::cluster::{Told, refused};
-use super::ranges::{Reports, best, gather, named, order};
+use super::cluster::{Reply, refused};
+use super::ranges::{Reports, best, gather, named, send_command};
 use axum::http::StatusCode;
 use bifro_cluster::{Handle, View};
 use bifro_core::ids::{NodeId, RangeId, RangeKind};
@@ -43,14 +43,14 @@ enum Obstacle {
 }
 
 /// Has a range, or all that need it, go on without what is lost.
-pub(super) async fn recover(state: &AdminState, range: &str) -> Told {
+pub(super) async fn recover(state: &AdminState, range: &str) -> Reply {
     match try_recover(state, range).await {
         Ok(text) => (StatusCode::OK, text),
-        Err(told) => told,
+        Err(reply) => reply,
     }
 }
 
-async fn try_recover(state: &AdminState, range: &str) -> Result<String, Told> {
+async fn try_recover(state: &AdminState, range: &str) -> Result<String, Reply> {
     let wanted = if range == ALL { None } else { Some(named(range)?) };
     let alone = || refused("this node is alone: its ranges have no other replicas".to_owned());
     let handle = state.cluster.handle().ok_or_else(alone)?;
@@ -68,13 +68,13 @@ async fn try_recover(state: &AdminState, range: &str) -> Result<String, Told> {
     }
     for recovery in &recoveries {
         let Recovery { range, on, newest, .. } = *recovery;
-        order(handle, on, RangeCommand::Recover(range, newest)).await?;
+        send_command(handle, on, RangeCommand::Recover(range, newest)).await?;
     }
     until_served(state, handle, &recoveries).await?;
-    Ok(recoveries.iter().map(told).collect())
+    Ok(recoveries.iter().map(describe).collect())
 }
 
-fn told(recovery: &Recovery) -> String {
+fn describe(recovery: &Recovery) -> String {
     let Recovery { range, on, from, .. } = recovery;
     match from {
         Some((term, index)) => format!("{range} goes on on {on}, from its log up to {term}.{index}\n"),
@@ -92,7 +92,7 @@ fn plan(
     replicas: Vec<ReplicaReport>,
     unled: &[RangeId],
     view: &View,
-) -> Result<Vec<Recovery>, Told> {
+) -> Result<Vec<Recovery>, Reply> {
     let mut ranges: BTreeMap<RangeId, Vec<ReplicaReport>> = unled.iter().map(|range| (*range, Vec::new())).collect();
     for report in replicas {
         ranges.entry(report.range).or_default().push(report);
@@ -172,7 +172,7 @@ fn begin_anew(range: RangeId, view: &View) -> Result<Recovery, Obstacle> {
 }
 
 /// Waits until all of them are served again.
-async fn until_served(state: &AdminState, handle: &Handle, recoveries: &[Recovery]) -> Result<(), Told> {
+async fn until_served(state: &AdminState, handle: &Handle, recoveries: &[Recovery]) -> Result<(), Reply> {
     let start = tokio::time::Instant::now();
     loop {
         let Reports { replicas, .. } = gather(state).await;
@@ -266,8 +266,8 @@ mod tests {
         let led = ReplicaReport { leader: Some(NodeId(1)), ..replica(1, (3, 20)) };
         assert_eq!(recovery(RANGE, &[led], &view(&[], &[2, 3])), Err(Obstacle::IsSound));
         let changing = ReplicaReport { outgoing: [1, 5, 6].map(NodeId).to_vec(), ..replica(1, (3, 21)) };
-        let told = recovery(RANGE, &[changing, replica(2, (3, 20))], &view(&[5], &[3, 4, 6]));
-        assert_eq!(told, Err(Obstacle::Expected([NodeId(5)].into())), "both majorities are needed");
+        let reply = recovery(RANGE, &[changing, replica(2, (3, 20))], &view(&[5], &[3, 4, 6]));
+        assert_eq!(reply, Err(Obstacle::Expected([NodeId(5)].into())), "both majorities are needed");
     }
 
     #[test]
@@ -275,7 +275,7 @@ mod tests {
         assert_eq!(recovery(RANGE, &[], &view(&[2], &[3])), Err(Obstacle::Expected([NodeId(2)].into())));
         let expected = Recovery { range: RANGE, on: NodeId(1), newest: 0, from: None };
         assert_eq!(recovery(RANGE, &[], &view(&[], &[2, 3])), Ok(expected));
-        let told = plan(None, Vec::new(), &[RANGE], &view(&[2], &[3])).expect_err("n2 may have one").1;
-        assert!(told.contains("`bifroctl node remove n2 --lost`"), "{told}");
+        let reply = plan(None, Vec::new(), &[RANGE], &view(&[2], &[3])).expect_err("n2 may have one").1;
+        assert!(reply.contains("`bifroctl node remove n2 --lost`"), "{reply}");
     }
 }

@@ -35,7 +35,7 @@ impl ShardsCell {
     }
 
     /// Asks all shards. `done` is called when the last has answered, on its thread, unless one of them never does.
-    pub fn ask(&self, order: RangeCommand, done: Done) {
+    pub fn ask(&self, command: RangeCommand, done: Done) {
         let Some(shards) = self.0.get() else {
             return done(RangeAnswer::of(Err("the node is starting: try again".to_owned())));
         };
@@ -44,7 +44,7 @@ impl ShardsCell {
         for shard in shards {
             let gathering = gathering.clone();
             let reply = RangeReply::new(move |answer| take(&gathering, answer));
-            if let Err(Command::Ranges { reply, .. }) = shard.send(Command::Ranges { order, reply }) {
+            if let Err(Command::Ranges { reply, .. }) = shard.send(Command::Ranges { order: command, reply }) {
                 reply.send(RangeAnswer::of(Err("a shard is too busy: try again".to_owned())));
             }
         }
@@ -71,22 +71,22 @@ mod tests {
     #[test]
     fn the_answer_comes_when_all_shards_have_said_something_and_a_full_mailbox_is_told() {
         let cell = ShardsCell::default();
-        let (said, heard) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         let ask = |cell: &ShardsCell| {
-            let said = said.clone();
-            cell.ask(RangeCommand::Show, Box::new(move |answer| said.send(answer.refusal).expect("the test waits")));
+            let sender = sender.clone();
+            cell.ask(RangeCommand::Show, Box::new(move |answer| sender.send(answer.refusal).expect("the test waits")));
         };
         ask(&cell);
-        assert!(heard.try_recv().expect("at once").is_some_and(|why| why.contains("starting")));
+        assert!(receiver.try_recv().expect("at once").is_some_and(|why| why.contains("starting")));
         let ((one, first), (other, _second)) = (inlet(4), inlet(1));
         cell.show(vec![one, other]);
         ask(&cell);
         let Some(Command::Ranges { reply, .. }) = first.pop() else { panic!("it was asked") };
         reply.send(RangeAnswer::default());
-        assert!(heard.try_recv().is_err(), "the other has not answered");
+        assert!(receiver.try_recv().is_err(), "the other has not answered");
         ask(&cell);
         let Some(Command::Ranges { reply, .. }) = first.pop() else { panic!("it was asked") };
         reply.send(RangeAnswer::default());
-        assert!(heard.try_recv().expect("by both").is_some_and(|why| why.contains("too busy")));
+        assert!(receiver.try_recv().expect("by both").is_some_and(|why| why.contains("too busy")));
     }
 }

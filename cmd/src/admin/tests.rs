@@ -113,9 +113,9 @@ fn web_pages_of_others_are_kept_out_but_for_monitoring() {
     for page in ["/metrics", "/healthz", "/foundedz", "/readyz"] {
         assert_ne!(status(&format!("GET {page}"), pointed), "403", "{page}");
     }
-    let order = "POST /traffic/mqtt?groups=blue%3D1";
-    assert_eq!(status(order, "Host: 127.0.0.1:9091\r\nOrigin: https://evil.example\r\n"), "403");
-    assert_eq!(status(order, "Host: 127.0.0.1:9091\r\n"), "409", "the node is alone");
+    let command = "POST /traffic/mqtt?groups=blue%3D1";
+    assert_eq!(status(command, "Host: 127.0.0.1:9091\r\nOrigin: https://evil.example\r\n"), "403");
+    assert_eq!(status(command, "Host: 127.0.0.1:9091\r\n"), "409", "the node is alone");
 }
 
 #[test]

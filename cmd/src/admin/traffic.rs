@@ -1,7 +1,7 @@
 //! Traffic rules as the admin endpoint shows and changes them: see [`bifro_core::traffic`].
 
 use super::AdminState;
-use super::cluster::{Told, refused};
+use super::cluster::{Reply, refused};
 use crate::node::traffic;
 use axum::Json;
 use axum::http::StatusCode;
@@ -65,7 +65,7 @@ fn known(state: &AdminState) -> Traffic {
 }
 
 /// Has tenants served by groups of nodes, or by any again.
-pub(super) async fn direct(state: &AdminState, service: &str, tenants: &str, groups: Option<&str>) -> Told {
+pub(super) async fn direct(state: &AdminState, service: &str, tenants: &str, groups: Option<&str>) -> Reply {
     let weights = groups.map(str::parse::<Weights>).transpose();
     let (service, weights) = match (service.parse::<Service>(), weights) {
         (Ok(service), Ok(weights)) => (service, weights),
@@ -73,7 +73,7 @@ pub(super) async fn direct(state: &AdminState, service: &str, tenants: &str, gro
     };
     let handle = match state.cluster.joined() {
         Ok(handle) => handle,
-        Err(told) => return told,
+        Err(reply) => return reply,
     };
     let is_known = known(state).rules.iter().any(|rule| rule.service == service && *rule.prefix == *tenants);
     if weights.is_none() && !is_known {

@@ -14,11 +14,11 @@ const PAGE: &str = "/ranges";
 #[derive(Debug, Args)]
 pub(super) struct RangeArgs {
     #[command(subcommand)]
-    command: RangeCommand,
+    command: RangeSubcommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum RangeCommand {
+enum RangeSubcommand {
     /// Show all ranges: who leads them, who votes, how they are.
     List {
         /// Only those of which this node has a replica.
@@ -88,7 +88,7 @@ struct Endpoint {
 impl RangeArgs {
     pub(super) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
         match &self.command {
-            RangeCommand::List { node, kind, from } => {
+            RangeSubcommand::List { node, kind, from } => {
                 let node = node.as_deref().map(checked).transpose()?;
                 let mut page = from.page()?;
                 page.ranges.retain(|range| {
@@ -97,7 +97,7 @@ impl RangeArgs {
                 });
                 from.print(console, &page, table)
             }
-            RangeCommand::Show { range, from } => {
+            RangeSubcommand::Show { range, from } => {
                 let name = checked_range(range)?;
                 let mut page = from.page()?;
                 page.ranges.retain(|range| range.range == name);
@@ -107,11 +107,11 @@ impl RangeArgs {
                 }
                 from.print(console, &page, details)
             }
-            RangeCommand::Lead { range, node, admin } => {
+            RangeSubcommand::Lead { range, node, admin } => {
                 let path = format!("/ranges/{}/lead/{}", checked_range(range)?, checked(node)?);
                 print(console, &ask(admin, "POST", &path)?)
             }
-            RangeCommand::Recover { range, admin, .. } => {
+            RangeSubcommand::Recover { range, admin, .. } => {
                 let range = range.as_deref().map_or(Ok("all".to_owned()), checked_range)?;
                 print(console, &ask(admin, "POST", &format!("/ranges/{range}/recover?accept-loss"))?)
             }

@@ -172,7 +172,7 @@ impl Member {
             roles: loaded.config.roles.roles(),
             place: config.place().to_string(),
             load: Box::new(move || load(&metrics, listeners)),
-            ranges: Box::new(move |order, done| ranges.ask(order, done)),
+            ranges: Box::new(move |command, done| ranges.ask(command, done)),
             end: Box::new(end_process),
             health: Box::new(move || {
                 let turns = beats.iter().all(|beat| beat.silence() < stall);

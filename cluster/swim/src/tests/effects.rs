@@ -2,7 +2,8 @@
 
 use super::world::{address, announcement};
 use crate::{
-    Announcement, Answer, Body, Config, Effect, Event, Incarnation, Load, Message, Order, Report, Rumour, Status, Swim,
+    AdminCommand, Announcement, Answer, Body, Config, Effect, Event, Incarnation, Load, Message, Report, Rumour,
+    Status, Swim,
 };
 use alloc::vec;
 use alloc::vec::Vec;
@@ -26,7 +27,7 @@ fn effects(node: &mut Swim) -> Vec<Effect> {
 fn sent(node: &mut Swim) -> Vec<(u64, Body, Vec<Rumour>)> {
     let sends = effects(node).into_iter().filter_map(|effect| match effect {
         Effect::Send { message, .. } => Some((message.to?.0, message.body, message.rumours)),
-        Effect::Event(_) | Effect::Obey { .. } | Effect::Obeyed { .. } => None,
+        Effect::Event(_) | Effect::Execute { .. } | Effect::Answered { .. } => None,
     });
     sends.collect()
 }
@@ -248,18 +249,18 @@ fn equal_tables_cost_one_small_message() {
 }
 
 #[test]
-fn an_order_goes_to_the_member_and_its_answer_comes_back() {
+fn a_command_goes_to_the_member_and_its_answer_comes_back() {
     let mut node = node_knowing(&[2]);
-    assert!(node.order(NodeId(2), 7, Order::Drain(true)));
-    assert_eq!(sent(&mut node), [(2, Body::Order { seq: 7, order: Order::Drain(true) }, vec![])]);
-    assert!(!node.order(NodeId(3), 8, Order::Tell), "nobody knows where that is");
+    assert!(node.command(NodeId(2), 7, AdminCommand::Drain(true)));
+    assert_eq!(sent(&mut node), [(2, Body::Order { seq: 7, order: AdminCommand::Drain(true) }, vec![])]);
+    assert!(!node.command(NodeId(3), 8, AdminCommand::Tell), "nobody knows where that is");
     let answer = Answer::from(Load { connections: 3, replicas: 2, led: 1, is_draining: true, ..Load::default() });
     node.handle_message(message(2, Body::Obeyed { seq: 7, answer: answer.clone() }, vec![]), at(1));
-    assert_eq!(effects(&mut node), [Effect::Obeyed { from: NodeId(2), seq: 7, answer: answer.clone() }]);
-    node.handle_message(message(2, Body::Order { seq: 9, order: Order::Leave }, vec![]), at(2));
-    let obey = Effect::Obey { from: NodeId(2), address: address(2), seq: 9, order: Order::Leave };
-    assert_eq!(effects(&mut node), [obey]);
-    node.obeyed(NodeId(2), address(2), 9, answer.clone());
+    assert_eq!(effects(&mut node), [Effect::Answered { from: NodeId(2), seq: 7, answer: answer.clone() }]);
+    node.handle_message(message(2, Body::Order { seq: 9, order: AdminCommand::Leave }, vec![]), at(2));
+    let execute = Effect::Execute { from: NodeId(2), address: address(2), seq: 9, command: AdminCommand::Leave };
+    assert_eq!(effects(&mut node), [execute]);
+    node.answer(NodeId(2), address(2), 9, answer.clone());
     assert_eq!(sent(&mut node), [(2, Body::Obeyed { seq: 9, answer }, vec![])]);
 }
 

@@ -95,7 +95,7 @@ fn everybody_killed_and_restarted_finds_each_other_without_seeds() {
 fn who_leaves_is_not_suspected_and_not_asked_back() {
     let mut world = World::cluster(8, 5);
     world.with(3, |node, _| node.leave());
-    world.run_until(Duration::from_secs(5), "it has told", |world| world.nodes[&address(3)].has_told());
+    world.run_until(Duration::from_secs(5), "it has told", |world| world.nodes[&address(3)].has_announced_leave());
     world.kill(address(3));
     world.run(Duration::from_secs(30));
     assert_eq!(world.count(|event| event == Event::Left(NodeId(3))), 4);

@@ -7,7 +7,7 @@ mod identity;
 mod records;
 pub(crate) mod world;
 
-use crate::{Answer, Body, Key, Load, Message, Order, Record, Report, Rumour, Status, Version, limits, wire};
+use crate::{AdminCommand, Answer, Body, Key, Load, Message, Record, Report, Rumour, Status, Version, limits, wire};
 use alloc::vec;
 use alloc::vec::Vec;
 use bifro_core::ids::{NodeId, RangeId};
@@ -33,12 +33,15 @@ fn no_message_with_rumours_is_larger_than_a_datagram() {
         Body::Ack { seq: u64::MAX },
         Body::Nack { seq: u64::MAX },
         Body::Gossip,
-        Body::Order { seq: u64::MAX, order: Order::Drain(true) },
+        Body::Order { seq: u64::MAX, order: AdminCommand::Drain(true) },
         Body::Obeyed {
             seq: u64::MAX,
             answer: Load { connections: u32::MAX, retained: u32::MAX, is_draining: true, ..Load::default() }.into(),
         },
-        Body::Order { seq: u64::MAX, order: Order::Ranges(RangeCommand::Lead(RangeId(u64::MAX), NodeId(u64::MAX))) },
+        Body::Order {
+            seq: u64::MAX,
+            order: AdminCommand::Ranges(RangeCommand::Lead(RangeId(u64::MAX), NodeId(u64::MAX))),
+        },
     ];
     for body in bodies {
         let message =
@@ -106,7 +109,7 @@ fn messages() -> Vec<Message> {
     let statuses = [Status::Alive, Status::Suspect, Status::Dead, Status::Left, Status::Removed];
     let report = |status| Report { announcement: announcement.clone(), status };
     let about_ranges = [RangeCommand::Show, RangeCommand::Lead(RangeId(9), id), RangeCommand::Recover(RangeId(9), 10)];
-    let orders = [Order::Tell, Order::Drain(true), Order::Drain(false), Order::Leave];
+    let commands = [AdminCommand::Tell, AdminCommand::Drain(true), AdminCommand::Drain(false), AdminCommand::Leave];
     let record = |key| Record { key, version: Version { count: 11, by: 12 }, text: "blue=9".into() };
     let records = vec![record(Key::Node(id)), record(Key::Shared("traffic/mqtt/acme".into()))];
     let mut bodies = vec![
@@ -120,8 +123,8 @@ fn messages() -> Vec<Message> {
         Body::Table { reports: statuses.map(report).to_vec(), records: records.clone(), answer: true },
         Body::Records { records },
     ];
-    let orders = orders.into_iter().chain(about_ranges.map(Order::Ranges));
-    bodies.extend(orders.map(|order| Body::Order { seq: 7, order }));
+    let commands = commands.into_iter().chain(about_ranges.map(AdminCommand::Ranges));
+    bodies.extend(commands.map(|command| Body::Order { seq: 7, order: command }));
     let rumours = vec![
         Rumour::Alive(announcement),
         Rumour::Suspect { id, incarnation, from },

@@ -115,7 +115,7 @@ impl World {
         world.run_until(Duration::from_secs(300), "everybody knows everybody", Self::is_whole);
         // Until nothing is left to be told, and everybody has had time to feel well.
         world.run_until(Duration::from_secs(300), "nothing is left to be told", |world| {
-            world.nodes.values().all(|node| node.has_told() && node.local_health() == 0)
+            world.nodes.values().all(|node| node.has_announced_leave() && node.local_health() == 0)
         });
         world.events.clear();
         world
@@ -263,8 +263,8 @@ impl World {
             match effect {
                 Effect::Send { address, message } => self.send(at, address, &message),
                 Effect::Event(event) => self.events.push((self.now, at, event)),
-                // Nobody gives orders here.
-                Effect::Obey { .. } | Effect::Obeyed { .. } => {}
+                // Nobody sends admin commands here.
+                Effect::Execute { .. } | Effect::Answered { .. } => {}
             }
         }
     }
