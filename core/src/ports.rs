@@ -1,8 +1,8 @@
-//! The ports behind which the broker's stateful services live. They speak in request ids and completions, not in futures:
-//! a request is handed in, and its [`Completion`] comes out of [`Out`], in the same call or in a later one.
+//! The ports between the driver of a shard and its stateful services. They use request ids and completions, not
+//! futures: the driver hands in a request, and its [`Completion`] appears in [`Out`], in the same call or a later one.
 //!
-//! Every shard owns one [`Services`] value. It is a machine without I/O: what it wants to tell its peers on other shards
-//! it puts into [`Out::sends`], and the driver carries it over the mesh, first in first out per pair of shards.
+//! Every shard owns one [`Services`] value, which does no I/O. It puts messages for other shards into [`Out::sends`].
+//! The driver carries them over the mesh, in order for each pair of shards.
 
 mod inbox;
 
@@ -35,7 +35,7 @@ pub struct SubOptions {
     pub retain_as_published: bool,
     /// Subscription Identifier, if the client gave one; 1 to 268,435,455.
     pub subscription_id: Option<core::num::NonZeroU32>,
-    /// Deliveries are to be checked one by one: the permission covers the filter only partly.
+    /// Each delivery must be checked, because the permission covers only a part of the filter.
     pub check_deliveries: bool,
 }
 
@@ -71,9 +71,9 @@ pub enum Receiver {
     Remote {
         /// The node.
         node: NodeIdx,
-        /// The shard of it that has announced them.
+        /// The shard that has sent the route.
         shard: ShardId,
-        /// Which of its members, if it is a group that they listen as; else 0.
+        /// The number of the member, for a shared group. Otherwise 0.
         nth: u32,
     },
 }
@@ -87,19 +87,19 @@ pub struct GroupMatch {
     pub filter: Box<str>,
     /// Members, in a stable order.
     pub members: Vec<Receiver>,
-    /// Places of those that are persistent sessions here whose clients are not connected, as far as is known; ascending.
+    /// The positions in `members` of persistent sessions on this node that are known to be disconnected, ascending.
     pub away: Vec<u32>,
 }
 
 impl GroupMatch {
-    /// Whether the client of the member at a place is not connected, as far as is known.
+    /// Whether the member at a position is known to be disconnected.
     pub fn is_away(&self, at: usize) -> bool {
         !self.away.is_empty() && self.away.binary_search_by(|away| (*away as usize).cmp(&at)).is_ok()
     }
 
     /// The place of the `nth` member that is not away.
     pub fn nth_there(&self, nth: usize) -> usize {
-        // Before the kth that is away there are as many others as its place exceeds k.
+        // `away[k] - k` connected members come before the kth disconnected one.
         let (mut low, mut high) = (0, self.away.len());
         while low < high {
             let middle = low.midpoint(high);
@@ -148,11 +148,11 @@ pub enum PortError {
     NotOwner,
     /// Not now; the client may retry: 0x83.
     Unavailable,
-    /// A member of a shared group leaves the message to the others, since it stands no better than this.
+    /// A member of a shared group leaves the message to the others, and reports its standing.
     Declined(Standing),
 }
 
-/// A way to another node. Messages that take the same way arrive in order, each once, or the way ends.
+/// A link between this shard and another node. Its messages arrive once and in order, or the link ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Via {
     /// The link that this shard has to the node.
@@ -164,15 +164,15 @@ pub enum Via {
 /// A message of the services for the services of another node.
 #[derive(Debug)]
 pub struct RemoteSend {
-    /// Which way.
+    /// The link.
     pub via: Via,
-    /// The tenant it concerns, which has another number there.
+    /// The tenant, if any. The other node has another index for it.
     pub tenant: Option<TenantIdx>,
-    /// What it says, as the services write it.
+    /// The encoded message.
     pub bytes: Vec<u8>,
 }
 
-/// Where two networks meet: what a machine wants sent, and what it has answered.
+/// The effects of the services: messages to send, and completions.
 #[derive(Debug)]
 pub struct Out<M> {
     /// Messages for the same service on other shards, in order.
@@ -196,7 +196,7 @@ impl<M> Default for Out<M> {
     }
 }
 
-/// What the driver hears from its services.
+/// An answer or a notification from the services to the driver.
 #[derive(Debug)]
 pub enum Completion {
     /// [`SessionDict::register`]: the connection is the only owner of its client id now; the old one is gone.
@@ -216,7 +216,7 @@ pub enum Completion {
         /// Refusal, if any; then there is no route.
         result: Result<(), PortError>,
     },
-    /// [`Dist::request_matches`] is done; [`Dist::matches`] may have forgotten again, so the answer is here.
+    /// [`Dist::request_matches`] is done. It carries the answer, because the cache may have dropped it already.
     Matched {
         /// The request.
         req: ReqId,
@@ -249,7 +249,7 @@ pub enum Completion {
         /// Whether there was such a subscription.
         existed: bool,
     },
-    /// [`Inbox::note_received`], [`Inbox::forget`], [`Inbox::release`] or [`Inbox::hold`] is done, and survives the process.
+    /// A step of a QoS 2 exchange, such as [`Inbox::note_received`], is done and durable.
     InboxDone {
         /// The request.
         req: ReqId,
@@ -262,27 +262,27 @@ pub enum Completion {
         req: ReqId,
         /// Groups that have the publish.
         groups: Vec<u64>,
-        /// Processes that have it for a group, or have not: who lives can say so.
+        /// Processes that were about to give it to a group member. A live one can be asked whether it did.
         given: Vec<Given>,
     },
-    /// Another leads the range of the connection's inbox: the connection is to say what it has of it, by [`Inbox::reattach`].
+    /// The connection's inbox has a new leader. Answer with [`Inbox::reattach`].
     InboxMoved {
         /// Connection on this shard.
         conn: ConnRef,
     },
-    /// Nobody leads the range of the connection's inbox, or whoever does counts on the connection no more: it must go, and may attach again at
-    /// once.
+    /// The connection's inbox has no leader, or the leader no longer accepts it as the owner. The connection must
+    /// close. Its client may attach again at once.
     InboxLost {
         /// Connection on this shard.
         conn: ConnRef,
     },
-    /// What ranges the node leads has changed, or another leads one of them by now: of a message that is on its way there, or to inboxes here if
-    /// it is this node, nobody knows whether all will have it.
+    /// The node has gained or lost a leadership. Messages in flight to it may not reach all receivers. If it is this
+    /// node, that applies to messages in flight to its inboxes.
     LeaderLost {
         /// The node.
         node: NodeIdx,
     },
-    /// A tenant has sessions here that this shard may not have met: it has to, and to tell the others.
+    /// Sessions of a tenant were loaded. The driver must make the tenant known to all shards.
     TenantFound {
         /// Its name.
         name: TenantName,
@@ -294,8 +294,8 @@ pub enum Completion {
         /// Refusal of the whole insertion, if any: the publisher must not be told that it succeeded.
         result: Result<(), PortError>,
     },
-    /// A client whose inbox is given a message is behind: once [`Inbox::insert`], which is done next, and all else is done, the publisher is to wait for
-    /// [`Completion::InboxCaughtUp`].
+    /// Comes just before [`Completion::Inserted`] if a receiving client is behind. When the rest of the publish is
+    /// done, the publisher must wait for [`Completion::InboxCaughtUp`].
     InboxBehind {
         /// The request.
         req: ReqId,
@@ -325,7 +325,7 @@ pub enum Completion {
         req: ReqId,
         /// What matched, already within the limits.
         messages: Vec<RetainedMessage>,
-        /// There is more, to be had by [`Retain::find_more`].
+        /// Where [`Retain::find_more`] continues, if there is more.
         rest: Option<Box<RetainedRest>>,
     },
     /// A will's delay is over or its session has expired: publish it on behalf of this client.
@@ -382,8 +382,8 @@ pub trait SessionDict {
 
 /// Routes: topic filters to receivers.
 pub trait Dist {
-    /// Adds a route. `filter` is without prefix. Completes with [`Completion::RouteAdded`] after every shard's cache has
-    /// forgotten the topics it concerns.
+    /// Adds a route. `filter` has no `$share` prefix. Completes with [`Completion::RouteAdded`] once no cache of any
+    /// shard contradicts the route.
     fn add_route(
         &mut self,
         now: Instant,
@@ -394,7 +394,7 @@ pub trait Dist {
         receiver: Receiver,
     );
 
-    /// Removes a route; no completion, caches forget as soon as they hear of it.
+    /// Removes a route. There is no completion, and caches are invalidated soon after.
     fn remove_route(
         &mut self,
         now: Instant,
@@ -404,7 +404,7 @@ pub trait Dist {
         receiver: Receiver,
     );
 
-    /// The receivers of a topic, if this shard remembers them.
+    /// The receivers of a topic, if they are in this shard's cache.
     fn matches(&mut self, tenant: TenantIdx, topic: &str) -> Option<Rc<Matches>>;
 
     /// Asks for the receivers of a topic; completes with [`Completion::Matched`].
@@ -419,21 +419,21 @@ pub trait Retain {
     /// Stores `message` as its topic's retained message, or clears the topic if the payload is empty [MQTT-3.3.1-10].
     fn set(&mut self, now: Instant, req: ReqId, tenant: &TenantCtx, publisher: &Client, message: &Arc<Message>);
 
-    /// Finds the retained messages whose topics match `filter` (without prefix), within the tenant's limits. Few are answered in order of
-    /// their topics; of many the first part is, and where the search goes on.
+    /// Finds the retained messages that match `filter` (without prefix), within the tenant's limits. A small result is
+    /// sorted by topic. A large one comes in pages.
     fn find(&mut self, now: Instant, req: ReqId, tenant: &TenantCtx, filter: &str);
 
-    /// Goes on with a search when the messages found so far have gone out. A topic that is retained all the while is found once.
+    /// Fetches the next page, once the previous one is sent. A topic that stays retained is found exactly once.
     fn find_more(&mut self, now: Instant, req: ReqId, tenant: &TenantCtx, filter: &str, rest: &RetainedRest);
 }
 
 /// One shard's end of all services.
 pub trait Services: SessionDict + Dist + Inbox + Retain {
-    /// What the services of two shards tell each other.
+    /// A message between the services of two shards.
     type Message: Send + 'static;
 
-    /// Begins a turn: time has passed, and what was known of others may be worth nothing by now. All that clients are heard to say in the turn
-    /// they have said before `now`. True if there is something to drain.
+    /// Begins a turn, and expires leases. All client input of the turn must have been sent before `now`. Returns true
+    /// if there is something to drain.
     fn begin_turn(&mut self, now: Instant) -> bool;
 
     /// Takes a message from the services of another shard.
@@ -445,51 +445,52 @@ pub trait Services: SessionDict + Dist + Inbox + Retain {
     /// When [`Services::handle_timeout`] wants to be called next.
     fn next_timeout(&self) -> Option<Instant>;
 
-    /// Looks what the storage under the services has done meanwhile. True if there was anything.
+    /// Takes the results of the storage. Returns true if there were any.
     fn poll(&mut self, now: Instant) -> bool;
 
-    /// Ends a turn: hands what it has changed to the storage. True if there is something to drain, after which it is to be called again:
-    /// what comes of that would wait for the next turn, which nobody may begin for long.
+    /// Ends a turn, and hands its changes to the storage. Returns true if there is something to drain. Then drain it
+    /// and call this again, because the next turn may be far away.
     fn end_turn(&mut self, now: Instant) -> bool;
 
     /// Whether [`Services::poll`] would find nothing. To be asked after announcing a park and before parking.
     fn is_quiet(&self) -> bool;
 
-    /// Whether what an earlier process left has been taken in. Clients are admitted when all shards say so.
+    /// Whether the state of an earlier process is restored. Clients are admitted when this holds on all shards.
     fn is_recovered(&self) -> bool;
 
-    /// Moves what has gathered since the last call into `out`. To be called after any of the methods above.
+    /// Moves all effects since the last call into `out`. Call it after every call that may have effects.
     fn drain(&mut self, out: &mut Out<Self::Message>);
 
     /// Tenant settings and quotas have changed.
     fn set_tenant(&mut self, tenant: Arc<TenantCtx>);
 
-    /// How many bytes the shard may take in all. What is only remembered to be fast keeps to a part of it.
+    /// Sets the shard's memory budget. The match cache keeps to a part of it.
     fn set_memory_budget(&mut self, _bytes: u64) {}
 
-    /// What dates at rest go by from now on; until then a calendar that shows what `now` says.
+    /// Sets the calendar for stored dates. Until the first call, dates equal `now`.
     fn set_calendar(&mut self, _calendar: Calendar) {}
 
     /// Other nodes have come or gone.
     fn set_nodes(&mut self, now: Instant, nodes: &Arc<Nodes>);
 
-    /// A way to or from another node is there, or is there again: whatever was said over it before counts as forgotten. `is_current` if the other end is known to be
-    /// of this release; else it may be of the one before, and understands what that says.
+    /// A link is up. Nothing that an earlier link carried is assumed to have arrived. `is_current` says that the other
+    /// end is known to run this release. Otherwise it may understand only the previous release's messages.
     fn link_up(&mut self, now: Instant, via: Via, is_current: bool);
 
-    /// A way to or from another node has ended.
+    /// A link has ended.
     fn link_down(&mut self, now: Instant, via: Via);
 
-    /// Takes what the services of another node sent. False if it cannot be read: then the link is of no use.
+    /// Takes a message from another node. Returns false if it is invalid. Then the link must be closed.
     fn receive_remote(&mut self, now: Instant, via: Via, tenant: Option<TenantIdx>, bytes: &[u8]) -> bool;
 
-    /// The node is about to end: what others can do in its place is to be theirs.
+    /// The node is about to stop: transfers its leaderships to other nodes.
     fn hand_over(&mut self, now: Instant);
 
-    /// Does what an operator wants of the ranges here, as far as they are this shard's.
+    /// Executes an admin command on the ranges of this shard.
     fn operate(&mut self, now: Instant, command: RangeCommand) -> RangeAnswer;
 
-    /// Whether that is done, or cannot be. What is left by a node that goes before is taken over only when its silence is noticed.
+    /// Whether [`Services::hand_over`] is finished, or impossible. If the node stops earlier, the others take over only
+    /// after they notice its silence.
     fn is_handed_over(&self) -> bool;
 
     /// What routing has to know of the cluster.

@@ -1,5 +1,7 @@
 //! The port of persistent sessions.
 
+#[cfg(doc)]
+use super::{Completion, PortError};
 use super::{GroupMatch, InboxPlaces, SubOptions};
 use crate::client::Client;
 use crate::ids::{ConnRef, InboxSeq, NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
@@ -34,13 +36,14 @@ pub struct InboxMessage {
 pub struct Attached {
     /// An earlier session goes on: Session Present.
     pub present: bool,
-    /// Another user has a session with the same client id: this one goes by [`id_of_user`](crate::client::ClientInfo::id_of_user).
+    /// Another user has a session with the same client id, so this one is stored under
+    /// [`id_of_user`](crate::client::ClientInfo::id_of_user).
     pub is_apart: bool,
     /// Place of the inbox, for the caller's later requests.
     pub inbox: Option<(RangeIdx, Slot)>,
     /// Fences off earlier owners: every later request carries it.
     pub epoch: u64,
-    /// The inbox outlives the process, and is to be told of each step of a QoS 2 exchange before the client is:
+    /// The inbox outlives the process. It must store each step of a QoS 2 exchange before the client sees it:
     /// [`Inbox::note_received`], [`Inbox::release`], [`Inbox::hold`].
     pub durable: bool,
     /// Subscriptions of the session: full filter as the client wrote it, and options.
@@ -69,16 +72,16 @@ pub struct InFlight {
 pub enum Left {
     /// The inbox has it, at this place.
     Stored(InboxSeq),
-    /// It came from no inbox, as retained messages do; from now on it is the inbox's.
+    /// It did not come from the inbox, for example a retained message. The inbox stores it now.
     Unstored(Box<InboxMessage>),
 }
 
-/// What a connection has of its inbox's messages: tells who leads the inbox next what it need not push again.
+/// The messages that a connection has received from its inbox. A new leader does not push them again.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InHand {
-    /// Those that were pushed to it and are not done.
+    /// Pushed, and not acknowledged yet.
     pub seqs: Vec<InboxSeq>,
-    /// One beyond the last that was pushed to it: all before it that are not in hand are done.
+    /// One past the last pushed message. Earlier ones that are not in `seqs` are acknowledged.
     pub next: InboxSeq,
 }
 
@@ -101,8 +104,8 @@ pub struct DetachState {
 
 /// Persistent sessions: subscriptions, queue, QoS 2 state, will, expiry.
 pub trait Inbox {
-    /// Attaches `conn` to its client's inbox; creates one if there is none or [`AttachTerms::clean_start`] discards it. Messages
-    /// follow as [`Completion::InboxPush`](super::Completion::InboxPush), first those in flight were handed over in [`Attached`].
+    /// Attaches `conn` to its client's inbox. Creates one if there is none, or if [`AttachTerms::clean_start`] is set.
+    /// Messages that were in flight come in [`Attached`]. The others follow as [`Completion::InboxPush`].
     fn attach(
         &mut self,
         now: Instant,
@@ -113,11 +116,11 @@ pub trait Inbox {
         terms: AttachTerms,
     );
 
-    /// Deletes the client's inbox, if there is one (a transient session starts). Completes with [`Completion::Detached`](super::Completion::Detached), or with a refused
-    /// [`Completion::Attached`](super::Completion::Attached).
+    /// Deletes the client's inbox, if any, because a transient session starts. Completes with [`Completion::Detached`],
+    /// or with a refused [`Completion::Attached`].
     fn discard(&mut self, now: Instant, req: ReqId, client: &Client, tenant: &TenantCtx);
 
-    /// The connection goes on with its inbox, which another leads now. A refusal is [`Completion::InboxLost`](super::Completion::InboxLost).
+    /// Attaches the owner again, to a new leader. A refusal comes as [`Completion::InboxLost`].
     fn reattach(&mut self, now: Instant, owner: InboxOwner<'_>, in_hand: InHand);
 
     /// The connection has gone; the session stays for its expiry interval.
@@ -129,8 +132,8 @@ pub trait Inbox {
     /// Removes a subscription.
     fn unsubscribe(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, filter: &str);
 
-    /// Stores `message` in the inboxes named, all of one range, and pushes it to their live owners. Of a publish with an
-    /// `origin` it is done once, until [`Inbox::forget`], however often it is asked for, even across a crash.
+    /// Stores `message` in some inboxes of one range, and pushes it to their connected owners. A publish with an
+    /// `origin` is stored only once until [`Inbox::forget`], even across a crash.
     fn insert(
         &mut self,
         now: Instant,
@@ -141,7 +144,8 @@ pub trait Inbox {
         origin: Option<Origin>,
     );
 
-    /// As [`Inbox::insert`], for a member of a shared group, unless it stands worse than `worst`: then it declines ([`PortError::Declined`](super::PortError::Declined)), and has not stored it.
+    /// As [`Inbox::insert`], for a member of a shared group. If its standing is worse than `worst`, it stores nothing
+    /// and answers [`PortError::Declined`].
     #[expect(clippy::too_many_arguments, reason = "each of another type")]
     fn offer(
         &mut self,
@@ -154,30 +158,32 @@ pub trait Inbox {
         worst: Standing,
     );
 
-    /// The client has done with these messages; the inbox forgets them and pushes as many more.
+    /// The client has acknowledged these messages. The inbox removes them and pushes as many new ones.
     fn commit(&mut self, now: Instant, owner: InboxOwner<'_>, done: Vec<InboxSeq>);
 
-    /// Everybody has taken a QoS 2 publish of the inbox's client over: its packet identifier is remembered until
-    /// [`Inbox::release`], so that the client's repetition is recognised [MQTT-4.3.3-2]. Completes with [`Completion::InboxDone`](super::Completion::InboxDone), as
-    /// the next three do. Only for inboxes that are [`Attached::durable`].
+    /// All receivers have a QoS 2 publish of the inbox's client. The inbox keeps the packet identifier until
+    /// [`Inbox::release`], to recognise a repetition [MQTT-4.3.3-2]. Only for inboxes that are [`Attached::durable`].
+    /// Completes with [`Completion::InboxDone`], as do all QoS 2 steps except [`Inbox::inquire`].
     fn note_received(&mut self, now: Instant, req: ReqId, origin: Origin);
 
-    /// [`Inbox::note_received`] is done, or the publish has failed: `range` need not recognise a repetition any more. If it is `in_doubt` the message
-    /// may still be on its way there, and is not taken any more.
+    /// `range` need not recognise the publish any longer, because [`Inbox::note_received`] is done or the publish has
+    /// failed. If `in_doubt`, a copy may still be in flight, and the range will refuse it.
     fn forget(&mut self, now: Instant, req: ReqId, range: RangeIdx, origin: Origin, in_doubt: bool);
 
-    /// Which groups have members in `range` that a publish was stored for, if it was tried before; what is on its way there of earlier tries is not taken any
-    /// more. Completes with [`Completion::Found`](super::Completion::Found).
+    /// Asks for which groups `range` has stored an earlier attempt of a publish. From then on it refuses earlier
+    /// attempts that are still in flight. Completes with [`Completion::Found`].
     fn inquire(&mut self, now: Instant, req: ReqId, range: RangeIdx, origin: Origin);
 
-    /// A connection without an inbox, of the process that has drawn `nonce`, is about to be given a publish for the group that `origin` names: the publisher's inbox notes
-    /// that until [`Inbox::note_received`] or [`Inbox::forget`]. Completes with [`Completion::InboxDone`](super::Completion::InboxDone); if that is refused, the connection is not given it.
+    /// The process with `nonce` is about to give a publish to a member of `origin`'s group that has no inbox. The
+    /// publisher's inbox keeps that fact until [`Inbox::note_received`] or [`Inbox::forget`]. If this is refused, the
+    /// member must not get the publish.
     fn note_given(&mut self, now: Instant, req: ReqId, origin: Origin, nonce: u64);
 
     /// PUBREL: the identifier is free again. PUBCOMP waits for the completion.
     fn release(&mut self, now: Instant, req: ReqId, origin: Origin);
 
-    /// PUBREC: the client has this QoS 2 message, and will be sent PUBREL for it whatever happens. PUBREL waits for the completion.
+    /// PUBREC: the client has this QoS 2 message, and must get PUBREL whatever happens. PUBREL waits for the
+    /// completion.
     fn hold(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, seq: InboxSeq);
 
     /// Whether a connection here is known to own its durable inbox. Not while no leader confirms that: the client may
@@ -192,15 +198,15 @@ pub trait Inbox {
 /// What a connection asks of its inbox.
 #[derive(Clone, Debug, Default)]
 pub struct AttachTerms {
-    /// The session there is ends, and another begins.
+    /// Ends the existing session, and begins a new one.
     pub clean_start: bool,
-    /// Session Expiry Interval should the process end before the connection does, in seconds; `u32::MAX` = never.
+    /// The Session Expiry Interval if the process ends before the connection, in seconds; `u32::MAX` = never.
     pub expiry_s: u32,
     /// Will, for the same case.
     pub will: Option<FutureWill>,
 }
 
-/// A will that nobody knows the hour of.
+/// The will of a connection that is still open.
 #[derive(Clone, Debug)]
 pub struct FutureWill {
     /// From the end of the connection to the publication.
@@ -229,22 +235,22 @@ pub struct Origin {
     pub epoch: u64,
     /// The publish's packet identifier.
     pub packet_id: u16,
-    /// Counts the publishes of one connection, not from one on: when a publish is tried again it has the same.
+    /// Increases with each publish of a connection, from any start. A retry keeps its number.
     pub nth: u64,
-    /// Of what goes to one member of a shared group: which group ([`group_id`]). 0: of what goes to everybody else.
+    /// The shared group that this copy is for ([`group_id`]). 0 for the copy to all other receivers.
     pub group: u64,
-    /// Of what goes to a group: which try it is, counted as `nth` is.
+    /// For a group's copy, the number of the attempt. It comes from the same counter as `nth`.
     pub attempt: u64,
 }
 
 impl Origin {
-    /// Of what goes to everybody but groups, at the first try.
+    /// The origin of a first attempt, for the receivers outside groups.
     #[must_use]
     pub const fn new(inbox: (RangeIdx, Slot), epoch: u64, packet_id: u16, nth: u64) -> Self {
         Self { inbox, epoch, packet_id, nth, group: 0, attempt: nth }
     }
 
-    /// As whom the members of a group know it.
+    /// The origin of the copy for a group.
     #[must_use]
     pub fn for_group(self, group: &GroupMatch) -> Self {
         Self { group: group_id(&group.filter, &group.group), ..self }
@@ -260,7 +266,7 @@ pub struct Given {
     pub nonce: u64,
 }
 
-/// The connection that speaks for an inbox.
+/// The connection that owns an inbox.
 #[derive(Clone, Copy, Debug)]
 pub struct InboxOwner<'a> {
     /// The connection.

@@ -72,7 +72,7 @@ impl Host {
 
     /// When the round over the ranges goes on.
     pub(super) fn next_round(&self) -> Instant {
-        self.round.next(self.told_space)
+        self.round.next(self.log_space)
     }
 
     /// Lets the next range rest that has something to give back, or ends the round.

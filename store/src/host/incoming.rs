@@ -30,7 +30,7 @@ pub(super) struct Incoming {
     /// The step under way.
     request: u64,
     /// When there was last any progress.
-    heard_at: Instant,
+    received_at: Instant,
     /// Pieces that have come.
     pieces: usize,
     /// Another one, to be fetched when this has been put in place.
@@ -76,7 +76,7 @@ impl Host {
                 next: Vec::new(),
                 needs,
                 request: 0,
-                heard_at: now,
+                received_at: now,
                 pieces: 0,
                 next_one: None,
                 stage,
@@ -133,7 +133,7 @@ impl Host {
             let Some(incoming) = &mut range.incoming else { continue };
             match &mut incoming.stage {
                 Stage::Waiting { ask_at, .. } if *ask_at <= now => {
-                    if now.since(incoming.heard_at) >= self.replication.chunk_patience {
+                    if now.since(incoming.received_at) >= self.replication.chunk_patience {
                         self.fail_incoming(now, id, &"nothing came any more");
                         continue;
                     }
@@ -142,7 +142,7 @@ impl Host {
                     let from = incoming.from;
                     self.say(from, id, &part);
                 }
-                Stage::Written { .. } if range.space.is_settled() && self.wal.durable() >= incoming.needs => {
+                Stage::Written { .. } if range.space.is_idle() && self.wal.durable() >= incoming.needs => {
                     self.finish_incoming(id);
                 }
                 _ => {}
@@ -165,7 +165,7 @@ impl Host {
         let step = InstallStep { install: install.take(), pairs, finish: None };
         incoming.stage = Stage::Writing { is_last: next.is_none() };
         incoming.next = next.unwrap_or_default();
-        incoming.heard_at = now;
+        incoming.received_at = now;
         incoming.pieces += 1;
         self.push_step(id, step);
     }

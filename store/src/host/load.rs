@@ -26,7 +26,7 @@ impl Host {
     /// be recorded for the range meanwhile. Ends silently with the leadership, after which there is [`Change::Follows`]; begun without one, it
     /// comes to nothing.
     pub fn begin_load(&mut self, range: RangeId) {
-        let Some(hosted) = self.ranges.get_mut(&range).filter(|hosted| hosted.is_heard_to_lead()) else { return };
+        let Some(hosted) = self.ranges.get_mut(&range).filter(|hosted| hosted.is_known_to_lead()) else { return };
         hosted.load = Some(Load { from: Vec::new(), request: None, is_untaken: false });
         self.loading.insert(range);
     }

@@ -11,7 +11,7 @@ use bifro_raft::{FetchError, FetchId, Index, WriteId};
 use std::time::Duration;
 
 /// While the log refuses entries, of whichever ranges, operators hear of it so often.
-const TOLD_AGAIN: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Host {
     /// Hands the log what has gathered.
@@ -48,11 +48,12 @@ impl Host {
                 let first = range.refused.map_or(from, |refused| refused.from.0.min(from));
                 range.refused = Some(RefusedAppend { from: Index(first), retry_at: now + STORAGE_RETRY, durable });
                 self.refused.insert(id);
-                let told_at = self.refusal.map(|(told_at, _)| told_at).filter(|at| now.since(*at) < TOLD_AGAIN);
-                if told_at.is_none() {
+                let warned_at =
+                    self.refusal.map(|(warned_at, _)| warned_at).filter(|at| now.since(*at) < WARNING_INTERVAL);
+                if warned_at.is_none() {
                     tracing::warn!(range = %id, %error, "the log takes no more entries; they are kept in memory and tried again");
                 }
-                self.refusal = Some((told_at.unwrap_or(now), now));
+                self.refusal = Some((warned_at.unwrap_or(now), now));
             }
             WalEvent::Pinned { group } => {
                 let id = RangeId(group.0);
@@ -73,7 +74,7 @@ impl Host {
                     self.handle_entries(now, range, fetch, result);
                 }
             }
-            WalEvent::SpaceChanged(space) => self.told_space = space,
+            WalEvent::SpaceChanged(space) => self.log_space = space,
         }
     }
 

@@ -59,7 +59,7 @@ pub(super) struct HostedRange {
     /// The term this replica leads in, once all before it is applied.
     leadership: Option<Term>,
     /// As the owner was last told. Whatever it records while the two differ comes from a machine that is out of date.
-    heard: Option<Term>,
+    reported: Option<Term>,
     leaderships_left: u64,
     pub(super) refused: Option<RefusedAppend>,
     /// A checkpoint failed: not before then again.
@@ -94,7 +94,7 @@ impl HostedRange {
             leaderless_since: None,
             hard_state,
             leadership: None,
-            heard: None,
+            reported: None,
             leaderships_left,
             refused: None,
             checkpoint_at: Instant::default(),
@@ -110,7 +110,7 @@ impl HostedRange {
     /// Takes a batch. False if it was dropped, because its machine is one of a leadership that is over or was none: its gate stays closed.
     pub(super) fn record(&mut self, changes: Vec<u8>) -> bool {
         self.recorded = Gate(self.recorded.0 + 1);
-        if !self.is_heard_to_lead() {
+        if !self.is_known_to_lead() {
             return false;
         }
         self.waiting_bytes += changes.len();
@@ -119,8 +119,8 @@ impl HostedRange {
     }
 
     /// Whether this replica leads and the owner knows.
-    pub(super) fn is_heard_to_lead(&self) -> bool {
-        self.leadership.is_some() && self.leadership == self.heard
+    pub(super) fn is_known_to_lead(&self) -> bool {
+        self.leadership.is_some() && self.leadership == self.reported
     }
 
     pub(super) const fn leaderships_left(&self) -> u64 {
@@ -162,7 +162,7 @@ impl HostedRange {
     /// # Panics
     /// After a million leaderships.
     pub(super) fn hear(&mut self, leadership: Option<Term>) {
-        self.heard = leadership;
+        self.reported = leadership;
         if leadership.is_some() {
             assert!(
                 self.leaderships_left > 0,

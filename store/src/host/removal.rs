@@ -73,7 +73,7 @@ impl Host {
         let (group, range) = (self.multi.group(id)?, self.ranges.get(&id)?);
         // What its log says up to its removal is history.
         let is_proven = group.last() > range.hard_state.removed && group.membership().contains(self.genesis.node);
-        (!is_proven).then(|| group.heard().unwrap_or_default() + REMOVAL_SILENCE)
+        (!is_proven).then(|| group.last_contact().unwrap_or_default() + REMOVAL_SILENCE)
     }
 
     pub(super) fn next_unproven(&self) -> Option<Instant> {
@@ -141,7 +141,7 @@ impl Host {
     /// Has the space dropped when nothing reads or writes it any more.
     fn drop_removed(&mut self, id: RangeId) {
         let Some(removal) = self.removals.get_mut(&id).filter(|removal| removal.is_durable) else { return };
-        if let Some(space) = removal.space.take_if(|space| space.is_settled()) {
+        if let Some(space) = removal.space.take_if(|space| space.is_idle()) {
             self.kv.drop_space(space);
         }
     }
@@ -181,8 +181,8 @@ impl Host {
     }
 
     fn retell(&mut self, now: Instant, range: RangeId, from: NodeId, message: Message) {
-        let told = self.multi.input(range).map(|group| group.handle_message(now, from, message));
-        if let Some(Err(violation)) = told {
+        let outcome = self.multi.input(range).map(|group| group.handle_message(now, from, message));
+        if let Some(Err(violation)) = outcome {
             tracing::error!(%range, %from, ?violation, "a replica broke the protocol; what it said is ignored");
         }
     }

@@ -82,7 +82,7 @@ pub struct Host {
     /// Over the ranges that are due for no checkpoint.
     pub(super) round: Round,
     /// As the log has told last. Timers go by this, so that they move only in a call.
-    pub(super) told_space: Space,
+    pub(super) log_space: Space,
     /// Ranges that are being loaded.
     pub(super) loading: BTreeSet<RangeId>,
     /// Ranges with snapshots for peers.
@@ -152,7 +152,7 @@ impl Host {
             genesis: node.genesis().clone(),
             replication,
             multi: Multi::default(),
-            told_space: wal.space(),
+            log_space: wal.space(),
             wal,
             kv,
             ranges: BTreeMap::new(),
@@ -327,7 +327,7 @@ impl Host {
         }
         self.is_stalled = self.stalls_at().is_some_and(|at| at <= now);
         if worked {
-            self.settle(now);
+            self.drive(now);
         }
         worked
     }
@@ -342,11 +342,11 @@ impl Host {
         for range in std::mem::take(&mut self.unproposed) {
             self.propose(now, range);
         }
-        self.settle(now);
+        self.drive(now);
     }
 
     /// Carries out what groups want, goes on with what takes longer, and hands the log what there is to write.
-    fn settle(&mut self, now: Instant) {
+    fn drive(&mut self, now: Instant) {
         self.carry_out(now);
         self.checkpoint(now);
         self.drive_offers(now);

@@ -244,7 +244,7 @@ impl Inner {
 
     /// Makes `place` the space's, together with what is in the batch, durably. That the catalog's record is the last in its batch, and the
     /// batch synced before anything else is written, is what [`journal`] tells a torn write from damage by.
-    fn settle(&self, space: SpaceId, place: Place, mut batch: fjall::OwnedWriteBatch) -> Result<(), KvError> {
+    fn commit_place(&self, space: SpaceId, place: Place, mut batch: fjall::OwnedWriteBatch) -> Result<(), KvError> {
         let sealed = record::seal_state(space, place.generation, &place.state);
         batch.insert(&self.catalog, space.0.to_be_bytes(), sealed);
         batch.durability(Some(PersistMode::SyncAll)).commit().map_err(complaint::failed)?;
@@ -346,7 +346,7 @@ impl KvBase for FjallBase {
         place.state.applied = commit.applied;
         place.state.meta = commit.meta.to_vec();
         place.rests = commit.rests;
-        self.inner.settle(space, place, batch)?;
+        self.inner.commit_place(space, place, batch)?;
         self.inner.note_journaled(bytes)?;
         if commit.rests { self.give_back(space) } else { Ok(()) }
     }
@@ -408,7 +408,7 @@ impl KvInstall for FjallInstall {
         let mut place = self.place.take().expect("only the end takes it");
         place.state.applied = applied;
         place.state.meta = meta.to_vec();
-        self.inner.settle(self.space, place, self.inner.database.batch())
+        self.inner.commit_place(self.space, place, self.inner.database.batch())
     }
 }
 

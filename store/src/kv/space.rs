@@ -232,7 +232,7 @@ impl KvSpace {
     }
 
     /// Whether no job of the space is outstanding: it may be dropped, and opened again.
-    pub fn is_settled(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.reads.is_empty() && !self.is_checkpointing()
     }
 

@@ -90,10 +90,10 @@ impl Group {
     pub(super) fn check_quorum(&mut self) {
         let (node, now) = (self.identity.node, self.now);
         let State::Leader(leader) = &self.state else { return };
-        let heard = |peer: NodeId| {
-            if peer == node { now } else { leader.peers.get(&peer).map_or(Instant::default(), |p| p.heard) }
+        let last_contact = |peer: NodeId| {
+            if peer == node { now } else { leader.peers.get(&peer).map_or(Instant::default(), |p| p.last_contact) }
         };
-        let since = self.counted_members().reached_by_quorum(heard);
+        let since = self.counted_members().reached_by_quorum(last_contact);
         if now.since(since) > self.config.election_timeout {
             self.step_down();
         } else {

@@ -54,7 +54,7 @@ pub(super) struct WaitingRead {
 pub(super) struct Transfer {
     pub(super) to: NodeId,
     /// Whether it was told to campaign.
-    pub(super) told: bool,
+    pub(super) is_sent: bool,
 }
 
 impl Leader {

@@ -91,7 +91,7 @@ pub struct Group {
     leader: Option<NodeId>,
     /// Until when, counted from here, no other candidate is voted for: the leader was heard then, or the replica started
     /// then and cannot know what it promised.
-    heard: Option<Instant>,
+    last_contact: Option<Instant>,
     /// The leader's node being alive stands for the leader being alive.
     quiet: bool,
     /// The heartbeat with which it went quiet, as a follower.
@@ -158,7 +158,7 @@ impl Group {
             members,
             state: State::Follower,
             leader: None,
-            heard: Some(now),
+            last_contact: Some(now),
             quiet: false,
             quiet_round: Round(0),
             timers: Timers::default(),
@@ -273,8 +273,8 @@ impl Group {
     }
 
     /// When a leader has spoken last, or the replica has started.
-    pub const fn heard(&self) -> Option<Instant> {
-        self.heard
+    pub const fn last_contact(&self) -> Option<Instant> {
+        self.last_contact
     }
 
     /// What must be kept of a replica that is removed for good, and what its successor starts from if the node ever joins
@@ -344,7 +344,7 @@ impl Group {
             Body::Accepted { matched, round } => return self.handle_accepted(from, matched, round),
             Body::Rejected { at, hint, round } => self.handle_rejected(from, at, hint, round),
             Body::HeartbeatReply { round } => self.handle_heartbeat_reply(from, round),
-            Body::SnapshotPending { round } => self.note_heard(from, round),
+            Body::SnapshotPending { round } => self.note_contact(from, round),
             Body::SnapshotFailed { last } => self.handle_snapshot_refused(from, last),
         }
         Ok(())

@@ -46,13 +46,13 @@ pub(super) struct Progress {
     /// The next entry to send.
     pub(super) next: Index,
     /// When it was last heard.
-    pub(super) heard: Instant,
+    pub(super) last_contact: Instant,
     /// The newest round it has answered.
     pub(super) acked: Round,
     /// The commit index it was last told.
     pub(super) commit_sent: Index,
     /// What the last heartbeat told it is committed, and the first round that told it so.
-    pub(super) told: (Index, Round),
+    pub(super) heartbeat_commit: (Index, Round),
     /// Entries for it that are being read.
     pub(super) fetching: Option<FetchId>,
     /// Reading them failed: not again before this.
@@ -71,10 +71,10 @@ impl Progress {
             mode: Mode::Probe { asked: false },
             matched: Index::ZERO,
             next,
-            heard: now,
+            last_contact: now,
             acked: Round(0),
             commit_sent: Index::ZERO,
-            told: (Index::ZERO, Round(0)),
+            heartbeat_commit: (Index::ZERO, Round(0)),
             fetching: None,
             fetch_after: None,
             in_doubt: false,
@@ -150,7 +150,10 @@ impl Progress {
 
     /// Whether it has said that it knows everything up to `last` to be committed.
     pub(super) fn knows_all(&self, last: Index) -> bool {
-        self.mode == Mode::Stream && self.matched == last && self.told.0 == last && self.acked >= self.told.1
+        self.mode == Mode::Stream
+            && self.matched == last
+            && self.heartbeat_commit.0 == last
+            && self.acked >= self.heartbeat_commit.1
     }
 
     /// Whether the window is used up.

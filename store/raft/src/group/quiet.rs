@@ -41,8 +41,9 @@ impl Group {
         let done = self.log.applied() == last && self.log.durable() == last && !self.members.current().is_joint();
         let waiting = leader.transfer.is_some() || !leader.reads.is_empty() || leader.peers.is_empty();
         let lately = self.config.heartbeat * 3;
-        let settled = leader.peers.values().all(|peer| peer.knows_all(last) && self.now.since(peer.heard) <= lately);
-        idle && done && !waiting && settled
+        let caught_up =
+            leader.peers.values().all(|peer| peer.knows_all(last) && self.now.since(peer.last_contact) <= lately);
+        idle && done && !waiting && caught_up
     }
 
     /// No more timers.
@@ -70,7 +71,7 @@ impl Group {
             self.arm_leader_timers();
         } else {
             // Until now the leader was taken to be alive. If it is, this wakes it, and its heartbeat comes before an election does.
-            self.heard = Some(now);
+            self.last_contact = Some(now);
             self.arm_election();
             if let Some(leader) = self.leader {
                 self.send(leader, Body::HeartbeatReply { round: self.quiet_round });

@@ -85,13 +85,13 @@ impl Group {
     }
 
     /// A peer has answered `round`, which says that it lives and follows.
-    pub(super) fn note_heard(&mut self, from: NodeId, round: Round) {
+    pub(super) fn note_contact(&mut self, from: NodeId, round: Round) {
         let now = self.now;
         let Some(leader) = self.leader_state() else { return };
         let wakes = leader.quiet_round.is_some_and(|quiet| round >= quiet);
         let current = leader.round;
         let Some(peer) = leader.peers.get_mut(&from) else { return };
-        peer.heard = now;
+        peer.last_contact = now;
         peer.acked = peer.acked.max(round.min(current));
         if wakes {
             self.wake();
@@ -103,7 +103,7 @@ impl Group {
         if matches!(self.state, State::Leader(_)) && matched > self.log.last().index {
             return Err(Violation::ConfirmsBeyondLog { matched });
         }
-        self.note_heard(from, round);
+        self.note_contact(from, round);
         let start = self.log.start().index;
         let Some(peer) = self.leader_state().and_then(|leader| leader.peers.get_mut(&from)) else { return Ok(()) };
         if peer.note_accepted(matched, start) {
@@ -113,7 +113,7 @@ impl Group {
     }
 
     pub(super) fn handle_rejected(&mut self, from: NodeId, at: Index, hint: LogId, round: Round) {
-        self.note_heard(from, round);
+        self.note_contact(from, round);
         let agrees = self.log.last_not_above(hint.index.min(at), hint.term);
         let Some(leader) = self.leader_state() else { return };
         let Some(peer) = leader.peers.get_mut(&from).filter(|peer| round >= peer.asked_since) else { return };
@@ -130,7 +130,7 @@ impl Group {
     }
 
     pub(super) fn handle_heartbeat_reply(&mut self, from: NodeId, round: Round) {
-        self.note_heard(from, round);
+        self.note_contact(from, round);
         let Some(peer) = self.leader_state().and_then(|leader| leader.peers.get_mut(&from)) else { return };
         match &mut peer.mode {
             Mode::Probe { asked } => *asked = false,
@@ -232,8 +232,8 @@ impl Speaker<'_> {
         }
         let confirmed = if self.commit_unconfirmed { self.log.last().index } else { peer.matched };
         let commit = self.log.committed().min(confirmed);
-        if peer.told.0 != commit {
-            peer.told = (commit, self.round);
+        if peer.heartbeat_commit.0 != commit {
+            peer.heartbeat_commit = (commit, self.round);
         }
         self.say(to, Body::Heartbeat { commit, round: self.round, quiesce });
     }

@@ -40,7 +40,7 @@ impl Group {
 
     /// The peer could not fetch or install it.
     pub(super) fn handle_snapshot_refused(&mut self, from: NodeId, last: LogId) {
-        self.note_heard(from, Round(0));
+        self.note_contact(from, Round(0));
         self.want_snapshot_later(from, |phase| matches!(phase, Phase::Offered(meta) if meta.last == last));
     }
 

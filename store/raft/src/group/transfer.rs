@@ -24,7 +24,7 @@ impl Group {
             Some(transfer) if transfer.to != to => return Err(TransferError::Transferring { to: transfer.to }),
             Some(_) => return Ok(()),
             None if !eligible => return Err(TransferError::NotEligible),
-            None => leader.transfer = Some(Transfer { to, told: false }),
+            None => leader.transfer = Some(Transfer { to, is_sent: false }),
         }
         leader.busy_at = self.now;
         self.timers.set(Timer::Transfer, self.now + self.config.election_timeout);
@@ -41,9 +41,9 @@ impl Group {
     pub(super) fn hand_over_if_ready(&mut self) {
         let last = self.log.last().index;
         let Some(leader) = self.leader_state() else { return };
-        let Some(Transfer { to, told: false }) = leader.transfer else { return };
+        let Some(Transfer { to, is_sent: false }) = leader.transfer else { return };
         if leader.peers.get(&to).is_some_and(|peer| peer.matched == last) {
-            leader.transfer = Some(Transfer { to, told: true });
+            leader.transfer = Some(Transfer { to, is_sent: true });
             leader.lease_forfeited = true;
             self.send(to, Body::TimeoutNow);
         }

@@ -14,8 +14,8 @@ use bifro_core::ids::NodeId;
 impl Group {
     /// Whether a leader is believed to be alive.
     fn has_live_leader(&self) -> bool {
-        let heard = self.heard.is_some_and(|heard| self.now.since(heard) < self.config.election_timeout);
-        self.quiet || heard || matches!(self.state, State::Leader(_))
+        let is_recent = self.last_contact.is_some_and(|at| self.now.since(at) < self.config.election_timeout);
+        self.quiet || is_recent || matches!(self.state, State::Leader(_))
     }
 
     pub(super) fn handle_pre_vote(&mut self, from: NodeId, term: Term, last: LogId) {
@@ -68,7 +68,7 @@ impl Group {
             self.state = State::Follower;
         }
         self.leader = Some(leader);
-        self.heard = Some(self.now);
+        self.last_contact = Some(self.now);
         self.quiet = false;
         self.arm_election();
     }
@@ -76,6 +76,6 @@ impl Group {
     /// Forgets the promise that a restarted replica must assume it gave.
     #[cfg(feature = "mutations")]
     pub(crate) fn forget_promise(&mut self) {
-        self.heard = None;
+        self.last_contact = None;
     }
 }

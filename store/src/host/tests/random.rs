@@ -63,11 +63,11 @@ fn run(seed: u64) {
     cluster.net.cut.clear();
     (cluster.net.loss, cluster.net.repeat, cluster.net.delay_ms) = (0, 0, 0);
     cluster.write(1_000_000..1_000_001, 10);
-    let is_settled = |cluster: &Cluster| {
+    let is_idle = |cluster: &Cluster| {
         let leads = cluster.leader().and_then(|at| cluster.group(at));
         leads.is_some_and(|group| !group.membership().is_joint() && group.members_since() <= group.committed())
     };
-    cluster.until("the members are settled", is_settled);
+    cluster.until("the members are settled", is_idle);
     let leader = cluster.await_leader();
     let members = cluster.group(leader).expect("it leads").membership().clone();
     let (inside, outside): (Vec<usize>, Vec<usize>) = (0..4).partition(|at| members.contains(cluster.ids[*at]));

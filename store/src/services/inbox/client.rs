@@ -102,7 +102,10 @@ impl InboxClient {
 
     /// Takes note of an answer. Returns false if nobody waits for it, or if it is not from the current leader.
     pub(super) fn accept(&mut self, announcement: u32, answer: &InboxAnswer) -> bool {
-        let is_current = |range: RangeIdx| matches!(self.leaders.get(range.index()), Some(Some(leader)) if leader.announcement == announcement);
+        let is_current = |range: RangeIdx| match self.leaders.get(range.index()) {
+            Some(Some(leader)) => leader.announcement == announcement,
+            _ => false,
+        };
         match answer {
             InboxAnswer::Push { conn, .. } => match self.attachments.get_mut(&conn.slot) {
                 Some((range, state @ (Attachment::Confirmed | Attachment::Reattaching))) if is_current(*range) => {
@@ -181,7 +184,8 @@ impl InboxClient {
         }
         tracing::warn!(
             ranges = ?due,
-            "no leader for too long: is a majority of the nodes that have their replicas alive, and reachable from here?"
+            "no leader for too long: is a majority of the nodes that have their replicas alive, \
+             and reachable from here?"
         );
         let mut lost: Vec<_> = self.attachments.extract_if(|_, (range, _)| due.contains(range)).collect();
         sort_for_replay(&mut lost, |(slot, _)| *slot);

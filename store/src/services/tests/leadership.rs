@@ -76,7 +76,7 @@ fn a_subscription_that_ends_with_the_leadership_leaves_no_route_behind() {
     alone.services.subscribe(alone.now, ReqId(2), owner, "a", QOS1);
     alone.settle();
     assert_eq!(alone.services.dist.partition().routes(), 1);
-    // The machine forgets it at once; the route goes when that is durable, and so it is not by the end of the leadership.
+    // The table forgets it at once. The route goes when that is durable, but the leadership ends first.
     alone.services.unsubscribe(alone.now, ReqId(3), owner, "a");
     let RangeServices { cx, inbox, leaderships, .. } = &mut alone.services;
     leaderships.as_mut().expect("it is clustered").step_down(cx, alone.now, inbox, RangeIdx(0));

@@ -1,5 +1,5 @@
-//! All shards of a node in one thread: N services, a first-in-first-out queue between each pair, delivered in random order
-//! from one seed. Whatever the mesh may do, the simulation does for some seed.
+//! All shards of a node in one thread, with a queue between each pair. A seed decides which queue delivers next, so
+//! every order that the mesh allows occurs for some seed.
 
 #[cfg(feature = "simulation")]
 mod leadership;

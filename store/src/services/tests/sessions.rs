@@ -251,7 +251,7 @@ impl World {
     }
 }
 
-/// [MQTT-3.1.2-5] [MQTT5-3.1.2-23] [MQTT-4.4.0-1]: once the publisher is told that an inbox has its message, the client gets it,
+/// [MQTT-3.1.2-5] [MQTT5-3.1.2-23] [MQTT-4.4.0-1]: once an insertion is acknowledged, the client gets it,
 /// wherever and however often it reconnects.
 #[test]
 fn no_message_that_an_inbox_has_taken_over_is_lost() {

@@ -1,4 +1,4 @@
-//! A node that is taken for dead and comes back, the same process as before, while the shards of another hear of it at different times.
+//! A node is declared dead and returns as the same process. The shards of another node learn that at different times.
 
 use super::*;
 use crate::services::inbox::{Caller, InboxAnswer, InboxRequest};
@@ -39,7 +39,8 @@ fn hear(cluster: &mut Cluster, shard: u16, lives: bool) {
     cluster.call(1, ShardId(shard), |services, now, _| services.set_nodes(now, &nodes));
 }
 
-/// The first shard of node 1 hears that node 0 has died, and then that it is back; its links are made anew. Nothing travels between the shards.
+/// The first shard of node 1 learns that node 0 has died, and then that it is back. Its links are made again. No
+/// message passes between the shards.
 fn come_back_to_the_first_shard(cluster: &mut Cluster) {
     hear(cluster, 0, false);
     for key in [(0, 0, 1), (1, 0, 0)] {
@@ -154,7 +155,7 @@ fn a_new_leadership_refuses_earlier_messages_and_fails_those_in_flight() {
     assert!(cluster.nodes[1].shards[0].is_followed_by(peer.0, peer.1));
 }
 
-/// Found by the simulator: a shard that had stood still published what it read from a connection whose client had gone on elsewhere.
+/// Otherwise a paused shard would publish what it reads from a connection whose client has moved elsewhere.
 #[test]
 fn a_connection_owns_its_inbox_again_only_when_the_next_leader_has_said_so() {
     let mut cluster = two_nodes(1);
@@ -191,7 +192,7 @@ fn a_connection_owns_its_inbox_again_only_when_the_next_leader_has_said_so() {
     assert!(!owns(&cluster), "what the last leader said is worth nothing any more");
 }
 
-/// Found by the simulator: an acknowledged message passed a session that had subscribed under the later leader, which was gone just then.
+/// Otherwise an acknowledged message could miss a session that subscribed under a later leader, which has just died.
 #[test]
 fn a_node_that_announces_what_it_led_before_another_is_not_counted_on_also_when_the_other_is_gone() {
     let mut cluster = two_nodes(1);

@@ -1,4 +1,4 @@
-//! Nodes that do not do everything: those without copies of retained messages ask others, and without hosts there are no persistent sessions.
+//! Nodes with some roles only. One without retained messages asks a keeper. Without inbox nodes there are no sessions.
 
 use super::replicas::set;
 use super::*;
