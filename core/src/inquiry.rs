@@ -72,21 +72,21 @@ impl Groups {
     }
 
     /// Somebody has answered that these do.
-    pub fn hear(&mut self, groups: &[u64]) {
+    pub fn add_found(&mut self, groups: &[u64]) {
         if let Self::Asking { found, .. } = self {
             found.extend(groups);
         }
     }
 
     /// The publisher's inbox has answered that these were about to have it.
-    pub fn hear_given(&mut self, given: &[Given]) {
+    pub fn add_given(&mut self, given: &[Given]) {
         if let Self::Asking { found, asked } = self {
             found.extend(given.iter().filter(|given| !asked.contains(&given.nonce)).map(|given| given.group));
         }
     }
 
     /// All have answered. False: nobody was asked.
-    pub fn settle(&mut self) -> bool {
+    pub fn finish(&mut self) -> bool {
         let Self::Asking { found, .. } = self else { return false };
         *self = Self::Known(core::mem::take(found));
         true
@@ -108,13 +108,13 @@ mod tests {
         };
         let id = |of: &GroupMatch| group_id(&of.filter, &of.group);
         let mut groups = Groups::of(true);
-        groups.hear(&[id(&group("a"))]);
-        assert_eq!((groups.settle(), &groups), (false, &Groups::Unknown), "nobody was asked");
+        groups.add_found(&[id(&group("a"))]);
+        assert_eq!((groups.finish(), &groups), (false, &Groups::Unknown), "nobody was asked");
         groups = Groups::asking(Vec::new());
-        groups.hear(&[id(&group("a"))]);
+        groups.add_found(&[id(&group("a"))]);
         assert!(!groups.include(&group("a")), "another may say so, too");
-        assert!(groups.settle() && groups.include(&group("a")) && !groups.include(&group("b")));
-        assert!(!groups.settle() && !Groups::of(false).include(&group("a")));
+        assert!(groups.finish() && groups.include(&group("a")) && !groups.include(&group("b")));
+        assert!(!groups.finish() && !Groups::of(false).include(&group("a")));
     }
 
     #[test]
@@ -128,8 +128,8 @@ mod tests {
     #[test]
     fn a_group_has_a_publish_if_whoever_was_to_give_it_to_a_member_cannot_be_asked() {
         let mut groups = Groups::asking(alloc::vec![7]);
-        groups.hear_given(&[Given { group: 1, nonce: 7 }, Given { group: 2, nonce: 8 }]);
-        assert!(groups.settle());
+        groups.add_given(&[Given { group: 1, nonce: 7 }, Given { group: 2, nonce: 8 }]);
+        assert!(groups.finish());
         assert_eq!(groups, Groups::Known(alloc::vec![2]));
     }
 }

@@ -153,7 +153,7 @@ pub enum PortError {
 }
 
 /// A link between this shard and another node. Its messages arrive once and in order, or the link ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Via {
     /// The link that this shard has to the node.
     To(NodeIdx),

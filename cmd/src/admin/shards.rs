@@ -44,7 +44,7 @@ impl ShardsCell {
         for shard in shards {
             let gathering = gathering.clone();
             let reply = RangeReply::new(move |answer| take(&gathering, answer));
-            if let Err(Command::Ranges { reply, .. }) = shard.send(Command::Ranges { order: command, reply }) {
+            if let Err(Command::Ranges { reply, .. }) = shard.send(Command::Ranges { command, reply }) {
                 reply.send(RangeAnswer::of(Err("a shard is too busy: try again".to_owned())));
             }
         }

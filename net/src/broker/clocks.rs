@@ -36,7 +36,7 @@ pub(super) struct Clocks {
     /// By how many microseconds those of other nodes are ahead of this one's, or behind it.
     others: BTreeMap<NodeIdx, i64>,
     /// People have been told that some differ.
-    is_told: bool,
+    is_reported: bool,
 }
 
 impl Clocks {
@@ -76,12 +76,12 @@ fn seconds(us: i64) -> String {
 
 impl<S: Services> Broker<S> {
     /// Whether it is time to call [`Self::set_clock`].
-    pub(super) fn is_clock_due(&self) -> bool {
+    pub fn is_clock_due(&self) -> bool {
         self.clocks.look_at <= self.now
     }
 
     /// What the wall clock shows.
-    pub(super) fn set_clock(&mut self, shown: Calendar) {
+    pub fn set_clock(&mut self, shown: Calendar) {
         self.clocks.look_at = self.now + LOOKED_AT;
         let before = std::mem::replace(&mut self.clocks.own, shown);
         let step = shown.ahead_us().saturating_sub(before.ahead_us());
@@ -107,10 +107,11 @@ impl<S: Services> Broker<S> {
     /// Credentials end by the date in them: those that were checked by another clock, too.
     fn reckon_credentials(&mut self, step: i64) {
         let by = Calendar::ahead_by(step);
-        for slot in (0..self.conns.bound()).filter_map(|index| self.conns.at(index)).collect::<Vec<_>>() {
-            let Some(conn) = self.conns.get_mut(slot) else { continue };
+        for slot in (0..self.clients.conns.bound()).filter_map(|index| self.clients.conns.at(index)).collect::<Vec<_>>()
+        {
+            let Some(conn) = self.clients.conns.get_mut(slot) else { continue };
             if conn.session.reckon_credentials(|at| by.moment(at)) {
-                self.schedule(slot);
+                self.clients.schedule(slot);
             }
         }
     }
@@ -122,7 +123,7 @@ impl<S: Services> Broker<S> {
         self.clocks.compare_at = self.now + COMPARED;
         let nodes = self.remotes.nodes();
         self.clocks.others.retain(|node, _| nodes.contains(node));
-        self.tell_difference();
+        self.report_difference();
         for node in nodes {
             if self.remotes.speaks(Via::To(node)) >= LinkVersion::CLOCKS
                 && let Some(batch) = self.remotes.batch(Via::To(node))
@@ -133,7 +134,7 @@ impl<S: Services> Broker<S> {
     }
 
     /// Another node asks what time it is.
-    pub(super) fn tell_date(&mut self, via: Via, asked_at: Instant) {
+    pub(super) fn send_date(&mut self, via: Via, asked_at: Instant) {
         let date = self.clocks.own.date(self.now);
         if let Some(batch) = self.remotes.batch(via) {
             frames::put_date(asked_at, date, batch);
@@ -141,7 +142,7 @@ impl<S: Services> Broker<S> {
     }
 
     /// Another node has said what time it is.
-    pub(super) fn hear_date(&mut self, node: NodeIdx, asked_at: Instant, date: Instant) {
+    pub(super) fn receive_date(&mut self, node: NodeIdx, asked_at: Instant, date: Instant) {
         let took = self.now.since(asked_at);
         if asked_at > self.now || took > ANSWER {
             self.clocks.compare_at = self.now;
@@ -150,18 +151,18 @@ impl<S: Services> Broker<S> {
         let here = self.clocks.own.date(asked_at + took / 2);
         let ahead_us = i64::try_from(i128::from(date.as_micros()) - i128::from(here.as_micros()));
         self.clocks.others.insert(node, ahead_us.unwrap_or(i64::MAX));
-        self.tell_difference();
+        self.report_difference();
         self.agree_on_dates();
     }
 
-    fn tell_difference(&mut self) {
+    fn report_difference(&mut self) {
         let (node, ahead_us) = self.clocks.worst().unwrap_or((NodeIdx::HERE, 0));
         if self.shard == ShardId(0) {
             self.metrics.clock_difference_ms.set(ahead_us.unsigned_abs() / 1_000);
         }
         let differs = ahead_us.unsigned_abs() >= STEP_US;
-        let was_told = std::mem::replace(&mut self.clocks.is_told, differs);
-        if differs && !was_told && self.shard == ShardId(0) {
+        let was_reported = std::mem::replace(&mut self.clocks.is_reported, differs);
+        if differs && !was_reported && self.shard == ShardId(0) {
             let node = self.nodes.get(node).map(|node| node.id);
             tracing::warn!(
                 ?node,

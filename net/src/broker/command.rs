@@ -61,7 +61,7 @@ pub enum Command {
     /// An operator wants something of the ranges here.
     Ranges {
         /// What.
-        order: RangeCommand,
+        command: RangeCommand,
         /// Who hears the answer.
         reply: RangeReply,
     },
@@ -73,25 +73,26 @@ pub enum Command {
 }
 
 impl<S: Services> Broker<S> {
-    pub(super) fn handle_command(&mut self, command: Command) {
+    /// Carries out a command.
+    pub fn handle_command(&mut self, command: Command) {
         match command {
             Command::Auth { req, outcome } => {
                 self.handle_auth(req, outcome);
-                self.settle();
+                self.run_effects();
             }
             Command::Reload(reload) => {
-                self.authorizer = reload.authorizer.clone();
+                self.clients.authorizer = reload.authorizer.clone();
                 for tenant in &reload.tenants {
                     self.services.ask().set_tenant(tenant.clone());
-                    self.tenants.set(tenant.clone());
+                    self.clients.tenants.set(tenant.clone());
                 }
                 self.reload_at = Some(0);
                 self.begin_dismissal(&reload.dismissed);
             }
             Command::Nodes(nodes) => self.set_nodes(&nodes),
-            Command::Ranges { order, reply } => {
-                reply.send(self.services.ask().operate(self.now, order));
-                self.settle();
+            Command::Ranges { command, reply } => {
+                reply.send(self.services.ask().operate(self.now, command));
+                self.run_effects();
             }
             Command::Drain { within } => self.begin_drain(within),
         }

@@ -47,8 +47,8 @@ impl<S: Services> Broker<S> {
         self.dismissal.users.push(users.clone());
         self.dismissal.admitted.clear();
         let Dismissal { asked, .. } = &mut self.dismissal;
-        asked.retain(|req, _| self.requests.contains_key(req));
-        for (req, _) in self.requests.iter().filter(|(_, awaited)| matches!(awaited, Awaited::Auth(_))) {
+        asked.retain(|req, _| self.services.requests.contains_key(req));
+        for (req, _) in self.services.requests.iter().filter(|(_, awaited)| matches!(awaited, Awaited::Auth(_))) {
             asked.entry(*req).or_default().push(users.clone());
         }
     }
@@ -57,17 +57,18 @@ impl<S: Services> Broker<S> {
     pub(super) fn authenticated(&mut self, req: ReqId, slot: Slot) {
         self.dismissal.admit(slot);
         let Some(users) = self.dismissal.asked.remove(&req) else { return };
-        if self.conns.get(slot).and_then(|conn| conn.session.client()).is_some_and(|client| has(&users, client)) {
-            self.with_session(slot, |session, cx, out| session.dismiss(cx, out));
+        if self.clients.conns.get(slot).and_then(|conn| conn.session.client()).is_some_and(|client| has(&users, client))
+        {
+            self.clients.with_session(slot, |session, cx, out| session.dismiss(cx, out));
         }
     }
 
     /// The tour has come to a connection.
     pub(super) fn dismiss(&mut self, slot: Slot) {
         let Dismissal { users, admitted, .. } = &self.dismissal;
-        let Some(client) = self.conns.get(slot).and_then(|conn| conn.session.client()) else { return };
+        let Some(client) = self.clients.conns.get(slot).and_then(|conn| conn.session.client()) else { return };
         if !admitted.contains(&slot) && has(users, client) {
-            self.with_session(slot, |session, cx, out| session.dismiss(cx, out));
+            self.clients.with_session(slot, |session, cx, out| session.dismiss(cx, out));
         }
     }
 

@@ -1,7 +1,12 @@
 //! The pace of draining: all sessions are told to go within a share of the time there is, at an even rate, but never slower
 //! than a few at a time, so that a small node does not use up its deadline.
 
+use super::completion::Awaited;
+use super::publish::Event;
+use super::{Broker, Mutation, RingOp, ShardMessage};
+use bifro_core::ports::Services;
 use bifro_core::time::Instant;
+use bifro_mqtt::reason::Reason;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -10,7 +15,7 @@ const SHARE_PERCENT: u32 = 80;
 /// Sessions told per step at least.
 const STEP_MIN: u64 = 64;
 /// Length of a step.
-const STEP: Duration = Duration::from_millis(10);
+pub(super) const STEP: Duration = Duration::from_millis(10);
 
 /// How long it is waited, once all connections have gone, until what their sessions leave is safe. Who leads their inboxes may be gone as well.
 const FAREWELL: Duration = Duration::from_secs(1);
@@ -56,6 +61,54 @@ impl Drain {
     /// This shard has no connections any more. True if its peers have to be told.
     pub(crate) const fn announce(&mut self) -> bool {
         !std::mem::replace(&mut self.announced, true)
+    }
+}
+
+impl<S: Services> Broker<S> {
+    /// Accepts no more, and begins to end all sessions.
+    pub(super) fn begin_drain(&mut self, within: Duration) {
+        self.clients.ring_ops.push_back(RingOp::StopListening);
+        self.draining.get_or_insert_with(|| Drain::new(self.now, within));
+        self.route(Event::Draining);
+        self.services.ask().hand_over(self.now);
+        self.run_effects();
+    }
+
+    pub(super) const fn is_draining(&self) -> bool {
+        self.draining.is_some()
+    }
+
+    /// Ends the next few sessions of a draining shard. True when the shard is done: no connection is left here, and none
+    /// elsewhere whose session might need what this shard holds; or the deadline has passed.
+    pub fn continue_drain(&mut self) -> bool {
+        let Some(drain) = &mut self.draining else { return false };
+        if self.now >= drain.deadline() {
+            return true;
+        }
+        for index in drain.advance(self.now, self.clients.conns.bound()) {
+            if let Some(slot) = self.clients.conns.at(index) {
+                self.clients.close(slot, Reason::SERVER_SHUTTING_DOWN);
+            }
+        }
+        self.run_effects();
+        let Some(drain) = &mut self.draining else { return false };
+        let has_connections = self.clients.conns.len() > 0 && !Mutation::StopWithConnections.is_planted();
+        // A publisher elsewhere waits for every range that nobody leads.
+        if has_connections || !self.services.peek().is_handed_over() {
+            return false;
+        }
+        // What sessions leave: their state, and wills, which are matched and retained.
+        let is_detaching = self.services.requests.values().any(|awaited| matches!(awaited, Awaited::Leave { .. }));
+        if (is_detaching || self.router.is_matching_or_retaining()) && drain.may_wait(self.now) {
+            return false;
+        }
+        if self.router.is_redelivering(self.now) {
+            return false;
+        }
+        if drain.announce() {
+            self.broadcast(|| ShardMessage::Drained);
+        }
+        self.peers_drained + 1 >= self.settings.shards
     }
 }
 

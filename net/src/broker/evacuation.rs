@@ -1,7 +1,7 @@
 //! Clients that are sent to other nodes: all of them if the node is to go, else those that a traffic rule has elsewhere ([`bifro_core::traffic`]). No such client is taken, and those that are
 //! there leave at a bounded rate, so that the others are not overrun. Unlike the end of the process ([`super::drain`]) it has no deadline, and can be called off.
 
-use super::Broker;
+use super::{Broker, Mutation};
 use bifro_core::client::Version;
 use bifro_core::ids::Slot;
 use bifro_core::nodes::{Elsewhere, Nodes};
@@ -80,7 +80,7 @@ impl<S: Services> Broker<S> {
         let has_rules = nodes.traffic.rules.iter().any(|rule| rule.service == Service::Mqtt);
         let who = match nodes.my_duties().is_draining {
             true => Some(Who::Everybody),
-            false => has_rules.then(|| Who::Misplaced(self.conns.bound())),
+            false => has_rules.then(|| Who::Misplaced(self.clients.conns.bound())),
         };
         let per_s = (self.settings.drain_per_s / u32::from(self.settings.shards)).max(1);
         self.evacuation = match (self.evacuation.take(), who) {
@@ -92,8 +92,8 @@ impl<S: Services> Broker<S> {
 
     /// Refuses a client that has not been admitted yet, since the node is to go. False if it may come.
     pub(super) fn turn_away(&mut self, slot: Slot) -> bool {
-        let is_new = self.conns.get(slot).is_some_and(|conn| !conn.session.is_connected());
-        if !self.is_leaving() || !is_new {
+        let is_new = self.clients.conns.get(slot).is_some_and(|conn| !conn.session.is_connected());
+        if !self.is_leaving() || !is_new || Mutation::AdmitWhileDraining.is_planted() {
             return false;
         }
         self.send_elsewhere(slot);
@@ -105,25 +105,26 @@ impl<S: Services> Broker<S> {
         let nodes = self.nodes.clone();
         let Some(Elsewhere { reference }) = self.elsewhere(&nodes, slot) else { return false };
         self.metrics.redirected.add(1);
-        self.with_session(slot, |session, cx, out| session.close(cx, Reason::USE_ANOTHER_SERVER, reference, out));
+        self.clients
+            .with_session(slot, |session, cx, out| session.close(cx, Reason::USE_ANOTHER_SERVER, reference, out));
         true
     }
 
     fn elsewhere<'n>(&self, nodes: &'n Nodes, slot: Slot) -> Option<Elsewhere<'n>> {
-        let (client, tenant) = self.identity(slot)?;
-        let can_be_told = self.conns.get(slot)?.session.version() == Version::V5;
-        nodes.elsewhere(&self.tenants.ctx(tenant).name, &client.client_id, can_be_told)
+        let (client, tenant) = self.clients.identity(slot)?;
+        let can_be_told = self.clients.conns.get(slot)?.session.version() == Version::V5;
+        nodes.elsewhere(&self.clients.tenants.ctx(tenant).name, &client.client_id, can_be_told)
     }
 
     /// Tells the next few clients to go.
     pub(super) fn continue_evacuation(&mut self) {
-        let bound = self.conns.bound();
+        let bound = self.clients.conns.bound();
         let Some(evacuation) = &mut self.evacuation else { return };
         evacuation.earn(self.now);
         for _ in 0..bound.min(PLACES_PER_TURN) {
             let Some(place) = self.evacuation.as_mut().and_then(|evacuation| evacuation.next(bound)) else { break };
-            let connected = |slot: &Slot| self.conns.get(*slot).is_some_and(|conn| conn.session.is_connected());
-            let Some(slot) = self.conns.at(place).filter(connected) else { continue };
+            let connected = |slot: &Slot| self.clients.conns.get(*slot).is_some_and(|conn| conn.session.is_connected());
+            let Some(slot) = self.clients.conns.at(place).filter(connected) else { continue };
             if self.is_leaving() {
                 self.metrics.drained.add(1);
                 self.send_elsewhere(slot);
@@ -133,7 +134,7 @@ impl<S: Services> Broker<S> {
             self.evacuation.iter_mut().for_each(Evacuation::spend);
         }
         self.evacuation.take_if(|evacuation| evacuation.is_over());
-        self.settle();
+        self.run_effects();
     }
 
     /// Has a client leave a node that is to go, for any that takes clients.
@@ -141,7 +142,8 @@ impl<S: Services> Broker<S> {
         let nodes = self.nodes.clone();
         let belongs = self.elsewhere(&nodes, slot).and_then(|elsewhere| elsewhere.reference);
         let reference = belongs.or_else(|| nodes.reference(slot.index.into(), |_| true));
-        self.with_session(slot, |session, cx, out| session.close(cx, Reason::USE_ANOTHER_SERVER, reference, out));
+        self.clients
+            .with_session(slot, |session, cx, out| session.close(cx, Reason::USE_ANOTHER_SERVER, reference, out));
     }
 
     fn is_leaving(&self) -> bool {
@@ -150,7 +152,7 @@ impl<S: Services> Broker<S> {
 
     /// Whether there are clients left to be told, or to be looked at.
     pub(super) fn is_evacuating(&self) -> bool {
-        self.evacuation.is_some() && self.conns.len() > 0
+        self.evacuation.is_some() && self.clients.conns.len() > 0
     }
 }
 

@@ -38,7 +38,7 @@ const OFFER: u8 = 17;
 const SERVICE_PART_BYTES: usize = if cfg!(test) { 4 } else { 1 << 20 };
 
 /// Of a message: the sender does not know what the receiver listens to.
-const UNHEARD: u8 = 1 << 3;
+const UNSYNCED: u8 = 1 << 3;
 const RETAIN: u8 = 1 << 2;
 /// No expiry.
 const NEVER: u64 = u64::MAX;
@@ -47,7 +47,7 @@ const FORWARD_FIXED_BYTES: usize = 80;
 
 /// Why a node did not take a message over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Refusal {
+pub(crate) enum Refusal {
     /// As a port refuses.
     Port(PortError),
     /// Nobody there is a member of the group any more.
@@ -90,7 +90,7 @@ pub(super) struct Forward<'a> {
     /// Tenant.
     pub(super) tenant: &'a str,
     /// The sender does not know what the receiver listens to.
-    pub(super) unheard: bool,
+    pub(super) unsynced: bool,
     /// For one member of this group: filter without prefix, name, ordered.
     pub(super) group: Option<(&'a str, &'a str, bool)>,
     /// Of a QoS 2 publish that may be tried again: whose it is. Which group it is for is said otherwise.
@@ -175,11 +175,6 @@ impl Sent {
         self.tenant.capacity() + self.topic.capacity() + self.properties.capacity()
     }
 
-    /// The receiver has none.
-    pub(super) fn clear(&mut self) {
-        self.topic.clear();
-    }
-
     /// Whether a message that may be followed has this head. No topic is empty.
     fn is_of(&self, forward: &Forward<'_>) -> bool {
         let message = &forward.message;
@@ -250,7 +245,7 @@ const fn may_be_followed(forward: &Forward<'_>) -> bool {
 /// QoS and flags of a message, as one byte.
 fn flags(forward: &Forward<'_>) -> u8 {
     let flag = |set: bool, flag: u8| if set { flag } else { 0 };
-    forward.message.qos as u8 | flag(forward.message.retain, RETAIN) | flag(forward.unheard, UNHEARD)
+    forward.message.qos as u8 | flag(forward.message.retain, RETAIN) | flag(forward.unsynced, UNSYNCED)
 }
 
 fn put_head(forward: &Forward<'_>, now: Instant, block: &mut BytesMut) {
@@ -525,7 +520,7 @@ fn forward<'a>(reader: &mut Reader<'a>, kind: u8, now: Instant) -> Option<Forwar
         expiry_at: left.map(|left| now + std::time::Duration::from_micros(left)),
         publisher,
     };
-    Some(Forward { publish, tenant, unheard: flags & UNHEARD != 0, group, origin, message })
+    Some(Forward { publish, tenant, unsynced: flags & UNSYNCED != 0, group, origin, message })
 }
 
 #[cfg(test)]

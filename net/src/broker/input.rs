@@ -4,35 +4,26 @@
 //! split over receives or the session does not want packets at present. `partial` never holds more than one incomplete packet,
 //! whose size the decoder has already admitted, plus what the kernel had received before reading was paused. Of a PUBLISH that
 //! is too large only the beginning is looked at; the rest is passed over as it comes.
-//!
-//! Reading is paused for the reasons of [`PauseReasons`], each of which has one place that takes it back: `SESSION` in
-//! [`Broker::resume_sessions`], `TURN` where the bulk queue is served, `BUDGET` in [`Broker::relieve`], `RATE` in the shaper's timer.
 
-use super::conn::{Conn, PauseReasons, RingOp};
-use super::{Broker, greeting};
+use super::clients::conn::PauseReasons;
+use super::{Broker, greeting, publish};
 use crate::limiter::ConnRefusal;
 use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::Slot;
-use bifro_core::message::MessageView;
 use bifro_core::ports::Services;
-use bifro_core::settings::Resource;
 use bifro_mqtt::codec::{DecodeError, decode, decode_oversize};
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::session::{Cx, Outbox};
-use std::time::Duration;
 
 /// Bytes of an incomplete packet that no connection is closed for, however little memory there is.
 const PARTIAL_SPARED_BYTES: usize = 16 << 10;
 
-/// How long a client whose reading was paused has for what it sent meanwhile to arrive, before its Keep Alive is looked at.
-const PATIENCE: Duration = Duration::from_secs(1);
-
 impl<S: Services> Broker<S> {
     /// Bytes from the network.
-    pub(super) fn receive(&mut self, slot: Slot, bytes: &[u8]) {
+    pub fn receive(&mut self, slot: Slot, bytes: &[u8]) {
         self.metrics.received_bytes.add(bytes.len() as u64);
-        let Some(conn) = self.conns.get_mut(slot) else { return };
+        let Some(conn) = self.clients.conns.get_mut(slot) else { return };
         if conn.closing {
             return;
         }
@@ -40,8 +31,8 @@ impl<S: Services> Broker<S> {
         if let Some(shaper) = &mut conn.shaper
             && shaper.received(bytes.len(), self.now)
         {
-            self.pause(slot, PauseReasons::RATE);
-            self.schedule(slot);
+            self.clients.pause(slot, PauseReasons::RATE);
+            self.clients.schedule(slot);
         }
         if has_stages {
             self.receive_staged(slot, bytes);
@@ -51,7 +42,7 @@ impl<S: Services> Broker<S> {
     }
 
     fn receive_staged(&mut self, slot: Slot, bytes: &[u8]) {
-        let Some(conn) = self.conns.get_mut(slot) else { return };
+        let Some(conn) = self.clients.conns.get_mut(slot) else { return };
         let Some(staged) = &mut conn.staged else { return };
         let mut app = std::mem::take(&mut self.app);
         app.clear();
@@ -70,7 +61,7 @@ impl<S: Services> Broker<S> {
         if staged.pipeline.is_passthrough() && staged.net.is_empty() {
             conn.staged = None;
         }
-        self.mark_dirty(slot);
+        self.clients.mark_dirty(slot);
         if admitted {
             self.feed(slot, &app);
         } else {
@@ -83,8 +74,8 @@ impl<S: Services> Broker<S> {
             let refusal = ConnRefusal::PerAddress;
             let event = Event::of(EventKind::ConnectionRefused, None, refusal.to_string());
             let event = event.because_of(refusal.setting());
-            self.with_session(slot, |session, cx, out| session.abandon(cx, event, out));
-            self.settle();
+            self.clients.with_session(slot, |session, cx, out| session.abandon(cx, event, out));
+            self.run_effects();
         } else if peer_closed {
             self.handle_peer_ended(slot);
         }
@@ -92,14 +83,14 @@ impl<S: Services> Broker<S> {
 
     /// MQTT bytes, after all stages.
     pub(super) fn feed(&mut self, slot: Slot, bytes: &[u8]) {
-        let Some(conn) = self.conns.get_mut(slot) else { return };
+        let Some(conn) = self.clients.conns.get_mut(slot) else { return };
         let Some(bytes) = conn.partial.pass_over(bytes) else { return conn.session.handle_part(self.now) };
         if conn.partial.is_empty() {
             let consumed = self.decode_all(slot, bytes);
             let rest = &bytes[consumed..];
-            if let Some(conn) = self.conns.get_mut(slot).filter(|_| !rest.is_empty()) {
+            if let Some(conn) = self.clients.conns.get_mut(slot).filter(|_| !rest.is_empty()) {
                 conn.partial.put(rest.to_vec());
-                self.recount(slot);
+                self.clients.recount(slot);
             }
             return;
         }
@@ -111,17 +102,17 @@ impl<S: Services> Broker<S> {
         } else {
             partial.drain(..consumed);
         }
-        let Some(conn) = self.conns.get_mut(slot) else { return };
+        let Some(conn) = self.clients.conns.get_mut(slot) else { return };
         if !partial.is_empty() {
             conn.session.handle_part(self.now);
         }
         let is_large = partial.len() > PARTIAL_SPARED_BYTES;
         conn.partial.put(partial);
-        self.recount(slot);
-        if is_large && self.budget.is_overrun() {
-            self.with_session(slot, |session, cx, out| session.close(cx, Reason::SERVER_BUSY, None, out));
-            self.settle();
-            self.recount(slot);
+        self.clients.recount(slot);
+        if is_large && self.clients.budget.is_overrun() {
+            self.clients.close(slot, Reason::SERVER_BUSY);
+            self.run_effects();
+            self.clients.recount(slot);
         }
     }
 
@@ -132,12 +123,12 @@ impl<S: Services> Broker<S> {
     fn decode_all(&mut self, slot: Slot, bytes: &[u8]) -> usize {
         let mut at = 0;
         loop {
-            let Some(conn) = self.conns.get_mut(slot) else { return bytes.len() };
+            let Some(conn) = self.clients.conns.get_mut(slot) else { return bytes.len() };
             if conn.closing || at == bytes.len() {
                 return bytes.len();
             }
             if !conn.session.wants_packets() {
-                self.pause(slot, PauseReasons::SESSION);
+                self.clients.pause(slot, PauseReasons::SESSION);
                 return at;
             }
             match decode(&bytes[at..], &conn.session.decode_options()) {
@@ -156,10 +147,14 @@ impl<S: Services> Broker<S> {
                 Err(error) => {
                     let is_first = at == 0 && conn.session.decode_options().version.is_none();
                     match greeting::recognise(bytes).filter(|_| is_first) {
-                        Some(told) => self.with_session(slot, |session, cx, out| session.handle_foreign(cx, told, out)),
-                        None => self.with_session(slot, |session, cx, out| session.handle_malformed(cx, error, out)),
+                        Some(told) => {
+                            self.clients.with_session(slot, |session, cx, out| session.handle_foreign(cx, told, out))
+                        }
+                        None => {
+                            self.clients.with_session(slot, |session, cx, out| session.handle_malformed(cx, error, out))
+                        }
                     };
-                    self.settle();
+                    self.run_effects();
                     return bytes.len();
                 }
             }
@@ -168,12 +163,12 @@ impl<S: Services> Broker<S> {
 
     /// Answers a PUBLISH that is too large. Returns how much of `bytes` belongs to it; none if its beginning is not complete.
     fn refuse_oversize(&mut self, slot: Slot, bytes: &[u8]) -> Option<usize> {
-        let conn = self.conns.get_mut(slot)?;
+        let conn = self.clients.conns.get_mut(slot)?;
         let publish = match decode_oversize(bytes, &conn.session.decode_options()) {
             Ok(publish) => publish?,
             Err(error) => {
-                self.with_session(slot, |session, cx, out| session.handle_malformed(cx, error, out));
-                self.settle();
+                self.clients.with_session(slot, |session, cx, out| session.handle_malformed(cx, error, out));
+                self.run_effects();
                 return Some(bytes.len());
             }
         };
@@ -181,131 +176,65 @@ impl<S: Services> Broker<S> {
         conn.partial.refuse(publish.packet_bytes - passed);
         self.metrics.packets_received.add(1);
         self.metrics.publishes_received.add(1);
-        self.with_session(slot, |session, cx, out| session.handle_oversize(cx, &publish, out));
-        self.settle();
+        self.clients.with_session(slot, |session, cx, out| session.handle_oversize(cx, &publish, out));
+        self.run_effects();
         Some(passed)
     }
 
     fn handle_packet(&mut self, slot: Slot, packet: Packet<'_>) {
-        let Some(conn) = self.conns.get_mut(slot) else { return };
+        let Some(conn) = self.clients.conns.get_mut(slot) else { return };
         let publishes = matches!(packet, Packet::Publish(_));
         // Only the clients of stored sessions can free what those hold.
-        let may_resume =
-            || matches!(&packet, Packet::Connect(connect) if !connect.clean_start) && self.budget.admits_returning();
+        let may_resume = || {
+            matches!(&packet, Packet::Connect(connect) if !connect.clean_start)
+                && self.clients.budget.admits_returning()
+        };
         let cx = Cx {
             now: self.now,
-            tenant: self.tenants.ctx(conn.session.tenant()),
-            authorizer: &*self.authorizer,
-            over_budget: self.budget.is_exhausted() && !may_resume(),
+            tenant: self.clients.tenants.ctx(conn.session.tenant()),
+            authorizer: &*self.clients.authorizer,
+            over_budget: self.clients.budget.is_exhausted() && !may_resume(),
         };
-        self.wires.supply(&mut conn.wire);
+        self.clients.wires.supply(&mut conn.wire);
         let mut out = Outbox {
             wire: &mut conn.wire,
-            effects: &mut self.effect_scratch,
-            tally: &mut self.tally,
+            effects: &mut self.clients.effect_scratch,
+            tally: &mut self.clients.tally,
             congested: conn.congested,
             share: self.settings.turn_bytes_per_conn,
         };
         let request = conn.session.handle_packet(&cx, packet, &mut out);
         if !conn.dirty {
             conn.dirty = true;
-            self.dirty.push(slot);
+            self.clients.dirty.push(slot);
         }
         let (tenant, key) = (conn.session.tenant(), conn.session.publisher_key());
-        if !self.effect_scratch.is_empty() {
-            self.queue_effects(slot);
+        if !self.clients.effect_scratch.is_empty() {
+            self.clients.queue_effects(slot);
         }
         if publishes {
             self.metrics.publishes_received.add(1);
-            if self.budget.is_starved() {
-                self.starve(slot);
+            if self.clients.budget.is_starved() {
+                self.clients.starve(slot);
             }
         }
         if let Some(request) = request {
-            let client = if request.retain { self.identity(slot).map(|identity| identity.0) } else { None };
-            let view: MessageView<'_> = request.view(key);
-            self.route(tenant, view, client, request.token.map(|token| (slot, token)));
+            let client = if request.retain { self.clients.identity(slot).map(|identity| identity.0) } else { None };
+            let (view, waiter) = (&request.view(key), request.token.map(|token| (slot, token)));
+            self.route(publish::Event::Publish { tenant, view, retain_for: client.as_ref(), waiter });
         }
-        self.settle();
+        self.run_effects();
     }
 
     /// Goes on with connections whose session takes packets again.
     pub(super) fn resume_sessions(&mut self) {
-        while let Some(slot) = self.resumable.pop() {
-            if self.conns.get(slot).is_none_or(|conn| !conn.paused.has(PauseReasons::SESSION) || conn.closing) {
+        while let Some(slot) = self.clients.resumable.pop() {
+            if self.clients.conns.get(slot).is_none_or(|conn| !conn.paused.has(PauseReasons::SESSION) || conn.closing) {
                 continue;
             }
-            self.unpause(slot, PauseReasons::SESSION);
+            self.clients.unpause(slot, PauseReasons::SESSION);
             self.feed(slot, &[]);
             self.end_if_drained(slot);
-        }
-    }
-
-    /// Pauses a publisher until the shard has memory again.
-    fn starve(&mut self, slot: Slot) {
-        // It may have sent thousands before the pause holds: it is listed once. What it acknowledges frees memory, so that is heard.
-        let may_pause = |conn: &Conn| !conn.paused.has(PauseReasons::BUDGET) && !conn.session.awaits_acknowledgement();
-        if self.conns.get(slot).is_some_and(may_pause) {
-            self.pause(slot, PauseReasons::BUDGET);
-            self.starved.push(slot);
-        }
-    }
-
-    /// Lets publishers go on that were paused for the budget's sake.
-    pub(super) fn relieve(&mut self) {
-        if self.starved.is_empty() {
-            return;
-        }
-        let (conns, is_relieved) = (&self.conns, self.budget.is_relieved());
-        let may_go_on =
-            |slot: &mut Slot| is_relieved || conns.get(*slot).is_none_or(|conn| conn.session.awaits_acknowledgement());
-        for slot in self.starved.extract_if(.., may_go_on).collect::<Vec<_>>() {
-            self.unpause(slot, PauseReasons::BUDGET);
-        }
-    }
-
-    pub(super) fn pause(&mut self, slot: Slot, reason: u8) {
-        let Some(conn) = self.conns.get_mut(slot) else { return };
-        conn.paused.add(reason);
-        if !conn.recv_paused && !conn.closing {
-            conn.recv_paused = true;
-            self.ring_ops.push_back(RingOp::Pause(slot));
-            self.metrics.receive_paused.add(1);
-        }
-    }
-
-    pub(super) fn unpause(&mut self, slot: Slot, reason: u8) {
-        let Some(conn) = self.conns.get_mut(slot) else { return };
-        conn.paused.remove(reason);
-        if conn.recv_paused && !conn.paused.any() {
-            conn.recv_paused = false;
-            self.metrics.receive_paused.sub(1);
-            if !conn.closing && !conn.ended && !conn.broken {
-                self.ring_ops.push_back(RingOp::Resume(slot));
-            }
-            conn.patience_until = self.now + PATIENCE;
-            self.schedule(slot);
-        }
-    }
-
-    /// Counts anew what the connection holds, against the shard's budget and, if that is limited, the tenant's quota.
-    pub(super) fn recount(&mut self, slot: Slot) {
-        let Some(conn) = self.conns.get_mut(slot) else { return };
-        let held = conn.held_bytes();
-        self.budget.recount(&mut conn.accounted_bytes, held);
-        let quota = &self.tenants.ctx(conn.session.tenant()).quota;
-        if conn.session.is_connected() && quota.limit(Resource::TotalSessionMemoryBytes) != 0 {
-            let bytes = (conn.session.memory_bytes() + conn.session.queued_bytes()) as u64;
-            quota.recount(Resource::TotalSessionMemoryBytes, conn.quota_bytes, bytes);
-            conn.quota_bytes = bytes;
-        }
-    }
-
-    /// Puts the connection on the list of those whose bytes are handed to the ring at the end of the turn.
-    pub(super) fn mark_dirty(&mut self, slot: Slot) {
-        if let Some(conn) = self.conns.get_mut(slot).filter(|conn| !conn.dirty) {
-            conn.dirty = true;
-            self.dirty.push(slot);
         }
     }
 }

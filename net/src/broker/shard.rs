@@ -4,7 +4,7 @@
 //! first fresh bytes, then bytes of connections that send more than their share (the bulk queue), then the other shards. The bulk queue
 //! also waits while another shard is behind ([`MeshEnd::is_peer_behind`]): a queue between shards is the same for everybody.
 
-use super::conn::{PauseReasons, RingOp};
+use super::clients::conn::{PauseReasons, RingOp};
 use super::uplinks::Uplinks;
 use super::{Broker, BrokerParts, BrokerSettings, Command, EventSink, ShardMessage, TenantRegistry};
 use crate::clock::Clock;
@@ -21,7 +21,7 @@ use bifro_core::time::{Instant, earlier};
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -48,11 +48,7 @@ const ENDS_SKIPPED_MAX: usize = 4_096;
 /// How long a listener that cannot accept waits.
 const ACCEPT_BACK_OFF: Duration = Duration::from_millis(200);
 /// A shard turns at least this often, so that the admin thread sees that it lives.
-const HEARTBEAT: Duration = Duration::from_secs(1);
-
-/// From one turn to the next, after which a shard looks first whether its links have ended: longer than [`HEARTBEAT`], and shorter than
-/// it takes others to declare a node dead and go on without it.
-const STOOD_STILL: Duration = Duration::from_millis(1_100);
+pub const HEARTBEAT: Duration = Duration::from_secs(1);
 
 /// How often a shard looks whether the others have recovered.
 const RECOVERY_POLL: Duration = Duration::from_millis(2);
@@ -101,10 +97,12 @@ pub struct Shard<S: Services> {
     broker: Broker<S>,
     ring: Ring,
     mesh: MeshEnd<ShardMessage<S::Message>>,
-    uplinks: Option<Uplinks>,
+    uplinks: Option<Uplinks<Links>>,
     inlet: Inlet<Command>,
     clock: Clock,
     beat: Box<dyn Fn()>,
+    /// Number of the turn.
+    turn: u32,
     ring_events: Vec<RingEvent>,
     /// Events of the ring that wait for their turn.
     events: VecDeque<RingEvent>,
@@ -120,7 +118,7 @@ pub struct Shard<S: Services> {
     /// Bytes of the messages that wait for room in the mesh, roughly.
     overflow_bytes: u64,
     /// Listeners that could not accept, and when to try again.
-    accept_again: Vec<(Instant, u16)>,
+    accept_retries: Vec<(Instant, u16)>,
     /// Listeners that wait for the recovery.
     listeners: Vec<(u16, OwnedFd)>,
     recovering: Arc<AtomicUsize>,
@@ -159,7 +157,7 @@ impl<S: Services> Shard<S> {
         };
         let uplinks = parts.links.map(|(links, me)| Uplinks::new(links, me));
         if let Some(uplinks) = &uplinks {
-            ring.watch(uplinks.fd(), UPLINKS)?;
+            ring.watch(uplinks.transport().as_fd(), UPLINKS)?;
         }
         parts.mesh.set_waker(ring.waker());
         parts.inlet.attach(parts.mesh.bell());
@@ -171,6 +169,7 @@ impl<S: Services> Shard<S> {
             inlet: parts.inlet,
             clock: parts.clock,
             beat: parts.beat,
+            turn: 0,
             ring_events: Vec::new(),
             events: VecDeque::new(),
             ended: VecDeque::new(),
@@ -179,7 +178,7 @@ impl<S: Services> Shard<S> {
             peer_scratch: Vec::new(),
             from_peers: VecDeque::new(),
             overflow_bytes: 0,
-            accept_again: Vec::new(),
+            accept_retries: Vec::new(),
             listeners: parts.listeners,
             recovering: parts.recovering,
             is_recovered: false,
@@ -208,15 +207,14 @@ impl<S: Services> Shard<S> {
     fn turn(&mut self) -> io::Result<Turn> {
         (self.beat)();
         self.turn_ring()?;
-        let before = self.broker.now;
+        self.turn = self.turn.wrapping_add(1);
         // What has come was sent before: so it is judged by what held when it was sent, or later.
         self.broker.begin_turn(self.clock.now());
         if self.broker.is_clock_due() {
             self.broker.set_clock(self.clock.calendar());
         }
-        if self.broker.now.since(before) > STOOD_STILL {
-            // Other nodes may have taken this one for dead: what its clients send now must not be judged by what was known before.
-            self.handle_uplinks();
+        if let Some(uplinks) = &mut self.uplinks {
+            uplinks.begin_turn(&mut self.broker);
         }
         self.end_reset_newcomers();
         self.events.extend(self.ring_events.drain(..));
@@ -224,7 +222,7 @@ impl<S: Services> Shard<S> {
         let worked = self.broker.poll_services() || worked;
         self.handle_ring_events();
         let heard = self.handle_bulk() | self.handle_peers() | self.handle_commands() | self.handle_uplinks();
-        self.accept_again();
+        self.retry_accepts();
         self.open_when_recovered();
         let drained = self.broker.continue_drain();
         self.finish_turn();
@@ -258,7 +256,7 @@ impl<S: Services> Shard<S> {
     fn end_reset_newcomers(&mut self) {
         for event in &self.ring_events {
             if let RingEvent::Closed { slot, error: Some(_) } = *event
-                && self.broker.conns.get(slot).is_some_and(|conn| !conn.admitted)
+                && self.broker.clients.conns.get(slot).is_some_and(|conn| !conn.admitted)
             {
                 self.broker.handle_broken(slot);
             }
@@ -291,7 +289,7 @@ impl<S: Services> Shard<S> {
         // Whoever has sent more than its share gets its part of the turn even so.
         let most = if self.bulk.is_empty() { TURN_WORK } else { TURN_WORK - BULK_WORK };
         let mut ends = 0;
-        while self.broker.work < most {
+        while self.broker.clients.work < most {
             while ends < ENDS_PER_TURN
                 && let Some((slot, is_broken)) = self.ended.pop_front()
             {
@@ -317,8 +315,8 @@ impl<S: Services> Shard<S> {
     }
 
     fn received(&mut self, slot: Slot, buffer: BufferId, len: u32) {
-        let (turn, share) = (self.broker.turn, self.broker.settings.turn_bytes_per_conn);
-        let Some(conn) = self.broker.conns.get_mut(slot) else {
+        let (turn, share) = (self.turn, self.broker.settings.turn_bytes_per_conn);
+        let Some(conn) = self.broker.clients.conns.get_mut(slot) else {
             self.ring.recycle(buffer);
             return;
         };
@@ -329,14 +327,14 @@ impl<S: Services> Shard<S> {
         if conn.bulk > 0 || conn.turn_bytes as usize > share {
             conn.bulk += 1;
             self.bulk.push_back((slot, buffer, len));
-            self.broker.pause(slot, PauseReasons::TURN);
+            self.broker.clients.pause(slot, PauseReasons::TURN);
             return;
         }
         self.serve(slot, buffer, len);
     }
 
     fn serve(&mut self, slot: Slot, buffer: BufferId, len: u32) {
-        self.broker.work += len as usize / BYTES_PER_WORK + 1;
+        self.broker.clients.work += len as usize / BYTES_PER_WORK + 1;
         self.broker.receive(slot, self.ring.buffer(&buffer, len));
         self.ring.recycle(buffer);
     }
@@ -348,16 +346,16 @@ impl<S: Services> Shard<S> {
         if self.bulk_waits {
             return false;
         }
-        let most = TURN_WORK.min(self.broker.work + BULK_WORK);
+        let most = TURN_WORK.min(self.broker.clients.work + BULK_WORK);
         let mut worked = false;
-        while self.broker.work < most {
+        while self.broker.clients.work < most {
             let Some((slot, buffer, len)) = self.bulk.pop_front() else { break };
             worked = true;
             self.serve(slot, buffer, len);
-            let Some(conn) = self.broker.conns.get_mut(slot) else { continue };
+            let Some(conn) = self.broker.clients.conns.get_mut(slot) else { continue };
             conn.bulk -= 1;
             if conn.bulk == 0 {
-                self.broker.unpause(slot, PauseReasons::TURN);
+                self.broker.clients.unpause(slot, PauseReasons::TURN);
                 self.broker.end_if_drained(slot);
             }
         }
@@ -366,10 +364,12 @@ impl<S: Services> Shard<S> {
 
     /// True if there was anything.
     fn handle_peers(&mut self) -> bool {
-        let own = self.broker.work;
+        let own = self.broker.clients.work;
         let mut handled = 0;
         // However busy the own connections are, the other shards get half as much.
-        while self.broker.work < own + TURN_WORK / 2 && (handled < PEER_MESSAGES || self.broker.work < own + own / 2) {
+        while self.broker.clients.work < own + TURN_WORK / 2
+            && (handled < PEER_MESSAGES || self.broker.clients.work < own + own / 2)
+        {
             if self.from_peers.is_empty() {
                 self.mesh.drain(MESH_CHUNK, &mut self.peer_scratch);
                 if self.peer_scratch.is_empty() {
@@ -377,7 +377,7 @@ impl<S: Services> Shard<S> {
                 }
                 self.from_peers.extend(self.peer_scratch.drain(..));
                 // What a peer has sent is not from the future: else a message would have longer to live than it was given.
-                self.broker.now = self.clock.now();
+                self.broker.set_now(self.clock.now());
             }
             let Some((from, message)) = self.from_peers.pop_front() else { break };
             self.broker.handle_peer(from, message);
@@ -390,10 +390,9 @@ impl<S: Services> Shard<S> {
     fn handle_commands(&mut self) -> bool {
         for handled in 0..COMMANDS_PER_TURN {
             let Some(command) = self.inlet.pop() else { return handled > 0 };
-            let nodes = if let Command::Nodes(nodes) = &command { Some(nodes.clone()) } else { None };
             self.broker.handle_command(command);
-            if let (Some(nodes), Some(uplinks)) = (nodes, &mut self.uplinks) {
-                uplinks.set_nodes(&nodes, &mut self.broker);
+            if let Some(uplinks) = &mut self.uplinks {
+                uplinks.follow_nodes(&mut self.broker);
             }
         }
         true
@@ -401,14 +400,11 @@ impl<S: Services> Shard<S> {
 
     /// True if there was anything.
     fn handle_uplinks(&mut self) -> bool {
-        // As other shards: half as much as the own connections, and a good deal anyway.
-        let most = (TURN_WORK / 2).max(self.broker.work / 2);
-        self.uplinks.as_mut().is_some_and(|uplinks| uplinks.turn(&mut self.broker, most))
+        self.uplinks.as_mut().is_some_and(|uplinks| uplinks.turn(&mut self.broker))
     }
 
     fn send_to_peers(&mut self) {
-        self.broker.metrics.mesh_sent.add(self.broker.to_peers.len() as u64);
-        for (shard, message) in self.broker.to_peers.drain(..) {
+        for (shard, message) in self.broker.drain_to_peers() {
             let (before, bytes) = (self.mesh.overflow_len(), message.footprint_bytes());
             self.mesh.send(shard, message);
             if self.mesh.overflow_len() > before {
@@ -423,7 +419,7 @@ impl<S: Services> Shard<S> {
     }
 
     fn accept(&mut self, listener: u16, fd: OwnedFd, peer: Option<SocketAddr>) {
-        self.broker.work += ACCEPT_WORK;
+        self.broker.clients.work += ACCEPT_WORK;
         if self.broker.is_draining() {
             // Accepted before the listeners were closed; nobody would tell it to go.
             return;
@@ -443,7 +439,7 @@ impl<S: Services> Shard<S> {
             Err((why, setting)) => {
                 self.broker.metrics.connections_refused.add(1);
                 let event = Event::of(EventKind::ConnectionRefused, None, why).because_of(setting);
-                self.broker.report(event.by(Stranger { peer, listener, ..Stranger::default() }));
+                self.broker.clients.report(event.by(Stranger { peer, listener, ..Stranger::default() }));
             }
             Ok(permit) => {
                 let slot = self.ring.add(fd);
@@ -467,8 +463,8 @@ impl<S: Services> Shard<S> {
     fn wait_to_accept(&mut self, listener: u16, why: String) {
         let detail = why + ": clients wait. Raise the limit (systemd LimitNOFILE, Docker --ulimit nofile, ulimit -n)";
         let event = Event::of(EventKind::ListenerPaused, None, detail);
-        self.broker.report(event.by(Stranger { listener, ..Stranger::default() }));
-        self.accept_again.push((self.broker.now + ACCEPT_BACK_OFF, listener));
+        self.broker.clients.report(event.by(Stranger { listener, ..Stranger::default() }));
+        self.accept_retries.push((self.broker.now + ACCEPT_BACK_OFF, listener));
     }
 
     /// Until every shard has taken in what an earlier process left, clients wait in the listeners' backlogs, and what the start has made
@@ -477,7 +473,7 @@ impl<S: Services> Shard<S> {
         if self.is_open {
             return;
         }
-        if !self.is_recovered && self.broker.is_recovered() {
+        if !self.is_recovered && self.broker.services().is_recovered() {
             self.is_recovered = true;
             self.recovering.fetch_sub(1, Ordering::Release);
         }
@@ -491,9 +487,9 @@ impl<S: Services> Shard<S> {
     }
 
     /// Tries listeners again that could not accept.
-    fn accept_again(&mut self) {
+    fn retry_accepts(&mut self) {
         let (now, ring, listeners) = (self.broker.now, &mut self.ring, &self.broker.settings.listeners);
-        self.accept_again.retain_mut(|(at, listener)| {
+        self.accept_retries.retain_mut(|(at, listener)| {
             if *at > now {
                 return true;
             }
@@ -510,8 +506,8 @@ impl<S: Services> Shard<S> {
         if !self.mesh.prepare_park(self.bulk_waits && !self.broker.remotes.is_node_behind()) {
             return Ok(());
         }
-        if self.inlet.is_empty() && self.broker.is_storage_quiet() {
-            let accept = self.accept_again.iter().map(|&(at, _)| at).min();
+        if self.inlet.is_empty() && self.broker.services().is_quiet() {
+            let accept = self.accept_retries.iter().map(|&(at, _)| at).min();
             let next = earlier(self.broker.next_deadline(), accept);
             let next = earlier(next, self.uplinks.as_ref().and_then(Uplinks::next_timeout));
             let most = if self.is_open { HEARTBEAT } else { RECOVERY_POLL };

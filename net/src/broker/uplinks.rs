@@ -1,33 +1,37 @@
-//! The links of a shard: one to each other node, made and made again as long as the node lives, and those that shards of other nodes have
-//! to it. Shard i has its link with shard i of the other node, modulo their number there. A node that lives and cannot be reached is reached by
-//! way of a third ([`relaying`]).
+//! Keeps one link up from this shard to each other live node, and accepts the links of their shards. Shard i dials
+//! shard i of the other node, modulo the number of shards there.
+//!
+//! The broker sees *paths* ([`Via`]). A path runs over a direct link, or through a third node ([`relaying`]).
 
 mod envelope;
 mod relaying;
 
 use super::Broker;
-use crate::links::{Hello, Lane, LinkEvent, LinkId, LinkVersion, Links};
+use super::shard::{HEARTBEAT, TURN_WORK};
+use crate::links::{Hello, Lane, LinkEvent, LinkId, LinkVersion, Transport};
 use bifro_core::ids::NodeIdx;
 use bifro_core::nodes::{Node, Nodes};
 use bifro_core::ports::{Services, Via};
 use bifro_core::time::{Instant, earlier};
 use bytes::{Buf, Bytes};
-use hashbrown::HashMap;
 use std::collections::{BTreeMap, VecDeque};
-use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// From a link that ended to the next attempt: at first, and at most.
-const DIAL_AGAIN: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+/// Delay before a link is dialled again. It doubles with each failure, up to the maximum.
+const REDIAL_MIN: Duration = Duration::from_millis(50);
+const REDIAL_MAX: Duration = Duration::from_secs(1);
 
-/// Bytes of messages that wait for their turn here; what more arrives waits with QUIC, and holds its senders back.
+/// Bytes of messages that may wait here. More stay in QUIC, whose flow control slows the sender.
 const ARRIVED_BYTES: usize = 1 << 20;
 
-/// Calls in a row that were not answered, after which an operator is told.
-const FAILURES_TOLD: u32 = 2;
+/// After so many failed dials in a row the log warns.
+const FAILURES_REPORTED: u32 = 2;
 
-/// What carries a way to or from another node.
+/// A longer gap between two turns means that the shard has stood still. Other nodes take longer to declare it dead.
+const STOOD_STILL: Duration = HEARTBEAT.saturating_add(Duration::from_millis(100));
+
+/// What carries a path to or from another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Carrier {
     Link(LinkId),
@@ -41,50 +45,54 @@ enum Carrier {
 /// The link this shard is to have to a node.
 #[derive(Debug)]
 struct Dial {
-    /// The one there is, up or not yet.
+    /// Set from the dial until the link ends.
     link: Option<LinkId>,
     /// When to try again if there is none.
     at: Instant,
     delay: Duration,
-    /// The relay that was asked for last and has not been answered: over which link, and which session.
+    /// The open request for a relay: its link and its session number.
     relay: Option<(LinkId, u32)>,
-    /// If there is no way then, one is sought by way of another node.
+    /// When to ask for a relay if there is still no path.
     relay_at: Instant,
-    /// Calls that were not answered since there was a link.
+    /// Failed dials in a row.
     failures: u32,
 }
 
-/// See the module's page.
-pub(super) struct Uplinks {
-    links: Links,
+/// Keeps the links of one shard up, and passes frames between them and its [`Broker`].
+pub struct Uplinks<T> {
+    links: T,
+    /// When the last turn began.
+    turned_at: Instant,
     me: Hello,
     nodes: Arc<Nodes>,
     dials: BTreeMap<NodeIdx, Dial>,
-    /// Links that are up, and which ways they are.
-    ways: HashMap<LinkId, Via>,
-    by_way: HashMap<Via, Carrier>,
-    /// Relays this shard has asked for.
-    sessions: u32,
-    /// Ways between other nodes that lead over this shard.
+    /// Links that are up, and which paths they are.
+    paths: BTreeMap<LinkId, Via>,
+    carriers: BTreeMap<Via, Carrier>,
+    /// The number of the last relay session that this shard asked for.
+    last_session: u32,
+    /// Paths between other nodes that lead over this shard.
     passing: Vec<relaying::Passing>,
     events: Vec<LinkEvent>,
-    /// Events that wait for their turn, in order. Of the first, if it is a message, the beginning may have been taken already.
+    /// Events that wait for their turn, in order. The first may be the rest of a batch.
     arrived: VecDeque<LinkEvent>,
     /// Bytes of the messages among them.
     arrived_bytes: usize,
     is_readable: bool,
 }
 
-impl Uplinks {
-    pub(super) fn new(links: Links, me: Hello) -> Self {
+impl<T: Transport> Uplinks<T> {
+    /// No links yet. `me` is how `links` greets other nodes.
+    pub fn new(links: T, me: Hello) -> Self {
         Self {
             links,
+            turned_at: Instant::default(),
             me,
             nodes: Arc::new(Nodes::alone(me.node)),
             dials: BTreeMap::new(),
-            ways: HashMap::new(),
-            by_way: HashMap::new(),
-            sessions: 0,
+            paths: BTreeMap::new(),
+            carriers: BTreeMap::new(),
+            last_session: 0,
             passing: Vec::new(),
             events: Vec::new(),
             arrived: VecDeque::new(),
@@ -93,32 +101,50 @@ impl Uplinks {
         }
     }
 
-    pub(super) fn fd(&self) -> BorrowedFd<'_> {
-        self.links.as_fd()
+    /// What carries the links.
+    pub const fn transport(&self) -> &T {
+        &self.links
     }
 
-    /// Something has come.
-    pub(super) const fn set_readable(&mut self) {
+    /// What carries the links.
+    pub const fn transport_mut(&mut self) -> &mut T {
+        &mut self.links
+    }
+
+    /// Reads the links ahead of the clients if the shard has stood still. Other nodes may have declared this one dead,
+    /// and new publishes must not be routed by what was true before.
+    pub fn begin_turn<S: Services>(&mut self, broker: &mut Broker<S>) {
+        if broker.now.since(std::mem::replace(&mut self.turned_at, broker.now)) > STOOD_STILL {
+            self.turn(broker);
+        }
+    }
+
+    /// The transport has received something.
+    pub const fn set_readable(&mut self) {
         self.is_readable = true;
     }
 
     /// When to turn again even if nothing comes.
-    pub(super) fn next_timeout(&self) -> Option<Instant> {
+    pub fn next_timeout(&self) -> Option<Instant> {
         let dials = self.dials.values().filter(|dial| dial.link.is_none()).map(|dial| dial.at).min();
         earlier(earlier(dials, self.next_relay()), self.links.next_timeout())
     }
 
     /// Whether there is something to do at once.
-    pub(super) fn has_more(&self) -> bool {
+    pub fn has_more(&self) -> bool {
         self.is_readable || !self.arrived.is_empty() || self.links.has_more()
     }
 
-    /// Other nodes have come or gone; the broker knows already.
-    pub(super) fn set_nodes<S: Services>(&mut self, nodes: &Arc<Nodes>, broker: &mut Broker<S>) {
+    /// Follows the broker's view of which nodes live. To be called after each command.
+    pub fn follow_nodes<S: Services>(&mut self, broker: &mut Broker<S>) {
+        if Arc::ptr_eq(&self.nodes, &broker.nodes) {
+            return;
+        }
+        let nodes = broker.nodes.clone();
         self.nodes = nodes.clone();
-        let gone = self.by_way.keys().copied().filter(|via| nodes.get(node_of(*via)).is_none());
+        let gone = self.carriers.keys().copied().filter(|via| nodes.get(node_of(*via)).is_none());
         for via in gone.collect::<Vec<_>>() {
-            self.end(via, "this node takes the other for dead", broker);
+            self.close_path(via, "this node takes the other for dead", broker);
         }
         let (links, now) = (&mut self.links, broker.now);
         self.dials.retain(|&node, dial| {
@@ -132,7 +158,7 @@ impl Uplinks {
             self.dials.entry(node.idx).or_insert(Dial {
                 link: None,
                 at: now,
-                delay: DIAL_AGAIN.0,
+                delay: REDIAL_MIN,
                 relay: None,
                 relay_at: now + relaying::AFTER,
                 failures: 0,
@@ -140,9 +166,8 @@ impl Uplinks {
         }
     }
 
-    /// Takes in what has come, as much as may cost `most` in the measure of a turn's work, and makes the links that are missing. True if there
-    /// was anything.
-    pub(super) fn turn<S: Services>(&mut self, broker: &mut Broker<S>, most: usize) -> bool {
+    /// Passes what has arrived to the broker, and dials missing links. Returns true if there was anything to do.
+    pub fn turn<S: Services>(&mut self, broker: &mut Broker<S>) -> bool {
         let is_due = self.next_timeout().is_some_and(|at| at <= broker.now);
         if !is_due && !self.has_more() {
             return false;
@@ -156,11 +181,12 @@ impl Uplinks {
             }
             self.arrived.push_back(event);
         }
-        let most = broker.work + most;
-        while broker.work < most
+        // Other nodes get half as much work as the own clients had, and at least half a turn.
+        let work_max = broker.clients.work + TURN_WORK.max(broker.clients.work) / 2;
+        while broker.clients.work < work_max
             && let Some(event) = self.arrived.pop_front()
         {
-            self.handle(event, broker, most);
+            self.handle(event, broker, work_max);
         }
         self.dial(broker.now);
         self.seek_relays(broker.now);
@@ -168,7 +194,7 @@ impl Uplinks {
     }
 
     /// Hands what this turn has for other nodes to the links.
-    pub(super) fn flush<S: Services>(&mut self, broker: &mut Broker<S>) {
+    pub fn flush<S: Services>(&mut self, broker: &mut Broker<S>) {
         let now = broker.now;
         broker.remotes.flush(|via, bytes| self.send(via, bytes));
         self.links.transmit(now);
@@ -177,26 +203,26 @@ impl Uplinks {
         broker.metrics.link_received_bytes.set(counters.bytes_received);
     }
 
-    fn handle<S: Services>(&mut self, event: LinkEvent, broker: &mut Broker<S>, most: usize) {
+    fn handle<S: Services>(&mut self, event: LinkEvent, broker: &mut Broker<S>, work_max: usize) {
         match event {
             LinkEvent::Up { link, peer, dialled: true, version } => self.dialled(link, &peer, version, broker),
             LinkEvent::Up { link, peer, dialled: false, version } => match self.nodes.find(peer.node, peer.nonce) {
                 Some(node) => self.open(link, Via::From(node.idx, peer.shard), version, broker),
-                // It will try again; by then the underlay has told.
+                // It dials again, and by then membership knows it.
                 None => self.links.close(broker.now, link, "this node does not know the other yet"),
             },
             LinkEvent::Messages { link, lane, mut run } => {
                 self.arrived_bytes -= run.len();
-                let Some(&via) = self.ways.get(&link) else { return };
+                let Some(&via) = self.paths.get(&link) else { return };
                 if lane == Lane::Bulk {
-                    return self.handle_envelope(link, via, run, broker, most);
+                    return self.handle_envelope(link, via, run, broker, work_max);
                 }
-                let Some(taken) = broker.receive_batch(via, &run, most) else {
+                let Some(taken) = broker.receive_batch(via, &run, work_max) else {
                     tracing::error!(
                         ?via,
                         "another node sent what this one cannot read; closing the link: do their versions differ?"
                     );
-                    return self.close(link, "what was sent cannot be read", broker);
+                    return self.close_link(link, "what was sent cannot be read", broker);
                 };
                 run.advance(taken);
                 if !run.is_empty() {
@@ -204,21 +230,21 @@ impl Uplinks {
                 }
             }
             LinkEvent::Down { link, reason, was_up } => {
-                let node = self.ways.get(&link).map(|&via| node_of(via));
+                let node = self.paths.get(&link).map(|&via| node_of(via));
                 tracing::debug!(?node, %reason, "a link has ended");
                 if !was_up {
-                    self.tell_failure(link, &reason);
+                    self.report_failure(link, &reason);
                 }
-                self.forget(link, broker);
+                self.link_ended(link, broker);
             }
         }
     }
 
-    /// A call was not answered. Once is nothing; but a node that lives and cannot be called is something that an operator has to mend.
-    fn tell_failure(&mut self, link: LinkId, reason: &str) {
+    /// Counts a failed dial. A live node that cannot be dialled needs an operator.
+    fn report_failure(&mut self, link: LinkId, reason: &str) {
         let Some((&idx, dial)) = self.dials.iter_mut().find(|(_, dial)| dial.link == Some(link)) else { return };
         dial.failures += 1;
-        let node = self.nodes.get(idx).filter(|node| dial.failures == FAILURES_TOLD && node.shards > 0);
+        let node = self.nodes.get(idx).filter(|node| dial.failures == FAILURES_REPORTED && node.shards > 0);
         if let Some(node) = node
             && let Some(endpoint) = node.endpoint(self.me.shard.0 % node.shards)
         {
@@ -232,7 +258,7 @@ impl Uplinks {
         }
     }
 
-    /// A link this shard asked for is there, if it ends where it should.
+    /// A dial has succeeded. Keeps the link if the expected process answered.
     fn dialled<S: Services>(&mut self, link: LinkId, peer: &Hello, version: LinkVersion, broker: &mut Broker<S>) {
         let dial = self.dials.iter_mut().find(|(_, dial)| dial.link == Some(link));
         let Some((&idx, dial)) = dial else {
@@ -240,28 +266,28 @@ impl Uplinks {
         };
         let expected = self.nodes.get(idx).is_some_and(|node| (node.id, node.nonce) == (peer.node, peer.nonce));
         if expected {
-            (dial.delay, dial.failures) = (DIAL_AGAIN.0, 0);
+            (dial.delay, dial.failures) = (REDIAL_MIN, 0);
             self.open(link, Via::To(idx), version, broker);
         } else {
-            self.close(link, "another process listens here than the one that was called", broker);
+            self.close_link(link, "another process listens here than the one that was called", broker);
         }
     }
 
-    /// What the turn had no work left for comes first in the next.
+    /// Leaves the rest of a batch for the next turn.
     fn put_back(&mut self, link: LinkId, lane: Lane, run: Bytes) {
         self.arrived_bytes += run.len();
         self.arrived.push_front(LinkEvent::Messages { link, lane, run });
     }
 
     fn open<S: Services>(&mut self, link: LinkId, via: Via, version: LinkVersion, broker: &mut Broker<S>) {
-        self.ways.insert(link, via);
-        self.carry(via, Carrier::Link(link), version, broker);
+        self.paths.insert(link, via);
+        self.open_path(via, Carrier::Link(link), version, broker);
     }
 
-    /// There is a way, or another carrier for it: what it had is over.
-    fn carry<S: Services>(&mut self, via: Via, carrier: Carrier, version: LinkVersion, broker: &mut Broker<S>) {
-        self.end(via, "there is a newer link", broker);
-        self.by_way.insert(via, carrier);
+    /// Opens a path. If it has another carrier, that is closed first.
+    fn open_path<S: Services>(&mut self, via: Via, carrier: Carrier, version: LinkVersion, broker: &mut Broker<S>) {
+        self.close_path(via, "there is a newer link", broker);
+        self.carriers.insert(via, carrier);
         if let Via::To(node) = via
             && let Some(dial) = self.dials.get_mut(&node)
         {
@@ -270,26 +296,26 @@ impl Uplinks {
         broker.link_up(via, version);
     }
 
-    /// Ends a way, if there is one.
-    fn end<S: Services>(&mut self, via: Via, reason: &str, broker: &mut Broker<S>) {
-        match self.by_way.get(&via) {
+    /// Closes a path and tells the other end.
+    fn close_path<S: Services>(&mut self, via: Via, reason: &str, broker: &mut Broker<S>) {
+        match self.carriers.get(&via) {
             None => {}
-            Some(&Carrier::Link(link)) => self.close(link, reason, broker),
+            Some(&Carrier::Link(link)) => self.close_link(link, reason, broker),
             Some(&Carrier::Relay { .. }) => {
                 self.send_close(via);
-                self.drop_way(via, broker);
+                self.path_ended(via, broker);
             }
         }
     }
 
-    fn close<S: Services>(&mut self, link: LinkId, reason: &str, broker: &mut Broker<S>) {
+    fn close_link<S: Services>(&mut self, link: LinkId, reason: &str, broker: &mut Broker<S>) {
         self.links.close(broker.now, link, reason);
-        self.forget(link, broker);
+        self.link_ended(link, broker);
     }
 
-    /// There is no such way any more.
-    fn drop_way<S: Services>(&mut self, via: Via, broker: &mut Broker<S>) {
-        if self.by_way.remove(&via).is_none() {
+    /// A path has ended: tells the broker.
+    fn path_ended<S: Services>(&mut self, via: Via, broker: &mut Broker<S>) {
+        if self.carriers.remove(&via).is_none() {
             return;
         }
         broker.link_down(via);
@@ -300,23 +326,23 @@ impl Uplinks {
         }
     }
 
-    /// A link has ended, with every way that leads over it; one that this shard wants is made again.
-    fn forget<S: Services>(&mut self, link: LinkId, broker: &mut Broker<S>) {
+    /// A link has ended, and with it every path over it. Schedules the next dial.
+    fn link_ended<S: Services>(&mut self, link: LinkId, broker: &mut Broker<S>) {
         let leads_over = |carrier: &Carrier| match carrier {
             Carrier::Link(of) => *of == link,
             Carrier::Relay { over, .. } => *over == link,
         };
-        let ended = self.by_way.iter().filter(|(_, carrier)| leads_over(carrier)).map(|(&via, _)| via);
+        let ended = self.carriers.iter().filter(|(_, carrier)| leads_over(carrier)).map(|(&via, _)| via);
         for via in ended.collect::<Vec<_>>() {
-            self.drop_way(via, broker);
+            self.path_ended(via, broker);
         }
-        if let Some(via) = self.ways.remove(&link) {
+        if let Some(via) = self.paths.remove(&link) {
             self.stop_passing(via);
         }
         if let Some(dial) = self.dials.values_mut().find(|dial| dial.link == Some(link)) {
             dial.link = None;
             dial.at = broker.now + dial.delay;
-            dial.delay = (dial.delay * 2).min(DIAL_AGAIN.1);
+            dial.delay = (dial.delay * 2).min(REDIAL_MAX);
         }
     }
 
@@ -329,7 +355,7 @@ impl Uplinks {
             let endpoint = node.and_then(|node: &Node| node.endpoint(self.me.shard.0 % node.shards));
             match endpoint {
                 Some(endpoint) => dial.link = Some(self.links.dial(now, endpoint)),
-                None => dial.at = now + DIAL_AGAIN.1,
+                None => dial.at = now + REDIAL_MAX,
             }
         }
     }

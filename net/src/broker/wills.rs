@@ -27,11 +27,12 @@ pub(super) struct KeptWills {
 impl<S: Services> Broker<S> {
     /// Asks for an inbox for the will of a client without a session. False if it has none, or there is no use in it.
     pub(super) fn keep_will(&mut self, slot: Slot) -> bool {
-        let will = self.conns.get(slot).and_then(|conn| conn.session.future_will());
-        let (Some(will), Some((client, tenant)), false) = (will, self.identity(slot), self.wills.is_useless) else {
+        let will = self.clients.conns.get(slot).and_then(|conn| conn.session.future_will());
+        let (Some(will), Some((client, tenant)), false) = (will, self.clients.identity(slot), self.wills.is_useless)
+        else {
             return false;
         };
-        let tenant = self.tenants.ctx(tenant).clone();
+        let tenant = self.clients.tenants.ctx(tenant).clone();
         let (req, conn) = (self.await_answer(slot, Awaited::KeepWill(slot)), self.conn_ref(slot));
         let terms = AttachTerms { clean_start: true, expiry_s: 0, will: Some(will) };
         self.services.ask().attach(self.now, req, conn, &client, &tenant, terms);
@@ -45,7 +46,7 @@ impl<S: Services> Broker<S> {
             Ok((Some(place), epoch, true)) => {
                 self.wills.places.insert(slot, (place, epoch));
                 let empty = Ok(Box::<Attached>::default());
-                self.with_session(slot, |session, cx, out| session.handle_attached(cx, empty, out));
+                self.clients.with_session(slot, |session, cx, out| session.handle_attached(cx, empty, out));
             }
             Ok((_, _, is_durable)) => {
                 self.wills.is_useless |= !is_durable;
@@ -62,18 +63,20 @@ impl<S: Services> Broker<S> {
 
     /// The connection has ended, and what was to be published is: the client id is given up when the will is forgotten. False if none was kept.
     pub(super) fn forget_will(&mut self, slot: Slot) -> bool {
-        let (Some((client, tenant)), true) = (self.identity(slot), self.wills.places.contains_key(&slot)) else {
+        let (Some((client, tenant)), true) = (self.clients.identity(slot), self.wills.places.contains_key(&slot))
+        else {
             return false;
         };
-        let (req, conn) = (self.next_req_id(), self.conn_ref(slot));
-        self.requests.insert(req, Awaited::Leave { conn, client, tenant });
+        let (req, conn) = (self.services.next_id(), self.conn_ref(slot));
+        self.services.requests.insert(req, Awaited::Leave { conn, client, tenant });
         self.with_kept_will(slot, |services, now, owner| services.detach(now, req, owner, DetachState::default()));
         self.wills.places.remove(&slot);
         true
     }
 
     fn with_kept_will(&mut self, slot: Slot, call: impl FnOnce(&mut S, bifro_core::time::Instant, InboxOwner<'_>)) {
-        let (Some(&(inbox, epoch)), Some((client, tenant))) = (self.wills.places.get(&slot), self.identity(slot))
+        let (Some(&(inbox, epoch)), Some((client, tenant))) =
+            (self.wills.places.get(&slot), self.clients.identity(slot))
         else {
             return;
         };

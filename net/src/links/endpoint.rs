@@ -11,7 +11,7 @@ use super::limits::{
 };
 use super::link::{Context, Link, Refusal};
 use super::socket::{Arrival, Socket, datagrams};
-use super::{LinkCounters, LinkEvent, LinkId, LinksConfig, SendError, tls};
+use super::{LinkCounters, LinkEvent, LinkId, LinksConfig, SendError, Transport, tls};
 use bifro_core::ids::ClusterId;
 use bifro_core::time::Instant;
 use bytes::Bytes;
@@ -124,50 +124,6 @@ impl Links {
         self.address
     }
 
-    /// What it has done so far.
-    pub const fn counters(&self) -> LinkCounters {
-        self.counters
-    }
-
-    /// Calls an endpoint. [`LinkEvent::Up`] or [`LinkEvent::Down`] follows within [`super::LinkLimits::handshake`].
-    pub fn dial(&mut self, now: Instant, address: SocketAddr) -> LinkId {
-        let now = self.config.clock.monotonic(now);
-        let connected = match self.in_own_family(address) {
-            Some(address) => self.endpoint.connect(now, self.client.clone(), address, tls::SERVER_NAME),
-            None => Err(ConnectError::InvalidRemoteAddress(address)),
-        };
-        match connected {
-            Ok((handle, connection)) => self.insert(now, handle, connection),
-            Err(error) => {
-                let link = self.next_id(usize::MAX);
-                self.counters.handshakes_failed += 1;
-                let reason = format!("{address} cannot be called from {}: {error}", self.address);
-                self.events.push(LinkEvent::Down { link, was_up: false, reason });
-                link
-            }
-        }
-    }
-
-    /// Queues a message for [`Self::transmit`].
-    ///
-    /// # Errors
-    /// See [`SendError`]; the message is then not sent at all.
-    pub fn send(&mut self, link: LinkId, lane: Lane, message: &[u8]) -> Result<(), SendError> {
-        let most = self.config.limits.message_bytes;
-        if message.len() > most {
-            return Err(SendError::TooLong { bytes: message.len(), most });
-        }
-        self.queue(link, PREFIX_BYTES + message.len(), |link| link.outgoing(lane).push(message))
-    }
-
-    /// Queues a run of messages, none of them longer than a link takes, without copying it.
-    ///
-    /// # Errors
-    /// See [`SendError`]; nothing of it is sent then.
-    pub fn send_run(&mut self, link: LinkId, lane: Lane, run: &Bytes) -> Result<(), SendError> {
-        self.queue(link, run.len(), |link| link.outgoing(lane).push_run(run.clone()))
-    }
-
     fn queue(&mut self, link: LinkId, bytes: usize, push: impl FnOnce(&mut Link)) -> Result<(), SendError> {
         let most = self.config.limits.queued_bytes;
         let link = self.find(link).filter(|link| link.is_up()).ok_or(SendError::NotUp)?;
@@ -190,53 +146,6 @@ impl Links {
         known.map_or(0, Link::queued)
     }
 
-    /// Ends a link at once: what is queued or on its way may be lost. [`LinkEvent::Down`] follows with the next read, the peer learns of
-    /// it with the next transmit. Does nothing on a link that is gone.
-    pub fn close(&mut self, now: Instant, link: LinkId, reason: &str) {
-        let now = self.config.clock.monotonic(now);
-        if self.find(link).is_some() {
-            let index = link.index as usize;
-            self.with(index, now, |link, context| link.fail(context, &Refusal::Closed(reason.to_owned())));
-            self.mark_dirty(index);
-        }
-    }
-
-    /// Whether messages that arrive are to stay with QUIC, which holds their senders back once its windows are full
-    /// ([`super::limits::LINK_WINDOW_BYTES`]). For an owner that has enough to do; everything else goes on.
-    pub fn hold(&mut self, held: bool) {
-        let was_held = std::mem::replace(&mut self.is_held, held);
-        if was_held && !held {
-            for index in 0..self.links.len() {
-                if self.links[index].as_ref().is_some_and(Link::has_unread) {
-                    self.touch(index);
-                }
-            }
-        }
-    }
-
-    /// Takes what has arrived, up to a bound, and what time has brought about, and appends what came of it to `events`. Costs a system
-    /// call at least: worth it when the socket is readable, [`Self::next_timeout`] has come or [`Self::has_more`] says so.
-    pub fn read(&mut self, now: Instant, events: &mut Vec<LinkEvent>) {
-        let now = self.config.clock.monotonic(now);
-        let before = self.read_at.replace(now);
-        if before.is_some_and(|before| now.saturating_duration_since(before) > STALE) {
-            self.expire(now);
-        }
-        self.receive(now);
-        self.expire(now);
-        let mut touched = std::mem::take(&mut self.touched);
-        for index in touched.drain(..) {
-            self.with(index, now, |link, context| {
-                link.touched = false;
-                link.progress(context);
-            });
-            self.mark_dirty(index);
-            self.settle(index);
-        }
-        self.touched = touched;
-        events.append(&mut self.events);
-    }
-
     /// Has time bring about what it has to.
     fn expire(&mut self, now: std::time::Instant) {
         for index in 0..self.timeouts.len() {
@@ -245,47 +154,6 @@ impl Links {
                 self.touch(index);
             }
         }
-    }
-
-    /// Hands queued messages to QUIC and its datagrams to the kernel.
-    pub fn transmit(&mut self, now: Instant) {
-        let now = self.config.clock.monotonic(now);
-        if !self.socket.unblock() {
-            self.blocked = Some(now + BLOCKED);
-            return;
-        }
-        self.blocked = None;
-        let mut dirty = std::mem::take(&mut self.dirty);
-        let mut done = 0;
-        for index in &dirty {
-            if self.blocked.is_some() {
-                break;
-            }
-            done += 1;
-            if let Some(link) = self.links[*index].as_mut() {
-                link.dirty = false;
-                self.transmit_link(*index, now);
-                self.settle(*index);
-            }
-        }
-        // Links whose turn came are marked again if they have more; those behind them go first next time.
-        dirty.drain(..done);
-        dirty.append(&mut self.dirty);
-        self.dirty = dirty;
-    }
-
-    /// When to call [`Self::read`] and [`Self::transmit`] at the latest, whatever arrives.
-    pub fn next_timeout(&self) -> Option<Instant> {
-        let soonest = self.timeouts.iter().copied().chain([self.blocked]).flatten().min();
-        soonest.map(|at| self.config.clock.moment(at))
-    }
-
-    /// Whether [`Self::read`] and [`Self::transmit`] have something to do without waiting for the socket or [`Self::next_timeout`].
-    pub fn has_more(&self) -> bool {
-        self.more_to_read
-            || !self.events.is_empty()
-            || !self.touched.is_empty()
-            || (!self.dirty.is_empty() && self.blocked.is_none())
     }
 
     /// The address as this socket sends to it: an IPv6 socket reaches IPv4 under mapped addresses, an IPv4 socket no IPv6 at all.
@@ -480,4 +348,119 @@ fn transport(config: &LinksConfig) -> io::Result<TransportConfig> {
         .mtu_discovery_config(Some(mtu_discovery))
         .datagram_receive_buffer_size(None);
     Ok(transport)
+}
+
+impl Transport for Links {
+    fn dial(&mut self, now: Instant, address: SocketAddr) -> LinkId {
+        let now = self.config.clock.monotonic(now);
+        let connected = match self.in_own_family(address) {
+            Some(address) => self.endpoint.connect(now, self.client.clone(), address, tls::SERVER_NAME),
+            None => Err(ConnectError::InvalidRemoteAddress(address)),
+        };
+        match connected {
+            Ok((handle, connection)) => self.insert(now, handle, connection),
+            Err(error) => {
+                let link = self.next_id(usize::MAX);
+                self.counters.handshakes_failed += 1;
+                let reason = format!("{address} cannot be called from {}: {error}", self.address);
+                self.events.push(LinkEvent::Down { link, was_up: false, reason });
+                link
+            }
+        }
+    }
+
+    fn send(&mut self, link: LinkId, lane: Lane, message: &[u8]) -> Result<(), SendError> {
+        let most = self.config.limits.message_bytes;
+        if message.len() > most {
+            return Err(SendError::TooLong { bytes: message.len(), most });
+        }
+        self.queue(link, PREFIX_BYTES + message.len(), |link| link.outgoing(lane).push(message))
+    }
+
+    fn send_run(&mut self, link: LinkId, lane: Lane, run: &Bytes) -> Result<(), SendError> {
+        self.queue(link, run.len(), |link| link.outgoing(lane).push_run(run.clone()))
+    }
+
+    fn close(&mut self, now: Instant, link: LinkId, reason: &str) {
+        let now = self.config.clock.monotonic(now);
+        if self.find(link).is_some() {
+            let index = link.index as usize;
+            self.with(index, now, |link, context| link.fail(context, &Refusal::Closed(reason.to_owned())));
+            self.mark_dirty(index);
+        }
+    }
+
+    fn hold(&mut self, held: bool) {
+        let was_held = std::mem::replace(&mut self.is_held, held);
+        if was_held && !held {
+            for index in 0..self.links.len() {
+                if self.links[index].as_ref().is_some_and(Link::has_unread) {
+                    self.touch(index);
+                }
+            }
+        }
+    }
+
+    fn read(&mut self, now: Instant, events: &mut Vec<LinkEvent>) {
+        let now = self.config.clock.monotonic(now);
+        let before = self.read_at.replace(now);
+        if before.is_some_and(|before| now.saturating_duration_since(before) > STALE) {
+            self.expire(now);
+        }
+        self.receive(now);
+        self.expire(now);
+        let mut touched = std::mem::take(&mut self.touched);
+        for index in touched.drain(..) {
+            self.with(index, now, |link, context| {
+                link.touched = false;
+                link.progress(context);
+            });
+            self.mark_dirty(index);
+            self.settle(index);
+        }
+        self.touched = touched;
+        events.append(&mut self.events);
+    }
+
+    fn transmit(&mut self, now: Instant) {
+        let now = self.config.clock.monotonic(now);
+        if !self.socket.unblock() {
+            self.blocked = Some(now + BLOCKED);
+            return;
+        }
+        self.blocked = None;
+        let mut dirty = std::mem::take(&mut self.dirty);
+        let mut done = 0;
+        for index in &dirty {
+            if self.blocked.is_some() {
+                break;
+            }
+            done += 1;
+            if let Some(link) = self.links[*index].as_mut() {
+                link.dirty = false;
+                self.transmit_link(*index, now);
+                self.settle(*index);
+            }
+        }
+        // Links whose turn came are marked again if they have more; those behind them go first next time.
+        dirty.drain(..done);
+        dirty.append(&mut self.dirty);
+        self.dirty = dirty;
+    }
+
+    fn next_timeout(&self) -> Option<Instant> {
+        let soonest = self.timeouts.iter().copied().chain([self.blocked]).flatten().min();
+        soonest.map(|at| self.config.clock.moment(at))
+    }
+
+    fn has_more(&self) -> bool {
+        self.more_to_read
+            || !self.events.is_empty()
+            || !self.touched.is_empty()
+            || (!self.dirty.is_empty() && self.blocked.is_none())
+    }
+
+    fn counters(&self) -> LinkCounters {
+        self.counters
+    }
 }

@@ -32,6 +32,7 @@ mod link;
 mod secret;
 mod socket;
 pub mod tls;
+mod transport;
 mod version;
 
 #[cfg(test)]
@@ -43,6 +44,7 @@ pub use hello::Hello;
 pub use lane::{Blocks, Lane, PREFIX_BYTES, next_message};
 pub use limits::LinkLimits;
 pub use secret::{End, PROOF_BYTES, Secret};
+pub use transport::Transport;
 pub use version::LinkVersion;
 
 use crate::clock::Clock;
@@ -73,6 +75,13 @@ pub struct LinksConfig {
 pub struct LinkId {
     index: u32,
     generation: u32,
+}
+
+impl LinkId {
+    /// For other implementations of [`Transport`]. No two links of one end may have the same pair.
+    pub const fn new(index: u32, generation: u32) -> Self {
+        Self { index, generation }
+    }
 }
 
 /// What happened to a link.

@@ -1,9 +1,11 @@
-//! The simulator's own test: every mistake that can be planted in bifro-raft is found, within a stated number of seeds.
+//! The simulator's own test: every mistake that can be planted is found, within a stated number of seeds.
 #![cfg(feature = "mutations")]
 
+use bifro_net::broker::Mutation as BrokerMutation;
 use bifro_raft::Mutation;
 use bifro_sim::{Failure, Options, minimise, scripts, services, simulate};
 use bifro_store::services::Mutation as ServicesMutation;
+use std::fmt::Debug;
 
 /// Virtual minutes of each seed; even seeds have three nodes, odd ones five.
 const MINUTES: u64 = 5;
@@ -56,23 +58,45 @@ fn a_violation_is_seen_again_with_the_least_command() {
     assert!(least.command().starts_with(&format!("bifro-sim --seed {} --nodes ", failure.seed)));
 }
 
-/// Seeds within which each of the services' is found; even ones have three nodes, odd ones five.
+/// Seeds within which each mistake in the services or the broker is found.
 const SERVICES_SEEDS: u64 = 120;
+
+/// A seed that is known to find a mistake. It is tried first, which only saves time.
+fn known_seed(name: &str) -> u64 {
+    match name {
+        "RetryNewestFirst" | "RouteUnled" => 1,
+        "SkipNoting" => 2,
+        "MatchNewestFirst" | "ForwardWithoutOrigin" | "AcknowledgeForDeadNodes" => 3,
+        "ConfirmLostInsertions" => 4,
+        "StoreWithoutNote" | "SubscribeAlone" => 5,
+        "OvertakeRetries" | "SkipInquiry" => 9,
+        "RouteUnsynced" => 18,
+        "DeliverRepetitions" => 41,
+        "AcknowledgeAtDeadline" | "AcknowledgeLostForwards" => 45,
+        "GiveWithoutNote" => 50,
+        "ConfirmStepsOfOthers" => 54,
+        _ => 0,
+    }
+}
+
+/// The mistakes that no seed finds.
+fn missed<M: Copy + Debug>(mutations: &[M], plant: impl Fn(&mut services::Options, M)) -> Vec<M> {
+    let is_found = |mutation: M| {
+        let mut options = services::Options::new(3, 1);
+        plant(&mut options, mutation);
+        let mut seeds = std::iter::once(known_seed(&format!("{mutation:?}"))).chain(0..SERVICES_SEEDS);
+        let failure = seeds.find_map(|seed| services::simulate(seed, &options).err());
+        failure.inspect(|failure| eprintln!("{mutation:?}: {failure}")).is_some()
+    };
+    mutations.iter().copied().filter(|mutation| !is_found(*mutation)).collect()
+}
 
 #[test]
 fn every_mistake_planted_in_the_services_is_found() {
-    let find = |mutation| {
-        (0..SERVICES_SEEDS).find_map(|seed| {
-            let options = services::Options::new(3 + 2 * (seed as usize % 2), 1);
-            services::simulate(seed, &services::Options { mutation: Some(mutation), ..options }).err()
-        })
-    };
-    let mut missed = Vec::new();
-    for mutation in ServicesMutation::ALL {
-        match find(mutation) {
-            Some(failure) => eprintln!("{mutation:?}: {failure}"),
-            None => missed.push(mutation),
-        }
-    }
-    assert_eq!(missed, []);
+    assert_eq!(missed(&ServicesMutation::ALL, |options, mutation| options.mutation = Some(mutation)), []);
+}
+
+#[test]
+fn every_mistake_planted_in_the_broker_is_found() {
+    assert_eq!(missed(BrokerMutation::ALL, |options, mutation| options.broker_mutation = Some(mutation)), []);
 }

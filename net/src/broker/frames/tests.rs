@@ -33,9 +33,10 @@ fn batch() -> Vec<u8> {
     let mut batch = Blocks::default();
     put_service("t", b"bytes", &mut batch);
     let group = Some(("a/+", "g", true));
-    let forward = Forward { publish: 9, tenant: "t", unheard: true, group, origin: None, message: message(b"payload") };
+    let forward =
+        Forward { publish: 9, tenant: "t", unsynced: true, group, origin: None, message: message(b"payload") };
     put(&forward, &mut batch);
-    put(&Forward { group: None, unheard: false, ..forward }, &mut batch);
+    put(&Forward { group: None, unsynced: false, ..forward }, &mut batch);
     put_taken(&[1, 2, 3], &mut batch);
     put_refused(4, Refusal::NoMember, &mut batch);
     put(&Forward { group: None, origin: Some(ORIGIN), ..forward }, &mut batch);
@@ -54,7 +55,7 @@ fn batch() -> Vec<u8> {
 /// A message that nobody waits for, and others may follow.
 fn unawaited(payload: &[u8]) -> Forward<'_> {
     let message = MessageView { qos: QoS::AtMostOnce, expiry_at: None, ..message(payload) };
-    Forward { publish: 0, tenant: "t", unheard: false, group: None, origin: None, message }
+    Forward { publish: 0, tenant: "t", unsynced: false, group: None, origin: None, message }
 }
 
 fn bytes_of(mut batch: Blocks) -> Vec<u8> {
@@ -75,14 +76,14 @@ fn frames_are_read_as_they_were_written_and_expiry_is_what_is_left_of_it() {
     assert!(matches!(read(), Frame::ServicePart(b"byte")));
     assert!(matches!(read(), Frame::Service { tenant: "t", bytes: b"s" }));
     let Frame::Deliver(shared) = read() else { panic!("a message") };
-    assert_eq!((shared.publish, shared.tenant, shared.unheard), (9, "t", true));
+    assert_eq!((shared.publish, shared.tenant, shared.unsynced), (9, "t", true));
     assert_eq!(shared.group, Some(("a/+", "g", true)));
     let message = shared.message;
     assert_eq!((message.topic, message.properties, message.payload), ("a/b", &[1, 1][..], &b"payload"[..]));
     assert_eq!((message.qos, message.retain, message.publisher), (QoS::ExactlyOnce, true, PublisherKey(77)));
     assert_eq!(message.expiry_at, Some(later + Duration::from_millis(1_500)));
     let Frame::Deliver(plain) = read() else { panic!("a message") };
-    assert_eq!((plain.group, plain.unheard), (None, false));
+    assert_eq!((plain.group, plain.unsynced), (None, false));
     let Frame::Taken(taken) = read() else { panic!("an answer") };
     assert_eq!(taken.iter().map(|publish| u64::from_le_bytes(*publish)).collect::<Vec<_>>(), [1, 2, 3]);
     assert!(matches!(read(), Frame::Refused { publish: 4, refusal: Refusal::NoMember }));
@@ -200,7 +201,7 @@ fn what_nodes_say_of_receivers_that_are_behind_is_as_others_read_it() {
 fn a_frame_of_a_message_is_no_longer_than_was_set_aside_for_it() {
     let group = Some(("", "", true));
     let empty = MessageView { topic: "", properties: &[], payload: &[], ..message(&[]) };
-    let forward = Forward { publish: 9, tenant: "", unheard: true, group, origin: None, message: empty };
+    let forward = Forward { publish: 9, tenant: "", unsynced: true, group, origin: None, message: empty };
     let origin = Some(ORIGIN);
     for forward in [forward, Forward { group: None, origin, ..forward }, Forward { origin, ..forward }] {
         let mut batch = Blocks::default();
@@ -237,7 +238,7 @@ fn a_message_is_its_payload_alone_if_nothing_else_differs_from_the_last_that_may
     let of = |message| Forward { message, ..plain };
     let differing = [
         Forward { tenant: "u", ..plain },
-        Forward { unheard: true, ..plain },
+        Forward { unsynced: true, ..plain },
         of(MessageView { topic: "a/c", ..plain.message }),
         of(MessageView { properties: &[1, 0], ..plain.message }),
         of(MessageView { retain: false, ..plain.message }),

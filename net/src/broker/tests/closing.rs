@@ -9,9 +9,9 @@ use bifro_core::traffic::{Rule, Service, Traffic};
 
 fn leaves_nothing(node: &Node) {
     for broker in &node.brokers {
-        assert_eq!(broker.conns.len(), 0);
-        assert!(broker.requests.is_empty(), "{:?}", broker.requests);
-        assert_eq!(broker.fanout.subscriptions(), 0);
+        assert_eq!(broker.clients.conns.len(), 0);
+        assert!(broker.services.requests.is_empty(), "{:?}", broker.services.requests);
+        assert_eq!(broker.clients.fanout.subscriptions(), 0);
         assert_eq!(broker.metrics.sessions.read(), 0);
     }
     assert_eq!(node.limiter.open(), 0);
@@ -83,7 +83,7 @@ fn many_connections_that_want_one_client_id_and_give_up_leave_no_request() {
         node.settle();
         assert!(!node.is_open(waiting));
     }
-    assert!(node.brokers[1].requests.is_empty(), "{:?}", node.brokers[1].requests);
+    assert!(node.brokers[1].services.requests.is_empty(), "{:?}", node.brokers[1].services.requests);
 }
 
 #[test]
@@ -237,8 +237,8 @@ fn clients_whose_tenant_is_served_elsewhere_are_told_where_and_those_that_are_th
         let received = &node.peers[late].received;
         assert_eq!((received[0], received[3]), (0x20, answer));
         let reference = b"green.example:1883";
-        let is_told = received.windows(reference.len()).any(|window| window == reference);
-        assert_eq!((is_told, node.peers[late].end), (version == Version::V5, Some(End::Closed)));
+        let is_reported = received.windows(reference.len()).any(|window| window == reference);
+        assert_eq!((is_reported, node.peers[late].end), (version == Version::V5, Some(End::Closed)));
     }
     direct(&mut node, "");
     let welcome = node.client(0, "welcome");

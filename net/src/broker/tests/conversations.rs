@@ -70,7 +70,7 @@ fn unsubscribing_before_the_route_is_in_place_leaves_no_request_unanswered() {
             node.settle();
             assert_eq!(node.hear(client), ["SUBACK 100 [0]", "UNSUBACK 101 [0]"], "{filter}");
         }
-        assert!(node.brokers.iter().all(|broker| broker.requests.is_empty()));
+        assert!(node.brokers.iter().all(|broker| broker.services.requests.is_empty()));
     });
 }
 
@@ -134,7 +134,7 @@ fn dismissed_users_have_to_go_and_may_come_back_at_once() {
     for client in clients {
         assert_eq!(node.hear(client), ["DISCONNECT 0x87 NOT_AUTHORIZED"]);
     }
-    let mut asked: Vec<_> = node.brokers[0].requests.keys().copied().collect();
+    let mut asked: Vec<_> = node.brokers[0].services.requests.keys().copied().collect();
     asked.sort_unstable();
     for (req, user) in asked.into_iter().zip(["", "somebody else"]) {
         let grant = Grant { user: user.into(), ..Grant::default() };

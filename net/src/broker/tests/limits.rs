@@ -42,7 +42,7 @@ fn qos_1_waits_for_the_wire_and_is_lost_nowhere() {
         node.settle();
         assert_eq!(node.hear(publisher).len(), 1, "taken over into the session's queue");
     }
-    assert!(node.brokers[0].conns.get(node.peers[slow].slot).expect("open").session.queued_bytes() > 0);
+    assert!(node.brokers[0].clients.conns.get(node.peers[slow].slot).expect("open").session.queued_bytes() > 0);
     node.peers[slow].stalled = false;
     node.settle();
     assert_eq!(node.hear(slow).len(), 50);
@@ -80,7 +80,7 @@ fn publishers_pause_while_the_budget_is_used_up_and_their_silence_is_forgiven() 
         node.publish(publisher, "t", &[b'x'; 8 * KIB], Some(sent));
         node.settle();
     }
-    assert_eq!(node.brokers[0].starved.len(), 1);
+    assert_eq!(node.brokers[0].clients.starved.len(), 1);
     for _ in 0..5 {
         node.advance(Duration::from_secs(1));
         node.send(publisher, &Packet::PingReq);
@@ -182,7 +182,7 @@ fn a_client_with_many_subscriptions_leaves_in_steps() {
     // Two in each turn of a test.
     assert!((2_500..2_510).contains(&turns), "{turns} turns for 5,000 subscriptions");
     node.settle();
-    assert_eq!(node.brokers[0].fanout.subscriptions(), 1);
+    assert_eq!(node.brokers[0].clients.fanout.subscriptions(), 1);
     node.publish(other, "a/7", b"x", None);
     node.settle();
     assert_eq!(node.hear(other).len(), 1, "who stays is found");
@@ -199,10 +199,14 @@ fn bandwidth_limits_pause_a_connection_and_always_let_it_go_on() {
         node.publish(client, "t", &[b'x'; 480], None);
         node.settle();
         // Bytes that were on their way when the pause began arrive when its time is over, and before its timer.
-        let due = node.brokers[0].conns.get(node.peers[client].slot).and_then(|conn| conn.shaper.as_ref()?.receive_at);
+        let due = node.brokers[0]
+            .clients
+            .conns
+            .get(node.peers[client].slot)
+            .and_then(|conn| conn.shaper.as_ref()?.receive_at);
         if let Some(at) = due {
             node.now = at;
-            node.brokers[0].now = at;
+            node.brokers[0].set_now(at);
             let slot = node.peers[client].slot;
             node.brokers[0].receive(slot, &[0xc0, 0]);
         }
@@ -212,7 +216,11 @@ fn bandwidth_limits_pause_a_connection_and_always_let_it_go_on() {
     assert!(!node.peers[client].paused && node.peers[client].unread.is_empty());
     let published = node.hear(client).iter().filter(|line| line.starts_with("PUBLISH")).count();
     assert_eq!(published, 20);
-    assert!(node.brokers[0].wheel.len() < 20, "{} calls of the wheel for one connection", node.brokers[0].wheel.len());
+    assert!(
+        node.brokers[0].clients.wheel.len() < 20,
+        "{} calls of the wheel for one connection",
+        node.brokers[0].clients.wheel.len()
+    );
 }
 
 /// [MQTT-3.1.2-24] [MQTT5-3.1.2-22]
@@ -242,7 +250,7 @@ fn a_turn_counts_what_it_delivers_so_that_it_can_be_bounded() {
         node.publish(publisher, "t", b"x", None);
     }
     node.turn(0);
-    assert!(node.brokers[0].work >= 500, "{}", node.brokers[0].work);
+    assert!(node.brokers[0].clients.work >= 500, "{}", node.brokers[0].clients.work);
 }
 
 #[test]
@@ -300,7 +308,7 @@ fn what_is_too_large_is_passed_over_as_it_comes_and_kept_nowhere() {
             for part in parts {
                 node.peers[client].unread.push_back(part.to_vec());
                 node.turn(0);
-                let held = node.brokers[0].conns.get(node.peers[client].slot).expect("open").partial.capacity();
+                let held = node.brokers[0].clients.conns.get(node.peers[client].slot).expect("open").partial.capacity();
                 assert!(held <= 2 * 4_096, "{held} bytes are kept");
             }
             node.settle();
@@ -371,7 +379,7 @@ fn an_old_client_whose_tenant_has_used_up_its_bytes_is_closed_and_may_try_again(
     node.advance(Duration::from_secs(2));
     assert_eq!(node.hear(client), ["PUBACK 1 0x00 SUCCESS"], "what comes behind is repeated with it");
     assert_eq!(node.peers[client].end, Some(End::Closed));
-    assert!(node.brokers[0].publishes.is_idle());
+    assert!(node.brokers[0].is_idle());
     let again = node.client_with(0, Version::V311, "c", &[], 0);
     node.publish(again, "t", &[b'x'; 80], Some(2));
     node.settle();

@@ -11,7 +11,7 @@ mod overdue;
 mod pace;
 mod shards;
 
-use super::conn::RingOp;
+use super::clients::conn::RingOp;
 use super::{Broker, BrokerParts, BrokerSettings, Command, ListenerSettings, Reload, ShardMessage};
 use super::{TenantPolicy, TenantRegistry};
 use crate::limiter::{ConnLimiter, ConnLimits, Descriptors};
@@ -31,7 +31,7 @@ use bifro_mqtt::packet::{
 use bifro_mqtt::property::Properties;
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::wire::Wire;
-use bifro_store::services::{self, HearingCells, Placement, RangeServices};
+use bifro_store::services::{self, LeaseCells, Placement, RangeServices};
 use std::collections::{BTreeMap, VecDeque};
 use std::num::NonZeroU16;
 use std::sync::Arc;
@@ -160,7 +160,7 @@ impl Node {
         });
         let registry = Arc::new(TenantRegistry::new(Arc::new(OnePolicy(setup.tenant))));
         let now = Instant::from_micros(1_700_000_000_000_000);
-        let cells = HearingCells::new(setup.shards);
+        let cells = LeaseCells::new(setup.shards);
         let broker = |shard| {
             let metrics = Arc::new(ShardMetrics::default());
             let placement = Placement {
@@ -291,7 +291,7 @@ impl Node {
             turns += 1;
             assert!(turns < 10_000, "the shards do not come to rest");
         }
-        self.brokers.iter().for_each(validate);
+        self.brokers.iter().for_each(Broker::validate);
     }
 
     /// Lets time pass, from deadline to deadline.
@@ -313,7 +313,7 @@ impl Node {
         let index = self.peers.iter().filter(|peer| peer.shard == shard).count();
         let slot = Slot { index: u32::try_from(index).expect("a few"), generation: 0 };
         let permit = self.limiter.admit(None, self.now).expect("no limits");
-        self.brokers[shard].now = self.now;
+        self.brokers[shard].set_now(self.now);
         self.brokers[shard].open(slot, 0, None, permit);
         self.peers.push(Peer {
             shard,
@@ -418,7 +418,7 @@ impl Node {
 
     fn command(&mut self, command: impl Fn() -> Command) {
         for broker in &mut self.brokers {
-            broker.now = self.now;
+            broker.set_now(self.now);
             broker.handle_command(command());
         }
     }
@@ -428,26 +428,6 @@ impl Node {
         let reload = Arc::new(Reload { authorizer: Arc::new(authorizer), tenants, dismissed: Arc::default() });
         self.command(|| Command::Reload(reload.clone()));
     }
-}
-
-/// What must hold in a driver that has come to rest.
-fn validate(broker: &Broker<RangeServices>) {
-    let live: Vec<_> =
-        (0..broker.conns.bound()).filter_map(|index| broker.conns.get(broker.conns.at(index)?)).collect();
-    assert_eq!(live.len(), broker.conns.len());
-    let held: u64 = live.iter().map(|conn| u64::from(conn.accounted_bytes)).sum();
-    let paused = live.iter().filter(|conn| conn.recv_paused).count() as u64;
-    let sessions = live.iter().filter(|conn| conn.session.is_connected()).count() as u64;
-    broker.budget.validate(held);
-    assert_eq!(broker.metrics.receive_paused.read(), paused);
-    assert_eq!(broker.metrics.sessions.read(), sessions);
-    assert_eq!(broker.metrics.connections.read(), live.len() as u64);
-    assert!(broker.dirty.is_empty() && broker.effects.is_empty() && broker.effect_scratch.is_empty());
-    for conn in live {
-        assert_eq!(conn.recv_paused, conn.paused.any() && !conn.closing, "{:?}: {:?}", conn.slot, conn.paused);
-        assert_eq!(u64::from(conn.accounted_bytes), conn.held_bytes(), "{:?}", conn.slot);
-    }
-    broker.fanout.validate(&broker.conns);
 }
 
 fn id(packet_id: u16) -> NonZeroU16 {

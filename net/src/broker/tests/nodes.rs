@@ -83,7 +83,7 @@ impl Cluster {
             for (node, shard, via) in ends {
                 let now = self.nodes[node].now;
                 let broker = &mut self.nodes[node].brokers[shard];
-                broker.now = now;
+                broker.set_now(now);
                 if up { broker.link_up(via, self.version) } else { broker.link_down(via) }
             }
         }
@@ -129,7 +129,7 @@ impl Cluster {
             while let Some((node, shard, via, batch)) = self.under_way.pop_front() {
                 let now = self.nodes[node].now;
                 let broker = &mut self.nodes[node].brokers[shard.index()];
-                broker.now = now;
+                broker.set_now(now);
                 assert_eq!(broker.receive_batch(via, &batch, usize::MAX), Some(batch.len()));
             }
         }
@@ -179,7 +179,7 @@ fn a_message_reaches_the_subscribers_of_every_node_once() {
         assert_eq!(cluster.nodes[node].hear(who), ["PUBLISH q0 a/b=one", "PUBLISH q1 #1 a/b=two"], "node {node}");
     }
     assert_eq!(cluster.nodes[2].hear(publisher), ["PUBACK 7 0x00 SUCCESS"]);
-    assert!(cluster.nodes.iter().flat_map(|node| &node.brokers).all(|broker| broker.publishes.is_idle()));
+    assert!(cluster.nodes.iter().flat_map(|node| &node.brokers).all(|broker| broker.is_idle()));
 }
 
 #[test]
@@ -203,7 +203,7 @@ fn messages_that_differ_by_their_payload_alone_come_in_order_however_little_a_tu
         let (mut at, mut turns, broker) = (0, 0, &mut cluster.nodes[node].brokers[shard.index()]);
         while at < batch.len() {
             turns += 1;
-            at += broker.receive_batch(via, &batch[at..], broker.work + most).expect("well formed");
+            at += broker.receive_batch(via, &batch[at..], broker.clients.work + most).expect("well formed");
         }
         assert_eq!(turns, turns_expected, "{topic} {most}");
         cluster.is_held = false;
@@ -259,7 +259,7 @@ fn a_publish_that_a_link_may_have_lost_fails_and_one_for_the_dead_does_not() {
     assert_eq!(heard, ["PUBACK 3 0x83 IMPLEMENTATION_SPECIFIC_ERROR"], "its link ended first: who knows");
     cluster.publish(0, publisher, "t", "for nobody", Some(4));
     assert_eq!(cluster.nodes[0].hear(publisher), ["PUBACK 4 0x10 NO_MATCHING_SUBSCRIBERS"]);
-    assert!(cluster.nodes[0].brokers[0].publishes.is_idle());
+    assert!(cluster.nodes[0].brokers[0].is_idle());
 }
 
 #[test]
@@ -337,7 +337,7 @@ fn a_message_for_a_member_that_has_just_left_goes_to_one_on_another_node() {
     let heard = cluster.nodes[0].hear(here).len();
     assert!(late < 16, "some were offered to the other node");
     assert_eq!(late + heard, 16, "all of them came here in the end");
-    assert!(cluster.nodes[0].brokers[0].requests.is_empty());
+    assert!(cluster.nodes[0].brokers[0].services.requests.is_empty());
 }
 
 /// [MQTT-3.1.4-2] [MQTT5-3.1.4-3]
@@ -386,10 +386,10 @@ fn a_batch_is_taken_as_far_as_the_turn_has_work_left() {
     let mut turns = 0;
     while at < batch.len() {
         let broker = &mut node.brokers[shard.index()];
-        let most = broker.work + 20;
+        let most = broker.clients.work + 20;
         at += broker.receive_batch(via, &batch[at..], most).expect("well formed");
         turns += 1;
-        assert!(broker.work <= most + 1);
+        assert!(broker.clients.work <= most + 1);
         node.settle();
     }
     assert!(turns >= 5, "{turns}");

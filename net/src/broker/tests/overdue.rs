@@ -33,7 +33,7 @@ fn a_client_that_cannot_be_told_of_a_failure_is_closed_at_the_deadline_and_one_t
     assert_eq!((node.hear(new), node.is_open(new)), (refused.to_vec(), true));
     node.deaf = None;
     node.advance(Duration::from_secs(6));
-    assert!(node.brokers[0].publishes.is_idle());
+    assert!(node.brokers[0].is_idle());
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn many_clients_are_closed_at_a_rate_and_those_whose_publish_is_taken_over_meanw
     for who in publishers.into_iter().filter(|who| node.peers[*who].end.is_none()).collect::<Vec<_>>() {
         assert_eq!(node.hear(who), ["PUBACK 1 0x00 SUCCESS"]);
     }
-    assert!(node.brokers[0].publishes.is_idle());
+    assert!(node.brokers[0].is_idle());
 }
 
 #[test]
@@ -83,10 +83,10 @@ fn what_is_refused_is_told_no_sooner_and_holds_nobody_up_who_leaves_before() {
         if leaves {
             node.end(publisher);
             node.settle();
-            assert!(node.brokers[0].requests.is_empty(), "its inbox is left, and its client id given up");
+            assert!(node.brokers[0].services.requests.is_empty(), "its inbox is left, and its client id given up");
         }
         node.advance(Duration::from_secs(2));
         assert_eq!(node.peers[publisher].end, Some(End::Closed));
     }
-    assert!(node.brokers[0].publishes.is_idle());
+    assert!(node.brokers[0].is_idle());
 }

@@ -28,7 +28,7 @@ fn a_publish_that_another_shard_does_not_take_over_in_time_fails_with_0x83_and_i
     node.deaf = None;
     node.settle();
     assert!(node.hear(publisher).is_empty(), "one answer per publish");
-    assert!(node.brokers[0].publishes.is_idle());
+    assert!(node.brokers[0].is_idle());
 }
 
 #[test]
@@ -45,8 +45,8 @@ fn a_client_that_leaves_with_publishes_under_way_leaves_nothing_in_the_table() {
     node.deaf = None;
     node.settle();
     node.advance(Duration::from_secs(6));
-    assert!(node.brokers[0].publishes.is_idle());
-    assert!(node.brokers.iter().all(|broker| broker.requests.is_empty()));
+    assert!(node.brokers[0].is_idle());
+    assert!(node.brokers.iter().all(|broker| broker.services.requests.is_empty()));
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn a_tenants_settings_after_a_reload_are_not_undone_by_a_peer_that_met_it_before
     let reload = Arc::new(Reload { authorizer: Arc::new(Except("")), tenants, dismissed: Arc::default() });
     node.command(|| Command::Reload(reload.clone()));
     node.brokers[1].handle_peer(ShardId(0), ShardMessage::Tenant(old.clone()));
-    assert_eq!(node.brokers[1].tenants.ctx(old.idx).settings.topic_levels_max, 3);
+    assert_eq!(node.brokers[1].clients.tenants.ctx(old.idx).settings.topic_levels_max, 3);
 }
 
 /// The routes of sessions that an earlier process left come from their own shards, and this one may be ready before.

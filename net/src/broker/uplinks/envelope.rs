@@ -11,7 +11,7 @@ use bifro_core::ids::{NodeId, ShardId};
 /// Bytes before what is relayed.
 const HEADER_BYTES: usize = 24;
 
-/// Where an envelope is on its way.
+/// Where an envelope is on its path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Hop {
     /// To the node that is to pass it on.
@@ -23,7 +23,7 @@ pub(super) enum Hop {
 /// What an envelope is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Whoever sends it wants a way to the peer.
+    /// Whoever sends it wants a path to the peer.
     Open = 1,
     /// There is one.
     Opened = 2,

@@ -1,29 +1,29 @@
 //! Two nodes that live and cannot reach each other: what they have for each other goes by way of a third, which has links to both.
 //!
 //! The shard that misses its link asks one of those it has links to, then the next. Each passes envelopes on as long as it has both links, and says so
-//! when it has not. To everything above, the way is one like any other: it begins with everything being told, and when either link ends so does it.
-//! As soon as the two nodes reach each other again the link takes the way over.
+//! when it has not. To everything above, the path is one like any other: it begins with everything being told, and when either link ends so does it.
+//! As soon as the two nodes reach each other again the link takes the path over.
 //! The node between may be older than both, and neither knows what the other speaks: so they say what every version has.
 
 use super::envelope::{Envelope, Hop, Kind};
 use super::{Carrier, Uplinks, node_of};
 use crate::broker::Broker;
-use crate::links::{Blocks, Lane, LinkId, LinkVersion, next_message};
+use crate::links::{Blocks, Lane, LinkId, LinkVersion, Transport, next_message};
 use bifro_core::ids::{NodeId, NodeIdx, ShardId};
 use bifro_core::ports::{Services, Via};
 use bifro_core::time::Instant;
 use bytes::{Buf, Bytes};
 use std::time::Duration;
 
-/// How long a way is missed before another node is asked for one, and from one such question to the next. A node that has died is declared
+/// How long a path is missed before another node is asked for one, and from one such question to the next. A node that has died is declared
 /// dead at about that time.
 pub(super) const AFTER: Duration = Duration::from_secs(1);
 
-/// A way between two other nodes that leads over this shard. When either of its links ends, whoever is at the other must hear of it: else it would rely on
+/// A path between two other nodes that leads over this shard. When either of its links ends, whoever is at the other must hear of it: else it would rely on
 /// what it was told for longer than the links' idle time.
 #[derive(Debug)]
 pub(super) struct Passing {
-    /// The way to the shard that has asked, which shard that is, and whose.
+    /// The path to the shard that has asked, which shard that is, and whose.
     asker: (Via, (NodeId, u64)),
     shard: ShardId,
     /// The node it wants to reach, and who that is.
@@ -31,28 +31,28 @@ pub(super) struct Passing {
     session: u32,
 }
 
-impl Uplinks {
+impl<T: Transport> Uplinks<T> {
     /// When another node is to be asked next.
     pub(super) fn next_relay(&self) -> Option<Instant> {
-        let missed = self.dials.iter().filter(|(node, _)| !self.by_way.contains_key(&Via::To(**node)));
+        let missed = self.dials.iter().filter(|(node, _)| !self.carriers.contains_key(&Via::To(**node)));
         missed.map(|(_, dial)| dial.relay_at).min()
     }
 
-    /// Asks for ways to nodes that have been out of reach for long.
+    /// Asks for paths to nodes that have been out of reach for long.
     pub(super) fn seek_relays(&mut self, now: Instant) {
         let missed = self
             .dials
             .iter()
-            .filter(|(node, dial)| dial.relay_at <= now && !self.by_way.contains_key(&Via::To(**node)));
+            .filter(|(node, dial)| dial.relay_at <= now && !self.carriers.contains_key(&Via::To(**node)));
         for node in missed.map(|(&node, _)| node).collect::<Vec<_>>() {
-            let carriers = self.by_way.iter().filter_map(|(via, carrier)| match (via, carrier) {
+            let carriers = self.carriers.iter().filter_map(|(via, carrier)| match (via, carrier) {
                 (Via::To(other), &Carrier::Link(link)) if *other != node => Some((*other, link)),
                 _ => None,
             });
             let mut links: Vec<_> = carriers.collect();
             links.sort_unstable();
-            self.sessions = self.sessions.wrapping_add(1);
-            let session = self.sessions;
+            self.last_session = self.last_session.wrapping_add(1);
+            let session = self.last_session;
             let asked = links.get(session as usize % links.len().max(1)).map(|&(_, link)| (link, session));
             if let Some(dial) = self.dials.get_mut(&node) {
                 (dial.relay, dial.relay_at) = (asked, now + AFTER);
@@ -65,21 +65,21 @@ impl Uplinks {
 
     /// Sends a batch. False if it is to be kept for now.
     pub(super) fn send(&mut self, via: Via, batch: &Bytes) -> bool {
-        match self.by_way.get(&via) {
+        match self.carriers.get(&via) {
             None => false,
             Some(&Carrier::Link(link)) => self.links.send_run(link, Lane::Control, batch).is_ok(),
             Some(&Carrier::Relay { over, session }) => self.post(over, via, Kind::Data, session, batch),
         }
     }
 
-    /// Tells the peer of a relayed way that it is over.
+    /// Tells the peer of a relayed path that it is over.
     pub(super) fn send_close(&mut self, via: Via) {
-        if let Some(&Carrier::Relay { over, session }) = self.by_way.get(&via) {
+        if let Some(&Carrier::Relay { over, session }) = self.carriers.get(&via) {
             self.post(over, via, Kind::Close, session, &[]);
         }
     }
 
-    /// Gives the node at the end of a link an envelope for the peer of a way.
+    /// Gives the node at the end of a link an envelope for the peer of a path.
     fn post(&mut self, over: LinkId, via: Via, kind: Kind, session: u32, batch: &[u8]) -> bool {
         let shard = match via {
             Via::To(_) => self.me.shard,
@@ -97,7 +97,7 @@ impl Uplinks {
         via: Via,
         mut run: Bytes,
         broker: &mut Broker<S>,
-        most: usize,
+        work_max: usize,
     ) {
         let Some(bytes) = next_message(&mut run) else { return };
         if !run.is_empty() {
@@ -108,24 +108,24 @@ impl Uplinks {
                 ?via,
                 "another node sent an envelope that this one cannot read; closing the link: do their versions differ?"
             );
-            return self.close(link, "what was sent cannot be read", broker);
+            return self.close_link(link, "what was sent cannot be read", broker);
         };
         let batch = bytes.slice(header..);
         match envelope.hop {
             Hop::First => self.pass_on(link, via, envelope, &batch),
-            Hop::Second => self.take(link, via, envelope, batch, broker, most),
+            Hop::Second => self.take(link, via, envelope, batch, broker, work_max),
         }
     }
 
-    /// An envelope for a third node. If there is no link to it, or its queue is full, the sender hears that the way is over.
+    /// An envelope for a third node. If there is no link to it, or its queue is full, the sender hears that the path is over.
     fn pass_on(&mut self, link: LinkId, via: Via, envelope: Envelope, batch: &[u8]) {
         let sender = self.nodes.get(node_of(via)).map(|node| (node.id, node.nonce));
         let peer = self.nodes.find(envelope.peer.0, envelope.peer.1).map(|node| node.idx);
-        let way = peer.map(|peer| match via {
+        let path = peer.map(|peer| match via {
             Via::From(..) => Via::To(peer),
             Via::To(_) => Via::From(peer, envelope.shard),
         });
-        let over = way.and_then(|way| match self.by_way.get(&way) {
+        let over = path.and_then(|path| match self.carriers.get(&path) {
             Some(&Carrier::Link(over)) => Some(over),
             _ => None,
         });
@@ -142,7 +142,7 @@ impl Uplinks {
         }
     }
 
-    /// An envelope was passed on: a way may have begun with it, or ended.
+    /// An envelope was passed on: a path may have begun with it, or ended.
     fn note_passing(&mut self, via: Via, sender: (NodeId, u64), envelope: Envelope) {
         let session = envelope.session;
         match (envelope.kind, via, self.nodes.find(envelope.peer.0, envelope.peer.1)) {
@@ -159,7 +159,7 @@ impl Uplinks {
         }
     }
 
-    /// A link has ended: whoever is at the other end of ways that led over it and this shard hears of it.
+    /// A link has ended: whoever is at the other end of paths that led over it and this shard hears of it.
     pub(super) fn stop_passing(&mut self, ended: Via) {
         let is_ended = |passing: &mut Passing| passing.asker.0 == ended || Via::To(passing.peer.0) == ended;
         for passing in self.passing.extract_if(.., is_ended).collect::<Vec<_>>() {
@@ -168,10 +168,10 @@ impl Uplinks {
             } else {
                 (passing.asker.0, passing.peer.1)
             };
-            let Some(&Carrier::Link(link)) = self.by_way.get(&to) else { continue };
+            let Some(&Carrier::Link(link)) = self.carriers.get(&to) else { continue };
             let (shard, session) = (passing.shard, passing.session);
             let close = Envelope { hop: Hop::Second, kind: Kind::Close, shard, session, peer: from };
-            // A queue that is full ends the way as well, if later.
+            // A queue that is full ends the path as well, if later.
             let _ = self.links.send(link, Lane::Bulk, &close.seal(&[]));
         }
     }
@@ -184,30 +184,30 @@ impl Uplinks {
         envelope: Envelope,
         mut batch: Bytes,
         broker: &mut Broker<S>,
-        most: usize,
+        work_max: usize,
     ) {
         let Some(peer) = self.nodes.find(envelope.peer.0, envelope.peer.1).map(|node| node.idx) else { return };
         let Envelope { kind, shard, session, .. } = envelope;
-        let way = match via {
+        let path = match via {
             Via::From(..) => Via::From(peer, shard),
             Via::To(_) => Via::To(peer),
         };
         let carrier = Carrier::Relay { over: link, session };
         match kind {
-            Kind::Open if matches!(way, Via::From(..)) => {
-                self.carry(way, carrier, LinkVersion::FIRST, broker);
-                self.post(link, way, Kind::Opened, session, &[]);
+            Kind::Open if matches!(path, Via::From(..)) => {
+                self.open_path(path, carrier, LinkVersion::FIRST, broker);
+                self.post(link, path, Kind::Opened, session, &[]);
             }
-            Kind::Opened if self.has_asked(way, shard, (link, session)) => {
+            Kind::Opened if self.has_asked(path, shard, (link, session)) => {
                 tracing::info!(node = %envelope.peer.0, "a node that cannot be reached is reached by way of another");
-                self.carry(way, carrier, LinkVersion::FIRST, broker);
+                self.open_path(path, carrier, LinkVersion::FIRST, broker);
             }
-            Kind::Close if self.has_asked(way, shard, (link, session)) => self.seek_at_once(way, broker.now),
-            Kind::Close if self.by_way.get(&way) == Some(&carrier) => self.drop_way(way, broker),
-            Kind::Data if self.by_way.get(&way) == Some(&carrier) => {
-                match broker.receive_batch(way, &batch, most) {
+            Kind::Close if self.has_asked(path, shard, (link, session)) => self.seek_at_once(path, broker.now),
+            Kind::Close if self.carriers.get(&path) == Some(&carrier) => self.path_ended(path, broker),
+            Kind::Data if self.carriers.get(&path) == Some(&carrier) => {
+                match broker.receive_batch(path, &batch, work_max) {
                     Some(taken) => batch.advance(taken),
-                    None => return self.end(way, "what was sent cannot be read", broker),
+                    None => return self.close_path(path, "what was sent cannot be read", broker),
                 }
                 if !batch.is_empty() {
                     let mut rest = Blocks::default();
@@ -218,23 +218,23 @@ impl Uplinks {
                     });
                 }
             }
-            // Of a way that is over.
+            // Of a path that is over.
             Kind::Open | Kind::Opened | Kind::Close | Kind::Data => {}
         }
     }
 
     /// Whether this shard waits for the answer to that very question.
-    fn has_asked(&self, way: Via, shard: ShardId, question: (LinkId, u32)) -> bool {
-        let Via::To(node) = way else { return false };
+    fn has_asked(&self, path: Via, shard: ShardId, question: (LinkId, u32)) -> bool {
+        let Via::To(node) = path else { return false };
         let dial = self.dials.get(&node);
         shard == self.me.shard
             && dial.is_some_and(|dial| dial.relay == Some(question))
-            && !self.by_way.contains_key(&way)
+            && !self.carriers.contains_key(&path)
     }
 
-    /// The node that was asked has no way: the next one is asked.
-    fn seek_at_once(&mut self, way: Via, now: Instant) {
-        if let Some(dial) = self.dials.get_mut(&node_of(way)) {
+    /// The node that was asked has no path: the next one is asked.
+    fn seek_at_once(&mut self, path: Via, now: Instant) {
+        if let Some(dial) = self.dials.get_mut(&node_of(path)) {
             dial.relay = None;
             // Soon, but not as fast as answers come: it may be that nobody has one.
             dial.relay_at = now + AFTER / 10;

@@ -56,6 +56,10 @@ struct Services {
     /// Go on after a violation, and count them
     #[arg(long)]
     go_on: bool,
+    /// A mistake to plant in the broker or the services, by its name in their `mutation.rs`
+    #[cfg(feature = "mutations")]
+    #[arg(long)]
+    plant: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, Args)]
@@ -120,13 +124,19 @@ fn run_raft(Raft { seeds, minutes, nodes, without }: Raft) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn run_services(Services { seeds, episodes, nodes, without, go_on }: Services) -> ExitCode {
+fn run_services(arguments: Services) -> ExitCode {
+    let Services { seeds, episodes, nodes, without, go_on, .. } = arguments;
     if seeds.narrate_from.is_some() {
         // What the services have to say stands between what happens.
         tracing_subscriber::fmt().with_env_filter("debug").without_time().with_writer(std::io::stderr).init();
     }
     let mut options = services::Options::new(nodes as usize, episodes);
     (options.without, options.narrate_from) = (without, seeds.narrate_from);
+    #[cfg(feature = "mutations")]
+    if let Some(name) = arguments.plant.filter(|name| !options.plant(name)) {
+        eprintln!("there is no such mistake: {name}");
+        return ExitCode::from(2);
+    }
     let (begin, mut total, mut traces) = (Instant::now(), services::Report::default(), 0_u64);
     let (mut seconds, mut failures) = (0, 0);
     for seed in seeds.all() {

@@ -1,26 +1,29 @@
 //! One simulation: the cluster from the first event to the last.
 
+use super::connections::Conn;
+use super::endpoint::{LinkOutput, Note, Parcel};
 use super::invariants::Checks;
 use super::invariants::liveness::Seen;
 use super::links::{Link, Place};
 use super::listener::Listener;
+use super::messages::{ConnId, MIXED, SESSIONS, ToClient, ToServer};
 use super::node::{self, Node};
 use super::options::{CLIENTS_GO_ON, EPISODE, FAULTY, Kind, Options, SHARDS_MAX, Settings, Weather};
 use super::publisher::Publisher;
 use super::report::Report;
 use super::shard::{Outputs, Shard};
 use super::subscriber::Subscriber;
-use super::talk::{ConnId, Frame, LinkId, LinkOutput, MIXED, Note, Parcel, SESSIONS, ToClient, ToServer};
 use crate::clock::Clock;
 use crate::network::Network;
 use crate::options::{around, within};
 use crate::queue::{Moment, Queue};
 use crate::trace::Trace;
-use bifro_core::ids::{InboxSeq, ShardId};
+use bifro_core::ids::ShardId;
 use bifro_core::rng::Prng;
 use bifro_core::time::Instant;
 use bifro_genesis::ClusterGenesis;
-use bifro_swim::{Effect, Message as Membership};
+use bifro_net::links::{Lane, LinkId};
+use bifro_swim::Message as Membership;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -52,7 +55,7 @@ pub(crate) enum Event {
         boot: u64,
     },
     /// A message of the underlay arrives.
-    Heard {
+    Gossip {
         to: usize,
         message: Box<Membership>,
     },
@@ -85,7 +88,8 @@ pub(crate) enum Event {
     /// A client acknowledges a message.
     Acknowledge {
         conn: ConnId,
-        seq: InboxSeq,
+        packet_id: u16,
+        once: bool,
     },
     /// A client does the next thing.
     Subscriber {
@@ -109,32 +113,11 @@ pub(crate) enum Event {
     /// The episode's faults end.
     Heal,
     /// Clients begin nothing new.
-    Settle,
+    Quiesce,
     /// It is looked whether everything is well again.
     Look {
         healed: Moment,
     },
-}
-
-/// Whose connection it is.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum ClientKey {
-    Subscriber(usize),
-    Publisher(usize),
-    Listener(usize),
-}
-
-/// A client's connection.
-#[derive(Debug)]
-struct Conn {
-    client: ClientKey,
-    place: Place,
-    /// What was said before arrives by then.
-    to_server: Moment,
-    to_client: Moment,
-    is_open: bool,
-    /// The client has left it: it hears nothing more.
-    is_left: bool,
 }
 
 /// Everything but nodes, links and clients.
@@ -165,7 +148,7 @@ pub(crate) struct Simulation {
     pub(crate) nodes: Vec<Node>,
     genesis: ClusterGenesis,
     pub(super) links: BTreeMap<LinkId, Link>,
-    conns: BTreeMap<ConnId, Conn>,
+    pub(super) conns: BTreeMap<ConnId, Conn>,
     pub(crate) subscribers: Vec<Subscriber>,
     pub(crate) publishers: Vec<Publisher>,
     pub(crate) listeners: Vec<Listener>,
@@ -242,7 +225,7 @@ impl Simulation {
         self.world.tell(|| format!("{weather:?}"));
         self.world.queue.after(pace, Event::Fault);
         self.world.queue.at(healed, Event::Heal);
-        self.world.queue.at(healed + CLIENTS_GO_ON, Event::Settle);
+        self.world.queue.at(healed + CLIENTS_GO_ON, Event::Quiesce);
         self.world.queue.at(healed + LOOK, Event::Look { healed });
         while self.world.queue.now() < begin + EPISODE && !self.seen.all {
             let event = self.world.queue.pop().expect("nodes always look again");
@@ -264,13 +247,15 @@ impl Simulation {
             Event::Written { node, boot } => self.written(node, boot),
             Event::Job { node, boot } => self.do_job(node, boot),
             Event::Membership { node, boot } => self.look_at_members(node, boot),
-            Event::Heard { to, message } => self.hear_of_members(to, message),
+            Event::Gossip { to, message } => self.hear_of_members(to, message),
             Event::Call { link, from, to, shard } => self.call_arrives(link, from, to, shard),
             Event::Parcel { link, way } => self.parcel_arrives(link, way),
             Event::Note { link, way, note } => self.note_arrives(link, way, note),
             Event::ToServer { conn, what } => self.client_says(conn, what),
             Event::ToClient { conn, what } => self.client_hears(conn, what),
-            Event::Acknowledge { conn, seq } => self.tell_server(conn, ToServer::Acknowledge(seq)),
+            Event::Acknowledge { conn, packet_id, once } => {
+                self.tell_server(conn, ToServer::Acknowledge { packet_id, once })
+            }
             Event::Subscriber { index } => self.subscriber_acts(index),
             Event::Publisher { index } => self.publisher_acts(index),
             Event::Listener { index } => self.listener_acts(index),
@@ -279,7 +264,7 @@ impl Simulation {
             Event::Flap => self.flap_once(),
             Event::End(node, boot) => self.end_left(node, boot),
             Event::Heal => self.heal(),
-            Event::Settle => self.clients_begin = false,
+            Event::Quiesce => self.clients_begin = false,
             Event::Look { healed } => {
                 self.look(healed);
                 if !self.seen.all {
@@ -322,28 +307,32 @@ impl Simulation {
         let clock = self.nodes[node].now(now);
         let Some(process) = self.nodes[node].process.as_mut().filter(|process| process.boot == boot) else { return };
         let index = usize::from(shard);
-        if process.turns[index] != Some(now) {
+        if process.turns[index] != Some(now) || process.shards[index].has_stopped {
             return;
         }
         process.turns[index] = None;
         if stands_until > now {
             return self.turn_at(node, shard, stands_until);
         }
-        process.shards[index].turn(clock);
+        let turning = &mut process.shards[index];
+        let inquired = turning.metrics.publishes_inquired.read();
+        let outputs = turning.turn(clock);
         self.world.report.turns += 1;
-        let outputs = std::mem::take(&mut process.shards[index].outputs);
-        let (next, is_quiet) = (process.shards[index].next_turn(), process.shards[index].inputs.is_empty());
-        assert!(is_quiet, "a turn takes everything");
-        self.hand_over(place, outputs);
+        self.world.report.inquired += turning.metrics.publishes_inquired.read() - inquired;
+        let links = std::mem::take(&mut turning.uplinks.transport_mut().outputs);
+        let (next, has_stopped) = (turning.next_turn(clock), turning.has_stopped);
+        self.hand_over(place, outputs, links);
         self.begin_storing(node);
+        if has_stopped {
+            return self.shard_stopped(place);
+        }
         // A shard that wants to go on at once does so after a breath.
         let at = self.nodes[node].clock.when(next).max(now + Duration::from_micros(100));
         self.turn_at(node, shard, at);
     }
 
-    fn hand_over(&mut self, place: Place, outputs: Outputs) {
-        let Outputs { clients, mesh, links, given_up, inquired } = outputs;
-        self.world.report.inquired += inquired;
+    fn hand_over(&mut self, place: Place, outputs: Outputs, links: Vec<LinkOutput>) {
+        let Outputs { clients, mesh, given_up } = outputs;
         let now = self.world.queue.now().0;
         let sent = [place.node, place.shard.into(), clients.len(), mesh.len(), links.len()].map(|word| word as u64);
         self.world.trace.note(&[now]);
@@ -356,15 +345,10 @@ impl Simulation {
             }
         }
         for output in &links {
-            if let LinkOutput::Parcel(link, Parcel::Batch(frames)) = output {
+            if let LinkOutput::Parcel(_, Parcel::Run(lane, run)) = output {
                 self.world.report.batches += 1;
-                for frame in frames {
-                    if !matches!(frame, Frame::Service { .. }) {
-                        self.world
-                            .tell(|| format!("shard {} of n{} over {link:?}: {frame:?}", place.shard, place.node));
-                    }
-                }
-                self.world.trace.note(&[link.0, frames.len() as u64]);
+                self.world.report.relayed += u64::from(*lane == Lane::Bulk);
+                self.world.trace.note(&[run.len() as u64]);
             }
         }
         self.carry(place, links);
@@ -416,13 +400,8 @@ impl Simulation {
             return;
         }
         self.boots += 1;
-        let (at, boot) = (self.world.queue.now(), self.boots);
-        let rng = self.world.rng.derive(boot);
-        self.nodes[node].start(boot, &self.genesis, &self.world.settings, at, &rng);
-        #[cfg(feature = "mutations")]
-        if let (Some(mutation), Some(process)) = (self.world.options.mutation, &mut self.nodes[node].process) {
-            process.shards.iter_mut().for_each(|shard| shard.services.plant(mutation));
-        }
+        let boot = self.boots;
+        self.nodes[node].start(boot, &self.genesis, &self.world);
         self.world.tell(|| format!("n{node} starts, as process {boot}"));
         (0..self.nodes[node].shards).for_each(|shard| self.wake(node, shard));
         self.follow_membership(node);
@@ -440,10 +419,7 @@ impl Simulation {
         let down = around(&mut self.world.rng, Duration::from_millis(stays));
         self.world.tell(|| format!("n{node} is killed, for {down:?}"));
         self.world.queue.after(down, Event::Start { node });
-        let open = self.conns.iter().filter(|(_, conn)| conn.is_open && conn.place.boot == boot);
-        for conn in open.map(|(&id, _)| id).collect::<Vec<_>>() {
-            self.tell_client(conn, ToClient::Closed);
-        }
+        self.close_all_of(boot);
     }
 
     fn heal(&mut self) {
@@ -457,144 +433,8 @@ impl Simulation {
             (of.frozen_until, of.slow_until) = (now, now);
             of.stalled_until.fill(now);
             self.start(node);
-            self.order_to_go(node, false);
+            self.set_draining(node, false);
             (0..self.nodes[node].shards).for_each(|shard| self.wake(node, shard));
-        }
-    }
-
-    fn look_at_members(&mut self, node: usize, boot: u64) {
-        let now = self.world.queue.now();
-        let (stands_until, clock) = (self.nodes[node].stands_until(None), self.nodes[node].now(now));
-        let Some(process) = self.nodes[node].process.as_mut().filter(|process| process.boot == boot) else { return };
-        if process.swim_at != Some(now) {
-            return;
-        }
-        process.swim_at = None;
-        if stands_until > now {
-            // What has arrived is heard before anybody is judged by not having been heard.
-            let at = stands_until + Duration::from_micros(1);
-            process.swim_at = Some(at);
-            return self.world.queue.at(at, Event::Membership { node, boot });
-        }
-        process.swim.handle_timeout(clock);
-        self.follow_membership(node);
-    }
-
-    fn hear_of_members(&mut self, to: usize, message: Box<Membership>) {
-        let now = self.world.queue.now();
-        let stands_until = self.nodes[to].stands_until(None);
-        if stands_until > now {
-            return self.world.queue.at(stands_until, Event::Heard { to, message });
-        }
-        let clock = self.nodes[to].now(now);
-        if let Some(process) = &mut self.nodes[to].process {
-            process.swim.handle_message(*message, clock);
-            self.follow_membership(to);
-        }
-    }
-
-    /// Carries out what a node's underlay wants.
-    pub(super) fn follow_membership(&mut self, node: usize) {
-        let now = self.world.queue.now();
-        let clock = self.nodes[node].now(now);
-        let Some(process) = &mut self.nodes[node].process else { return };
-        let mut sent = Vec::new();
-        while let Some(effect) = process.swim.poll_effect() {
-            match effect {
-                Effect::Send { address, message } => sent.push((node::at(address), message)),
-                Effect::Event(event) => {
-                    self.world.tell(|| format!("n{node} hears {event:?}"));
-                    assert_ne!(event, bifro_swim::Event::Superseded, "no node has two processes at a time");
-                }
-                order @ (Effect::Obey { .. } | Effect::Obeyed { .. }) => panic!("nobody gives orders: {order:?}"),
-            }
-        }
-        let (nodes, peers, boot) = (process.nodes(clock), process.swim.peers(), process.boot);
-        let next = process.swim.next_timeout();
-        let next = next.map(|at| self.nodes[node].clock.when(at).max(now + Duration::from_micros(100)));
-        self.nodes[node].peers = peers;
-        for (to, message) in sent {
-            self.send_membership(node, to, message);
-        }
-        let Some(process) = &mut self.nodes[node].process else { return };
-        if let Some(at) = next.filter(|at| process.swim_at.is_none_or(|before| *at < before)) {
-            process.swim_at = Some(at);
-            self.world.queue.at(at, Event::Membership { node, boot });
-        }
-        if let Some(nodes) = nodes {
-            for shard in &mut process.shards {
-                shard.inputs.nodes.push_back(nodes.clone());
-            }
-            (0..self.nodes[node].shards).for_each(|shard| self.wake(node, shard));
-        }
-    }
-
-    fn send_membership(&mut self, from: usize, to: usize, message: Membership) {
-        let now = self.world.queue.now();
-        // A stream repeats what is lost, as long as anything gets through.
-        let weather = &self.world.weather.network;
-        let weather = if message.is_bulk() {
-            crate::options::Weather { loss: 0, duplicates: 0, ..weather.clone() }
-        } else {
-            weather.clone()
-        };
-        for at in self.world.network.deliveries(now, from, to, &weather).into_iter().flatten() {
-            let message = Box::new(message.clone());
-            self.world.queue.at(at, Event::Heard { to, message });
-        }
-    }
-
-    /// A client connects to some node that is up. None if none is.
-    pub(super) fn connect(&mut self, client: ClientKey) -> Option<ConnId> {
-        let up: Vec<usize> = (0..self.nodes.len()).filter(|node| self.nodes[*node].process.is_some()).collect();
-        let node = *up.get(self.world.rng.below(up.len() as u64) as usize)?;
-        let boot = self.nodes[node].process.as_ref()?.boot;
-        let shard = self.world.rng.below(self.nodes[node].shards.into()) as u16;
-        let (id, now) = (ConnId(self.conns.len() as u64), self.world.queue.now());
-        let place = Place { node, boot, shard };
-        self.conns.insert(id, Conn { client, place, to_server: now, to_client: now, is_open: true, is_left: false });
-        self.world.tell(|| format!("{client:?} connects to shard {shard} of n{node}, as {id:?}"));
-        Some(id)
-    }
-
-    /// A client says something.
-    pub(super) fn tell_server(&mut self, id: ConnId, what: ToServer) {
-        let (now, delay) = (self.world.queue.now(), within(&mut self.world.rng, self.world.weather.client));
-        let Some(conn) = self.conns.get_mut(&id).filter(|conn| !conn.is_left) else { return };
-        conn.is_left = matches!(what, ToServer::Disconnect | ToServer::Broken);
-        conn.to_server = conn.to_server.max(now + delay);
-        let at = conn.to_server;
-        self.world.queue.at(at, Event::ToServer { conn: id, what });
-    }
-
-    fn client_says(&mut self, id: ConnId, what: ToServer) {
-        let Some(place) = self.conns.get(&id).map(|conn| conn.place) else { return };
-        self.world.tell(|| format!("{id:?} to shard {} of n{}: {what:?}", place.shard, place.node));
-        match self.shard_mut(place) {
-            Some(shard) => {
-                shard.inputs.clients.push_back((id, what));
-                self.wake(place.node, place.shard);
-            }
-            None => self.tell_client(id, ToClient::Closed),
-        }
-    }
-
-    fn tell_client(&mut self, id: ConnId, what: ToClient) {
-        let (now, delay) = (self.world.queue.now(), within(&mut self.world.rng, self.world.weather.client));
-        let Some(conn) = self.conns.get_mut(&id).filter(|conn| conn.is_open) else { return };
-        conn.is_open = !matches!(what, ToClient::Closed);
-        conn.to_client = conn.to_client.max(now + delay);
-        let at = conn.to_client;
-        self.world.queue.at(at, Event::ToClient { conn: id, what });
-    }
-
-    fn client_hears(&mut self, id: ConnId, what: ToClient) {
-        let Some(client) = self.conns.get(&id).filter(|conn| !conn.is_left).map(|conn| conn.client) else { return };
-        self.world.tell(|| format!("{id:?} of {client:?} hears {what:?}"));
-        match client {
-            ClientKey::Subscriber(index) => self.subscriber_hears(index, id, what),
-            ClientKey::Publisher(index) => self.publisher_hears(index, id, &what),
-            ClientKey::Listener(index) => self.listener_hears(index, id, &what),
         }
     }
 }

@@ -1,14 +1,19 @@
 //! What goes wrong: draws a fault of a kind that the weather has and makes it happen. Every fault ends by itself, at the latest when the episode heals.
 
 use super::cluster::{Event, Simulation};
+use super::links::Place;
 use super::options::Kind;
 use crate::network::Cut;
 use crate::options::{around, pick, within};
 use crate::queue::Moment;
+use bifro_net::broker::Command;
 use std::time::Duration;
 
 /// How long a process goes on after it has begun to leave.
 const FAREWELL: Duration = Duration::from_millis(500);
+
+/// How long a process may take to close its connections and hand over its ranges.
+const STOP_WITHIN: Duration = Duration::from_secs(3);
 
 impl Simulation {
     /// Makes the next fault happen and schedules the one after.
@@ -72,12 +77,44 @@ impl Simulation {
         let node = self.victim();
         match self.world.rng.below(12) {
             0 => (0..self.nodes.len()).for_each(|node| self.crash(node)),
-            1..=3 => self.leave(node),
+            1..=2 => self.leave(node),
+            3..=4 => self.stop(node),
             _ => self.crash(node),
         }
     }
 
-    /// A process is told to end, and tells the others before it does.
+    /// A process gets SIGTERM. It is killed if it takes too long.
+    fn stop(&mut self, node: usize) {
+        let deadline = self.world.queue.now() + STOP_WITHIN;
+        if deadline + FAREWELL >= self.heals_at {
+            return self.crash(node);
+        }
+        let Some(process) = self.nodes[node].process.as_mut().filter(|process| process.stop_by.is_none()) else {
+            return;
+        };
+        process.stop_by = Some(deadline);
+        for shard in &mut process.shards {
+            shard.inputs.commands.push_back(Command::Drain { within: STOP_WITHIN });
+        }
+        self.world.tell(|| format!("n{node} stops"));
+        self.world.queue.at(deadline + FAREWELL, Event::End(node, process.boot));
+        (0..self.nodes[node].shards).for_each(|shard| self.wake(node, shard));
+    }
+
+    /// A shard is drained. After the last one its process leaves the cluster.
+    pub(super) fn shard_stopped(&mut self, place: Place) {
+        let Some(process) = &self.nodes[place.node].process else { return };
+        if process.stop_by > Some(self.world.queue.now()) {
+            let open: Vec<_> = process.shards.iter().flat_map(|shard| shard.conns()).collect();
+            assert!(open.is_empty(), "a shard of n{} stops early, while {open:?} are open", place.node);
+        }
+        if process.shards.iter().all(|shard| shard.has_stopped) {
+            self.world.report.stops += 1;
+            self.leave(place.node);
+        }
+    }
+
+    /// A process tells the others that it leaves, and ends.
     fn leave(&mut self, node: usize) {
         if self.world.queue.now() + FAREWELL >= self.heals_at {
             return self.crash(node);
@@ -118,16 +155,17 @@ impl Simulation {
         let is_draining = !self.nodes[node].is_draining && 2 * (leaving + 1) < self.nodes.len();
         if self.nodes[node].process.is_some() && is_draining != self.nodes[node].is_draining {
             self.world.report.drains += u64::from(is_draining);
-            self.order_to_go(node, is_draining);
+            self.set_draining(node, is_draining);
         }
     }
 
     /// An operator has a node go, or stay.
-    pub(super) fn order_to_go(&mut self, node: usize, is_draining: bool) {
+    pub(super) fn set_draining(&mut self, node: usize, is_draining: bool) {
         let of = &mut self.nodes[node];
         if std::mem::replace(&mut of.is_draining, is_draining) == is_draining {
             return;
         }
+        self.conns.values_mut().filter(|conn| conn.place.node == node).for_each(|conn| conn.must_be_refused = false);
         self.world.tell(|| format!("n{node} is to go: {is_draining}"));
         if let Some(process) = &mut of.process {
             process.swim.set_draining(is_draining);

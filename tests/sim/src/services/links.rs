@@ -2,14 +2,15 @@
 //! there; notes arrive or are lost.
 
 use super::cluster::{Event, Simulation};
-use super::talk::{LinkId, LinkInput, LinkOutput, Note, Parcel};
+use super::endpoint::{LinkInput, LinkOutput, Note, Parcel};
 use crate::options::within;
 use crate::queue::Moment;
+use bifro_net::links::LinkId;
 use std::collections::VecDeque;
 use std::time::Duration;
 
 /// From one attempt to get something through to the next.
-const AGAIN: Duration = Duration::from_millis(120);
+const RETRANSMIT: Duration = Duration::from_millis(120);
 
 /// A shard of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,12 +39,12 @@ impl Simulation {
     /// Carries out what a shard wants of links.
     pub(super) fn carry(&mut self, from: Place, outputs: Vec<LinkOutput>) {
         for output in outputs {
-            if let LinkOutput::Dial { .. } | LinkOutput::Over(_) | LinkOutput::Note(_, Note::Close) = output {
+            if let LinkOutput::Dial(..) | LinkOutput::Over(_) | LinkOutput::Note(_, Note::Close) = output {
                 self.world.tell(|| format!("shard {} of n{}: {output:?}", from.shard, from.node));
             }
             match output {
-                LinkOutput::Dial { link, node, shard } => {
-                    let to = (node.0 - 100) as usize;
+                LinkOutput::Dial(link, address) => {
+                    let (to, shard) = (super::node::at(address), address.port() - super::node::PORT - 1);
                     self.links.insert(link, Link { ends: [Some(from), None], pipes: <[Pipe; 2]>::default() });
                     let at = self.arrival();
                     self.world.queue.at(at, Event::Call { link, from, to, shard });
@@ -96,7 +97,7 @@ impl Simulation {
 
     /// A call arrives, or is repeated until somebody answers or nobody waits for it.
     pub(super) fn call_arrives(&mut self, link: LinkId, from: Place, to: usize, shard: u16) {
-        let waits = self.shard(from).is_some_and(|shard| shard.uplinks.knows(link));
+        let waits = self.shard(from).is_some_and(|shard| shard.uplinks.transport().knows(link));
         if !waits {
             return;
         }
@@ -111,7 +112,7 @@ impl Simulation {
                 self.bring(place, LinkInput::Called(link));
             }
             _ => {
-                let at = (self.world.queue.now() + AGAIN).max(stands);
+                let at = (self.world.queue.now() + RETRANSMIT).max(stands);
                 self.world.queue.at(at, Event::Call { link, from, to, shard });
             }
         }
@@ -126,7 +127,7 @@ impl Simulation {
         };
         if !self.is_open(from.node, to.node) {
             let stands = self.nodes[from.node].stands_until(Some(from.shard));
-            let at = (self.world.queue.now() + AGAIN).max(stands);
+            let at = (self.world.queue.now() + RETRANSMIT).max(stands);
             return self.world.queue.at(at, Event::Parcel { link, way });
         }
         let pipe = self.links.get_mut(&link).map(|found| &mut found.pipes[way]);
@@ -151,7 +152,7 @@ impl Simulation {
             self.world.tell(|| format!("to shard {} of n{}: {input:?}", to.shard, to.node));
         }
         if let Some(shard) = self.shard_mut(to) {
-            shard.inputs.links.push_back(input);
+            shard.uplinks.transport_mut().inputs.push_back(input);
             self.wake(to.node, to.shard);
         }
     }

@@ -1,9 +1,10 @@
 //! Clients without a session: they listen to one filter on a node for a while, and then on another. Nothing is kept for them while they are away; while they are
 //! there, a message of QoS 2 comes once.
 
-use super::cluster::{ClientKey, Event, Simulation};
+use super::cluster::{Event, Simulation};
+use super::connections::ClientKey;
 use super::invariants::groups::Member;
-use super::talk::{ConnId, GROUPS_FROM, MIXED, ToClient, ToServer};
+use super::messages::{ConnId, GROUPS_FROM, Login, MIXED, ToClient, ToServer};
 use crate::options::around;
 use crate::queue::Moment;
 use std::time::Duration;
@@ -51,6 +52,11 @@ impl Simulation {
             Listener::Listening(conn, _) if self.clients_begin && self.world.rng.below(30) == 0 => {
                 self.listener_leaves(index, conn);
             }
+            // The first connection stays: the broker has to end it.
+            Listener::Listening(conn, _) if self.clients_begin && self.world.rng.below(60) == 0 => {
+                self.checks.delivery.stops_listening(conn);
+                self.connect_listener(index);
+            }
             Listener::Asking(..) | Listener::Listening(..) => {}
         }
     }
@@ -62,8 +68,9 @@ impl Simulation {
             _ => self.world.rng.below(GROUPS_FROM as u64) as usize,
         };
         self.listeners[index] = Listener::Asking(conn, self.world.queue.now(), filter);
-        self.tell_server(conn, ToServer::Open);
-        self.tell_server(conn, ToServer::Listen(filter));
+        let login = Login { client_id: format!("listener {index}"), ..Login::transient(conn) };
+        self.tell_server(conn, ToServer::Connect(login));
+        self.tell_server(conn, ToServer::Subscribe(filter));
     }
 
     fn listener_leaves(&mut self, index: usize, conn: ConnId) {
@@ -85,7 +92,8 @@ impl Simulation {
                 }
             }
             ToClient::Subscribed(_, false) => self.listener_leaves(index, conn),
-            ToClient::Message { mark, .. } => {
+            ToClient::Message { mark, packet_id } => {
+                self.acknowledges_later(conn, mark, packet_id);
                 self.world.report.heard += 1;
                 self.checks.delivery.heard(conn, mark);
                 if self.listeners[index].filter() == Some(MIXED) {

@@ -1,36 +1,32 @@
-//! The services' simulation: on each node the real underlay machine ([`bifro_swim::Swim`]) and on each of its shards the real services
-//! ([`bifro_store::services::RangeServices`]) over the real host of Raft groups, in virtual time and from one seed. The log and the engine are in memory, and
-//! durable when the simulation says so; the driver, links and clients are models of bifro-net's.
+//! The simulation of whole brokers. Membership, broker, sessions, uplinks, services and Raft are the code that ships.
+//! The simulation provides clocks, sockets, the network between nodes, storage in memory, and clients that speak MQTT.
 //!
 //! ```text
-//!   Queue ── event ─► Simulation ─┬─► Shard ─► RangeServices ─► Host ─► storage of the node, in steps
-//!                        ▲        │     └ uplinks, remotes, publishing, connections: the driver's part
+//!   Queue ── event ─► Simulation ─┬─► Shard ─┬─► Broker ─► RangeServices ─► Host ─► storage, in steps
+//!                        ▲        │          └─► Uplinks ─► Endpoint ─► links
 //!                        │        ├─► Swim ─► Nodes ─► Shard
-//!                        │        └─► Subscriber, Publisher ─► invariants::{delivery, owners}
+//!                        │        └─► Subscriber, Publisher, Listener ─► invariants
 //!                        └─ after healing ─► invariants::liveness
 //! ```
 //! A run is a row of episodes. In each, faults happen for [`options::FAULTY`], then all of them end, and within stated times everything must be well.
 
+mod broker;
 mod cluster;
 mod connections;
-mod delivered;
-mod exactly_once;
+mod endpoint;
 mod faults;
-mod groups;
 mod invariants;
 mod links;
 mod listener;
+mod membership;
+mod messages;
+mod mqtt;
 mod node;
 pub mod options;
-mod overdue;
 mod publisher;
-mod publishing;
-mod remotes;
 mod report;
 mod shard;
 mod subscriber;
-mod talk;
-mod uplinks;
 
 pub use options::{Kind, Options};
 pub use report::Report;
@@ -58,6 +54,8 @@ pub struct Passed {
 /// # Errors
 /// If something that must be true is not.
 pub fn simulate(seed: u64, options: &Options) -> Result<Passed, Box<Failure>> {
+    #[cfg(feature = "mutations")]
+    bifro_net::broker::Mutation::plant(options.broker_mutation);
     let mut simulation = Simulation::new(seed, options.clone());
     match catch_unwind(AssertUnwindSafe(|| simulation.run())) {
         Ok(()) => Ok(Passed {

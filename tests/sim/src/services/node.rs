@@ -1,29 +1,31 @@
 //! A node: its disk and clock, and the process that runs on it as long as it is up, with the real storage, services and underlay.
 
+use super::broker::{self, Unrestricted};
+use super::cluster::World;
 use super::options::Settings;
-use super::shard::{Shard, TENANT};
-use super::talk::Hello;
+use super::shard::Shard;
 use crate::clock::Clock;
 use crate::queue::Moment;
 use bifro_core::ids::{ClusterId, NodeId, NodeIdx, ShardId};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::nodes::{Away, Member as Belonging, Node as Other, Nodes};
-use bifro_core::ports::Services;
-use bifro_core::rng::Prng;
 use bifro_core::roles::Duties;
-use bifro_core::settings::{Quota, QuotaLimits, TenantSettings};
-use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 use bifro_genesis::ClusterGenesis;
+use bifro_net::broker::{BrokerParts, TenantRegistry};
+use bifro_net::links::Hello;
 use bifro_store::fatal::{Fatal, Wake};
 use bifro_store::host::{Disk, Node as Storage, Replication, StoreConfig};
 use bifro_store::kv::{FjallConfig, SpaceLimits};
-use bifro_store::services::{HearingCells, Placement, RangeServices};
+use bifro_store::services::{LeaseCells, Placement, RangeServices};
 use bifro_store::wal::WalConfig;
 use bifro_swim::{Announcement, Config, Health, Incarnation, Member, Peer, Status, Swim};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+
+/// The port of every underlay. Those of the shards follow it.
+pub(crate) const PORT: u16 = 7_000;
 
 /// One node.
 pub(crate) struct Node {
@@ -48,7 +50,8 @@ pub(crate) struct Process {
     /// Which of all: what another process of the node has set going is forgotten.
     pub(crate) boot: u64,
     pub(crate) shards: Vec<Shard>,
-    pub(crate) metrics: Vec<Arc<ShardMetrics>>,
+    /// Set once it is asked to stop.
+    pub(crate) stop_by: Option<Moment>,
     pub(crate) swim: Swim,
     /// By when it has met everybody who lives.
     met_at: Instant,
@@ -59,14 +62,14 @@ pub(crate) struct Process {
     pub(crate) does_jobs: bool,
     /// Every process that ever was a node, by its number.
     known: BTreeMap<(NodeId, u64), NodeIdx>,
-    told: Option<Arc<Nodes>>,
+    sent: Option<Arc<Nodes>>,
     /// Dropped after the shards.
     pub(crate) storage: Storage,
 }
 
 /// Where a node's underlay listens.
 pub(crate) fn address(node: usize) -> SocketAddr {
-    ([10, 0, 0, node as u8 + 1], 7_000).into()
+    ([10, 0, 0, node as u8 + 1], PORT).into()
 }
 
 /// The node that listens there.
@@ -95,25 +98,35 @@ impl Node {
     }
 
     /// Starts a process, the `boot`th of all.
-    pub(crate) fn start(&mut self, boot: u64, cluster: &ClusterGenesis, settings: &Settings, at: Moment, rng: &Prng) {
-        let (now, id, index) = (self.clock.read(at), self.id, (self.id.0 - 100) as usize);
+    pub(crate) fn start(&mut self, boot: u64, cluster: &ClusterGenesis, world: &World) {
+        let (now, id, index) = (self.clock.read(world.queue.now()), self.id, (self.id.0 - 100) as usize);
         let fatal: Fatal = Arc::new(move |reason| panic!("{id} must not go on: {reason}"));
-        let config = config(settings);
+        let config = config(&world.settings);
         let storage = Storage::simulated(id, cluster.clone(), &self.disk, config, fatal.clone())
             .unwrap_or_else(|error| panic!("{id} does not start: {error}"));
-        let tenant = Arc::new(tenant());
-        let metrics: Vec<Arc<ShardMetrics>> = (0..self.shards).map(|_| Arc::default()).collect();
-        let cells = HearingCells::new(self.shards);
-        let shards = (0..self.shards).map(|shard| {
-            let (metrics, cells) = (metrics[usize::from(shard)].clone(), cells.clone());
-            let placement = Placement { shard: ShardId(shard), shards: self.shards, metrics, cells };
-            let (wake, found): (Wake, _) = (Arc::new(|| {}), tenant.clone());
-            let find = Arc::new(move |_: &str| found.clone());
+        let tenants = Arc::new(TenantRegistry::new(Arc::new(Unrestricted)));
+        let settings = Arc::new(broker::settings(self.shards, cluster.seed, boot));
+        let cells = LeaseCells::new(self.shards);
+        let shards = (0..self.shards).map(ShardId).map(|shard| {
+            let metrics = Arc::<ShardMetrics>::default();
+            let placement = Placement { shard, shards: self.shards, metrics: metrics.clone(), cells: cells.clone() };
+            let (wake, registry): (Wake, _) = (Arc::new(|| {}), tenants.clone());
+            let find = Arc::new(move |name: &str| registry.intern(&name.into()).expect("there is one tenant"));
             let services = RangeServices::clustered(placement, &storage, wake, fatal.clone(), now, find);
-            let mut services = services.unwrap_or_else(|error| panic!("{id} does not start: {error}"));
-            services.set_tenant(tenant.clone());
-            let me = Hello { node: id, nonce: boot, shard };
-            Shard::new(me, self.shards, services, tenant.clone(), boot << 8 | u64::from(shard), now)
+            let parts = BrokerParts {
+                shard,
+                settings: settings.clone(),
+                metrics,
+                events: Arc::new(|_| {}),
+                services: world
+                    .options
+                    .planted(services.unwrap_or_else(|error| panic!("{id} does not start: {error}"))),
+                authenticator: Box::new(Unrestricted),
+                authorizer: Arc::new(Unrestricted),
+                tenants: tenants.clone(),
+            };
+            let me = Hello { cluster: None, node: id, starts: self.starts, nonce: boot, shard, shards: self.shards };
+            Shard::new(parts, me, now)
         });
         let shards = shards.collect();
         self.starts += 1;
@@ -126,12 +139,12 @@ impl Node {
             health: Health::Well,
             duties: Duties { is_draining: self.is_draining, ..Duties::default() },
         };
-        let mut swim = Swim::new(Config::default(), me, self.peers.clone(), rng.derive(boot), now);
+        let mut swim = Swim::new(Config::default(), me, self.peers.clone(), world.rng.derive(boot), now);
         swim.set_seeds((0..cluster.founders.len()).map(address).collect(), now);
         self.process = Some(Process {
             boot,
             shards,
-            metrics,
+            stop_by: None,
             swim,
             met_at: now + Config::default().eviction_grace,
             turns: vec![None; self.shards.into()],
@@ -139,7 +152,7 @@ impl Node {
             is_writing: false,
             does_jobs: false,
             known: BTreeMap::new(),
-            told: None,
+            sent: None,
             storage,
         });
     }
@@ -175,11 +188,11 @@ impl Process {
         let gone = (now < self.met_at).then(|| gone.collect());
         let away = Away { replaced: Vec::new(), gone };
         let nodes = Nodes { me, others, members: belonging, away, traffic: Arc::default() };
-        if self.told.as_deref() == Some(&nodes) {
+        if self.sent.as_deref() == Some(&nodes) {
             return None;
         }
-        self.told = Some(Arc::new(nodes));
-        self.told.clone()
+        self.sent = Some(Arc::new(nodes));
+        self.sent.clone()
     }
 
     fn other(&mut self, of: &Announcement) -> Other {
@@ -203,11 +216,4 @@ fn config(settings: &Settings) -> StoreConfig {
         space: SpaceLimits { overlay_bytes, ..SpaceLimits::default() },
         replication: Replication { kept_entries, chunk_bytes, ..Replication::default() },
     }
-}
-
-/// Nothing is dropped because there is too much of it.
-fn tenant() -> TenantCtx {
-    let settings =
-        TenantSettings { inbox_messages_max: u32::MAX, inbox_bytes_max: u64::MAX, ..TenantSettings::default() };
-    TenantCtx { idx: TENANT, name: "t".into(), settings, quota: Arc::new(Quota::new(&QuotaLimits::default())) }
 }

@@ -2,6 +2,7 @@
 
 use crate::options::pick;
 use bifro_core::rng::Prng;
+use bifro_store::services::RangeServices;
 use std::time::Duration;
 
 /// How much of an episode has faults.
@@ -37,12 +38,35 @@ pub struct Options {
     pub without: Vec<Kind>,
     /// From this virtual second on, everything that happens is told on standard error.
     pub narrate_from: Option<u64>,
-    /// A mistake to plant on every shard.
+    /// A mistake to plant in the services of every shard.
     #[cfg(feature = "mutations")]
     pub mutation: Option<bifro_store::services::Mutation>,
+    /// A mistake to plant in every broker.
+    #[cfg(feature = "mutations")]
+    pub broker_mutation: Option<bifro_net::broker::Mutation>,
 }
 
 impl Options {
+    /// Chooses a mistake by its name. Returns false if there is none of that name.
+    #[cfg(feature = "mutations")]
+    pub fn plant(&mut self, name: &str) -> bool {
+        self.mutation = bifro_store::services::Mutation::ALL.into_iter().find(|known| format!("{known:?}") == name);
+        self.broker_mutation =
+            bifro_net::broker::Mutation::ALL.iter().copied().find(|known| format!("{known:?}") == name);
+        self.mutation.is_some() || self.broker_mutation.is_some()
+    }
+
+    /// Plants the mistake, if there is one.
+    pub(crate) fn planted(&self, services: RangeServices) -> RangeServices {
+        #[cfg(feature = "mutations")]
+        if let Some(mutation) = self.mutation {
+            let mut services = services;
+            services.plant(mutation);
+            return services;
+        }
+        services
+    }
+
     /// Everything, on so many nodes and for so long.
     pub const fn new(nodes: usize, episodes: u64) -> Self {
         Self {
@@ -52,6 +76,8 @@ impl Options {
             narrate_from: None,
             #[cfg(feature = "mutations")]
             mutation: None,
+            #[cfg(feature = "mutations")]
+            broker_mutation: None,
         }
     }
 }

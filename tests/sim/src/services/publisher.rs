@@ -2,12 +2,12 @@
 //! order and before anything new. Some have a session, and publish a part of their messages with QoS 2, under few packet identifiers, which are used again as
 //! soon as they are free. Not all say of what they repeat that they do (DUP). Some are of MQTT 3.1.1, whose connection is closed when a publish has failed.
 
-use super::cluster::{ClientKey, Event, Simulation};
-use super::connections::client;
-use super::talk::{ConnId, Mark, TOPICS, ToClient, ToServer};
+use super::cluster::{Event, Simulation};
+use super::connections::ClientKey;
+use super::messages::{ConnId, Login, Mark, TOPICS, ToClient, ToServer};
 use crate::options::{around, pick};
 use crate::queue::Moment;
-use bifro_core::client::{Client, Version};
+use bifro_core::client::Version;
 use bifro_core::rng::Prng;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -52,7 +52,7 @@ impl Sent {
 #[derive(Debug, Default)]
 pub(crate) struct Publisher {
     /// Whose session it has, if it has one.
-    session: Option<Client>,
+    session: Option<Login>,
     /// It had it before.
     was_accepted: bool,
     sets_dup: bool,
@@ -67,7 +67,7 @@ pub(crate) struct Publisher {
 impl Publisher {
     pub(crate) fn drawn(index: usize, rng: &mut Prng) -> Self {
         let version = pick(rng, &[None, Some(Version::V311), Some(Version::V5)]);
-        let session = version.map(|version| client(format!("publisher with session {index}"), version));
+        let session = version.map(|version| Login::persistent(format!("publisher with session {index}"), version));
         Self { session, sets_dup: rng.below(2) == 0, ..Self::default() }
     }
 
@@ -159,16 +159,9 @@ impl Simulation {
     fn connect_publisher(&mut self, index: usize) {
         let Some(conn) = self.connect(ClientKey::Publisher(index)) else { return };
         let now = self.world.queue.now();
-        match self.publishers[index].session.clone() {
-            Some(client) => {
-                self.publishers[index].phase = Phase::Connecting(conn, now);
-                self.tell_server(conn, ToServer::Attach(client));
-            }
-            None => {
-                self.tell_server(conn, ToServer::Open);
-                self.publisher_goes_on(index, conn);
-            }
-        }
+        let login = self.publishers[index].session.clone().unwrap_or_else(|| Login::transient(conn));
+        self.publishers[index].phase = Phase::Connecting(conn, now);
+        self.tell_server(conn, ToServer::Connect(login));
     }
 
     /// It is connected: it says again what was not answered.
@@ -195,7 +188,7 @@ impl Simulation {
             ToClient::Closed => publisher.phase = Phase::Away,
             ToClient::Accepted { present, .. } => {
                 assert!(present || !publisher.was_accepted, "the session of publisher {index} is gone, on {conn:?}");
-                publisher.was_accepted = true;
+                publisher.was_accepted = publisher.session.is_some();
                 self.publisher_goes_on(index, conn);
             }
             ToClient::Published(mark, taken) => {

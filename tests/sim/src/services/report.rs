@@ -45,6 +45,12 @@ counters! {
     drains: "drains",
     /// Batches over links.
     batches: "batches over links",
+    /// Of them, by way of a third node.
+    relayed: "relayed batches",
+    /// Processes that were asked to stop, and closed their connections.
+    stops: "orderly stops",
+    /// Retained messages compared between the nodes.
+    retained: "retained messages compared",
     /// Episodes after whose healing everything was well.
     episodes: "episodes",
 }

@@ -2,13 +2,12 @@
 //! first connection is still there.
 
 use super::cluster::{Event, Simulation};
-use super::connections::client;
+use super::connections::ClientKey;
 use super::invariants::groups::Member;
-use super::talk::{ConnId, GROUPS_FROM, Mark, ToClient, ToServer};
+use super::messages::{ConnId, GROUPS_FROM, Login, Mark, ToClient, ToServer};
 use crate::options::{around, within};
 use crate::queue::Moment;
-use bifro_core::client::{Client, Version};
-use bifro_core::ids::InboxSeq;
+use bifro_core::client::Version;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -28,7 +27,7 @@ enum Phase {
 /// One of them.
 #[derive(Debug)]
 pub(crate) struct Subscriber {
-    client: Client,
+    client: Login,
     /// If it is a member of a group and nothing else: its filter.
     group: Option<usize>,
     phase: Phase,
@@ -42,7 +41,7 @@ pub(crate) struct Subscriber {
 
 impl Subscriber {
     pub(crate) fn new(index: usize, group: Option<usize>) -> Self {
-        let client = client(format!("subscriber {index}"), Version::V5);
+        let client = Login::persistent(format!("subscriber {index}"), Version::V5);
         let (asked, filters) = Default::default();
         Self { client, group, phase: Phase::Away, asked, filters, was_accepted: false }
     }
@@ -117,11 +116,11 @@ impl Simulation {
 
     fn connect_subscriber(&mut self, index: usize) {
         let client = self.subscribers[index].client.clone();
-        let Some(conn) = self.connect(super::cluster::ClientKey::Subscriber(index)) else { return };
+        let Some(conn) = self.connect(ClientKey::Subscriber(index)) else { return };
         self.leaves(index);
         self.subscribers[index].phase = Phase::Connecting(conn, self.world.queue.now());
         self.world.report.connects += 1;
-        self.tell_server(conn, ToServer::Attach(client));
+        self.tell_server(conn, ToServer::Connect(client));
     }
 
     /// It hears something over one of its connections.
@@ -132,17 +131,17 @@ impl Simulation {
         match what {
             ToClient::Accepted { present, filters } => {
                 self.checks.owners.connected(index, conn, now);
-                if is_current {
+                if is_current && let Some(filters) = filters {
                     self.subscriber_is_accepted(index, conn, present, &filters);
                 }
             }
-            ToClient::Message { mark, seq } => {
+            ToClient::Message { mark, packet_id } => {
                 self.checks.owners.served(index, conn, self.checks.delivery.published_at(mark));
-                self.session_has(index, mark, seq);
-                if let Some(seq) = seq {
-                    self.acknowledges_later(conn, seq);
-                }
+                self.checks.resending.published(index, conn, self.conns[&conn].opened, packet_id, mark);
+                self.session_has(index, mark, packet_id);
+                self.acknowledges_later(conn, mark, packet_id);
             }
+            ToClient::Released { packet_id } => self.checks.resending.released(index, now, packet_id),
             ToClient::Subscribed(filter, granted) if is_current => {
                 let asked = self.subscribers[index].asked.remove(&filter);
                 if granted {
@@ -162,13 +161,13 @@ impl Simulation {
         }
     }
 
-    fn session_has(&mut self, index: usize, mark: Mark, seq: Option<InboxSeq>) {
+    fn session_has(&mut self, index: usize, mark: Mark, packet_id: u16) {
         let Some(group) = self.subscribers[index].group else {
             self.world.report.received += 1;
-            return self.checks.delivery.received(index, mark, seq);
+            return self.checks.delivery.received(index, mark, packet_id);
         };
         self.world.report.shared += 1;
-        let member = Member::Session(index, seq.expect("QoS 1 and 2 have a place"));
+        let member = Member::Session(index, packet_id);
         self.checks.delivery.groups.got(group, mark, member);
     }
 
@@ -180,9 +179,9 @@ impl Simulation {
         (subscriber.phase, subscriber.was_accepted) = (Phase::Live(conn), true);
     }
 
-    fn acknowledges_later(&mut self, conn: ConnId, seq: InboxSeq) {
+    pub(super) fn acknowledges_later(&mut self, conn: ConnId, mark: Mark, packet_id: u16) {
         let rng = &mut self.world.rng;
         let delay = if rng.below(20) == 0 { within(rng, LAZY) } else { within(rng, Duration::from_millis(5)) };
-        self.world.queue.after(delay, Event::Acknowledge { conn, seq });
+        self.world.queue.after(delay, Event::Acknowledge { conn, packet_id, once: mark.once });
     }
 }

@@ -2,15 +2,14 @@
 //! to one topic for the first time in the order in which they were published, but for those that a node has given up at their deadline: its publisher may
 //! publish such a message again, behind others. The rules are those of bifro-tests' history checker for QoS 1.
 //!
-//! A message of QoS 2 has one place in a session for ever: it may come again under that, and under no other. Order is promised among messages of one QoS
+//! A message of QoS 2 has one packet identifier in a session for ever: it may come again under that, and under no other. Order is promised among messages of one QoS
 //! [MQTT5-4.6.0-6].
 //!
 //! A connection without a session gets a message of QoS 2 once, and what is published after its SUBACK while everything is well.
 
-use super::super::talk::{ConnId, FILTERS, Mark, TOPICS, is_for};
+use super::super::messages::{ConnId, FILTERS, Mark, TOPICS, is_for};
 use super::groups::Groups;
 use crate::queue::Moment;
-use bifro_core::ids::InboxSeq;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A message on its way.
@@ -34,7 +33,7 @@ struct Session {
     /// By publisher, topic, and whether they are of QoS 2.
     seen: BTreeMap<(u32, u32, bool), BTreeSet<u32>>,
     /// Of messages of QoS 2.
-    places: BTreeMap<Mark, InboxSeq>,
+    packet_ids: BTreeMap<Mark, u16>,
 }
 
 impl Session {
@@ -121,15 +120,14 @@ impl Delivery {
     }
 
     /// A session has it.
-    pub(crate) fn received(&mut self, session: usize, mark: Mark, seq: Option<InboxSeq>) {
+    pub(crate) fn received(&mut self, session: usize, mark: Mark, packet_id: u16) {
         let Some(sent) = self.sent.get_mut(&mark) else { panic!("{mark:?} was never published") };
         sent.owed.remove(&session);
         // One that was published before may come now because its publisher repeats it: late, and out of order.
         let is_promised = sent.promised.contains(&session) && !sent.is_given_up;
         if mark.once {
-            let seq = seq.expect("what is of QoS 2 has a place");
-            let first = *self.sessions[session].places.entry(mark).or_insert(seq);
-            assert_eq!(first, seq, "subscriber {session} gets {mark:?} a second time");
+            let first = *self.sessions[session].packet_ids.entry(mark).or_insert(packet_id);
+            assert_eq!(first, packet_id, "subscriber {session} gets {mark:?} a second time");
         }
         let seen = self.sessions[session].seen.entry((mark.publisher, mark.topic, mark.once)).or_default();
         let last = seen.last().copied();
@@ -159,7 +157,7 @@ impl Delivery {
     }
 
     /// What was published after `well`, acknowledged, and not heard by somebody without a session who listened.
-    pub(crate) fn unheard(&self, well: Moment) -> Option<(ConnId, Mark)> {
+    pub(crate) fn missed_by_listener(&self, well: Moment) -> Option<(ConnId, Mark)> {
         self.listening.iter().find_map(|(&conn, listening)| {
             let (filter, since) = listening.since?;
             let is_missed = |(mark, sent): &(&Mark, &Sent)| {

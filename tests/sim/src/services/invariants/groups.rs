@@ -1,15 +1,15 @@
-//! A message of QoS 2 comes to one member of a shared group, whatever dies and however often it is tried; it may come again under its place in the same session. What was
+//! A message of QoS 2 comes to one member of a shared group, whatever dies and however often it is tried; it may come again under its packet identifier in the same session. What was
 //! acknowledged comes to one if the members all have sessions, and one of them had subscribed before it was published.
 
-use super::super::talk::{ConnId, Mark, SESSIONS, is_for};
+use super::super::messages::{ConnId, Mark, SESSIONS, is_for};
 use crate::queue::Moment;
-use bifro_core::ids::InboxSeq;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Which member has a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Member {
-    Session(usize, InboxSeq),
+    /// With the packet identifier.
+    Session(usize, u16),
     Conn(ConnId),
 }
 

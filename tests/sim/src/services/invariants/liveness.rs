@@ -2,14 +2,15 @@
 //! all nodes have the same retained messages.
 
 use super::super::cluster::Simulation;
+use super::super::messages::{ConnId, Mark};
 use super::super::node::Process;
 use super::super::options::{DRAINED_WITHIN, LED_WITHIN, MEMBERS_WITHIN};
 use super::super::publisher::Publisher;
-use super::super::talk::{ConnId, Mark, TOPICS};
+use super::super::shard::Shard;
 use crate::queue::Moment;
 use bifro_core::ports::Services;
 use bifro_swim::Status;
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 /// What has been seen to be true since the episode was healed.
 #[derive(Clone, Copy, Debug, Default)]
@@ -40,21 +41,20 @@ impl Simulation {
                 seen.led_since = Some(self.now());
             }
             if !seen.led && since >= LED_WITHIN {
-                self.tell_standings();
+                self.describe_shards();
             }
             assert!(seen.led || since < LED_WITHIN, "{} after {LED_WITHIN:?}", lacking.unwrap_or_default());
         }
         if seen.led && !self.clients_begin && !seen.drained {
             seen.drained = self.is_drained();
             assert!(seen.drained || since < DRAINED_WITHIN, "{} after {DRAINED_WITHIN:?}", self.what_is_left());
-            if seen.drained {
-                self.look_for_retained();
-            }
         } else if seen.drained && !seen.all {
-            let differing = self.differing_retained();
+            let differing = self.compare_retained();
             seen.all = differing.is_none();
             assert!(seen.all || since < DRAINED_WITHIN, "{} after {DRAINED_WITHIN:?}", differing.unwrap_or_default());
-            self.look_for_retained();
+        }
+        if seen.drained && !seen.all {
+            self.read_retained();
         }
         self.seen = seen;
     }
@@ -83,78 +83,73 @@ impl Simulation {
         let mut led = 0;
         for (at, process) in self.processes() {
             for (index, shard) in process.shards.iter().enumerate() {
-                if !shard.services.cluster().are_ranges_led {
-                    return Some(format!("shard {index} of n{at} misses announcements: {}", shard.services.standing()));
+                if !shard.broker.services().cluster().are_ranges_led {
+                    return Some(format!(
+                        "shard {index} of n{at} misses announcements: {}",
+                        shard.broker.services().describe()
+                    ));
                 }
-                let unheard = shard.services.cluster().unsynced;
-                if !unheard.is_empty() {
-                    let standing = shard.services.standing();
-                    return Some(format!("shard {index} of n{at} has not heard {unheard:?}: {standing}"));
+                let unsynced = shard.broker.services().cluster().unsynced;
+                if !unsynced.is_empty() {
+                    let standing = shard.broker.services().describe();
+                    return Some(format!("shard {index} of n{at} is not synced with {unsynced:?}: {standing}"));
                 }
             }
-            led += process.metrics.iter().map(|metrics| metrics.ranges_led.read()).sum::<u64>();
+            led += process.shards.iter().map(|shard| shard.metrics.ranges_led.read()).sum::<u64>();
         }
         let ranges = u64::from(self.world.settings.ranges);
         (led != ranges).then(|| format!("{led} leaders for {ranges} ranges"))
     }
 
-    fn tell_standings(&self) {
+    fn describe_shards(&self) {
         for (at, process) in self.processes() {
             for (index, shard) in process.shards.iter().enumerate() {
-                self.world.tell(|| format!("shard {index} of n{at}: {}", shard.services.standing()));
+                self.world.tell(|| format!("shard {index} of n{at}: {}", shard.broker.services().describe()));
             }
         }
     }
 
     fn queued(&self) -> u64 {
-        let metrics = self.processes().flat_map(|(_, process)| &process.metrics);
-        metrics.map(|metrics| metrics.inbox_messages.read()).sum()
+        self.shards().map(|shard| shard.metrics.inbox_messages.read()).sum()
+    }
+
+    fn shards(&self) -> impl Iterator<Item = &Shard> {
+        self.processes().flat_map(|(_, process)| &process.shards)
+    }
+
+    /// What the brokers still hold, although the clients wait for nothing.
+    fn leftover(&self) -> Option<String> {
+        let mut clients = BTreeSet::new();
+        if let Some(conn) = self.shards().flat_map(Shard::conns).find(|conn| !clients.insert(self.conns[conn].client)) {
+            return Some(format!("{:?} has two connections, one is {conn:?}", self.conns[&conn].client));
+        }
+        self.shards().any(|shard| !shard.broker.is_idle()).then(|| "a publish is still under way".into())
     }
 
     fn is_drained(&self) -> bool {
         let answered = self.publishers.iter().all(Publisher::is_idle);
         let live = self.subscribers.iter().all(super::super::subscriber::Subscriber::is_live);
-        answered && live && self.checks.delivery.is_all_received() && self.unheard().is_none() && self.queued() == 0
+        answered
+            && live
+            && self.checks.delivery.is_all_received()
+            && self.missed_by_listener().is_none()
+            && self.queued() == 0
+            && self.leftover().is_none()
     }
 
     /// What somebody without a session misses.
-    fn unheard(&self) -> Option<(ConnId, Mark)> {
-        self.seen.led_since.and_then(|since| self.checks.delivery.unheard(since))
+    fn missed_by_listener(&self) -> Option<(ConnId, Mark)> {
+        self.seen.led_since.and_then(|since| self.checks.delivery.missed_by_listener(since))
     }
 
     fn what_is_left(&self) -> String {
         self.checks.delivery.check_all_received();
         let unanswered: Vec<Mark> = self.publishers.iter().flat_map(|publisher| publisher.waits_for()).collect();
         let away = self.subscribers.iter().filter(|subscriber| !subscriber.is_live()).count();
-        self.tell_standings();
-        let (unheard, queued) = (self.unheard(), self.queued());
+        self.describe_shards();
+        let (leftover, missed, queued) = (self.leftover(), self.missed_by_listener(), self.queued());
         format!(
-            "{unanswered:?} not answered, {away} subscribers away, {queued} messages queued, without a session {unheard:?} was not heard"
+            "{unanswered:?} not answered, {away} subscribers away, {queued} messages queued, listeners miss {missed:?}, left over: {leftover:?}"
         )
-    }
-
-    fn look_for_retained(&mut self) {
-        for node in 0..self.nodes.len() {
-            if let Some(shard) = self.nodes[node].process.as_mut().and_then(|process| process.shards.first_mut()) {
-                shard.look_for_retained();
-            }
-            self.wake(node, 0);
-        }
-    }
-
-    fn differing_retained(&self) -> Option<String> {
-        let mut first: Option<BTreeMap<&str, Mark>> = None;
-        for (at, process) in self.processes() {
-            let Some(retained) = &process.shards[0].retained else { return Some(format!("n{at} does not answer")) };
-            let held: BTreeMap<&str, Mark> =
-                retained.iter().map(|held| (held.message.topic(), Mark::of(&held.message))).collect();
-            assert!(held.keys().all(|topic| TOPICS.contains(topic)), "n{at} retains what nobody set: {held:?}");
-            match &first {
-                Some(first) if *first != held => return Some(format!("n{at} retains {held:?}, n0 {first:?}")),
-                Some(_) => {}
-                None => first = Some(held),
-            }
-        }
-        None
     }
 }

@@ -4,16 +4,25 @@ pub(crate) mod delivery;
 pub(crate) mod groups;
 pub(crate) mod liveness;
 pub(crate) mod owners;
+mod resending;
+mod retained;
 
 /// Those that remember something.
 #[derive(Debug)]
 pub(crate) struct Checks {
     pub(crate) delivery: delivery::Delivery,
     pub(crate) owners: owners::Owners,
+    pub(crate) resending: resending::Resending,
+    readers: Vec<retained::Reader>,
 }
 
 impl Checks {
     pub(crate) fn new(subscribers: usize) -> Self {
-        Self { delivery: delivery::Delivery::new(subscribers), owners: owners::Owners::default() }
+        Self {
+            delivery: delivery::Delivery::new(subscribers),
+            owners: owners::Owners::default(),
+            resending: resending::Resending::default(),
+            readers: Vec::new(),
+        }
     }
 }

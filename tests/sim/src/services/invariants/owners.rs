@@ -1,6 +1,6 @@
 //! Of two connections of one client id that both have their CONNACK, at most one is served for what is asked later.
 
-use super::super::talk::ConnId;
+use super::super::messages::ConnId;
 use crate::queue::Moment;
 use std::collections::BTreeMap;
 

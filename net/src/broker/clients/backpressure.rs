@@ -1,0 +1,61 @@
+//! Pausing and resuming the reading of a connection.
+//!
+//! It is paused as long as any of the [`PauseReasons`] holds. Its session's timers rest meanwhile, because the client's
+//! keep-alive may be among the unread bytes.
+
+use super::Clients;
+use super::conn::{Conn, PauseReasons, RingOp};
+use bifro_core::ids::Slot;
+use std::time::Duration;
+
+/// Time for unread bytes to arrive after a pause, before Keep Alive is checked again.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+impl Clients {
+    /// Pauses a publisher until the shard has memory again.
+    pub(crate) fn starve(&mut self, slot: Slot) {
+        // It may have sent thousands before the pause holds: it is listed once. What it acknowledges frees memory, so that is heard.
+        let may_pause = |conn: &Conn| !conn.paused.has(PauseReasons::BUDGET) && !conn.session.awaits_acknowledgement();
+        if self.conns.get(slot).is_some_and(may_pause) {
+            self.pause(slot, PauseReasons::BUDGET);
+            self.starved.push(slot);
+        }
+    }
+
+    /// Lets publishers go on that were paused for the budget's sake.
+    pub(crate) fn relieve(&mut self) {
+        if self.starved.is_empty() {
+            return;
+        }
+        let (conns, is_relieved) = (&self.conns, self.budget.is_relieved());
+        let may_go_on =
+            |slot: &mut Slot| is_relieved || conns.get(*slot).is_none_or(|conn| conn.session.awaits_acknowledgement());
+        for slot in self.starved.extract_if(.., may_go_on).collect::<Vec<_>>() {
+            self.unpause(slot, PauseReasons::BUDGET);
+        }
+    }
+
+    pub(crate) fn pause(&mut self, slot: Slot, reason: u8) {
+        let Some(conn) = self.conns.get_mut(slot) else { return };
+        conn.paused.add(reason);
+        if !conn.recv_paused && !conn.closing {
+            conn.recv_paused = true;
+            self.ring_ops.push_back(RingOp::Pause(slot));
+            self.metrics.receive_paused.add(1);
+        }
+    }
+
+    pub(crate) fn unpause(&mut self, slot: Slot, reason: u8) {
+        let Some(conn) = self.conns.get_mut(slot) else { return };
+        conn.paused.remove(reason);
+        if conn.recv_paused && !conn.paused.any() {
+            conn.recv_paused = false;
+            self.metrics.receive_paused.sub(1);
+            if !conn.closing && !conn.ended && !conn.broken {
+                self.ring_ops.push_back(RingOp::Resume(slot));
+            }
+            conn.patience_until = self.now + PATIENCE;
+            self.schedule(slot);
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! Delivering a message to the subscribers that a shard has itself.
+
+use super::Clients;
+use bifro_core::event::{DropReason, Event, EventKind};
+use bifro_core::ids::{Slot, TenantIdx};
+use bifro_core::message::{Message, MessageView, QoS};
+use bifro_core::overflow::QueueLimit;
+use bifro_core::pace::Backlog;
+use bifro_core::ports::{GroupName, LivePlaces, SubOptions};
+use bifro_core::round::Standing;
+use bifro_core::settings::Resource;
+use bifro_mqtt::codec::Fanout;
+use bifro_mqtt::session::{Cx, Delivered, Delivery, Outbox};
+use std::sync::Arc;
+
+impl Clients {
+    /// Fans a message out to this shard's subscribers. Returns the connection that is so far behind that the publisher is to wait for it, if any is.
+    pub(crate) fn deliver_live(
+        &mut self,
+        tenant: TenantIdx,
+        view: &MessageView<'_>,
+        owned: Option<&Arc<Message>>,
+        places: &LivePlaces,
+    ) -> Option<Slot> {
+        let before = self.work;
+        self.deliver_run(tenant, view, owned, places, |_| None);
+        self.slow.pacemaker(self.work - before)
+    }
+
+    /// Fans a message out to this shard's subscribers, and after it those that differ by their payload alone, as long as `next` has any.
+    pub(crate) fn deliver_run<'m>(
+        &mut self,
+        tenant: TenantIdx,
+        view: &MessageView<'m>,
+        owned: Option<&Arc<Message>>,
+        places: &LivePlaces,
+        next: impl FnMut(&mut Self) -> Option<&'m [u8]>,
+    ) {
+        let mut scratch = std::mem::take(&mut self.scratch);
+        let now = self.now;
+        self.deliver_to_places(
+            tenant,
+            &mut Fanout::with_scratch(*view, owned.cloned(), now, &mut scratch),
+            places,
+            next,
+        );
+        self.scratch = scratch;
+    }
+
+    fn deliver_to_places<'f, 'm: 'f>(
+        &mut self,
+        tenant: TenantIdx,
+        fanout: &mut Fanout<'f>,
+        places: &LivePlaces,
+        mut next: impl FnMut(&mut Self) -> Option<&'m [u8]>,
+    ) {
+        if let [place] = **places {
+            return self.deliver_to_entry(tenant, fanout, place, next);
+        }
+        let mut merged = std::mem::take(&mut self.merged);
+        self.fanout.merge(places, fanout.view.publisher, &mut merged);
+        loop {
+            if self.may_fan_out(tenant, &fanout.view, merged.len()) {
+                for one in &merged {
+                    self.deliver_one(tenant, fanout, one.conn, one.options, &one.ids, None);
+                }
+            }
+            let Some(payload) = next(self) else { break };
+            fanout.follow(payload);
+        }
+        self.merged = merged;
+    }
+
+    fn deliver_to_entry<'f, 'm: 'f>(
+        &mut self,
+        tenant: TenantIdx,
+        fanout: &mut Fanout<'f>,
+        place: Slot,
+        mut next: impl FnMut(&mut Self) -> Option<&'m [u8]>,
+    ) {
+        // The table cannot change meanwhile: deliveries only write to wires and queues. Its subscribers are taken out for the
+        // loop so that the rest of the shard stays reachable.
+        let Some(entry) = self.fanout.entry_mut(place) else { return };
+        let subscribers = std::mem::take(&mut entry.subscribers);
+        loop {
+            if self.may_fan_out(tenant, &fanout.view, subscribers.len()) {
+                for subscriber in &subscribers {
+                    if subscriber.options.no_local && subscriber.key == fanout.view.publisher {
+                        continue;
+                    }
+                    let id = subscriber.options.subscription_id;
+                    self.deliver_one(tenant, fanout, subscriber.conn, subscriber.options, id.as_slice(), None);
+                }
+            }
+            let Some(payload) = next(self) else { break };
+            fanout.follow(payload);
+        }
+        if let Some(entry) = self.fanout.entry_mut(place) {
+            entry.subscribers = subscribers;
+        }
+    }
+
+    #[inline]
+    fn may_fan_out(&self, tenant: TenantIdx, view: &MessageView<'_>, subscribers: usize) -> bool {
+        let bytes = ((view.topic.len() + view.payload.len()) * subscribers) as u64;
+        let quota = &self.tenants.ctx(tenant).quota;
+        let is_within = quota.spend(Resource::TotalTransientFanOutBytesPerSeconds, bytes, self.now);
+        if !is_within {
+            self.report_fan_out(tenant, view.topic);
+        }
+        is_within
+    }
+
+    #[cold]
+    fn report_fan_out(&self, tenant: TenantIdx, topic: &str) {
+        let detail = "a message is dropped for subscribers without a persistent session";
+        let event = Event::of(EventKind::OutOfTenantResource, None, detail).in_tenant(&self.tenants.ctx(tenant).name);
+        self.report(event.on(topic).because_of(Resource::TotalTransientFanOutBytesPerSeconds.setting()));
+    }
+
+    /// How ready the group member at a place of the fan-out table is for a message.
+    pub(crate) fn standing(&self, tenant: TenantIdx, place: Slot, view: &MessageView<'_>) -> Standing {
+        let subscriber = self.fanout.entry(place).and_then(|entry| entry.subscribers.first());
+        let member = subscriber.and_then(|subscriber| Some((subscriber, self.conns.get(subscriber.conn)?)));
+        let Some((subscriber, conn)) = member.filter(|(_, conn)| !conn.closing && conn.session.is_connected()) else {
+            return Standing::Gone;
+        };
+        let settings = &self.tenants.ctx(tenant).settings;
+        let bytes = view.topic.len() + view.properties.len() + view.payload.len();
+        let Backlog { messages, bytes: waiting, .. } = conn.session.backlog();
+        let may_wait = !conn.congested || subscriber.options.qos.min(view.qos) != QoS::AtMostOnce;
+        if !conn.congested && conn.session.has_credit() {
+            Standing::Ready
+        } else if may_wait && QueueLimit::reached(settings, messages, waiting, bytes as u64).is_none() {
+            Standing::Busy
+        } else {
+            Standing::Full
+        }
+    }
+
+    /// Delivers to the group member at a place of the fan-out table. Returns its connection if it is slow.
+    pub(crate) fn deliver_to_member(&mut self, tenant: TenantIdx, message: &Arc<Message>, place: Slot) -> Option<Slot> {
+        let entry = self.fanout.entry(place)?;
+        let (member, filter, group) = (*entry.subscribers.first()?, entry.filter.clone(), entry.group.clone());
+        let shared = group.as_deref().map(|group| (&*filter, group));
+        let mut scratch = std::mem::take(&mut self.scratch);
+        let fanout = &mut Fanout::with_scratch(message.view(), Some(message.clone()), self.now, &mut scratch);
+        let ids = member.options.subscription_id.as_slice();
+        self.deliver_one(tenant, fanout, member.conn, member.options, ids, shared.as_ref());
+        self.scratch = scratch;
+        self.slow.pacemaker(1)
+    }
+
+    /// Delivers to one connection.
+    fn deliver_one(
+        &mut self,
+        tenant: TenantIdx,
+        fanout: &mut Fanout<'_>,
+        conn: Slot,
+        options: SubOptions,
+        ids: &[std::num::NonZeroU32],
+        shared: Option<&(&str, &GroupName)>,
+    ) {
+        self.work += 1;
+        let Some(conn) = self.conns.get_mut(conn) else { return };
+        if conn.closing {
+            return;
+        }
+        let delivery = Delivery {
+            qos: options.qos.min(fanout.view.qos),
+            // [MQTT-3.3.1-9], [MQTT5-3.3.1-12], [MQTT5-3.3.1-13]
+            retain: options.retain_as_published && fanout.view.retain,
+            subscription_ids: ids,
+            check: options.check_deliveries,
+            seq: None,
+            shared: shared.copied(),
+        };
+        let over_budget = self.budget.is_overrun();
+        let cx = Cx { now: self.now, tenant: self.tenants.ctx(tenant), authorizer: &*self.authorizer, over_budget };
+        conn.congested = conn.congested || conn.outgoing_bytes() > self.budget.high_water_bytes();
+        let congested = conn.congested;
+        self.wires.supply(&mut conn.wire);
+        let mut out = Outbox {
+            wire: &mut conn.wire,
+            effects: &mut self.effect_scratch,
+            tally: &mut self.tally,
+            congested,
+            share: self.settings.turn_bytes_per_conn,
+        };
+        let delivered = conn.session.deliver(&cx, fanout, &delivery, &mut out);
+        if matches!(delivered, Delivered::Queued | Delivered::Dropped(DropReason::Overflow)) {
+            self.slow.note_queued(conn, &cx.tenant.settings);
+        }
+        if !conn.dirty {
+            conn.dirty = true;
+            self.dirty.push(conn.slot);
+        }
+        let slot = conn.slot;
+        if !self.effect_scratch.is_empty() {
+            self.queue_effects(slot);
+        }
+    }
+}

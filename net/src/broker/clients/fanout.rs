@@ -1,0 +1,303 @@
+//! The fan-out table: which connections of this shard subscribe to which filter.
+//!
+//! A filter has one entry, whatever the number of its subscribers, and one route in dist; the entry's place is what the
+//! route names. A shared subscription has an entry of its own per member, because dist chooses among members.
+//!
+//! # Invariants
+//! - An entry without subscribers does not exist, and its slot's generation is spent.
+//! - `subscribers[p]` of entry `e` is listed by its connection as `subs[subscribers[p].listed] == SubRef { e, p }`, and nowhere
+//!   else. So each side finds the other, and neither has to look through what a client or a filter has many of.
+
+use super::conn::{ConnTable, SubRef};
+use bifro_core::ids::{PublisherKey, ReqId, Slot, TenantIdx};
+use bifro_core::ports::{GroupName, SubOptions};
+use bifro_mqtt::session::Token;
+use hashbrown::{Equivalent, HashMap};
+use smallvec::SmallVec;
+use std::num::NonZeroU32;
+use std::rc::Rc;
+
+/// What a subscription takes here and in its session, its filter apart.
+const SUBSCRIPTION_BYTES: usize = 100;
+
+/// One subscriber of an entry.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Subscriber {
+    pub(crate) conn: Slot,
+    pub(crate) options: SubOptions,
+    /// Whose own messages it does not want, if it said No Local.
+    pub(crate) key: PublisherKey,
+    /// Where the connection lists it.
+    listed: u32,
+}
+
+impl Subscriber {
+    pub(crate) const fn new(conn: Slot, options: SubOptions, key: PublisherKey) -> Self {
+        Self { conn, options, key, listed: 0 }
+    }
+}
+
+/// How far the entry's route is.
+#[derive(Debug)]
+pub(crate) enum Route {
+    /// Asked for; these subscriptions wait for it.
+    Adding(ReqId, Vec<(Slot, Token)>),
+    /// Every publish on this node finds it.
+    Added,
+}
+
+/// A filter with subscribers on this shard.
+#[derive(Debug)]
+pub(crate) struct Entry {
+    pub(crate) tenant: TenantIdx,
+    /// Without share prefix.
+    pub(crate) filter: Rc<str>,
+    pub(crate) group: Option<Rc<GroupName>>,
+    pub(crate) subscribers: Vec<Subscriber>,
+    pub(crate) route: Route,
+}
+
+#[derive(Debug, Default)]
+struct Place {
+    generation: u32,
+    entry: Option<Entry>,
+}
+
+/// A delivery merged from several subscriptions of one connection.
+#[derive(Debug)]
+pub(crate) struct Merged {
+    pub(crate) conn: Slot,
+    pub(crate) options: SubOptions,
+    pub(crate) ids: SmallVec<[NonZeroU32; 2]>,
+}
+
+/// The borrowed form of a key of [`FanoutTable::by_filter`], equally hashed.
+#[derive(Hash)]
+struct FilterRef<'a>(TenantIdx, &'a str);
+
+impl Equivalent<(TenantIdx, Rc<str>)> for FilterRef<'_> {
+    fn equivalent(&self, key: &(TenantIdx, Rc<str>)) -> bool {
+        self.0 == key.0 && *self.1 == *key.1
+    }
+}
+
+/// A member of a shared group: connection, filter without prefix, group.
+type Member = (Slot, Rc<str>, Rc<GroupName>);
+
+/// The borrowed form of a [`Member`], equally hashed.
+#[derive(Hash)]
+struct MemberRef<'a>(Slot, &'a str, &'a GroupName);
+
+impl Equivalent<Member> for MemberRef<'_> {
+    fn equivalent(&self, key: &Member) -> bool {
+        self.0 == key.0 && *self.1 == *key.1 && *self.2 == *key.2
+    }
+}
+
+/// See the module's page.
+#[derive(Debug, Default)]
+pub(crate) struct FanoutTable {
+    places: Vec<Place>,
+    free: Vec<u32>,
+    /// Entries of filters that are not shared.
+    by_filter: HashMap<(TenantIdx, Rc<str>), u32>,
+    /// Entries of those that are.
+    by_member: HashMap<Member, u32>,
+    subscriptions: usize,
+    /// Bytes that they take, in their sessions as well, by an estimate.
+    bytes: usize,
+}
+
+impl FanoutTable {
+    /// Bytes that subscriptions take, their routes apart.
+    pub(crate) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Subscriptions of all connections.
+    pub(crate) const fn subscriptions(&self) -> usize {
+        self.subscriptions
+    }
+
+    pub(crate) fn entry(&self, slot: Slot) -> Option<&Entry> {
+        let place = self.places.get(slot.index as usize).filter(|place| place.generation == slot.generation)?;
+        place.entry.as_ref()
+    }
+
+    pub(crate) fn entry_mut(&mut self, slot: Slot) -> Option<&mut Entry> {
+        let place = self.places.get_mut(slot.index as usize).filter(|place| place.generation == slot.generation)?;
+        place.entry.as_mut()
+    }
+
+    /// The entry of a filter that is not shared.
+    pub(crate) fn find(&self, tenant: TenantIdx, filter: &str) -> Option<Slot> {
+        self.by_filter.get(&FilterRef(tenant, filter)).map(|&index| self.slot(index))
+    }
+
+    /// The entry of a member's subscription.
+    pub(crate) fn find_member(&self, conn: Slot, filter: &str, group: &GroupName) -> Option<Slot> {
+        self.by_member.get(&MemberRef(conn, filter, group)).map(|&index| self.slot(index))
+    }
+
+    /// The place of an entry that has subscribers.
+    pub(crate) fn place(&self, index: u32) -> Option<Slot> {
+        let place = self.places.get(index as usize)?;
+        place.entry.as_ref().map(|_| Slot { index, generation: place.generation })
+    }
+
+    /// Makes an entry; it must get its first subscriber before anything else is done with the table.
+    pub(crate) fn create(&mut self, entry: Entry) -> Slot {
+        let index = self.free.pop().unwrap_or_else(|| {
+            self.places.push(Place::default());
+            u32::try_from(self.places.len() - 1).expect("fewer than 2^32 filters fit in memory")
+        });
+        if entry.group.is_none() {
+            self.by_filter.insert((entry.tenant, entry.filter.clone()), index);
+        }
+        self.places[index as usize].entry = Some(entry);
+        self.slot(index)
+    }
+
+    /// Adds a subscriber and lists it at its connection.
+    pub(crate) fn subscribe(&mut self, conns: &mut ConnTable, slot: Slot, subscriber: Subscriber) {
+        let Some(conn) = conns.get_mut(subscriber.conn) else { return };
+        let Some(entry) = self.entry_mut(slot) else { return };
+        let position = place_of(entry.subscribers.len());
+        entry.subscribers.push(Subscriber { listed: place_of(conn.subs.len()), ..subscriber });
+        conn.subs.push(SubRef { entry: slot.index, position });
+        let member = entry.group.clone().map(|group| (subscriber.conn, entry.filter.clone(), group));
+        let bytes = SUBSCRIPTION_BYTES + entry.filter.len();
+        self.by_member.extend(member.map(|member| (member, slot.index)));
+        self.subscriptions += 1;
+        self.bytes += bytes;
+    }
+
+    /// Replaces the options of a subscriber. False if it is not one.
+    pub(crate) fn replace(&mut self, conns: &ConnTable, slot: Slot, conn: Slot, options: SubOptions) -> bool {
+        let position = self.listed(conns, slot, conn).map(|(_, sub)| sub.position as usize);
+        match (position, self.entry_mut(slot)) {
+            (Some(position), Some(entry)) => {
+                entry.subscribers[position].options = options;
+                true
+            }
+            _ => false,
+        }
+    }
+
+    /// Removes `conn` from an entry. Returns the entry if that was its last subscriber: its route is to be removed.
+    pub(crate) fn unsubscribe(&mut self, conns: &mut ConnTable, slot: Slot, conn: Slot) -> Option<Entry> {
+        let (at, _) = self.listed(conns, slot, conn)?;
+        self.remove(conns, conn, at)
+    }
+
+    /// Where `conn` lists its subscription to an entry. Looks through the shorter of two lists, the connection's and the entry's: one
+    /// of them is short, or there would be more subscriptions than fit in memory.
+    fn listed(&self, conns: &ConnTable, slot: Slot, conn: Slot) -> Option<(usize, SubRef)> {
+        let (entry, subs) = (self.entry(slot)?, &conns.get(conn)?.subs);
+        let at = if subs.len() <= entry.subscribers.len() {
+            subs.iter().position(|sub| sub.entry == slot.index)?
+        } else {
+            entry.subscribers.iter().find(|subscriber| subscriber.conn == conn)?.listed as usize
+        };
+        Some((at, subs[at]))
+    }
+
+    /// Removes what `conn` lists at `at`, as [`FanoutTable::unsubscribe`] does.
+    pub(crate) fn remove(&mut self, conns: &mut ConnTable, conn: Slot, at: usize) -> Option<Entry> {
+        let subs = &mut conns.get_mut(conn)?.subs;
+        let SubRef { entry: index, position } = subs.swap_remove(at);
+        let moved = subs.get(at).copied();
+        if subs.is_empty() {
+            subs.shrink_to_fit();
+        }
+        self.subscriptions -= 1;
+        // The last one of the list is where the removed one was.
+        if let Some(entry) = moved.and_then(|moved| self.places[moved.entry as usize].entry.as_mut()) {
+            let position = moved.map_or(0, |moved| moved.position as usize);
+            entry.subscribers[position].listed = place_of(at);
+        }
+        let place = &mut self.places[index as usize];
+        let entry = place.entry.as_mut()?;
+        self.bytes -= SUBSCRIPTION_BYTES + entry.filter.len();
+        let removed = entry.subscribers.swap_remove(position as usize);
+        assert_eq!(removed.conn, conn, "a subscriber's place is listed by its connection");
+        if let Some(moved) = entry.subscribers.get(position as usize)
+            && let Some(conn) = conns.get_mut(moved.conn)
+        {
+            conn.subs[moved.listed as usize].position = position;
+        }
+        if !entry.subscribers.is_empty() {
+            return None;
+        }
+        place.generation = place.generation.wrapping_add(1);
+        let entry = place.entry.take()?;
+        match &entry.group {
+            None => self.by_filter.remove(&FilterRef(entry.tenant, &entry.filter)),
+            Some(group) => self.by_member.remove(&MemberRef(conn, &entry.filter, group)),
+        };
+        self.free.push(index);
+        Some(entry)
+    }
+
+    /// Merges the subscribers of several entries by connection: the highest QoS, every subscription id
+    /// [MQTT-3.3.5-1] [MQTT5-3.3.4-3], Retain As Published if any asks for it. No Local speaks for its own subscription only.
+    pub(crate) fn merge(&self, slots: &[Slot], publisher: PublisherKey, merged: &mut Vec<Merged>) {
+        merged.clear();
+        let entries = slots.iter().filter_map(|&slot| self.entry(slot));
+        for subscriber in entries.flat_map(|entry| &entry.subscribers) {
+            if subscriber.options.no_local && subscriber.key == publisher {
+                continue;
+            }
+            let ids = subscriber.options.subscription_id.into_iter().collect();
+            merged.push(Merged { conn: subscriber.conn, options: subscriber.options, ids });
+        }
+        merged.sort_by_key(|delivery| delivery.conn);
+        merged.dedup_by(|next, first| {
+            let same = next.conn == first.conn;
+            if same {
+                first.options.qos = first.options.qos.max(next.options.qos);
+                first.options.retain_as_published |= next.options.retain_as_published;
+                // One subscription that is permitted as a whole is enough.
+                first.options.check_deliveries &= next.options.check_deliveries;
+                first.ids.extend_from_slice(&next.ids);
+            }
+            same
+        });
+    }
+
+    /// # Panics
+    /// If an invariant of the module's page does not hold.
+    #[cfg(any(test, feature = "simulation"))]
+    pub(crate) fn validate(&self, conns: &ConnTable) {
+        let (mut subscriptions, mut bytes) = (0, 0);
+        for index in 0..u32::try_from(self.places.len()).expect("fewer than 2^32") {
+            let Some(slot) = self.place(index) else { continue };
+            let entry = self.entry(slot).expect("the place is taken");
+            assert!(!entry.subscribers.is_empty(), "an entry without subscribers does not exist");
+            assert!(entry.group.is_some() || self.find(entry.tenant, &entry.filter) == Some(slot));
+            for (position, subscriber) in (0_u32..).zip(&entry.subscribers) {
+                let conn = conns.get(subscriber.conn).expect("a subscriber is connected");
+                let listed = conn.subs[subscriber.listed as usize];
+                assert_eq!((listed.entry, listed.position), (index, position), "each side finds the other");
+                let group = entry.group.as_deref();
+                assert!(group.is_none_or(|g| self.find_member(subscriber.conn, &entry.filter, g) == Some(slot)));
+                subscriptions += 1;
+                bytes += SUBSCRIPTION_BYTES + entry.filter.len();
+            }
+        }
+        assert_eq!((subscriptions, bytes), (self.subscriptions, self.bytes));
+        assert_eq!(
+            subscriptions,
+            (0..conns.bound()).filter_map(|i| conns.get(conns.at(i)?)).map(|c| c.subs.len()).sum()
+        );
+    }
+
+    fn slot(&self, index: u32) -> Slot {
+        Slot { index, generation: self.places[index as usize].generation }
+    }
+}
+
+/// A place in a list of subscriptions or subscribers.
+fn place_of(index: usize) -> u32 {
+    u32::try_from(index).expect("fewer than 2^32 subscriptions fit in memory")
+}

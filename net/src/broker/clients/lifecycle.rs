@@ -1,0 +1,119 @@
+//! Opening and closing connections, and their deadlines.
+
+use super::Clients;
+use super::conn::{Conn, Deadline, PauseReasons, RingOp, Staged};
+use crate::limiter::ConnPermit;
+use crate::stage::Pipeline;
+use bifro_core::event::{Event, EventKind, Setting};
+use bifro_core::ids::Slot;
+use bifro_core::settings::Resource;
+use bifro_mqtt::reason::Reason;
+use bifro_mqtt::session::{Origin, Session};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// How long a connection whose session is over may take to read its last bytes.
+const LINGER: Duration = Duration::from_secs(3);
+
+impl Clients {
+    /// A connection was accepted and admitted.
+    pub(crate) fn open(&mut self, slot: Slot, listener: u16, peer: Option<SocketAddr>, permit: ConnPermit) {
+        let settings = &self.settings.listeners[listener as usize];
+        let origin = Origin {
+            listener,
+            transport: settings.transport,
+            peer,
+            elsewhere: None,
+            certificate: None,
+            nonce: u128::from(self.rng.next_u64()) << 64 | u128::from(self.rng.next_u64()),
+            pre_auth_packet_bytes_max: settings.pre_auth_packet_bytes_max,
+        };
+        let deadline = Deadline::Connect(self.now + settings.connect_deadline);
+        let mut conn = Box::new(Conn::new(slot, Session::new(origin, self.now), deadline));
+        conn.staged =
+            Pipeline::new(&settings.stages, peer).map(|pipeline| Box::new(Staged { pipeline, net: Vec::new() }));
+        conn.permit = Some(permit);
+        self.conns.insert(conn);
+        self.metrics.connections.add(1);
+        self.metrics.connections_accepted.add(1);
+        self.schedule(slot);
+    }
+
+    /// The connection is broken: nothing can be received or sent any more.
+    pub(crate) fn handle_broken(&mut self, slot: Slot) {
+        let Some(conn) = self.conns.get_mut(slot) else { return };
+        conn.broken = true;
+        if !conn.closing {
+            self.with_session(slot, |session, cx, out| session.handle_broken(cx, out));
+        }
+        self.mark_dirty(slot);
+    }
+
+    /// The session is over: the rest of its bytes goes out within [`LINGER`].
+    pub(crate) fn begin_closing(&mut self, slot: Slot) {
+        let Some(conn) = self.conns.get_mut(slot) else { return };
+        conn.closing = true;
+        conn.partial.take();
+        conn.deadline = Deadline::Linger(self.now + LINGER);
+        if std::mem::take(&mut conn.admitted) {
+            self.metrics.sessions.sub(1);
+        }
+        if std::mem::take(&mut conn.recv_paused) {
+            self.metrics.receive_paused.sub(1);
+        }
+        self.mark_dirty(slot);
+        self.schedule(slot);
+    }
+
+    /// The ring is told to close; the table forgets the connection.
+    pub(crate) fn forget(&mut self, slot: Slot) {
+        let Some(mut conn) = self.conns.remove(slot) else { return };
+        self.budget.recount(&mut conn.accounted_bytes, 0);
+        let quota = &self.tenants.ctx(conn.session.tenant()).quota;
+        quota.recount(Resource::TotalSessionMemoryBytes, conn.quota_bytes, 0);
+        self.metrics.connections.sub(1);
+        self.wires.put(std::mem::take(&mut conn.wire));
+    }
+
+    /// Makes sure that the wheel calls for whatever is due next.
+    #[inline]
+    pub(crate) fn schedule(&mut self, slot: Slot) {
+        if let Some(at) = self.conns.get_mut(slot).and_then(|conn| conn.next_alarm()) {
+            self.wheel.schedule(slot, at);
+        }
+    }
+
+    pub(crate) fn handle_deadline(&mut self, slot: Slot) {
+        let Some(conn) = self.conns.get_mut(slot) else { return };
+        match std::mem::replace(&mut conn.deadline, Deadline::None) {
+            Deadline::None => {}
+            Deadline::Linger(_) if !conn.subs.is_empty() => conn.deadline = Deadline::Linger(self.now + LINGER),
+            Deadline::Linger(_) => self.ring_ops.push_back(RingOp::Abort(slot)),
+            Deadline::Connect(_) => {
+                let event = Event::of(EventKind::ConnectTimeout, None, "no CONNECT was accepted in time");
+                let event = event.because_of(&Setting::Listener("connect_deadline_s"));
+                self.with_session(slot, |session, cx, out| session.abandon(cx, event, out));
+            }
+            Deadline::Stall(_) => {
+                self.metrics.slow_disconnects.add(1);
+                let detail = format!("{} bytes unread for {:?}", conn.outgoing_bytes(), self.settings.stall_deadline);
+                let event = Event::of(EventKind::SubStalled, None, detail);
+                let event = event.because_of(&Setting::Node("limits.slow_subscriber_s"));
+                self.with_session(slot, |session, cx, out| session.put_out(cx, Reason::QUOTA_EXCEEDED, event, out));
+            }
+        }
+    }
+
+    pub(crate) fn handle_shaper(&mut self, slot: Slot) {
+        let now = self.now;
+        let Some(conn) = self.conns.get_mut(slot) else { return };
+        let Some(shaper) = &mut conn.shaper else { return };
+        let receive = shaper.receive_at.take_if(|at| *at <= now).is_some();
+        if shaper.send_at.take_if(|at| *at <= now).is_some() {
+            self.mark_dirty(slot);
+        }
+        if receive {
+            self.unpause(slot, PauseReasons::RATE);
+        }
+    }
+}

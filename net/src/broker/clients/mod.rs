@@ -1,0 +1,228 @@
+//! The connections of one shard with their sessions, subscriptions, output and timers.
+//!
+//! [`Clients`] knows no services, no other shards and no other nodes. What a session wants from those waits in
+//! [`Clients::effects`] for the [`Broker`](super::Broker).
+
+mod backpressure;
+mod budget;
+pub(super) mod conn;
+mod delivery;
+pub(super) mod fanout;
+mod flush;
+mod lifecycle;
+mod pace;
+pub(super) mod shaping;
+
+use super::tenants::TenantTable;
+use super::{BrokerSettings, EventSink};
+use crate::wheel::Wheel;
+use bifro_core::client::Client;
+use bifro_core::event::Event;
+use bifro_core::ids::{Slot, TenantIdx};
+use bifro_core::metrics::ShardMetrics;
+use bifro_core::plugin::Authorizer;
+use bifro_core::rng::Prng;
+use bifro_core::settings::Resource;
+use bifro_core::time::Instant;
+use bifro_mqtt::codec::FanoutScratch;
+use bifro_mqtt::reason::Reason;
+use bifro_mqtt::session::{Cx, Effect, Outbox, Session, Tally};
+use budget::Budget;
+use conn::{ConnTable, Deadline, PauseReasons, RingOp};
+use fanout::FanoutTable;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Resolution of timers: keep-alive and deadlines may be late by this much.
+const TICK: Duration = Duration::from_millis(20);
+
+/// The clients of one shard.
+pub(crate) struct Clients {
+    pub(super) now: Instant,
+    pub(super) conns: ConnTable,
+    /// Subscriptions of the sessions without an inbox.
+    pub(super) fanout: FanoutTable,
+    pub(super) tenants: TenantTable,
+    pub(super) authorizer: Arc<dyn Authorizer>,
+    pub(super) budget: Budget,
+    pub(super) wheel: Wheel<Slot>,
+    /// What sessions want done, in order.
+    pub(super) effects: VecDeque<(Slot, Effect)>,
+    /// Connections that were touched in this turn, each once.
+    pub(super) dirty: Vec<Slot>,
+    /// Connections whose session takes packets again.
+    pub(super) resumable: Vec<Slot>,
+    /// Connections that are paused because the shard is over its budget, each once.
+    pub(super) starved: Vec<Slot>,
+    /// What the ring has to do at the end of the turn.
+    pub(super) ring_ops: VecDeque<RingOp>,
+    /// Work done in this turn; see [`TURN_WORK`](super::shard::TURN_WORK).
+    pub(super) work: usize,
+    pub(super) slow: pace::SlowReceivers,
+    settings: Arc<BrokerSettings>,
+    metrics: Arc<ShardMetrics>,
+    pub(super) events: EventSink,
+    rng: Prng,
+    /// What sessions count. It goes into the metrics once per turn.
+    pub(super) tally: Tally,
+    pub(super) wires: flush::WirePool,
+    // Buffers that are empty between calls.
+    pub(super) effect_scratch: Vec<Effect>,
+    scratch: FanoutScratch,
+    merged: Vec<fanout::Merged>,
+}
+
+impl Clients {
+    pub(super) fn new(
+        settings: Arc<BrokerSettings>,
+        metrics: Arc<ShardMetrics>,
+        events: EventSink,
+        tenants: TenantTable,
+        authorizer: Arc<dyn Authorizer>,
+        rng: Prng,
+        now: Instant,
+    ) -> Self {
+        Self {
+            now,
+            conns: ConnTable::default(),
+            fanout: FanoutTable::default(),
+            tenants,
+            authorizer,
+            budget: Budget::new(settings.shard_budget_bytes, settings.write_high_water_bytes),
+            wheel: Wheel::new(now, TICK),
+            effects: VecDeque::new(),
+            dirty: Vec::new(),
+            resumable: Vec::new(),
+            starved: Vec::new(),
+            ring_ops: VecDeque::new(),
+            work: 0,
+            slow: pace::SlowReceivers::default(),
+            settings,
+            metrics,
+            events,
+            rng,
+            tally: Tally::default(),
+            wires: flush::WirePool::default(),
+            effect_scratch: Vec::new(),
+            scratch: FanoutScratch::default(),
+            merged: Vec::new(),
+        }
+    }
+
+    /// Calls the session of a connection and queues its effects. Its output and timer follow at the end of the turn.
+    pub(crate) fn with_session<R>(
+        &mut self,
+        slot: Slot,
+        call: impl FnOnce(&mut Session, &Cx<'_>, &mut Outbox<'_>) -> R,
+    ) -> Option<R> {
+        let conn = self.conns.get_mut(slot)?;
+        let cx = Cx {
+            now: self.now,
+            tenant: self.tenants.ctx(conn.session.tenant()),
+            authorizer: &*self.authorizer,
+            over_budget: self.budget.is_exhausted(),
+        };
+        conn.congested = conn.congested || conn.outgoing_bytes() > self.budget.high_water_bytes();
+        self.wires.supply(&mut conn.wire);
+        let mut out = Outbox {
+            wire: &mut conn.wire,
+            effects: &mut self.effect_scratch,
+            tally: &mut self.tally,
+            congested: conn.congested,
+            share: self.settings.turn_bytes_per_conn,
+        };
+        let result = call(&mut conn.session, &cx, &mut out);
+        if !conn.dirty {
+            conn.dirty = true;
+            self.dirty.push(slot);
+        }
+        if conn.paused.has(PauseReasons::SESSION) && conn.session.wants_packets() {
+            self.resumable.push(slot);
+        }
+        if !conn.admitted && conn.session.is_connected() {
+            conn.admitted = true;
+            // The time for CONNECT is no longer running.
+            conn.deadline = Deadline::None;
+            self.metrics.sessions.add(1);
+            self.metrics.connects_accepted.add(1);
+        }
+        if !self.effect_scratch.is_empty() {
+            self.queue_effects(slot);
+        }
+        Some(result)
+    }
+
+    /// Ends a session.
+    pub(crate) fn close(&mut self, slot: Slot, reason: Reason) {
+        self.with_session(slot, |session, cx, out| session.close(cx, reason, None, out));
+    }
+
+    /// Queues the effects that a session has just left in the scratch.
+    #[inline(never)]
+    pub(crate) fn queue_effects(&mut self, slot: Slot) {
+        for effect in self.effect_scratch.drain(..) {
+            self.effects.push_back((slot, effect));
+        }
+    }
+
+    /// Moves what sessions have counted into the metrics.
+    pub(crate) fn count_tally(&mut self) {
+        let tally = std::mem::take(&mut self.tally);
+        let metrics = &self.metrics;
+        metrics.publishes_sent.add(tally.publishes_sent.into());
+        metrics.dropped_qos0_slow.add(tally.dropped_slow.into());
+        metrics.dropped_queue_full.add(tally.dropped_queue_full.into());
+        metrics.dropped_oversize.add(tally.dropped_oversize.into());
+        metrics.dropped_expired.add(tally.dropped_expired.into());
+        metrics.dropped_permission.add(tally.dropped_permission.into());
+        metrics.publish_rate_exceeded.add(tally.publish_rate_exceeded.into());
+    }
+
+    pub(crate) fn identity(&self, slot: Slot) -> Option<(Client, TenantIdx)> {
+        let session = &self.conns.get(slot)?.session;
+        Some((session.client()?.clone(), session.tenant()))
+    }
+
+    pub(crate) fn report(&self, event: Event) {
+        (self.events)(&event);
+    }
+
+    /// Counts anew what the connection holds, against the shard's budget and, if that is limited, the tenant's quota.
+    pub(crate) fn recount(&mut self, slot: Slot) {
+        let Some(conn) = self.conns.get_mut(slot) else { return };
+        let held = conn.held_bytes();
+        self.budget.recount(&mut conn.accounted_bytes, held);
+        let quota = &self.tenants.ctx(conn.session.tenant()).quota;
+        if conn.session.is_connected() && quota.limit(Resource::TotalSessionMemoryBytes) != 0 {
+            let bytes = (conn.session.memory_bytes() + conn.session.queued_bytes()) as u64;
+            quota.recount(Resource::TotalSessionMemoryBytes, conn.quota_bytes, bytes);
+            conn.quota_bytes = bytes;
+        }
+    }
+
+    /// Puts the connection on the list of those whose bytes are handed to the ring at the end of the turn.
+    pub(crate) fn mark_dirty(&mut self, slot: Slot) {
+        if let Some(conn) = self.conns.get_mut(slot).filter(|conn| !conn.dirty) {
+            conn.dirty = true;
+            self.dirty.push(slot);
+        }
+    }
+
+    /// Panics if the books do not agree at the end of a turn.
+    #[cfg(any(test, feature = "simulation"))]
+    pub(super) fn validate(&self) {
+        let live = || (0..self.conns.bound()).filter_map(|index| self.conns.get(self.conns.at(index)?));
+        assert_eq!(live().count(), self.conns.len());
+        assert_eq!(self.metrics.connections.read(), self.conns.len() as u64);
+        assert_eq!(self.metrics.receive_paused.read(), live().filter(|conn| conn.recv_paused).count() as u64);
+        assert_eq!(self.metrics.sessions.read(), live().filter(|conn| conn.session.is_connected()).count() as u64);
+        assert!(self.dirty.is_empty() && self.effects.is_empty() && self.effect_scratch.is_empty());
+        for conn in live() {
+            assert_eq!(conn.recv_paused, conn.paused.any() && !conn.closing, "{:?}: {:?}", conn.slot, conn.paused);
+            assert_eq!(u64::from(conn.accounted_bytes), conn.held_bytes(), "{:?}", conn.slot);
+        }
+        self.budget.validate(live().map(|conn| u64::from(conn.accounted_bytes)).sum());
+        self.fanout.validate(&self.conns);
+    }
+}

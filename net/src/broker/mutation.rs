@@ -1,0 +1,80 @@
+//! Mistakes that can be planted in the broker, to show that the simulator finds them. Without the feature `mutations`
+//! none is planted, and the compiler removes the branches.
+
+macro_rules! mutations {
+    ($($(#[$doc:meta])* $name:ident,)*) => {
+        /// One mistake.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Mutation {
+            $($(#[$doc])* $name,)*
+        }
+
+        impl Mutation {
+            /// All of them.
+            pub const ALL: &[Self] = &[$(Self::$name),*];
+        }
+    };
+}
+
+mutations! {
+    /// Order: messages that wait for their receivers are routed newest first.
+    MatchNewestFirst,
+    /// Order: a new publish does not queue behind a retry.
+    OvertakeRetries,
+    /// Retry: the newest publish is retried first.
+    RetryNewestFirst,
+    /// Retry: a publish with a lost part is acknowledged.
+    AcknowledgeInsteadOfRetry,
+    /// Retry: a publish is acknowledged at its deadline.
+    AcknowledgeAtDeadline,
+    /// Exactly once: the publisher's inbox does not store the packet identifier.
+    SkipNoting,
+    /// Exactly once: notes of origins are never deleted.
+    KeepNotes,
+    /// Exactly once: connections without an inbox get a repeated publish again.
+    DeliverRepetitions,
+    /// Takeover: the old connection of a client id stays open.
+    IgnoreKicks,
+    /// Shared groups: a retry does not ask which groups have the message.
+    SkipInquiry,
+    /// Shared groups: a message that one member declines is not offered to the next.
+    DropDeclinedOffers,
+    /// Shared groups: the publisher's inbox is not told which process has the member.
+    GiveWithoutNote,
+    /// Forwarding: a publish is routed although receivers are missing from the routes.
+    RouteUnsynced,
+    /// Forwarding: a QoS 2 publish goes to other nodes without its origin.
+    ForwardWithoutOrigin,
+    /// Forwarding: what was on a link when it ended counts as taken over.
+    AcknowledgeLostForwards,
+    /// Forwarding: what was sent to a node that has died counts as taken over.
+    AcknowledgeForDeadNodes,
+    /// Drain: a node that is being drained accepts new clients.
+    AdmitWhileDraining,
+    /// Drain: a shard stops before its connections are closed.
+    StopWithConnections,
+}
+
+#[cfg(feature = "mutations")]
+thread_local! {
+    static PLANTED: std::cell::Cell<Option<Mutation>> = const { std::cell::Cell::new(None) };
+}
+
+#[cfg(feature = "mutations")]
+impl Mutation {
+    /// Plants a mistake, or none, in all brokers of this thread.
+    pub fn plant(mutation: Option<Self>) {
+        PLANTED.set(mutation);
+    }
+
+    pub(super) fn is_planted(self) -> bool {
+        PLANTED.get() == Some(self)
+    }
+}
+
+#[cfg(not(feature = "mutations"))]
+impl Mutation {
+    pub(super) const fn is_planted(self) -> bool {
+        false
+    }
+}

@@ -1,0 +1,151 @@
+//! Publishes that are not taken over in time.
+//!
+//! An MQTT 5 client gets an error. MQTT 3 has no such error, and its clients repeat a publish only on their next
+//! connection. So their connection is closed [MQTT-4.8.0-2].
+//!
+//! A closed client comes back at once, and a cluster that had no majority has thousands of them. So they are closed at
+//! the rate `node.drain_per_s`. If a publish succeeds before its turn, the connection stays. A refused publish also
+//! waits for its deadline, or its client would be back with the same message at once.
+
+use super::pending::{Pending, Waiter};
+use super::{Driver, Effect, Router};
+use crate::broker::Mutation;
+use bifro_core::client::Version;
+use bifro_core::ids::{ReqId, Slot};
+use bifro_core::ports::PortError;
+use bifro_core::time::{Instant, earlier};
+use bifro_mqtt::session::PublishToken;
+use hashbrown::{HashMap, HashSet};
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// Time between two rounds of closing connections.
+const CLOSE_INTERVAL: Duration = Duration::from_millis(100);
+/// Deadlines of finished publishes are swept out when they outnumber the others by this much.
+const STALE_DEADLINES_MAX: usize = 1_024;
+
+#[derive(Debug, Default)]
+pub(super) struct Deadlines {
+    /// Sorted, because every publish gets the same time. May hold finished publishes.
+    queue: VecDeque<(Instant, ReqId)>,
+    /// Publishes of MQTT 3 clients that are past their deadline.
+    overdue: VecDeque<ReqId>,
+    /// When connections may be closed next.
+    close_at: Instant,
+    /// Refused publishes of MQTT 3 clients, by connection.
+    refused: HashMap<Slot, Vec<ReqId>>,
+}
+
+impl Deadlines {
+    pub(super) fn next_timeout(&self) -> Option<Instant> {
+        earlier(self.queue.front().map(|(at, _)| *at), (!self.overdue.is_empty()).then_some(self.close_at))
+    }
+
+    pub(super) fn push(&mut self, at: Instant, id: ReqId, pending: &HashMap<ReqId, Pending>) {
+        if self.queue.len() >= 2 * pending.len() + STALE_DEADLINES_MAX {
+            self.queue.retain(|(_, id)| pending.contains_key(id));
+        }
+        self.queue.push_back((at, id));
+    }
+
+    #[cfg(any(test, feature = "simulation"))]
+    pub(super) fn validate(&self, pending: &HashMap<ReqId, Pending>) {
+        assert!(self.queue.iter().is_sorted_by_key(|(at, _)| at));
+        let timed = self.queue.iter().map(|(_, id)| id).chain(&self.overdue).filter(|id| pending.contains_key(*id));
+        assert_eq!(timed.count(), pending.len(), "every pending publish has one deadline");
+    }
+}
+
+/// The connection of a waiter, if it is a connected MQTT 3 client.
+fn mqtt3_connection(waiter: Waiter, driver: &impl Driver) -> Option<Slot> {
+    let Waiter::Session(conn, _) = waiter else { return None };
+    (driver.connected(conn)? != Version::V5).then_some(conn)
+}
+
+impl Router {
+    pub(super) fn expire_due(&mut self, driver: &mut impl Driver) {
+        let now = driver.now();
+        while let Some((_, id)) =
+            self.deadlines.queue.pop_front_if(|(at, id)| *at <= now || !self.pending.contains_key(id))
+        {
+            let Some(Pending { waiter, exchange, .. }) = self.pending.get(&id) else { continue };
+            let is_client_waiting = matches!(waiter, Waiter::Session(..)) && !waiter.has_left(driver);
+            if mqtt3_connection(*waiter, driver).is_some() {
+                self.deadlines.overdue.push_back(id);
+            } else if is_client_waiting && exchange.as_ref().is_some_and(|exchange| exchange.must_not_fail()) {
+                self.deadlines.queue.push_back((now + self.settings.publish_deadline, id));
+            } else {
+                self.expire(id, driver);
+            }
+        }
+        if !self.deadlines.overdue.is_empty() && self.deadlines.close_at <= now {
+            self.close_overdue(driver);
+        }
+    }
+
+    fn expire(&mut self, id: ReqId, driver: &mut impl Driver) {
+        let Some(pending) = self.pending.remove(&id) else { return };
+        self.metrics.publish_timeouts.add(u64::from(pending.failed != Some(PortError::QuotaExceeded)));
+        let is_done = pending.failed.is_none() && pending.exchange.as_ref().is_some_and(|exchange| exchange.is_noted());
+        let is_done = is_done || Mutation::AcknowledgeAtDeadline.is_planted();
+        self.answer(&pending, if is_done { Ok(()) } else { Err(PortError::Unavailable) }, driver);
+    }
+
+    /// A session has refused a publish of an MQTT 3 client.
+    pub(super) fn refuse(&mut self, conn: Slot, token: PublishToken, driver: &mut impl Driver) {
+        let id = self.enter(Waiter::Session(conn, token), None, driver);
+        self.part_done(id, Err(PortError::QuotaExceeded), driver);
+    }
+
+    /// Keeps a failed publish of an MQTT 3 client until its deadline. Returns false for any other.
+    pub(super) fn defer_refusal(&mut self, id: ReqId, driver: &impl Driver) -> bool {
+        // A connection that has lost its session is closed at once.
+        let pending = self.pending.get_mut(&id).filter(|pending| pending.failed != Some(PortError::NotOwner));
+        let Some(pending) = pending else { return false };
+        let Some(conn) = mqtt3_connection(pending.waiter, driver) else { return false };
+        pending.parts = 1;
+        self.deadlines.refused.entry(conn).or_default().push(id);
+        true
+    }
+
+    /// A session has ended, so its refused publishes need not wait any longer.
+    pub(super) fn expire_refused(&mut self, conn: Slot, driver: &mut impl Driver) {
+        for id in self.deadlines.refused.remove(&conn).unwrap_or_default() {
+            self.expire(id, driver);
+        }
+    }
+
+    fn close_overdue(&mut self, driver: &mut impl Driver) {
+        self.deadlines.close_at = driver.now() + CLOSE_INTERVAL;
+        let per_s = self.settings.drain_per_s / u32::from(self.settings.shards);
+        let closed_max = (per_s as usize * CLOSE_INTERVAL.as_millis() as usize / 1_000).max(1);
+        let mut closed = HashSet::new();
+        while closed.len() < closed_max
+            && let Some(id) = self.deadlines.overdue.pop_front()
+        {
+            let Some(pending) = self.pending.get(&id) else { continue };
+            if let Some(conn) = mqtt3_connection(pending.waiter, driver) {
+                driver.apply(Effect::CloseUnanswered(conn));
+                self.expire_refused(conn, driver);
+                closed.insert(conn);
+            }
+            self.expire(id, driver);
+        }
+        if !closed.is_empty() && driver.cluster().is_replicated {
+            self.expire_all_of(&closed, driver);
+        }
+    }
+
+    /// These clients repeat all their open publishes in order [MQTT-4.6.0-1], so a retry would come too early.
+    /// Exchanges stay: their departure waits for them.
+    fn expire_all_of(&mut self, closed: &HashSet<Slot>, driver: &mut impl Driver) {
+        let is_theirs =
+            |pending: &Pending| matches!(pending.waiter, Waiter::Session(conn, _) if closed.contains(&conn));
+        let theirs = self.pending.iter().filter(|(_, pending)| is_theirs(pending) && pending.exchange.is_none());
+        let mut ids: Vec<ReqId> = theirs.map(|(id, _)| *id).collect();
+        ids.sort_unstable();
+        for id in ids {
+            self.expire(id, driver);
+        }
+    }
+}

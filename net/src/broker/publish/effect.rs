@@ -1,0 +1,163 @@
+//! What comes out of the [`Router`](super::Router), and what it reads from the rest of the shard.
+
+use super::{Caller, Departure, NodeReply, NodeRequest, PeerMessage, PublishRef};
+use crate::links::LinkVersion;
+use bifro_core::client::{Client, Version};
+use bifro_core::event::Event as Report;
+use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
+use bifro_core::message::{Message, MessageView};
+use bifro_core::ports::{ClusterView, GroupName, InboxPlaces, LivePlaces, Matches, Origin};
+use bifro_core::round::Standing;
+use bifro_core::tenant::TenantCtx;
+use bifro_core::time::Instant;
+use bifro_mqtt::session::{PublishToken, Published};
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// Something the router wants done.
+#[derive(Debug)]
+pub(crate) enum Effect<'a> {
+    /// Deliver to this shard's subscribers at these places of the fan-out table.
+    Deliver { tenant: TenantIdx, view: &'a MessageView<'a>, owned: Option<&'a Arc<Message>>, places: &'a LivePlaces },
+    /// Deliver to the member of a shared group at this place of the fan-out table.
+    DeliverToMember { tenant: TenantIdx, message: &'a Arc<Message>, place: Slot },
+    /// Send [`Event::CaughtUp`](super::Event::CaughtUp) when this slow receiver has room again.
+    WaitFor { receiver: Slot, publish: PublishRef },
+    /// Answer a publisher on this shard.
+    Answer { conn: Slot, token: PublishToken, outcome: Published },
+    /// Close a connection whose session belongs to another connection now.
+    CloseTakenOver(Slot),
+    /// Close an MQTT 3 connection whose publish has failed.
+    CloseUnanswered(Slot),
+    /// Detach a closed session from its inbox.
+    Detach(Box<Departure>),
+    /// Ask the services.
+    Ask(ReqId, ServiceRequest<'a>),
+    /// Send to the router of another shard.
+    ToShard(ShardId, PeerMessage),
+    /// Send to another node, which replies under the number. Number 0 asks for no reply.
+    ToNode(NodeIdx, u64, NodeRequest<'a>),
+    /// Reply to another node.
+    Reply(Caller, NodeReply<'a>),
+    /// Tell the operator.
+    Report(&'a Report),
+}
+
+/// A call of the port method with the same name; see [`bifro_core::ports`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ServiceRequest<'a> {
+    Matches {
+        tenant: TenantIdx,
+        topic: &'a str,
+    },
+    Group {
+        tenant: TenantIdx,
+        filter: &'a str,
+        group: &'a GroupName,
+    },
+    Retain {
+        tenant: TenantIdx,
+        client: &'a Client,
+        message: &'a Arc<Message>,
+    },
+    Insert {
+        tenant: TenantIdx,
+        inboxes: (RangeIdx, &'a InboxPlaces),
+        message: &'a Arc<Message>,
+        origin: Option<Origin>,
+    },
+    Offer {
+        tenant: TenantIdx,
+        member: (RangeIdx, Slot, u32),
+        message: &'a Arc<Message>,
+        origin: Option<Origin>,
+        worst: Standing,
+    },
+    NoteReceived(Origin),
+    NoteGiven {
+        origin: Origin,
+        nonce: u64,
+    },
+    Forget {
+        range: RangeIdx,
+        origin: Origin,
+        in_doubt: bool,
+    },
+    Inquire {
+        range: RangeIdx,
+        origin: Origin,
+    },
+}
+
+/// A QoS 2 publish of a session with a durable inbox.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Qos2Publish {
+    pub(crate) inbox: (RangeIdx, Slot),
+    pub(crate) epoch: u64,
+    pub(crate) packet_id: u16,
+    /// The client may have sent it before: it has DUP set, or is among the first of a resumed session.
+    pub(crate) is_repeated: bool,
+    pub(crate) version: Version,
+}
+
+/// The link from this shard to a live node.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LinkState {
+    pub(crate) is_up: bool,
+    /// Its queue takes no more messages.
+    pub(crate) is_full: bool,
+}
+
+/// The rest of the shard. It must not call the router back from here.
+pub(crate) trait Driver {
+    /// Carries out an effect.
+    fn apply(&mut self, effect: Effect<'_>);
+
+    /// Tells the operator of something in a tenant.
+    fn report(&mut self, tenant: TenantIdx, report: Report) {
+        let report = report.in_tenant(&self.tenant(tenant).name);
+        self.apply(Effect::Report(&report));
+    }
+
+    /// The time of this turn.
+    fn now(&self) -> Instant;
+
+    /// An id greater than all that this shard has used.
+    fn next_id(&mut self) -> ReqId;
+
+    /// Name, settings and quota of a tenant.
+    fn tenant(&self, tenant: TenantIdx) -> &TenantCtx;
+
+    /// Whether the memory budget is used up.
+    fn is_memory_exhausted(&self) -> bool;
+
+    /// The cluster as the services see it.
+    fn cluster(&self) -> ClusterView<'_>;
+
+    /// The receivers of a topic, if they are in the cache.
+    fn cached_matches(&mut self, tenant: TenantIdx, topic: &str) -> Option<Rc<Matches>>;
+
+    /// The protocol version of a connection; `None` once its session has ended.
+    fn connected(&self, conn: Slot) -> Option<Version>;
+
+    /// The publish with this token, if it has QoS 2 and its session has a durable inbox.
+    fn qos2_publish(&self, conn: Slot, token: PublishToken) -> Option<Qos2Publish>;
+
+    /// See [`Inbox::owns_inbox`](bifro_core::ports::Inbox::owns_inbox).
+    fn owns_inbox(&self, conn: Slot) -> bool;
+
+    /// How ready the group member at this place of the fan-out table is for a message.
+    fn standing(&self, tenant: TenantIdx, place: Slot, view: &MessageView<'_>) -> Standing;
+
+    /// The receiver of the last delivery that its publisher must wait for, if any.
+    fn slow_receiver(&self) -> Option<Slot>;
+
+    /// The link to a node; `None` if the node is not alive.
+    fn link(&self, node: NodeIdx) -> Option<LinkState>;
+
+    /// The version of the link that a request came over.
+    fn version_of(&self, caller: Caller) -> LinkVersion;
+
+    /// See [`Inbox::is_followed_by`](bifro_core::ports::Inbox::is_followed_by).
+    fn is_followed_by(&self, caller: Caller) -> bool;
+}

@@ -1,0 +1,167 @@
+//! What goes into the [`Router`], and which of its parts handles it.
+
+use super::matching::TopicKey;
+use super::shared::Offer;
+use super::storing::Retaining;
+use super::{
+    Caller, Departure, Driver, Effect, NodeReply, NodeRequest, PeerMessage, PublishRef, Router, ServiceRequest,
+};
+use bifro_core::client::Client;
+use bifro_core::ids::{NodeIdx, ReqId, ShardId, Slot, TenantIdx};
+use bifro_core::message::{Message, MessageView};
+use bifro_core::nodes::Nodes;
+use bifro_core::ports::{Attached, Given, GroupName, Matches, PortError, Via};
+use bifro_mqtt::session::PublishToken;
+use std::sync::Arc;
+
+/// Something that has happened.
+#[derive(Debug)]
+pub(crate) enum Event<'a> {
+    /// A client publishes, or a will is due. `waiter` is set for QoS 1 and 2 of a client.
+    Publish {
+        tenant: TenantIdx,
+        view: &'a MessageView<'a>,
+        retain_for: Option<&'a Client>,
+        waiter: Option<(Slot, PublishToken)>,
+    },
+    /// A session has refused a publish of an MQTT 3 client.
+    Refused(Slot, PublishToken),
+    /// A member of a shared group has left this message behind.
+    HandedBack { tenant: TenantIdx, filter: Box<str>, group: GroupName, message: Arc<Message> },
+    /// A session has attached to its inbox.
+    Attached(&'a Attached),
+    /// A closed session wants to detach from its inbox.
+    Departing(Box<Departure>),
+    /// A session has ended.
+    Closed(Slot),
+    /// A client has messages to acknowledge, but is not read until its own publishes are answered.
+    Blocked(Slot),
+    /// Answers [`Effect::WaitFor`].
+    CaughtUp(PublishRef),
+
+    /// The services have found the receivers of a topic or the members of a group.
+    Matched(ReqId, &'a Matches),
+    /// A range answers an inquiry.
+    Found { req: ReqId, groups: &'a [u64], given: &'a [Given] },
+    /// The services have completed any other request.
+    Completed(ReqId, Result<(), PortError>),
+    /// An insertion has met an inbox whose client is slow.
+    InboxBehind(ReqId),
+    /// That client has room again.
+    InboxCaughtUp(ReqId),
+    /// A node has lost a leadership. Nobody knows whether it stores the messages that are on their way to it.
+    LeaderLost(NodeIdx),
+
+    /// A message from another shard.
+    FromShard(ShardId, PeerMessage),
+    /// A request from another node.
+    Request(Caller, NodeRequest<'a>),
+    /// Another node replies to the request with this number.
+    Reply(NodeIdx, u64, NodeReply<'a>),
+    /// Nodes have come or gone.
+    Nodes(&'a Nodes),
+    /// A link has ended.
+    LinkDown(Via),
+
+    /// The shard is about to stop.
+    Draining,
+    /// Time has passed.
+    Timeout,
+    /// The turn ends.
+    EndOfTurn,
+}
+
+/// What an open request to the services is for.
+#[derive(Debug)]
+pub(super) enum Awaited {
+    /// One part of this publish.
+    Part(ReqId),
+    /// The receivers of a topic.
+    Matches(TopicKey),
+    /// The members of the group of a redelivery.
+    Group,
+    /// A persistent member takes a message or declines.
+    Member(Offer),
+    /// The publisher's inbox notes that the member at this place gets the message.
+    Given(Slot, Offer),
+    /// A retained message is set.
+    Retain(Retaining),
+}
+
+impl Router {
+    /// Takes an event. Inlined, so that the match costs nothing: every caller passes a known variant.
+    #[inline(always)]
+    pub(crate) fn handle(&mut self, event: Event<'_>, driver: &mut impl Driver) {
+        match event {
+            Event::Publish { tenant, view, retain_for, waiter } => {
+                self.publish(tenant, view, retain_for, waiter, driver)
+            }
+            Event::Refused(conn, token) => self.refuse(conn, token, driver),
+            Event::HandedBack { tenant, filter, group, message } => {
+                self.redeliveries.push(driver.now(), tenant, filter, group, message);
+            }
+            Event::Attached(attached) => self.forget_received(attached, driver),
+            Event::Departing(departure) => self.departures.begin(departure, driver),
+            Event::Closed(conn) => {
+                self.expire_refused(conn, driver);
+                self.release_all(conn, driver);
+            }
+            Event::Blocked(conn) => self.release_all(conn, driver),
+            Event::CaughtUp(publish) => self.caught_up(publish, driver),
+            Event::Matched(req, matches) => self.handle_matched(req, matches, driver),
+            Event::Found { req, groups, given } => self.range_found(req, groups, given, driver),
+            Event::Completed(req, result) => self.handle_completed(req, result, driver),
+            Event::InboxBehind(req) => self.inbox_behind(req),
+            Event::InboxCaughtUp(req) => self.inbox_caught_up(req, driver),
+            Event::LeaderLost(NodeIdx::HERE) => self.fail_insertions(driver),
+            Event::LeaderLost(node) => self.fail_forwards(node, driver),
+            Event::FromShard(from, message) => self.handle_peer(from, message.0, driver),
+            Event::Request(caller, NodeRequest::Forward(forward)) => self.route_forwarded(caller, forward, driver),
+            Event::Request(caller, NodeRequest::Forget(over)) => self.forget_for_node(caller, over, driver),
+            Event::Request(caller, NodeRequest::Inquire(inquiry)) => self.inquire_for_node(caller, inquiry, driver),
+            Event::Reply(node, number, reply) => self.handle_reply(node, number, reply, driver),
+            Event::Nodes(nodes) => self.set_nodes(nodes, driver),
+            Event::LinkDown(Via::To(node)) => self.fail_link(node, driver),
+            Event::LinkDown(Via::From(node, shard)) => self.drop_unmatched_of(node, shard),
+            Event::Draining => self.redeliveries.hurry(),
+            Event::Timeout => {
+                self.expire_due(driver);
+                self.route_retries(driver);
+                self.continue_redelivery(driver);
+            }
+            Event::EndOfTurn => self.send_answers(driver),
+        }
+    }
+
+    /// Sends a request to the services.
+    #[inline(always)]
+    pub(super) fn ask(&mut self, request: ServiceRequest<'_>, awaited: Awaited, driver: &mut impl Driver) -> ReqId {
+        let req = driver.next_id();
+        self.requests.insert(req, awaited);
+        driver.apply(Effect::Ask(req, request));
+        req
+    }
+
+    /// Whether a message waits to be matched or retained. A shard that stops waits for these: they may be wills.
+    pub(crate) fn is_matching_or_retaining(&self) -> bool {
+        self.requests.values().any(|awaited| matches!(awaited, Awaited::Matches(_) | Awaited::Retain(_)))
+    }
+
+    fn handle_matched(&mut self, req: ReqId, matches: &Matches, driver: &mut impl Driver) {
+        match self.requests.remove(&req) {
+            Some(Awaited::Matches(topic)) => self.route_matched(topic, matches, driver),
+            Some(Awaited::Group) => self.redeliver_to(req, matches, driver),
+            _ => {}
+        }
+    }
+
+    fn handle_completed(&mut self, req: ReqId, result: Result<(), PortError>, driver: &mut impl Driver) {
+        match self.requests.remove(&req) {
+            Some(Awaited::Part(publish)) => self.part_done(publish, result, driver),
+            Some(Awaited::Member(offer)) => self.member_answered(offer, result, driver),
+            Some(Awaited::Given(place, offer)) => self.give_noted(place, offer, result, driver),
+            Some(Awaited::Retain(retaining)) => self.retained(&retaining, result, driver),
+            Some(Awaited::Matches(_) | Awaited::Group) | None => {}
+        }
+    }
+}

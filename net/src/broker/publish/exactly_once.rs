@@ -1,0 +1,236 @@
+//! An *exchange* is a QoS 2 publish of a client with a durable inbox. It is taken over exactly once, even if processes
+//! die in the middle.
+//!
+//! ```text
+//! Taking ──all receivers have it──► Noting ──the client's inbox has the identifier──► Forgetting ──► PUBREC
+//!    └── refused ─────────────────────────────────────────────────────────────────────────┘   (with an error)
+//! ```
+//! 1. *Taking*: each range that stores the message notes its [`Origin`]. A retry or a repetition by the client finds
+//!    the note and is not stored again. Shards do the same for connections without an inbox ([`super::delivered`]).
+//! 2. *Noting*: the publisher's own inbox stores the packet identifier. From now on it recognises repetitions.
+//! 3. *Forgetting*: all notes are deleted. PUBREC waits for that, because the client must not reuse the identifier
+//!    while a note exists [MQTT-4.3.3-2] [MQTT5-4.3.3-10]. If the client leaves first, its next attach deletes them.
+//!
+//! Other nodes reply with the ranges that have a note. If a reply is lost, all ranges and nodes are asked to forget.
+//! If the client leaves during *taking*, retries stop and the notes stay for its repetition, on any node.
+
+use super::event::Awaited;
+use super::pending::{Ack, Pending, Waiter};
+use super::routing::Publish;
+use super::{Driver, NodeReply, Router, ServiceRequest};
+use crate::broker::Mutation;
+use bifro_core::client::Version;
+use bifro_core::delivered::Over;
+use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, Slot};
+use bifro_core::inquiry::{Groups, Holder};
+use bifro_core::ports::{Matches, Origin, PortError};
+use bifro_mqtt::session::PublishToken;
+use smallvec::SmallVec;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Taking,
+    Noting,
+    Forgetting,
+}
+
+/// Who may have a note.
+#[derive(Clone, Debug, Default)]
+struct Holders {
+    ranges: SmallVec<[RangeIdx; 4]>,
+    nodes: SmallVec<[NodeIdx; 2]>,
+    /// The shards of this node.
+    live: bool,
+}
+
+/// The state of one exchange.
+#[derive(Debug)]
+pub(super) struct Exchange {
+    pub(super) origin: Origin,
+    /// Which shared groups have the message; see [`super::inquiry`].
+    pub(super) groups: Groups,
+    phase: Phase,
+    holders: Holders,
+    /// The client may have sent it before.
+    is_repeated: bool,
+    /// The client will repeat it even if it fails: it speaks MQTT 3 [MQTT-4.4.0-1], or has a newer connection.
+    will_be_repeated: bool,
+    /// Some receiver may have it.
+    is_handed_out: bool,
+    /// A part was lost, so `holders` is not complete.
+    is_in_doubt: bool,
+}
+
+impl Exchange {
+    /// The exchange of a forwarded publish. It ends after *taking*: the publisher's node does the rest.
+    pub(super) fn forwarded(origin: Origin) -> Box<Self> {
+        Box::new(Self {
+            origin,
+            groups: Groups::NONE,
+            phase: Phase::Taking,
+            holders: Holders::default(),
+            is_repeated: false,
+            will_be_repeated: true,
+            is_handed_out: false,
+            is_in_doubt: false,
+        })
+    }
+
+    /// Records that `holder` may note the origin, and returns the origin.
+    pub(super) fn add_holder(&mut self, holder: Holder) -> Origin {
+        let Holders { ranges, nodes, live } = &mut self.holders;
+        match holder {
+            Holder::Live => *live = true,
+            Holder::Range(range) if !ranges.contains(&range) => ranges.push(range),
+            Holder::Node(node) if !nodes.contains(&node) => nodes.push(node),
+            Holder::Range(_) | Holder::Node(_) => {}
+        }
+        self.origin
+    }
+
+    /// The reply that names the holders on this node, if there are any.
+    pub(super) fn noted(&self) -> Option<NodeReply<'_>> {
+        let Holders { ranges, live, .. } = &self.holders;
+        (*live || !ranges.is_empty()).then_some(NodeReply::Noted { live: *live, ranges })
+    }
+
+    /// The groups found so far, during an inquiry.
+    pub(super) fn found(&self) -> Option<&[u64]> {
+        match &self.groups {
+            Groups::Asking { found, .. } => Some(found),
+            Groups::Unknown | Groups::Known(_) => None,
+        }
+    }
+
+    /// Whether only the notes are left to delete.
+    pub(super) fn is_noted(&self) -> bool {
+        self.phase == Phase::Forgetting
+    }
+
+    pub(super) fn part_failed(&mut self, error: PortError) {
+        self.is_in_doubt |= error == PortError::Unavailable && self.phase == Phase::Taking;
+        self.will_be_repeated |= error == PortError::NotOwner;
+    }
+
+    /// The message has been sent to its receivers.
+    pub(super) fn hand_out(&mut self, to_groups: bool) {
+        self.is_handed_out = true;
+        if to_groups {
+            self.groups = Groups::Unknown;
+        }
+    }
+
+    /// Whether it has no deadline. Somebody may have it, and a client that misses the error would repeat it.
+    pub(super) const fn must_not_fail(&self) -> bool {
+        self.is_handed_out || self.is_repeated
+    }
+}
+
+impl Router {
+    /// Begins an exchange, if the session of this QoS 2 publish has a durable inbox.
+    pub(super) fn begin_exchange(&mut self, conn: Slot, token: PublishToken, driver: &mut impl Driver) -> Ack {
+        let waiter = Waiter::Session(conn, token);
+        let Some(qos2) = driver.qos2_publish(conn, token) else { return Ack::Direct(waiter) };
+        let mut exchange = Exchange::forwarded(Origin::new(qos2.inbox, qos2.epoch, qos2.packet_id, driver.next_id().0));
+        exchange.is_repeated = qos2.is_repeated;
+        exchange.will_be_repeated = qos2.version != Version::V5;
+        exchange.groups = Groups::of(qos2.is_repeated);
+        Ack::Pending(self.enter(waiter, Some(exchange), driver))
+    }
+
+    pub(super) fn exchange(&mut self, id: ReqId) -> Option<&mut Exchange> {
+        self.pending.get_mut(&id)?.exchange.as_deref_mut()
+    }
+
+    pub(super) fn exchange_of(&mut self, ack: Ack) -> Option<&mut Exchange> {
+        self.exchange(ack.id()?)
+    }
+
+    /// Whether an exchange must wait until its connection is known to own its inbox. The client may have moved to
+    /// another node, repeated the publish there, and completed it.
+    #[inline]
+    pub(super) fn awaits_ownership(&self, ack: Ack, driver: &impl Driver) -> bool {
+        match ack.id().and_then(|id| self.pending.get(&id)) {
+            Some(Pending { waiter: Waiter::Session(conn, _), exchange: Some(_), .. }) => !driver.owns_inbox(*conn),
+            _ => false,
+        }
+    }
+
+    /// Returns false if a QoS 2 publish must not be handed out now: it has failed, or an inquiry comes first.
+    pub(super) fn prepare_exchange(
+        &mut self,
+        publish: &mut Publish<'_>,
+        matches: &Matches,
+        live: bool,
+        driver: &mut impl Driver,
+    ) -> bool {
+        let Some(id) = publish.ack.id() else { return true };
+        let Some(Pending { exchange: Some(_), failed, .. }) = self.pending.get(&id) else { return true };
+        if failed.is_some() {
+            return false;
+        }
+        let has_groups = !matches.groups.is_empty();
+        // A single node loses no parts, but it routes a publish again after an inquiry.
+        if has_groups || driver.cluster().is_replicated && !matches.is_empty() {
+            self.keep_for_retry(publish);
+        }
+        !(has_groups && self.begin_inquiry(id, publish.view, live, driver))
+    }
+
+    /// All parts of an exchange are done. Begins its next phase, or returns false if it has none.
+    pub(super) fn advance_exchange(&mut self, id: ReqId, driver: &mut impl Driver) -> bool {
+        let Some(pending) = self.pending.get_mut(&id) else { return false };
+        let (Waiter::Session(..), Some(exchange)) = (pending.waiter, &mut pending.exchange) else { return false };
+        pending.retry = None;
+        match (exchange.phase, pending.failed.is_some()) {
+            (Phase::Taking, false) if Mutation::SkipNoting.is_planted() => self.forget_notes(id, false, driver),
+            (Phase::Taking, false) => {
+                (exchange.phase, pending.parts) = (Phase::Noting, 1);
+                let request = ServiceRequest::NoteReceived(exchange.origin);
+                self.ask(request, Awaited::Part(id), driver);
+            }
+            (Phase::Taking, true) if !exchange.will_be_repeated && !pending.waiter.has_left(driver) => {
+                // The publisher's own inbox may have noted a group member.
+                exchange.add_holder(Holder::Range(exchange.origin.inbox.0));
+                self.forget_notes(id, true, driver);
+            }
+            (Phase::Noting, false) => self.forget_notes(id, false, driver),
+            // After a failure the notes stay for the client's repetition.
+            (Phase::Taking | Phase::Noting, true) | (Phase::Forgetting, _) => {}
+        }
+        let Some(pending) = self.pending.get_mut(&id) else { return false };
+        if pending.parts == 0 {
+            pending.exchange = None;
+        }
+        pending.parts > 0
+    }
+
+    /// Asks everybody who may have a note to delete it.
+    fn forget_notes(&mut self, id: ReqId, has_failed: bool, driver: &mut impl Driver) {
+        let Some(exchange) = self.exchange(id) else { return };
+        exchange.phase = Phase::Forgetting;
+        let (origin, in_doubt) = (exchange.origin, has_failed || exchange.is_in_doubt);
+        let mut holders = exchange.holders.clone();
+        // An earlier copy may have gone to subscribers that have left since.
+        if exchange.is_in_doubt || exchange.is_repeated {
+            let ranges = (0..driver.cluster().inbox_ranges).map(RangeIdx).collect();
+            holders = Holders { ranges, nodes: self.live_nodes(), live: true };
+        }
+        if Mutation::KeepNotes.is_planted() {
+            return;
+        }
+        let over = Over { origin, others: Vec::new(), in_doubt };
+        let mut parts = 0;
+        for range in holders.ranges {
+            self.ask(ServiceRequest::Forget { range, origin, in_doubt }, Awaited::Part(id), driver);
+            parts += 1;
+        }
+        for node in holders.nodes {
+            parts += u32::from(self.forget_on_node(node, &over, Some(id), driver));
+        }
+        self.add_parts(id, parts);
+        if holders.live {
+            self.forget_on_shards(&over, Some(id), driver);
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! A publish, from its session to its acknowledgement. Each shard has one [`Router`].
+//!
+//! | file | job |
+//! |---|---|
+//! | [`routing`] | hands a message to its receivers |
+//! | [`matching`] | holds messages while their receivers are looked up |
+//! | [`shards`], [`nodes`] | receivers on other shards and other nodes |
+//! | [`storing`] | persistent sessions and retained messages |
+//! | [`shared`], [`choice`], [`redelivery`] | shared groups |
+//! | [`pending`] | counts the answers, then answers the publisher |
+//! | [`retry`], [`deadline`], [`pace`] | an answer is lost, late, or held back |
+//! | [`exactly_once`], [`delivered`], [`inquiry`], [`departure`] | QoS 2 across crashes |
+//!
+//! # Invariants
+//! - A publisher is answered once. It gets a success only when every receiver has taken the message over.
+//! - Messages of one publisher to one topic leave this shard in the order in which they were published.
+
+mod choice;
+mod deadline;
+mod delivered;
+mod departure;
+mod effect;
+mod event;
+mod exactly_once;
+mod inquiry;
+mod matching;
+mod message;
+mod nodes;
+mod pace;
+mod pending;
+mod redelivery;
+mod retry;
+mod routing;
+mod shards;
+mod shared;
+mod storing;
+#[cfg(test)]
+mod tests;
+
+pub(super) use departure::Departure;
+pub(super) use effect::{Driver, Effect, LinkState, Qos2Publish, ServiceRequest};
+pub(super) use event::Event;
+pub use message::PeerMessage;
+pub(super) use message::{Caller, Forward, NodeReply, NodeRequest, PublishRef, Target};
+pub use nodes::FORWARDED_PAYLOAD_MAX;
+
+use super::BrokerSettings;
+use bifro_core::delivered::Delivered;
+use bifro_core::ids::{NodeIdx, ReqId, ShardId};
+use bifro_core::metrics::ShardMetrics;
+use bifro_core::rng::Prng;
+use bifro_core::time::{Instant, earlier};
+use hashbrown::HashMap;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Routes the publishes of one shard.
+///
+/// It does no I/O and knows no connection, link or service. [`Router::handle`] takes an [`Event`] and passes each
+/// [`Effect`] to the [`Driver`] at once, so a message can be delivered straight from the receive buffer.
+///
+/// In each turn the driver calls [`Router::begin_turn`], passes its events, then [`Event::Timeout`], and last
+/// [`Event::EndOfTurn`]. Time never goes back.
+#[derive(Debug)]
+pub(super) struct Router {
+    shard: ShardId,
+    settings: Arc<BrokerSettings>,
+    metrics: Arc<ShardMetrics>,
+    rng: Prng,
+    /// Publishes whose publisher waits for an answer.
+    pending: HashMap<ReqId, pending::Pending>,
+    deadlines: deadline::Deadlines,
+    unmatched: matching::Unmatched,
+    retries: retry::Retries,
+    held: pace::Held,
+    redeliveries: redelivery::Redeliveries,
+    departures: departure::Departures,
+    /// QoS 2 publishes that connections of this shard have received.
+    delivered: Delivered,
+    /// Open requests to the services.
+    requests: HashMap<ReqId, event::Awaited>,
+    /// Open requests to each other live node.
+    nodes: BTreeMap<NodeIdx, nodes::Node>,
+    /// Answers for each shard, gathered during the turn.
+    answers: Vec<shards::Answers>,
+}
+
+impl Router {
+    pub(super) fn new(shard: ShardId, settings: Arc<BrokerSettings>, metrics: Arc<ShardMetrics>, rng: Prng) -> Self {
+        Self {
+            shard,
+            answers: (0..settings.shards).map(|_| shards::Answers::default()).collect(),
+            settings,
+            metrics,
+            rng,
+            pending: HashMap::new(),
+            deadlines: deadline::Deadlines::default(),
+            unmatched: matching::Unmatched::default(),
+            retries: retry::Retries::default(),
+            held: pace::Held::default(),
+            redeliveries: redelivery::Redeliveries::default(),
+            departures: departure::Departures::default(),
+            delivered: Delivered::default(),
+            requests: HashMap::new(),
+            nodes: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn begin_turn(&mut self) {
+        self.departures.begin_turn();
+    }
+
+    /// When [`Event::Timeout`] is due.
+    pub(super) fn next_timeout(&self) -> Option<Instant> {
+        earlier(self.deadlines.next_timeout(), earlier(self.retries.next_timeout(), self.redeliveries.next_timeout()))
+    }
+
+    /// Bytes of the messages that wait here. They count against the memory budget.
+    pub(super) const fn queued_bytes(&self) -> u64 {
+        self.unmatched.bytes() + self.retries.bytes() + self.redeliveries.bytes()
+    }
+
+    /// Whether no publish is under way.
+    #[cfg(any(test, feature = "simulation"))]
+    pub(super) fn is_idle(&self) -> bool {
+        self.pending.is_empty() && self.held.is_empty() && self.departures.is_empty() && self.queued_bytes() == 0
+    }
+
+    /// Panics if an invariant is broken.
+    #[cfg(any(test, feature = "simulation"))]
+    pub(super) fn validate(&self) {
+        for (publish, pending) in &self.pending {
+            assert!(pending.parts > 0, "{publish:?} waits for nothing");
+        }
+        self.deadlines.validate(&self.pending);
+        self.unmatched.validate();
+        self.retries.validate();
+        self.held.validate();
+        self.redeliveries.validate();
+    }
+}

@@ -1,0 +1,240 @@
+//! Subscribers on other nodes. A message goes to each such node once. That node routes it among its own subscribers,
+//! and replies when all have taken it over.
+//!
+//! # Invariants
+//! - At a full queue a message is refused if its publisher waits, and dropped otherwise.
+//! - An open request fails when its link ends, because nobody knows whether it arrived.
+//! - A dead node has no subscribers, so requests to it succeed. They fail if its sessions go on elsewhere.
+
+use super::pending::Ack;
+use super::routing::Publish;
+use super::shared::Offer;
+use super::{Driver, Effect, Forward, NodeReply, NodeRequest, PublishRef, Router, Target};
+use crate::broker::Mutation;
+use crate::broker::frames::Refusal;
+use bifro_core::delivered::Over;
+use bifro_core::ids::{NodeIdx, ReqId};
+use bifro_core::inquiry::Holder;
+use bifro_core::message::{MessageView, QoS};
+use bifro_core::nodes::Nodes;
+use bifro_core::ports::{Matches, PortError};
+use bifro_core::round::Standing;
+use hashbrown::HashMap;
+use smallvec::SmallVec;
+use std::collections::BTreeMap;
+
+/// Bytes of the largest payload that goes to other nodes. A node of a cluster accepts no larger one.
+pub const FORWARDED_PAYLOAD_MAX: u32 = 15 << 20;
+/// Bytes of the longest topic or filter, and roughly of all properties.
+const TEXT_BYTES_MAX: usize = 1 << 16;
+/// Bytes of the largest message that goes to other nodes.
+const FORWARD_BYTES_MAX: usize = FORWARDED_PAYLOAD_MAX as usize + 4 * TEXT_BYTES_MAX;
+
+const _: () = assert!(
+    FORWARD_BYTES_MAX + 4 * TEXT_BYTES_MAX < crate::links::limits::MESSAGE_BYTES,
+    "a link takes it, with the names of tenant and group"
+);
+
+const UNAVAILABLE: Refusal = Refusal::Port(PortError::Unavailable);
+
+/// What a request to another node is for.
+#[derive(Debug)]
+pub(super) enum Open {
+    Forward(ReqId),
+    Offer(Offer),
+    Inquiry(ReqId),
+    Forget(Option<ReqId>, Box<Over>),
+}
+
+/// What this shard waits for from one other node.
+#[derive(Debug, Default)]
+pub(super) struct Node {
+    /// Identifies the node's process.
+    pub(super) nonce: u64,
+    /// Requests without a reply, by number. A retry gets a new number.
+    open: HashMap<u64, Open>,
+    /// Publishes that wait for a slow receiver there, by the same number.
+    behind: BTreeMap<u64, PublishRef>,
+}
+
+/// Whether no other node would accept the message.
+pub(super) const fn is_too_large(view: &MessageView<'_>) -> bool {
+    view.topic.len() + view.properties.len() + view.payload.len() > FORWARD_BYTES_MAX
+}
+
+impl Router {
+    pub(super) fn live_nodes(&self) -> SmallVec<[NodeIdx; 2]> {
+        self.nodes.keys().copied().collect()
+    }
+
+    /// Forwards a message to the nodes with subscribers, and to those whose routes are not known.
+    pub(super) fn forward_to_nodes(&mut self, publish: &mut Publish<'_>, matches: &Matches, driver: &mut impl Driver) {
+        let unsynced = SmallVec::<[NodeIdx; 4]>::from_slice(driver.cluster().unsynced);
+        for &node in matches.nodes.iter().filter(|node| !unsynced.contains(node)) {
+            self.forward(node, publish, false, driver);
+        }
+        for &node in &unsynced {
+            self.forward(node, publish, true, driver);
+        }
+    }
+
+    fn forward(&mut self, node: NodeIdx, publish: &mut Publish<'_>, unsynced: bool, driver: &mut impl Driver) {
+        let Some(link) = driver.link(node) else { return };
+        let Publish { tenant, view, .. } = *publish;
+        // Only a message whose publisher waits is queued for a link that is down.
+        let is_unavailable = link.is_full || !link.is_up && matches!(publish.ack, Ack::None);
+        if is_unavailable || is_too_large(view) {
+            self.metrics.forwards_failed.add(1);
+            let error = if is_too_large(view) { PortError::QuotaExceeded } else { PortError::Unavailable };
+            return self.fail_part(&mut publish.ack, error, driver);
+        }
+        self.metrics.forwarded.add(1);
+        let mut forward = Forward { tenant, view, target: Target::Subscribers { unsynced }, origin: None };
+        let Some(id) = self.open_part(&mut publish.ack, driver) else {
+            return driver.apply(Effect::ToNode(node, 0, NodeRequest::Forward(&forward)));
+        };
+        if view.qos == QoS::ExactlyOnce && !Mutation::ForwardWithoutOrigin.is_planted() {
+            forward.origin = self.exchange(id).map(|exchange| exchange.origin);
+        }
+        self.ask_node(node, NodeRequest::Forward(&forward), Open::Forward(id), driver);
+    }
+
+    /// Offers a message to the group's members on another node. Returns false if it cannot be sent.
+    pub(super) fn offer_to_node(
+        &mut self,
+        node: NodeIdx,
+        offer: &Offer,
+        worst: Standing,
+        driver: &mut impl Driver,
+    ) -> bool {
+        let (view, group) = (&offer.message.view(), &offer.group);
+        if driver.link(node).is_none_or(|link| !link.is_up || link.is_full) || is_too_large(view) {
+            return false;
+        }
+        self.metrics.forwarded.add(1);
+        let target =
+            Target::Member { filter: &group.filter, name: &group.group.name, ordered: group.group.ordered, worst };
+        let forward = Forward { tenant: offer.tenant, view, target, origin: offer.origin.as_deref().copied() };
+        if offer.publish.is_none() && view.qos == QoS::AtMostOnce {
+            driver.apply(Effect::ToNode(node, 0, NodeRequest::Forward(&forward)));
+            return true;
+        }
+        self.add_offer_holder(offer, Holder::Node(node), driver);
+        self.ask_node(node, NodeRequest::Forward(&forward), Open::Offer(offer.clone()), driver)
+    }
+
+    /// Sends a request that gets a reply. Returns false if the node is gone.
+    pub(super) fn ask_node(
+        &mut self,
+        node: NodeIdx,
+        request: NodeRequest<'_>,
+        open: Open,
+        driver: &mut impl Driver,
+    ) -> bool {
+        let Some(state) = self.nodes.get_mut(&node) else { return false };
+        let number = driver.next_id().0;
+        state.open.insert(number, open);
+        driver.apply(Effect::ToNode(node, number, request));
+        true
+    }
+
+    pub(super) fn handle_reply(&mut self, node: NodeIdx, number: u64, reply: NodeReply<'_>, driver: &mut impl Driver) {
+        let Some(state) = self.nodes.get_mut(&node) else { return };
+        let publish_of = |state: &Node| match state.open.get(&number)? {
+            Open::Forward(id) => Some(PublishRef { shard: self.shard, id: *id }),
+            Open::Offer(offer) => offer.publish,
+            Open::Inquiry(_) | Open::Forget(..) => None,
+        };
+        match reply {
+            NodeReply::Done(result) => {
+                let Some(open) = state.open.remove(&number) else { return };
+                self.finish_request(node, open, result, driver);
+            }
+            NodeReply::Found(groups) => {
+                let Some(Open::Inquiry(id)) = state.open.remove(&number) else { return };
+                self.found(id, groups, driver);
+            }
+            NodeReply::Noted { live, ranges } => {
+                let Some(publish) = publish_of(state) else { return };
+                for holder in
+                    live.then_some(Holder::Node(node)).into_iter().chain(ranges.iter().copied().map(Holder::Range))
+                {
+                    self.add_holder(publish, holder, driver);
+                }
+            }
+            NodeReply::Behind => {
+                let Some(publish) = publish_of(state) else { return };
+                state.behind.insert(number, publish);
+                self.mark_behind(publish);
+            }
+            NodeReply::CaughtUp => {
+                let Some(publish) = state.behind.remove(&number) else { return };
+                self.caught_up(publish, driver);
+            }
+        }
+    }
+
+    fn finish_request(&mut self, node: NodeIdx, open: Open, result: Result<(), Refusal>, driver: &mut impl Driver) {
+        match (open, result) {
+            (Open::Forward(id), Ok(()) | Err(Refusal::NoMember)) => self.part_done(id, Ok(()), driver),
+            (Open::Forward(id), Err(Refusal::Port(error))) => self.part_done(id, Err(error), driver),
+            (Open::Offer(offer), result) => {
+                let result = result.map_err(|refusal| match refusal {
+                    Refusal::NoMember => PortError::Declined(Standing::Gone),
+                    Refusal::Port(error) => error,
+                });
+                self.member_answered(offer, result, driver);
+            }
+            (Open::Inquiry(id), _) => self.part_done(id, Err(PortError::Unavailable), driver),
+            (Open::Forget(publish, over), result) => {
+                // It is repeated as long as the node lives.
+                if result.is_ok() || !self.forget_on_node(node, &over, publish, driver) {
+                    self.complete(publish.map(|id| self.own(id)), Ok(()), driver);
+                }
+            }
+        }
+    }
+
+    pub(super) fn set_nodes(&mut self, nodes: &Nodes, driver: &mut impl Driver) {
+        let dead: Vec<_> = self.nodes.extract_if(.., |node, _| nodes.get(*node).is_none()).collect();
+        for node in &nodes.others {
+            self.nodes.entry(node.idx).or_default().nonce = node.nonce;
+        }
+        let sessions_go_on = driver.cluster().is_replicated && !Mutation::AcknowledgeForDeadNodes.is_planted();
+        for (node, state) in dead {
+            self.abandon(node, state, if sessions_go_on { UNAVAILABLE } else { Refusal::NoMember }, driver);
+        }
+    }
+
+    /// The link to a node has ended.
+    pub(super) fn fail_link(&mut self, node: NodeIdx, driver: &mut impl Driver) {
+        let Some(state) = self.nodes.get_mut(&node) else { return };
+        let state = std::mem::replace(state, Node { nonce: state.nonce, ..Node::default() });
+        self.metrics.forwards_failed.add(state.open.len() as u64);
+        let refusal = if Mutation::AcknowledgeLostForwards.is_planted() { Refusal::NoMember } else { UNAVAILABLE };
+        self.abandon(node, state, refusal, driver);
+    }
+
+    /// A node has lost a leadership, so messages on their way to it may miss sessions.
+    pub(super) fn fail_forwards(&mut self, node: NodeIdx, driver: &mut impl Driver) {
+        let Some(state) = self.nodes.get_mut(&node) else {
+            return;
+        };
+        let lost = state.open.extract_if(|_, open| !matches!(open, Open::Forget(..))).collect();
+        self.fail_requests(node, lost, UNAVAILABLE, driver);
+    }
+
+    /// Stops waiting for a node.
+    fn abandon(&mut self, node: NodeIdx, state: Node, refusal: Refusal, driver: &mut impl Driver) {
+        self.fail_requests(node, state.open.into_iter().collect(), refusal, driver);
+        state.behind.into_values().for_each(|publish| self.caught_up(publish, driver));
+    }
+
+    /// Fails requests in the order in which they were sent.
+    fn fail_requests(&mut self, node: NodeIdx, mut lost: Vec<(u64, Open)>, refusal: Refusal, driver: &mut impl Driver) {
+        lost.sort_unstable_by_key(|(number, _)| *number);
+        for (_, open) in lost {
+            self.finish_request(node, open, Err(refusal), driver);
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Publishers go at the pace of their receivers; see [`bifro_core::pace`].
+//!
+//! A message is taken over as if no receiver were slow. Only the answer to the publisher is held back. No deadline runs
+//! meanwhile, and nothing is undecided.
+//!
+//! ```text
+//! receiver's shard, node or range:  behind ─► taken over ······ has room, left or stalled ─► caught up
+//! publisher's shard:                             └─ all have ─► held ······················► PUBACK or PUBREC
+//! ```
+//! A client with too many unanswered publishes is not read, so it cannot acknowledge anything. If it has messages to
+//! acknowledge, its answers are released. Otherwise clients that publish to each other could wait in a circle.
+
+use super::event::Awaited;
+use super::pending::{Pending, Waiter};
+use super::{Driver, Effect, NodeReply, PublishRef, Router};
+use crate::links::LinkVersion;
+use bifro_core::ids::{ReqId, Slot};
+use hashbrown::HashMap;
+use std::collections::BTreeSet;
+
+/// Publishes that are taken over and wait for slow receivers.
+#[derive(Debug, Default)]
+pub(super) struct Held {
+    publishes: HashMap<ReqId, Pending>,
+    /// Those of this shard's clients.
+    by_conn: BTreeSet<(Slot, ReqId)>,
+    /// The publish of each insertion that has met a slow client.
+    insertions: HashMap<ReqId, PublishRef>,
+}
+
+#[cfg(any(test, feature = "simulation"))]
+impl Held {
+    pub(super) fn is_empty(&self) -> bool {
+        self.publishes.is_empty() && self.insertions.is_empty()
+    }
+
+    pub(super) fn validate(&self) {
+        assert!(self.publishes.values().all(|held| held.behind > 0));
+        let of_sessions = self.publishes.values().filter(|held| matches!(held.waiter, Waiter::Session(..)));
+        assert_eq!(self.by_conn.len(), of_sessions.count());
+    }
+}
+
+impl Router {
+    /// Number of publishes whose answer is held back.
+    pub(crate) fn held(&self) -> usize {
+        self.held.publishes.len()
+    }
+
+    /// Makes a publish wait if the last delivery has met a slow receiver.
+    pub(super) fn wait_for_slow_receiver(&mut self, publish: Option<PublishRef>, driver: &mut impl Driver) {
+        if let (Some(receiver), Some(publish)) = (driver.slow_receiver(), publish) {
+            driver.apply(Effect::WaitFor { receiver, publish });
+            self.mark_behind(publish);
+        }
+    }
+
+    /// A publish has one more slow receiver to wait for.
+    pub(super) fn mark_behind(&mut self, PublishRef { shard, id }: PublishRef) {
+        if shard != self.shard {
+            self.answers[shard.index()].behind.push(id);
+        } else if let Some(pending) = self.pending.get_mut(&id) {
+            pending.behind += 1;
+        } else {
+            self.redeliveries.hold(id);
+        }
+    }
+
+    /// A publish has one slow receiver less to wait for.
+    pub(super) fn caught_up(&mut self, PublishRef { shard, id }: PublishRef, driver: &mut impl Driver) {
+        if shard != self.shard {
+            self.answers[shard.index()].caught_up.push(id);
+        } else if let Some(held) = self.held.publishes.get_mut(&id) {
+            held.behind -= 1;
+            if held.behind == 0 {
+                self.release(id, driver);
+            }
+        } else if let Some(pending) = self.pending.get_mut(&id) {
+            pending.behind = pending.behind.saturating_sub(1);
+        } else {
+            self.redeliveries.release(id);
+        }
+    }
+
+    /// All receivers have taken a publish over, and some are slow.
+    pub(super) fn hold(&mut self, id: ReqId, pending: Pending, driver: &mut impl Driver) {
+        match pending.waiter {
+            Waiter::Session(conn, _) if !pending.waiter.has_left(driver) => {
+                self.held.by_conn.insert((conn, id));
+            }
+            // The publisher's node holds the answer back, if its release can.
+            Waiter::Node(caller) if driver.version_of(caller) >= LinkVersion::PACE => {
+                driver.apply(Effect::Reply(caller, NodeReply::Behind));
+                self.answer(&pending, Ok(()), driver);
+            }
+            _ => return self.answer(&pending, Ok(()), driver),
+        }
+        self.held.publishes.insert(id, Pending { retry: None, ..pending });
+    }
+
+    fn release(&mut self, id: ReqId, driver: &mut impl Driver) {
+        let Some(held) = self.held.publishes.remove(&id) else { return };
+        match held.waiter {
+            Waiter::Session(conn, _) => {
+                self.held.by_conn.remove(&(conn, id));
+                self.answer(&held, Ok(()), driver);
+            }
+            Waiter::Node(caller) => driver.apply(Effect::Reply(caller, NodeReply::CaughtUp)),
+        }
+    }
+
+    /// Releases all answers for one client.
+    pub(super) fn release_all(&mut self, conn: Slot, driver: &mut impl Driver) {
+        while let Some(&(_, id)) = self.held.by_conn.range((conn, ReqId(0))..=(conn, ReqId(u64::MAX))).next() {
+            self.release(id, driver);
+        }
+    }
+
+    pub(super) fn inbox_behind(&mut self, req: ReqId) {
+        let publish = match self.requests.get(&req) {
+            Some(Awaited::Part(id)) => Some(self.own(*id)),
+            Some(Awaited::Member(offer)) => offer.publish,
+            _ => None,
+        };
+        let Some(publish) = publish else { return };
+        self.held.insertions.insert(req, publish);
+        self.mark_behind(publish);
+    }
+
+    pub(super) fn inbox_caught_up(&mut self, req: ReqId, driver: &mut impl Driver) {
+        if let Some(publish) = self.held.insertions.remove(&req) {
+            self.caught_up(publish, driver);
+        }
+    }
+}

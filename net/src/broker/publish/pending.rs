@@ -1,0 +1,196 @@
+//! Counts the answers that a publish waits for, and answers its publisher after the last one.
+//!
+//! Each answer completes one *part*. Routing itself is the first part, so a publish cannot end while it is still being
+//! handed out. A publish whose receivers are all on this shard is answered without ever entering the table.
+
+use super::exactly_once::Exchange;
+use super::retry::Retry;
+use super::{Caller, Driver, Effect, NodeReply, PublishRef, Router};
+use crate::broker::frames::Refusal;
+use bifro_core::ids::{ReqId, Slot};
+use bifro_core::ports::PortError;
+use bifro_mqtt::session::{PublishToken, Published};
+
+/// Who waits for a message to be taken over.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Waiter {
+    Session(Slot, PublishToken),
+    Node(Caller),
+}
+
+impl Waiter {
+    /// Whether it is a client that has disconnected, and so will repeat its publish.
+    pub(super) fn has_left(self, driver: &impl Driver) -> bool {
+        matches!(self, Self::Session(conn, _) if driver.connected(conn).is_none())
+    }
+}
+
+/// How a publish is acknowledged.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Ack {
+    /// Not at all: QoS 0 and wills.
+    None,
+    /// As soon as it is routed.
+    Direct(Waiter),
+    /// When all its parts are done.
+    Pending(ReqId),
+}
+
+impl Ack {
+    pub(super) const fn id(self) -> Option<ReqId> {
+        match self {
+            Self::Pending(id) => Some(id),
+            Self::None | Self::Direct(_) => None,
+        }
+    }
+}
+
+/// A publish that waits for answers.
+#[derive(Debug)]
+pub(super) struct Pending {
+    pub(super) waiter: Waiter,
+    /// Answers still to come; at least one.
+    pub(super) parts: u32,
+    /// The topic has subscribers.
+    pub(super) matched: bool,
+    /// The first error among the answers.
+    pub(super) failed: Option<PortError>,
+    pub(super) exchange: Option<Box<Exchange>>,
+    /// Set if it can be retried.
+    pub(super) retry: Option<Box<Retry>>,
+    /// Slow receivers that the publisher waits for after the last part.
+    pub(super) behind: u32,
+}
+
+impl Router {
+    /// Enters a publish into the table, with one part. Ids rise, so they give the order of publication.
+    pub(super) fn enter(&mut self, waiter: Waiter, exchange: Option<Box<Exchange>>, driver: &mut impl Driver) -> ReqId {
+        let id = driver.next_id();
+        self.pending
+            .insert(id, Pending { waiter, parts: 1, matched: false, failed: None, exchange, retry: None, behind: 0 });
+        self.deadlines.push(driver.now() + self.settings.publish_deadline, id, &self.pending);
+        id
+    }
+
+    /// Enters a publish unless it is in the table already. `None` if nobody waits for it.
+    pub(super) fn make_pending(&mut self, ack: &mut Ack, driver: &mut impl Driver) -> Option<ReqId> {
+        if let Ack::Direct(waiter) = *ack {
+            *ack = Ack::Pending(self.enter(waiter, None, driver));
+        }
+        ack.id()
+    }
+
+    /// Makes a publish wait for one more answer. `None` if nobody waits for it.
+    pub(super) fn open_part(&mut self, ack: &mut Ack, driver: &mut impl Driver) -> Option<ReqId> {
+        let id = self.make_pending(ack, driver)?;
+        self.pending.get_mut(&id)?.parts += 1;
+        Some(id)
+    }
+
+    /// Makes a publish in the table wait for more answers.
+    pub(super) fn add_parts(&mut self, id: ReqId, parts: u32) {
+        if let Some(pending) = self.pending.get_mut(&id) {
+            pending.parts += parts;
+        }
+    }
+
+    /// A receiver cannot be given the message.
+    pub(super) fn fail_part(&mut self, ack: &mut Ack, error: PortError, driver: &mut impl Driver) {
+        if let Some(id) = self.open_part(ack, driver) {
+            self.part_done(id, Err(error), driver);
+        }
+    }
+
+    /// The name of one of this shard's publishes on all shards.
+    pub(super) const fn own(&self, id: ReqId) -> PublishRef {
+        PublishRef { shard: self.shard, id }
+    }
+
+    /// The message has been handed to all its receivers.
+    #[inline]
+    pub(super) fn routed(&mut self, ack: Ack, matched: bool, driver: &mut impl Driver) {
+        match ack {
+            Ack::None => {}
+            Ack::Direct(Waiter::Session(conn, token)) => {
+                driver.apply(Effect::Answer { conn, token, outcome: Published::Done { matched } });
+            }
+            Ack::Direct(Waiter::Node(caller)) => driver.apply(Effect::Reply(caller, NodeReply::Done(Ok(())))),
+            Ack::Pending(id) => {
+                if let Some(pending) = self.pending.get_mut(&id) {
+                    pending.matched = matched;
+                }
+                self.part_done(id, Ok(()), driver);
+            }
+        }
+    }
+
+    /// One answer has come.
+    pub(super) fn part_done(&mut self, id: ReqId, result: Result<(), PortError>, driver: &mut impl Driver) {
+        let Some(pending) = self.pending.get_mut(&id) else { return self.redeliveries.finish(id, result, driver) };
+        pending.parts -= 1;
+        let is_first_failure = pending.failed.is_none() && result.is_err();
+        pending.failed = pending.failed.or(result.err());
+        if let (Some(exchange), Err(error)) = (&mut pending.exchange, result) {
+            exchange.part_failed(error);
+        }
+        if pending.failed == Some(PortError::Unavailable) {
+            self.retries.schedule(driver.now(), id, pending, is_first_failure);
+        }
+        if pending.parts > 0 {
+            return;
+        }
+        let has_failed = pending.failed.is_some();
+        if pending.exchange.is_some() && (self.finish_inquiry(id, driver) || self.advance_exchange(id, driver)) {
+            return;
+        }
+        if has_failed && self.defer_refusal(id, driver) {
+            return;
+        }
+        let Some(pending) = self.pending.remove(&id) else { return };
+        match pending.failed {
+            None if pending.behind > 0 => self.hold(id, pending, driver),
+            None => self.answer(&pending, Ok(()), driver),
+            Some(error) => self.answer(&pending, Err(error), driver),
+        }
+    }
+
+    /// Answers the publisher.
+    pub(super) fn answer(&mut self, pending: &Pending, result: Result<(), PortError>, driver: &mut impl Driver) {
+        match pending.waiter {
+            Waiter::Session(conn, token) => {
+                let outcome = result.map_or_else(Published::Failed, |()| Published::Done { matched: pending.matched });
+                match result {
+                    // The client repeats the publish on the connection that has the session now.
+                    Err(PortError::NotOwner) => driver.apply(Effect::CloseTakenOver(conn)),
+                    _ => driver.apply(Effect::Answer { conn, token, outcome }),
+                }
+                if driver.connected(conn).is_none() {
+                    self.departures.decide(conn, token, result.is_ok(), driver);
+                }
+            }
+            Waiter::Node(caller) => {
+                let exchange = pending.exchange.as_deref();
+                // An inquiry that a shard has not answered in time is refused: its findings are not complete.
+                if let (Some(groups), Ok(())) = (exchange.and_then(Exchange::found), result) {
+                    return driver.apply(Effect::Reply(caller, NodeReply::Found(groups)));
+                }
+                if let Some(noted) = exchange.and_then(Exchange::noted) {
+                    driver.apply(Effect::Reply(caller, noted));
+                }
+                driver.apply(Effect::Reply(caller, NodeReply::Done(result.map_err(Refusal::Port))));
+            }
+        }
+    }
+
+    /// Refuses a forwarded message that no receiver has got, and forgets its publish.
+    pub(super) fn refuse_forwarded(&mut self, ack: &mut Ack, refusal: Refusal, driver: &mut impl Driver) {
+        let waiter = match std::mem::replace(ack, Ack::None) {
+            Ack::None => None,
+            Ack::Direct(waiter) => Some(waiter),
+            Ack::Pending(id) => self.pending.remove(&id).map(|pending| pending.waiter),
+        };
+        if let Some(Waiter::Node(caller)) = waiter {
+            driver.apply(Effect::Reply(caller, NodeReply::Done(Err(refusal))));
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! Messages that a member of a shared group leaves behind, on their way to another member [MQTT5-4.8.2-4].
+//!
+//! Their publishers were answered long ago, so nobody else would repeat them. They are offered one window at a time,
+//! because a whole queue does not fit into a link. They wait for slow members as publishes do, unless the shard is
+//! about to stop: they are in memory only.
+
+use super::event::Awaited;
+use super::{Driver, Router, ServiceRequest};
+use bifro_core::event::{Event as Report, EventKind};
+use bifro_core::ids::{ReqId, TenantIdx};
+use bifro_core::message::{Message, QoS};
+use bifro_core::ports::{GroupName, Matches, PortError};
+use bifro_core::round::Standing;
+use bifro_core::time::{Instant, earlier};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Messages that are offered at one time.
+const WINDOW_MESSAGES: usize = 256;
+/// Bytes of those.
+const WINDOW_BYTES: usize = 2 << 20;
+/// Time until a message that nobody took is offered again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// After so many offers a message is dropped, and the log says so.
+const ATTEMPTS_MAX: u8 = 120;
+
+#[derive(Debug)]
+struct Redelivery {
+    tenant: TenantIdx,
+    filter: Box<str>,
+    group: GroupName,
+    message: Arc<Message>,
+    attempts: u8,
+}
+
+impl Redelivery {
+    fn report_loss(&self, detail: &'static str, driver: &mut impl Driver) {
+        driver.report(self.tenant, Report::of(EventKind::PubDistError, None, detail).on(self.message.topic()));
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Redeliveries {
+    queue: VecDeque<Redelivery>,
+    /// With their deadlines, oldest first.
+    offered: BTreeMap<ReqId, (Instant, Redelivery)>,
+    offered_bytes: usize,
+    /// Deadline and bytes of those that went to a slow member. Each keeps its place in the window until that has room.
+    held: BTreeMap<ReqId, (Instant, usize)>,
+    held_bytes: usize,
+    /// With the time of their next attempt.
+    retries: VecDeque<(Instant, Redelivery)>,
+    /// Bytes in `queue`, `offered` and `retries`.
+    bytes: usize,
+    /// When a message last came or went.
+    progress_at: Instant,
+    is_draining: bool,
+}
+
+impl Redeliveries {
+    pub(super) const fn bytes(&self) -> u64 {
+        self.bytes as u64
+    }
+
+    pub(super) fn next_timeout(&self) -> Option<Instant> {
+        let (offered, held) = (self.offered.values().next(), self.held.values().next());
+        let deadline = earlier(offered.map(|(at, _)| *at), held.map(|(at, _)| *at));
+        earlier(deadline, self.retries.front().map(|(at, _)| *at))
+    }
+
+    pub(super) fn push(
+        &mut self,
+        now: Instant,
+        tenant: TenantIdx,
+        filter: Box<str>,
+        group: GroupName,
+        message: Arc<Message>,
+    ) {
+        self.bytes += message.footprint_bytes();
+        self.progress_at = now;
+        self.queue.push_back(Redelivery { tenant, filter, group, message, attempts: 0 });
+    }
+
+    /// Stops waiting for slow members.
+    pub(super) const fn hurry(&mut self) {
+        self.is_draining = true;
+    }
+
+    pub(super) fn is_offered(&self, id: ReqId) -> bool {
+        self.offered.contains_key(&id)
+    }
+
+    /// The member that gets this message is slow.
+    pub(super) fn hold(&mut self, id: ReqId) {
+        let Some((deadline, redelivery)) = self.offered.get(&id) else { return };
+        let bytes = redelivery.message.footprint_bytes();
+        if self.held.insert(id, (*deadline, bytes)).is_none() {
+            self.held_bytes += bytes;
+        }
+    }
+
+    /// That member has room again.
+    pub(super) fn release(&mut self, id: ReqId) {
+        self.held_bytes -= self.held.remove(&id).map_or(0, |(_, bytes)| bytes);
+    }
+
+    /// A member has taken the message, or none has.
+    pub(super) fn finish(&mut self, id: ReqId, result: Result<(), PortError>, driver: &mut impl Driver) {
+        let Some((_, mut redelivery)) = self.offered.remove(&id) else { return };
+        self.offered_bytes -= redelivery.message.footprint_bytes();
+        redelivery.attempts += 1;
+        if let Err(error) = result {
+            // A member that has not answered may have it, and then no other one may get it [MQTT5-4.8.2-5].
+            let is_in_doubt = error == PortError::Unavailable && redelivery.message.view().qos == QoS::ExactlyOnce;
+            if redelivery.attempts < ATTEMPTS_MAX && !is_in_doubt {
+                return self.retries.push_back((driver.now() + RETRY_INTERVAL, redelivery));
+            }
+            let detail =
+                "a message that a member of a shared group has left is given up: no other one has confirmed it";
+            redelivery.report_loss(detail, driver);
+        }
+        self.bytes -= redelivery.message.footprint_bytes();
+        self.progress_at = driver.now();
+    }
+
+    fn handle_timeout(&mut self, driver: &mut impl Driver) {
+        let now = driver.now();
+        while let Some((&id, _)) = self.offered.first_key_value().filter(|(_, (deadline, _))| *deadline <= now) {
+            self.finish(id, Err(PortError::Unavailable), driver);
+        }
+        while let Some((&id, _)) = self.held.first_key_value().filter(|(_, (deadline, _))| *deadline <= now) {
+            self.release(id);
+        }
+        while let Some((_, redelivery)) = self.retries.pop_front_if(|(at, _)| *at <= now) {
+            self.queue.push_back(redelivery);
+        }
+    }
+
+    #[cfg(any(test, feature = "simulation"))]
+    pub(super) fn validate(&self) {
+        let bytes = |redelivery: &Redelivery| redelivery.message.footprint_bytes();
+        let waiting = self.retries.iter().map(|(_, redelivery)| redelivery).chain(&self.queue);
+        assert_eq!(self.offered_bytes, self.offered.values().map(|(_, offered)| bytes(offered)).sum::<usize>());
+        assert_eq!(self.held_bytes, self.held.values().map(|(_, bytes)| bytes).sum::<usize>());
+        assert_eq!(self.bytes, self.offered_bytes + waiting.map(bytes).sum::<usize>());
+    }
+}
+
+impl Router {
+    /// Whether a message waits for redelivery and the window has room for it.
+    pub(crate) fn can_redeliver(&self) -> bool {
+        let Redeliveries { queue, offered, offered_bytes, held, held_bytes, is_draining, .. } = &self.redeliveries;
+        let (held, held_bytes) = if *is_draining { (0, 0) } else { (held.len(), *held_bytes) };
+        !queue.is_empty() && offered.len() + held < WINDOW_MESSAGES && offered_bytes + held_bytes < WINDOW_BYTES
+    }
+
+    /// Whether redeliveries are left and make progress. A shard that stops waits for them.
+    pub(crate) fn is_redelivering(&self, now: Instant) -> bool {
+        self.redeliveries.bytes > 0 && now.since(self.redeliveries.progress_at) < self.settings.publish_deadline
+    }
+
+    pub(super) fn continue_redelivery(&mut self, driver: &mut impl Driver) {
+        self.redeliveries.handle_timeout(driver);
+        while self.can_redeliver()
+            && driver.cluster().are_receivers_known()
+            && let Some(next) = self.redeliveries.queue.pop_front()
+        {
+            let request = ServiceRequest::Group { tenant: next.tenant, filter: &next.filter, group: &next.group };
+            let id = self.ask(request, Awaited::Group, driver);
+            self.redeliveries.offered_bytes += next.message.footprint_bytes();
+            self.redeliveries.offered.insert(id, (driver.now() + self.settings.publish_deadline, next));
+        }
+    }
+
+    /// The members of the group are known.
+    pub(super) fn redeliver_to(&mut self, id: ReqId, matches: &Matches, driver: &mut impl Driver) {
+        let Some((_, redelivery)) = self.redeliveries.offered.get(&id) else { return };
+        match matches.groups.first().filter(|group| !group.members.is_empty()) {
+            Some(group) => {
+                let (tenant, message) = (redelivery.tenant, redelivery.message.clone());
+                self.begin_offer(tenant, message, group.clone(), Some(id), Some(Standing::Full), driver);
+            }
+            None if driver.cluster().are_receivers_known() => {
+                let detail = "a message is dropped: its shared group has ended with the session of its last member";
+                redelivery.report_loss(detail, driver);
+                self.redeliveries.finish(id, Ok(()), driver);
+            }
+            None => self.redeliveries.finish(id, Err(PortError::NotOwner), driver),
+        }
+    }
+}

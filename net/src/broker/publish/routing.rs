@@ -1,0 +1,165 @@
+//! Hands a message to its receivers: connections, inboxes, shared groups and other nodes.
+
+use super::exactly_once::Exchange;
+use super::pending::{Ack, Waiter};
+use super::shared::MemberOf;
+use super::{Caller, Driver, Forward, Router, Target};
+use crate::broker::Mutation;
+use crate::broker::frames::Refusal;
+use bifro_core::client::Client;
+use bifro_core::ids::{Slot, TenantIdx};
+use bifro_core::message::{Message, MessageView, QoS};
+use bifro_core::ports::{GroupName, Matches, PortError};
+use bifro_mqtt::session::PublishToken;
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// The publish that is being routed.
+#[derive(Debug)]
+pub(super) struct Publish<'a> {
+    pub(super) tenant: TenantIdx,
+    pub(super) view: &'a MessageView<'a>,
+    /// A copy on the heap, made when the first receiver needs one.
+    pub(super) owned: Option<Arc<Message>>,
+    pub(super) ack: Ack,
+}
+
+impl Publish<'_> {
+    /// The message, for somebody who keeps it.
+    pub(super) fn message(&mut self) -> Arc<Message> {
+        self.owned.get_or_insert_with(|| self.view.to_message()).clone()
+    }
+}
+
+/// Which receivers get a message.
+#[derive(Clone, Debug)]
+pub(super) enum Scope {
+    /// It was published here: all of them. A QoS 2 retry leaves out this node's connections, which have it.
+    Cluster { live: bool },
+    /// It was forwarded: those of this node. With `groups`, also groups whose members are all here.
+    Node { groups: bool },
+    /// It was forwarded for one member of a group.
+    Member(Rc<MemberOf>),
+}
+
+impl Router {
+    /// Routes a message that was published on this shard.
+    #[inline]
+    pub(super) fn publish(
+        &mut self,
+        tenant: TenantIdx,
+        view: &MessageView<'_>,
+        retain_for: Option<&Client>,
+        waiter: Option<(Slot, PublishToken)>,
+        driver: &mut impl Driver,
+    ) {
+        let ack = match waiter {
+            None => Ack::None,
+            Some((conn, token)) if view.qos == QoS::ExactlyOnce => self.begin_exchange(conn, token, driver),
+            Some((conn, token)) => Ack::Direct(Waiter::Session(conn, token)),
+        };
+        let mut publish = Publish { tenant, view, owned: None, ack };
+        if let Some(client) = retain_for {
+            self.retain(&mut publish, client, driver);
+        }
+        if waiter.is_some() && self.retries.blocks(&publish) {
+            return self.queue_behind_retries(&mut publish, true, driver);
+        }
+        self.route(&mut publish, &Scope::Cluster { live: true }, driver);
+    }
+
+    /// Routes a message of another node among this node's subscribers. It goes to no third node.
+    pub(super) fn route_forwarded(&mut self, caller: Caller, forward: &Forward<'_>, driver: &mut impl Driver) {
+        let waiter = Waiter::Node(caller);
+        let ack = match forward.origin {
+            _ if caller.number == 0 => Ack::None,
+            None => Ack::Direct(waiter),
+            Some(origin) => Ack::Pending(self.enter(waiter, Some(Exchange::forwarded(origin)), driver)),
+        };
+        let mut publish = Publish { tenant: forward.tenant, view: forward.view, owned: None, ack };
+        let scope = match forward.target {
+            Target::Subscribers { .. } if self.is_ordered(&publish) && !driver.is_followed_by(caller) => {
+                // An earlier message may be failing at a former leader. The sender retries both, in order.
+                return self.refuse_forwarded(&mut publish.ack, Refusal::Port(PortError::Unavailable), driver);
+            }
+            Target::Subscribers { unsynced } => Scope::Node { groups: unsynced },
+            Target::Member { filter, name, ordered, worst } => {
+                let group = GroupName { name: name.into(), ordered };
+                Scope::Member(Rc::new(MemberOf { filter: filter.into(), group, worst }))
+            }
+        };
+        self.route(&mut publish, &scope, driver);
+    }
+
+    /// Routes a message that no retry has to precede.
+    pub(super) fn route(&mut self, publish: &mut Publish<'_>, scope: &Scope, driver: &mut impl Driver) {
+        let is_cache_complete = match *scope {
+            Scope::Cluster { live } if self.awaits_ownership(publish.ack, driver) => {
+                return self.queue_behind_retries(publish, live, driver);
+            }
+            Scope::Cluster { .. } if publish.view.qos == QoS::AtMostOnce => driver.cluster().are_ranges_led,
+            Scope::Cluster { .. } => driver.cluster().are_receivers_known() || Mutation::RouteUnsynced.is_planted(),
+            Scope::Node { .. } | Scope::Member(_) => true,
+        };
+        if is_cache_complete
+            && !self.is_matching(publish.tenant, publish.view.topic)
+            && let Some(matches) = driver.cached_matches(publish.tenant, publish.view.topic)
+        {
+            self.route_to(publish, scope, &matches, driver);
+        } else {
+            self.await_matches(publish, scope, driver);
+        }
+    }
+
+    /// Hands a message to its receivers. That completes the first part of its publish.
+    #[inline]
+    pub(super) fn route_to(
+        &mut self,
+        publish: &mut Publish<'_>,
+        scope: &Scope,
+        matches: &Matches,
+        driver: &mut impl Driver,
+    ) {
+        match *scope {
+            Scope::Cluster { live } => self.route_to_cluster(publish, matches, live, driver),
+            Scope::Node { groups } => {
+                self.deliver_to_shards(publish, matches, driver);
+                if !matches.inboxes.is_empty() {
+                    self.insert_into_inboxes(publish, matches, driver);
+                }
+                if groups {
+                    self.offer_to_groups(publish, matches, scope, driver);
+                }
+            }
+            Scope::Member(ref member) => self.offer_to_member(publish, member, matches, driver),
+        }
+        self.routed(publish.ack, !matches.is_empty(), driver);
+    }
+
+    #[inline]
+    fn route_to_cluster(&mut self, publish: &mut Publish<'_>, matches: &Matches, live: bool, driver: &mut impl Driver) {
+        let is_qos2 = publish.view.qos == QoS::ExactlyOnce;
+        if is_qos2 && !self.prepare_exchange(publish, matches, live, driver) {
+            return;
+        }
+        if live {
+            self.deliver_to_shards(publish, matches, driver);
+        }
+        if !matches.inboxes.is_empty() {
+            self.insert_into_inboxes(publish, matches, driver);
+        }
+        if !matches.groups.is_empty() {
+            self.offer_to_groups(publish, matches, &Scope::Cluster { live }, driver);
+        }
+        if is_qos2 && let Some(exchange) = self.exchange_of(publish.ack) {
+            exchange.hand_out(!matches.groups.is_empty());
+        }
+        if !self.nodes.is_empty() {
+            self.forward_to_nodes(publish, matches, driver);
+        }
+        self.metrics.publishes_unmatched.add(u64::from(matches.is_empty()));
+        if publish.view.qos == QoS::AtLeastOnce && driver.cluster().is_replicated {
+            self.keep_for_retry(publish);
+        }
+    }
+}

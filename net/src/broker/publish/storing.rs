@@ -1,0 +1,120 @@
+//! Receivers that store a message: the inboxes of persistent sessions, and the retained messages.
+
+use super::event::Awaited;
+use super::routing::Publish;
+use super::{Driver, Effect, Router, ServiceRequest};
+use bifro_core::client::Client;
+use bifro_core::event::{Event as Report, EventKind, Setting};
+use bifro_core::ids::{ReqId, TenantIdx};
+use bifro_core::inquiry::Holder;
+use bifro_core::message::Message;
+use bifro_core::ports::{Matches, PortError};
+use bifro_core::settings::Resource;
+use std::sync::Arc;
+
+pub(super) const MEMORY_BUDGET: &Setting = &Setting::Node("node.memory_budget_mib");
+
+/// The quotas that can refuse a retained message.
+const RETAIN_QUOTAS: [Resource; 4] = [
+    Resource::TotalRetainTopics,
+    Resource::TotalRetainMessageSpaceBytes,
+    Resource::TotalRetainedMessagesPerSeconds,
+    Resource::TotalRetainedBytesPerSecond,
+];
+
+/// A message that is being retained.
+#[derive(Debug)]
+pub(super) struct Retaining {
+    tenant: TenantIdx,
+    client: Client,
+    message: Arc<Message>,
+    publish: Option<ReqId>,
+}
+
+impl Router {
+    /// Sends the message to each range with inboxes for it.
+    pub(super) fn insert_into_inboxes(
+        &mut self,
+        publish: &mut Publish<'_>,
+        matches: &Matches,
+        driver: &mut impl Driver,
+    ) {
+        let (tenant, message) = (publish.tenant, &publish.message());
+        let inboxes = matches.inboxes.iter().map(|(_, places)| places.len() as u64).sum();
+        if let Err((kind, setting)) = admit_fanout(tenant, message, inboxes, driver) {
+            let report = Report::of(kind, None, format!("a message for {inboxes} persistent sessions is refused"));
+            driver.report(tenant, report.on(message.topic()).because_of(setting));
+            return self.fail_part(&mut publish.ack, PortError::QuotaExceeded, driver);
+        }
+        for (range, places) in &matches.inboxes {
+            let part = self.open_part(&mut publish.ack, driver);
+            let (req, mut origin) = (driver.next_id(), None);
+            if let Some(id) = part {
+                self.requests.insert(req, Awaited::Part(id));
+                origin = self.exchange(id).map(|exchange| exchange.add_holder(Holder::Range(*range)));
+            }
+            driver
+                .apply(Effect::Ask(req, ServiceRequest::Insert { tenant, inboxes: (*range, places), message, origin }));
+        }
+    }
+
+    pub(super) fn retain(&mut self, publish: &mut Publish<'_>, client: &Client, driver: &mut impl Driver) {
+        let (tenant, message) = (publish.tenant, &publish.message());
+        let publish = self.open_part(&mut publish.ack, driver);
+        let retaining = Retaining { tenant, client: client.clone(), message: message.clone(), publish };
+        // An empty payload clears the topic, which frees memory.
+        if driver.is_memory_exhausted() && !message.payload().is_empty() {
+            return self.retained(&retaining, Err(PortError::QuotaExceeded), driver);
+        }
+        self.ask(ServiceRequest::Retain { tenant, client, message }, Awaited::Retain(retaining), driver);
+    }
+
+    pub(super) fn retained(&mut self, retaining: &Retaining, result: Result<(), PortError>, driver: &mut impl Driver) {
+        let Retaining { tenant, client, message, publish } = retaining;
+        let (kind, detail) = match result {
+            Err(PortError::QuotaExceeded) => {
+                (EventKind::MsgRetainedError, "not retained: a limit is reached, or the disk is nearly full".into())
+            }
+            Err(error) => (EventKind::MsgRetainedError, format!("not retained: {error:?}")),
+            Ok(()) if message.payload().is_empty() => (EventKind::RetainMsgCleared, "retained message cleared".into()),
+            Ok(()) => (EventKind::MsgRetained, format!("{} bytes retained", message.payload().len())),
+        };
+        let setting = match result {
+            Err(PortError::QuotaExceeded) if driver.is_memory_exhausted() => Some(MEMORY_BUDGET),
+            Err(PortError::QuotaExceeded) => driver.tenant(*tenant).quota.take_refusal(&RETAIN_QUOTAS),
+            _ => None,
+        };
+        driver.apply(Effect::Report(&Report { setting, ..Report::of(kind, Some(client), detail).on(message.topic()) }));
+        let Some(id) = *publish else { return };
+        if let (Err(_), Some(pending)) = (result, self.pending.get_mut(&id)) {
+            // A retry would only route the message, not retain it.
+            pending.retry = None;
+        }
+        self.part_done(id, result, driver);
+    }
+}
+
+/// Checks the limits for storing a message in so many inboxes, and charges the tenant's quota.
+fn admit_fanout(
+    tenant: TenantIdx,
+    message: &Message,
+    inboxes: u64,
+    driver: &impl Driver,
+) -> Result<(), (EventKind, &'static Setting)> {
+    let tenant = driver.tenant(tenant);
+    let bytes = inboxes.saturating_mul(message.footprint_bytes() as u64);
+    let exceeds = |value, limit| limit != 0 && value > limit;
+    if driver.is_memory_exhausted() {
+        return Err((EventKind::ServerBusy, MEMORY_BUDGET));
+    }
+    if exceeds(inboxes, tenant.settings.persistent_fanout_max.into()) {
+        return Err((EventKind::PersistentFanoutThrottled, &Setting::Tenant("persistent_fanout_max")));
+    }
+    if exceeds(bytes, tenant.settings.persistent_fanout_bytes_max) {
+        return Err((EventKind::PersistentFanoutBytesThrottled, &Setting::Tenant("persistent_fanout_bytes_max")));
+    }
+    if !tenant.quota.spend(Resource::TotalPersistentFanOutBytesPerSeconds, bytes, driver.now()) {
+        return Err((EventKind::OutOfTenantResource, Resource::TotalPersistentFanOutBytesPerSeconds.setting()));
+    }
+    Ok(())
+}

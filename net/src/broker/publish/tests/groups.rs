@@ -1,0 +1,75 @@
+//! Shared groups: offers, inquiries and redelivery.
+
+use super::*;
+use bifro_core::inquiry::Inquiry;
+use bifro_core::origins::group_id;
+use bifro_core::ports::{Given, GroupMatch, GroupName, Receiver};
+
+const LIVE: Receiver = Receiver::Live { shard: ShardId(0), slot: CONN };
+const INBOX: Receiver = Receiver::Inbox { range: RangeIdx(1), inbox: CONN, subscription: 0 };
+
+fn name() -> GroupName {
+    GroupName { name: "g".into(), ordered: false }
+}
+
+fn group(members: &[Receiver]) -> Matches {
+    let group = GroupMatch { group: name(), filter: "t".into(), members: members.into(), away: Vec::new() };
+    Matches { groups: vec![Arc::new(group)], ..Matches::default() }
+}
+
+#[test]
+fn if_no_member_is_ready_the_best_one_gets_the_message() {
+    let mut bench = Bench::new(group(&[LIVE, INBOX]));
+    bench.driver.standing = Standing::Busy;
+    assert_eq!(bench.publish(1, QoS::AtLeastOnce), ["#2 offer if Ready"]);
+    assert_eq!(bench.complete(2, Err(PortError::Declined(Standing::Away))), ["deliver m1 to member", "ack m1"]);
+}
+
+#[test]
+fn a_connection_gets_an_exchange_only_after_the_publishers_inbox_has_noted_it() {
+    let mut bench = Bench::new(group(&[LIVE]));
+    assert_eq!(bench.publish(7, QoS::ExactlyOnce), ["#4 note member"]);
+    assert_eq!(bench.complete(4, Ok(())), ["deliver m7 to member", "#5 note packet 7"]);
+}
+
+#[test]
+fn a_repetition_is_offered_only_to_a_group_that_cannot_have_it() {
+    let repeat = |groups: &[u64], given: &[Given]| {
+        let mut bench = Bench::new(group(&[INBOX]));
+        bench.driver.is_repeated = true;
+        let inquiry = ["#4 inquire in range 0", "#5 inquire in range 1", "#6 node: inquire", "shard: inquire"];
+        assert_eq!(bench.publish(7, QoS::ExactlyOnce), inquiry);
+        bench.handle(Event::Found { req: ReqId(4), groups: &[], given });
+        bench.handle(Event::Found { req: ReqId(5), groups: &[], given: &[] });
+        bench.peer(Peer::Found { publish: ReqId(2), groups: Vec::new() });
+        assert_eq!(bench.wait(RETRY_INTERVAL), NOTHING);
+        bench.reply(6, NodeReply::Found(groups));
+        bench.wait(RETRY_INTERVAL)
+    };
+    let group = group_id("t", &name());
+    assert_eq!(repeat(&[], &[]), ["#8 offer once if Full"]);
+    assert_eq!(repeat(&[group], &[]), ["#8 note packet 7"]);
+    assert_eq!(repeat(&[], &[Given { group, nonce: 99 }]), ["#8 note packet 7"], "a dead process had a member");
+}
+
+#[test]
+fn an_inquiry_that_a_shard_does_not_answer_is_refused() {
+    let mut bench = Bench::new(Matches::default());
+    let inquiry = Inquiry { origin: origin(), content: 0 };
+    assert_eq!(bench.handle(Event::Request(CALLER, NodeRequest::Inquire(&inquiry))), ["shard: inquire"]);
+    assert_eq!(bench.wait(DEADLINE), ["reply Done(Err(Port(Unavailable)))"]);
+}
+
+#[test]
+fn a_redelivery_without_an_answer_is_repeated_only_with_qos_1() {
+    let lose = |qos| {
+        let mut bench = Bench::new(Matches::default());
+        let message = view("m", qos).to_message();
+        bench.handle(Event::HandedBack { tenant: TENANT, filter: "t".into(), group: name(), message });
+        assert_eq!(bench.handle(Event::Timeout), ["#1 find group g"]);
+        assert_eq!(bench.handle(Event::Matched(ReqId(1), &group(&[INBOX]))), ["#2 offer if Full"]);
+        [bench.wait(DEADLINE), bench.wait(DEADLINE)].concat()
+    };
+    assert_eq!(lose(QoS::AtLeastOnce), ["#3 find group g"]);
+    assert_eq!(lose(QoS::ExactlyOnce), ["report PubDistError"]);
+}

@@ -1,0 +1,129 @@
+//! QoS 0 and 1: receivers, order, retries, deadlines and pace.
+
+use super::*;
+use QoS::{AtLeastOnce, AtMostOnce};
+
+#[test]
+fn a_publish_to_this_shard_is_answered_at_once_and_leaves_nothing() {
+    let mut bench = Bench::new(on_shard(0));
+    assert_eq!(bench.publish(1, AtMostOnce), ["deliver m1"]);
+    assert_eq!(bench.publish(2, AtLeastOnce), ["deliver m2", "ack m2"]);
+    assert_eq!(bench.router.next_timeout(), None);
+}
+
+#[test]
+fn a_publish_is_answered_after_its_last_receiver() {
+    let mut bench = Bench::new(Matches { live: on_shard(1).live, nodes: vec![NODE], ..in_inbox() });
+    assert_eq!(
+        bench.publish(1, AtLeastOnce),
+        ["shard: deliver for Some(ReqId(1))", "#2 insert m1", "#3 node: forward m1"]
+    );
+    assert_eq!(bench.complete(2, Ok(())), NOTHING);
+    assert_eq!(bench.reply(3, NodeReply::Done(Ok(()))), NOTHING);
+    assert_eq!(bench.peer(Peer::Taken(vec![ReqId(1)])), ["ack m1"]);
+    assert!(bench.router.is_idle());
+}
+
+#[test]
+fn messages_wait_in_order_until_all_receivers_are_known() {
+    let mut bench = Bench::new(on_shard(0));
+    bench.driver.cluster.unsynced = &[NODE];
+    assert_eq!(bench.publish(1, AtMostOnce), ["deliver m1", "#0 node: forward m1"], "QoS 0 need not wait");
+    assert_eq!(bench.publish(2, AtLeastOnce), ["#2 match t"]);
+    assert_eq!(bench.publish(3, AtMostOnce), NOTHING);
+    assert_eq!(bench.handle(Event::Matched(ReqId(2), &on_shard(0))), ["#3 match t"]);
+    bench.driver.cluster.unsynced = &[];
+    assert_eq!(bench.handle(Event::Matched(ReqId(3), &on_shard(0))), ["deliver m2", "ack m2", "deliver m3"]);
+}
+
+#[test]
+fn lost_forwards_are_retried_in_order_and_before_newer_publishes() {
+    for loss in [Event::LinkDown(Via::To(NODE)), Event::LeaderLost(NODE)] {
+        let mut bench = Bench::new(on_node());
+        assert_eq!(bench.publish(1, AtLeastOnce), ["#2 node: forward m1"]);
+        assert_eq!(bench.publish(2, AtLeastOnce), ["#4 node: forward m2"]);
+        assert_eq!(bench.handle(loss), NOTHING);
+        assert_eq!(bench.publish(3, AtLeastOnce), NOTHING);
+        assert_eq!(bench.wait(RETRY_INTERVAL), ["#6 node: forward m1", "#7 node: forward m2", "#8 node: forward m3"]);
+        assert_eq!(bench.reply(2, NodeReply::Done(Ok(()))), NOTHING, "that attempt is over");
+        assert_eq!(bench.reply(6, NodeReply::Done(Ok(()))), ["ack m1"]);
+    }
+}
+
+#[test]
+fn a_retry_that_waits_for_another_part_holds_later_publishes_until_it_expires() {
+    let mut bench = Bench::new(Matches { nodes: vec![NODE], ..in_inbox() });
+    assert_eq!(bench.publish(1, AtLeastOnce), ["#2 insert m1", "#3 node: forward m1"]);
+    assert_eq!(bench.handle(Event::LeaderLost(NodeIdx::HERE)), NOTHING);
+    assert_eq!(bench.wait(DEADLINE / 2), NOTHING);
+    assert_eq!(bench.publish(2, AtLeastOnce), NOTHING);
+    assert_eq!(bench.wait(DEADLINE / 2), ["refuse m1: Unavailable", "#5 insert m2", "#6 node: forward m2"]);
+}
+
+#[test]
+fn a_dead_node_is_waited_for_only_if_its_sessions_go_on() {
+    for (is_replicated, effects) in [(false, &["ack m1"][..]), (true, &[])] {
+        let mut bench = Bench::new(on_node());
+        bench.driver.cluster.is_replicated = is_replicated;
+        bench.publish(1, AtLeastOnce);
+        assert_eq!(bench.handle(Event::Nodes(&Nodes::alone(NodeId(0)))), effects);
+    }
+}
+
+#[test]
+fn a_full_link_drops_qos_0_and_refuses_qos_1() {
+    let mut bench = Bench::new(on_node());
+    bench.driver.link.is_full = true;
+    assert_eq!(bench.publish(1, AtMostOnce), NOTHING);
+    assert_eq!(bench.publish(2, AtLeastOnce), ["refuse m2: Unavailable"]);
+}
+
+#[test]
+fn an_mqtt_3_client_is_closed_at_the_deadline_of_a_refused_publish() {
+    let mut bench = Bench::new(on_node());
+    bench.driver.connected = Some(Version::V311);
+    bench.publish(1, AtLeastOnce);
+    assert_eq!(bench.reply(2, NodeReply::Done(Err(Refusal::Port(PortError::QuotaExceeded)))), NOTHING);
+    assert_eq!(bench.wait(DEADLINE / 2), NOTHING);
+    bench.publish(2, AtLeastOnce);
+    assert_eq!(bench.wait(DEADLINE / 2), ["close: unanswered", "refuse m1: Unavailable", "refuse m2: Unavailable"]);
+}
+
+#[test]
+fn a_forwarded_message_goes_to_no_third_node() {
+    let mut bench = Bench::new(Matches { nodes: vec![NODE], ..on_shard(0) });
+    assert_eq!(bench.forwarded(None), ["deliver f", "reply Done(Ok(()))"]);
+}
+
+#[test]
+fn a_forwarded_message_is_refused_if_it_was_sent_before_a_change_of_leader() {
+    let refused = ["reply Done(Err(Port(Unavailable)))"];
+    let mut bench = Bench::new(in_inbox());
+    bench.driver.cached = None;
+    assert_eq!(bench.forwarded(None), ["#2 match t"]);
+    (bench.driver.cluster.leadership_version, bench.driver.is_followed) = (1, false);
+    assert_eq!(bench.handle(Event::Matched(ReqId(2), &in_inbox())), refused);
+    assert_eq!(bench.forwarded(None), refused);
+}
+
+#[test]
+fn a_slow_receiver_holds_the_answer_back_without_a_deadline() {
+    let publish = PublishRef { shard: ShardId(0), id: ReqId(1) };
+    for release in [Event::CaughtUp(publish), Event::Blocked(CONN), Event::Closed(CONN)] {
+        let mut bench = Bench::new(on_shard(0));
+        bench.driver.slow_receiver = Some(CONN);
+        assert_eq!(bench.publish(1, AtLeastOnce), ["deliver m1", "#1 waits for a receiver"]);
+        assert_eq!(bench.wait(2 * DEADLINE), NOTHING);
+        assert_eq!(bench.handle(release), ["ack m1"]);
+    }
+}
+
+#[test]
+fn another_shard_learns_of_a_slow_receiver_before_it_gets_the_answer() {
+    let mut bench = Bench::new(Matches::default());
+    bench.driver.slow_receiver = Some(CONN);
+    let (message, places) = (view("m", AtLeastOnce).to_message(), [CONN].into());
+    bench.peer(Peer::Deliver { tenant: TENANT, message, places, origin: None, publish: Some(ReqId(4)) });
+    let answers = ["shard: Paced { behind: [ReqId(4)], caught_up: [] }", "shard: Taken([ReqId(4)])"];
+    assert_eq!(bench.handle(Event::EndOfTurn), answers);
+}

@@ -1,0 +1,191 @@
+//! Connects the [`Router`](super::publish::Router) to the rest of the shard: passes events in, carries effects out.
+
+use super::clients::Clients;
+use super::completion::Port;
+use super::publish::{Caller, Driver, Effect, Event, LinkState, PublishRef, Qos2Publish, ServiceRequest};
+use super::remotes::Remotes;
+use super::{Broker, ShardMessage};
+use crate::links::LinkVersion;
+use bifro_core::client::{Client, Version};
+use bifro_core::event::{Event as Report, EventKind};
+use bifro_core::ids::{NodeIdx, ReqId, ShardId, Slot, TenantIdx};
+use bifro_core::message::{Message, MessageView};
+use bifro_core::ports::{ClusterView, Matches, Services, Via};
+use bifro_core::round::Standing;
+use bifro_core::tenant::TenantCtx;
+use bifro_core::time::Instant;
+use bifro_mqtt::reason::Reason;
+use bifro_mqtt::session::{PublishToken, Published};
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+impl<S: Services> Broker<S> {
+    /// Passes an event to the router.
+    #[inline(always)]
+    pub(super) fn route(&mut self, event: Event<'_>) {
+        let Self { router, clients, services, remotes, to_peers, .. } = self;
+        router.handle(event, &mut ShardDriver { clients, services, remotes, to_peers, slow_receiver: None });
+    }
+
+    /// Publishes the will of a client that has gone.
+    pub(super) fn publish_will(&mut self, tenant: TenantIdx, client: &Client, will: &Message) {
+        let view = &will.view();
+        self.metrics.wills_published.add(1);
+        self.clients.report(Report::of(EventKind::WillDisted, Some(client), "will published").on(view.topic));
+        self.route(Event::Publish { tenant, view, retain_for: view.retain.then_some(client), waiter: None });
+    }
+
+    /// Lets publishers go on whose slow receivers have made room in this turn.
+    pub(super) fn advance_pace(&mut self) {
+        let mut at = 0;
+        while (!self.clients.slow.is_idle() || self.router.held() > 0)
+            && let Some(&slot) = self.clients.dirty.get(at)
+        {
+            at += 1;
+            let (is_blocked, caught_up) = (self.clients.is_blocked(slot), self.clients.take_caught_up(slot));
+            self.caught_up(caught_up);
+            if is_blocked {
+                self.route(Event::Blocked(slot));
+            }
+        }
+        let released = self.clients.expire_slow();
+        self.caught_up(released);
+        self.metrics.publishes_held.set(self.router.held() as u64);
+    }
+
+    pub(super) fn caught_up(&mut self, publishes: VecDeque<PublishRef>) {
+        for publish in publishes {
+            self.route(Event::CaughtUp(publish));
+        }
+    }
+}
+
+/// The parts of a broker that the router works with.
+struct ShardDriver<'a, S: Services> {
+    clients: &'a mut Clients,
+    services: &'a mut Port<S>,
+    remotes: &'a mut Remotes,
+    to_peers: &'a mut Vec<(ShardId, ShardMessage<S::Message>)>,
+    slow_receiver: Option<Slot>,
+}
+
+impl<S: Services> ShardDriver<'_, S> {
+    fn answer(&mut self, conn: Slot, token: PublishToken, outcome: Published) {
+        self.clients.with_session(conn, |session, cx, out| session.handle_published(cx, token, outcome, out));
+    }
+
+    fn close_unanswered(&mut self, conn: Slot) {
+        let client = self.clients.conns.get(conn).and_then(|conn| conn.session.client());
+        let detail = "a publish was not taken over: the connection is closed, since an MQTT 3 client publishes it again on the next one only";
+        self.clients.report(Report::of(EventKind::PubDistError, client, detail));
+        self.clients.close(conn, Reason::IMPLEMENTATION_SPECIFIC_ERROR);
+    }
+
+    fn ask(&mut self, req: ReqId, request: ServiceRequest<'_>) {
+        let (services, now) = (self.services.ask(), self.clients.now);
+        match request {
+            ServiceRequest::Matches { tenant, topic } => services.request_matches(now, req, tenant, topic),
+            ServiceRequest::Group { tenant, filter, group } => services.request_group(now, req, tenant, filter, group),
+            ServiceRequest::Retain { tenant, client, message } => {
+                services.set(now, req, self.clients.tenants.ctx(tenant), client, message);
+            }
+            ServiceRequest::Insert { tenant, inboxes, message, origin } => {
+                services.insert(now, req, tenant, inboxes, message, origin);
+            }
+            ServiceRequest::Offer { tenant, member, message, origin, worst } => {
+                services.offer(now, req, tenant, member, message, origin, worst);
+            }
+            ServiceRequest::NoteReceived(origin) => services.note_received(now, req, origin),
+            ServiceRequest::NoteGiven { origin, nonce } => services.note_given(now, req, origin, nonce),
+            ServiceRequest::Forget { range, origin, in_doubt } => services.forget(now, req, range, origin, in_doubt),
+            ServiceRequest::Inquire { range, origin } => services.inquire(now, req, range, origin),
+        }
+    }
+}
+
+impl<S: Services> Driver for ShardDriver<'_, S> {
+    /// Inlined, so that the match costs nothing: every caller passes a known variant.
+    #[inline(always)]
+    fn apply(&mut self, effect: Effect<'_>) {
+        match effect {
+            Effect::Deliver { tenant, view, owned, places } => {
+                self.slow_receiver = self.clients.deliver_live(tenant, view, owned, places);
+            }
+            Effect::DeliverToMember { tenant, message, place } => {
+                self.slow_receiver = self.clients.deliver_to_member(tenant, message, place);
+            }
+            Effect::WaitFor { receiver, publish } => self.clients.wait_for(receiver, publish),
+            Effect::Answer { conn, token, outcome } => self.answer(conn, token, outcome),
+            Effect::CloseTakenOver(conn) => self.clients.close(conn, Reason::SESSION_TAKEN_OVER),
+            Effect::CloseUnanswered(conn) => self.close_unanswered(conn),
+            Effect::Detach(departure) => self.services.detach(self.clients.now, *departure),
+            Effect::Ask(req, request) => self.ask(req, request),
+            Effect::ToShard(shard, message) => self.to_peers.push((shard, ShardMessage::Publish(message))),
+            Effect::ToNode(node, number, request) => {
+                self.remotes.send_request(self.clients.now, node, number, request, &self.clients.tenants);
+            }
+            Effect::Reply(caller, reply) => self.remotes.send_reply(caller, reply),
+            Effect::Report(report) => (self.clients.events)(report),
+        }
+    }
+
+    fn now(&self) -> Instant {
+        self.clients.now
+    }
+
+    fn next_id(&mut self) -> ReqId {
+        self.services.next_id()
+    }
+
+    fn tenant(&self, tenant: TenantIdx) -> &TenantCtx {
+        self.clients.tenants.ctx(tenant)
+    }
+
+    fn is_memory_exhausted(&self) -> bool {
+        self.clients.budget.is_exhausted()
+    }
+
+    #[inline]
+    fn cluster(&self) -> ClusterView<'_> {
+        self.services.peek().cluster()
+    }
+
+    fn cached_matches(&mut self, tenant: TenantIdx, topic: &str) -> Option<Rc<Matches>> {
+        self.services.cached_matches(tenant, topic)
+    }
+
+    fn connected(&self, conn: Slot) -> Option<Version> {
+        let session = &self.clients.conns.get(conn)?.session;
+        session.is_connected().then(|| session.version())
+    }
+
+    fn qos2_publish(&self, conn: Slot, token: PublishToken) -> Option<Qos2Publish> {
+        let session = &self.clients.conns.get(conn).filter(|conn| conn.session.has_durable_inbox())?.session;
+        let ((inbox, epoch), (packet_id, is_repeated)) = (session.inbox()?, session.qos2_publish(token)?);
+        Some(Qos2Publish { inbox, epoch, packet_id: packet_id.get(), is_repeated, version: session.version() })
+    }
+
+    fn owns_inbox(&self, conn: Slot) -> bool {
+        self.services.peek().owns_inbox(conn)
+    }
+
+    fn standing(&self, tenant: TenantIdx, place: Slot, view: &MessageView<'_>) -> Standing {
+        self.clients.standing(tenant, place, view)
+    }
+
+    fn slow_receiver(&self) -> Option<Slot> {
+        self.slow_receiver
+    }
+
+    fn link(&self, node: NodeIdx) -> Option<LinkState> {
+        self.remotes.state(node)
+    }
+
+    fn version_of(&self, caller: Caller) -> LinkVersion {
+        self.remotes.speaks(Via::From(caller.node, caller.shard))
+    }
+
+    fn is_followed_by(&self, caller: Caller) -> bool {
+        self.services.peek().is_followed_by(caller.node, caller.shard)
+    }
+}

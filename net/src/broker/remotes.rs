@@ -1,0 +1,214 @@
+//! Frames on their way to other nodes. All that one turn has for a link goes out as one batch.
+
+use super::frames::{self, Sent};
+use super::publish::{Caller, Forward, LinkState, NodeReply, NodeRequest, Target};
+use super::tenants::TenantTable;
+use crate::links::{Blocks, LinkVersion};
+use bifro_core::ids::{NodeIdx, ShardId};
+use bifro_core::nodes::Nodes;
+use bifro_core::ports::{RemoteSend, Via};
+use bifro_core::time::Instant;
+use bytes::Bytes;
+use smallvec::SmallVec;
+use std::collections::BTreeMap;
+
+/// Queued bytes at which a node counts as behind. Connections that send more than their share then wait.
+const NODE_BEHIND_BYTES: usize = 1 << 20;
+/// Bytes that may wait for one node on one shard. Further messages are dropped or refused.
+const NODE_QUEUE_BYTES: usize = 16 << 20;
+
+/// The link from this shard to a live node.
+#[derive(Debug, Default)]
+struct Outgoing {
+    /// `None` while the link is down.
+    version: Option<LinkVersion>,
+    /// Frames that wait for the end of the turn, for room in the link, or for a link.
+    batch: Blocks,
+    /// See [`frames::put_forward`].
+    last_head: Sent,
+    /// The first parts of a long message from the node's services.
+    partial: Vec<u8>,
+}
+
+impl Outgoing {
+    fn put_forward(&mut self, now: Instant, number: u64, tenant: &str, forward: &Forward<'_>) {
+        let (message, origin) = (*forward.view, forward.origin);
+        let mut frame = frames::Forward { publish: number, tenant, unsynced: false, group: None, origin, message };
+        match forward.target {
+            Target::Subscribers { unsynced } => frame.unsynced = unsynced,
+            Target::Member { filter, name, ordered, worst } => {
+                frame.group = Some((filter, name, ordered));
+                // A node can decline only if it replies, and only if its release knows offers.
+                if number != 0 && self.version >= Some(LinkVersion::PACE) {
+                    return frames::put_offer(&frame, worst, now, &mut self.batch);
+                }
+            }
+        }
+        frames::put_forward(&frame, now, &mut self.batch, &mut self.last_head);
+    }
+}
+
+/// The link from a shard of another node to this shard.
+#[derive(Debug, Default)]
+struct Incoming {
+    version: Option<LinkVersion>,
+    /// Numbers of the requests that have succeeded in this turn. They go out in one frame.
+    taken: Vec<u64>,
+    batch: Blocks,
+    /// See [`frames::Last`].
+    last_head: Vec<u8>,
+    /// As in [`Outgoing`].
+    partial: Vec<u8>,
+}
+
+/// The buffers of all links of one shard.
+#[derive(Debug, Default)]
+pub(super) struct Remotes {
+    outgoing: BTreeMap<NodeIdx, Outgoing>,
+    incoming: BTreeMap<(NodeIdx, ShardId), Incoming>,
+}
+
+impl Remotes {
+    /// Nodes have come or gone. Returns the incoming links that end with them.
+    pub(super) fn set_nodes(&mut self, nodes: &Nodes) -> Vec<Via> {
+        self.outgoing.retain(|&node, _| nodes.get(node).is_some());
+        for node in &nodes.others {
+            self.outgoing.entry(node.idx).or_default();
+        }
+        let ended = self.incoming.extract_if(.., |(node, _), _| nodes.get(*node).is_none());
+        ended.map(|((node, shard), _)| Via::From(node, shard)).collect()
+    }
+
+    /// Returns false if the link leads to a node that is not alive.
+    pub(super) fn link_up(&mut self, via: Via, version: LinkVersion) -> bool {
+        let version = Some(version);
+        match via {
+            Via::To(node) => self.outgoing.get_mut(&node).map(|to| to.version = version).is_some(),
+            Via::From(node, shard) => {
+                self.incoming.insert((node, shard), Incoming { version, ..Incoming::default() });
+                true
+            }
+        }
+    }
+
+    /// Drops what waits for a link.
+    pub(super) fn link_down(&mut self, via: Via) {
+        match via {
+            Via::To(node) => drop(self.outgoing.get_mut(&node).map(std::mem::take)),
+            Via::From(node, shard) => drop(self.incoming.remove(&(node, shard))),
+        }
+    }
+
+    /// `None` if the node is not alive.
+    pub(super) fn state(&self, node: NodeIdx) -> Option<LinkState> {
+        let to = self.outgoing.get(&node)?;
+        Some(LinkState { is_up: to.version.is_some(), is_full: to.batch.queued() > NODE_QUEUE_BYTES })
+    }
+
+    pub(super) fn send_request(
+        &mut self,
+        now: Instant,
+        node: NodeIdx,
+        number: u64,
+        request: NodeRequest<'_>,
+        tenants: &TenantTable,
+    ) {
+        let Some(to) = self.outgoing.get_mut(&node) else { return };
+        match request {
+            NodeRequest::Forward(forward) => to.put_forward(now, number, &tenants.ctx(forward.tenant).name, forward),
+            NodeRequest::Forget(over) => frames::put_forget(number, over, &mut to.batch),
+            NodeRequest::Inquire(inquiry) => frames::put_inquire(number, inquiry, &mut to.batch),
+        }
+    }
+
+    pub(super) fn send_reply(&mut self, Caller { node, shard, number }: Caller, reply: NodeReply<'_>) {
+        let Some(Incoming { taken, batch, .. }) = self.incoming.get_mut(&(node, shard)) else { return };
+        match reply {
+            NodeReply::Done(Ok(())) => taken.push(number),
+            NodeReply::Done(Err(refusal)) => frames::put_refused(number, refusal, batch),
+            NodeReply::Found(groups) => frames::put_found(number, groups, batch),
+            NodeReply::Noted { live, ranges } => frames::put_noted(number, live, ranges, batch),
+            NodeReply::Behind => frames::put_paced(number, true, batch),
+            NodeReply::CaughtUp => frames::put_paced(number, false, batch),
+        }
+    }
+
+    /// Sends a message of the services. It is dropped if the link is down.
+    pub(super) fn send_service(&mut self, send: &RemoteSend, tenants: &TenantTable) {
+        if let Some(batch) = self.batch(send.via) {
+            frames::put_service(send.tenant.map_or("", |tenant| &tenants.ctx(tenant).name), &send.bytes, batch);
+        }
+    }
+
+    /// All other live nodes.
+    pub(super) fn nodes(&self) -> SmallVec<[NodeIdx; 2]> {
+        self.outgoing.keys().copied().collect()
+    }
+
+    /// Bytes that wait for other nodes.
+    pub(super) fn bytes(&self) -> u64 {
+        let outgoing =
+            self.outgoing.values().map(|of| of.batch.capacity() + of.partial.capacity() + of.last_head.capacity());
+        let incoming =
+            self.incoming.values().map(|of| of.batch.capacity() + of.partial.capacity() + of.last_head.capacity());
+        outgoing.chain(incoming).sum::<usize>() as u64
+    }
+
+    /// Whether a node is slow to take what is sent to it.
+    pub(super) fn is_node_behind(&self) -> bool {
+        self.outgoing.values().any(|outgoing| outgoing.version.is_some() && outgoing.batch.queued() > NODE_BEHIND_BYTES)
+    }
+
+    /// The version of a link. Newer frames and fields must not be sent over it.
+    pub(super) fn speaks(&self, via: Via) -> LinkVersion {
+        let version = match via {
+            Via::To(node) => self.outgoing.get(&node).and_then(|to| to.version),
+            Via::From(node, shard) => self.incoming.get(&(node, shard)).and_then(|from| from.version),
+        };
+        version.unwrap_or(LinkVersion::FIRST)
+    }
+
+    /// Number of links that run on an older version.
+    pub(super) fn older(&self) -> u64 {
+        let outgoing = self.outgoing.values().filter_map(|to| to.version);
+        let incoming = self.incoming.values().filter_map(|from| from.version);
+        outgoing.chain(incoming).filter(|version| *version < LinkVersion::NEWEST).count() as u64
+    }
+
+    pub(super) fn batch(&mut self, via: Via) -> Option<&mut Blocks> {
+        match via {
+            Via::To(node) => self.outgoing.get_mut(&node).filter(|to| to.version.is_some()).map(|to| &mut to.batch),
+            Via::From(node, shard) => self.incoming.get_mut(&(node, shard)).map(|from| &mut from.batch),
+        }
+    }
+
+    /// The first parts of a long message from the other end's services.
+    pub(super) fn partial(&mut self, via: Via) -> Option<&mut Vec<u8>> {
+        match via {
+            Via::To(node) => self.outgoing.get_mut(&node).map(|to| &mut to.partial),
+            Via::From(node, shard) => self.incoming.get_mut(&(node, shard)).map(|from| &mut from.partial),
+        }
+    }
+
+    /// The head that the next message over a link may reuse.
+    pub(super) fn last_head(&mut self, via: Via) -> Option<&mut Vec<u8>> {
+        match via {
+            Via::To(_) => None,
+            Via::From(node, shard) => self.incoming.get_mut(&(node, shard)).map(|from| &mut from.last_head),
+        }
+    }
+
+    /// Offers each link's batch to `send`, which returns whether the link has taken it.
+    pub(super) fn flush(&mut self, mut send: impl FnMut(Via, &Bytes) -> bool) {
+        for (&(node, shard), from) in &mut self.incoming {
+            if !from.taken.is_empty() {
+                frames::put_taken(&from.taken, &mut from.batch);
+                from.taken.clear();
+            }
+            from.batch.hand_over(|block| send(Via::From(node, shard), block));
+        }
+        for (&node, to) in self.outgoing.iter_mut().filter(|(_, to)| to.version.is_some()) {
+            to.batch.hand_over(|block| send(Via::To(node), block));
+        }
+    }
+}

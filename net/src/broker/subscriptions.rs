@@ -1,0 +1,188 @@
+//! Subscribing and unsubscribing. A persistent session's subscriptions are in its inbox. Those of other sessions are in
+//! the shard's fan-out table, and dist has one route for each filter in that table.
+
+use super::Broker;
+use super::clients::fanout::{Entry, Route, Subscriber};
+use super::completion::Awaited;
+use bifro_core::ids::{ReqId, Slot, TenantIdx};
+use bifro_core::ports::{GroupName, PortError, Receiver, Services, SubOptions};
+use bifro_mqtt::session::Token;
+use std::rc::Rc;
+
+/// Subscriptions of connections that have ended taken back in one turn, at some microseconds each; the others follow in the next ones.
+const LEFT_PER_TURN: usize = if cfg!(test) { 2 } else { 2_048 };
+
+/// A subscription as the session asks for it.
+pub(super) struct Subscription {
+    pub(super) token: Token,
+    pub(super) full: Box<str>,
+    pub(super) filter: Box<str>,
+    pub(super) group: Option<GroupName>,
+    pub(super) options: SubOptions,
+}
+
+impl<S: Services> Broker<S> {
+    pub(super) fn subscribe(&mut self, slot: Slot, subscription: Subscription) {
+        let Some(conn) = self.clients.conns.get(slot) else { return };
+        if conn.session.is_persistent() {
+            let req = self.services.expect(Awaited::InboxSubscribe(slot, subscription.token));
+            let (full, options) = (subscription.full, subscription.options);
+            self.with_inbox(slot, |services, now, owner| services.subscribe(now, req, owner, &full, options));
+            return;
+        }
+        let tenant = conn.session.tenant();
+        let Subscription { token, filter, group, options, .. } = subscription;
+        let existing = match &group {
+            None => self.clients.fanout.find(tenant, &filter),
+            Some(group) => self.clients.fanout.find_member(slot, &filter, group),
+        };
+        let subscriber = Subscriber::new(slot, options, conn.session.publisher_key());
+        let place = match existing {
+            Some(place) => {
+                if !self.clients.fanout.replace(&self.clients.conns, place, slot, options) {
+                    self.clients.fanout.subscribe(&mut self.clients.conns, place, subscriber);
+                }
+                place
+            }
+            None => self.subscribe_first(tenant, &filter, group, subscriber),
+        };
+        self.count_subscriptions();
+        match self.clients.fanout.entry_mut(place).map(|entry| &mut entry.route) {
+            Some(Route::Adding(_, waiting)) => waiting.push((slot, token)),
+            Some(Route::Added) => {
+                self.clients.with_session(slot, |session, cx, out| session.handle_subscribed(cx, token, Ok(()), out));
+            }
+            None => {}
+        }
+    }
+
+    fn count_subscriptions(&self) {
+        self.metrics.subscriptions.set(self.clients.fanout.subscriptions() as u64);
+        self.metrics.subscription_bytes.set(self.clients.fanout.bytes() as u64);
+    }
+
+    /// The first subscriber of a filter on this shard: dist has to learn of it.
+    fn subscribe_first(
+        &mut self,
+        tenant: TenantIdx,
+        filter: &str,
+        group: Option<GroupName>,
+        subscriber: Subscriber,
+    ) -> Slot {
+        let req = self.services.next_id();
+        let place = self.clients.fanout.create(Entry {
+            tenant,
+            filter: Rc::from(filter),
+            group: group.clone().map(Rc::new),
+            subscribers: Vec::new(),
+            route: Route::Adding(req, Vec::new()),
+        });
+        self.services.requests.insert(req, Awaited::Route(place));
+        self.clients.fanout.subscribe(&mut self.clients.conns, place, subscriber);
+        let receiver = Receiver::Live { shard: self.shard, slot: place };
+        let tenant = self.clients.tenants.ctx(tenant).clone();
+        self.services.ask().add_route(self.now, req, &tenant, filter, group.as_ref(), receiver);
+        place
+    }
+
+    pub(super) fn handle_route_added(&mut self, req: ReqId, result: Result<(), PortError>) {
+        let Some(Awaited::Route(place)) = self.services.requests.remove(&req) else { return };
+        let Some(entry) = self.clients.fanout.entry_mut(place) else { return };
+        let waiting = match std::mem::replace(&mut entry.route, Route::Added) {
+            Route::Adding(expected, waiting) if expected == req => waiting,
+            other => {
+                entry.route = other;
+                return;
+            }
+        };
+        if result.is_err() {
+            for &(conn, _) in &waiting {
+                self.clients.fanout.unsubscribe(&mut self.clients.conns, place, conn);
+            }
+        }
+        for (conn, token) in waiting {
+            self.clients.with_session(conn, |session, cx, out| session.handle_subscribed(cx, token, result, out));
+        }
+    }
+
+    pub(super) fn unsubscribe(
+        &mut self,
+        slot: Slot,
+        token: Token,
+        full: &str,
+        filter: &str,
+        group: Option<&GroupName>,
+    ) {
+        let Some(conn) = self.clients.conns.get(slot) else { return };
+        if conn.session.is_persistent() {
+            let req = self.services.expect(Awaited::InboxUnsubscribe(slot, token));
+            self.with_inbox(slot, |services, now, owner| services.unsubscribe(now, req, owner, full));
+            return;
+        }
+        let place = match group {
+            None => self.clients.fanout.find(conn.session.tenant(), filter),
+            Some(group) => self.clients.fanout.find_member(slot, filter, group),
+        };
+        if let Some(place) = place {
+            let left = self.clients.fanout.unsubscribe(&mut self.clients.conns, place, slot);
+            self.end_entry(place, left);
+        }
+        self.clients.with_session(slot, |session, cx, out| session.handle_unsubscribed(cx, token, out));
+    }
+
+    /// Removes the route of an entry that was left by its last subscriber.
+    fn end_entry(&mut self, place: Slot, left: Option<Entry>) {
+        if let Some(entry) = left {
+            let receiver = Receiver::Live { shard: self.shard, slot: place };
+            let group = entry.group.as_deref();
+            self.services.ask().remove_route(self.now, entry.tenant, &entry.filter, group, receiver);
+            // Subscriptions that still waited for the route have come and gone: they are answered all the same
+            // [MQTT-3.8.4-1] [MQTT5-3.8.4-1].
+            if let Route::Adding(req, waiting) = entry.route {
+                self.services.requests.remove(&req);
+                for (conn, token) in waiting {
+                    self.clients
+                        .with_session(conn, |session, cx, out| session.handle_subscribed(cx, token, Ok(()), out));
+                }
+            }
+        }
+        self.count_subscriptions();
+    }
+
+    /// Takes a connection out of the groups that it shares filters with.
+    pub(super) fn leave_groups(&mut self, slot: Slot) {
+        // From the end, since what is last takes the place of what is removed.
+        for at in (0..self.clients.conns.get(slot).map_or(0, |conn| conn.subs.len())).rev() {
+            if self.listed(slot, at).is_some_and(|(_, entry)| entry.group.is_some()) {
+                self.leave_listed(slot, at);
+            }
+        }
+    }
+
+    /// Takes connections that are closing out of the fan-out table, [`LEFT_PER_TURN`] subscriptions at a time: they are closed when they
+    /// have left.
+    pub(super) fn continue_leaving(&mut self) {
+        for _ in 0..LEFT_PER_TURN {
+            let Some(&slot) = self.leaving.front() else { break };
+            match self.clients.conns.get(slot).map_or(0, |conn| conn.subs.len()) {
+                0 => {
+                    self.leaving.pop_front();
+                    self.clients.mark_dirty(slot);
+                }
+                subscriptions => self.leave_listed(slot, subscriptions - 1),
+            }
+        }
+    }
+
+    /// The entry that a connection lists at `at`.
+    fn listed(&self, slot: Slot, at: usize) -> Option<(Slot, &Entry)> {
+        let place = self.clients.fanout.place(self.clients.conns.get(slot)?.subs.get(at)?.entry)?;
+        Some((place, self.clients.fanout.entry(place)?))
+    }
+
+    fn leave_listed(&mut self, slot: Slot, at: usize) {
+        let Some((place, _)) = self.listed(slot, at) else { return };
+        let left = self.clients.fanout.remove(&mut self.clients.conns, slot, at);
+        self.end_entry(place, left);
+    }
+}

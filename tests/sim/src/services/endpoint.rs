@@ -1,0 +1,197 @@
+//! One shard's end of the simulated links, in place of QUIC. [`super::links`] carries what the ends send.
+//!
+//! Time-outs work as in quinn-proto: the idle timer restarts when something is read, and at the first send after that.
+
+use bifro_core::time::Instant;
+use bifro_net::links::limits::{HANDSHAKE, IDLE, KEEP_ALIVE};
+use bifro_net::links::{Hello, Lane, LinkCounters, LinkEvent, LinkId, LinkVersion, SendError, Transport};
+use bytes::Bytes;
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+
+/// What arrives reliably and in order.
+#[derive(Clone, Debug)]
+pub(crate) enum Parcel {
+    /// The answer to a call.
+    Answer,
+    /// Who this end is.
+    Greet(Hello),
+    /// Messages, each behind its length.
+    Run(Lane, Bytes),
+}
+
+/// What is sent once, and may be lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Note {
+    Ping,
+    /// The link has ended, or this end does not know it.
+    Close,
+}
+
+/// What the network brings.
+#[derive(Clone, Debug)]
+pub(crate) enum LinkInput {
+    Called(LinkId),
+    Parcel(LinkId, Parcel),
+    Note(LinkId, Note),
+}
+
+/// What the network is to carry.
+#[derive(Clone, Debug)]
+pub(crate) enum LinkOutput {
+    Dial(LinkId, SocketAddr),
+    Parcel(LinkId, Parcel),
+    Note(LinkId, Note),
+    /// This end is gone. What it has sent and has not arrived is lost.
+    Over(LinkId),
+}
+
+#[derive(Debug)]
+struct End {
+    dialled: bool,
+    is_up: bool,
+    /// The end of the handshake, and later of the idle time.
+    expires_at: Instant,
+    /// Something was sent since the last read.
+    has_sent: bool,
+    ping_at: Instant,
+}
+
+#[derive(Debug)]
+pub(crate) struct Endpoint {
+    me: Hello,
+    now: Instant,
+    dials: u32,
+    ends: BTreeMap<LinkId, End>,
+    events: Vec<LinkEvent>,
+    pub(crate) inputs: VecDeque<LinkInput>,
+    pub(crate) outputs: Vec<LinkOutput>,
+}
+
+impl Endpoint {
+    pub(crate) const fn new(me: Hello, now: Instant) -> Self {
+        Self {
+            me,
+            now,
+            dials: 0,
+            ends: BTreeMap::new(),
+            events: Vec::new(),
+            inputs: VecDeque::new(),
+            outputs: Vec::new(),
+        }
+    }
+
+    pub(crate) fn knows(&self, link: LinkId) -> bool {
+        self.ends.contains_key(&link)
+    }
+
+    fn begin(&mut self, link: LinkId, dialled: bool) {
+        let (expires_at, ping_at) = (self.now + HANDSHAKE, self.now + KEEP_ALIVE);
+        self.ends.insert(link, End { dialled, is_up: false, expires_at, has_sent: false, ping_at });
+    }
+
+    fn end(&mut self, link: LinkId, reason: &str) {
+        let Some(end) = self.ends.remove(&link) else { return };
+        self.outputs.push(LinkOutput::Over(link));
+        if end.is_up || end.dialled {
+            self.events.push(LinkEvent::Down { link, was_up: end.is_up, reason: reason.into() });
+        }
+    }
+
+    /// Takes a parcel, or a ping.
+    fn receive(&mut self, link: LinkId, parcel: Option<Parcel>) {
+        // The answer for an unknown link is QUIC's stateless reset.
+        let Some(end) = self.ends.get_mut(&link) else { return self.outputs.push(LinkOutput::Note(link, Note::Close)) };
+        match parcel {
+            None => {}
+            Some(Parcel::Answer) => self.outputs.push(LinkOutput::Parcel(link, Parcel::Greet(self.me))),
+            Some(Parcel::Greet(peer)) => {
+                if !end.dialled {
+                    self.outputs.push(LinkOutput::Parcel(link, Parcel::Greet(self.me)));
+                }
+                end.is_up = true;
+                self.events.push(LinkEvent::Up { link, peer, dialled: end.dialled, version: LinkVersion::NEWEST });
+            }
+            Some(Parcel::Run(lane, run)) => self.events.push(LinkEvent::Messages { link, lane, run }),
+        }
+        if end.is_up {
+            (end.expires_at, end.has_sent) = (self.now + IDLE, false);
+        }
+    }
+}
+
+impl Transport for Endpoint {
+    fn dial(&mut self, now: Instant, address: SocketAddr) -> LinkId {
+        (self.now, self.dials) = (now, self.dials + 1);
+        // Both ends use the same id, so it is unique in the whole cluster.
+        let link = LinkId::new((self.me.nonce as u32) << 8 | u32::from(self.me.shard.0), self.dials);
+        self.begin(link, true);
+        self.outputs.push(LinkOutput::Dial(link, address));
+        link
+    }
+
+    fn send(&mut self, link: LinkId, lane: Lane, message: &[u8]) -> Result<(), SendError> {
+        self.send_run(link, lane, &[&(message.len() as u32).to_le_bytes(), message].concat().into())
+    }
+
+    fn send_run(&mut self, link: LinkId, lane: Lane, run: &Bytes) -> Result<(), SendError> {
+        self.ends.get(&link).filter(|end| end.is_up).ok_or(SendError::NotUp)?;
+        self.outputs.push(LinkOutput::Parcel(link, Parcel::Run(lane, run.clone())));
+        Ok(())
+    }
+
+    fn close(&mut self, _now: Instant, link: LinkId, reason: &str) {
+        if self.knows(link) {
+            self.outputs.push(LinkOutput::Note(link, Note::Close));
+            self.end(link, reason);
+        }
+    }
+
+    /// Flow control is not simulated.
+    fn hold(&mut self, _held: bool) {}
+
+    fn read(&mut self, now: Instant, events: &mut Vec<LinkEvent>) {
+        self.now = now;
+        while let Some(input) = self.inputs.pop_front() {
+            match input {
+                LinkInput::Called(link) => {
+                    self.begin(link, false);
+                    self.outputs.push(LinkOutput::Parcel(link, Parcel::Answer));
+                }
+                LinkInput::Parcel(link, parcel) => self.receive(link, Some(parcel)),
+                LinkInput::Note(link, Note::Ping) => self.receive(link, None),
+                LinkInput::Note(link, Note::Close) => self.end(link, "closed by the peer"),
+            }
+        }
+        while let Some((&link, _)) = self.ends.iter().find(|(_, end)| end.expires_at <= now) {
+            self.end(link, "timed out");
+        }
+        events.append(&mut self.events);
+    }
+
+    fn transmit(&mut self, now: Instant) {
+        for (&link, end) in self.ends.iter_mut().filter(|(_, end)| end.is_up && end.ping_at <= now) {
+            end.ping_at = now + KEEP_ALIVE;
+            self.outputs.push(LinkOutput::Note(link, Note::Ping));
+        }
+        for output in &self.outputs {
+            if let LinkOutput::Parcel(link, _) | LinkOutput::Note(link, _) = output
+                && let Some(end) = self.ends.get_mut(link).filter(|end| end.is_up && !end.has_sent)
+            {
+                (end.expires_at, end.has_sent) = (now + IDLE, true);
+            }
+        }
+    }
+
+    fn next_timeout(&self) -> Option<Instant> {
+        self.ends.values().map(|end| if end.is_up { end.expires_at.min(end.ping_at) } else { end.expires_at }).min()
+    }
+
+    fn has_more(&self) -> bool {
+        !self.inputs.is_empty() || !self.events.is_empty()
+    }
+
+    fn counters(&self) -> LinkCounters {
+        LinkCounters::default()
+    }
+}

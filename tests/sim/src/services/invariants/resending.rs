@@ -1,0 +1,35 @@
+//! A session is sent a packet again only on a new connection [MQTT5-4.4.0-1], and never after PUBREL [MQTT5-4.3.3-6].
+//! The identifier of a QoS 2 packet is not reused before PUBREL: the client would drop the new message as a repetition.
+
+use super::super::messages::{ConnId, Mark};
+use crate::queue::Moment;
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Debug, Default)]
+pub(crate) struct Resending {
+    sent: BTreeSet<(ConnId, u16, Mark)>,
+    /// QoS 2 messages that wait for PUBREL, by subscriber and packet identifier.
+    unreleased: BTreeMap<(usize, u16), Mark>,
+    /// When a subscriber got PUBREL for a message.
+    released: BTreeMap<(usize, Mark), Moment>,
+}
+
+impl Resending {
+    /// A PUBLISH has come over a connection that was opened at `opened`.
+    pub(crate) fn published(&mut self, subscriber: usize, conn: ConnId, opened: Moment, packet_id: u16, mark: Mark) {
+        assert!(self.sent.insert((conn, packet_id, mark)), "{conn:?} is sent {mark:?} twice as packet {packet_id}");
+        if let Some(&at) = self.released.get(&(subscriber, mark)) {
+            assert!(opened <= at, "subscriber {subscriber} is sent {mark:?} after its PUBREL, on {conn:?}");
+        } else if mark.once {
+            let first = *self.unreleased.entry((subscriber, packet_id)).or_insert(mark);
+            assert_eq!(first, mark, "packet {packet_id} of subscriber {subscriber} is reused before its PUBREL");
+        }
+    }
+
+    /// A PUBREL has come.
+    pub(crate) fn released(&mut self, subscriber: usize, now: Moment, packet_id: u16) {
+        if let Some(mark) = self.unreleased.remove(&(subscriber, packet_id)) {
+            self.released.insert((subscriber, mark), now);
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! Drives the membership of each node, and passes its view to the shards.
+
+use super::cluster::{Event, Simulation};
+use super::node;
+use bifro_net::broker::Command;
+use bifro_swim::{Effect, Message as Membership};
+use std::time::Duration;
+
+impl Simulation {
+    pub(super) fn look_at_members(&mut self, node: usize, boot: u64) {
+        let now = self.world.queue.now();
+        let (stands_until, clock) = (self.nodes[node].stands_until(None), self.nodes[node].now(now));
+        let Some(process) = self.nodes[node].process.as_mut().filter(|process| process.boot == boot) else { return };
+        if process.swim_at != Some(now) {
+            return;
+        }
+        process.swim_at = None;
+        if stands_until > now {
+            // What has arrived is heard before anybody is judged by not having been heard.
+            let at = stands_until + Duration::from_micros(1);
+            process.swim_at = Some(at);
+            return self.world.queue.at(at, Event::Membership { node, boot });
+        }
+        process.swim.handle_timeout(clock);
+        self.follow_membership(node);
+    }
+
+    pub(super) fn hear_of_members(&mut self, to: usize, message: Box<Membership>) {
+        let now = self.world.queue.now();
+        let stands_until = self.nodes[to].stands_until(None);
+        if stands_until > now {
+            return self.world.queue.at(stands_until, Event::Gossip { to, message });
+        }
+        let clock = self.nodes[to].now(now);
+        if let Some(process) = &mut self.nodes[to].process {
+            process.swim.handle_message(*message, clock);
+            self.follow_membership(to);
+        }
+    }
+
+    /// Carries out what a node's underlay wants.
+    pub(super) fn follow_membership(&mut self, node: usize) {
+        let now = self.world.queue.now();
+        let clock = self.nodes[node].now(now);
+        let Some(process) = &mut self.nodes[node].process else { return };
+        let mut sent = Vec::new();
+        while let Some(effect) = process.swim.poll_effect() {
+            match effect {
+                Effect::Send { address, message } => sent.push((node::at(address), message)),
+                Effect::Event(event) => {
+                    self.world.tell(|| format!("n{node} hears {event:?}"));
+                    assert_ne!(event, bifro_swim::Event::Superseded, "no node has two processes at a time");
+                }
+                other => panic!("nobody sends admin commands: {other:?}"),
+            }
+        }
+        let (nodes, peers, boot) = (process.nodes(clock), process.swim.peers(), process.boot);
+        let next = process.swim.next_timeout();
+        let next = next.map(|at| self.nodes[node].clock.when(at).max(now + Duration::from_micros(100)));
+        self.nodes[node].peers = peers;
+        for (to, message) in sent {
+            self.send_membership(node, to, message);
+        }
+        let Some(process) = &mut self.nodes[node].process else { return };
+        if let Some(at) = next.filter(|at| process.swim_at.is_none_or(|before| *at < before)) {
+            process.swim_at = Some(at);
+            self.world.queue.at(at, Event::Membership { node, boot });
+        }
+        if let Some(nodes) = nodes {
+            for shard in &mut process.shards {
+                shard.inputs.commands.push_back(Command::Nodes(nodes.clone()));
+            }
+            (0..self.nodes[node].shards).for_each(|shard| self.wake(node, shard));
+        }
+    }
+
+    fn send_membership(&mut self, from: usize, to: usize, message: Membership) {
+        let now = self.world.queue.now();
+        // A stream repeats what is lost, as long as anything gets through.
+        let weather = &self.world.weather.network;
+        let weather = if message.is_bulk() {
+            crate::options::Weather { loss: 0, duplicates: 0, ..weather.clone() }
+        } else {
+            weather.clone()
+        };
+        for at in self.world.network.deliveries(now, from, to, &weather).into_iter().flatten() {
+            let message = Box::new(message.clone());
+            self.world.queue.at(at, Event::Gossip { to, message });
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! What the simulated clients publish, subscribe to, say and hear.
+
+use bifro_core::client::Version;
+use bifro_mqtt::topic::filter_matches;
+
+/// What is published to.
+pub(crate) const TOPICS: [&str; 7] = ["a/1", "a/2", "b/1", "b/x/y", "c", "r/1", "r/2"];
+
+/// The topics from here on have retained messages.
+pub(crate) const RETAINED_FROM: usize = 5;
+
+/// What is subscribed to.
+pub(crate) const FILTERS: [&str; 10] =
+    ["a/1", "a/+", "b/#", "+/1", "#", "c", "b/x/y", "r/+", "$share/mixed/#", "$share/sessions/+/1"];
+
+/// The filter `#`.
+pub(crate) const EVERYTHING: usize = 4;
+
+/// The filters from here on are of groups. The first one's members have sessions or not, the second one's all have.
+pub(crate) const GROUPS_FROM: usize = 8;
+pub(crate) const MIXED: usize = GROUPS_FROM;
+pub(crate) const SESSIONS: usize = GROUPS_FROM + 1;
+
+/// A filter without prefix.
+pub(crate) fn filter_of(filter: usize) -> &'static str {
+    let full = FILTERS[filter];
+    full.strip_prefix("$share/").and_then(|shared| shared.split_once('/')).map_or(full, |(_, filter)| filter)
+}
+
+/// Whether a topic's messages are for a filter, by their places in the lists.
+pub(crate) fn is_for(topic: u32, filter: usize) -> bool {
+    filter_matches(filter_of(filter), TOPICS[topic as usize])
+}
+
+/// One message: the how manyth of which publisher to which topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Mark {
+    pub(crate) publisher: u32,
+    pub(crate) topic: u32,
+    pub(crate) seq: u32,
+    /// It is published with QoS 2.
+    pub(crate) once: bool,
+}
+
+impl Mark {
+    pub(crate) fn payload(self) -> impl Iterator<Item = u8> {
+        [self.publisher, self.topic, self.seq, self.once.into()].into_iter().flat_map(u32::to_le_bytes)
+    }
+
+    /// The message with this payload.
+    pub(crate) fn of(payload: &[u8]) -> Self {
+        let word = |at: usize| u32::from_le_bytes(*payload[at..].first_chunk().expect("payloads arrive whole"));
+        Self { publisher: word(0), topic: word(4), seq: word(8), once: word(12) == 1 }
+    }
+
+    /// Whether it is to be retained.
+    pub(crate) const fn is_retained(self) -> bool {
+        self.topic as usize >= RETAINED_FROM
+    }
+}
+
+/// A client's connection, counted over the whole simulation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ConnId(pub(crate) u64);
+
+/// Who a client is.
+#[derive(Clone, Debug)]
+pub(crate) struct Login {
+    pub(crate) client_id: String,
+    pub(crate) version: Version,
+    pub(crate) is_persistent: bool,
+}
+
+impl Login {
+    pub(crate) const fn persistent(client_id: String, version: Version) -> Self {
+        Self { client_id, version, is_persistent: true }
+    }
+
+    /// A client that exists for one connection.
+    pub(crate) fn transient(conn: ConnId) -> Self {
+        Self { client_id: format!("transient {}", conn.0), version: Version::V5, is_persistent: false }
+    }
+}
+
+/// What a client says.
+#[derive(Clone, Debug)]
+pub(crate) enum ToServer {
+    /// CONNECT.
+    Connect(Login),
+    /// It subscribes to one of [`FILTERS`] with QoS 0, and wants the retained messages.
+    ReadRetained(usize),
+    /// It subscribes to one of [`FILTERS`].
+    Subscribe(usize),
+    /// It does not any more.
+    Unsubscribe(usize),
+    /// PUBACK, or PUBREC if `once` is set.
+    Acknowledge { packet_id: u16, once: bool },
+    /// PUBCOMP.
+    Complete { packet_id: u16 },
+    /// It publishes with QoS 1.
+    Publish(Mark),
+    /// It publishes with QoS 2, under this packet identifier, and says whether it may have done so before.
+    PublishOnce { mark: Mark, packet_id: u16, is_repeated: bool },
+    /// PUBREL.
+    Release { packet_id: u16 },
+    /// It goes in order.
+    Disconnect,
+    /// It is gone.
+    Broken,
+}
+
+/// What a client hears.
+#[derive(Clone, Debug)]
+pub(crate) enum ToClient {
+    /// CONNACK. `filters` are the subscriptions of the session, unless it has ended in the same turn.
+    Accepted { present: bool, filters: Option<Vec<usize>> },
+    /// A message.
+    Message { mark: Mark, packet_id: u16 },
+    /// PUBREL.
+    Released { packet_id: u16 },
+    /// SUBACK.
+    Subscribed(usize, bool),
+    /// UNSUBACK.
+    Unsubscribed(usize),
+    /// PUBACK, with an error if it is false.
+    Published(Mark, bool),
+    /// PUBREC, with an error if it is not taken.
+    Received { packet_id: u16, taken: bool },
+    /// PUBCOMP.
+    Completed { packet_id: u16 },
+    /// The connection is over.
+    Closed,
+}
