@@ -186,6 +186,10 @@ impl OwnerTable {
             self.contend(now, key, owner, VecDeque::from([claim]), effects);
             return;
         };
+        if contest.waiting.iter().any(|waiting| waiting.conn == conn) {
+            // An unanswered registration is repeated over a new link. It keeps its place.
+            return;
+        }
         contest.waiting.push_back(claim);
         if contest.waiting.len() > TAKEOVERS_WAITING_MAX
             && let Some(unserved) = contest.waiting.pop_front()

@@ -114,6 +114,15 @@ fn those_who_wait_are_served_in_order_and_each_is_kicked_as_soon_as_it_owns() {
 }
 
 #[test]
+fn a_repeated_registration_does_not_kick_its_own_connection() {
+    let mut dict = Driven::default();
+    dict.register(0, 1);
+    assert_eq!(dict.register(1, 2), [kicked(1)]);
+    assert_eq!(dict.register(2, 2), []);
+    assert_eq!(dict.unregister(3, 1), [registered(2)]);
+}
+
+#[test]
 fn an_owner_that_does_not_go_is_succeeded_at_its_deadline_and_ignored_afterwards() {
     let mut dict = Driven::default();
     dict.register(0, 1);
