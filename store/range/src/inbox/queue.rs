@@ -357,7 +357,8 @@ impl Queue {
 
     /// Whether no message outstanding has the packet identifier of this one, which is behind them.
     fn has_own_packet_id(&self, seq: InboxSeq) -> bool {
-        self.entries.range(..InboxSeq(self.cursor)).all(|(other, _)| other.packet_id() != seq.packet_id())
+        // Not only up to the cursor: after a rewind it stands before the messages in flight.
+        self.entries.range(..seq).all(|(other, _)| other.packet_id() != seq.packet_id())
     }
 
     fn count_waiting(&mut self, seq: InboxSeq, qos: QoS) {

@@ -220,6 +220,8 @@ fn messages_of_two_leaders_with_one_packet_identifier_are_not_both_outstanding()
         messages.iter().filter_map(|message| message.seq).map(|seq| seq.0).collect::<Vec<_>>()
     };
     assert_eq!(pushed(&mut queue), [0, 1, again - 1]);
+    queue.rewind([0, 1, again - 1].into_iter().map(InboxSeq));
+    assert!(pushed(&mut queue).is_empty(), "they are still in flight after a reconnect");
     queue.remove(InboxSeq(0));
     assert_eq!(pushed(&mut queue), [again]);
 }
