@@ -258,7 +258,7 @@ impl Inbox {
     }
 
     /// What may have reached the client is sent again under its identifier [MQTT-4.4.0-1].
-    fn restore_in_flight(&mut self, witness: Witness) {
+    pub(super) fn restore_in_flight(&mut self, witness: Witness) {
         self.in_flight.retain(|&(_, _, seq)| self.queue.entry(seq).is_some());
         let known: Vec<InboxSeq> = self.in_flight.iter().map(|&(_, _, seq)| seq).collect();
         let window = if witness == Witness::Record { 0 } else { self.pushed_at_most() };

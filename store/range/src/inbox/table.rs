@@ -2,6 +2,7 @@
 
 use super::books::{Books, PresenceRecord};
 use super::effect::InboxEffect;
+use super::load::Witness;
 use super::session::{Inbox, Presence};
 use super::subscriptions::{Route, Waiting};
 use crate::changes::Changes;
@@ -186,6 +187,10 @@ impl InboxTable {
         {
             // It has not left, or this request was under way for so long that the client has come back meanwhile: then it has to once more.
             effects.push(InboxEffect::Lost { conn: owner, announcement });
+        }
+        if durable && matches!(before, Presence::Attached(..)) {
+            // The old owner has not said what was in flight. A message after its PUBREC must not be sent again.
+            inbox.restore_in_flight(Witness::Table);
         }
         inbox.rewind();
         let attached = inbox.resumed(range, durable);

@@ -109,3 +109,20 @@ fn whoever_takes_a_session_over_or_comes_back_to_it_has_forgotten_everywhere_wha
     kept.detach(1, 100);
     assert_eq!(kept.attach(1, false), ["attached present=true"], "nothing is left to forget");
 }
+
+#[test]
+fn a_connection_that_replaces_an_attached_one_does_not_publish_again_after_pubrec() {
+    let mut kept = Kept::new();
+    kept.attach(1, false);
+    kept.subscribe(1, "a/#", QOS2);
+    kept.insert("received", QoS::ExactlyOnce, None);
+    kept.insert("sent", QoS::ExactlyOnce, None);
+    kept.hold_first(1);
+    let mut effects = vec![];
+    let terms = AttachTerms { expiry_s: 100, ..AttachTerms::default() };
+    kept.table.attach(kept.now, TO, conn(2), &client("c1"), &kept.tenant.clone(), terms, &mut effects);
+    let [InboxEffect::Lost { .. }, InboxEffect::Attached { result: Ok(attached), .. }] = &effects[..] else {
+        panic!("nothing is pushed again: {effects:?}");
+    };
+    assert_eq!(attached.in_flight.iter().map(|sent| sent.released).collect::<Vec<_>>(), [true, false]);
+}
