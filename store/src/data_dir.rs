@@ -70,7 +70,14 @@ pub enum DataDirError {
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
-    _lock: File,
+    lock: File,
+}
+
+impl Drop for DataDir {
+    fn drop(&mut self) {
+        // Closing is not enough while a child process that is being started has a copy of the descriptor.
+        let _ = self.lock.unlock();
+    }
 }
 
 impl DataDir {
@@ -101,7 +108,7 @@ impl DataDir {
         let process = std::process::id();
         lock.set_len(0).and_then(|()| lock.rewind()).map_err(io("write", &lock_path))?;
         writeln!(lock, "{process}").map_err(io("write", &lock_path))?;
-        Ok(Self { path: path.to_owned(), _lock: lock })
+        Ok(Self { path: path.to_owned(), lock })
     }
 
     /// Where it is.

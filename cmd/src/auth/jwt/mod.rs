@@ -98,7 +98,7 @@ impl Jwt {
         if !is_unknown {
             return Attempt::Now(self.judge(call, &token, known.as_deref()));
         }
-        let Some(wait) = remote.refetch() else {
+        let Some(wait) = remote.refetch(known.is_some()) else {
             return Attempt::Now(self.judge(call, &token, known.as_deref()));
         };
         let call = Arc::clone(call);

@@ -107,9 +107,10 @@ impl RemoteKeys {
 
     /// Asks for a fetch because a key is unknown. None if there was one too recently, or too many wait for it already;
     /// otherwise something to wait for, which gives the keys there are then.
-    pub(super) fn refetch(&self) -> Option<impl Future<Output = Option<Arc<KeySet>>> + Send + use<>> {
+    pub(super) fn refetch(&self, had_keys: bool) -> Option<impl Future<Output = Option<Arc<KeySet>>> + Send + use<>> {
         let permit = Arc::clone(&self.waiters).try_acquire_owned().ok()?;
-        let seen = self.demand()?;
+        // The first keys may have come since the caller looked. That must not use up the next fetch.
+        let seen = if !had_keys && self.keys().is_some() { 0 } else { self.demand()? };
         let (mut state, patience) = (self.state.clone(), self.patience);
         Some(async move {
             let _permit = permit;
