@@ -4,6 +4,7 @@
 # tests/clients and their linters into the user's cache.
 #
 #   scripts/ci.sh             everything
+#   scripts/ci.sh quick       format, clippy and the tests that start no broker
 #   scripts/ci.sh STEP...     only these steps: see the list at the end; tools are installed first
 #
 # BIFRO_FUZZ_SECONDS (default 60) is how long each fuzzer runs, BIFRO_SOAK_MINUTES how long brokers are restarted under load.
@@ -24,9 +25,12 @@ export RUST_BACKTRACE=1
 export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0
 
 readonly PAHO_VERSION=2.2.0
+# If more tests fail, none is run again.
+readonly RETRIED_MAX=5
 
 failed=()
 left_out=()
+retried=()
 summary=()
 
 # Whether a step would end in time on a slow machine. The tests and the quick clients run in any case.
@@ -34,8 +38,7 @@ has_time_for() {
     local seconds
     case $1 in
         test | clients-quick) return 0 ;;
-        again) seconds=900 ;;                    # what failed, built already
-        simulate | instructions) seconds=2700 ;; # a release build
+        instructions) seconds=2700 ;; # a release build
         *) seconds=900 ;;
     esac
     [ -z "${BIFRO_CI_SECONDS:-}" ] || [ $((SECONDS + seconds)) -le "$BIFRO_CI_SECONDS" ]
@@ -103,6 +106,11 @@ install_tools() {
     install_packages && install_python_client && install_js_client
 }
 
+# The one build that all steps but `instructions` use.
+build() {
+    cargo build --quiet --locked --workspace --bins --tests --examples
+}
+
 document() {
     RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" cargo doc --workspace --no-deps --document-private-items --locked --quiet
 }
@@ -143,19 +151,16 @@ fuzz() {
     return $outcome
 }
 
-# `cargo test` runs a few seeds; here it is a hundred of ten virtual minutes of Raft, and a few dozen episodes of the services over it; and every
-# planted mistake must be found.
+# `cargo test` runs a few seeds and finds the planted mistakes. Here are more seeds, with the same build.
 simulate() {
-    local sim="$CARGO_TARGET_DIR/release/bifro-sim" three
-    cargo build --release --locked --quiet -p bifro-sim || return 1
+    local sim="$CARGO_TARGET_DIR/debug/bifro-sim" three
+    build || return 1
     # Each is one thread.
     "$sim" services --seeds 12 --nodes 3 &
     three=$!
     "$sim" --seeds 100 --minutes 10 --nodes 3 && "$sim" services --seeds 4 --nodes 5
     local others=$?
-    wait "$three" && [ $others -eq 0 ] &&
-        cargo test --release --locked --quiet -p bifro-sim --features mutations --test mutations &&
-        cargo clippy -p bifro-raft -p bifro-sim --all-targets --features bifro-raft/mutations,bifro-sim/mutations --locked --quiet -- -D warnings
+    wait "$three" && [ $others -eq 0 ]
 }
 
 # A minute with the real storage, with other seeds each time: they are printed, and so is the command that shows a violation again. The whole workspace,
@@ -164,35 +169,46 @@ torture() {
     cargo test --workspace --locked --quiet --test torture --no-run && "$CARGO_TARGET_DIR/debug/bifro-torture" --minutes 1
 }
 
-# README's test command. Most tests of running brokers wait, so that several can at once. They depend on time, and a CI machine may stand still for
-# seconds: the test programs in which something failed get one more attempt, with fewer at a time, in plain sight; a defect fails twice.
+# README's test command. Most tests of running brokers wait, so several run at once. They depend on time, and a CI
+# machine may stand still for seconds: a test that failed is run once more, alone, and named in the summary.
 run_tests() {
-    local cores log again=()
+    local cores log programs
     cores=$(nproc)
     log=$(mktemp)
     if RUST_TEST_THREADS=$((cores > 4 ? cores : 4)) cargo test --workspace --locked --no-fail-fast 2>&1 | tee "$log"; then
         rm "$log"
         return 0
     fi
-    # cargo ends with what failed: `-p PACKAGE --test NAME`. The whole workspace again, or dependencies would be built anew.
-    read -ra again < <(sed -nE "s/^ +\`(-p [^ ]+ )?(--lib|--(test|bin) [^ ]+)\`\$/\2/p" "$log" | sort -u | paste -sd' ')
-    if [ ${#again[@]} -eq 0 ] || grep -qE "^ +\`.*--doc\`\$" "$log" || ! has_time_for again; then
+    # A test program ends with the names of its failed tests, indented, below the line "failures:".
+    mapfile -t retried < <(awk '/^failures:$/ { on = 1; next } on && /^    [^ ]+$/ { print $1; next } { on = 0 }' "$log")
+    # Each program that failed must have named its tests: one that crashed has not, and doc tests are not retried.
+    programs=$(grep -c 'error: test failed, to rerun' "$log")
+    if [ ${#retried[@]} -eq 0 ] || [ ${#retried[@]} -gt $RETRIED_MAX ] ||
+        [ "$programs" -ne "$(grep -c '^test result: FAILED' "$log")" ] ||
+        grep -q '^error: doctest failed' "$log"; then
+        retried=()
         return 1
     fi
-    printf '\n=== test: FAILED at the first attempt, see above; once more: %s\n' "${again[*]}"
-    cargo test --workspace --locked --no-fail-fast "${again[@]}"
+    printf '\n=== test: FAILED at the first attempt, see above; once more: %s\n' "${retried[*]}"
+    cargo test --workspace --locked --quiet --no-fail-fast --tests -- --test-threads 1 --exact "${retried[@]}"
+}
+
+# The second run checks the code as it ships, without the planted mistakes.
+clippy() {
+    cargo clippy --workspace --all-targets --locked --quiet -- -D warnings &&
+        cargo clippy --workspace --all-targets --no-default-features --locked --quiet -- -D warnings
 }
 
 # Real brokers, killed, stopped and started again under load, with the binaries of the test build.
 soak() {
-    cargo build --quiet --locked --workspace --bins --tests --examples || return 1
+    build || return 1
     local -x BIFRO_BINARIES="$CARGO_TARGET_DIR/debug"
     scripts/soak.sh --minutes "${BIFRO_SOAK_MINUTES:-2}" && scripts/soak.sh --cluster --minutes "${BIFRO_SOAK_MINUTES:-1}"
 }
 
 # Real client libraries, with the binaries of the test build. The suite installs them.
 clients() {
-    cargo build --quiet --locked --workspace --bins --tests --examples || return 1
+    build || return 1
     BIFRO_BINARIES="$CARGO_TARGET_DIR/debug" scripts/clients.sh "$@"
 }
 
@@ -200,7 +216,8 @@ run_step() {
     case $1 in
         test) step test run_tests ;;
         format) step format cargo fmt --all --check ;;
-        clippy) step clippy cargo clippy --workspace --all-targets --locked --quiet -- -D warnings ;;
+        clippy) step clippy clippy ;;
+        unit) step unit cargo test --workspace --locked --quiet --lib --test style --test documents --test conformance ;;
         doc) step doc document ;;
         licences) step licences licences ;;
         simulate) step simulate simulate ;;
@@ -219,6 +236,7 @@ run_step() {
 }
 
 steps=("$@")
+[ "$*" = quick ] && steps=(format clippy unit)
 # What is quick and often wrong comes first.
 [ ${#steps[@]} -eq 0 ] && steps=(format licences lint clippy doc test clients-quick torture soak clients fuzz simulate instructions)
 
@@ -229,6 +247,7 @@ done
 
 printf '\n=== summary, %d s\n' "$SECONDS"
 printf '%s\n' "${summary[@]}"
+[ ${#retried[@]} -eq 0 ] || echo "${#retried[@]} tests were run a second time: ${retried[*]}"
 [ ${#left_out[@]} -eq 0 ] || echo "left out, for want of time: ${left_out[*]}"
 if [ ${#failed[@]} -gt 0 ]; then
     echo "failed: ${failed[*]}"
