@@ -49,6 +49,12 @@ pub fn binaries() -> PathBuf {
             return;
         }
         let mut cargo = Command::new("cargo");
+        // Cargo sets these for a test, and the build script of `ring` watches them: all above it would be built again.
+        for (name, _) in std::env::vars_os() {
+            if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+                cargo.env_remove(name);
+            }
+        }
         // Tests and binaries together, as `cargo test` resolves them: with other features everything would be built twice.
         cargo.args(["build", "--quiet", "--locked", "--workspace", "--bins", "--tests"]);
         if profile.ends_with("release") {
