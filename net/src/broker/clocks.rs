@@ -1,11 +1,13 @@
-//! The time of day: how it stands to the shard's instants, and to what other nodes take it for.
+//! Tracks the wall clock relative to the shard's monotonic time and to the clocks of other nodes.
 //!
-//! Time-outs are reckoned in instants, which no step of the wall clock touches. Dates are for what is stored, since a later process or another node reads it, and for what
-//! others have dated, such as tokens. So the shard looks at the wall clock once a second, and tells those who deal in dates when it was set.
+//! Timeouts use monotonic instants, which steps of the wall clock do not affect. Dates are used for stored data, which
+//! a later process or another node reads, and for external timestamps, such as those in tokens. The shard reads the
+//! wall clock once a second and passes any step on to the users of dates.
 //!
-//! What several nodes store has to mean the same to all of them: each asks the others what time it is, by every way on which that can be asked. Dates at rest follow the clock that
-//! most nodes have, the later one of two. (The earlier one may be a clock that starts at 1970 until somebody sets it; dates by it are over as soon as it is right.) Tokens are
-//! judged by the own clock, for no other node answers for who is let in here.
+//! Stored dates must mean the same on all nodes, so each node requests the time over every link that supports it.
+//! Stored dates follow the median clock, or the later of two. (The earlier one may have started at 1970, and its dates
+//! would expire as soon as it is corrected.) Tokens are checked against the local clock, so that no other node
+//! influences who is admitted here.
 
 use super::{Broker, frames};
 use crate::links::LinkVersion;
@@ -15,32 +17,32 @@ use bifro_core::time::{Calendar, Instant};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How often the wall clock is looked at.
+/// How often the wall clock is read.
 const LOOKED_AT: Duration = Duration::from_secs(1);
-/// How often other nodes are asked.
+/// How often the time is requested from other nodes.
 const COMPARED: Duration = Duration::from_secs(10);
-/// An answer that took longer says too little.
+/// A slower reply is too imprecise to use.
 const ANSWER: Duration = Duration::from_millis(500);
-/// A wall clock that differs by so much was set, or is wrong. Less does no harm to dates that count seconds.
+/// A difference of this size means that a clock was stepped or is wrong. Less is harmless to dates in seconds.
 const STEP_US: u64 = 1_000_000;
 
-/// What a shard knows of clocks.
+/// A shard's view of the wall clocks in the cluster.
 #[derive(Debug, Default)]
 pub(super) struct Clocks {
-    /// This machine's.
+    /// This machine's clock.
     own: Calendar,
-    /// What dates at rest go by.
+    /// The clock for stored dates.
     agreed: Calendar,
     look_at: Instant,
     compare_at: Instant,
-    /// By how many microseconds those of other nodes are ahead of this one's, or behind it.
+    /// Offset of each other node's clock in microseconds, positive if it is ahead.
     others: BTreeMap<NodeIdx, i64>,
-    /// People have been told that some differ.
+    /// The current difference has been logged.
     is_reported: bool,
 }
 
 impl Clocks {
-    /// By how much most clocks are ahead of this one: the middle of all, or the later one of the two in the middle.
+    /// The median offset of all clocks from the local one. With an even number, the later of the middle two.
     fn correction(&self) -> i64 {
         let mut all: Vec<i64> = self.others.values().copied().chain([0]).collect();
         all.sort_unstable();
@@ -48,12 +50,12 @@ impl Clocks {
         if middle.unsigned_abs() < STEP_US { 0 } else { middle }
     }
 
-    /// There is a way to another node: its clock is of interest at once, before anything is dated.
+    /// Makes a comparison due at once. A new link calls for one before any date is stored.
     pub(super) fn has_met(&mut self) {
         (self.look_at, self.compare_at) = Default::default();
     }
 
-    /// When the wall clock of this machine will show a date.
+    /// The instant at which the local wall clock reaches `date`.
     pub(super) const fn moment(&self, date: Instant) -> Instant {
         self.own.moment(date)
     }
@@ -63,7 +65,7 @@ impl Clocks {
         self.agreed
     }
 
-    /// The largest difference, and whose clock it is.
+    /// The node with the largest offset, and that offset.
     fn worst(&self) -> Option<(NodeIdx, i64)> {
         let others = self.others.iter().map(|(&node, &ahead_us)| (node, ahead_us));
         others.max_by_key(|(_, ahead_us)| ahead_us.unsigned_abs())
@@ -80,7 +82,7 @@ impl<S: Services> Broker<S> {
         self.clocks.look_at <= self.now
     }
 
-    /// What the wall clock shows.
+    /// Records a reading of the wall clock.
     pub fn set_clock(&mut self, shown: Calendar) {
         self.clocks.look_at = self.now + LOOKED_AT;
         let before = std::mem::replace(&mut self.clocks.own, shown);
@@ -104,7 +106,7 @@ impl<S: Services> Broker<S> {
         self.agree_on_dates();
     }
 
-    /// Credentials end by the date in them: those that were checked by another clock, too.
+    /// Shifts the expiry of credentials after a clock step, so that they still expire at their stated date.
     fn reckon_credentials(&mut self, step: i64) {
         let by = Calendar::ahead_by(step);
         for slot in (0..self.clients.conns.bound()).filter_map(|index| self.clients.conns.at(index)).collect::<Vec<_>>()
@@ -133,7 +135,7 @@ impl<S: Services> Broker<S> {
         }
     }
 
-    /// Another node asks what time it is.
+    /// Replies to another node's request for the time.
     pub(super) fn send_date(&mut self, via: Via, asked_at: Instant) {
         let date = self.clocks.own.date(self.now);
         if let Some(batch) = self.remotes.batch(via) {
@@ -141,7 +143,7 @@ impl<S: Services> Broker<S> {
         }
     }
 
-    /// Another node has said what time it is.
+    /// Handles another node's reply with its time.
     pub(super) fn receive_date(&mut self, node: NodeIdx, asked_at: Instant, date: Instant) {
         let took = self.now.since(asked_at);
         if asked_at > self.now || took > ANSWER {
@@ -172,7 +174,7 @@ impl<S: Services> Broker<S> {
         }
     }
 
-    /// Tells the services if dates at rest go by another clock than before.
+    /// Notifies the services if the clock for stored dates has changed.
     fn agree_on_dates(&mut self) {
         let agreed = self.clocks.own.ahead_us().saturating_add(self.clocks.correction());
         if agreed.abs_diff(self.clocks.agreed.ahead_us()) >= STEP_US {

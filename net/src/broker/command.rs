@@ -1,4 +1,4 @@
-//! What the rest of the process tells a shard.
+//! Commands from the rest of the process to a shard.
 
 use super::Broker;
 use super::dismissal::Dismissed;
@@ -15,24 +15,24 @@ use std::time::Duration;
 /// New rules for every session.
 #[derive(Debug)]
 pub struct Reload {
-    /// Answers permission questions from now on.
+    /// The new authorizer.
     pub authorizer: Arc<dyn Authorizer>,
     /// Tenants with their new settings.
     pub tenants: Vec<Arc<TenantCtx>>,
-    /// Users who were deleted, or have other passwords: their sessions end.
+    /// Users who were deleted or whose password changed. Their sessions end.
     pub dismissed: Arc<Dismissed>,
 }
 
-/// Where the answer to [`Command::Ranges`] goes. Called on the shard, which it must not hold up.
+/// The callback for the answer to [`Command::Ranges`]. It runs on the shard and must not block.
 pub struct RangeReply(Box<dyn FnOnce(RangeAnswer) + Send>);
 
 impl RangeReply {
-    /// To whoever is called.
+    /// Wraps a callback.
     pub fn new(hear: impl FnOnce(RangeAnswer) + Send + 'static) -> Self {
         Self(Box::new(hear))
     }
 
-    /// Answers.
+    /// Passes the answer to the callback.
     pub fn send(self, answer: RangeAnswer) {
         (self.0)(answer);
     }
@@ -58,14 +58,14 @@ pub enum Command {
     Reload(Arc<Reload>),
     /// Other nodes have come or gone.
     Nodes(Arc<Nodes>),
-    /// An operator wants something of the ranges here.
+    /// An admin command for this shard's ranges.
     Ranges {
-        /// What.
+        /// The command.
         command: RangeCommand,
-        /// Who hears the answer.
+        /// Receives the answer.
         reply: RangeReply,
     },
-    /// Accept no more, end all sessions before the deadline, then stop.
+    /// Stop accepting connections, end all sessions before the deadline, then exit.
     Drain {
         /// How long it may take.
         within: Duration,

@@ -1,4 +1,4 @@
-//! Completions of the ports, brought to whoever waits for them.
+//! Dispatches each completion of the ports to its requester.
 
 use super::publish::{Departure, Event};
 use super::{Broker, Mutation};
@@ -13,20 +13,20 @@ use bifro_mqtt::session::Token;
 use hashbrown::HashMap;
 use std::rc::Rc;
 
-/// Who waits for a request.
+/// What an open request is for.
 #[derive(Debug)]
 pub(super) enum Awaited {
-    /// A session, for the authentication chain.
+    /// A session is being authenticated.
     Auth(Slot),
-    /// A session, to own its client id.
+    /// A session registers as the owner of its client id.
     Register(Slot),
-    /// A session, for its inbox.
+    /// A session attaches to its inbox.
     Attach(Slot),
-    /// A transient session, for an old inbox to go.
+    /// A transient session discards an old inbox.
     Discard(Slot),
-    /// A transient session, for its will to be kept; an old inbox goes with that.
+    /// A transient session stores its will, which also discards an old inbox.
     KeepWill(Slot),
-    /// A session that left its inbox gives up its client id afterwards.
+    /// A session detaches from its inbox, and then releases its client id.
     Leave { conn: ConnRef, client: Client, tenant: TenantIdx },
     /// Subscriptions that wait for the route of this place of the fan-out table.
     Route(Slot),
@@ -36,17 +36,17 @@ pub(super) enum Awaited {
     InboxUnsubscribe(Slot, Token),
     /// A session's lookup of retained messages.
     Retained(Slot, Token),
-    /// A session, for its inbox to note a PUBREC.
+    /// A session's inbox records a PUBREC.
     Held(Slot, PacketId),
-    /// A session, for its inbox to forget an identifier.
+    /// A session's inbox releases a packet identifier.
     Released(Slot, PacketId),
 }
 
 /// The services, and the requests that sessions have open with them.
 pub(super) struct Port<S: Services> {
     services: S,
-    /// They were called since they were last drained. Draining costs more than delivering a message, and most messages
-    /// do not concern them.
+    /// The services were called since they were last drained. Draining costs more than delivering a message, and most
+    /// messages do not involve them.
     asked: bool,
     out: Out<S::Message>,
     pub(super) requests: HashMap<ReqId, Awaited>,
@@ -58,7 +58,7 @@ impl<S: Services> Port<S> {
         Self { services, asked: false, out: Out::default(), requests: HashMap::new(), last_id: 0 }
     }
 
-    /// For a call after which they must be drained.
+    /// Returns the services and marks them to be drained.
     pub(super) const fn ask(&mut self) -> &mut S {
         self.asked = true;
         &mut self.services
@@ -91,19 +91,19 @@ impl<S: Services> Port<S> {
         self.ask().detach(now, req, InboxOwner { conn, client: &client, tenant, inbox, epoch }, state);
     }
 
-    /// [`Services::begin_turn`]; there is something to drain if it says so.
+    /// Calls [`Services::begin_turn`] and records whether there is output to drain.
     pub(super) fn begin_turn(&mut self, now: Instant) {
         self.asked |= self.services.begin_turn(now);
     }
 
-    /// [`Services::poll`]; there is something to drain if it says so.
+    /// Calls [`Services::poll`] and records whether there is output to drain.
     pub(super) fn poll(&mut self, now: Instant) -> bool {
         let worked = self.services.poll(now);
         self.asked |= worked;
         worked
     }
 
-    /// [`Services::end_turn`]; there is something to drain if it says so.
+    /// Calls [`Services::end_turn`] and returns whether there is output to drain.
     pub(super) fn end_turn(&mut self, now: Instant) -> bool {
         self.asked |= self.services.end_turn(now);
         self.asked
@@ -174,7 +174,7 @@ impl<S: Services> Broker<S> {
             }
             Completion::LeaderLost { node } => self.route(Event::LeaderLost(node)),
             Completion::TenantFound { name } => {
-                // One too many is served as the default tenant, as its clients are refused.
+                // A tenant beyond the limit falls back to the default tenant. Its clients are refused anyway.
                 let _ = self.meet_tenant(&name);
             }
             Completion::RouteAdded { req, result } => self.handle_route_added(req, result),
@@ -228,7 +228,8 @@ impl<S: Services> Broker<S> {
         }
     }
 
-    /// A step of a QoS 2 exchange is safe; or another connection has the session, and its client hears nothing more over this one.
+    /// A step of a QoS 2 exchange is durable. An error means that another connection owns the session, so nothing more
+    /// is sent on this one.
     fn handle_inbox_done(&mut self, req: ReqId, result: Result<(), PortError>) {
         match self.services.requests.remove(&req) {
             None => self.route(Event::Completed(req, result)),

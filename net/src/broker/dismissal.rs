@@ -1,7 +1,8 @@
-//! Users who were deleted, or have other passwords: a reload ends their sessions.
+//! Ends the sessions of users whom a reload has deleted or given a new password.
 //!
-//! The tour after a reload ends them one after the other. Whoever has been authenticated since is good by the new files, and stays. Who is being authenticated when the
-//! reload comes may be compared with the old ones, and is looked at when the answer is there.
+//! The scan of connections after a reload ends them one by one. A client that authenticated after the reload was
+//! checked against the new files, and stays. An authentication in progress during the reload may have used the old
+//! files, so its client is checked when it completes.
 
 use super::Broker;
 use super::completion::Awaited;
@@ -15,13 +16,13 @@ use std::sync::Arc;
 /// Users by tenant.
 pub type Dismissed = HashMap<TenantName, HashSet<Box<str>>>;
 
-/// Whom the tour under way dismisses.
+/// The users that the current scan disconnects.
 #[derive(Debug, Default)]
 pub(super) struct Dismissal {
     users: Vec<Arc<Dismissed>>,
-    /// Connections whose clients were authenticated since.
+    /// Connections that have authenticated since the reload.
     admitted: HashSet<Slot>,
-    /// Questions to the authentication that were under way when a reload came, with whom it and later ones dismiss.
+    /// Authentication requests that were open during a reload, with the users dismissed by it and by later reloads.
     asked: HashMap<ReqId, Vec<Arc<Dismissed>>>,
 }
 
@@ -39,7 +40,7 @@ fn has(users: &[Arc<Dismissed>], client: &ClientInfo) -> bool {
 }
 
 impl<S: Services> Broker<S> {
-    /// A reload dismisses these.
+    /// Records the users that a reload dismisses.
     pub(super) fn begin_dismissal(&mut self, users: &Arc<Dismissed>) {
         if users.is_empty() {
             return;
@@ -53,7 +54,7 @@ impl<S: Services> Broker<S> {
         }
     }
 
-    /// The authentication has answered `req`, and the session knows: whoever was compared with the files of before may have to go.
+    /// Called after the session has received the result of `req`. Ends it if a reload dismissed its user meanwhile.
     pub(super) fn authenticated(&mut self, req: ReqId, slot: Slot) {
         self.dismissal.admit(slot);
         let Some(users) = self.dismissal.asked.remove(&req) else { return };
@@ -63,7 +64,7 @@ impl<S: Services> Broker<S> {
         }
     }
 
-    /// The tour has come to a connection.
+    /// Ends the connection's session if its user is dismissed.
     pub(super) fn dismiss(&mut self, slot: Slot) {
         let Dismissal { users, admitted, .. } = &self.dismissal;
         let Some(client) = self.clients.conns.get(slot).and_then(|conn| conn.session.client()) else { return };
@@ -72,7 +73,7 @@ impl<S: Services> Broker<S> {
         }
     }
 
-    /// The tour is over.
+    /// Called when the scan is complete.
     pub(super) fn end_dismissal(&mut self) {
         let asked = std::mem::take(&mut self.dismissal.asked);
         self.dismissal = Dismissal { asked, ..Dismissal::default() };

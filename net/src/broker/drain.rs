@@ -1,5 +1,5 @@
-//! The pace of draining: all sessions are told to go within a share of the time there is, at an even rate, but never slower
-//! than a few at a time, so that a small node does not use up its deadline.
+//! Paces a drain. Sessions are closed at an even rate over a share of the available time. A minimum rate lets a node
+//! with few sessions finish early.
 
 use super::completion::Awaited;
 use super::publish::Event;
@@ -10,26 +10,27 @@ use bifro_mqtt::reason::Reason;
 use std::ops::Range;
 use std::time::Duration;
 
-/// Share of the time until the deadline in which every session is to have been told.
+/// Share of the time until the deadline in which all sessions are closed.
 const SHARE_PERCENT: u32 = 80;
-/// Sessions told per step at least.
+/// Minimum number of sessions closed per step.
 const STEP_MIN: u64 = 64;
 /// Length of a step.
 pub(super) const STEP: Duration = Duration::from_millis(10);
 
-/// How long it is waited, once all connections have gone, until what their sessions leave is safe. Who leads their inboxes may be gone as well.
+/// How long to wait after the last connection has closed for session state and wills to be stored. The wait is bounded
+/// because the leaders of the inboxes may be gone too.
 const FAREWELL: Duration = Duration::from_secs(1);
 
 /// Ending all sessions of a shard within a deadline.
 #[derive(Debug)]
 pub(crate) struct Drain {
     begun: Instant,
-    /// When the last session should have been told.
+    /// When the last session should be closed.
     until: Instant,
     deadline: Instant,
-    /// The connections below this have been told.
+    /// Sessions below this index have been closed.
     told: u32,
-    /// Since when there are no connections.
+    /// When the last connection closed.
     empty_since: Option<Instant>,
     announced: bool,
 }
@@ -44,7 +45,7 @@ impl Drain {
         self.deadline
     }
 
-    /// The connections to tell now, of those below `bound`; each is named once.
+    /// The indexes below `bound` to close now. Each is returned once.
     pub(crate) fn advance(&mut self, now: Instant, bound: u32) -> Range<u32> {
         let elapsed = now.since(self.begun).as_micros();
         let even = u128::from(bound) * elapsed / self.until.since(self.begun).as_micros().max(1);
@@ -53,19 +54,19 @@ impl Drain {
         std::mem::replace(&mut self.told, target)..target
     }
 
-    /// This shard has no connections any more. Whether what their sessions leave may still be waited for.
+    /// Whether to keep waiting for session state and wills. Called once the shard has no connections.
     pub(crate) fn may_wait(&mut self, now: Instant) -> bool {
         now.since(*self.empty_since.get_or_insert(now)) < FAREWELL
     }
 
-    /// This shard has no connections any more. True if its peers have to be told.
+    /// Returns true the first time, when the other shards must be notified that this one has drained.
     pub(crate) const fn announce(&mut self) -> bool {
         !std::mem::replace(&mut self.announced, true)
     }
 }
 
 impl<S: Services> Broker<S> {
-    /// Accepts no more, and begins to end all sessions.
+    /// Stops accepting connections and begins to end all sessions.
     pub(super) fn begin_drain(&mut self, within: Duration) {
         self.clients.ring_ops.push_back(RingOp::StopListening);
         self.draining.get_or_insert_with(|| Drain::new(self.now, within));
@@ -78,8 +79,8 @@ impl<S: Services> Broker<S> {
         self.draining.is_some()
     }
 
-    /// Ends the next few sessions of a draining shard. True when the shard is done: no connection is left here, and none
-    /// elsewhere whose session might need what this shard holds; or the deadline has passed.
+    /// Ends the next few sessions of a draining shard. Returns true when the deadline has passed or no shard has
+    /// connections left. Sessions on other shards may need this shard's data until then.
     pub fn continue_drain(&mut self) -> bool {
         let Some(drain) = &mut self.draining else { return false };
         if self.now >= drain.deadline() {
@@ -93,11 +94,11 @@ impl<S: Services> Broker<S> {
         self.run_effects();
         let Some(drain) = &mut self.draining else { return false };
         let has_connections = self.clients.conns.len() > 0 && !Mutation::StopWithConnections.is_planted();
-        // A publisher elsewhere waits for every range that nobody leads.
+        // A range without a leader blocks publishers on other nodes.
         if has_connections || !self.services.peek().is_handed_over() {
             return false;
         }
-        // What sessions leave: their state, and wills, which are matched and retained.
+        // Wait for session state to be stored, and for wills to be matched and retained.
         let is_detaching = self.services.requests.values().any(|awaited| matches!(awaited, Awaited::Leave { .. }));
         if (is_detaching || self.router.is_matching_or_retaining()) && drain.may_wait(self.now) {
             return false;

@@ -1,4 +1,4 @@
-//! Carrying out what a session wants done.
+//! Carries out the effects of sessions.
 
 use super::clients::conn::Conn;
 use super::clients::shaping::Shaper;
@@ -69,7 +69,7 @@ impl<S: Services> Broker<S> {
             Effect::Detach { state, undecided } => self.detach(slot, *state, undecided),
             Effect::Redeliver { filter, group, message } => {
                 let Some((_, tenant)) = self.clients.identity(slot) else { return };
-                // Only a session that has ended gives back: it must not be found among the members any more.
+                // Only a session that has ended returns messages, and it must not be chosen as a member again.
                 self.leave_groups(slot);
                 self.route(Event::HandedBack { tenant, filter, group, message });
             }
@@ -90,7 +90,7 @@ impl<S: Services> Broker<S> {
         }
     }
 
-    /// The tenant named so; this shard's services and the other shards hear of it first.
+    /// Looks up a tenant by name. A new one is first announced to this shard's services and to the other shards.
     pub(super) fn meet_tenant(&mut self, name: &TenantName) -> Option<Arc<TenantCtx>> {
         let (tenant, new) = self.clients.tenants.meet(name)?;
         if new {
@@ -156,7 +156,8 @@ impl<S: Services> Broker<S> {
         self.services.ask().discard(self.now, req, &client, &tenant);
     }
 
-    /// Other users may have the client id too, and a session of that name: as a publisher this client is another one than theirs.
+    /// Includes the user in the publisher key. Other users may have sessions with the same client id, and must count as
+    /// different publishers.
     pub(super) fn tell_from_namesakes(&mut self, slot: Slot) {
         let Some(conn) = self.clients.conns.get_mut(slot) else { return };
         let Some(id) = conn.session.client().map(|client| client.id_of_user()) else { return };
@@ -174,7 +175,7 @@ impl<S: Services> Broker<S> {
         self.route(Event::Departing(Box::new(departure)));
     }
 
-    /// A session that leaves its inbox gives up its client id when the inbox says so; others at once.
+    /// Releases the client id now, unless the session is detaching from an inbox. Then it is released after the detach.
     fn give_up_client_id(&mut self, slot: Slot) {
         let Some((client, tenant)) = self.clients.identity(slot) else { return };
         if self.clients.conns.get(slot).is_some_and(|conn| !conn.leaving) && !self.forget_will(slot) {

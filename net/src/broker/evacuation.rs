@@ -1,5 +1,7 @@
-//! Clients that are sent to other nodes: all of them if the node is to go, else those that a traffic rule has elsewhere ([`bifro_core::traffic`]). No such client is taken, and those that are
-//! there leave at a bounded rate, so that the others are not overrun. Unlike the end of the process ([`super::drain`]) it has no deadline, and can be called off.
+//! Redirects clients to other nodes: all clients if this node is being drained, otherwise those that a traffic rule
+//! assigns elsewhere ([`bifro_core::traffic`]). New ones are refused. Connected ones are closed at a bounded rate, so
+//! that the other nodes are not overloaded. Unlike a shutdown ([`super::drain`]), this has no deadline and can be
+//! cancelled.
 
 use super::{Broker, Mutation};
 use bifro_core::client::Version;
@@ -12,18 +14,18 @@ use bifro_mqtt::reason::Reason;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Places of the connection table that are looked at in one turn.
+/// Slots of the connection table that are scanned per turn.
 const PLACES_PER_TURN: u32 = 4_096;
-/// What may be made up for in one turn, if the shard has not turned for long.
+/// Credit accumulates for at most this long between turns.
 const BURST: Duration = Duration::from_millis(100);
-/// Credit for one client: what a rate of one a second earns in a second, counted in microseconds.
+/// The credit needed to redirect one client. A rate of one client per second earns one unit per microsecond.
 const CLIENT: u64 = 1_000_000;
 
-/// Who has to go.
+/// Which clients are redirected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Who {
     Everybody,
-    /// Those that belong elsewhere, of so many places that were not looked at yet. Who comes later is looked at then.
+    /// Those assigned elsewhere. Holds the number of slots left to scan. New clients are checked when they connect.
     Misplaced(u32),
 }
 
@@ -34,7 +36,7 @@ pub(super) struct Evacuation {
     per_s: u32,
     earned_at: Instant,
     credit: u64,
-    /// The place that is looked at next.
+    /// The next slot to scan.
     place: u32,
 }
 
@@ -50,7 +52,7 @@ impl Evacuation {
         self.earned_at = now;
     }
 
-    /// The next place of `bound` to look at, if anybody may be told to go.
+    /// The next slot below `bound` to scan, if there is credit for a client.
     fn next(&mut self, bound: u32) -> Option<u32> {
         if self.credit < CLIENT || self.is_over() {
             return None;
@@ -63,7 +65,7 @@ impl Evacuation {
         Some(place)
     }
 
-    /// Whether everybody was looked at who may be misplaced.
+    /// Whether the scan for misplaced clients is complete.
     fn is_over(&self) -> bool {
         self.who == Who::Misplaced(0)
     }
@@ -74,7 +76,7 @@ impl Evacuation {
 }
 
 impl<S: Services> Broker<S> {
-    /// Who lives, what this node is to do, or who is to serve whom has changed.
+    /// Handles a change of membership, of this node's duties or of the traffic rules.
     pub(super) fn place_clients(&mut self, nodes: &Arc<Nodes>) {
         self.nodes = nodes.clone();
         let has_rules = nodes.traffic.rules.iter().any(|rule| rule.service == Service::Mqtt);
@@ -90,7 +92,7 @@ impl<S: Services> Broker<S> {
         };
     }
 
-    /// Refuses a client that has not been admitted yet, since the node is to go. False if it may come.
+    /// Refuses a client that is not yet admitted if this node is being drained. Returns true if it was refused.
     pub(super) fn turn_away(&mut self, slot: Slot) -> bool {
         let is_new = self.clients.conns.get(slot).is_some_and(|conn| !conn.session.is_connected());
         if !self.is_leaving() || !is_new || Mutation::AdmitWhileDraining.is_planted() {
@@ -100,7 +102,7 @@ impl<S: Services> Broker<S> {
         true
     }
 
-    /// Sends a client to where its tenant is served. False if that is here.
+    /// Redirects a client to a node that serves its tenant. Returns false if the client stays here.
     pub(super) fn redirect(&mut self, slot: Slot) -> bool {
         let nodes = self.nodes.clone();
         let Some(Elsewhere { reference }) = self.elsewhere(&nodes, slot) else { return false };
@@ -116,7 +118,7 @@ impl<S: Services> Broker<S> {
         nodes.elsewhere(&self.clients.tenants.ctx(tenant).name, &client.client_id, can_be_told)
     }
 
-    /// Tells the next few clients to go.
+    /// Redirects the next few clients.
     pub(super) fn continue_evacuation(&mut self) {
         let bound = self.clients.conns.bound();
         let Some(evacuation) = &mut self.evacuation else { return };
@@ -137,7 +139,7 @@ impl<S: Services> Broker<S> {
         self.run_effects();
     }
 
-    /// Has a client leave a node that is to go, for any that takes clients.
+    /// Redirects a client from a draining node to one that accepts clients.
     fn send_elsewhere(&mut self, slot: Slot) {
         let nodes = self.nodes.clone();
         let belongs = self.elsewhere(&nodes, slot).and_then(|elsewhere| elsewhere.reference);
@@ -150,7 +152,7 @@ impl<S: Services> Broker<S> {
         self.evacuation.as_ref().is_some_and(|evacuation| evacuation.who == Who::Everybody)
     }
 
-    /// Whether there are clients left to be told, or to be looked at.
+    /// Whether clients are left to scan or redirect.
     pub(super) fn is_evacuating(&self) -> bool {
         self.evacuation.is_some() && self.clients.conns.len() > 0
     }

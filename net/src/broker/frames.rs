@@ -1,8 +1,10 @@
-//! What the drivers of two nodes tell each other, as bytes. A batch is a run of frames, each of them a message of a link ([`Blocks`]): its kind (1
-//! byte) and what that says. Numbers are little-endian, texts have a length of 2 bytes. Messages are read where they were received.
+//! The wire format between the brokers of two nodes. A batch is a sequence of frames. Each frame is one link message
+//! ([`Blocks`]): a kind byte and a body. Numbers are little-endian, and strings have a 2-byte length prefix. Messages
+//! are decoded in place.
 //!
-//! Publishers often have several messages for one topic: of those that nobody waits for, the second and later ones are a payload alone
-//! ([`DELIVER_MORE`]). Both ends keep the *head* of the last message that may be followed so, from the moment the way is there.
+//! Publishers often send several messages to one topic. If they need no reply, all but the first are sent as a bare
+//! payload ([`DELIVER_MORE`]). For the lifetime of a path, both ends keep the last reusable *head*: a message's frame
+//! without its payload.
 
 use crate::links::{Blocks, PREFIX_BYTES};
 use bifro_core::delivered::Over;
@@ -27,30 +29,30 @@ const FORGET: u8 = 10;
 const DELIVER_SHARED_ONCE: u8 = 11;
 const INQUIRE: u8 = 12;
 const FOUND: u8 = 13;
-/// From here on since [`LinkVersion::CLOCKS`](crate::links::LinkVersion::CLOCKS).
+/// This and later kinds need [`LinkVersion::CLOCKS`](crate::links::LinkVersion::CLOCKS).
 const ASK_DATE: u8 = 14;
 const DATE: u8 = 15;
 /// Since [`LinkVersion::PACE`](crate::links::LinkVersion::PACE).
 const PACED: u8 = 16;
 const OFFER: u8 = 17;
 
-/// Bytes of what services say that go into one frame; more of it goes ahead in frames of its own, since a link's messages are bounded.
+/// Maximum bytes of a service message per frame. Longer ones are split, because link messages are bounded.
 const SERVICE_PART_BYTES: usize = if cfg!(test) { 4 } else { 1 << 20 };
 
-/// Of a message: the sender does not know what the receiver listens to.
+/// Message flag: the sender does not have the receiver's routes.
 const UNSYNCED: u8 = 1 << 3;
 const RETAIN: u8 = 1 << 2;
 /// No expiry.
 const NEVER: u64 = u64::MAX;
-/// Bytes of a message's frame besides its texts, properties and payload, at most.
+/// Maximum size of a message frame, excluding strings, properties and payload.
 const FORWARD_FIXED_BYTES: usize = 80;
 
 /// Why a node did not take a message over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
-    /// As a port refuses.
+    /// A port returned this error.
     Port(PortError),
-    /// Nobody there is a member of the group any more.
+    /// The group has no member on that node any more.
     NoMember,
 }
 
@@ -61,7 +63,7 @@ impl Refusal {
             Self::Port(PortError::NotOwner) => 2,
             Self::Port(PortError::Unavailable) => 3,
             Self::NoMember | Self::Port(PortError::Declined(Standing::Gone)) => 4,
-            // From here on to those who have sent an [`OFFER`].
+            // The following codes are sent only in reply to an [`OFFER`].
             Self::Port(PortError::Declined(Standing::Ready | Standing::Busy)) => 5,
             Self::Port(PortError::Declined(Standing::Away)) => 6,
             Self::Port(PortError::Declined(Standing::Full)) => 7,
@@ -76,7 +78,7 @@ impl Refusal {
             5 => Self::Port(PortError::Declined(Standing::Busy)),
             6 => Self::Port(PortError::Declined(Standing::Away)),
             7 => Self::Port(PortError::Declined(Standing::Full)),
-            // What a newer version may say.
+            // Includes unknown codes from newer versions.
             _ => Self::Port(PortError::Unavailable),
         }
     }
@@ -85,15 +87,15 @@ impl Refusal {
 /// A message on its way to another node.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Forward<'a> {
-    /// Whom to tell that it has been taken over; 0: nobody waits.
+    /// The request number for the reply; 0 if no reply is wanted.
     pub(super) publish: u64,
     /// Tenant.
     pub(super) tenant: &'a str,
-    /// The sender does not know what the receiver listens to.
+    /// The sender does not have the receiver's routes.
     pub(super) unsynced: bool,
     /// For one member of this group: filter without prefix, name, ordered.
     pub(super) group: Option<(&'a str, &'a str, bool)>,
-    /// Of a QoS 2 publish that may be tried again: whose it is. Which group it is for is said otherwise.
+    /// The origin of a QoS 2 publish that may be retried. Its group is not encoded here, but in `group`.
     pub(super) origin: Option<Origin>,
     /// The message.
     pub(super) message: MessageView<'a>,
@@ -102,33 +104,35 @@ pub(super) struct Forward<'a> {
 /// A frame.
 #[derive(Debug)]
 pub(super) enum Frame<'a> {
-    /// A part of what the next [`Frame::Service`] says, before what is in that.
+    /// A leading fragment of the next [`Frame::Service`].
     ServicePart(&'a [u8]),
     /// From services to services.
     Service { tenant: &'a str, bytes: &'a [u8] },
     /// A message.
     Deliver(Forward<'a>),
-    /// A message for a member of its group that stands no worse than this. If there is none it is refused, and another node may have one.
+    /// A message for a group member whose standing is `worst` or better. If there is none, the message is refused so
+    /// that the sender can try another node.
     Offer { forward: Forward<'a>, worst: Standing },
-    /// The payload of one that is otherwise as [`Last::forward`].
+    /// The payload of a message that otherwise equals [`Last::forward`].
     DeliverMore(&'a [u8]),
     /// These publishes of the receiver have been taken over.
     Taken(&'a [[u8; 8]]),
-    /// These ranges (two bytes each) have noted whose publish this one is, which is answered next, and connections have, if they are `live`.
+    /// These ranges (two bytes each) have recorded the origin of the publish, and so have connections if `live` is set.
+    /// Precedes the reply.
     Noted { publish: u64, live: bool, ranges: &'a [[u8; 2]] },
-    /// Connections need not recognise these publishes any more; answered as `publish`.
+    /// Delete the connections' deduplication records of these publishes. `publish` is the request number.
     Forget { publish: u64, over: Over },
     /// Which groups have this publish? Answered by [`Frame::Found`].
     Inquire { publish: u64, inquiry: Inquiry },
-    /// Groups that have it.
+    /// The groups that have the publish.
     Found { publish: u64, groups: &'a [[u8; 8]] },
-    /// What time is it? Answered by [`Frame::Date`].
+    /// Requests the wall-clock time. Answered by [`Frame::Date`].
     AskDate { asked_at: Instant },
-    /// The time of day at the sender, and what it was asked with.
+    /// The sender's wall-clock time, with the timestamp of the request.
     Date { asked_at: Instant, date: Instant },
-    /// This publish, which is answered next, is to wait for a receiver that is behind; or it was, and need not any more.
+    /// With `is_behind`, precedes the reply: the publish must wait for a slow receiver. Without, that wait is over.
     Paced { publish: u64, is_behind: bool },
-    /// This one has not.
+    /// The publish was not taken over.
     Refused { publish: u64, refusal: Refusal },
 }
 
@@ -139,7 +143,7 @@ fn frame(kind: u8, bytes: usize, batch: &mut Blocks, write: impl FnOnce(&mut Byt
     });
 }
 
-/// Bytes before a text.
+/// Size of a string's length prefix.
 const TEXT_BYTES: usize = 2;
 
 fn put_text(text: &str, block: &mut BytesMut) {
@@ -147,7 +151,7 @@ fn put_text(text: &str, block: &mut BytesMut) {
     block.put_slice(text.as_bytes());
 }
 
-/// Appends what services tell services; `tenant` is empty if it concerns none.
+/// Appends a service message. `tenant` is empty if it concerns no tenant.
 pub(super) fn put_service(tenant: &str, mut bytes: &[u8], batch: &mut Blocks) {
     while let Some((part, rest)) = bytes.split_at_checked(SERVICE_PART_BYTES).filter(|(_, rest)| !rest.is_empty()) {
         frame(SERVICE_PART, part.len(), batch, |block| block.put_slice(part));
@@ -159,7 +163,7 @@ pub(super) fn put_service(tenant: &str, mut bytes: &[u8], batch: &mut Blocks) {
     });
 }
 
-/// The last head that went over a way and may be that of others, at the end that sends.
+/// The sender's copy of the last reusable head on a path.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Sent {
     publisher: u64,
@@ -170,12 +174,12 @@ pub(super) struct Sent {
 }
 
 impl Sent {
-    /// Bytes set aside for it.
+    /// Allocated bytes.
     pub(super) const fn capacity(&self) -> usize {
         self.tenant.capacity() + self.topic.capacity() + self.properties.capacity()
     }
 
-    /// Whether a message that may be followed has this head. No topic is empty.
+    /// Whether `forward` has this head. The initial value matches nothing, because topics are never empty.
     fn is_of(&self, forward: &Forward<'_>) -> bool {
         let message = &forward.message;
         self.publisher == message.publisher.0
@@ -216,17 +220,17 @@ pub(super) fn put_forward(forward: &Forward<'_>, now: Instant, batch: &mut Block
     });
 }
 
-/// Bytes of a message's frame at most.
+/// An upper bound on the size of a message's frame.
 fn forward_bytes(forward: &Forward<'_>) -> usize {
     let message = &forward.message;
     let variable = forward.tenant.len() + message.topic.len() + message.properties.len() + message.payload.len();
     FORWARD_FIXED_BYTES + variable + forward.group.map_or(0, |(filter, name, _)| filter.len() + name.len())
 }
 
-/// How a member may be asked to stand, by the byte that says so.
+/// The standings that an offer can name, indexed by their code.
 const STANDINGS: [Standing; 4] = [Standing::Ready, Standing::Busy, Standing::Away, Standing::Full];
 
-/// Appends a message for a member of a group that stands no worse than this, to whoever speaks [`LinkVersion::PACE`](crate::links::LinkVersion::PACE).
+/// Appends a [`Frame::Offer`]. Needs [`LinkVersion::PACE`](crate::links::LinkVersion::PACE).
 pub(super) fn put_offer(forward: &Forward<'_>, worst: Standing, now: Instant, batch: &mut Blocks) {
     let kind = if forward.origin.is_some() { DELIVER_SHARED_ONCE } else { DELIVER_SHARED };
     frame(OFFER, 2 + forward_bytes(forward), batch, |block| {
@@ -237,7 +241,7 @@ pub(super) fn put_offer(forward: &Forward<'_>, worst: Standing, now: Instant, ba
     });
 }
 
-/// Whether the head of a message may be that of others: nothing in it is of this one alone.
+/// Whether later messages can reuse this message's head: it has no request number and no expiry.
 const fn may_be_followed(forward: &Forward<'_>) -> bool {
     forward.publish == 0 && forward.message.expiry_at.is_none()
 }
@@ -269,14 +273,14 @@ fn put_head(forward: &Forward<'_>, now: Instant, block: &mut BytesMut) {
     block.put_slice(message.properties);
 }
 
-/// Appends that publishes have been taken over.
+/// Appends a [`Frame::Taken`].
 pub(super) fn put_taken(publishes: &[u64], batch: &mut Blocks) {
     frame(TAKEN, size_of_val(publishes), batch, |block| {
         publishes.iter().for_each(|&publish| block.put_u64_le(publish))
     });
 }
 
-/// Appends that publishes need not be recognised any more; see [`Frame::Forget`].
+/// Appends a [`Frame::Forget`].
 pub(super) fn put_forget(publish: u64, over: &Over, batch: &mut Blocks) {
     frame(FORGET, FORWARD_FIXED_BYTES + size_of_val(&*over.others), batch, |block| {
         block.put_u64_le(publish);
@@ -286,7 +290,7 @@ pub(super) fn put_forget(publish: u64, over: &Over, batch: &mut Blocks) {
     });
 }
 
-/// Appends which ranges have noted whose publish it is, and whether connections have.
+/// Appends a [`Frame::Noted`].
 pub(super) fn put_noted(publish: u64, live: bool, ranges: &[RangeIdx], batch: &mut Blocks) {
     frame(NOTED, size_of::<u64>() + 1 + size_of_val(ranges), batch, |block| {
         block.put_u64_le(publish);
@@ -295,7 +299,7 @@ pub(super) fn put_noted(publish: u64, live: bool, ranges: &[RangeIdx], batch: &m
     });
 }
 
-/// Appends the question which groups have a publish.
+/// Appends a [`Frame::Inquire`].
 pub(super) fn put_inquire(publish: u64, inquiry: &Inquiry, batch: &mut Blocks) {
     frame(INQUIRE, FORWARD_FIXED_BYTES, batch, |block| {
         block.put_u64_le(publish);
@@ -304,7 +308,7 @@ pub(super) fn put_inquire(publish: u64, inquiry: &Inquiry, batch: &mut Blocks) {
     });
 }
 
-/// Appends which do.
+/// Appends a [`Frame::Found`].
 pub(super) fn put_found(publish: u64, groups: &[u64], batch: &mut Blocks) {
     frame(FOUND, size_of::<u64>() + size_of_val(groups), batch, |block| {
         block.put_u64_le(publish);
@@ -312,7 +316,7 @@ pub(super) fn put_found(publish: u64, groups: &[u64], batch: &mut Blocks) {
     });
 }
 
-/// Appends that one has not.
+/// Appends a [`Frame::Refused`].
 pub(super) fn put_refused(publish: u64, refusal: Refusal, batch: &mut Blocks) {
     frame(REFUSED, size_of::<u64>() + 1, batch, |block| {
         block.put_u64_le(publish);
@@ -320,7 +324,7 @@ pub(super) fn put_refused(publish: u64, refusal: Refusal, batch: &mut Blocks) {
     });
 }
 
-/// Appends that a publish is to wait, or need not any more, to whoever speaks [`LinkVersion::PACE`](crate::links::LinkVersion::PACE).
+/// Appends a [`Frame::Paced`]. Needs [`LinkVersion::PACE`](crate::links::LinkVersion::PACE).
 pub(super) fn put_paced(publish: u64, is_behind: bool, batch: &mut Blocks) {
     frame(PACED, size_of::<u64>() + 1, batch, |block| {
         block.put_u64_le(publish);
@@ -328,12 +332,12 @@ pub(super) fn put_paced(publish: u64, is_behind: bool, batch: &mut Blocks) {
     });
 }
 
-/// Appends the question what time it is, to whoever speaks [`LinkVersion::CLOCKS`](crate::links::LinkVersion::CLOCKS).
+/// Appends a [`Frame::AskDate`]. Needs [`LinkVersion::CLOCKS`](crate::links::LinkVersion::CLOCKS).
 pub(super) fn put_ask_date(asked_at: Instant, batch: &mut Blocks) {
     frame(ASK_DATE, size_of::<u64>(), batch, |block| block.put_u64_le(asked_at.as_micros()));
 }
 
-/// Appends the answer.
+/// Appends a [`Frame::Date`].
 pub(super) fn put_date(asked_at: Instant, date: Instant, batch: &mut Blocks) {
     frame(DATE, 2 * size_of::<u64>(), batch, |block| {
         block.put_u64_le(asked_at.as_micros());
@@ -341,7 +345,7 @@ pub(super) fn put_date(asked_at: Instant, date: Instant, batch: &mut Blocks) {
     });
 }
 
-/// Of no group: which it is for is said otherwise.
+/// Omits the group, which the frame names separately.
 fn put_origin(origin: &Origin, block: &mut BytesMut) {
     let Origin { inbox: (range, slot), epoch, packet_id, nth, group: _, attempt } = origin;
     block.put_u16_le(range.0);
@@ -394,7 +398,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The last message that others may follow with nothing but their payload, while a batch is read.
+/// The receiver's copy of the last reusable head, while a batch is decoded.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Last<'a> {
     head: &'a [u8],
@@ -402,13 +406,13 @@ pub(super) struct Last<'a> {
 }
 
 impl<'a> Last<'a> {
-    /// As the batch before has left it; no bytes: there was none.
+    /// Restores the head saved from the previous batch. `head` is empty if there was none.
     pub(super) fn of(head: &'a [u8]) -> Self {
-        // A message that may be followed never expires, so it does not matter when it is read.
+        // A reusable head has no expiry, so the time does not matter.
         Self { head, forward: forward(&mut Reader(head), DELIVER, Instant::from_micros(0)) }
     }
 
-    /// What the next batch needs.
+    /// The bytes to save for the next batch.
     pub(super) const fn head(&self) -> &'a [u8] {
         self.head
     }
@@ -420,13 +424,13 @@ impl<'a> Last<'a> {
         }
     }
 
-    /// That message; its payload is not kept from batch to batch.
+    /// The message with this head. Its payload is not kept between batches.
     pub(super) const fn forward(&self) -> Option<&Forward<'a>> {
         self.forward.as_ref()
     }
 }
 
-/// Takes the next frame off a batch. None: the batch is malformed.
+/// Takes the next frame off a batch. Returns `None` if the batch is malformed.
 pub(super) fn next<'a>(batch: &mut &'a [u8], now: Instant, last: &mut Last<'a>) -> Option<Frame<'a>> {
     let (length, rest) = batch.split_first_chunk::<PREFIX_BYTES>()?;
     let (frame, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
@@ -486,7 +490,7 @@ pub(super) fn next<'a>(batch: &mut &'a [u8], now: Instant, last: &mut Last<'a>) 
     }
 }
 
-/// Takes the next frame off a batch if it is a payload alone, and returns that.
+/// Takes the next frame off a batch if it is a bare payload, and returns the payload.
 pub(super) fn next_more<'a>(batch: &mut &'a [u8]) -> Option<&'a [u8]> {
     let (length, rest) = batch.split_first_chunk::<PREFIX_BYTES>()?;
     let (frame, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;

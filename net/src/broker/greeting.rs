@@ -1,6 +1,6 @@
-//! Tells by the first bytes of a connection that the client speaks something else than its listener: most often the port is another one's.
+//! Detects from the first bytes that a client uses another protocol than its listener, usually on the wrong port.
 
-/// How protocols begin, and what to do about them on a listener for MQTT.
+/// Prefixes of other protocols, each with advice for the operator.
 const GREETINGS: [(&[u8], &str); 4] = [
     (b"\x16\x03", "the client speaks TLS, and the listener does not: it needs one with protocol = \"tls\""),
     (b"GET ", "the client speaks HTTP or WebSocket, and the listener does not: it needs one with protocol = \"ws\""),
@@ -14,7 +14,7 @@ const GREETINGS: [(&[u8], &str); 4] = [
     ),
 ];
 
-/// What a peer speaks whose first bytes are no MQTT, as a sentence for the log.
+/// Returns advice for the log if `bytes` begin like another known protocol.
 pub(super) fn recognise(bytes: &[u8]) -> Option<&'static str> {
     GREETINGS.iter().find(|(greeting, _)| bytes.starts_with(greeting)).map(|(_, told)| *told)
 }

@@ -1,9 +1,9 @@
-//! From bytes to packets to the session.
+//! Decodes received bytes and passes the packets to the session.
 //!
-//! Packets are decoded where the bytes lie: in the ring's buffer, or in the connection's `partial` buffer if a packet is
-//! split over receives or the session does not want packets at present. `partial` never holds more than one incomplete packet,
-//! whose size the decoder has already admitted, plus what the kernel had received before reading was paused. Of a PUBLISH that
-//! is too large only the beginning is looked at; the rest is passed over as it comes.
+//! Packets are decoded in place, normally in the ring's buffer. The connection's `partial` buffer is used if a packet
+//! spans several receives or the session is not accepting packets. It holds at most one incomplete packet, whose size
+//! the decoder has checked, plus what the kernel received before reading was paused. Only the header of an oversized
+//! PUBLISH is decoded; the rest is discarded as it arrives.
 
 use super::clients::conn::PauseReasons;
 use super::{Broker, greeting, publish};
@@ -16,11 +16,11 @@ use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::session::{Cx, Outbox};
 
-/// Bytes of an incomplete packet that no connection is closed for, however little memory there is.
+/// An incomplete packet up to this size never closes its connection, even when memory is short.
 const PARTIAL_SPARED_BYTES: usize = 16 << 10;
 
 impl<S: Services> Broker<S> {
-    /// Bytes from the network.
+    /// Handles bytes from the network.
     pub fn receive(&mut self, slot: Slot, bytes: &[u8]) {
         self.metrics.received_bytes.add(bytes.len() as u64);
         let Some(conn) = self.clients.conns.get_mut(slot) else { return };
@@ -54,7 +54,7 @@ impl<S: Services> Broker<S> {
             let peer = staged.pipeline.peer();
             let elsewhere = staged.pipeline.take_elsewhere();
             conn.session.set_peer(peer, elsewhere, staged.pipeline.client_certificate());
-            // Behind a proxy it is the client's address that counts.
+            // Behind a proxy, the limit applies to the client's address.
             let identified = conn.permit.as_mut().zip(peer).map(|(permit, peer)| permit.identify(peer.ip()));
             admitted = identified.is_none_or(|identified| identified.is_ok());
         }
@@ -81,7 +81,7 @@ impl<S: Services> Broker<S> {
         }
     }
 
-    /// MQTT bytes, after all stages.
+    /// Handles MQTT bytes that have passed all stages.
     pub(super) fn feed(&mut self, slot: Slot, bytes: &[u8]) {
         let Some(conn) = self.clients.conns.get_mut(slot) else { return };
         let Some(bytes) = conn.partial.pass_over(bytes) else { return conn.session.handle_part(self.now) };
@@ -116,10 +116,10 @@ impl<S: Services> Broker<S> {
         }
     }
 
-    /// Decodes and handles packets until one is incomplete, the session has enough, or it is over. Returns what was consumed.
+    /// Decodes and handles packets until one is incomplete or the session blocks or ends. Returns the bytes consumed.
     ///
-    /// A session that has enough pauses the reading only once there is more for it: most clients wait for an answer, and are
-    /// spared a cancelled receive.
+    /// A blocked session pauses reading only if more input arrives. Most clients wait for a response, so this usually
+    /// avoids cancelling the receive.
     fn decode_all(&mut self, slot: Slot, bytes: &[u8]) -> usize {
         let mut at = 0;
         loop {
@@ -161,7 +161,7 @@ impl<S: Services> Broker<S> {
         }
     }
 
-    /// Answers a PUBLISH that is too large. Returns how much of `bytes` belongs to it; none if its beginning is not complete.
+    /// Refuses an oversized PUBLISH. Returns how many of `bytes` belong to it, or `None` if its header is incomplete.
     fn refuse_oversize(&mut self, slot: Slot, bytes: &[u8]) -> Option<usize> {
         let conn = self.clients.conns.get_mut(slot)?;
         let publish = match decode_oversize(bytes, &conn.session.decode_options()) {
@@ -226,7 +226,7 @@ impl<S: Services> Broker<S> {
         self.run_effects();
     }
 
-    /// Goes on with connections whose session takes packets again.
+    /// Resumes connections whose session accepts packets again.
     pub(super) fn resume_sessions(&mut self) {
         while let Some(slot) = self.clients.resumable.pop() {
             if self.clients.conns.get(slot).is_none_or(|conn| !conn.paused.has(PauseReasons::SESSION) || conn.closing) {

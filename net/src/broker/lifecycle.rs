@@ -32,14 +32,14 @@ impl<S: Services> Broker<S> {
         self.run_effects();
     }
 
-    /// The peer has ended its side in order: nothing more will come, but what has come counts, and it may still read.
+    /// The peer has shut down its sending side. Input already received is still handled, and the peer may still read.
     pub fn handle_peer_ended(&mut self, slot: Slot) {
         let Some(conn) = self.clients.conns.get_mut(slot) else { return };
         conn.ended = true;
         self.end_if_drained(slot);
     }
 
-    /// Ends the session of a peer that has ended its side, once everything it sent before has been handled.
+    /// Ends the session of a half-closed connection once all its input has been handled.
     pub(super) fn end_if_drained(&mut self, slot: Slot) {
         if self.clients.conns.get(slot).is_some_and(|conn| conn.ended && !conn.closing && conn.is_drained()) {
             self.clients.with_session(slot, |session, cx, out| session.handle_closed(cx, out));
@@ -47,16 +47,16 @@ impl<S: Services> Broker<S> {
         }
     }
 
-    /// A stage found the peer wrong: what it has to say goes out, then the connection is closed.
+    /// A stage rejected the peer's input. Its error response is sent, then the connection is closed.
     pub(super) fn stage_failed(&mut self, slot: Slot, error: &StageError) {
         let Some(conn) = self.clients.conns.get_mut(slot) else { return };
         self.metrics.handshake_failures.add(1);
-        // The stage has said what there was to say.
+        // The stage has already written its closing message.
         conn.stages_closed = true;
         if let Some(staged) = &conn.staged {
             conn.session.set_peer(staged.pipeline.peer(), None, None);
         }
-        // A request for a page: whoever asks a WebSocket port for one wants to know whether it is there.
+        // A plain HTTP request to a WebSocket port is treated as a health probe.
         let is_probe = matches!(error, StageError::WebSocket(WsError::Upgrade(UpgradeRefusal::NoUpgrade)));
         let kind = if is_probe { EventKind::Probed } else { EventKind::ChannelError };
         let event = Event::of(kind, None, error.to_string());
@@ -64,7 +64,7 @@ impl<S: Services> Broker<S> {
         self.run_effects();
     }
 
-    /// Fires what is due.
+    /// Fires the timers that are due.
     pub(super) fn handle_timers(&mut self) {
         let mut due = std::mem::take(&mut self.due);
         self.clients.wheel.advance(self.now, &mut due);
@@ -97,7 +97,7 @@ impl<S: Services> Broker<S> {
         self.clients.schedule(slot);
     }
 
-    /// Tells the next few sessions of a reload.
+    /// Applies a reload to the next few sessions.
     pub(super) fn continue_reload(&mut self) {
         let Some(start) = self.reload_at else { return };
         let end = start.saturating_add(RELOADS_PER_TURN).min(self.clients.conns.bound());

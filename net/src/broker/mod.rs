@@ -8,14 +8,14 @@
 //!                   ├─ Remotes        frames for other nodes
 //!                   └─ Services       session dict, dist, inbox, retain
 //! ```
-//! The four parts of a [`Broker`] do not call each other: it carries out what each one wants of the others. It does no
-//! I/O and reads no clock, so tests and the simulator run the code that ships.
+//! The four parts of a [`Broker`] do not call each other; the broker passes requests between them. It does no I/O and
+//! reads no clock, so tests and the simulator run the code that ships.
 //!
 //! # Invariants
 //! - A connection lives and dies on the shard that accepted it.
 //! - Effects of a session are carried out in order and before the next packet of that session is decoded.
 //! - Nothing here blocks, and nothing here is shared: what other shards need travels over the mesh.
-//! - A turn is bounded in bytes taken in and in messages delivered; one publish is the most by which it goes beyond.
+//! - A turn is bounded in bytes received and messages delivered. It exceeds the bounds by at most one publish.
 
 mod clients;
 mod clocks;
@@ -189,7 +189,7 @@ impl<S: Services> Broker<S> {
         (self.now, self.clients.now) = (now, now);
     }
 
-    /// Takes in what the storage has completed. Returns true if there was anything.
+    /// Collects storage completions. Returns true if there were any.
     pub fn poll_services(&mut self) -> bool {
         let worked = self.services.poll(self.now);
         self.run_effects();

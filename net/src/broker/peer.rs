@@ -17,7 +17,7 @@ pub enum ShardMessage<M> {
     Service(M),
     /// From router to router.
     Publish(PeerMessage),
-    /// A tenant that the sender has met. It comes before anything that concerns the tenant.
+    /// A tenant that is new to the sender. It precedes any message that concerns the tenant.
     Tenant(Arc<TenantCtx>),
     /// The sender is stopping and has no connections left.
     Drained,

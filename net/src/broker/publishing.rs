@@ -35,7 +35,7 @@ impl<S: Services> Broker<S> {
         self.route(Event::Publish { tenant, view, retain_for: view.retain.then_some(client), waiter: None });
     }
 
-    /// Lets publishers go on whose slow receivers have made room in this turn.
+    /// Releases the publishes whose slow receivers have made room in this turn.
     pub(super) fn advance_pace(&mut self) {
         let mut at = 0;
         while (!self.clients.slow.is_idle() || self.router.held() > 0)

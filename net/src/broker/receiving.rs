@@ -92,7 +92,7 @@ impl<S: Services> Broker<S> {
         Some(taken)
     }
 
-    /// Returns false if the frame is no request.
+    /// Returns false if the frame is not a request.
     fn receive_request(&mut self, node: NodeIdx, shard: ShardId, frame: &Frame<'_>) -> bool {
         let caller = |number: &u64| Caller { node, shard, number: *number };
         match frame {
@@ -108,7 +108,7 @@ impl<S: Services> Broker<S> {
         true
     }
 
-    /// Returns false if the frame is no reply.
+    /// Returns false if the frame is not a reply.
     fn receive_reply(&mut self, node: NodeIdx, frame: &Frame<'_>) -> bool {
         let mut reply = |number, reply: NodeReply<'_>| self.route(Event::Reply(node, number, reply));
         match *frame {

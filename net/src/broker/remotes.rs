@@ -38,7 +38,7 @@ impl Outgoing {
             Target::Subscribers { unsynced } => frame.unsynced = unsynced,
             Target::Member { filter, name, ordered, worst } => {
                 frame.group = Some((filter, name, ordered));
-                // A node can decline only if it replies, and only if its release knows offers.
+                // A node can decline only if it replies and its version supports offers.
                 if number != 0 && self.version >= Some(LinkVersion::PACE) {
                     return frames::put_offer(&frame, worst, now, &mut self.batch);
                 }

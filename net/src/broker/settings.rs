@@ -1,4 +1,4 @@
-//! What the driver needs to know of the configuration.
+//! The part of the configuration that the broker needs.
 
 use crate::limiter::ConnLimiter;
 use crate::stage::ListenerStages;
@@ -15,7 +15,7 @@ pub struct BrokerSettings {
     pub listeners: Vec<ListenerSettings>,
     /// Bytes waiting for one connection beyond which QoS 0 is dropped and QoS 1 and 2 wait.
     pub write_high_water_bytes: usize,
-    /// A connection over its high-water mark for so long is closed; zero = never.
+    /// A connection that stays over its high-water mark for this long is closed; zero = never.
     pub stall_deadline: Duration,
     /// QoS 1 and 2 publishes not taken over by then fail with 0x83.
     pub publish_deadline: Duration,
@@ -23,12 +23,12 @@ pub struct BrokerSettings {
     pub shard_budget_bytes: u64,
     /// Bytes one connection may have served per turn before others get their share.
     pub turn_bytes_per_conn: usize,
-    /// How many clients the node tells to go elsewhere in a second, over all shards, when it is to go itself.
+    /// Clients redirected per second, over all shards, while the node is being drained.
     pub drain_per_s: u32,
     /// Key for hashing client identifiers.
     pub seed: u64,
-    /// Drawn by this process, and what other nodes know it by ([`Node::nonce`](bifro_core::nodes::Node::nonce)): what it draws itself, such as client identifiers, no other draws, though all
-    /// nodes of a cluster have one seed.
+    /// A random number that identifies this process to other nodes ([`Node::nonce`](bifro_core::nodes::Node::nonce)).
+    /// It makes generated values such as client identifiers differ between nodes, which all share `seed`.
     pub nonce: u64,
 }
 

@@ -9,7 +9,7 @@ use bifro_core::ports::{GroupName, PortError, Receiver, Services, SubOptions};
 use bifro_mqtt::session::Token;
 use std::rc::Rc;
 
-/// Subscriptions of connections that have ended taken back in one turn, at some microseconds each; the others follow in the next ones.
+/// Subscriptions of closed connections that are removed per turn. Each takes a few microseconds.
 const LEFT_PER_TURN: usize = if cfg!(test) { 2 } else { 2_048 };
 
 /// A subscription as the session asks for it.
@@ -61,7 +61,7 @@ impl<S: Services> Broker<S> {
         self.metrics.subscription_bytes.set(self.clients.fanout.bytes() as u64);
     }
 
-    /// The first subscriber of a filter on this shard: dist has to learn of it.
+    /// Adds the first subscriber of a filter on this shard, and requests a route from dist.
     fn subscribe_first(
         &mut self,
         tenant: TenantIdx,
@@ -130,14 +130,14 @@ impl<S: Services> Broker<S> {
         self.clients.with_session(slot, |session, cx, out| session.handle_unsubscribed(cx, token, out));
     }
 
-    /// Removes the route of an entry that was left by its last subscriber.
+    /// Removes the route of an entry that has lost its last subscriber.
     fn end_entry(&mut self, place: Slot, left: Option<Entry>) {
         if let Some(entry) = left {
             let receiver = Receiver::Live { shard: self.shard, slot: place };
             let group = entry.group.as_deref();
             self.services.ask().remove_route(self.now, entry.tenant, &entry.filter, group, receiver);
-            // Subscriptions that still waited for the route have come and gone: they are answered all the same
-            // [MQTT-3.8.4-1] [MQTT5-3.8.4-1].
+            // Subscriptions that were removed while they waited for the route still get their SUBACK [MQTT-3.8.4-1]
+            // [MQTT5-3.8.4-1].
             if let Route::Adding(req, waiting) = entry.route {
                 self.services.requests.remove(&req);
                 for (conn, token) in waiting {
@@ -149,9 +149,9 @@ impl<S: Services> Broker<S> {
         self.count_subscriptions();
     }
 
-    /// Takes a connection out of the groups that it shares filters with.
+    /// Removes a connection from its shared groups.
     pub(super) fn leave_groups(&mut self, slot: Slot) {
-        // From the end, since what is last takes the place of what is removed.
+        // Iterate backwards, because a removal moves the last element into the gap.
         for at in (0..self.clients.conns.get(slot).map_or(0, |conn| conn.subs.len())).rev() {
             if self.listed(slot, at).is_some_and(|(_, entry)| entry.group.is_some()) {
                 self.leave_listed(slot, at);
@@ -159,8 +159,7 @@ impl<S: Services> Broker<S> {
         }
     }
 
-    /// Takes connections that are closing out of the fan-out table, [`LEFT_PER_TURN`] subscriptions at a time: they are closed when they
-    /// have left.
+    /// Removes up to [`LEFT_PER_TURN`] subscriptions of closing connections. A connection closes when it has none left.
     pub(super) fn continue_leaving(&mut self) {
         for _ in 0..LEFT_PER_TURN {
             let Some(&slot) = self.leaving.front() else { break };

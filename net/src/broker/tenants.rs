@@ -1,4 +1,4 @@
-//! Tenants: one registry for the process, asked only when a shard meets a tenant for the first time, and a table per shard.
+//! Tenants: one registry for the process, and a table per shard that caches it.
 
 use bifro_core::ids::TenantIdx;
 use bifro_core::settings::{Quota, QuotaLimits, TenantSettings};
@@ -6,12 +6,12 @@ use bifro_core::tenant::{DEFAULT_TENANT, TenantCtx, TenantName};
 use hashbrown::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Tenants one process knows at most; a client of one more is refused.
+/// Maximum number of tenants in one process. Clients of further tenants are refused.
 pub(crate) const TENANTS_MAX: usize = 1 << 20;
 
 /// Settings and limits by tenant name; from configuration.
 pub trait TenantPolicy: Send + Sync + std::fmt::Debug {
-    /// What holds for `tenant`, named in the configuration or not.
+    /// The settings and limits of `tenant`, whether or not the configuration names it.
     fn policy(&self, tenant: &str) -> (TenantSettings, QuotaLimits);
 }
 
@@ -22,7 +22,7 @@ struct Inner {
     tenants: Vec<Arc<TenantCtx>>,
 }
 
-/// Every tenant this process has met.
+/// All tenants known to this process.
 #[derive(Debug)]
 pub struct TenantRegistry(Mutex<Inner>);
 
@@ -35,7 +35,7 @@ impl TenantRegistry {
         registry
     }
 
-    /// The tenant named so, made if it is new; none if there are too many.
+    /// Finds or creates a tenant. Returns `None` if there are too many.
     pub fn intern(&self, name: &TenantName) -> Option<Arc<TenantCtx>> {
         let mut inner = self.lock();
         if let Some(&index) = inner.by_name.get(name) {
@@ -62,7 +62,7 @@ impl TenantRegistry {
         self.lock().tenants.clone()
     }
 
-    /// Puts a new policy in force; what tenants have in use stays. The shards are told with a [`super::Reload`].
+    /// Applies a new policy and keeps the tenants' quota usage. Pass the result to the shards in a [`super::Reload`].
     pub fn reload(&self, policy: Arc<dyn TenantPolicy>) -> Vec<Arc<TenantCtx>> {
         let mut inner = self.lock();
         inner.policy = policy;
@@ -82,7 +82,7 @@ impl TenantRegistry {
     }
 }
 
-/// The tenants one shard has met.
+/// The tenants known to one shard.
 #[derive(Debug)]
 pub(crate) struct TenantTable {
     registry: Arc<TenantRegistry>,
@@ -99,17 +99,17 @@ impl TenantTable {
         table
     }
 
-    /// The tenant, or the default one for an id this shard has not met, which only a session before authentication has.
+    /// Returns the tenant, or the default tenant for an unknown id. Only an unauthenticated session has such an id.
     pub(crate) fn ctx(&self, idx: TenantIdx) -> &Arc<TenantCtx> {
         self.known.get(idx.0 as usize).and_then(Option::as_ref).unwrap_or(&self.default)
     }
 
-    /// The tenant named so, if this shard has met it.
+    /// Looks up a tenant that this shard already knows.
     pub(crate) fn find(&self, name: &str) -> Option<TenantIdx> {
         self.by_name.get(name).copied()
     }
 
-    /// The tenant named so, and whether this shard meets it for the first time and has to tell its peers.
+    /// Finds or creates a tenant. The flag is true if it is new to this shard, which must then notify the others.
     pub(crate) fn meet(&mut self, name: &TenantName) -> Option<(Arc<TenantCtx>, bool)> {
         if let Some(&idx) = self.by_name.get(name) {
             return Some((self.ctx(idx).clone(), false));
@@ -119,7 +119,8 @@ impl TenantTable {
         Some((tenant, true))
     }
 
-    /// A peer has met a tenant. True if that is news; else what is known here may be newer, by a reload.
+    /// Adds a tenant that another shard announced, and returns true if it is new. An existing entry is kept, because a
+    /// reload may have updated it.
     pub(crate) fn learn(&mut self, tenant: &Arc<TenantCtx>) -> bool {
         let news = self.known.get(tenant.idx.0 as usize).is_none_or(Option::is_none);
         if news {

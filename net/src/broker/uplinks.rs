@@ -25,29 +25,29 @@ const REDIAL_MAX: Duration = Duration::from_secs(1);
 /// Bytes of messages that may wait here. More stay in QUIC, whose flow control slows the sender.
 const ARRIVED_BYTES: usize = 1 << 20;
 
-/// After so many failed dials in a row the log warns.
+/// A warning is logged after this many failed dials in a row.
 const FAILURES_REPORTED: u32 = 2;
 
-/// A longer gap between two turns means that the shard has stood still. Other nodes take longer to declare it dead.
+/// A longer gap between two turns means that the shard has stalled. Other nodes take longer to declare it dead.
 const STOOD_STILL: Duration = HEARTBEAT.saturating_add(Duration::from_millis(100));
 
 /// What carries a path to or from another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Carrier {
     Link(LinkId),
-    /// The node at the end of this link passes it on.
+    /// The node at the other end of `over` relays the traffic.
     Relay {
         over: LinkId,
         session: u32,
     },
 }
 
-/// The link this shard is to have to a node.
+/// The state of this shard's outgoing link to a node.
 #[derive(Debug)]
 struct Dial {
     /// Set from the dial until the link ends.
     link: Option<LinkId>,
-    /// When to try again if there is none.
+    /// When to dial again if there is no link.
     at: Instant,
     delay: Duration,
     /// The open request for a relay: its link and its session number.
@@ -66,23 +66,23 @@ pub struct Uplinks<T> {
     me: Hello,
     nodes: Arc<Nodes>,
     dials: BTreeMap<NodeIdx, Dial>,
-    /// Links that are up, and which paths they are.
+    /// The path of each link that is up.
     paths: BTreeMap<LinkId, Via>,
     carriers: BTreeMap<Via, Carrier>,
     /// The number of the last relay session that this shard asked for.
     last_session: u32,
-    /// Paths between other nodes that lead over this shard.
+    /// Paths between other nodes that this shard relays.
     passing: Vec<relaying::Passing>,
     events: Vec<LinkEvent>,
     /// Events that wait for their turn, in order. The first may be the rest of a batch.
     arrived: VecDeque<LinkEvent>,
-    /// Bytes of the messages among them.
+    /// Bytes of the messages in `arrived`.
     arrived_bytes: usize,
     is_readable: bool,
 }
 
 impl<T: Transport> Uplinks<T> {
-    /// No links yet. `me` is how `links` greets other nodes.
+    /// Starts without links. `me` is the hello that `links` sends to other nodes.
     pub fn new(links: T, me: Hello) -> Self {
         Self {
             links,
@@ -101,18 +101,18 @@ impl<T: Transport> Uplinks<T> {
         }
     }
 
-    /// What carries the links.
+    /// The transport of the links.
     pub const fn transport(&self) -> &T {
         &self.links
     }
 
-    /// What carries the links.
+    /// The transport of the links.
     pub const fn transport_mut(&mut self) -> &mut T {
         &mut self.links
     }
 
-    /// Reads the links ahead of the clients if the shard has stood still. Other nodes may have declared this one dead,
-    /// and new publishes must not be routed by what was true before.
+    /// Reads the links before the clients if the shard has stalled. Other nodes may have declared this one dead, and
+    /// new publishes must not be routed by stale state.
     pub fn begin_turn<S: Services>(&mut self, broker: &mut Broker<S>) {
         if broker.now.since(std::mem::replace(&mut self.turned_at, broker.now)) > STOOD_STILL {
             self.turn(broker);
@@ -124,7 +124,7 @@ impl<T: Transport> Uplinks<T> {
         self.is_readable = true;
     }
 
-    /// When to turn again even if nothing comes.
+    /// When the next turn is due even if nothing arrives.
     pub fn next_timeout(&self) -> Option<Instant> {
         let dials = self.dials.values().filter(|dial| dial.link.is_none()).map(|dial| dial.at).min();
         earlier(earlier(dials, self.next_relay()), self.links.next_timeout())
@@ -135,7 +135,7 @@ impl<T: Transport> Uplinks<T> {
         self.is_readable || !self.arrived.is_empty() || self.links.has_more()
     }
 
-    /// Follows the broker's view of which nodes live. To be called after each command.
+    /// Adopts the broker's view of which nodes are alive. Call it after each command.
     pub fn follow_nodes<S: Services>(&mut self, broker: &mut Broker<S>) {
         if Arc::ptr_eq(&self.nodes, &broker.nodes) {
             return;
@@ -181,7 +181,7 @@ impl<T: Transport> Uplinks<T> {
             }
             self.arrived.push_back(event);
         }
-        // Other nodes get half as much work as the own clients had, and at least half a turn.
+        // Other nodes get half as much work as local clients had, and at least half a turn.
         let work_max = broker.clients.work + TURN_WORK.max(broker.clients.work) / 2;
         while broker.clients.work < work_max
             && let Some(event) = self.arrived.pop_front()
@@ -208,7 +208,7 @@ impl<T: Transport> Uplinks<T> {
             LinkEvent::Up { link, peer, dialled: true, version } => self.dialled(link, &peer, version, broker),
             LinkEvent::Up { link, peer, dialled: false, version } => match self.nodes.find(peer.node, peer.nonce) {
                 Some(node) => self.open(link, Via::From(node.idx, peer.shard), version, broker),
-                // It dials again, and by then membership knows it.
+                // The peer will dial again, and by then membership should know it.
                 None => self.links.close(broker.now, link, "this node does not know the other yet"),
             },
             LinkEvent::Messages { link, lane, mut run } => {
@@ -296,7 +296,7 @@ impl<T: Transport> Uplinks<T> {
         broker.link_up(via, version);
     }
 
-    /// Closes a path and tells the other end.
+    /// Closes a path and notifies the other end.
     fn close_path<S: Services>(&mut self, via: Via, reason: &str, broker: &mut Broker<S>) {
         match self.carriers.get(&via) {
             None => {}
@@ -313,7 +313,7 @@ impl<T: Transport> Uplinks<T> {
         self.link_ended(link, broker);
     }
 
-    /// A path has ended: tells the broker.
+    /// Removes a path that has ended and notifies the broker.
     fn path_ended<S: Services>(&mut self, via: Via, broker: &mut Broker<S>) {
         if self.carriers.remove(&via).is_none() {
             return;

@@ -1,8 +1,8 @@
-//! Wills of clients without a session, kept where they outlive this process.
+//! Stores the wills of transient sessions so that they outlive this process.
 //!
-//! A will is due when the connection ends, also if that is because its process or its node has ended: then somebody else has to know of it. A session's inbox does.
-//! So a client that has a will and no session is given an inbox for as long as it is connected, in which there is nothing but the will; the client's session
-//! does not know of it. Where inboxes end with the process there is no use in that.
+//! A will is also due when its connection ends because the process or node fails, so it must be stored durably. A
+//! persistent session has its inbox for that. A transient session with a will gets an inbox that holds only the will
+//! and lasts as long as the connection. The session is unaware of it. This is skipped if inboxes are not durable.
 //!
 //! ```text
 //! Discard ── has a will ──► Attach (Clean Start, expires at once) ──► kept ── the connection ends ──► Detach ──► client id given up
@@ -15,7 +15,7 @@ use bifro_core::ids::{ConnRef, RangeIdx, Slot};
 use bifro_core::ports::{AttachTerms, Attached, DetachState, InHand, InboxOwner, PortError, Services};
 use hashbrown::HashMap;
 
-/// Where wills are kept.
+/// The inboxes that hold the wills of transient sessions.
 #[derive(Debug, Default)]
 pub(super) struct KeptWills {
     /// Places and epochs of the inboxes, by connection.
@@ -25,7 +25,7 @@ pub(super) struct KeptWills {
 }
 
 impl<S: Services> Broker<S> {
-    /// Asks for an inbox for the will of a client without a session. False if it has none, or there is no use in it.
+    /// Requests an inbox for a transient session's will. Returns false if there is no will or inboxes are not durable.
     pub(super) fn keep_will(&mut self, slot: Slot) -> bool {
         let will = self.clients.conns.get(slot).and_then(|conn| conn.session.future_will());
         let (Some(will), Some((client, tenant)), false) = (will, self.clients.identity(slot), self.wills.is_useless)
@@ -39,7 +39,7 @@ impl<S: Services> Broker<S> {
         true
     }
 
-    /// The answer: the session goes on as if what there was had been discarded.
+    /// Handles the result of [`Self::keep_will`]. The session continues as after a discard.
     pub(super) fn will_kept(&mut self, slot: Slot, result: Result<Box<Attached>, PortError>) {
         self.handshake_answered(slot);
         match result.map(|attached| (attached.inbox, attached.epoch, attached.durable)) {
@@ -56,12 +56,13 @@ impl<S: Services> Broker<S> {
         }
     }
 
-    /// Another node leads the inbox of a connection's will, if that is kept.
+    /// Reattaches to the inbox of a connection's will, if it has one, after a change of leader.
     pub(super) fn will_moved(&mut self, conn: ConnRef) {
         self.with_kept_will(conn.slot, |services, now, owner| services.reattach(now, owner, InHand::default()));
     }
 
-    /// The connection has ended, and what was to be published is: the client id is given up when the will is forgotten. False if none was kept.
+    /// Deletes the stored will of a closed connection, which has already published it if it was due. The client id is
+    /// released afterwards. Returns false if no will was stored.
     pub(super) fn forget_will(&mut self, slot: Slot) -> bool {
         let (Some((client, tenant)), true) = (self.clients.identity(slot), self.wills.places.contains_key(&slot))
         else {

@@ -1,7 +1,7 @@
 //! Pausing and resuming the reading of a connection.
 //!
-//! It is paused as long as any of the [`PauseReasons`] holds. Its session's timers rest meanwhile, because the client's
-//! keep-alive may be among the unread bytes.
+//! Reading is paused while any of the [`PauseReasons`] holds. The session's timers are suspended meanwhile, because the
+//! client's keep-alive may be among the unread bytes.
 
 use super::Clients;
 use super::conn::{Conn, PauseReasons, RingOp};
@@ -14,7 +14,8 @@ const PATIENCE: Duration = Duration::from_secs(1);
 impl Clients {
     /// Pauses a publisher until the shard has memory again.
     pub(crate) fn starve(&mut self, slot: Slot) {
-        // It may have sent thousands before the pause holds: it is listed once. What it acknowledges frees memory, so that is heard.
+        // Thousands of publishes may arrive before the pause takes effect, so list the connection only once. Keep
+        // reading a client that owes acknowledgements, because they free memory.
         let may_pause = |conn: &Conn| !conn.paused.has(PauseReasons::BUDGET) && !conn.session.awaits_acknowledgement();
         if self.conns.get(slot).is_some_and(may_pause) {
             self.pause(slot, PauseReasons::BUDGET);
@@ -22,7 +23,7 @@ impl Clients {
         }
     }
 
-    /// Lets publishers go on that were paused for the budget's sake.
+    /// Resumes publishers that were paused because of the memory budget.
     pub(crate) fn relieve(&mut self) {
         if self.starved.is_empty() {
             return;

@@ -1,4 +1,4 @@
-//! The shard's memory budget and what follows from being over it.
+//! The shard's memory budget, and what happens as it fills.
 //!
 //! | level | of the budget | what happens |
 //! |---|---|---|
@@ -21,9 +21,9 @@ pub(crate) struct Budget {
     high_water_bytes: usize,
     /// Held by connections: write buffers, partial packets, queued messages.
     held_bytes: u64,
-    /// On the way: waiting for a match, for room in the mesh.
+    /// Messages in transit, such as those that wait for a match or for room in the mesh.
     moving_bytes: u64,
-    /// Stored: inboxes, retained messages, changes on their way to the disk, subscriptions, and who gets which topic.
+    /// Inboxes, retained messages, changes not yet on disk, subscriptions, routes and the match cache.
     stored_bytes: u64,
 }
 
@@ -33,14 +33,14 @@ impl Budget {
         Self { budget_bytes, high_water_bytes, held_bytes: 0, moving_bytes: 0, stored_bytes: 0 }
     }
 
-    /// Replaces what one connection is counted with.
+    /// Updates the bytes charged to one connection.
     pub(crate) fn recount(&mut self, accounted: &mut u32, held: u64) {
         let held = u32::try_from(held).unwrap_or(u32::MAX);
         self.held_bytes = self.held_bytes - u64::from(*accounted) + u64::from(held);
         *accounted = held;
     }
 
-    /// Notes what is on the way and what is stored, once per turn.
+    /// Records the bytes in transit and in storage. Called once per turn.
     pub(crate) fn observe(&mut self, moving_bytes: u64, metrics: &ShardMetrics) {
         self.moving_bytes = moving_bytes;
         let stored = [
@@ -59,7 +59,7 @@ impl Budget {
     }
 
     /// # Panics
-    /// If connections are not counted with what they hold.
+    /// If the bytes charged to connections differ from `held_bytes`.
     #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn validate(&self, held_bytes: u64) {
         assert_eq!(self.held_bytes, held_bytes);
@@ -79,27 +79,27 @@ impl Budget {
         if tight { self.high_water_bytes.min(TIGHT_HIGH_WATER_BYTES) } else { self.high_water_bytes }
     }
 
-    /// Publishers are to be paused.
+    /// Whether publishers must be paused.
     pub(crate) const fn is_starved(&self) -> bool {
         self.transit_percent() >= 75
     }
 
-    /// Paused publishers may go on.
+    /// Whether paused publishers may resume.
     pub(crate) const fn is_relieved(&self) -> bool {
         self.transit_percent() < 60
     }
 
-    /// Queues of connections take nothing more, nor do packets that are not complete yet.
+    /// Whether connection queues and incomplete packets must stop growing.
     pub(crate) const fn is_overrun(&self) -> bool {
         self.transit_percent() >= 100
     }
 
-    /// Whether clients may still come back to their sessions. Bounded, since they may make new ones as well.
+    /// Whether clients may still resume their sessions. This has a limit too, since they may create new sessions.
     pub(crate) const fn admits_returning(&self) -> bool {
         !self.is_overrun() && self.used_bytes() < self.budget_bytes + self.budget_bytes / 4
     }
 
-    /// Nothing more is taken in.
+    /// Whether the whole budget is in use.
     pub(crate) const fn is_exhausted(&self) -> bool {
         self.used_bytes() >= self.budget_bytes
     }

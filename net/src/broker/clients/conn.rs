@@ -9,10 +9,10 @@ use bifro_mqtt::wire::Wire;
 use smallvec::SmallVec;
 use std::num::NonZeroU64;
 
-/// No time at all: an alarm that is not set.
+/// Marks an alarm that is not set.
 const NEVER: Instant = Instant::from_micros(u64::MAX);
 
-/// What the loop is to do with the ring once the turn's work is done.
+/// An operation that the shard submits to the ring at the end of the turn.
 #[derive(Debug)]
 pub enum RingOp {
     /// Send this; nothing else is in flight on the slot.
@@ -25,11 +25,11 @@ pub enum RingOp {
     Close(Slot),
     /// Close at once.
     Abort(Slot),
-    /// Accept no more.
+    /// Stop accepting connections.
     StopListening,
 }
 
-/// Why reading of a connection is paused; it goes on when no reason is left.
+/// Why reading from a connection is paused. It resumes when no reason is left.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PauseReasons(u8);
 
@@ -42,7 +42,7 @@ impl PauseReasons {
     pub(crate) const BUDGET: u8 = 4;
     /// The connection is over its bandwidth.
     pub(crate) const RATE: u8 = 8;
-    /// The peer does not read the answers to what it has sent.
+    /// The peer does not read the responses to its requests.
     pub(crate) const UNREAD: u8 = 16;
 
     pub(crate) const fn any(self) -> bool {
@@ -62,16 +62,16 @@ impl PauseReasons {
     }
 }
 
-/// By when something has to have happened.
+/// The deadline that applies to a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Deadline {
-    /// Nothing.
+    /// No deadline.
     None,
-    /// The client has been admitted.
+    /// The client must be admitted by then.
     Connect(Instant),
-    /// The peer reads again.
+    /// The peer must resume reading by then.
     Stall(Instant),
-    /// The peer has read its last bytes.
+    /// The peer must have read the remaining output by then.
     Linger(Instant),
 }
 
@@ -84,16 +84,16 @@ impl Deadline {
     }
 }
 
-/// A subscription of a transient session, as the fan-out table knows it.
+/// The location of a transient session's subscription in the fan-out table.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SubRef {
     /// Entry of the fan-out table.
     pub(crate) entry: u32,
-    /// Place among the entry's subscribers.
+    /// Index among the entry's subscribers.
     pub(crate) position: u32,
 }
 
-/// The stages of a connection that is not plain MQTT, with what they want sent.
+/// The stages of a connection that is not plain MQTT, and their pending output.
 #[derive(Debug)]
 pub(crate) struct Staged {
     pub(crate) pipeline: Box<Pipeline>,
@@ -108,7 +108,7 @@ pub(crate) struct Partial(Option<Box<Received>>);
 #[derive(Debug, Default)]
 struct Received {
     bytes: Vec<u8>,
-    /// Bytes still to come of a packet that was refused; they are not kept. There are no others then.
+    /// Remaining bytes of a refused packet, which are discarded on arrival. While it is not zero, `bytes` is empty.
     refused: usize,
 }
 
@@ -117,7 +117,7 @@ impl Partial {
         self.0.is_none()
     }
 
-    /// Bytes of memory taken.
+    /// Allocated bytes.
     pub(crate) fn capacity(&self) -> usize {
         self.0.as_ref().map_or(0, |received| received.bytes.capacity())
     }
@@ -126,19 +126,19 @@ impl Partial {
         self.0.take().map_or_else(Vec::new, |received| received.bytes)
     }
 
-    /// Keeps `bytes`, if there are any, where there is nothing.
+    /// Stores `bytes` unless it is empty. Nothing must be stored yet.
     pub(crate) fn put(&mut self, bytes: Vec<u8>) {
         if !bytes.is_empty() {
             self.0 = Some(Box::new(Received { bytes, refused: 0 }));
         }
     }
 
-    /// So much is still to come of a packet that was refused.
+    /// Discards the next `bytes` of input, which belong to a refused packet.
     pub(crate) fn refuse(&mut self, bytes: usize) {
         self.0 = (bytes > 0).then(|| Box::new(Received { bytes: Vec::new(), refused: bytes }));
     }
 
-    /// What has come, without what belongs to a packet that was refused. None if that is all, and more is to come.
+    /// Strips the rest of a refused packet from `bytes`. Returns `None` if that packet has not ended yet.
     pub(crate) fn pass_over<'b>(&mut self, bytes: &'b [u8]) -> Option<&'b [u8]> {
         let Some(received) = self.0.as_mut().filter(|received| received.refused > 0) else { return Some(bytes) };
         let passed = received.refused.min(bytes.len());
@@ -165,7 +165,7 @@ pub(crate) struct Conn {
     pub(crate) quota_bytes: u64,
     /// Bytes the ring is sending.
     sending_bytes: u32,
-    /// Bytes counted against the budget for this connection; beyond 4 GiB it is not told apart.
+    /// Bytes charged to the budget for this connection. Saturates at 4 GiB.
     pub(crate) accounted_bytes: u32,
     /// Bytes received in the turn numbered `turn`.
     pub(crate) turn_bytes: u32,
@@ -173,30 +173,30 @@ pub(crate) struct Conn {
     /// Received buffers that wait in the bulk queue.
     pub(crate) bulk: u32,
     pub(crate) paused: PauseReasons,
-    /// The ring has been told to pause.
+    /// A pause has been queued for the ring.
     pub(crate) recv_paused: bool,
     pub(crate) dirty: bool,
-    /// CONNACK has said success; counted as a session until it is over.
+    /// CONNACK reported success. The connection counts as a session until the session ends.
     pub(crate) admitted: bool,
-    /// The session is over; what is on the wire goes out, then the socket is closed.
+    /// The session has ended. Pending output is sent, then the socket is closed.
     pub(crate) closing: bool,
     pub(crate) congested: bool,
-    /// The peer has ended its side; it may still read.
+    /// The peer has shut down its sending side. It may still read.
     pub(crate) ended: bool,
-    /// The client has said DISCONNECT, and no stage has anything to add: nothing unread can be left in the socket.
+    /// The client sent DISCONNECT on a connection without stages, so no unread bytes can be left in the socket.
     pub(crate) said_all: bool,
-    /// The socket takes and gives nothing any more.
+    /// The socket can neither send nor receive.
     pub(crate) broken: bool,
-    /// The stages have said goodbye.
+    /// The stages have written their closing messages.
     pub(crate) stages_closed: bool,
     /// The session has asked to leave its inbox.
     pub(crate) leaving: bool,
     /// The one request the session's handshake waits for; requests are numbered from 1.
     awaited: Option<NonZeroU64>,
     pub(crate) subs: SmallVec<[SubRef; 1]>,
-    /// The next two calls of the wheel that are known to come, the nearer one first.
+    /// The next two alarms scheduled in the timer wheel, earliest first.
     alarms: [Instant; 2],
-    /// What the client may have sent while reading was paused is given until then to be read, before its silence counts.
+    /// The session does not time out before this, so that bytes sent during a pause can be read first.
     pub(crate) patience_until: Instant,
     pub(crate) deadline: Deadline,
     pub(crate) shaper: Option<Box<super::shaping::Shaper>>,
@@ -246,7 +246,7 @@ impl Conn {
         self.awaited = NonZeroU64::new(req.0);
     }
 
-    /// The request the session's handshake waited for until now.
+    /// Takes the request that the session's handshake was waiting for.
     pub(crate) fn take_awaited(&mut self) -> Option<ReqId> {
         self.awaited.take().map(|req| ReqId(req.get()))
     }
@@ -256,7 +256,7 @@ impl Conn {
         self.sending_bytes as usize
     }
 
-    /// The ring is sending so many bytes.
+    /// Records the size of the send in flight.
     ///
     /// # Panics
     /// If that is 4 GiB or more; the high-water mark is far below.
@@ -274,13 +274,13 @@ impl Conn {
         (self.outgoing_bytes() + self.partial.capacity() + self.session.queued_bytes()) as u64
     }
 
-    /// Everything that was received has been handled, as far as it ever will be.
+    /// Whether all received input that can be handled has been handled.
     pub(crate) fn is_drained(&self) -> bool {
         self.bulk == 0 && !self.paused.has(PauseReasons::SESSION)
     }
 
-    /// When the session's timers are to be looked at. Not while reading is paused: what keeps it alive may be in what we do not read. A peer that does not
-    /// read either has [`Deadline::Stall`].
+    /// When the session's next timer is due. `None` while reading is paused, because a keep-alive may be among the
+    /// unread bytes. [`Deadline::Stall`] covers a peer that does not read either.
     pub(crate) fn session_due_at(&self) -> Option<Instant> {
         if self.closing || self.paused.any() {
             return None;
@@ -288,7 +288,7 @@ impl Conn {
         self.session.next_timeout().map(|at| at.max(self.patience_until))
     }
 
-    /// The call of the wheel that this connection needs and that is not known to come.
+    /// Returns the alarm to add to the timer wheel, unless one is already scheduled early enough.
     #[inline]
     pub(crate) fn next_alarm(&mut self) -> Option<Instant> {
         let shaper = self.shaper.as_deref().and_then(|shaper| earlier(shaper.receive_at, shaper.send_at));
@@ -300,7 +300,7 @@ impl Conn {
         Some(next)
     }
 
-    /// The wheel has called. False if this call means nothing any more.
+    /// Removes the alarms that are due. Returns false if there were none, which means that the timer was stale.
     pub(crate) fn take_alarm(&mut self, now: Instant) -> bool {
         let rang = self.alarms[0] <= now;
         while self.alarms[0] <= now {

@@ -1,4 +1,4 @@
-//! Delivering a message to the subscribers that a shard has itself.
+//! Delivers a message to the subscribers on this shard.
 
 use super::Clients;
 use bifro_core::event::{DropReason, Event, EventKind};
@@ -14,7 +14,8 @@ use bifro_mqtt::session::{Cx, Delivered, Delivery, Outbox};
 use std::sync::Arc;
 
 impl Clients {
-    /// Fans a message out to this shard's subscribers. Returns the connection that is so far behind that the publisher is to wait for it, if any is.
+    /// Fans a message out to this shard's subscribers. Returns the slow connection that the publisher must wait for, if
+    /// any.
     pub(crate) fn deliver_live(
         &mut self,
         tenant: TenantIdx,
@@ -27,7 +28,7 @@ impl Clients {
         self.slow.pacemaker(self.work - before)
     }
 
-    /// Fans a message out to this shard's subscribers, and after it those that differ by their payload alone, as long as `next` has any.
+    /// Fans a message out to this shard's subscribers, then repeats it with each payload that `next` returns.
     pub(crate) fn deliver_run<'m>(
         &mut self,
         tenant: TenantIdx,
@@ -78,8 +79,8 @@ impl Clients {
         place: Slot,
         mut next: impl FnMut(&mut Self) -> Option<&'m [u8]>,
     ) {
-        // The table cannot change meanwhile: deliveries only write to wires and queues. Its subscribers are taken out for the
-        // loop so that the rest of the shard stays reachable.
+        // Deliveries only write to buffers and queues, so the table cannot change during the loop. The subscribers are
+        // moved out so that `self` can be borrowed.
         let Some(entry) = self.fanout.entry_mut(place) else { return };
         let subscribers = std::mem::take(&mut entry.subscribers);
         loop {

@@ -1,12 +1,12 @@
 //! The fan-out table: which connections of this shard subscribe to which filter.
 //!
-//! A filter has one entry, whatever the number of its subscribers, and one route in dist; the entry's place is what the
-//! route names. A shared subscription has an entry of its own per member, because dist chooses among members.
+//! A filter has one entry and one route in dist, however many subscribers it has. The route names the entry's place
+//! (its slot in this table). A shared subscription has one entry per member, because dist chooses among members.
 //!
 //! # Invariants
-//! - An entry without subscribers does not exist, and its slot's generation is spent.
-//! - `subscribers[p]` of entry `e` is listed by its connection as `subs[subscribers[p].listed] == SubRef { e, p }`, and nowhere
-//!   else. So each side finds the other, and neither has to look through what a client or a filter has many of.
+//! - An entry is removed with its last subscriber, and its slot's generation is incremented.
+//! - `subscribers[p]` of entry `e` is listed by its connection as `subs[subscribers[p].listed] == SubRef { e, p }`, and
+//!   nowhere else. So each side finds the other without scanning a long list.
 
 use super::conn::{ConnTable, SubRef};
 use bifro_core::ids::{PublisherKey, ReqId, Slot, TenantIdx};
@@ -17,7 +17,7 @@ use smallvec::SmallVec;
 use std::num::NonZeroU32;
 use std::rc::Rc;
 
-/// What a subscription takes here and in its session, its filter apart.
+/// Estimated memory of a subscription here and in its session, excluding the filter.
 const SUBSCRIPTION_BYTES: usize = 100;
 
 /// One subscriber of an entry.
@@ -25,9 +25,9 @@ const SUBSCRIPTION_BYTES: usize = 100;
 pub(crate) struct Subscriber {
     pub(crate) conn: Slot,
     pub(crate) options: SubOptions,
-    /// Whose own messages it does not want, if it said No Local.
+    /// The subscriber's own publisher key, for No Local.
     pub(crate) key: PublisherKey,
-    /// Where the connection lists it.
+    /// Index in the connection's `subs`.
     listed: u32,
 }
 
@@ -37,10 +37,10 @@ impl Subscriber {
     }
 }
 
-/// How far the entry's route is.
+/// The state of an entry's route.
 #[derive(Debug)]
 pub(crate) enum Route {
-    /// Asked for; these subscriptions wait for it.
+    /// Requested. These subscriptions wait for it.
     Adding(ReqId, Vec<(Slot, Token)>),
     /// Every publish on this node finds it.
     Added,
@@ -71,7 +71,7 @@ pub(crate) struct Merged {
     pub(crate) ids: SmallVec<[NonZeroU32; 2]>,
 }
 
-/// The borrowed form of a key of [`FanoutTable::by_filter`], equally hashed.
+/// The borrowed form of a key of [`FanoutTable::by_filter`], with the same hash.
 #[derive(Hash)]
 struct FilterRef<'a>(TenantIdx, &'a str);
 
@@ -84,7 +84,7 @@ impl Equivalent<(TenantIdx, Rc<str>)> for FilterRef<'_> {
 /// A member of a shared group: connection, filter without prefix, group.
 type Member = (Slot, Rc<str>, Rc<GroupName>);
 
-/// The borrowed form of a [`Member`], equally hashed.
+/// The borrowed form of a [`Member`], with the same hash.
 #[derive(Hash)]
 struct MemberRef<'a>(Slot, &'a str, &'a GroupName);
 
@@ -94,22 +94,22 @@ impl Equivalent<Member> for MemberRef<'_> {
     }
 }
 
-/// See the module's page.
+/// The subscriptions of this shard's transient sessions.
 #[derive(Debug, Default)]
 pub(crate) struct FanoutTable {
     places: Vec<Place>,
     free: Vec<u32>,
     /// Entries of filters that are not shared.
     by_filter: HashMap<(TenantIdx, Rc<str>), u32>,
-    /// Entries of those that are.
+    /// Entries of shared subscriptions.
     by_member: HashMap<Member, u32>,
     subscriptions: usize,
-    /// Bytes that they take, in their sessions as well, by an estimate.
+    /// Estimated memory of all subscriptions, here and in their sessions.
     bytes: usize,
 }
 
 impl FanoutTable {
-    /// Bytes that subscriptions take, their routes apart.
+    /// Estimated memory of all subscriptions, excluding their routes.
     pub(crate) const fn bytes(&self) -> usize {
         self.bytes
     }
@@ -145,7 +145,7 @@ impl FanoutTable {
         place.entry.as_ref().map(|_| Slot { index, generation: place.generation })
     }
 
-    /// Makes an entry; it must get its first subscriber before anything else is done with the table.
+    /// Creates an entry. The caller must add its first subscriber before any other use of the table.
     pub(crate) fn create(&mut self, entry: Entry) -> Slot {
         let index = self.free.pop().unwrap_or_else(|| {
             self.places.push(Place::default());
@@ -172,7 +172,7 @@ impl FanoutTable {
         self.bytes += bytes;
     }
 
-    /// Replaces the options of a subscriber. False if it is not one.
+    /// Replaces the options of a subscriber. Returns false if `conn` does not subscribe to the entry.
     pub(crate) fn replace(&mut self, conns: &ConnTable, slot: Slot, conn: Slot, options: SubOptions) -> bool {
         let position = self.listed(conns, slot, conn).map(|(_, sub)| sub.position as usize);
         match (position, self.entry_mut(slot)) {
@@ -190,8 +190,8 @@ impl FanoutTable {
         self.remove(conns, conn, at)
     }
 
-    /// Where `conn` lists its subscription to an entry. Looks through the shorter of two lists, the connection's and the entry's: one
-    /// of them is short, or there would be more subscriptions than fit in memory.
+    /// Finds the subscription of `conn` to an entry. Scans the shorter of the connection's list and the entry's. If
+    /// both were long as a rule, the subscriptions would not fit in memory.
     fn listed(&self, conns: &ConnTable, slot: Slot, conn: Slot) -> Option<(usize, SubRef)> {
         let (entry, subs) = (self.entry(slot)?, &conns.get(conn)?.subs);
         let at = if subs.len() <= entry.subscribers.len() {
@@ -202,7 +202,7 @@ impl FanoutTable {
         Some((at, subs[at]))
     }
 
-    /// Removes what `conn` lists at `at`, as [`FanoutTable::unsubscribe`] does.
+    /// Removes the subscription of `conn` at index `at`, like [`FanoutTable::unsubscribe`].
     pub(crate) fn remove(&mut self, conns: &mut ConnTable, conn: Slot, at: usize) -> Option<Entry> {
         let subs = &mut conns.get_mut(conn)?.subs;
         let SubRef { entry: index, position } = subs.swap_remove(at);
@@ -211,7 +211,7 @@ impl FanoutTable {
             subs.shrink_to_fit();
         }
         self.subscriptions -= 1;
-        // The last one of the list is where the removed one was.
+        // `swap_remove` moved the last subscription to `at`.
         if let Some(entry) = moved.and_then(|moved| self.places[moved.entry as usize].entry.as_mut()) {
             let position = moved.map_or(0, |moved| moved.position as usize);
             entry.subscribers[position].listed = place_of(at);
@@ -239,8 +239,8 @@ impl FanoutTable {
         Some(entry)
     }
 
-    /// Merges the subscribers of several entries by connection: the highest QoS, every subscription id
-    /// [MQTT-3.3.5-1] [MQTT5-3.3.4-3], Retain As Published if any asks for it. No Local speaks for its own subscription only.
+    /// Merges the subscribers of several entries by connection: the highest QoS, every subscription id [MQTT-3.3.5-1]
+    /// [MQTT5-3.3.4-3], Retain As Published if any asks for it. No Local applies to its own subscription only.
     pub(crate) fn merge(&self, slots: &[Slot], publisher: PublisherKey, merged: &mut Vec<Merged>) {
         merged.clear();
         let entries = slots.iter().filter_map(|&slot| self.entry(slot));
@@ -266,7 +266,7 @@ impl FanoutTable {
     }
 
     /// # Panics
-    /// If an invariant of the module's page does not hold.
+    /// If an invariant of this module is broken.
     #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn validate(&self, conns: &ConnTable) {
         let (mut subscriptions, mut bytes) = (0, 0);
@@ -297,7 +297,7 @@ impl FanoutTable {
     }
 }
 
-/// A place in a list of subscriptions or subscribers.
+/// Narrows an index into a list of subscriptions or subscribers.
 fn place_of(index: usize) -> u32 {
     u32::try_from(index).expect("fewer than 2^32 subscriptions fit in memory")
 }

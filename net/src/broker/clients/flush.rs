@@ -1,8 +1,8 @@
-//! From sessions' bytes to the ring: at most one send in flight per connection, everything else gathers behind it.
+//! Passes session output to the ring. A connection has at most one send in flight, and further output is buffered.
 //!
-//! What the ring is to do is only listed here ([`RingOp`]); [`Shard`](crate::broker::Shard) carries it out. A connection is closed
-//! when its session is over and its last bytes are out, and cut off when its socket is broken or the peer does not take them
-//! in time: a close would wait for the send in flight, and a peer that never reads could make it wait for ever.
+//! This module only queues each [`RingOp`]; [`Shard`](crate::broker::Shard) submits it. A connection is closed when its
+//! session has ended and all output is sent. It is aborted if its socket is broken or the peer does not read in time,
+//! because a close waits for the send in flight, which might never complete.
 
 use super::Clients;
 use super::conn::{Deadline, PauseReasons, RingOp};
@@ -11,20 +11,20 @@ use bifro_mqtt::wire::Wire;
 use std::io;
 use std::time::Duration;
 
-/// Whoever reads so many bytes a second is slow, and not stalled: a large message takes its time.
+/// A peer that reads at this rate is slow but not stalled. It extends the deadline for large messages.
 const SLOWEST_BYTES_PER_S: usize = 64 << 10;
-/// Buffers kept for reuse at most.
+/// Maximum number of pooled buffers.
 const POOLED_WIRES_MAX: usize = 8_192;
 /// A buffer larger than this is not kept.
 const POOLED_WIRE_BYTES_MAX: usize = 128 << 10;
-/// Bytes of all buffers that are kept.
+/// Maximum total capacity of pooled buffers.
 const POOLED_BYTES_MAX: usize = 16 << 20;
 
 /// Write buffers between uses, so that an idle connection has none and a busy one allocates none.
 #[derive(Debug, Default)]
 pub(crate) struct WirePool {
     free: Vec<Wire>,
-    /// Of all free buffers.
+    /// Total capacity of the free buffers.
     bytes: usize,
 }
 
@@ -92,16 +92,16 @@ impl Clients {
                 self.ring_ops.push_back(RingOp::Send(slot, wire));
             }
         }
-        // Once a turn, not for each packet: whatever moves a timer nearer makes its connection dirty.
+        // Once per turn is enough: anything that makes a timer earlier also marks the connection dirty.
         self.schedule(slot);
         self.after_write(slot);
         if !sendable {
-            // The stages take nothing any more, say because their keys are used up: neither can the session.
+            // The stages accept no more output, for example because the TLS keys are exhausted.
             self.with_session(slot, |session, cx, out| session.handle_broken(cx, out));
         }
     }
 
-    /// The ring has sent, or given up on, a connection's bytes.
+    /// Handles a send that has completed or failed.
     pub(crate) fn handle_sent(&mut self, slot: Slot, wire: Wire, error: Option<&io::Error>) {
         let sent = wire.len();
         self.wires.put(wire);
@@ -134,16 +134,16 @@ impl Clients {
         if !conn.congested && conn.outgoing_bytes() > self.budget.high_water_bytes() {
             conn.congested = true;
         }
-        // Deliveries stop at the mark. What grows beyond it answers the peer's own requests: it may make no more until it
-        // has read some.
+        // Deliveries stop at the high-water mark, so further growth comes from responses. Stop reading requests until
+        // the peer has read some of them.
         if conn.outgoing_bytes() > 2 * self.budget.high_water_bytes() && !conn.paused.has(PauseReasons::UNREAD) {
             self.pause(slot, PauseReasons::UNREAD);
         }
         let Some(conn) = self.conns.get_mut(slot) else { return };
         if conn.closing && !conn.subs.is_empty() {
-            // It is closed when it has left the fan-out table.
+            // The connection is closed after its subscriptions have been removed.
         } else if conn.closing {
-            // A close first reads what is left, which takes a system call.
+            // Abort where it is safe: a close first reads leftover input, which costs a system call.
             if conn.broken || conn.said_all && conn.outgoing_bytes() == 0 {
                 self.ring_ops.push_back(RingOp::Abort(slot));
             } else if conn.outgoing_bytes() == 0 {
@@ -156,12 +156,12 @@ impl Clients {
         }
     }
 
-    /// The next thing the ring has to do, in order. A connection that is closed is forgotten with this call.
+    /// Returns the next operation for the ring. A connection is removed when its close or abort is returned.
     pub(crate) fn next_ring_op(&mut self) -> Option<RingOp> {
         loop {
             let op = self.ring_ops.pop_front()?;
             match &op {
-                // The pause may have been taken back within the turn.
+                // The pause may have been cancelled in the same turn.
                 RingOp::Pause(slot) if self.conns.get(*slot).is_some_and(|conn| conn.recv_paused) => return Some(op),
                 RingOp::Resume(slot)
                     if self.conns.get(*slot).is_some_and(|conn| !conn.recv_paused && !conn.closing) =>
@@ -174,7 +174,7 @@ impl Clients {
                 }
                 RingOp::Send(slot, _) if self.conns.get(*slot).is_some() => return Some(op),
                 RingOp::StopListening => return Some(op),
-                // The connection has gone, closed by an earlier operation.
+                // Cancelled, or an earlier operation has closed the connection.
                 RingOp::Send(..) | RingOp::Pause(_) | RingOp::Resume(_) | RingOp::Close(_) | RingOp::Abort(_) => {}
             }
         }

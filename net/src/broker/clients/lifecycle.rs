@@ -49,7 +49,7 @@ impl Clients {
         self.mark_dirty(slot);
     }
 
-    /// The session is over: the rest of its bytes goes out within [`LINGER`].
+    /// Starts closing a connection whose session has ended. Remaining output must be sent within [`LINGER`].
     pub(crate) fn begin_closing(&mut self, slot: Slot) {
         let Some(conn) = self.conns.get_mut(slot) else { return };
         conn.closing = true;
@@ -65,7 +65,7 @@ impl Clients {
         self.schedule(slot);
     }
 
-    /// The ring is told to close; the table forgets the connection.
+    /// Removes a connection that the ring is about to close.
     pub(crate) fn forget(&mut self, slot: Slot) {
         let Some(mut conn) = self.conns.remove(slot) else { return };
         self.budget.recount(&mut conn.accounted_bytes, 0);
@@ -75,7 +75,7 @@ impl Clients {
         self.wires.put(std::mem::take(&mut conn.wire));
     }
 
-    /// Makes sure that the wheel calls for whatever is due next.
+    /// Schedules the connection's next timer in the wheel.
     #[inline]
     pub(crate) fn schedule(&mut self, slot: Slot) {
         if let Some(at) = self.conns.get_mut(slot).and_then(|conn| conn.next_alarm()) {

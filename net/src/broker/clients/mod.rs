@@ -1,6 +1,6 @@
 //! The connections of one shard with their sessions, subscriptions, output and timers.
 //!
-//! [`Clients`] knows no services, no other shards and no other nodes. What a session wants from those waits in
+//! [`Clients`] knows nothing of services, other shards or other nodes. A session's requests to them wait in
 //! [`Clients::effects`] for the [`Broker`](super::Broker).
 
 mod backpressure;
@@ -47,7 +47,7 @@ pub(crate) struct Clients {
     pub(super) authorizer: Arc<dyn Authorizer>,
     pub(super) budget: Budget,
     pub(super) wheel: Wheel<Slot>,
-    /// What sessions want done, in order.
+    /// Pending effects of sessions, in order.
     pub(super) effects: VecDeque<(Slot, Effect)>,
     /// Connections that were touched in this turn, each once.
     pub(super) dirty: Vec<Slot>,
@@ -64,7 +64,7 @@ pub(crate) struct Clients {
     metrics: Arc<ShardMetrics>,
     pub(super) events: EventSink,
     rng: Prng,
-    /// What sessions count. It goes into the metrics once per turn.
+    /// Counters that sessions update. They are added to the metrics once per turn.
     pub(super) tally: Tally,
     pub(super) wires: flush::WirePool,
     // Buffers that are empty between calls.
@@ -142,7 +142,7 @@ impl Clients {
         }
         if !conn.admitted && conn.session.is_connected() {
             conn.admitted = true;
-            // The time for CONNECT is no longer running.
+            // Cancel the CONNECT deadline.
             conn.deadline = Deadline::None;
             self.metrics.sessions.add(1);
             self.metrics.connects_accepted.add(1);
@@ -158,7 +158,7 @@ impl Clients {
         self.with_session(slot, |session, cx, out| session.close(cx, reason, None, out));
     }
 
-    /// Queues the effects that a session has just left in the scratch.
+    /// Moves a session's new effects from the scratch buffer to the queue.
     #[inline(never)]
     pub(crate) fn queue_effects(&mut self, slot: Slot) {
         for effect in self.effect_scratch.drain(..) {
@@ -166,7 +166,7 @@ impl Clients {
         }
     }
 
-    /// Moves what sessions have counted into the metrics.
+    /// Adds the sessions' counters to the metrics.
     pub(crate) fn count_tally(&mut self) {
         let tally = std::mem::take(&mut self.tally);
         let metrics = &self.metrics;
@@ -188,7 +188,7 @@ impl Clients {
         (self.events)(&event);
     }
 
-    /// Counts anew what the connection holds, against the shard's budget and, if that is limited, the tenant's quota.
+    /// Updates the memory charged for a connection, in the shard's budget and in the tenant's quota if it has a limit.
     pub(crate) fn recount(&mut self, slot: Slot) {
         let Some(conn) = self.conns.get_mut(slot) else { return };
         let held = conn.held_bytes();
@@ -201,7 +201,7 @@ impl Clients {
         }
     }
 
-    /// Puts the connection on the list of those whose bytes are handed to the ring at the end of the turn.
+    /// Marks a connection to be flushed at the end of the turn.
     pub(crate) fn mark_dirty(&mut self, slot: Slot) {
         if let Some(conn) = self.conns.get_mut(slot).filter(|conn| !conn.dirty) {
             conn.dirty = true;
@@ -209,7 +209,7 @@ impl Clients {
         }
     }
 
-    /// Panics if the books do not agree at the end of a turn.
+    /// Panics if an invariant is broken at the end of a turn.
     #[cfg(any(test, feature = "simulation"))]
     pub(super) fn validate(&self) {
         let live = || (0..self.conns.bound()).filter_map(|index| self.conns.get(self.conns.at(index)?));

@@ -34,7 +34,7 @@ impl SlowReceivers {
         }
     }
 
-    /// Ends a delivery to so many receivers. Returns the one that the publisher must wait for.
+    /// Ends a delivery to `receivers` connections. Returns the one that the publisher must wait for.
     #[inline]
     pub(super) fn pacemaker(&mut self, receivers: usize) -> Option<Slot> {
         if self.met.is_empty() {

@@ -4,7 +4,7 @@ use bifro_core::settings::TenantSettings;
 use bifro_core::time::Instant;
 use std::time::Duration;
 
-/// A token bucket that may go into debt once: what has arrived cannot be refused, the next bytes wait.
+/// A token bucket that may go into debt. Bytes that have arrived cannot be refused, so the next ones wait.
 #[derive(Debug)]
 struct Bucket {
     /// 0 = unlimited.
@@ -27,7 +27,7 @@ impl Bucket {
         let earned = u128::from(self.per_second) * elapsed / 1_000_000;
         if earned > 0 {
             self.tokens = self.tokens.saturating_add(i64::try_from(earned).unwrap_or(i64::MAX)).min(full);
-            // Only the time that whole bytes took is spent, so that a slow rate earned in small steps stays the rate.
+            // Advance only by the time of the whole bytes earned, so that rounding does not lower a slow rate.
             let spent = u64::try_from(earned * 1_000_000 / u128::from(self.per_second)).unwrap_or(u64::MAX);
             self.refilled_at = self.refilled_at + Duration::from_micros(spent);
         }
@@ -58,8 +58,8 @@ impl Shaper {
         })
     }
 
-    /// Bytes have arrived. True if no more are to be read until [`Shaper::receive_at`], which stays set until whoever paused
-    /// the reading takes it: bytes that were on their way then must not make the pause forgotten.
+    /// Counts received bytes. Returns true if reading must pause until [`Shaper::receive_at`]. Only the caller clears
+    /// that field, when it resumes, so that bytes still in flight cannot cancel the timer.
     pub(crate) fn received(&mut self, bytes: usize, now: Instant) -> bool {
         if let Some(wait) = self.inbound.spend(bytes, now) {
             self.receive_at = Some(now + wait);

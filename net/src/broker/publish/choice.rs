@@ -1,9 +1,9 @@
 //! Which member of a shared group is asked first. [`bifro_core::round`] decides who is next if it declines.
 //!
 //! - `$share` draws one of the members that are connected, as far as the routes know.
-//! - `$oshare` hashes the publisher to a member, connected or not, and passes it over only if its queue is full. So the
-//!   messages of one publisher stay in order while the group does not change. Each node numbers the members
-//!   in its own way, so two nodes may hash one key to different members.
+//! - `$oshare` hashes the publisher to a member, connected or not, and skips it only if its queue is full. So the
+//!   messages of one publisher stay in order while the group does not change. Each node numbers the members in its own
+//!   way, so two nodes may hash one key to different members.
 
 use bifro_core::ids::{PublisherKey, Slot};
 use bifro_core::message::MessageView;
@@ -11,7 +11,7 @@ use bifro_core::ports::{GroupMatch, Receiver};
 use bifro_core::rng::Prng;
 use bifro_core::round::{Round, Standing};
 
-/// The first round through a group of at least one. No member that stands worse than `limit` gets the message.
+/// The first round through a non-empty group. Members with a standing worse than `limit` do not get the message.
 pub(super) fn first_round(group: &GroupMatch, message: &MessageView<'_>, limit: Standing, rng: &mut Prng) -> Round {
     let members = group.members.len();
     if group.group.ordered {
@@ -23,7 +23,7 @@ pub(super) fn first_round(group: &GroupMatch, message: &MessageView<'_>, limit: 
         0 => rng.below(members as u64) as usize,
         _ => group.nth_there(rng.below(connected as u64) as usize),
     };
-    // Where there is no choice nobody is asked twice, so messages stay in order.
+    // A sole candidate is asked only once, so messages stay in order.
     let worst = match (members, connected) {
         (1, _) => Standing::Full,
         (_, 0) => Standing::Away,

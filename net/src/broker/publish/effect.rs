@@ -39,7 +39,7 @@ pub(crate) enum Effect<'a> {
     ToNode(NodeIdx, u64, NodeRequest<'a>),
     /// Reply to another node.
     Reply(Caller, NodeReply<'a>),
-    /// Tell the operator.
+    /// Report an event to the operator.
     Report(&'a Report),
 }
 
@@ -113,7 +113,7 @@ pub(crate) trait Driver {
     /// Carries out an effect.
     fn apply(&mut self, effect: Effect<'_>);
 
-    /// Tells the operator of something in a tenant.
+    /// Reports an event in a tenant to the operator.
     fn report(&mut self, tenant: TenantIdx, report: Report) {
         let report = report.in_tenant(&self.tenant(tenant).name);
         self.apply(Effect::Report(&report));

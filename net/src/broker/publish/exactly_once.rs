@@ -120,7 +120,8 @@ impl Exchange {
         }
     }
 
-    /// Whether it has no deadline. Somebody may have it, and a client that misses the error would repeat it.
+    /// Whether the deadline is suspended. A receiver may have the message, and a client that misses the error would
+    /// send it again.
     pub(super) const fn must_not_fail(&self) -> bool {
         self.is_handed_out || self.is_repeated
     }

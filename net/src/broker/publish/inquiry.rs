@@ -2,7 +2,7 @@
 //! [MQTT5-4.8.2-5], and an earlier attempt may have chosen any member. So all ranges, nodes and shards are asked before
 //! a retry or a repetition is offered to a group.
 //!
-//! Whoever answers refuses earlier attempts from then on ([`bifro_core::origins`]), since they may still be on their way.
+//! A responder refuses earlier attempts from then on ([`bifro_core::origins`]), since they may still be in flight.
 //!
 //! A dead process cannot answer for its connections. So before such a member gets the message, the publisher's inbox
 //! notes its process ([`bifro_core::ports::Inbox::note_given`]). If that process dies, its group counts as served.

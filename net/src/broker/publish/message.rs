@@ -99,7 +99,7 @@ pub(crate) struct Forward<'a> {
 pub(crate) enum Target<'a> {
     /// All subscribers. If the sender lacks the node's routes, also the groups whose members are all on that node.
     Subscribers { unsynced: bool },
-    /// One member of this group, unless all stand worse than `worst`.
+    /// One member of this group whose standing is `worst` or better.
     Member { filter: &'a str, name: &'a str, ordered: bool, worst: Standing },
 }
 

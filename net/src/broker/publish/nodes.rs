@@ -187,7 +187,7 @@ impl Router {
             }
             (Open::Inquiry(id), _) => self.part_done(id, Err(PortError::Unavailable), driver),
             (Open::Forget(publish, over), result) => {
-                // It is repeated as long as the node lives.
+                // Retry for as long as the node is alive.
                 if result.is_ok() || !self.forget_on_node(node, &over, publish, driver) {
                     self.complete(publish.map(|id| self.own(id)), Ok(()), driver);
                 }

@@ -88,7 +88,7 @@ impl Router {
             Waiter::Session(conn, _) if !pending.waiter.has_left(driver) => {
                 self.held.by_conn.insert((conn, id));
             }
-            // The publisher's node holds the answer back, if its release can.
+            // The publisher's node holds the answer back, if its version supports that.
             Waiter::Node(caller) if driver.version_of(caller) >= LinkVersion::PACE => {
                 driver.apply(Effect::Reply(caller, NodeReply::Behind));
                 self.answer(&pending, Ok(()), driver);

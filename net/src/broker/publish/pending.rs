@@ -101,7 +101,7 @@ impl Router {
         }
     }
 
-    /// The name of one of this shard's publishes on all shards.
+    /// A reference to one of this shard's publishes that is valid on all shards.
     pub(super) const fn own(&self, id: ReqId) -> PublishRef {
         PublishRef { shard: self.shard, id }
     }

@@ -16,13 +16,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Messages that are offered at one time.
+/// Maximum number of messages on offer at one time.
 const WINDOW_MESSAGES: usize = 256;
-/// Bytes of those.
+/// Maximum bytes on offer at one time.
 const WINDOW_BYTES: usize = 2 << 20;
 /// Time until a message that nobody took is offered again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// After so many offers a message is dropped, and the log says so.
+/// A message is dropped and logged after this many offers.
 const ATTEMPTS_MAX: u8 = 120;
 
 #[derive(Debug)]
@@ -43,17 +43,17 @@ impl Redelivery {
 #[derive(Debug, Default)]
 pub(super) struct Redeliveries {
     queue: VecDeque<Redelivery>,
-    /// With their deadlines, oldest first.
+    /// Open offers with their deadlines, oldest first.
     offered: BTreeMap<ReqId, (Instant, Redelivery)>,
     offered_bytes: usize,
-    /// Deadline and bytes of those that went to a slow member. Each keeps its place in the window until that has room.
+    /// Deadline and size of messages given to a slow member. They count against the window until the member has room.
     held: BTreeMap<ReqId, (Instant, usize)>,
     held_bytes: usize,
-    /// With the time of their next attempt.
+    /// Failed offers, with the time of their next attempt.
     retries: VecDeque<(Instant, Redelivery)>,
     /// Bytes in `queue`, `offered` and `retries`.
     bytes: usize,
-    /// When a message last came or went.
+    /// When a message was last added or finished.
     progress_at: Instant,
     is_draining: bool,
 }

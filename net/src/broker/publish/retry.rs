@@ -1,5 +1,5 @@
-//! Retries. When a link ends or a range changes its leader, nobody knows whether a message was taken over. It is routed
-//! again until its deadline, and the publisher notices nothing.
+//! Retries. When a link ends or a range changes its leader, it is unknown whether a message was taken over. It is
+//! routed again until its deadline, and the publisher notices nothing.
 //!
 //! A receiver may then get a QoS 1 message twice. A QoS 2 message is retried only if receivers can recognise it
 //! ([`super::exactly_once`]). A message that could not be retained is not retried.
@@ -156,8 +156,8 @@ impl Router {
         }
     }
 
-    /// Keeps a copy for a retry. A QoS 2 publish gets it before it is handed out, a QoS 1 publish afterwards, and only
-    /// if an answer is open.
+    /// Keeps a copy of the message for a retry. For QoS 2 this is called before the message is handed out. For QoS 1 it
+    /// is called afterwards, and copies only if an answer is outstanding.
     pub(super) fn keep_for_retry(&mut self, publish: &mut Publish<'_>) {
         let Some(pending) = publish.ack.id().and_then(|id| self.pending.get_mut(&id)) else { return };
         let is_exchange = pending.exchange.is_some();
@@ -182,7 +182,7 @@ impl Router {
             while let Some((id, retry)) = self.retries.pop(&key, &self.pending) {
                 self.route_retry(id, &retry, driver);
                 if self.retries.queues[&key].contains_key(&id) {
-                    // It has failed at once, and would do so again.
+                    // The retry failed at once and is queued again. Wait for the next interval.
                     break;
                 }
             }

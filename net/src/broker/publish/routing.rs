@@ -25,7 +25,7 @@ pub(super) struct Publish<'a> {
 }
 
 impl Publish<'_> {
-    /// The message, for somebody who keeps it.
+    /// Returns the message as a shared copy on the heap.
     pub(super) fn message(&mut self) -> Arc<Message> {
         self.owned.get_or_insert_with(|| self.view.to_message()).clone()
     }
@@ -34,7 +34,7 @@ impl Publish<'_> {
 /// Which receivers get a message.
 #[derive(Clone, Debug)]
 pub(super) enum Scope {
-    /// It was published here: all of them. A QoS 2 retry leaves out this node's connections, which have it.
+    /// It was published here: the receivers on all nodes.
     Cluster { live: bool },
     /// It was forwarded: those of this node. With `groups`, also groups whose members are all here.
     Node { groups: bool },

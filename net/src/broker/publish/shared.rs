@@ -116,7 +116,7 @@ impl Router {
         self.begin_offer(publish.tenant, publish.message(), Arc::new(local), part, Some(member.worst), driver);
     }
 
-    /// Offers a message to a group of at least one. With a `limit`, the group declines if all stand worse than that.
+    /// Offers a message to a non-empty group. With a `limit`, the group declines if every member's standing is worse.
     pub(super) fn begin_offer(
         &mut self,
         tenant: TenantIdx,

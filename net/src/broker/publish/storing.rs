@@ -94,7 +94,7 @@ impl Router {
     }
 }
 
-/// Checks the limits for storing a message in so many inboxes, and charges the tenant's quota.
+/// Checks the limits for storing a message in `inboxes` inboxes, and charges the tenant's quota.
 fn admit_fanout(
     tenant: TenantIdx,
     message: &Message,

@@ -1,51 +1,50 @@
-//! The envelope around what travels by way of a third node: between two nodes that live and cannot reach each other.
+//! The header of traffic that a third node relays between two live nodes that cannot reach each other.
 //!
 //! ```text
 //! hop (1 byte) | kind (1) | shard (2) | session (4) | peer's node id (8) | peer's nonce (8) || what is relayed
 //! ```
-//! Numbers are little-endian. On the first hop the peer is whom it is for, on the second whom it is from; the shard is always that of the node
-//! which asked for the relay. Envelopes have the links' [`Bulk`](crate::links::Lane::Bulk) lane to themselves.
+//! Numbers are little-endian. The peer is the destination on the first hop and the source on the second. The shard is
+//! always the one that requested the relay. Only envelopes use the [`Bulk`](crate::links::Lane::Bulk) lane.
 
 use bifro_core::ids::{NodeId, ShardId};
 
-/// Bytes before what is relayed.
 const HEADER_BYTES: usize = 24;
 
 /// Where an envelope is on its path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Hop {
-    /// To the node that is to pass it on.
+    /// From the source to the relay.
     First = 1,
-    /// To its peer.
+    /// From the relay to the destination.
     Second = 2,
 }
 
 /// What an envelope is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Whoever sends it wants a path to the peer.
+    /// Requests a path to the peer.
     Open = 1,
-    /// There is one.
+    /// Confirms the path.
     Opened = 2,
     /// A batch.
     Data = 3,
-    /// There is none, or none any more.
+    /// Refuses or closes the path.
     Close = 4,
 }
 
-/// See the module's page.
+/// A decoded header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Envelope {
     pub(super) hop: Hop,
     pub(super) kind: Kind,
     pub(super) shard: ShardId,
-    /// Tells this relay from earlier ones between the same two; the asking shard counts them.
+    /// Distinguishes this path from earlier ones between the same ends. The requesting shard assigns it.
     pub(super) session: u32,
     pub(super) peer: (NodeId, u64),
 }
 
 impl Envelope {
-    /// The envelope with `batch` in it.
+    /// Encodes the header, followed by `batch`.
     pub(super) fn seal(&self, batch: &[u8]) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(HEADER_BYTES + batch.len());
         bytes.extend([self.hop as u8, self.kind as u8]);
@@ -57,7 +56,7 @@ impl Envelope {
         bytes
     }
 
-    /// The envelope, and how many bytes of it are not what is in it. None if it is none.
+    /// Decodes a header and returns it with its length. Returns `None` if it is malformed.
     pub(super) fn open(bytes: &[u8]) -> Option<(Self, usize)> {
         let header: &[u8; HEADER_BYTES] = bytes.first_chunk()?;
         let hop = match header[0] {

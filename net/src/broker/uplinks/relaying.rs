@@ -1,9 +1,9 @@
-//! Two nodes that live and cannot reach each other: what they have for each other goes by way of a third, which has links to both.
+//! Relays traffic through a third node when two live nodes cannot reach each other.
 //!
-//! The shard that misses its link asks one of those it has links to, then the next. Each passes envelopes on as long as it has both links, and says so
-//! when it has not. To everything above, the path is one like any other: it begins with everything being told, and when either link ends so does it.
-//! As soon as the two nodes reach each other again the link takes the path over.
-//! The node between may be older than both, and neither knows what the other speaks: so they say what every version has.
+//! A shard that lacks a link asks its connected nodes in turn to act as a relay. A relay forwards envelopes while it
+//! has both links, and sends `Close` otherwise. The broker treats a relayed path like any other: it begins with a full
+//! sync, and ends when either link ends. A direct link replaces it as soon as one is up. The relay may be older than
+//! both ends, and the ends do not know each other's version, so they use the first link version.
 
 use super::envelope::{Envelope, Hop, Kind};
 use super::{Carrier, Uplinks, node_of};
@@ -15,30 +15,30 @@ use bifro_core::time::Instant;
 use bytes::{Buf, Bytes};
 use std::time::Duration;
 
-/// How long a path is missed before another node is asked for one, and from one such question to the next. A node that has died is declared
-/// dead at about that time.
+/// How long a path is down before a relay is requested, and the interval between requests. A failed node is declared
+/// dead in about the same time.
 pub(super) const AFTER: Duration = Duration::from_secs(1);
 
-/// A path between two other nodes that leads over this shard. When either of its links ends, whoever is at the other must hear of it: else it would rely on
-/// what it was told for longer than the links' idle time.
+/// A path between two other nodes that this shard relays. When one link ends, the node on the other link must be
+/// notified. Otherwise it would rely on stale state for longer than the links' idle timeout.
 #[derive(Debug)]
 pub(super) struct Passing {
-    /// The path to the shard that has asked, which shard that is, and whose.
+    /// The path to the requesting shard, and its node's id and nonce.
     asker: (Via, (NodeId, u64)),
     shard: ShardId,
-    /// The node it wants to reach, and who that is.
+    /// The destination node: its index, id and nonce.
     peer: (NodeIdx, (NodeId, u64)),
     session: u32,
 }
 
 impl<T: Transport> Uplinks<T> {
-    /// When another node is to be asked next.
+    /// When the next relay request is due.
     pub(super) fn next_relay(&self) -> Option<Instant> {
         let missed = self.dials.iter().filter(|(node, _)| !self.carriers.contains_key(&Via::To(**node)));
         missed.map(|(_, dial)| dial.relay_at).min()
     }
 
-    /// Asks for paths to nodes that have been out of reach for long.
+    /// Requests relays to the nodes that have been unreachable for long enough.
     pub(super) fn seek_relays(&mut self, now: Instant) {
         let missed = self
             .dials
@@ -63,7 +63,7 @@ impl<T: Transport> Uplinks<T> {
         }
     }
 
-    /// Sends a batch. False if it is to be kept for now.
+    /// Sends a batch. Returns false if the caller must keep it and try again later.
     pub(super) fn send(&mut self, via: Via, batch: &Bytes) -> bool {
         match self.carriers.get(&via) {
             None => false,
@@ -72,14 +72,14 @@ impl<T: Transport> Uplinks<T> {
         }
     }
 
-    /// Tells the peer of a relayed path that it is over.
+    /// Sends `Close` to the peer of a relayed path.
     pub(super) fn send_close(&mut self, via: Via) {
         if let Some(&Carrier::Relay { over, session }) = self.carriers.get(&via) {
             self.post(over, via, Kind::Close, session, &[]);
         }
     }
 
-    /// Gives the node at the end of a link an envelope for the peer of a path.
+    /// Sends an envelope for the peer of `via` to the relay on link `over`.
     fn post(&mut self, over: LinkId, via: Via, kind: Kind, session: u32, batch: &[u8]) -> bool {
         let shard = match via {
             Via::To(_) => self.me.shard,
@@ -90,7 +90,7 @@ impl<T: Transport> Uplinks<T> {
         self.links.send(over, Lane::Bulk, &envelope.seal(batch)).is_ok()
     }
 
-    /// Takes the first of some envelopes; the others come next.
+    /// Handles the first envelope of `run` and puts the rest back at the front of the queue.
     pub(super) fn handle_envelope<S: Services>(
         &mut self,
         link: LinkId,
@@ -117,7 +117,7 @@ impl<T: Transport> Uplinks<T> {
         }
     }
 
-    /// An envelope for a third node. If there is no link to it, or its queue is full, the sender hears that the path is over.
+    /// Forwards an envelope. If there is no link to its destination or the queue is full, replies with `Close`.
     fn pass_on(&mut self, link: LinkId, via: Via, envelope: Envelope, batch: &[u8]) {
         let sender = self.nodes.get(node_of(via)).map(|node| (node.id, node.nonce));
         let peer = self.nodes.find(envelope.peer.0, envelope.peer.1).map(|node| node.idx);
@@ -142,7 +142,7 @@ impl<T: Transport> Uplinks<T> {
         }
     }
 
-    /// An envelope was passed on: a path may have begun with it, or ended.
+    /// Tracks the path that a forwarded envelope opens or closes.
     fn note_passing(&mut self, via: Via, sender: (NodeId, u64), envelope: Envelope) {
         let session = envelope.session;
         match (envelope.kind, via, self.nodes.find(envelope.peer.0, envelope.peer.1)) {
@@ -159,7 +159,7 @@ impl<T: Transport> Uplinks<T> {
         }
     }
 
-    /// A link has ended: whoever is at the other end of paths that led over it and this shard hears of it.
+    /// Closes the relayed paths that used an ended link, and notifies their remaining ends.
     pub(super) fn stop_passing(&mut self, ended: Via) {
         let is_ended = |passing: &mut Passing| passing.asker.0 == ended || Via::To(passing.peer.0) == ended;
         for passing in self.passing.extract_if(.., is_ended).collect::<Vec<_>>() {
@@ -171,12 +171,12 @@ impl<T: Transport> Uplinks<T> {
             let Some(&Carrier::Link(link)) = self.carriers.get(&to) else { continue };
             let (shard, session) = (passing.shard, passing.session);
             let close = Envelope { hop: Hop::Second, kind: Kind::Close, shard, session, peer: from };
-            // A queue that is full ends the path as well, if later.
+            // If the queue is full the path still ends, only later.
             let _ = self.links.send(link, Lane::Bulk, &close.seal(&[]));
         }
     }
 
-    /// An envelope from a node that cannot be reached otherwise.
+    /// Handles an envelope that was relayed to this node.
     fn take<S: Services>(
         &mut self,
         link: LinkId,
@@ -218,12 +218,12 @@ impl<T: Transport> Uplinks<T> {
                     });
                 }
             }
-            // Of a path that is over.
+            // It belongs to a path that has ended.
             Kind::Open | Kind::Opened | Kind::Close | Kind::Data => {}
         }
     }
 
-    /// Whether this shard waits for the answer to that very question.
+    /// Whether this is the relay request that the shard is waiting on.
     fn has_asked(&self, path: Via, shard: ShardId, question: (LinkId, u32)) -> bool {
         let Via::To(node) = path else { return false };
         let dial = self.dials.get(&node);
@@ -232,11 +232,11 @@ impl<T: Transport> Uplinks<T> {
             && !self.carriers.contains_key(&path)
     }
 
-    /// The node that was asked has no path: the next one is asked.
+    /// Schedules a request to the next node after one has refused to relay.
     fn seek_at_once(&mut self, path: Via, now: Instant) {
         if let Some(dial) = self.dials.get_mut(&node_of(path)) {
             dial.relay = None;
-            // Soon, but not as fast as answers come: it may be that nobody has one.
+            // A short delay avoids a busy loop when no node can relay.
             dial.relay_at = now + AFTER / 10;
         }
     }
