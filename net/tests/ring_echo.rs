@@ -5,7 +5,7 @@ mod echo;
 
 use bifro_net::cores::{ExecutorsConfig, SHARD_PANIC_EXIT_CODE, spawn_executors};
 use bifro_net::mesh::{Inlet, InletSender, inlet, mesh};
-use bifro_net::ring::{Counters, Ring, RingConfig, listener_tcp};
+use bifro_net::ring::{Backend, Counters, Ring, RingConfig, listener_tcp};
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
@@ -22,7 +22,7 @@ struct Server {
 }
 
 impl Server {
-    fn start(shards: u16) -> Self {
+    fn start(backend: Backend, shards: u16) -> Self {
         // Reserves a port that every shard then binds.
         let listeners: Vec<_> = {
             let first = listener_tcp(([127, 0, 0, 1], 0).into(), 4096, true).expect("listener");
@@ -39,11 +39,11 @@ impl Server {
         let parts = Mutex::new(parts.map(Some).collect::<Vec<_>>());
         let counters = Arc::new(Mutex::new(Vec::new()));
         let results = counters.clone();
-        let config = ExecutorsConfig { shards, pin: None, name: "echo".into() };
+        let config = ExecutorsConfig { backend, shards, pin: None, name: "echo".into() };
         let executors = spawn_executors(&config, move |shard| {
             let part = parts.lock().expect("not poisoned")[shard.index()].take();
             let ((end, inlet), (_, listener)) = part.expect("one part per shard");
-            let mut ring = Ring::new(RingConfig { buffers: 256, ..RingConfig::default() }).expect("a ring");
+            let mut ring = Ring::new(RingConfig { backend, buffers: 256, ..RingConfig::default() }).expect("a ring");
             end.set_waker(ring.waker());
             inlet.attach(end.bell());
             ring.listen(listener.expect("one listener per shard"), 0);
@@ -80,7 +80,11 @@ fn echoes(mut client: &TcpStream, message: &[u8]) {
 
 #[test]
 fn two_shards_echo_for_thousands_of_connections_that_come_and_go() {
-    let server = Server::start(2);
+    Backend::available().iter().copied().for_each(echo_for_thousands);
+}
+
+fn echo_for_thousands(backend: Backend) {
+    let server = Server::start(backend, 2);
     std::thread::scope(|scope| {
         for thread in 0..4_u32 {
             let server = &server;
@@ -113,7 +117,11 @@ fn two_shards_echo_for_thousands_of_connections_that_come_and_go() {
 
 #[test]
 fn large_messages_are_echoed_whole_while_readers_are_slow() {
-    let server = Server::start(1);
+    Backend::available().iter().copied().for_each(echo_large_messages);
+}
+
+fn echo_large_messages(backend: Backend) {
+    let server = Server::start(backend, 1);
     let message: Arc<Vec<u8>> = Arc::new((0..3_000_000_u32).map(|at| (at % 253) as u8).collect());
     let clients: Vec<_> = (0..8)
         .map(|_| {
@@ -148,13 +156,16 @@ const PANIC_IN: &str = "BIFRO_TEST_PANIC_IN";
 #[test]
 fn a_panic_on_a_shard_ends_the_process_with_its_reason() {
     match std::env::var(PANIC_IN).as_deref() {
-        Ok("work") => return panic_on_a_shard(|| panic!("the work broke")),
+        Ok("work") => return panic_on_a_shard(Backend::IoUring, || panic!("the work broke")),
+        Ok("thread") => return panic_on_a_shard(Backend::Epoll, || panic!("the thread broke")),
         Ok("background") => {
-            return panic_on_a_shard(|| glommio::spawn_local(async { panic!("the background broke") }).detach());
+            return panic_on_a_shard(Backend::IoUring, || {
+                glommio::spawn_local(async { panic!("the background broke") }).detach()
+            });
         }
         _ => {}
     }
-    for place in ["work", "background"] {
+    for place in ["work", "thread", "background"] {
         let output = std::process::Command::new(std::env::current_exe().expect("this binary"))
             .args(["--exact", "a_panic_on_a_shard_ends_the_process_with_its_reason", "--nocapture"])
             .env(PANIC_IN, place)
@@ -166,9 +177,9 @@ fn a_panic_on_a_shard_ends_the_process_with_its_reason() {
     }
 }
 
-fn panic_on_a_shard<T>(panics: impl Fn() -> T + Send + Sync + 'static) {
+fn panic_on_a_shard<T>(backend: Backend, panics: impl Fn() -> T + Send + Sync + 'static) {
     let panics = Arc::new(panics);
-    let config = ExecutorsConfig { shards: 2, pin: None, name: "doomed".into() };
+    let config = ExecutorsConfig { backend, shards: 2, pin: None, name: "doomed".into() };
     let executors = spawn_executors(&config, move |shard| {
         let panics = panics.clone();
         async move {
@@ -184,7 +195,7 @@ fn panic_on_a_shard<T>(panics: impl Fn() -> T + Send + Sync + 'static) {
 /// glommio's reactor, in which no shard should sleep, is the only thing to do for one without work.
 #[test]
 fn a_shard_asleep_in_the_reactor_can_be_woken() {
-    let config = ExecutorsConfig { shards: 1, pin: None, name: "idle".into() };
+    let config = ExecutorsConfig { backend: Backend::IoUring, shards: 1, pin: None, name: "idle".into() };
     let executors = spawn_executors(&config, |_| std::future::pending::<()>()).expect("executors");
     let shard = executors.shards()[0].clone();
     let sleeps = || {

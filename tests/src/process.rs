@@ -1,5 +1,6 @@
 //! A broker as a child process with a directory of its own, on ports the system chose.
 
+use crate::seccomp;
 use std::fmt::Write as _;
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
@@ -64,6 +65,19 @@ pub fn binaries() -> PathBuf {
         assert!(status.success(), "the binaries must build");
     });
     profile
+}
+
+/// The command that starts the broker under test.
+pub fn broker_command() -> Command {
+    let mut command = Command::new(binaries().join("bifro-uring"));
+    filter_if_requested(&mut command);
+    command
+}
+
+fn filter_if_requested(command: &mut Command) {
+    if seccomp::is_requested() {
+        seccomp::refuse(command, &seccomp::IO_URING, seccomp::Action::Errno(libc::EPERM));
+    }
 }
 
 /// A fresh directory below the target directory, removed by whoever made it.
@@ -135,7 +149,7 @@ impl Crashed {
 
     /// The same with further arguments.
     pub fn begin_with(self, arguments: &[&str]) -> Broker {
-        let mut command = Command::new(binaries().join("bifro-uring"));
+        let mut command = broker_command();
         command.args(arguments);
         Broker::launch(command, self.cores, self.dir)
     }
@@ -171,6 +185,11 @@ impl Broker {
         Self::launch(Command::new(program), cores, Self::directory(config, files))
     }
 
+    /// As [`Self::begin_with`], with a [`broker_command`] that the caller has prepared.
+    pub fn begin_by(command: Command, cores: u16, config: &str) -> Self {
+        Self::launch(command, cores, Self::directory(config, &[]))
+    }
+
     fn directory(config: &str, files: &[(&str, &[u8])]) -> PathBuf {
         let dir = fresh_dir("node");
         for (name, content) in files {
@@ -195,6 +214,7 @@ impl Broker {
         let mut tool = tool.iter().map(|part| part.replace("{dir}", &dir.to_string_lossy()));
         let mut command = Command::new(tool.next().expect("a tool"));
         command.args(tool).arg(binaries().join("bifro-uring"));
+        filter_if_requested(&mut command);
         Self::launch(command, cores, dir).until_ready()
     }
 
@@ -207,7 +227,7 @@ impl Broker {
     }
 
     fn begin_in(cores: u16, dir: PathBuf) -> Self {
-        Self::launch(Command::new(binaries().join("bifro-uring")), cores, dir)
+        Self::launch(broker_command(), cores, dir)
     }
 
     fn launch(mut command: Command, cores: u16, dir: PathBuf) -> Self {

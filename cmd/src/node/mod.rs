@@ -321,6 +321,7 @@ fn spawn_shards(
 ) -> Result<Executors, StartError> {
     let config = &loaded.config;
     let executors = ExecutorsConfig {
+        backend: bifro_net::ring::Backend::IoUring,
         shards,
         pin: if config.node.pin { cores::pinning(shards) } else { None },
         name: "shard".to_owned(),

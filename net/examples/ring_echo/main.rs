@@ -5,7 +5,7 @@ mod echo;
 
 use bifro_net::cores::{ExecutorsConfig, pinning, spawn_executors};
 use bifro_net::mesh::{Inlet, inlet, mesh};
-use bifro_net::ring::{Ring, RingConfig, listener_tcp};
+use bifro_net::ring::{Backend, Ring, RingConfig, listener_tcp};
 use std::io::Read;
 use std::sync::Mutex;
 
@@ -16,10 +16,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let (stops, inlets): (Vec<_>, Vec<Inlet<()>>) = (0..shards).map(|_| inlet(1)).unzip();
     let ends: Vec<_> = mesh::<()>(shards, 1).into_iter().zip(inlets).map(Some).collect();
     let ends = Mutex::new(ends);
-    let config = ExecutorsConfig { shards, pin: pinning(shards), name: "echo".into() };
+    let backend = Backend::available()[0];
+    let config = ExecutorsConfig { backend, shards, pin: pinning(shards), name: "echo".into() };
     let executors = spawn_executors(&config, move |shard| {
         let (end, inlet) = ends.lock().expect("not poisoned")[shard.index()].take().expect("one end per shard");
-        let mut ring = Ring::new(RingConfig::default()).expect("a ring");
+        let mut ring = Ring::new(RingConfig { backend, ..RingConfig::default() }).expect("a ring");
         let listener = listener_tcp(([127, 0, 0, 1], port).into(), 4096, true).expect("a listener");
         end.set_waker(ring.waker());
         inlet.attach(end.bell());

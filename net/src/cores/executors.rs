@@ -1,4 +1,5 @@
-//! One glommio executor per shard, each on its own thread, with the shard's work in a task queue of its own.
+//! One thread per shard. On io_uring it runs a glommio executor. glommio itself needs io_uring, so on epoll the thread
+//! runs the shard as its only task.
 //!
 //! **Of glommio's reactor a shard uses nothing but `yield_task_queue_now`.** Its timers, files and sockets do not work here: the
 //! reactor is looked at only when no task can run, and the network loop always can (see [`PREEMPT`]). That loop lets other tasks
@@ -8,7 +9,7 @@
 //! All executors are made before any work starts, so that a machine that cannot carry them is told so before anything
 //! listens. A panic anywhere on a shard ends the process: a node that lost a shard must not look alive.
 
-use crate::ring::explain;
+use crate::ring::{Backend, explain};
 use bifro_core::ids::ShardId;
 use glommio::{Latency, LocalExecutor, LocalExecutorBuilder, Placement, PoolPlacement, Shares};
 use std::any::Any;
@@ -39,6 +40,8 @@ const NET_SHARES: usize = 1000;
 /// How to run the shards.
 #[derive(Clone, Debug)]
 pub struct ExecutorsConfig {
+    /// The back end of the shards' rings.
+    pub backend: Backend,
     /// Shards, at least one.
     pub shards: u16,
     /// One CPU per shard, or None to let them float; see [`super::pinning`].
@@ -135,8 +138,8 @@ where
     let mut shards = vec![None; usize::from(config.shards)];
     for shard in (0..config.shards).map(ShardId) {
         let (start, started) = channel();
-        let (builder, make, ready) = (builder(config, shard), make.clone(), ready.clone());
-        let work = move || run(shard, builder, &ready, &started, &*make);
+        let (own_config, make, ready) = (config.clone(), make.clone(), ready.clone());
+        let work = move || run(shard, &own_config, &ready, &started, &*make);
         let thread = Builder::new().name(format!("{}-{}", config.name, shard.0)).spawn(work);
         threads.push(thread.map_err(|source| SpawnError::Thread { shard, source })?);
         starts.push(start);
@@ -154,45 +157,52 @@ where
     Ok(Executors { threads, shards: shards.into_iter().flatten().collect() })
 }
 
-fn builder(config: &ExecutorsConfig, shard: ShardId) -> LocalExecutorBuilder {
-    let placement = config.pin.as_ref().map_or(Placement::Unbound, |cpus| Placement::Fixed(cpus[shard.index()]));
-    LocalExecutorBuilder::new(placement)
+/// Pins the calling thread and, on io_uring, makes its executor.
+fn prepare(config: &ExecutorsConfig, shard: ShardId) -> Result<Option<LocalExecutor>, String> {
+    let cpu = config.pin.as_ref().map(|cpus| cpus[shard.index()]);
+    if config.backend == Backend::Epoll {
+        if let Some(cpu) = cpu {
+            super::pin_thread(cpu).map_err(|error| format!("cannot pin it to CPU {cpu}: {error}"))?;
+        }
+        return Ok(None);
+    }
+    let builder = LocalExecutorBuilder::new(cpu.map_or(Placement::Unbound, Placement::Fixed))
         .name(&config.name)
         .io_memory(IO_MEMORY_BYTES)
         .preempt_timer(PREEMPT)
         // Blocking work must not compete with the shard for its CPU.
-        .blocking_thread_pool_placement(PoolPlacement::Unbound(1))
+        .blocking_thread_pool_placement(PoolPlacement::Unbound(1));
+    let made = catch_unwind(AssertUnwindSafe(|| builder.make())).map_err(|panic| reason(&*panic).to_owned())?;
+    made.map(Some).map_err(io::Error::from).map_err(|error| format!("{error}: {}", explain(&error)))
 }
 
 /// The life of a shard's thread.
 fn run<W: Future<Output = ()> + 'static>(
     shard: ShardId,
-    builder: LocalExecutorBuilder,
+    config: &ExecutorsConfig,
     ready: &Sender<Result<(ShardId, ShardThread), SpawnError>>,
     started: &Receiver<()>,
     make: &(impl Fn(ShardId) -> W + ?Sized),
 ) {
-    let executor = match catch_unwind(AssertUnwindSafe(|| builder.make())) {
-        Ok(Ok(executor)) => executor,
-        Ok(Err(error)) => {
-            let error = io::Error::from(error);
-            let reason = format!("{error}: {}", explain(&error));
+    let executor = match prepare(config, shard) {
+        Ok(executor) => executor,
+        Err(reason) => {
             let _ = ready.send(Err(SpawnError::Executor { shard, reason }));
-            return;
-        }
-        Err(panic) => {
-            let _ = ready.send(Err(SpawnError::Executor { shard, reason: reason(&*panic).to_owned() }));
             return;
         }
     };
     let alarm = Arc::new(OnceLock::new());
-    // SAFETY: it takes nothing and cannot fail.
-    let thread = ShardThread { id: unsafe { libc::gettid() }, alarm: alarm.clone() };
+    // SAFETY: it takes nothing and cannot fail. glibc has a wrapper only from 2.30.
+    let thread = ShardThread { id: unsafe { libc::syscall(libc::SYS_gettid) } as libc::pid_t, alarm: alarm.clone() };
     // If the other side is gone, another shard failed: nothing was started.
     if ready.send(Ok((shard, thread))).is_err() || started.recv().is_err() {
         return;
     }
-    if let Err(panic) = catch_unwind(AssertUnwindSafe(|| work(&executor, alarm, make(shard)))) {
+    let run = || match &executor {
+        Some(executor) => run_on_glommio(executor, alarm, make(shard)),
+        None => futures_lite::future::block_on(make(shard)),
+    };
+    if let Err(panic) = catch_unwind(AssertUnwindSafe(run)) {
         let reason = reason(&*panic);
         tracing::error!(shard = shard.0, reason, "a shard panicked; the process ends");
         eprintln!("shard {} panicked: {reason}; the process ends", shard.0);
@@ -201,7 +211,7 @@ fn run<W: Future<Output = ()> + 'static>(
 }
 
 /// Runs `work` in the network queue. The future given to `run` itself is in no queue, so it only waits.
-fn work(executor: &LocalExecutor, alarm: Arc<OnceLock<Waker>>, work: impl Future<Output = ()> + 'static) {
+fn run_on_glommio(executor: &LocalExecutor, alarm: Arc<OnceLock<Waker>>, work: impl Future<Output = ()> + 'static) {
     executor.run(async move {
         let queue = glommio::executor().create_task_queue(Shares::Static(NET_SHARES), Latency::NotImportant, "net");
         // A task with nothing to do, for others to wake the executor by.

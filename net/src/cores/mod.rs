@@ -56,6 +56,18 @@ fn affinity() -> Vec<usize> {
     (0..bits).filter(|cpu| unsafe { libc::CPU_ISSET(*cpu, &mask) }).collect()
 }
 
+/// Restricts the calling thread to `cpu`.
+fn pin_thread(cpu: usize) -> std::io::Result<()> {
+    const BITS: usize = libc::c_ulong::BITS as usize;
+    let mut mask: Vec<libc::c_ulong> = vec![0; cpu / BITS + 1];
+    mask[cpu / BITS] = 1 << (cpu % BITS);
+    // SAFETY: the kernel reads no more than the given size.
+    match unsafe { libc::sched_setaffinity(0, size_of_val(mask.as_slice()), mask.as_ptr().cast()) } {
+        0 => Ok(()),
+        _ => Err(std::io::Error::last_os_error()),
+    }
+}
+
 /// A kernel CPU list such as `0-3,8,10-11`.
 fn parse_list(list: &str) -> Option<BTreeSet<usize>> {
     let mut cpus = BTreeSet::new();

@@ -1,9 +1,8 @@
-//! Accepts: the ring polls a listening socket, and a few connections are taken from it with `accept4`, which brings their addresses too. A multishot
-//! accept would need a system call for each address as well, and would take whatever waits, with it the last descriptors.
+//! Accepting: the ring polls a listening socket and takes a few connections with `accept4`, which also returns their
+//! addresses. A multishot accept would need a system call for each address, and could use up the last descriptors.
 
 use super::user_data::{INDEX_MAX, Op};
 use super::{Event, Ring};
-use io_uring::{opcode, types};
 use socket2::Socket;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -74,7 +73,7 @@ impl Ring {
             let acceptor = &mut self.acceptors[index];
             acceptor.stopping = true;
             if acceptor.armed {
-                self.kernel.push_cancel(Op::Accept(next_index(index)));
+                self.kernel.cancel(Op::Accept(next_index(index)));
             } else {
                 acceptor.socket = None;
             }
@@ -85,8 +84,7 @@ impl Ring {
         let acceptor = &mut self.acceptors[index as usize];
         let Some(socket) = acceptor.socket.as_ref().filter(|_| !acceptor.paused && !acceptor.armed) else { return };
         (acceptor.armed, acceptor.armed_in) = (true, self.turns);
-        let poll = opcode::PollAdd::new(types::Fd(socket.as_raw_fd()), libc::POLLIN as u32);
-        self.kernel.push(poll.build(), Op::Accept(index));
+        self.kernel.poll(Op::Accept(index), socket.as_raw_fd());
     }
 
     pub(super) fn complete_accept(&mut self, index: u32, events: &mut Vec<Event>) {
@@ -102,7 +100,7 @@ impl Ring {
         for _ in 0..if has_backlog { ACCEPTS } else { 1 } {
             match socket.accept() {
                 Ok((fd, peer)) => events.push(Event::Accepted { listener, fd: fd.into(), peer: peer.as_socket() }),
-                Err(error) if is_passing(&error) => break,
+                Err(error) if is_transient(&error) => break,
                 Err(error) => {
                     acceptor.paused = true;
                     return events.push(Event::AcceptFailed { listener, error });
@@ -112,8 +110,8 @@ impl Ring {
         self.accepted.push(index);
     }
 
-    /// Collects all that has happened before connections were accepted, of which the kernel tells some 20 at a time: a client's DISCONNECT must be read
-    /// before the CONNECT of its next connection. Then the listeners are polled again.
+    /// Collects the completions that precede the accepted connections, then polls the listeners again. io_uring
+    /// reports about 20 at a time, and a client's DISCONNECT must be read before the CONNECT of its next connection.
     pub(super) fn finish_accepts(&mut self, events: &mut Vec<Event>) -> io::Result<()> {
         for _ in 0..CATCH_UPS_MAX {
             if self.accepted.is_empty() || !self.kernel.has_work() {
@@ -129,7 +127,7 @@ impl Ring {
 }
 
 /// Errors of one connection that died in the backlog, or of nobody; accepting simply goes on [accept(2)].
-fn is_passing(error: &io::Error) -> bool {
+fn is_transient(error: &io::Error) -> bool {
     matches!(
         error.raw_os_error(),
         Some(

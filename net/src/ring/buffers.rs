@@ -177,6 +177,20 @@ impl Buffers {
         self.offered
     }
 
+    /// The offered buffer at `position`. They are filled in order, from position 0.
+    pub(super) fn offered_id(&self, position: u16) -> u16 {
+        assert!(position < self.offered);
+        let entry = self.tail.wrapping_sub(self.offered).wrapping_add(position) & (self.count - 1);
+        // SAFETY: within the ring of descriptors, which only this thread writes.
+        unsafe { (*self.mapping.as_ptr().cast::<BufRingEntry>().add(usize::from(entry))).bid() }
+    }
+
+    /// The memory of the offered buffer at `position`, for a back end that fills buffers itself.
+    pub(super) fn offered_memory(&mut self, position: u16) -> libc::iovec {
+        let start = self.buffer_ptr(self.offered_id(position));
+        libc::iovec { iov_base: start.cast_mut().cast(), iov_len: self.buffer_bytes as usize }
+    }
+
     /// Fills the next descriptor of the ring.
     fn put(&mut self, id: u16) {
         let entry = usize::from(self.tail & (self.count - 1));
@@ -239,10 +253,7 @@ impl Buffers {
     /// The same for buffers the kernel has been offered, but for those it will use first.
     fn release_offered(&mut self) {
         for at in self.offer..self.offered {
-            let entry = self.tail.wrapping_sub(self.offered).wrapping_add(at) & (self.count - 1);
-            // SAFETY: within the ring of descriptors, which only this thread writes.
-            let id = unsafe { (*self.mapping.as_ptr().cast::<BufRingEntry>().add(usize::from(entry))).bid() };
-            self.release(id);
+            self.release(self.offered_id(at));
         }
     }
 

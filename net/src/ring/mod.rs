@@ -1,10 +1,10 @@
-//! The network ring: one io_uring per shard, driven from inside a glommio task, that turns kernel completions into plain
-//! [`Event`]s. It owns the shard's sockets; a [`Slot`] names one.
+//! The network ring: one per shard, on io_uring or epoll ([`Backend`]). It owns the shard's sockets and turns their
+//! completions into plain [`Event`]s. A [`Slot`] names a socket.
 //!
 //! The loop of a shard:
 //! ```text
 //! loop {
-//!     ring.turn(&mut events)?;             // at most one system call, but for accepts: submit, collect
+//!     ring.turn(&mut events)?;             // submit requests, collect completions
 //!     for event in events.drain(..) { /* handle; queue sends; recycle buffers */ }
 //!     ring.park(next_deadline).await?;     // returns at once if anything is queued or complete
 //! }
@@ -13,19 +13,21 @@
 //! - a ring never leaves the thread that made it (`SINGLE_ISSUER`), hence `!Send`;
 //! - a slot is reused, with the next generation, only when no kernel operation names its old occupant;
 //! - a [`Wire`] handed to [`Ring::send`] stays put until its completion; there is one send in flight per slot;
-//! - connections are blocking descriptors: with `O_NONBLOCK` the kernel would answer `EAGAIN` instead of waiting.
+//! - connections are blocking descriptors: with `O_NONBLOCK` io_uring would answer `EAGAIN` instead of waiting.
 //!
 //! What is deliberately absent: timers other than the deadline of `park`, knowledge of bytes, limits on what a connection may
 //! queue. Those belong to the driver.
 
 mod accept;
 mod buffers;
+mod epoll;
 mod kernel;
 mod listener;
 mod park;
+mod probe;
 mod sending;
 mod sockets;
-mod unavailable;
+mod uring;
 mod user_data;
 mod watch;
 
@@ -36,13 +38,12 @@ pub use accept::ACCEPTS;
 pub use buffers::BufferId;
 pub use listener::{listener_tcp, listener_unix};
 pub use park::Waker;
-pub use unavailable::explain;
+pub use probe::{Refusal, explain, probe};
 
 use accept::Acceptor;
 use bifro_core::ids::Slot;
 use bifro_mqtt::wire::Wire;
-use buffers::{BUFFER_GROUP, Buffers};
-use io_uring::{opcode, types};
+use buffers::Buffers;
 use kernel::{Completion, Kernel};
 use park::Sleeper;
 use sending::Sending;
@@ -61,9 +62,35 @@ const SPARE_SENDS_MAX: usize = 256;
 /// last bytes sent.
 const DISCARD_BYTES: usize = 1 << 20;
 
-/// Sizes of a ring.
+/// The kernel interface that a ring runs on. Both give the same events.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Backend {
+    /// One system call for a whole turn. Needs Linux 6.1 and permission: see [`probe()`].
+    IoUring,
+    /// One system call for each active socket and direction in a turn.
+    Epoll,
+}
+
+impl Backend {
+    /// The back ends that work in this process, the faster first.
+    pub fn available() -> &'static [Self] {
+        if probe().is_ok() { &[Self::IoUring, Self::Epoll] } else { &[Self::Epoll] }
+    }
+
+    /// The name in configuration, log and metrics.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::IoUring => "io_uring",
+            Self::Epoll => "epoll",
+        }
+    }
+}
+
+/// The back end and the sizes of a ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RingConfig {
+    /// Must be the one that the executor was started for.
+    pub backend: Backend,
     /// Submission queue entries, up to 32,768. A full queue costs one more system call, nothing else.
     pub entries: u32,
     /// Completion queue entries, up to 65,536, at least `entries`.
@@ -78,7 +105,14 @@ pub struct RingConfig {
 
 impl Default for RingConfig {
     fn default() -> Self {
-        Self { entries: 4096, cq_entries: 16_384, buffers: 1024, buffer_bytes: 4096, spin: Duration::ZERO }
+        Self {
+            backend: Backend::IoUring,
+            entries: 4096,
+            cq_entries: 16_384,
+            buffers: 1024,
+            buffer_bytes: 4096,
+            spin: Duration::ZERO,
+        }
     }
 }
 
@@ -138,7 +172,7 @@ pub enum Event {
 /// What a ring has done since it was made.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// `io_uring_enter` calls.
+    /// Calls of `io_uring_enter` or `epoll_wait`.
     pub enters: u64,
     /// Requests to send.
     pub sends: u64,
@@ -154,7 +188,7 @@ pub struct Counters {
     pub sleeps: u64,
 }
 
-/// A shard's io_uring and sockets.
+/// A shard's back end and sockets.
 #[derive(Debug)]
 pub struct Ring {
     kernel: Kernel,
@@ -171,19 +205,19 @@ pub struct Ring {
     #[expect(clippy::vec_box, reason = "the kernel holds pointers into a Sending: it must not move between uses")]
     spare_sends: Vec<Box<Sending>>,
     sleeper: Sleeper,
+    counters: Counters,
 }
 
 impl Ring {
     /// Makes a ring that belongs to the calling thread.
     ///
     /// # Errors
-    /// If the kernel refuses; the message says what to change (kernel ≥ 6.1, `kernel.io_uring_disabled`, seccomp,
-    /// `RLIMIT_MEMLOCK`). `InvalidInput` for a number of buffers that is not a power of two.
+    /// A [`Refusal`] of io_uring, which says what to change. `InvalidInput` if the number of buffers is not a power
+    /// of two.
     pub fn new(config: RingConfig) -> io::Result<Self> {
-        let sleeper = Sleeper::new(config.spin)?;
+        let sleeper = Sleeper::new(&config)?;
         let mut buffers = Buffers::new(config.buffers, config.buffer_bytes)?;
-        let kernel = Kernel::new(&config).map_err(unavailable::with_advice)?;
-        buffers.register(kernel.uring()).map_err(unavailable::with_advice)?;
+        let kernel = Kernel::new(&config, &mut buffers)?;
         let mut ring = Self {
             kernel,
             buffers,
@@ -196,9 +230,10 @@ impl Ring {
             reaped: Vec::new(),
             spare_sends: Vec::new(),
             sleeper,
+            counters: Counters::default(),
         };
         ring.arm_wake();
-        ring.kernel.enter()?;
+        ring.turn(&mut Vec::new())?;
         Ok(ring)
     }
 
@@ -245,10 +280,9 @@ impl Ring {
         assert!(socket.send.is_none(), "one send in flight per slot");
         let mut sending = self.spare_sends.pop().unwrap_or_else(Sending::new);
         sending.load(wire);
-        let entry = sending.entry(socket.fd());
+        self.kernel.send(slot, socket.fd(), &mut sending);
         socket.send = Some(sending);
-        self.kernel.counters.sends += 1;
-        self.kernel.push(entry, Op::Send(slot));
+        self.counters.sends += 1;
     }
 
     /// Whether a send is in flight. False for a slot that is gone.
@@ -281,14 +315,14 @@ impl Ring {
             let sending = socket.send.is_some();
             self.cancel_recv(slot);
             if sending {
-                self.kernel.push_cancel(Op::Send(slot));
+                self.kernel.cancel(Op::Send(slot));
             }
             self.finish(slot);
         }
     }
 
-    /// Submits everything queued and appends what has completed to `events`: one system call, or none if there is
-    /// nothing to submit and nothing complete; more if connections arrive. Does not wait.
+    /// Submits everything queued and appends what has completed to `events`. Does not wait. On io_uring this takes at
+    /// most one system call, unless connections arrive.
     ///
     /// # Errors
     /// Only errors after which the ring is unusable.
@@ -301,9 +335,8 @@ impl Ring {
     }
 
     fn collect(&mut self, events: &mut Vec<Event>) -> io::Result<()> {
-        self.kernel.enter()?;
         let mut reaped = std::mem::take(&mut self.reaped);
-        self.kernel.reap(&mut reaped);
+        self.kernel.collect(&mut self.sockets, &mut self.buffers, &mut reaped)?;
         for completion in reaped.drain(..) {
             self.complete(completion, events);
         }
@@ -326,7 +359,7 @@ impl Ring {
 
     /// What this ring has done so far.
     pub const fn counters(&self) -> Counters {
-        self.kernel.counters
+        self.kernel.counters(self.counters)
     }
 
     /// Sockets in the table, those being closed included.
@@ -338,8 +371,7 @@ impl Ring {
         let Some(socket) = self.sockets.occupant_mut(slot) else { return };
         if socket.may_arm() {
             socket.armed = true;
-            let entry = opcode::RecvMulti::new(types::Fd(socket.fd()), BUFFER_GROUP).build();
-            self.kernel.push(entry, Op::Recv(slot));
+            self.kernel.recv(slot, socket.fd());
         }
     }
 
@@ -347,7 +379,7 @@ impl Ring {
         let Some(socket) = self.sockets.occupant_mut(slot) else { return };
         if socket.armed && !socket.cancelling {
             socket.cancelling = true;
-            self.kernel.push_cancel(Op::Recv(slot));
+            self.kernel.cancel(Op::Recv(slot));
         }
     }
 
@@ -380,33 +412,33 @@ impl Ring {
             Op::Send(slot) => self.complete_send(slot, completion, events),
             Op::Accept(index) => self.complete_accept(index, events),
             Op::Watch(index) => self.complete_watch(index, completion, events),
-            Op::Wake if !completion.more() => self.arm_wake(),
+            Op::Wake if !completion.more => self.arm_wake(),
             Op::Wake | Op::Ignored => {}
         }
     }
 
     fn complete_recv(&mut self, slot: Slot, completion: Completion, events: &mut Vec<Event>) {
-        let buffer = completion.buffer().map(|id| self.buffers.take(id));
+        let buffer = completion.buffer.map(|id| self.buffers.take(id));
         let Some(socket) = self.sockets.occupant_mut(slot) else {
             if let Some(buffer) = buffer {
                 self.buffers.recycle(buffer);
             }
             return;
         };
-        if !completion.more() {
+        if !completion.more {
             socket.armed = false;
             socket.cancelling = false;
         }
         let open = socket.life == Life::Open && !socket.ended;
         match (buffer, u32::try_from(completion.result)) {
             (Some(buffer), Ok(len)) if len > 0 && open => {
-                self.kernel.counters.recvs += 1;
+                self.counters.recvs += 1;
                 events.push(Event::Received { slot, buffer, len });
             }
             (Some(buffer), _) => self.buffers.recycle(buffer),
             (None, _) => {}
         }
-        if completion.more() {
+        if completion.more {
             return;
         }
         if !open {
@@ -418,7 +450,7 @@ impl Ring {
                 events.push(Event::Closed { slot, error: None });
             }
             libc::ENOBUFS => {
-                self.kernel.counters.enobufs += 1;
+                self.counters.enobufs += 1;
                 self.buffers.note_shortage();
                 self.starved.push_back(slot);
             }
@@ -437,10 +469,9 @@ impl Ring {
         let done = sending.advance(sent);
         let interrupted = matches!(-completion.result, libc::EINTR | libc::EAGAIN);
         if !done && (sent > 0 || interrupted) && socket.life != Life::Aborting {
-            let entry = sending.entry(socket.fd());
+            self.kernel.send(slot, socket.fd(), &mut sending);
             socket.send = Some(sending);
-            self.kernel.counters.short_sends += 1;
-            self.kernel.push(entry, Op::Send(slot));
+            self.counters.short_sends += 1;
             return;
         }
         let wire = sending.unload();

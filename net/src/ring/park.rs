@@ -5,9 +5,8 @@
 //! turn before each sleep and about every millisecond, but what it waits for must come from the shard (a waker called from the
 //! loop): glommio's I/O and timers do not work here ([`crate::cores`]).
 
-use super::Ring;
 use super::user_data::Op;
-use io_uring::{opcode, types};
+use super::{Backend, Ring, RingConfig};
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::sync::Arc;
@@ -36,6 +35,7 @@ impl Waker {
 #[derive(Debug)]
 pub(super) struct Sleeper {
     waker: Waker,
+    backend: Backend,
     /// How long to look for work before sleeping.
     spin: Duration,
     /// When other tasks last could run.
@@ -43,7 +43,7 @@ pub(super) struct Sleeper {
 }
 
 impl Sleeper {
-    pub(super) fn new(spin: Duration) -> io::Result<Self> {
+    pub(super) fn new(&RingConfig { backend, spin, .. }: &RingConfig) -> io::Result<Self> {
         // SAFETY: no pointers involved.
         let raw = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK) };
         if raw < 0 {
@@ -51,12 +51,14 @@ impl Sleeper {
         }
         // SAFETY: the descriptor was just made and belongs to nobody else.
         let eventfd = Arc::new(unsafe { OwnedFd::from_raw_fd(raw) });
-        Ok(Self { waker: Waker { eventfd }, spin, rested_at: Instant::now() })
+        Ok(Self { waker: Waker { eventfd }, backend, spin, rested_at: Instant::now() })
     }
 
-    /// Lets the executor's other tasks run until they wait.
+    /// Lets the executor's other tasks run until they wait. On epoll the shard is its thread's only task.
     async fn rest(&mut self) {
-        glommio::executor().yield_task_queue_now().await;
+        if self.backend == Backend::IoUring {
+            glommio::executor().yield_task_queue_now().await;
+        }
         self.rested_at = Instant::now();
     }
 }
@@ -75,7 +77,7 @@ impl Ring {
     /// Only errors after which the ring is unusable.
     ///
     /// # Panics
-    /// Outside a glommio executor.
+    /// On io_uring, outside a glommio executor.
     pub async fn park(&mut self, deadline: Option<Duration>) -> io::Result<()> {
         self.buffers.publish();
         if self.has_work() || deadline.is_some_and(|delay| delay.is_zero()) {
@@ -85,25 +87,26 @@ impl Ring {
             return Ok(());
         }
         self.sleeper.rest().await;
-        if self.spin_for_work(deadline) {
+        if self.spin_for_work(deadline)? {
             return Ok(());
         }
         self.buffers.rest(self.sleeper.rested_at);
-        self.kernel.counters.sleeps += 1;
+        self.counters.sleeps += 1;
         self.kernel.wait(deadline)
     }
 
     /// Looks for work for the time configured. True if there is some.
-    fn spin_for_work(&mut self, deadline: Option<Duration>) -> bool {
+    fn spin_for_work(&mut self, deadline: Option<Duration>) -> io::Result<bool> {
         let spin = deadline.map_or(self.sleeper.spin, |delay| delay.min(self.sleeper.spin));
         let start = self.sleeper.rested_at;
         loop {
             if self.has_work() {
-                return true;
+                return Ok(true);
             }
             if spin.is_zero() || start.elapsed() >= spin {
-                return false;
+                return Ok(false);
             }
+            self.kernel.refresh()?;
             std::hint::spin_loop();
         }
     }
@@ -111,8 +114,7 @@ impl Ring {
     /// Watches the eventfd. It is never read: every write completes the poll once more, and its counter has room for more writes
     /// than there will ever be.
     pub(super) fn arm_wake(&mut self) {
-        let fd = types::Fd(self.sleeper.waker.eventfd.as_raw_fd());
-        self.kernel.push(opcode::PollAdd::new(fd, libc::POLLIN as u32).multi(true).build(), Op::Wake);
+        self.kernel.poll(Op::Wake, self.sleeper.waker.eventfd.as_raw_fd());
     }
 
     /// Whether a turn would find something to do.

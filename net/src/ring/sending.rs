@@ -1,8 +1,6 @@
 //! One send in flight: owns the [`Wire`] until the kernel is done with its bytes.
 
 use bifro_mqtt::wire::Wire;
-use io_uring::{opcode, squeue, types};
-use std::os::fd::RawFd;
 
 /// Pieces per request: the kernel's `IOV_MAX`. A wire of more pieces goes out in several requests.
 const PIECES_MAX: usize = 1024;
@@ -11,8 +9,13 @@ const REQUEST_BYTES_MAX: usize = 1 << 30;
 /// Piece descriptors worth keeping for the next send.
 const KEPT_PIECES: usize = 64;
 
-/// No SIGPIPE; the kernel itself goes on after a partial send while it can.
-const FLAGS: i32 = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
+/// The part of a wire that one request sends.
+pub(super) enum Unsent<'a> {
+    /// At most [`REQUEST_BYTES_MAX`] contiguous bytes, for `send`.
+    Bytes(&'a [u8]),
+    /// At most [`PIECES_MAX`] pieces, for `sendmsg`.
+    Pieces(&'a libc::msghdr),
+}
 
 /// A wire on its way out. Must stay where it is (boxed) while the kernel works on it.
 #[derive(Debug)]
@@ -50,12 +53,11 @@ impl Sending {
         self.sent == self.wire.len()
     }
 
-    /// The request for everything not yet sent.
-    pub(super) fn entry(&mut self, fd: RawFd) -> squeue::Entry {
+    /// What to send next.
+    pub(super) fn unsent(&mut self) -> Unsent<'_> {
         if self.wire.cuts().is_empty() {
             let rest = &self.wire.bytes[self.sent..];
-            let len = u32::try_from(rest.len().min(REQUEST_BYTES_MAX)).expect("bounded by 2^30");
-            return opcode::Send::new(types::Fd(fd), rest.as_ptr(), len).flags(FLAGS).build();
+            return Unsent::Bytes(&rest[..rest.len().min(REQUEST_BYTES_MAX)]);
         }
         let mut skip = self.sent;
         self.pieces.clear();
@@ -73,6 +75,6 @@ impl Sending {
         }
         self.header.msg_iov = self.pieces.as_mut_ptr();
         self.header.msg_iovlen = self.pieces.len();
-        opcode::SendMsg::new(types::Fd(fd), &self.header).flags(FLAGS.cast_unsigned()).build()
+        Unsent::Pieces(&self.header)
     }
 }

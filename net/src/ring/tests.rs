@@ -12,10 +12,21 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-const SMALL: RingConfig =
-    RingConfig { entries: 64, cq_entries: 256, buffers: 16, buffer_bytes: 512, spin: Duration::ZERO };
 /// After this a test has failed; never waited out by one that succeeds.
 const PATIENCE: Duration = Duration::from_secs(30);
+
+/// A small ring for each back end. The output of a failed test ends with the name of the back end.
+fn small_rings() -> impl Iterator<Item = RingConfig> {
+    Backend::available().iter().map(|&backend| {
+        eprintln!("on {}", backend.name());
+        RingConfig { backend, entries: 64, cq_entries: 256, buffers: 16, buffer_bytes: 512, spin: Duration::ZERO }
+    })
+}
+
+/// The counters after `turns` turns without work: epoll must ask the kernel once a turn, io_uring never.
+fn after_idle_turns(before: Counters, backend: Backend, turns: u64) -> Counters {
+    Counters { enters: before.enters + if backend == Backend::Epoll { turns } else { 0 }, ..before }
+}
 
 /// A ring, its listener, and everything that happened so far.
 struct Bench {
@@ -34,7 +45,7 @@ struct Bench {
 
 impl Bench {
     fn new(config: RingConfig) -> Self {
-        let mut ring = Ring::new(config).expect("io_uring");
+        let mut ring = Ring::new(config).expect("a ring");
         let listener = listener_tcp(([127, 0, 0, 1], 0).into(), 1024, false).expect("listener");
         let addr = SockRef::from(&listener).local_addr().ok().and_then(|addr| addr.as_socket()).expect("bound");
         ring.listen(listener, 0);
@@ -106,7 +117,7 @@ impl Bench {
 
     /// Waits until everything asked of the kernel before has had its effect: a fresh connection says something, and what
     /// it says is heard.
-    fn settle(&mut self) {
+    fn round_trip(&mut self) {
         let (mut client, slot) = self.connect();
         self.ring.recv(slot);
         client.write_all(b"!").expect("write");

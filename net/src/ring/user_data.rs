@@ -1,4 +1,4 @@
-//! What a completion belongs to, packed into the 64 bits io_uring carries from request to completion:
+//! What a completion belongs to, packed into the 64 bits that the kernel carries from request to completion:
 //! `kind (8) | index (24) | generation (32)`. The generation lets a completion that outlives its socket be recognised.
 
 use bifro_core::ids::Slot;
@@ -24,6 +24,11 @@ pub(super) enum Op {
 }
 
 impl Op {
+    /// Whether one request completes many times.
+    pub(super) const fn is_multishot(self) -> bool {
+        matches!(self, Self::Recv(_) | Self::Wake | Self::Watch(_))
+    }
+
     /// # Panics
     /// If the index exceeds [`INDEX_MAX`]; the tables refuse to grow that far.
     pub(super) const fn pack(self) -> u64 {

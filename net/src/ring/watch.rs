@@ -5,7 +5,6 @@
 use super::kernel::Completion;
 use super::user_data::{INDEX_MAX, Op};
 use super::{Event, Ring};
-use io_uring::{opcode, types};
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 
@@ -34,13 +33,12 @@ impl Ring {
     }
 
     fn arm_watch(&mut self, index: u32) {
-        let fd = types::Fd(self.watched[index as usize].fd.as_raw_fd());
-        self.kernel.push(opcode::PollAdd::new(fd, libc::POLLIN as u32).multi(true).build(), Op::Watch(index));
+        self.kernel.poll(Op::Watch(index), self.watched[index as usize].fd.as_raw_fd());
     }
 
     pub(super) fn complete_watch(&mut self, index: u32, completion: Completion, events: &mut Vec<Event>) {
         events.push(Event::Readable { token: self.watched[index as usize].token });
-        if !completion.more() {
+        if !completion.more {
             self.arm_watch(index);
         }
     }

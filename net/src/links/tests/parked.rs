@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::cores::{ExecutorsConfig, spawn_executors};
-use crate::ring::{Event, Ring, RingConfig};
+use crate::ring::{Backend, Event, Ring, RingConfig};
 use std::os::fd::AsFd;
 use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -19,8 +19,9 @@ fn patient(node: u64) -> End {
 }
 
 /// Takes turns until `react` has had enough of what happens. How often the ring slept.
-async fn drive(end: &mut End, mut react: impl FnMut(&mut Links, LinkEvent) -> bool) -> u64 {
-    let mut ring = Ring::new(RingConfig { entries: 64, cq_entries: 256, ..RingConfig::default() }).expect("io_uring");
+async fn drive(backend: Backend, end: &mut End, mut react: impl FnMut(&mut Links, LinkEvent) -> bool) -> u64 {
+    let mut ring =
+        Ring::new(RingConfig { backend, entries: 64, cq_entries: 256, ..RingConfig::default() }).expect("a ring");
     ring.watch(end.links.as_fd(), 1).expect("watch");
     let (mut happened, mut enough) = (Vec::new(), false);
     while !enough {
@@ -43,11 +44,11 @@ async fn drive(end: &mut End, mut react: impl FnMut(&mut Links, LinkEvent) -> bo
 }
 
 /// Says something as often as it is answered; a megabyte each tenth time.
-async fn caller(callee: Receiver<SocketAddr>) -> u64 {
+async fn caller(backend: Backend, callee: Receiver<SocketAddr>) -> u64 {
     let mut end = patient(1);
     let link = end.dial(callee.recv().expect("the other shard is there"));
     let (mut rounds, megabyte) = (0, vec![7; 1 << 20]);
-    let sleeps = drive(&mut end, |links, event| {
+    let sleeps = drive(backend, &mut end, |links, event| {
         match event {
             LinkEvent::Up { .. } => {}
             LinkEvent::Messages { run, .. } => rounds += messages_of(run).count(),
@@ -64,10 +65,10 @@ async fn caller(callee: Receiver<SocketAddr>) -> u64 {
 }
 
 /// Says everything back until it is closed.
-async fn callee(caller: Sender<SocketAddr>) -> u64 {
+async fn callee(backend: Backend, caller: Sender<SocketAddr>) -> u64 {
     let mut end = patient(2);
     caller.send(end.links.local_addr()).expect("the other shard waits");
-    let sleeps = drive(&mut end, |links, event| {
+    let sleeps = drive(backend, &mut end, |links, event| {
         if let LinkEvent::Messages { link, lane, run } = &event {
             messages_of(run.clone()).for_each(|bytes| links.send(*link, *lane, &bytes).expect("room"));
         }
@@ -78,7 +79,11 @@ async fn callee(caller: Sender<SocketAddr>) -> u64 {
 
 #[test]
 fn readiness_and_timers_are_enough_to_drive_links_from_rings_that_sleep() {
-    let config = ExecutorsConfig { shards: 2, pin: None, name: "links-test".into() };
+    Backend::available().iter().copied().for_each(ping_pong);
+}
+
+fn ping_pong(backend: Backend) {
+    let config = ExecutorsConfig { backend, shards: 2, pin: None, name: "links-test".into() };
     let (sender, slept) = channel();
     let (to_caller, from_callee) = channel();
     let ends = Mutex::new((Some(to_caller), Some(from_callee)));
@@ -89,8 +94,8 @@ fn readiness_and_timers_are_enough_to_drive_links_from_rings_that_sleep() {
         let sender = sender.clone();
         async move {
             let sleeps = match (from_callee, to_caller) {
-                (Some(from_callee), _) => caller(from_callee).await,
-                (_, to_caller) => callee(to_caller.expect("one for each shard")).await,
+                (Some(from_callee), _) => caller(backend, from_callee).await,
+                (_, to_caller) => callee(backend, to_caller.expect("one for each shard")).await,
             };
             sender.send(sleeps).expect("the test waits");
         }
