@@ -3,9 +3,10 @@
 
 use super::document::Document;
 use super::error::ConfigError;
+use bifro_core::settings::TENANT_BOUNDS;
 
-/// Key without array indexes, lowest and highest value. Tenants' keys stand under `tenant_defaults`.
-pub(super) const BOUNDS: &[(&str, i64, i64)] = &[
+/// Key without array indexes, lowest and highest value.
+const NODE_BOUNDS: &[(&str, i64, i64)] = &[
     ("node.cores", 0, 1_024),
     ("node.memory_budget_mib", 0, 16 << 20),
     ("node.shutdown_deadline_s", 0, 3_600),
@@ -32,50 +33,18 @@ pub(super) const BOUNDS: &[(&str, i64, i64)] = &[
     ("listener.connect_deadline_s", 1, 600),
     ("listener.pre_auth_packet_bytes_max", 256, 16 << 20),
     ("listener.backlog", 1, 65_535),
-    ("tenant_defaults.maximum_qos", 0, 2),
-    ("tenant_defaults.topic_level_bytes_max", 1, 65_535),
-    ("tenant_defaults.topic_levels_max", 1, bifro_core::limits::TOPIC_LEVELS_HARD_MAX as i64),
-    ("tenant_defaults.topic_bytes_max", 1, 65_535),
-    ("tenant_defaults.topic_alias_max", 0, 65_535),
-    ("tenant_defaults.shared_group_members_max", 1, 1_000_000),
-    ("tenant_defaults.subscriptions_per_session_max", 1, 1_000_000),
-    ("tenant_defaults.publish_rate_max", 0, U32_MAX),
-    ("tenant_defaults.receive_maximum", 1, 65_535),
-    ("tenant_defaults.send_maximum", 1, 65_535),
-    ("tenant_defaults.mqtt_3_qos2_send_maximum", 1, 65_535),
-    ("tenant_defaults.inbound_bytes_per_s_max", 0, i64::MAX),
-    ("tenant_defaults.outbound_bytes_per_s_max", 0, i64::MAX),
-    ("tenant_defaults.will_bytes_max", 0, PAYLOAD_MAX),
-    ("tenant_defaults.payload_bytes_max", 1, PAYLOAD_MAX),
-    ("tenant_defaults.resend_timeout_s", 0, 86_400),
-    ("tenant_defaults.resend_times_max", 0, 1_000),
-    ("tenant_defaults.filters_per_packet_max", 1, 65_535),
-    ("tenant_defaults.group_fanout_max", 0, U32_MAX),
-    ("tenant_defaults.persistent_fanout_max", 0, U32_MAX),
-    ("tenant_defaults.persistent_fanout_bytes_max", 0, i64::MAX),
-    ("tenant_defaults.session_expiry_max_s", 0, U32_MAX),
-    ("tenant_defaults.session_expiry_min_s", 0, U32_MAX),
-    ("tenant_defaults.keep_alive_min_s", 0, 65_534),
-    // MQTT 3.1.1 obliges a server to take identifiers of 23 bytes.
-    ("tenant_defaults.client_id_bytes_max", 23, 65_535),
-    ("tenant_defaults.inbox_messages_max", 1, 10_000_000),
-    ("tenant_defaults.inbox_bytes_max", 1_024, i64::MAX),
-    ("tenant_defaults.stalled_subscriber_ms", 0, 3_600_000),
-    ("tenant_defaults.retained_matches_max", 0, U32_MAX),
-    ("tenant_defaults.retained_match_bytes_max", 0, i64::MAX),
-    ("tenant_defaults.quota.*", 0, i64::MAX),
 ];
 
-const U32_MAX: i64 = u32::MAX as i64;
-
-/// 250 MiB: with the longest topic and 64 KiB of properties a packet stays below MQTT's 268,435,455 bytes.
-const PAYLOAD_MAX: i64 = 250 << 20;
+/// The bounds of all keys. Those of tenant settings are declared with the settings.
+pub(super) fn all() -> impl Iterator<Item = &'static (&'static str, i64, i64)> {
+    NODE_BOUNDS.iter().chain(TENANT_BOUNDS)
+}
 
 /// The range of a key, if it is a number that the configuration knows.
 pub(super) fn bound(pattern: &str) -> Option<(i64, i64)> {
     let table = pattern.rsplit_once('.').map_or("", |(table, _)| table);
     let named = |name: &str| name == pattern || name.strip_suffix(".*") == Some(table);
-    BOUNDS.iter().find(|(name, ..)| named(name)).map(|&(_, low, high)| (low, high))
+    all().find(|(name, ..)| named(name)).map(|&(_, low, high)| (low, high))
 }
 
 /// Every number of the file that is out of its range.

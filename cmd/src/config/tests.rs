@@ -126,7 +126,7 @@ fn every_number_has_a_bound_that_its_default_keeps_and_the_reference_states() {
         assert!((i128::from(low)..=i128::from(high)).contains(&value), "{}", entry.pattern);
         numbers.insert(entry.pattern.clone());
     }
-    for (key, low, high) in bounds::BOUNDS {
+    for (key, low, high) in bounds::all() {
         assert!(key.ends_with(".*") || numbers.contains(*key), "a bound for {key}, which is no key");
         assert!(low < high, "{key}");
     }
@@ -142,7 +142,7 @@ fn the_reference_states_the_bounds_that_are_checked() {
             prose = if line.starts_with('#') { prose + line } else { String::new() };
             continue;
         };
-        let stated = bounds::BOUNDS.iter().find(|(name, ..)| name.rsplit('.').next() == Some(key));
+        let stated = bounds::all().find(|(name, ..)| name.rsplit('.').next() == Some(key));
         if let Some((name, _, high)) = stated.filter(|_| seen.insert(key)) {
             let high = if *name == "listener.mode" { format!("0o{high:o}") } else { high.to_string() };
             let by_key = *name == "tenant_defaults.session_expiry_min_s";
@@ -269,7 +269,7 @@ fn all_mistakes_of_a_kind_are_told_at_once() {
 /// HOSTILE 30: no number may be such that code divides by it or allocates without end.
 #[test]
 fn every_bounded_key_refuses_what_lies_outside() {
-    for (key, low, high) in bounds::BOUNDS {
+    for (key, low, high) in bounds::all() {
         let key = key.replace('*', "total_connections");
         let (table, name) = key.rsplit_once('.').expect("bounds name table and key");
         let header =
