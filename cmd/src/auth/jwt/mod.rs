@@ -9,7 +9,7 @@ mod keys;
 mod remote;
 
 use self::keys::{Claims, KeySet, Unverified, parse_algorithms};
-use self::remote::RemoteKeys;
+use self::remote::{Fetched, RemoteKeys};
 use super::chain::{Answer, Attempt, Call, Provider};
 use super::config::{JwtConfig, TokenField};
 use super::error::LoadError;
@@ -90,7 +90,7 @@ impl Jwt {
             Keys::Fixed(set) => return Attempt::Now(self.judge(call, &token, Some(set))),
             Keys::Remote(remote) => Arc::clone(remote),
         };
-        let known = remote.keys();
+        let Fetched { keys: known, finished } = remote.snapshot();
         let is_unknown = match &known {
             Some(set) => matches!(set.verify(&token, &self.algorithms), Err(Unverified::UnknownKey)),
             None => true,
@@ -98,7 +98,7 @@ impl Jwt {
         if !is_unknown {
             return Attempt::Now(self.judge(call, &token, known.as_deref()));
         }
-        let Some(wait) = remote.refetch(known.is_some()) else {
+        let Some(wait) = remote.refetch(finished) else {
             return Attempt::Now(self.judge(call, &token, known.as_deref()));
         };
         let call = Arc::clone(call);

@@ -31,11 +31,13 @@ pub(super) struct RemoteKeys {
     failures: Arc<FailureLog>,
 }
 
+/// A snapshot of the key set.
 #[derive(Clone, Debug, Default)]
-struct Fetched {
-    keys: Option<Arc<KeySet>>,
-    /// Fetches that ended, well or not.
-    finished: u64,
+pub(super) struct Fetched {
+    /// `None` until a fetch has succeeded.
+    pub(super) keys: Option<Arc<KeySet>>,
+    /// Number of completed fetches, including failed ones.
+    pub(super) finished: u64,
 }
 
 /// The last fetch that a token caused.
@@ -95,9 +97,9 @@ impl RemoteKeys {
         })
     }
 
-    /// The keys there are.
-    pub(super) fn keys(&self) -> Option<Arc<KeySet>> {
-        self.state.borrow().keys.clone()
+    /// The current keys, with the fetch count to pass to [`Self::refetch`].
+    pub(super) fn snapshot(&self) -> Fetched {
+        self.state.borrow().clone()
     }
 
     /// Fetches that failed.
@@ -105,12 +107,13 @@ impl RemoteKeys {
         self.failures.count()
     }
 
-    /// Asks for a fetch because a key is unknown. None if there was one too recently, or too many wait for it already;
-    /// otherwise something to wait for, which gives the keys there are then.
-    pub(super) fn refetch(&self, had_keys: bool) -> Option<impl Future<Output = Option<Arc<KeySet>>> + Send + use<>> {
+    /// Requests a newer key set than that of the caller's snapshot, which was taken after `seen` fetches. Returns a
+    /// future for the keys, or `None` if a token caused a fetch too recently or too many are waiting.
+    pub(super) fn refetch(&self, seen: u64) -> Option<impl Future<Output = Option<Arc<KeySet>>> + Send + use<>> {
         let permit = Arc::clone(&self.waiters).try_acquire_owned().ok()?;
-        // The first keys may have come since the caller looked. That must not use up the next fetch.
-        let seen = if !had_keys && self.keys().is_some() { 0 } else { self.demand()? };
+        if !self.ensure_fetch_after(seen) {
+            return None;
+        }
         let (mut state, patience) = (self.state.clone(), self.patience);
         Some(async move {
             let _permit = permit;
@@ -120,20 +123,24 @@ impl RemoteKeys {
         })
     }
 
-    /// Joins the fetch under way or causes one; returns the number of fetches that had ended before it.
-    fn demand(&self) -> Option<u64> {
+    /// Starts a fetch unless one after the first `seen` is running or complete. Returns false if it is too early.
+    fn ensure_fetch_after(&self, seen: u64) -> bool {
         let mut demand = self.demand.lock().unwrap_or_else(PoisonError::into_inner);
         let finished = self.state.borrow().finished;
+        if finished > seen {
+            // The caller has not tried the newest keys yet. Do not refuse it or spend the next fetch on it.
+            return true;
+        }
         let is_under_way = finished == 0 || (demand.at.is_some() && demand.finished == finished);
         if is_under_way {
-            return Some(finished);
+            return true;
         }
         if demand.at.is_some_and(|at| at.elapsed() < self.refetch_min) {
-            return None;
+            return false;
         }
         *demand = Demand { at: Some(Instant::now()), finished };
         self.wanted.notify_one();
-        Some(finished)
+        true
     }
 }
 

@@ -447,6 +447,29 @@ fn keys_rotate_without_a_restart_and_tokens_cannot_cause_a_storm_of_fetches() {
 }
 
 #[test]
+fn a_fetch_that_completes_while_a_token_is_checked_serves_that_token() {
+    let ((old_key, old_jwk), (new_key, new_jwk)) = (ed25519("old"), ed25519("new"));
+    let runtime = Runtime::start();
+    let issuer = Issuer::start(&runtime, set(&[&old_jwk]));
+    let config = config(&format!("jwks_url = '{}'", issuer.url)).jwt.expect("just set");
+    let remote = RemoteKeys::start(&config, &issuer.url, &runtime.handle).expect("valid");
+    let verifies_after = |seen: u64, kid: &str, key: &EncodingKey| {
+        let keys = runtime.handle.block_on(remote.refetch(seen).expect("not rate-limited")).expect("fetched");
+        keys.verify(&sign(Algorithm::EdDSA, Some(kid), &claims(), key), &[]).is_ok()
+    };
+    // In each pair, both callers hold the same snapshot, and the second asks after the fetch has completed.
+    assert!(verifies_after(0, "old", &old_key));
+    assert!(verifies_after(0, "old", &old_key));
+    assert_eq!(issuer.fetched(), 1);
+    issuer.publish(&[&new_jwk]);
+    let seen = remote.snapshot().finished;
+    assert!(verifies_after(seen, "new", &new_key));
+    assert!(verifies_after(seen, "new", &new_key));
+    assert_eq!(issuer.fetched(), 2);
+    assert!(remote.refetch(remote.snapshot().finished).is_none(), "a caller with the newest keys is rate-limited");
+}
+
+#[test]
 fn keys_survive_a_failing_issuer_and_a_reload() {
     let (key, jwk) = ed25519("k");
     let runtime = Runtime::start();
