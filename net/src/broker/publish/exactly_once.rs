@@ -16,7 +16,7 @@
 
 use super::event::Awaited;
 use super::pending::{Ack, Pending, Waiter};
-use super::routing::Publish;
+use super::routing::{LocalConns, Publish};
 use super::{Driver, NodeReply, Router, ServiceRequest};
 use crate::broker::Mutation;
 use bifro_core::client::Version;
@@ -162,7 +162,7 @@ impl Router {
         &mut self,
         publish: &mut Publish<'_>,
         matches: &Matches,
-        live: bool,
+        local: LocalConns,
         driver: &mut impl Driver,
     ) -> bool {
         let Some(id) = publish.ack.id() else { return true };
@@ -175,7 +175,7 @@ impl Router {
         if has_groups || driver.cluster().is_replicated && !matches.is_empty() {
             self.keep_for_retry(publish);
         }
-        !(has_groups && self.begin_inquiry(id, publish.view, live, driver))
+        !(has_groups && self.begin_inquiry(id, publish.view, local, driver))
     }
 
     /// All parts of an exchange are done. Begins its next phase, or returns false if it has none.

@@ -12,6 +12,7 @@ use super::exactly_once::Exchange;
 use super::message::Peer;
 use super::nodes::Open;
 use super::pending::{Pending, Waiter};
+use super::routing::LocalConns;
 use super::{Caller, Driver, NodeRequest, Router, ServiceRequest};
 use crate::broker::Mutation;
 use bifro_core::delivered::content_of;
@@ -26,7 +27,7 @@ impl Router {
         &mut self,
         id: ReqId,
         view: &MessageView<'_>,
-        live: bool,
+        local: LocalConns,
         driver: &mut impl Driver,
     ) -> bool {
         let Some(Pending { exchange: Some(exchange), retry: Some(retry), .. }) = self.pending.get_mut(&id) else {
@@ -40,7 +41,7 @@ impl Router {
         exchange.groups =
             Groups::asking(self.nodes.values().map(|node| node.nonce).chain([self.settings.nonce]).collect());
         // The publish is routed afterwards, to the same receivers. Later ones wait for it.
-        retry.live = live;
+        retry.local = local;
         self.retries.reserve(driver.now(), id, retry);
 
         let inquiry = Inquiry { origin: exchange.origin, content: content_of(view.topic, view.payload) };

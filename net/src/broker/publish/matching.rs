@@ -107,10 +107,10 @@ impl Router {
             let is_ordered = self.is_ordered(&publish);
             let has_leadership_changed = leadership_version != driver.cluster().leadership_version;
             match scope {
-                Scope::Cluster { live }
+                Scope::Cluster(local)
                     if self.awaits_ownership(ack, driver) || is_ordered && self.retries.blocks(&publish) =>
                 {
-                    self.queue_behind_retries(&mut publish, live, driver);
+                    self.queue_behind_retries(&mut publish, local, driver);
                 }
                 // It arrived before this node led its inboxes, so it could overtake a message that is failing.
                 Scope::Node { .. } if is_ordered && has_leadership_changed && !matches.inboxes.is_empty() => {

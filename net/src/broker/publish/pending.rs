@@ -6,6 +6,7 @@
 use super::exactly_once::Exchange;
 use super::retry::Retry;
 use super::{Caller, Driver, Effect, NodeReply, PublishRef, Router};
+use crate::broker::Mutation;
 use crate::broker::frames::Refusal;
 use bifro_core::ids::{ReqId, Slot};
 use bifro_core::ports::PortError;
@@ -133,8 +134,17 @@ impl Router {
         if let (Some(exchange), Err(error)) = (&mut pending.exchange, result) {
             exchange.part_failed(error);
         }
-        if pending.failed == Some(PortError::Unavailable) {
-            self.retries.schedule(driver.now(), id, pending, is_first_failure);
+        if pending.failed == Some(PortError::Unavailable)
+            && let Some(retry) = &pending.retry
+        {
+            if Mutation::AcknowledgeInsteadOfRetry.is_planted() {
+                pending.failed = None;
+            } else if pending.parts == 0 {
+                self.retries.requeue(driver.now(), id, pending);
+            } else if is_first_failure {
+                // The retry must wait for the remaining parts, but later publishes must not overtake it meanwhile.
+                self.retries.reserve(driver.now(), id, retry);
+            }
         }
         if pending.parts > 0 {
             return;

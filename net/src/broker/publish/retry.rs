@@ -13,7 +13,7 @@
 
 use super::event::Awaited;
 use super::pending::{Ack, Pending};
-use super::routing::{Publish, Scope};
+use super::routing::{LocalConns, Publish, Scope};
 use super::{Driver, Router};
 use crate::broker::Mutation;
 use bifro_core::ids::{PublisherKey, ReqId, TenantIdx};
@@ -33,16 +33,23 @@ pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 pub(super) struct Retry {
     tenant: TenantIdx,
     message: Arc<Message>,
-    /// See [`Scope::Cluster`].
-    pub(super) live: bool,
-    /// False if it only waits behind another one.
-    was_routed: bool,
+    pub(super) local: LocalConns,
+    attempt: Attempt,
 }
 
 impl Retry {
     fn bytes(&self) -> u64 {
         self.message.footprint_bytes() as u64
     }
+}
+
+/// Which attempt a queued publish waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Attempt {
+    /// It has not been routed yet: it waits behind another publish, or for ownership of its inbox.
+    First,
+    /// It has been routed before, so the attempt counts as a retry in the metrics.
+    Repeated,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -54,8 +61,17 @@ impl OrderingKey {
     }
 }
 
-/// Publishes in the order of publication. `None` reserves the place of one that still waits for other parts.
-type Queue = BTreeMap<ReqId, Option<Retry>>;
+/// The place of a publish in its queue.
+#[derive(Debug)]
+enum Entry {
+    /// The publish still waits for answers. It blocks the entries behind it.
+    Reserved,
+    /// The publish can be routed when it reaches the front.
+    Ready(Retry),
+}
+
+/// The publishes of one ordering key, in the order of publication.
+type Queue = BTreeMap<ReqId, Entry>;
 
 /// Publishes that wait for a retry, and those behind them.
 #[derive(Debug, Default)]
@@ -83,33 +99,22 @@ impl Retries {
             && !Mutation::OvertakeRetries.is_planted()
     }
 
-    /// A part of a publish was lost. Reserves its place at once, and queues it when its last part is done.
-    pub(super) fn schedule(&mut self, now: Instant, id: ReqId, pending: &mut Pending, is_first_failure: bool) {
-        let Some(retry) = &pending.retry else { return };
-        if Mutation::AcknowledgeInsteadOfRetry.is_planted() {
-            pending.failed = None;
-        } else if pending.parts == 0 {
-            self.requeue(now, id, pending);
-        } else if is_first_failure {
-            self.reserve(now, id, retry);
-        }
-    }
-
     /// Makes later publishes wait for this one, which cannot be routed yet.
     pub(super) fn reserve(&mut self, now: Instant, id: ReqId, retry: &Retry) {
-        self.queue_of(now, retry).insert(id, None);
+        self.queue_of(now, retry).insert(id, Entry::Reserved);
     }
 
-    /// Queues a publish whose parts are all done. Routing it is its one part again.
+    /// Queues a publish whose parts are all done. It starts over, with routing as its only part.
     pub(super) fn requeue(&mut self, now: Instant, id: ReqId, pending: &mut Pending) {
         let Some(retry) = pending.retry.take() else { return };
-        (pending.failed, pending.parts) = (None, 1);
+        pending.failed = None;
+        pending.parts = 1;
         self.push(now, id, *retry);
     }
 
     fn push(&mut self, now: Instant, id: ReqId, retry: Retry) {
         self.bytes += retry.bytes();
-        self.queue_of(now, &retry).insert(id, Some(retry));
+        self.queue_of(now, &retry).insert(id, Entry::Ready(retry));
     }
 
     fn queue_of(&mut self, now: Instant, retry: &Retry) -> &mut Queue {
@@ -126,10 +131,10 @@ impl Retries {
             let next =
                 if Mutation::RetryNewestFirst.is_planted() { queue.last_entry()? } else { queue.first_entry()? };
             let is_pending = pending.contains_key(next.key());
-            if is_pending && next.get().is_none() {
+            if is_pending && matches!(next.get(), Entry::Reserved) {
                 return None;
             }
-            let (id, Some(retry)) = next.remove_entry() else { continue };
+            let (id, Entry::Ready(retry)) = next.remove_entry() else { continue };
             self.bytes -= retry.bytes();
             if is_pending {
                 return Some((id, retry));
@@ -139,7 +144,11 @@ impl Retries {
 
     #[cfg(any(test, feature = "simulation"))]
     pub(super) fn validate(&self) {
-        assert_eq!(self.bytes, self.queues.values().flat_map(Queue::values).flatten().map(Retry::bytes).sum::<u64>());
+        let bytes = self.queues.values().flat_map(Queue::values).map(|entry| match entry {
+            Entry::Reserved => 0,
+            Entry::Ready(retry) => retry.bytes(),
+        });
+        assert_eq!(self.bytes, bytes.sum::<u64>());
         assert_eq!(self.due.len(), self.queues.len(), "every queue has one timer");
     }
 }
@@ -162,15 +171,21 @@ impl Router {
         let Some(pending) = publish.ack.id().and_then(|id| self.pending.get_mut(&id)) else { return };
         let is_exchange = pending.exchange.is_some();
         if pending.failed.is_none() && (is_exchange || pending.parts > 1) {
-            let retry =
-                Retry { tenant: publish.tenant, message: publish.message(), live: !is_exchange, was_routed: true };
+            let local = if is_exchange { LocalConns::Skip } else { LocalConns::Include };
+            let retry = Retry { tenant: publish.tenant, message: publish.message(), local, attempt: Attempt::Repeated };
             pending.retry = Some(Box::new(retry));
         }
     }
 
-    pub(super) fn queue_behind_retries(&mut self, publish: &mut Publish<'_>, live: bool, driver: &mut impl Driver) {
+    /// Queues a publish that must not be routed yet, behind any others with its ordering key.
+    pub(super) fn queue_behind_retries(
+        &mut self,
+        publish: &mut Publish<'_>,
+        local: LocalConns,
+        driver: &mut impl Driver,
+    ) {
         if let Some(id) = self.make_pending(&mut publish.ack, driver) {
-            let retry = Retry { tenant: publish.tenant, message: publish.message(), live, was_routed: false };
+            let retry = Retry { tenant: publish.tenant, message: publish.message(), local, attempt: Attempt::First };
             self.retries.push(driver.now(), id, retry);
         }
     }
@@ -199,10 +214,10 @@ impl Router {
         if self.drop_if_abandoned(ack, driver) {
             return;
         }
-        self.metrics.publishes_retried.add(u64::from(retry.was_routed));
+        self.metrics.publishes_retried.add(u64::from(retry.attempt == Attempt::Repeated));
         let mut publish =
             Publish { tenant: retry.tenant, view: &retry.message.view(), owned: Some(retry.message.clone()), ack };
-        self.route(&mut publish, &Scope::Cluster { live: retry.live }, driver);
+        self.route(&mut publish, &Scope::Cluster(retry.local), driver);
     }
 
     /// Returns true if a queued publish must not be routed any more: it has expired, or it is an exchange whose client

@@ -35,11 +35,19 @@ impl Publish<'_> {
 #[derive(Clone, Debug)]
 pub(super) enum Scope {
     /// It was published here: the receivers on all nodes.
-    Cluster { live: bool },
+    Cluster(LocalConns),
     /// It was forwarded: those of this node. With `groups`, also groups whose members are all here.
     Node { groups: bool },
     /// It was forwarded for one member of a group.
     Member(Rc<MemberOf>),
+}
+
+/// Whether a message goes to this node's subscribers that have no inbox.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LocalConns {
+    Include,
+    /// A QoS 2 retry: they received the message in an earlier attempt.
+    Skip,
 }
 
 impl Router {
@@ -63,9 +71,9 @@ impl Router {
             self.retain(&mut publish, client, driver);
         }
         if waiter.is_some() && self.retries.blocks(&publish) {
-            return self.queue_behind_retries(&mut publish, true, driver);
+            return self.queue_behind_retries(&mut publish, LocalConns::Include, driver);
         }
-        self.route(&mut publish, &Scope::Cluster { live: true }, driver);
+        self.route(&mut publish, &Scope::Cluster(LocalConns::Include), driver);
     }
 
     /// Routes a message of another node among this node's subscribers. It goes to no third node.
@@ -94,11 +102,11 @@ impl Router {
     /// Routes a message that no retry has to precede.
     pub(super) fn route(&mut self, publish: &mut Publish<'_>, scope: &Scope, driver: &mut impl Driver) {
         let is_cache_complete = match *scope {
-            Scope::Cluster { live } if self.awaits_ownership(publish.ack, driver) => {
-                return self.queue_behind_retries(publish, live, driver);
+            Scope::Cluster(local) if self.awaits_ownership(publish.ack, driver) => {
+                return self.queue_behind_retries(publish, local, driver);
             }
-            Scope::Cluster { .. } if publish.view.qos == QoS::AtMostOnce => driver.cluster().are_ranges_led,
-            Scope::Cluster { .. } => driver.cluster().are_receivers_known() || Mutation::RouteUnsynced.is_planted(),
+            Scope::Cluster(_) if publish.view.qos == QoS::AtMostOnce => driver.cluster().are_ranges_led,
+            Scope::Cluster(_) => driver.cluster().are_receivers_known() || Mutation::RouteUnsynced.is_planted(),
             Scope::Node { .. } | Scope::Member(_) => true,
         };
         if is_cache_complete
@@ -121,7 +129,7 @@ impl Router {
         driver: &mut impl Driver,
     ) {
         match *scope {
-            Scope::Cluster { live } => self.route_to_cluster(publish, matches, live, driver),
+            Scope::Cluster(local) => self.route_to_cluster(publish, matches, local, driver),
             Scope::Node { groups } => {
                 self.deliver_to_shards(publish, matches, driver);
                 if !matches.inboxes.is_empty() {
@@ -137,19 +145,25 @@ impl Router {
     }
 
     #[inline]
-    fn route_to_cluster(&mut self, publish: &mut Publish<'_>, matches: &Matches, live: bool, driver: &mut impl Driver) {
+    fn route_to_cluster(
+        &mut self,
+        publish: &mut Publish<'_>,
+        matches: &Matches,
+        local: LocalConns,
+        driver: &mut impl Driver,
+    ) {
         let is_qos2 = publish.view.qos == QoS::ExactlyOnce;
-        if is_qos2 && !self.prepare_exchange(publish, matches, live, driver) {
+        if is_qos2 && !self.prepare_exchange(publish, matches, local, driver) {
             return;
         }
-        if live {
+        if local == LocalConns::Include {
             self.deliver_to_shards(publish, matches, driver);
         }
         if !matches.inboxes.is_empty() {
             self.insert_into_inboxes(publish, matches, driver);
         }
         if !matches.groups.is_empty() {
-            self.offer_to_groups(publish, matches, &Scope::Cluster { live }, driver);
+            self.offer_to_groups(publish, matches, &Scope::Cluster(local), driver);
         }
         if is_qos2 && let Some(exchange) = self.exchange_of(publish.ack) {
             exchange.hand_out(!matches.groups.is_empty());

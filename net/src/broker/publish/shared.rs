@@ -87,7 +87,7 @@ impl Router {
             driver.report(publish.tenant, report.because_of(&Setting::Tenant("group_fanout_max")));
         }
         for group in matches.groups.iter().take(groups_max).filter(|group| !group.members.is_empty()) {
-            let is_ours = matches!(scope, Scope::Cluster { .. }) || group.members.iter().all(is_local);
+            let is_ours = matches!(scope, Scope::Cluster(_)) || group.members.iter().all(is_local);
             let has_it = publish.view.qos == QoS::ExactlyOnce
                 && self.exchange_of(publish.ack).is_some_and(|exchange| exchange.groups.include(group));
             if is_ours && !has_it {
