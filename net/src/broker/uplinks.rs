@@ -361,6 +361,38 @@ impl<T: Transport> Uplinks<T> {
     }
 }
 
+#[cfg(any(test, feature = "simulation"))]
+impl<T> Uplinks<T> {
+    /// Checks the invariants after a turn.
+    ///
+    /// # Panics
+    /// If one is broken.
+    pub fn validate(&self) {
+        let bytes = self.arrived.iter().map(|event| match event {
+            LinkEvent::Messages { run, .. } => run.len(),
+            LinkEvent::Up { .. } | LinkEvent::Down { .. } => 0,
+        });
+        assert_eq!(self.arrived_bytes, bytes.sum::<usize>());
+        assert!(self.events.is_empty());
+        for node in &self.nodes.others {
+            assert!(self.dials.contains_key(&node.idx), "every live node is dialled");
+        }
+        for (&node, dial) in &self.dials {
+            assert!(self.nodes.get(node).is_some(), "only live nodes are dialled");
+            assert!((REDIAL_MIN..=REDIAL_MAX).contains(&dial.delay));
+        }
+        for (&link, via) in &self.paths {
+            assert_eq!(self.carriers.get(via), Some(&Carrier::Link(link)), "a link that is up carries its path");
+        }
+        for (via, carrier) in &self.carriers {
+            assert!(self.nodes.get(node_of(*via)).is_some(), "{via:?} leads to a dead node");
+            if let Carrier::Link(link) = carrier {
+                assert_eq!(self.paths.get(link), Some(via), "the link of a direct path is up");
+            }
+        }
+    }
+}
+
 const fn node_of(via: Via) -> NodeIdx {
     match via {
         Via::To(node) | Via::From(node, _) => node,

@@ -123,6 +123,7 @@ impl Shard {
             self.give_up_overdue(now);
         }
         self.broker.validate();
+        self.uplinks.validate();
         self.broker.services().validate();
         assert_eq!(self.broker.services().overlooked(), None, "a turn has left work undone");
         std::mem::take(&mut self.outputs)
