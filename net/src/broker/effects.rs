@@ -1,7 +1,6 @@
 //! Carries out the effects of sessions.
 
 use super::clients::conn::Conn;
-use super::clients::shaping::Shaper;
 use super::completion::Awaited;
 use super::publish::{Departure, Event};
 use super::subscriptions::Subscription;
@@ -13,7 +12,7 @@ use bifro_core::tenant::{TenantCtx, TenantName};
 use bifro_core::time::Instant;
 use bifro_mqtt::packet::PacketId;
 use bifro_mqtt::reason::Reason;
-use bifro_mqtt::session::{Closed, Cx, Effect, Identity, Outbox, PublishToken};
+use bifro_mqtt::session::{Closed, Effect, Identity, PublishToken};
 use std::sync::Arc;
 
 impl<S: Services> Broker<S> {
@@ -113,21 +112,7 @@ impl<S: Services> Broker<S> {
             return;
         };
         let key = publisher_key(self.settings.seed, &tenant.name, &identity.client.client_id);
-        // The session's tenant is known with this call only, so the context is made here.
-        let Some(conn) = self.clients.conns.get_mut(slot) else { return };
-        conn.shaper = Shaper::new(&tenant.settings, self.now);
-        let over_budget = self.clients.budget.is_exhausted();
-        let cx = Cx { now: self.now, tenant: &tenant, authorizer: &*self.clients.authorizer, over_budget };
-        self.clients.wires.supply(&mut conn.wire);
-        let mut out = Outbox {
-            wire: &mut conn.wire,
-            effects: &mut self.clients.effect_scratch,
-            tally: &mut self.clients.tally,
-            congested: false,
-            share: self.settings.turn_bytes_per_conn,
-        };
-        conn.session.handle_identified(&cx, tenant.idx, key, &mut out);
-        self.clients.queue_effects(slot);
+        self.clients.identify(slot, &tenant, key);
     }
 
     fn register(&mut self, slot: Slot) {

@@ -9,12 +9,11 @@ use super::clients::conn::PauseReasons;
 use super::{Broker, greeting, publish};
 use crate::limiter::ConnRefusal;
 use bifro_core::event::{Event, EventKind};
-use bifro_core::ids::Slot;
+use bifro_core::ids::{PublisherKey, Slot, TenantIdx};
 use bifro_core::ports::Services;
 use bifro_mqtt::codec::{DecodeError, decode, decode_oversize};
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
-use bifro_mqtt::session::{Cx, Outbox};
 
 /// An incomplete packet up to this size never closes its connection, even when memory is short.
 const PARTIAL_SPARED_BYTES: usize = 16 << 10;
@@ -135,7 +134,8 @@ impl<S: Services> Broker<S> {
                 Ok(Some((packet, length))) => {
                     at += length;
                     self.metrics.packets_received.add(1);
-                    self.handle_packet(slot, packet);
+                    let (tenant, key) = (conn.session.tenant(), conn.session.publisher_key());
+                    self.handle_packet(slot, tenant, key, packet);
                 }
                 Ok(None) => return at,
                 Err(DecodeError::PacketTooLarge) if conn.session.passes_over_excess() => {
@@ -181,38 +181,10 @@ impl<S: Services> Broker<S> {
         Some(passed)
     }
 
-    fn handle_packet(&mut self, slot: Slot, packet: Packet<'_>) {
-        let Some(conn) = self.clients.conns.get_mut(slot) else { return };
-        let publishes = matches!(packet, Packet::Publish(_));
-        // Only the clients of stored sessions can free what those hold.
-        let may_resume = || {
-            matches!(&packet, Packet::Connect(connect) if !connect.clean_start)
-                && self.clients.budget.admits_returning()
-        };
-        let cx = Cx {
-            now: self.now,
-            tenant: self.clients.tenants.ctx(conn.session.tenant()),
-            authorizer: &*self.clients.authorizer,
-            over_budget: self.clients.budget.is_exhausted() && !may_resume(),
-        };
-        self.clients.wires.supply(&mut conn.wire);
-        let mut out = Outbox {
-            wire: &mut conn.wire,
-            effects: &mut self.clients.effect_scratch,
-            tally: &mut self.clients.tally,
-            congested: conn.congested,
-            share: self.settings.turn_bytes_per_conn,
-        };
-        let request = conn.session.handle_packet(&cx, packet, &mut out);
-        if !conn.dirty {
-            conn.dirty = true;
-            self.clients.dirty.push(slot);
-        }
-        let (tenant, key) = (conn.session.tenant(), conn.session.publisher_key());
-        if !self.clients.effect_scratch.is_empty() {
-            self.clients.queue_effects(slot);
-        }
-        if publishes {
+    fn handle_packet(&mut self, slot: Slot, tenant: TenantIdx, key: PublisherKey, packet: Packet<'_>) {
+        let is_publish = matches!(packet, Packet::Publish(_));
+        let request = self.clients.handle_packet(slot, packet);
+        if is_publish {
             self.metrics.publishes_received.add(1);
             if self.clients.budget.is_starved() {
                 self.clients.starve(slot);

@@ -68,8 +68,8 @@ impl<S: Services> Broker<S> {
         else {
             return false;
         };
-        let (req, conn) = (self.services.next_id(), self.conn_ref(slot));
-        self.services.requests.insert(req, Awaited::Leave { conn, client, tenant });
+        let conn = self.conn_ref(slot);
+        let req = self.services.expect(Awaited::Leave { conn, client, tenant });
         self.with_kept_will(slot, |services, now, owner| services.detach(now, req, owner, DetachState::default()));
         self.wills.places.remove(&slot);
         true

@@ -241,6 +241,15 @@ impl Conn {
         }
     }
 
+    /// Adds the connection to the list of those to flush, unless it is listed already.
+    #[inline]
+    pub(super) fn mark_dirty(&mut self, dirty: &mut Vec<Slot>) {
+        if !self.dirty {
+            self.dirty = true;
+            dirty.push(self.slot);
+        }
+    }
+
     /// The session's handshake waits for the answer to `req`.
     pub(crate) const fn await_answer(&mut self, req: ReqId) {
         self.awaited = NonZeroU64::new(req.0);

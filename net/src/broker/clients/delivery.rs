@@ -10,7 +10,7 @@ use bifro_core::ports::{GroupName, LivePlaces, SubOptions};
 use bifro_core::round::Standing;
 use bifro_core::settings::Resource;
 use bifro_mqtt::codec::Fanout;
-use bifro_mqtt::session::{Cx, Delivered, Delivery, Outbox};
+use bifro_mqtt::session::{Cx, Delivered, Delivery};
 use std::sync::Arc;
 
 impl Clients {
@@ -179,25 +179,14 @@ impl Clients {
         let over_budget = self.budget.is_overrun();
         let cx = Cx { now: self.now, tenant: self.tenants.ctx(tenant), authorizer: &*self.authorizer, over_budget };
         conn.congested = conn.congested || conn.outgoing_bytes() > self.budget.high_water_bytes();
-        let congested = conn.congested;
-        self.wires.supply(&mut conn.wire);
-        let mut out = Outbox {
-            wire: &mut conn.wire,
-            effects: &mut self.effect_scratch,
-            tally: &mut self.tally,
-            congested,
-            share: self.settings.turn_bytes_per_conn,
-        };
-        let delivered = conn.session.deliver(&cx, fanout, &delivery, &mut out);
+        let (session, mut out) = self.outboxes.lend(conn);
+        let delivered = session.deliver(&cx, fanout, &delivery, &mut out);
         if matches!(delivered, Delivered::Queued | Delivered::Dropped(DropReason::Overflow)) {
             self.slow.note_queued(conn, &cx.tenant.settings);
         }
-        if !conn.dirty {
-            conn.dirty = true;
-            self.dirty.push(conn.slot);
-        }
+        conn.mark_dirty(&mut self.dirty);
         let slot = conn.slot;
-        if !self.effect_scratch.is_empty() {
+        if !self.outboxes.effects.is_empty() {
             self.queue_effects(slot);
         }
     }

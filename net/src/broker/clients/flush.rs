@@ -83,7 +83,7 @@ impl Clients {
                 std::mem::swap(&mut wire.bytes, &mut staged.net);
             }
             if wire.is_empty() {
-                self.wires.put(wire);
+                self.outboxes.wires.put(wire);
             } else {
                 conn.set_sending_bytes(wire.len());
                 if let Some(shaper) = &mut conn.shaper {
@@ -104,7 +104,7 @@ impl Clients {
     /// Handles a send that has completed or failed.
     pub(crate) fn handle_sent(&mut self, slot: Slot, wire: Wire, error: Option<&io::Error>) {
         let sent = wire.len();
-        self.wires.put(wire);
+        self.outboxes.wires.put(wire);
         let Some(conn) = self.conns.get_mut(slot) else { return };
         conn.set_sending_bytes(0);
         if error.is_some() {

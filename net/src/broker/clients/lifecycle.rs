@@ -72,7 +72,7 @@ impl Clients {
         let quota = &self.tenants.ctx(conn.session.tenant()).quota;
         quota.recount(Resource::TotalSessionMemoryBytes, conn.quota_bytes, 0);
         self.metrics.connections.sub(1);
-        self.wires.put(std::mem::take(&mut conn.wire));
+        self.outboxes.wires.put(std::mem::take(&mut conn.wire));
     }
 
     /// Schedules the connection's next timer in the wheel.

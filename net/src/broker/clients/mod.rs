@@ -10,26 +10,31 @@ mod delivery;
 pub(super) mod fanout;
 mod flush;
 mod lifecycle;
+mod outboxes;
 mod pace;
-pub(super) mod shaping;
+mod shaping;
 
 use super::tenants::TenantTable;
 use super::{BrokerSettings, EventSink};
 use crate::wheel::Wheel;
 use bifro_core::client::Client;
 use bifro_core::event::Event;
-use bifro_core::ids::{Slot, TenantIdx};
+use bifro_core::ids::{PublisherKey, Slot, TenantIdx};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::plugin::Authorizer;
 use bifro_core::rng::Prng;
 use bifro_core::settings::Resource;
+use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 use bifro_mqtt::codec::FanoutScratch;
+use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
-use bifro_mqtt::session::{Cx, Effect, Outbox, Session, Tally};
+use bifro_mqtt::session::{Cx, Effect, Outbox, PublishRequest, Session};
 use budget::Budget;
 use conn::{ConnTable, Deadline, PauseReasons, RingOp};
 use fanout::FanoutTable;
+use outboxes::Outboxes;
+use shaping::Shaper;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,11 +69,8 @@ pub(crate) struct Clients {
     metrics: Arc<ShardMetrics>,
     pub(super) events: EventSink,
     rng: Prng,
-    /// Counters that sessions update. They are added to the metrics once per turn.
-    pub(super) tally: Tally,
-    pub(super) wires: flush::WirePool,
+    outboxes: Outboxes,
     // Buffers that are empty between calls.
-    pub(super) effect_scratch: Vec<Effect>,
     scratch: FanoutScratch,
     merged: Vec<fanout::Merged>,
 }
@@ -98,13 +100,11 @@ impl Clients {
             ring_ops: VecDeque::new(),
             work: 0,
             slow: pace::SlowReceivers::default(),
+            outboxes: Outboxes::new(settings.turn_bytes_per_conn),
             settings,
             metrics,
             events,
             rng,
-            tally: Tally::default(),
-            wires: flush::WirePool::default(),
-            effect_scratch: Vec::new(),
             scratch: FanoutScratch::default(),
             merged: Vec::new(),
         }
@@ -124,19 +124,9 @@ impl Clients {
             over_budget: self.budget.is_exhausted(),
         };
         conn.congested = conn.congested || conn.outgoing_bytes() > self.budget.high_water_bytes();
-        self.wires.supply(&mut conn.wire);
-        let mut out = Outbox {
-            wire: &mut conn.wire,
-            effects: &mut self.effect_scratch,
-            tally: &mut self.tally,
-            congested: conn.congested,
-            share: self.settings.turn_bytes_per_conn,
-        };
-        let result = call(&mut conn.session, &cx, &mut out);
-        if !conn.dirty {
-            conn.dirty = true;
-            self.dirty.push(slot);
-        }
+        let (session, mut out) = self.outboxes.lend(conn);
+        let result = call(session, &cx, &mut out);
+        conn.mark_dirty(&mut self.dirty);
         if conn.paused.has(PauseReasons::SESSION) && conn.session.wants_packets() {
             self.resumable.push(slot);
         }
@@ -147,10 +137,42 @@ impl Clients {
             self.metrics.sessions.add(1);
             self.metrics.connects_accepted.add(1);
         }
-        if !self.effect_scratch.is_empty() {
+        if !self.outboxes.effects.is_empty() {
             self.queue_effects(slot);
         }
         Some(result)
+    }
+
+    /// Passes a packet to its session and queues the effects. Returns the message to route, if there is one.
+    #[inline(always)]
+    pub(crate) fn handle_packet<'p>(&mut self, slot: Slot, packet: Packet<'p>) -> Option<PublishRequest<'p>> {
+        let conn = self.conns.get_mut(slot)?;
+        // A stored session's memory is freed only if its client can return.
+        let may_resume =
+            || matches!(&packet, Packet::Connect(connect) if !connect.clean_start) && self.budget.admits_returning();
+        let cx = Cx {
+            now: self.now,
+            tenant: self.tenants.ctx(conn.session.tenant()),
+            authorizer: &*self.authorizer,
+            over_budget: self.budget.is_exhausted() && !may_resume(),
+        };
+        let (session, mut out) = self.outboxes.lend(conn);
+        let request = session.handle_packet(&cx, packet, &mut out);
+        conn.mark_dirty(&mut self.dirty);
+        if !self.outboxes.effects.is_empty() {
+            self.queue_effects(slot);
+        }
+        request
+    }
+
+    /// Assigns an authenticated session to its tenant. [`Self::with_session`] would still pass the default tenant.
+    pub(crate) fn identify(&mut self, slot: Slot, tenant: &Arc<TenantCtx>, key: PublisherKey) {
+        let Some(conn) = self.conns.get_mut(slot) else { return };
+        conn.shaper = Shaper::new(&tenant.settings, self.now);
+        let cx = Cx { now: self.now, tenant, authorizer: &*self.authorizer, over_budget: self.budget.is_exhausted() };
+        let (session, mut out) = self.outboxes.lend(conn);
+        session.handle_identified(&cx, tenant.idx, key, &mut out);
+        self.queue_effects(slot);
     }
 
     /// Ends a session.
@@ -160,15 +182,15 @@ impl Clients {
 
     /// Moves a session's new effects from the scratch buffer to the queue.
     #[inline(never)]
-    pub(crate) fn queue_effects(&mut self, slot: Slot) {
-        for effect in self.effect_scratch.drain(..) {
+    fn queue_effects(&mut self, slot: Slot) {
+        for effect in self.outboxes.effects.drain(..) {
             self.effects.push_back((slot, effect));
         }
     }
 
     /// Adds the sessions' counters to the metrics.
     pub(crate) fn count_tally(&mut self) {
-        let tally = std::mem::take(&mut self.tally);
+        let tally = std::mem::take(&mut self.outboxes.tally);
         let metrics = &self.metrics;
         metrics.publishes_sent.add(tally.publishes_sent.into());
         metrics.dropped_qos0_slow.add(tally.dropped_slow.into());
@@ -203,9 +225,8 @@ impl Clients {
 
     /// Marks a connection to be flushed at the end of the turn.
     pub(crate) fn mark_dirty(&mut self, slot: Slot) {
-        if let Some(conn) = self.conns.get_mut(slot).filter(|conn| !conn.dirty) {
-            conn.dirty = true;
-            self.dirty.push(slot);
+        if let Some(conn) = self.conns.get_mut(slot) {
+            conn.mark_dirty(&mut self.dirty);
         }
     }
 
@@ -217,7 +238,7 @@ impl Clients {
         assert_eq!(self.metrics.connections.read(), self.conns.len() as u64);
         assert_eq!(self.metrics.receive_paused.read(), live().filter(|conn| conn.recv_paused).count() as u64);
         assert_eq!(self.metrics.sessions.read(), live().filter(|conn| conn.session.is_connected()).count() as u64);
-        assert!(self.dirty.is_empty() && self.effects.is_empty() && self.effect_scratch.is_empty());
+        assert!(self.dirty.is_empty() && self.effects.is_empty() && self.outboxes.effects.is_empty());
         for conn in live() {
             assert_eq!(conn.recv_paused, conn.paused.any() && !conn.closing, "{:?}: {:?}", conn.slot, conn.paused);
             assert_eq!(u64::from(conn.accounted_bytes), conn.held_bytes(), "{:?}", conn.slot);
