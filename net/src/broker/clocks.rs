@@ -18,11 +18,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How often the wall clock is read.
-const LOOKED_AT: Duration = Duration::from_secs(1);
+const READ_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the time is requested from other nodes.
-const COMPARED: Duration = Duration::from_secs(10);
+const COMPARE_INTERVAL: Duration = Duration::from_secs(10);
 /// A slower reply is too imprecise to use.
-const ANSWER: Duration = Duration::from_millis(500);
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(500);
 /// A difference of this size means that a clock was stepped or is wrong. Less is harmless to dates in seconds.
 const STEP_US: u64 = 1_000_000;
 
@@ -33,7 +33,7 @@ pub(super) struct Clocks {
     own: Calendar,
     /// The clock for stored dates.
     agreed: Calendar,
-    look_at: Instant,
+    read_at: Instant,
     compare_at: Instant,
     /// Offset of each other node's clock in microseconds, positive if it is ahead.
     others: BTreeMap<NodeIdx, i64>,
@@ -51,8 +51,8 @@ impl Clocks {
     }
 
     /// Makes a comparison due at once. A new link calls for one before any date is stored.
-    pub(super) fn has_met(&mut self) {
-        (self.look_at, self.compare_at) = Default::default();
+    pub(super) fn compare_now(&mut self) {
+        (self.read_at, self.compare_at) = Default::default();
     }
 
     /// The instant at which the local wall clock reaches `date`.
@@ -79,14 +79,14 @@ fn seconds(us: i64) -> String {
 impl<S: Services> Broker<S> {
     /// Whether it is time to call [`Self::set_clock`].
     pub fn is_clock_due(&self) -> bool {
-        self.clocks.look_at <= self.now
+        self.clocks.read_at <= self.now
     }
 
     /// Records a reading of the wall clock.
-    pub fn set_clock(&mut self, shown: Calendar) {
-        self.clocks.look_at = self.now + LOOKED_AT;
-        let before = std::mem::replace(&mut self.clocks.own, shown);
-        let step = shown.ahead_us().saturating_sub(before.ahead_us());
+    pub fn set_clock(&mut self, reading: Calendar) {
+        self.clocks.read_at = self.now + READ_INTERVAL;
+        let before = std::mem::replace(&mut self.clocks.own, reading);
+        let step = reading.ahead_us().saturating_sub(before.ahead_us());
         if step != 0 {
             self.clocks.others.values_mut().for_each(|ahead_us| *ahead_us = ahead_us.saturating_sub(step));
         }
@@ -100,7 +100,7 @@ impl<S: Services> Broker<S> {
             }
             self.reckon_credentials(step);
         }
-        self.authenticator.set_calendar(shown);
+        self.authenticator.set_calendar(reading);
         self.metrics.links_older.set(self.remotes.older());
         self.compare_clocks();
         self.agree_on_dates();
@@ -122,12 +122,12 @@ impl<S: Services> Broker<S> {
         if self.clocks.compare_at > self.now {
             return;
         }
-        self.clocks.compare_at = self.now + COMPARED;
+        self.clocks.compare_at = self.now + COMPARE_INTERVAL;
         let nodes = self.remotes.nodes();
         self.clocks.others.retain(|node, _| nodes.contains(node));
         self.report_difference();
         for node in nodes {
-            if self.remotes.speaks(Via::To(node)) >= LinkVersion::CLOCKS
+            if self.remotes.link_version(Via::To(node)) >= LinkVersion::CLOCKS
                 && let Some(batch) = self.remotes.batch(Via::To(node))
             {
                 frames::put_ask_date(self.now, batch);
@@ -146,7 +146,7 @@ impl<S: Services> Broker<S> {
     /// Handles another node's reply with its time.
     pub(super) fn receive_date(&mut self, node: NodeIdx, asked_at: Instant, date: Instant) {
         let took = self.now.since(asked_at);
-        if asked_at > self.now || took > ANSWER {
+        if asked_at > self.now || took > ROUND_TRIP_MAX {
             self.clocks.compare_at = self.now;
             return;
         }

@@ -28,8 +28,8 @@ pub struct RangeReply(Box<dyn FnOnce(RangeAnswer) + Send>);
 
 impl RangeReply {
     /// Wraps a callback.
-    pub fn new(hear: impl FnOnce(RangeAnswer) + Send + 'static) -> Self {
-        Self(Box::new(hear))
+    pub fn new(callback: impl FnOnce(RangeAnswer) + Send + 'static) -> Self {
+        Self(Box::new(callback))
     }
 
     /// Passes the answer to the callback.

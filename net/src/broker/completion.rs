@@ -175,7 +175,7 @@ impl<S: Services> Broker<S> {
             Completion::LeaderLost { node } => self.route(Event::LeaderLost(node)),
             Completion::TenantFound { name } => {
                 // A tenant beyond the limit falls back to the default tenant. Its clients are refused anyway.
-                let _ = self.meet_tenant(&name);
+                let _ = self.intern_tenant(&name);
             }
             Completion::RouteAdded { req, result } => self.handle_route_added(req, result),
             Completion::Matched { req, matches } => self.route(Event::Matched(req, &matches)),
@@ -206,7 +206,7 @@ impl<S: Services> Broker<S> {
                 }
             }
             Completion::WillDue { client, will } => {
-                if let Some(tenant) = self.meet_tenant(&client.tenant) {
+                if let Some(tenant) = self.intern_tenant(&client.tenant) {
                     self.publish_will(tenant.idx, &client, &will);
                 }
             }
@@ -253,7 +253,7 @@ impl<S: Services> Broker<S> {
         self.handshake_answered(slot);
         if let Ok(attached) = &result {
             if attached.is_apart {
-                self.tell_from_namesakes(slot);
+                self.scope_publisher_to_user(slot);
             }
             self.route(Event::Attached(attached));
         }

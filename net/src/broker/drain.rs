@@ -19,7 +19,7 @@ pub(super) const STEP: Duration = Duration::from_millis(10);
 
 /// How long to wait after the last connection has closed for session state and wills to be stored. The wait is bounded
 /// because the leaders of the inboxes may be gone too.
-const FAREWELL: Duration = Duration::from_secs(1);
+const DETACH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Ending all sessions of a shard within a deadline.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ pub(crate) struct Drain {
     until: Instant,
     deadline: Instant,
     /// Sessions below this index have been closed.
-    told: u32,
+    closed: u32,
     /// When the last connection closed.
     empty_since: Option<Instant>,
     announced: bool,
@@ -38,7 +38,7 @@ pub(crate) struct Drain {
 impl Drain {
     pub(crate) fn new(now: Instant, within: Duration) -> Self {
         let until = now + within * SHARE_PERCENT / 100;
-        Self { begun: now, until, deadline: now + within, told: 0, empty_since: None, announced: false }
+        Self { begun: now, until, deadline: now + within, closed: 0, empty_since: None, announced: false }
     }
 
     pub(crate) const fn deadline(&self) -> Instant {
@@ -50,13 +50,13 @@ impl Drain {
         let elapsed = now.since(self.begun).as_micros();
         let even = u128::from(bound) * elapsed / self.until.since(self.begun).as_micros().max(1);
         let least = (elapsed / STEP.as_micros() + 1) * u128::from(STEP_MIN);
-        let target = u32::try_from(even.max(least)).unwrap_or(u32::MAX).min(bound).max(self.told);
-        std::mem::replace(&mut self.told, target)..target
+        let target = u32::try_from(even.max(least)).unwrap_or(u32::MAX).min(bound).max(self.closed);
+        std::mem::replace(&mut self.closed, target)..target
     }
 
     /// Whether to keep waiting for session state and wills. Called once the shard has no connections.
     pub(crate) fn may_wait(&mut self, now: Instant) -> bool {
-        now.since(*self.empty_since.get_or_insert(now)) < FAREWELL
+        now.since(*self.empty_since.get_or_insert(now)) < DETACH_TIMEOUT
     }
 
     /// Returns true the first time, when the other shards must be notified that this one has drained.
@@ -122,14 +122,14 @@ mod tests {
     #[test]
     fn many_sessions_are_told_at_an_even_rate_however_often_it_is_asked() {
         let mut drain = Drain::new(START, Duration::from_secs(100));
-        let mut told = 0;
+        let mut closed = 0;
         for step in 0..=80_000 {
             let range = drain.advance(START + Duration::from_millis(step), 1_000_000);
-            assert_eq!(range.start, told);
-            told = range.end;
+            assert_eq!(range.start, closed);
+            closed = range.end;
             assert!(range.len() <= 77, "{} at {step}", range.len());
         }
-        assert_eq!(told, 1_000_000, "all have been told after four fifths of the time");
+        assert_eq!(closed, 1_000_000, "all have been told after four fifths of the time");
     }
 
     #[test]
@@ -137,7 +137,7 @@ mod tests {
         let mut drain = Drain::new(START, Duration::from_secs(100));
         assert_eq!(drain.advance(START, 10), 0..10);
         assert_eq!(drain.advance(START, 10), 10..10);
-        assert!(drain.may_wait(START) && !drain.may_wait(START + FAREWELL));
+        assert!(drain.may_wait(START) && !drain.may_wait(START + DETACH_TIMEOUT));
         assert!(drain.announce() && !drain.announce());
     }
 }

@@ -23,7 +23,7 @@ impl<S: Services> Broker<S> {
             Effect::Register => self.register(slot),
             Effect::Attach(terms) => self.attach(slot, terms),
             Effect::Discard => {
-                self.tell_from_namesakes(slot);
+                self.scope_publisher_to_user(slot);
                 if !self.keep_will(slot) {
                     self.discard(slot);
                 }
@@ -72,7 +72,7 @@ impl<S: Services> Broker<S> {
                 self.leave_groups(slot);
                 self.route(Event::HandedBack { tenant, filter, group, message });
             }
-            Effect::Unregister => self.give_up_client_id(slot),
+            Effect::Unregister => self.release_client_id(slot),
             Effect::Reidentified(_) => self.clients.schedule(slot),
             Effect::Close(closed) => self.session_closed(slot, closed),
             Effect::Event(event) => self.clients.report(event),
@@ -80,7 +80,7 @@ impl<S: Services> Broker<S> {
     }
 
     fn authenticate(&mut self, slot: Slot, request: AuthRequest) {
-        if self.turn_away(slot) {
+        if self.refuse_if_draining(slot) {
             return;
         }
         let req = self.await_answer(slot, Awaited::Auth(slot));
@@ -90,8 +90,8 @@ impl<S: Services> Broker<S> {
     }
 
     /// Looks up a tenant by name. A new one is first announced to this shard's services and to the other shards.
-    pub(super) fn meet_tenant(&mut self, name: &TenantName) -> Option<Arc<TenantCtx>> {
-        let (tenant, new) = self.clients.tenants.meet(name)?;
+    pub(super) fn intern_tenant(&mut self, name: &TenantName) -> Option<Arc<TenantCtx>> {
+        let (tenant, new) = self.clients.tenants.intern(name)?;
         if new {
             self.services.ask().set_tenant(tenant.clone());
             self.broadcast(|| ShardMessage::Tenant(tenant.clone()));
@@ -107,7 +107,7 @@ impl<S: Services> Broker<S> {
     }
 
     fn identify(&mut self, slot: Slot, identity: &Identity) {
-        let Some(tenant) = self.meet_tenant(&identity.client.tenant) else {
+        let Some(tenant) = self.intern_tenant(&identity.client.tenant) else {
             self.clients.close(slot, Reason::SERVER_BUSY);
             return;
         };
@@ -143,7 +143,7 @@ impl<S: Services> Broker<S> {
 
     /// Includes the user in the publisher key. Other users may have sessions with the same client id, and must count as
     /// different publishers.
-    pub(super) fn tell_from_namesakes(&mut self, slot: Slot) {
+    pub(super) fn scope_publisher_to_user(&mut self, slot: Slot) {
         let Some(conn) = self.clients.conns.get_mut(slot) else { return };
         let Some(id) = conn.session.client().map(|client| client.id_of_user()) else { return };
         let tenant = &self.clients.tenants.ctx(conn.session.tenant()).name;
@@ -161,7 +161,7 @@ impl<S: Services> Broker<S> {
     }
 
     /// Releases the client id now, unless the session is detaching from an inbox. Then it is released after the detach.
-    fn give_up_client_id(&mut self, slot: Slot) {
+    fn release_client_id(&mut self, slot: Slot) {
         let Some((client, tenant)) = self.clients.identity(slot) else { return };
         if self.clients.conns.get(slot).is_some_and(|conn| !conn.leaving) && !self.forget_will(slot) {
             let conn = self.conn_ref(slot);
@@ -176,7 +176,7 @@ impl<S: Services> Broker<S> {
             Closed::Violation(_) => self.metrics.protocol_violations.add(1),
             Closed::ByClient => {
                 if let Some(conn) = self.clients.conns.get_mut(slot) {
-                    conn.said_all = conn.staged.is_none();
+                    conn.disconnect_received = conn.staged.is_none();
                 }
             }
             Closed::Transport | Closed::Server(_) => {}

@@ -19,12 +19,12 @@ const PLACES_PER_TURN: u32 = 4_096;
 /// Credit accumulates for at most this long between turns.
 const BURST: Duration = Duration::from_millis(100);
 /// The credit needed to redirect one client. A rate of one client per second earns one unit per microsecond.
-const CLIENT: u64 = 1_000_000;
+const CREDIT_PER_CLIENT: u64 = 1_000_000;
 
 /// Which clients are redirected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Who {
-    Everybody,
+enum Selection {
+    All,
     /// Those assigned elsewhere. Holds the number of slots left to scan. New clients are checked when they connect.
     Misplaced(u32),
 }
@@ -32,7 +32,7 @@ enum Who {
 /// Sending clients of one shard elsewhere.
 #[derive(Debug)]
 pub(super) struct Evacuation {
-    who: Who,
+    selection: Selection,
     per_s: u32,
     earned_at: Instant,
     credit: u64,
@@ -41,23 +41,23 @@ pub(super) struct Evacuation {
 }
 
 impl Evacuation {
-    const fn new(now: Instant, per_s: u32, who: Who) -> Self {
-        Self { who, per_s, earned_at: now, credit: CLIENT, place: 0 }
+    const fn new(now: Instant, per_s: u32, selection: Selection) -> Self {
+        Self { selection, per_s, earned_at: now, credit: CREDIT_PER_CLIENT, place: 0 }
     }
 
     fn earn(&mut self, now: Instant) {
-        let most = (BURST.as_micros() as u64 * u64::from(self.per_s)).max(CLIENT);
+        let credit_max = (BURST.as_micros() as u64 * u64::from(self.per_s)).max(CREDIT_PER_CLIENT);
         let elapsed = u64::try_from(now.since(self.earned_at).as_micros()).unwrap_or(u64::MAX);
-        self.credit = elapsed.saturating_mul(self.per_s.into()).saturating_add(self.credit).min(most);
+        self.credit = elapsed.saturating_mul(self.per_s.into()).saturating_add(self.credit).min(credit_max);
         self.earned_at = now;
     }
 
     /// The next slot below `bound` to scan, if there is credit for a client.
     fn next(&mut self, bound: u32) -> Option<u32> {
-        if self.credit < CLIENT || self.is_over() {
+        if self.credit < CREDIT_PER_CLIENT || self.is_over() {
             return None;
         }
-        if let Who::Misplaced(left) = &mut self.who {
+        if let Selection::Misplaced(left) = &mut self.selection {
             *left -= 1;
         }
         let place = if self.place < bound { self.place } else { 0 };
@@ -67,11 +67,11 @@ impl Evacuation {
 
     /// Whether the scan for misplaced clients is complete.
     fn is_over(&self) -> bool {
-        self.who == Who::Misplaced(0)
+        self.selection == Selection::Misplaced(0)
     }
 
     const fn spend(&mut self) {
-        self.credit -= CLIENT;
+        self.credit -= CREDIT_PER_CLIENT;
     }
 }
 
@@ -80,20 +80,20 @@ impl<S: Services> Broker<S> {
     pub(super) fn place_clients(&mut self, nodes: &Arc<Nodes>) {
         self.nodes = nodes.clone();
         let has_rules = nodes.traffic.rules.iter().any(|rule| rule.service == Service::Mqtt);
-        let who = match nodes.my_duties().is_draining {
-            true => Some(Who::Everybody),
-            false => has_rules.then(|| Who::Misplaced(self.clients.conns.bound())),
+        let selection = match nodes.my_duties().is_draining {
+            true => Some(Selection::All),
+            false => has_rules.then(|| Selection::Misplaced(self.clients.conns.bound())),
         };
         let per_s = (self.settings.drain_per_s / u32::from(self.settings.shards)).max(1);
-        self.evacuation = match (self.evacuation.take(), who) {
-            (Some(under_way), Some(who)) => Some(Evacuation { who, ..under_way }),
-            (None, Some(who)) => Some(Evacuation::new(self.now, per_s, who)),
+        self.evacuation = match (self.evacuation.take(), selection) {
+            (Some(under_way), Some(selection)) => Some(Evacuation { selection, ..under_way }),
+            (None, Some(selection)) => Some(Evacuation::new(self.now, per_s, selection)),
             (_, None) => None,
         };
     }
 
     /// Refuses a client that is not yet admitted if this node is being drained. Returns true if it was refused.
-    pub(super) fn turn_away(&mut self, slot: Slot) -> bool {
+    pub(super) fn refuse_if_draining(&mut self, slot: Slot) -> bool {
         let is_new = self.clients.conns.get(slot).is_some_and(|conn| !conn.session.is_connected());
         if !self.is_leaving() || !is_new || Mutation::AdmitWhileDraining.is_planted() {
             return false;
@@ -114,8 +114,8 @@ impl<S: Services> Broker<S> {
 
     fn elsewhere<'n>(&self, nodes: &'n Nodes, slot: Slot) -> Option<Elsewhere<'n>> {
         let (client, tenant) = self.clients.identity(slot)?;
-        let can_be_told = self.clients.conns.get(slot)?.session.version() == Version::V5;
-        nodes.elsewhere(&self.clients.tenants.ctx(tenant).name, &client.client_id, can_be_told)
+        let supports_redirect = self.clients.conns.get(slot)?.session.version() == Version::V5;
+        nodes.elsewhere(&self.clients.tenants.ctx(tenant).name, &client.client_id, supports_redirect)
     }
 
     /// Redirects the next few clients.
@@ -149,7 +149,7 @@ impl<S: Services> Broker<S> {
     }
 
     fn is_leaving(&self) -> bool {
-        self.evacuation.as_ref().is_some_and(|evacuation| evacuation.who == Who::Everybody)
+        self.evacuation.as_ref().is_some_and(|evacuation| evacuation.selection == Selection::All)
     }
 
     /// Whether clients are left to scan or redirect.
@@ -166,7 +166,7 @@ mod tests {
     fn clients_are_told_at_the_stated_rate_however_often_it_is_asked() {
         let start = Instant::from_micros(1_000_000);
         for step_ms in [1, 10, 70] {
-            let mut evacuation = Evacuation::new(start, 500, Who::Everybody);
+            let mut evacuation = Evacuation::new(start, 500, Selection::All);
             let mut told = 0;
             for step in 0..(10_000 / step_ms) {
                 evacuation.earn(start + Duration::from_millis(step * step_ms));
@@ -182,18 +182,18 @@ mod tests {
     #[test]
     fn places_are_looked_at_one_after_the_other_and_nothing_is_saved_up() {
         let start = Instant::from_micros(1_000_000);
-        let mut evacuation = Evacuation::new(start, 20, Who::Everybody);
+        let mut evacuation = Evacuation::new(start, 20, Selection::All);
         assert_eq!([evacuation.next(2), evacuation.next(2), evacuation.next(2)], [Some(0), Some(1), Some(0)]);
         evacuation.spend();
         assert_eq!(evacuation.next(2), None);
         evacuation.earn(start + Duration::from_secs(3_600));
-        assert_eq!(evacuation.credit, 2 * CLIENT);
+        assert_eq!(evacuation.credit, 2 * CREDIT_PER_CLIENT);
     }
 
     #[test]
     fn who_may_be_misplaced_is_looked_at_once() {
         let start = Instant::from_micros(1_000_000);
-        let mut evacuation = Evacuation::new(start, 20, Who::Misplaced(3));
+        let mut evacuation = Evacuation::new(start, 20, Selection::Misplaced(3));
         assert_eq!(core::array::from_fn(|_| evacuation.next(3)), [Some(0), Some(1), Some(2), None]);
         assert!(evacuation.is_over());
     }

@@ -205,7 +205,7 @@ pub(super) fn put_forward(forward: &Forward<'_>, now: Instant, batch: &mut Block
         (Some(_), None) => DELIVER_SHARED,
         (Some(_), Some(_)) => DELIVER_SHARED_ONCE,
         (None, Some(_)) => DELIVER_ONCE,
-        (None, None) if may_be_followed(forward) => {
+        (None, None) if has_reusable_head(forward) => {
             if last.is_of(forward) {
                 return frame(DELIVER_MORE, message.payload.len(), batch, |block| block.put_slice(message.payload));
             }
@@ -242,7 +242,7 @@ pub(super) fn put_offer(forward: &Forward<'_>, worst: Standing, now: Instant, ba
 }
 
 /// Whether later messages can reuse this message's head: it has no request number and no expiry.
-const fn may_be_followed(forward: &Forward<'_>) -> bool {
+const fn has_reusable_head(forward: &Forward<'_>) -> bool {
     forward.publish == 0 && forward.message.expiry_at.is_none()
 }
 
@@ -418,7 +418,7 @@ impl<'a> Last<'a> {
     }
 
     fn note(&mut self, body: &'a [u8], forward: &Forward<'a>) {
-        if may_be_followed(forward) {
+        if has_reusable_head(forward) {
             self.head = &body[..body.len() - forward.message.payload.len()];
             self.forward = Some(*forward);
         }

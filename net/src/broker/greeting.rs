@@ -16,7 +16,7 @@ const GREETINGS: [(&[u8], &str); 4] = [
 
 /// Returns advice for the log if `bytes` begin like another known protocol.
 pub(super) fn recognise(bytes: &[u8]) -> Option<&'static str> {
-    GREETINGS.iter().find(|(greeting, _)| bytes.starts_with(greeting)).map(|(_, told)| *told)
+    GREETINGS.iter().find(|(greeting, _)| bytes.starts_with(greeting)).map(|(_, advice)| *advice)
 }
 
 #[cfg(test)]
@@ -31,7 +31,7 @@ mod tests {
             (b"PROXY TCP4 203.0.113.7 192.0.2.1 1 2\r\n", "proxy_protocol"),
             (b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c", "proxy_protocol"),
         ] {
-            assert!(recognise(bytes).is_some_and(|told| told.contains(word)), "{}", bytes.escape_ascii());
+            assert!(recognise(bytes).is_some_and(|advice| advice.contains(word)), "{}", bytes.escape_ascii());
         }
         assert_eq!(recognise(b"\x10\x0d\x00\x04MQTT"), None);
     }

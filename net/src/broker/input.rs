@@ -83,7 +83,7 @@ impl<S: Services> Broker<S> {
     /// Handles MQTT bytes that have passed all stages.
     pub(super) fn feed(&mut self, slot: Slot, bytes: &[u8]) {
         let Some(conn) = self.clients.conns.get_mut(slot) else { return };
-        let Some(bytes) = conn.partial.pass_over(bytes) else { return conn.session.handle_part(self.now) };
+        let Some(bytes) = conn.partial.skip_refused(bytes) else { return conn.session.handle_part(self.now) };
         if conn.partial.is_empty() {
             let consumed = self.decode_all(slot, bytes);
             let rest = &bytes[consumed..];
@@ -147,8 +147,8 @@ impl<S: Services> Broker<S> {
                 Err(error) => {
                     let is_first = at == 0 && conn.session.decode_options().version.is_none();
                     match greeting::recognise(bytes).filter(|_| is_first) {
-                        Some(told) => {
-                            self.clients.with_session(slot, |session, cx, out| session.handle_foreign(cx, told, out))
+                        Some(advice) => {
+                            self.clients.with_session(slot, |session, cx, out| session.handle_foreign(cx, advice, out))
                         }
                         None => {
                             self.clients.with_session(slot, |session, cx, out| session.handle_malformed(cx, error, out))
@@ -187,7 +187,7 @@ impl<S: Services> Broker<S> {
         if is_publish {
             self.metrics.publishes_received.add(1);
             if self.clients.budget.is_starved() {
-                self.clients.starve(slot);
+                self.clients.pause_for_budget(slot);
             }
         }
         if let Some(request) = request {

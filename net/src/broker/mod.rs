@@ -204,7 +204,7 @@ impl<S: Services> Broker<S> {
         self.continue_leaving();
         self.resume_sessions();
         self.clients.budget.observe(self.router.queued_bytes() + self.remotes.bytes() + mesh_bytes, &self.metrics);
-        self.clients.relieve();
+        self.clients.resume_starved();
         self.advance_pace();
         loop {
             self.run_effects();

@@ -182,7 +182,7 @@ impl<S: Services> Driver for ShardDriver<'_, S> {
     }
 
     fn version_of(&self, caller: Caller) -> LinkVersion {
-        self.remotes.speaks(Via::From(caller.node, caller.shard))
+        self.remotes.link_version(Via::From(caller.node, caller.shard))
     }
 
     fn is_followed_by(&self, caller: Caller) -> bool {

@@ -40,7 +40,7 @@ impl<S: Services> Broker<S> {
             return;
         }
         match via {
-            Via::To(_) => self.clocks.has_met(),
+            Via::To(_) => self.clocks.compare_now(),
             // It replaces any earlier link from that shard.
             Via::From(..) => self.route(Event::LinkDown(via)),
         }
@@ -57,12 +57,12 @@ impl<S: Services> Broker<S> {
         self.run_effects();
     }
 
-    /// Takes frames until the turn has done `most` work. Returns the bytes taken, or `None` if a frame is not
+    /// Takes frames until the turn has done `work_max` work. Returns the bytes taken, or `None` if a frame is not
     /// understood and the link must be closed.
-    pub(super) fn receive_batch(&mut self, via: Via, batch: &[u8], most: usize) -> Option<usize> {
+    pub(super) fn receive_batch(&mut self, via: Via, batch: &[u8], work_max: usize) -> Option<usize> {
         let head = self.remotes.last_head(via).map(std::mem::take).unwrap_or_default();
         let (mut rest, mut last) = (batch, Last::of(&head));
-        while !rest.is_empty() && self.clients.work < most {
+        while !rest.is_empty() && self.clients.work < work_max {
             self.clients.work += 1;
             let is_understood = match (frames::next(&mut rest, self.now, &mut last)?, via) {
                 (Frame::ServicePart(bytes), _) => self.receive_part(via, bytes),
@@ -73,7 +73,7 @@ impl<S: Services> Broker<S> {
                     is_understood
                 }
                 (Frame::DeliverMore(payload), Via::From(node, shard)) => {
-                    self.receive_run(node, shard, last.forward()?, payload, &mut rest, most);
+                    self.receive_run(node, shard, last.forward()?, payload, &mut rest, work_max);
                     true
                 }
                 (frame, Via::From(node, shard)) => self.receive_request(node, shard, &frame),
@@ -155,7 +155,7 @@ impl<S: Services> Broker<S> {
     }
 
     fn find_tenant(&mut self, name: &str) -> Option<TenantIdx> {
-        self.clients.tenants.find(name).or_else(|| self.meet_tenant(&name.into()).map(|tenant| tenant.idx))
+        self.clients.tenants.find(name).or_else(|| self.intern_tenant(&name.into()).map(|tenant| tenant.idx))
     }
 
     fn receive_forward(&mut self, node: NodeIdx, shard: ShardId, frame: &frames::Forward<'_>, worst: Standing) {
@@ -184,7 +184,7 @@ impl<S: Services> Broker<S> {
         last: &frames::Forward<'a>,
         payload: &'a [u8],
         rest: &mut &'a [u8],
-        most: usize,
+        work_max: usize,
     ) {
         let Some(tenant) = self.find_tenant(last.tenant) else { return self.metrics.forwards_received.add(1) };
         let message = MessageView { payload, ..last.message };
@@ -195,7 +195,7 @@ impl<S: Services> Broker<S> {
         };
         let mut received = 1;
         self.clients.deliver_run(tenant, &message, None, places, |clients| {
-            let payload = if clients.work < most { frames::next_more(rest)? } else { return None };
+            let payload = if clients.work < work_max { frames::next_more(rest)? } else { return None };
             clients.work += 1;
             received += 1;
             Some(payload)

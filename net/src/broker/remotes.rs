@@ -160,7 +160,7 @@ impl Remotes {
     }
 
     /// The version of a link. Newer frames and fields must not be sent over it.
-    pub(super) fn speaks(&self, via: Via) -> LinkVersion {
+    pub(super) fn link_version(&self, via: Via) -> LinkVersion {
         let version = match via {
             Via::To(node) => self.outgoing.get(&node).and_then(|to| to.version),
             Via::From(node, shard) => self.incoming.get(&(node, shard)).and_then(|from| from.version),

@@ -10,7 +10,7 @@ use bifro_mqtt::session::Token;
 use std::rc::Rc;
 
 /// Subscriptions of closed connections that are removed per turn. Each takes a few microseconds.
-const LEFT_PER_TURN: usize = if cfg!(test) { 2 } else { 2_048 };
+const REMOVALS_PER_TURN: usize = if cfg!(test) { 2 } else { 2_048 };
 
 /// A subscription as the session asks for it.
 pub(super) struct Subscription {
@@ -159,9 +159,9 @@ impl<S: Services> Broker<S> {
         }
     }
 
-    /// Removes up to [`LEFT_PER_TURN`] subscriptions of closing connections. A connection closes when it has none left.
+    /// Removes up to [`REMOVALS_PER_TURN`] subscriptions of closing connections. A connection closes when it has none left.
     pub(super) fn continue_leaving(&mut self) {
-        for _ in 0..LEFT_PER_TURN {
+        for _ in 0..REMOVALS_PER_TURN {
             let Some(&slot) = self.leaving.front() else { break };
             match self.clients.conns.get(slot).map_or(0, |conn| conn.subs.len()) {
                 0 => {

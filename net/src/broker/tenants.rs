@@ -110,7 +110,7 @@ impl TenantTable {
     }
 
     /// Finds or creates a tenant. The flag is true if it is new to this shard, which must then notify the others.
-    pub(crate) fn meet(&mut self, name: &TenantName) -> Option<(Arc<TenantCtx>, bool)> {
+    pub(crate) fn intern(&mut self, name: &TenantName) -> Option<(Arc<TenantCtx>, bool)> {
         if let Some(&idx) = self.by_name.get(name) {
             return Some((self.ctx(idx).clone(), false));
         }
@@ -122,11 +122,11 @@ impl TenantTable {
     /// Adds a tenant that another shard announced, and returns true if it is new. An existing entry is kept, because a
     /// reload may have updated it.
     pub(crate) fn learn(&mut self, tenant: &Arc<TenantCtx>) -> bool {
-        let news = self.known.get(tenant.idx.0 as usize).is_none_or(Option::is_none);
-        if news {
+        let is_new = self.known.get(tenant.idx.0 as usize).is_none_or(Option::is_none);
+        if is_new {
             self.set(tenant.clone());
         }
-        news
+        is_new
     }
 
     /// Remembers a tenant, or its new settings.

@@ -29,7 +29,7 @@ const ARRIVED_BYTES: usize = 1 << 20;
 const FAILURES_REPORTED: u32 = 2;
 
 /// A longer gap between two turns means that the shard has stalled. Other nodes take longer to declare it dead.
-const STOOD_STILL: Duration = HEARTBEAT.saturating_add(Duration::from_millis(100));
+const STALL_THRESHOLD: Duration = HEARTBEAT.saturating_add(Duration::from_millis(100));
 
 /// What carries a path to or from another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +72,7 @@ pub struct Uplinks<T> {
     /// The number of the last relay session that this shard asked for.
     last_session: u32,
     /// Paths between other nodes that this shard relays.
-    passing: Vec<relaying::Passing>,
+    relayed: Vec<relaying::RelayedPath>,
     events: Vec<LinkEvent>,
     /// Events that wait for their turn, in order. The first may be the rest of a batch.
     arrived: VecDeque<LinkEvent>,
@@ -93,7 +93,7 @@ impl<T: Transport> Uplinks<T> {
             paths: BTreeMap::new(),
             carriers: BTreeMap::new(),
             last_session: 0,
-            passing: Vec::new(),
+            relayed: Vec::new(),
             events: Vec::new(),
             arrived: VecDeque::new(),
             arrived_bytes: 0,
@@ -114,7 +114,7 @@ impl<T: Transport> Uplinks<T> {
     /// Reads the links before the clients if the shard has stalled. Other nodes may have declared this one dead, and
     /// new publishes must not be routed by stale state.
     pub fn begin_turn<S: Services>(&mut self, broker: &mut Broker<S>) {
-        if broker.now.since(std::mem::replace(&mut self.turned_at, broker.now)) > STOOD_STILL {
+        if broker.now.since(std::mem::replace(&mut self.turned_at, broker.now)) > STALL_THRESHOLD {
             self.turn(broker);
         }
     }
@@ -148,11 +148,11 @@ impl<T: Transport> Uplinks<T> {
         }
         let (links, now) = (&mut self.links, broker.now);
         self.dials.retain(|&node, dial| {
-            let lives = nodes.get(node).is_some();
-            if let (false, Some(link)) = (lives, dial.link) {
+            let is_alive = nodes.get(node).is_some();
+            if let (false, Some(link)) = (is_alive, dial.link) {
                 links.close(now, link, "this node takes the other for dead");
             }
-            lives
+            is_alive
         });
         for node in &nodes.others {
             self.dials.entry(node.idx).or_insert(Dial {
@@ -160,7 +160,7 @@ impl<T: Transport> Uplinks<T> {
                 at: now,
                 delay: REDIAL_MIN,
                 relay: None,
-                relay_at: now + relaying::AFTER,
+                relay_at: now + relaying::REQUEST_INTERVAL,
                 failures: 0,
             });
         }
@@ -189,7 +189,7 @@ impl<T: Transport> Uplinks<T> {
             self.handle(event, broker, work_max);
         }
         self.dial(broker.now);
-        self.seek_relays(broker.now);
+        self.request_relays(broker.now);
         true
     }
 
@@ -322,7 +322,7 @@ impl<T: Transport> Uplinks<T> {
         if let Via::To(node) = via
             && let Some(dial) = self.dials.get_mut(&node)
         {
-            dial.relay_at = broker.now + relaying::AFTER;
+            dial.relay_at = broker.now + relaying::REQUEST_INTERVAL;
         }
     }
 
@@ -337,7 +337,7 @@ impl<T: Transport> Uplinks<T> {
             self.path_ended(via, broker);
         }
         if let Some(via) = self.paths.remove(&link) {
-            self.stop_passing(via);
+            self.stop_relaying(via);
         }
         if let Some(dial) = self.dials.values_mut().find(|dial| dial.link == Some(link)) {
             dial.link = None;

@@ -21,14 +21,14 @@ pub(super) struct KeptWills {
     /// Places and epochs of the inboxes, by connection.
     places: HashMap<Slot, ((RangeIdx, Slot), u64)>,
     /// Inboxes do not outlive this process.
-    is_useless: bool,
+    is_volatile: bool,
 }
 
 impl<S: Services> Broker<S> {
     /// Requests an inbox for a transient session's will. Returns false if there is no will or inboxes are not durable.
     pub(super) fn keep_will(&mut self, slot: Slot) -> bool {
         let will = self.clients.conns.get(slot).and_then(|conn| conn.session.future_will());
-        let (Some(will), Some((client, tenant)), false) = (will, self.clients.identity(slot), self.wills.is_useless)
+        let (Some(will), Some((client, tenant)), false) = (will, self.clients.identity(slot), self.wills.is_volatile)
         else {
             return false;
         };
@@ -49,7 +49,7 @@ impl<S: Services> Broker<S> {
                 self.clients.with_session(slot, |session, cx, out| session.handle_attached(cx, empty, out));
             }
             Ok((_, _, is_durable)) => {
-                self.wills.is_useless |= !is_durable;
+                self.wills.is_volatile |= !is_durable;
                 self.discard(slot);
             }
             Err(_) => self.discard(slot),

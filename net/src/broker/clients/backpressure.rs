@@ -9,11 +9,11 @@ use bifro_core::ids::Slot;
 use std::time::Duration;
 
 /// Time for unread bytes to arrive after a pause, before Keep Alive is checked again.
-const PATIENCE: Duration = Duration::from_secs(1);
+const RESUME_GRACE: Duration = Duration::from_secs(1);
 
 impl Clients {
     /// Pauses a publisher until the shard has memory again.
-    pub(crate) fn starve(&mut self, slot: Slot) {
+    pub(crate) fn pause_for_budget(&mut self, slot: Slot) {
         // Thousands of publishes may arrive before the pause takes effect, so list the connection only once. Keep
         // reading a client that owes acknowledgements, because they free memory.
         let may_pause = |conn: &Conn| !conn.paused.has(PauseReasons::BUDGET) && !conn.session.awaits_acknowledgement();
@@ -24,14 +24,14 @@ impl Clients {
     }
 
     /// Resumes publishers that were paused because of the memory budget.
-    pub(crate) fn relieve(&mut self) {
+    pub(crate) fn resume_starved(&mut self) {
         if self.starved.is_empty() {
             return;
         }
         let (conns, is_relieved) = (&self.conns, self.budget.is_relieved());
-        let may_go_on =
+        let may_resume =
             |slot: &mut Slot| is_relieved || conns.get(*slot).is_none_or(|conn| conn.session.awaits_acknowledgement());
-        for slot in self.starved.extract_if(.., may_go_on).collect::<Vec<_>>() {
+        for slot in self.starved.extract_if(.., may_resume).collect::<Vec<_>>() {
             self.unpause(slot, PauseReasons::BUDGET);
         }
     }
@@ -55,7 +55,7 @@ impl Clients {
             if !conn.closing && !conn.ended && !conn.broken {
                 self.ring_ops.push_back(RingOp::Resume(slot));
             }
-            conn.patience_until = self.now + PATIENCE;
+            conn.grace_until = self.now + RESUME_GRACE;
             self.schedule(slot);
         }
     }

@@ -139,7 +139,7 @@ impl Partial {
     }
 
     /// Strips the rest of a refused packet from `bytes`. Returns `None` if that packet has not ended yet.
-    pub(crate) fn pass_over<'b>(&mut self, bytes: &'b [u8]) -> Option<&'b [u8]> {
+    pub(crate) fn skip_refused<'b>(&mut self, bytes: &'b [u8]) -> Option<&'b [u8]> {
         let Some(received) = self.0.as_mut().filter(|received| received.refused > 0) else { return Some(bytes) };
         let passed = received.refused.min(bytes.len());
         received.refused -= passed;
@@ -184,7 +184,7 @@ pub(crate) struct Conn {
     /// The peer has shut down its sending side. It may still read.
     pub(crate) ended: bool,
     /// The client sent DISCONNECT on a connection without stages, so no unread bytes can be left in the socket.
-    pub(crate) said_all: bool,
+    pub(crate) disconnect_received: bool,
     /// The socket can neither send nor receive.
     pub(crate) broken: bool,
     /// The stages have written their closing messages.
@@ -197,7 +197,7 @@ pub(crate) struct Conn {
     /// The next two alarms scheduled in the timer wheel, earliest first.
     alarms: [Instant; 2],
     /// The session does not time out before this, so that bytes sent during a pause can be read first.
-    pub(crate) patience_until: Instant,
+    pub(crate) grace_until: Instant,
     pub(crate) deadline: Deadline,
     pub(crate) shaper: Option<Box<super::shaping::Shaper>>,
     pub(crate) permit: Option<ConnPermit>,
@@ -227,14 +227,14 @@ impl Conn {
             closing: false,
             congested: false,
             ended: false,
-            said_all: false,
+            disconnect_received: false,
             broken: false,
             stages_closed: false,
             leaving: false,
             awaited: None,
             subs: SmallVec::new(),
             alarms: [NEVER; 2],
-            patience_until: Instant::default(),
+            grace_until: Instant::default(),
             deadline,
             shaper: None,
             permit: None,
@@ -294,7 +294,7 @@ impl Conn {
         if self.closing || self.paused.any() {
             return None;
         }
-        self.session.next_timeout().map(|at| at.max(self.patience_until))
+        self.session.next_timeout().map(|at| at.max(self.grace_until))
     }
 
     /// Returns the alarm to add to the timer wheel, unless one is already scheduled early enough.

@@ -144,7 +144,7 @@ impl Clients {
             // The connection is closed after its subscriptions have been removed.
         } else if conn.closing {
             // Abort where it is safe: a close first reads leftover input, which costs a system call.
-            if conn.broken || conn.said_all && conn.outgoing_bytes() == 0 {
+            if conn.broken || conn.disconnect_received && conn.outgoing_bytes() == 0 {
                 self.ring_ops.push_back(RingOp::Abort(slot));
             } else if conn.outgoing_bytes() == 0 {
                 self.ring_ops.push_back(RingOp::Close(slot));

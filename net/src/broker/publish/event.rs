@@ -123,7 +123,7 @@ impl Router {
             Event::Nodes(nodes) => self.set_nodes(nodes, driver),
             Event::LinkDown(Via::To(node)) => self.fail_link(node, driver),
             Event::LinkDown(Via::From(node, shard)) => self.drop_unmatched_of(node, shard),
-            Event::Draining => self.redeliveries.hurry(),
+            Event::Draining => self.redeliveries.begin_drain(),
             Event::Timeout => {
                 self.expire_due(driver);
                 self.route_retries(driver);

@@ -83,7 +83,7 @@ impl Redeliveries {
     }
 
     /// Stops waiting for slow members.
-    pub(super) const fn hurry(&mut self) {
+    pub(super) const fn begin_drain(&mut self) {
         self.is_draining = true;
     }
 

@@ -17,14 +17,14 @@ use std::time::Duration;
 
 /// How long a path is down before a relay is requested, and the interval between requests. A failed node is declared
 /// dead in about the same time.
-pub(super) const AFTER: Duration = Duration::from_secs(1);
+pub(super) const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A path between two other nodes that this shard relays. When one link ends, the node on the other link must be
 /// notified. Otherwise it would rely on stale state for longer than the links' idle timeout.
 #[derive(Debug)]
-pub(super) struct Passing {
+pub(super) struct RelayedPath {
     /// The path to the requesting shard, and its node's id and nonce.
-    asker: (Via, (NodeId, u64)),
+    requester: (Via, (NodeId, u64)),
     shard: ShardId,
     /// The destination node: its index, id and nonce.
     peer: (NodeIdx, (NodeId, u64)),
@@ -39,7 +39,7 @@ impl<T: Transport> Uplinks<T> {
     }
 
     /// Requests relays to the nodes that have been unreachable for long enough.
-    pub(super) fn seek_relays(&mut self, now: Instant) {
+    pub(super) fn request_relays(&mut self, now: Instant) {
         let missed = self
             .dials
             .iter()
@@ -55,10 +55,10 @@ impl<T: Transport> Uplinks<T> {
             let session = self.last_session;
             let asked = links.get(session as usize % links.len().max(1)).map(|&(_, link)| (link, session));
             if let Some(dial) = self.dials.get_mut(&node) {
-                (dial.relay, dial.relay_at) = (asked, now + AFTER);
+                (dial.relay, dial.relay_at) = (asked, now + REQUEST_INTERVAL);
             }
             if let Some((link, _)) = asked {
-                self.post(link, Via::To(node), Kind::Open, session, &[]);
+                self.send_envelope(link, Via::To(node), Kind::Open, session, &[]);
             }
         }
     }
@@ -68,19 +68,19 @@ impl<T: Transport> Uplinks<T> {
         match self.carriers.get(&via) {
             None => false,
             Some(&Carrier::Link(link)) => self.links.send_run(link, Lane::Control, batch).is_ok(),
-            Some(&Carrier::Relay { over, session }) => self.post(over, via, Kind::Data, session, batch),
+            Some(&Carrier::Relay { over, session }) => self.send_envelope(over, via, Kind::Data, session, batch),
         }
     }
 
     /// Sends `Close` to the peer of a relayed path.
     pub(super) fn send_close(&mut self, via: Via) {
         if let Some(&Carrier::Relay { over, session }) = self.carriers.get(&via) {
-            self.post(over, via, Kind::Close, session, &[]);
+            self.send_envelope(over, via, Kind::Close, session, &[]);
         }
     }
 
     /// Sends an envelope for the peer of `via` to the relay on link `over`.
-    fn post(&mut self, over: LinkId, via: Via, kind: Kind, session: u32, batch: &[u8]) -> bool {
+    fn send_envelope(&mut self, over: LinkId, via: Via, kind: Kind, session: u32, batch: &[u8]) -> bool {
         let shard = match via {
             Via::To(_) => self.me.shard,
             Via::From(_, shard) => shard,
@@ -112,13 +112,13 @@ impl<T: Transport> Uplinks<T> {
         };
         let batch = bytes.slice(header..);
         match envelope.hop {
-            Hop::First => self.pass_on(link, via, envelope, &batch),
+            Hop::First => self.forward(link, via, envelope, &batch),
             Hop::Second => self.take(link, via, envelope, batch, broker, work_max),
         }
     }
 
     /// Forwards an envelope. If there is no link to its destination or the queue is full, replies with `Close`.
-    fn pass_on(&mut self, link: LinkId, via: Via, envelope: Envelope, batch: &[u8]) {
+    fn forward(&mut self, link: LinkId, via: Via, envelope: Envelope, batch: &[u8]) {
         let sender = self.nodes.get(node_of(via)).map(|node| (node.id, node.nonce));
         let peer = self.nodes.find(envelope.peer.0, envelope.peer.1).map(|node| node.idx);
         let path = peer.map(|peer| match via {
@@ -132,7 +132,7 @@ impl<T: Transport> Uplinks<T> {
         if let (Some(over), Some(sender)) = (over, sender) {
             let passed = Envelope { hop: Hop::Second, peer: sender, ..envelope }.seal(batch);
             if self.links.send(over, Lane::Bulk, &passed).is_ok() {
-                return self.note_passing(via, sender, envelope);
+                return self.track_relayed(via, sender, envelope);
             }
         }
         if envelope.kind != Kind::Close {
@@ -143,33 +143,33 @@ impl<T: Transport> Uplinks<T> {
     }
 
     /// Tracks the path that a forwarded envelope opens or closes.
-    fn note_passing(&mut self, via: Via, sender: (NodeId, u64), envelope: Envelope) {
+    fn track_relayed(&mut self, via: Via, sender: (NodeId, u64), envelope: Envelope) {
         let session = envelope.session;
         match (envelope.kind, via, self.nodes.find(envelope.peer.0, envelope.peer.1)) {
             (Kind::Open, Via::From(..), Some(peer)) => {
                 let peer = (peer.idx, envelope.peer);
-                self.passing.push(Passing { asker: (via, sender), shard: envelope.shard, peer, session });
+                self.relayed.push(RelayedPath { requester: (via, sender), shard: envelope.shard, peer, session });
             }
-            (Kind::Close, ..) => self.passing.retain(|passing| {
-                let ends = [passing.asker.1, passing.peer.1];
+            (Kind::Close, ..) => self.relayed.retain(|relayed| {
+                let ends = [relayed.requester.1, relayed.peer.1];
                 let is_same = ends == [sender, envelope.peer] || ends == [envelope.peer, sender];
-                !(is_same && passing.session == session && passing.shard == envelope.shard)
+                !(is_same && relayed.session == session && relayed.shard == envelope.shard)
             }),
             _ => {}
         }
     }
 
     /// Closes the relayed paths that used an ended link, and notifies their remaining ends.
-    pub(super) fn stop_passing(&mut self, ended: Via) {
-        let is_ended = |passing: &mut Passing| passing.asker.0 == ended || Via::To(passing.peer.0) == ended;
-        for passing in self.passing.extract_if(.., is_ended).collect::<Vec<_>>() {
-            let (to, from) = if passing.asker.0 == ended {
-                (Via::To(passing.peer.0), passing.asker.1)
+    pub(super) fn stop_relaying(&mut self, ended: Via) {
+        let is_ended = |relayed: &mut RelayedPath| relayed.requester.0 == ended || Via::To(relayed.peer.0) == ended;
+        for relayed in self.relayed.extract_if(.., is_ended).collect::<Vec<_>>() {
+            let (to, from) = if relayed.requester.0 == ended {
+                (Via::To(relayed.peer.0), relayed.requester.1)
             } else {
-                (passing.asker.0, passing.peer.1)
+                (relayed.requester.0, relayed.peer.1)
             };
             let Some(&Carrier::Link(link)) = self.carriers.get(&to) else { continue };
-            let (shard, session) = (passing.shard, passing.session);
+            let (shard, session) = (relayed.shard, relayed.session);
             let close = Envelope { hop: Hop::Second, kind: Kind::Close, shard, session, peer: from };
             // If the queue is full the path still ends, only later.
             let _ = self.links.send(link, Lane::Bulk, &close.seal(&[]));
@@ -196,13 +196,13 @@ impl<T: Transport> Uplinks<T> {
         match kind {
             Kind::Open if matches!(path, Via::From(..)) => {
                 self.open_path(path, carrier, LinkVersion::FIRST, broker);
-                self.post(link, path, Kind::Opened, session, &[]);
+                self.send_envelope(link, path, Kind::Opened, session, &[]);
             }
-            Kind::Opened if self.has_asked(path, shard, (link, session)) => {
+            Kind::Opened if self.is_requested(path, shard, (link, session)) => {
                 tracing::info!(node = %envelope.peer.0, "a node that cannot be reached is reached by way of another");
                 self.open_path(path, carrier, LinkVersion::FIRST, broker);
             }
-            Kind::Close if self.has_asked(path, shard, (link, session)) => self.seek_at_once(path, broker.now),
+            Kind::Close if self.is_requested(path, shard, (link, session)) => self.try_next_relay(path, broker.now),
             Kind::Close if self.carriers.get(&path) == Some(&carrier) => self.path_ended(path, broker),
             Kind::Data if self.carriers.get(&path) == Some(&carrier) => {
                 match broker.receive_batch(path, &batch, work_max) {
@@ -224,20 +224,20 @@ impl<T: Transport> Uplinks<T> {
     }
 
     /// Whether this is the relay request that the shard is waiting on.
-    fn has_asked(&self, path: Via, shard: ShardId, question: (LinkId, u32)) -> bool {
+    fn is_requested(&self, path: Via, shard: ShardId, request: (LinkId, u32)) -> bool {
         let Via::To(node) = path else { return false };
         let dial = self.dials.get(&node);
         shard == self.me.shard
-            && dial.is_some_and(|dial| dial.relay == Some(question))
+            && dial.is_some_and(|dial| dial.relay == Some(request))
             && !self.carriers.contains_key(&path)
     }
 
     /// Schedules a request to the next node after one has refused to relay.
-    fn seek_at_once(&mut self, path: Via, now: Instant) {
+    fn try_next_relay(&mut self, path: Via, now: Instant) {
         if let Some(dial) = self.dials.get_mut(&node_of(path)) {
             dial.relay = None;
             // A short delay avoids a busy loop when no node can relay.
-            dial.relay_at = now + AFTER / 10;
+            dial.relay_at = now + REQUEST_INTERVAL / 10;
         }
     }
 }
