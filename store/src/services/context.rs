@@ -1,4 +1,4 @@
-//! The surroundings of a service on its shard. Nothing here knows the state of any service.
+//! The shard state that all services share. It does not depend on any one service.
 
 use super::Message;
 use super::links::Links;
@@ -13,7 +13,7 @@ use bifro_core::tenant::TenantCtx;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// What every service is called with.
+/// Shared shard state, passed to every call of a service.
 pub(crate) struct Context {
     pub(crate) layout: Layout,
     pub(crate) tenants: Tenants,
@@ -39,7 +39,7 @@ impl Context {
         }
     }
 
-    /// Whether the disk is so full that new messages must be refused. Whatever frees space goes on.
+    /// Whether the disk is so full that new messages must be refused. Operations that free space are still allowed.
     pub(crate) fn is_short_of_space(&self) -> bool {
         self.host.as_ref().is_some_and(|host| host.space() == Space::Short)
     }
@@ -50,7 +50,7 @@ impl Context {
     }
 }
 
-/// Which shard has which range and which routes. All shards of a node compute the same answers.
+/// Maps ranges and routes to shards. The mapping is the same on all shards of a node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Layout {
     /// This shard.

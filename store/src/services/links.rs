@@ -15,7 +15,7 @@ use bifro_core::timing::LINK_LEASE;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Some other nodes.
+/// A short list of other nodes.
 pub(crate) type NodeList = smallvec::SmallVec<[NodeIdx; 4]>;
 
 /// A shard of another node.
@@ -26,7 +26,7 @@ pub struct Peer {
 }
 
 impl Peer {
-    /// Its link to this shard.
+    /// The link from the peer to this shard.
     pub(crate) const fn via(self) -> Via {
         Via::From(self.node, self.shard)
     }
@@ -101,7 +101,7 @@ impl Links {
         !self.is_clustered || self.nodes.my_duties().roles.has(role)
     }
 
-    /// Whether another node lives and has a role.
+    /// Whether another node is alive and has a role.
     pub(crate) fn node_has_role(&self, node: NodeIdx, role: Roles) -> bool {
         self.nodes.get(node).is_some_and(|node| node.duties.roles.has(role))
     }

@@ -1,7 +1,7 @@
 //! Messages between the services of two shards.
 //!
-//! A request goes to the shard that owns the state, and the answer carries the request's id. Settings do not travel:
-//! every shard knows the tenants.
+//! A request goes to the shard that owns the state, and the answer carries the request's id. Messages carry no
+//! settings, because every shard knows the tenants.
 
 use super::dict::DictMessage;
 use super::dist::DistMessage;
@@ -21,9 +21,9 @@ pub enum Message {
     Inbox(Envelope),
     /// For the retain service.
     Retain(RetainMessage),
-    /// About who leads a range.
+    /// For leadership tracking.
     Leadership(LeadershipMessage),
-    /// About which nodes are synced.
+    /// For the route leases.
     Lease(LeaseMessage),
 }
 

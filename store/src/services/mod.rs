@@ -51,12 +51,12 @@ pub use message::Message;
 pub use mutation::Mutation;
 pub use router::Placement;
 
-/// One shard's end of all services.
+/// All services of one shard.
 ///
 /// # Contract
-/// That of [`Services`](bifro_core::ports::Services): one call at a time with a monotonic `now`, and `drain` after
-/// each. The mesh delivers messages between two shards once and in order. Every shard knows a tenant (`set_tenant`)
-/// before any shard admits a client of it.
+/// As for [`Services`](bifro_core::ports::Services): one call at a time with a monotonic `now`, and `drain` after each.
+/// The mesh delivers messages between two shards once and in order. Every shard knows a tenant (`set_tenant`) before
+/// any shard admits a client of it.
 pub struct RangeServices {
     cx: context::Context,
     dict: dict::DictService,

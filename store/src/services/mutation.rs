@@ -1,7 +1,7 @@
-//! Mistakes that can be planted, to show that the simulator finds them. They need the feature `mutations`, which only
-//! the simulator's tests turn on. Without it, every check for one is `false` at compile time.
+//! Bugs that can be injected, to show that the simulator finds them. They need the feature `mutations`, which only the
+//! simulator's tests turn on. Without it, every check for one is `false` at compile time.
 
-/// One mistake.
+/// An injectable bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "mutations"), expect(unreachable_pub, reason = "public and made with the feature only"))]
 pub enum Mutation {
@@ -21,7 +21,7 @@ pub enum Mutation {
 
 #[cfg(feature = "mutations")]
 impl Mutation {
-    /// Every one of them.
+    /// All mutations.
     pub const ALL: [Self; 6] = [
         Self::RouteUnled,
         Self::AnswerAtOnce,
@@ -34,7 +34,7 @@ impl Mutation {
 
 #[cfg(feature = "mutations")]
 impl super::RangeServices {
-    /// Makes the services wrong from now on.
+    /// Injects a bug into the services.
     pub fn plant(&mut self, mutation: Mutation) {
         self.cx.mutation = Some(mutation);
     }

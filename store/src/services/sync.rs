@@ -17,7 +17,7 @@ use std::vec::IntoIter;
 /// Routes, client ids and topics in one step. Few in tests, so that other events come between the steps.
 const STEP: usize = if cfg!(test) { 2 } else { 1_000 };
 
-/// What one node has not been sent yet.
+/// The state that has not been sent to one node yet.
 #[derive(Debug)]
 struct Backlog {
     node: NodeIdx,
@@ -38,7 +38,7 @@ impl Backlog {
                 return true;
             }
             self.routes = None;
-            cx.out.send_remote(via, None, &Remote::Told);
+            cx.out.send_remote(via, None, &Remote::RoutesSynced);
         }
         self.conns.by_ref().take(STEP).for_each(|conn| dict.resend(cx, self.node, conn));
         let mut offers: BTreeMap<TenantIdx, Vec<Offer>> = BTreeMap::new();
@@ -79,7 +79,7 @@ impl Syncs {
         self.0.retain(|backlog| backlog.node != node);
     }
 
-    /// At once, if anything is left.
+    /// Due immediately while a sync is in progress.
     pub(crate) fn next_timeout(&self) -> Option<Instant> {
         (!self.0.is_empty()).then(Instant::default)
     }

@@ -1,7 +1,12 @@
-//! The session dict: one owning connection for each client id.
+//! The session dict, which ensures that only one connection uses a client id at a time.
 //!
-//! The owner of a client id is kept on the shard of the client's range. So a detach, the unregistration after it and
-//! the next owner's attach arrive there in that order. [`registrations`] chooses the node.
+//! A new connection registers its client id. If another connection owns the id, the dict kicks that connection and
+//! confirms the registration once it has closed or timed out. [`OwnerTable`] makes these decisions. This module carries
+//! its requests and answers between shards and nodes.
+//!
+//! Each client id is managed by one node, which [`registrations`] chooses. On that node, it is managed by the shard
+//! that hosts the client's inbox range. Messages between two shards keep their order, so that shard sees the old
+//! owner's detach, then its unregistration, and only then the new owner's attach.
 
 mod registrations;
 
@@ -20,24 +25,30 @@ use hashbrown::HashMap;
 use registrations::Registration;
 use std::sync::Arc;
 
-/// Between the session dicts of two shards.
+/// A message between the session dicts of two shards.
 #[derive(Debug)]
 pub enum DictMessage {
-    /// Makes `conn` the owner. Without `req`, it was the owner on another node and needs no answer.
+    /// Requests ownership of the client id for `conn`. Answered by `Registered`.
+    ///
+    /// `req` is `None` if `conn` already owns the id and only repeats its registration, for example because the
+    /// responsible node has changed. Such a request is not confirmed.
     Register { req: Option<ReqId>, conn: ConnRef, tenant: TenantIdx, client: Client },
-    /// `conn` gives up the client id.
+    /// Releases the client id that `conn` owns or waits for.
     Unregister { conn: ConnRef, tenant: TenantIdx, client: Client },
-    /// `conn` is the owner now. Goes to its shard, or to the shard where the link from its shard arrives.
+    /// Confirms that `conn` owns its client id.
+    ///
+    /// Sent to the shard of `conn`. If `conn` is on another node, it is sent to the local shard that holds the link
+    /// from there, which forwards it.
     Registered { conn: ConnRef, req: ReqId },
-    /// `conn` must close. Travels like `Registered`.
+    /// Requests that `conn` close, because another connection takes over its client id. Routed like `Registered`.
     Kick { conn: ConnRef },
 }
 
 /// One shard's part of the session dict.
 pub(crate) struct DictService {
-    /// The client ids that this shard is responsible for.
+    /// The owners of the client ids that this shard manages.
     owners: OwnerTable,
-    /// Where the connections of this shard are registered. Empty outside a cluster.
+    /// The registration of each connection of this shard, kept so that it can be resent. Empty outside a cluster.
     registrations: HashMap<Slot, Registration>,
 }
 
@@ -63,11 +74,11 @@ impl DictService {
                 self.owners.unregister(now, tenant, &client, conn, &mut effects);
             }
             DictMessage::Registered { conn, req } if conn.node == NodeIdx::HERE => {
-                self.note_registered(conn.slot, req);
+                self.mark_registered(conn.slot, req);
                 cx.out.complete(Completion::Registered { req });
             }
             DictMessage::Kick { conn } if conn.node == NodeIdx::HERE => {
-                self.note_kicked(conn.slot);
+                self.mark_kicked(conn.slot);
                 cx.out.complete(Completion::Kick { conn });
             }
             DictMessage::Registered { conn, req } => {
@@ -78,7 +89,7 @@ impl DictService {
                 cx.out.send_remote(Via::From(conn.node, conn.shard), None, &Remote::Kick { conn: conn.into() });
             }
         }
-        carry_out(cx, effects);
+        send_effects(cx, effects);
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Instant> {
@@ -88,17 +99,18 @@ impl DictService {
     pub(crate) fn handle_timeout(&mut self, cx: &mut Context, now: Instant) {
         let mut effects = Vec::new();
         self.owners.handle_timeout(now, &mut effects);
-        carry_out(cx, effects);
+        send_effects(cx, effects);
     }
 
-    /// A node has died or left, and its connections with it.
+    /// Releases the client ids of all connections of a node that has died or left.
     pub(crate) fn remove_node(&mut self, cx: &mut Context, now: Instant, node: NodeIdx) {
         let mut effects = Vec::new();
         self.owners.remove_node(now, node, &mut effects);
-        carry_out(cx, effects);
+        send_effects(cx, effects);
     }
 
-    /// An expired lease does not matter here: the link is still up, so no registration was lost.
+    /// Records whether `node` is synced. An expired lease is ignored: the link is still up, so no registration was
+    /// lost.
     pub(crate) fn set_sync_state(&mut self, now: Instant, node: NodeIdx, state: SyncState) {
         if state != SyncState::Expired {
             self.owners.set_synced(now, node, state == SyncState::Synced);
@@ -117,7 +129,7 @@ impl DictService {
     }
 }
 
-/// Passes a message from another node to the shard that it is for. Returns false if it is invalid.
+/// Forwards a message from another node to the local shard that handles it. Returns false if the message is invalid.
 pub(crate) fn receive_remote(cx: &mut Context, via: Via, tenant: Option<TenantIdx>, message: Remote) -> bool {
     match (via, tenant, message) {
         (Via::From(node, _), Some(tenant), Remote::Register { req, conn, client_id }) => {
@@ -142,19 +154,19 @@ pub(crate) fn receive_remote(cx: &mut Context, via: Via, tenant: Option<TenantId
     }
 }
 
-fn carry_out(cx: &mut Context, effects: Vec<DictEffect>) {
+fn send_effects(cx: &mut Context, effects: Vec<DictEffect>) {
     for effect in effects {
         let (ConnRef { node, shard, .. }, message) = match effect {
             DictEffect::Registered { conn, req } => (conn, DictMessage::Registered { conn, req }),
             DictEffect::Kick { conn } => (conn, DictMessage::Kick { conn }),
         };
-        // The answer takes the link of the request. This node may have no link of its own to that node yet.
+        // Reply over the link that carried the request. This node may not have an outgoing link to that node yet.
         let to = if node == NodeIdx::HERE { shard } else { cx.links.arrives_at(Peer { node, shard }) };
         cx.out.send(to, message);
     }
 }
 
-/// Returns false if the connection's shard does not exist.
+/// Sends `message` to the shard of `conn`. Returns false if that shard does not exist.
 fn send_to_conn(cx: &mut Context, conn: ConnRef, message: DictMessage) -> bool {
     let exists = conn.shard.0 < cx.layout.shards;
     if exists {
@@ -163,14 +175,15 @@ fn send_to_conn(cx: &mut Context, conn: ConnRef, message: DictMessage) -> bool {
     exists
 }
 
-/// Sends to the shard of this node that keeps the owner of the client's id.
+/// Sends a message to the local shard that manages the client's id.
 fn send_to_table(cx: &mut Context, tenant: TenantIdx, client: Client, message: impl FnOnce(Client) -> DictMessage) {
     if let Some(tenant) = cx.tenants.get(tenant) {
         cx.out.send_to_range(cx.layout.range_of(tenant, &client.client_id), message(client));
     }
 }
 
-/// A client of another node. Only its names matter here.
+/// Builds the [`Client`] for a connection on another node. The dict reads only the tenant, user and client id, so the
+/// other fields are placeholders.
 fn remote_client(cx: &Context, tenant: TenantIdx, id: &str) -> Client {
     let (client_id, user) = split_id(id).unwrap_or((id, UNKNOWN_USER));
     Arc::new(ClientInfo {

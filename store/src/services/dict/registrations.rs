@@ -1,7 +1,8 @@
 //! Registers the connections of this shard at the nodes that are responsible for their client ids.
 //!
-//! Responsibility moves when nodes come and go. Then each shard registers its connections again at the new node. Two
-//! connections with one id can exist if nodes disagreed or were cut off. They meet at that node, and one is kicked.
+//! The responsible node can change when nodes join or leave. Each shard then registers its connections at the new node.
+//! After a network partition, or while nodes disagree about membership, two connections can have the same id. Both
+//! register at the responsible node, which kicks one of them.
 
 use super::{DictMessage, DictService, send_to_table};
 use crate::services::context::Context;
@@ -11,12 +12,12 @@ use bifro_core::client::Client;
 use bifro_core::ids::{ConnRef, NodeIdx, ReqId, Slot, TenantIdx};
 use bifro_core::ports::Via;
 
-/// A connection of this shard that owns its client id, or wants to.
+/// A connection of this shard that owns its client id or has requested it.
 #[derive(Debug)]
 pub(super) struct Registration {
     client: Client,
     tenant: TenantIdx,
-    /// Where it is registered.
+    /// The node at which the connection is registered.
     node: NodeIdx,
     /// Another connection takes the client id. This one is closing and never registers again.
     is_kicked: bool,
@@ -25,7 +26,7 @@ pub(super) struct Registration {
 }
 
 impl Registration {
-    /// Does nothing while the link is down. The sync of the next link sends it.
+    /// Sends the registration. Does nothing while the link is down, because the sync over the next link sends it.
     fn send(&self, cx: &mut Context, slot: Slot) {
         if self.is_kicked {
             return;
@@ -68,14 +69,14 @@ impl DictService {
         unregister_at(cx, node, conn, client, tenant);
     }
 
-    /// The connection owns its client id. If the registration moves later, it arrives as an owner, not as a newcomer.
-    pub(super) fn note_registered(&mut self, conn: Slot, req: ReqId) {
+    /// Marks the request as answered. If the registration moves later, it is sent as that of an existing owner.
+    pub(super) fn mark_registered(&mut self, conn: Slot, req: ReqId) {
         if let Some(registration) = self.registrations.get_mut(&conn) {
             registration.req.take_if(|open| *open == req);
         }
     }
 
-    pub(super) fn note_kicked(&mut self, conn: Slot) {
+    pub(super) fn mark_kicked(&mut self, conn: Slot) {
         if let Some(registration) = self.registrations.get_mut(&conn) {
             registration.is_kicked = true;
         }
@@ -93,7 +94,7 @@ impl DictService {
         }
     }
 
-    /// Nodes have come or gone: moves registrations to the nodes that are responsible now.
+    /// Moves registrations to the nodes that are responsible after a membership change.
     pub(crate) fn nodes_changed(&mut self, cx: &mut Context) {
         for slot in self.conns_where(|registration| registration.node != responsible(cx, &registration.client)) {
             let registration = self.registrations.get_mut(&slot).expect("it was just listed");
@@ -124,7 +125,7 @@ fn responsible(cx: &Context, client: &Client) -> NodeIdx {
     cx.links.nodes().responsible(&[client.tenant.as_bytes(), client.client_id.as_bytes()])
 }
 
-/// The client id as a node gets it. Users with the same client id have one connection each, so the id includes the
+/// The client id to send to `node`. Users with the same client id have one connection each, so the id includes the
 /// user. Nodes of the previous release do not understand that.
 fn id_for(cx: &Context, node: NodeIdx, client: &Client) -> String {
     if cx.links.is_current(node) { client.id_of_user() } else { client.client_id.to_string() }

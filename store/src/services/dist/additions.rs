@@ -9,7 +9,7 @@ use crate::services::wire::Remote;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, Slot};
 use bifro_core::ports::{PortError, Via};
 
-/// Who waits for a route to be added.
+/// The party that waits for a route to be added.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Requester {
     Driver(ReqId),
@@ -104,8 +104,8 @@ impl DistService {
         self.additions.iter().filter(|(_, addition)| waits(addition)).map(|(key, _)| token_of(key)).collect()
     }
 
-    /// Repeats over a new link what a node has not confirmed. Returns the tokens of routes that were removed
-    /// meanwhile: they need no confirmation.
+    /// Resends the additions that a node has not confirmed, over its new link. Returns the tokens of routes that were
+    /// removed meanwhile, which need no confirmation.
     pub(crate) fn resend_additions(&self, cx: &mut Context, node: NodeIdx) -> Vec<u32> {
         let mut removed = Vec::new();
         for token in self.waiting_for(&[node]) {
@@ -120,7 +120,7 @@ impl DistService {
         removed
     }
 
-    /// These nodes have confirmed an addition, or need not confirm it.
+    /// Stops waiting for `nodes` to confirm an addition. Returns the addition if it is now complete.
     #[must_use]
     pub(crate) fn stop_waiting(&mut self, cx: &mut Context, token: u32, nodes: &[NodeIdx]) -> Option<Added> {
         self.additions.get_mut(token as usize)?.awaited_nodes.retain(|node| !nodes.contains(node));
@@ -145,7 +145,8 @@ impl DistService {
         }
         let Addition { requester, route, result, .. } = self.additions.remove(token as usize);
         if result.is_err() {
-            // Others may have accepted it. The removal follows the addition on the same channels.
+            // Other partitions or nodes may have accepted the route. The removal follows the addition on the same
+            // channels.
             self.remove_route(cx, &route);
         }
         Some(Added { requester, result })

@@ -1,7 +1,7 @@
 //! The routes of this shard, as the other nodes know them.
 //!
-//! All plain subscribers of a filter are one route there. Each member of a shared group is a route of its own. Members
-//! are only numbered, so the highest number is removed when any member leaves.
+//! All plain subscribers of a filter are exported as one route. Each member of a shared group is a route of its own.
+//! Members are only numbered, so the highest number is removed when any member leaves.
 
 use super::{Route, RouteKey, sort_key};
 use crate::services::context::Context;
@@ -12,7 +12,7 @@ use bifro_core::ports::{Receiver, Via};
 use bifro_range::dist::RouteFilter;
 use hashbrown::{HashMap, HashSet};
 
-/// Who listens on this shard. No set is empty.
+/// The receivers on this shard, by filter. No set is empty.
 #[derive(Debug, Default)]
 pub(crate) struct Exports(HashMap<RouteKey, HashSet<Receiver>>);
 

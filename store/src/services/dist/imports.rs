@@ -1,7 +1,7 @@
 //! The routes that shards of other nodes have sent to this shard.
 //!
-//! Routes outlive the link that brought them. When the next link has brought all routes again, those that it did not
-//! repeat are removed.
+//! Routes outlive the link that delivered them. When the next link has finished its sync, the routes that it did not
+//! resend are removed.
 
 use super::{Route, RouteKey, sort_key};
 use crate::services::context::Context;
@@ -15,11 +15,11 @@ use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
 struct PeerRoutes {
-    /// For each filter and member number, the generation of the link that brought it last.
+    /// For each filter and member number, the generation of the link that last delivered it.
     routes: HashMap<(RouteKey, u32), u32>,
     /// Routes of the current link that are not in all partitions yet.
     adding: usize,
-    /// The current link has brought all routes.
+    /// The peer has sent all its routes over the current link.
     is_complete: bool,
 }
 
@@ -34,7 +34,7 @@ impl Imports {
         imported.is_complete = false;
     }
 
-    /// Notes whether the peer has a link that has brought all its routes.
+    /// Records whether the peer has sent all its routes over its current link.
     pub(crate) fn set_complete(&mut self, peer: Peer, is_complete: bool) {
         if let Some(imported) = self.0.get_mut(&peer) {
             imported.is_complete = is_complete;
@@ -49,7 +49,7 @@ impl Imports {
         Some(route_of(peer, key, nth))
     }
 
-    /// A route is in all its partitions. Confirms it, if the link that brought it is still the latest.
+    /// Confirms a route that is now in all its partitions, unless the peer has reconnected since it sent the route.
     pub(crate) fn confirm(
         &mut self,
         cx: &mut Context,

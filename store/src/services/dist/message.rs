@@ -6,7 +6,7 @@ use bifro_core::ports::{Matches, PortError};
 use bifro_range::dist::RouteFilter;
 use std::sync::Arc;
 
-/// Between the dist services of two shards.
+/// A message between the dist services of two shards.
 #[derive(Debug)]
 pub enum DistMessage {
     /// Adds a route to the receiver's partition. Answered by `RouteAdded`.
@@ -21,7 +21,7 @@ pub enum DistMessage {
     Forget { tenant: TenantIdx, route: Arc<RouteFilter>, ack: Option<u32> },
     /// The cache is invalidated. It is `interested` if it has or awaits other topics of this tenant and partition.
     Forgotten { tenant: TenantIdx, ack: u32, interested: bool },
-    /// Asks who listens to a topic. Answered by `TopicMatched`.
+    /// Requests the receivers of a topic. Answered by `TopicMatched`.
     MatchTopic { tenant: TenantIdx, topic: Arc<str> },
     /// The receivers of a topic.
     TopicMatched { tenant: TenantIdx, topic: Arc<str>, matches: Box<Matches> },

@@ -1,7 +1,7 @@
-//! Dist: who listens to which topics.
+//! Dist, the routing table from topic filters to subscribers.
 //!
 //! Each shard has one partition of the node's routes, and a cache of matches for its own publishers.
-//! [`bifro_range::dist`] explains why a cache never answers with what was true before a SUBACK.
+//! [`bifro_range::dist`] explains why a cache never misses a subscription after its SUBACK.
 //!
 //! # Why a publish after SUBACK matches on every node
 //! Each shard [`exports`] its routes to every live node, those of persistent sessions included. The other node
@@ -64,7 +64,7 @@ impl Route {
         }
     }
 
-    /// Tells the partitions whether the client of this group member is disconnected.
+    /// Notifies the partitions whether the client of this group member is disconnected.
     pub(crate) fn mark(&self, cx: &mut Context, is_away: bool) {
         for partition in self.partitions(&cx.layout) {
             cx.out.send(partition, DistMessage::Mark { route: self.clone(), is_away });
@@ -94,7 +94,7 @@ impl Route {
 pub(crate) struct DistService {
     partition: RoutePartition,
     cache: MatchCache,
-    /// Matches that wait until all receivers are known.
+    /// Match requests that wait until all receivers are known.
     deferred: Vec<(ReqId, TenantIdx, Box<str>)>,
     /// Routes that this shard is adding, by token.
     additions: Slab<Addition>,

@@ -1,4 +1,4 @@
-//! What an inbox range sends back: each answer, its completion for the driver, and its form between nodes.
+//! The answers of an inbox range, with their conversions to driver completions and to the wire format.
 
 use super::Caller;
 use super::request::RequestKey;
@@ -9,7 +9,7 @@ use bifro_core::ports::{Attached, Completion, Given, InboxMessage, PortError};
 use bifro_core::time::Instant;
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// The answer to an [`InboxRequest`](super::InboxRequest), or news for the owner of a session.
+/// The answer to an [`InboxRequest`](super::InboxRequest), or a notification for the owner of a session.
 #[derive(Debug)]
 pub enum InboxAnswer {
     /// The session, for its new owner.
@@ -47,7 +47,7 @@ impl InboxAnswer {
         }
     }
 
-    /// None if it does not concern the driver.
+    /// Converts the answer for the driver. `None` if the driver does not need it.
     #[inline]
     pub(super) fn into_completion(self) -> Option<Completion> {
         Some(match self {
@@ -82,7 +82,7 @@ impl InboxAnswer {
                 let given = given.iter().map(|&Given { group, nonce }| (group, nonce)).collect();
                 WireAnswer::Found { req: req.0, groups: groups.clone(), given }
             }
-            Self::OriginsForgotten { token, range } => WireAnswer::Settled { token: *token, range: range.0 },
+            Self::OriginsForgotten { token, range } => WireAnswer::OriginsForgotten { token: *token, range: range.0 },
             Self::Lost { conn } => WireAnswer::Lost { conn: (*conn).into() },
             Self::Push { conn, messages } => {
                 let messages = Queued::of_all(messages, now);
@@ -93,7 +93,7 @@ impl InboxAnswer {
     }
 }
 
-/// An [`InboxAnswer`] between nodes. Order and names are part of the recorded format: add new variants at the end.
+/// The wire form of an [`InboxAnswer`]. The variant order is part of the format: add new variants at the end.
 ///
 /// `AttachedApart` is `Attached` with [`Attached::is_apart`] set. The previous release does not know it.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -104,13 +104,13 @@ pub(crate) enum WireAnswer {
     Unsubscribed { req: u64, existed: bool },
     Done { req: u64, result: Result<(), Refusal> },
     Found { req: u64, groups: Vec<u64>, given: Vec<(u64, u64)> },
-    Settled { token: u32, range: u16 },
+    OriginsForgotten { token: u32, range: u16 },
     Lost { conn: Conn },
     AttachedApart { req: u64, session: Session },
 }
 
 impl WireAnswer {
-    /// None if it is invalid.
+    /// Converts from the wire form. `None` if the answer is invalid.
     pub(crate) fn read(self, now: Instant) -> Option<InboxAnswer> {
         Some(match self {
             Self::Attached { req, result: Ok(session) } => {
@@ -133,7 +133,7 @@ impl WireAnswer {
                 let given = given.into_iter().map(|(group, nonce)| Given { group, nonce }).collect();
                 InboxAnswer::Found { req: ReqId(req), groups, given }
             }
-            Self::Settled { token, range } => InboxAnswer::OriginsForgotten { token, range: RangeIdx(range) },
+            Self::OriginsForgotten { token, range } => InboxAnswer::OriginsForgotten { token, range: RangeIdx(range) },
             Self::Lost { conn } => InboxAnswer::Lost { conn: conn.of(NodeIdx::HERE) },
         })
     }

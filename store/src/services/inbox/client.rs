@@ -60,12 +60,12 @@ enum Attachment {
 /// This shard as a client of all inbox ranges.
 #[derive(Debug)]
 pub(super) struct InboxClient {
-    /// By range.
+    /// The current leader of each range.
     leaders: Vec<Option<Leader>>,
-    /// Requests without an answer.
+    /// Requests that have not been answered yet.
     pending: BTreeMap<RequestKey, (RangeIdx, InboxRequest)>,
     attachments: HashMap<Slot, (RangeIdx, Attachment)>,
-    /// Ranges that have lost their leader or were asked without one, and when to give up. None: given up.
+    /// Ranges that lost their leader or got a request without one, each with its deadline. `None` once it has passed.
     leaderless: BTreeMap<RangeIdx, Option<Instant>>,
 }
 
@@ -91,7 +91,7 @@ impl InboxClient {
                 return refuse_connect(cx, req);
             }
         }
-        // A request without an answer need not be kept: a message whose commit is lost is pushed again.
+        // A request that expects no answer is not kept: a message whose commit is lost is pushed again.
         if let Some(key) = request.key(range) {
             self.pending.insert(key, (range, request.clone()));
         }
@@ -100,7 +100,7 @@ impl InboxClient {
         }
     }
 
-    /// Takes note of an answer. Returns false if nobody waits for it, or if it is not from the current leader.
+    /// Accepts an answer. Returns false if it is unexpected or not from the current leader.
     pub(super) fn accept(&mut self, announcement: u32, answer: &InboxAnswer) -> bool {
         let is_current = |range: RangeIdx| match self.leaders.get(range.index()) {
             Some(Some(leader)) => leader.announcement == announcement,

@@ -9,12 +9,12 @@ use bifro_core::ports::{PortError, Via};
 use bifro_core::time::Instant;
 use bifro_range::ReplyTo;
 
-/// Between the inbox services of two shards.
+/// A message between the inbox services of two shards.
 #[derive(Debug)]
 pub enum Envelope {
     /// A request to a range that is not replicated.
     Request { range: RangeIdx, request: InboxRequest },
-    /// An answer of such a range.
+    /// An answer from a range that is not replicated.
     Answer(InboxAnswer),
     /// A request to the leader of a replicated range.
     ToLeader(Box<LeaderRequest>),
@@ -74,7 +74,7 @@ impl LeaderRequest {
     }
 }
 
-/// Answers over the link that brought the request. If that link has ended, the caller knows and asks again.
+/// Replies over the link that carried the request. If that link has closed, the caller notices and retries.
 pub(super) fn answer_remote(cx: &mut Context, now: Instant, caller: Caller, answer: &InboxAnswer) {
     let answer = answer.to_wire(caller, now);
     let answer = if cx.links.is_current(caller.node) { answer } else { answer.for_previous_release() };

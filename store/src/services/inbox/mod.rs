@@ -44,7 +44,7 @@ pub(crate) struct InboxService {
     /// None without replication.
     client: Option<Box<InboxClient>>,
     resumptions: Resumptions,
-    /// The routes of sessions that an earlier process left. They wait for the first turn, when all tenants are known.
+    /// The routes of sessions loaded at startup. They are added in the first turn, when all tenants are known.
     recovered: Vec<(RangeIdx, InboxEffect)>,
     /// Dropped messages that the metrics already count: from full queues, and expired.
     dropped_reported: (u64, u64),
@@ -66,7 +66,7 @@ impl InboxService {
         }
     }
 
-    /// From now on, ranges have leaders that change. None is known yet.
+    /// Enables replication. No range has a known leader yet.
     pub(crate) fn replicate(&mut self, layout: &Layout) {
         self.client = Some(Box::new(InboxClient::new(layout.ranges)));
     }
@@ -107,7 +107,7 @@ impl InboxService {
         self.client.as_ref().is_none_or(|client| client.is_confirmed(conn))
     }
 
-    /// A range has another leader, or none.
+    /// Sets or clears the leader of a range.
     pub(crate) fn set_leader(&mut self, cx: &mut Context, now: Instant, range: RangeIdx, leader: Option<Leader>) {
         if let Some(client) = &mut self.client {
             client.set_leader(cx, now, range, leader);
@@ -146,7 +146,7 @@ impl InboxService {
             Envelope::Answer(answer) => self.deliver(cx, answer),
             Envelope::ToLeader(request) => {
                 let LeaderRequest { caller, range, term, request } = *request;
-                // A caller with another term learns of the new leader, and asks again.
+                // A caller with another term learns of the new leader and retries.
                 if self.terms[cx.layout.local(range)] == Some(term) {
                     self.call(cx, dist, range, |table, cx, effects| request.apply(table, cx, now, caller, effects));
                 }
@@ -174,7 +174,7 @@ impl InboxService {
         cx.out.send(to, Envelope::FromLeader { caller, answer: Box::new(answer) });
     }
 
-    /// Takes an answer that has reached the caller's shard.
+    /// Handles an answer that has reached the caller's shard.
     fn deliver(&mut self, cx: &mut Context, answer: InboxAnswer) {
         if let InboxAnswer::OriginsForgotten { token, .. } = answer {
             self.continue_resumption(cx, token);
@@ -192,7 +192,7 @@ impl InboxService {
     }
 }
 
-/// The owner as its range knows it.
+/// Converts an owner to the reference that its range uses.
 pub(crate) const fn owner_ref(owner: &InboxOwner<'_>) -> OwnerRef {
     OwnerRef { inbox: owner.inbox.1, epoch: owner.epoch }
 }

@@ -80,18 +80,18 @@ impl InboxService {
         effects: Vec<InboxEffect>,
     ) {
         self.replace_table(cx, range, table);
-        // They may be many, so their memory is not kept as scratch space.
+        // This vector may be large, so it is not kept as scratch space.
         let scratch = std::mem::replace(&mut self.effects, effects);
         self.carry_out(cx, dist, range);
         self.effects = scratch;
     }
 
-    /// From now on, the range takes insertions and the requests of this term.
+    /// Starts accepting insertions, and requests for this term.
     pub(crate) fn serve(&mut self, cx: &Context, range: RangeIdx, term: u64) {
         self.terms[cx.layout.local(range)] = Some(term);
     }
 
-    /// Starts the time in which the owners of a range's sessions may reattach.
+    /// Starts the grace period in which the owners of a range's sessions may reattach.
     pub(crate) fn expect_owners(&mut self, cx: &Context, now: Instant, range: RangeIdx) {
         self.ranges[cx.layout.local(range)].machine.expect_owners(now);
     }
@@ -100,7 +100,7 @@ impl InboxService {
     pub(crate) fn retire(&mut self, cx: &mut Context, range: RangeIdx) -> Vec<Route> {
         let at = cx.layout.local(range);
         self.terms[at] = None;
-        // These include routes that the table has forgotten already. Nobody else would remove them.
+        // Held effects include removals of routes that the table has already dropped. They would leak otherwise.
         let mut effects: Vec<_> = self.ranges[at].drop_held().collect();
         self.update_metrics(&cx.metrics);
         let table = self.replace_table(cx, range, InboxTable::new(range, cx.layout.seed));

@@ -1,4 +1,4 @@
-//! What can be asked of an inbox range: each operation, the call that it makes, and its form between nodes.
+//! The requests to an inbox range, with their execution and their wire format.
 //!
 //! Every request must be safe to repeat, because it is sent again when the leader changes.
 
@@ -56,7 +56,7 @@ pub enum Step {
     Hold(OwnerRef, InboxSeq),
 }
 
-/// What pairs an answer with its request.
+/// The key that pairs an answer with its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum RequestKey {
     /// A request of the driver.
@@ -66,7 +66,7 @@ pub(crate) enum RequestKey {
 }
 
 impl InboxRequest {
-    /// None if the request is not answered.
+    /// The key of the expected answer. `None` if the request expects none.
     pub(crate) const fn key(&self, range: RangeIdx) -> Option<RequestKey> {
         match self {
             Self::Attach { req, .. }
@@ -175,14 +175,14 @@ impl InboxRequest {
             }
             Self::Step { req, step } => WireRequest::Step { req: req.0, step: (*step).into() },
             Self::ForgetOrigins { token, origins } => {
-                WireRequest::Settle { token: *token, origins: origins.iter().map(|&origin| origin.into()).collect() }
+                WireRequest::ForgetOrigins { token: *token, origins: origins.iter().map(|&origin| origin.into()).collect() }
             }
             Self::Commit { owner, done } => WireRequest::Commit { owner: (*owner).into(), done: numbers(done) },
         }
     }
 }
 
-/// An [`InboxRequest`] between nodes. Order and names are part of the recorded format: add new variants at the end.
+/// The wire form of an [`InboxRequest`]. The variant order is part of the format: add new variants at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(crate) enum WireRequest {
     Attach { req: u64, conn: Conn, client: Vec<u8>, terms: Terms },
@@ -192,12 +192,12 @@ pub(crate) enum WireRequest {
     Subscribe { req: u64, owner: Owner, filter: String, options: Options },
     Unsubscribe { req: u64, owner: Owner, filter: String },
     Step { req: u64, step: Exchange },
-    Settle { token: u32, origins: Vec<Source> },
+    ForgetOrigins { token: u32, origins: Vec<Source> },
     Commit { owner: Owner, done: Vec<u64> },
 }
 
 impl WireRequest {
-    /// Reads what `node` has sent under the name of `tenant`. None if it is invalid.
+    /// Converts a request that `node` has sent for `tenant`. `None` if it is invalid.
     pub(crate) fn read(
         self,
         node: NodeIdx,
@@ -234,7 +234,7 @@ impl WireRequest {
                 InboxRequest::Unsubscribe { req: ReqId(req), owner: owner.into(), filter: filter.into() }
             }
             Self::Step { req, step } => InboxRequest::Step { req: ReqId(req), step: step.read(range)? },
-            Self::Settle { token, origins } => {
+            Self::ForgetOrigins { token, origins } => {
                 InboxRequest::ForgetOrigins { token, origins: origins.into_iter().map(Into::into).collect() }
             }
             Self::Commit { owner, done } => {

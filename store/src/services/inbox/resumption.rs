@@ -1,7 +1,7 @@
 //! Resumes a session that has open QoS 2 exchanges.
 //!
-//! The previous owner may have gone before all ranges had forgotten the origins of its publishes. A new publish with
-//! the same packet identifier would then look like a repetition. So the attach waits until every range has forgotten.
+//! The previous owner may have disconnected before all ranges deleted the origins of its publishes. A new publish with
+//! the same packet identifier would then look like a duplicate. So the attach waits until every range has deleted them.
 
 use super::{InboxAnswer, InboxRequest, InboxService};
 use crate::services::context::Context;
@@ -25,7 +25,7 @@ struct Resumption {
 #[derive(Debug, Default)]
 pub(super) struct Resumptions {
     unstarted: Vec<(ReplyTo, Box<Attached>)>,
-    /// By token.
+    /// Started resumptions, by token.
     open: Slab<Resumption>,
 }
 
@@ -40,7 +40,7 @@ impl InboxService {
         !self.resumptions.unstarted.is_empty()
     }
 
-    /// Asks all ranges, for one resumption.
+    /// Starts one resumption by sending `ForgetOrigins` to all ranges.
     pub(crate) fn start_resumption(&mut self, cx: &mut Context, now: Instant) {
         let Some((to, attached)) = self.resumptions.unstarted.pop() else { return };
         let Some(inbox) = attached.inbox else { return };
@@ -53,7 +53,7 @@ impl InboxService {
         }
     }
 
-    /// One range has answered. After the last one, the attach is answered.
+    /// Counts the answer of one range. The last one completes the attach.
     pub(super) fn continue_resumption(&mut self, cx: &mut Context, token: u32) {
         let Some(resumption) = self.resumptions.open.get_mut(token as usize) else { return };
         resumption.awaited_ranges -= 1;

@@ -19,7 +19,7 @@ const TRANSFER_SHARE: usize = 16;
 pub(crate) struct Balancer {
     run_at: Instant,
     nodes_changed_at: Instant,
-    /// Ranges that an operator wants this node to lead, until a node comes, goes or changes.
+    /// Ranges that an operator wants this node to lead, until a node joins, leaves or changes.
     pinned: BTreeSet<RangeIdx>,
 }
 
@@ -77,7 +77,7 @@ impl Balancer {
             let wanted = wanted(id, &hosts);
             moving += u64::from(!is_placed(members, &wanted));
             degraded += u64::from(!members.voters.iter().all(|voter| lives(*voter)));
-            // A node that is not a member yet lacks everything.
+            // A node that is not a member yet has the maximum lag.
             let lag = |node: NodeId| nodes.lives(node).then(|| host.lag(id, node).unwrap_or(u64::MAX));
             let mut step = next_step(nodes.me, members, &attainable(members, &wanted, &hosts, lives), lag, is_well);
             if step.is_none() && is_stable && !self.pinned.contains(&range) {
@@ -115,7 +115,7 @@ pub(crate) fn hand_over(cx: &mut Context, now: Instant, may_lead: impl Fn(&Node)
         let voters = cx.links.nodes().others.iter().filter(|node| members.is_voter(node.id) && may_lead(node));
         // Only a leader knows lags, so a range that is led elsewhere has no candidates.
         let candidates = voters.filter_map(|node| Some((!node.is_well, host.lag(id, node.id)?, node.id)));
-        // Without a candidate, the others hold an election when they miss this node.
+        // Without a candidate, the other voters hold an election once this node stops responding.
         if let Some((_, _, to)) = candidates.min()
             && let Err(error) = host.transfer_leadership(now, id, to)
         {

@@ -93,7 +93,7 @@ impl Lifecycle {
         }
     }
 
-    /// Takes the next records of a range.
+    /// Loads the next records of a range.
     pub(super) fn load(&mut self, cx: &mut Context, range: RangeIdx, pairs: &[Pair], is_last: bool) {
         let stage = &mut self.stages[cx.layout.local(range)];
         let Stage::Loading { loader, tenants, .. } = stage else { return };
@@ -120,7 +120,7 @@ impl Lifecycle {
         }
     }
 
-    /// A range cannot be read. This ends the process.
+    /// Ends the process because a range cannot be read.
     pub(super) fn fail(&self, reason: &str) {
         (self.fatal)(reason);
     }
@@ -194,7 +194,7 @@ impl Lifecycle {
     }
 }
 
-/// The first sequence number that the leader of a term gives out. No earlier leader gets that far.
+/// The first sequence number that the leader of a term assigns. Leaders of earlier terms never reach it.
 const fn first_seq(term: u64) -> InboxSeq {
     InboxSeq(term << 40)
 }

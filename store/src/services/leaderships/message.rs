@@ -2,7 +2,7 @@
 
 use bifro_core::ids::{NodeId, NodeIdx, RangeIdx, ShardId};
 
-/// Between two shards of a node.
+/// A message about leaderships between two shards of a node.
 #[derive(Clone, Debug)]
 pub enum LeadershipMessage {
     /// To all shards: this node leads the range, and all live nodes have its routes.

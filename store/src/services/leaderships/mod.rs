@@ -1,4 +1,4 @@
-//! Who leads which inbox range, and what happens when that changes.
+//! Tracks the leader of each inbox range and handles leader changes.
 //!
 //! # Why no publish misses a range that changes its leader
 //! A leader *announces* "this node leads range r in term t" once all live nodes have confirmed the routes of the
@@ -20,8 +20,9 @@
 //! - A shard hands messages to a range only while it sees this node as the announced leader. The range stores them
 //!   only while it is served, not while its routes are still being added. All shards confirm the end of a leadership,
 //!   after everything they have handed over, before the next one begins.
-//! - A peer acknowledges each announcement and each end. What it sent before that is refused
-//!   (`Inbox::is_followed_by`). So is what waited here for its matches meanwhile (`ClusterView::leadership_version`).
+//! - A peer acknowledges each announcement and each end. Messages that it sent before the acknowledgement are refused
+//!   (`Inbox::is_followed_by`). So are messages that waited here for their matches during the change
+//!   (`ClusterView::leadership_version`).
 //! - When an announcement arrives, ends or is superseded, everything in flight to that node fails at once. This
 //!   includes what that node will refuse by the previous rule. Later messages go to the new leader, after the retries.
 
@@ -69,7 +70,7 @@ pub(crate) struct Leaderships {
 }
 
 impl Leaderships {
-    /// No range has a leader yet. One shard of the node gets `cells`, and shows there which ranges have none.
+    /// Starts with no known leaders. One shard of the node gets `cells`, where it publishes the leaderless ranges.
     pub(crate) fn new(
         layout: &Layout,
         find_tenant: FindTenant,
@@ -94,12 +95,12 @@ impl Leaderships {
         &mut self.balancer
     }
 
-    /// Whether a peer has acknowledged every change of what this node leads.
+    /// Whether a peer has acknowledged every leadership change of this node.
     pub(crate) fn is_followed_by(&self, peer: Peer) -> bool {
         self.announcer.is_followed_by(peer)
     }
 
-    /// Takes in what has happened to the replicas here, and sends their frames.
+    /// Handles the host's changes to the local replicas, and sends their frames.
     pub(crate) fn follow_host(&mut self, cx: &mut Context, now: Instant, inbox: &mut InboxService) {
         while let Some(changes) = cx.host.as_mut().map(Host::take_changes).filter(|changes| !changes.is_empty()) {
             for change in changes {
@@ -144,7 +145,7 @@ impl Leaderships {
         self.lifecycle.has_loaded()
     }
 
-    /// Makes tables of the ranges that have been read, and adds their routes.
+    /// Builds the tables of the ranges that have been read, and adds their routes.
     pub(crate) fn open_loaded(
         &mut self,
         cx: &mut Context,
@@ -163,7 +164,7 @@ impl Leaderships {
         }
     }
 
-    /// All live nodes have the route of a subscription.
+    /// Records that all live nodes have the route of a subscription.
     pub(crate) fn route_added(
         &mut self,
         cx: &mut Context,
@@ -212,8 +213,9 @@ impl Leaderships {
             }
             LeadershipMessage::Confirmed { range, term } => self.cleanup.handle_confirmed(range, term),
             LeadershipMessage::Forget { node } => {
-                // The sender may learn late of a false death. If the node is back, it would not repeat what it has
-                // announced since. If this shard is the late one, it learns next that the node is unsynced.
+                // The sender may learn late that a node was wrongly declared dead. If the node is back, it would not
+                // repeat the announcements it has made since. If this shard is the late one, it learns next that the
+                // node is unsynced.
                 if from == cx.layout.shard || !cx.links.is_up(node) {
                     self.table.remove_node(cx, now, inbox, node);
                 }
@@ -233,7 +235,7 @@ impl Leaderships {
         }
     }
 
-    /// Takes an announcement or an acknowledgement from another node. Call [`acknowledge`] afterwards.
+    /// Handles an announcement or an acknowledgement from another node. Call [`acknowledge`] afterwards.
     pub(crate) fn receive_remote(
         &mut self,
         cx: &mut Context,
@@ -270,7 +272,7 @@ impl Leaderships {
         self.cleanup.remove_node(cx, node);
     }
 
-    /// The link to a node has ended, and its announcements with it.
+    /// Drops a node's announcements because the link to it has closed.
     pub(crate) fn link_down(&mut self, cx: &mut Context, now: Instant, inbox: &mut InboxService, node: NodeIdx) {
         self.table.remove_node(cx, now, inbox, node);
     }

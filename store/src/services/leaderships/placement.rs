@@ -10,7 +10,7 @@ pub(super) const VOTERS: usize = 3;
 /// The largest lag, in entries, at which a learner becomes a voter.
 const LAG_MAX: u64 = 256;
 
-/// What a leader does next, so that its range's replicas are where they belong.
+/// A leader's next step towards the desired placement of its range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// Propose these members.
@@ -28,7 +28,7 @@ pub(super) fn hosts(nodes: &Nodes, current: &Membership) -> Vec<NodeId> {
     if lasting.len() < VOTERS { hosts } else { lasting }
 }
 
-/// The candidates on which the replicas belong. With rendezvous hashing, a node that comes or goes moves only its own
+/// The candidates on which the replicas belong. With rendezvous hashing, a node that joins or leaves moves only its own
 /// share.
 pub(super) fn wanted(range: RangeId, hosts: &[NodeId]) -> Vec<NodeId> {
     let weight = |node: &NodeId| keyed_hash(range.0, &[&node.0.to_le_bytes()]);
@@ -46,7 +46,7 @@ pub(super) fn attainable(
     hosts: &[NodeId],
     lives: impl Fn(NodeId) -> bool,
 ) -> Vec<NodeId> {
-    // A node that is a learner already is waited for.
+    // Keep waiting for a node that is already a learner.
     let is_new = |node: &NodeId| !current.is_voter(*node) && (lives(*node) || current.contains(*node));
     let newcomers: Vec<NodeId> = wanted.iter().copied().filter(is_new).collect();
     let mut voters: Vec<NodeId> = current.voters.iter().copied().filter(|node| hosts.contains(node)).collect();
@@ -121,10 +121,10 @@ fn step_towards(
     if will_vote.len() == wanted.len() && (!ready.is_empty() || !surplus.is_empty()) {
         if surplus.contains(&me) {
             let able = kept.iter().copied().filter(|&node| lag(node).is_some_and(|lag| lag <= LAG_MAX));
-            let heir = able.max_by_key(|&node| (is_well(node), std::cmp::Reverse(node)));
-            return match (heir, ready.is_empty()) {
-                (Some(heir), true) => Some(Step::Transfer(heir)),
-                // It stays until the others vote.
+            let successor = able.max_by_key(|&node| (is_well(node), std::cmp::Reverse(node)));
+            return match (successor, ready.is_empty()) {
+                (Some(successor), true) => Some(Step::Transfer(successor)),
+                // The leader remains a voter until the learners are promoted.
                 _ => Some(Step::Change(Membership::new(will_vote.into_iter().chain([me]), []))),
             };
         }
@@ -157,8 +157,8 @@ mod tests {
         ids.into_iter().map(NodeId).collect()
     }
 
-    /// Carries steps out until none is left; who leads may change. `dead` nodes never learn anything.
-    fn settled(mut members: Membership, all: &[NodeId], dead: &[NodeId]) -> (Membership, Vec<Step>) {
+    /// Executes steps until none is left. The leader may change. `dead` nodes never catch up.
+    fn converge(mut members: Membership, all: &[NodeId], dead: &[NodeId]) -> (Membership, Vec<Step>) {
         let mut me = members.voters[0];
         let mut steps = Vec::new();
         for _ in 0..20 {
@@ -190,7 +190,7 @@ mod tests {
         let mut members = Membership::single(NodeId(1));
         for count in 2..8 {
             let all = nodes(1..=count);
-            (members, _) = settled(members, &all, &[]);
+            (members, _) = converge(members, &all, &[]);
             assert!(is_placed(&members, &wanted(RANGE, &all)), "{members:?} of {count}");
             assert_eq!(members.voters.len(), VOTERS.min(all.len()));
         }
@@ -205,11 +205,11 @@ mod tests {
         let lag = |node: NodeId| (node != dead).then_some(0);
         assert_eq!(next_step(leader, &members, &wanted(RANGE, &all), lag, |_| true), None, "it is expected back");
         let left: Vec<_> = all.iter().copied().filter(|node| *node != dead).collect();
-        let (members, _) = settled(members, &left, &[dead]);
+        let (members, _) = converge(members, &left, &[dead]);
         assert!(is_placed(&members, &wanted(RANGE, &left)) && !members.contains(dead));
     }
 
-    /// Wherever the newcomer belongs: the dead one may still be expected back.
+    /// Covers every placement of the new node, while the dead node is not evicted yet.
     #[test]
     fn a_newcomer_takes_the_place_of_a_dead_voter_and_of_no_other() {
         let all = nodes(1..=4);
@@ -273,18 +273,18 @@ mod tests {
             let hosts: Vec<_> = all.iter().copied().filter(|node| node != going).collect();
             let before = Membership::new(voters.clone(), []);
             let leader = before.voters[0];
-            let (members, steps) = settled(before, &hosts, &[]);
+            let (members, steps) = converge(before, &hosts, &[]);
             assert!(is_placed(&members, &wanted(RANGE, &hosts)) && !members.contains(*going));
             let transfers = steps.iter().filter(|step| matches!(step, Step::Transfer(_))).count();
             assert_eq!(transfers, usize::from(*going == leader), "{steps:?}");
         }
         let left = wanted(RANGE, &nodes(1..=2));
-        let (members, _) = settled(Membership::new(nodes(1..=3), []), &left, &[]);
+        let (members, _) = converge(Membership::new(nodes(1..=3), []), &left, &[]);
         assert_eq!(members, Membership::new(left, []), "of three, two remain");
         assert_eq!(next_step(NodeId(1), &members, &[], |_| Some(0), |_| true), None, "there is nobody else");
     }
 
-    /// Else the range could do nothing until the dead one is back.
+    /// Otherwise the range would be unavailable until the dead node returns.
     #[test]
     fn a_node_that_is_to_go_stays_while_it_is_needed_for_a_majority() {
         let members = Membership::new(nodes(1..=3), []);

@@ -1,4 +1,4 @@
-//! The leader announcements that this shard has received, and which of them count.
+//! The leader announcements that this shard has received, and which of them are valid.
 //!
 //! A node that was paused still announces its old leaderships, with their old routes. If its successor has just died,
 //! that is the only announcement, and publishes would miss everyone who has subscribed since. So an announcement
@@ -41,7 +41,7 @@ impl Entry {
 
 /// The announced leaders of all inbox ranges.
 pub(crate) struct LeaderTable {
-    /// By range.
+    /// One entry for each range.
     entries: Vec<Entry>,
     latest_process: NodeIdx,
     /// Announcements received so far.
@@ -86,7 +86,7 @@ impl LeaderTable {
         self.latest_process = nodes.others.iter().map(|node| node.idx).fold(self.latest_process, Ord::max);
     }
 
-    /// Takes an announcement. It replaces an earlier one of the same node.
+    /// Records an announcement. It replaces an earlier one of the same node.
     pub(super) fn add(
         &mut self,
         cx: &mut Context,

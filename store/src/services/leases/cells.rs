@@ -15,17 +15,17 @@ use bifro_core::time::Instant;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Written by one shard, read by all.
+/// One shard's lease state. Written by that shard, read by all.
 #[derive(Debug)]
 #[repr(align(128))]
 struct Cell {
     /// The shard's reports are valid until then, in microseconds.
     until: AtomicU64,
-    /// Losses that it has reported.
+    /// The number of lease losses that the shard has reported.
     losses: AtomicU64,
 }
 
-/// Where the shards of a node show each other until when their route leases are valid.
+/// Shared memory in which each shard of a node publishes when its route leases expire.
 #[derive(Debug)]
 pub struct LeaseCells(Box<[Cell]>);
 
@@ -44,7 +44,7 @@ pub(super) struct CellView {
     cells: Arc<LeaseCells>,
     /// Losses received, by shard.
     losses: Vec<u64>,
-    /// By shard.
+    /// Whether each shard's reports are currently valid.
     trusted: Vec<bool>,
     stale_at: Instant,
 }

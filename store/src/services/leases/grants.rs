@@ -29,7 +29,8 @@ impl Grants {
         }
     }
 
-    /// Dates the previous turn's grants to `now`. Their requests may have arrived at any time during that turn.
+    /// Moves the time of the previous turn's grants to `now`. Their requests may have arrived at any time during that
+    /// turn.
     pub(crate) fn begin_turn(&mut self, now: Instant) {
         for node in self.granted_this_turn.drain(..) {
             if let Some(granted_at) = self.granted_at.get_mut(&node) {

@@ -39,15 +39,15 @@ const NEVER: Instant = Instant::from_micros(u64::MAX);
 /// Whether this node has the routes of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SyncState {
-    /// It has all of them, and a lease.
+    /// This node has all routes and a valid lease.
     Synced,
-    /// It had all of them, but the lease has expired.
+    /// This node had all routes, but the lease has expired.
     Expired,
-    /// Some may be missing or out of date.
+    /// Some routes may be missing or out of date.
     Unsynced,
 }
 
-/// Between the shards of a node.
+/// A message about leases between the shards of a node.
 #[derive(Clone, Copy, Debug)]
 pub enum LeaseMessage {
     /// The state of a peer whose link arrives at the sender.
@@ -109,7 +109,7 @@ impl Leases {
         self.unsynced = links.nodes().others.iter().filter(|node| !is_synced(node)).map(|node| node.idx).collect();
     }
 
-    /// Returns true if leases have expired. Then messages were sent.
+    /// Checks the leases. Returns true if some have expired, in which case reports were sent.
     pub(crate) fn begin_turn(&mut self, cx: &mut Context, now: Instant) -> bool {
         self.now = self.now.max(now);
         if self.until <= now {
@@ -176,7 +176,7 @@ impl Leases {
     /// A peer has granted the renewal that was requested at `requested_at`.
     pub(crate) fn extend(&mut self, now: Instant, peer: Peer, requested_at: Instant) {
         let Some(lease) = self.held.get_mut(&peer) else { return };
-        // The time comes from the peer, and no request was made in the future.
+        // The time comes from the peer, so cap it at `now`.
         lease.until = lease.until.max(requested_at.min(now) + ROUTE_LEASE);
         self.publish();
     }
@@ -236,7 +236,7 @@ impl Leases {
         self.publish();
     }
 
-    /// Shows the other shards until when this shard's reports are valid.
+    /// Publishes to the other shards when this shard's reports expire.
     fn publish(&mut self) {
         self.until = self.first_expiry();
         self.cells.publish(self.until);

@@ -16,7 +16,7 @@ const ENTRY_BYTES: usize = 1 << 20;
 
 /// A state machine that keeps its state in records.
 pub(crate) trait Machine {
-    /// What it asks its surroundings to do.
+    /// An action that the machine requests from its caller.
     type Effect;
 
     /// The kind of its ranges.
@@ -25,7 +25,7 @@ pub(crate) trait Machine {
     /// The changed records that were not taken yet; none if nothing is stored.
     fn changes(&mut self) -> Option<&mut Changes>;
 
-    /// When it wants to be called next.
+    /// The machine's next timeout.
     fn next_timeout(&self) -> Option<Instant>;
 }
 
@@ -56,7 +56,7 @@ impl<M: Machine> Range<M> {
         }
     }
 
-    /// The effects whose changes are durable now.
+    /// Moves the held effects whose changes are now durable into `effects`.
     pub(crate) fn release(&mut self, host: &Host, effects: &mut Vec<M::Effect>) {
         let applied = host.applied(self.id());
         while let Some((_, effect)) = self.held.pop_front_if(|(gate, _)| *gate <= applied) {
@@ -64,7 +64,7 @@ impl<M: Machine> Range<M> {
         }
     }
 
-    /// The effects that will never be carried out, since the range is led elsewhere now.
+    /// Removes and returns all held effects. They will never run, because the leadership has ended.
     pub(crate) fn drop_held(&mut self) -> impl Iterator<Item = M::Effect> {
         std::mem::take(&mut self.held).into_iter().map(|(_, effect)| effect)
     }

@@ -19,7 +19,7 @@ struct Counted<const N: usize> {
     is_touched: bool,
 }
 
-/// Ranges by their place on the shard, with the sums of `N` figures.
+/// Ranges by their position on the shard, with the sums of `N` statistics.
 pub(crate) struct RangeSet<M: Machine, const N: usize> {
     ranges: Vec<Range<M>>,
     figures_of: fn(&M) -> [u64; N],
@@ -68,14 +68,14 @@ impl<M: Machine, const N: usize> RangeSet<M, N> {
         self.sums
     }
 
-    /// When the first machine wants to be called.
+    /// The earliest timeout of any machine.
     pub(crate) fn next_timeout(&self) -> Option<Instant> {
         let untouched = self.timeouts.iter().find(|(_, at)| !self.counted[*at].is_touched);
         let candidates = self.touched.iter().chain(untouched.map(|(_, at)| at));
         candidates.filter_map(|&at| self.ranges[at].machine.next_timeout()).min()
     }
 
-    /// Ranges whose time has come, the most overdue first.
+    /// The ranges that are due, the most overdue first.
     pub(crate) fn due(&mut self, now: Instant) -> Vec<RangeIdx> {
         self.recount();
         self.served_at = now;
@@ -142,7 +142,7 @@ mod tests {
     use bifro_range::changes::Changes;
     use std::cell::Cell;
 
-    /// Is due at its value, and counts how often it is asked.
+    /// A machine whose timeout is its value. Counts how often the timeout is read.
     #[derive(Default)]
     struct Probe {
         value: u64,

@@ -11,8 +11,8 @@ use bifro_range::retain::{Replica, Version};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The approximate size of one piece of a result.
-const PIECE_BYTES: usize = if cfg!(test) { 64 } else { 512 << 10 };
+/// The approximate size of one chunk of a result.
+const CHUNK_BYTES: usize = if cfg!(test) { 64 } else { 512 << 10 };
 /// The largest result for one filter. The other node holds it in memory until its client has received it.
 pub(super) const GUEST_BYTES_MAX: u64 = 64 << 20;
 /// Request ids of guests start here. Those of the driver are lower.
@@ -67,22 +67,22 @@ impl Guests {
         let Some(guest) = self.open.get_mut(&id) else { return };
         guest.unsent = page.messages.into_iter();
         guest.rest = page.rest;
-        self.send_piece(cx, now, id);
+        self.send_chunk(cx, now, id);
     }
 
-    /// The peer asks for the next piece.
+    /// Sends the next chunk, at the peer's request.
     pub(super) fn send_more(&mut self, cx: &mut Context, now: Instant, searches: &mut Searches, peer: Peer, id: u64) {
         let Some(guest) = self.open.get_mut(&id).filter(|guest| guest.peer == peer) else { return };
         match guest.rest.take_if(|_| guest.unsent.len() == 0) {
             Some(rest) => searches.resume(cx, ReqId(FIRST_REQ | id), guest.tenant, guest.filter.clone(), &rest),
-            None => self.send_piece(cx, now, id),
+            None => self.send_chunk(cx, now, id),
         }
     }
 
-    fn send_piece(&mut self, cx: &mut Context, now: Instant, id: u64) {
+    fn send_chunk(&mut self, cx: &mut Context, now: Instant, id: u64) {
         let Some(guest) = self.open.get_mut(&id) else { return };
         let (mut replicas, mut bytes) = (Vec::new(), 0);
-        while bytes < PIECE_BYTES
+        while bytes < CHUNK_BYTES
             && let Some(retained) = guest.unsent.next()
         {
             let replica = Replica { retained, version: Version::OLDEST }.encode(now);
@@ -90,8 +90,8 @@ impl Guests {
             replicas.push(replica);
         }
         let more = (guest.unsent.len() > 0 || guest.rest.is_some()).then_some(id);
-        let piece = Remote::FoundRetained { req: guest.req, more, replicas };
-        cx.out.send_remote(guest.peer.via(), Some(guest.tenant), &piece);
+        let chunk = Remote::FoundRetained { req: guest.req, more, replicas };
+        cx.out.send_remote(guest.peer.via(), Some(guest.tenant), &chunk);
         if more.is_none() {
             self.open.remove(&id);
         }

@@ -1,8 +1,8 @@
 //! How a node without retained messages sets and finds them: it asks a keeper.
 //!
-//! Each shard asks over its own link. A node stays with one keeper while that lives, and different nodes choose
-//! different ones. If the link ends before the answer, the next keeper is asked. A search then starts over, and a
-//! message is set again, as a publisher without an answer would do. Results come in pieces, one at a time.
+//! Each shard asks over its own link. A node stays with one keeper while that keeper is alive, and different nodes
+//! choose different ones. If the link ends before the answer, the next keeper is asked. A search then starts over, and
+//! a message is set again, as a publisher without an answer would do. Results come in chunks, one at a time.
 
 use crate::services::context::Context;
 use crate::services::wire::Remote;
@@ -21,7 +21,7 @@ use std::time::Duration;
 /// How long a lookup waits for a reachable keeper. Publishers give up at about the same time.
 const KEEPER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a client of this shard wants.
+/// An operation requested by a client of this shard.
 #[derive(Debug)]
 pub(super) enum Operation {
     /// Set or clear a message.
@@ -36,7 +36,7 @@ struct Lookup {
     operation: Operation,
     /// The node that was asked; none while no keeper is reachable.
     keeper: Option<NodeIdx>,
-    /// When it fails, if it has no keeper.
+    /// When the lookup fails if it still has no keeper.
     deadline: Instant,
     found: Vec<RetainedMessage>,
 }

@@ -5,7 +5,7 @@ use bifro_core::ids::{RangeIdx, ReqId, TenantIdx};
 use bifro_core::ports::{PortError, RetainedMessage};
 use bifro_range::retain::{Find, Reached, Replica, Version};
 
-/// Between the retain services of two shards.
+/// A message between the retain services of two shards.
 #[derive(Debug)]
 pub enum RetainMessage {
     /// Sets or clears a topic's message. Answered by `SetDone`.

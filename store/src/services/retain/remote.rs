@@ -1,4 +1,4 @@
-//! How the retain service reacts to other nodes: their messages, their links, their coming and going.
+//! Handles messages from other nodes, link changes and membership changes for the retain service.
 //!
 //! When a link between two keepers comes up, the shard offers the versions of all its topics, and the other node
 //! fetches those that are newer than its own.
@@ -70,7 +70,7 @@ impl RetainService {
         true
     }
 
-    /// What this shard offers to a node. Nothing unless both nodes are keepers.
+    /// The topic versions that this shard offers to a node. Empty unless both nodes are keepers.
     pub(crate) fn versions_for(&self, links: &Links, node: NodeIdx) -> Vec<TopicVersion> {
         if !links.has_role(Roles::RETAIN) || !links.node_has_role(node, Roles::RETAIN) {
             return Vec::new();
@@ -101,12 +101,12 @@ impl RetainService {
         self.lookups.send_waiting(cx, now);
     }
 
-    /// Repeats over a new link what a node has not confirmed.
+    /// Resends the changes that a node has not confirmed, over its new link.
     pub(crate) fn resend_changes(&self, cx: &mut Context, node: NodeIdx) {
         self.replication.resend(cx, node);
     }
 
-    /// These nodes have died, or their links have lapsed.
+    /// Stops waiting for nodes that have died or whose links have lapsed.
     pub(crate) fn stop_waiting(&mut self, cx: &mut Context, nodes: &[NodeIdx]) {
         self.replication.stop_waiting(cx, nodes);
     }

@@ -30,7 +30,7 @@ struct Outgoing {
 #[derive(Debug)]
 struct Incoming {
     peer: Peer,
-    /// Of the link that brought it. On a later link, the token may mean another change.
+    /// The generation of the link that delivered it. On a later link, the token may refer to another change.
     generation: u32,
     token: u32,
 }
@@ -59,7 +59,7 @@ impl Replication {
         cx.out.send_to_nodes(&healthy, tenant, &Remote::Retain { token: Some(token_of(key)), replica });
     }
 
-    /// These nodes have stored a change, or need not. Answers the publisher if no healthy node is left.
+    /// Stops waiting for `nodes` to store a change. Answers the publisher once no healthy node is awaited.
     pub(super) fn confirm(&mut self, cx: &mut Context, token: u32, nodes: &[NodeIdx]) {
         let Some(change) = self.outgoing.get_mut(token as usize) else { return };
         change.awaited.retain(|node| !nodes.contains(node));
@@ -73,7 +73,7 @@ impl Replication {
         }
     }
 
-    /// No publisher waits any longer for these nodes, or for impaired ones.
+    /// Stops all publishers from waiting for these nodes, and for impaired ones.
     pub(super) fn stop_waiting(&mut self, cx: &mut Context, nodes: &[NodeIdx]) {
         for token in self.outgoing.iter().map(|(key, _)| token_of(key)).collect::<Vec<_>>() {
             self.confirm(cx, token, nodes);
@@ -97,7 +97,7 @@ impl Replication {
         replica: Replica,
     ) {
         if !cx.links.has_role(Roles::RETAIN) {
-            // The sender does not know yet that this node is no keeper.
+            // The sender does not know yet that this node is not a keeper.
             if let Some(token) = token {
                 cx.out.send_remote(peer.via(), None, &Remote::Retained { token });
             }

@@ -68,7 +68,7 @@ impl Searches {
         cx.out.send_to_range(range, RetainMessage::Find { req, range, find: Box::new(find), is_later });
     }
 
-    /// Takes the answer of `ranges` ranges. Returns a page if one is complete.
+    /// Handles the answer of `ranges` ranges. Returns a page if one is complete.
     pub(super) fn handle_found(
         &mut self,
         cx: &mut Context,

@@ -79,7 +79,7 @@ impl RangeServices {
             return Ok(());
         }
         match host.transfer_leadership(now, id, to) {
-            // The command is a repetition.
+            // The command is a duplicate.
             Err(TransferError::NotLeader { leader: Some(leader) }) if leader == to => Ok(()),
             outcome => outcome.map_err(|error| format!("{id} is not handed over to {to}: {error}")),
         }
@@ -94,7 +94,7 @@ impl RangeServices {
         let (id, nodes, none) = (inbox_id(range), self.cx.links.nodes(), Membership::default());
         let (me, members) = (nodes.me, host.membership(id).unwrap_or(&none));
         if members.is_sole_voter(me) {
-            // The command is a repetition.
+            // The command is a duplicate.
             return Ok(());
         }
         if members.poll(|node| Some(node == me || nodes.lives(node))) == Poll::Won {

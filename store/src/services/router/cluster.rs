@@ -24,8 +24,8 @@ impl RangeServices {
         self.leases.refresh(&self.cx.links);
         self.dict.nodes_changed(&mut self.cx);
         self.retain.nodes_changed(&mut self.cx, now);
-        // Each shard learns by itself who comes and goes. Another shard may have reported a returning node as synced
-        // before this one learned of its death, and dropped that report.
+        // Each shard learns of membership changes independently. Another shard may have reported a returning node as
+        // synced before this one learned of its death, and dropped that report.
         for node in new {
             self.cx.out.broadcast(LeaseMessage::Query { node });
         }
@@ -133,7 +133,7 @@ impl RangeServices {
             (Some(tenant), Remote::Remove { route, nth }) => {
                 self.dist.imports_mut().remove(cx, peer, (tenant, Arc::new(route.into())), nth);
             }
-            (None, Remote::Told) => {
+            (None, Remote::RoutesSynced) => {
                 self.dist.imports_mut().set_complete(peer, true);
                 self.dist.imports_mut().try_finish_sync(cx, &mut self.leases, peer);
             }

@@ -1,4 +1,4 @@
-//! Routes between the driver and the services: it decides who gets an event, and in which order.
+//! Routes events between the driver and the services, and decides the order in which the services see them.
 //!
 //! This file has the turn, the timers and the messages between shards. [`ports`] has the driver's requests,
 //! [`cluster`] the events from other nodes, and [`admin`] the operator's commands.
@@ -27,10 +27,10 @@ use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant, earlier};
 use std::sync::Arc;
 
-/// What the router remembers from turn to turn.
+/// Router state that is kept between turns.
 #[derive(Debug, Default)]
 pub(super) struct Turn {
-    /// The routes of the sessions that an earlier process left are in place.
+    /// The routes of the sessions loaded at startup have been added.
     is_recovered: bool,
     /// Something may have changed since the last turn. Most turns only deliver messages, and skip the services.
     is_touched: bool,
@@ -218,7 +218,7 @@ impl Services for RangeServices {
 }
 
 impl RangeServices {
-    /// Handles what this shard has sent to itself, and what follows from it. Ends every call that may send.
+    /// Handles this shard's messages to itself until none is left. Every call that may send must end with this.
     pub(super) fn run_local(&mut self, now: Instant) {
         self.turn.is_touched = true;
         loop {

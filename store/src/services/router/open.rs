@@ -45,13 +45,13 @@ impl RangeServices {
         Self::new(placement, ranges, seed)
     }
 
-    /// Services over the node's storage. Blocks while it loads what an earlier process left.
+    /// Services over the node's storage. Blocks while it loads the stored state.
     ///
     /// `tenant` finds a tenant by its name. Before the first request, every shard must know all tenants that any shard
     /// has found. Other threads call `wake` when `poll` has work. During this call, `wake` must unpark this thread.
     ///
     /// # Errors
-    /// [`HostError`] says what is wrong, and what to do.
+    /// [`HostError`] names the cause and the remedy.
     ///
     /// # Panics
     /// As [`Self::volatile`].

@@ -1,4 +1,4 @@
-//! The four ports. Each call goes to its service, and then the shard handles what that has sent to itself.
+//! The four ports. Each call goes to its service, and then the shard handles the resulting local messages.
 
 use crate::services::RangeServices;
 use crate::services::dist::{self, Requester, Route};

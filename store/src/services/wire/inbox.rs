@@ -48,7 +48,7 @@ impl RemoteInbox {
         }
     }
 
-    /// Reads what `node` has sent under the name of `tenant`. None if it is invalid.
+    /// Converts a message that `node` has sent for `tenant`. `None` if it is invalid.
     pub(crate) fn read(self, node: NodeIdx, tenant: Option<&TenantCtx>, now: Instant) -> Option<Received> {
         Some(match self {
             Self::Request { shard, range, term, announcement, request } => {

@@ -24,7 +24,7 @@ pub(crate) fn is_filter(text: &str) -> bool {
 
 /// A message from the services of a shard to those of another node.
 ///
-/// Order and names are part of the recorded format. A message marked "back" travels over the receiver's link.
+/// The variant order is part of the format. A message marked "back" travels over the receiver's link.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(crate) enum Remote {
     /// The sender has a route. `nth` numbers the members of a group. With `token`, it is answered by `Added`.
@@ -34,7 +34,7 @@ pub(crate) enum Remote {
     /// The sender no longer has the route.
     Remove { route: Route, nth: u32 },
     /// Ends the sync of routes: the sender has sent all of them over this link.
-    Told,
+    RoutesSynced,
     /// Back: asks for a lease on the receiver's routes. `at` is the sender's time, in microseconds.
     RenewLease { at: u64 },
     /// Grants the lease that was requested at `at`.
@@ -53,9 +53,9 @@ pub(crate) enum Remote {
     RetainedSet { req: u64, is_refused: bool },
     /// Asks a keeper for the retained messages that match a filter.
     FindRetained { req: u64, filter: String },
-    /// Back: one piece of the result. If there is `more`, `FindOn` fetches it.
+    /// Back: one chunk of the result. If there is `more`, `FindOn` fetches it.
     FoundRetained { req: u64, more: Option<u64>, replicas: Vec<Vec<u8>> },
-    /// Asks for the next piece.
+    /// Requests the next chunk.
     FindOn { guest: u64 },
     /// Raft messages, as a frame of the hosts.
     Raft { frame: Vec<u8> },
@@ -103,7 +103,7 @@ impl Remote {
             Self::Add { .. }
             | Self::Added { .. }
             | Self::Remove { .. }
-            | Self::Told
+            | Self::RoutesSynced
             | Self::RenewLease { .. }
             | Self::LeaseGranted { .. } => Recipient::Dist,
             Self::Inbox(_) => Recipient::Inbox,
@@ -202,7 +202,7 @@ mod tests {
         assert_eq!(Conn::from(conn).of(NodeIdx(3)), conn);
         let messages = [
             Remote::Add { token: Some(1), route: Route::from(&route), nth: 2 },
-            Remote::Told,
+            Remote::RoutesSynced,
             Remote::Register { req: None, conn: conn.into(), client_id: "a client of some length".into() },
         ];
         for message in messages {
@@ -212,7 +212,7 @@ mod tests {
         }
     }
 
-    /// One of each kind, and of each kind that inboxes have.
+    /// One message of each kind, including each inbox message.
     fn every_message() -> Vec<Remote> {
         let group = Some(GroupName { name: "g".into(), ordered: true });
         let route = Route::from(&RouteFilter { filter: "a/+/#".into(), group });
@@ -224,7 +224,7 @@ mod tests {
             Remote::Add { token: Some(token), route: route.clone(), nth: 2 },
             Remote::Added { token },
             Remote::Remove { route, nth: 2 },
-            Remote::Told,
+            Remote::RoutesSynced,
             Remote::Retain { token: None, replica: replica.clone() },
             Remote::Retained { token },
             Remote::Offer { offers },

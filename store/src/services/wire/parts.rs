@@ -333,7 +333,7 @@ impl State {
     }
 }
 
-/// What is [`Attached`].
+/// An [`Attached`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(crate) struct Session {
     present: bool,
