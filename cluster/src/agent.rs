@@ -115,7 +115,7 @@ impl Handle {
 
     /// What each node bears that answers soon.
     pub async fn loads(&self) -> BTreeMap<NodeId, Load> {
-        let answers = self.ask_all(AdminCommand::Tell).await;
+        let answers = self.ask_all(AdminCommand::ReportLoad).await;
         answers.into_iter().filter_map(|(node, answer)| Some((node, answer?.load))).collect()
     }
 
@@ -359,7 +359,7 @@ impl Agent {
                 // Too many at a time are asked for again.
                 return (self.ranges)(command, Box::new(move |answer| drop(answers.try_send((answer, asker)))));
             }
-            AdminCommand::Drain(_) | AdminCommand::Leave | AdminCommand::Tell => {}
+            AdminCommand::Drain(_) | AdminCommand::Leave | AdminCommand::ReportLoad => {}
         }
         self.answer(asker, RangeAnswer::default());
     }

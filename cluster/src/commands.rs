@@ -86,11 +86,11 @@ mod tests {
     fn a_command_is_repeated_until_it_is_answered_or_takes_too_long() {
         let (mut commands, start) = (Commands::new(0), Instant::default());
         let (done, mut answer) = oneshot::channel();
-        commands.add(NodeId(2), AdminCommand::Tell, done, start);
-        assert_eq!(commands.due(start), [(1, NodeId(2), AdminCommand::Tell)]);
+        commands.add(NodeId(2), AdminCommand::ReportLoad, done, start);
+        assert_eq!(commands.due(start), [(1, NodeId(2), AdminCommand::ReportLoad)]);
         assert_eq!(commands.due(start), []);
         assert_eq!(commands.next_timeout(), Some(start + ADMIN_COMMAND_RETRY));
-        assert_eq!(commands.due(start + ADMIN_COMMAND_RETRY), [(1, NodeId(2), AdminCommand::Tell)]);
+        assert_eq!(commands.due(start + ADMIN_COMMAND_RETRY), [(1, NodeId(2), AdminCommand::ReportLoad)]);
         commands.answered(NodeId(3), 1, Answer::default());
         assert!(answer.try_recv().is_err(), "it is not that node's to say");
         commands.answered(NodeId(2), 1, Answer::default());
@@ -100,7 +100,7 @@ mod tests {
         assert_eq!(commands.due(start + ADMIN_COMMAND_TIMEOUT), []);
         assert_eq!(answer.try_recv(), Err(oneshot::error::TryRecvError::Closed));
         let (done, answer) = oneshot::channel();
-        commands.add(NodeId(2), AdminCommand::Tell, done, start);
+        commands.add(NodeId(2), AdminCommand::ReportLoad, done, start);
         drop(answer);
         assert_eq!((commands.due(start), commands.next_timeout()), (Vec::new(), None));
     }

@@ -69,7 +69,7 @@ impl Announcement {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum AdminCommand {
     /// Only report the load.
-    Tell,
+    ReportLoad,
     /// Start or stop draining: a draining node takes nothing new and gives away what it has.
     Drain(bool),
     /// Leave the cluster, if draining.

@@ -93,15 +93,15 @@ pub enum Body {
     },
     /// Only rumours.
     Gossip,
-    /// An admin command. This name and the next are part of the recorded format.
-    Order {
+    /// An admin command.
+    Command {
         /// Comes back in the answer.
         seq: u64,
         /// What.
-        order: AdminCommand,
+        command: AdminCommand,
     },
     /// It is done, or refused, and this is what I have to say. Over a stream if it is about ranges.
-    Obeyed {
+    CommandReply {
         /// Of the command.
         seq: u64,
         /// Of the sender.
@@ -148,7 +148,7 @@ impl Message {
     pub fn is_bulk(&self) -> bool {
         match &self.body {
             Body::Digest { .. } | Body::Table { .. } | Body::Records { .. } => true,
-            Body::Obeyed { answer, .. } => answer.ranges != RangeAnswer::default(),
+            Body::CommandReply { answer, .. } => answer.ranges != RangeAnswer::default(),
             _ => false,
         }
     }

@@ -166,13 +166,13 @@ impl Swim {
     pub fn command(&mut self, id: NodeId, seq: u64, command: AdminCommand) -> bool {
         let member = self.members.get(&id).filter(|member| member.status.is_present());
         let Some(address) = member.map(|member| member.announcement.address) else { return false };
-        self.send(Some(id), address, Body::Order { seq, order: command });
+        self.send(Some(id), address, Body::Command { seq, command });
         true
     }
 
     /// What [`Effect::Execute`] asked for is done.
     pub fn answer(&mut self, to: NodeId, address: SocketAddr, seq: u64, answer: Answer) {
-        self.send(Some(to), address, Body::Obeyed { seq, answer });
+        self.send(Some(to), address, Body::CommandReply { seq, answer });
     }
 
     /// Says that this node goes. It is to be driven on until [`Self::has_announced_leave`].
@@ -393,10 +393,8 @@ impl Swim {
             Body::Ack { seq } => self.handle_ack(seq, now),
             Body::Nack { seq } => self.prober.handle_nack(seq),
             Body::Gossip => {}
-            Body::Order { seq, order: command } => {
-                self.effects.push_back(Effect::Execute { from, address, seq, command })
-            }
-            Body::Obeyed { seq, answer } => self.effects.push_back(Effect::Answered { from, seq, answer }),
+            Body::Command { seq, command } => self.effects.push_back(Effect::Execute { from, address, seq, command }),
+            Body::CommandReply { seq, answer } => self.effects.push_back(Effect::Answered { from, seq, answer }),
             Body::Digest { digest } => {
                 if digest != self.digest() {
                     let table = self.table(true);

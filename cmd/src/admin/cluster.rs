@@ -298,7 +298,7 @@ async fn remove_lost(cell: &ClusterCell, node: &str) -> Reply {
 /// Ends a node that lives, if it has nothing left.
 async fn have_leave(handle: &Handle, id: NodeId) -> Result<(), Reply> {
     let advice = format!("`bifroctl node drain {id}` first");
-    let Some(Answer { load, .. }) = handle.command(id, AdminCommand::Tell).await else {
+    let Some(Answer { load, .. }) = handle.command(id, AdminCommand::ReportLoad).await else {
         return Err(refused(format!("{id} does not answer, and is not known to be dead: try again")));
     };
     if !load.is_draining {

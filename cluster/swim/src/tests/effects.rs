@@ -252,16 +252,16 @@ fn equal_tables_cost_one_small_message() {
 fn a_command_goes_to_the_member_and_its_answer_comes_back() {
     let mut node = node_knowing(&[2]);
     assert!(node.command(NodeId(2), 7, AdminCommand::Drain(true)));
-    assert_eq!(sent(&mut node), [(2, Body::Order { seq: 7, order: AdminCommand::Drain(true) }, vec![])]);
-    assert!(!node.command(NodeId(3), 8, AdminCommand::Tell), "nobody knows where that is");
+    assert_eq!(sent(&mut node), [(2, Body::Command { seq: 7, command: AdminCommand::Drain(true) }, vec![])]);
+    assert!(!node.command(NodeId(3), 8, AdminCommand::ReportLoad), "nobody knows where that is");
     let answer = Answer::from(Load { connections: 3, replicas: 2, led: 1, is_draining: true, ..Load::default() });
-    node.handle_message(message(2, Body::Obeyed { seq: 7, answer: answer.clone() }, vec![]), at(1));
+    node.handle_message(message(2, Body::CommandReply { seq: 7, answer: answer.clone() }, vec![]), at(1));
     assert_eq!(effects(&mut node), [Effect::Answered { from: NodeId(2), seq: 7, answer: answer.clone() }]);
-    node.handle_message(message(2, Body::Order { seq: 9, order: AdminCommand::Leave }, vec![]), at(2));
+    node.handle_message(message(2, Body::Command { seq: 9, command: AdminCommand::Leave }, vec![]), at(2));
     let execute = Effect::Execute { from: NodeId(2), address: address(2), seq: 9, command: AdminCommand::Leave };
     assert_eq!(effects(&mut node), [execute]);
     node.answer(NodeId(2), address(2), 9, answer.clone());
-    assert_eq!(sent(&mut node), [(2, Body::Obeyed { seq: 9, answer }, vec![])]);
+    assert_eq!(sent(&mut node), [(2, Body::CommandReply { seq: 9, answer }, vec![])]);
 }
 
 #[test]

@@ -33,14 +33,14 @@ fn no_message_with_rumours_is_larger_than_a_datagram() {
         Body::Ack { seq: u64::MAX },
         Body::Nack { seq: u64::MAX },
         Body::Gossip,
-        Body::Order { seq: u64::MAX, order: AdminCommand::Drain(true) },
-        Body::Obeyed {
+        Body::Command { seq: u64::MAX, command: AdminCommand::Drain(true) },
+        Body::CommandReply {
             seq: u64::MAX,
             answer: Load { connections: u32::MAX, retained: u32::MAX, is_draining: true, ..Load::default() }.into(),
         },
-        Body::Order {
+        Body::Command {
             seq: u64::MAX,
-            order: AdminCommand::Ranges(RangeCommand::Lead(RangeId(u64::MAX), NodeId(u64::MAX))),
+            command: AdminCommand::Ranges(RangeCommand::Lead(RangeId(u64::MAX), NodeId(u64::MAX))),
         },
     ];
     for body in bodies {
@@ -109,7 +109,8 @@ fn messages() -> Vec<Message> {
     let statuses = [Status::Alive, Status::Suspect, Status::Dead, Status::Left, Status::Removed];
     let report = |status| Report { announcement: announcement.clone(), status };
     let about_ranges = [RangeCommand::Show, RangeCommand::Lead(RangeId(9), id), RangeCommand::Recover(RangeId(9), 10)];
-    let commands = [AdminCommand::Tell, AdminCommand::Drain(true), AdminCommand::Drain(false), AdminCommand::Leave];
+    let commands =
+        [AdminCommand::ReportLoad, AdminCommand::Drain(true), AdminCommand::Drain(false), AdminCommand::Leave];
     let record = |key| Record { key, version: Version { count: 11, by: 12 }, text: "blue=9".into() };
     let records = vec![record(Key::Node(id)), record(Key::Shared("traffic/mqtt/acme".into()))];
     let mut bodies = vec![
@@ -118,13 +119,13 @@ fn messages() -> Vec<Message> {
         Body::Ack { seq: 3 },
         Body::Nack { seq: 4 },
         Body::Gossip,
-        Body::Obeyed { seq: 5, answer },
+        Body::CommandReply { seq: 5, answer },
         Body::Digest { digest: 6 },
         Body::Table { reports: statuses.map(report).to_vec(), records: records.clone(), answer: true },
         Body::Records { records },
     ];
     let commands = commands.into_iter().chain(about_ranges.map(AdminCommand::Ranges));
-    bodies.extend(commands.map(|command| Body::Order { seq: 7, order: command }));
+    bodies.extend(commands.map(|command| Body::Command { seq: 7, command }));
     let rumours = vec![
         Rumour::Alive(announcement),
         Rumour::Suspect { id, incarnation, from },
@@ -144,6 +145,12 @@ fn messages_are_as_recorded() {
     let frames: Vec<Vec<u8>> = messages().iter().map(|message| wire::encode(message).into_vec()).collect();
     crate::recorded::check("membership", &frames, |bytes| {
         let message = wire::decode(bytes).ok()?;
-        Some((alloc::format!("{message:?}"), wire::encode(&message).into_vec()))
+        // The recording uses the names of version 0.1. Names are not sent on the wire.
+        let meaning = alloc::format!("{message:?}")
+            .replace("CommandReply {", "Obeyed {")
+            .replace("Command {", "Order {")
+            .replace("command:", "order:")
+            .replace("ReportLoad", "Tell");
+        Some((meaning, wire::encode(&message).into_vec()))
     });
 }

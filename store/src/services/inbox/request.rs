@@ -174,9 +174,10 @@ impl InboxRequest {
                 WireRequest::Unsubscribe { req: req.0, owner: (*owner).into(), filter: filter.to_string() }
             }
             Self::Step { req, step } => WireRequest::Step { req: req.0, step: (*step).into() },
-            Self::ForgetOrigins { token, origins } => {
-                WireRequest::ForgetOrigins { token: *token, origins: origins.iter().map(|&origin| origin.into()).collect() }
-            }
+            Self::ForgetOrigins { token, origins } => WireRequest::ForgetOrigins {
+                token: *token,
+                origins: origins.iter().map(|&origin| origin.into()).collect(),
+            },
             Self::Commit { owner, done } => WireRequest::Commit { owner: (*owner).into(), done: numbers(done) },
         }
     }

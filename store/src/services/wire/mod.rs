@@ -252,7 +252,12 @@ mod tests {
         let frames: Vec<Vec<u8>> = every_message().iter().map(Remote::encode).collect();
         crate::recorded::check("services", &frames, |bytes| {
             let message = Remote::decode(bytes)?;
-            Some((format!("{message:?}"), message.encode()))
+            // The recording uses the names of version 0.1. Names are not sent on the wire.
+            let meaning = format!("{message:?}")
+                .replace("RoutesSynced", "Told")
+                .replace("ForgetOrigins", "Settle")
+                .replace("OriginsForgotten", "Settled");
+            Some((meaning, message.encode()))
         });
     }
 }
