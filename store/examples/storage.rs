@@ -1,5 +1,5 @@
-//! What the log and the KV engine cost on this machine: `cargo run --release -p bifro-store --example storage [DIR]`, the directory
-//! being on the disk in question.
+//! Measures the log and the KV engine on the disk that holds DIR:
+//! `cargo run --release -p bifro-store --example storage [DIR]`.
 
 use bifro_store::data_dir::DataDir;
 use bifro_store::fatal::exit_process;
@@ -46,7 +46,7 @@ fn wait(port: &mut WalPort, woken: &Receiver<()>) {
     }
 }
 
-/// One port, one batch at a time, the next when the last is durable.
+/// Measures one port that submits each batch when the previous one is durable.
 fn log_row(root: &Path, durability: Durability, entries: u64) -> String {
     let dir = fresh(root);
     let data = DataDir::open(&dir).expect("a data directory");
@@ -83,7 +83,7 @@ fn log_row(root: &Path, durability: Durability, entries: u64) -> String {
     )
 }
 
-/// A checkpoint of 32 MiB of messages, and messages that come and go between two checkpoints.
+/// Measures a checkpoint of 32 MiB of messages, and messages that are put and deleted between two checkpoints.
 fn checkpoint(root: &Path) -> String {
     let dir = fresh(root);
     let data = DataDir::open(&dir).expect("a data directory");

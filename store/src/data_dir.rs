@@ -1,4 +1,4 @@
-//! The data directory of a node: held by one process at a time, and of a format this version understands.
+//! A node's data directory, with its exclusive lock and its format check.
 //!
 //! ```text
 //! data/LOCK      held by flock while the process lives; contains its process id
@@ -13,13 +13,13 @@ use std::path::{Path, PathBuf};
 /// The format this version writes. Raised when an older version could misread what is written.
 pub const FORMAT: u32 = 1;
 
-/// What the marker file says before the number.
+/// The text before the number in the marker file.
 const FORMAT_PREFIX: &str = "bifro-uring data format ";
 
 /// Why a data directory cannot be used. Nothing in it was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
-    /// Another process holds it.
+    /// Another process holds the lock.
     #[error(
         "the data directory {path} is in use by process {holder}: stop that process, or give this node another [node] data_dir"
     )]
@@ -29,7 +29,7 @@ pub enum DataDirError {
         /// Process id the holder wrote, or "unknown".
         holder: String,
     },
-    /// A newer version wrote it.
+    /// A newer version wrote the directory.
     #[error("the data directory {path} has format {found}, this version reads up to {FORMAT}: start the newer version")]
     Newer {
         /// The directory.
@@ -37,14 +37,14 @@ pub enum DataDirError {
         /// The format found.
         found: u32,
     },
-    /// The marker is not ours.
+    /// The marker file was not written by this program.
     #[error(
         "{path} is no data directory of bifro-uring (its FORMAT file says {found:?}): choose another [node] data_dir"
     )]
     Foreign {
         /// The directory.
         path: PathBuf,
-        /// The beginning of what the marker says.
+        /// The start of the marker file's content.
         found: String,
     },
     /// There is data but no marker.
@@ -53,20 +53,20 @@ pub enum DataDirError {
         /// The directory.
         path: PathBuf,
     },
-    /// The system said no.
+    /// A file operation failed.
     #[error("cannot {action} {path}")]
     Io {
-        /// What was tried.
+        /// The operation.
         action: &'static str,
-        /// On which path.
+        /// The path it was applied to.
         path: PathBuf,
-        /// The answer.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
 }
 
-/// A locked data directory. The lock goes with the value, or with the process.
+/// A locked data directory. The lock is released on drop, or when the process exits.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
@@ -81,10 +81,10 @@ impl Drop for DataDir {
 }
 
 impl DataDir {
-    /// Creates the directory if need be, locks it and checks its format.
+    /// Creates the directory if necessary, locks it and checks its format.
     ///
     /// # Errors
-    /// As [`DataDirError`] lists.
+    /// See [`DataDirError`].
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
         let io = |action, path: &Path| {
             let path = path.to_owned();
@@ -111,20 +111,20 @@ impl DataDir {
         Ok(Self { path: path.to_owned(), lock })
     }
 
-    /// Where it is.
+    /// The path of the directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
 }
 
-/// Makes the directory and those above it, unless they are there, with names that outlast a power cut.
+/// Creates the directory and its missing parents, and syncs their entries so that they survive a power cut.
 fn make(path: &Path) -> io::Result<()> {
     let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.exists();
     let missing: Vec<_> = path.ancestors().take_while(is_missing).collect();
     std::fs::create_dir_all(path)?;
     for made in missing {
         let above = made.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        // One that may be written to and not read cannot be synced.
+        // A directory that is writable but not readable cannot be synced.
         if let Ok(names) = File::open(above) {
             names.sync_all()?;
         }
@@ -132,7 +132,7 @@ fn make(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Refuses what is foreign or newer; marks what is new. The marker is written before any data and synced.
+/// Rejects a foreign or newer format, and marks a new directory. The marker is written and synced before any data.
 fn check_format(path: &Path) -> Result<(), DataDirError> {
     let marker = path.join("FORMAT");
     let io = |action| {
@@ -151,12 +151,12 @@ fn check_format(path: &Path) -> Result<(), DataDirError> {
     }
 }
 
-/// Marks a directory without data; the outer error is the system's.
+/// Writes the marker into a directory without data. The outer error is an I/O error.
 fn mark(path: &Path, marker: &Path) -> io::Result<Result<(), DataDirError>> {
     if path.join("wal").exists() || path.join("kv").exists() {
         return Ok(Err(DataDirError::Unmarked { path: path.to_owned() }));
     }
-    // Renamed into place, so that a crash leaves no half a marker.
+    // Rename into place, so that a crash cannot leave a partial marker.
     let draft = path.join("FORMAT.new");
     let mut file = File::create(&draft)?;
     writeln!(file, "{FORMAT_PREFIX}{FORMAT}")?;

@@ -1,19 +1,19 @@
-//! What the storage layers are given by their surroundings: how to end the process, and how to wake a shard.
+//! Callbacks with which the storage layers end the process and wake a shard.
 
 use std::any::Any;
 use std::sync::Arc;
 
-/// Called with a named reason when going on would risk acknowledged data (a failed fsync, a broken base). The process is expected
-/// to end; a hook that returns (in tests) finds the layer refusing all further work.
+/// Called with a reason when continuing would risk acknowledged data (a failed fsync, a broken base). It should end the
+/// process. If it returns, as in tests, the layer refuses all further work.
 pub type Fatal = Arc<dyn Fn(&str) + Send + Sync>;
 
-/// Wakes a shard that may sleep. Called from storage threads after something was put where the shard looks.
+/// Wakes a shard that may be asleep. Storage threads call it after they have queued something for the shard.
 pub type Wake = Arc<dyn Fn() + Send + Sync>;
 
 /// Exit code of a process that could not trust its storage (`EX_IOERR` of sysexits.h).
 pub const EXIT_CODE: i32 = 74;
 
-/// Says the reason on standard error and ends the process at once, without destructors: nothing more may be written.
+/// Prints the reason to standard error and exits without running destructors, so that nothing more is written.
 pub fn exit_process() -> Fatal {
     Arc::new(|reason| {
         eprintln!("fatal: {reason}");
@@ -21,7 +21,7 @@ pub fn exit_process() -> Fatal {
     })
 }
 
-/// The words of a panic.
+/// The message of a panic.
 pub(crate) fn panic_message(payload: &(dyn Any + Send)) -> &str {
     let text = payload.downcast_ref::<&str>().copied();
     text.or_else(|| payload.downcast_ref::<String>().map(String::as_str)).unwrap_or("panic without a message")

@@ -1,10 +1,10 @@
 //! The broker's services on the shards, and the storage under them.
 //!
-//! - [`wal`] and [`kv`] keep what must outlive a process; [`data_dir`] guards the directory they share. They run on plain threads and
-//!   know no executor: a shard hands work over by bounded queues and is woken by a callback.
+//! - [`wal`] and [`kv`] store the persistent state, and [`data_dir`] guards the directory they share. They run on plain
+//!   threads without an executor. A shard submits work through bounded queues and is woken by a callback.
 //! - [`host`] runs the Raft groups of a shard over both.
-//! - [`services`] implements the ports. The state machines are bifro-range's; it places them on shards, carries their effects between them,
-//!   and holds back what depends on changes that are not durable.
+//! - [`services`] implements the ports. It places bifro-range's state machines on shards, carries effects between them,
+//!   and holds back effects that depend on changes which are not durable yet.
 
 pub mod data_dir;
 pub mod fatal;

@@ -1,14 +1,14 @@
-//! How the storage threads sleep: without a lock for those who bring work, and without losing a wake-up.
+//! Parks a storage thread, without a lock for producers and without lost wake-ups.
 //!
-//! Both sides announce before they look: who brings work makes it visible, then looks whether the thread sleeps; the thread says
-//! that it sleeps, then looks for work.
+//! Both sides write before they read. A producer publishes its work, then checks whether the thread is asleep. The
+//! thread marks itself asleep, then checks for work.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::thread::Thread;
 use std::time::Duration;
 
-/// Where a thread sleeps: whoever puts work where it looks rings, and pays for a wake-up only if it sleeps.
+/// Parks one thread. Producers pay for a wake-up only if the thread is asleep.
 #[derive(Debug, Default)]
 pub(super) struct Parker {
     asleep: AtomicBool,
@@ -16,7 +16,7 @@ pub(super) struct Parker {
 }
 
 impl Parker {
-    /// To be called after the work is visible.
+    /// Wakes the thread if it is asleep. Call it after publishing the work.
     pub(super) fn ring(&self) {
         fence(Ordering::SeqCst);
         if self.asleep.load(Ordering::Relaxed)
@@ -27,7 +27,7 @@ impl Parker {
         }
     }
 
-    /// Called by the thread itself: sleeps until rung or `timeout`, unless there is work already.
+    /// Parks the calling thread until [`Self::ring`] or `timeout`, unless there is work already.
     pub(super) fn sleep(&self, timeout: Duration, has_work: impl FnOnce() -> bool) {
         self.thread.get_or_init(std::thread::current);
         self.asleep.store(true, Ordering::SeqCst);

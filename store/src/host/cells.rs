@@ -1,4 +1,4 @@
-//! The storage's figures, for whoever shows them.
+//! Storage metrics, readable from any thread.
 
 use crate::kv::KvMetrics;
 use crate::wal::WalMetrics;
@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Cells of the log and of all shards' spaces, and what is known of the ranges.
+/// The metrics of the log and of all shards' spaces, and the set of leaderless ranges.
 #[derive(Debug)]
 pub struct StorageCells {
     wal: Arc<WalMetrics>,
     kv: Mutex<Vec<Arc<KvMetrics>>>,
-    /// Ranges of persistent sessions that nobody leads, as one of the shards knows it, and since when.
+    /// Inbox ranges without a leader, as seen by one shard, and when they lost it.
     unled: Mutex<BTreeMap<RangeId, Instant>>,
 }
 
@@ -22,25 +22,25 @@ impl StorageCells {
         Self { wal, kv: Mutex::default(), unled: Mutex::default() }
     }
 
-    /// Whether the log refuses new proposals for want of space.
+    /// Whether the log refuses new proposals because disk space is low.
     pub fn is_space_short(&self) -> bool {
         self.wal.wal_space_short.read() > 0
     }
 
-    /// Ranges of persistent sessions that nobody leads, as far as is known here: they lack a majority of their replicas, or are about to
-    /// have a leader.
+    /// Inbox ranges without a known leader. They either lack a quorum or are about to get a leader.
     pub fn unled(&self) -> Vec<RangeId> {
         self.unled.lock().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()
     }
 
-    /// How many ranges have had no leader for `patience`, and how long the first of them; none if there is none.
-    pub fn unled_for(&self, patience: Duration) -> Option<(usize, Duration)> {
+    /// The number of ranges that have been leaderless for at least `threshold`, and the longest such time. `None` if
+    /// there are no such ranges.
+    pub fn unled_for(&self, threshold: Duration) -> Option<(usize, Duration)> {
         let unled = self.unled.lock().unwrap_or_else(PoisonError::into_inner);
-        let times = unled.values().map(Instant::elapsed).filter(|time| *time >= patience);
+        let times = unled.values().map(Instant::elapsed).filter(|time| *time >= threshold);
         times.fold(None, |found, time| Some(found.map_or((1, time), |(count, longest)| (count + 1, time.max(longest)))))
     }
 
-    /// A range has a leader, or has none any more. Said by one shard for all.
+    /// Records whether a range is leaderless. One shard reports this for the whole node.
     pub(crate) fn set_unled(&self, range: RangeId, is_unled: bool) {
         let mut unled = self.unled.lock().unwrap_or_else(PoisonError::into_inner);
         if is_unled {
@@ -50,15 +50,15 @@ impl StorageCells {
         }
     }
 
-    /// Another shard's spaces.
+    /// Registers the metrics of a shard's spaces.
     pub(super) fn add(&self, metrics: Arc<KvMetrics>) {
         self.kv.lock().unwrap_or_else(PoisonError::into_inner).push(metrics);
     }
 
-    /// Visits every figure: name, kind, what it is, value. Those of spaces are sums over the shards.
+    /// Visits every metric with its name, kind, help text and value. Metrics of spaces are summed over the shards.
     pub fn each(&self, mut visit: impl FnMut(&'static str, Kind, &'static str, u64)) {
         self.wal.each(&mut visit);
-        // Every shard visits its cells in the same order, so a column is a figure.
+        // Every shard visits its cells in the same order, so each column is one metric.
         let mut columns: Vec<(&'static str, Kind, &'static str, u64)> = Vec::new();
         for shard in self.kv.lock().unwrap_or_else(PoisonError::into_inner).iter() {
             let mut column = 0;
@@ -86,7 +86,7 @@ mod tests {
         assert_eq!(cells.unled_for(Duration::ZERO), None);
         cells.set_unled(range(1), true);
         std::thread::sleep(Duration::from_millis(2));
-        // Said again, it has not begun anew.
+        // A repeated report does not restart the clock.
         cells.set_unled(range(1), true);
         cells.set_unled(range(2), true);
         let (count, longest) = cells.unled_for(Duration::ZERO).expect("two have none");

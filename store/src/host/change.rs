@@ -1,48 +1,50 @@
-//! What a host tells the owner of the machines.
+//! Events that a host reports to the owner of the state machines.
 
 use crate::kv::{KvError, Pair};
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_raft::Term;
 
-/// Something about a range that its owner has to know. Told in order, by [`super::Host::take_changes`].
+/// An event on a range. [`super::Host::take_changes`] returns them in order.
 #[derive(Clone, Debug)]
 pub enum Change {
-    /// This node leads the range and has applied everything before its leadership: the range's space is the whole committed truth, and nothing
-    /// changes it from now on but what is recorded here. Load it, build a machine from it, record.
+    /// This node leads the range and has applied all entries of earlier terms. The range's space holds all committed
+    /// state, and only changes recorded here modify it. The owner loads the space, builds a machine and starts
+    /// recording.
     Leads {
-        /// Which.
+        /// The range.
         range: RangeId,
-        /// In which term.
+        /// The term of the leadership.
         term: Term,
     },
-    /// It does not, or not any more, or another leader became known. The machine and whatever was held for its gates is to be thrown away.
+    /// This node is not the leader, or has learned of another leader. The owner must drop the machine and all effects
+    /// held for its gates.
     Follows {
-        /// Which.
+        /// The range.
         range: RangeId,
-        /// Who leads, if it is known.
+        /// The leader, if known.
         leader: Option<NodeId>,
-        /// In which term.
+        /// The current term.
         term: Term,
     },
-    /// A page of what was asked for with [`super::Host::begin_load`], in the order of keys.
+    /// A page of the records requested with [`super::Host::begin_load`], in key order.
     Loaded {
-        /// Which.
+        /// The range.
         range: RangeId,
         /// Keys and values.
         pairs: Vec<Pair>,
-        /// Nothing follows.
+        /// Whether this is the last page.
         is_last: bool,
     },
-    /// Loading failed; nothing more comes of it.
+    /// Loading failed. No more pages follow.
     LoadFailed {
-        /// Which.
+        /// The range.
         range: RangeId,
-        /// Why.
+        /// The cause.
         error: KvError,
     },
 }
 
-/// A frame that is none. Nothing of it was taken in.
+/// A frame could not be decoded. No part of it was processed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a frame of a peer's host cannot be read")]
 pub struct Malformed;

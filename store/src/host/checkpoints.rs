@@ -1,8 +1,8 @@
-//! State machines at rest: checkpoints, what they let the log forget, and where the engine's answers go.
+//! Schedules checkpoints, compacts the log after them, and dispatches the engine's completions.
 //!
-//! A range has a checkpoint when it has changed much, when the log asks for its room, and, changed little or not, when its turn comes in a round
-//! over all ranges. Without rounds an idle range would keep in log, base and memory what its sessions have consumed long since, and a disk that is
-//! short of space would stay so.
+//! A range is checkpointed when it has changed a lot, when the log needs its space, or when a periodic round over all
+//! ranges reaches it. Without the rounds, an idle range would keep long-consumed messages in the log, the base and
+//! memory, and a full disk would stay full.
 
 use super::entry::{LOG_START, write_hard_state, write_log_id};
 use super::shard::Host;
@@ -15,91 +15,92 @@ use bifro_raft::Index;
 use std::ops::Bound;
 use std::time::Duration;
 
-/// How often rounds begin, and the time between two checkpoints of one, which each take a sync.
-const LEISURE: Pace = Pace { round: Duration::from_secs(60), step: Duration::from_millis(250) };
-/// The same while there is no space for new messages.
-const HASTE: Pace = Pace { round: Duration::from_secs(5), step: Duration::from_millis(50) };
+/// The pause between rounds, and between two checkpoints of a round. Each checkpoint costs a sync.
+const NORMAL_PACE: Pace = Pace { round: Duration::from_secs(60), step: Duration::from_millis(250) };
+/// The pace while there is no disk space for new messages.
+const LOW_SPACE_PACE: Pace = Pace { round: Duration::from_secs(5), step: Duration::from_millis(50) };
 
-/// While all overlays together have less than one in so many of their limits, a range may exceed its own. Each of hundreds has room for a few large
-/// messages only, and a busy one among idle ones would write to the base what is consumed a moment later.
-const LENT_SHARE: usize = 8;
+/// A range may exceed its overlay limit while all overlays together use less than 1/N of their limits. With hundreds of
+/// ranges, each limit fits only a few large messages, so a single busy range would otherwise write messages to the base
+/// just before they are consumed.
+const BORROW_SHARE: usize = 8;
 
 struct Pace {
     round: Duration,
     step: Duration,
 }
 
-/// Where a round over the ranges is.
+/// The progress of a checkpoint round.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Round {
     begun: Instant,
-    /// The last range that had its checkpoint, and when; none between two rounds.
+    /// The range that was checkpointed last, and when. `None` between rounds.
     at: Option<(RangeId, Instant)>,
 }
 
 impl Round {
-    /// The first one begins some time after the start.
+    /// The first round begins one interval after `now`.
     pub(super) const fn new(now: Instant) -> Self {
         Self { begun: now, at: None }
     }
 
     fn next(&self, space: Space) -> Instant {
-        let Pace { round, step } = if space == Space::Short { HASTE } else { LEISURE };
+        let Pace { round, step } = if space == Space::Short { LOW_SPACE_PACE } else { NORMAL_PACE };
         self.at.map_or(self.begun + round, |(_, at)| at + step)
     }
 }
 
 impl Host {
-    /// Begins the checkpoints that are due. A range that has one on its way is looked at again when that is done.
+    /// Starts the checkpoints that are due. A range with a checkpoint in progress is checked again when that completes.
     pub(super) fn checkpoint(&mut self, now: Instant) {
         if self.next_round() <= now {
-            self.go_round(now);
+            self.advance_round(now);
         }
-        for id in std::mem::take(&mut self.swollen) {
+        for id in std::mem::take(&mut self.checkpoint_candidates) {
             let has_room =
-                self.overlay_bytes() < self.kv.limits().overlay_bytes.saturating_mul(self.ranges.len() / LENT_SHARE);
+                self.overlay_bytes() < self.kv.limits().overlay_bytes.saturating_mul(self.ranges.len() / BORROW_SHARE);
             let Some(range) = self.ranges.get_mut(&id) else { continue };
-            if !range.wants_checkpoint() || has_room && !range.is_pinning && !range.is_resting {
+            if !range.wants_checkpoint() || has_room && !range.is_pinning && !range.is_reclaim_due {
                 continue;
             }
             if range.checkpoint_at > now {
-                self.swollen.insert(id);
+                self.checkpoint_candidates.insert(id);
             } else {
                 range.checkpoint();
             }
         }
     }
 
-    /// When the round over the ranges goes on.
+    /// When the next step of the round is due.
     pub(super) fn next_round(&self) -> Instant {
         self.round.next(self.log_space)
     }
 
-    /// Lets the next range rest that has something to give back, or ends the round.
-    fn go_round(&mut self, now: Instant) {
+    /// Schedules a checkpoint for the next range that has space to reclaim, or ends the round.
+    fn advance_round(&mut self, now: Instant) {
         let after = self.round.at.map_or(Bound::Unbounded, |(id, _)| Bound::Excluded(id));
         let is_short = self.space() == Space::Short;
         let next = self.ranges.range_mut((after, Bound::Unbounded)).find(|(_, range)| !range.is_rested());
         if let Some((id, range)) = next {
-            range.is_resting = true;
-            // Peers that lack entries get a snapshot: the log is to be as short as it can be.
+            range.is_reclaim_due = true;
+            // When space is low, keep the log as short as possible. Lagging peers get a snapshot instead.
             range.is_pinning |= is_short;
-            self.swollen.insert(*id);
+            self.checkpoint_candidates.insert(*id);
             self.round.at = Some((*id, now));
         } else {
             self.round = Round::new(now);
         }
     }
 
-    /// Takes in a finished job of the engine; what it came to, if it was a read.
+    /// Handles a completed job of the engine. Returns the outcome if the job was a read.
     pub(super) fn complete(&mut self, now: Instant, id: RangeId, done: KvDone) -> Option<Outcome> {
         let done = match done.into_transfer() {
             Ok(Transfer::Read { request, snapshot, result }) => {
-                self.served(request, snapshot, result);
+                self.handle_chunk_read(request, snapshot, result);
                 return None;
             }
             Ok(Transfer::Installed { request, result }) => {
-                self.stepped(now, id, request, result);
+                self.handle_install_step(now, id, request, result);
                 return None;
             }
             Err(done) => done,
@@ -111,7 +112,7 @@ impl Host {
         match range.space.complete(done) {
             Outcome::Checkpointed { applied, snapshot } => {
                 range.checkpoint_at = Instant::default();
-                self.swollen.insert(id);
+                self.checkpoint_candidates.insert(id);
                 self.compact(id, Index(applied));
                 if let Some((_, snapshot)) = snapshot {
                     self.offer(now, id, snapshot);
@@ -126,7 +127,8 @@ impl Host {
         }
     }
 
-    /// The base has everything up to `applied`: the log need not, but for peers that are a little behind, or catch up from a snapshot.
+    /// Compacts the log up to `applied`, which the base now contains. Keeps the entries needed by peers that lag
+    /// slightly or are catching up from a snapshot.
     pub(super) fn compact(&mut self, id: RangeId, applied: Index) {
         let (Some(group), Some(range)) = (self.multi.input(id), self.ranges.get_mut(&id)) else { return };
         let hard_state = range.hard_state;
@@ -140,7 +142,7 @@ impl Host {
         let group = GroupId(id.0);
         self.batch.compact_to(group, start.index.0 + 1);
         self.batch.put_record(group, LOG_START, write_log_id(Vec::new(), start));
-        // Or the file that it stands in would have to be kept for it.
+        // Rewrite the hard state, or it would keep its old log file alive.
         self.batch.put_record(group, Record::HARD_STATE, write_hard_state(&hard_state));
     }
 
@@ -152,10 +154,10 @@ impl Host {
                         tracing::error!(range = %id, %error, "a checkpoint failed; it is tried again and again, and the log grows meanwhile");
                     }
                     range.checkpoint_at = now + STORAGE_RETRY;
-                    // What was frozen is to be written whether or not more gathers.
+                    // The frozen overlay must be written even if no more changes arrive.
                     range.is_pinning = true;
                 }
-                self.swollen.insert(id);
+                self.checkpoint_candidates.insert(id);
                 self.withdraw(now, id);
             }
             error => (self.fatal)(&format!("{id}: {error}; {}", error.advice())),

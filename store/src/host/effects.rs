@@ -1,4 +1,4 @@
-//! What the groups of a shard want, carried out: writes gathered for the log, entries applied, messages put into frames.
+//! Executes the effects of a shard's Raft groups: batches log writes, applies entries and puts messages into frames.
 
 use super::change::Change;
 use super::entry::{LOG_START, to_wal, write_hard_state, write_log_id};
@@ -10,13 +10,13 @@ use bifro_core::time::Instant;
 use bifro_raft::{Effect, Entry, EntryKind, FetchError, Group, HardState, LogWrite, Role, Term, WriteId};
 
 impl Host {
-    /// Carries out what groups want until they want nothing more.
+    /// Executes the groups' effects until there are none left.
     pub(super) fn carry_out(&mut self, now: Instant) {
         loop {
             self.multi.poll_effects(now, &mut self.effects);
             for (to, batch) in self.multi.take_batches() {
                 for (range, message) in batch.into_messages() {
-                    self.say(to, range, &Part::Raft(message));
+                    self.send(to, range, &Part::Raft(message));
                 }
             }
             if self.effects.is_empty() {
@@ -35,7 +35,7 @@ impl Host {
             Effect::RoleChanged { role, term, leader } => self.handle_role(now, range, role, term, leader),
             Effect::Send { .. } | Effect::ReadReady { .. } | Effect::ReadFailed { .. } => {}
             Effect::Fetch { fetch, first, last, bytes_max } => {
-                // Entries that memory had no room for: to be applied after a start, or for a peer that is far behind.
+                // These entries are not in memory. They are needed after a restart, or for a peer that is far behind.
                 self.last_request += 1;
                 if self.wal.read(self.last_request, GroupId(range.0), first.0..last.0 + 1, bytes_max) {
                     self.fetches.insert(self.last_request, (range, fetch));
@@ -48,13 +48,13 @@ impl Host {
         }
     }
 
-    /// A leadership ends at once, and begins when everything before it is applied.
+    /// Handles a role change. A leadership ends immediately, but begins only when all earlier entries are applied.
     fn handle_role(&mut self, now: Instant, id: RangeId, role: Role, term: Term, leader: Option<NodeId>) {
         tracing::debug!(range = %id, ?role, term = term.0, "role changed");
         let Some(range) = self.ranges.get_mut(&id) else { return };
         range.leaderless_since = if leader.is_some() { None } else { range.leaderless_since.or(Some(now)) };
-        let goes_on = role == Role::Leader && range.leadership().is_none_or(|leadership| leadership == term);
-        if !goes_on {
+        let still_leads = role == Role::Leader && range.leadership().is_none_or(|leadership| leadership == term);
+        if !still_leads {
             range.end_leadership();
             self.reads.forget(id);
             self.unproposed.remove(&id);
@@ -62,7 +62,7 @@ impl Host {
         }
     }
 
-    /// Whether a leadership begins with what was just applied: an entry of the leader's own term, before which everything is its predecessors'.
+    /// Begins a leadership once the leader has applied an entry of its own term, and so all entries of earlier terms.
     fn begin_leadership(&mut self, id: RangeId) {
         let (Some(range), Some(group)) = (self.ranges.get_mut(&id), self.multi.group(id)) else { return };
         let term = group.term();
@@ -86,7 +86,7 @@ impl Host {
             LogWrite::Nothing => {}
             LogWrite::Append(entries) => self.batch.append(group, entries.iter().map(to_wal).collect()),
             LogWrite::Restart { start, entries } => {
-                // Entries behind `start` that contradict it go as well, and with a group everything it had.
+                // Conflicting entries after `start` must go too. Deleting the group also deletes its records.
                 self.batch.delete_group(group);
                 self.batch.put_record(group, Record::HARD_STATE, state);
                 self.batch.put_record(group, LOG_START, write_log_id(Vec::new(), *start));
@@ -101,8 +101,8 @@ impl Host {
         self.batch_writes.push(Written::Group(id, write));
     }
 
-    /// Applies what is committed, whoever leads. What a deposed leader proposed is among it if another leader had it: see
-    /// [`super::range::HostedRange::end_leadership`].
+    /// Applies committed entries, on leaders and followers. They may include proposals of a deposed leader that its
+    /// successor has committed: see [`super::range::HostedRange::end_leadership`].
     fn apply(&mut self, now: Instant, id: RangeId, entries: &[Entry]) {
         let Some(last) = entries.last() else { return };
         let before = self.applied(id);
@@ -122,7 +122,7 @@ impl Host {
                 EntryKind::Membership(members) => {
                     let (_, before) = range.set_members(entry.id, members.clone());
                     range.mark_applied(entry.id);
-                    self.dismiss(id, entry.id, &before);
+                    self.notify_removed(id, entry.id, &before);
                     Ok(())
                 }
             };
@@ -131,7 +131,7 @@ impl Host {
             }
         }
         if self.ranges.get(&id).is_some_and(|range| range.space.wants_checkpoint()) {
-            self.swollen.insert(id);
+            self.checkpoint_candidates.insert(id);
         }
         if self.applied(id) != before {
             self.reached.push(id);

@@ -1,19 +1,19 @@
-//! How Raft's entries and small records stand in the log, and in frames to peers. What is read comes from a disk or from a peer: whatever
-//! does not fit is `None`.
+//! The encoding of Raft entries and small records, in the log and in frames. Input comes from a disk or a peer, so
+//! decoders return `None` if it is malformed.
 
 use crate::wal::{Record, WalEntry};
 use bifro_core::ids::NodeId;
 use bifro_raft::{Entry, EntryKind, HardState, Index, LogId, Membership, SnapshotMeta, Term};
 use bytes::Bytes;
 
-/// What the log's first entry follows, after compaction.
+/// The id of the entry that precedes the log's first entry, after compaction.
 pub(super) const LOG_START: Record = Record(1);
 
 const NOOP: u8 = 0;
 const DATA: u8 = 1;
 const MEMBERSHIP: u8 = 2;
 
-/// An entry as the log holds it: term, kind, content. The log adds the index.
+/// Encodes an entry for the log as term, kind and content. The log adds the index.
 pub(super) fn to_wal(entry: &Entry) -> WalEntry {
     with_parts(entry, |parts| WalEntry::of_parts(entry.id.index.0, parts))
 }
@@ -22,7 +22,7 @@ pub(super) fn from_wal(entry: &WalEntry) -> Option<Entry> {
     read_entry(entry.index(), entry.payload())
 }
 
-/// Appends what the log holds of an entry.
+/// Appends an entry in its log encoding.
 pub(super) fn write_entry(out: &mut Vec<u8>, entry: &Entry) {
     with_parts(entry, |parts| parts.iter().for_each(|part| out.extend_from_slice(part)));
 }
@@ -36,7 +36,7 @@ fn with_parts<T>(entry: &Entry, take: impl FnOnce(&[&[u8]]) -> T) -> T {
     take(&[&entry.id.term.0.to_le_bytes(), &[kind], content])
 }
 
-/// The entry at `index` from what [`write_entry`] wrote: all of `bytes`.
+/// Decodes the entry at `index`. `bytes` must be exactly what [`write_entry`] wrote.
 pub(super) fn read_entry(index: u64, bytes: &[u8]) -> Option<Entry> {
     let mut reader = Reader(bytes);
     let term = reader.u64()?;
@@ -78,7 +78,7 @@ pub(super) fn read_log_id(bytes: &[u8]) -> Option<LogId> {
     reader.log_id().filter(|_| reader.ended())
 }
 
-/// What a checkpoint says of itself.
+/// Appends the metadata of a checkpoint.
 pub(super) fn write_meta(bytes: Vec<u8>, meta: &SnapshotMeta) -> Vec<u8> {
     write_membership(write_log_id(bytes, meta.last), &meta.membership)
 }
@@ -98,11 +98,11 @@ fn write_membership(mut bytes: Vec<u8>, membership: &Membership) -> Vec<u8> {
     bytes
 }
 
-/// Takes fields off the front of bytes.
+/// Reads fields from the front of a byte slice.
 pub(super) struct Reader<'a>(pub(super) &'a [u8]);
 
 impl<'a> Reader<'a> {
-    /// Whether everything was taken.
+    /// Whether all input is consumed.
     pub(super) const fn ended(&self) -> bool {
         self.0.is_empty()
     }
@@ -111,7 +111,7 @@ impl<'a> Reader<'a> {
         std::mem::take(&mut self.0)
     }
 
-    /// As many bytes as a length of four bytes before them says.
+    /// Reads a byte string with a four-byte length prefix.
     pub(super) fn sized(&mut self) -> Option<&'a [u8]> {
         let len = self.u32()? as usize;
         let (head, rest) = self.0.split_at_checked(len)?;

@@ -12,10 +12,10 @@ use std::path::PathBuf;
 /// Why the storage did not open. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
-    /// The data directory.
+    /// The data directory cannot be used.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    /// The node's identity, or what it knows of its cluster, is damaged, or gone although there is data.
+    /// The node's identity file or cluster file is damaged, or is missing although there is data.
     #[error(
         "{path} is damaged or missing: restore it from a backup, or start this node as a new one with an empty data directory"
     )]
@@ -23,7 +23,7 @@ pub enum HostError {
         /// The file.
         path: PathBuf,
     },
-    /// The node has had a part in making a cluster, and does not know yet what has become of it.
+    /// The node took part in founding a cluster and does not know the outcome yet.
     #[error(
         "{path} says that this node was helping to make a cluster with others when it ended: start it with its [cluster] table again, or as a \
          new node with an empty data directory"
@@ -37,56 +37,56 @@ pub enum HostError {
     NodeFile {
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The log.
+    /// The log cannot be opened.
     #[error(transparent)]
     Wal(#[from] OpenError),
-    /// Old entries of the log.
+    /// Log entries cannot be read.
     #[error(
         "the log of {range} cannot be read: {source}; restore the data directory, or let the node's peers repair it"
     )]
     Entries {
-        /// Whose.
+        /// The range.
         range: RangeId,
-        /// Why.
+        /// The cause.
         source: WalError,
     },
-    /// The key-value base.
+    /// The key-value base has failed.
     #[error("{0}; {advice}", advice = .0.advice())]
     Kv(#[from] KvError),
-    /// A small record of the log or a checkpoint.
+    /// A log record, a log entry or the metadata of a checkpoint is damaged.
     #[error("{what} of {range} is damaged; restore the data directory, or let the node's peers repair it")]
     Damaged {
-        /// Whose.
+        /// The range.
         range: RangeId,
-        /// Which.
+        /// The damaged item.
         what: &'static str,
     },
-    /// Log and checkpoint do not belong together.
+    /// The log and the checkpoint are inconsistent.
     #[error(
         "{range} cannot start: {source}; log and checkpoints do not belong together, restore the data directory as a whole"
     )]
     Restore {
-        /// Which.
+        /// The range.
         range: RangeId,
-        /// Why.
+        /// The cause.
         source: RestoreError,
     },
-    /// A record of the service.
+    /// A record of a service cannot be decoded.
     #[error(
         "a record of {range} cannot be read (key {key:02x?}): {source}; restore the data directory, or start the version that wrote it"
     )]
     Record {
-        /// Whose.
+        /// The range.
         range: RangeId,
         /// The record's key.
         key: Vec<u8>,
-        /// What is wrong with it.
+        /// The cause.
         source: RecordError,
     },
-    /// The system gave no threads.
+    /// The storage threads cannot be started.
     #[error("cannot start the storage threads: {0}")]
     Threads(io::Error),
 }

@@ -1,8 +1,8 @@
-//! What hosts on different nodes say to each other, as bytes.
+//! The wire format between the hosts of two nodes.
 //!
-//! A frame is a version, a count, and as many *parts*, each for one range: range (8 bytes), kind (1), length (4), content. Numbers are
-//! little-endian. Whoever carries frames may cut one apart by range ([`split`]): nodes have different numbers of shards. Nothing in here
-//! relies on the sender: what does not fit exactly is refused as a whole.
+//! A frame is a version, a count, and that many *parts*. Each part concerns one range: range (8 bytes), kind (1),
+//! length (4), content. Numbers are little-endian. Nodes have different numbers of shards, so the transport may
+//! [`split`] a frame by range. The sender is not trusted: a malformed frame is rejected as a whole.
 
 use super::entry::{Reader, read_entry, write_entry, write_log_id, write_meta};
 use crate::kv::Pair;
@@ -10,55 +10,56 @@ use bifro_core::ids::RangeId;
 use bifro_raft::limits::MESSAGE_ENTRIES_MAX;
 use bifro_raft::{Body, Entry, Index, LogId, Message, Round, Term};
 
-/// Of this format. A frame of another version is refused: nodes of one cluster speak one.
+/// The format version. All nodes of a cluster use the same one, and frames of any other are rejected.
 const VERSION: u8 = 1;
-/// Bytes of parts at which a frame is closed. One part may be larger: a message holds one entry at least.
+/// The size at which a frame is closed. A single part may be larger, because a message holds at least one entry.
 const FRAME_BYTES: usize = 1 << 20;
 /// Version and count.
 const HEADER_BYTES: usize = 5;
 /// A key's length field has two bytes wherever keys are written.
 const KEY_BYTES_MAX: usize = u16::MAX as usize;
 
-/// What a part says about its range.
+/// A message about one range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Part {
-    /// One replica to another.
+    /// A Raft message between two replicas.
     Raft(Message),
-    /// Asks for a piece of a snapshot.
+    /// Requests a chunk of a snapshot.
     Fetch {
-        /// Which snapshot.
+        /// The snapshot's last entry, which identifies it.
         last: LogId,
         /// First key wanted.
         from: Vec<u8>,
     },
-    /// A piece of a snapshot.
+    /// A chunk of a snapshot.
     Chunk {
-        /// Which snapshot.
+        /// The snapshot's last entry.
         last: LogId,
-        /// As asked for.
+        /// The `from` of the request.
         from: Vec<u8>,
-        /// Pairs in the order of keys.
+        /// Keys and values, in key order.
         pairs: Vec<Pair>,
-        /// First key of the rest, if there is any.
+        /// The first key of the next chunk, if there is one.
         next: Option<Vec<u8>>,
     },
-    /// The snapshot asked for is not here (any more).
+    /// The sender does not have the requested snapshot.
     NoSnapshot {
-        /// Which.
+        /// The snapshot's last entry.
         last: LogId,
     },
-    /// Asks whether the sender, which is no member by what it has applied, is one by now. No answer says that it is, or not known.
+    /// The sender has applied its own removal, and asks whether it is still removed. There is no reply if it is a
+    /// member again, or if the receiver does not know.
     IsMember,
-    /// The receiver is no member by what is committed.
+    /// The committed membership does not include the receiver.
     NotMember {
-        /// The entry that the members come from, or a later one.
+        /// The entry that set this membership, or a later one.
         since: LogId,
-        /// They were still the same as of this one.
+        /// The membership was still the same at this entry.
         as_of: LogId,
     },
 }
 
-/// Kinds of parts. Those of messages are by body.
+/// The kind byte of each part. Each Raft message body has its own.
 mod kind {
     pub(super) const PRE_VOTE: u8 = 1;
     pub(super) const PRE_VOTE_REPLY: u8 = 2;
@@ -81,7 +82,7 @@ mod kind {
     pub(super) const IS_MEMBER: u8 = 36;
 }
 
-/// Frames for one peer, being written.
+/// Builds the frames for one peer.
 #[derive(Debug, Default)]
 pub(super) struct FrameWriter {
     full: Vec<Vec<u8>>,
@@ -132,8 +133,8 @@ pub(super) fn read(bytes: &[u8]) -> Option<Vec<(RangeId, Part)>> {
     raw_parts(bytes)?.into_iter().map(|(range, kind, content)| Some((range, read_part(kind, content)?))).collect()
 }
 
-/// A frame as frames for the shards of this node, by where `home` says that each range is. Contents are not looked at: the shard will.
-/// `None` if it is no frame.
+/// Splits a frame into frames for the local shards. `home` gives the shard of a range. The parts' contents are left for
+/// the shards to decode. Returns `None` if the frame is malformed.
 pub fn split(bytes: &[u8], home: impl Fn(RangeId) -> u16) -> Option<Vec<(u16, Vec<u8>)>> {
     let parts = raw_parts(bytes)?;
     let mut shards: Vec<(u16, FrameWriter)> = Vec::new();
@@ -150,7 +151,7 @@ pub fn split(bytes: &[u8], home: impl Fn(RangeId) -> u16) -> Option<Vec<(u16, Ve
     )
 }
 
-/// The parts' ranges, kinds and contents. A frame without parts is none.
+/// The parts' ranges, kinds and contents. A frame without parts is malformed.
 fn raw_parts(bytes: &[u8]) -> Option<Vec<(RangeId, u8, &[u8])>> {
     let mut reader = Reader(bytes);
     if reader.u8()? != VERSION {
@@ -323,7 +324,7 @@ fn read_body(kind: u8, reader: &mut Reader<'_>) -> Option<Body> {
     })
 }
 
-/// Entries to the end of the part.
+/// Reads entries until the end of the part.
 fn read_entries(reader: &mut Reader<'_>) -> Option<Vec<Entry>> {
     let mut entries = Vec::new();
     while !reader.ended() {

@@ -1,12 +1,12 @@
-//! Who the node is and what cluster it is of: decided once, and read ever after.
+//! The identity of the node and of its cluster. Both are decided once and read at every start.
 //!
 //! ```text
-//! data/NODE      the node's id, drawn when the directory is new
-//! data/CLUSTER   what the nodes of its cluster have agreed on (bifro-genesis); a node by itself agrees with itself
-//! data/GENESIS   until then, if it is to be of a cluster with others: what it has promised and accepted as one of the seeds
+//! data/NODE      the node's id, chosen at random when the directory is created
+//! data/CLUSTER   the parameters that the founders agreed on (bifro-genesis); a standalone node chooses them
+//! data/GENESIS   until then, what the node has promised and accepted as a seed
 //! ```
-//! Each is text, a line per field, the first its name and version (`bifro-uring cluster 1`), the last `check N` with a CRC-32 of what stands
-//! before it. Each is replaced as a whole: written beside, synced, renamed.
+//! Each file is text with one field per line. The first line has its name and version (`bifro-uring cluster 1`). The
+//! last is `check N`, a CRC-32 of the preceding text. A file is replaced atomically: write a copy, sync, rename.
 
 use super::error::HostError;
 use crate::data_dir::DataDir;
@@ -21,18 +21,18 @@ const NODE: &str = "NODE";
 const CLUSTER: &str = "CLUSTER";
 const GENESIS: &str = "GENESIS";
 
-/// The facts.
+/// The node's identity and the fixed parameters of its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Genesis {
     /// The node's identity.
     pub node: NodeId,
-    /// Its cluster, also if it is alone.
+    /// The cluster's id. A standalone node has one too.
     pub cluster: ClusterId,
-    /// Key of the hashes that decide about placement and tell publishers apart; secret, the same on all nodes.
+    /// The secret key of the hashes for placement and publisher identity. The same on all nodes.
     pub seed: u64,
-    /// Ranges of persistent sessions, and as many of retained messages; the same on all nodes.
+    /// The number of inbox ranges, which is also the number of retain ranges. The same on all nodes.
     pub ranges: u16,
-    /// The nodes that made the cluster, in ascending order.
+    /// The nodes that founded the cluster, in ascending order.
     pub founders: Vec<NodeId>,
 }
 
@@ -51,18 +51,18 @@ pub struct NodeDir {
 }
 
 impl NodeDir {
-    /// Takes hold of the directory; if it is new, it becomes that of a new node.
+    /// Locks the directory. A new directory gets a new node id.
     ///
     /// # Errors
-    /// [`HostError::DataDir`] if it cannot be used; [`HostError::Node`] if the identity is damaged or gone; [`HostError::NodeFile`] if the
-    /// system says no.
+    /// [`HostError::DataDir`] if it cannot be used; [`HostError::Node`] if the identity is damaged or missing;
+    /// [`HostError::NodeFile`] on an I/O error.
     pub fn open(path: &Path) -> Result<Self, HostError> {
         let data = DataDir::open(path)?;
         let file = path.join(NODE);
         let found = read(&file, "bifro-uring node 2", |fields| Some(NodeId(fields.number("id")?)), node_text)?;
         let node = match found {
             Some(node) => node,
-            // Its data is another's than that of the node it would become.
+            // The data belongs to another node than the one a new id would create.
             None if [CLUSTER, GENESIS, "wal"].iter().any(|name| path.join(name).exists()) => {
                 return Err(HostError::Node { path: file });
             }
@@ -75,15 +75,16 @@ impl NodeDir {
         Ok(Self { data, node })
     }
 
-    /// Who the node is.
+    /// The node's id.
     pub const fn node(&self) -> NodeId {
         self.node
     }
 
-    /// What the node remembers of the genesis of its cluster.
+    /// The node's stored state of the founding protocol.
     ///
     /// # Errors
-    /// [`HostError::Node`] if a file is damaged, or gone although there is data; [`HostError::NodeFile`] if the system says no.
+    /// [`HostError::Node`] if a file is damaged, or missing although there is data; [`HostError::NodeFile`] on an I/O
+    /// error.
     pub fn ledger(&self) -> Result<Ledger, HostError> {
         let file = self.data.path().join(CLUSTER);
         let decided = read(&file, "bifro-uring cluster 1", |fields| fields.genesis(), cluster_text)?;
@@ -99,10 +100,10 @@ impl NodeDir {
         Ok(ledger.unwrap_or_default())
     }
 
-    /// The node's cluster; if it has none, from now on one of its own.
+    /// Returns the node's cluster. If it has none, founds a single-node cluster.
     ///
     /// # Errors
-    /// As [`Self::ledger`]; [`HostError::Unfinished`] if the node was asked to have a part in another.
+    /// As [`Self::ledger`]; [`HostError::Unfinished`] if the node has begun to found a cluster with other nodes.
     pub fn alone(&self, ranges: u16) -> Result<ClusterGenesis, HostError> {
         let ledger = self.ledger()?;
         if let Some(decided) = ledger.decided {
@@ -119,8 +120,11 @@ impl NodeDir {
         Ok(decided)
     }
 
-    /// The cluster of this name that copies of the directories of the node's cluster make, if the node is of another one yet. It has the same nodes and stores the same; but
-    /// it is another, and members of two clusters do not talk with each other. All copies find the same by themselves.
+    /// Derives a separate cluster called `name`, for copies of this cluster's data directories. It has the same nodes
+    /// and data but another id, so the two clusters do not talk to each other. All copies derive the same id
+    /// independently.
+    ///
+    /// Returns `None` if the node has no cluster, or is in the derived one already.
     ///
     /// # Errors
     /// As [`Self::ledger`].
@@ -130,29 +134,29 @@ impl NodeDir {
         Ok((cluster != decided.cluster).then_some(ClusterGenesis { cluster, ..decided }))
     }
 
-    /// Where the ledger is kept.
+    /// A handle for storing the ledger.
     pub fn file(&self) -> LedgerFile {
         LedgerFile { dir: self.data.path().to_owned() }
     }
 }
 
-/// Where a node keeps what it has promised, accepted and learned. Of no use once the directory is not held any more.
+/// Stores what a node has promised, accepted and learned. Valid only while the directory is locked.
 #[derive(Debug)]
 pub struct LedgerFile {
     dir: PathBuf,
 }
 
 impl LedgerFile {
-    /// Returns when it is on the disk.
+    /// Stores the ledger, and returns when it is durable.
     ///
     /// # Errors
-    /// [`HostError::NodeFile`]: the system says no.
+    /// [`HostError::NodeFile`] on an I/O error.
     pub fn keep(&self, ledger: &Ledger) -> Result<(), HostError> {
         match &ledger.decided {
             None => replace(&self.dir, GENESIS, &ledger_text(ledger)),
             Some(decided) => {
                 replace(&self.dir, CLUSTER, &cluster_text(decided))?;
-                // What is decided says everything; should this one stay, nobody reads it.
+                // The decision supersedes this file. If the removal fails, the file is never read again.
                 let _ = std::fs::remove_file(self.dir.join(GENESIS));
                 Ok(())
             }
@@ -160,7 +164,7 @@ impl LedgerFile {
     }
 }
 
-/// Lines of a name and numbers.
+/// Lines that each hold a name followed by numbers.
 struct Fields<'a>(&'a str);
 
 impl Fields<'_> {
@@ -228,7 +232,7 @@ fn checked(mut text: String) -> String {
     text
 }
 
-/// What the file says, if there is one: it must be exactly what would be written for it.
+/// Parses a file, if it exists. Its text must be exactly what would be written for the parsed value.
 fn read<T>(
     path: &Path,
     header: &str,
@@ -248,7 +252,7 @@ fn read<T>(
     }
 }
 
-/// Renamed into place, so that a crash leaves no half a file.
+/// Replaces a file by renaming, so that a crash cannot leave a partial file.
 fn replace(dir: &Path, name: &str, text: &str) -> Result<(), HostError> {
     let (path, draft) = (dir.join(name), dir.join(format!("{name}.new")));
     let write = || {
@@ -261,10 +265,10 @@ fn replace(dir: &Path, name: &str, text: &str) -> Result<(), HostError> {
     write().map_err(|source| HostError::NodeFile { path: path.clone(), source })
 }
 
-/// A number nobody outside can guess.
+/// An unpredictable random number.
 ///
 /// # Errors
-/// What the system says.
+/// If `/dev/urandom` cannot be read.
 pub fn random() -> io::Result<u64> {
     let mut bytes = [0; 8];
     File::open("/dev/urandom")?.read_exact(&mut bytes)?;

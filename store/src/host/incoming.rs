@@ -1,14 +1,14 @@
-//! A snapshot on its way in: fetched from the leader's host piece by piece, put beside the old data, and then in its place.
+//! Receives a snapshot: fetches it from the leader in chunks, writes it beside the old data, then swaps it in.
 //!
 //! ```text
 //!            chunk                  step done, more to come
 //!  Waiting ─────────► Writing ─────────────────────────────► Waiting (after a pause)
-//!     ▲ silence: ask    │ step done, nothing more
+//!     ▲ timeout: ask    │ step done, nothing more
 //!     └─ again          ▼
-//!                     Written ── space settled, term durable ──► Finishing ──► the space is the snapshot, the log begins behind it
+//!                     Written ── space idle, term durable ──► Finishing ──► installed
 //! ```
-//! One piece is on its way at a time, so a snapshot takes no more of link, memory and disk than the pauses allow. Until the last step the
-//! old data is untouched: a crash, another snapshot, or a leader that falls silent leaves the replica as it was.
+//! Only one chunk is in flight at a time, so the pauses bound the use of network, memory and disk. The old data is
+//! untouched until the last step. A crash, a newer snapshot or an unresponsive leader leaves the replica unchanged.
 
 use super::entry::write_meta;
 use super::frame::Part;
@@ -19,22 +19,22 @@ use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::time::{Instant, earlier};
 use bifro_raft::{LogId, SnapshotMeta};
 
-/// The transfer.
+/// A snapshot transfer in progress.
 pub(super) struct Incoming {
     from: NodeId,
     meta: SnapshotMeta,
-    /// First key that is not here.
+    /// The first key that has not been received.
     next: Vec<u8>,
-    /// The term of whoever offered it is durable with this: a checkpoint must not know of a term that the log has forgotten.
+    /// The log write that makes the sender's term durable. A checkpoint must not have a newer term than the log.
     needs: Token,
-    /// The step under way.
+    /// The request id of the install step in progress.
     request: u64,
-    /// When there was last any progress.
+    /// When the transfer last made progress.
     received_at: Instant,
-    /// Pieces that have come.
-    pieces: usize,
-    /// Another one, to be fetched when this has been put in place.
-    next_one: Option<(NodeId, SnapshotMeta)>,
+    /// The number of chunks received.
+    chunks: usize,
+    /// Another snapshot, to be fetched once this one is installed.
+    queued: Option<(NodeId, SnapshotMeta)>,
     stage: Stage,
 }
 
@@ -46,25 +46,24 @@ enum Stage {
 }
 
 impl Incoming {
-    /// How many pieces have come.
     #[cfg(test)]
-    pub(super) const fn pieces(&self) -> usize {
-        self.pieces
+    pub(super) const fn chunks(&self) -> usize {
+        self.chunks
     }
 
-    /// Whether the last step is under way, which cannot be called back.
+    /// Whether the last step is in progress. It cannot be cancelled.
     pub(super) const fn is_finishing(&self) -> bool {
         matches!(self.stage, Stage::Finishing)
     }
 }
 
 impl Host {
-    /// Raft wants a snapshot fetched, instead of another one perhaps.
+    /// Starts to fetch a snapshot, replacing any transfer in progress.
     pub(super) fn begin_incoming(&mut self, now: Instant, id: RangeId, from: NodeId, meta: SnapshotMeta) {
         let needs = Token(self.wal.submitted().0 + u64::from(!self.batch.is_empty()));
         let running = self.ranges.get_mut(&id).and_then(|range| range.incoming.as_mut());
         if let Some(running) = running.filter(|running| running.is_finishing()) {
-            running.next_one = Some((from, meta));
+            running.queued = Some((from, meta));
             return;
         }
         self.abandon(id);
@@ -77,8 +76,8 @@ impl Host {
                 needs,
                 request: 0,
                 received_at: now,
-                pieces: 0,
-                next_one: None,
+                chunks: 0,
+                queued: None,
                 stage,
             };
             range.incoming = Some(incoming);
@@ -86,7 +85,7 @@ impl Host {
         }
     }
 
-    /// Drops what was fetched. A step under way ends for nobody.
+    /// Discards the fetched data. The result of a step in progress is ignored.
     pub(super) fn abandon(&mut self, id: RangeId) {
         let incoming = self.ranges.get_mut(&id).and_then(|range| range.incoming.take());
         self.receiving.remove(&id);
@@ -103,7 +102,7 @@ impl Host {
         self.with_group(id, |group| group.handle_snapshot_failed(now));
     }
 
-    /// The node is gone, and what it offered with it.
+    /// Fails the transfers that wait for a chunk from a dead node.
     pub(super) fn fail_incoming_from(&mut self, now: Instant, node: NodeId) {
         for id in self.receiving.iter().copied().collect::<Vec<_>>() {
             let waiting =
@@ -114,7 +113,7 @@ impl Host {
         }
     }
 
-    /// When a piece is to be asked for.
+    /// When the next chunk request is due.
     pub(super) fn next_incoming(&self) -> Option<Instant> {
         let all = self.receiving.iter().filter_map(|id| self.ranges.get(id)?.incoming.as_ref());
         all.fold(None, |next, incoming| match incoming.stage {
@@ -123,7 +122,7 @@ impl Host {
         })
     }
 
-    /// Asks for the pieces that are due, and finishes what is complete.
+    /// Requests the chunks that are due, and finishes complete transfers.
     pub(super) fn drive_incoming(&mut self, now: Instant) {
         for id in self.receiving.iter().copied().collect::<Vec<_>>() {
             let Some(range) = self.ranges.get_mut(&id) else {
@@ -133,14 +132,14 @@ impl Host {
             let Some(incoming) = &mut range.incoming else { continue };
             match &mut incoming.stage {
                 Stage::Waiting { ask_at, .. } if *ask_at <= now => {
-                    if now.since(incoming.received_at) >= self.replication.chunk_patience {
+                    if now.since(incoming.received_at) >= self.replication.transfer_idle_timeout {
                         self.fail_incoming(now, id, &"nothing came any more");
                         continue;
                     }
                     *ask_at = now + self.replication.chunk_timeout;
                     let part = Part::Fetch { last: incoming.meta.last, from: incoming.next.clone() };
                     let from = incoming.from;
-                    self.say(from, id, &part);
+                    self.send(from, id, &part);
                 }
                 Stage::Written { .. } if range.space.is_idle() && self.wal.durable() >= incoming.needs => {
                     self.finish_incoming(id);
@@ -150,14 +149,14 @@ impl Host {
         }
     }
 
-    /// A piece has come.
-    pub(super) fn take_chunk(&mut self, now: Instant, id: RangeId, sender: NodeId, part: Part) {
+    /// Handles a received chunk.
+    pub(super) fn handle_chunk(&mut self, now: Instant, id: RangeId, sender: NodeId, part: Part) {
         let Part::Chunk { last, from, pairs, next } = part else { return };
         let incoming = self.ranges.get_mut(&id).and_then(|range| range.incoming.as_mut());
         let Some(incoming) = incoming.filter(|it| it.meta.last == last && it.from == sender && it.next == from) else {
             return;
         };
-        // A rest that does not begin behind what was asked for would never end.
+        // If the next key does not advance, the transfer would never end.
         if next.as_ref().is_some_and(|next| *next <= from) {
             return self.fail_incoming(now, id, &"it does not end");
         }
@@ -166,7 +165,7 @@ impl Host {
         incoming.stage = Stage::Writing { is_last: next.is_none() };
         incoming.next = next.unwrap_or_default();
         incoming.received_at = now;
-        incoming.pieces += 1;
+        incoming.chunks += 1;
         self.push_step(id, step);
     }
 
@@ -186,7 +185,7 @@ impl Host {
         self.push_step(id, InstallStep { install: Some(install), pairs: Vec::new(), finish });
     }
 
-    /// The one who offered it has it no more.
+    /// Fails a transfer because the sender no longer has the snapshot.
     pub(super) fn handle_no_snapshot(&mut self, now: Instant, id: RangeId, sender: NodeId, last: LogId) {
         let incoming = self.ranges.get(&id).and_then(|range| range.incoming.as_ref());
         let concerns =
@@ -196,8 +195,8 @@ impl Host {
         }
     }
 
-    /// A step is done.
-    pub(super) fn stepped(
+    /// Handles a completed install step.
+    pub(super) fn handle_install_step(
         &mut self,
         now: Instant,
         id: RangeId,
@@ -207,7 +206,7 @@ impl Host {
         let pause = self.replication.chunk_pause;
         let incoming = self.ranges.get_mut(&id).and_then(|range| range.incoming.as_mut());
         let Some(incoming) = incoming.filter(|incoming| incoming.request == request) else {
-            // Of a transfer that was given up meanwhile.
+            // The transfer was abandoned meanwhile.
             if let Ok(Some(install)) = result {
                 self.kv.abandon(SpaceId(id.0), install);
             }
@@ -228,20 +227,20 @@ impl Host {
         }
     }
 
-    /// The space is the snapshot now.
+    /// Reopens the space, which now holds the snapshot, and notifies Raft.
     fn installed(&mut self, now: Instant, id: RangeId) {
         self.receiving.remove(&id);
         let Some(range) = self.ranges.get_mut(&id) else { return };
-        let Some(Incoming { meta, next_one, pieces, .. }) = range.incoming.take() else { return };
+        let Some(Incoming { meta, queued, chunks, .. }) = range.incoming.take() else { return };
         match self.kv.open(SpaceId(id.0)) {
             Ok(space) => range.install(space, &meta),
             Err(error) => return (self.fatal)(&format!("{id}: the snapshot just installed cannot be opened: {error}")),
         }
-        tracing::info!(range = %id, last = %meta.last, pieces, "a snapshot was installed");
+        tracing::info!(range = %id, last = %meta.last, pieces = chunks, "a snapshot was installed");
         self.with_group(id, |group| group.handle_snapshot_installed(now, &meta));
-        match next_one {
+        match queued {
             Some((from, next)) if next.last.index > meta.last.index => self.begin_incoming(now, id, from, next),
-            // What is in place now has it all.
+            // The installed snapshot already covers the queued one.
             Some(_) => self.with_group(id, |group| group.handle_snapshot_failed(now)),
             None => {}
         }

@@ -1,30 +1,31 @@
-//! Giving the owner everything that a range holds, page by page, without waiting for the base.
+//! Loads all records of a range for the owner, page by page, without blocking.
 //!
-//! The next page is fetched when the last has been taken, so no more than one is in memory.
+//! The next page is fetched only when the previous one has been taken, so at most one is in memory.
 
 use super::change::Change;
 use super::shard::Host;
 use crate::kv::{KvError, Outcome, Page, Scan};
 use bifro_core::ids::RangeId;
 
-/// Pairs and bytes of a page when everything is read.
+/// The maximum number of pairs and bytes in a page.
 pub(super) const LOAD_PAGE: (usize, usize) = (4_096, 4 << 20);
 
-/// A load under way.
+/// A load in progress.
 #[derive(Debug)]
 pub(super) struct Load {
     /// First key of the next page.
     from: Vec<u8>,
-    /// The base was asked for it.
+    /// The pending read of that page from the base.
     request: Option<u64>,
-    /// The last page waits to be taken.
+    /// The owner has not taken the previous page yet.
     is_untaken: bool,
 }
 
 impl Host {
-    /// Begins to give the owner everything that a range holds, which this node leads: [`Change::Loaded`] answers, page by page. Nothing is to
-    /// be recorded for the range meanwhile. Ends silently with the leadership, after which there is [`Change::Follows`]; begun without one, it
-    /// comes to nothing.
+    /// Starts to load a range that this node leads. The pages arrive as [`Change::Loaded`]. The owner must not record
+    /// changes for the range meanwhile.
+    ///
+    /// If the leadership ends, the load stops and only [`Change::Follows`] is reported. Does nothing on a follower.
     pub fn begin_load(&mut self, range: RangeId) {
         let Some(hosted) = self.ranges.get_mut(&range).filter(|hosted| hosted.is_known_to_lead()) else { return };
         hosted.load = Some(Load { from: Vec::new(), request: None, is_untaken: false });
@@ -64,16 +65,16 @@ impl Host {
             let scan = Scan { from: load.from.clone(), to: None, limit, bytes_max };
             if range.space.is_all_hot() {
                 let page = range.space.scan_overlay(&scan);
-                self.hand_page(id, Ok(page));
+                self.deliver_page(id, Ok(page));
             } else {
                 self.last_request += 1;
-                // Too many reads under way: again in the next turn.
+                // If too many reads are in progress, retry in the next turn.
                 load.request = range.space.scan(self.last_request, scan).then_some(self.last_request);
             }
         }
     }
 
-    /// The base has answered a read.
+    /// Handles a completed read of the base.
     pub(super) fn handle_read(&mut self, id: RangeId, outcome: Outcome) {
         let (answered, page) = match outcome {
             Outcome::Scanned { request, page } => (request, Ok(page)),
@@ -85,11 +86,11 @@ impl Host {
         }
         let load = self.ranges.get_mut(&id).and_then(|range| range.load.as_mut());
         if load.is_some_and(|load| load.request == Some(answered)) {
-            self.hand_page(id, page);
+            self.deliver_page(id, page);
         }
     }
 
-    fn hand_page(&mut self, id: RangeId, page: Result<Page, KvError>) {
+    fn deliver_page(&mut self, id: RangeId, page: Result<Page, KvError>) {
         let Some(range) = self.ranges.get_mut(&id) else { return };
         let change = match page {
             Err(error) => {

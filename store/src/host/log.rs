@@ -1,4 +1,4 @@
-//! The host and its log: batches out, tokens, refusals and old entries in.
+//! Submits batches to the write-ahead log and handles its events: durability, refusals and fetched entries.
 
 use super::entry::from_wal;
 use super::range::RefusedAppend;
@@ -10,11 +10,11 @@ use bifro_core::timing::STORAGE_RETRY;
 use bifro_raft::{FetchError, FetchId, Index, WriteId};
 use std::time::Duration;
 
-/// While the log refuses entries, of whichever ranges, operators hear of it so often.
+/// The minimum interval between warnings that the log refuses entries, across all ranges.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Host {
-    /// Hands the log what has gathered.
+    /// Submits the pending batch to the log.
     pub(super) fn submit(&mut self, now: Instant) {
         if self.batch.is_empty() {
             return;
@@ -24,7 +24,7 @@ impl Host {
                 let writes = std::mem::take(&mut self.batch_writes);
                 self.submitted.push_back(Submitted { token, at: now, writes });
             }
-            // What is queued is on its way; more joins this until then.
+            // The log's queue is full. Keep adding to this batch until there is room.
             Err(batch) => self.batch = batch,
         }
     }
@@ -61,15 +61,15 @@ impl Host {
                 let checkpointed = Index(range.space.checkpointed());
                 if range.applied_id().index > checkpointed {
                     range.is_pinning = true;
-                    self.swollen.insert(id);
+                    self.checkpoint_candidates.insert(id);
                 } else if log.log_start().index < checkpointed {
-                    // It has its checkpoint: what is kept behind that for peers goes as well.
+                    // The checkpoint is current, so drop the entries that were kept for lagging peers.
                     range.is_unpinning = true;
                     self.compact(id, checkpointed);
                 }
             }
             WalEvent::Entries { request, result, .. } => {
-                // Nobody's if the replica is gone meanwhile.
+                // The request is unknown if the replica was removed meanwhile.
                 if let Some((range, fetch)) = self.fetches.remove(&request) {
                     self.handle_entries(now, range, fetch, result);
                 }
@@ -94,12 +94,12 @@ impl Host {
         let Some(range) = self.ranges.get_mut(&id) else { return };
         match &mut range.refused {
             None => self.multi.handle_durable(now, id, write),
-            // The write was made but for the entries that were refused: told when those are written again.
+            // The write is durable except for the refused entries. It is reported when those are retried.
             Some(refused) => refused.durable = Some(write),
         }
     }
 
-    /// Writes once more what the log has refused.
+    /// Retries the appends that the log has refused.
     pub(super) fn retry_refused(&mut self, now: Instant) {
         if self.refusal.take_if(|(_, last)| self.refused.is_empty() && now.since(*last) > 5 * STORAGE_RETRY).is_some() {
             tracing::info!("the log takes entries again");

@@ -1,29 +1,32 @@
-//! Hosts Raft replicas over the node's log and key-value engine: what stands between the machines of the services and the disk.
+//! Hosts Raft replicas on the node's log and key-value engine. It sits between the services' state machines and the
+//! disk.
 //!
 //! ```text
 //! machine ─ changes of a turn ─► Host::record ─► one proposal per range ─► Raft ─► one batch a turn ─► log, one fdatasync
 //!    ▲                                                                      │
 //!    └─ answers that waited for the gate ◄─ gate applied ◄─ entry applied to the range's KvSpace ◄┘ durable, committed
 //! ```
-//! The primary executes and the log carries the outcome, as in ZooKeeper's Zab (Junqueira, Reed, Serafini 2011): a range's machine on the
-//! leader changes its memory at once and says which records changed; an entry holds those changes and nothing that would have to be
-//! decided again. So replicas need no determinism of the machines, and no clock. What the machine answers is held back until the entry
-//! with its changes is committed, durable and applied: nobody hears of what a crash could undo.
+//! The leader executes requests and the log carries the results, as in ZooKeeper's Zab (Junqueira, Reed, Serafini
+//! 2011). A range's machine on the leader updates its memory immediately and reports which records changed. An entry
+//! holds only those changes, so replicas need neither deterministic machines nor a clock. The machine's answers are
+//! held until the entry is committed, durable and applied, so no client sees a result that a crash could undo.
 //!
 //! Invariants:
 //! - a range's batches are proposed in the order in which they were recorded, and gates open in that order;
-//! - a [`crate::kv::KvSpace`] is never ahead of what its group has committed, and the log is compacted only behind a durable checkpoint;
+//! - a [`crate::kv::KvSpace`] is never ahead of what its group has committed, and the log is compacted only up to a
+//!   durable checkpoint;
 //! - a replica that cannot be restored from what the disk holds does not start.
 //!
 //! # Leadership
-//! A range's machine lives where its group is led. [`Change::Leads`] says that this node leads and that the space is the whole committed truth:
-//! the owner loads it ([`Host::begin_load`]), builds the machine, and records what it changes. [`Change::Follows`] ends that: the owner
-//! throws the machine away with everything that it held back, and the host whatever was recorded and is not applied. Gates of a leadership that
-//! is over stay closed for ever ([`Gate`]).
+//! A range's machine exists only on the leader. [`Change::Leads`] reports that this node leads and that the space holds
+//! all committed state. The *owner* (the host's caller) then loads the space ([`Host::begin_load`]), builds the machine
+//! and records its changes. On [`Change::Follows`], the owner drops the machine and its held effects, and the host
+//! drops all changes that are recorded but not applied. The closed gates of a past leadership never open ([`Gate`]).
 //!
 //! # Peers
-//! Hosts speak in frames ([`frame`]), which somebody else carries. The log of a peer that lags behind this one's beginning is replaced by a
-//! snapshot (`offers.rs`, `incoming.rs`); replicas that were removed go, and come when they are spoken to (`removal.rs`).
+//! Hosts exchange frames ([`frame`]), which the caller transports. A peer that needs compacted entries gets a snapshot
+//! (`offers.rs`, `incoming.rs`). Replicas are deleted when they leave their group, and created when a leader or
+//! candidate contacts them (`removal.rs`).
 
 mod cells;
 mod change;
@@ -70,7 +73,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// How a node stores.
+/// The configuration of a node's storage.
 #[derive(Clone)]
 pub struct StoreConfig {
     /// The log.
@@ -79,26 +82,26 @@ pub struct StoreConfig {
     pub kv: FjallConfig,
     /// Each range's space.
     pub space: SpaceLimits,
-    /// Between nodes.
+    /// Replication between nodes.
     pub replication: Replication,
 }
 
-/// How replicas on different nodes keep together.
+/// The configuration of replication between nodes.
 #[derive(Clone, Debug)]
 pub struct Replication {
-    /// Of all groups. The largest proposal is the host's business.
+    /// The configuration of all groups. The host overrides the maximum proposal size.
     pub raft: bifro_raft::Config,
-    /// Entries that a leader's log keeps behind a checkpoint for peers that lack them, unless the log asks for their room: a peer that was
-    /// away for a moment need not be sent everything.
+    /// How many checkpointed entries a leader keeps for lagging peers, unless the log needs the space. This spares a
+    /// peer a snapshot after a short absence.
     pub kept_entries: u64,
-    /// Bytes of a piece of a snapshot, about: one is on its way at a time.
+    /// The approximate size of a snapshot chunk. One chunk is in flight at a time.
     pub chunk_bytes: usize,
-    /// Between a piece that is written and the next that is asked for: with it a snapshot takes no more than `chunk_bytes` in this time.
+    /// The pause between writing a chunk and requesting the next. It limits a transfer to `chunk_bytes` per pause.
     pub chunk_pause: Duration,
-    /// Without an answer for so long a piece is asked for again.
+    /// How long to wait for a chunk before requesting it again.
     pub chunk_timeout: Duration,
-    /// Without any piece for so long the transfer is given up.
-    pub chunk_patience: Duration,
+    /// How long a transfer may go without a chunk before it fails.
+    pub transfer_idle_timeout: Duration,
 }
 
 impl Default for Replication {
@@ -109,7 +112,7 @@ impl Default for Replication {
             chunk_bytes: 512 << 10,
             chunk_pause: Duration::from_millis(10),
             chunk_timeout: Duration::from_secs(1),
-            chunk_patience: Duration::from_secs(10),
+            transfer_idle_timeout: Duration::from_secs(10),
         }
     }
 }
@@ -119,12 +122,12 @@ pub struct Node {
     genesis: Genesis,
     space: SpaceLimits,
     replication: Replication,
-    /// What the log held at the start, with each group's first entries, until the group's host takes it.
+    /// The groups recovered from the log at startup, with their first entries. Each host takes out its own.
     recovered: Mutex<HashMap<GroupId, (RecoveredGroup, Vec<WalEntry>)>>,
     cells: Arc<StorageCells>,
     kv: KvEngine,
     wal: Wal,
-    /// Held as long as the storage is; there is none in the simulator.
+    /// Keeps the directory locked. `None` in the simulator.
     _dir: Option<NodeDir>,
 }
 
@@ -132,7 +135,7 @@ impl Node {
     /// Opens the storage of a node of this cluster. Blocks while the log's files are read.
     ///
     /// # Errors
-    /// [`HostError`]: what is wrong, and what to do.
+    /// [`HostError`] names the cause and the remedy.
     pub fn open(dir: NodeDir, cluster: ClusterGenesis, config: StoreConfig, fatal: Fatal) -> Result<Self, HostError> {
         let genesis = Genesis::new(dir.node(), cluster);
         let (wal, groups) = Wal::open(&dir.data, config.wal, fatal.clone())?;
@@ -150,17 +153,18 @@ impl Node {
         Ok(Self { genesis, space, replication, recovered, cells, kv, wal, _dir: Some(dir) })
     }
 
-    /// Who the node is.
+    /// The identity of the node and its cluster.
     pub fn genesis(&self) -> &Genesis {
         &self.genesis
     }
 
-    /// Figures of the log and of all shards' spaces.
+    /// The metrics of the log and of all shards' spaces.
     pub fn cells(&self) -> Arc<StorageCells> {
         self.cells.clone()
     }
 
-    /// Waits until the storage may have done something, before the shard runs; then the wake given to [`Host::open`] must unpark this thread.
+    /// Blocks until the storage may have made progress. Used only before the shard runs, when the wake callback given
+    /// to [`Host::open`] must unpark this thread.
     fn wait(&self) {
         #[cfg(feature = "simulation")]
         if self.is_simulated() {
@@ -170,7 +174,7 @@ impl Node {
         std::thread::park_timeout(STORAGE_RETRY);
     }
 
-    /// How long it has been waited for since.
+    /// The time elapsed since `since`. Always zero in the simulator.
     fn waited(&self, since: std::time::Instant) -> Duration {
         #[cfg(feature = "simulation")]
         if self.is_simulated() {

@@ -1,7 +1,8 @@
-//! Snapshots for peers, on the leader: made when Raft asks for one, kept while the peer fetches it piece by piece.
+//! The leader's side of snapshot transfers. A snapshot is created when Raft requests one, and kept while the peer
+//! fetches it in chunks.
 //!
-//! Meanwhile the log keeps what comes after the snapshot, and then for as long as the peer gains on the leader. A busy range would otherwise be past
-//! each snapshot by the time that it is installed.
+//! The log keeps the entries after the snapshot during the transfer, and afterwards while the peer is catching up.
+//! Otherwise a busy range would compact past each snapshot before it is installed.
 
 use super::entry::read_meta;
 use super::frame::Part;
@@ -13,31 +14,31 @@ use bifro_raft::{Group, Index, LogId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// An offer nobody asks about for this long is dropped: a snapshot keeps old files of the base alive. Who comes later is told so, and
-/// Raft asks for another.
-const OFFER_KEPT: Duration = Duration::from_secs(60);
+/// An offer that is unused for this long is dropped, because a snapshot keeps old files of the base alive. A later
+/// request gets `NoSnapshot`, and Raft requests a new one.
+const OFFER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What one range has for its peers.
+/// The snapshots that one range offers to its peers.
 #[derive(Default)]
 pub(super) struct Offers {
-    /// Who needs one.
+    /// The peers that wait for a snapshot.
     wanted: BTreeSet<NodeId>,
-    /// A checkpoint that will show one is on its way.
+    /// A checkpoint that will yield a snapshot is in progress.
     is_making: bool,
     made: BTreeMap<NodeId, Offer>,
 }
 
 struct Offer {
     last: LogId,
-    /// Away while a piece is read, and gone when the peer has it.
+    /// `None` while a chunk is being read, and once the peer has installed the snapshot.
     snapshot: Option<KvSnapshot>,
-    /// When the peer has last asked for a piece, or come nearer than ever.
+    /// When the peer last requested a chunk or reached a new lowest lag.
     used_at: Instant,
-    /// The fewest entries that it has lacked since it has the snapshot.
+    /// The peer's lowest lag since it installed the snapshot, in entries.
     least_lag: u64,
 }
 
-/// A piece being read.
+/// A chunk read in progress.
 pub(super) struct Reading {
     range: RangeId,
     to: NodeId,
@@ -46,7 +47,7 @@ pub(super) struct Reading {
 }
 
 impl Offer {
-    /// Follows the peer, which has the log up to `matched`; false once it lacks no more than so many entries, or does not get on.
+    /// Updates the peer's progress. Returns false once its lag is at most `lag_max`, or it has stopped catching up.
     fn is_needed(&mut self, now: Instant, (matched, last): (Index, Index), lag_max: u64) -> bool {
         if matched >= self.last.index {
             self.snapshot = None;
@@ -55,12 +56,12 @@ impl Offer {
                 (self.least_lag, self.used_at) = (lag, now);
             }
         }
-        self.least_lag > lag_max && now.since(self.used_at) < OFFER_KEPT
+        self.least_lag > lag_max && now.since(self.used_at) < OFFER_IDLE_TIMEOUT
     }
 }
 
 impl Offers {
-    /// The entry after which peers that catch up need the log.
+    /// The index after which the log must be kept for peers that are catching up.
     pub(super) fn needed_after(&self, group: &Group) -> Option<Index> {
         self.made.iter().filter_map(|(node, offer)| Some(group.matched(*node)?.max(offer.last.index))).min()
     }
@@ -71,7 +72,7 @@ impl Offers {
 }
 
 impl Host {
-    /// A peer's log ends before this one begins.
+    /// Requests a snapshot for a peer that needs compacted entries.
     pub(super) fn want_snapshot(&mut self, id: RangeId, to: NodeId) {
         if let Some(range) = self.ranges.get_mut(&id) {
             range.offers.wanted.insert(to);
@@ -79,14 +80,14 @@ impl Host {
         }
     }
 
-    /// When a snapshot that has to wait may be tried.
+    /// When the next delayed snapshot may start.
     pub(super) fn next_offer(&self) -> Option<Instant> {
         let waiting = self.offering.iter().filter_map(|id| self.ranges.get(id));
         let waiting = waiting.filter(|range| !range.offers.wanted.is_empty() && !range.space.is_checkpointing());
         waiting.map(|range| range.checkpoint_at).min()
     }
 
-    /// Begins the snapshots that are wanted, and drops those that have served.
+    /// Starts the requested snapshots, and drops those that are no longer needed.
     pub(super) fn drive_offers(&mut self, now: Instant) {
         for id in self.offering.iter().copied().collect::<Vec<_>>() {
             let (Some(range), Some(group)) = (self.ranges.get_mut(&id), self.multi.group(id)) else {
@@ -100,27 +101,27 @@ impl Host {
             if range.offers.is_idle() {
                 self.offering.remove(&id);
             } else if !range.offers.wanted.is_empty() && !range.offers.is_making && range.checkpoint_at <= now {
-                // One at a time. It contains all that is applied, so it reaches at least to where the log begins.
+                // One at a time. A snapshot contains all applied entries, so it reaches the start of the log.
                 range.offers.is_making = range.snapshot(0);
             }
         }
     }
 
-    /// The snapshot is made: it is the first one's who wanted it.
+    /// Offers a completed snapshot to one of the waiting peers.
     pub(super) fn offer(&mut self, now: Instant, id: RangeId, snapshot: KvSnapshot) {
         let Some(range) = self.ranges.get_mut(&id) else { return };
         range.offers.is_making = false;
         let Some(meta) = read_meta(snapshot.meta()) else {
             return (self.fatal)(&format!("{id}: the checkpoint just made has a damaged record"));
         };
-        // Nobody wants it if the leadership that did is over.
+        // No peer is waiting if the leadership has ended meanwhile.
         let Some(to) = range.offers.wanted.pop_first() else { return };
         let offer = Offer { last: meta.last, snapshot: Some(snapshot), used_at: now, least_lag: u64::MAX };
         range.offers.made.insert(to, offer);
         self.with_group(id, |group| group.offer_snapshot(now, to, meta));
     }
 
-    /// The checkpoint that was to show a snapshot failed.
+    /// Notifies Raft that the checkpoint for a snapshot has failed.
     pub(super) fn withdraw(&mut self, now: Instant, id: RangeId) {
         let Some(range) = self.ranges.get_mut(&id) else { return };
         if std::mem::take(&mut range.offers.is_making) {
@@ -130,14 +131,14 @@ impl Host {
         }
     }
 
-    /// A peer asks for a piece.
-    pub(super) fn serve(&mut self, now: Instant, id: RangeId, to: NodeId, last: LogId, from: Vec<u8>) {
+    /// Handles a peer's request for a chunk.
+    pub(super) fn handle_chunk_request(&mut self, now: Instant, id: RangeId, to: NodeId, last: LogId, from: Vec<u8>) {
         let offer = self.ranges.get_mut(&id).and_then(|range| range.offers.made.get_mut(&to));
         let Some(offer) = offer.filter(|offer| offer.last == last) else {
-            return self.say(to, id, &Part::NoSnapshot { last });
+            return self.send(to, id, &Part::NoSnapshot { last });
         };
         offer.used_at = now;
-        // While a piece is read, another request is the same one again.
+        // A request that arrives while a chunk is being read is a duplicate.
         let Some(snapshot) = offer.snapshot.take() else { return };
         self.last_request += 1;
         let bytes_max = self.replication.chunk_bytes;
@@ -145,8 +146,8 @@ impl Host {
         self.reading.insert(self.last_request, Reading { range: id, to, last, from });
     }
 
-    /// A piece was read.
-    pub(super) fn served(&mut self, request: u64, snapshot: KvSnapshot, result: Result<Vec<Pair>, KvError>) {
+    /// Sends a chunk that has been read.
+    pub(super) fn handle_chunk_read(&mut self, request: u64, snapshot: KvSnapshot, result: Result<Vec<Pair>, KvError>) {
         let Some(Reading { range: id, to, last, from }) = self.reading.remove(&request) else { return };
         let made = self.ranges.get_mut(&id).map(|range| &mut range.offers.made);
         let Some(offer) = made.and_then(|made| made.get_mut(&to)).filter(|offer| offer.last == last) else { return };
@@ -154,14 +155,14 @@ impl Host {
             Ok(pairs) => {
                 let next = snapshot.next_key().map(<[u8]>::to_vec);
                 offer.snapshot = Some(snapshot);
-                self.say(to, id, &Part::Chunk { last, from, pairs, next });
+                self.send(to, id, &Part::Chunk { last, from, pairs, next });
             }
             Err(error) => {
                 tracing::error!(range = %id, %to, %error, "a snapshot for a peer cannot be read; another one is made");
                 if let Some(range) = self.ranges.get_mut(&id) {
                     range.offers.made.remove(&to);
                 }
-                self.say(to, id, &Part::NoSnapshot { last });
+                self.send(to, id, &Part::NoSnapshot { last });
             }
         }
     }

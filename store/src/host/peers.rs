@@ -1,4 +1,4 @@
-//! The host among its peers: frames in and out, members, leadership.
+//! The host's interface for replication: frames, membership and leadership.
 
 use super::change::{Change, Malformed};
 use super::frame::{self, Part};
@@ -8,11 +8,11 @@ use bifro_core::time::Instant;
 use bifro_raft::{Batch, Body, ChangeError, Group, Membership, TransferError};
 
 impl Host {
-    /// Takes in a frame of a peer's host, about ranges that this host was told of; [`frame::split`] cuts one that is also about others.
-    /// A frame may be lost, delayed, overtaken and repeated. Afterwards, in the same turn, [`Host::end_turn`] is due.
+    /// Handles a frame from a peer's host. It must concern only this host's ranges: see [`frame::split`]. Frames may be
+    /// lost, delayed, reordered or duplicated. Call [`Host::end_turn`] later in the same turn.
     ///
     /// # Errors
-    /// If it cannot be read. Nothing has changed then.
+    /// If the frame is malformed. No state has changed then.
     pub fn receive(&mut self, now: Instant, from: NodeId, bytes: &[u8]) -> Result<(), Malformed> {
         let parts = frame::read(bytes).ok_or(Malformed)?;
         let mut batch = Batch::default();
@@ -20,14 +20,14 @@ impl Host {
             match part {
                 Part::Raft(message) => {
                     if matches!(message.body, Body::PreVote { .. } | Body::Vote { .. }) {
-                        self.answer_stranger(range, from);
+                        self.answer_non_member(range, from);
                     }
                     batch.push(range, message);
                 }
-                Part::Fetch { last, from: key } => self.serve(now, range, from, last, key),
-                chunk @ Part::Chunk { .. } => self.take_chunk(now, range, from, chunk),
+                Part::Fetch { last, from: key } => self.handle_chunk_request(now, range, from, last, key),
+                chunk @ Part::Chunk { .. } => self.handle_chunk(now, range, from, chunk),
                 Part::NoSnapshot { last } => self.handle_no_snapshot(now, range, from, last),
-                Part::IsMember => self.answer_stranger(range, from),
+                Part::IsMember => self.answer_non_member(range, from),
                 Part::NotMember { since, as_of } => self.handle_not_member(range, since, as_of),
             }
         }
@@ -40,39 +40,42 @@ impl Host {
         Ok(())
     }
 
-    /// What is to be sent now, each frame to the host of the same range on that node: by whom, is the caller's business. To be asked after
+    /// Takes the outgoing frames. The caller delivers each to the hosts of its ranges on the given node. Call it after
     /// [`Host::poll`], [`Host::end_turn`] and [`Host::receive`].
     pub fn take_frames(&mut self) -> impl Iterator<Item = (NodeId, Vec<u8>)> + use<> {
         let outgoing = std::mem::take(&mut self.outgoing);
         outgoing.into_iter().flat_map(|(to, frames)| frames.finish().into_iter().map(move |frame| (to, frame)))
     }
 
-    pub(super) fn say(&mut self, to: NodeId, range: RangeId, part: &Part) {
+    pub(super) fn send(&mut self, to: NodeId, range: RangeId, part: &Part) {
         self.outgoing.entry(to).or_default().push(range, part);
     }
 
-    /// Whether there is a replica of the range here, and not one on its way out.
+    /// Whether this host has a replica of the range that is not being removed.
     pub fn has_replica(&self, range: RangeId) -> bool {
         self.multi.group(range).is_some()
     }
 
-    /// The underlay has declared a node dead: groups that have gone quiet and count on it wake. What comes from it afterwards is to be
-    /// dropped, until the underlay has it back: its last word might send a group to sleep.
+    /// Wakes the quiesced groups that depend on a node which the underlay has declared dead. The caller must drop that
+    /// node's frames until it is alive again, because a late heartbeat could quiesce a group.
     pub fn node_down(&mut self, now: Instant, node: NodeId) {
         self.multi.handle_node_down(now, node);
         self.fail_incoming_from(now, node);
         self.carry_out(now);
     }
 
-    /// What has happened since the last call, in order. Gates stand still from the end of a leadership until the next [`Change::Leads`] is taken
-    /// here: what [`Host::applied`] had let go before that may still be released, or be thrown away with the machine. What is recorded for a
-    /// range counts from the moment that its [`Change::Leads`] was taken, until there is a [`Change::Follows`], taken or not.
+    /// Takes the changes since the last call, in order.
+    ///
+    /// Gates do not advance from the end of a leadership until the next [`Change::Leads`] is taken. Effects that
+    /// [`Host::applied`] had already cleared may still be released, or dropped with the machine. A range accepts
+    /// recorded changes from when its [`Change::Leads`] is taken until a [`Change::Follows`] is queued, even if that is
+    /// not taken yet.
     pub fn take_changes(&mut self) -> Vec<Change> {
         let changes = std::mem::take(&mut self.changes);
         for change in &changes {
             match change {
-                Change::Leads { range, term } => self.hear(*range, Some(*term)),
-                Change::Follows { range, .. } => self.hear(*range, None),
+                Change::Leads { range, term } => self.mark_reported(*range, Some(*term)),
+                Change::Follows { range, .. } => self.mark_reported(*range, None),
                 Change::Loaded { range, .. } => self.note_loaded_taken(*range),
                 Change::LoadFailed { .. } => {}
             }
@@ -80,43 +83,43 @@ impl Host {
         changes
     }
 
-    fn hear(&mut self, range: RangeId, leadership: Option<bifro_raft::Term>) {
+    fn mark_reported(&mut self, range: RangeId, leadership: Option<bifro_raft::Term>) {
         if let Some(hosted) = self.ranges.get_mut(&range) {
-            hosted.hear(leadership);
+            hosted.mark_reported(leadership);
         }
     }
 
-    /// Who leads a range, as far as is known here.
+    /// The known leader of a range.
     pub fn leader(&self, range: RangeId) -> Option<NodeId> {
         self.multi.group(range)?.leader()
     }
 
-    /// Whether this node leads a range, and has applied all before its leadership: [`Change::Leads`] was or will be told.
+    /// Whether this node leads a range and has applied all earlier entries, so that [`Change::Leads`] was queued.
     #[cfg(test)]
     pub(super) fn leads(&self, range: RangeId) -> bool {
         self.ranges.get(&range).is_some_and(|hosted| hosted.leadership().is_some())
     }
 
-    /// The members of a range as of the newest entry here that changes them, committed or not. `None` if there is no replica.
+    /// The latest membership in the range's log, committed or not. `None` if there is no replica.
     pub fn membership(&self, range: RangeId) -> Option<&Membership> {
         Some(self.multi.group(range)?.membership())
     }
 
-    /// Whether another node is to lead a range, and does not yet. For an election timeout at most.
+    /// Whether a leadership transfer is in progress. It lasts at most one election timeout.
     pub fn is_transferring(&self, range: RangeId) -> bool {
         self.multi.group(range).is_some_and(Group::is_transferring)
     }
 
-    /// How many entries a node is not known to have yet. `None` unless this node leads and the other is a member.
+    /// How many entries `node` has not acknowledged. `None` unless this node leads and `node` is a member.
     pub fn lag(&self, range: RangeId, node: NodeId) -> Option<u64> {
         let group = self.multi.group(range)?;
         Some(group.last().index.0.saturating_sub(group.matched(node)?.0))
     }
 
-    /// Begins to change a range's members to `target`; [`Host::membership`] tells how far that is.
+    /// Starts a membership change to `target`. [`Host::membership`] shows its progress.
     ///
     /// # Errors
-    /// As [`bifro_raft::Group::change_membership`]. Nothing was begun then.
+    /// As [`bifro_raft::Group::change_membership`]. No change is started then.
     pub fn change_membership(&mut self, now: Instant, range: RangeId, target: Membership) -> Result<(), ChangeError> {
         let group = self.multi.input(range).ok_or(ChangeError::NotLeader { leader: None })?;
         group.change_membership(now, target.voters, target.learners)?;
@@ -124,10 +127,10 @@ impl Host {
         Ok(())
     }
 
-    /// Begins to hand leadership over. For an election timeout at most what is recorded waits.
+    /// Starts a leadership transfer. Recorded changes wait for at most one election timeout.
     ///
     /// # Errors
-    /// As [`bifro_raft::Group::transfer_leadership`]. Nothing was begun then.
+    /// As [`bifro_raft::Group::transfer_leadership`]. No transfer is started then.
     pub fn transfer_leadership(&mut self, now: Instant, range: RangeId, to: NodeId) -> Result<(), TransferError> {
         let group = self.multi.input(range).ok_or(TransferError::NotLeader { leader: None })?;
         group.transfer_leadership(now, to)?;

@@ -1,4 +1,4 @@
-//! One range's replica, as its host keeps it.
+//! The host's state for one replica.
 
 use super::entry::write_meta;
 use super::incoming::Incoming;
@@ -12,29 +12,29 @@ use bifro_range::record::RecordError;
 use bytes::Bytes;
 use std::collections::VecDeque;
 
-/// Counts the batches of a range: what depends on a batch waits until the range has applied its gate.
+/// The sequence number of a range's batch of changes. Effects that depend on a batch wait until its gate is applied.
 ///
-/// Gates of a leadership of this node grow by one with each batch. Those of a later leadership are all *below* those of an earlier one: a gate that a
-/// lost leadership has left closed stays above whatever is applied later, and so stays closed for ever.
+/// Within a leadership, gates increase by one per batch. The gates of a later leadership are all *lower* than those of
+/// an earlier one. So a gate left closed by a lost leadership stays above all gates applied later, and never opens.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Gate(pub u64);
 
-/// Bits for the batches of a leadership: at a hundred thousand a second they last for years.
+/// The bits that count the batches of a leadership. At 100,000 batches per second they last for years.
 const BATCH_BITS: u32 = 44;
-/// Leaderships of one range between two starts of a node, whatever replicas it has meanwhile.
+/// The maximum number of leaderships of one range in one process, across all its local replicas.
 pub(super) const LEADERSHIPS_MAX: u64 = u64::MAX >> BATCH_BITS;
 
-/// Entries without an effect that a range at rest may have in the log: each leader begins with one.
-const RESTING_ENTRIES: u64 = 64;
+/// How many no-op entries an idle range may collect before it is checkpointed. Each new leader appends one.
+const IDLE_ENTRIES_MAX: u64 = 64;
 
-/// Appends that the log refused for want of space.
+/// Appends that the log refused for lack of space.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RefusedAppend {
-    /// First index that is to be written again.
+    /// The first index to write again.
     pub(super) from: Index,
-    /// When.
+    /// When to retry.
     pub(super) retry_at: Instant,
-    /// The last write that was reported durable meanwhile, but for what was refused.
+    /// The last write reported durable since the refusal, not counting the refused entries.
     pub(super) durable: Option<WriteId>,
 }
 
@@ -50,36 +50,36 @@ pub(super) struct HostedRange {
     applied: Gate,
     /// The last entry applied.
     applied_id: LogId,
-    /// The members as of that entry, and which one they come from: a checkpoint speaks of these, not of members that may be undone.
+    /// The applied membership and the entry that set it. Checkpoints store this one, because it cannot be rolled back.
     members: (LogId, Membership),
-    /// Since when nobody is known to lead; none if somebody is, or nothing has been decided since the start.
+    /// Since when no leader is known. `None` if one is known, or if the role has not changed since startup.
     pub(super) leaderless_since: Option<Instant>,
     /// Term and vote as handed to the log.
     pub(super) hard_state: HardState,
-    /// The term this replica leads in, once all before it is applied.
+    /// The term in which this replica leads, set once all earlier entries are applied.
     leadership: Option<Term>,
-    /// As the owner was last told. Whatever it records while the two differ comes from a machine that is out of date.
+    /// The leadership last reported to the owner. While the two differ, recorded changes come from a stale machine.
     reported: Option<Term>,
     leaderships_left: u64,
     pub(super) refused: Option<RefusedAppend>,
-    /// A checkpoint failed: not before then again.
+    /// The earliest time to retry a failed checkpoint.
     pub(super) checkpoint_at: Instant,
     /// The log asks for a checkpoint.
     pub(super) is_pinning: bool,
-    /// Its turn in the round over all ranges has come.
-    pub(super) is_resting: bool,
-    /// The checkpoint under way is one that the log asked for.
+    /// The periodic checkpoint round has reached this range.
+    pub(super) is_reclaim_due: bool,
+    /// The checkpoint in progress was requested by the log.
     pub(super) is_unpinning: bool,
-    /// The owner is being given everything.
+    /// The owner's load in progress.
     pub(super) load: Option<Load>,
     /// Snapshots for peers.
     pub(super) offers: Offers,
-    /// The snapshot on its way in.
+    /// The snapshot being received.
     pub(super) incoming: Option<Incoming>,
 }
 
 impl HostedRange {
-    /// A replica whose state machine is what `checkpoint` says. `leaderships_left` goes on from the replica before it.
+    /// Creates a replica at `checkpoint`. `leaderships_left` carries over from the range's previous replica.
     pub(super) fn new(space: KvSpace, checkpoint: SnapshotMeta, hard_state: HardState, leaderships_left: u64) -> Self {
         let start = Gate(leaderships_left << BATCH_BITS);
         Self {
@@ -99,7 +99,7 @@ impl HostedRange {
             refused: None,
             checkpoint_at: Instant::default(),
             is_pinning: false,
-            is_resting: false,
+            is_reclaim_due: false,
             is_unpinning: false,
             load: None,
             offers: Offers::default(),
@@ -107,7 +107,7 @@ impl HostedRange {
         }
     }
 
-    /// Takes a batch. False if it was dropped, because its machine is one of a leadership that is over or was none: its gate stays closed.
+    /// Queues a batch. Returns false and drops it if it is not from the current leadership. Its gate then stays closed.
     pub(super) fn record(&mut self, changes: Vec<u8>) -> bool {
         self.recorded = Gate(self.recorded.0 + 1);
         if !self.is_known_to_lead() {
@@ -135,19 +135,21 @@ impl HostedRange {
         self.applied_id
     }
 
-    /// The members as of what is applied, and the entry they come from or a later one.
+    /// The applied membership, with the entry that set it or a later one.
     pub(super) const fn members(&self) -> &(LogId, Membership) {
         &self.members
     }
 
-    /// The replica leads in this term and has applied what came before.
+    /// Marks the replica as the leader of `term`. All earlier entries must be applied.
     pub(super) fn begin_leadership(&mut self, term: Term) {
         self.leadership = Some(term);
     }
 
-    /// The leadership is over, and with it what was recorded and is not applied. Entries that were proposed may still be committed, by another
-    /// leader, and are then applied like any other: the machines of the next leadership are built from the space, so they have them. Only that
-    /// nobody hears of it from here: what was held for their gates goes with the machine. To a client that is an answer lost, no more.
+    /// Ends the leadership and drops the batches that are not applied.
+    ///
+    /// Another leader may still commit entries that were already proposed. They are then applied as usual, and the next
+    /// machine loads them from the space. The answers held for their gates are dropped with the old machine, which a
+    /// client sees as a lost answer.
     pub(super) fn end_leadership(&mut self) {
         self.leadership = None;
         self.waiting.clear();
@@ -157,11 +159,11 @@ impl HostedRange {
         self.offers = Offers::default();
     }
 
-    /// The owner has been told of a leadership, or of the end of one.
+    /// Records that the start or end of a leadership was reported to the owner.
     ///
     /// # Panics
     /// After a million leaderships.
-    pub(super) fn hear(&mut self, leadership: Option<Term>) {
+    pub(super) fn mark_reported(&mut self, leadership: Option<Term>) {
         self.reported = leadership;
         if leadership.is_some() {
             assert!(
@@ -186,7 +188,7 @@ impl HostedRange {
         self.waiting_bytes
     }
 
-    /// What the next proposal is to be: as many whole batches as fit, at least one.
+    /// Takes the next proposal: as many whole batches as fit, and at least one.
     pub(super) fn next_proposal(&mut self, bytes_max: usize) -> Option<Bytes> {
         let mut proposal = self.waiting.pop_front()?;
         while let Some(next) = self.waiting.pop_front_if(|next| proposal.len() + next.len() <= bytes_max) {
@@ -196,13 +198,13 @@ impl HostedRange {
         Some(Bytes::from(proposal))
     }
 
-    /// The proposal was not taken: it is the next again.
+    /// Returns a rejected proposal to the front of the queue.
     pub(super) fn put_back(&mut self, proposal: Bytes) {
         self.waiting_bytes += proposal.len();
         self.waiting.push_front(proposal.into());
     }
 
-    /// The proposal was taken, with every batch that waits no more.
+    /// Records that Raft accepted a proposal. It covers all batches that are no longer queued.
     pub(super) fn proposed(&mut self, at: Index) {
         self.proposed.push_back((at, Gate(self.recorded.0 - self.waiting.len() as u64)));
     }
@@ -210,7 +212,7 @@ impl HostedRange {
     /// Applies the changes of a committed entry.
     ///
     /// # Errors
-    /// If it holds something else. A range whose log says what this version does not understand must not go on.
+    /// If the entry cannot be decoded. The range must not continue then.
     pub(super) fn apply(&mut self, id: LogId, data: &[u8]) -> Result<(), RecordError> {
         for change in Changes::read(data) {
             match change? {
@@ -223,7 +225,7 @@ impl HostedRange {
         Ok(())
     }
 
-    /// Everything up to the entry is applied.
+    /// Advances the applied index to `id`, and opens the gates up to it.
     pub(super) fn mark_applied(&mut self, id: LogId) {
         self.space.set_applied(id.index.0);
         self.applied_id = id;
@@ -232,51 +234,51 @@ impl HostedRange {
         }
     }
 
-    /// These members are applied with the entry, which is marked next. Returns those before.
+    /// Applies a membership entry and returns the previous membership. Call [`Self::mark_applied`] next.
     pub(super) fn set_members(&mut self, id: LogId, members: Membership) -> (LogId, Membership) {
         std::mem::replace(&mut self.members, (id, members))
     }
 
-    /// The state machine was replaced.
+    /// Replaces the space with an installed snapshot.
     pub(super) fn install(&mut self, space: KvSpace, meta: &SnapshotMeta) {
         self.space = space;
         self.applied_id = meta.last;
         self.members = (meta.last, meta.membership.clone());
     }
 
-    /// Whether a checkpoint is wanted, makes sense and is not on its way. While a snapshot comes in the space is to be replaced; and a
-    /// replica that has not read who its members are has nothing that another could start from.
+    /// Whether a checkpoint should start. It must not while another is in progress, while an incoming snapshot is about
+    /// to replace the space, or while the membership is unknown, since no replica could start from such a checkpoint.
     pub(super) fn wants_checkpoint(&self) -> bool {
-        let behind = self.is_behind() || self.is_resting && !self.space.is_rested();
+        let behind = self.is_behind() || self.is_reclaim_due && !self.space.is_rested();
         let sound = self.incoming.is_none() && !self.members.1.is_empty();
         behind
             && sound
             && !self.space.is_checkpointing()
-            && (self.is_pinning || self.is_resting || self.space.wants_checkpoint())
+            && (self.is_pinning || self.is_reclaim_due || self.space.wants_checkpoint())
     }
 
     const fn is_behind(&self) -> bool {
         self.applied_id.index.0 > self.space.checkpointed()
     }
 
-    /// Whether log and base have nothing to give back of it that is worth a sync.
+    /// Whether a checkpoint would reclaim too little log and base space to be worth a sync.
     pub(super) fn is_rested(&self) -> bool {
         let entries = self.applied_id.index.0.saturating_sub(self.space.checkpointed());
-        entries < RESTING_ENTRIES && self.space.overlay_bytes() == 0 && self.space.is_rested()
+        entries < IDLE_ENTRIES_MAX && self.space.overlay_bytes() == 0 && self.space.is_rested()
     }
 
-    /// Begins a checkpoint of what is applied.
+    /// Starts a checkpoint of the applied state.
     pub(super) fn checkpoint(&mut self) {
         self.is_unpinning = std::mem::take(&mut self.is_pinning);
         let (meta, is_busy) = (self.checkpoint_meta(), !self.is_unpinning && self.space.wants_checkpoint());
-        if std::mem::take(&mut self.is_resting) && !is_busy {
+        if std::mem::take(&mut self.is_reclaim_due) && !is_busy {
             self.space.rest(&meta);
         } else {
             self.space.checkpoint(&meta);
         }
     }
 
-    /// Begins a checkpoint with a view of it.
+    /// Starts a checkpoint that also yields a snapshot.
     pub(super) fn snapshot(&mut self, request: u64) -> bool {
         let meta = self.checkpoint_meta();
         self.space.snapshot(request, &meta)

@@ -1,23 +1,26 @@
-//! How replicas go for good, and how others come in their place.
+//! Deletes replicas that were removed from their group, and creates new ones on demand.
 //!
 //! ```text
 //!  replica ── removed ──► tombstone in place of the log ── durable ──► space dropped ── gone ──► absent
 //!     ▲                                                                                            │
-//!     └────────────── a leader or a candidate speaks to it: empty, from the tombstone ◄────────────┘
+//!     └────────────── a leader or a candidate contacts it: empty, from the tombstone ◄─────────────┘
 //! ```
-//! The log goes before the space: a space without a log is known to be a rest (`restore.rs`), a log without its space would not start.
+//! The log is deleted before the space. A space without a log is recognised as a leftover (`restore.rs`), whereas a log
+//! without its space would fail to start.
 //!
-//! A replica learns that it was removed from its own log, or from a node whose log says so: whoever has applied that the members do not
-//! include some node tells that node when it asks for votes, and the leader tells it at once. That is bifro-raft's second way, and the
-//! answer of any replica will do for it: what is applied is committed. What must not go is a copy that counts:
-//! - a replica that has been added again, and is therefore counted, has the entry that says so in its log, or nothing behind the one that
-//!   removed it;
-//! - a replica whose log ends before an entry that was committed when it was no member was not counted for that one, nor for any after it.
+//! A replica learns of its removal from its own log or from another node. The leader notifies it immediately, and any
+//! replica that has applied the removal notifies it when it requests votes. Any replica's answer is reliable, because
+//! applied entries are committed. A replica that counts towards a quorum must never be deleted. Two facts ensure that:
+//! - A replica that was added again, and so counts, has either the entry that added it or no entry after its removal.
+//! - If a replica's log ends before an entry that was committed while it was not a member, it was not counted for that
+//!   entry or any later one.
 //!
-//! A leader that was removed may have entries behind its removal which nobody else has. It asks the members until the second holds.
+//! A removed leader may have entries after its removal that no other replica has. It queries the members until the
+//! second condition holds.
 //!
-//! A word from before the removal may come after it, and have a replica made that is no member: nobody speaks to it again. Until its log says that it is one, nothing that it has
-//! confirmed counts, so it goes when no leader has spoken for a while. Should it be a member after all, the next word makes it anew.
+//! A delayed message from before the removal may create a replica that is not a member and is never contacted again. A
+//! new replica's acknowledgements do not count until its log shows that it is a member. Until then, it is deleted if no
+//! leader contacts it for a while. If it was a member after all, the next message creates it again.
 
 use super::entry::write_hard_state;
 use super::frame::Part;
@@ -31,15 +34,15 @@ use bifro_core::time::Instant;
 use bifro_core::timing::{REMOVAL_QUERY_INTERVAL, REMOVAL_SILENCE};
 use bifro_raft::{Body, Group, HardState, LogId, Membership, Message, Refusal, Restored, Role, SnapshotMeta, Term};
 
-/// A replica on its way out.
+/// A replica that is being deleted.
 pub(super) struct Removal {
-    /// Until it can be dropped.
+    /// The replica's space, until it can be dropped.
     space: Option<KvSpace>,
-    rest: Absent,
+    absent: Absent,
     is_durable: bool,
 }
 
-/// What is left of a replica, and what the next one starts from.
+/// The state that a deleted replica leaves for the next one.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Absent {
     pub(super) hard_state: HardState,
@@ -47,12 +50,12 @@ pub(super) struct Absent {
 }
 
 impl Host {
-    /// Removes the replicas whose own log says that they are.
+    /// Deletes the replicas whose own log shows their removal.
     pub(super) fn remove_leaving(&mut self, now: Instant) {
         let node = self.genesis.node;
         for (id, ask_at) in std::mem::take(&mut self.leaving) {
             let Some(group) = self.multi.group(id).filter(|group| !group.membership().contains(node)) else { continue };
-            // With everything applied, nothing of it is on its way to the space.
+            // All entries are applied, so no write to the space is pending.
             if group.is_removed() && group.applied() == group.last().index {
                 self.remove_replica(id, LogId::ZERO);
                 continue;
@@ -62,28 +65,29 @@ impl Host {
                 continue;
             }
             for member in group.membership().members() {
-                self.say(member, id, &Part::IsMember);
+                self.send(member, id, &Part::IsMember);
             }
             self.leaving.insert(id, now + REMOVAL_QUERY_INTERVAL);
         }
     }
 
-    /// When a replica that was made on somebody's word goes, if no leader speaks before; none if it has learned that it is a member, or is gone.
-    fn silent_at(&self, id: RangeId) -> Option<Instant> {
+    /// When a replica created on demand is deleted, unless a leader contacts it first. `None` if it has learned that it
+    /// is a member, or no longer exists.
+    fn unproven_deadline(&self, id: RangeId) -> Option<Instant> {
         let (group, range) = (self.multi.group(id)?, self.ranges.get(&id)?);
-        // What its log says up to its removal is history.
+        // Memberships up to its removal are outdated.
         let is_proven = group.last() > range.hard_state.removed && group.membership().contains(self.genesis.node);
         (!is_proven).then(|| group.last_contact().unwrap_or_default() + REMOVAL_SILENCE)
     }
 
     pub(super) fn next_unproven(&self) -> Option<Instant> {
-        self.unproven.iter().filter_map(|id| self.silent_at(*id)).min()
+        self.unproven.iter().filter_map(|id| self.unproven_deadline(*id)).min()
     }
 
-    /// Removes the replicas that were made on a word which came too late.
+    /// Deletes the replicas that were created by a stale message.
     pub(super) fn remove_unproven(&mut self, now: Instant) {
         for id in std::mem::take(&mut self.unproven) {
-            match self.silent_at(id) {
+            match self.unproven_deadline(id) {
                 None => {}
                 Some(at) if at > now => drop(self.unproven.insert(id)),
                 Some(_) => self.remove_replica(id, LogId::ZERO),
@@ -91,17 +95,18 @@ impl Host {
         }
     }
 
-    /// Another node says that as of an entry this one is no member.
+    /// Handles another node's report that this node is not a member as of an entry.
     pub(super) fn handle_not_member(&mut self, id: RangeId, since: LogId, as_of: LogId) {
         let Some(group) = self.multi.group(id) else { return };
         let knows = !group.membership().contains(self.genesis.node);
-        // It may end with its removal, and not know that this is committed.
+        // The log may end with the removal, without the replica knowing that it is committed.
         if group.members_since() < since.index || knows && (group.last() == since || group.last() < as_of) {
             self.remove_replica(id, as_of);
         }
     }
 
-    /// Removes a replica; `removed` is as others told it. If a snapshot is just being put in place, nothing happens, and it is told again.
+    /// Deletes a replica. `removed` is the position that another node reported. Does nothing during the last step of a
+    /// snapshot install. The removal is reported again later.
     fn remove_replica(&mut self, id: RangeId, removed: LogId) {
         let finishes = |range: &HostedRange| range.incoming.as_ref().is_some_and(|incoming| incoming.is_finishing());
         if self.ranges.get(&id).is_none_or(finishes) {
@@ -112,7 +117,7 @@ impl Host {
         let mut tombstone = group.tombstone();
         tombstone.removed = tombstone.removed.max(removed);
         tracing::info!(range = %id, removed = %tombstone.removed, "this node is no member any more; its replica goes");
-        for ids in [&mut self.unproposed, &mut self.refused, &mut self.swollen] {
+        for ids in [&mut self.unproposed, &mut self.refused, &mut self.checkpoint_candidates] {
             ids.remove(&id);
         }
         self.fetches.retain(|_, (fetching, _)| *fetching != id);
@@ -120,13 +125,13 @@ impl Host {
         self.batch.delete_group(GroupId(id.0));
         self.batch.put_record(GroupId(id.0), Record::HARD_STATE, write_hard_state(&tombstone));
         self.batch_writes.push(Written::Removal(id));
-        let rest = Absent { hard_state: tombstone, leaderships_left: range.leaderships_left() };
-        self.removals.insert(id, Removal { space: Some(range.space), rest, is_durable: false });
+        let absent = Absent { hard_state: tombstone, leaderships_left: range.leaderships_left() };
+        self.removals.insert(id, Removal { space: Some(range.space), absent, is_durable: false });
     }
 
-    /// Finishes a removal that a crash cut short.
-    pub(super) fn remove_rest(&mut self, id: RangeId, rest: Absent, space: KvSpace) {
-        self.removals.insert(id, Removal { space: Some(space), rest, is_durable: true });
+    /// Finishes a removal that a crash interrupted.
+    pub(super) fn resume_removal(&mut self, id: RangeId, absent: Absent, space: KvSpace) {
+        self.removals.insert(id, Removal { space: Some(space), absent, is_durable: true });
         self.drop_removed(id);
     }
 
@@ -138,7 +143,7 @@ impl Host {
         }
     }
 
-    /// Has the space dropped when nothing reads or writes it any more.
+    /// Drops the space once the tombstone is durable and no job uses the space.
     fn drop_removed(&mut self, id: RangeId) {
         let Some(removal) = self.removals.get_mut(&id).filter(|removal| removal.is_durable) else { return };
         if let Some(space) = removal.space.take_if(|space| space.is_idle()) {
@@ -146,25 +151,25 @@ impl Host {
         }
     }
 
-    /// A job of a space whose replica is going has ended.
+    /// Handles a completed job of a space that is being deleted.
     pub(super) fn complete_removed(&mut self, id: RangeId, done: KvDone) {
         let Some(removal) = self.removals.get_mut(&id) else { return };
         match (done.dropped(), &mut removal.space) {
             (Some(Err(error)), _) => (self.fatal)(&format!("{id}: {error}; {}", error.advice())),
             (Some(Ok(())), _) => {
-                let rest = removal.rest;
+                let absent = removal.absent;
                 self.removals.remove(&id);
-                self.absent.insert(id, rest);
+                self.absent.insert(id, absent);
             }
             (None, Some(space)) => {
-                let _nobody_asks = space.complete(done);
+                let _outcome = space.complete(done);
                 self.drop_removed(id);
             }
             (None, None) => {}
         }
     }
 
-    /// A message has reached no replica, or offended one.
+    /// Handles a message that found no replica or violated the protocol.
     pub(super) fn handle_refusal(&mut self, now: Instant, from: NodeId, refusal: Refusal) {
         match refusal {
             Refusal::Violation { range, violation } => {
@@ -174,20 +179,21 @@ impl Host {
                 let asks = matches!(message.body, Body::PreVote { .. } | Body::Vote { .. });
                 if (asks || message.body.is_from_leader()) && self.make_replica(now, range) {
                     self.unproven.insert(range);
-                    self.retell(now, range, from, message);
+                    self.redeliver(now, range, from, message);
                 }
             }
         }
     }
 
-    fn retell(&mut self, now: Instant, range: RangeId, from: NodeId, message: Message) {
+    fn redeliver(&mut self, now: Instant, range: RangeId, from: NodeId, message: Message) {
         let outcome = self.multi.input(range).map(|group| group.handle_message(now, from, message));
         if let Some(Err(violation)) = outcome {
             tracing::error!(%range, %from, ?violation, "a replica broke the protocol; what it said is ignored");
         }
     }
 
-    /// An empty replica of a range that this host was told of, unless there is one, or one is still going.
+    /// Creates an empty replica unless one exists. Returns false if the range is not this host's, or if its previous
+    /// replica is still being deleted.
     fn make_replica(&mut self, now: Instant, id: RangeId) -> bool {
         if self.multi.group(id).is_some() {
             return true;
@@ -211,11 +217,12 @@ impl Host {
         true
     }
 
-    /// Goes on with a range alone, although a majority of its replicas is lost for good; with an empty replica, if it has none. See
-    /// [`Group::force_sole_voter`] for what that means. `newest` is the newest term that any replica which is left has seen.
+    /// Makes this node the only voter of a range that has permanently lost its quorum, creating an empty replica if
+    /// necessary. See [`Group::force_sole_voter`] for the consequences. `newest` is the highest term that any surviving
+    /// replica has seen.
     ///
     /// # Errors
-    /// Why nothing was begun.
+    /// The reason why the recovery was not started.
     pub fn force(&mut self, now: Instant, id: RangeId, newest: Term) -> Result<(), String> {
         if !self.make_replica(now, id) {
             return Err(format!("{id} is not of this node, or its replica is on its way out: try again"));
@@ -228,19 +235,20 @@ impl Host {
         Ok(())
     }
 
-    /// Tells who asks for votes, or asks itself, if it is no member.
-    pub(super) fn answer_stranger(&mut self, id: RangeId, from: NodeId) {
+    /// Replies `NotMember` to a vote request or `IsMember` query from a node that is not a member.
+    pub(super) fn answer_non_member(&mut self, id: RangeId, from: NodeId) {
         let (Some(range), Some(group)) = (self.ranges.get(&id), self.multi.group(id)) else { return };
         let (since, members) = range.members();
-        // One whose addition is not committed here yet is none.
+        // A node whose addition is not committed here yet must not get this reply.
         if !members.is_empty() && !members.contains(from) && !group.membership().contains(from) {
             let part = Part::NotMember { since: *since, as_of: range.applied_id() };
-            self.say(from, id, &part);
+            self.send(from, id, &part);
         }
     }
 
-    /// The members have changed, for good. Who is none any more is told, by the leader, since nobody sends it the log any longer.
-    pub(super) fn dismiss(&mut self, id: RangeId, entry: LogId, before: &Membership) {
+    /// Handles a committed membership change. The leader notifies removed nodes, because they no longer receive the
+    /// log.
+    pub(super) fn notify_removed(&mut self, id: RangeId, entry: LogId, before: &Membership) {
         let Some(group) = self.multi.group(id) else { return };
         let members = group.membership();
         let gone: Vec<NodeId> = before.members().into_iter().filter(|node| !members.contains(*node)).collect();
@@ -250,7 +258,7 @@ impl Host {
         }
         if group.role() == Role::Leader {
             for peer in gone.into_iter().filter(|peer| *peer != node) {
-                self.say(peer, id, &Part::NotMember { since: entry, as_of: entry });
+                self.send(peer, id, &Part::NotMember { since: entry, as_of: entry });
             }
         }
     }

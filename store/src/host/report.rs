@@ -1,4 +1,4 @@
-//! What operators see of the replicas here.
+//! Reports on the local replicas, for operators.
 
 use super::range::HostedRange;
 use super::shard::Host;
@@ -8,7 +8,7 @@ use bifro_core::time::Instant;
 use bifro_raft::{Group, Role};
 
 impl Host {
-    /// Each replica here, in order; what the machines hold is their owner's to say.
+    /// Reports on each local replica, in order. The owner fills in what the machines hold.
     pub fn report(&self, now: Instant) -> Vec<ReplicaReport> {
         let here = self.multi.groups().filter_map(|group| Some((group, self.ranges.get(&group.identity().range)?)));
         here.map(|(group, range)| report_of(now, group, range)).collect()

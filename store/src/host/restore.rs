@@ -1,11 +1,13 @@
-//! A replica from what the disk holds: hard state and entries from the log, the state machine from its last checkpoint.
+//! Restores a replica from disk: hard state and entries from the log, the state machine from its last checkpoint.
 //!
-//! The log's engine moves entries of idle ranges to files of their own, and forgets that they were compacted or replaced when it clears the
-//! files that said so. After a start it may therefore hold entries that the log had given up, alone or joined to those that it has. What
-//! counts is the record of the log's beginning, which is written with every compaction: see [`Entries::give_up_old`].
+//! The log engine rewrites the entries of idle ranges into separate files. When it purges the files that recorded their
+//! compaction or replacement, it loses that information. So after a restart it may return obsolete entries, alone or
+//! adjacent to live ones. The log start record, written with every compaction, is authoritative: see
+//! [`Entries::skip_obsolete`].
 //!
-//! Records may be missing: after some power cuts version 0.1 cuts off a whole file of moved ones. What the log holds beside them then says whether
-//! entries are missing too. If not, the replica goes on: see [`begins_behind`] and [`relearned`].
+//! Records may be missing, because after some power cuts version 0.1 truncates a whole file of rewritten records. The
+//! rest of the log then shows whether entries are missing too. If not, the replica continues: see
+//! [`effective_log_start`] and [`replace_lost_hard_state`].
 
 use super::entry::{LOG_START, from_wal, read_hard_state, read_log_id, read_meta};
 use super::error::HostError;
@@ -25,22 +27,22 @@ use std::ops::Range;
 /// Bytes of entries read from the log at a time.
 const READ_BYTES: usize = 16 << 20;
 
-/// What the disk holds of a range.
+/// The state of a range on disk.
 pub(super) enum Found {
     /// A replica.
     Replica(Box<Replica>),
-    /// None, or one that was removed: what the next one starts from, and a space that was not removed yet, if there is one.
+    /// No replica, or a removed one. Holds the hard state for the next replica, and any space that is left to delete.
     Nothing(HardState, Option<Box<KvSpace>>),
 }
 
 pub(super) struct Replica {
     pub(super) group: Group,
     pub(super) hosted: HostedRange,
-    /// The log holds entries before this one which it had given up. To be compacted before anything is appended: else that leaves a hole.
-    pub(super) given_up_before: Option<u64>,
+    /// The log has obsolete entries before this index. They must be compacted before any append, or a gap results.
+    pub(super) obsolete_before: Option<u64>,
 }
 
-/// The replica as it was left. `founders` are the members it was born with, should it have been born and never made a checkpoint.
+/// Restores a replica. `founders` is the initial membership, which applies until the first checkpoint.
 pub(super) fn restore(
     node: &Node,
     config: Config,
@@ -56,47 +58,48 @@ pub(super) fn restore(
         recovered.as_ref().map_or(Ok(Default::default()), |found| records_of(range, found))?;
     let held = recovered.map_or(0..0, |found| found.entries);
     if held.is_empty() && log_start.is_none() {
-        // Without a log of its own a replica is no more than its checkpoint, or its birth. A removal that is later than those stands: the
-        // crash came before the space was gone, or before the log of the next replica began, which till then had confirmed nothing.
+        // Without a log, a replica has only its checkpoint or its initial state, and a later removal takes precedence.
+        // The crash came before the space was deleted, or before the next replica wrote its log and so before it
+        // acknowledged anything.
         let is_checkpointed = !space.meta().is_empty();
         let is_removed = hard_state.removed > checkpoint.last;
         if is_removed || !is_checkpointed && !founders.contains(genesis.node) {
             return Ok(Found::Nothing(hard_state, is_checkpointed.then(|| Box::new(space))));
         }
     }
-    let log_start = begins_behind(log_start.unwrap_or(LogId::ZERO), &held, checkpoint.last);
+    let log_start = effective_log_start(log_start.unwrap_or(LogId::ZERO), &held, checkpoint.last);
     let mut open = |hard_state| {
         let page = first_entries.take().unwrap_or_default().into();
         let mut entries = Entries { node, range, next: held.start, end: held.end, page, error: None };
-        let given_up_before = entries.give_up_old(log_start);
+        let obsolete_before = entries.skip_obsolete(log_start);
         let restored = Restored { hard_state, checkpoint: checkpoint.clone(), log_start };
         let (identity, rng) = (identity(genesis, range), rng(genesis, range, now));
         let group = Group::new(config.clone(), identity, restored, &mut entries, rng, now);
-        entries.error.map_or(Ok((group, given_up_before)), Err)
+        entries.error.map_or(Ok((group, obsolete_before)), Err)
     };
-    let (mut group, mut given_up_before) = open(hard_state)?;
+    let (mut group, mut obsolete_before) = open(hard_state)?;
     if let Err(RestoreError::TermForgotten { last }) = group
         && last.index.0 + 1 == held.end
     {
         tracing::warn!(%range, %last, "the log has lost this node's term and vote, but no entries; it goes on with a later term");
-        hard_state = relearned(hard_state, last, genesis.node);
-        (group, given_up_before) = open(hard_state)?;
+        hard_state = replace_lost_hard_state(hard_state, last, genesis.node);
+        (group, obsolete_before) = open(hard_state)?;
     }
     let group = group.map_err(|source| HostError::Restore { range, source })?;
     let hosted = HostedRange::new(space, checkpoint, hard_state, LEADERSHIPS_MAX);
-    Ok(Found::Replica(Box::new(Replica { group, hosted, given_up_before })))
+    Ok(Found::Replica(Box::new(Replica { group, hosted, obsolete_before })))
 }
 
-/// What the log's first entry follows. The checkpoint, if the record says less than that and the log holds all that came later: then the newest
-/// record is lost.
-fn begins_behind(recorded: LogId, held: &Range<u64>, checkpoint: LogId) -> LogId {
+/// The entry that precedes the log. If the log starts later than recorded but has all entries after the checkpoint, the
+/// newest record was lost, and the checkpoint is used instead.
+fn effective_log_start(recorded: LogId, held: &Range<u64>, checkpoint: LogId) -> LogId {
     let (lacks_some, reaches) = (held.start > recorded.index.0 + 1, held.start <= checkpoint.index.0 + 1);
     if !held.is_empty() && lacks_some && reaches { checkpoint } else { recorded }
 }
 
-/// A term and a vote in the place of lost ones, when the log ends with `last`, which it took after they were written. They were of the term of that
-/// entry, or of one whose leader had not appended any yet: in neither does this node vote again.
-pub(super) fn relearned(known: HardState, last: LogId, node: NodeId) -> HardState {
+/// Replaces a lost term and vote, given that `last` was appended after they were written. They belonged to the term of
+/// that entry, or to one whose leader had not appended yet. This node does not vote again in either.
+pub(super) fn replace_lost_hard_state(known: HardState, last: LogId, node: NodeId) -> HardState {
     HardState { term: Term(last.term.0 + 1), vote: Some(node), ..known }
 }
 
@@ -104,12 +107,12 @@ pub(super) const fn identity(genesis: &Genesis, range: RangeId) -> Identity {
     Identity { range, node: genesis.node }
 }
 
-/// A generator of the replica's own.
+/// A random number generator specific to the replica.
 pub(super) const fn rng(genesis: &Genesis, range: RangeId, now: Instant) -> Prng {
     Prng::new(genesis.seed).derive(genesis.node.0).derive(range.0).derive(now.as_micros())
 }
 
-/// What the state machine contains. A range that has no checkpoint yet is as its founders made it: empty, with them as its members.
+/// The checkpoint's metadata. A range without a checkpoint is empty and has its founders as members.
 fn checkpoint_of(range: RangeId, space: &KvSpace, founders: &Membership) -> Result<SnapshotMeta, HostError> {
     if space.meta().is_empty() {
         return Ok(SnapshotMeta { last: LogId::ZERO, membership: founders.clone() });
@@ -142,11 +145,12 @@ struct Entries<'a> {
 }
 
 impl Entries<'_> {
-    /// Leaves out what the log had given up; the first index that it had not, if there is anything older.
+    /// Skips obsolete entries. If there were any, returns the first index to keep.
     ///
-    /// Of entries behind the beginning all have been given up or none: those that are left of a log whose end was replaced, and the new end
-    /// compacted, have an older term than the beginning, while terms never fall along a log.
-    fn give_up_old(&mut self, log_start: LogId) -> Option<u64> {
+    /// The entries after the log start are either all obsolete or all live. They are obsolete if the log's tail was
+    /// replaced and the new tail compacted. Their term is then lower than that of the log start, which is impossible in
+    /// a valid log.
+    fn skip_obsolete(&mut self, log_start: LogId) -> Option<u64> {
         let (held_from, first) = (self.next, log_start.index.0 + 1);
         if self.next < self.end {
             self.next = self.next.max(first).min(self.end);

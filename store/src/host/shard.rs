@@ -1,4 +1,4 @@
-//! A shard's host: turns of its groups carried out on the log and the key-value engine.
+//! The host of a shard, which runs the shard's Raft groups on the log and the key-value engine.
 
 use super::change::Change;
 use super::checkpoints::Round;
@@ -21,28 +21,29 @@ use bifro_raft::{Config, Effect, FetchId, Membership, Multi, ProposeError, Role,
 use bifro_range::record::RecordError;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
-/// Bytes of one entry's changes at most: a turn of a shard changes far less.
+/// The maximum size of one entry's changes. A turn of a shard changes far less.
 const PROPOSAL_BYTES_MAX: usize = 256 << 20;
-/// Batches of turns that have to wait are joined into entries of about this size.
+/// Queued batches are joined into entries of about this size.
 const JOINED_BYTES: usize = 1 << 20;
 
-/// A batch that the log has.
+/// A batch that was submitted to the log.
 pub(super) struct Submitted {
     pub(super) token: Token,
     pub(super) at: Instant,
     pub(super) writes: Vec<Written>,
 }
 
-/// What a part of a batch for the log is reported to.
+/// The party to notify when a write is durable.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Written {
     /// A group.
     Group(RangeId, WriteId),
-    /// The removal of one.
+    /// A replica removal.
     Removal(RangeId),
 }
 
-/// The replicas of one shard. Owned by it; nothing blocks but [`Host::recover`] and [`Host::for_each`], before the shard runs.
+/// The replicas of one shard, owned by that shard. Only [`Host::recover`] and [`Host::for_each`] block, and they are
+/// called before the shard runs.
 pub struct Host {
     pub(super) genesis: Genesis,
     pub(super) replication: Replication,
@@ -50,24 +51,24 @@ pub struct Host {
     pub(super) wal: WalPort,
     pub(super) kv: KvShard,
     pub(super) ranges: BTreeMap<RangeId, HostedRange>,
-    /// Ranges without a replica here, and what the next one starts from.
+    /// Ranges without a local replica, and the state that a new one starts from.
     pub(super) absent: BTreeMap<RangeId, Absent>,
-    /// Replicas on their way out.
+    /// Replicas that are being deleted.
     pub(super) removals: BTreeMap<RangeId, Removal>,
-    /// Ranges whose replica is removed by what it has applied, and when it is to ask whether that is the last word.
+    /// Replicas that have applied their own removal, and when each next asks the members to confirm it.
     pub(super) leaving: BTreeMap<RangeId, Instant>,
-    /// Replicas that were made on somebody's word, and have not learned yet that they are members.
+    /// Replicas created on demand that have not learned yet that they are members.
     pub(super) unproven: BTreeSet<RangeId>,
     /// Ranges with batches to propose.
     pub(super) unproposed: BTreeSet<RangeId>,
-    /// The turn's writes, and what they are.
+    /// The log writes of this turn.
     pub(super) batch: WalBatch,
     pub(super) batch_writes: Vec<Written>,
-    /// Batches that are not durable.
+    /// Submitted batches that are not durable yet.
     pub(super) submitted: VecDeque<Submitted>,
-    /// The first of them waits for long.
+    /// The oldest submitted batch is overdue.
     is_stalled: bool,
-    /// Of all ranges; none if they have to be counted again, since the engine has done something.
+    /// The total size of all overlays. `None` if it must be recomputed because the engine has completed a job.
     pub(super) overlay_bytes: Option<usize>,
     pub(super) fatal: Fatal,
     pub(super) effects: Vec<(RangeId, Effect)>,
@@ -75,40 +76,43 @@ pub struct Host {
     kv_done: Vec<KvDone>,
     /// Ranges whose appends were refused.
     pub(super) refused: BTreeSet<RangeId>,
-    /// When operators were told so, and when it was so last.
+    /// The times of the last warning about refusals and of the last refusal.
     pub(super) refusal: Option<(Instant, Instant)>,
     /// Ranges that may be due for a checkpoint.
-    pub(super) swollen: BTreeSet<RangeId>,
-    /// Over the ranges that are due for no checkpoint.
+    pub(super) checkpoint_candidates: BTreeSet<RangeId>,
+    /// The periodic checkpoint round.
     pub(super) round: Round,
-    /// As the log has told last. Timers go by this, so that they move only in a call.
+    /// The disk space state last reported by the log. Timers use this copy, so that they change only during a call.
     pub(super) log_space: Space,
     /// Ranges that are being loaded.
     pub(super) loading: BTreeSet<RangeId>,
     /// Ranges with snapshots for peers.
     pub(super) offering: BTreeSet<RangeId>,
-    /// Ranges with a snapshot on its way in.
+    /// Ranges that are receiving a snapshot.
     pub(super) receiving: BTreeSet<RangeId>,
-    /// Numbers what is asked of log and engine: an answer that comes late finds nobody, even if the range has another replica by then.
+    /// The last request id for the log and the engine. Ids are never reused, so a late answer cannot reach a newer
+    /// replica.
     pub(super) last_request: u64,
     pub(super) fetches: HashMap<u64, (RangeId, FetchId)>,
     pub(super) reading: HashMap<u64, Reading>,
     pub(super) reads: Reads,
-    /// For peers.
+    /// Frames to send to peers.
     pub(super) outgoing: BTreeMap<NodeId, FrameWriter>,
-    /// For the owner.
+    /// Changes to report to the owner.
     pub(super) changes: Vec<Change>,
-    /// Ranges in which gates were reached, likewise.
+    /// Ranges whose gates have advanced, to report to the owner.
     pub(super) reached: Vec<RangeId>,
 }
 
 impl Host {
-    /// The replicas of `ranges`, as they were left. With each goes who founded it, which is the same on every node and at every start: a
-    /// founder that has nothing on its disk begins with an empty replica, any other node when a leader or a candidate speaks to it. Frames
-    /// about ranges that are not among these are for nobody. `wake` is called from other threads whenever [`Host::poll`] has something new.
+    /// Restores the replicas of `ranges`.
+    ///
+    /// Each range comes with its founders, which must be the same on every node and at every start. A founder with
+    /// nothing on disk starts with an empty replica. Any other node creates one when a leader or candidate contacts it.
+    /// Messages for other ranges are ignored. Other threads call `wake` whenever [`Host::poll`] has work.
     ///
     /// # Errors
-    /// [`HostError`]: what is wrong, and what to do.
+    /// [`HostError`] names the cause and the remedy.
     pub fn open(
         node: &Node,
         ranges: impl IntoIterator<Item = (RangeId, Membership)>,
@@ -123,8 +127,8 @@ impl Host {
             let space = host.kv.open(SpaceId(range.0))?;
             match restore(node, host.replication.raft.clone(), range, founders, space, now)? {
                 Found::Replica(found) => {
-                    let Replica { group, hosted, given_up_before } = *found;
-                    if let Some(first_kept) = given_up_before {
+                    let Replica { group, hosted, obsolete_before } = *found;
+                    if let Some(first_kept) = obsolete_before {
                         host.batch.compact_to(GroupId(range.0), first_kept);
                     }
                     if !group.membership().is_empty() && !group.membership().contains(host.genesis.node) {
@@ -134,10 +138,10 @@ impl Host {
                     host.ranges.insert(range, hosted);
                 }
                 Found::Nothing(hard_state, space) => {
-                    let rest = Absent { hard_state, leaderships_left: LEADERSHIPS_MAX };
+                    let absent = Absent { hard_state, leaderships_left: LEADERSHIPS_MAX };
                     match space {
-                        Some(space) => host.remove_rest(range, rest, *space),
-                        None => drop(host.absent.insert(range, rest)),
+                        Some(space) => host.resume_removal(range, absent, *space),
+                        None => drop(host.absent.insert(range, absent)),
                     }
                 }
             }
@@ -172,7 +176,7 @@ impl Host {
             kv_done: Vec::new(),
             refused: BTreeSet::new(),
             refusal: None,
-            swollen: BTreeSet::new(),
+            checkpoint_candidates: BTreeSet::new(),
             round: Round::new(now),
             loading: BTreeSet::new(),
             offering: BTreeSet::new(),
@@ -187,8 +191,8 @@ impl Host {
         }
     }
 
-    /// Waits until everything that the log holds of every range with this node as its only voter is applied. What other ranges are is for
-    /// their leaders to say. The wake given to [`Host::open`] must unpark this thread.
+    /// Blocks until every range whose only voter is this node has applied its whole log. Other ranges depend on their
+    /// leaders. The wake callback given to [`Host::open`] must unpark this thread.
     pub fn recover(&mut self, storage: &Node, started_at: Instant) {
         let (clock, node) = (std::time::Instant::now(), self.genesis.node);
         loop {
@@ -205,10 +209,11 @@ impl Host {
         }
     }
 
-    /// Every record of a range, in the order of keys. Waits for the base. As [`Host::recover`], before the shard runs.
+    /// Visits every record of a range in key order. Like [`Host::recover`], it blocks, so call it before the shard
+    /// runs.
     ///
     /// # Errors
-    /// What the base says, or what `take` does not understand.
+    /// If the base fails, or `take` rejects a record.
     ///
     /// # Panics
     /// If the range is not hosted here.
@@ -230,15 +235,15 @@ impl Host {
         Ok(())
     }
 
-    /// Takes what a range's machine has changed in this turn. It is proposed when the turn ends. From a machine of no leadership, or of one
-    /// that is over, it is dropped, and its gate never opens: [`Change::Follows`] says or will say so.
+    /// Queues the changes of a range's machine, to be proposed at the end of the turn. Changes that are not from the
+    /// current leadership are dropped, and their gate never opens. [`Change::Follows`] reports that case.
     pub fn record(&mut self, range: RangeId, changes: Vec<u8>) {
         if self.ranges.get_mut(&range).is_some_and(|hosted| hosted.record(changes)) {
             self.unproposed.insert(range);
         }
     }
 
-    /// The gate of the batch recorded last. What has been decided since depends on it. The default if there is no replica here.
+    /// The gate of the last recorded batch, on which all later effects depend. The default if there is no replica here.
     pub fn recorded(&self, range: RangeId) -> Gate {
         self.ranges.get(&range).map(HostedRange::recorded).unwrap_or_default()
     }
@@ -253,22 +258,22 @@ impl Host {
         reached.append(&mut self.reached);
     }
 
-    /// Whether new proposals are welcome, as far as space goes. What makes room is always.
+    /// Whether there is disk space for new proposals. Proposals that free space are always allowed.
     pub fn space(&self) -> Space {
         self.wal.space()
     }
 
-    /// Whether the log has not confirmed for seconds what it was given: its disk stalls.
+    /// Whether the disk is stalled: a submitted batch has not become durable for several seconds.
     pub fn is_stalled(&self) -> bool {
         self.is_stalled
     }
 
-    /// Whether others should lead in this node's place: it is short of space, or its disk stalls.
+    /// Whether this node should give up its leaderships, because its disk is nearly full or stalled.
     pub fn is_impaired(&self) -> bool {
         self.is_stalled || self.space() == Space::Short
     }
 
-    /// From when on that is so, unless the log confirms something before.
+    /// When the disk counts as stalled, unless the oldest batch becomes durable first.
     fn stalls_at(&self) -> Option<Instant> {
         self.submitted.front().map(|first| first.at + LOG_STALLED_AFTER)
     }
@@ -283,12 +288,16 @@ impl Host {
         *self.overlay_bytes.get_or_insert_with(|| self.ranges.values().map(|range| range.space.overlay_bytes()).sum())
     }
 
-    /// When [`Host::poll`] wants to be called next, whatever happens.
+    /// When [`Host::poll`] must be called next, even without a wake-up.
     pub fn next_timeout(&self) -> Option<Instant> {
         let refused = self.refused.iter().filter_map(|id| self.ranges.get(id)?.refused);
-        let wanting = self.swollen.iter().filter_map(|id| self.ranges.get(id)).filter(|range| range.wants_checkpoint());
-        let swollen = wanting.map(|range| range.checkpoint_at);
-        let retry = refused.map(|refused| refused.retry_at).chain(swollen).min();
+        let wanting = self
+            .checkpoint_candidates
+            .iter()
+            .filter_map(|id| self.ranges.get(id))
+            .filter(|range| range.wants_checkpoint());
+        let checkpoint_candidates = wanting.map(|range| range.checkpoint_at);
+        let retry = refused.map(|refused| refused.retry_at).chain(checkpoint_candidates).min();
         let load = self.has_load_due().then(Instant::default);
         let load = earlier(load, self.stalls_at().filter(|_| !self.is_stalled));
         let load = earlier(load, (!self.ranges.is_empty()).then(|| self.next_round()));
@@ -298,12 +307,12 @@ impl Host {
         earlier(earlier(self.multi.next_timeout(), load), earlier(retry, transfers))
     }
 
-    /// Whether [`Host::poll`] would find nothing. To be asked after announcing a park and before parking.
+    /// Whether [`Host::poll`] has no work. Check it after announcing a park and before parking.
     pub fn is_quiet(&self) -> bool {
         self.wal.is_quiet() && self.kv.is_quiet() && !self.has_load_due()
     }
 
-    /// Takes in what log and engine have done, and what time has brought. True if there was anything.
+    /// Handles completions of the log and the engine, and expired timers. Returns true if there was any work.
     pub fn poll(&mut self, now: Instant) -> bool {
         let mut worked = !self.is_quiet();
         if worked {
@@ -332,7 +341,7 @@ impl Host {
         worked
     }
 
-    /// Applies what peers have confirmed since [`Host::poll`].
+    /// Applies the entries that peers have acknowledged since [`Host::poll`].
     pub fn catch_up(&mut self, now: Instant) {
         self.carry_out(now);
     }
@@ -345,14 +354,14 @@ impl Host {
         self.drive(now);
     }
 
-    /// Carries out what groups want, goes on with what takes longer, and hands the log what there is to write.
+    /// Executes the groups' effects, advances background work, and submits the writes to the log.
     fn drive(&mut self, now: Instant) {
         self.carry_out(now);
         self.checkpoint(now);
         self.drive_offers(now);
         self.drive_incoming(now);
         self.drive_loads();
-        // A snapshot may have failed, or a removal be known by now.
+        // A snapshot may have failed, or a removal may have become known.
         self.carry_out(now);
         self.remove_leaving(now);
         self.remove_unproven(now);
@@ -361,15 +370,15 @@ impl Host {
 
     fn propose(&mut self, now: Instant, id: RangeId) {
         let (Some(range), Some(group)) = (self.ranges.get_mut(&id), self.multi.input(id)) else { return };
-        // Leadership may have been lost in this very turn, and even won again: what was recorded is of the leadership before. Its end is told
-        // when the group's turn ends.
+        // Leadership may have been lost, and even regained, in this turn. The recorded changes then belong to the
+        // previous leadership, whose end is reported with the group's effects.
         if group.role() != Role::Leader || range.leadership() != Some(group.term()) {
             return;
         }
         while let Some(proposal) = range.next_proposal(JOINED_BYTES) {
             match group.propose(now, proposal.clone()) {
                 Ok(at) => range.proposed(at.index),
-                // Too much on its way: in the next turn. A transfer that comes to nothing ends by itself.
+                // Retry in the next turn. A leadership transfer that fails ends by its own timeout.
                 Err(ProposeError::Busy | ProposeError::Transferring { .. }) => {
                     range.put_back(proposal);
                     self.unproposed.insert(id);

@@ -1,5 +1,5 @@
-//! A node's storage without files and threads, for the simulator: it decides when a write is durable and when a job of the engine is done, and what
-//! is left when the process ends.
+//! A node's storage without files or threads. The simulator decides when a write is durable, when an engine job
+//! completes, and what survives the end of the process.
 
 use super::{Genesis, HostError, Node, StorageCells, StoreConfig};
 use crate::fatal::Fatal;
@@ -9,7 +9,7 @@ use bifro_core::ids::NodeId;
 use bifro_genesis::ClusterGenesis;
 use std::sync::{Arc, Mutex};
 
-/// What is left of a node when its process ends.
+/// The state that survives the end of a node's process.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
     log: MemoryLog,
@@ -17,10 +17,11 @@ pub struct Disk {
 }
 
 impl Node {
-    /// The storage of a process of `node`, on such a disk. Nothing happens in it but what the next methods say, and what is waited for at the start.
+    /// Opens the storage of `node` on a simulated disk. It makes progress only through the methods below, and during
+    /// the blocking calls at startup.
     ///
     /// # Errors
-    /// None but what [`Node::open`] has, and no damage.
+    /// Never fails. The signature matches [`Node::open`].
     pub fn simulated(
         node: NodeId,
         cluster: ClusterGenesis,
@@ -39,32 +40,32 @@ impl Node {
         self.wal.is_stepped()
     }
 
-    /// Begins to write what the shards have handed to the log. False if there is nothing, or a write is under way.
+    /// Starts to write the submitted batches. Returns false if there are none, or a write is in progress.
     pub fn begin_write(&self) -> bool {
         self.wal.begin_write()
     }
 
-    /// The write under way is durable.
+    /// Makes the write in progress durable.
     pub fn finish_write(&self) {
         self.wal.finish_write();
     }
 
-    /// The process is about to end: this many batches of the write under way have reached the disk.
+    /// Simulates a crash in which only `kept` batches of the write in progress reach the disk.
     pub fn cut_write(&self, kept: usize) {
         self.wal.cut_write(kept);
     }
 
-    /// Whether something was asked of the engine, or of what the log holds.
+    /// Whether an engine job or a log read is pending.
     pub fn has_jobs(&self) -> bool {
         self.wal.has_reads() || self.kv.runner().has_jobs()
     }
 
-    /// Does the oldest of what was asked of the engine, reads of the log before that. False if there is nothing.
+    /// Completes the pending log reads, or else the oldest engine job. Returns false if there are none.
     pub fn do_job(&self) -> bool {
         self.wal.answer_reads() || self.kv.runner().step()
     }
 
-    /// Whatever comes next.
+    /// Completes the next write or job.
     pub(super) fn step(&self) -> bool {
         if self.begin_write() {
             self.finish_write();

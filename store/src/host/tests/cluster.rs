@@ -1,8 +1,9 @@
-//! Several hosts in one process: real logs and bases in directories of their own, a network that the test rules, and time that passes by
-//! turns, so that a slow machine makes the test longer and nothing else.
+//! Several hosts in one process: real logs and bases in directories of their own, a network that the test rules, and
+//! time that passes by turns, so that a slow machine makes the test longer and nothing else.
 //!
-//! Each seat has an owner as the services will be one: it loads a range that it leads, records only then, holds what depends on gates,
-//! and throws all away when it follows. What its gates let go is acknowledged: every later leader must have it.
+//! Each seat has an owner as the services will be one: it loads a range that it leads, records only then, holds what
+//! depends on gates, and throws all away when it follows. What its gates let go is acknowledged: every later leader
+//! must have it.
 
 use super::super::*;
 use super::Records;
@@ -37,7 +38,7 @@ pub(super) struct Net {
     pub(super) loss: u64,
     pub(super) repeat: u64,
     pub(super) delay_ms: u64,
-    under_way: Vec<(Instant, usize, usize, Vec<u8>)>,
+    in_flight: Vec<(Instant, usize, usize, Vec<u8>)>,
 }
 
 pub(super) struct Cluster {
@@ -61,7 +62,7 @@ impl Cluster {
         settings.replication.raft = Config { quiesce_after: Some(Duration::from_secs(2)), ..Config::DEFAULT };
         settings.replication.kept_entries = 5;
         settings.replication.chunk_timeout = Duration::from_millis(200);
-        settings.replication.chunk_patience = Duration::from_secs(3);
+        settings.replication.transfer_idle_timeout = Duration::from_secs(3);
         adapt(&mut settings);
         let dirs: Vec<_> = (0..founders + others).map(|_| tempfile::tempdir().expect("a directory")).collect();
         let id = |dir: &tempfile::TempDir| NodeDir::open(dir.path()).expect("a new directory").node();
@@ -90,7 +91,7 @@ impl Cluster {
     /// What the directory holds is what a crash leaves: nothing is ended in order.
     pub(super) fn stop(&mut self, at: usize) {
         self.seats[at] = None;
-        self.net.under_way.retain(|(_, from, to, _)| *from != at && *to != at);
+        self.net.in_flight.retain(|(_, from, to, _)| *from != at && *to != at);
     }
 
     pub(super) fn host(&mut self, at: usize) -> &mut Host {
@@ -165,7 +166,7 @@ impl Cluster {
             seat.host.poll(self.now);
             // What has opened before a leadership ended in this turn has opened.
             seat.release(&mut self.acknowledged);
-            seat.hear(&self.acknowledged);
+            seat.handle_changes(&self.acknowledged);
             seat.host.end_turn(self.now);
             seat.host.multi.groups().for_each(Group::validate);
             seat.release(&mut self.acknowledged);
@@ -186,15 +187,15 @@ impl Cluster {
         let copies = if happens(self.net.loss) { 0 } else { 1 + usize::from(happens(self.net.repeat)) };
         for _ in 0..copies {
             let delay = Duration::from_micros(self.rng.below(1 + 1_000 * self.net.delay_ms));
-            self.net.under_way.push((self.now + delay, from, to, frame.clone()));
+            self.net.in_flight.push((self.now + delay, from, to, frame.clone()));
         }
     }
 
     fn deliver(&mut self) {
         let now = self.now;
         let (mut due, later): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut self.net.under_way).into_iter().partition(|(at, ..)| *at <= now);
-        self.net.under_way = later;
+            std::mem::take(&mut self.net.in_flight).into_iter().partition(|(at, ..)| *at <= now);
+        self.net.in_flight = later;
         due.sort_by_key(|(at, ..)| *at);
         for (_, from, to, frame) in due {
             let sender = self.ids[from];
@@ -216,7 +217,8 @@ impl Cluster {
         records
     }
 
-    /// Waits until these replicas have applied the same log to its end, and sees that they are equal and have all that was acknowledged.
+    /// Waits until these replicas have applied the same log to its end, and sees that they are equal and have all that
+    /// was acknowledged.
     pub(super) fn await_agreement(&mut self, seats: &[usize]) {
         self.await_leader();
         let ends = |cluster: &Self, at: usize| {
@@ -239,7 +241,7 @@ impl Cluster {
 
 impl Seat {
     /// What the owner does about changes.
-    fn hear(&mut self, acknowledged: &Records) {
+    fn handle_changes(&mut self, acknowledged: &Records) {
         for change in self.host.take_changes() {
             match change {
                 Change::Leads { range, .. } => {

@@ -1,4 +1,5 @@
-//! Records of the log that are lost while its entries are there: version 0.1 cuts off a file of moved ones after some power cuts.
+//! Records of the log that are lost while its entries are there: version 0.1 cuts off a file of moved ones after some
+//! power cuts.
 
 use super::super::entry::{LOG_START, read_log_id};
 use super::*;
@@ -84,6 +85,6 @@ fn a_replica_without_term_and_entries_does_not_start_since_there_may_have_been_s
 #[test]
 fn a_node_does_not_vote_again_in_a_term_that_it_may_have_voted_in() {
     let known = HardState { removed: LogId::new(1, 7), ..HardState::default() };
-    let state = super::super::restore::relearned(known, LogId::new(3, 9), NodeId(5));
+    let state = super::super::restore::replace_lost_hard_state(known, LogId::new(3, 9), NodeId(5));
     assert_eq!(state, HardState { term: Term(4), vote: Some(NodeId(5)), removed: LogId::new(1, 7) });
 }

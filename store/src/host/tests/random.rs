@@ -72,7 +72,8 @@ fn run(seed: u64) {
     let members = cluster.group(leader).expect("it leads").membership().clone();
     let (inside, outside): (Vec<usize>, Vec<usize>) = (0..4).partition(|at| members.contains(cluster.ids[*at]));
     cluster.await_agreement(&inside);
-    // One that was made for a candidate which had been removed has no members, and a learner that slept while it was removed sleeps on.
+    // One that was made for a candidate which had been removed has no members, and a learner that slept while it was
+    // removed sleeps on.
     let is_harmless = |cluster: &Cluster, at: usize| {
         cluster.group(at).is_none_or(|group| group.membership().is_empty() || group.is_quiet())
     };

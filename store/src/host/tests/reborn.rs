@@ -1,4 +1,5 @@
-//! Entries that the log had forgotten and its engine has kept: small files, so that in a second as much is cleared as otherwise in hours.
+//! Entries that the log had forgotten and its engine has kept: small files, so that in a second as much is cleared as
+//! otherwise in hours.
 
 use super::*;
 use crate::wal::WalEvent;
@@ -53,8 +54,8 @@ enum Compacted {
     AsMoved,
 }
 
-/// Leaves a directory whose rewritten file has entries of the idle range that were compacted since, with nothing that says so but the record of
-/// the log's beginning. `last` more entries come after the compaction.
+/// Leaves a directory whose rewritten file has entries of the idle range that were compacted since, with nothing that
+/// says so but the record of the log's beginning. `last` more entries come after the compaction.
 fn leave(dir: &tempfile::TempDir, compacted: Compacted, last: u64) -> Records {
     let mut rig = Rig::open(dir, small());
     for key in 0..3 {

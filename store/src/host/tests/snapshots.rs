@@ -39,7 +39,7 @@ fn is_receiving(cluster: &Cluster, at: usize) -> bool {
 /// It has more than the first piece.
 fn has_pieces(cluster: &Cluster, at: usize) -> bool {
     let incoming = cluster.seats[at].as_ref().and_then(|seat| seat.host.ranges.get(&RANGE)?.incoming.as_ref());
-    incoming.is_some_and(|incoming| incoming.pieces() > 1)
+    incoming.is_some_and(|incoming| incoming.chunks() > 1)
 }
 
 #[test]
