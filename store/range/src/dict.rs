@@ -179,7 +179,7 @@ impl OwnerTable {
         };
         if owner == conn {
             effects.push(DictEffect::Registered { conn, req });
-            return;
+            return self.repeat_kick(key, conn, effects);
         }
         let claim = Claim { client, conn, req };
         let Some(contest) = self.contests.get_mut(&key) else {
@@ -207,7 +207,10 @@ impl OwnerTable {
         match self.owner(key) {
             None => drop(self.owners.insert(owned)),
             // Its node may say now whose it is.
-            Some(owner) if owner == conn => drop(self.owners.replace(owned)),
+            Some(owner) if owner == conn => {
+                self.owners.replace(owned);
+                self.repeat_kick(key, conn, effects);
+            }
             Some(owner) if self.losses.is_older(owner, conn) && !self.contests.contains_key(&key) => {
                 self.owners.replace(owned);
                 self.losses.end(owner);
@@ -215,6 +218,13 @@ impl OwnerTable {
                 effects.push(DictEffect::Kick { conn: owner });
             }
             Some(_) => effects.push(DictEffect::Kick { conn }),
+        }
+    }
+
+    /// An owner registers again only over a new link. Its kick, if it had one, was lost with the old link.
+    fn repeat_kick(&self, client: TenantKeyRef<'_>, owner: ConnRef, effects: &mut Vec<DictEffect>) {
+        if self.contests.contains_key(&client) {
+            effects.push(DictEffect::Kick { conn: owner });
         }
     }
 

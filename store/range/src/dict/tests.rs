@@ -318,3 +318,15 @@ fn a_connection_of_an_unknown_user_counts_as_anybodys() {
         assert!(dict.table.is_empty());
     }
 }
+
+#[test]
+fn a_kick_that_was_lost_with_a_link_is_repeated_when_the_owner_registers_again() {
+    let mut driven = Driven::default();
+    assert_eq!(driven.register(0, 1), [registered(1)]);
+    assert_eq!(driven.register(1, 2), [kicked(1)]);
+    assert_eq!(driven.register(2, 1), [registered(1), kicked(1)], "the answer was lost as well");
+    let mut effects = vec![];
+    driven.table.reregister(CLIENT.tenant, &client(), conn(1), &mut effects);
+    assert_eq!(effects, [kicked(1)]);
+    assert_eq!(driven.unregister(3, 1), [registered(2)]);
+}
