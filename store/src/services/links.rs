@@ -205,26 +205,20 @@ impl Links {
 
     /// The shard here that can answer a peer. A relayed link may arrive at another shard than the one dialled.
     pub(crate) fn arrives_at(&self, peer: Peer) -> ShardId {
-        self.arrival(peer).unwrap_or(ShardId(peer.shard.0 % self.shards))
+        self.arrivals.get(&peer).copied().unwrap_or(ShardId(peer.shard.0 % self.shards))
     }
 
-    /// The shard here that has synced with a peer.
-    pub(crate) fn arrival(&self, peer: Peer) -> Option<ShardId> {
-        self.arrivals.get(&peer).copied()
-    }
-
-    /// As [`Self::arrival`], for all shards of a node.
+    /// The synced peers of a node, each with the shard here that has synced with it.
     pub(crate) fn arrivals_of(&self, node: NodeIdx) -> impl Iterator<Item = (Peer, ShardId)> {
         let peers = Peer { node, shard: ShardId(0) }..=Peer { node, shard: ShardId(u16::MAX) };
         self.arrivals.range(peers).map(|(&peer, &at)| (peer, at))
     }
 
-    pub(crate) fn set_arrival(&mut self, peer: Peer, at: ShardId) {
-        self.arrivals.insert(peer, at);
-    }
-
-    pub(crate) fn clear_arrival(&mut self, peer: Peer) {
-        self.arrivals.remove(&peer);
+    pub(crate) fn set_arrival(&mut self, peer: Peer, at: Option<ShardId>) {
+        match at {
+            Some(at) => self.arrivals.insert(peer, at),
+            None => self.arrivals.remove(&peer),
+        };
     }
 
     #[cfg(any(test, feature = "simulation"))]

@@ -31,7 +31,7 @@ use bifro_core::nodes::Node;
 use bifro_core::time::{Instant, earlier};
 use bifro_core::timing::{ROUTE_LEASE, ROUTE_LEASE_RENEWAL};
 use cells::CellView;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 const NEVER: Instant = Instant::from_micros(u64::MAX);
@@ -73,8 +73,9 @@ pub(crate) struct Leases {
     /// When the first lease of a synced peer ends.
     until: Instant,
     renew_at: Option<Instant>,
-    /// Peers whose lease has expired, on any shard here.
-    expired: BTreeSet<Peer>,
+    /// The latest report of each shard here about each peer, unless it was [`SyncState::Unsynced`]. While a peer moves
+    /// between a relayed and a direct link, two shards report on it, in any order.
+    reports: BTreeMap<(Peer, ShardId), SyncState>,
     cells: CellView,
     unsynced: Vec<NodeIdx>,
 }
@@ -86,7 +87,7 @@ impl Leases {
             held: BTreeMap::new(),
             until: NEVER,
             renew_at: None,
-            expired: BTreeSet::new(),
+            reports: BTreeMap::new(),
             cells: CellView::new(shard, cells),
             unsynced: Vec::new(),
         }
@@ -102,7 +103,9 @@ impl Leases {
     /// paused learns from its own links that time has passed, whatever the other shards know.
     pub(crate) fn refresh(&mut self, links: &Links) {
         self.cells.read(self.now);
-        let is_valid = |(peer, at): &(Peer, ShardId)| self.cells.trusts(*at) && !self.expired.contains(peer);
+        let is_valid = |&(peer, at): &(Peer, ShardId)| {
+            self.cells.trusts(at) && self.reports.get(&(peer, at)) == Some(&SyncState::Synced)
+        };
         let is_synced = |node: &Node| {
             links.arrivals_of(node.idx).filter(is_valid).count() >= usize::from(node.shards) && links.is_up(node.idx)
         };
@@ -151,7 +154,7 @@ impl Leases {
 
     /// A node has died. Other shards may learn that later than this one.
     pub(crate) fn remove_node(&mut self, cx: &mut Context, node: NodeIdx) {
-        self.expired.retain(|peer| peer.node != node);
+        self.reports.retain(|(peer, _), _| peer.node != node);
         let lost: Vec<_> = self.held.extract_if(.., |peer, _| peer.node == node).collect();
         for (peer, _) in lost.into_iter().filter(|(_, lease)| lease.is_synced) {
             self.report(cx, peer, SyncState::Unsynced);
@@ -197,10 +200,8 @@ impl Leases {
         match message {
             LeaseMessage::Report { peer, state } => self.handle_report(&mut cx.links, from, peer, state),
             LeaseMessage::Query { node } => {
-                for (peer, at) in cx.links.arrivals_of(node) {
-                    if at == cx.layout.shard && self.held.get(&peer).is_some_and(|lease| lease.is_synced) {
-                        cx.out.send(from, LeaseMessage::Report { peer, state: SyncState::Synced });
-                    }
+                for (&peer, _) in self.held.iter().filter(|(peer, lease)| peer.node == node && lease.is_synced) {
+                    cx.out.send(from, LeaseMessage::Report { peer, state: SyncState::Synced });
                 }
             }
         }
@@ -211,20 +212,13 @@ impl Leases {
             self.cells.count_loss_received(from);
         }
         match state {
-            SyncState::Synced => {
-                links.set_arrival(peer, from);
-                self.expired.remove(&peer);
-            }
-            // Another shard may have synced with the peer since, over another link.
-            _ if links.arrival(peer) != Some(from) => {}
-            SyncState::Expired => {
-                self.expired.insert(peer);
-            }
-            SyncState::Unsynced => {
-                links.clear_arrival(peer);
-                self.expired.remove(&peer);
-            }
+            SyncState::Synced => _ = self.reports.insert((peer, from), state),
+            SyncState::Expired => _ = self.reports.entry((peer, from)).and_modify(|report| *report = state),
+            SyncState::Unsynced => _ = self.reports.remove(&(peer, from)),
         }
+        let reports = self.reports.range((peer, ShardId(0))..=(peer, ShardId(u16::MAX)));
+        let best = reports.max_by_key(|&(&(_, shard), &state)| (state == SyncState::Synced, shard == from));
+        links.set_arrival(peer, best.map(|(&(_, shard), _)| shard));
         self.refresh(links);
     }
 
