@@ -3,10 +3,14 @@
 use clap::Parser;
 use std::path::PathBuf;
 
+const ENVIRONMENT: &str = "Every configuration key can also be set in the environment: BIFRO_NODE__DATA_DIR sets \
+    node.data_dir, BIFRO_LISTENER__0__BIND the address of the first listener. A flag wins over a variable, and a \
+    variable over the file.";
+
 /// A multi-tenant MQTT broker, thread-per-core on io_uring. Without arguments it serves this machine's clients on 127.0.0.1:1883
 /// (TCP) and 127.0.0.1:8083 (WebSocket).
 #[derive(Debug, Parser)]
-#[command(name = "bifro-uring", version)]
+#[command(name = "bifro-uring", version, after_help = ENVIRONMENT)]
 pub struct Arguments {
     /// Cores to use; 0 = every usable one. Wins over `node.cores`.
     #[arg(long, value_name = "N")]
@@ -24,7 +28,7 @@ pub struct Arguments {
     /// Check the configuration and everything it names, then exit.
     #[arg(long)]
     pub check_config: bool,
-    /// Print the configuration in force as TOML, then exit.
+    /// Print the effective configuration as TOML, with the origin of each value, then exit.
     #[arg(long)]
     pub print_config: bool,
 }

@@ -281,6 +281,8 @@ pub enum AuthMethod {
     Http,
     /// The client certificate names the user.
     Certificate,
+    /// Every provider that `[auth]` configures. If there is none, all clients are refused.
+    Configured,
 }
 
 /// `[[listener]]`.

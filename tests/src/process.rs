@@ -190,7 +190,11 @@ impl Broker {
         Self::launch(command, cores, Self::directory(config, &[]))
     }
 
-    fn directory(config: &str, files: &[(&str, &[u8])]) -> PathBuf {
+    /// A fresh directory with `files`, and with the `node.toml` that [`Self::start_with`] would use.
+    ///
+    /// # Panics
+    /// If it cannot be written.
+    pub fn directory(config: &str, files: &[(&str, &[u8])]) -> PathBuf {
         let dir = fresh_dir("node");
         for (name, content) in files {
             std::fs::write(dir.join(name), content).expect("a file for the broker");
@@ -230,7 +234,11 @@ impl Broker {
         Self::launch(broker_command(), cores, dir)
     }
 
-    fn launch(mut command: Command, cores: u16, dir: PathBuf) -> Self {
+    /// Runs `command`, which starts the broker, with the `node.toml` in `dir`; see [`Self::until_ready`].
+    ///
+    /// # Panics
+    /// If the program cannot be started.
+    pub fn launch(mut command: Command, cores: u16, dir: PathBuf) -> Self {
         let mut child = command
             .args(["--cores", &cores.to_string(), "--config"])
             .arg(dir.join("node.toml"))

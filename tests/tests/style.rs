@@ -47,9 +47,11 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "bifro-store",
             "bifro-swim",
             "bifro-cluster",
+            "bifro-manuals",
         ],
     ),
-    ("bench", &["bifro-core", "bifro-mqtt"]),
+    ("cmd/manuals", &[]),
+    ("bench", &["bifro-core", "bifro-manuals", "bifro-mqtt"]),
     ("tests", &["bifro-core", "bifro-mqtt", "bifro-raft", "bifro-range", "bifro-net", "bifro-store", "bifro-cmd"]),
     ("tests/torture", &["bifro-core", "bifro-raft", "bifro-range", "bifro-store"]),
     (

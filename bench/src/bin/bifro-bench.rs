@@ -6,7 +6,6 @@ use bifro_bench::plan::{self, Plan};
 use bifro_bench::report::{Report, grouped};
 use bifro_bench::run::{Body, run};
 use bifro_bench::{compare, idle, page, sink, stages, worker};
-use clap::Parser;
 use std::error::Error;
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
@@ -14,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 fn main() -> ExitCode {
-    match execute(Cli::parse().command) {
+    match execute(bifro_manuals::parse::<Cli>().command) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {

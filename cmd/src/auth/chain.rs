@@ -242,7 +242,8 @@ impl Run {
             }
         }
         let refusal = exhausted(&self.chain, &self.call.request);
-        self.note("no provider of the listener knows the client");
+        let unknown = "no provider of the listener knows the client";
+        self.note(if self.chain.providers.is_empty() { crate::config::NO_PROVIDER } else { unknown });
         Progress::Done(self.debt, AuthOutcome::Refused(refusal, self.reasons.into()))
     }
 

@@ -1,9 +1,8 @@
 //! The broker.
 
 use bifro_cmd::cli::Arguments;
-use bifro_cmd::config::{Loaded, Source};
+use bifro_cmd::config::{Environment, Loaded, Source};
 use bifro_cmd::node::{self, StartError};
-use clap::Parser;
 use std::error::Error;
 use std::io::Write;
 use std::process::ExitCode;
@@ -14,7 +13,7 @@ use std::process::ExitCode;
 static HEAP: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
-    match run(Arguments::parse()) {
+    match run(bifro_manuals::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // Standard error may be gone; then there is nobody to tell.
@@ -25,7 +24,8 @@ fn main() -> ExitCode {
 }
 
 fn run(arguments: Arguments) -> Result<(), Box<dyn Error>> {
-    let mut loaded = Loaded::load(arguments.config.map_or(Source::Defaults, Source::File))?;
+    let source = arguments.config.map_or(Source::Defaults, Source::File);
+    let mut loaded = Loaded::load_with(source, &Environment::of_process())?;
     if let Some(cores) = arguments.cores {
         loaded = loaded.with_cores(cores)?;
     }
@@ -33,7 +33,7 @@ fn run(arguments: Arguments) -> Result<(), Box<dyn Error>> {
         loaded = loaded.volatile();
     }
     if arguments.print_config {
-        write!(std::io::stdout(), "{}", loaded.to_toml())?;
+        write!(std::io::stdout(), "{}", loaded.to_annotated_toml())?;
         return Ok(());
     }
     if arguments.check_config {

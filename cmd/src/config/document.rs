@@ -3,7 +3,9 @@
 //! Two indexes over the same text: the tree, from which sections are taken out and deserialised, and the flat list of
 //! [`Entry`]s, by which spans become keys and keys become lines.
 
+use super::environment::Override;
 use super::error::{ConfigError, ConfigErrors};
+use super::overlay::Overlay;
 use serde::de::DeserializeOwned;
 use std::ops::Range;
 use toml::Spanned;
@@ -28,6 +30,7 @@ pub(super) struct Document<'t> {
     text: &'t str,
     tree: DeTable<'t>,
     entries: Vec<Entry>,
+    overlay: Overlay<'t>,
 }
 
 impl<'t> Document<'t> {
@@ -36,15 +39,28 @@ impl<'t> Document<'t> {
     /// # Errors
     /// The text is no TOML.
     pub(super) fn parse(file: &str, text: &'t str) -> Result<Self, ConfigErrors> {
+        Self::parse_with(file, text, Vec::new())
+    }
+
+    /// Parses `text` and applies `overrides` to it.
+    ///
+    /// # Errors
+    /// The text is not TOML, or an override does not fit it.
+    pub(super) fn parse_with(file: &str, text: &'t str, overrides: Vec<Override<'t>>) -> Result<Self, ConfigErrors> {
         let tree = DeTable::parse(text).map_err(|error| {
             let line = error.span().map(|span| line_of(text, span.start));
             let problem = format!("{}{}", error.message(), lookalike(text, line));
             ConfigError { file: file.to_owned(), line, key: String::new(), problem }
         })?;
-        let tree = tree.into_inner();
+        let (mut root, mut overlay) = (DeValue::Table(tree.into_inner()), Overlay::after(text));
+        for change in overrides {
+            let variable = change.variable;
+            overlay.apply(&mut root, change).map_err(|problem| ConfigError::in_variable(variable, problem))?;
+        }
+        let DeValue::Table(tree) = root else { unreachable!("overrides change values below the root only") };
         let mut entries = Vec::new();
         index(&tree, "", "", &mut entries);
-        Ok(Self { file: file.to_owned(), text, tree, entries })
+        Ok(Self { file: file.to_owned(), text, tree, entries, overlay })
     }
 
     /// Every key of the file.
@@ -54,7 +70,8 @@ impl<'t> Document<'t> {
 
     /// Every key's path and line, in the order of the file.
     pub(super) fn lines(&self) -> impl Iterator<Item = (&str, u32)> {
-        let mut entries: Vec<&Entry> = self.entries.iter().collect();
+        let is_in_file = |entry: &&Entry| (1..=self.text.len()).contains(&entry.key_span.end);
+        let mut entries: Vec<&Entry> = self.entries.iter().filter(is_in_file).collect();
         entries.sort_unstable_by_key(|entry| entry.key_span.start);
         let (mut line, mut at) = (1, 0);
         entries.into_iter().map(move |entry| {
@@ -65,19 +82,42 @@ impl<'t> Document<'t> {
         })
     }
 
+    /// The path of every key that a variable sets, with that variable.
+    pub(super) fn variables(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.entries
+            .iter()
+            .filter_map(|entry| Some((entry.path.as_str(), self.overlay.variable_at(entry.key_span.start)?)))
+    }
+
+    /// Every entry with the offset at which its value ends, in ascending order.
+    pub(super) fn value_ends(&self) -> Vec<(usize, &Entry)> {
+        let mut ends: Vec<_> = self.entries.iter().map(|entry| (entry.value_span.end, entry)).collect();
+        ends.sort_unstable_by_key(|(end, _)| *end);
+        ends
+    }
+
+    /// An error in the variable, or on the line, that `span` belongs to.
+    fn error_at(&self, span: &Range<usize>, key: String, problem: String) -> ConfigError {
+        if let Some(variable) = self.overlay.variable_at(span.start) {
+            return ConfigError { key, ..ConfigError::in_variable(variable, problem) };
+        }
+        let line = (!span.is_empty()).then(|| line_of(self.text, span.start));
+        ConfigError { file: self.file.clone(), line, key, problem }
+    }
+
     /// An error about the key at `path`, or about the nearest table above it that the file has.
     pub(super) fn error(&self, path: &str, problem: impl Into<String>) -> ConfigError {
         let mut at = path;
-        let line = loop {
+        let span = loop {
             if let Some(entry) = self.entries.iter().find(|entry| entry.path == at) {
-                break Some(line_of(self.text, entry.key_span.start));
+                break entry.key_span.clone();
             }
             match at.rfind(['.', '[']) {
                 Some(end) => at = &at[..end],
-                None => break None,
+                None => break 0..0,
             }
         };
-        ConfigError { file: self.file.clone(), line, key: path.to_owned(), problem: problem.into() }
+        self.error_at(&span, path.to_owned(), problem.into())
     }
 
     /// Top-level keys that are none of `tables`.
@@ -135,11 +175,10 @@ impl<'t> Document<'t> {
         T::deserialize(toml::de::Deserializer::from(Spanned::new(0..0, table))).map_err(|error| {
             let span = error.span().unwrap_or_default();
             let key = self.key_at(&span).map_or_else(String::new, |entry| entry.path.clone());
-            let line = (!span.is_empty()).then(|| line_of(self.text, span.start));
             // The library repeats the value, and those of headers are secrets.
             let problem =
                 if key.contains(".headers") { "write headers = { Name = \"value\" }" } else { error.message() };
-            ConfigError { file: self.file.clone(), line, key, problem: problem.to_owned() }.into()
+            self.error_at(&span, key, problem.to_owned()).into()
         })
     }
 

@@ -16,6 +16,12 @@ pub struct ConfigError {
     pub problem: String,
 }
 
+impl ConfigError {
+    pub(super) fn in_variable(variable: &str, problem: String) -> Self {
+        Self { file: variable.to_owned(), line: None, key: String::new(), problem }
+    }
+}
+
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.file)?;

@@ -1,15 +1,18 @@
-//! On which line of its file each key of a configuration stands, for messages about a node that runs.
+//! Where each key of a configuration was set: on which line of the file, or by which variable.
 
 use super::document::Document;
 use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
-/// Lines by the keys' paths. Those may be hundreds of thousands, one set for each tenant, so only their hashes are kept.
+/// Origins by key path. Many tenants make hundreds of thousands of paths, so only their hashes are kept.
 #[derive(Clone, Debug, Default)]
-pub struct Lines(Arc<HashMap<u64, u32>>);
+pub struct Lines {
+    lines: Arc<HashMap<u64, u32>>,
+    variables: Arc<HashMap<u64, String>>,
+}
 
-/// Where a key stands changes nothing of what it says.
+/// Configurations with equal values are equal wherever those were set.
 impl PartialEq for Lines {
     fn eq(&self, _other: &Self) -> bool {
         true
@@ -18,12 +21,16 @@ impl PartialEq for Lines {
 
 impl Lines {
     pub(super) fn new(document: &Document<'_>) -> Self {
-        Self(Arc::new(document.lines().map(|(path, line)| (hash(path), line)).collect()))
+        Self {
+            lines: Arc::new(document.lines().map(|(path, line)| (hash(path), line)).collect()),
+            variables: Arc::new(document.variables().map(|(path, name)| (hash(path), name.to_owned())).collect()),
+        }
     }
 
-    /// The line of the key at `path`, such as `listener[0].backlog`, if the file has it.
-    pub fn of(&self, path: &str) -> Option<u32> {
-        self.0.get(&hash(path)).copied()
+    /// The variable or the `file:line` that sets the key at `path`, such as `listener[0].backlog`.
+    pub fn origin(&self, file: &str, path: &str) -> Option<String> {
+        let key = hash(path);
+        self.variables.get(&key).cloned().or_else(|| Some(format!("{file}:{}", self.lines.get(&key)?)))
     }
 }
 

@@ -5,10 +5,15 @@
 //! at reload changes nothing.
 
 mod bounds;
+mod chains;
 mod document;
+mod environment;
 mod error;
+mod keys;
 mod lines;
 pub mod memory;
+mod overlay;
+mod print;
 mod reload;
 mod roles;
 mod rules;
@@ -16,12 +21,14 @@ mod tenants;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use chains::NO_PROVIDER;
+pub use environment::Environment;
 pub use error::{ConfigError, ConfigErrors};
 pub use lines::Lines;
 pub use reload::{Reload, diff};
 
 use crate::acl::AclConfig;
-use crate::auth::{AuthConfig, ListenerChains, LoadError, ProviderKind};
+use crate::auth::{AuthConfig, ListenerChains, LoadError};
 use bifro_core::config::{AuthMethod, NodeConfig, StoreDurability};
 use bifro_net::files::{FileFault, read_text, resolve};
 use document::Document;
@@ -63,6 +70,8 @@ pub struct Loaded {
     pub acl: AclConfig,
     /// Where they came from; [`Loaded::load_again`] reads from there.
     pub source: Source,
+    /// The variables that override the file at every load.
+    pub environment: Environment,
     /// What `--cores` said; it wins over the file at every load.
     pub cores_flag: Option<u16>,
     /// Whether `--volatile` was given; it wins likewise.
@@ -90,13 +99,21 @@ const TABLES: [&str; 12] = [
 ];
 
 impl Loaded {
-    /// Reads the configuration from where it comes.
+    /// Reads the configuration from `source` alone, without environment variables.
     ///
     /// # Errors
     /// The file cannot be read, or anything in it is wrong.
     pub fn load(source: Source) -> Result<Self, ConfigErrors> {
+        Self::load_with(source, &Environment::default())
+    }
+
+    /// Reads the configuration from `source`, and applies `environment` over it.
+    ///
+    /// # Errors
+    /// The file cannot be read, or anything in it or in a variable is wrong.
+    pub fn load_with(source: Source, environment: &Environment) -> Result<Self, ConfigErrors> {
         let Source::File(path) = source else {
-            return Self::parse(REFERENCE, source);
+            return Self::parse_with("", source, environment);
         };
         let path = resolve(Path::new(""), &path);
         let text = read_text(&path, FILE_BYTES_MAX).map_err(|FileFault { path, line, problem }| ConfigError {
@@ -105,7 +122,7 @@ impl Loaded {
             key: String::new(),
             problem,
         })?;
-        Self::parse(&text, Source::File(path))
+        Self::parse_with(&text, Source::File(path), environment)
     }
 
     /// Reads the configuration once more from where this one came, with the same flags.
@@ -113,7 +130,7 @@ impl Loaded {
     /// # Errors
     /// The file cannot be read any more, or anything in it is wrong.
     pub fn load_again(&self) -> Result<Self, ConfigErrors> {
-        let mut loaded = Self::load(self.source.clone())?;
+        let mut loaded = Self::load_with(self.source.clone(), &self.environment)?;
         if self.volatile_flag {
             loaded = loaded.volatile();
         }
@@ -128,7 +145,11 @@ impl Loaded {
     /// # Errors
     /// Anything in it is wrong.
     pub fn parse(text: &str, source: Source) -> Result<Self, ConfigErrors> {
-        let mut document = Document::parse(&source.to_string(), text)?;
+        Self::parse_with(text, source, &Environment::default())
+    }
+
+    fn parse_with(text: &str, source: Source, environment: &Environment) -> Result<Self, ConfigErrors> {
+        let mut document = Document::parse_with(&source.to_string(), text, environment.overrides()?)?;
         let mut wrong = document.unknown_tables(&TABLES);
         wrong.extend(bounds::check(&document));
         if !wrong.is_empty() {
@@ -146,19 +167,26 @@ impl Loaded {
         if !broken.is_empty() {
             return Err(ConfigErrors(broken));
         }
-        let names_ranges =
-            source != Source::Defaults && document.entries().iter().any(|one| one.path == "store.ranges");
+        let names_ranges = document.entries().iter().any(|one| one.path == "store.ranges");
         let lines = Lines::new(&document);
-        let mut loaded =
-            Self { config, auth, acl, source, cores_flag: None, volatile_flag: false, names_ranges, lines };
+        let mut loaded = Self {
+            config,
+            auth,
+            acl,
+            source,
+            environment: environment.clone(),
+            cores_flag: None,
+            volatile_flag: false,
+            names_ranges,
+            lines,
+        };
         loaded.resolve_paths();
         Ok(loaded)
     }
 
     /// The providers of each listener, as authentication names them.
     pub fn auth_chains(&self) -> ListenerChains {
-        let chain = |auth: &[AuthMethod]| auth.iter().copied().map(provider).collect();
-        self.config.listener.iter().map(|listener| chain(&listener.auth)).collect()
+        self.config.listener.iter().map(|listener| chains::of(listener, &self.auth)).collect()
     }
 
     /// Overrides `node.cores`, as `--cores` does.
@@ -197,8 +225,10 @@ impl Loaded {
 
     /// Makes every path relative to the file's directory; absolute paths stay, and `~/` is the home directory.
     fn resolve_paths(&mut self) {
-        let Source::File(file) = &self.source else { return };
-        let base = file.parent().unwrap_or(Path::new(""));
+        let base = match &self.source {
+            Source::File(file) => file.parent().unwrap_or(Path::new("")),
+            Source::Defaults => Path::new(""),
+        };
         let cluster = self.config.cluster.iter_mut().flat_map(|cluster| {
             let tls = cluster.tls.iter_mut().flat_map(|tls| [&mut tls.ca, &mut tls.certificate, &mut tls.key]);
             cluster.secret_file.iter_mut().chain(tls)
@@ -235,18 +265,6 @@ struct Printed<'a> {
     config: &'a NodeConfig,
     auth: &'a AuthConfig,
     acl: &'a AclConfig,
-}
-
-/// What authentication calls a method of the configuration.
-const fn provider(method: AuthMethod) -> ProviderKind {
-    match method {
-        AuthMethod::Anonymous => ProviderKind::Anonymous,
-        AuthMethod::PasswordFile => ProviderKind::PasswordFile,
-        AuthMethod::Scram => ProviderKind::Scram,
-        AuthMethod::Jwt => ProviderKind::Jwt,
-        AuthMethod::Http => ProviderKind::Http,
-        AuthMethod::Certificate => ProviderKind::Certificate,
-    }
 }
 
 /// Puts a mistake that authentication found under its line.

@@ -174,6 +174,8 @@ fn check_auth(report: &mut Report<'_, '_>, at: &str, listener: &ListenerConfig, 
     );
     let twice = listener.auth.iter().enumerate().any(|(i, method)| listener.auth[..i].contains(method));
     report.refuse(twice, &key, "a method is named twice");
+    let is_mixed = listener.auth.contains(&AuthMethod::Configured) && listener.auth.len() > 1;
+    report.refuse(is_mixed, &key, "\"configured\" cannot be combined with other methods");
     let missing = listener.auth.iter().find_map(|method| match method {
         AuthMethod::PasswordFile if auth.password_file.is_none() => Some("password_file"),
         AuthMethod::Scram if auth.scram.is_none() => Some("scram"),

@@ -1,6 +1,7 @@
 //! The reference file against the code, and mistakes against the messages they must cause.
 
 use super::*;
+use crate::auth::ProviderKind;
 use bifro_core::config::{
     ClientAuth, ClusterConfig, ClusterTlsConfig, ListenerConfig, Protocol, SniCertificate, TlsConfig,
 };
@@ -49,6 +50,7 @@ fn defaults() -> Loaded {
         auth: AuthConfig::default(),
         acl: AclConfig::default(),
         source: Source::Defaults,
+        environment: Environment::default(),
         cores_flag: None,
         volatile_flag: false,
         names_ranges: false,
@@ -98,7 +100,7 @@ fn everything() -> Loaded {
 
 #[test]
 fn the_reference_is_the_default() {
-    assert_eq!(load(REFERENCE).expect("the reference is in order"), defaults());
+    assert_eq!(load(REFERENCE).expect("the reference is in order"), Loaded { names_ranges: true, ..defaults() });
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod cluster;
 mod connection;
 mod credential_file;
 mod error;
+mod health;
 mod node;
 mod options;
 mod passwd;
@@ -50,6 +51,8 @@ enum Command {
     Range(range::RangeArgs),
     /// Show what each node does.
     Service(service::ServiceArgs),
+    /// Ask a node whether it is alive or ready: exit code 0 if so, otherwise 1.
+    Health(health::HealthArgs),
     /// Publish messages.
     Pub(publish::PublishArgs),
     /// Subscribe, and print what comes.
@@ -87,6 +90,7 @@ impl Cli {
             Command::Node(args) => args.run(console),
             Command::Range(args) => args.run(console),
             Command::Service(args) => args.run(console),
+            Command::Health(args) => args.run(console),
             Command::Pub(args) => args.run(console),
             Command::Sub(args) => args.run(console),
         }
@@ -95,7 +99,7 @@ impl Cli {
 
 /// The process: parses the command line, runs it on the process's streams, and reports.
 pub fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let cli: Cli = bifro_manuals::parse();
     let (mut input, mut output, mut notes) = (io::stdin().lock(), io::stdout().lock(), io::stderr());
     let mut prompt = |text: &str| rpassword::prompt_password(text);
     let mut console = Console { input: &mut input, output: &mut output, notes: &mut notes, prompt: &mut prompt };

@@ -1,7 +1,7 @@
 //! Why something was refused, by file and line: what the configuration in force says of the limits and rules that events name.
 
 use crate::acl::AclAuthorizer;
-use crate::config::{Lines, Loaded, Source};
+use crate::config::{Lines, Loaded};
 use bifro_core::event::{Event, EventKind, Setting};
 use bifro_core::plugin::Action;
 use std::sync::Arc;
@@ -18,12 +18,7 @@ pub struct Reasons {
 impl Reasons {
     /// What `loaded` and its access rules say; `listeners` are the listeners' names.
     pub fn new(loaded: &Loaded, listeners: Vec<String>, acl: Arc<AclAuthorizer>) -> Self {
-        let (file, lines) = match &loaded.source {
-            // Nobody can look there.
-            Source::Defaults => Default::default(),
-            Source::File(path) => (path.display().to_string(), loaded.lines.clone()),
-        };
-        Self { file, lines, listeners, acl }
+        Self { file: loaded.source.to_string(), lines: loaded.lines.clone(), listeners, acl }
     }
 
     /// A listener's name.
@@ -57,7 +52,7 @@ impl Reasons {
                 own.into_iter().chain([format!("tenant_defaults.{key}")]).collect()
             }
         };
-        let stated = keys.iter().find_map(|key| Some(format!("{}:{}: {key}", self.file, self.lines.of(key)?)));
+        let stated = keys.iter().find_map(|key| Some(format!("{}: {key}", self.lines.origin(&self.file, key)?)));
         stated.unwrap_or_else(|| format!("{} (default)", keys.last().map_or("", String::as_str)))
     }
 }
@@ -65,6 +60,7 @@ impl Reasons {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::Source;
     use bifro_core::client::{ClientInfo, Transport, Version};
 
     fn event(setting: &'static Setting) -> Event {

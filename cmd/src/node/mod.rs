@@ -9,6 +9,7 @@ mod certificates;
 mod cluster;
 mod error;
 mod listeners;
+mod notify;
 mod policy;
 mod reload;
 mod stalls;
@@ -46,6 +47,7 @@ use bifro_store::fatal::Wake;
 use bifro_store::host::random;
 use bifro_store::services::RangeServices;
 use listeners::Sockets;
+use notify::Notifier;
 use policy::ConfiguredTenants;
 use reload::Reloader;
 use std::os::fd::OwnedFd;
@@ -80,7 +82,16 @@ fn check_files(loaded: &Loaded) -> Result<(), StartError> {
     AclAuthorizer::load(&loaded.acl)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     AuthPlane::new(&loaded.auth, &loaded.auth_chains(), runtime.handle().clone())?;
+    warn_of_empty_chains(loaded);
     Ok(())
+}
+
+fn warn_of_empty_chains(loaded: &Loaded) {
+    let chains = loaded.config.listener.iter().zip(loaded.auth_chains());
+    let closed: Vec<_> = chains.filter(|(_, chain)| chain.is_empty()).map(|(one, _)| listeners::name(one)).collect();
+    if !closed.is_empty() {
+        tracing::warn!("all clients of {} are refused; {}", closed.join(" and "), config::NO_PROVIDER);
+    }
 }
 
 /// What one shard is given before it starts.
@@ -124,7 +135,8 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     let certificates = state.certificates.clone();
     // Before the node waits for its cluster: whoever supervises it is to see that it lives.
     let admin = admin::start(&loaded.config.admin, state)?;
-    let (storage, mut member) = found(&loaded, shards, clock)?;
+    let notifier = Notifier::start(&metrics, &beats)?;
+    let (storage, mut member) = found(&loaded, shards, clock, &notifier)?;
     let _once = storage.cells().map(|cells| storage_cell.set(cells));
     readiness.enter(Phase::Starting);
     let nonce = member.as_ref().map_or_else(random, |member| Ok(member.nonce()))?;
@@ -137,24 +149,20 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     let links = member.as_mut().map(cluster::Member::take_links).unwrap_or_default();
     let (seeds, senders) = seeds(&loaded, &metrics, &beats, sockets, links);
     shards_cell.show(senders.clone());
-    let executors = spawn_shards(
-        &loaded,
-        shards,
-        seeds,
-        &Common {
-            settings: settings.clone(),
-            auth: auth.clone(),
-            acl,
-            tenants: tenants.clone(),
-            storage: storage.clone(),
-            clock,
-            logging,
-        },
-    )?;
+    let common = Common {
+        settings: settings.clone(),
+        auth: auth.clone(),
+        acl,
+        tenants: tenants.clone(),
+        storage: storage.clone(),
+        clock,
+        logging,
+    };
+    let executors = spawn_shards(&loaded, shards, seeds, common)?;
     stalls::start(stalls::watched(&beats, &executors, &senders), loaded.config.admin.stall_s, logging.clone())?;
     let reloader = Reloader::new(loaded.clone(), settings, auth, tenants, senders.clone(), cluster_cell.clone());
     let deadline = Duration::from_secs(loaded.config.node.shutdown_deadline_s.into());
-    let _signals = handle_signals(reloader, logging.clone(), readiness.clone(), senders.clone(), deadline)?;
+    let _signals = handle_signals(reloader, logging.clone(), readiness.clone(), senders.clone(), &notifier, deadline)?;
     drop(early);
     if let Err(error) = storage.wait() {
         executors.join();
@@ -172,6 +180,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     storage.admit_clients();
     announce(&loaded, &addresses, &admin, underlay.as_ref(), shards, connections_fit);
     readiness.enter(Phase::Ready);
+    notifier.ready();
     executors.join();
     if let Some(underlay) = underlay {
         underlay.leave();
@@ -219,14 +228,23 @@ fn admin_state(
 }
 
 /// Opens the storage of a node of its cluster, which has to be known before: the node waits for it, unless it is alone or keeps nothing.
-fn found(loaded: &Loaded, shards: u16, clock: Clock) -> Result<(Arc<Storage>, Option<cluster::Member>), StartError> {
+fn found(
+    loaded: &Loaded,
+    shards: u16,
+    clock: Clock,
+    notifier: &Notifier,
+) -> Result<(Arc<Storage>, Option<cluster::Member>), StartError> {
     let dir = storage::directory(loaded)?;
     let mut member = cluster::Member::prepare(loaded, dir.as_ref(), shards, clock)?;
     let known = match &mut member {
-        Some(member) => member.found()?,
+        Some(member) => {
+            notifier.starting("waiting for the cluster's seeds");
+            member.found()?
+        }
         None => dir.as_ref().map(|dir| dir.alone(loaded.config.store.ranges)).transpose()?,
     };
     known.iter().for_each(|known| cluster::compare_ranges(loaded, known));
+    notifier.starting("recovering stored data");
     let id = member.as_ref().map(cluster::Member::node);
     Ok((Arc::new(Storage::open(loaded, dir.zip(known), id, shards)?), member))
 }
@@ -317,7 +335,7 @@ fn spawn_shards(
     loaded: &Loaded,
     shards: u16,
     seeds: Vec<ShardSeed>,
-    common: &Common<'_>,
+    common: Common<'_>,
 ) -> Result<Executors, StartError> {
     let config = &loaded.config;
     let executors = ExecutorsConfig {
@@ -334,9 +352,8 @@ fn spawn_shards(
     };
     // Each shard takes its seed once; what a shard owns cannot be shared, so it is handed over and not lent.
     let seeds: Mutex<Vec<Option<ShardSeed>>> = Mutex::new(seeds.into_iter().map(Some).collect());
-    let (settings, auth, acl) = (common.settings.clone(), common.auth.clone(), common.acl.clone());
-    let storage = common.storage.clone();
-    let (tenants, events, clock) = (common.tenants.clone(), common.logging.events().clone(), common.clock);
+    let Common { settings, auth, acl, tenants, storage, clock, logging } = common;
+    let events = logging.events().clone();
     let start = move |shard: ShardId| {
         let seed = seeds.lock().unwrap_or_else(PoisonError::into_inner)[shard.index()].take();
         let seed = seed.expect("each shard is started once");
@@ -390,12 +407,15 @@ fn handle_signals(
     logging: Arc<Logging>,
     readiness: Arc<Readiness>,
     senders: Vec<InletSender<Command>>,
+    notifier: &Notifier,
     deadline: Duration,
 ) -> Result<signals::SignalThread, StartError> {
+    let notifier = notifier.clone();
     let act = move |request| match request {
-        Request::Reload => reloader.reload(&logging),
+        Request::Reload => notifier.reloading(|| reloader.reload(&logging)),
         Request::Drain => {
             readiness.enter(Phase::Draining);
+            notifier.stopping(deadline + DRAIN_PATIENCE + LOG_PATIENCE);
             tracing::info!(deadline_s = deadline.as_secs(), "draining: no new connections, sessions are being ended");
             for sender in &senders {
                 reload::send(sender, || Command::Drain { within: deadline });
@@ -439,6 +459,7 @@ fn announce(
     if let Some(underlay) = underlay {
         tracing::info!(protocol = "cluster", address = %underlay.address(), "listening");
     }
+    warn_of_empty_chains(loaded);
     let version = env!("CARGO_PKG_VERSION");
     tracing::info!(version, shards, connections_fit, configuration = %loaded.source, "ready");
 }

@@ -44,13 +44,15 @@ impl Reloader {
         Self { loaded, settings, auth, tenants, senders, cluster }
     }
 
-    /// Reloads, and logs how that went.
-    pub(super) fn reload(&mut self, logging: &Logging) {
-        match self.try_reload(logging) {
+    /// Reloads and logs the outcome. Returns whether the new configuration was accepted.
+    pub(super) fn reload(&mut self, logging: &Logging) -> bool {
+        let outcome = self.try_reload(logging);
+        match &outcome {
             Ok(needs_restart) if needs_restart.is_empty() => tracing::info!("reload done"),
             Ok(keys) => tracing::warn!(?keys, "reload done; these keys change only with a restart"),
             Err(error) => tracing::error!(%error, "reload refused, nothing has changed"),
         }
+        outcome.is_ok()
     }
 
     fn try_reload(&mut self, logging: &Logging) -> Result<Vec<String>, Box<dyn Error>> {

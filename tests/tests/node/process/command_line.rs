@@ -5,7 +5,7 @@ use bifro_tests::tls::Authority;
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
-struct Dir(PathBuf);
+pub(super) struct Dir(pub(super) PathBuf);
 
 impl Drop for Dir {
     fn drop(&mut self) {
@@ -15,11 +15,11 @@ impl Drop for Dir {
 }
 
 impl Dir {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self(process::fresh_dir("command-line"))
     }
 
-    fn write(&self, name: &str, content: &str) {
+    pub(super) fn write(&self, name: &str, content: &str) {
         std::fs::write(self.0.join(name), content).expect("a file");
     }
 
@@ -52,9 +52,10 @@ fn what_print_config_prints_is_a_configuration_that_prints_the_same() {
     assert!(defaults.contains("[[listener]]") && defaults.contains("shutdown_deadline_s"), "{defaults}");
     dir.write("node.toml", &defaults);
     dir.output(&CHECK);
-    assert_eq!(dir.output(&["--print-config", "--config", "node.toml"]), defaults);
+    let values = |text: &str| text.parse::<toml::Table>().expect("TOML");
+    assert_eq!(values(&dir.output(&["--print-config", "--config", "node.toml"])), values(&defaults));
     let with_cores = dir.output(&["--print-config", "--cores", "3"]);
-    assert!(with_cores.lines().any(|line| line.trim() == "cores = 3"), "{with_cores}");
+    assert!(with_cores.lines().any(|line| line.starts_with("cores = 3 ")), "{with_cores}");
 }
 
 #[test]
@@ -87,6 +88,21 @@ fn check_config_warns_of_what_will_keep_clients_away() {
         output.status.success() && told.contains("server.pem: the certificate has expired on 2001-01-01"),
         "{told}"
     );
+}
+
+#[test]
+fn each_program_writes_its_man_pages_and_completions() {
+    let dir = Dir::new();
+    for (name, word) in [("bifro-uring", "volatile"), ("bifroctl", "passwd"), ("bifro-bench", "fanout")] {
+        let write = |to: PathBuf| Command::new(process::binaries().join(name)).arg("--write-manuals").arg(to).output();
+        assert!(write(dir.0.clone()).expect("it runs").status.success());
+        for file in ["man1/NAME.1", "completions/NAME.bash", "completions/_NAME", "completions/NAME.fish"] {
+            let text = std::fs::read_to_string(dir.0.join(file.replace("NAME", name))).expect("it was written");
+            assert!(text.contains(word) && !text.contains("manuals"), "{name}: {file}");
+        }
+        assert_eq!(write(dir.0.join("man1/bifro-uring.1")).expect("it runs").status.code(), Some(1));
+    }
+    assert!(dir.0.join("man1/bifroctl-node-drain.1").exists());
 }
 
 /// HOSTILE 26.

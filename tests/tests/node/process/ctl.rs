@@ -53,3 +53,25 @@ fn bifroctl_says_when_it_cannot_connect() {
     assert!(!output.status.success());
     assert!(!output.stderr.is_empty());
 }
+
+#[test]
+fn health_tells_a_ready_node_from_a_waiting_and_a_dead_one() {
+    let health = |admin: &str, flags: &[&str]| {
+        let mut command = Command::new(process::binaries().join("bifroctl"));
+        command.arg("health").args(flags).env("BIFRO_ADMIN__BIND", admin).output().expect("it runs").status.code()
+    };
+    let broker = Broker::start(1, "");
+    let admin = broker.address("admin").to_string();
+    assert_eq!((health(&admin, &[]), health("", &["--ready", "--admin", &admin])), (Some(0), Some(0)));
+    assert_eq!(health(&admin, &["--config", &broker.dir.join("node.toml").to_string_lossy()]), Some(0));
+    assert!(broker.terminate().success());
+    assert_eq!((health(&admin, &[]), health("", &[])), (Some(1), Some(1)));
+
+    let (_seed, config) = super::systemd::silent_cluster();
+    let _waiting = super::environment::launch(Broker::directory(&config, &[]), &[("BIFRO_ADMIN__BIND", &admin)]);
+    let deadline = std::time::Instant::now() + bifro_tests::PATIENCE;
+    while health(&admin, &[]) != Some(0) {
+        assert!(std::time::Instant::now() < deadline, "a node that waits for its cluster is alive");
+    }
+    assert_eq!(health(&admin, &["--ready"]), Some(1));
+}

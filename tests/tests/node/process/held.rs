@@ -14,13 +14,13 @@ const HOLD: Duration = Duration::from_millis(120);
 const CALLS: usize = 24;
 
 /// A thread of a broker that stops at its system calls.
-struct Traced {
+pub(super) struct Traced {
     thread: libc::pid_t,
 }
 
 impl Traced {
     /// The first shard's. Returns when it has stopped.
-    fn shard_of(broker: &Broker) -> Self {
+    pub(super) fn shard_of(broker: &Broker) -> Self {
         let tasks = format!("/proc/{}/task", broker.pid());
         let threads = fs::read_dir(&tasks).expect("the broker lives").map(|entry| entry.expect("a thread").path());
         let shards = threads.filter(|path| fs::read_to_string(path.join("comm")).is_ok_and(|name| name == "shard-0\n"));

@@ -1,0 +1,36 @@
+//! Turns a listener's `auth` list into the providers that it asks.
+
+use crate::auth::{AuthConfig, ProviderKind};
+use bifro_core::config::{AuthMethod, ClientAuth, ListenerConfig};
+
+/// Logged for a listener whose chain is empty: at the start, and for each client that it refuses.
+pub(crate) const NO_PROVIDER: &str = "no authentication is configured: set BIFRO_AUTH__PASSWORD_FILE__PATH=FILE to \
+    admit its users, or BIFRO_AUTH__ANONYMOUS__LOOPBACK_ONLY=false to admit everybody";
+
+/// The providers of `listener`, in the order in which they are asked.
+pub(super) fn of(listener: &ListenerConfig, auth: &AuthConfig) -> Vec<ProviderKind> {
+    let providers = |method: &AuthMethod| match method {
+        AuthMethod::Anonymous => vec![ProviderKind::Anonymous],
+        AuthMethod::PasswordFile => vec![ProviderKind::PasswordFile],
+        AuthMethod::Scram => vec![ProviderKind::Scram],
+        AuthMethod::Jwt => vec![ProviderKind::Jwt],
+        AuthMethod::Http => vec![ProviderKind::Http],
+        AuthMethod::Certificate => vec![ProviderKind::Certificate],
+        AuthMethod::Configured => configured(listener, auth),
+    };
+    listener.auth.iter().flat_map(providers).collect()
+}
+
+fn configured(listener: &ListenerConfig, auth: &AuthConfig) -> Vec<ProviderKind> {
+    let verifies_clients = listener.tls.as_ref().is_some_and(|tls| tls.client_auth != ClientAuth::Off);
+    let providers = [
+        (ProviderKind::Certificate, auth.certificate.is_some() && verifies_clients),
+        (ProviderKind::Scram, auth.scram.is_some()),
+        (ProviderKind::PasswordFile, auth.password_file.is_some()),
+        (ProviderKind::Jwt, auth.jwt.is_some()),
+        (ProviderKind::Http, auth.http.is_some()),
+        // Loopback is not trusted here: sidecars and port forwarders bring remote clients into a container that way.
+        (ProviderKind::Anonymous, !auth.anonymous.loopback_only),
+    ];
+    providers.into_iter().filter_map(|(kind, is_configured)| is_configured.then_some(kind)).collect()
+}

@@ -1,0 +1,44 @@
+//! `bifroctl health`: a probe for containers that have no HTTP client.
+
+use super::Console;
+use super::cluster::{ask, print};
+use super::error::CtlError;
+use crate::config::{Environment, Loaded, Source};
+use clap::Args;
+use std::path::PathBuf;
+
+/// Asks a node whether it is alive.
+#[derive(Debug, Args)]
+pub(super) struct HealthArgs {
+    /// Ask whether the node accepts clients (/readyz) as well as whether its shards run (/healthz).
+    #[arg(long)]
+    ready: bool,
+    /// Admin endpoint of the node: host and port [default: BIFRO_ADMIN__BIND, or 127.0.0.1:9091].
+    #[arg(long)]
+    admin: Option<String>,
+    /// Take the admin endpoint from the node's configuration file and the environment.
+    #[arg(long, value_name = "FILE", conflicts_with = "admin")]
+    config: Option<PathBuf>,
+}
+
+impl HealthArgs {
+    pub(super) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
+        let admin = self.endpoint()?;
+        if admin.is_empty() {
+            return Err(CtlError::Usage("the node has no admin endpoint to ask: set admin.bind".to_owned()));
+        }
+        let health = ask(&admin, "GET", "/healthz")?;
+        print(console, &if self.ready { ask(&admin, "GET", "/readyz")? } else { health })
+    }
+
+    /// An address such as 0.0.0.0 needs no translation: Linux connects it to loopback.
+    fn endpoint(&self) -> Result<String, CtlError> {
+        let Some(file) = &self.config else {
+            let stated = self.admin.clone().or_else(|| std::env::var("BIFRO_ADMIN__BIND").ok());
+            return Ok(stated.unwrap_or_else(|| "127.0.0.1:9091".to_owned()));
+        };
+        let loaded = Loaded::load_with(Source::File(file.clone()), &Environment::of_process())
+            .map_err(|errors| CtlError::Usage(errors.to_string()))?;
+        Ok(loaded.config.admin.bind.map(|bind| bind.to_string()).unwrap_or_default())
+    }
+}
