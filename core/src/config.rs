@@ -80,6 +80,8 @@ pub struct ProcessConfig {
     pub data_dir: String,
     /// Shards, one per core; 0 = every core the process may use.
     pub cores: u16,
+    /// The kernel interface for sockets.
+    pub io: IoMode,
     /// Pin each shard to its core. More shards than usable cores are never pinned.
     pub pin: bool,
     /// Memory the shards together may use for sessions, queues and buffers, in MiB; 0 = 60 % of what the cgroup or the
@@ -98,6 +100,7 @@ impl Default for ProcessConfig {
         Self {
             data_dir: String::from("data"),
             cores: 0,
+            io: IoMode::Auto,
             pin: true,
             memory_budget_mib: 0,
             shutdown_deadline_s: 30,
@@ -105,6 +108,18 @@ impl Default for ProcessConfig {
             spin_us: 0,
         }
     }
+}
+
+/// `node.io`: the kernel interface for sockets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum IoMode {
+    /// io_uring if it is available, otherwise epoll.
+    Auto,
+    /// io_uring; without it the node does not start.
+    IoUring,
+    /// epoll; io_uring is not tried.
+    Epoll,
 }
 
 /// When what a client is told is safe.

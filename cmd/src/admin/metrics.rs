@@ -32,6 +32,7 @@ pub(super) fn encode(state: &AdminState, tenant_metrics_max: usize, per_shard: b
     registry.register_collector(Box::new(ProcessCollector));
     let node = registry.sub_registry_with_prefix("bifro");
     node.register("build", "Version of the broker", Info::new([("version", env!("CARGO_PKG_VERSION"))]));
+    node.register("io", "Kernel interface for sockets", Info::new([("backend", state.backend.name())]));
     node.register_collector(Box::new(ShardCollector { shards: state.metrics.clone(), per_shard }));
     if let Some(storage) = state.storage.get() {
         node.register_collector(Box::new(StorageCollector(storage.clone())));

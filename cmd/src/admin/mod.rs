@@ -52,6 +52,7 @@ use bifro_core::ids::RangeId;
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::settings::Quota;
 use bifro_core::tenant::TenantName;
+use bifro_net::ring::Backend;
 use bifro_store::host::StorageCells;
 use cluster::Reply;
 use std::io;
@@ -74,6 +75,8 @@ pub trait TenantSource: Send + Sync + std::fmt::Debug {
 /// What the endpoint reads.
 #[derive(Clone, Debug)]
 pub struct AdminState {
+    /// The kernel interface that the shards use.
+    pub backend: Backend,
     /// Metric cells, one per shard.
     pub metrics: Vec<Arc<ShardMetrics>>,
     /// Signs of life, one per shard.

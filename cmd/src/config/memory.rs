@@ -7,15 +7,23 @@ use std::path::Path;
 /// Share of the available memory a node takes if it is told nothing, in percent.
 const SHARE_PERCENT: u64 = 60;
 
+/// The smallest budget that a node can work with.
+pub const BUDGET_MIB_MIN: u64 = 64;
+
 /// What to assume when the machine does not tell, in bytes.
 const UNKNOWN_MACHINE_BYTES: u64 = 1 << 30;
 
 /// Memory budget of the whole process, in bytes.
 pub fn budget_bytes(process: &ProcessConfig) -> u64 {
     match process.memory_budget_mib {
-        0 => available_bytes(Path::new("/")) / 100 * SHARE_PERCENT,
+        0 => limit_bytes() / 100 * SHARE_PERCENT,
         mib => mib << 20,
     }
+}
+
+/// Memory that the machine and the control group allow the process, in bytes.
+pub fn limit_bytes() -> u64 {
+    available_bytes(Path::new("/"))
 }
 
 /// The smallest of the machine's memory and the limits of the control groups the process is in. `root` is `/` except in

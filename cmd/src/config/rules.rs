@@ -4,15 +4,13 @@
 
 use super::document::Document;
 use super::error::ConfigError;
+use super::memory::BUDGET_MIB_MIN;
 use crate::auth::AuthConfig;
 use bifro_core::config::address::split_host_port;
 use bifro_core::config::{AuthMethod, ClientAuth, ClusterConfig, ListenerConfig, NodeConfig, Protocol, TenantConfig};
 use bifro_core::event::EventKind;
 use std::collections::HashMap;
 use std::net::SocketAddr;
-
-/// The least a shard can work with.
-const MEMORY_BUDGET_MIB_MIN: u64 = 64;
 
 /// Longest path of a Unix-domain socket that fits `sockaddr_un`, in bytes.
 const SOCKET_PATH_BYTES_MAX: usize = 107;
@@ -59,9 +57,9 @@ pub(super) fn check(document: &Document<'_>, config: &NodeConfig, auth: &AuthCon
 fn check_process(report: &mut Report<'_, '_>, config: &NodeConfig) {
     let budget = config.node.memory_budget_mib;
     report.refuse(
-        (1..MEMORY_BUDGET_MIB_MIN).contains(&budget),
+        (1..BUDGET_MIB_MIN).contains(&budget),
         "node.memory_budget_mib",
-        format!("{budget} is too little: allowed is 0 (60 % of the memory) or at least {MEMORY_BUDGET_MIB_MIN}"),
+        format!("{budget} is too little: allowed is 0 (60 % of the memory) or at least {BUDGET_MIB_MIN}"),
     );
     report.refuse(config.node.data_dir.is_empty(), "node.data_dir", "must not be empty");
     let buffers = config.limits.ring_buffers;

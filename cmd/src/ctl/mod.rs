@@ -7,6 +7,7 @@ mod certs;
 mod cluster;
 mod connection;
 mod credential_file;
+mod doctor;
 mod error;
 mod health;
 mod node;
@@ -51,6 +52,8 @@ enum Command {
     Range(range::RangeArgs),
     /// Show what each node does.
     Service(service::ServiceArgs),
+    /// Check this machine for a node: exit code 1 if one could not start.
+    Doctor(doctor::DoctorArgs),
     /// Ask a node whether it is alive or ready: exit code 0 if so, otherwise 1.
     Health(health::HealthArgs),
     /// Publish messages.
@@ -90,6 +93,7 @@ impl Cli {
             Command::Node(args) => args.run(console),
             Command::Range(args) => args.run(console),
             Command::Service(args) => args.run(console),
+            Command::Doctor(args) => args.run(console),
             Command::Health(args) => args.run(console),
             Command::Pub(args) => args.run(console),
             Command::Sub(args) => args.run(console),

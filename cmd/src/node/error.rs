@@ -2,13 +2,15 @@
 
 use super::listeners::ListenerError;
 use crate::auth::LoadError;
-use crate::selfcheck::Lack;
+use crate::selfcheck::{Lack, directory};
 use bifro_cluster::{ClaimError, FoundingError, UnderlayError};
 use bifro_net::cores::SpawnError;
 use bifro_net::links::CertificateFault;
+use bifro_store::data_dir::DataDirError;
 use bifro_store::fatal;
 use bifro_store::host::HostError;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::process::ExitCode;
 use thiserror::Error;
 use tracing::subscriber::SetGlobalDefaultError;
@@ -28,6 +30,9 @@ pub enum StartError {
     /// The storage.
     #[error(transparent)]
     Store(#[from] HostError),
+    /// The data directory cannot be written, with cause and remedy.
+    #[error("{0}")]
+    DataDir(String),
     /// The cluster.
     #[error(transparent)]
     Cluster(#[from] UnderlayError),
@@ -78,6 +83,16 @@ pub enum StartError {
 }
 
 impl StartError {
+    /// Adds the cause and the remedy to a storage error, if permissions or a read-only mount explain it.
+    pub(super) fn explained(self, data_dir: &str) -> Self {
+        let Self::Store(error) = &self else { return self };
+        match (directory::obstacle(Path::new(data_dir)), error) {
+            (Some(obstacle), _) => Self::DataDir(format!("{error}; {obstacle}")),
+            (None, HostError::DataDir(DataDirError::Io { source, .. })) => Self::DataDir(format!("{error}: {source}")),
+            (None, _) => self,
+        }
+    }
+
     /// What the process ends with: a node that must not go on with its data says so to whoever would start it again.
     pub fn exit_code(&self) -> ExitCode {
         match self {

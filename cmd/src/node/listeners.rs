@@ -28,7 +28,7 @@ use thiserror::Error;
 #[derive(Debug, Error)]
 pub enum ListenerError {
     /// The socket.
-    #[error("listener {name}: cannot listen: {source}; {}", remedy(source))]
+    #[error("listener {name}: cannot listen: {source}; {}", bind_remedy(source))]
     Bind {
         /// The listener.
         name: String,
@@ -46,7 +46,7 @@ pub enum ListenerError {
 }
 
 /// What to do about an address that the system refuses.
-fn remedy(refusal: &io::Error) -> &'static str {
+pub(crate) fn bind_remedy(refusal: &io::Error) -> &'static str {
     match refusal.kind() {
         io::ErrorKind::AddrNotAvailable => "no network card of this machine has the address",
         io::ErrorKind::PermissionDenied => {

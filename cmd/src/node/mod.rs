@@ -16,6 +16,8 @@ mod stalls;
 mod storage;
 mod watcher;
 
+pub(crate) use address::look_up;
+pub(crate) use listeners::bind_remedy;
 pub(crate) use watcher::traffic;
 
 pub use apart::set_apart;
@@ -28,11 +30,10 @@ use crate::admin::{
 use crate::auth::AuthPlane;
 use crate::config::Loaded;
 use crate::logging::Logging;
-use crate::selfcheck::Needs;
+use crate::selfcheck::Findings;
 use crate::signals::{self, Request};
 use crate::{config, logging, selfcheck};
 use bifro_cluster::Underlay;
-use bifro_core::config::{ListenerConfig, Protocol};
 use bifro_core::ids::ShardId;
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::ports::Services;
@@ -42,7 +43,7 @@ use bifro_net::cores::{self, Executors, ExecutorsConfig, spawn_executors};
 use bifro_net::limiter::Descriptors;
 use bifro_net::links::{Hello, Links};
 use bifro_net::mesh::{Inlet, InletSender, MeshEnd, inlet, mesh};
-use bifro_net::ring::{Ring, RingConfig};
+use bifro_net::ring::{Backend, Ring, RingConfig};
 use bifro_store::fatal::Wake;
 use bifro_store::host::random;
 use bifro_store::services::RangeServices;
@@ -112,7 +113,8 @@ struct ShardSeed {
 pub fn run(loaded: Loaded) -> Result<(), StartError> {
     let shards = shard_count(&loaded);
     let logging = Arc::new(Logging::start(&loaded.config.log, usize::from(shards))?);
-    let result = run_logged(loaded, shards, &logging);
+    let data_dir = loaded.config.node.data_dir.clone();
+    let result = run_logged(loaded, shards, &logging).map_err(|error| error.explained(&data_dir));
     if let Err(error) = &result {
         tracing::error!(%error, "the node cannot start");
     }
@@ -121,14 +123,14 @@ pub fn run(loaded: Loaded) -> Result<(), StartError> {
 }
 
 fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(), StartError> {
-    let connections_fit = check_machine(&loaded, shards)?;
+    let Findings { backend, connections_fit, .. } = check_machine(&loaded, shards)?;
     let clock = Clock::start();
     let early = signals::start(end_unserved(logging.clone()))?;
     let acl = Arc::new(AclAuthorizer::load(&loaded.acl)?);
     logging.events().explain_with(listeners::reasons(&loaded, acl.clone()));
     let tenants = Arc::new(TenantRegistry::new(Arc::new(ConfiguredTenants::of(&loaded.config))));
     let readiness = Arc::new(Readiness::default());
-    let state = admin_state(&loaded, shards, &tenants, &readiness, logging);
+    let state = admin_state(&loaded, shards, backend, &tenants, &readiness, logging);
     let (metrics, beats) = (state.metrics.clone(), state.beats.clone());
     let (cluster_cell, shards_cell, storage_cell) =
         (state.cluster.clone(), state.shards.clone(), state.storage.clone());
@@ -158,7 +160,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
         clock,
         logging,
     };
-    let executors = spawn_shards(&loaded, shards, seeds, common)?;
+    let executors = spawn_shards(&loaded, shards, backend, seeds, common)?;
     stalls::start(stalls::watched(&beats, &executors, &senders), loaded.config.admin.stall_s, logging.clone())?;
     let reloader = Reloader::new(loaded.clone(), settings, auth, tenants, senders.clone(), cluster_cell.clone());
     let deadline = Duration::from_secs(loaded.config.node.shutdown_deadline_s.into());
@@ -178,7 +180,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     let underlay = member.map(|member| member.join(&loaded, &process, &cluster_cell));
     storage.wait_for_leaders(&metrics);
     storage.admit_clients();
-    announce(&loaded, &addresses, &admin, underlay.as_ref(), shards, connections_fit);
+    announce(&loaded, &addresses, &admin, underlay.as_ref(), shards, connections_fit, backend);
     readiness.enter(Phase::Ready);
     notifier.ready();
     executors.join();
@@ -189,30 +191,26 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     Ok(())
 }
 
-/// Whether the machine can run the node, with warnings of what may become scarce. Returns how many connections fit.
-fn check_machine(loaded: &Loaded, shards: u16) -> Result<u64, StartError> {
-    let listeners = &loaded.config.listener;
-    // The default is no wish.
-    let unsaid = ListenerConfig::new(Protocol::Tcp).connections_max;
-    let wished = listeners.iter().map(|listener| listener.connections_max).filter(|most| *most != unsaid);
-    let needs =
-        Needs { shards: shards.into(), listeners: listeners.len() as u64, connections: wished.map(u64::from).sum() };
-    let findings = selfcheck::run(&needs).map_err(StartError::Machine)?;
+/// Checks that the machine can run the node, and logs the warnings.
+fn check_machine(loaded: &Loaded, shards: u16) -> Result<Findings, StartError> {
+    let findings = selfcheck::run(&loaded.config, shards).map_err(StartError::Machine)?;
     for warning in &findings.warnings {
         tracing::warn!("{warning}");
     }
-    Ok(findings.connections_fit)
+    Ok(findings)
 }
 
 /// What the admin endpoint reads, of which the shards and the cluster's thread are told.
 fn admin_state(
     loaded: &Loaded,
     shards: u16,
+    backend: Backend,
     tenants: &Arc<TenantRegistry>,
     readiness: &Arc<Readiness>,
     logging: &Logging,
 ) -> AdminState {
     AdminState {
+        backend,
         metrics: (0..shards).map(|_| Arc::default()).collect(),
         beats: (0..shards).map(|_| Arc::default()).collect(),
         tenants: Arc::new(policy::Registered(tenants.clone())),
@@ -261,7 +259,7 @@ fn end_unserved(logging: Arc<Logging>) -> impl FnMut(Request) + Send {
     }
 }
 
-fn shard_count(loaded: &Loaded) -> u16 {
+pub(crate) fn shard_count(loaded: &Loaded) -> u16 {
     match loaded.config.node.cores {
         0 => cores::recommended_shards(),
         cores => cores,
@@ -331,25 +329,27 @@ struct Common<'a> {
     logging: &'a Logging,
 }
 
-fn spawn_shards(
-    loaded: &Loaded,
-    shards: u16,
-    seeds: Vec<ShardSeed>,
-    common: Common<'_>,
-) -> Result<Executors, StartError> {
+fn io_settings(loaded: &Loaded, shards: u16, backend: Backend) -> (ExecutorsConfig, RingConfig) {
     let config = &loaded.config;
-    let executors = ExecutorsConfig {
-        backend: bifro_net::ring::Backend::IoUring,
-        shards,
-        pin: if config.node.pin { cores::pinning(shards) } else { None },
-        name: "shard".to_owned(),
-    };
+    let pin = if config.node.pin { cores::pinning(shards) } else { None };
     let ring = RingConfig {
+        backend,
         buffers: config.limits.ring_buffers,
         buffer_bytes: config.limits.ring_buffer_bytes,
         spin: Duration::from_micros(config.node.spin_us.into()),
         ..RingConfig::default()
     };
+    (ExecutorsConfig { backend, shards, pin, name: "shard".to_owned() }, ring)
+}
+
+fn spawn_shards(
+    loaded: &Loaded,
+    shards: u16,
+    backend: Backend,
+    seeds: Vec<ShardSeed>,
+    common: Common<'_>,
+) -> Result<Executors, StartError> {
+    let (executors, ring) = io_settings(loaded, shards, backend);
     // Each shard takes its seed once; what a shard owns cannot be shared, so it is handed over and not lent.
     let seeds: Mutex<Vec<Option<ShardSeed>>> = Mutex::new(seeds.into_iter().map(Some).collect());
     let Common { settings, auth, acl, tenants, storage, clock, logging } = common;
@@ -448,6 +448,7 @@ fn announce(
     underlay: Option<&Underlay>,
     shards: u16,
     connections_fit: u64,
+    backend: Backend,
 ) {
     for (listener, address) in loaded.config.listener.iter().zip(addresses) {
         let protocol = listeners::protocol_name(listener.protocol);
@@ -461,5 +462,5 @@ fn announce(
     }
     warn_of_empty_chains(loaded);
     let version = env!("CARGO_PKG_VERSION");
-    tracing::info!(version, shards, connections_fit, configuration = %loaded.source, "ready");
+    tracing::info!(version, io = backend.name(), shards, connections_fit, configuration = %loaded.source, "ready");
 }

@@ -21,6 +21,28 @@ fn resume(node: &Broker, id: &str) -> (Client, bool) {
     (client, present)
 }
 
+#[test]
+fn a_node_that_starts_in_1970_warns_and_keeps_its_sessions() {
+    let library = shim("clock-1970", CLOCK);
+    let offset = library.with_file_name("offset");
+    let now_s = std::time::UNIX_EPOCH.elapsed().expect("a date after 1970").as_secs();
+    fs::write(&offset, format!("-{now_s}")).expect("a file");
+    let (preload, file) =
+        (format!("LD_PRELOAD={}", library.display()), format!("CLOCK_OFFSET_FILE={}", offset.display()));
+    let listener = "[[listener]]\nprotocol = \"tcp\"\nbind = \"127.0.0.1:0\"\n";
+    let node = Broker::start_under(&["env", &preload, &file], 1, listener);
+    node.wait_for_log("the warning", |line| line.contains("the clock shows the year 1970"));
+    let (mut client, _) = resume(&node, "early");
+    client.subscribe("t", QoS::AtLeastOnce);
+    client.disconnect();
+    assert!(!Client::connect(node.tcp(), Version::V5, "p").publish_acked("t", b"kept").is_error());
+    fs::write(&offset, "0").expect("a file");
+    node.wait_for_metric("bifro_clock_steps_total", |steps| steps == 1.0);
+    let (mut client, is_present) = resume(&node, "early");
+    assert!(is_present);
+    client.recv_publish();
+}
+
 /// A machine without a battery for its clock starts in the past; then NTP sets it.
 #[test]
 fn what_is_left_after_the_clock_was_set_is_there_after_a_restart() {

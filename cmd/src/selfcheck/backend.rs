@@ -1,0 +1,61 @@
+//! Chooses between io_uring and epoll.
+
+use super::{Lack, raise_to_hard};
+use bifro_core::config::IoMode;
+use bifro_net::ring::{Backend, probe};
+
+/// Lockable memory that a shard needs on io_uring, in bytes; glommio refuses less.
+const MEMLOCK_MIN: u64 = 512 << 10;
+
+/// The back end for `mode`, with a warning if it is a fallback.
+///
+/// # Errors
+/// `mode` demands io_uring, and that is unavailable.
+pub(crate) fn choose(mode: IoMode, shards: u64) -> Result<(Backend, Option<String>), Lack> {
+    if mode == IoMode::Epoll {
+        return Ok((Backend::Epoll, None));
+    }
+    // This raises the limit, so it comes before the probe.
+    let memlock = check_memlock(lockable_bytes(), shards);
+    let reasons: Vec<String> =
+        probe().err().map(|refusal| refusal.to_string()).into_iter().chain(memlock.err()).collect();
+    if reasons.is_empty() {
+        return Ok((Backend::IoUring, None));
+    }
+    let reason = reasons.join(". Also, ");
+    if mode == IoMode::IoUring {
+        return Err(Lack::IoUring(reason));
+    }
+    Ok((Backend::Epoll, Some(format!("using epoll, which needs more system calls than io_uring: {reason}"))))
+}
+
+/// Raises `RLIMIT_MEMLOCK` as far as allowed and returns it; `u64::MAX` is unlimited.
+pub(crate) fn lockable_bytes() -> u64 {
+    raise_to_hard(libc::RLIMIT_MEMLOCK).unwrap_or(0)
+}
+
+/// Whether `have` bytes of lockable memory are enough for io_uring.
+pub(crate) fn check_memlock(have: u64, shards: u64) -> Result<(), String> {
+    let need = MEMLOCK_MIN.saturating_mul(shards.max(1));
+    if have >= need {
+        return Ok(());
+    }
+    Err(format!(
+        "RLIMIT_MEMLOCK is {have} bytes, and io_uring needs {need}; raise it (`ulimit -l {}` as root; systemd: \
+         LimitMEMLOCK=infinity; Docker: --ulimit memlock=-1)",
+        need.div_ceil(1_024)
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn locked_memory_is_counted_per_shard() {
+        assert!(check_memlock(8 << 20, 16).is_ok());
+        let message = check_memlock(8 << 20, 17).expect_err("too little");
+        assert!(message.contains("RLIMIT_MEMLOCK is 8388608 bytes") && message.contains("ulimit -l 8704"), "{message}");
+        assert!(check_memlock(u64::MAX, u64::MAX).is_ok(), "unlimited is enough for anything");
+    }
+}

@@ -1,0 +1,74 @@
+//! Explains why this process cannot write to a data directory. Changes nothing.
+
+use std::ffi::CString;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+/// What the node writes in place. Other entries, such as a volume's `lost+found`, may belong to anybody.
+const WRITTEN: [&str; 3] = ["LOCK", "wal", "kv"];
+
+/// `dir` if it exists, otherwise the closest directory above it that does.
+pub(crate) fn nearest_existing(dir: &Path) -> PathBuf {
+    let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
+    dir.ancestors().find(|path| path.symlink_metadata().is_ok()).unwrap_or(&dir).to_owned()
+}
+
+/// The cause and the remedy, if `dir` cannot be created or written.
+pub(crate) fn obstacle(dir: &Path) -> Option<String> {
+    let existing = nearest_existing(dir);
+    let problem = if existing.is_dir() {
+        let refused = access(&existing, libc::W_OK | libc::X_OK).err().map(|error| (existing, error));
+        let (path, error) = refused.or_else(|| WRITTEN.iter().find_map(|name| first_unwritable(dir.join(name))))?;
+        explain(dir, &path, &error)
+    } else {
+        format!("{} is not a directory; change node.data_dir", existing.display())
+    };
+    Some(format!("the data directory {} cannot be written: {problem}", dir.display()))
+}
+
+/// Searches `path` and everything below it: one start as root leaves files that the usual user cannot write.
+fn first_unwritable(path: PathBuf) -> Option<(PathBuf, io::Error)> {
+    match access(&path, libc::R_OK | libc::W_OK) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound || path.ends_with("lost+found") => None,
+        Err(error) => Some((path, error)),
+        Ok(()) if path.is_symlink() => None,
+        Ok(()) => fs::read_dir(path).ok()?.flatten().find_map(|entry| first_unwritable(entry.path())),
+    }
+}
+
+fn explain(dir: &Path, path: &Path, error: &io::Error) -> String {
+    match (error.kind(), path.metadata()) {
+        (io::ErrorKind::ReadOnlyFilesystem, _) => format!(
+            "{} is on a read-only file system; mount a writable volume there, change node.data_dir, or keep nothing \
+             with --volatile",
+            path.display()
+        ),
+        (io::ErrorKind::PermissionDenied, Ok(found)) => {
+            // SAFETY: neither call takes arguments or can fail.
+            let (user, group) = unsafe { (libc::geteuid(), libc::getegid()) };
+            let remedy = match dir.display() {
+                shown if !dir.exists() => format!("install -d -o {user} -g {group} '{shown}'"),
+                shown if found.uid() == user => format!("chmod -R u+rwX '{shown}'"),
+                shown => format!("chown -R {user}:{group} '{shown}'"),
+            };
+            format!(
+                "this process runs as {user}:{group}, and {} belongs to {}:{} with mode {:04o}; change node.data_dir, \
+                 or run `{remedy}` as root (Kubernetes: set securityContext.fsGroup)",
+                path.display(),
+                found.uid(),
+                found.gid(),
+                found.mode() & 0o7777
+            )
+        }
+        _ => format!("{}: {error}", path.display()),
+    }
+}
+
+/// access(2): whether this process may use `path` in the ways that `mode` lists.
+pub(crate) fn access(path: &Path, mode: libc::c_int) -> io::Result<()> {
+    let path = CString::new(path.as_os_str().as_bytes())?;
+    // SAFETY: `path` is a C string that lives through the call.
+    if unsafe { libc::access(path.as_ptr(), mode) } == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}

@@ -1,0 +1,87 @@
+//! What containers do to a node: unknown users, volumes that it cannot write, limits of the control group.
+
+use super::doctor::{assert_line, doctor};
+use super::environment::LISTENER;
+use bifro_core::client::Version;
+use bifro_core::message::QoS;
+use bifro_tests::{Broker, Client, PATIENCE, process};
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+
+/// Runs a program without capabilities, passwd entry or environment, as OpenShift does.
+const ARBITRARY_USER: [&str; 5] = ["unshare", "--map-user=1000620000", "--map-group=0", "env", "-i"];
+
+/// One of the project's programs, started by `tool`.
+pub(super) fn under(tool: &[&str], program: &str) -> Command {
+    let mut command = Command::new(tool[0]);
+    command.args(&tool[1..]).arg(process::binaries().join(program));
+    command
+}
+
+/// A tool that runs `script` in a mount namespace of its own.
+const fn with_mounts(script: &str) -> [&str; 7] {
+    ["unshare", "--map-root-user", "--mount", "sh", "-ec", script, "sh"]
+}
+
+pub(super) fn assert_delivers(broker: &Broker) {
+    let mut subscriber = Client::connect(broker.tcp(), Version::V5, "subscriber");
+    subscriber.subscribe("t", QoS::AtLeastOnce);
+    assert!(!Client::connect(broker.tcp(), Version::V5, "publisher").publish_acked("t", b"hello").is_error());
+    subscriber.recv_publish();
+}
+
+fn chmod(path: &Path, mode: u32) {
+    fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("the test owns it");
+}
+
+/// The node and the doctor give the same reason. Dropping the result removes `dir`.
+fn assert_refused(tool: &[&str], dir: &Path, reason: &str) -> Broker {
+    assert_line(&doctor(under(tool, "bifroctl"), dir, 1), "FAIL  data directory", reason);
+    let mut broker = Broker::launch(under(tool, "bifro-uring"), 1, dir.to_owned());
+    broker.wait_for_log(reason, |line| line.contains(reason));
+    assert_eq!(broker.wait(PATIENCE).code(), Some(1));
+    broker
+}
+
+#[test]
+fn an_arbitrary_user_runs_on_a_volume_once_it_is_writable() {
+    let dir = Broker::directory(LISTENER, &[]);
+    let (volume, lost) = (dir.join("data"), dir.join("data/lost+found"));
+    fs::create_dir_all(&lost).expect("a directory");
+    chmod(&lost, 0o000);
+    chmod(&volume, 0o555);
+    let _refused = assert_refused(&ARBITRARY_USER, &dir, "this process runs as 1000620000:0");
+    chmod(&volume, 0o775);
+    doctor(under(&ARBITRARY_USER, "bifroctl"), &dir, 0);
+    let broker = Broker::launch(under(&ARBITRARY_USER, "bifro-uring"), 1, dir.clone()).until_ready();
+    assert_delivers(&broker);
+    broker.stop();
+    chmod(&volume.join("wal"), 0o000);
+    let _refused = assert_refused(&ARBITRARY_USER, &dir, "data/wal belongs to");
+    chmod(&volume.join("wal"), 0o700);
+    chmod(&lost, 0o700);
+}
+
+#[test]
+fn a_read_only_data_directory_is_refused_unless_nothing_is_kept() {
+    let tool = with_mounts("mkdir -p data; mount -t tmpfs -o ro none data; exec \"$@\"");
+    assert_refused(&tool, &Broker::directory(LISTENER, &[]), "is on a read-only file system; mount a writable volume");
+    assert_delivers(&Broker::start_under(&tool, 1, &format!("{LISTENER}[store]\ndurability = \"volatile\"")));
+}
+
+/// The control group is made of plain files, which takes no privileges.
+#[test]
+fn limits_of_the_control_group_size_the_node() {
+    let tool = with_mounts(
+        "g=/sys/fs/cgroup; mount -t tmpfs none $g; echo 209715200 >$g/memory.max; echo 50000 100000 >$g/cpu.max
+         exec \"$@\"",
+    );
+    let broker = Broker::start_under(&tool, 0, LISTENER);
+    broker.wait_for_log("one shard", |line| line.contains("\"shards\":1,"));
+    broker.wait_for_metric("bifro_memory_budget_bytes", |bytes| bytes == f64::from(120 << 20));
+    assert_delivers(&broker);
+    let greedy = Broker::start_under(&tool, 1, &format!("{LISTENER}[node]\nmemory_budget_mib = 512"));
+    greedy.wait_for_log("the warning", |line| line.contains("has 200 MiB") && line.contains("memory_budget_mib = 512"));
+}

@@ -1,0 +1,74 @@
+//! `bifroctl doctor`.
+
+use super::command_line::Dir;
+use super::container::under;
+use super::environment::LISTENER;
+use bifro_tests::Broker;
+use bifro_tests::seccomp::{self, Action, IO_URING};
+use std::net::UdpSocket;
+use std::path::Path;
+use std::process::Command;
+
+/// The report on the `node.toml` in `dir`, which must end with `exit_code`.
+#[track_caller]
+pub(super) fn doctor(mut bifroctl: Command, dir: &Path, exit_code: i32) -> String {
+    let output = bifroctl.args(["doctor", "--config", "node.toml"]).current_dir(dir).output().expect("it runs");
+    assert_eq!(output.status.code(), Some(exit_code), "{output:?}");
+    String::from_utf8(output.stdout).expect("text")
+}
+
+#[track_caller]
+pub(super) fn assert_line(report: &str, start: &str, text: &str) {
+    assert!(report.lines().any(|line| line.starts_with(start) && line.contains(text)), "{start} {text}:\n{report}");
+}
+
+fn with(variable: &str) -> Command {
+    under(&["env", variable], "bifroctl")
+}
+
+#[test]
+fn a_good_machine_passes_and_nothing_is_left_behind() {
+    let dir = Dir(Broker::directory(&format!("{LISTENER}[[listener]]\nprotocol = \"unix\"\npath = \"s\""), &[]));
+    let report = doctor(with("BIFRO_STORE__DISK_RESERVE_MIB=16777216"), &dir.0, 0);
+    assert_line(&report, "ok    data directory", "will be created");
+    assert_line(&report, "warn  disk space", "make room");
+    assert!(report.contains("median"), "{report}");
+    assert_eq!(std::fs::read_dir(&dir.0).expect("a directory").count(), 1);
+}
+
+#[test]
+fn what_stops_a_node_fails_and_a_fallback_only_warns() {
+    let dir = Dir(Broker::directory(LISTENER, &[]));
+    for (mode, exit_code, start) in [("auto", 0, "warn  back end"), ("io_uring", 1, "FAIL  back end")] {
+        let mut command = with(&format!("BIFRO_NODE__IO={mode}"));
+        seccomp::refuse(&mut command, &IO_URING, Action::Kill);
+        assert_line(&doctor(command, &dir.0, exit_code), start, "io_uring_setup is refused");
+    }
+    for (command, start, text) in [
+        (with("BIFRO_NODE_IO=epoll"), "FAIL  configuration", "did you mean BIFRO_NODE__IO?"),
+        (with("BIFRO_ACL__FILE=absent"), "FAIL  configuration", "cannot be read"),
+        (with("BIFRO_NODE__DATA_DIR=node.toml/data"), "FAIL  data directory", "is not a directory"),
+        (under(&["prlimit", "--nofile=64"], "bifroctl"), "FAIL  descriptors", "LimitNOFILE="),
+    ] {
+        assert_line(&doctor(command, &dir.0, 1), start, text);
+    }
+}
+
+#[test]
+fn a_running_node_holds_its_ports_and_directory_and_answers_as_a_seed() {
+    let config = format!("{LISTENER}[cluster]\nbind = \"127.0.0.1:0\"\n");
+    let broker = Broker::start_with(1, &config, &[]);
+    let mut command = with(&format!("BIFRO_LISTENER__0__BIND={}", broker.tcp()));
+    command.env("BIFRO_CLUSTER__BIND", broker.address("cluster").to_string());
+    let report = doctor(command, &broker.dir, 1);
+    assert_line(&report, "FAIL  listener", "another process");
+    assert_line(&report, "FAIL  cluster ports", "another process");
+    assert_line(&report, "FAIL  data directory", &format!("in use by process {}", broker.pid()));
+
+    let socket = UdpSocket::bind("127.0.0.1:0").expect("a socket");
+    let (live, silent) = (broker.address("cluster"), socket.local_addr().expect("it is bound"));
+    let dir = Dir(Broker::directory(&config, &[]));
+    let report = doctor(with(&format!("BIFRO_CLUSTER__SEEDS=['{live}', '{silent}']")), &dir.0, 0);
+    assert_line(&report, "ok    seed", &format!("{live} answers"));
+    assert_line(&report, "warn  seed", &format!("{silent} does not answer"));
+}
