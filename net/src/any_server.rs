@@ -1,4 +1,4 @@
-//! A verifier that takes any certificate: for connections whose peer is known by other means, or by none.
+//! A verifier that accepts any certificate, for peers that are authenticated by other means or not at all.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
@@ -6,7 +6,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, SignatureScheme};
 use std::sync::Arc;
 
-/// Accepts any certificate; that its owner has the key is still checked.
+/// Accepts any certificate, but still verifies that the peer has its private key.
 #[derive(Debug)]
 pub struct AnyServer {
     provider: Arc<CryptoProvider>,

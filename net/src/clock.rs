@@ -1,4 +1,5 @@
-//! The clock of the process: Unix time at start, advanced by the monotonic clock; and the calendar, which follows the wall clock wherever it is set.
+//! The process clock: Unix time at start, advanced by the monotonic clock. Its calendar follows the wall clock,
+//! including steps.
 
 use bifro_core::time::{Calendar, Instant};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -16,25 +17,25 @@ impl Clock {
         Self { started_micros: wall_micros(), started: std::time::Instant::now() }
     }
 
-    /// How the wall clock stands to what this one shows. What is dated goes by that, and it changes whenever somebody sets the wall clock: a machine without a battery
-    /// for its clock starts in the past.
+    /// The offset of the wall clock from this clock, used for dates. It changes whenever the wall clock is set, for
+    /// example on a machine that has no clock battery and boots in the past.
     pub fn calendar(&self) -> Calendar {
         let (now, wall) = (self.now(), wall_micros());
         Calendar::ahead_by(i64::try_from(i128::from(wall) - i128::from(now.as_micros())).unwrap_or_default())
     }
 
-    /// The time.
+    /// The current time.
     pub fn now(&self) -> Instant {
         let elapsed = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);
         Instant::from_micros(self.started_micros.saturating_add(elapsed))
     }
 
-    /// The same moment on the monotonic clock of the standard library, for what reckons with that. What lies before the start is the start.
+    /// Converts to the standard library's monotonic clock. Times before the start map to the start.
     pub fn monotonic(&self, at: Instant) -> std::time::Instant {
         self.started + at.since(Instant::from_micros(self.started_micros))
     }
 
-    /// The reverse of [`Self::monotonic`], rounded up to the microsecond: what is due at a moment is due at what this returns.
+    /// The inverse of [`Self::monotonic`], rounded up to the microsecond so that timers never fire early.
     pub fn moment(&self, at: std::time::Instant) -> Instant {
         let micros = at.saturating_duration_since(self.started).as_nanos().div_ceil(1000);
         let micros = u64::try_from(micros).unwrap_or(u64::MAX);
@@ -42,7 +43,7 @@ impl Clock {
     }
 }
 
-/// Microseconds since 1970, as whoever has set the wall clock last will have it.
+/// Wall-clock time in microseconds since 1970.
 fn wall_micros() -> u64 {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since_epoch.as_micros()).unwrap_or(u64::MAX)

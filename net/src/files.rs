@@ -1,5 +1,5 @@
-//! Files that people write: configuration, users, rules, keys. Read as a whole, with a bound, however they were saved
-//! ([`bifro_core::text`]); if one cannot be read, with a reason that says what to do.
+//! Reads files that operators write: configuration, users, rules, keys. They are read whole, up to a size limit, in any
+//! supported encoding ([`bifro_core::text`]). Errors say what to do.
 
 mod user;
 
@@ -11,19 +11,19 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 use thiserror::Error;
 
-/// Why a file is of no use.
+/// Why a file cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{path}{}: {problem}", .line.map(|line| format!(":{line}")).unwrap_or_default())]
 pub struct FileFault {
-    /// The file, as it was named.
+    /// The path as it was given.
     pub path: String,
-    /// The line, from 1, if it is about one.
+    /// The line number, from 1, if the problem is in one line.
     pub line: Option<usize>,
     /// What is wrong with it, and what to do.
     pub problem: String,
 }
 
-/// The file's bytes as they are, if there are no more than `bytes_max`.
+/// Reads a file of at most `bytes_max` bytes.
 ///
 /// # Errors
 /// It cannot be read, or is larger.
@@ -43,12 +43,12 @@ pub fn read_bytes(path: &Path, bytes_max: usize) -> Result<Vec<u8>, FileFault> {
 /// The file's text.
 ///
 /// # Errors
-/// As [`read_bytes`]; or it is no text, with the line.
+/// As [`read_bytes`], or the file is not text. That error names the line.
 pub fn read_text(path: &Path, bytes_max: usize) -> Result<String, FileFault> {
     text::decode(read_bytes(path, bytes_max)?).map_err(|fault| in_file(path, fault))
 }
 
-/// The file's text as a reader of PEM wants it: what stands between the items may be in any encoding. DER is left as it is.
+/// Reads a file for a PEM parser. Text between the items may be in any encoding. DER is returned unchanged.
 ///
 /// # Errors
 /// As [`read_text`].
@@ -57,7 +57,7 @@ pub fn read_pem(path: &Path, bytes_max: usize) -> Result<Vec<u8>, FileFault> {
     if is_der(&bytes) { Ok(bytes) } else { text::plain(bytes).map_err(|fault| in_file(path, fault)) }
 }
 
-/// Whether this is DER: a sequence that is long, or begins with a number, and no text is like that.
+/// Whether `bytes` look like DER: a SEQUENCE with a long-form length or a leading INTEGER. Text never begins so.
 pub const fn is_der(bytes: &[u8]) -> bool {
     matches!(bytes, [0x30, 0x80..=0xFF, ..] | [0x30, _, 0x02, ..])
 }
@@ -70,8 +70,8 @@ pub fn read_secret(path: &Path, bytes_max: usize) -> Result<Vec<u8>, FileFault> 
     read_bytes(path, bytes_max).map(text::secret)
 }
 
-/// Where `path` leads from the directory `base`. As in a shell, which may not have seen it, `~/`, `~user/` and `$HOME/` are a home directory;
-/// unless something is there under that very name.
+/// Resolves `path` against the directory `base`. Expands `~/`, `~user/` and `$HOME/` as a shell would, unless the
+/// literal path exists.
 pub fn resolve(base: &Path, path: &Path) -> PathBuf {
     let literal = base.join(path);
     let mut parts = path.components();
@@ -93,7 +93,7 @@ fn in_file(path: &Path, NotText { line, problem }: NotText) -> FileFault {
     FileFault { path: path.display().to_string(), line: Some(line), problem }
 }
 
-/// Why a file cannot be opened or read, for somebody who wants to change that.
+/// Explains why a file cannot be opened or read.
 fn reason(path: &Path, error: &std::io::Error) -> String {
     match error.kind() {
         ErrorKind::NotFound => missing(path),
@@ -103,7 +103,7 @@ fn reason(path: &Path, error: &std::io::Error) -> String {
     }
 }
 
-/// The first part of the path that is not there.
+/// Names the first component of the path that does not exist.
 fn missing(path: &Path) -> String {
     if let Ok(target) = fs::read_link(path) {
         return format!("it is a link to {}, which is not there", target.display());
@@ -117,7 +117,7 @@ fn missing(path: &Path) -> String {
     }
 }
 
-/// Who may not do what, and whose it is.
+/// Explains a permission error: the process's user, the denied access, and the owner and mode.
 fn forbidden(path: &Path) -> String {
     let whole = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let is_closed = |dir: &&Path| {

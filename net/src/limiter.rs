@@ -1,12 +1,13 @@
-//! Admission of connections: how many a listener holds, how many of them one address has, and how fast new ones come.
+//! Admission control: limits on a listener's connections in total, per address and per second.
 //!
-//! One [`ConnLimiter`] per listener, shared by all shards through an `Arc`. It is touched when a connection is accepted,
-//! identified or closed, never on the data path: a few atomic counters and one of 64 small locked tables.
+//! One [`ConnLimiter`] per listener, shared by all shards through an `Arc`. It is touched when a connection is
+//! accepted, identified or closed, never on the data path: a few atomic counters and one of 64 small locked tables.
 //!
-//! All listeners share the process's [`Descriptors`]. Who finds none left is not refused: listeners accept no more until one is free.
+//! All listeners share the process's [`Descriptors`]. When none is left, clients are not refused: listeners stop
+//! accepting until one is free.
 //!
-//! Invariants: every count is held by a [`ConnPermit`] and given back when it is dropped, so counts cannot leak; the table of
-//! addresses holds no entry without a live permit, so its size is bounded by the number of connections.
+//! Invariants: every count is held by a [`ConnPermit`] and given back when it is dropped, so counts cannot leak; the
+//! table of addresses holds no entry without a live permit, so its size is bounded by the number of connections.
 
 use bifro_core::event::Setting;
 use bifro_core::time::Instant;
@@ -19,7 +20,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use thiserror::Error;
 
-/// Locked parts of the address table: far more than shards that accept at one moment.
+/// Lock stripes of the address table, far more than the shards that accept concurrently.
 const STRIPES: usize = 64;
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
@@ -31,7 +32,7 @@ pub struct ConnLimits {
     pub connections_max: u32,
     /// Open connections of one IPv4 address or one IPv6 /64 network.
     pub per_address_max: u32,
-    /// Connections accepted per second, in the long run.
+    /// Sustained rate of accepted connections per second.
     pub accepts_per_s_max: u32,
     /// Connections accepted at once beyond that rate, after a quiet time; at least 1.
     pub accept_burst: u32,
@@ -40,10 +41,10 @@ pub struct ConnLimits {
 /// Why a connection is not admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Error)]
 pub enum ConnRefusal {
-    /// The listener has all the connections it may have.
+    /// The listener is at its connection limit.
     #[error("listener has its maximum of connections")]
     Connections,
-    /// The client's address has all the connections it may have.
+    /// The client's address is at its connection limit.
     #[error("address has its maximum of connections")]
     PerAddress,
     /// Connections come faster than allowed.
@@ -52,7 +53,7 @@ pub enum ConnRefusal {
 }
 
 impl ConnRefusal {
-    /// The key of the configuration behind it.
+    /// The configuration key of the limit.
     pub const fn setting(self) -> &'static Setting {
         match self {
             Self::Connections => &Setting::Listener("connections_max"),
@@ -62,7 +63,8 @@ impl ConnRefusal {
     }
 }
 
-/// Descriptors that clients may have, over all listeners. What is left of the process's limit is for files, links and operators.
+/// File descriptors available to clients, over all listeners. The rest of the process's limit is reserved for files,
+/// links and admin connections.
 #[derive(Debug)]
 pub struct Descriptors {
     most: u64,
@@ -70,12 +72,12 @@ pub struct Descriptors {
 }
 
 impl Descriptors {
-    /// So many, of which none is used yet.
+    /// A pool with this many descriptors, all free.
     pub const fn new(most: u64) -> Self {
         Self { most, used: AtomicU64::new(0) }
     }
 
-    /// How many there are.
+    /// The size of the pool.
     pub const fn most(&self) -> u64 {
         self.most
     }
@@ -109,12 +111,12 @@ pub struct ConnPermit {
     address: Option<AddressKey>,
 }
 
-/// What counts as one address: the upper half of an IPv6 address, as one subscriber usually has all of a /64, and of an IPv4
-/// address that of its 6to4 network (RFC 3056), which is the same subscriber's.
+/// What counts as one address. For IPv6 it is the /64 prefix, since one subscriber usually has a whole /64. An IPv4
+/// address maps to its 6to4 prefix (RFC 3056), which belongs to the same subscriber.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct AddressKey(NonZeroU64);
 
-/// Stands for `::/64`, the loopback's network; nobody's address begins with multicast's reserved bits.
+/// Stands for `::/64`, which contains the loopback address. The value is a multicast prefix, so no client has it.
 const LOOPBACK_KEY: NonZeroU64 = NonZeroU64::MAX;
 
 /// Upper 16 bits of 6to4 addresses.
@@ -161,19 +163,19 @@ impl ConnLimiter {
         self.open.load(Ordering::Relaxed)
     }
 
-    /// What all listeners share.
+    /// The descriptor pool that all listeners share.
     pub fn descriptors(&self) -> &Descriptors {
         &self.descriptors
     }
 
-    /// Admits a connection accepted at `now`. Give `None` for the address if it is only known later (a unix socket, a proxy's
-    /// connection) and call [`ConnPermit::identify`] then.
+    /// Admits a connection accepted at `now`. Give `None` for the address if it is only known later (a unix socket, a
+    /// proxy's connection) and call [`ConnPermit::identify`] then.
     ///
     /// # Errors
     /// The limit that is reached; nothing is counted then.
     pub fn admit(self: &Arc<Self>, address: Option<IpAddr>, now: Instant) -> Result<ConnPermit, ConnRefusal> {
         let maximum = self.connections_max.load(Ordering::Relaxed);
-        if !raise(&self.open, maximum) {
+        if !try_increment(&self.open, maximum) {
             return Err(ConnRefusal::Connections);
         }
         self.descriptors.used.fetch_add(1, Ordering::Relaxed);
@@ -207,7 +209,7 @@ impl ConnLimiter {
         let count = table.entry(key).or_default();
         let room = maximum == 0 || *count < maximum;
         *count += u32::from(room);
-        // An entry made just now has room, as a maximum of 0 means none.
+        // A new entry always has room, since a maximum of 0 means unlimited. So no entry is left at zero.
         room
     }
 
@@ -228,11 +230,12 @@ impl ConnLimiter {
 }
 
 impl ConnPermit {
-    /// Counts the connection for the client's real address, once a PROXY header or `X-Forwarded-For` has told it; the address
-    /// it was counted for before is relieved.
+    /// Moves the connection's count to the client's real address, once it is known from a PROXY header or
+    /// `X-Forwarded-For`.
     ///
     /// # Errors
-    /// [`ConnRefusal::PerAddress`] if that address has no room; the connection then counts as before and is to be closed.
+    /// [`ConnRefusal::PerAddress`] if that address has no room; the connection then counts as before and is to be
+    /// closed.
     pub fn identify(&mut self, ip: IpAddr) -> Result<(), ConnRefusal> {
         let key = AddressKey::from(ip);
         if self.address == Some(key) {
@@ -258,8 +261,8 @@ impl Drop for ConnPermit {
     }
 }
 
-/// Counts one more unless there are `maximum` already; 0 = unlimited.
-fn raise(count: &AtomicU32, maximum: u32) -> bool {
+/// Increments `count` unless it has reached `maximum`; 0 = unlimited.
+fn try_increment(count: &AtomicU32, maximum: u32) -> bool {
     let raised = count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| {
         (maximum == 0 || count < maximum).then_some(count + 1)
     });

@@ -1,15 +1,15 @@
-//! How shards talk: one bounded lock-free queue per ordered pair, and a bell per shard that is rung only while the shard
+//! Messaging between shards: one bounded lock-free queue per ordered pair, and a bell per shard that wakes it when it
 //! is parked.
 //!
 //! A full queue never blocks a turn: what does not fit waits, in order, in a list local to the sender
-//! ([`MeshEnd::overflow_len`] counts it, the owner's memory budget bounds it). Two shards with both queues full therefore
-//! cannot deadlock: each keeps draining while it keeps sending.
+//! ([`MeshEnd::overflow_len`] counts it, the owner's memory budget bounds it). Two shards with both queues full
+//! therefore cannot deadlock: each keeps draining while it keeps sending.
 //!
-//! No wake-up is lost, because both sides announce before they look (sequentially consistent fences between):
-//! - message: the sender pushes, then looks at the receiver's parked flag; the receiver sets the flag, then looks at its
-//!   inboxes;
-//! - room: a sender with overflow, or one that waits for a receiver which is behind, sets the pair's `starved` flag, then looks
-//!   at the queue; the receiver pops, and once it has caught up ([`CAUGHT_UP`]) looks at the flag.
+//! No wake-up is lost, because both sides write before they read, with a sequentially consistent fence in between:
+//! - message: the sender pushes, then checks the receiver's parked flag; the receiver sets the flag, then checks its
+//!   queues;
+//! - room: a sender that has overflow or waits for a slow receiver sets the pair's `starved` flag, then checks the
+//!   queue; the receiver pops, and checks the flag once it has caught up ([`CAUGHT_UP`]).
 
 use crate::ring::Waker;
 use bifro_core::ids::ShardId;
@@ -33,7 +33,7 @@ struct Parked {
     waker: OnceLock<Waker>,
 }
 
-/// Rings for one shard: wakes it if it is parked, else costs a fence and a load.
+/// Wakes one shard. If the shard is not parked, ringing costs only a fence and a load.
 #[derive(Clone, Debug)]
 pub struct Bell {
     shards: Arc<[Parked]>,
@@ -41,11 +41,11 @@ pub struct Bell {
 }
 
 impl Bell {
-    /// Wakes the shard if it is parked. Whatever it is to find must have been written before.
+    /// Wakes the shard if it is parked. Write the data for the shard first.
     pub fn ring(&self) {
         fence(Ordering::SeqCst);
         let parked = self.parked();
-        // One ringer per sleep is enough: whoever clears the flag pays for the system call.
+        // One wake-up per sleep is enough: only the thread that clears the flag makes the system call.
         if parked.flag.load(Ordering::Relaxed)
             && parked.flag.swap(false, Ordering::SeqCst)
             && let Some(waker) = parked.waker.get()
@@ -63,7 +63,7 @@ impl Bell {
 #[derive(Debug)]
 struct Lane<M> {
     queue: ArrayQueue<M>,
-    /// The sender has overflow, or waits for the receiver to catch up, and wants to hear of it.
+    /// The sender has overflow or waits for the receiver to catch up, and wants to be woken when it has.
     starved: AtomicBool,
 }
 
@@ -128,15 +128,15 @@ impl<M: Send> MeshEnd<M> {
         self.shard
     }
 
-    /// Says how this shard is woken. Messages sent before simply wait.
+    /// Sets how this shard is woken. Messages sent earlier stay queued.
     ///
     /// # Panics
-    /// At the second call.
+    /// If called twice.
     pub fn set_waker(&self, waker: Waker) {
         self.bell().parked().waker.set(waker).expect("a shard has one ring");
     }
 
-    /// This shard's bell, for foreign threads.
+    /// This shard's bell, for other threads.
     pub fn bell(&self) -> Bell {
         self.outgoing[self.shard.index()].bell.clone()
     }
@@ -158,7 +158,7 @@ impl<M: Send> MeshEnd<M> {
         }
     }
 
-    /// Moves overflow to queues that have room and wakes the peers that got something and sleep. Once per turn.
+    /// Moves overflow to queues that have room, and wakes parked peers that have new messages. Call it once per turn.
     pub fn flush(&mut self) {
         let first = self.shard.index() * self.outgoing.len();
         for (to, outgoing) in self.outgoing.iter_mut().enumerate() {
@@ -209,15 +209,15 @@ impl<M: Send> MeshEnd<M> {
         self.overflow_len
     }
 
-    /// Whether a peer has much to do already of what this shard sent it.
+    /// Whether any peer has a backlog of messages from this shard.
     pub fn is_peer_behind(&self) -> bool {
         let first = self.shard.index() * self.outgoing.len();
         self.overflow_len > 0 || self.lanes[first..first + self.outgoing.len()].iter().any(Lane::is_behind)
     }
 
-    /// Announces that this shard is about to sleep. False, and not announced, if it must not: a message is waiting, overflow
-    /// could move or, if it is waited for peers that are behind, none is any more. After true, look at every [`Inlet`] once
-    /// more, then park, then call [`Self::unpark`].
+    /// Announces that this shard is about to park. Returns false, and withdraws the announcement, if there is work: a
+    /// message is waiting, overflow can move, or `waits_for_peers` is set and all peers have caught up. After true,
+    /// check every [`Inlet`] once more, park, then call [`Self::unpark`].
     ///
     /// # Panics
     /// If no waker was set.
@@ -244,7 +244,7 @@ impl<M: Send> MeshEnd<M> {
         !stays_awake
     }
 
-    /// Takes the announcement back: peers need not ring any more.
+    /// Clears the parked flag, so that peers stop waking this shard.
     pub fn unpark(&self) {
         self.outgoing[self.shard.index()].bell.parked().flag.store(false, Ordering::SeqCst);
     }
@@ -299,7 +299,7 @@ impl<M: Send> InletSender<M> {
 }
 
 impl<M> InletSender<M> {
-    /// Wakes the shard even if it does not say that it sleeps. Costs a system call.
+    /// Wakes the shard even if its parked flag is not set. Costs a system call.
     pub fn wake(&self) {
         if let Some(waker) = self.shared.bell.get().and_then(|bell| bell.parked().waker.get()) {
             waker.wake();
@@ -308,15 +308,15 @@ impl<M> InletSender<M> {
 }
 
 impl<M: Send> Inlet<M> {
-    /// Says whose mailbox this is. Before the shard's first park; messages sent before simply wait.
+    /// Attaches the mailbox to its shard. Call it before the shard first parks. Messages sent earlier stay queued.
     ///
     /// # Panics
-    /// At the second call.
+    /// If called twice.
     pub fn attach(&self, bell: Bell) {
         self.shared.bell.set(bell).expect("a mailbox belongs to one shard");
     }
 
-    /// Whether nothing waits. To be asked between [`MeshEnd::prepare_park`] and parking.
+    /// Whether the mailbox is empty. Check it between [`MeshEnd::prepare_park`] and parking.
     pub fn is_empty(&self) -> bool {
         self.shared.queue.is_empty()
     }

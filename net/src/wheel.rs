@@ -1,11 +1,11 @@
 //! A hierarchical timing wheel: one per shard carries every timeout of its connections and sessions.
 //!
-//! Time is cut into ticks. Level `l` has 64 slots of `64^l` ticks; an entry lives on the level of the highest 6-bit digit
-//! in which its tick differs from the current one, and moves down as that digit is reached. Eleven levels cover all 64
-//! bits, so there is no horizon. Scheduling is O(1), an entry moves at most ten times, finding the next event reads one
-//! bitmap per level.
+//! Time is cut into ticks. Level `l` has 64 slots of `64^l` ticks; an entry lives on the level of the highest 6-bit
+//! digit in which its tick differs from the current one, and moves down as that digit is reached. Eleven levels cover
+//! all 64 bits, so there is no horizon. Scheduling is O(1), an entry moves at most ten times, finding the next event
+//! reads one bitmap per level.
 //!
-//! There is no cancelling: keys are cheap, and whoever gets a key back that no longer means anything ignores it.
+//! Timers cannot be cancelled. Keys are cheap, and the owner ignores stale ones when they fire.
 //!
 //! Invariant: on level `l` every occupied slot lies strictly after digit `l` of the current tick, and all higher digits
 //! of its entries equal the current tick's.
@@ -128,8 +128,8 @@ impl<K: Copy> Wheel<K> {
         self.now = self.now.max(target);
     }
 
-    /// When to advance next: not after the first key is due (rounded up to a tick), possibly before, when entries have to
-    /// move closer. None if nothing is scheduled.
+    /// When to advance next: not after the first key is due (rounded up to a tick), possibly before, when entries have
+    /// to move closer. None if nothing is scheduled.
     pub fn next(&self) -> Option<Instant> {
         let tick = if self.due == NIL { self.next_slot()?.2 } else { self.now };
         let micros = tick.saturating_mul(self.tick_micros);

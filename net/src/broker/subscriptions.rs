@@ -159,7 +159,8 @@ impl<S: Services> Broker<S> {
         }
     }
 
-    /// Removes up to [`REMOVALS_PER_TURN`] subscriptions of closing connections. A connection closes when it has none left.
+    /// Removes up to [`REMOVALS_PER_TURN`] subscriptions of closing connections. A connection closes when it has none
+    /// left.
     pub(super) fn continue_leaving(&mut self) {
         for _ in 0..REMOVALS_PER_TURN {
             let Some(&slot) = self.leaving.front() else { break };

@@ -1,8 +1,8 @@
-//! The users of this machine, as `/etc/passwd` lists them: whom a message means, and where `~` is.
+//! Looks up users in `/etc/passwd`, for error messages and for expanding `~`.
 
 use std::path::PathBuf;
 
-/// As whom this process opens files.
+/// The effective user id of this process.
 pub(super) fn effective() -> u32 {
     // SAFETY: it has no arguments and cannot fail.
     unsafe { libc::geteuid() }
@@ -16,22 +16,22 @@ pub(super) fn name(uid: u32) -> String {
     }
 }
 
-/// Where the user of this process is at home. A service may have no `$HOME`.
+/// The home directory of this process's user. A service may have no `$HOME`.
 pub(super) fn own_home() -> Option<PathBuf> {
-    let told = std::env::var_os("HOME").filter(|home| !home.is_empty()).map(PathBuf::from);
-    told.or_else(|| find(|_, id| id == effective()).map(|(_, home)| home))
+    let from_env = std::env::var_os("HOME").filter(|home| !home.is_empty()).map(PathBuf::from);
+    from_env.or_else(|| find(|_, id| id == effective()).map(|(_, home)| home))
 }
 
-/// Where the user of this name is at home.
+/// The home directory of the named user.
 pub(super) fn home_of(user: &str) -> Option<PathBuf> {
     find(|name, _| name == user).map(|(_, home)| home)
 }
 
-/// Name and home of the first user that is meant.
-fn find(is_meant: impl Fn(&str, u32) -> bool) -> Option<(String, PathBuf)> {
+/// Name and home directory of the first matching user.
+fn find(matches: impl Fn(&str, u32) -> bool) -> Option<(String, PathBuf)> {
     let users = std::fs::read_to_string("/etc/passwd").ok()?;
     users.lines().find_map(|line| {
         let [name, _, uid, _, _, home, ..] = line.split(':').collect::<Vec<_>>()[..] else { return None };
-        is_meant(name, uid.parse().ok()?).then(|| (name.to_owned(), PathBuf::from(home)))
+        matches(name, uid.parse().ok()?).then(|| (name.to_owned(), PathBuf::from(home)))
     })
 }

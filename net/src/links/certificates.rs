@@ -1,10 +1,10 @@
-//! Certificates that an operator gives to nodes: `[cluster.tls]`, read once at the start.
+//! Node certificates from `[cluster.tls]`, read once at startup.
 //!
-//! Each end of a connection shows its certificate, and takes the other's if it was issued by the cluster's CA, for this use, to the name
-//! [`SERVER_NAME`], and is valid now. The name is the same for all nodes, since their addresses change; it keeps out who has a certificate
-//! of the same CA for something else.
+//! Both ends of a connection present a certificate. It must be issued by the cluster's CA for this purpose and for the
+//! name [`SERVER_NAME`], and be currently valid. All nodes use that name, since their addresses change. It excludes
+//! certificates that the same CA issued for other services.
 //!
-//! What a peer would refuse is refused here first: a node whose certificate nobody takes does not start.
+//! A node verifies its own certificate at startup, and does not start if its peers would reject it.
 
 use super::tls::{SERVER_NAME, provider};
 use crate::files::FileFault;
@@ -22,22 +22,22 @@ use std::path::Path;
 use std::sync::Arc;
 use x509_parser::time::ASN1Time;
 
-/// What `[cluster.tls]` names, read.
+/// The contents of the files in `[cluster.tls]`.
 #[derive(Clone, Debug)]
 pub struct ClusterPem {
-    /// Whom to trust: one CA or more.
+    /// One or more trusted CAs.
     pub ca: PemFile,
-    /// The node's certificate, then those between it and the CA, if there are any.
+    /// The node's certificate, followed by any intermediates.
     pub certificate: PemFile,
-    /// The private key of the first.
+    /// The private key of the node's certificate.
     pub key: PemFile,
 }
 
-/// A file of `[cluster.tls]` that does not do.
+/// An unusable file in `[cluster.tls]`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cluster.tls.{key} = \"{file}\": {problem}")]
 pub struct CertificateFault {
-    /// The configuration's name for it.
+    /// Its configuration key.
     pub key: &'static str,
     /// The file.
     pub file: String,
@@ -45,7 +45,7 @@ pub struct CertificateFault {
     pub problem: String,
 }
 
-/// A node's certificate, its key, and whose certificates it takes. Copies share everything.
+/// A node's certificate, key and trusted CAs. Cheap to clone.
 #[derive(Clone)]
 pub struct Certificates {
     authorities: Arc<RootCertStore>,
@@ -60,10 +60,10 @@ impl fmt::Debug for Certificates {
 }
 
 impl Certificates {
-    /// Reads the files and sees that other nodes with the same CA would take them.
+    /// Reads the files and checks that nodes with the same CA would accept the certificate.
     ///
     /// # Errors
-    /// The first file that does not do, and why.
+    /// Names the first unusable file and the reason.
     pub fn load(files: &ClusterTlsConfig) -> Result<Self, CertificateFault> {
         Self::new(&ClusterPem {
             ca: read("ca", &files.ca)?,
@@ -72,15 +72,15 @@ impl Certificates {
         })
     }
 
-    /// As [`Self::load`], from what the files hold.
+    /// As [`Self::load`], from the files' contents.
     ///
     /// # Errors
-    /// See there.
+    /// As [`Self::load`].
     pub fn new(pem: &ClusterPem) -> Result<Self, CertificateFault> {
         let certificates = Self::parse(pem)?;
         certificates.check().map_err(|error| {
             let problem = match error {
-                rustls::Error::InvalidCertificate(error) => described(&error, &pem.ca.name),
+                rustls::Error::InvalidCertificate(error) => describe(&error, &pem.ca.name),
                 error => error.to_string(),
             };
             fault("certificate", &pem.certificate, problem)
@@ -88,7 +88,7 @@ impl Certificates {
         Ok(certificates)
     }
 
-    /// Without asking whether others would take the certificate.
+    /// Parses the files without verifying the certificate against the CAs.
     pub(super) fn parse(pem: &ClusterPem) -> Result<Self, CertificateFault> {
         let authorities = authorities(&pem.ca)?;
         let chain = pem.certificate.certificates().map_err(of("certificate"))?;
@@ -97,7 +97,7 @@ impl Certificates {
         let key = key.map_err(|error| fault("key", &pem.key, format!("has a key that cannot be used: {error}")))?;
         let identity = CertifiedKey::new(chain, key);
         match identity.keys_match() {
-            // Unknown: this kind of key cannot tell. The first handshake will.
+            // `Unknown`: this kind of key cannot be compared. The first handshake will reveal a mismatch.
             Ok(()) | Err(rustls::Error::InconsistentKeys(InconsistentKeys::Unknown)) => {}
             Err(rustls::Error::InconsistentKeys(_)) => {
                 let problem = format!("is not the key of the certificate in {}", pem.certificate.name);
@@ -109,40 +109,40 @@ impl Certificates {
         Ok(Self { authorities: Arc::new(authorities), identity: Arc::new(identity), term })
     }
 
-    /// How long the node's certificate is good.
+    /// The validity period of the node's certificate.
     pub const fn term(&self) -> &Term {
         &self.term
     }
 
-    /// Whether nodes that trust the same authorities take this one, whichever calls.
+    /// Verifies the node's own certificate as a peer would, both as server and as client.
     fn check(&self) -> Result<(), rustls::Error> {
-        let (leaf, between) = self.identity.cert.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
+        let (leaf, intermediates) = self.identity.cert.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
         let builder = |error: VerifierBuilderError| rustls::Error::General(error.to_string());
         let (server, client) = (self.server_verifier().map_err(builder)?, self.client_verifier().map_err(builder)?);
         let now = UnixTime::now();
-        server.verify_server_cert(leaf, between, &node_name(), &[], now)?;
-        client.verify_client_cert(leaf, between, now)?;
+        server.verify_server_cert(leaf, intermediates, &node_name(), &[], now)?;
+        client.verify_client_cert(leaf, intermediates, now)?;
         Ok(())
     }
 
-    /// Shows the certificate, to callers and to those called.
+    /// Presents the certificate, both as server and as client.
     pub(super) fn resolver(&self) -> Arc<SingleCertAndKey> {
         Arc::new(SingleCertAndKey::from(self.identity.clone()))
     }
 
-    /// Judges those called.
+    /// Verifies the nodes that this one dials.
     pub(super) fn server_verifier(&self) -> Result<Arc<WebPkiServerVerifier>, VerifierBuilderError> {
         WebPkiServerVerifier::builder_with_provider(self.authorities.clone(), provider()).build()
     }
 
-    /// Judges callers.
+    /// Verifies the nodes that dial this one.
     pub(super) fn client_verifier(&self) -> Result<Arc<CallerVerifier>, VerifierBuilderError> {
         let chains = WebPkiClientVerifier::builder_with_provider(self.authorities.clone(), provider()).build()?;
         Ok(Arc::new(CallerVerifier { chains }))
     }
 }
 
-/// Takes a caller that those called would take as well: TLS itself asks callers for no name.
+/// Requires the node name in client certificates too. TLS itself checks only the server's name.
 #[derive(Debug)]
 pub(super) struct CallerVerifier {
     chains: Arc<dyn ClientCertVerifier>,
@@ -199,13 +199,13 @@ fn read(key: &'static str, path: &str) -> Result<PemFile, CertificateFault> {
     PemFile::read(Path::new(path)).map_err(of(key))
 }
 
-/// The same fault under the configuration's name for the file.
+/// Adds the configuration key to a file error.
 fn of(key: &'static str) -> impl FnOnce(FileFault) -> CertificateFault {
     move |fault| CertificateFault { key, file: fault.path, problem: fault.problem }
 }
 
-/// Those of the file that are valid now: one that has expired may stand beside its successor. That they are is looked at here alone, for no
-/// handshake asks how old a CA is.
+/// The CAs in the file that are currently valid. An expired CA may be listed beside its successor. Handshakes do not
+/// check a CA's validity period, so this is the only check.
 fn authorities(file: &PemFile) -> Result<RootCertStore, CertificateFault> {
     let mut trusted = RootCertStore::empty();
     let mut out_of_time = None;
@@ -231,8 +231,8 @@ fn authorities(file: &PemFile) -> Result<RootCertStore, CertificateFault> {
     }
 }
 
-/// Why nobody would take this node's certificate.
-fn described(error: &CertificateError, ca: &str) -> String {
+/// Explains why peers would reject this node's certificate.
+fn describe(error: &CertificateError, ca: &str) -> String {
     match error {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
             "has expired: make another with `bifroctl certs node --force`".to_owned()

@@ -1,8 +1,8 @@
-//! The endpoint: its socket, QUIC's endpoint and all links, and what a turn does with them. See [`super`].
+//! The endpoint: drives the socket, the QUIC endpoint and all links in each turn. See [`super`].
 //!
 //! Invariants:
-//! - the place of a link in `links` is the number QUIC's endpoint has given to its connection, so QUIC says which link a datagram is for;
-//! - a touched link is looked at before `read` returns, a dirty one by the next `transmit` that the kernel has room for.
+//! - a link's index in `links` is its QUIC connection handle, so QUIC maps datagrams to links;
+//! - a touched link is polled before `read` returns, and a dirty one by the next `transmit` that is not blocked.
 
 use super::lane::{Lane, PREFIX_BYTES};
 use super::limits::{
@@ -25,8 +25,8 @@ use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 
-/// Without a look at the links for so long, what has waited in the socket does not show who lives now: a link that is over by its time is over,
-/// though QUIC would begin to count anew with the first of it.
+/// After this long without a read, buffered datagrams do not prove that a peer is alive. Timeouts are then handled
+/// first, because QUIC would restart its idle timer with the first datagram.
 const STALE: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// One shard's links to other nodes.
@@ -36,34 +36,34 @@ pub struct Links {
     socket: Socket,
     endpoint: Endpoint,
     client: ClientConfig,
-    /// By the number of their connection.
+    /// Indexed by connection handle.
     links: Vec<Option<Link>>,
-    /// When each wants to be looked at.
+    /// The next timeout of each link.
     timeouts: Vec<Option<std::time::Instant>>,
-    /// When it was last looked what has arrived.
+    /// The time of the last read.
     read_at: Option<std::time::Instant>,
     /// Generation of the next link.
     generation: u32,
-    /// Callers that have not proven the secret.
-    strangers: usize,
-    /// Links to look at.
+    /// Incoming connections that have not proven the secret.
+    unproven: usize,
+    /// Links to poll for events.
     touched: Vec<usize>,
-    /// Links to send for.
+    /// Links that may have something to transmit.
     dirty: Vec<usize>,
-    /// Events of between two reads.
+    /// Events to return from the next read.
     events: Vec<LinkEvent>,
     arrivals: Vec<Arrival>,
-    /// What QUIC writes datagrams to.
+    /// Buffer for outgoing datagrams.
     buffer: Vec<u8>,
     /// Reading has stopped at its bound.
     more_to_read: bool,
     /// See [`Links::hold`].
     is_held: bool,
-    /// The kernel has no room: when to ask again.
+    /// When to retry after the socket's send buffer was full.
     blocked: Option<std::time::Instant>,
     counters: LinkCounters,
-    /// Another cluster that was told of.
-    stranger: Option<ClusterId>,
+    /// The last foreign cluster that was logged.
+    logged_cluster: Option<ClusterId>,
 }
 
 impl fmt::Debug for Links {
@@ -76,16 +76,17 @@ impl fmt::Debug for Links {
 }
 
 impl Links {
-    /// An endpoint that takes calls and makes them.
+    /// Binds an endpoint that both accepts and dials.
     ///
     /// # Errors
-    /// As `bind`; or if there are no random numbers for a certificate; `InvalidInput` for an idle timeout of more than 2^62 ms.
+    /// If binding fails or no random numbers are available for a certificate. `InvalidInput` for an idle timeout above
+    /// 2^62 ms.
     pub fn bind(config: LinksConfig) -> io::Result<Self> {
         let transport = Arc::new(transport(&config)?);
-        let spoken: Vec<_> = config.versions.iter().map(|version| version.alpn()).collect();
-        let mut server = ServerConfig::with_crypto(Arc::new(tls::server(&spoken, config.certificates.as_ref())?));
+        let protocols: Vec<_> = config.versions.iter().map(|version| version.alpn()).collect();
+        let mut server = ServerConfig::with_crypto(Arc::new(tls::server(&protocols, config.certificates.as_ref())?));
         server.transport_config(transport.clone()).migration(false);
-        let mut client = ClientConfig::new(Arc::new(tls::client(&spoken, config.certificates.as_ref())?));
+        let mut client = ClientConfig::new(Arc::new(tls::client(&protocols, config.certificates.as_ref())?));
         client.transport_config(transport);
         let mut quic = EndpointConfig::default();
         quic.max_udp_payload_size(DATAGRAM_BYTES).expect("at least the 1200 bytes QUIC asks for");
@@ -100,7 +101,7 @@ impl Links {
             timeouts: Vec::new(),
             read_at: None,
             generation: 0,
-            strangers: 0,
+            unproven: 0,
             touched: Vec::new(),
             dirty: Vec::new(),
             events: Vec::new(),
@@ -110,11 +111,12 @@ impl Links {
             is_held: false,
             blocked: None,
             counters: LinkCounters::default(),
-            stranger: None,
+            logged_cluster: None,
         })
     }
 
-    /// From now on this end is of this cluster. Before the first call is made or taken: the port has to be there before the cluster is known.
+    /// Sets the cluster id, which is not yet known when the port is bound. Call it before any link is dialled or
+    /// accepted.
     pub const fn set_cluster(&mut self, cluster: ClusterId) {
         self.config.me.cluster = Some(cluster);
     }
@@ -146,7 +148,7 @@ impl Links {
         known.map_or(0, Link::queued)
     }
 
-    /// Has time bring about what it has to.
+    /// Handles the timeouts that are due.
     fn expire(&mut self, now: std::time::Instant) {
         for index in 0..self.timeouts.len() {
             if self.timeouts[index].is_some_and(|due| due <= now) {
@@ -156,7 +158,8 @@ impl Links {
         }
     }
 
-    /// The address as this socket sends to it: an IPv6 socket reaches IPv4 under mapped addresses, an IPv4 socket no IPv6 at all.
+    /// Converts an address to this socket's family. An IPv6 socket reaches IPv4 through mapped addresses; an IPv4
+    /// socket cannot reach IPv6.
     fn in_own_family(&self, address: SocketAddr) -> Option<SocketAddr> {
         match (self.address, address) {
             (SocketAddr::V6(_), SocketAddr::V4(four)) => Some((four.ip().to_ipv6_mapped(), four.port()).into()),
@@ -184,19 +187,29 @@ impl Links {
         }
         debug_assert!(self.links[index].is_none(), "QUIC gives a number again once its link is forgotten");
         let link = Link::new(id, connection, now, now + self.config.limits.handshake);
-        self.strangers += usize::from(link.is_stranger());
+        self.unproven += usize::from(link.is_unproven_incoming());
         self.links[index] = Some(link);
         self.mark_dirty(index);
         id
     }
 
-    /// Calls `work` with the link and what it works with.
+    /// Calls `work` with a link and its context.
     fn with(&mut self, index: usize, now: std::time::Instant, work: impl FnOnce(&mut Link, &mut Context<'_>)) {
         let Some(link) = self.links[index].as_mut() else { return };
-        let stranger = link.is_stranger();
+        let was_unproven = link.is_unproven_incoming();
         let (config, counters, events) = (&self.config, &mut self.counters, &mut self.events);
-        work(link, &mut Context { now, config, counters, events, stranger: &mut self.stranger, is_held: self.is_held });
-        self.strangers -= usize::from(stranger && !link.is_stranger());
+        work(
+            link,
+            &mut Context {
+                now,
+                config,
+                counters,
+                events,
+                logged_cluster: &mut self.logged_cluster,
+                is_held: self.is_held,
+            },
+        );
+        self.unproven -= usize::from(was_unproven && !link.is_unproven_incoming());
     }
 
     fn touch(&mut self, index: usize) {
@@ -215,8 +228,8 @@ impl Links {
         }
     }
 
-    /// Passes on what the connection has to tell QUIC's endpoint, forgets the link if that was the last, and notes its timeout.
-    fn settle(&mut self, index: usize) {
+    /// Passes a connection's events to the QUIC endpoint. Removes the link if it has drained, else updates its timeout.
+    fn sync_endpoint(&mut self, index: usize) {
         let Some(link) = self.links[index].as_mut() else { return };
         while let Some(event) = link.connection.poll_endpoint_events() {
             let drained = event.is_drained();
@@ -224,7 +237,7 @@ impl Links {
                 link.connection.handle_event(event);
             }
             if drained {
-                self.strangers -= usize::from(link.is_stranger());
+                self.unproven -= usize::from(link.is_unproven_incoming());
                 self.links[index] = None;
                 self.timeouts[index] = None;
                 return;
@@ -265,21 +278,21 @@ impl Links {
                     self.touch(handle.0);
                 }
             }
-            Some(DatagramEvent::NewConnection(incoming)) => self.welcome(now, incoming),
+            Some(DatagramEvent::NewConnection(incoming)) => self.accept(now, incoming),
             Some(DatagramEvent::Response(transmit)) => self.answer(&transmit),
             None => self.counters.datagrams_ignored += 1,
         }
     }
 
-    /// Takes a call, unless too many have called that proved nothing.
-    fn welcome(&mut self, now: std::time::Instant, incoming: Incoming) {
+    /// Accepts an incoming connection, unless too many are unproven.
+    fn accept(&mut self, now: std::time::Instant, incoming: Incoming) {
         self.buffer.clear();
-        if self.strangers >= self.config.limits.unproven_links {
+        if self.unproven >= self.config.limits.unproven_links {
             self.counters.callers_refused += 1;
             let refusal = self.endpoint.refuse(incoming, &mut self.buffer);
             return self.answer(&refusal);
         }
-        if self.strangers >= UNVALIDATED_LINKS && !incoming.remote_address_validated() && incoming.may_retry() {
+        if self.unproven >= UNVALIDATED_LINKS && !incoming.remote_address_validated() && incoming.may_retry() {
             if let Ok(retry) = self.endpoint.retry(incoming, &mut self.buffer) {
                 self.answer(&retry);
             }
@@ -305,7 +318,7 @@ impl Links {
         self.socket.answer(transmit, &self.buffer);
     }
 
-    /// Sends what one link has to send, up to a bound: it is dirty again if there is more, or if the kernel has no room.
+    /// Transmits for one link, up to a bound. The link stays dirty if it has more or the socket is blocked.
     fn transmit_link(&mut self, index: usize, now: std::time::Instant) {
         self.with(index, now, Link::flush);
         for _ in 0..SEND_BATCHES_PER_TURN {
@@ -416,7 +429,7 @@ impl Transport for Links {
                 link.progress(context);
             });
             self.mark_dirty(index);
-            self.settle(index);
+            self.sync_endpoint(index);
         }
         self.touched = touched;
         events.append(&mut self.events);
@@ -439,10 +452,10 @@ impl Transport for Links {
             if let Some(link) = self.links[*index].as_mut() {
                 link.dirty = false;
                 self.transmit_link(*index, now);
-                self.settle(*index);
+                self.sync_endpoint(*index);
             }
         }
-        // Links whose turn came are marked again if they have more; those behind them go first next time.
+        // Links that were not reached go first next time, before those that were served and have more.
         dirty.drain(..done);
         dirty.append(&mut self.dirty);
         self.dirty = dirty;

@@ -1,4 +1,4 @@
-//! The greeting: who an end is, with the proof that it may be here. Each end's first frame.
+//! The greeting, each end's first frame: its identity and its proof of the cluster secret.
 //!
 //! ```text
 //! magic "bl" | version 2 | kind 1 | length 64, u32 || proof 32 | cluster u64 | node u64 | nonce u64 | starts u32 | shard u16 | shards u16
@@ -12,7 +12,7 @@ use bifro_core::ids::{ClusterId, NodeId, ShardId};
 const MAGIC: [u8; 2] = *b"bl";
 /// Version of the greeting and of how messages are framed after it.
 const VERSION: u8 = 2;
-/// The only kind of frame there is.
+/// The only frame kind.
 const KIND: u8 = 1;
 /// Bytes before the greeting.
 const HEADER_BYTES: usize = 8;
@@ -21,16 +21,16 @@ const PAYLOAD_BYTES: usize = PROOF_BYTES + 32;
 /// Bytes of the whole frame.
 pub(super) const FRAME_BYTES: usize = HEADER_BYTES + PAYLOAD_BYTES;
 
-/// Who an end is.
+/// The identity of one end of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// Of which cluster it is; none if it keeps nothing, and so is of any.
+    /// Its cluster. `None` for a node that stores nothing, which may join any cluster.
     pub cluster: Option<ClusterId>,
     /// The node.
     pub node: NodeId,
-    /// How often it was started.
+    /// How many times the node has started.
     pub starts: u32,
-    /// Drawn at its start: tells two processes apart that believe to be the same node.
+    /// Chosen at random on startup. Distinguishes two processes with the same node id.
     pub nonce: u64,
     /// Which of its shards this is, less than `shards`.
     pub shard: ShardId,
@@ -46,7 +46,7 @@ fn header() -> [u8; HEADER_BYTES] {
     header
 }
 
-/// The frame that says this and proves it.
+/// Encodes a greeting with its proof.
 pub(super) fn encode(hello: &Hello, proof: &[u8; PROOF_BYTES]) -> Vec<u8> {
     let mut frame = Vec::with_capacity(FRAME_BYTES);
     frame.extend(header());
@@ -61,15 +61,15 @@ pub(super) fn encode(hello: &Hello, proof: &[u8; PROOF_BYTES]) -> Vec<u8> {
     frame
 }
 
-/// Whether this can be how a greeting begins.
-pub(super) fn may_become(begun: &[u8]) -> bool {
-    begun.iter().zip(header()).all(|(got, expected)| *got == expected)
+/// Whether the bytes received so far can be the start of a greeting.
+pub(super) fn is_valid_prefix(prefix: &[u8]) -> bool {
+    prefix.iter().zip(header()).all(|(got, expected)| *got == expected)
 }
 
-/// The greeting and its proof. None if the frame is another, or says what cannot be.
+/// Decodes a greeting and its proof. Returns `None` if the header or a field is invalid.
 pub(super) fn decode(frame: &[u8; FRAME_BYTES]) -> Option<(Hello, &[u8])> {
     let (header, payload) = frame.split_at(HEADER_BYTES);
-    let (proof, rest) = may_become(header).then(|| payload.split_at(PROOF_BYTES))?;
+    let (proof, rest) = is_valid_prefix(header).then(|| payload.split_at(PROOF_BYTES))?;
     let (cluster, rest) = rest.split_first_chunk()?;
     let (node, rest) = rest.split_first_chunk()?;
     let (nonce, rest) = rest.split_first_chunk()?;
@@ -125,8 +125,8 @@ mod tests {
         for at in 0..HEADER_BYTES {
             let mut broken = frame(&HELLO);
             broken[at] ^= 1;
-            assert!(may_become(&broken[..at]), "byte {at}");
-            assert!(!may_become(&broken[..=at]), "byte {at}");
+            assert!(is_valid_prefix(&broken[..at]), "byte {at}");
+            assert!(!is_valid_prefix(&broken[..=at]), "byte {at}");
             assert_eq!(decode(&broken), None, "byte {at}");
         }
     }

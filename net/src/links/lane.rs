@@ -1,7 +1,7 @@
-//! The two lanes of a link: what waits to be written to a stream, and messages cut out of what a stream brings.
+//! The two lanes of a link: send queues, and the framing of messages on a stream.
 //!
-//! A message is its length as a little-endian u32 and its bytes; a *run* is messages one behind the other. Control is a stream of higher
-//! priority than Bulk: what waits in it goes first, whatever Bulk has waiting.
+//! A message is a little-endian u32 length followed by its bytes. A *run* is a sequence of whole messages. The Control
+//! stream has a higher priority than Bulk, so its data is always sent first.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quinn_proto::{SendStream, WriteError};
@@ -9,10 +9,10 @@ use std::collections::VecDeque;
 
 /// Bytes of the length before a message.
 pub const PREFIX_BYTES: usize = 4;
-/// Bytes from which a buffer is handed on and the next begun. Also what a stream is given at once.
+/// Size of a send block, which is also the unit written to a stream.
 const BLOCK_BYTES: usize = 64 << 10;
 
-/// In which order messages keep: each lane is in order by itself.
+/// A message stream within a link. Order is kept within a lane, but not between lanes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Lane {
     /// Goes first: consensus, requests and their answers.
@@ -39,7 +39,7 @@ impl Lane {
     }
 }
 
-/// Messages that wait, in blocks: each is a run, so that whoever takes a block takes whole messages.
+/// A queue of messages in blocks. Each block is a run, so it holds only whole messages.
 #[derive(Debug, Default)]
 pub struct Blocks {
     /// Full blocks, oldest first.
@@ -50,7 +50,7 @@ pub struct Blocks {
 }
 
 impl Blocks {
-    /// Bytes that wait, the lengths before messages included.
+    /// Queued bytes, including length prefixes.
     pub const fn queued(&self) -> usize {
         self.queued
     }
@@ -60,12 +60,12 @@ impl Blocks {
         self.queued == 0
     }
 
-    /// Bytes set aside for them.
+    /// Allocated bytes.
     pub fn capacity(&self) -> usize {
         self.queued - self.last.len() + self.last.capacity()
     }
 
-    /// Appends a message that `write` writes, of `bytes` bytes: more would have to be moved.
+    /// Appends the message that `write` produces. Writing more than `bytes` may reallocate.
     pub fn put(&mut self, bytes: usize, write: impl FnOnce(&mut BytesMut)) {
         self.reserve(PREFIX_BYTES + bytes);
         let at = self.last.len();
@@ -96,7 +96,7 @@ impl Blocks {
         self.full.push_back(run);
     }
 
-    /// Offers the blocks, oldest first, until `take` refuses one: that and what is behind it stays.
+    /// Offers the blocks, oldest first, until `take` refuses one. That block and later ones stay queued.
     pub fn hand_over(&mut self, mut take: impl FnMut(&Bytes) -> bool) {
         self.finish_block();
         while let Some(block) = self.full.pop_front_if(|block| take(block)) {
@@ -104,7 +104,7 @@ impl Blocks {
         }
     }
 
-    /// Forgets what waits.
+    /// Discards all queued messages.
     pub fn clear(&mut self) {
         *self = Self::default();
     }
@@ -115,7 +115,7 @@ impl Blocks {
         }
     }
 
-    /// Room for so many bytes in one piece. Blocks of one size, so that what QUIC has let go of is used again.
+    /// Reserves contiguous space. Blocks have a uniform size, so memory that QUIC releases can be reused.
     fn reserve(&mut self, bytes: usize) {
         if self.last.capacity() - self.last.len() < bytes {
             self.finish_block();
@@ -123,7 +123,7 @@ impl Blocks {
         }
     }
 
-    /// Writes what the stream takes.
+    /// Writes as much as the stream accepts.
     ///
     /// # Errors
     /// Anything but [`WriteError::Blocked`].
@@ -150,38 +150,39 @@ pub fn next_message(run: &mut Bytes) -> Option<Bytes> {
     Some(run.split_to(length))
 }
 
-/// What the length at the beginning says, if all of it is there.
+/// Reads the length prefix, if it is complete.
 fn length_of(bytes: &[u8]) -> Option<usize> {
     bytes.first_chunk().map(|length| u32::from_le_bytes(*length) as usize)
 }
 
-/// A message was announced that is longer than taken.
+/// A length prefix exceeds the message limit.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct TooLong {
-    /// As announced.
+    /// The announced length.
     pub(super) bytes: usize,
 }
 
 /// Cuts a stream into runs.
 #[derive(Debug, Default)]
 pub(super) struct Incoming {
-    /// A message of which only the beginning has come, its length before it.
+    /// An incomplete message, including its length prefix.
     cut: BytesMut,
 }
 
 impl Incoming {
-    /// Takes the next bytes of the stream and hands on the messages they complete. Those that lie in `chunk` as a whole are one slice of it;
-    /// one that is cut is put together. Memory is asked for once its length is known to be at most `most`.
+    /// Consumes the next bytes of the stream and emits the completed messages. Messages wholly within `chunk` are
+    /// emitted as one slice of it; a split message is reassembled. Its memory is allocated only after its length has
+    /// been checked against `bytes_max`.
     pub(super) fn take(
         &mut self,
         mut chunk: Bytes,
-        most: usize,
-        mut hand_on: impl FnMut(Bytes),
+        bytes_max: usize,
+        mut emit: impl FnMut(Bytes),
     ) -> Result<(), TooLong> {
         while !self.cut.is_empty() {
-            let missing = PREFIX_BYTES + announced(&self.cut, most)?.unwrap_or(0) - self.cut.len();
+            let missing = PREFIX_BYTES + announced(&self.cut, bytes_max)?.unwrap_or(0) - self.cut.len();
             if missing == 0 {
-                hand_on(std::mem::take(&mut self.cut).freeze());
+                emit(std::mem::take(&mut self.cut).freeze());
             } else if chunk.is_empty() {
                 return Ok(());
             } else {
@@ -191,16 +192,16 @@ impl Incoming {
         }
         let mut end = 0;
         while let Some(length) = length_of(&chunk[end..])
-            && length <= most
+            && length <= bytes_max
             && PREFIX_BYTES + length <= chunk.len() - end
         {
             end += PREFIX_BYTES + length;
         }
         if end > 0 {
-            hand_on(chunk.split_to(end));
+            emit(chunk.split_to(end));
         }
         if !chunk.is_empty() {
-            self.cut.reserve(PREFIX_BYTES + announced(&chunk, most)?.unwrap_or(0));
+            self.cut.reserve(PREFIX_BYTES + announced(&chunk, bytes_max)?.unwrap_or(0));
             self.cut.put(chunk);
         }
         Ok(())
@@ -208,9 +209,9 @@ impl Incoming {
 }
 
 /// The length of the message that begins here, once that is known.
-fn announced(bytes: &[u8], most: usize) -> Result<Option<usize>, TooLong> {
+fn announced(bytes: &[u8], bytes_max: usize) -> Result<Option<usize>, TooLong> {
     match length_of(bytes) {
-        Some(bytes) if bytes > most => Err(TooLong { bytes }),
+        Some(bytes) if bytes > bytes_max => Err(TooLong { bytes }),
         length => Ok(length),
     }
 }

@@ -6,9 +6,10 @@
 //! ```
 //! Invariants:
 //! - before the peer's proof nothing is read but its greeting, and QUIC holds at most [`UNPROVEN_WINDOW_BYTES`] for it;
-//! - the acceptor greets after it has verified the dialler: it proves nothing to strangers;
-//! - a link goes down once; nothing of it is reported afterwards;
-//! - it is over [`LinkLimits::idle`](super::LinkLimits::idle) after the peer was heard last, however slow it is: leases rest on that.
+//! - the acceptor greets only after it has verified the dialler, so unauthenticated peers get no proof;
+//! - a link goes down once, and produces no events afterwards;
+//! - it ends [`LinkLimits::idle`](super::LinkLimits::idle) after the last packet from the peer, whatever the round-trip
+//!   time. Leases depend on that.
 //!
 //! [`UNPROVEN_WINDOW_BYTES`]: super::limits::UNPROVEN_WINDOW_BYTES
 
@@ -25,7 +26,7 @@ use quinn_proto::{
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// How a peer can be wrong, or why this end wants no more.
+/// Why this end closes a link.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refusal {
     #[error("it speaks another protocol than bifro-links, or another version of it")]
@@ -33,7 +34,7 @@ pub(super) enum Refusal {
     #[error("the cluster's secret was not proven: see that cluster.secret_file is the same on all nodes")]
     Unproven,
     #[error("this end is of the cluster {ours}, the other of {theirs}")]
-    Stranger { ours: ClusterId, theirs: ClusterId },
+    OtherCluster { ours: ClusterId, theirs: ClusterId },
     #[error("the secret was not proven in time")]
     Late,
     #[error("the peer was not heard for too long")]
@@ -56,7 +57,7 @@ impl Refusal {
             Self::Late => 3,
             Self::TooLong { .. } => 4,
             Self::LaneEnded => 5,
-            Self::Stranger { .. } => 6,
+            Self::OtherCluster { .. } => 6,
             Self::Silent => 7,
         })
     }
@@ -69,36 +70,36 @@ enum Stage {
     Down,
 }
 
-/// What a link works with that is its endpoint's.
+/// The parts of the endpoint that a link uses.
 pub(super) struct Context<'a> {
     pub(super) now: Instant,
     pub(super) config: &'a LinksConfig,
     pub(super) counters: &'a mut LinkCounters,
     pub(super) events: &'a mut Vec<LinkEvent>,
-    /// Another cluster that was told of: each once in a row is enough.
-    pub(super) stranger: &'a mut Option<ClusterId>,
-    /// What arrives stays with QUIC for now.
+    /// The last foreign cluster that was logged, to avoid repeating the warning.
+    pub(super) logged_cluster: &'a mut Option<ClusterId>,
+    /// Leave incoming messages in QUIC's buffers for now.
     pub(super) is_held: bool,
 }
 
-/// See the module's page.
+/// A connection to one shard of another node.
 pub(super) struct Link {
     pub(super) id: LinkId,
     pub(super) connection: Connection,
     /// Something has to be written or sent.
     pub(super) dirty: bool,
-    /// Something has happened that was not looked at.
+    /// The connection may have events to poll.
     pub(super) touched: bool,
     address: SocketAddr,
     end: End,
     stage: Stage,
     /// The peer has proven the secret.
     proven: bool,
-    /// By when it has to be up.
+    /// The handshake deadline.
     deadline: Instant,
-    /// Frames that have come from the peer, and when it was seen last that there were more.
-    heard: (u64, Instant),
-    /// What has come of the peer's greeting.
+    /// The number of frames received, and when it was last seen to increase.
+    received: (u64, Instant),
+    /// The part of the peer's greeting received so far.
     greeting: Vec<u8>,
     outgoing: [Blocks; 2],
     incoming: [Incoming; 2],
@@ -118,7 +119,7 @@ impl Link {
             stage: Stage::Unproven,
             proven: false,
             deadline,
-            heard: (0, now),
+            received: (0, now),
             greeting: Vec::new(),
             outgoing: Default::default(),
             incoming: Default::default(),
@@ -130,12 +131,12 @@ impl Link {
         self.stage == Stage::Up
     }
 
-    /// Whether it takes one of the places for callers that have proven nothing. It does until it has, or is forgotten.
-    pub(super) fn is_stranger(&self) -> bool {
+    /// Whether it counts against the limit of unproven incoming links. It does until it is proven or removed.
+    pub(super) fn is_unproven_incoming(&self) -> bool {
         self.end == End::Acceptor && !self.proven
     }
 
-    /// Whether messages may have arrived that were not handed on.
+    /// Whether there may be received messages that have not been reported.
     pub(super) fn has_unread(&self) -> bool {
         self.stage == Stage::Up && self.readable.contains(&true)
     }
@@ -145,47 +146,48 @@ impl Link {
         self.outgoing.iter().map(Blocks::queued).sum()
     }
 
-    /// What is to go over a lane.
+    /// The send queue of a lane.
     pub(super) fn outgoing(&mut self, lane: Lane) -> &mut Blocks {
         &mut self.outgoing[lane.index()]
     }
 
-    /// When the link wants to be looked at again, whatever comes.
+    /// When the link's next timer is due.
     pub(super) fn timeout(&mut self, idle: Duration) -> Option<Instant> {
         let quic = self.connection.poll_timeout();
         let own = match self.stage {
             Stage::Unproven => Some(self.deadline),
-            Stage::Up => Some(self.heard.1 + idle),
+            Stage::Up => Some(self.received.1 + idle),
             Stage::Down => None,
         };
         quic.into_iter().chain(own).min()
     }
 
-    /// Notes whether the peer has been heard. Something of these kinds is in every packet that a live peer sends while nothing happens.
-    fn listen(&mut self, now: Instant) {
+    /// Records whether new frames have arrived. Every packet from an idle peer has one of these kinds.
+    fn record_activity(&mut self, now: Instant) {
         let frames = self.connection.stats().frame_rx;
-        let heard = frames.acks + frames.ping + frames.stream;
-        if heard != self.heard.0 {
-            self.heard = (heard, now);
+        let received = frames.acks + frames.ping + frames.stream;
+        if received != self.received.0 {
+            self.received = (received, now);
         }
     }
 
-    /// Does what is due.
+    /// Handles the timers that are due.
     pub(super) fn expire(&mut self, context: &mut Context<'_>) {
         self.connection.handle_timeout(context.now);
         if self.stage == Stage::Unproven && context.now >= self.deadline {
             return self.fail(context, &Refusal::Late);
         }
-        // QUIC waits three of its retransmission timeouts if that is longer, and these grow with every pause of the peer.
-        self.listen(context.now);
-        if self.stage == Stage::Up && context.now >= self.heard.1 + context.config.limits.idle {
+        // QUIC extends its idle timeout to three retransmission timeouts, which grow whenever the peer pauses. So the
+        // exact limit is enforced here.
+        self.record_activity(context.now);
+        if self.stage == Stage::Up && context.now >= self.received.1 + context.config.limits.idle {
             self.fail(context, &Refusal::Silent);
         }
     }
 
-    /// Looks at what QUIC has to say. Messages that came before the connection was lost are still handed on.
+    /// Handles QUIC's events. Messages that arrived before the connection was lost are still reported.
     pub(super) fn progress(&mut self, context: &mut Context<'_>) {
-        self.listen(context.now);
+        self.record_activity(context.now);
         let mut lost = None;
         while let Some(event) = self.connection.poll() {
             match event {
@@ -204,11 +206,11 @@ impl Link {
             if let Some(reason) = &refusal {
                 tracing::warn!(address = %self.address, reason, "a link to another node was refused");
             }
-            self.go_down(context, refusal.unwrap_or_else(|| described(&reason)));
+            self.go_down(context, refusal.unwrap_or_else(|| describe(&reason)));
         }
     }
 
-    /// Writes what waits to the streams. Their errors are the peer's doing.
+    /// Writes queued data to the streams. Only the peer can cause a stream error.
     pub(super) fn flush(&mut self, context: &mut Context<'_>) {
         if self.stage == Stage::Down {
             return;
@@ -225,7 +227,7 @@ impl Link {
         }
     }
 
-    /// Ends the link from this side and tells the peer why.
+    /// Closes the link and sends the reason to the peer.
     pub(super) fn fail(&mut self, context: &mut Context<'_>, refusal: &Refusal) {
         if self.stage == Stage::Down {
             return;
@@ -236,8 +238,8 @@ impl Link {
             context.counters.proofs_refused += 1;
             tracing::warn!(address = %self.address, reason, "a link to another node was refused");
         }
-        if let Refusal::Stranger { theirs, .. } = refusal
-            && context.stranger.replace(*theirs) != Some(*theirs)
+        if let Refusal::OtherCluster { theirs, .. } = refusal
+            && context.logged_cluster.replace(*theirs) != Some(*theirs)
         {
             tracing::warn!(address = %self.address, reason, "a link to a node of another cluster was refused");
         }
@@ -261,7 +263,7 @@ impl Link {
         }
     }
 
-    /// Opens the streams and says who this is.
+    /// Opens the streams and queues the greeting.
     fn greet(&mut self, context: &mut Context<'_>) {
         for lane in Lane::ALL {
             let opened = self.connection.streams().open(Dir::Uni);
@@ -281,7 +283,7 @@ impl Link {
         self.outgoing[Lane::Control.index()].push_raw(&hello::encode(&context.config.me, &proof));
     }
 
-    /// Reads what the peer has sent, as far as it may.
+    /// Reads the greeting or messages, depending on the stage.
     fn receive(&mut self, context: &mut Context<'_>) -> Result<(), Refusal> {
         if self.stage == Stage::Unproven && std::mem::take(&mut self.readable[Lane::Control.index()]) {
             self.receive_greeting(context)?;
@@ -296,7 +298,7 @@ impl Link {
         Ok(())
     }
 
-    /// Reads the greeting, not a byte more of the stream, and brings the link up when it is whole and proven.
+    /// Reads exactly the greeting, and brings the link up once it is complete and verified.
     fn receive_greeting(&mut self, context: &mut Context<'_>) -> Result<(), Refusal> {
         let id = stream(!self.connection.side(), Lane::Control);
         let mut stream = self.connection.recv_stream(id);
@@ -306,7 +308,7 @@ impl Link {
             self.greeting.extend_from_slice(&chunk);
         }
         drop(chunks);
-        if !hello::may_become(&self.greeting) {
+        if !hello::is_valid_prefix(&self.greeting) {
             return Err(Refusal::Foreign);
         }
         let Ok(frame) = <[u8; hello::FRAME_BYTES]>::try_from(&self.greeting[..]) else { return Ok(()) };
@@ -321,7 +323,7 @@ impl Link {
         if let (Some(ours), Some(theirs)) = (context.config.me.cluster, peer.cluster)
             && ours != theirs
         {
-            return Err(Refusal::Stranger { ours, theirs });
+            return Err(Refusal::OtherCluster { ours, theirs });
         }
         let version = LinkVersion::of(&self.connection, context.config.versions).ok_or(Refusal::Foreign)?;
         if self.end == End::Acceptor {
@@ -345,11 +347,11 @@ impl Link {
         let mut stream = self.connection.recv_stream(stream(!self.connection.side(), lane));
         let Some(mut chunks) = readable(stream.read(true))? else { return Ok(()) };
         while let Some(chunk) = next(chunks.next(usize::MAX))? {
-            let hand_on = |run: Bytes| {
+            let emit = |run: Bytes| {
                 context.counters.bytes_received += run.len() as u64;
                 context.events.push(LinkEvent::Messages { link, lane, run });
             };
-            let taken = self.incoming[lane.index()].take(chunk, most, hand_on);
+            let taken = self.incoming[lane.index()].take(chunk, most, emit);
             taken.map_err(|too_long| Refusal::TooLong { bytes: too_long.bytes, most })?;
         }
         Ok(())
@@ -368,7 +370,7 @@ const fn other(end: End) -> End {
     }
 }
 
-/// None for a stream that is over already.
+/// Returns `None` for a closed stream.
 fn readable<T>(result: Result<T, ReadableError>) -> Result<Option<T>, Refusal> {
     match result {
         Ok(chunks) => Ok(Some(chunks)),
@@ -377,7 +379,7 @@ fn readable<T>(result: Result<T, ReadableError>) -> Result<Option<T>, Refusal> {
     }
 }
 
-/// None once nothing more is there for now.
+/// Returns `None` when no more data is available yet.
 fn next(result: Result<Option<quinn_proto::Chunk>, ReadError>) -> Result<Option<Bytes>, Refusal> {
     match result {
         Ok(Some(chunk)) => Ok(Some(chunk.bytes)),
@@ -386,8 +388,8 @@ fn next(result: Result<Option<quinn_proto::Chunk>, ReadError>) -> Result<Option<
     }
 }
 
-/// Why a connection was lost, fit for a log: the peer may have written part of it.
-fn described(reason: &ConnectionError) -> String {
+/// Describes a lost connection for the log. The text is sanitised, because the peer may have written part of it.
+fn describe(reason: &ConnectionError) -> String {
     match reason {
         ConnectionError::TimedOut => "the peer was not heard for too long".to_owned(),
         other => tls::printable(&other.to_string()),

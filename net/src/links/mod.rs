@@ -7,21 +7,23 @@
 //!     /* park until the socket is readable or next_timeout(), not at all if has_more() */
 //! }
 //! ```
-//! A link has two lanes, each a stream per direction: [`Lane::Control`] overtakes [`Lane::Bulk`]. Sending appends to a buffer; one
-//! `transmit` makes few stream writes and few datagrams of whatever the turn has queued. Whoever has many messages to send writes them to
-//! [`Blocks`], which a link takes as they are; what arrives is handed on as it lies in QUIC's memory.
+//! A link has two lanes, each a stream per direction: [`Lane::Control`] overtakes [`Lane::Bulk`]. Sending appends to a
+//! buffer, and `transmit` coalesces a turn's messages into few stream writes and datagrams. A sender with many messages
+//! can write them to [`Blocks`], which a link takes without copying. Received messages are slices of QUIC's buffers.
 //!
-//! Each end proves the cluster's [`Secret`] over the TLS exporter in its greeting, its first frame, before anything else is accepted from
-//! it. With [`Certificates`] each end's must be of the cluster's CA besides; without, TLS has none to check.
+//! Each end proves the cluster's [`Secret`] over the TLS exporter in its greeting, its first frame, before anything
+//! else is accepted from it. With [`Certificates`], each end also needs a certificate from the cluster's CA. Without
+//! them, certificates are not verified.
 //!
 //! Invariants:
-//! - a link that came up goes down exactly once, and so does one that was dialled and did not come up; callers that never prove the secret
-//!   are counted and make no events;
-//! - between [`LinkEvent::Up`] and [`LinkEvent::Down`] messages of a lane arrive whole and in order, with none missing before the last;
+//! - a link that came up goes down exactly once, and so does a failed dial; incoming connections that never prove the
+//!   secret are counted but produce no events;
+//! - between [`LinkEvent::Up`] and [`LinkEvent::Down`] messages of a lane arrive whole and in order, with none missing
+//!   before the last;
 //! - a [`LinkId`] is never given to two links.
 //!
-//! What is deliberately absent: dialling again, choosing between two links to one peer, backpressure on receiving. Those belong to the
-//! owner, who takes what a turn brings.
+//! Deliberately absent: redialling, choosing between two links to one peer, and deciding when to apply backpressure.
+//! Those are left to the owner, which must consume each turn's events.
 
 mod certificates;
 mod endpoint;
@@ -51,22 +53,22 @@ use crate::clock::Clock;
 use bytes::Bytes;
 use std::net::SocketAddr;
 
-/// What an endpoint is made from.
+/// The configuration of an endpoint.
 #[derive(Clone, Debug)]
 pub struct LinksConfig {
-    /// Where to listen, and to send from. Port 0 has the system choose.
+    /// The address to listen on and send from. With port 0 the system chooses.
     pub bind: SocketAddr,
-    /// Who this end is.
+    /// The identity of this end.
     pub me: Hello,
-    /// What the other nodes know, too.
+    /// The cluster's shared secret.
     pub secret: Secret,
-    /// Who this end is to TLS, and whom it takes; none: it takes any certificate, and the secret has to do.
+    /// The TLS identity and trusted CAs. With `None` any certificate is accepted, and only the secret authenticates.
     pub certificates: Option<Certificates>,
     /// The clock that every `now` is read from.
     pub clock: Clock,
-    /// What this end speaks, newest first: [`LinkVersion::SPOKEN`].
+    /// Supported versions, newest first: [`LinkVersion::SPOKEN`].
     pub versions: &'static [LinkVersion],
-    /// See there.
+    /// Size limits and timeouts.
     pub limits: LinkLimits,
 }
 
@@ -91,24 +93,24 @@ pub enum LinkEvent {
     Up {
         /// The link.
         link: LinkId,
-        /// Who is at the other end.
+        /// The identity of the other end.
         peer: Hello,
-        /// This end has called.
+        /// This end dialled.
         dialled: bool,
-        /// What both ends speak.
+        /// The negotiated version.
         version: LinkVersion,
     },
     /// Messages arrived.
     Messages {
         /// The link.
         link: LinkId,
-        /// In order with the others of its lane.
+        /// The lane, within which messages are ordered.
         lane: Lane,
-        /// The messages, each behind its length: see [`next_message`]. It may share up to 64 KiB of memory with its neighbours: copy what is
-        /// kept for long.
+        /// Length-prefixed messages; see [`next_message`]. They may share up to 64 KiB of memory with other runs, so
+        /// copy anything that is kept for long.
         run: Bytes,
     },
-    /// The link is gone, and its id with it.
+    /// The link has ended, and its id is no longer valid.
     Down {
         /// The link.
         link: LinkId,
@@ -119,7 +121,7 @@ pub enum LinkEvent {
     },
 }
 
-/// Why a message was not taken. Those taken before are not affected.
+/// Why a message was not queued. Earlier messages are not affected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
     /// The peer does not take messages as fast as they are sent: try again when [`Links::queued_bytes`] is lower.
@@ -130,7 +132,7 @@ pub enum SendError {
         /// See [`LinkLimits::queued_bytes`].
         most: usize,
     },
-    /// No link takes such a message.
+    /// The message exceeds the size limit.
     #[error("a message of {bytes} bytes is longer than the {most} a link takes")]
     TooLong {
         /// Bytes of the message.
@@ -143,23 +145,23 @@ pub enum SendError {
     NotUp,
 }
 
-/// What an endpoint has done since it was made.
+/// An endpoint's totals since it was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LinkCounters {
     /// Bytes of the messages queued, their lengths included.
     pub bytes_sent: u64,
-    /// Bytes of the messages handed on, their lengths included.
+    /// Bytes of the messages received, their lengths included.
     pub bytes_received: u64,
     /// Datagrams given to the kernel.
     pub datagrams_sent: u64,
-    /// Datagrams received, whatever was in them.
+    /// Datagrams received, valid or not.
     pub datagrams_received: u64,
-    /// Those that belonged to no link and could not begin one.
+    /// Datagrams that belonged to no link and could not open one.
     pub datagrams_ignored: u64,
-    /// Links that did not come up, called by either end, those of `proofs_refused` included.
+    /// Links that did not come up, dialled by either end. Includes `proofs_refused`.
     pub handshakes_failed: u64,
     /// Peers that did not prove the secret.
     pub proofs_refused: u64,
-    /// Callers turned away, for there were too many that had proven nothing.
+    /// Incoming connections refused because too many were unproven.
     pub callers_refused: u64,
 }

@@ -1,45 +1,45 @@
-//! The secret that all nodes of a cluster know, and how a connection proves that both its ends do.
+//! The cluster's shared secret, and how both ends of a connection prove that they know it.
 //!
-//! This holds whether certificates are verified ([`super::Certificates`]) or not. Each end sends a keyed hash of what only the two ends of this TLS session
-//! can compute (RFC 5705); whoever sits between two sessions has two different values and no key.
+//! The proof is required with or without [`super::Certificates`]. Each end sends an HMAC of keying material exported
+//! from the TLS session (RFC 5705). A man in the middle has two sessions with different material, and lacks the key.
 //!
-//! The session is given as a function that exports keying material: it fills the output it is given from a label and a context, and says
-//! whether it could. So the underlay's connections and those of the shards prove the secret in one way.
+//! The session is passed as an export function, which fills a buffer from a label and a context and returns whether it
+//! succeeded. This lets the underlay and the shards share the code.
 
 use ring::hmac;
 use std::fmt;
 
 /// Bytes of a proof.
 pub const PROOF_BYTES: usize = 32;
-/// Names the exporter's value, as RFC 5705 asks for.
+/// The exporter label that RFC 5705 requires.
 const LABEL: &[u8] = b"EXPERIMENTAL bifro-uring cluster";
 
-/// Which end of a connection speaks: so that no proof can be sent back.
+/// Which end sends a proof. The two proofs differ, so neither can be reflected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// The end that has called.
+    /// The end that opened the connection.
     Dialler,
-    /// The end that was called.
+    /// The end that accepted it.
     Acceptor,
 }
 
-/// The shared secret. An empty one is what nodes do without that have certificates, or that only their machine can reach.
+/// The shared secret. It may be empty for nodes that have certificates or are reachable only from their own machine.
 #[derive(Clone)]
 pub struct Secret(hmac::Key);
 
 impl Secret {
-    /// From the file's contents, white space at its ends left out.
+    /// Creates it from the file's contents, without surrounding whitespace.
     pub fn new(text: &str) -> Self {
         Self(hmac::Key::new(hmac::HMAC_SHA256, text.trim().as_bytes()))
     }
 
-    /// What `end` of the TLS session has to send. None if the session exports nothing: it is gone, or not made yet.
+    /// The proof that `end` must send. `None` if the export fails because the session is closed or not yet established.
     pub fn proof(&self, end: End, export: impl FnOnce(&mut [u8], &[u8], &[u8]) -> bool) -> Option<[u8; PROOF_BYTES]> {
         let tag = hmac::sign(&self.0, &exported(end, export)?);
         tag.as_ref().try_into().ok()
     }
 
-    /// Whether `end` of the TLS session knows the secret. Takes the same time whatever is wrong.
+    /// Verifies the proof from `end` in constant time.
     pub fn verify(&self, end: End, proof: &[u8], export: impl FnOnce(&mut [u8], &[u8], &[u8]) -> bool) -> bool {
         exported(end, export).is_some_and(|exported| hmac::verify(&self.0, &exported, proof).is_ok())
     }
@@ -64,7 +64,7 @@ fn exported(end: End, export: impl FnOnce(&mut [u8], &[u8], &[u8]) -> bool) -> O
 mod tests {
     use super::*;
 
-    /// A session whose keying material is its number and what was asked for.
+    /// A fake session whose keying material derives from its number and the request.
     fn session(number: u8) -> impl Fn(&mut [u8], &[u8], &[u8]) -> bool {
         move |output, label, context| {
             assert_eq!(label, LABEL);

@@ -1,6 +1,6 @@
 //! The UDP socket of an endpoint: many datagrams per system call, each way (GSO, GRO, recvmmsg).
 //!
-//! Invariant: what the kernel had no room for is kept and goes before everything else; until then nothing more is to be sent.
+//! Invariant: a transmit that would block is kept and sent first. Nothing else may be sent until then.
 
 use super::limits::{DATAGRAM_BYTES, RECEIVED_AT_ONCE, SEND_BATCH_BYTES, SOCKET_BUFFER_BYTES};
 use bytes::BytesMut;
@@ -9,7 +9,7 @@ use quinn_udp::{RecvMeta, UdpSockRef, UdpSocketState};
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 
-/// What came from one sender: datagrams of `stride` bytes in a row, the last may be shorter.
+/// Consecutive datagrams from one sender, each of `stride` bytes. The last may be shorter.
 #[derive(Debug)]
 pub(super) struct Arrival {
     pub(super) remote: SocketAddr,
@@ -19,11 +19,11 @@ pub(super) struct Arrival {
     pub(super) stride: usize,
 }
 
-/// See the module's page.
+/// A non-blocking UDP socket with batched I/O.
 pub(super) struct Socket {
     udp: UdpSocket,
     state: UdpSocketState,
-    /// Where the kernel writes to: a part for each message of a batch.
+    /// The receive buffer, with one part for each message of a batch.
     received: Box<[u8]>,
     kept: Option<(Transmit, Vec<u8>)>,
 }
@@ -32,7 +32,7 @@ impl Socket {
     pub(super) fn bind(address: SocketAddr) -> io::Result<Self> {
         let udp = UdpSocket::bind(address)?;
         let state = UdpSocketState::new(UdpSockRef::from(&udp))?;
-        // Links work with what the kernel gives, if less fast.
+        // Links still work with the default sizes, only more slowly.
         for result in [
             state.set_recv_buffer_size(UdpSockRef::from(&udp), SOCKET_BUFFER_BYTES),
             state.set_send_buffer_size(UdpSockRef::from(&udp), SOCKET_BUFFER_BYTES),
@@ -50,7 +50,7 @@ impl Socket {
         &self.udp
     }
 
-    /// Whether path MTU discovery can be relied on.
+    /// Whether datagrams may be fragmented, which rules out path MTU discovery.
     pub(super) fn may_fragment(&self) -> bool {
         self.state.may_fragment()
     }
@@ -87,13 +87,13 @@ impl Socket {
         Ok(count == RECEIVED_AT_ONCE)
     }
 
-    /// Sends again what was kept. True if nothing is kept any longer.
+    /// Retries the blocked transmit, if any. Returns true if the socket is no longer blocked.
     pub(super) fn unblock(&mut self) -> bool {
         let Some((transmit, bytes)) = self.kept.take() else { return true };
         self.send(transmit, &bytes)
     }
 
-    /// Sends datagrams, or keeps them. False if they are kept.
+    /// Sends datagrams. Returns false if that would block; they are then kept for [`Self::unblock`].
     pub(super) fn send(&mut self, transmit: Transmit, bytes: &[u8]) -> bool {
         debug_assert!(self.kept.is_none(), "asked to send while something is kept");
         let sent = self.try_send(&transmit, bytes);
@@ -103,12 +103,12 @@ impl Socket {
         sent
     }
 
-    /// Sends an answer to a datagram that belongs to no link. It is lost when there is no room: so may any datagram be.
+    /// Responds to a datagram that belongs to no link. The response is dropped if the send buffer is full.
     pub(super) fn answer(&self, transmit: &Transmit, bytes: &[u8]) {
         self.try_send(transmit, bytes);
     }
 
-    /// False if the kernel has no room. Other errors are as if the network had lost it, and logged by quinn-udp once a minute.
+    /// Returns false if the send buffer is full. Other errors count as packet loss; quinn-udp logs them once a minute.
     fn try_send(&self, transmit: &Transmit, bytes: &[u8]) -> bool {
         let transmit = quinn_udp::Transmit {
             destination: transmit.destination,
@@ -121,7 +121,7 @@ impl Socket {
     }
 }
 
-/// How many datagrams a transmit is.
+/// The number of datagrams in a transmit.
 pub(super) fn datagrams(transmit: &Transmit) -> u64 {
     transmit.segment_size.map_or(1, |segment| transmit.size.div_ceil(segment)) as u64
 }

@@ -1,5 +1,5 @@
-//! QUIC's TLS between nodes, in the underlay and between shards. With [`Certificates`] each end verifies the other's; without, certificates
-//! are made at each start and trusted by nobody, and [`super::Secret`] is all there is to be trusted.
+//! TLS for QUIC between nodes, in the underlay and between shards. With [`Certificates`], both ends are verified.
+//! Without them, a self-signed certificate is generated at each start, and only the [`super::Secret`] authenticates.
 
 use super::Certificates;
 use super::limits::REASON_CHARS;
@@ -16,12 +16,12 @@ use std::fmt;
 use std::io;
 use std::sync::Arc;
 
-/// What nodes call each other in the handshake, whatever their addresses: the DNS name in each node's certificate.
+/// The server name in every handshake, whatever the address. It is the DNS name in each node's certificate.
 pub const SERVER_NAME: &str = "bifro-uring-node";
 /// QUIC's error codes for TLS alerts begin here (RFC 9000, 20.1).
 const CRYPTO_ERRORS: u64 = 0x100;
 
-/// A certificate could not be made, or TLS not be set up.
+/// Generating a certificate or setting up TLS failed.
 #[derive(Debug, thiserror::Error)]
 #[error("TLS between nodes: {0}")]
 pub struct TlsError(String);
@@ -38,12 +38,12 @@ impl From<TlsError> for io::Error {
     }
 }
 
-/// For the end that is called, TLS 1.3 only. `spoken` are the names of the protocol's versions, newest first: of those that both ends have, the first counts. Without `certificates` a new one is made, and
-/// callers are asked for none.
+/// The server configuration, TLS 1.3 only. `protocols` lists the ALPN names, newest first, and the first common one is
+/// used. Without `certificates`, one is generated and clients are not asked for theirs.
 ///
 /// # Errors
 /// If the machine has no random numbers, or rustls refuses.
-pub fn server(spoken: &[Vec<u8>], certificates: Option<&Certificates>) -> Result<QuicServerConfig, TlsError> {
+pub fn server(protocols: &[Vec<u8>], certificates: Option<&Certificates>) -> Result<QuicServerConfig, TlsError> {
     let builder = rustls::ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(TlsError::new)?;
@@ -62,15 +62,16 @@ pub fn server(spoken: &[Vec<u8>], certificates: Option<&Certificates>) -> Result
     // A resumed session would not verify certificates again: they may have expired since.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
-    config.alpn_protocols = spoken.to_vec();
+    config.alpn_protocols = protocols.to_vec();
     QuicServerConfig::try_from(config).map_err(TlsError::new)
 }
 
-/// For the end that calls. `spoken` as for [`server`]. Without `certificates` it takes any.
+/// The client configuration. `protocols` is as for [`server`]. Without `certificates`, any server certificate is
+/// accepted.
 ///
 /// # Errors
 /// If rustls refuses.
-pub fn client(spoken: &[Vec<u8>], certificates: Option<&Certificates>) -> Result<QuicClientConfig, TlsError> {
+pub fn client(protocols: &[Vec<u8>], certificates: Option<&Certificates>) -> Result<QuicClientConfig, TlsError> {
     let builder = rustls::ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(TlsError::new)?;
@@ -85,11 +86,11 @@ pub fn client(spoken: &[Vec<u8>], certificates: Option<&Certificates>) -> Result
         }
     };
     config.resumption = Resumption::disabled();
-    config.alpn_protocols = spoken.to_vec();
+    config.alpn_protocols = protocols.to_vec();
     QuicClientConfig::try_from(config).map_err(TlsError::new)
 }
 
-/// What to do about a connection that was lost for the sake of certificates, in words for a log; none if it was lost otherwise.
+/// Advice for the log if a connection failed because of a certificate, otherwise `None`.
 pub fn refusal(lost: &ConnectionError) -> Option<String> {
     match lost {
         ConnectionError::TransportError(error) => {
@@ -103,8 +104,7 @@ pub fn refusal(lost: &ConnectionError) -> Option<String> {
     }
 }
 
-/// What is wrong with a certificate if the connection ended with this code: QUIC's for TLS alerts (RFC 9001, 4.8), TLS's for certificates
-/// (RFC 8446, 6.2).
+/// Explains a QUIC error code that carries a TLS alert (RFC 9001, 4.8) about a certificate (RFC 8446, 6.2).
 fn advice(code: u64) -> Option<&'static str> {
     let alert = u8::try_from(code.checked_sub(CRYPTO_ERRORS)?).ok()?;
     match AlertDescription::from(alert) {
@@ -124,12 +124,12 @@ fn advice(code: u64) -> Option<&'static str> {
     }
 }
 
-/// Text that the peer may have written part of, fit for a log.
+/// Sanitises text from a peer for the log.
 pub(super) fn printable(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).take(REASON_CHARS).collect()
 }
 
-/// AES with keys of 128 bits comes first, which costs a quarter less than with 256, of a tenth of what a forwarded message costs.
+/// Prefers AES-128, which costs a quarter less than AES-256. Encryption is a tenth of a forwarded message's cost.
 pub(super) fn provider() -> Arc<CryptoProvider> {
     let mut provider = rustls::crypto::ring::default_provider();
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);

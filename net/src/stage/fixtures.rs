@@ -1,5 +1,5 @@
-//! What the stages' tests share: an authority that issues certificates, a rustls client, a tungstenite client, and the cable
-//! between them and a pipeline.
+//! What the stages' tests share: an authority that issues certificates, a rustls client, a tungstenite client, and the
+//! cable between them and a pipeline.
 
 use super::tls::{CertificateSource, ClientAuth, PemFile, TlsCell, TlsSource, load};
 use super::websocket::WsConfig;
@@ -70,7 +70,7 @@ impl Authority {
         self.0.pem()
     }
 
-    /// An authority below this one.
+    /// An intermediate CA.
     pub(super) fn subordinate(&self, name: &str) -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -79,7 +79,7 @@ impl Authority {
         Self(CertifiedIssuer::signed_by(params, key, &self.0).expect("an authority"))
     }
 
-    /// A list that is out of date from `year` on.
+    /// A revocation list that expires in `year`.
     pub(super) fn revoke(&self, revoked: &[&Identity], year: i32) -> CertificateRevocationList {
         let revoked_certs = revoked.iter().map(|identity| {
             let (_, certificate) = x509_parser::parse_x509_certificate(&identity.der).expect("a certificate");
@@ -157,7 +157,7 @@ pub(super) fn ws_stages() -> ListenerStages {
     ListenerStages { ws: Some(Arc::new(ws_config())), ..ListenerStages::default() }
 }
 
-/// A rustls client and what it met.
+/// A rustls client and what it has received.
 pub(super) struct TlsClient {
     pub(super) connection: ClientConnection,
     pub(super) error: Option<rustls::Error>,
@@ -202,7 +202,8 @@ impl TlsClient {
         }
     }
 
-    /// Carries bytes to and fro, in pieces of `step`, until both are silent. What reached the application, or the server's error.
+    /// Exchanges bytes in pieces of `step` until both sides are idle. Returns the application bytes, or the server's
+    /// error.
     pub(super) fn converse(&mut self, pipeline: &mut Pipeline, step: usize) -> Result<Vec<u8>, StageError> {
         let mut app = Vec::new();
         loop {

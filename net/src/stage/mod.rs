@@ -1,16 +1,19 @@
-//! Listener stages: what lies between a socket's bytes and MQTT's bytes, as machines that do no I/O.
+//! Listener stages: the protocol layers between a socket and MQTT, as state machines without I/O.
 //!
 //! ```text
 //!  socket ──► PROXY header ──► TLS ──► WebSocket ──► MQTT bytes          (receive)
 //!  socket ◄─────────────────── TLS ◄── WebSocket ◄── MQTT bytes          (send)
 //! ```
-//! Each stage is optional. A [`Pipeline`] belongs to one connection, on the shard that accepted it. Plain TCP has none, and
-//! one whose only stage was a PROXY header becomes [`Pipeline::is_passthrough`] and can be dropped.
+//! Each stage is optional. A [`Pipeline`] belongs to one connection, on the shard that accepted it. Plain TCP has none,
+//! and one whose only stage was a PROXY header becomes [`Pipeline::is_passthrough`] and can be dropped.
 //!
 //! Invariants:
-//! - Memory is bounded in every state by the limits named in each stage; nothing is allocated on the word of a length field.
-//! - A pipeline never blocks and never keeps outgoing bytes: what is to be sent is in the caller's buffer when a call returns.
-//! - After an error, after the peer closed, and after [`Pipeline::close`], no application bytes come out and none go in.
+//! - Memory is bounded in every state by the limits named in each stage; a length field alone never causes an
+//!   allocation.
+//! - A pipeline never blocks and never keeps outgoing bytes: what is to be sent is in the caller's buffer when a call
+//!   returns.
+//! - After an error, after the peer closed, and after [`Pipeline::close`], no application bytes come out and none go
+//!   in.
 
 pub mod proxy;
 pub mod tls;
@@ -37,14 +40,14 @@ pub struct ListenerStages {
     pub proxy: Option<Arc<ProxyConfig>>,
     /// Terminate TLS. The cell's content may be replaced at any time: new connections take the new one.
     pub tls: Option<Arc<TlsCell>>,
-    /// Speak WebSocket.
+    /// Use WebSocket.
     pub ws: Option<Arc<WsConfig>>,
 }
 
-/// Why a connection's stages gave up. Unless said otherwise the caller sends what is in `net`, then closes.
+/// Why a connection's stages failed. Unless noted otherwise, the caller sends what is in `net`, then closes.
 #[derive(Debug, Error)]
 pub enum StageError {
-    /// The PROXY header is missing, malformed or from somebody not entitled to send one.
+    /// The PROXY header is missing, malformed or from an untrusted peer.
     #[error("PROXY header: {0}")]
     Proxy(#[from] ProxyError),
     /// TLS failed; `net` holds the alert.
@@ -63,13 +66,13 @@ pub enum StageError {
 
 /// The stages of one connection.
 ///
-/// Call [`receive`](Self::receive) with whatever the socket gave, [`send`](Self::send) with what the session wants sent, in
-/// any order; after each call send what was appended to `net`.
+/// Call [`receive`](Self::receive) with the socket's input and [`send`](Self::send) with the session's output, in any
+/// order. After each call, send what was appended to `net`.
 #[derive(Debug)]
 pub struct Pipeline {
     peer: Option<SocketAddr>,
     proxy: Option<ProxyHeader>,
-    /// Boxed: it is seven times the rest, and WebSocket connections without it are many.
+    /// Boxed, because it is seven times as large as the rest and many WebSocket connections have no TLS.
     tls: Option<Box<TlsSession>>,
     ws: Option<WebSocket>,
     /// No application bytes pass any more: failed, closed by us, or closed by the peer.
@@ -77,15 +80,15 @@ pub struct Pipeline {
     peer_closed: bool,
     /// The connection itself comes from another machine.
     is_remote: bool,
-    /// A proxy has passed the connection on, and does not know for whom.
-    is_nobodys: bool,
+    /// A proxy forwarded the connection without the client's address.
+    is_source_unknown: bool,
 }
 
 impl Pipeline {
     /// The pipeline for a connection from `peer` (`None` for a unix socket), or `None` if its bytes need no stage.
     ///
-    /// A connection that must not send a PROXY header where one is required gets a pipeline too: it fails on the first byte.
-    /// See [`ProxyConfig::refuses`] for closing it at once.
+    /// A connection that must not send a PROXY header where one is required gets a pipeline too: it fails on the first
+    /// byte. See [`ProxyConfig::refuses`] for closing it at once.
     pub fn new(stages: &ListenerStages, peer: Option<SocketAddr>) -> Option<Box<Self>> {
         let pipeline = Self {
             peer: peer.map(canonical),
@@ -95,7 +98,7 @@ impl Pipeline {
             closed: false,
             peer_closed: false,
             is_remote: peer.is_some_and(|peer| !peer.ip().to_canonical().is_loopback()),
-            is_nobodys: false,
+            is_source_unknown: false,
         };
         (!pipeline.is_passthrough()).then(|| Box::new(pipeline))
     }
@@ -104,7 +107,7 @@ impl Pipeline {
     /// (handshakes, pongs, alerts, error responses, close frames).
     ///
     /// # Errors
-    /// When the peer breaks a stage's protocol. `app` may hold bytes that came before the offence, and `net` what is still to
+    /// When the peer violates a stage's protocol. `app` may hold bytes from before the violation, and `net` what must
     /// be sent before closing. Later calls ignore their input.
     pub fn receive(&mut self, bytes: &[u8], app: &mut Vec<u8>, net: &mut Vec<u8>) -> Result<(), StageError> {
         if self.closed {
@@ -123,8 +126,8 @@ impl Pipeline {
     /// Appends `wire` to `net` as the stages encode it: one WebSocket binary frame per call, in TLS records.
     ///
     /// # Errors
-    /// [`StageError::HandshakeIncomplete`] and [`StageError::Closed`] when called out of turn; [`StageError::Tls`] when the
-    /// keys may encrypt no more.
+    /// [`StageError::HandshakeIncomplete`] or [`StageError::Closed`] in the wrong state; [`StageError::Tls`] when the
+    /// keys are exhausted.
     pub fn send(&mut self, wire: &Wire, net: &mut Vec<u8>) -> Result<(), StageError> {
         if self.closed {
             return Err(StageError::Closed);
@@ -151,32 +154,32 @@ impl Pipeline {
         Ok(())
     }
 
-    /// Says goodbye in every stage that has a word for it: WebSocket close frame (1000), TLS close_notify. Does nothing
-    /// if the pipeline has failed or the goodbye has been said before.
+    /// Appends each stage's closing message: WebSocket close frame (1000), TLS close_notify. Does nothing if the
+    /// pipeline has failed or is already closed.
     pub fn close(&mut self, net: &mut Vec<u8>) {
         if std::mem::replace(&mut self.closed, true) {
             return;
         }
-        let mut farewell = Vec::new();
+        let mut close_frame = Vec::new();
         if let Some(ws) = &mut self.ws {
-            ws.close(&mut farewell);
+            ws.close(&mut close_frame);
         }
         match &mut self.tls {
-            Some(tls) => tls.farewell(&farewell, net),
-            None => net.append(&mut farewell),
+            Some(tls) => tls.close_after(&close_frame, net),
+            None => net.append(&mut close_frame),
         }
     }
 
-    /// The client's address as far as it is known: the socket's, replaced by that of a PROXY header and then by that of a
-    /// trusted `X-Forwarded-For` (port 0 if it names none).
+    /// The client's address as far as it is known: the socket's, replaced by that of a PROXY header and then by that of
+    /// a trusted `X-Forwarded-For` (port 0 if it names none).
     pub fn peer(&self) -> Option<SocketAddr> {
         self.ws.as_ref().and_then(WebSocket::forwarded_for).or(self.peer)
     }
 
-    /// Why the client need not be at [`Self::peer`], in words; none if it is. To be asked once, when the handshakes are over.
+    /// The reason why [`Self::peer`] may not be the client's real location, if any. Call it once, after the handshakes.
     pub fn take_elsewhere(&mut self) -> Option<Box<str>> {
         let peer = self.peer();
-        if self.is_nobodys {
+        if self.is_source_unknown {
             return Some(
                 "a proxy has passed it on and does not know for whom (PROXY header without an address)".into(),
             );
@@ -199,14 +202,14 @@ impl Pipeline {
             && self.ws.as_ref().is_none_or(WebSocket::is_open)
     }
 
-    /// Nothing is left to do for this connection: drop the pipeline (after asking for [`Self::peer`]) and use the socket's
-    /// bytes as they are.
+    /// Nothing is left to do for this connection: drop the pipeline (after asking for [`Self::peer`]) and use the
+    /// socket's bytes as they are.
     pub const fn is_passthrough(&self) -> bool {
         self.proxy.is_none() && self.tls.is_none() && self.ws.is_none()
     }
 
-    /// The peer has closed in an orderly way (WebSocket close frame or TLS close_notify) and the answer is in `net`: handle
-    /// the application bytes that came before, send `net`, close the socket.
+    /// The peer has closed in an orderly way (WebSocket close frame or TLS close_notify) and the answer is in `net`:
+    /// handle the application bytes that came before, send `net`, close the socket.
     pub const fn peer_closed(&self) -> bool {
         self.peer_closed
     }
@@ -222,7 +225,7 @@ impl Pipeline {
             Source::Client(address) => self.peer = Some(canonical(address)),
             Source::Nameless => self.peer = None,
             Source::Connection => {}
-            Source::Unknown => self.is_nobodys = true,
+            Source::Unknown => self.is_source_unknown = true,
             Source::NoHeader(held) => {
                 self.proxy = None;
                 self.through_tls(&held, app, net)?;

@@ -1,4 +1,5 @@
-//! Bandwidth limits of one connection (BifroMQ's InBoundBandWidth and OutBoundBandWidth) as two token buckets of one second.
+//! Bandwidth limits of one connection (BifroMQ's InBoundBandWidth and OutBoundBandWidth) as two token buckets of one
+//! second.
 
 use bifro_core::settings::TenantSettings;
 use bifro_core::time::Instant;

@@ -49,7 +49,8 @@ fn a_clock_that_was_set_is_counted_once_and_one_that_drifts_is_not() {
     }
 }
 
-/// By how many seconds dates at rest are ahead on each shard, once all nodes have asked each other; their clocks are ahead by `clocks`.
+/// By how many seconds dates at rest are ahead on each shard, once all nodes have asked each other; their clocks are
+/// ahead by `clocks`.
 fn agreed(cluster: &mut Cluster, clocks: &[i64]) -> Vec<Vec<i64>> {
     for (node, &secs) in cluster.nodes.iter_mut().zip(clocks) {
         node.set_clock(ahead(secs));

@@ -192,7 +192,8 @@ fn a_node_that_is_to_go_sends_its_clients_elsewhere_at_a_rate_and_takes_no_new_o
     assert!(node.is_open(welcome));
 }
 
-/// What the shards hear when an operator has changed the rules: the node is of the group blue, and another one of green.
+/// What the shards hear when an operator has changed the rules: the node is of the group blue, and another one of
+/// green.
 fn direct(node: &mut Node, weights: &str) {
     let place = |text: &str| text.parse().expect("a place");
     let places = [(1, "groups=blue"), (2, "groups=green reference=green.example:1883")];

@@ -58,7 +58,8 @@ fn what_was_sent_before_the_end_of_the_stream_counts_even_while_connect_is_worke
     });
 }
 
-/// SUBACK and UNSUBACK leave in order, though the route was never in place when the subscription ended [MQTT5-3.10.4-4].
+/// SUBACK and UNSUBACK leave in order, though the route was never in place when the subscription ended
+/// [MQTT5-3.10.4-4].
 #[test]
 fn unsubscribing_before_the_route_is_in_place_leaves_no_request_unanswered() {
     over_one_shard_and_two(|node, _| {

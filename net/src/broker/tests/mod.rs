@@ -1,5 +1,5 @@
-//! Drivers without rings: the shards of a node in one thread and in virtual time. The tests carry bytes, sends and the mesh's
-//! messages by hand, and play the kernel: a connection that the driver pauses keeps what its client sends.
+//! Drivers without rings: the shards of a node in one thread and in virtual time. The tests carry bytes, sends and the
+//! mesh's messages by hand, and play the kernel: a connection that the driver pauses keeps what its client sends.
 
 mod clocks;
 mod closing;
@@ -39,7 +39,8 @@ use std::time::Duration;
 
 const SEED: u64 = 7;
 
-/// Lets everybody in; a user named `later` is answered by nobody. Who is called `until-` and a date in seconds has credentials until then.
+/// Lets everybody in; a user named `later` is answered by nobody. Who is called `until-` and a date in seconds has
+/// credentials until then.
 struct Everybody;
 
 impl Authenticator for Everybody {

@@ -16,7 +16,8 @@ fn acknowledged(node: &mut Node, who: Who) -> usize {
     heard.len()
 }
 
-/// The client acknowledges what it has received. Returns how many publishes of its own were acknowledged, and how many messages there were.
+/// The client acknowledges what it has received. Returns how many publishes of its own were acknowledged, and how many
+/// messages there were.
 fn acknowledge(node: &mut Node, who: Who) -> (usize, usize) {
     let heard = node.hear(who);
     let ids = heard.iter().filter(|line| line.starts_with("PUBLISH"));

@@ -69,7 +69,8 @@ fn a_peer_that_vanishes_is_noticed_within_the_idle_timeout() {
     assert!(took <= limits::IDLE + 2 * TURN, "{took:?}");
 }
 
-/// What waited in the socket while this end stood still shows nothing of who lives now: the peer may have given it up long ago.
+/// What waited in the socket while this end stood still shows nothing of who lives now: the peer may have given it up
+/// long ago.
 #[test]
 fn a_link_that_was_over_while_its_end_stood_still_is_not_revived_by_what_has_arrived_meanwhile() {
     let (mut pair, at_one, at_two) = Pair::linked(config(1, "secret"), config(2, "secret"));

@@ -1,5 +1,5 @@
-//! Two shards, each with its links driven from its ring, which sleeps whenever neither readiness nor a timer nor [`Links::has_more`] says
-//! otherwise.
+//! Two shards, each with its links driven from its ring, which sleeps whenever neither readiness nor a timer nor
+//! [`Links::has_more`] says otherwise.
 
 use super::*;
 use crate::cores::{ExecutorsConfig, spawn_executors};

@@ -1,8 +1,8 @@
-//! The PROXY protocol, versions 1 and 2, as its receiver: one header before everything else tells the client's address.
+//! The receiving side of the PROXY protocol, versions 1 and 2. A header at the start gives the client's address.
 //!
-//! Only peers in the trusted networks may send one. With `required` (the default) a connection from elsewhere is refused, and
-//! so is one that does not begin with a header. Without it both are taken as direct connections: a header from an untrusted
-//! peer is then not parsed, and its bytes fail in the next stage as what they are not.
+//! Only peers in the trusted networks may send one. With `required` (the default), connections from other peers or
+//! without a header are refused. Otherwise both are treated as direct connections. A header from an untrusted peer is
+//! then not parsed, and the next stage rejects it.
 //!
 //! A unix socket's peer counts as trusted: the file's permissions decided who may connect.
 
@@ -19,8 +19,8 @@ use thiserror::Error;
 /// Longest version 1 header, line end included, as the specification has it; a longer one is refused.
 pub const PROXY_V1_BYTES_MAX: usize = 107;
 
-/// Longest version 2 header, additional fields (TLVs) included; a longer one is refused. The format allows 64 KiB, proxies
-/// send a few hundred bytes.
+/// Longest version 2 header, additional fields (TLVs) included; a longer one is refused. The format allows 64 KiB,
+/// proxies send a few hundred bytes.
 pub const PROXY_V2_BYTES_MAX: usize = 4 << 10;
 
 const V1_PREFIX: &[u8] = b"PROXY ";
@@ -28,7 +28,7 @@ const V2_SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
 /// Signature, version and command, family and transport, length of the rest.
 const V2_FIXED_BYTES: usize = 16;
 
-/// Who may, and whether one must, send a PROXY header.
+/// Which peers may send a PROXY header, and whether it is required.
 #[derive(Clone, Debug)]
 pub struct ProxyConfig {
     /// Networks of the proxies. Empty: nobody on a network is trusted.
@@ -74,16 +74,16 @@ pub enum ProxyError {
     Checksum,
 }
 
-/// What the header said of the connection's origin.
+/// The connection's origin according to the header.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Source {
     /// The client has this address.
     Client(SocketAddr),
     /// The client has no network address (it reached the proxy by a unix socket).
     Nameless,
-    /// The proxy speaks for itself: the socket's own address stands.
+    /// The proxy's own connection: the socket's address applies.
     Connection,
-    /// The proxy speaks for somebody whose address it does not know.
+    /// The proxy does not know the client's address.
     Unknown,
     /// There was no header, and none is required: these bytes, held back so far, belong to the next stage.
     NoHeader(Vec<u8>),
@@ -98,13 +98,13 @@ pub(super) struct ProxyHeader {
 }
 
 impl ProxyHeader {
-    /// A collector for a connection from `peer`, or `None` if it is not asked for a header.
+    /// A collector for a connection from `peer`, or `None` if no header is expected.
     pub(super) fn expect(config: &ProxyConfig, peer: Option<IpAddr>) -> Option<Self> {
         let trusted = config.trusts(peer);
         (trusted || config.required).then_some(Self { held: Vec::new(), trusted, required: config.required })
     }
 
-    /// Takes bytes until the header is complete; then its source and how many of `bytes` belonged to it (or were held).
+    /// Consumes bytes until the header is complete. Then returns the source and how many of `bytes` were consumed.
     pub(super) fn receive(&mut self, bytes: &[u8]) -> Result<Option<(Source, usize)>, ProxyError> {
         if !self.trusted {
             return Err(ProxyError::Untrusted);
@@ -114,7 +114,7 @@ impl ProxyHeader {
             let Some(missing) = self.missing()? else {
                 return self.finish().map(|source| Some((source, used)));
             };
-            // One byte at a time where only the next byte tells whether there is another, in one go where the length is known.
+            // Read byte by byte until the length is known, so as not to read past the header.
             let step = missing.min(bytes.len() - used);
             if step == 0 {
                 return Ok(None);
@@ -130,7 +130,7 @@ impl ProxyHeader {
         if begins(held, V2_SIGNATURE) && !held.is_empty() {
             let fixed = V2_FIXED_BYTES.saturating_sub(held.len());
             if fixed > 0 {
-                // Signature bytes one by one: until it is whole it might not be one.
+                // Read the signature byte by byte, since any byte may show that this is not a header.
                 return Ok(Some(if held.len() < V2_SIGNATURE.len() { 1 } else { fixed }));
             }
             let whole = V2_FIXED_BYTES + usize::from(u16::from_be_bytes([held[14], held[15]]));

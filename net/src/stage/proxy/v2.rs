@@ -1,4 +1,4 @@
-//! Version 2: a binary header with addresses and typed additional fields (TLVs), of which only the checksum is looked at.
+//! Version 2: a binary header with addresses and additional fields (TLVs), of which only the checksum is used.
 
 use super::{ProxyError, Source, V2_FIXED_BYTES};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};

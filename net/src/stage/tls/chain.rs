@@ -1,4 +1,4 @@
-//! A server's certificates: put into the order in which TLS sends them, and looked at as clients will look at them.
+//! Sorts a server's certificate chain into TLS order, and checks it for problems that clients would reject.
 
 use super::pem::PemFile;
 use super::term::Term;
@@ -14,16 +14,16 @@ use x509_parser::x509::X509Version;
 pub(super) struct Chain {
     /// The server's own certificate first, each followed by that of its issuer.
     pub(super) certificates: Vec<CertificateDer<'static>>,
-    /// When the first of them ends.
+    /// The validity period of the certificate that expires first.
     pub(super) term: Term,
     /// What makes some clients refuse it, and what to do.
-    pub(super) doubt: Option<String>,
+    pub(super) warning: Option<String>,
 }
 
-/// Puts the certificates of `file` in order, beginning with that of `key`. What belongs to none of them stays, at the end.
+/// Sorts the certificates of `file`, beginning with the one for `key`. Unrelated certificates are kept at the end.
 ///
 /// # Errors
-/// A certificate cannot be read, or none is that of the key.
+/// A certificate cannot be parsed, or none matches the key.
 pub(super) fn arrange(file: &PemFile, key_file: &PemFile, key: &dyn SigningKey) -> Result<Chain, FileFault> {
     let ders = file.certificates()?;
     let mut rest = Vec::with_capacity(ders.len());
@@ -32,7 +32,7 @@ pub(super) fn arrange(file: &PemFile, key_file: &PemFile, key: &dyn SigningKey) 
             .map_err(|error| file.fault(format!("has a certificate that cannot be read: {error}")))?;
         rest.push((der, certificate));
     }
-    // A kind of key that does not tell its public half is taken at its word: the first handshake will show.
+    // If the public key is not available, assume the first certificate. A handshake will reveal a mismatch.
     let own =
         key.public_key().map_or(Some(0), |key| rest.iter().position(|(_, one)| one.public_key().raw == key.as_ref()));
     let Some(own) = own else {
@@ -46,11 +46,11 @@ pub(super) fn arrange(file: &PemFile, key_file: &PemFile, key: &dyn SigningKey) 
     Ok(Chain {
         certificates: chain.iter().map(|(der, _)| (*der).clone()).collect(),
         term: term(file, &chain),
-        doubt: doubt(file, &chain[0].1),
+        warning: warning(file, &chain[0].1),
     })
 }
 
-/// Where among `others` the issuer of `certificate` is; one that has signed itself has none.
+/// The index of the issuer of `certificate` in `others`. `None` if it is absent or the certificate is self-signed.
 fn issuer(
     certificate: &X509Certificate<'_>,
     others: &[(&CertificateDer<'static>, X509Certificate<'_>)],
@@ -60,7 +60,7 @@ fn issuer(
     if certificate.subject().as_raw() == issuer { None } else { position() }
 }
 
-/// Clients look at each certificate but an authority's own, which they have themselves.
+/// The validity period that ends first. Roots are ignored, because clients use their own copy.
 fn term(file: &PemFile, chain: &[(&CertificateDer<'static>, X509Certificate<'_>)]) -> Term {
     let is_shown =
         |index: usize, one: &X509Certificate<'_>| index == 0 || one.subject().as_raw() != one.issuer().as_raw();
@@ -70,7 +70,7 @@ fn term(file: &PemFile, chain: &[(&CertificateDer<'static>, X509Certificate<'_>)
     Term::certificate(&file.name, first.not_before.timestamp(), first.not_after.timestamp())
 }
 
-fn doubt(file: &PemFile, own: &X509Certificate<'_>) -> Option<String> {
+fn warning(file: &PemFile, own: &X509Certificate<'_>) -> Option<String> {
     let is_named = own.subject_alternative_name().is_ok_and(|names| names.is_some());
     let problem = match own.version() {
         X509Version::V1 => "is a certificate of X.509 version 1",

@@ -1,4 +1,5 @@
-//! Client certificates: rustls verifies them, against authorities and revocation lists; a refused one is named for the log.
+//! Verifies client certificates against CAs and revocation lists, and records the subject of a rejected one for the
+//! log.
 
 use super::config::{ClientAuth, Revocation};
 use super::pem::PemFile;
@@ -16,13 +17,13 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 use x509_parser::revocation_list::CertificateRevocationList;
 
-/// Most characters of a refused certificate's subject that are told: nobody has vouched for it.
+/// The subject of a rejected certificate is untrusted, so it is truncated to this many characters.
 const SUBJECT_CHARS_MAX: usize = 200;
 
-/// What judges client certificates, and how long the revocation lists are good.
+/// Builds the verifier of client certificates. Also returns the validity periods of the revocation lists.
 ///
 /// # Errors
-/// An authority or a list cannot be used. A list that rustls would refuse only during handshakes, and all clients with it, is refused here.
+/// A CA or list is unusable. This includes lists that rustls would load, but that would fail every handshake.
 pub(super) fn verifier(
     client_auth: &ClientAuth,
     revocation: &Revocation,
@@ -41,7 +42,7 @@ pub(super) fn verifier(
         for list in &found {
             terms.push(check_list(file, list, authorities, provider)?);
         }
-        // Once for itself, so that the message can name the file.
+        // Build with this file alone first, so that an error can name it.
         builder().with_crls(found.clone()).build().map_err(|error| file.fault(error.to_string()))?;
         lists.extend(found);
     }
@@ -59,7 +60,7 @@ pub(super) fn verifier(
     Ok((Arc::new(NamingVerifier(verifier)), terms))
 }
 
-/// Sees that the authority a list names has signed it, if it is one of `authorities`.
+/// Verifies a revocation list's signature if its issuer is among `authorities`.
 fn check_list(
     file: &PemFile,
     list: &CertificateRevocationListDer<'_>,
@@ -75,8 +76,7 @@ fn check_list(
     };
     let (signed, signature) = (parsed.tbs_cert_list.as_ref(), &parsed.signature_value.data);
     let algorithms = provider.signature_verification_algorithms.all;
-    // None of that name: the issuer stands between the authorities and the clients, which send its certificate along. Handshakes show whether
-    // it has signed the list.
+    // If no CA has that name, the issuer is an intermediate that clients send. Handshakes then verify the signature.
     let mut fault = None;
     for der in authorities.certificates()? {
         let Ok((_, authority)) = X509Certificate::from_der(&der) else { continue };
@@ -103,7 +103,8 @@ fn check_list(
 }
 
 thread_local! {
-    /// Whose certificate this thread has refused last. rustls hands on the reason alone, and to the session that called it on this thread.
+    /// The subject of the last certificate rejected on this thread. rustls returns only the reason to the session,
+    /// which runs on the same thread.
     static REFUSED: Cell<Option<String>> = const { Cell::new(None) };
 }
 
@@ -112,7 +113,7 @@ pub(super) fn take_refused() -> Option<String> {
     REFUSED.take()
 }
 
-/// Notes whose certificate was refused.
+/// Records the subject of a rejected certificate.
 #[derive(Debug)]
 struct NamingVerifier(Arc<dyn ClientCertVerifier>);
 

@@ -1,5 +1,5 @@
-//! From files to a rustls server configuration. Every error names the file and the reason, and a failed load changes nothing: the caller puts
-//! the result into the listener's [`TlsCell`] only once it has it.
+//! Builds a rustls server configuration from files. Every error names the file and the reason. A failed load changes
+//! nothing, because the caller updates the listener's [`TlsCell`] only on success.
 
 use super::names::CertificatesByName;
 use super::pem::PemFile;
@@ -13,10 +13,10 @@ use rustls::{ServerConfig, SupportedProtocolVersion, version};
 use std::sync::{Arc, PoisonError, RwLock};
 use thiserror::Error;
 
-/// Most certificates one listener chooses from: each is tried in turn against the name a client asks for.
+/// Maximum certificates per listener. They are searched linearly for the client's SNI name.
 pub const CERTIFICATES_MAX: usize = 64;
 
-/// A certificate, those between it and its authority, and its private key.
+/// A certificate with its intermediates and private key.
 #[derive(Clone, Debug)]
 pub struct CertificateSource {
     /// The certificates, in any order.
@@ -25,7 +25,7 @@ pub struct CertificateSource {
     pub key: PemFile,
 }
 
-/// Lowest TLS version spoken; the highest is always 1.3.
+/// Lowest accepted TLS version; the highest is always 1.3.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TlsVersion {
     /// TLS 1.2.
@@ -35,7 +35,7 @@ pub enum TlsVersion {
     Tls13,
 }
 
-/// Whether clients present certificates, and whose.
+/// Whether clients present certificates, and which CAs are trusted.
 #[derive(Clone, Debug, Default)]
 pub enum ClientAuth {
     /// They are not asked for one.
@@ -47,16 +47,16 @@ pub enum ClientAuth {
     Required(PemFile),
 }
 
-/// Which client certificates are good no more.
+/// Revocation of client certificates.
 #[derive(Clone, Debug, Default)]
 pub struct Revocation {
     /// Revocation lists, each file with one or more.
     pub lists: Vec<PemFile>,
-    /// Refuse certificates of which no list that is up to date says that they are good.
+    /// Reject certificates that no current revocation list covers.
     pub is_strict: bool,
 }
 
-/// All a listener's TLS is made of.
+/// The inputs of a listener's TLS configuration.
 #[derive(Clone, Debug, Default)]
 pub struct TlsSource {
     /// Certificates to choose from by the name the client asks for. The first is the default, for clients that ask for
@@ -66,7 +66,7 @@ pub struct TlsSource {
     pub minimum: TlsVersion,
     /// Client certificates.
     pub client_auth: ClientAuth,
-    /// Those of them that have been revoked.
+    /// Revoked client certificates.
     pub revocation: Revocation,
 }
 
@@ -82,7 +82,7 @@ pub enum TlsConfigError {
         /// How many are configured.
         count: usize,
     },
-    /// The cryptography does not offer what is configured.
+    /// The crypto provider does not support the configuration.
     #[error("TLS configuration: {0}")]
     Provider(#[source] rustls::Error),
 }
@@ -90,16 +90,16 @@ pub enum TlsConfigError {
 /// A listener's TLS as loaded.
 #[derive(Clone, Debug)]
 pub struct ListenerTls {
-    /// What connections are served with.
+    /// The rustls configuration.
     pub config: Arc<ServerConfig>,
-    /// How long its files are good.
+    /// The validity periods of its certificates and revocation lists.
     pub terms: Arc<[Term]>,
     /// What makes some clients refuse a certificate, and what to do.
     pub doubts: Vec<String>,
 }
 
 impl ListenerTls {
-    /// Everything an operator should know of the files at `now_s`, in seconds since 1970.
+    /// All warnings about the files at `now_s`, in seconds since 1970.
     pub fn remarks(&self, now_s: i64) -> Vec<String> {
         self.terms.iter().filter_map(|term| term.remark(now_s)).chain(self.doubts.iter().cloned()).collect()
     }
@@ -117,22 +117,22 @@ impl TlsCell {
 
     /// The configuration for a connection accepted now.
     pub fn current(&self) -> Arc<ServerConfig> {
-        // The lock only guards pointers, which are whole even if a holder panicked.
+        // The value is only ever replaced whole, so it is valid even if a holder panicked.
         Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner).config)
     }
 
-    /// How long the files in force are good.
+    /// The validity periods of the files in use.
     pub fn terms(&self) -> Arc<[Term]> {
         Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner).terms)
     }
 
-    /// Replaces the configuration for connections to come.
+    /// Replaces the configuration for new connections.
     pub fn replace(&self, tls: ListenerTls) {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = tls;
     }
 }
 
-/// Builds a server configuration. Pure but for the system's randomness, from which ticket keys are drawn.
+/// Builds a server configuration. Does no I/O, except for generating random ticket keys.
 ///
 /// # Errors
 /// When a file's content is unusable; the error names it.
@@ -141,10 +141,10 @@ pub fn load(source: &TlsSource) -> Result<ListenerTls, TlsConfigError> {
     let (mut terms, mut doubts) = (Vec::new(), Vec::new());
     let mut certificates = Vec::new();
     for pair in &source.certificates {
-        let (certificate, term, doubt) = certified_key(pair, &provider)?;
+        let (certificate, term, warning) = certified_key(pair, &provider)?;
         certificates.push(certificate);
         terms.push(term);
-        doubts.extend(doubt);
+        doubts.extend(warning);
     }
     let certificates = by_name(certificates)?;
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
@@ -157,7 +157,8 @@ pub fn load(source: &TlsSource) -> Result<ListenerTls, TlsConfigError> {
     // Resumption state travels in tickets: nothing to keep per client, nothing shared between shards.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     if verifies_clients {
-        // A resumed session would not verify the client's certificate again: it may have expired since, or been revoked.
+        // A resumed session would not verify the client's certificate again: it may have expired since, or been
+        // revoked.
         config.send_tls13_tickets = 0;
     } else {
         config.ticketer = ring::Ticketer::new().map_err(TlsConfigError::Provider)?;
@@ -193,5 +194,5 @@ fn certified_key(
         .load_private_key(source.key.private_key()?)
         .map_err(|error| source.key.fault(format!("has a key that cannot be used: {error}")))?;
     let chain = chain::arrange(&source.chain, &source.key, &*key)?;
-    Ok((Arc::new(CertifiedKey::new(chain.certificates, key)), chain.term, chain.doubt))
+    Ok((Arc::new(CertifiedKey::new(chain.certificates, key)), chain.term, chain.warning))
 }

@@ -1,7 +1,7 @@
-//! TLS 1.2 and 1.3 by rustls, as its unbuffered machine: records in, plaintext out, and the other way round.
+//! TLS 1.2 and 1.3, using the unbuffered API of rustls.
 //!
-//! Between calls a session holds only the bytes of a record or handshake message that is not yet complete, so an idle one
-//! holds none. What it may hold is bounded by [`TLS_PENDING_BYTES_MAX`].
+//! Between calls a session holds only the bytes of a record or handshake message that is not yet complete, so an idle
+//! one holds none. What it may hold is bounded by [`TLS_PENDING_BYTES_MAX`].
 
 mod chain;
 mod clients;
@@ -28,11 +28,11 @@ use std::fmt;
 use std::sync::Arc;
 use thiserror::Error;
 
-/// Bytes that may wait for the rest of their record or handshake message: rustls takes handshake messages of up to 64 KiB
-/// and records of up to 16 KiB + 2 KiB of expansion + 5. A peer that exceeds it is disconnected.
+/// Bytes that may wait for the rest of their record or handshake message: rustls takes handshake messages of up to 64
+/// KiB and records of up to 16 KiB + 2 KiB of expansion + 5. A peer that exceeds it is disconnected.
 pub const TLS_PENDING_BYTES_MAX: usize = 0xFFFF + RECORD_PLAIN_BYTES + 2_048 + 5;
 
-/// Most plaintext in one record (RFC 8446, 5.1).
+/// Maximum plaintext in one record (RFC 8446, 5.1).
 const RECORD_PLAIN_BYTES: usize = 16 << 10;
 
 /// Room for what encryption adds to one record: header, explicit nonce, content type, tag.
@@ -42,12 +42,12 @@ const RECORD_EXTRA_BYTES: usize = 64;
 #[derive(Debug, Error)]
 pub enum TlsError {
     /// The peer broke the protocol, shares no version or cipher with us, or has refused our certificate.
-    #[error("{}", refusals::explained(.0))]
+    #[error("{}", refusals::explain(.0))]
     Peer(rustls::Error),
-    /// The client's certificate is not good here.
+    /// The client's certificate was rejected.
     #[error("the certificate of {subject} {}", refusals::refused(.error))]
     ClientCertificate {
-        /// Whose it says it is; nobody has vouched for that.
+        /// Its subject, which is not verified.
         subject: String,
         /// What is wrong with it.
         error: rustls::CertificateError,
@@ -61,7 +61,7 @@ pub enum TlsError {
     /// The session can send no application data: it is not established, or it has ended.
     #[error("session cannot send")]
     NotWritable,
-    /// The configuration and the provider do not fit together; found out when the session was set up.
+    /// Creating the session showed that the provider does not support the configuration.
     #[error("configuration unusable: {0}")]
     Unusable(rustls::Error),
 }
@@ -78,10 +78,10 @@ impl From<rustls::Error> for TlsError {
 /// One connection's TLS.
 pub(super) struct TlsSession {
     connection: Result<UnbufferedServerConnection, rustls::Error>,
-    /// Input of which rustls has not let go.
+    /// Input that rustls has not yet discarded.
     pending: Vec<u8>,
     peer_closed: bool,
-    /// A fatal alert or close_notify has been sent: nothing more leaves.
+    /// A fatal alert or close_notify has been sent, so nothing more is sent.
     ended: bool,
 }
 
@@ -96,9 +96,9 @@ impl fmt::Debug for TlsSession {
     }
 }
 
-/// What one step of the machine came to.
+/// The outcome of one step of the state machine.
 enum Step {
-    Again,
+    Continue,
     Idle,
     Failed(StageError),
 }
@@ -130,10 +130,10 @@ impl TlsSession {
                 Err(error) => Step::Failed(TlsError::from(error).into()),
                 Ok(ConnectionState::PeerClosed) => {
                     self.peer_closed = true;
-                    Step::Again
+                    Step::Continue
                 }
                 Ok(ConnectionState::ReadTraffic(mut traffic)) => {
-                    let mut step = Step::Again;
+                    let mut step = Step::Continue;
                     while let Some(record) = traffic.next_record() {
                         let outcome = record.map_err(TlsError::from).map_err(StageError::from).and_then(|record| {
                             discard += record.discard;
@@ -150,16 +150,21 @@ impl TlsSession {
             };
             used += discard;
             match step {
-                Step::Again => {}
+                Step::Continue => {}
                 Step::Idle => break Ok(()),
                 Step::Failed(error) => break Err(error),
             }
         };
-        self.settle(used, result, net)
+        self.finish_receive(used, result, net)
     }
 
-    /// Drops what has been used, sends the alert of a failure, checks the bound.
-    fn settle(&mut self, used: usize, result: Result<(), StageError>, net: &mut Vec<u8>) -> Result<(), StageError> {
+    /// Discards consumed input, sends the alert after a failure, and enforces the limit on pending bytes.
+    fn finish_receive(
+        &mut self,
+        used: usize,
+        result: Result<(), StageError>,
+        net: &mut Vec<u8>,
+    ) -> Result<(), StageError> {
         if used == self.pending.len() {
             self.pending = Vec::new();
         } else {
@@ -171,8 +176,8 @@ impl TlsSession {
                 self.ended = true;
                 Err(error)
             }
-            // The stage above has failed on application data. Unread records are dropped so that its answer can still be
-            // sent; rustls points into none of them, for application data never comes amid a handshake message.
+            // The next stage rejected application data. Drop unread records so that its response can still be sent.
+            // rustls holds no offsets into them, because application data never interrupts a handshake message.
             Err(error) => {
                 self.pending = Vec::new();
                 Err(error)
@@ -215,8 +220,8 @@ impl TlsSession {
         })
     }
 
-    /// Encrypts `last` as far as the session still can, then closes it.
-    pub(super) fn farewell(&mut self, last: &[u8], net: &mut Vec<u8>) {
+    /// Encrypts `last` and closes the session, if it can still send.
+    pub(super) fn close_after(&mut self, last: &[u8], net: &mut Vec<u8>) {
         if self.is_established() && self.encrypt(std::iter::once(last), net).is_ok() {
             self.close(net);
         }
@@ -227,7 +232,7 @@ impl TlsSession {
         if self.ended || !self.is_established() {
             return;
         }
-        // A session that cannot send has nothing to close politely: dropping the connection is all that is left.
+        // If the session cannot send, the connection is dropped without close_notify.
         let _unsendable = self
             .with_traffic(net, |traffic, net| append(net, RECORD_EXTRA_BYTES, |room| traffic.queue_close_notify(room)));
         self.ended = true;
@@ -249,8 +254,8 @@ impl TlsSession {
         connection.peer_certificates()?.first().map(AsRef::as_ref)
     }
 
-    /// Sends what rustls has queued, the alert above all. A failed session must not be asked for more than that: it would look
-    /// at the offending bytes once again.
+    /// Sends what rustls has queued, in particular an alert. A failed session must not be driven further, or it would
+    /// process the invalid bytes again.
     fn flush(&mut self, net: &mut Vec<u8>) {
         let Ok(connection) = &mut self.connection else { return };
         while connection.wants_write() {
@@ -278,7 +283,7 @@ impl TlsSession {
             match status.state? {
                 ConnectionState::WriteTraffic(mut traffic) => return with(&mut traffic, net),
                 state => {
-                    if !matches!(transmit(state, net), Step::Again) {
+                    if !matches!(transmit(state, net), Step::Continue) {
                         return Err(TlsError::NotWritable);
                     }
                 }
@@ -296,16 +301,16 @@ fn transmit(state: ConnectionState<'_, '_, ServerConnectionData>, net: &mut Vec<
                 match data.encode(&mut net[start..]) {
                     Ok(written) => {
                         net.truncate(start + written);
-                        return Step::Again;
+                        return Step::Continue;
                     }
                     Err(EncodeError::InsufficientSize(error)) => net.resize(start + error.required_size, 0),
-                    Err(EncodeError::AlreadyEncoded) => return Step::Again,
+                    Err(EncodeError::AlreadyEncoded) => return Step::Continue,
                 }
             }
         }
         ConnectionState::TransmitTlsData(data) => {
             data.done();
-            Step::Again
+            Step::Continue
         }
         _ => Step::Idle,
     }
@@ -320,7 +325,7 @@ fn encrypt(
     append(net, plain.len() + RECORD_EXTRA_BYTES, |room| traffic.encrypt(plain, room))
 }
 
-/// Lets `write` fill room at the end of `net`: first `expected` bytes, then as many as it says it needs.
+/// Lets `write` append to `net`. It gets `expected` bytes of space, and more if it reports that this is too little.
 fn append(
     net: &mut Vec<u8>,
     expected: usize,

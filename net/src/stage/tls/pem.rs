@@ -1,7 +1,7 @@
-//! What the files of certificates, keys and revocation lists hold, in PEM or DER.
+//! Parses certificates, keys and revocation lists in PEM or DER.
 //!
-//! People mix these files up, and their tools write forms that no server can use. A message therefore says what a file has instead of what is
-//! wanted, and the command that makes the right one of it.
+//! These files are easily mixed up, and some tools write formats that servers cannot use. So errors say what a file
+//! contains instead, and give the command that converts it.
 
 use crate::files::{FileFault, is_der, read_pem};
 use rustls::RootCertStore;
@@ -9,11 +9,11 @@ use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use std::path::Path;
 
-/// Largest file read; a longer one is refused. A bundle of all public authorities has a sixteenth of this, and a list of a hundred thousand
-/// revoked certificates fits.
+/// Largest file read; a longer one is refused. A bundle of all public authorities has a sixteenth of this, and a list
+/// of a hundred thousand revoked certificates fits.
 pub const PEM_BYTES_MAX: usize = 4 << 20;
 
-/// Contents of a file, with the name errors call it by.
+/// A file's contents, with its name for error messages.
 #[derive(Clone, Debug)]
 pub struct PemFile {
     /// Path, for messages.
@@ -22,7 +22,7 @@ pub struct PemFile {
     pub bytes: Vec<u8>,
 }
 
-/// What stands in the BEGIN lines of other files than the one that is wanted, and what that is.
+/// PEM labels that may appear in the wrong file, each with a description.
 const MIXED_UP: [(&str, &str); 7] = [
     ("CERTIFICATE REQUEST-----", "a certificate request, of which a CA has yet to make a certificate"),
     (
@@ -48,7 +48,7 @@ impl PemFile {
         Ok(Self { name: path.display().to_string(), bytes: read_pem(path, PEM_BYTES_MAX)? })
     }
 
-    /// The certificates, one at least, in the order in which they stand.
+    /// The certificates in file order; at least one.
     ///
     /// # Errors
     /// There is none, or one cannot be decoded.
@@ -88,7 +88,7 @@ impl PemFile {
     /// The certificates as authorities to trust.
     ///
     /// # Errors
-    /// As [`Self::certificates`]; also if one of them cannot be an authority's.
+    /// As [`Self::certificates`], or one of them cannot be a trust anchor.
     pub fn authorities(&self) -> Result<RootCertStore, FileFault> {
         let mut authorities = RootCertStore::empty();
         for certificate in self.certificates()? {
@@ -98,7 +98,7 @@ impl PemFile {
         Ok(authorities)
     }
 
-    /// The revocation lists, one at least.
+    /// The revocation lists; at least one.
     ///
     /// # Errors
     /// There is none, or one cannot be decoded.
@@ -109,7 +109,7 @@ impl PemFile {
         self.sections("revocation list")
     }
 
-    /// A mistake in this file.
+    /// An error about this file.
     pub(super) fn fault(&self, problem: impl Into<String>) -> FileFault {
         FileFault { path: self.name.clone(), line: None, problem: problem.into() }
     }
@@ -130,7 +130,7 @@ impl PemFile {
     }
 }
 
-/// The library shows lines as lists of numbers.
+/// Formats a PEM error. The library's own message prints lines as lists of bytes.
 fn unreadable(error: &pem::Error) -> String {
     match error {
         pem::Error::MissingSectionEnd { .. } => "its END line is missing; was all of the file copied?".to_owned(),

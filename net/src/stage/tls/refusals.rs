@@ -1,10 +1,10 @@
-//! Why a handshake failed, in words for whoever runs the broker: what the client did, and what would be right.
+//! Explains failed handshakes to the operator: what the client did, and how to fix it.
 
 use super::term::date;
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, PeerIncompatible};
 
-/// What rustls has found, or been told by the client.
-pub(super) fn explained(error: &Error) -> String {
+/// Explains an error that rustls detected or received as an alert.
+pub(super) fn explain(error: &Error) -> String {
     use AlertDescription as A;
     match error {
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
@@ -22,7 +22,7 @@ pub(super) fn explained(error: &Error) -> String {
             | A::UnsupportedCertificate
             | A::CertificateExpired
             | A::CertificateUnknown
-            // Of a CA with the right name and another key.
+            // The client trusts a CA with the right name but another key.
             | A::DecryptError),
         ) => format!(
             "the client does not take this listener's certificate ({alert:?}): does it trust the CA, and is the certificate for the name it \
@@ -51,7 +51,7 @@ pub(super) fn refused(error: &CertificateError) -> String {
         E::ExpiredRevocationListContext { next_update, .. } => {
             format!("cannot be judged: the revocation list is out of date since {}, and crl_strict = true", day(next_update))
         }
-        // The verifier's own reasons come as text.
+        // These verifier errors are available only as text.
         E::Other(other) if other.to_string() == "UnsupportedCertVersion" => "is of X.509 version 1, which cannot be verified; a better one: \
              `echo extendedKeyUsage=clientAuth | openssl x509 -req -in client.csr -CA ca.crt -CAkey ca.key -CAcreateserial -days 365 \
              -extfile /dev/stdin -out client.crt`"

@@ -1,19 +1,19 @@
-//! How long certificates and revocation lists are good, and what is said of it before and after.
+//! Validity periods of certificates and revocation lists, and warnings about their expiry.
 
 use super::pem::PemFile;
 use crate::files::FileFault;
 use rustls::pki_types::CertificateDer;
 use x509_parser::time::ASN1Time;
 
-/// Nobody renews a certificate of a year much earlier than this.
+/// How long before expiry to warn. One-year certificates are rarely renewed much earlier.
 const WARNED_BEFORE_S: i64 = 21 * 86_400;
 
-/// How a listener gets new files.
+/// The remedy for a listener's files.
 const BY_RELOAD: &str = "put a new one there and send SIGHUP";
-/// How a node gets those that it shows to other nodes.
+/// The remedy for a node's cluster certificate.
 const BY_RESTART: &str = "put a new one there and restart the node";
 
-/// From when until when a file's contents are good.
+/// The validity period of a file's contents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Term {
     file: String,
@@ -24,7 +24,7 @@ pub struct Term {
 }
 
 impl Term {
-    /// Of a certificate that a node shows to others, and that stands in `file`.
+    /// The validity of a node's cluster certificate from `file`.
     ///
     /// # Errors
     /// It cannot be read.
@@ -36,23 +36,23 @@ impl Term {
         Ok(Self { remedy: BY_RESTART, ..term })
     }
 
-    /// Of a listener's certificate; times in seconds since 1970.
+    /// The validity of a listener's certificate, in seconds since 1970.
     pub(super) fn certificate(file: &str, begins_s: i64, ends_s: i64) -> Self {
         Self { file: file.to_owned(), is_list: false, remedy: BY_RELOAD, begins_s, ends_s }
     }
 
-    /// Of a revocation list, which is out of date when the next one should be there.
+    /// The validity of a revocation list, which ends when its next update is due.
     pub(super) fn revocation_list(file: &str, begins_s: i64, ends_s: i64) -> Self {
         Self { file: file.to_owned(), is_list: true, remedy: BY_RELOAD, begins_s, ends_s }
     }
 
-    /// When the certificate ends, in seconds since 1970; none for a revocation list.
+    /// When the certificate expires, in seconds since 1970; `None` for a revocation list.
     pub fn certificate_ends_s(&self) -> Option<i64> {
         (!self.is_list).then_some(self.ends_s)
     }
 
-    /// What an operator should know of it at `now_s`, if anything. Of a certificate also that it ends soon: three weeks before, or when three
-    /// quarters of a shorter life are over, by when whatever renews it should have done so.
+    /// A warning for the operator at `now_s`, if any. Certificates also get one in advance: three weeks before expiry,
+    /// or after three quarters of a shorter lifetime, when automatic renewal should have happened.
     pub fn remark(&self, now_s: i64) -> Option<String> {
         let (file, ends, remedy) = (&self.file, date(self.ends_s), self.remedy);
         let left_s = self.ends_s - now_s;

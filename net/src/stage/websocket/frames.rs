@@ -1,7 +1,8 @@
 //! WebSocket frames after the handshake, decoded as they arrive.
 //!
-//! Held between calls: at most one incomplete header (14 bytes) or one incomplete control frame ([`CONTROL_BYTES_MAX`]).
-//! Of several pings in one call only the last is answered (RFC 6455, 5.5.3), so that pings cannot grow the output.
+//! Held between calls: at most one incomplete header (14 bytes) or one incomplete control frame
+//! ([`CONTROL_BYTES_MAX`]). Of several pings in one call only the last is answered (RFC 6455, 5.5.3), so that pings
+//! cannot grow the output.
 
 use std::io::Cursor;
 use thiserror::Error;
@@ -71,7 +72,7 @@ pub(super) struct Frames {
     frame: Option<Frame>,
     /// Between the first and the last fragment of a message.
     in_message: bool,
-    /// A close frame has been sent: whatever comes is ignored.
+    /// A close frame has been sent, so further input is ignored.
     closed: bool,
     peer_closed: bool,
 }
@@ -141,7 +142,7 @@ impl Frames {
         Ok(())
     }
 
-    /// Takes bytes of the next header; the frame it announces once it is complete.
+    /// Consumes bytes of the next header. Returns its frame once the header is complete.
     fn read_header(&mut self, rest: &mut &[u8]) -> Result<Option<Frame>, FrameViolation> {
         let before = self.header_len;
         let taken = rest.len().min(HEADER_BYTES_MAX - before);

@@ -1,12 +1,12 @@
-//! MQTT over WebSocket (section 6 of both MQTT specifications, RFC 6455): the upgrade handshake, then binary frames that
-//! carry the MQTT byte stream.
+//! MQTT over WebSocket (section 6 of both MQTT specifications, RFC 6455): the upgrade handshake, then binary frames
+//! that carry the MQTT byte stream.
 //!
 //! ```text
 //!  Upgrade ──101──► Open ──close frame from either side, or a violation──► closed
 //! ```
-//! tungstenite parses and answers the upgrade request and reads and writes frame headers. Frames' payloads are unmasked
-//! straight into the application's buffer as they arrive: MQTT packets need not be aligned with frames, so there is nothing
-//! to wait for, and neither a long frame nor a claim of one costs memory. So frames have no limit: packets do, in the decoder.
+//! tungstenite handles the upgrade request and frame headers. Payloads are unmasked straight into the application's
+//! buffer as they arrive, since MQTT packets need not be aligned with frames. A long frame therefore costs no memory
+//! and needs no limit. The MQTT decoder limits packets.
 
 mod frames;
 mod provenance;
@@ -32,9 +32,10 @@ use upgrade::Upgrade;
 pub struct WsConfig {
     /// The paths that are served, say `/mqtt`; a query is ignored.
     pub paths: Vec<String>,
-    /// Web pages that may connect, by `Origin`; `*` is any. Empty: any, but those of other machines count as from there.
+    /// Allowed values of `Origin`; `*` allows any. If empty, any is allowed, but pages from other hosts count as remote
+    /// clients.
     pub origins: Vec<String>,
-    /// Networks of the reverse proxies whose `X-Forwarded-For` is believed. Empty: nobody's.
+    /// Networks of the reverse proxies whose `X-Forwarded-For` is trusted. If empty, the header is never trusted.
     pub trust_forwarded_for: Vec<IpNet>,
 }
 
@@ -115,12 +116,12 @@ impl WebSocket {
         }
     }
 
-    /// The client's address as told by a trusted reverse proxy.
+    /// The client's address according to a trusted reverse proxy.
     pub(super) const fn forwarded_for(&self) -> Option<SocketAddr> {
         self.provenance.forwarded_for
     }
 
-    /// Why the client need not be where its connection comes from. Told once.
+    /// Takes the reason why the connection's address may not be the client's real location.
     pub(super) const fn take_elsewhere(&mut self) -> Option<Box<str>> {
         self.provenance.elsewhere.take()
     }

@@ -1,15 +1,15 @@
-//! Where the client of an upgrade request is: what proxies say of it, and what browsers do.
+//! Determines where a WebSocket client is, from the headers that proxies and browsers add.
 //!
-//! A connection from this machine need not be a client of this machine: a web server may pass it on for anybody, and a browser
-//! opens it for whatever page it shows. Neither is refused, since most clients prove who they are by credentials; but who is
-//! admitted for being here must be here ([`Provenance::elsewhere`]).
+//! A local connection does not imply a local client: a web server may forward it, and a browser opens it for any page.
+//! Neither is refused, since most clients authenticate with credentials. But they must not be admitted merely for being
+//! local ([`Provenance::elsewhere`]).
 
 use super::WsConfig;
 use std::net::{IpAddr, SocketAddr};
 use tungstenite::http::HeaderMap;
 use tungstenite::http::header::ORIGIN;
 
-/// By these headers proxies say that they pass a request on.
+/// Headers that mark a request as forwarded by a proxy.
 const FORWARDING: [&str; 11] = [
     "forwarded",
     "x-forwarded-for",
@@ -24,30 +24,30 @@ const FORWARDING: [&str; 11] = [
     "via",
 ];
 
-/// Bytes of a header that are shown in the log at most.
+/// Maximum bytes of a header in the log.
 const SHOWN_BYTES_MAX: usize = 100;
 
-/// What a request says of its client's place.
+/// The client's location according to its request.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Provenance {
-    /// The client's address, as told by a trusted proxy; port 0 stands for none.
+    /// The client's address according to a trusted proxy; port 0 means unknown.
     pub(super) forwarded_for: Option<SocketAddr>,
-    /// Why the client need not be where its connection, or `forwarded_for`, comes from.
+    /// Why the connection's address, or `forwarded_for`, may not be the client's real location.
     pub(super) elsewhere: Option<Box<str>>,
 }
 
 impl Provenance {
-    /// Of a request that `peer` has sent.
+    /// Examines a request from `peer`.
     pub(super) fn of(headers: &HeaderMap, peer: Option<SocketAddr>, config: &WsConfig) -> Self {
         let forwarded_for = forwarded_for(headers, peer, config);
-        let proxy = || forwarded_for.is_none().then(|| passed_on(headers)).flatten();
-        let elsewhere = foreign_page(headers, config).or_else(proxy).map(String::into_boxed_str);
+        let proxy = || forwarded_for.is_none().then(|| forwarded_by_proxy(headers)).flatten();
+        let elsewhere = foreign_origin(headers, config).or_else(proxy).map(String::into_boxed_str);
         Self { forwarded_for, elsewhere }
     }
 }
 
-/// Whether the page that has made the request, if one has, is among those that may. Without a list all are.
-pub(super) fn admits_page(headers: &HeaderMap, config: &WsConfig) -> bool {
+/// Whether the request's `Origin`, if it has one, is allowed. An empty list allows all.
+pub(super) fn is_origin_allowed(headers: &HeaderMap, config: &WsConfig) -> bool {
     let Some(origin) = headers.get(ORIGIN) else { return true };
     config.origins.is_empty() || is_listed(origin.as_bytes(), config)
 }
@@ -56,18 +56,18 @@ fn is_listed(origin: &[u8], config: &WsConfig) -> bool {
     config.origins.iter().any(|listed| listed == "*" || listed.as_bytes().eq_ignore_ascii_case(origin))
 }
 
-/// The request was made by a page that is neither listed nor of this machine.
-fn foreign_page(headers: &HeaderMap, config: &WsConfig) -> Option<String> {
+/// Returns a reason if the request's `Origin` is neither listed nor local.
+fn foreign_origin(headers: &HeaderMap, config: &WsConfig) -> Option<String> {
     let origin = headers.get(ORIGIN)?;
     let text = origin.to_str().unwrap_or_default();
-    // `null` stands for files and for frames that any page can make.
+    // The origin `null` is not local: files have it, but so do frames that any page can create.
     let host = text.split_once("://").map_or("", |(_, authority)| authority);
     let is_ours = is_listed(origin.as_bytes(), config) || is_this_machine(host);
     (!is_ours).then(|| format!("it is a web page of {}, which ws_origins does not list", shown(text)))
 }
 
-/// Somebody has passed the request on, and says so.
-fn passed_on(headers: &HeaderMap) -> Option<String> {
+/// Returns a reason if a header shows that a proxy forwarded the request.
+fn forwarded_by_proxy(headers: &HeaderMap) -> Option<String> {
     let header = FORWARDING.iter().find(|header| headers.contains_key(**header))?;
     Some(format!("a proxy has passed it on ({header}), which trust_forwarded_for does not name or believe"))
 }
@@ -76,7 +76,7 @@ fn shown(text: &str) -> &str {
     &text[..text.floor_char_boundary(SHOWN_BYTES_MAX)]
 }
 
-/// Whether `authority`, a host with or without a port, is a name or address by which only this machine reaches itself.
+/// Whether `authority`, a host with an optional port, is a loopback name or address.
 fn is_this_machine(authority: &str) -> bool {
     let host = match authority.strip_prefix('[') {
         Some(rest) => rest.split(']').next().unwrap_or_default(),
@@ -88,15 +88,15 @@ fn is_this_machine(authority: &str) -> bool {
     is_loopback || host == "localhost" || host.ends_with(".localhost")
 }
 
-/// The client's address according to `X-Forwarded-For`, if whoever sent the request is trusted to know.
+/// The client's address according to `X-Forwarded-For`, if the peer is a trusted proxy.
 ///
-/// Each proxy appends the address it was called from, so only the end of the list can be believed: from there trusted
-/// proxies are skipped, and the first address that is none of them is the client's.
+/// Each proxy appends its peer's address, so only the end of the list is reliable. The client is the last address that
+/// is not a trusted proxy.
 fn forwarded_for(headers: &HeaderMap, peer: Option<SocketAddr>, config: &WsConfig) -> Option<SocketAddr> {
     let trusted = |ip: IpAddr| crate::stage::within(&config.trust_forwarded_for, ip);
     // A unix socket's peer is a local process that was let in by the file's permissions.
-    let believed = !config.trust_forwarded_for.is_empty() && peer.is_none_or(|peer| trusted(peer.ip()));
-    if !believed {
+    let is_trusted = !config.trust_forwarded_for.is_empty() && peer.is_none_or(|peer| trusted(peer.ip()));
+    if !is_trusted {
         return None;
     }
     let lines: Vec<&str> =

@@ -1,10 +1,10 @@
 //! The opening handshake: an HTTP/1.1 request, checked and answered once it is complete.
 //!
-//! A request is never held beyond [`UPGRADE_BYTES_MAX`], and bytes that cannot become a GET request (TLS, MQTT) are refused at the
-//! first wrong one.
+//! At most [`UPGRADE_BYTES_MAX`] are buffered. Input that is not a GET request (TLS, MQTT) is refused at the first
+//! wrong byte.
 
 use super::WsConfig;
-use super::provenance::{Provenance, admits_page};
+use super::provenance::{Provenance, is_origin_allowed};
 use std::io::Write;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ pub const UPGRADE_BYTES_MAX: usize = 8 << 10;
 
 const METHOD: &[u8] = b"GET ";
 
-/// Names MQTT goes by. The first is the specification's, the others are those of older clients.
+/// Subprotocol names for MQTT. The first is standard; older clients use the others.
 const SUBPROTOCOLS: [&str; 3] = ["mqtt", "mqttv3.1", "mqttv3.1.1"];
 
 /// Why an upgrade was refused; each is answered with an HTTP response of [`UpgradeRefusal::status`].
@@ -64,7 +64,7 @@ impl UpgradeRefusal {
         }
     }
 
-    /// The response to it, complete.
+    /// The complete HTTP response.
     const fn response(self) -> &'static [u8] {
         match self {
             Self::Malformed | Self::Subprotocol => {
@@ -114,8 +114,8 @@ impl Upgrade {
         Self { config, held: Vec::new() }
     }
 
-    /// Takes bytes until the request is complete; then its outcome and how many of `bytes` belonged to it. The answer, either
-    /// way, is appended to `net`.
+    /// Consumes bytes until the request is complete. Then returns the outcome and how many of `bytes` were consumed.
+    /// The response, success or error, is appended to `net`.
     pub(super) fn receive(
         &mut self,
         bytes: &[u8],
@@ -138,7 +138,7 @@ impl Upgrade {
         let taken = bytes.len().min(UPGRADE_BYTES_MAX - before);
         self.held.extend_from_slice(&bytes[..taken]);
         self.check_method()?;
-        // The end of the request is an empty line: only a chunk that brings a line's end can complete it.
+        // A request ends with an empty line, so only a chunk with a line feed can complete it.
         if self.held[before..].contains(&b'\n')
             && let Some((length, request)) = Request::try_parse(&self.held)?
         {
@@ -167,7 +167,7 @@ impl Upgrade {
         if !self.config.paths.iter().any(|path| path == request.uri().path()) {
             return Err(UpgradeRefusal::Path);
         }
-        if !admits_page(request.headers(), &self.config) {
+        if !is_origin_allowed(request.headers(), &self.config) {
             return Err(UpgradeRefusal::Origin);
         }
         let mut response = create_response(request)?;
