@@ -1,7 +1,8 @@
-//! Logging to standard error: levels that change at run time, text or JSON, typed events with a level and a counter per kind.
+//! Logging to standard error: levels that change at run time, text or JSON, typed events with a level and a counter per
+//! kind.
 //!
-//! Nobody who logs ever waits: lines go through a bounded queue to a thread of their own ([`queue`]), and what does not fit
-//! is dropped and counted. A terminal that hangs must not stop a shard.
+//! Logging never waits for output: lines go through a bounded queue to a writer thread ([`queue`]), and those that do
+//! not fit are dropped and counted. A hung terminal must not stop a shard.
 
 mod events;
 mod queue;
@@ -36,7 +37,7 @@ impl Logging {
     /// Starts logging for the whole process. `shards` is how many shards will report events.
     ///
     /// # Errors
-    /// The process logs already.
+    /// If a global subscriber is already set.
     pub fn start(config: &LogConfig, shards: usize) -> Result<Self, SetGlobalDefaultError> {
         let queue = LineQueue::start(std::io::stderr());
         let (layer, filter) = reload::Layer::new(targets(config.level));
@@ -45,7 +46,7 @@ impl Logging {
         Ok(Self { filter, queue, events: Arc::new(EventLog::new(shards, config)) })
     }
 
-    /// Puts the live keys of a reloaded configuration in force.
+    /// Applies the reloadable settings.
     pub fn apply(&self, config: &LogConfig) {
         // Fails only if the subscriber has gone, and then nothing is logged that could be filtered.
         let _ = self.filter.reload(targets(config.level));
@@ -62,11 +63,11 @@ impl Logging {
         self.queue.dropped()
     }
 
-    /// Tells what was counted, and waits until everything logged so far is written, but not longer than `patience`. To be called before the process
-    /// exits.
-    pub fn flush(&self, patience: Duration) {
+    /// Logs the pending repeat counts, then waits up to `timeout` for all lines to be written. Call it before the
+    /// process exits.
+    pub fn flush(&self, timeout: Duration) {
         self.events.tell_repeated(Instant::now() + repeats::WINDOW);
-        self.queue.flush(patience);
+        self.queue.flush(timeout);
     }
 }
 
@@ -76,7 +77,7 @@ pub(crate) fn warnings() -> impl tracing::Subscriber + Send + Sync {
     Registry::default().with(targets(LogLevel::Warn)).with(lines.with_target(false))
 }
 
-/// Our own crates at `level`; those we depend on no chattier than warnings, unless everything is asked for.
+/// Logs our own crates at `level`. Dependencies are limited to warnings, except at trace level.
 fn targets(level: LogLevel) -> Targets {
     let own = level_filter(level);
     let foreign = if level == LogLevel::Trace { own } else { own.min(LevelFilter::WARN) };

@@ -1,9 +1,9 @@
-//! Rules that are well-formed, and hardly mean what they say. A `deny` among them leaves a door open, so they are warned of; names and topics may
-//! be anything, so they are not refused.
+//! Finds rules that are valid but probably mistaken. A mistaken `deny` leaves access open, so they get a warning. They
+//! are not rejected, because any name or topic is legal.
 
 use super::index::Names;
 
-/// Why a rule for these names, tenant, user and client, may never apply.
+/// Why a rule with these names (tenant, user, client) and this pattern may never apply.
 pub(super) fn doubt(names: Names<'_>, pattern: &str) -> Option<&'static str> {
     let [_, user, _] = names;
     let names = || names.into_iter().flatten();

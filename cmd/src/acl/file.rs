@@ -5,12 +5,12 @@
 //! allow     publish    tenant=acme  user=alice  client=meter-7        meters/%c/reading
 //! allow     subscribe                                                 "public/with space/#"
 //! ```
-//! Actions are `publish`, `subscribe` (which includes receiving) and `all`. In the filter `%c`, `%u` and `%t` stand for client id,
-//! user and tenant. Values with blanks, and empty ones (`user=""` is anonymous), stand in double quotes; inside, `\"` and `\\` are a
-//! quote and a backslash. A comment starts with `#` at the start of a line.
+//! Actions are `publish`, `subscribe` (which includes receiving) and `all`. In the filter `%c`, `%u` and `%t` stand for
+//! client id, user and tenant. Values with blanks, and empty ones (`user=""` is anonymous), stand in double quotes;
+//! inside, `\"` and `\\` are a quote and a backslash. A comment starts with `#` at the start of a line.
 //!
-//! Rules are found by the names of whom they are for and by topic (`index.rs`), so that files with a section per tenant, user or device
-//! stay fast.
+//! Rules are indexed by name and by topic (`index.rs`), so that files with a section per tenant, user or device stay
+//! fast.
 
 use super::doubts::doubt;
 use super::index::{Names, RuleIndex};
@@ -23,14 +23,12 @@ use bifro_mqtt::topic::check_filter;
 use std::net::IpAddr;
 use std::path::Path;
 
-/// Largest file.
 const FILE_BYTES_MAX: usize = 16 << 20;
 
-/// Most rules.
 const RULES_MAX: usize = 100_000;
 
-/// Rules of a file that are warned of.
-const DOUBTS_MAX: usize = 20;
+/// Maximum number of warnings about one file.
+const WARNINGS_MAX: usize = 20;
 
 /// One rule of the file.
 #[derive(Debug, PartialEq, Eq)]
@@ -39,7 +37,7 @@ struct FileRule {
     client: Option<Box<str>>,
     tenant: Option<Box<str>>,
     peer: Option<Network>,
-    /// What it says about whom it is for.
+    /// Effect, action and pattern.
     rule: Rule,
     /// Its line in the file.
     line: usize,
@@ -52,7 +50,7 @@ struct Network {
     prefix: u32,
 }
 
-/// The file in memory: its rules in order, and where to find those that concern a client and topic.
+/// The parsed file: its rules in order, and an index by client and topic.
 #[derive(Debug, Default)]
 pub(super) struct RuleFile {
     rules: Vec<FileRule>,
@@ -79,7 +77,7 @@ impl RuleFile {
             file.push(rule);
         }
         let doubts = file.rules.iter().filter_map(|one| Some((one.line, doubt(one.names(), &one.rule.pattern)?)));
-        for (line, why) in doubts.take(DOUBTS_MAX) {
+        for (line, why) in doubts.take(WARNINGS_MAX) {
             tracing::warn!("{}:{line}: this rule may never apply: {why}", path.display());
         }
         Ok(file)
@@ -91,12 +89,12 @@ impl RuleFile {
         self.rules.push(rule);
     }
 
-    /// Where in the file the rule at `place` stands.
+    /// The line number of the rule at index `place`.
     pub(super) fn line_of(&self, place: u32) -> usize {
         self.rules[place as usize].line
     }
 
-    /// The first rule for `client` that covers `topic` as a whole, by `covers`, and its place.
+    /// The first rule for `client` that covers all of `topic` according to `covers`, with its index.
     pub(super) fn first_covering(
         &self,
         client: &ClientInfo,
@@ -108,7 +106,7 @@ impl RuleFile {
         for_client.find(|(_, rule)| covers(rule))
     }
 
-    /// Whether a rule for `client` that stands before `end` and has this effect concerns a part of `filter`, by `overlaps`.
+    /// Whether a rule for `client` before index `end` has this effect and overlaps `filter` according to `overlaps`.
     pub(super) fn has_overlapping(
         &self,
         client: &ClientInfo,

@@ -1,9 +1,9 @@
-//! Finds the rules that may concern a topic, without going through all: first by whom they are for, then by topic.
+//! Finds candidate rules for a topic without scanning all of them: first by client, then by topic.
 //!
-//! Rules for the same tenant, user and client make a *group*; a client belongs to eight at most. A large group has a tree over
-//! the levels of its patterns. In there a placeholder in an allow is a `+`, and in a deny a `#`, which is what it may come to
-//! ([`super::pattern`]), and wildcards see topics that start with `$`. So more is found than applies, and nothing that does is
-//! missed; whoever asks looks at each rule found.
+//! Rules for the same tenant, user and client form a *group*; a client belongs to at most eight. A large group has a
+//! tree over the levels of its patterns. The tree treats a placeholder as its widest expansion ([`super::pattern`]):
+//! `+` in an allow, `#` in a deny. Its wildcards also match topics that start with `$`. So a lookup returns a superset
+//! of the applicable rules, and the caller checks each one.
 
 use bifro_core::client::ClientInfo;
 use bifro_core::plugin::{Effect, Rule};
@@ -11,23 +11,23 @@ use hashbrown::HashMap;
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
 
-/// A group with more rules has a tree; fewer are gone through.
+/// Groups up to this size are scanned linearly; larger ones have a tree.
 const WALKED_MAX: usize = if cfg!(test) { 3 } else { 32 };
 
-/// Rules and nodes of trees that are looked at to find out whether some rule concerns a part of a filter. Beyond, one is taken to: then
-/// each delivery is asked about, which comes to the same.
+/// Maximum rules and tree nodes visited in a search for an overlap. After that an overlap is assumed. Each delivery is
+/// then checked individually, with the same result.
 const OVERLAP_STEPS_MAX: usize = 1_024;
 
-/// The root of a tree; no node is above it, so it also stands for no node.
+/// The root of a tree. It is never a child, so it also means "no node".
 const ROOT: u32 = 0;
 
-/// Places of rules in the file, ascending.
+/// Rule indexes in ascending order.
 pub(super) type Found = SmallVec<[u32; 64]>;
 
-/// Whom a rule is for: tenant, user, client id; none: for all of them.
+/// The tenant, user and client id that a rule applies to. `None` matches any.
 pub(super) type Names<'a> = [Option<&'a str>; 3];
 
-/// The key of a group: which names count, and those.
+/// The key of a group: a mask of the names that are set, followed by those names.
 type Key = SmallVec<[u8; 128]>;
 
 fn key(kind: u8, names: Names<'_>) -> Key {
@@ -39,7 +39,7 @@ fn key(kind: u8, names: Names<'_>) -> Key {
     key
 }
 
-/// See the module's page.
+/// An index over the rules of one file.
 #[derive(Debug, Default)]
 pub(super) struct RuleIndex {
     groups: HashMap<Box<[u8]>, Group>,
@@ -54,7 +54,7 @@ struct Group {
 }
 
 impl RuleIndex {
-    /// Adds a rule behind all others. `pattern_of` gives those that were added before.
+    /// Appends a rule. `rule_at` returns earlier rules by index.
     pub(super) fn add<'r>(&mut self, place: u32, names: Names<'_>, rule: &'r Rule, rule_at: impl Fn(u32) -> &'r Rule) {
         let kind = (0..3).filter(|&which| names[which].is_some()).map(|which| 1 << which).sum::<u8>();
         self.kinds |= 1 << kind;
@@ -88,19 +88,19 @@ impl RuleIndex {
         found
     }
 
-    /// Whether one of the rules before `end` that may have topics in common with the filter has this effect and does, by `is_it`.
+    /// Whether `overlaps` accepts a rule before `end` that has this effect and may overlap the filter.
     pub(super) fn has_overlapping(
         &self,
         client: &ClientInfo,
         filter: &str,
         end: u32,
         effect: Effect,
-        mut is_it: impl FnMut(u32) -> bool,
+        mut overlaps: impl FnMut(u32) -> bool,
     ) -> bool {
         let mut steps = OVERLAP_STEPS_MAX;
         self.groups_of(client).any(|group| match &group.tree {
-            Some(tree) => tree.has_overlapping(filter, (end, effect), &mut steps, &mut is_it),
-            None => group.rules.iter().take_while(|&&place| place < end).any(|&place| is_it(place)),
+            Some(tree) => tree.has_overlapping(filter, (end, effect), &mut steps, &mut overlaps),
+            None => group.rules.iter().take_while(|&&place| place < end).any(|&place| overlaps(place)),
         })
     }
 }
@@ -111,21 +111,21 @@ struct Tree {
     nodes: Vec<Node>,
 }
 
-/// Patterns with the same beginning.
+/// Patterns with a common prefix.
 #[derive(Debug)]
 struct Node {
     /// Children by a level's text.
     literals: BTreeMap<Box<str>, u32>,
     /// The child by `+`, or [`ROOT`].
     plus: u32,
-    /// Rules whose pattern ends here, and those that go on with `#`.
+    /// Rules whose pattern ends here, and those that continue with `#`.
     exact: Vec<u32>,
     multi: Vec<u32>,
     /// The first rule here or below, by effect.
     first: [u32; 2],
 }
 
-/// The place of an effect in [`Node::first`].
+/// The index of an effect in [`Node::first`].
 fn place_of(effect: Effect) -> usize {
     usize::from(effect == Effect::Deny)
 }
@@ -158,7 +158,7 @@ impl Tree {
         Self { nodes: vec![Node::new()] }
     }
 
-    /// Adds a rule that stands behind all others in here.
+    /// Adds a rule whose index is greater than all others in the tree.
     fn add(&mut self, place: u32, rule: &Rule) {
         let (mut at, mut rest) = (ROOT, Some(&*rule.pattern));
         loop {
@@ -195,7 +195,7 @@ impl Tree {
         child
     }
 
-    /// To cover a filter's wildcard takes a wildcard, so a filter is looked up as if it were a topic of that name.
+    /// Only a wildcard covers a filter's wildcard, so a filter can be looked up like a topic name.
     fn covering(&self, topic: &str, found: &mut Found) {
         let (mut here, mut below) = (SmallVec::<[u32; 16]>::from_slice(&[ROOT]), SmallVec::<[u32; 16]>::new());
         let mut rest = Some(topic);
@@ -222,7 +222,7 @@ impl Tree {
         filter: &str,
         (end, effect): (u32, Effect),
         steps: &mut usize,
-        is_it: &mut impl FnMut(u32) -> bool,
+        overlaps: &mut impl FnMut(u32) -> bool,
     ) -> bool {
         let mut ahead = vec![(ROOT, Some(filter))];
         while let Some((at, rest)) = ahead.pop() {
@@ -233,7 +233,7 @@ impl Tree {
             let is_rest_any = rest == Some("#");
             let exact = if rest.is_none() || is_rest_any { &*node.exact } else { &[] };
             for &place in node.multi.iter().chain(exact).filter(|&&place| place < end) {
-                if *steps == 0 || is_it(place) {
+                if *steps == 0 || overlaps(place) {
                     return true;
                 }
                 *steps -= 1;

@@ -1,14 +1,15 @@
-//! Access rules: who may publish and subscribe where. Answers from memory, on shards, without blocking and, but for topics longer
-//! than a few hundred bytes, without allocating.
+//! Access rules: who may publish and subscribe where. Checks run on the shards, from memory and without blocking. They
+//! allocate only for topics longer than a few hundred bytes.
 //!
-//! A client's own rules (from its token or the HTTP service) are asked first, then the file's; the first rule that applies decides.
-//! If there are rules but none applies, the answer is no; without any rule and without a file, it is yes.
+//! A client's own rules (from its token or the HTTP service) are checked first, then the file's. The first rule that
+//! applies decides. If there are rules but none applies, access is denied. With no rules and no file, it is allowed.
 //!
-//! **Subscriptions.** A rule applies to a filter that its pattern covers as a whole. A deny that merely overlaps it makes the answer
-//! [`Verdict::Partly`]: each delivery is then asked about by its topic name. An allow that merely overlaps makes a no [`Verdict::Beyond`].
+//! **Subscriptions.** A rule applies to a filter that its pattern covers as a whole. A deny that merely overlaps it
+//! gives [`Verdict::Partly`], and each delivery is then checked by its topic name. An allow that merely overlaps turns
+//! a denial into [`Verdict::Beyond`].
 //!
-//! **Fail closed.** An allow is read by the protocol's rules: a leading wildcard does not reach topics that start with `$`. A deny
-//! is read literally: `#` is everything. A name that cannot safely stand in a pattern makes an allow void and a deny wider, see
+//! **Fail closed.** An allow follows MQTT's matching: a leading wildcard does not match topics that start with `$`. In
+//! a deny, `#` matches everything. A name that is unsafe to substitute disables an allow and widens a deny; see
 //! `pattern`.
 
 mod doubts;
@@ -30,8 +31,8 @@ use std::path::{Path, PathBuf};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AclConfig {
-    /// The file with access rules; at most 16 MiB and 100,000 rules. Default: none, clients without rules of their own may
-    /// do everything. A file without rules denies everything.
+    /// The file with access rules; at most 16 MiB and 100,000 rules. Default: none, clients without rules of their own
+    /// may do everything. A file without rules denies everything.
     pub file: Option<PathBuf>,
 }
 
@@ -44,7 +45,7 @@ impl AclConfig {
     }
 }
 
-/// Access rules as one load of the file gives them; immutable, so that shards share it without a lock. A reload makes a new one.
+/// The loaded access rules. They are immutable, so shards share them without a lock. A reload creates a new value.
 #[derive(Debug, Default)]
 pub struct AclAuthorizer {
     file: Option<RuleFile>,
@@ -63,19 +64,19 @@ impl AclAuthorizer {
 
     /// Which rule decides on a topic that [`Authorizer::check`] has refused, for operators. Takes as long as the check.
     pub fn explain(&self, client: &ClientInfo, action: Action, topic: &str) -> Option<String> {
-        let mut question = Question { client, action, topic, partly: false, reaches: false };
-        if let Some(rule) = client.rules.iter().find(|rule| question.put_to(rule).is_some()) {
+        let mut check = Check { client, action, topic, partly: false, reaches: false };
+        if let Some(rule) = client.rules.iter().find(|rule| check.evaluate(rule).is_some()) {
             return Some(format!(
                 "the client's own rule for {:?}, from its token or authentication service",
                 rule.pattern
             ));
         }
         let Some(file) = &self.file else {
-            let told = "the client's own rules, from its token or authentication service, do not allow it";
-            return (!client.rules.is_empty()).then(|| told.to_owned());
+            let reason = "the client's own rules, from its token or authentication service, do not allow it";
+            return (!client.rules.is_empty()).then(|| reason.to_owned());
         };
         let path = self.path.display();
-        let covers = |rule: &Rule| question.relation_to(rule) == Relation::Covers;
+        let covers = |rule: &Rule| check.relation_to(rule) == Relation::Covers;
         Some(match file.first_covering(client, topic, covers) {
             Some((place, _)) => format!("{path}:{}", file.line_of(place)),
             None => format!("{path}: no rule allows it"),
@@ -93,60 +94,60 @@ impl AclAuthorizer {
 
 impl Authorizer for AclAuthorizer {
     fn check(&self, client: &ClientInfo, action: Action, topic: &str) -> Verdict {
-        let mut question = Question { client, action, topic, partly: false, reaches: false };
+        let mut check = Check { client, action, topic, partly: false, reaches: false };
         for rule in &client.rules {
-            if let Some(verdict) = question.put_to(rule) {
+            if let Some(verdict) = check.evaluate(rule) {
                 return verdict;
             }
         }
         let Some(file) = &self.file else {
-            return if client.rules.is_empty() { Verdict::Allowed } else { question.refused() };
+            return if client.rules.is_empty() { Verdict::Allowed } else { check.refused() };
         };
-        // As if its rules were put to the question one after the other.
-        let covers = |rule: &Rule| question.relation_to(rule) == Relation::Covers;
+        // The result equals that of evaluating the file's rules in order.
+        let covers = |rule: &Rule| check.relation_to(rule) == Relation::Covers;
         let found = file.first_covering(client, topic, covers);
         let (end, allows) = found.map_or((u32::MAX, false), |(place, rule)| (place, rule.effect == Effect::Allow));
-        // Rules before that one may say otherwise of a part of a filter.
+        // Earlier rules may have the opposite effect on a part of the filter.
         let other = if allows { Effect::Deny } else { Effect::Allow };
-        let overlaps = |rule: &Rule| question.relation_to(rule) == Relation::Overlaps;
+        let overlaps = |rule: &Rule| check.relation_to(rule) == Relation::Overlaps;
         let in_part = topic.contains(['+', '#']) && file.has_overlapping(client, topic, end, other, overlaps);
-        question.partly |= in_part && allows;
-        question.reaches |= in_part && !allows;
-        match (allows, question.partly) {
+        check.partly |= in_part && allows;
+        check.reaches |= in_part && !allows;
+        match (allows, check.partly) {
             (true, true) => Verdict::Partly,
             (true, false) => Verdict::Allowed,
-            (false, _) => question.refused(),
+            (false, _) => check.refused(),
         }
     }
 }
 
-/// A permission question on its way through the rules.
-struct Question<'a> {
+/// The state of one permission check.
+struct Check<'a> {
     client: &'a ClientInfo,
     action: Action,
     topic: &'a str,
     /// A deny overlapped the filter.
     partly: bool,
-    /// An allow did.
+    /// An allow overlapped the filter.
     reaches: bool,
 }
 
-impl Question<'_> {
+impl Check<'_> {
     /// The verdict if the whole filter, or topic, is not permitted.
     const fn refused(&self) -> Verdict {
         if self.reaches { Verdict::Beyond } else { Verdict::Denied }
     }
 
-    /// What `rule` has to do with it.
+    /// How `rule` relates to the checked action and topic.
     fn relation_to(&self, rule: &Rule) -> Relation {
         if rule.action.is_some_and(|action| action != self.action) {
-            return Relation::Apart;
+            return Relation::Disjoint;
         }
         relation(rule, self.client, self.topic)
     }
 
     /// The verdict, if `rule` decides.
-    fn put_to(&mut self, rule: &Rule) -> Option<Verdict> {
+    fn evaluate(&mut self, rule: &Rule) -> Option<Verdict> {
         match (self.relation_to(rule), rule.effect) {
             (Relation::Covers, Effect::Deny) => Some(self.refused()),
             (Relation::Covers, Effect::Allow) if self.partly => Some(Verdict::Partly),
@@ -159,7 +160,7 @@ impl Question<'_> {
                 self.reaches = true;
                 None
             }
-            (Relation::Apart, _) => None,
+            (Relation::Disjoint, _) => None,
         }
     }
 }

@@ -1,8 +1,9 @@
 //! How a rule's pattern relates to a topic or filter, for one client.
 //!
-//! `%c`, `%u` and `%t` stand for client id, user and tenant. Clients choose these names, so a name that would change what the
-//! pattern means is never substituted: one that contains `+`, `#` or `/`, an empty one, and at the start of the pattern one that
-//! starts with `$`. An allow with such a name matches nothing; a deny then covers everything below the level before the name.
+//! `%c`, `%u` and `%t` stand for client id, user and tenant. Clients choose these names, so a name that would change
+//! what the pattern means is never substituted: one that contains `+`, `#` or `/`, an empty one, and at the start of
+//! the pattern one that starts with `$`. An allow with such a name matches nothing; a deny then covers everything below
+//! the level before the name.
 
 use bifro_core::client::ClientInfo;
 use bifro_core::plugin::{Effect, Rule};
@@ -14,7 +15,7 @@ const INLINE_BYTES: usize = 256;
 
 type Buffer = SmallVec<[u8; INLINE_BYTES]>;
 
-/// What a pattern has to do with a topic or filter.
+/// How a pattern relates to a topic or filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Relation {
     /// Everything the filter matches, the pattern matches; for a topic name: the pattern matches it.
@@ -22,7 +23,7 @@ pub(super) enum Relation {
     /// They have topics in common.
     Overlaps,
     /// They have nothing in common.
-    Apart,
+    Disjoint,
 }
 
 /// How `rule`'s pattern relates to `topic` for `client`.
@@ -33,26 +34,26 @@ pub(super) fn relation(rule: &Rule, client: &ClientInfo, topic: &str) -> Relatio
     let mut buffer = Buffer::new();
     match substitute(&rule.pattern, rule.effect, client, &mut buffer) {
         Some(pattern) => compare(pattern, rule.effect, topic),
-        None => Relation::Apart,
+        None => Relation::Disjoint,
     }
 }
 
 fn compare(pattern: &str, effect: Effect, topic: &str) -> Relation {
-    // Read literally, a deny's leading wildcard reaches `$` topics too: what the first level is called does not matter then.
+    // A deny's leading wildcard also matches `$` topics, so ignore the `$`.
     let topic = match effect {
         Effect::Deny if pattern.starts_with(['+', '#']) => topic.trim_start_matches('$'),
         _ => topic,
     };
     let is_filter = topic.contains(['+', '#']);
     if !is_filter {
-        return if filter_matches(pattern, topic) { Relation::Covers } else { Relation::Apart };
+        return if filter_matches(pattern, topic) { Relation::Covers } else { Relation::Disjoint };
     }
     if filter_covers(pattern, topic) {
         Relation::Covers
     } else if filters_overlap(pattern, topic) {
         Relation::Overlaps
     } else {
-        Relation::Apart
+        Relation::Disjoint
     }
 }
 
@@ -66,7 +67,7 @@ fn substitute<'b>(pattern: &str, effect: Effect, client: &ClientInfo, buffer: &'
             Some(b'u') => &client.user,
             Some(b't') => &client.tenant,
             _ => {
-                // A percent sign that is one.
+                // A literal percent sign.
                 buffer.push(b'%');
                 buffer.extend_from_slice(part.as_bytes());
                 continue;

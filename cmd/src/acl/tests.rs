@@ -295,12 +295,12 @@ fn rules_for_others_and_other_topics_are_not_looked_at() {
 
 /// What the file means, as the documentation has it: the first rule that applies decides, one after the other.
 fn walked(rules: &[Walked], client: &ClientInfo, action: Action, topic: &str) -> Verdict {
-    let mut question = Question { client, action, topic, partly: false, reaches: false };
+    let mut check = Check { client, action, topic, partly: false, reaches: false };
     let names = [&*client.tenant, &*client.user, &*client.client_id];
     let is_for =
         |wanted: &[Option<&str>; 3]| wanted.iter().zip(names).all(|(wanted, name)| wanted.is_none_or(|w| w == name));
-    let verdict = rules.iter().filter(|(wanted, _)| is_for(wanted)).find_map(|(_, rule)| question.put_to(rule));
-    verdict.unwrap_or_else(|| question.refused())
+    let verdict = rules.iter().filter(|(wanted, _)| is_for(wanted)).find_map(|(_, rule)| check.evaluate(rule));
+    verdict.unwrap_or_else(|| check.refused())
 }
 
 /// A rule, and the tenant, user and client it is for.

@@ -1,4 +1,4 @@
-//! When the certificates end that the node shows to clients and other nodes.
+//! Expiry of the certificates that the node presents to clients and other nodes.
 
 use bifro_net::stage::tls::{Term, TlsCell};
 use prometheus_client::collector::Collector;
@@ -9,26 +9,26 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// How long files are good.
+/// The validity periods of a set of TLS files.
 #[derive(Clone, Debug)]
 pub enum Terms {
-    /// A listener's, which a reload replaces.
+    /// A listener's files, which a reload replaces.
     Live(Arc<TlsCell>),
-    /// Those read at the start.
+    /// Files that are read only at startup.
     Fixed(Arc<[Term]>),
 }
 
-/// What the node shows, by the names of its listeners; empty until these are known. Copies share it.
+/// The node's certificates by listener name. Empty until they are loaded. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct CertificateCell(Arc<OnceLock<Vec<(String, Terms)>>>);
 
 impl CertificateCell {
-    /// Says what there is; the first word counts.
+    /// Sets the certificates. Only the first call has an effect.
     pub fn show(&self, shown: Vec<(String, Terms)>) {
         let _known = self.0.set(shown);
     }
 
-    /// What an operator should know at `now_s`, in seconds since 1970.
+    /// Warnings for the operator at `now_s`, in seconds since 1970.
     pub fn remarks(&self, now_s: i64) -> Vec<String> {
         self.each()
             .flat_map(|(_, terms)| terms.iter().filter_map(|term| term.remark(now_s)).collect::<Vec<_>>())

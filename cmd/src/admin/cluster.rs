@@ -1,4 +1,4 @@
-//! The cluster as the admin endpoint shows it, and what operators change of it.
+//! The routes under `/cluster`: listing, draining and removing nodes.
 
 use axum::Json;
 use axum::http::StatusCode;
@@ -11,12 +11,12 @@ use serde::{Deserialize, Serialize};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// Nodes with replicas of a range, if there are so many.
+/// Replicas per range, if there are enough nodes.
 const REPLICAS: usize = 3;
-/// How long a node that is told to leave may take to go, how long ranges may be without leaders of late, and how often that is looked at.
-const GOING: Duration = Duration::from_secs(10);
+/// How long to wait for a node to leave and for ranges to elect leaders, and the polling interval.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 const ELECTION: Duration = Duration::from_secs(3);
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The cluster, once the node has joined one.
 #[derive(Clone, Debug, Default)]
@@ -29,14 +29,14 @@ impl ClusterCell {
         let _ = self.0.set(handle);
     }
 
-    /// The others are to know something else of this node than before. Not for tasks.
+    /// Announces this node's new groups and server reference to the cluster. Do not call it from an async task.
     pub fn set_place(&self, place: &Place) {
         if let Some(handle) = self.0.get() {
             handle.set_place(place.to_string());
         }
     }
 
-    /// What can be asked of the cluster, or the refusal of a node that is in none.
+    /// The cluster handle, or an error reply if this node is not in a cluster.
     pub(super) fn joined(&self) -> Result<&Handle, Reply> {
         self.0.get().ok_or_else(|| refused("this node is alone: its configuration has no [cluster]".to_owned()))
     }
@@ -63,7 +63,7 @@ impl ClusterCell {
 /// What `GET /cluster` answers.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ClusterPage {
-    /// Which cluster; none if this node is alone, or keeps nothing and has met nobody who does.
+    /// The cluster id. `None` if this node is alone, or neither it nor any node it knows stores data.
     pub cluster: Option<String>,
     /// This node; none if it is alone.
     pub local: Option<String>,
@@ -78,24 +78,25 @@ pub struct NodePage {
     pub id: String,
     /// Where its underlay listens.
     pub address: String,
-    /// `alive`, `suspect`, `dead`, `evicted`, `left`, `removed`, `lost`: removed for good, or `unseen`: known from before this node's start, and not met since.
+    /// `alive`, `suspect`, `dead`, `evicted`, `left`, `removed`, `lost` (removed permanently) or `unseen` (known from
+    /// before this node started, with no contact since).
     pub status: String,
-    /// `well` or `impaired`, as it says itself; `unknown` of one that is unseen, as all that follows is.
+    /// `well` or `impaired`, as the node reports it. `unknown` for an unseen node, whose later fields are unknown too.
     pub health: String,
-    /// How often it was started.
+    /// How many times it has started.
     pub starts: u32,
     /// Its shards.
     pub shards: u16,
-    /// What it does.
+    /// Its roles.
     pub roles: Vec<String>,
-    /// It gives away what it has.
+    /// It is being drained.
     pub draining: bool,
-    /// What it bears, if that was asked for and it has answered.
+    /// Its load, if that was requested and the node replied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<LoadPage>,
 }
 
-/// What a node bears.
+/// The load of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoadPage {
     /// Connections of clients.
@@ -151,7 +152,7 @@ impl NodePage {
     }
 }
 
-/// The nodes as this one sees them; with what they bear, if they are to be asked.
+/// This node's view of the cluster. With `asks_loads`, each node is asked for its load.
 pub(super) async fn page(cell: &ClusterCell, asks_loads: bool) -> Json<ClusterPage> {
     let Some(handle) = cell.0.get() else { return Json(ClusterPage { cluster: None, local: None, nodes: Vec::new() }) };
     let loads = if asks_loads { handle.loads().await } else { Default::default() };
@@ -179,14 +180,14 @@ pub(super) async fn page(cell: &ClusterCell, asks_loads: bool) -> Json<ClusterPa
     Json(ClusterPage { cluster, local: Some(view.me.id.to_string()), nodes })
 }
 
-/// What became of an operator's wish.
+/// The HTTP response to an admin command.
 pub(super) type Reply = (StatusCode, String);
 
 pub(super) fn refused(text: String) -> Reply {
     (StatusCode::CONFLICT, text + "\n")
 }
 
-/// The node, and what is known of it: its status, if it is not this one.
+/// Looks up a node. Its status is `None` if it is this node.
 pub(super) fn find(cell: &ClusterCell, node: &str) -> Result<(Handle, NodeId, Option<Status>), Reply> {
     let Ok(id) = node.parse::<NodeId>() else {
         return Err((StatusCode::BAD_REQUEST, format!("{node} is no id of a node\n")));
@@ -205,7 +206,7 @@ pub(super) fn find(cell: &ClusterCell, node: &str) -> Result<(Handle, NodeId, Op
     }
 }
 
-/// Has a node give away what it has, or be as any other again.
+/// Starts or cancels the drain of a node.
 pub(super) async fn drain(cell: &ClusterCell, node: &str, is_draining: bool) -> Reply {
     let (handle, id, status) = match find(cell, node) {
         Ok(found) => found,
@@ -237,7 +238,7 @@ pub(super) async fn drain(cell: &ClusterCell, node: &str, is_draining: bool) -> 
     (StatusCode::OK, text)
 }
 
-/// How many nodes but this one may be given replicas; nothing if it has none to give.
+/// The number of nodes other than `id` that accept replicas. `None` if `id` lacks the inbox role.
 fn other_hosts(view: &View, id: NodeId) -> Option<usize> {
     let members = view.members.iter().filter(|member| member.status.is_present()).map(|member| &member.announcement);
     let all: Vec<&Announcement> = members.chain([&view.me]).collect();
@@ -245,9 +246,9 @@ fn other_hosts(view: &View, id: NodeId) -> Option<usize> {
     has_role.then(|| all.iter().filter(|node| node.id != id && node.duties.takes_on(Roles::INBOX)).count())
 }
 
-/// Has others take the place of a node that does not come back: one that is dead, or one that is drained, which ends. `unled` are the
-/// ranges without a leader: what a node leaves can be made again only from a majority of the other replicas. One that is lost for good has
-/// nothing to leave, and is never let in again.
+/// Removes a dead or drained node so that others replace it. A drained node is stopped first. `unled` returns the
+/// ranges without a leader. They block the removal of a dead node, because its replicas can be rebuilt only from a
+/// majority. A lost node skips that check, and is never admitted again.
 pub(super) async fn remove(cell: &ClusterCell, node: &str, is_lost: bool, unled: impl Fn() -> Vec<RangeId>) -> Reply {
     if is_lost {
         return remove_lost(cell, node).await;
@@ -260,7 +261,7 @@ pub(super) async fn remove(cell: &ClusterCell, node: &str, is_lost: bool, unled:
         return refused(format!("{id} is this node: ask another one, by --admin"));
     };
     if status.is_present() {
-        if let Err(reply) = have_leave(&handle, id).await {
+        if let Err(reply) = stop_drained(&handle, id).await {
             return reply;
         }
     } else if tokio::time::timeout(ELECTION, until(|| unled().is_empty())).await.is_err() {
@@ -278,7 +279,8 @@ pub(super) async fn remove(cell: &ClusterCell, node: &str, is_lost: bool, unled:
     }
 }
 
-/// A node's disk is lost, whether or not anything is left of what was on it. It need not be known: this one may have been started since.
+/// Removes a node whose disk is lost, even if no other copy of its data exists. The node may be unknown here, since
+/// this one may have started later.
 async fn remove_lost(cell: &ClusterCell, node: &str) -> Reply {
     let (handle, id) = match find(cell, node) {
         Ok((_, id, None)) => return refused(format!("{id} is this node: it is not lost")),
@@ -295,8 +297,8 @@ async fn remove_lost(cell: &ClusterCell, node: &str) -> Reply {
     }
 }
 
-/// Ends a node that lives, if it has nothing left.
-async fn have_leave(handle: &Handle, id: NodeId) -> Result<(), Reply> {
+/// Stops a live node, provided that it is fully drained.
+async fn stop_drained(handle: &Handle, id: NodeId) -> Result<(), Reply> {
     let advice = format!("`bifroctl node drain {id}` first");
     let Some(Answer { load, .. }) = handle.command(id, AdminCommand::ReportLoad).await else {
         return Err(refused(format!("{id} does not answer, and is not known to be dead: try again")));
@@ -316,11 +318,11 @@ async fn have_leave(handle: &Handle, id: NodeId) -> Result<(), Reply> {
         view.members.iter().any(|member| member.announcement.id == id && member.status.is_present())
     };
     let late = |_| refused(format!("{id} has been told to end, and has not ended yet: try again"));
-    tokio::time::timeout(GOING, until(|| !is_here())).await.map_err(late)
+    tokio::time::timeout(LEAVE_TIMEOUT, until(|| !is_here())).await.map_err(late)
 }
 
-async fn until(is_so: impl Fn() -> bool) {
-    while !is_so() {
-        tokio::time::sleep(LOOK).await;
+async fn until(condition: impl Fn() -> bool) {
+    while !condition() {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

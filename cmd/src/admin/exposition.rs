@@ -1,12 +1,13 @@
-//! In which of Prometheus' two text formats the metrics are told: the old one, which everything reads, unless the caller prefers OpenMetrics.
+//! Chooses between Prometheus' two text formats: the old one, which every scraper reads, unless the client prefers
+//! OpenMetrics.
 
-/// What the old format is called.
+/// The content type of the old format.
 pub(super) const PLAIN: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// What OpenMetrics is called.
+/// The content type of OpenMetrics.
 pub(super) const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// Whether an `Accept` header names OpenMetrics and nothing that it likes better among what there is.
+/// Whether an `Accept` header lists OpenMetrics with at least the weight of the old format.
 pub(super) fn prefers_openmetrics(accept: &str) -> bool {
     let (mut openmetrics, mut plain) = (0.0, 0.0);
     for range in accept.split(',') {
@@ -22,13 +23,14 @@ pub(super) fn prefers_openmetrics(accept: &str) -> bool {
     openmetrics > 0.0 && openmetrics >= plain
 }
 
-/// A page of OpenMetrics in the old format. That has the full name of a counter in its description, no type `info`, and no mark at the end.
+/// Converts OpenMetrics to the old format, which describes counters by their full name and has no `info` type and no
+/// end marker.
 pub(super) fn to_plain(openmetrics: &str) -> String {
     let mut plain = String::with_capacity(openmetrics.len() + openmetrics.len() / 16);
     let mut help = "";
     for line in openmetrics.lines() {
         if line.starts_with("# HELP ") {
-            // What it is the help for depends on the type, which comes next.
+            // The metric's full name depends on its type, which is on the next line.
             help = line;
         } else if let Some((name, kind)) = line.strip_prefix("# TYPE ").and_then(|rest| rest.split_once(' ')) {
             let (suffix, kind) = match kind {
@@ -64,7 +66,7 @@ mod tests {
                 true,
             ),
             ("application/openmetrics-text;version=1.0.0,text/plain;version=0.0.4;q=0.5,*/*;q=0.1", true),
-            // Prometheus told to scrape the old format, Telegraf, curl, a browser.
+            // Prometheus configured for the old format, Telegraf, curl, a browser.
             ("text/plain;version=0.0.4;q=0.3,*/*;q=0.2", false),
             ("text/plain, application/openmetrics-text;q=0.5", false),
             ("application/openmetrics-text;q=0", false),

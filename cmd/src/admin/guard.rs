@@ -1,9 +1,9 @@
-//! Keeps web pages from the admin endpoint. It has no authentication, so whoever reaches it may command, and a browser on the same machine
-//! reaches it for any page that it shows.
+//! Protects the admin endpoint from web pages. The endpoint has no authentication, and a browser on the same machine
+//! can reach it on behalf of any page.
 //!
-//! A page can send commands without being able to read the answers: its browser says by `Origin` whose it is. Or it has its own name point to the
-//! endpoint's address, and is then its own: the browser calls that name in `Host`. Scripts and `bifroctl` send no `Origin`, and call the
-//! endpoint by an address or a name that nobody can have on the internet. [`FREE`] pages tell nothing that would matter.
+//! A page can send cross-site commands without reading the responses; the browser then names the page in `Origin`. Or
+//! it can point its own name at the endpoint (DNS rebinding); that name then appears in `Host`. Scripts and `bifroctl`
+//! send no `Origin`, and use an address or a private name. The [`FREE`] pages reveal nothing sensitive.
 
 use super::Context;
 use axum::extract::{Request, State};
@@ -14,14 +14,14 @@ use axum::response::{IntoResponse, Response};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// Pages for monitoring, which may call the node by whatever name.
+/// Monitoring pages, which are served under any host name.
 const FREE: [&str; 4] = ["/metrics", "/healthz", "/readyz", "/foundedz"];
 
-/// Ends of names that mean something in private networks alone.
+/// Domain suffixes that resolve only in private networks.
 const PRIVATE: [&str; 9] =
     [".localhost", ".local", ".localdomain", ".internal", ".intranet", ".lan", ".home.arpa", ".svc", ".test"];
 
-/// Answers 403 to what a web page of somebody else may have sent.
+/// Responds with 403 to requests that a foreign web page may have sent.
 pub(super) async fn guard(State(context): State<Arc<Context>>, request: Request, next: Next) -> Response {
     let checked = match FREE.contains(&request.uri().path()) {
         true => Ok(()),
@@ -34,7 +34,7 @@ pub(super) async fn guard(State(context): State<Arc<Context>>, request: Request,
 }
 
 /// # Errors
-/// Why the request may be a strange page's, and what to do if it is not.
+/// Why the request may come from a foreign page, and how to allow it.
 fn check(method: &Method, headers: &HeaderMap, hosts: &[String]) -> Result<(), String> {
     let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
     let called = text(HOST).unwrap_or_default();
@@ -45,7 +45,7 @@ fn check(method: &Method, headers: &HeaderMap, hosts: &[String]) -> Result<(), S
             host(called)
         ));
     }
-    // Pages may have others' pages fetched, but do not get to read them.
+    // A page can make cross-site GET requests, but cannot read the responses.
     let Some(origin) = text(ORIGIN).filter(|_| !method.is_safe()) else { return Ok(()) };
     let page = origin.split_once("://").map_or("", |(_, authority)| authority);
     if !page.is_empty() && (page.eq_ignore_ascii_case(called) || is_listed(page)) {
@@ -62,7 +62,7 @@ fn host(authority: &str) -> &str {
     }
 }
 
-/// An address, or a name that nobody can have on the internet.
+/// Whether `host` is an address, or a name that cannot be registered on the internet.
 fn is_private(host: &str) -> bool {
     let host = host.trim_end_matches('.').to_ascii_lowercase();
     host.parse::<IpAddr>().is_ok() || !host.contains('.') || PRIVATE.iter().any(|end| host.ends_with(end))

@@ -1,11 +1,12 @@
-//! Whether the node lives (no shard has stopped turning), knows its cluster, and wants clients (not before its listeners are up, not while
-//! it drains, not while sessions have no leader). Cells that shards and the main thread write and the admin thread reads.
+//! Liveness and readiness. A node is live while no shard has stalled. It is ready when it knows its cluster, its
+//! listeners are up, it is not draining and sessions have leaders. Shards and the main thread write these cells, and
+//! the admin thread reads them.
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// One shard's sign of life: its executor calls [`ShardBeat::beat`] at least once a second, busy or idle, from a task that
-/// would not run if the executor hung or slept through a wake-up.
+/// One shard's heartbeat. Its loop calls [`ShardBeat::beat`] at least once a second, busy or idle, so the beats stop if
+/// it hangs or misses a wake-up.
 #[derive(Debug)]
 #[repr(align(128))]
 pub struct ShardBeat {
@@ -26,13 +27,13 @@ impl ShardBeat {
         self.last_ms.store(self.elapsed_ms().max(1), Ordering::Relaxed);
     }
 
-    /// Time since the last beat. None before the first: a shard turns when it has read what an earlier process left, which may take long.
+    /// Time since the last beat. Zero before the first, because a shard may take long to recover its data.
     pub fn silence(&self) -> Duration {
         let last = self.last();
         if last.is_zero() { Duration::ZERO } else { Duration::from_millis(self.elapsed_ms()).saturating_sub(last) }
     }
 
-    /// When the last beat was, from when the shard was made; zero if there was none.
+    /// The time of the last beat since the shard was created; zero if there was none.
     pub fn last(&self) -> Duration {
         Duration::from_millis(self.last_ms.load(Ordering::Relaxed))
     }
@@ -42,7 +43,7 @@ impl ShardBeat {
     }
 }
 
-/// Whether the node wants clients.
+/// The phase of the node's life, which determines its readiness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Phase {
@@ -50,7 +51,7 @@ pub enum Phase {
     Founding = 0,
     /// Listeners are not up yet.
     Starting = 1,
-    /// Clients are welcome.
+    /// Clients are accepted.
     Ready = 2,
     /// Sessions are being ended.
     Draining = 3,

@@ -20,7 +20,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Label of everything that belongs to no tenant of its own on the page.
+/// The label for the sum of all tenants that are not listed individually.
 const OTHER: &str = "other";
 
 /// The page as of now.
@@ -48,7 +48,7 @@ pub(super) fn encode(state: &AdminState, tenant_metrics_max: usize, per_shard: b
     Ok(page)
 }
 
-/// Begins a metric of a cell.
+/// Writes the descriptor of a cell's metric.
 fn describe<'e>(
     encoder: &'e mut DescriptorEncoder<'_>,
     name: &'e str,
@@ -59,7 +59,7 @@ fn describe<'e>(
         Kind::Counter => MetricType::Counter,
         Kind::Gauge => MetricType::Gauge,
     };
-    // The encoder ends the sentence itself.
+    // The encoder adds the full stop.
     encoder.encode_descriptor(name, help.trim_end_matches('.'), None, metric_type)
 }
 
@@ -158,7 +158,7 @@ impl Collector for EventCollector {
     }
 }
 
-/// What one tenant, or all others together, has of one resource.
+/// Usage and limit of one resource, for one tenant or for all others together.
 #[derive(Clone, Copy, Debug, Default)]
 struct Share {
     used: u64,

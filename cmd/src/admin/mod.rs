@@ -1,23 +1,24 @@
-//! The admin thread: a small HTTP endpoint for metrics and health, off the data cores, on a tokio runtime that outgoing calls
-//! of plugins share.
+//! The admin thread: a small HTTP endpoint for metrics and health, off the data cores, on a tokio runtime that outgoing
+//! calls of plugins share.
 //!
 //! ```text
-//!   GET /         what there is
+//!   GET /         lists the routes
 //!   GET /metrics  for Prometheus; ?per=shard tells shards apart
 //!   GET /healthz  200 while the node lives, also while it starts; 503 if a shard has stopped turning, and which
 //!   GET /foundedz 200 once the node knows its cluster, else 503 and for whom it waits
 //!   GET /readyz   200 while clients are welcome and can be served, else 503 and why not
-//!   GET /cluster  the nodes of the cluster, as JSON; ?loads asks each what it bears
+//!   GET /cluster  the nodes of the cluster, as JSON; ?loads adds their loads
 //!   GET /ranges   the ranges with their replicas, as JSON
 //!   POST /ranges/RANGE/...  admin commands to a range: see ranges.rs
 //!   GET /traffic  traffic rules and groups of nodes, as JSON
-//!   POST /traffic/SERVICE?tenants=PREFIX&groups=WEIGHTS  those groups serve these tenants; without groups: the rule is taken back
-//!   POST /cluster/nodes/ID/drain   it is to give away what it has; undrain: it is not
-//!   POST /cluster/nodes/ID/remove  it does not come back; ?lost: it never does
+//!   POST /traffic/SERVICE?tenants=PREFIX&groups=WEIGHTS  assigns tenants to groups; without groups: removes the rule
+//!   POST /cluster/nodes/ID/drain   moves its replicas and clients away; undrain cancels that
+//!   POST /cluster/nodes/ID/remove  removes a dead or drained node; ?lost: permanently
 //! ```
-//! Nothing here waits on a shard, nor a shard on it: it reads cells that shards and the cluster's thread write, asks that thread to pass on what is
-//! wanted of a node, and leaves commands for shards ([`shards`]), which answer in a turn of their own. Connections are bounded in number, time and header
-//! size ([`server`]), so that the worst a client can do is to keep other operators waiting for seconds. Web pages are kept out ([`guard`]).
+//! Handlers and shards never block each other. Handlers read cells that the shards and the cluster thread write, send
+//! commands for other nodes through that thread, and queue commands for the shards ([`shards`]). Connections are
+//! limited in number, duration and header size ([`server`]), so at worst a client delays other operators by seconds.
+//! Requests from web pages are refused ([`guard`]).
 
 mod certificates;
 mod cluster;
@@ -66,9 +67,10 @@ use tokio::sync::oneshot;
 /// How long ranges may be without a leader before the node is not ready: an election takes less.
 const LEADERLESS: Duration = Duration::from_secs(5);
 
-/// Knows the tenants; asked at each scrape, on the admin thread.
+/// Lists the tenants. Called for each scrape, on the admin thread.
 pub trait TenantSource: Send + Sync + std::fmt::Debug {
-    /// Every tenant with its quota, the most interesting first: those beyond `tenant_metrics_max` are summed up as `other`.
+    /// Every tenant with its quota, the most interesting first: those beyond `tenant_metrics_max` are summed up as
+    /// `other`.
     fn tenants(&self) -> Vec<(TenantName, Arc<Quota>)>;
 }
 
@@ -79,7 +81,7 @@ pub struct AdminState {
     pub backend: Backend,
     /// Metric cells, one per shard.
     pub metrics: Vec<Arc<ShardMetrics>>,
-    /// Signs of life, one per shard.
+    /// Heartbeats, one per shard.
     pub beats: Vec<Arc<ShardBeat>>,
     /// The tenants.
     pub tenants: Arc<dyn TenantSource>,
@@ -89,20 +91,20 @@ pub struct AdminState {
     pub events: Arc<EventLog>,
     /// Log lines dropped.
     pub lines_dropped: Arc<AtomicU64>,
-    /// Figures of the storage, once it is open; never if nothing is kept.
+    /// Storage metrics, set once the storage is open. Never set if nothing is stored.
     pub storage: Arc<OnceLock<Arc<StorageCells>>>,
-    /// For whom a node waits that does not know its cluster yet; none if it is to be alone.
+    /// The seeds that the node waits for until it knows its cluster. `None` for a standalone node.
     pub seeds: Option<Vec<String>>,
     /// The cluster, once the node has joined one.
     pub cluster: ClusterCell,
     /// The shards, once they have been started.
     pub shards: ShardsCell,
-    /// What is shown to clients and other nodes, once it has been read.
+    /// The node's certificates, once they are loaded.
     pub certificates: CertificateCell,
 }
 
 impl AdminState {
-    /// Ranges of persistent sessions that nobody leads, as far as is known here.
+    /// Ranges of persistent sessions without a known leader.
     fn unled(&self) -> Vec<RangeId> {
         self.storage.get().map(|cells| cells.unled()).unwrap_or_default()
     }
@@ -144,7 +146,7 @@ struct Context {
     state: AdminState,
     stall: Duration,
     tenant_metrics_max: usize,
-    /// Names by which the endpoint may be called, besides private ones.
+    /// Accepted host names, besides private ones.
     hosts: Vec<String>,
 }
 
@@ -172,7 +174,7 @@ pub fn start(config: &AdminConfig, state: AdminState) -> io::Result<AdminHandle>
                     Err(error) => tracing::error!(%error, "admin endpoint cannot be served"),
                 }
             }
-            // Either a message or the sender's end means stop.
+            // Stop on a message or when the sender is dropped.
             let _ = stopped.await;
         });
         // Tasks still running, such as slow clients and outgoing calls, end here with the runtime.

@@ -1,4 +1,4 @@
-//! What Prometheus expects of every process, from /proc.
+//! Prometheus' standard process metrics, read from /proc.
 
 use std::fs;
 
@@ -38,7 +38,7 @@ impl Reading {
     }
 
     fn parse(stat: &str, boot: &str) -> Self {
-        // The command may contain anything, parentheses too; the fields stand behind its last one, from state (field 3) on.
+        // The command name may contain parentheses. The fields from state (field 3) on follow the last one.
         let fields: Vec<&str> = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace().collect();
         let field = |number: usize| fields.get(number - 3).and_then(|text| text.parse::<u64>().ok());
         let booted_s = boot.lines().find_map(|line| line.strip_prefix("btime ")?.trim().parse::<f64>().ok());

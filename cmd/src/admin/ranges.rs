@@ -23,11 +23,11 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// How long this node's shards may take to answer.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// How long a node may take to become the leader, and how often that is looked at.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a leadership transfer may take, and the polling interval.
 const ELECTION: Duration = Duration::from_secs(5);
-const LOOK: Duration = Duration::from_millis(100);
-/// So many entries behind the leader a replica is worth a word: a leader does not make a learner a voter before.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A replica is reported as lagging beyond this many entries. A leader would not promote such a learner either.
 const BEHIND: u64 = 256;
 
 /// What `GET /ranges` answers.
@@ -35,7 +35,7 @@ const BEHIND: u64 = 256;
 pub struct RangesPage {
     /// All ranges of which some node that answered has a replica.
     pub ranges: Vec<RangePage>,
-    /// Nodes that live and did not answer in time.
+    /// Live nodes that did not answer in time.
     pub silent: Vec<String>,
 }
 
@@ -46,23 +46,23 @@ pub struct RangePage {
     pub range: String,
     /// What it is for: `inbox` or `retain`.
     pub kind: String,
-    /// Who leads it; none if nobody does.
+    /// Its leader, if it has one.
     pub leader: Option<String>,
-    /// In which term, or the newest one that was heard of.
+    /// The highest term that any replica reports.
     pub term: u64,
-    /// Up to where its log is known to be committed.
+    /// The commit index.
     pub committed: u64,
-    /// Who votes.
+    /// The voters.
     pub voters: Vec<String>,
-    /// Who voted before the change of members under way.
+    /// The previous voters, during a membership change.
     pub outgoing: Vec<String>,
-    /// Who is sent the log and does not vote.
+    /// The learners, which receive the log but do not vote.
     pub learners: Vec<String>,
     /// `well`, or what is wrong.
     pub health: String,
     /// Persistent sessions; none while nobody serves the range.
     pub sessions: Option<u64>,
-    /// Messages queued in these, or retained; likewise.
+    /// Messages queued in these sessions, or retained; none while nobody serves the range.
     pub messages: Option<u64>,
     /// Bytes of the messages; likewise.
     pub bytes: Option<u64>,
@@ -73,25 +73,25 @@ pub struct RangePage {
 /// One replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaPage {
-    /// Where it is.
+    /// The node that holds it.
     pub node: String,
-    /// `leader`, `voter`, `learner`, or `none` if it is no member any more, or not yet.
+    /// `leader`, `voter`, `learner`, or `none` if it is not currently a member.
     pub role: String,
     /// The newest term it has seen.
     pub term: u64,
     /// Term and index of the last entry of its log.
     pub last: (u64, u64),
-    /// Up to where it knows its log to be committed.
+    /// Its commit index.
     pub committed: u64,
-    /// Up to where it has applied it.
+    /// Its applied index.
     pub applied: u64,
     /// Entries in its log.
     pub log_entries: u64,
-    /// Entries that the leader does not know it to have; none if that is not known.
+    /// Its lag in entries according to the leader, if known.
     pub behind: Option<u64>,
 }
 
-/// What the nodes that answered say of their replicas.
+/// The replica reports of the nodes that answered.
 #[derive(Default)]
 pub(super) struct Reports {
     pub(super) replicas: Vec<ReplicaReport>,
@@ -129,16 +129,16 @@ pub(super) async fn gather(state: &AdminState) -> Reports {
         }
         None => {
             let (sender, receiver) = oneshot::channel();
-            // Whoever asked may have gone.
+            // The requester may have timed out.
             state.shards.ask(RangeCommand::Show, Box::new(move |answer| drop(sender.send(answer))));
-            let answer = tokio::time::timeout(PATIENCE, receiver).await.ok().and_then(Result::ok);
+            let answer = tokio::time::timeout(TIMEOUT, receiver).await.ok().and_then(Result::ok);
             reports.replicas = answer.unwrap_or_default().replicas;
         }
     }
     reports
 }
 
-/// What all replicas together say of each range, in order.
+/// Merges the replica reports into one page per range, in order.
 fn pages(reports: Vec<ReplicaReport>) -> Vec<RangePage> {
     let mut ranges: BTreeMap<(RangeId, Option<NodeId>), Vec<ReplicaReport>> = BTreeMap::new();
     for report in reports {
@@ -150,7 +150,7 @@ fn pages(reports: Vec<ReplicaReport>) -> Vec<RangePage> {
     ranges.into_iter().filter_map(|((range, _), replicas)| range_page(range, &replicas)).collect()
 }
 
-/// The replica that knows most: the leader of the newest term, else that with the newest log.
+/// The most up-to-date replica: the leader of the newest term, else the one with the newest log.
 pub(super) fn best(replicas: &[ReplicaReport]) -> Option<&ReplicaReport> {
     replicas.iter().max_by_key(|one| (one.leads(), one.leads().then_some(one.term), one.last_term, one.last_index))
 }
@@ -199,7 +199,7 @@ fn replica_page(one: &ReplicaReport, best: &ReplicaReport) -> ReplicaPage {
     }
 }
 
-/// What is wrong with a range, of which `best` knows most.
+/// Describes the health of a range. `best` is its most up-to-date replica.
 fn health(best: &ReplicaReport, replicas: &[ReplicaReport]) -> String {
     let here: BTreeSet<NodeId> = replicas.iter().map(|one| one.node).collect();
     if !best.leads() {
@@ -220,7 +220,7 @@ fn health(best: &ReplicaReport, replicas: &[ReplicaReport]) -> String {
     if wrong.is_empty() { "well".to_owned() } else { wrong.join(", ") }
 }
 
-/// Reads the name of a range in an address.
+/// Parses a range name from a URL path.
 pub(super) fn named(range: &str) -> Result<RangeId, Reply> {
     let wrong = format!("{range} is no range: `bifroctl range list` shows them\n");
     range.parse().map_err(|_| (StatusCode::BAD_REQUEST, wrong))
@@ -245,20 +245,20 @@ async fn recover(
 
 /// Makes another voter the leader of a range.
 async fn lead(State(context): State<Arc<Context>>, Path((range, node)): Path<(String, String)>) -> Reply {
-    match give_lead(&context.state, &range, &node).await {
+    match transfer_leadership(&context.state, &range, &node).await {
         Ok(text) => (StatusCode::OK, text + "\n"),
         Err(reply) => reply,
     }
 }
 
-async fn give_lead(state: &AdminState, range: &str, node: &str) -> Result<String, Reply> {
+async fn transfer_leadership(state: &AdminState, range: &str, node: &str) -> Result<String, Reply> {
     let range = named(range)?;
     let (handle, to, status) = find(&state.cluster, node)?;
     if !status.is_none_or(Status::is_present) {
         return Err(refused(format!("{to} does not live, so it cannot lead {range}")));
     }
     let leader = leader_of(state, range).await?;
-    // It keeps what it leads already, too.
+    // The target gets the command even if it leads already, so that it keeps the leadership.
     send_command(&handle, to, RangeCommand::Lead(range, to)).await?;
     if leader == to {
         return Ok(format!("{range} is led by {to} already, and stays so until a node comes or goes"));
@@ -269,7 +269,7 @@ async fn give_lead(state: &AdminState, range: &str, node: &str) -> Result<String
         if leader_of(state, range).await == Ok(to) {
             return Ok(format!("{range} is led by {to}, until a node comes or goes"));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Err(refused(format!(
         "{to} does not lead {range} yet: it may lack entries, or be out of reach; `bifroctl range show {range}` tells"

@@ -1,8 +1,8 @@
-//! Ranges that have lost the majority of their replicas for good, and are to go on with what is left. Never by itself: what only the lost
-//! replicas had is lost then, and a majority that is only away and comes back would be another range of the same name.
+//! Recovers ranges that have permanently lost a majority of their replicas. This is never automatic: data that only the
+//! lost replicas had is lost, and a majority that returned would form a second range with the same name.
 //!
-//! So the nodes that are missing must have been declared lost before (`bifroctl node remove --lost`), which nobody lets in again; every node that
-//! lives must have said what it has; and of the replicas that are left the one with the newest log goes on.
+//! So the missing nodes must first be declared lost (`bifroctl node remove --lost`), which bars them from rejoining,
+//! and every live node must report its replicas. The range continues from the surviving replica with the newest log.
 
 use super::AdminState;
 use super::cluster::{Reply, refused};
@@ -15,34 +15,34 @@ use bifro_core::roles::Roles;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How long the ranges may take until they serve again, and how often that is looked at.
-const PATIENCE: Duration = Duration::from_secs(8);
-const LOOK: Duration = Duration::from_millis(200);
-/// What stands for every range that has lost its majority.
+/// How long to wait for the ranges to serve again, and the polling interval.
+const TIMEOUT: Duration = Duration::from_secs(8);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The name that selects every range without a majority.
 const ALL: &str = "all";
 
-/// How a range is to go on.
+/// The recovery plan for one range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Recovery {
     range: RangeId,
     on: NodeId,
     newest: u64,
-    /// Up to where the replica there has the log; none if there is no replica left.
+    /// Term and index of the chosen replica's last entry; `None` if no replica survives.
     from: Option<(u64, u64)>,
 }
 
 /// Why a range is left as it is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Obstacle {
-    /// It has a leader, or enough voters live that it will have.
-    IsSound,
-    /// These may come back, with what is missing.
+    /// It has a leader, or enough live voters to elect one.
+    HasQuorum,
+    /// These nodes may return with the missing data.
     Expected(BTreeSet<NodeId>),
-    /// Nobody may be given a replica.
+    /// No node accepts replicas.
     NoHost,
 }
 
-/// Has a range, or all that need it, go on without what is lost.
+/// Recovers one range, or all that need it.
 pub(super) async fn recover(state: &AdminState, range: &str) -> Reply {
     match try_recover(state, range).await {
         Ok(text) => (StatusCode::OK, text),
@@ -86,7 +86,7 @@ fn listed<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
     nodes.into_iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// What to do; nothing at all unless all of it can be done.
+/// Plans the recoveries. Fails unless all of them are possible.
 fn plan(
     wanted: Option<RangeId>,
     replicas: Vec<ReplicaReport>,
@@ -108,12 +108,12 @@ fn plan(
     for (range, replicas) in &ranges {
         match recovery(*range, replicas, view) {
             Ok(recovery) => recoveries.push(recovery),
-            Err(Obstacle::IsSound) if wanted.is_some() => {
+            Err(Obstacle::HasQuorum) if wanted.is_some() => {
                 return Err(refused(format!(
                     "{range} has a leader, or a majority of its voters lives and will elect one: nothing is to be recovered"
                 )));
             }
-            Err(Obstacle::IsSound) => {}
+            Err(Obstacle::HasQuorum) => {}
             Err(Obstacle::Expected(nodes)) => expected.extend(nodes),
             Err(Obstacle::NoHost) => {
                 return Err(refused(format!(
@@ -134,20 +134,20 @@ fn advice(expected: &BTreeSet<NodeId>) -> String {
     )
 }
 
-/// How one range is to go on, if it has lost its majority and whoever is missing is known to be lost.
+/// Plans the recovery of one range, if it has lost its majority and all missing members are declared lost.
 fn recovery(range: RangeId, replicas: &[ReplicaReport], view: &View) -> Result<Recovery, Obstacle> {
     let is_lost = |node: NodeId| {
         let mut members = view.members.iter();
         members.any(|member| member.announcement.id == node && member.is_expelled())
     };
-    let Some(best) = best(replicas) else { return begin_anew(range, view) };
+    let Some(best) = best(replicas) else { return restart_empty(range, view) };
     let here = |node: &NodeId| replicas.iter().any(|one| one.node == *node);
     let has_majority = |voters: &[NodeId]| 2 * voters.iter().filter(|node| here(node)).count() > voters.len();
     let decides = has_majority(&best.voters) && (best.outgoing.is_empty() || has_majority(&best.outgoing));
     if best.leads() || decides {
-        return Err(Obstacle::IsSound);
+        return Err(Obstacle::HasQuorum);
     }
-    // A learner may have more than what is left, and know it to be committed.
+    // A missing learner may have committed entries that the survivors lack.
     let members = best.voters.iter().chain(&best.outgoing).chain(&best.learners);
     let missing = members.filter(|node| !here(node) && !is_lost(**node));
     let missing: BTreeSet<NodeId> = missing.copied().collect();
@@ -158,8 +158,8 @@ fn recovery(range: RangeId, replicas: &[ReplicaReport], view: &View) -> Result<R
     Ok(Recovery { range, on: best.node, newest, from: Some((best.last_term, best.last_index)) })
 }
 
-/// A range of which nobody who lives has a replica. Whoever does not live may have one, unless it is lost.
-fn begin_anew(range: RangeId, view: &View) -> Result<Recovery, Obstacle> {
+/// Plans an empty restart of a range without a live replica. Any absent node that is not lost may still have one.
+fn restart_empty(range: RangeId, view: &View) -> Result<Recovery, Obstacle> {
     let away = view.members.iter().filter(|member| !member.status.is_present() && !member.is_expelled());
     let hosts = away.filter(|member| member.announcement.duties.roles.has(Roles::INBOX));
     let expected: BTreeSet<NodeId> = hosts.map(|member| member.announcement.id).collect();
@@ -171,7 +171,7 @@ fn begin_anew(range: RangeId, view: &View) -> Result<Recovery, Obstacle> {
     Ok(Recovery { range, on: host.ok_or(Obstacle::NoHost)?, newest: 0, from: None })
 }
 
-/// Waits until all of them are served again.
+/// Waits until all recovered ranges are served again.
 async fn until_served(state: &AdminState, handle: &Handle, recoveries: &[Recovery]) -> Result<(), Reply> {
     let start = tokio::time::Instant::now();
     loop {
@@ -184,13 +184,13 @@ async fn until_served(state: &AdminState, handle: &Handle, recoveries: &[Recover
         if waiting.is_empty() {
             return Ok(());
         }
-        if start.elapsed() > PATIENCE {
+        if start.elapsed() > TIMEOUT {
             let (me, ranges) = (handle.view.get().me.id, waiting.join(", "));
             return Err(refused(format!(
                 "{ranges} go on, and are not served yet, as {me} sees it: `bifroctl range list` tells"
             )));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -209,7 +209,7 @@ mod tests {
         Announcement { id: NodeId(id), incarnation, nonce: id, address, shards: 1, health: Health::Well, duties }
     }
 
-    /// As node 1 sees nodes of which these are dead, and these lost.
+    /// The view of node 1, with the given nodes dead or lost.
     fn view(dead: &[u64], lost: &[u64]) -> View {
         let member = |id: u64, incarnation, status| Member {
             announcement: announcement(id, incarnation),
@@ -262,9 +262,9 @@ mod tests {
     #[test]
     fn a_range_with_a_leader_or_a_majority_is_left_alone() {
         let two = [replica(1, (3, 20)), replica(2, (3, 20))];
-        assert_eq!(recovery(RANGE, &two, &view(&[], &[3])), Err(Obstacle::IsSound));
+        assert_eq!(recovery(RANGE, &two, &view(&[], &[3])), Err(Obstacle::HasQuorum));
         let led = ReplicaReport { leader: Some(NodeId(1)), ..replica(1, (3, 20)) };
-        assert_eq!(recovery(RANGE, &[led], &view(&[], &[2, 3])), Err(Obstacle::IsSound));
+        assert_eq!(recovery(RANGE, &[led], &view(&[], &[2, 3])), Err(Obstacle::HasQuorum));
         let changing = ReplicaReport { outgoing: [1, 5, 6].map(NodeId).to_vec(), ..replica(1, (3, 21)) };
         let reply = recovery(RANGE, &[changing, replica(2, (3, 20))], &view(&[5], &[3, 4, 6]));
         assert_eq!(reply, Err(Obstacle::Expected([NodeId(5)].into())), "both majorities are needed");

@@ -1,5 +1,5 @@
-//! HTTP/1 connections under bounds: how many, how long, how large a header. One request each, since scrapes are seconds
-//! apart and an idle connection would only hold a place.
+//! Serves HTTP/1 with limits on connections, duration and header size. There is no keep-alive, since scrapes are
+//! seconds apart and an idle connection would only occupy a slot.
 
 use axum::Router;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -15,7 +15,7 @@ const CONNECTIONS_MAX: usize = 64;
 /// Time until the header is complete; then the connection gets 408 or is closed.
 const HEADER_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Time for everything, reading of the answer included; then the connection is closed.
+/// Time limit for a whole connection, including the response.
 pub(super) const CONNECTION_DEADLINE: Duration = Duration::from_secs(15);
 
 /// Bytes of request line and headers; beyond it the connection gets 431.
@@ -39,7 +39,7 @@ pub(super) async fn serve(listener: TcpListener, router: Router) {
                 is_failing = false;
                 let router = router.clone();
                 tokio::spawn(async move {
-                    // A connection that fails or runs out of time is the client's loss alone.
+                    // A failure or timeout affects only this client.
                     let _ = tokio::time::timeout(CONNECTION_DEADLINE, serve_one(stream, router)).await;
                     drop(place);
                 });

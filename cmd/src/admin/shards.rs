@@ -1,5 +1,5 @@
-//! Asking the shards of this node about their ranges, without waiting for any of them: each answers in its own time, by a command like any
-//! other, and the last one passes on what all have said.
+//! Sends a range command to all shards of this node without blocking. The last shard to answer delivers the combined
+//! result.
 
 use bifro_core::ranges::{RangeAnswer, RangeCommand};
 use bifro_net::broker::{Command, RangeReply};
@@ -7,7 +7,7 @@ use bifro_net::mesh::InletSender;
 use std::fmt;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-/// Hears what all shards say.
+/// Receives the combined answer.
 type Done = Box<dyn FnOnce(RangeAnswer) + Send>;
 
 /// The shards, once they have been started.
@@ -28,13 +28,14 @@ struct Gathering {
 }
 
 impl ShardsCell {
-    /// They are there.
+    /// Registers the shards' mailboxes.
     pub fn show(&self, shards: Vec<InletSender<Command>>) {
-        // Once.
+        // Only the first call has an effect.
         let _ = self.0.set(shards);
     }
 
-    /// Asks all shards. `done` is called when the last has answered, on its thread, unless one of them never does.
+    /// Sends a command to all shards. `done` runs on the thread of the last to answer, and not at all if one never
+    /// answers.
     pub fn ask(&self, command: RangeCommand, done: Done) {
         let Some(shards) = self.0.get() else {
             return done(RangeAnswer::of(Err("the node is starting: try again".to_owned())));

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 pub struct TrafficPage {
     /// In the order of services and prefixes.
     pub rules: Vec<RulePage>,
-    /// Nodes that are of a group or have said where clients reach them, by id.
+    /// Nodes that belong to a group or have a server reference, by id.
     pub nodes: Vec<PlacePage>,
 }
 
@@ -26,13 +26,13 @@ pub struct TrafficPage {
 pub struct RulePage {
     /// `mqtt` or `retain`.
     pub service: String,
-    /// What the names of its tenants begin with.
+    /// The prefix of its tenants' names.
     pub tenants: String,
     /// Groups with their weights.
     pub groups: BTreeMap<String, u8>,
 }
 
-/// What a node says of itself.
+/// A node's groups and server reference.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct PlacePage {
     /// Its id.
@@ -64,7 +64,7 @@ fn known(state: &AdminState) -> Traffic {
     state.cluster.handle().map(|handle| traffic(&handle.view.get().records)).unwrap_or_default()
 }
 
-/// Has tenants served by groups of nodes, or by any again.
+/// Assigns tenants to groups of nodes. Without `groups`, removes the rule.
 pub(super) async fn direct(state: &AdminState, service: &str, tenants: &str, groups: Option<&str>) -> Reply {
     let weights = groups.map(str::parse::<Weights>).transpose();
     let (service, weights) = match (service.parse::<Service>(), weights) {

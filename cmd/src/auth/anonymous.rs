@@ -1,4 +1,4 @@
-//! Clients that send no credentials, or some that nobody could check.
+//! Clients without credentials, or with credentials that no provider can check.
 
 use super::chain::{Answer, Attempt, Call, Provider};
 use super::config::AnonymousConfig;
@@ -7,7 +7,7 @@ use bifro_core::plugin::{AuthRequest, Grant, Refusal};
 use bifro_core::tenant::TenantName;
 use std::sync::Arc;
 
-/// Admits who says nothing about themselves, as far as the configuration trusts where they come from.
+/// Admits anonymous clients from the addresses that the configuration trusts.
 #[derive(Debug)]
 pub(super) struct Anonymous {
     loopback_only: bool,
@@ -16,8 +16,8 @@ pub(super) struct Anonymous {
 }
 
 impl Anonymous {
-    /// For a chain that has no other provider, if it `is_alone`. Then credentials mean nothing to anybody; else a wrong password would make an anonymous
-    /// client, unless the operator wants that.
+    /// `is_alone` means that the chain has no other provider. Only then are credentials ignored by default; otherwise
+    /// wrong credentials could admit a client as anonymous.
     pub(super) fn new(config: &AnonymousConfig, is_alone: bool) -> Self {
         Self {
             loopback_only: config.loopback_only,
@@ -48,7 +48,8 @@ impl Provider for Anonymous {
     }
 }
 
-/// On this machine: a loopback address or a Unix socket, and nobody else behind it. A peer without an address on any other transport is not.
+/// Whether the client is on this machine: a loopback address or a Unix socket, with no sign of forwarding. A peer
+/// without an address on any other transport is not local.
 fn is_local(request: &AuthRequest) -> bool {
     match request.peer {
         _ if request.elsewhere.is_some() => false,

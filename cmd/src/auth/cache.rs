@@ -1,7 +1,7 @@
-//! A bounded memory of answers, for credentials that come again and again.
+//! A bounded cache of authentication results.
 //!
-//! Keys are keyed hashes under a random key of the process, so that neither the map's layout nor a core dump tells a
-//! password. At the limit the older half is forgotten as a whole: both operations are O(1), and no entry needs a timer.
+//! Keys are HMACs under a random key, so that neither the map's layout nor a core dump reveals a password. At the limit
+//! the older half is dropped at once. Lookup and insertion are O(1), and no entry needs a timer.
 
 use super::error::LoadError;
 use bifro_core::time::Instant;
@@ -13,7 +13,7 @@ use std::mem;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// The keyed hash of what an answer was given to.
+/// The HMAC of a request's fields.
 pub(super) type CacheKey = [u8; 32];
 
 /// Answers by [`CacheKey`].
@@ -39,7 +39,7 @@ impl<V: Clone> AnswerCache<V> {
         Ok(Self { key, generations, generation_max: (entries_max as usize).div_ceil(2) })
     }
 
-    /// The key for these fields; fields are told apart, an absent one differs from an empty one.
+    /// The key for these fields. Field boundaries matter, and an absent field differs from an empty one.
     pub(super) fn key(&self, fields: &[Option<&[u8]>]) -> CacheKey {
         let mut context = hmac::Context::with_key(&self.key);
         for field in fields {
@@ -52,14 +52,14 @@ impl<V: Clone> AnswerCache<V> {
         key
     }
 
-    /// The answer given for `key`, if it is still good at `now`.
+    /// The cached answer for `key`, unless it has expired.
     pub(super) fn answer(&self, key: &CacheKey, now: Instant) -> Option<V> {
         let generations = self.lock();
         let (until, value) = generations.young.get(key).or_else(|| generations.old.get(key))?;
         (now < *until).then(|| value.clone())
     }
 
-    /// Remembers an answer for `ttl`; zero remembers nothing.
+    /// Caches an answer for `ttl`; zero disables caching.
     pub(super) fn remember(&self, key: CacheKey, value: V, ttl: Duration, now: Instant) {
         if ttl.is_zero() {
             return;
@@ -72,7 +72,7 @@ impl<V: Clone> AnswerCache<V> {
     }
 
     fn lock(&self) -> MutexGuard<'_, Generations<V>> {
-        // Every critical section leaves the maps whole, so a panic elsewhere in it has spoiled nothing.
+        // Every critical section leaves the maps valid, so poisoning can be ignored.
         self.generations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

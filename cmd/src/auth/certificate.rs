@@ -1,4 +1,4 @@
-//! The TLS client certificate names the user. That it is genuine, the listener's TLS stage has verified against its CA.
+//! Takes the user from the TLS client certificate, which the listener's TLS stage has already verified.
 
 use super::chain::{Answer, Attempt, Call, Provider};
 use super::config::{CertificateConfig, CertificateField, TenantField};

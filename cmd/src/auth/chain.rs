@@ -3,11 +3,11 @@
 //! ```text
 //!   start ──► provider 0 ──NotMine──► provider 1 ──NotMine──► … ──► exhausted: refused
 //!                │ Now: answered on the shard
-//!                └ Later: on the hash pool or the admin runtime; goes on from there, answers through the reply handle
+//!                └ Later: on the hash pool or the admin runtime; continues there, answers by the reply handle
 //! ```
 //!
-//! Invariants: a step is answered exactly once; a failure of any kind (panic, lost runtime, full queue) is an answer, and it is
-//! `Unavailable`; nothing but [`Answer::NotMine`] ever reaches the next provider.
+//! Invariants: a step is answered exactly once; a failure of any kind (panic, lost runtime, full queue) is an answer,
+//! and it is `Unavailable`; nothing but [`Answer::NotMine`] ever reaches the next provider.
 
 use super::client_id::ClientIdRule;
 use super::config::ProviderKind;
@@ -22,34 +22,34 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Where answers that were not given at once go: called from any thread, once per request.
+/// Receives asynchronous answers. Called from any thread, once per request.
 pub type Reply = Arc<dyn Fn(ReqId, AuthOutcome) + Send + Sync>;
 
-/// What a provider says about a step.
+/// A provider's result for one step.
 #[derive(Debug)]
 pub(super) enum Answer {
-    /// The client is who it says.
+    /// The client is authenticated.
     Granted(Box<Grant>),
-    /// The exchange goes on.
+    /// The exchange needs another step.
     Continue {
         /// For the client.
         data: Box<[u8]>,
         /// For the next step.
         state: Box<[u8]>,
     },
-    /// The client is refused; nobody else is asked.
+    /// The client is refused, and the chain ends.
     Refused(Refusal),
-    /// The step is none of this provider's business: ask the next one.
+    /// This provider does not handle the step; try the next one.
     NotMine,
 }
 
-/// How a provider goes about a step.
+/// How a provider produces its answer.
 pub(super) enum Attempt {
-    /// It knows already.
+    /// Immediately.
     Now(Answer),
-    /// It has to compute for longer than a shard may; the slot is in the hash pool.
+    /// By a computation that is too slow for a shard. It runs in this slot of the hash pool.
     Compute(Slot, Box<dyn FnOnce() -> Answer + Send>),
-    /// It has to wait for somebody; runs on the admin runtime, and bounds its own waiting.
+    /// By a future on the admin runtime. The future must have its own timeout.
     Wait(Pin<Box<dyn Future<Output = Answer> + Send>>),
 }
 
@@ -58,8 +58,8 @@ pub(super) trait Provider: Send + Sync + fmt::Debug {
     /// Begins a step. Runs on shards, so it must not block.
     fn attempt(self: Arc<Self>, call: &Arc<Call>) -> Attempt;
 
-    /// Whether it speaks this method of enhanced authentication.
-    fn speaks(&self, _method: &str) -> bool {
+    /// Whether it supports this method of enhanced authentication.
+    fn supports_method(&self, _method: &str) -> bool {
         false
     }
 }
@@ -83,23 +83,23 @@ impl Call {
         Self { request, now, calendar, taken, abandoned: AtomicBool::new(false), explanation: Mutex::default() }
     }
 
-    /// Dates in credentials are compared with what this shows.
+    /// Sets the calendar for checking dates in credentials.
     pub(super) fn dated_by(self, calendar: Calendar) -> Self {
         Self { calendar, ..self }
     }
 
-    /// The time, also on other threads than the one that knew it.
+    /// The current time, on any thread.
     pub(super) fn now(&self) -> Instant {
         self.now + self.taken.elapsed()
     }
 
-    /// What dates in credentials are compared with. How long an answer is remembered goes by [`Self::now`].
+    /// The wall-clock time for checking credentials. Cache lifetimes use [`Self::now`].
     pub(super) fn date(&self) -> Instant {
         self.calendar.date(self.now())
     }
 
-    /// Why the provider that is asked will say [`Answer::Refused`] or [`Answer::NotMine`], and what to change: a few words for the log,
-    /// without secrets. The provider's name is put before them.
+    /// Records why the current provider returns [`Answer::Refused`] or [`Answer::NotMine`], and what to change. The
+    /// text is logged after the provider's name, so keep it short and free of secrets.
     pub(super) fn explain(&self, why: impl Into<String>) {
         *self.explanation.lock().unwrap_or_else(PoisonError::into_inner) = why.into();
     }
@@ -108,12 +108,12 @@ impl Call {
         std::mem::take(&mut *self.explanation.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Nobody waits for the answer any more.
+    /// Marks the step as cancelled.
     pub(super) fn abandon(&self) {
         self.abandoned.store(true, Ordering::Relaxed);
     }
 
-    /// Whether work on it would be in vain.
+    /// Whether the step was cancelled.
     pub(super) fn is_abandoned(&self) -> bool {
         self.abandoned.load(Ordering::Relaxed)
     }
@@ -124,18 +124,18 @@ impl Call {
 pub(super) struct Chain {
     /// The providers.
     pub(super) providers: Vec<Arc<dyn Provider>>,
-    /// Which client ids they may have whom a provider admits.
+    /// Which client ids an authenticated user may use.
     pub(super) client_id: ClientIdRule,
-    /// What they are called.
+    /// The kind of each provider.
     pub(super) kinds: Vec<ProviderKind>,
 }
 
 /// Where slow work goes.
 #[derive(Clone, Debug)]
 pub(super) struct Engines {
-    /// Computing.
+    /// For CPU-bound work.
     pub(super) pool: Arc<HashPool>,
-    /// Waiting.
+    /// For I/O.
     pub(super) runtime: tokio::runtime::Handle,
 }
 
@@ -144,32 +144,32 @@ pub(super) struct Run {
     chain: Arc<Chain>,
     next: usize,
     call: Arc<Call>,
-    debt: Debt,
+    guard: ReplyGuard,
     engines: Engines,
-    /// Why nobody has admitted the client yet.
+    /// The providers' explanations so far.
     reasons: String,
 }
 
-/// An answer owed: dropping it unpaid refuses the client.
-struct Debt {
+/// Guarantees a reply: dropping it unused refuses the client.
+struct ReplyGuard {
     req: ReqId,
     reply: Option<Reply>,
 }
 
-impl Debt {
-    /// The answer is given by the caller.
-    fn settle(mut self) {
+impl ReplyGuard {
+    /// Sends nothing, because the caller returns the answer directly.
+    fn disarm(mut self) {
         self.reply = None;
     }
 
-    fn pay(mut self, outcome: AuthOutcome) {
+    fn send(mut self, outcome: AuthOutcome) {
         if let Some(reply) = self.reply.take() {
             reply(self.req, outcome);
         }
     }
 }
 
-impl Drop for Debt {
+impl Drop for ReplyGuard {
     fn drop(&mut self) {
         if let Some(reply) = self.reply.take() {
             reply(self.req, AuthOutcome::Refused(Refusal::Unavailable, "a provider has failed".into()));
@@ -178,46 +178,46 @@ impl Drop for Debt {
 }
 
 enum Progress {
-    Done(Debt, AuthOutcome),
+    Done(ReplyGuard, AuthOutcome),
     Moved,
 }
 
 impl Run {
     /// A step at the head of `chain`.
     pub(super) fn new(chain: Arc<Chain>, call: Arc<Call>, req: ReqId, reply: Reply, engines: Engines) -> Self {
-        Self { chain, next: 0, call, debt: Debt { req, reply: Some(reply) }, engines, reasons: String::new() }
+        Self { chain, next: 0, call, guard: ReplyGuard { req, reply: Some(reply) }, engines, reasons: String::new() }
     }
 
-    /// Begins, on the shard. None means that the reply handle will be called.
+    /// Starts on the shard. `None` means that the reply handle will be called.
     pub(super) fn start(self) -> Option<AuthOutcome> {
         match self.advance() {
-            Progress::Done(debt, outcome) => {
-                debt.settle();
+            Progress::Done(guard, outcome) => {
+                guard.disarm();
                 Some(outcome)
             }
             Progress::Moved => None,
         }
     }
 
-    /// Goes on, on another thread, with the answer of the provider that needed time.
+    /// Continues on another thread, with the answer of an asynchronous provider.
     fn resume(mut self, answer: Answer) {
-        let progress = match self.judge(answer) {
-            Some(outcome) => Progress::Done(self.debt, outcome),
+        let progress = match self.decide(answer) {
+            Some(outcome) => Progress::Done(self.guard, outcome),
             None => self.advance(),
         };
-        if let Progress::Done(debt, outcome) = progress {
-            debt.pay(outcome);
+        if let Progress::Done(guard, outcome) = progress {
+            guard.send(outcome);
         }
     }
 
-    /// Asks one provider after the other until there is an answer or one needs time.
+    /// Tries the providers in order until one decides or continues asynchronously.
     fn advance(mut self) -> Progress {
         while let Some(provider) = self.chain.providers.get(self.next) {
             self.next += 1;
             match Arc::clone(provider).attempt(&self.call) {
                 Attempt::Now(answer) => {
-                    if let Some(outcome) = self.judge(answer) {
-                        return Progress::Done(self.debt, outcome);
+                    if let Some(outcome) = self.decide(answer) {
+                        return Progress::Done(self.guard, outcome);
                     }
                 }
                 Attempt::Compute(slot, work) => {
@@ -231,8 +231,8 @@ impl Run {
                 }
                 Attempt::Wait(work) => {
                     let runtime = self.engines.runtime.clone();
-                    // Nobody joins the task: every provider bounds its waiting, and a task that the runtime drops answers by
-                    // the debt it holds.
+                    // The task is not joined. Every provider has a timeout, and if the runtime drops the task, its
+                    // guard replies.
                     drop(runtime.spawn(async move {
                         let answer = work.await;
                         self.resume(answer);
@@ -244,13 +244,13 @@ impl Run {
         let refusal = exhausted(&self.chain, &self.call.request);
         let unknown = "no provider of the listener knows the client";
         self.note(if self.chain.providers.is_empty() { crate::config::NO_PROVIDER } else { unknown });
-        Progress::Done(self.debt, AuthOutcome::Refused(refusal, self.reasons.into()))
+        Progress::Done(self.guard, AuthOutcome::Refused(refusal, self.reasons.into()))
     }
 
-    /// What the answer of the provider that was asked last means for the client; none if the next one is to be asked.
-    fn judge(&mut self, answer: Answer) -> Option<AuthOutcome> {
+    /// Converts the last provider's answer to an outcome. `None` means that the next provider is tried.
+    fn decide(&mut self, answer: Answer) -> Option<AuthOutcome> {
         let refusal = match answer {
-            Answer::Granted(grant) if is_somebody_else(&self.call.request, &grant) => {
+            Answer::Granted(grant) if changes_identity(&self.call.request, &grant) => {
                 self.call.explain("the client has become another user");
                 Refusal::NotAuthorized
             }
@@ -270,12 +270,12 @@ impl Run {
         Some(AuthOutcome::Refused(refusal, std::mem::take(&mut self.reasons).into()))
     }
 
-    /// Takes over what the provider that was asked last has to say, or else `otherwise`.
+    /// Records the last provider's explanation, or `otherwise` if it gave none.
     fn note_explanation(&mut self, otherwise: &str) {
-        let told = self.call.take_explanation();
-        let told = if told.is_empty() { otherwise } else { &told };
-        if let Some(kind) = self.chain.kinds.get(self.next - 1).filter(|_| !told.is_empty()) {
-            self.note(&format!("auth.{kind}: {told}"));
+        let explanation = self.call.take_explanation();
+        let explanation = if explanation.is_empty() { otherwise } else { &explanation };
+        if let Some(kind) = self.chain.kinds.get(self.next - 1).filter(|_| !explanation.is_empty()) {
+            self.note(&format!("auth.{kind}: {explanation}"));
         }
     }
 
@@ -288,7 +288,7 @@ impl Run {
 }
 
 /// Re-authentication must not hand a session to another tenant or user.
-fn is_somebody_else(request: &AuthRequest, grant: &Grant) -> bool {
+fn changes_identity(request: &AuthRequest, grant: &Grant) -> bool {
     let session = request.enhanced.as_ref().and_then(|enhanced| enhanced.reauthenticates.as_ref());
     let tenant = grant.tenant.as_deref().unwrap_or(DEFAULT_TENANT);
     session.is_some_and(|client| client.user != grant.user || *client.tenant != *tenant)
@@ -297,7 +297,7 @@ fn is_somebody_else(request: &AuthRequest, grant: &Grant) -> bool {
 /// The refusal of a client that no provider knows.
 fn exhausted(chain: &Chain, request: &AuthRequest) -> Refusal {
     match &request.enhanced {
-        Some(enhanced) if !chain.providers.iter().any(|provider| provider.speaks(&enhanced.method)) => {
+        Some(enhanced) if !chain.providers.iter().any(|provider| provider.supports_method(&enhanced.method)) => {
             Refusal::BadMethod // [MQTT5-4.12.0-1]
         }
         None if request.username.is_none() && request.password.is_none() => Refusal::NotAuthorized,

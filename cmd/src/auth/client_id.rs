@@ -1,6 +1,6 @@
 //! `auth.client_id`: which client ids a user may connect with.
 //!
-//! An id that the broker has given out to a client without one is good for anybody: the client has to come back with it, and no access rule can mean it.
+//! Any user may use an id that the broker assigned. The client needs it to reconnect, and no access rule can name it.
 
 use bifro_core::plugin::AuthRequest;
 use serde::{Deserialize, Serialize};
@@ -8,7 +8,7 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::FromDer;
 
-/// See the module's page.
+/// How a client id must relate to the authenticated identity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ClientIdRule {
@@ -17,14 +17,14 @@ pub enum ClientIdRule {
     Any,
     /// The user's name.
     Username,
-    /// What begins with the user's name.
+    /// Any id that begins with the user's name.
     UsernamePrefix,
     /// A name in the client's certificate: its Common Name, or a subject alternative name.
     Certificate,
 }
 
 impl ClientIdRule {
-    /// Whether a client whom authentication knows as `user` may have the client id that it asks for.
+    /// Whether `user` may use the requested client id.
     pub(super) fn admits(self, request: &AuthRequest, user: &str) -> bool {
         let client_id = &*request.client_id;
         match self {
@@ -37,7 +37,7 @@ impl ClientIdRule {
     }
 }
 
-/// As the session machine makes them: `auto-` and 128 bits in hexadecimal digits.
+/// Whether the id has the form that the broker assigns: `auto-` and 128 bits in hexadecimal.
 fn is_assigned(client_id: &str) -> bool {
     let digits = client_id.strip_prefix("auto-");
     digits.is_some_and(|digits| digits.len() == 32 && digits.bytes().all(|byte| byte.is_ascii_hexdigit()))

@@ -49,8 +49,8 @@ pub struct AuthConfig {
     /// Threads that verify passwords; each needs the memory of one Argon2 run (19 MiB by default). Default 2, 1 to 64.
     /// Read at start only.
     pub hash_threads: u16,
-    /// Passwords waiting for or under verification at most; beyond it clients hear 0x88 (3.x: 3). Default 1,024, 1 to
-    /// 65,536. Read at start only.
+    /// Maximum passwords queued or being verified; further clients get 0x88 (3.x: 3). Default 1,024, 1 to 65,536. Read
+    /// at start only.
     pub hash_queue_max: u32,
     /// Which client ids a user may connect with.
     pub client_id: ClientIdRule,
@@ -84,14 +84,14 @@ impl Default for AuthConfig {
     }
 }
 
-/// `[auth.anonymous]`: admits clients that send neither user name nor password, or none that anybody could check.
+/// `[auth.anonymous]`: admits clients without credentials, or with credentials that no provider can check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AnonymousConfig {
     /// Admit only peers on a loopback address or a Unix socket. Default true.
     pub loopback_only: bool,
-    /// Admit clients that send a user name or password nobody before in the chain has claimed; both are ignored.
-    /// Default: on listeners that have no other provider.
+    /// Also admit clients whose user name or password no earlier provider has handled; both are ignored. Default: true
+    /// on listeners that have no other provider.
     pub ignore_credentials: Option<bool>,
     /// Tenant of anonymous clients. Default: the tenant `default`.
     pub tenant: Option<String>,
@@ -109,8 +109,8 @@ impl Default for AnonymousConfig {
 pub struct PasswordFileConfig {
     /// The file; at most 16 MiB.
     pub path: PathBuf,
-    /// Seconds a verified password is remembered (as a keyed hash, in memory, until the next reload), so that a storm of
-    /// reconnecting clients does not cost an Argon2 run each. Default 300, 0 = off, at most 86,400.
+    /// Seconds a verified password is remembered (as a keyed hash, in memory, until the next reload), so that a storm
+    /// of reconnecting clients does not cost an Argon2 run each. Default 300, 0 = off, at most 86,400.
     #[serde(default = "defaults::password_cache_ttl_s")]
     pub cache_ttl_s: u32,
     /// Verified passwords remembered at most. Default 100,000, 1 to 10,000,000.
@@ -141,7 +141,7 @@ pub enum TokenField {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct JwtConfig {
-    /// File with the secret of HS256, HS384, HS512, as it stands but for line breaks at its end; at least 32 bytes.
+    /// File with the secret of HS256, HS384, HS512; at least 32 bytes. Trailing line breaks are ignored.
     #[serde(default)]
     pub secret_file: Option<PathBuf>,
     /// File with one PEM public key: RSA, P-256, P-384 or Ed25519.
@@ -153,7 +153,7 @@ pub struct JwtConfig {
     /// URL of a JSON Web Key Set, `http://` or `https://`; symmetric keys in it are ignored.
     #[serde(default)]
     pub jwks_url: Option<String>,
-    /// PEM file of the certificate authorities trusted for `jwks_url`. Default: the web's.
+    /// PEM file of the certificate authorities trusted for `jwks_url`. Default: the public web CAs.
     #[serde(default)]
     pub ca_file: Option<PathBuf>,
     /// Seconds between scheduled fetches of `jwks_url`. Default 300, 10 to 86,400.
@@ -166,13 +166,13 @@ pub struct JwtConfig {
     #[serde(default = "defaults::http_timeout_ms")]
     pub jwks_timeout_ms: u32,
     /// Algorithms accepted, of HS256, HS384, HS512, RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384 and EdDSA.
-    /// Default: those the key's type can be meant for; a token never chooses the type.
+    /// Default: all that fit the key's type. A token never chooses the type.
     #[serde(default)]
     pub algorithms: Vec<String>,
-    /// Where the token stands in CONNECT. Default `password`.
+    /// The CONNECT field that holds the token. Default `password`.
     #[serde(default)]
     pub token: TokenField,
-    /// Claim that names the user. This and those below may be a way through objects, such as `realm_access.user`. Default `sub`.
+    /// Claim that names the user. This and the claims below may be paths, such as `realm_access.user`. Default `sub`.
     #[serde(default = "defaults::user_claim")]
     pub user_claim: String,
     /// Claim that names the tenant; then required. Default: none, the tenant is `default`.
@@ -181,15 +181,15 @@ pub struct JwtConfig {
     /// Claim that must equal the client identifier; then required. Default: none.
     #[serde(default)]
     pub client_id_claim: Option<String>,
-    /// Claim with `{"pub": [...], "sub": [...], "all": [...]}` or a list of permissions; where present, whatever it does not allow is
-    /// denied. Default `acl`.
+    /// Claim with `{"pub": [...], "sub": [...], "all": [...]}` or a list of permissions; where present, whatever it
+    /// does not allow is denied. Default `acl`.
     #[serde(default = "defaults::acl_claim")]
     pub acl_claim: String,
     /// Refuse tokens without `exp`. Default true. A session ends when its token expires.
     #[serde(default = "defaults::yes")]
     pub require_exp: bool,
-    /// Accepted audiences; if not empty, `aud` must name one. If empty, a token with `aud` is accepted as well, and the log
-    /// warns of it.
+    /// Accepted audiences; if not empty, `aud` must name one. If empty, a token with `aud` is accepted as well, and the
+    /// log warns of it.
     #[serde(default)]
     pub audience: Vec<String>,
     /// Accepted issuers; if not empty, `iss` must be one.
@@ -223,7 +223,7 @@ impl Serialize for Secret {
 pub struct HttpConfig {
     /// URL to POST to, `http://` or `https://`; without credentials, those belong into a header.
     pub url: String,
-    /// PEM file of the certificate authorities trusted for it. Default: the web's.
+    /// PEM file of the certificate authorities trusted for `url`. Default: the public web CAs.
     #[serde(default)]
     pub ca_file: Option<PathBuf>,
     /// Headers to send along, for example `Authorization`.
@@ -232,10 +232,10 @@ pub struct HttpConfig {
     /// Milliseconds until an answer must be complete, waiting included. Default 5,000, 100 to 60,000.
     #[serde(default = "defaults::http_timeout_ms")]
     pub timeout_ms: u32,
-    /// Requests under way at most. Default 64, 1 to 4,096.
+    /// Maximum concurrent requests. Default 64, 1 to 4,096.
     #[serde(default = "defaults::http_concurrency_max")]
     pub concurrency_max: u32,
-    /// Requests waiting for their turn at most; beyond it clients hear 0x88 (3.x: 3). Default 4,096, at most 65,536.
+    /// Maximum queued requests; further clients get 0x88 (3.x: 3). Default 4,096, at most 65,536.
     #[serde(default = "defaults::http_queue_max")]
     pub queue_max: u32,
     /// Seconds an `allow` is remembered for the same credentials. Default 10, 0 = off, at most 86,400.

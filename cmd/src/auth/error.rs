@@ -1,5 +1,5 @@
-//! Why authentication or access rules could not be loaded. Whoever gets one of these keeps what was in force before, or
-//! does not start: nothing is ever half loaded.
+//! Errors in loading authentication or access rules. After an error the previous configuration stays in use, or the
+//! node does not start. Nothing is ever partly loaded.
 
 use super::config::ProviderKind;
 use bifro_net::files::FileFault;
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 /// A configuration of `[auth]` or `[acl]`, or a file it names, is not usable. Each message says where and what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    /// A file could not be read, or is no text.
+    /// A file cannot be read or is not text.
     #[error(transparent)]
     File(#[from] FileFault),
     /// One line of a file is wrong, so none of it is used.
@@ -30,7 +30,7 @@ pub enum LoadError {
         /// What is wrong with it, and what would be right.
         problem: String,
     },
-    /// A key of the configuration has a value that cannot be.
+    /// A configuration key has an invalid value.
     #[error("configuration key {key}: {problem}")]
     Setting {
         /// The key, with its section.

@@ -4,21 +4,21 @@ use bifro_core::limits::TOPIC_LEVELS_HARD_MAX;
 use bifro_core::plugin::{Action, Effect, Rule};
 use bifro_mqtt::topic::{TopicLimits, check_filter};
 
-/// Most permissions one client brings along: each is asked for each topic its cache does not know.
+/// Maximum permissions per client. They are scanned for each topic that is not in the client's cache.
 pub(super) const PERMISSIONS_MAX: usize = 1_000;
 
 /// Longest pattern, in bytes: that of a topic filter [MQTT5-4.7.3-3].
 const PATTERN_BYTES_MAX: usize = 65_535;
 
-/// What the matchers can take; a tenant's own limits apply to the topics that are asked about.
+/// The limits of the matchers. A tenant's own limits apply to the topics that are checked.
 pub(crate) const PATTERN_LIMITS: TopicLimits =
     TopicLimits { bytes_max: PATTERN_BYTES_MAX, levels_max: TOPIC_LEVELS_HARD_MAX, level_bytes_max: PATTERN_BYTES_MAX };
 
 /// Adds a permission. EMQX's placeholders `${clientid}` and `${username}` mean what `%c` and `%u` do.
 ///
 /// # Errors
-/// If the list is full or the pattern is not a topic filter; the whole list is void then. Also if a `deny` has a placeholder that is not known,
-/// since it would deny less than is meant; an `allow` with one allows nothing.
+/// If the list is full or the pattern is not a topic filter; the whole list is then invalid. Also if a `deny` has an
+/// unknown placeholder, since it would deny less than intended. An `allow` with one allows nothing.
 pub(super) fn push_rule(
     rules: &mut Vec<Rule>,
     effect: Effect,
@@ -39,7 +39,7 @@ pub(super) fn push_rule(
     Ok(())
 }
 
-/// Ends a list: what it does not permit is denied, and the ACL file is not asked. An empty list denies everything.
+/// Appends a rule that denies everything else, so the ACL file is not consulted. An empty list denies everything.
 pub(super) fn close_rules(rules: &mut Vec<Rule>) {
     rules.push(Rule { effect: Effect::Deny, action: None, pattern: "#".into() });
 }

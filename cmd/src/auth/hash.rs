@@ -1,4 +1,4 @@
-//! Password hashes: Argon2id, which this broker writes, and those that people bring from elsewhere.
+//! Password hashes: Argon2id, which this broker writes, and formats imported from other software.
 //!
 //! ```text
 //! $argon2id$v=19$m=19456,t=2,p=1$salt$hash      this broker, mosquitto 2.1
@@ -7,7 +7,7 @@
 //! $2b$cost$salthash                             bcrypt, also as 2a and 2y
 //! ```
 //!
-//! Whatever it is, a verification belongs on the hash pool.
+//! Verification of any format must run on the hash pool.
 
 use super::error::LoadError;
 use argon2::password_hash::PasswordHasher;
@@ -19,28 +19,28 @@ use ring::{digest, pbkdf2};
 use std::fmt;
 use std::num::NonZeroU32;
 
-/// Most memory one hash may ask for, in KiB: it is allocated once per hash thread.
+/// Maximum Argon2 memory in KiB. Each hash thread may allocate this much.
 const MEMORY_KIB_MAX: u32 = 256 << 10;
 
-/// Most passes over the memory a hash may ask for.
+/// Maximum Argon2 passes.
 const PASSES_MAX: u32 = 32;
 
-/// Most lanes a hash may ask for.
+/// Maximum Argon2 lanes.
 const LANES_MAX: u32 = 16;
 
-/// Most iterations of PBKDF2: some seconds.
+/// Maximum PBKDF2 iterations, which take a few seconds.
 const ITERATIONS_MAX: u32 = 5_000_000;
 
-/// Highest cost of bcrypt, the logarithm of its rounds: some seconds.
+/// Maximum bcrypt cost (the logarithm of its rounds), which takes a few seconds.
 const BCRYPT_COST_MAX: u32 = 16;
 
 /// What bcrypt reads of a password, in bytes.
 const BCRYPT_PASSWORD_BYTES: usize = 72;
 
-/// Characters of a bcrypt salt; the hash follows without a sign between.
+/// Characters of a bcrypt salt. The hash follows without a separator.
 const BCRYPT_SALT_CHARACTERS: usize = 22;
 
-/// With padding, as mosquitto writes it, or without.
+/// Accepts Base64 with padding, as mosquitto writes it, or without.
 const LENIENT: GeneralPurposeConfig = GeneralPurposeConfig::new()
     .with_decode_padding_mode(DecodePaddingMode::Indifferent)
     .with_decode_allow_trailing_bits(true);
@@ -49,7 +49,7 @@ const BCRYPT_BASE64: GeneralPurpose = GeneralPurpose::new(&alphabet::BCRYPT, LEN
 
 const ADVICE: &str = "set the password anew with `bifroctl passwd add`";
 
-/// What a password is compared with.
+/// A parsed password hash.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct PasswordHash {
     cost: Cost,
@@ -57,7 +57,7 @@ pub(crate) struct PasswordHash {
     output: Output,
 }
 
-/// How a hash is computed. Equal ones take equally long.
+/// The algorithm and its parameters, which determine how long a verification takes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Cost {
     /// Memory, passes and lanes.
@@ -72,7 +72,7 @@ pub(crate) enum Cost {
 
 impl fmt::Debug for PasswordHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // What is formatted may end in a log.
+        // Omit salt and hash, since this may be logged.
         f.debug_struct("PasswordHash").field("cost", &self.cost).finish_non_exhaustive()
     }
 }
@@ -87,10 +87,10 @@ pub(crate) fn hash_password(password: &[u8]) -> Result<String, LoadError> {
 }
 
 impl PasswordHash {
-    /// Reads a hash as it stands in a password file.
+    /// Parses a hash from a password file.
     ///
     /// # Errors
-    /// What is wrong with it, as a sentence that repeats nothing of it: it might be a password.
+    /// A description of the problem. It never quotes `text`, which might be a password.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let fields: Vec<&str> = text.split('$').collect();
         let (cost, decoded) = match fields[..] {
@@ -117,7 +117,7 @@ impl PasswordHash {
         Ok(Self { cost, salt: salt.into(), output })
     }
 
-    /// Whether it is the one of `password`. Takes as long as its cost says.
+    /// Whether `password` matches. The time this takes depends on the cost.
     pub(crate) fn is_of(&self, password: &[u8]) -> bool {
         let mut buffer = [0; Output::MAX_LENGTH];
         let computed = &mut buffer[..self.output.len()];
@@ -125,12 +125,12 @@ impl PasswordHash {
         self.compute(password, computed) && Output::new(computed).is_ok_and(|computed| computed == self.output)
     }
 
-    /// How it is computed.
+    /// The algorithm and its parameters.
     pub(crate) const fn cost(&self) -> &Cost {
         &self.cost
     }
 
-    /// What nobody knows who does not know the hash.
+    /// The hash output, for use as secret key material.
     pub(crate) fn secret(&self) -> &[u8] {
         self.output.as_bytes()
     }
@@ -151,7 +151,7 @@ impl PasswordHash {
             }
             Cost::Bcrypt(cost) => {
                 let Ok(salt) = <[u8; 16]>::try_from(&*self.salt) else { return false };
-                // It ends with a byte 0, if there is room for one.
+                // bcrypt includes the terminating NUL if it fits.
                 let ended: Vec<u8> = password.iter().copied().chain([0]).take(BCRYPT_PASSWORD_BYTES).collect();
                 out.copy_from_slice(&bcrypt::bcrypt(*cost, salt, &ended)[..BCRYPT_BYTES]);
             }
@@ -164,10 +164,10 @@ impl PasswordHash {
 const BCRYPT_BYTES: usize = 23;
 
 impl Cost {
-    /// Whether a client may make the broker work so hard.
+    /// Checks that the cost is within the limits, since any client can trigger a verification.
     ///
     /// # Errors
-    /// If not, with the bound.
+    /// Names the exceeded limit.
     fn check(&self) -> Result<(), String> {
         let bound = match self {
             Self::Argon2id(_, params)
@@ -210,7 +210,7 @@ fn decode(base64: &GeneralPurpose, salt: &str, output: &str) -> Option<(Vec<u8>,
 mod tests {
     use super::*;
 
-    /// By mosquitto_passwd 2.0 and crypt(3); all of "wonderland".
+    /// Hashes of "wonderland", made by mosquitto_passwd 2.0 and crypt(3).
     const HASHES: [&str; 4] = [
         "$7$101$w9VGQxbYzqAzeIzT$Cl5Uid6Jk9u8Dr/28NatCHxvZx+O3la3rHYkZgG6OjwEeivkBcvh3aG7jJ8SBnbiBbrgQCCQmXXCT81IOrMVZA==",
         "$6$MDEyMzQ1Njc4OWFi$5X1J/NGh4bFWFyFTvu4B+80xJ+wxkcNEKZQlB3bm9NvWe28HuYqAS4gFPm8l8Cg2qUyXpd3rik8dXbpuZCPF0g==",
@@ -235,7 +235,7 @@ mod tests {
         assert!(hash.is_of(b"secret") && !hash.is_of(b"Secret"));
     }
 
-    /// Salts of 64 bytes are what mosquitto 2.1 draws.
+    /// mosquitto 2.1 uses 64-byte salts.
     #[test]
     fn a_salt_may_be_long() {
         let (salt, params) = ([7; 64], Params::new(8, 1, 1, None).expect("valid parameters"));

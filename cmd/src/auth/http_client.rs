@@ -1,4 +1,4 @@
-//! Outgoing HTTP: to the deciding service, and for key sets. Runs on the admin runtime only.
+//! Outgoing HTTP, for the authentication service and for key sets. Runs on the admin runtime only.
 //!
 //! No redirects and no proxies: credentials go where the configuration says, and nowhere else.
 
@@ -14,30 +14,30 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Why a call came to nothing.
+/// Why a call failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CallError {
     /// No connection, or no complete answer.
     #[error("{}", cause(.0))]
     Transport(#[from] reqwest::Error),
-    /// The time was up.
+    /// The request timed out.
     #[error("no answer within {} ms", .0.as_millis())]
     Slow(Duration),
-    /// The time was up before the call had its turn.
+    /// The request timed out while it was still queued.
     #[error("no turn within {} ms: too many calls are under way, and none of them ends", .0.as_millis())]
     Busy(Duration),
-    /// A status that says nothing about the question.
+    /// An unexpected status.
     #[error("answered with status {0}")]
     Status(u16),
     /// A body beyond the limit.
     #[error("answered with more than {0} bytes")]
     TooLarge(usize),
-    /// A body that is not what it should be.
+    /// An invalid body.
     #[error("answered with something else than expected: {0}")]
     Content(String),
 }
 
-/// The innermost error: those around it only say that something was to be sent.
+/// Describes the innermost error. The outer ones only say that a request failed.
 fn cause(error: &reqwest::Error) -> String {
     if error.is_timeout() {
         return "no answer in time".to_owned();
@@ -54,16 +54,16 @@ fn innermost<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) 
     innermost
 }
 
-/// Calls one service. Connections are kept for the next call; the service may close one at the very moment at which a question leaves, and then the
-/// question is asked again, once, on a new connection.
+/// The HTTP client for one service. Connections are pooled. If the service closes one just as a request is sent, the
+/// request is retried once on a new connection.
 #[derive(Debug)]
 pub(super) struct Caller {
-    kept: Client,
+    pooled: Client,
     fresh: Client,
 }
 
 impl Caller {
-    /// Trusts the authorities of `ca_file`, or the web's.
+    /// Trusts the CAs in `ca_file`, or else the public web CAs.
     ///
     /// # Errors
     /// [`LoadError`] about the file, or about `key` if no client can be made.
@@ -74,33 +74,33 @@ impl Caller {
             .map_err(|error| LoadError::setting(key, error.to_string()))?
             .with_root_certificates(roots(ca_file)?)
             .with_no_client_auth();
-        let client = |kept_max: usize| {
+        let client = |idle_max: usize| {
             Client::builder()
                 .tls_backend_preconfigured(tls.clone())
                 .redirect(reqwest::redirect::Policy::none())
                 .no_proxy()
                 .timeout(timeout)
-                .pool_max_idle_per_host(kept_max)
+                .pool_max_idle_per_host(idle_max)
                 .user_agent("bifro-uring")
                 .build()
                 .map_err(|error| LoadError::setting(key, error.to_string()))
         };
-        Ok(Self { kept: client(usize::MAX)?, fresh: client(0)? })
+        Ok(Self { pooled: client(usize::MAX)?, fresh: client(0)? })
     }
 
-    /// Sends what `request` makes with a client.
+    /// Sends the request that `request` builds.
     ///
     /// # Errors
     /// [`CallError::Transport`].
     pub(super) async fn send(&self, request: impl Fn(&Client) -> RequestBuilder) -> Result<Response, CallError> {
-        match request(&self.kept).send().await {
+        match request(&self.pooled).send().await {
             Err(error) if was_closed(&error) => Ok(request(&self.fresh).send().await?),
             sent => Ok(sent?),
         }
     }
 }
 
-/// Whether the connection ended without an answer, rather than that there was none.
+/// Whether an established connection was closed before the response.
 fn was_closed(error: &reqwest::Error) -> bool {
     let cause = innermost(error);
     let is_broken = |error: &io::Error| {
@@ -111,7 +111,8 @@ fn was_closed(error: &reqwest::Error) -> bool {
             || cause.downcast_ref().is_some_and(is_broken))
 }
 
-/// An `http` or `https` URL without credentials, which would end in logs. Warns if what is sent there can be read on the way.
+/// Parses an `http` or `https` URL. Rejects credentials, which would appear in logs. Warns about plain HTTP to another
+/// machine.
 ///
 /// # Errors
 /// [`LoadError::Setting`] for `key`.
@@ -130,19 +131,19 @@ pub(super) fn parse_url(key: &'static str, text: &str) -> Result<Url, LoadError>
     if url.scheme() == "http" && !is_local {
         tracing::warn!(
             key,
-            url = place(&url),
+            url = redacted(&url),
             "plain HTTP to another machine: who sits between decides who is admitted"
         );
     }
     Ok(url)
 }
 
-/// An address for the log: what stands behind the question mark may be a secret.
-pub(super) fn place(url: &Url) -> &str {
+/// The URL for the log, without its query, which may hold a secret.
+pub(super) fn redacted(url: &Url) -> &str {
     url.as_str().split('?').next().unwrap_or_default()
 }
 
-/// The whole body of an answer with status 200, or another 2xx, if it is no longer than `bytes_max`.
+/// Reads the body of a 2xx response, up to `bytes_max`.
 ///
 /// # Errors
 /// [`CallError`].
@@ -167,24 +168,26 @@ fn roots(ca_file: Option<&Path>) -> Result<RootCertStore, LoadError> {
     }
 }
 
-/// How often a service that fails gets a line in the log, in seconds.
-const SAID_EVERY_S: u64 = 10;
+/// Minimum seconds between log lines about a failing service.
+const LOG_INTERVAL_S: u64 = 10;
 
-/// Counts failures, and says now and then that there are some.
+/// Counts failures, and logs them at a limited rate.
 #[derive(Debug, Default)]
 pub(super) struct FailureLog {
     count: AtomicU64,
-    said_at_s: AtomicU64,
+    logged_at_s: AtomicU64,
 }
 
 impl FailureLog {
-    /// Counts a failure of `whom` at `unix_s`.
-    pub(super) fn note(&self, unix_s: u64, whom: &str, error: &CallError) {
+    /// Counts a failure of `service` at `unix_s`.
+    pub(super) fn note(&self, unix_s: u64, service: &str, error: &CallError) {
         let count = self.count.fetch_add(1, Ordering::Relaxed) + 1;
-        let said_at_s = self.said_at_s.load(Ordering::Relaxed);
-        let is_due = unix_s.abs_diff(said_at_s) >= SAID_EVERY_S;
-        if is_due && self.said_at_s.compare_exchange(said_at_s, unix_s, Ordering::Relaxed, Ordering::Relaxed).is_ok() {
-            tracing::warn!(url = whom, count, %error, "authentication service failed; clients are refused meanwhile");
+        let logged_at_s = self.logged_at_s.load(Ordering::Relaxed);
+        let is_due = unix_s.abs_diff(logged_at_s) >= LOG_INTERVAL_S;
+        if is_due
+            && self.logged_at_s.compare_exchange(logged_at_s, unix_s, Ordering::Relaxed, Ordering::Relaxed).is_ok()
+        {
+            tracing::warn!(url = service, count, %error, "authentication service failed; clients are refused meanwhile");
         }
     }
 

@@ -1,11 +1,11 @@
-//! Who a client is: authentication providers, and the chains in which listeners ask them.
+//! Authentication providers, and the chains in which listeners try them.
 //!
-//! [`AuthPlane`] is shared by the process and reloadable as a whole; [`ShardAuthenticator`] is what one shard asks. Nothing slow runs
-//! on a shard: passwords are verified on threads of their own, and HTTP is spoken on the admin runtime. The chain is documented in
-//! `chain`, each provider in its module, every configuration key in [`config`].
+//! [`AuthPlane`] is shared by the process and reloaded as a whole; each shard uses it through a [`ShardAuthenticator`].
+//! Nothing slow runs on a shard: passwords are verified on dedicated threads, and HTTP runs on the admin runtime. The
+//! chain is documented in `chain`, each provider in its module, every configuration key in [`config`].
 //!
-//! Invariant: whatever goes wrong refuses the client. `anonymous` admits only where a listener names it, and only clients that no
-//! provider before it has an opinion on.
+//! Invariant: any failure refuses the client. `anonymous` applies only on listeners that name it, and only to clients
+//! that no earlier provider has accepted or refused.
 
 mod anonymous;
 mod cache;
@@ -54,7 +54,7 @@ use std::sync::{Arc, PoisonError, RwLock, Weak};
 /// The chain of each listener, by the listener's index.
 pub type ListenerChains = Vec<Vec<ProviderKind>>;
 
-/// Everything that authenticates. Cheap to clone; all clones are one.
+/// All authentication state of the process. Clones are cheap and share it.
 #[derive(Clone, Debug)]
 pub struct AuthPlane {
     shared: Arc<Shared>,
@@ -88,13 +88,13 @@ pub struct AuthUsage {
     pub http_pending: usize,
     /// Calls of `auth.http` that failed, since the last reload.
     pub http_failures: u64,
-    /// Fetches of `auth.jwt.jwks_url` that failed, since its place last changed.
+    /// Failed fetches of `auth.jwt.jwks_url`, since its settings last changed.
     pub jwks_failures: u64,
 }
 
 impl AuthPlane {
-    /// Loads every provider that `config` has and starts the threads it needs. Call it before the thread is pinned to a core,
-    /// since threads inherit that; `runtime` must be driven by somebody, or clients of slow providers wait in vain.
+    /// Loads the configured providers and starts their threads. Call it before pinning the thread to a core, since new
+    /// threads inherit the affinity. `runtime` must be running, or asynchronous providers never answer.
     ///
     /// # Errors
     /// [`LoadError`]; nothing runs then.
@@ -110,10 +110,11 @@ impl AuthPlane {
         Ok(Self { shared: Arc::new(Shared { current: RwLock::new(Arc::new(providers)), engines }) })
     }
 
-    /// Loads everything anew; also how files are re-read. Steps under way end as they began. Returns the users whose passwords are not good any more.
+    /// Reloads the configuration and its files. Steps in progress finish with the old providers. Returns the users who
+    /// were deleted or whose password changed.
     ///
     /// # Errors
-    /// [`LoadError`]; what was in force stays in force.
+    /// [`LoadError`]; the previous configuration stays in use.
     pub fn reload(&self, config: &AuthConfig, listeners: &[Vec<ProviderKind>]) -> Result<Dismissed, LoadError> {
         config.check()?;
         let before = self.shared.providers();
@@ -123,7 +124,8 @@ impl AuthPlane {
         Ok(dismissed)
     }
 
-    /// The authenticator of one shard. `reply` is called from other threads, once for each step that was not answered at once.
+    /// The authenticator of one shard. `reply` is called from other threads, once for each step that was not answered
+    /// at once.
     pub fn for_shard(&self, shard: ShardId, reply: Reply) -> ShardAuthenticator {
         ShardAuthenticator {
             shard,
@@ -192,7 +194,7 @@ impl Providers {
         Ok(Self { chains, password, scram, jwt, http })
     }
 
-    /// Users who could log in by the files of this load, and cannot do so by those of a newer one.
+    /// Users whose credentials are missing or different in `newer`.
     fn dismissed_by(&self, newer: &Self) -> Dismissed {
         let mut dismissed = Dismissed::new();
         let passwords = self.password.iter().flat_map(|file| file.dismissed_by(newer.password.as_deref()));
@@ -212,7 +214,7 @@ fn optional<C, P>(
     config.map(load).transpose().map(|provider| provider.map(Arc::new))
 }
 
-/// Steps a shard remembers before it looks which of them are over.
+/// Minimum number of pending steps before finished ones are pruned.
 const PRUNE_MIN: usize = 64;
 
 /// One shard's access to the [`AuthPlane`].
@@ -221,7 +223,7 @@ pub struct ShardAuthenticator {
     shared: Arc<Shared>,
     reply: Reply,
     calendar: Calendar,
-    /// Steps that were not answered at once. Those that are over are found by their references being dead.
+    /// Steps that were not answered at once. A finished step has a dead reference.
     pending: HashMap<ReqId, Weak<Call>>,
     prune_at: usize,
 }

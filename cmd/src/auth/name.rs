@@ -1,6 +1,7 @@
-//! The names authentication hands on: what a tenant or a user may be called, and how files write both as one login.
+//! Validates tenant and user names, and parses logins that combine the two.
 //!
-//! A login is `user`, or `tenant/user`: it is what a client sends as its user name, and the key of the credential files.
+//! A login is `user`, or `tenant/user`: it is what a client sends as its user name, and the key of the credential
+//! files.
 
 /// Longest tenant name, in bytes: it becomes a metric label and is interned for the life of the process.
 const TENANT_BYTES_MAX: usize = 128;
@@ -8,7 +9,7 @@ const TENANT_BYTES_MAX: usize = 128;
 /// Longest user name, in bytes: what MQTT can carry.
 const USER_BYTES_MAX: usize = 65_535;
 
-/// A login taken apart.
+/// A parsed login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Login<'a> {
     /// Tenant, if the login names one.
@@ -17,7 +18,7 @@ pub(crate) struct Login<'a> {
     pub(crate) user: &'a str,
 }
 
-/// Takes a login apart at its only slash.
+/// Splits a login at its only slash.
 ///
 /// # Errors
 /// What is wrong with it, as a sentence.
@@ -36,7 +37,7 @@ pub(crate) fn parse_login(login: &str) -> Result<Login<'_>, String> {
     Ok(Login { tenant, user })
 }
 
-/// Whether `name` can be a tenant's.
+/// Validates a tenant name.
 ///
 /// # Errors
 /// What is wrong with it, as a sentence.
@@ -50,7 +51,7 @@ pub(crate) fn check_tenant(name: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether `name` can be a user's. Wildcards are permitted: access rules never let them substitute anything.
+/// Validates a user name. Wildcards are allowed, because access rules never substitute a name that has them.
 ///
 /// # Errors
 /// What is wrong with it, as a sentence.

@@ -1,8 +1,8 @@
 //! User name and password against a file of hashes.
 //!
-//! A verification takes tens of milliseconds by design, so it runs on the hash pool, and a success is remembered for a while.
-//! Unknown users cost as much as known ones, so that time does not tell who exists; only then is the next provider asked.
-//! Whoever is in the file is this provider's alone: a wrong password ends the chain.
+//! A verification takes tens of milliseconds by design, so it runs on the hash pool and successes are cached. An
+//! unknown user costs as much as a known one, so timing does not reveal who exists; the next provider is tried
+//! afterwards. For a user in the file, a wrong password ends the chain.
 
 use super::cache::AnswerCache;
 use super::chain::{Answer, Attempt, Call, Provider};
@@ -23,7 +23,7 @@ use std::time::Duration;
 /// Largest file: some 100,000 users.
 pub(crate) const FILE_BYTES_MAX: usize = 16 << 20;
 
-/// Most costs that unknown users are spread over: a file has one or two.
+/// Maximum number of distinct costs among the decoys. A typical file has one or two.
 const COSTS_MAX: usize = 16;
 
 /// One user of the file.
@@ -44,8 +44,8 @@ pub(super) struct PasswordFile {
     pool: Arc<HashPool>,
 }
 
-/// What the passwords of unknown users are compared with, in vain: users' hashes, one of each cost. For one name it is always the same one, as if
-/// the name had a hash of its own; on all nodes that have the file, and after a restart.
+/// Hashes to verify unknown users against, with the result ignored: one real hash of each cost. A name always maps to
+/// the same decoy, on all nodes with this file and across restarts, as if it had a hash of its own.
 #[derive(Debug)]
 struct Decoys {
     hashes: Vec<Arc<PasswordHash>>,
@@ -135,7 +135,7 @@ impl Provider for PasswordFile {
     }
 }
 
-/// The users, and a hash of each cost that there is.
+/// The users, and one hash of each distinct cost.
 type Entries = (HashMap<Box<str>, Entry>, Vec<Arc<PasswordHash>>);
 
 fn read_entries(path: &Path) -> Result<Entries, LoadError> {

@@ -2,8 +2,8 @@
 //! ```json
 //! [{"permission": "allow", "action": "publish", "topic": "devices/${clientid}/#"}]
 //! ```
-//! `qos` and `retain` narrow a rule down to some messages, which rules here cannot be. A `deny` then holds for all messages of its topics; an
-//! `allow` would permit more than it says, and voids the list. So does any member that is not known.
+//! `qos` and `retain` restrict a rule to some messages, which is not supported here. A `deny` with them applies to all
+//! messages of its topics. An `allow` would permit too much, so it invalidates the list, as does any unknown field.
 
 use super::grant::{close_rules, push_rule};
 use bifro_core::plugin::{Action, Effect, Rule};
@@ -40,7 +40,7 @@ enum PermissionAction {
 /// The rules of a list; what it does not allow is denied.
 ///
 /// # Errors
-/// What is wrong with the first permission that does not do.
+/// Describes the first invalid permission.
 pub(super) fn rules(list: &[Permission]) -> Result<Vec<Rule>, String> {
     let mut rules = Vec::new();
     for (index, permission) in list.iter().enumerate() {
@@ -82,7 +82,7 @@ pub(super) fn add(
     action: Option<Action>,
     topic: &str,
 ) -> Result<(), &'static str> {
-    // With "eq" the rule is about this very filter, and nobody can publish to one that has wildcards.
+    // "eq" means exactly this filter, and a filter with wildcards cannot be published to.
     match topic.strip_prefix("eq ") {
         Some(filter) if effect == Effect::Allow && filter.contains(['+', '#']) => match action {
             Some(Action::Publish) => Ok(()),

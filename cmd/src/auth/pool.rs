@@ -1,7 +1,7 @@
-//! The threads that verify passwords, and the bound on what waits for them.
+//! The threads that verify passwords, and their bounded queue.
 //!
-//! A slot is reserved before a job is made, so a full pool is an answer, not a wait. Jobs of clients that have gone are
-//! skipped by the jobs themselves.
+//! A slot is reserved before a job is created, so a full pool refuses at once and never blocks. Each job checks whether
+//! its client has left.
 
 use super::error::LoadError;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -69,8 +69,8 @@ impl HashPool {
 
     /// Queues a job.
     pub(super) fn submit(&self, slot: Slot, job: impl FnOnce() + Send + 'static) {
-        // Sending fails only when every thread has died, which no job can cause; the job is dropped then, and what it owed
-        // an answer to hears of it by the drop.
+        // Sending fails only if every thread has died, which no job can cause. Dropping the job then refuses its
+        // client.
         let _ = self.jobs.send((slot, Box::new(job)));
     }
 
@@ -79,7 +79,7 @@ impl HashPool {
         self.load.taken.load(Ordering::Relaxed)
     }
 
-    /// Slots asked for in vain since the start.
+    /// Failed reservations since the start.
     pub(super) fn refused(&self) -> u64 {
         self.load.refused.load(Ordering::Relaxed)
     }
@@ -89,7 +89,7 @@ fn work(queue: &Mutex<Receiver<(Slot, Job)>>) {
     loop {
         let next = queue.lock().unwrap_or_else(PoisonError::into_inner).recv();
         let Ok((slot, job)) = next else { return };
-        // A job that panics answers by its drop; the thread lives on.
+        // A job that panics refuses its client when it is dropped. The thread continues.
         if catch_unwind(AssertUnwindSafe(job)).is_err() {
             tracing::error!("a password verification panicked; the client was refused");
         }

@@ -1,21 +1,21 @@
-//! An HTTP service decides.
+//! Authentication by an HTTP service.
 //!
-//! The broker POSTs JSON: `listener` (index), `protocol_version` (3, 4, 5), `transport`, `peer` (address and port, or null),
-//! `client_id`, `username` (or null), `password` (or null) or, if that is not UTF-8, `password_base64`, and `certificate` (DER in
-//! Base64, or null). The service answers with status 200 and at most 64 KiB of JSON:
+//! The broker POSTs JSON: `listener` (index), `protocol_version` (3, 4, 5), `transport`, `peer` (address and port, or
+//! null), `client_id`, `username` (or null), `password` (or null) or, if that is not UTF-8, `password_base64`, and
+//! `certificate` (DER in Base64, or null). The service answers with status 200 and at most 64 KiB of JSON:
 //! ```json
 //! {"result": "allow", "tenant": "acme", "user": "alice", "expires_at": 1767225600,
 //!  "acl": [{"permission": "allow", "action": "publish", "topic": "devices/%c/#"}]}
 //! ```
-//! `result` is `allow`, `deny` or `ignore` (ask the next provider); the rest counts for `allow` only. Without `user` the client's
-//! user name is used. `expires_at` is in seconds since the epoch. Where `acl` is present it is complete: what it does not allow is
-//! denied; see `permissions`.
+//! `result` is `allow`, `deny` or `ignore` (ask the next provider); the rest counts for `allow` only. Without `user`
+//! the client's user name is used. `expires_at` is in seconds since the epoch. Where `acl` is present it is complete:
+//! what it does not allow is denied; see `permissions`.
 //!
-//! Services written for EMQX answer with `expire_at`, `client_attrs` and `is_superuser` (who is one may do everything), or without a body: status
-//! 204 allows, 401 and 403 deny.
+//! Services written for EMQX may answer with `expire_at`, `client_attrs` and `is_superuser` (which allows everything),
+//! or without a body: status 204 allows, 401 and 403 deny.
 //!
-//! Everything else, be it a status, a missing or an unknown member, a late answer, refuses the client as `Unavailable`: a member
-//! that is not understood might take something back.
+//! Any other status, a missing or unknown field, or a timeout refuses the client as `Unavailable`. An unknown field is
+//! not ignored because it might be a restriction.
 
 use super::cache::{AnswerCache, CacheKey};
 use super::chain::{Answer, Attempt, Call, Provider};
@@ -72,7 +72,7 @@ impl fmt::Debug for Webhook {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Decision {
     Allow(Allowance),
-    /// Said by its answer, or by this status alone.
+    /// Holds the HTTP status if the denial came from the status and not from the body.
     Deny(Option<u16>),
     Ignore,
 }
@@ -121,7 +121,7 @@ struct Reply {
     expires_at: Option<u64>,
     #[serde(default)]
     is_superuser: Option<bool>,
-    /// For templates that there are none of here.
+    /// Ignored: EMQX uses it for templates, which this broker does not have.
     #[serde(default, rename = "client_attrs")]
     _attributes: Option<IgnoredAny>,
 }
@@ -168,7 +168,7 @@ impl Webhook {
                 decision.to_answer(call)
             }
             Err(error) => {
-                let place = http_client::place(&self.url);
+                let place = http_client::redacted(&self.url);
                 call.explain(format!("{place}: {error}"));
                 self.failures.note(call.now().as_unix_secs(), place, &error);
                 Answer::Refused(Refusal::Unavailable)
@@ -178,7 +178,7 @@ impl Webhook {
 
     async fn call(&self, request: &AuthRequest) -> Result<Decision, CallError> {
         let deadline = Instant::now() + self.timeout;
-        // The semaphore is never closed; if it were, waiting would be as much in vain as for the service.
+        // The semaphore is never closed. If it were, that would count as a timeout.
         let turn = tokio::time::timeout_at(deadline, self.turns.acquire()).await;
         let Ok(Ok(_turn)) = turn else { return Err(CallError::Busy(self.timeout)) };
         let question = Question::of(request);
@@ -197,7 +197,7 @@ impl Webhook {
         }
     }
 
-    /// The key of all that the service may decide by; ports are not among it, they change with each connection.
+    /// The cache key: everything sent to the service except the port, which changes with each connection.
     fn key(&self, request: &AuthRequest) -> CacheKey {
         let address = request.peer.map(|peer| peer.ip().to_string());
         self.cache.key(&[
@@ -326,7 +326,7 @@ impl Decision {
 }
 
 impl Allowance {
-    /// The client is who it says, and the access file says what it may do.
+    /// Grants the client's own user name, with permissions from the ACL file.
     fn plain(request: &AuthRequest) -> Self {
         Self { tenant: None, user: request.username.clone().unwrap_or_default(), rules: Vec::new(), expires_at: None }
     }

@@ -354,7 +354,7 @@ fn secrets_in_headers_and_urls_are_not_shown() {
     let shown = format!("{http:?} {}", toml::to_string(&http).expect("serializes"));
     assert!(shown.contains("***") && !shown.contains("t0ken"), "{shown}");
     let url = Url::parse("https://id.example/mqtt?key=t0ken").expect("a URL");
-    assert_eq!(http_client::place(&url), "https://id.example/mqtt");
+    assert_eq!(http_client::redacted(&url), "https://id.example/mqtt");
 }
 
 #[test]

@@ -1,7 +1,8 @@
-//! Typed events: each kind has a level, which operators can change at run time, and counters, whether it is logged or not.
+//! Typed events: each kind has a level, which operators can change at run time, and counters, whether it is logged or
+//! not.
 //!
-//! A line answers who, from where, what, and which limit or rule has decided ([`Reasons`]). What happens again and again is counted
-//! ([`Repeats`]), but for levels below `info`: whoever looks for a fault wants every line.
+//! A line names the client, its address, the event, and the limit or rule that applied ([`Reasons`]). Repeated events
+//! are only counted ([`Repeats`]), except at debug and trace level, where every line matters.
 
 use super::reasons::Reasons;
 use super::repeats::{Repeated, Repeats, WINDOW};
@@ -42,7 +43,7 @@ impl EventLog {
         log
     }
 
-    /// Takes the levels over.
+    /// Applies the configured levels.
     pub fn apply(&self, config: &LogConfig) {
         for &kind in EventKind::ALL {
             let level = config.events.get(kind.name()).copied().unwrap_or(default_level(kind));
@@ -60,26 +61,26 @@ impl EventLog {
         }
         let is_counted = level <= LogLevel::Info as u8;
         if !is_counted || self.repeats.lock().unwrap_or_else(PoisonError::into_inner).admit(Instant::now(), event) {
-            self.tell(level, event, &event.detail);
+            self.write_line(level, event, &event.detail);
         }
     }
 
-    /// Tells how often something has happened again, once [`WINDOW`] is over. To be called every second or so.
+    /// Logs the counts of repeated events whose [`WINDOW`] has ended. Call it about once a second.
     pub fn tell_repeated(&self, now: Instant) {
         let due = self.repeats.lock().unwrap_or_else(PoisonError::into_inner).due(now);
         for Repeated { sample, count } in due {
             let separator = if sample.detail.is_empty() { "" } else { " " };
             let detail = format!("{}{separator}(and {count} more in {} s)", sample.detail, WINDOW.as_secs());
-            self.tell(self.levels[sample.kind as usize].load(Ordering::Relaxed), &sample, &detail);
+            self.write_line(self.levels[sample.kind as usize].load(Ordering::Relaxed), &sample, &detail);
         }
     }
 
-    /// Puts in force what lines are explained with.
+    /// Sets the configuration that log lines refer to.
     pub fn explain_with(&self, reasons: Reasons) {
         *self.reasons.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(reasons);
     }
 
-    fn tell(&self, level: u8, event: &Event, detail: &str) {
+    fn write_line(&self, level: u8, event: &Event, detail: &str) {
         let reasons = Arc::clone(&self.reasons.read().unwrap_or_else(PoisonError::into_inner));
         log_at(level, &Line::new(event, detail, &reasons));
     }
@@ -91,7 +92,7 @@ impl EventLog {
     }
 }
 
-/// What a newcomer wants to see: clients that come and go, and everything that goes wrong; not every packet.
+/// By default, connects, disconnects and failures are logged, but not individual packets.
 const fn default_level(kind: EventKind) -> LogLevel {
     use EventKind as E;
     match kind {
@@ -124,19 +125,19 @@ const fn default_level(kind: EventKind) -> LogLevel {
     }
 }
 
-/// Bytes of a text from a client that are shown.
+/// Client-supplied text is truncated to this many bytes.
 const SHOWN_BYTES_MAX: usize = 256;
 
 fn shown(text: &str) -> &str {
     &text[..text.floor_char_boundary(SHOWN_BYTES_MAX)]
 }
 
-/// A user name that nobody has confirmed. JSON Web Tokens come as user names, too, and are secrets.
+/// An unauthenticated user name for the log. It is hidden if it looks like a JSON Web Token, which is a secret.
 fn shown_claim(user: &str) -> &str {
     if user.contains("eyJ") && user.contains('.') || user.starts_with("eyJ") { "(a token)" } else { shown(user) }
 }
 
-/// What a line says.
+/// The fields of a log line.
 struct Line<'e> {
     event: &'e Event,
     tenant: Option<&'e str>,

@@ -1,4 +1,4 @@
-//! The finished lines between everybody who logs and the thread that writes: one buffer, swapped for an empty one when it is written.
+//! The queue of formatted lines for the writer thread: one buffer, which the writer swaps for an empty one.
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,9 +12,8 @@ const WAITING_BYTES_MAX: usize = 1 << 20;
 /// Capacity the buffers keep between writes.
 const KEPT_BYTES: usize = 64 << 10;
 
-/// The thread wakes at most this often, for however many lines: a wake and a write per line would cost a shard that logs each
-/// connection more than the connection.
-const REST: Duration = Duration::from_millis(5);
+/// Minimum interval between writes. A wake-up and a write per line would cost more than the connection being logged.
+const WRITE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The sending end; clones share the queue.
 #[derive(Clone, Debug)]
@@ -26,7 +25,7 @@ pub(super) struct LineQueue {
 #[derive(Debug, Default)]
 struct Shared {
     state: Mutex<State>,
-    /// The buffer is no longer empty, or somebody waits for it to be written.
+    /// Signalled when the buffer becomes non-empty or a flush is requested.
     changed: Condvar,
     /// [`State::written`] has grown.
     written: Condvar,
@@ -39,13 +38,13 @@ struct State {
     taken: u64,
     /// Buffers it has written.
     written: u64,
-    /// Somebody waits: no rest.
+    /// A flush is waiting, so skip the pause.
     urgent: bool,
 }
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
-        // Nobody panics while holding it, and lines are worth more than the doubt.
+        // Nothing panics while holding the lock, and logging should continue even then.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -66,9 +65,9 @@ impl LineQueue {
         Arc::clone(&self.dropped)
     }
 
-    /// Waits until everything queued so far is written, but not longer than `patience`.
-    pub(super) fn flush(&self, patience: Duration) {
-        let deadline = Instant::now() + patience;
+    /// Waits until everything queued so far is written, but not longer than `timeout`.
+    pub(super) fn flush(&self, timeout: Duration) {
+        let deadline = Instant::now() + timeout;
         let mut state = self.shared.lock();
         let awaited = state.taken + u64::from(!state.lines.is_empty());
         while state.written < awaited {
@@ -93,7 +92,7 @@ fn write_lines(shared: &Shared, mut out: impl Write) {
         std::mem::swap(&mut lines, &mut state.lines);
         state.taken += 1;
         drop(state);
-        // There is nowhere to tell that standard error is broken.
+        // A failure of standard error cannot be reported anywhere.
         let _ = out.write_all(&lines).and_then(|()| out.flush());
         lines.clear();
         lines.shrink_to(KEPT_BYTES);
@@ -101,8 +100,8 @@ fn write_lines(shared: &Shared, mut out: impl Write) {
         state.written += 1;
         shared.written.notify_all();
         let resting = Instant::now();
-        while !std::mem::take(&mut state.urgent) && resting.elapsed() < REST {
-            let left = REST.saturating_sub(resting.elapsed());
+        while !std::mem::take(&mut state.urgent) && resting.elapsed() < WRITE_INTERVAL {
+            let left = WRITE_INTERVAL.saturating_sub(resting.elapsed());
             (state, _) = shared.changed.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner);
         }
     }
@@ -142,7 +141,7 @@ mod tests {
     use super::*;
     use std::sync::mpsc::{Receiver, Sender, channel};
 
-    /// Tells of what it is about to write, and waits for a ticket to do so.
+    /// Reports each write, and blocks until it receives a ticket.
     struct Stuck {
         tickets: Receiver<()>,
         writes: Sender<Vec<u8>>,

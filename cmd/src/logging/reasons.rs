@@ -1,4 +1,4 @@
-//! Why something was refused, by file and line: what the configuration in force says of the limits and rules that events name.
+//! Finds the file and line of the limit or rule that caused an event.
 
 use crate::acl::AclAuthorizer;
 use crate::config::{Lines, Loaded};
@@ -6,7 +6,7 @@ use bifro_core::event::{Event, EventKind, Setting};
 use bifro_core::plugin::Action;
 use std::sync::Arc;
 
-/// The configuration in force, as far as events refer to it.
+/// The parts of the current configuration that events refer to.
 #[derive(Debug, Default)]
 pub struct Reasons {
     file: String,
@@ -16,7 +16,7 @@ pub struct Reasons {
 }
 
 impl Reasons {
-    /// What `loaded` and its access rules say; `listeners` are the listeners' names.
+    /// Builds it from the configuration, the listeners' names and the access rules.
     pub fn new(loaded: &Loaded, listeners: Vec<String>, acl: Arc<AclAuthorizer>) -> Self {
         Self { file: loaded.source.to_string(), lines: loaded.lines.clone(), listeners, acl }
     }

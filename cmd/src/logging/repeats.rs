@@ -1,28 +1,29 @@
 //! Which events get a line of their own, so that neither a client nor an outage floods the log.
 //!
-//! The first event of a kind about one client gets a line. Those that follow within [`WINDOW`] are counted, and one line tells how many there were.
-//! What concerns the node and not a client, such as an authentication service that does not answer, is one subject for each tenant.
+//! The first event of a kind for one client is logged. Repeats within [`WINDOW`] are counted and summarised in one
+//! line. Events that concern the node, such as an unresponsive authentication service, are grouped by tenant instead of
+//! by client.
 
 use bifro_core::event::{Event, EventKind};
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash, Hasher, RandomState};
 use std::time::{Duration, Instant};
 
-/// For how long one line stands for all that are like it.
+/// How long repeats of a logged event are suppressed.
 pub(super) const WINDOW: Duration = Duration::from_secs(10);
 
 /// Clients that get a line for one kind of event within a window; more are counted together.
 const CLIENTS_MAX: u32 = 1_000;
 
-/// The same for connections that are nobody's yet: whoever sends nonsense can choose a new name each time.
+/// The same limit for unauthenticated connections. It is lower, because they can use a new name each time.
 const STRANGERS_MAX: u32 = 100;
 
-/// What happened again and again.
+/// A summary of suppressed events.
 #[derive(Debug)]
 pub(super) struct Repeated {
-    /// One of the events that had no line.
+    /// One of the suppressed events.
     pub(super) sample: Event,
-    /// How many had none.
+    /// How many were suppressed.
     pub(super) count: u64,
 }
 
@@ -33,7 +34,7 @@ struct Subject {
     until: Instant,
     count: u64,
     sample: Option<Event>,
-    /// It stands for all clients that were too many for lines of their own.
+    /// This entry collects all subjects beyond the limit.
     is_rest: bool,
 }
 
@@ -77,7 +78,7 @@ impl Repeats {
         false
     }
 
-    /// What was counted in windows that are over at `now`.
+    /// The summaries of the windows that have ended by `now`.
     pub(super) fn due(&mut self, now: Instant) -> Vec<Repeated> {
         let mut due = Vec::new();
         let Self { subjects, lines, .. } = self;
@@ -112,7 +113,7 @@ impl Repeats {
     }
 }
 
-/// The node, or somebody it depends on, is at fault: the same for all clients that meet it.
+/// Whether the cause is the node or a service it depends on, so that the event is the same for all clients.
 const fn concerns_node(kind: EventKind) -> bool {
     use EventKind as E;
     matches!(

@@ -5,7 +5,7 @@
 //! and lasts as long as the connection. The session is unaware of it. This is skipped if inboxes are not durable.
 //!
 //! ```text
-//! Discard ── has a will ──► Attach (Clean Start, expires at once) ──► kept ── the connection ends ──► Detach ──► client id given up
+//! Discard ── has a will ──► Attach (Clean Start, expires at once) ──► kept ── closed ──► Detach ──► id released
 //!    └── has none, or the inbox is refused ──► Discard
 //! ```
 

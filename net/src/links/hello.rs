@@ -1,7 +1,8 @@
 //! The greeting, each end's first frame: its identity and its proof of the cluster secret.
 //!
 //! ```text
-//! magic "bl" | version 2 | kind 1 | length 64, u32 || proof 32 | cluster u64 | node u64 | nonce u64 | starts u32 | shard u16 | shards u16
+//! magic "bl" | version 2 | kind 1 | length 64, u32 ||
+//! proof 32 | cluster u64 | node u64 | nonce u64 | starts u32 | shard u16 | shards u16
 //! ```
 //! All numbers little-endian; cluster 0 is none.
 

@@ -1,7 +1,7 @@
-//! From the claims of a verified token to what the client may be and do. Every claim that is configured must be there and have
-//! the right type; a claim of the wrong type is never taken for an absent one.
+//! Converts the claims of a verified token to a grant. Every configured claim must be present and have the right type.
+//! A claim of the wrong type is never treated as absent.
 //!
-//! A claim is named as it stands in the token, or by its way through objects: `realm_access.tenant`.
+//! A claim is named by its key, or by a path through nested objects: `realm_access.tenant`.
 
 use super::keys::Claims;
 use crate::auth::config::JwtConfig;
@@ -14,13 +14,13 @@ use bifro_core::time::Instant;
 use serde_json::Value;
 use std::time::Duration;
 
-/// Most characters of a claim that the log is told.
+/// Maximum characters of a claim in the log.
 const SHOWN_CHARS_MAX: usize = 100;
 
 /// What the token grants to the client of `request` at `now`.
 ///
 /// # Errors
-/// Why it grants nothing.
+/// Why the token is refused.
 pub(super) fn to_grant(
     config: &JwtConfig,
     request: &AuthRequest,
@@ -50,7 +50,7 @@ pub(super) fn to_grant(
     Ok(Grant { tenant, user: user.into(), rules, expires_at, ..Grant::default() })
 }
 
-/// The claim with this name, else the one to which the name leads.
+/// Finds a claim by its exact name, or else by reading the name as a dotted path.
 pub(super) fn find<'a>(claims: &'a Claims, name: &str) -> Result<Option<&'a Value>, String> {
     if let Some(value) = claims.get(name) {
         return Ok(Some(value));
@@ -64,7 +64,7 @@ pub(super) fn find<'a>(claims: &'a Claims, name: &str) -> Result<Option<&'a Valu
     Ok(object.get(rest))
 }
 
-/// Checks `exp` and `nbf`, and says when the token expires, leeway included.
+/// Checks `exp` and `nbf`. Returns when the token expires, leeway included.
 fn check_times(config: &JwtConfig, claims: &Claims, now: Instant) -> Result<Option<Instant>, String> {
     let leeway = Duration::from_secs(config.leeway_s.into());
     let apart = |one: Instant, other: Instant| one.as_unix_secs().saturating_sub(other.as_unix_secs());
@@ -94,7 +94,7 @@ fn instant(value: &Value) -> Option<Instant> {
     Some(Instant::from_micros((seconds * 1e6) as u64))
 }
 
-/// Whether a claim names one of `accepted`, as a string or in a list of strings; anything does if nothing is configured.
+/// Checks that a claim, a string or a list of strings, names one of `accepted`. An empty `accepted` allows anything.
 fn check_named(claims: &Claims, claim: &str, accepted: &[String], key: &str) -> Result<(), String> {
     let is_accepted = |value: &Value| value.as_str().is_some_and(|name| accepted.iter().any(|other| other == name));
     let found = claims.get(claim);
@@ -111,7 +111,7 @@ fn check_named(claims: &Claims, claim: &str, accepted: &[String], key: &str) -> 
     }
 }
 
-/// As much of a claim as the log needs.
+/// A claim, truncated for the log.
 pub(super) fn shown(value: &Value) -> String {
     value.to_string().chars().take(SHOWN_CHARS_MAX).collect()
 }

@@ -1,4 +1,4 @@
-//! Keys that verify tokens, each bound to the algorithms it can be meant for.
+//! Keys that verify tokens, each restricted to the algorithms of its type.
 
 use crate::auth::error::LoadError;
 use crate::auth::source;
@@ -16,7 +16,7 @@ use std::str::FromStr;
 /// Largest key file or key set.
 pub(super) const KEYS_BYTES_MAX: usize = 256 << 10;
 
-/// Most keys of a set; a token without key id is tried with all of them.
+/// Maximum keys in a set. A token without a key id is tried against all of them.
 const KEYS_MAX: usize = 64;
 
 /// Shortest secret, in bytes: RFC 7518 section 3.2 for HS256.
@@ -25,7 +25,7 @@ const SECRET_BYTES_MIN: usize = 32;
 /// The claims of a verified token.
 pub(super) type Claims = Map<String, Value>;
 
-/// Why a token's signature does not count.
+/// Why a token failed verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unverified {
     /// Not a token, or one that demands an extension.
@@ -155,7 +155,7 @@ impl KeySet {
         Self::from_jwks(text.as_bytes(), true).map_err(|problem| LoadError::content(path, problem))
     }
 
-    /// A key set. Keys that cannot verify tokens are left out; secrets as well, unless the set comes from a private place.
+    /// Parses a key set. Skips keys that cannot verify tokens, and symmetric keys unless `is_private` is set.
     ///
     /// # Errors
     /// What is wrong with it, as a sentence; also if no key remains.
@@ -170,7 +170,7 @@ impl KeySet {
             match from_jwk(key, is_private) {
                 Ok(key) => keys.push(key),
                 Err(problem) => {
-                    // The key is a part of the text.
+                    // `key` borrows from `bytes`, so its address gives the offset.
                     let before = &bytes[..key.get().as_ptr().addr() - bytes.as_ptr().addr()];
                     let line = before.split(|&byte| byte == b'\n').count();
                     problems += &format!("; line {line}: keys[{at}] {problem}");
@@ -192,7 +192,7 @@ impl KeySet {
         self.keys.iter().any(|key| key.supports(algorithm))
     }
 
-    /// The claims of a token whose signature is right. Times, issuer and audience are not looked at.
+    /// Verifies a token's signature and returns its claims. Does not check times, issuer or audience.
     ///
     /// # Errors
     /// [`Unverified`].
@@ -227,7 +227,7 @@ impl KeySet {
     }
 }
 
-/// Checks signatures only: times and names are judged from the claims, with the broker's clock and stricter types.
+/// Checks signatures only. Claims are checked separately, with the broker's clock and stricter types.
 fn signature_only(algorithm: Algorithm) -> Validation {
     let mut validation = Validation::new(algorithm);
     validation.required_spec_claims.clear();
@@ -265,7 +265,7 @@ fn from_jwk(text: &RawValue, is_private: bool) -> Result<VerifyingKey, &'static 
     Ok(VerifyingKey { id: jwk.common.key_id, kind, algorithm, key })
 }
 
-/// A short secret is used all the same, since tokens are made with it, and the operator is told.
+/// Warns about a short secret. It is still used, since existing tokens depend on it.
 fn check_length(secret: &[u8], id: Option<&str>) {
     if secret.len() < SECRET_BYTES_MIN {
         tracing::warn!(
@@ -282,7 +282,7 @@ fn header(token: &str) -> Option<Header> {
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(header).ok()?).ok()
 }
 
-/// Whether `text` is three Base64url parts of which the first is a token's header: what else it may be, it is no password.
+/// Whether `text` has three dot-separated parts and begins with a JWT header. Such text is not treated as a password.
 pub(super) fn looks_like_token(text: &str) -> bool {
     text.split('.').count() == 3 && header(text).is_some()
 }
@@ -290,7 +290,7 @@ pub(super) fn looks_like_token(text: &str) -> bool {
 /// Reads the names of `auth.jwt.algorithms`.
 ///
 /// # Errors
-/// [`LoadError::Setting`]; `none` is no algorithm.
+/// [`LoadError::Setting`] for an unknown name, including `none`.
 pub(super) fn parse_algorithms(names: &[String]) -> Result<Vec<Algorithm>, LoadError> {
     let parse = |name: &String| {
         Algorithm::from_str(name)

@@ -1,8 +1,8 @@
-//! JSON Web Tokens (RFC 7519), in a CONNECT's password or user name, or as the single step of the enhanced authentication
-//! method `JWT`, which lets a client re-authenticate with a fresh token on a live connection.
+//! JSON Web Tokens (RFC 7519), in a CONNECT's password or user name, or as the single step of the enhanced
+//! authentication method `JWT`, which lets a client re-authenticate with a fresh token on a live connection.
 //!
-//! What looks like a token is this provider's alone: if it is not valid, the chain ends. The key's type decides which algorithms
-//! are possible, never the token (RFC 8725 section 3.1).
+//! Anything that looks like a token is decided here: if it is invalid, the chain ends. The key's type determines the
+//! possible algorithms, never the token (RFC 8725 section 3.1).
 
 mod claims;
 mod keys;
@@ -30,7 +30,7 @@ pub(super) struct Jwt {
     config: JwtConfig,
     algorithms: Vec<Algorithm>,
     keys: Keys,
-    is_audience_told: AtomicBool,
+    has_warned_of_audience: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -40,8 +40,8 @@ enum Keys {
 }
 
 impl Jwt {
-    /// Loads the keys. With a URL they are on their way; `before` is the provider that this one replaces, whose keys stay if
-    /// they come from the same place.
+    /// Loads the keys, or starts fetching them from a URL. `before` is the provider being replaced; its fetched keys
+    /// are reused if their source is unchanged.
     ///
     /// # Errors
     /// [`LoadError`], with key or file.
@@ -74,7 +74,7 @@ impl Jwt {
         {
             return Err(LoadError::setting("auth.jwt.algorithms", "lists none that the keys can be used with"));
         }
-        Ok(Self { config: config.clone(), algorithms, keys, is_audience_told: AtomicBool::new(false) })
+        Ok(Self { config: config.clone(), algorithms, keys, has_warned_of_audience: AtomicBool::new(false) })
     }
 
     /// Fetches of a key set that failed.
@@ -87,7 +87,7 @@ impl Jwt {
 
     fn verify(self: Arc<Self>, call: &Arc<Call>, token: Box<str>) -> Attempt {
         let remote = match &self.keys {
-            Keys::Fixed(set) => return Attempt::Now(self.judge(call, &token, Some(set))),
+            Keys::Fixed(set) => return Attempt::Now(self.decide(call, &token, Some(set))),
             Keys::Remote(remote) => Arc::clone(remote),
         };
         let Fetched { keys: known, finished } = remote.snapshot();
@@ -96,20 +96,20 @@ impl Jwt {
             None => true,
         };
         if !is_unknown {
-            return Attempt::Now(self.judge(call, &token, known.as_deref()));
+            return Attempt::Now(self.decide(call, &token, known.as_deref()));
         }
         let Some(wait) = remote.refetch(finished) else {
-            return Attempt::Now(self.judge(call, &token, known.as_deref()));
+            return Attempt::Now(self.decide(call, &token, known.as_deref()));
         };
         let call = Arc::clone(call);
         Attempt::Wait(Box::pin(async move {
             let fresh = wait.await;
-            self.judge(&call, &token, fresh.as_deref())
+            self.decide(&call, &token, fresh.as_deref())
         }))
     }
 
-    /// The answer to a token, given the keys there are; without any, nobody can be told right from wrong.
-    fn judge(&self, call: &Call, token: &str, keys: Option<&KeySet>) -> Answer {
+    /// Checks a token against `keys`. Without keys the answer is `Unavailable`.
+    fn decide(&self, call: &Call, token: &str, keys: Option<&KeySet>) -> Answer {
         let Some(keys) = keys else {
             call.explain("there are no keys yet: auth.jwt.jwks_url has not answered");
             return Answer::Refused(Refusal::Unavailable);
@@ -117,7 +117,7 @@ impl Jwt {
         match keys.verify(token, &self.algorithms) {
             Ok(claims) => match claims::to_grant(&self.config, &call.request, &claims, call.date()) {
                 Ok(grant) => {
-                    self.look_at_audience(&claims);
+                    self.warn_of_audience(&claims);
                     return Answer::Granted(Box::new(grant));
                 }
                 Err(problem) => {
@@ -131,10 +131,10 @@ impl Jwt {
         Answer::Refused(Refusal::BadCredentials)
     }
 
-    /// Says once that tokens name an audience, and nobody looks whether it is this broker.
-    fn look_at_audience(&self, claims: &Claims) {
+    /// Warns once if tokens have an audience but none is configured.
+    fn warn_of_audience(&self, claims: &Claims) {
         if let Some(audience) = claims.get("aud").filter(|_| self.config.audience.is_empty())
-            && !self.is_audience_told.swap(true, Ordering::Relaxed)
+            && !self.has_warned_of_audience.swap(true, Ordering::Relaxed)
         {
             tracing::warn!(
                 "auth.jwt.audience is not set, and tokens are for the audience {}: those that the same issuer makes for other services \
@@ -144,11 +144,11 @@ impl Jwt {
         }
     }
 
-    /// The token of a step, if it brings one.
+    /// The token in a step, if it has one.
     fn token(&self, call: &Call) -> Option<Result<Box<str>, Refusal>> {
         let request = &call.request;
         if let Some(enhanced) = &request.enhanced {
-            let data = self.speaks(&enhanced.method).then_some(enhanced.data.as_deref())?;
+            let data = self.supports_method(&enhanced.method).then_some(enhanced.data.as_deref())?;
             let token = data.and_then(|bytes| std::str::from_utf8(bytes).ok());
             return Some(token.map(Box::from).ok_or(Refusal::BadCredentials));
         }
@@ -179,7 +179,7 @@ impl Provider for Jwt {
         }
     }
 
-    fn speaks(&self, method: &str) -> bool {
+    fn supports_method(&self, method: &str) -> bool {
         method == METHOD
     }
 }

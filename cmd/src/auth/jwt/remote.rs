@@ -1,7 +1,7 @@
 //! A key set behind a URL: fetched by a task of the admin runtime, at intervals and when a token names an unknown key.
 //!
-//! Invariants: keys once fetched stay until others replace them, whatever fails; tokens cause at most one fetch per
-//! `jwks_refetch_min_s`, and those that come while it is under way wait for it; the task ends with the last user of the keys.
+//! Invariants: fetched keys stay in use until a later fetch succeeds. Tokens trigger at most one fetch per
+//! `jwks_refetch_min_s`, and those that arrive during it wait for it. The task ends when the keys are dropped.
 
 use super::keys::{KEYS_BYTES_MAX, KeySet};
 use crate::auth::config::JwtConfig;
@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::{Notify, Semaphore, watch};
 
-/// Tokens that may wait for a fetch at the same time; further ones are judged by the keys there are.
+/// Maximum tokens waiting for a fetch. Further ones are checked against the current keys.
 const WAITERS_MAX: usize = 4_096;
 
 /// Pause after a failed fetch, doubled with each further one up to the scheduled interval.
@@ -27,7 +27,7 @@ pub(super) struct RemoteKeys {
     wanted: Arc<Notify>,
     waiters: Arc<Semaphore>,
     refetch_min: Duration,
-    patience: Duration,
+    wait_max: Duration,
     failures: Arc<FailureLog>,
 }
 
@@ -44,7 +44,7 @@ pub(super) struct Fetched {
 #[derive(Debug, Default)]
 struct Demand {
     at: Option<Instant>,
-    /// [`Fetched::finished`] at that time: as long as it stays, the fetch is under way.
+    /// [`Fetched::finished`] at that time. The fetch is in progress until that count changes.
     finished: u64,
 }
 
@@ -70,7 +70,7 @@ impl RemoteKeys {
     /// Starts fetching.
     ///
     /// # Errors
-    /// [`LoadError`] if the URL or the authorities' file are not usable. That nobody answers is no error.
+    /// [`LoadError`] if the URL or the CA file is unusable. An unreachable server is not an error.
     pub(super) fn start(config: &JwtConfig, url: &str, runtime: &tokio::runtime::Handle) -> Result<Self, LoadError> {
         let key = "auth.jwt.jwks_url";
         let timeout = Duration::from_millis(config.jwks_timeout_ms.into());
@@ -92,7 +92,7 @@ impl RemoteKeys {
             wanted,
             waiters: Arc::new(Semaphore::new(WAITERS_MAX)),
             refetch_min: Duration::from_secs(config.jwks_refetch_min_s.into()),
-            patience: timeout * 2,
+            wait_max: timeout * 2,
             failures,
         })
     }
@@ -114,11 +114,11 @@ impl RemoteKeys {
         if !self.ensure_fetch_after(seen) {
             return None;
         }
-        let (mut state, patience) = (self.state.clone(), self.patience);
+        let (mut state, wait_max) = (self.state.clone(), self.wait_max);
         Some(async move {
             let _permit = permit;
-            // Whether it came or not, what counts is what there is now.
-            let _ = tokio::time::timeout(patience, state.wait_for(|fetched| fetched.finished > seen)).await;
+            // After a timeout, fall back to the current keys.
+            let _ = tokio::time::timeout(wait_max, state.wait_for(|fetched| fetched.finished > seen)).await;
             state.borrow().keys.clone()
         })
     }
@@ -153,7 +153,7 @@ impl Fetcher {
             pause = if fetched.is_ok() { RETRY_PAUSE } else { pause.saturating_mul(2).min(self.interval) };
             if let Err(error) = &fetched {
                 let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-                self.failures.note(since_epoch.as_secs(), http_client::place(&self.url), error);
+                self.failures.note(since_epoch.as_secs(), http_client::redacted(&self.url), error);
             }
             self.state.send_modify(|state| {
                 state.finished += 1;

@@ -1,5 +1,4 @@
-//! The four messages of RFC 5802 and the arithmetic between them. Parsing is strict: every message has one form, and what
-//! has another is none.
+//! The four messages of RFC 5802 and their cryptography. Parsing is strict: each message has one accepted form.
 
 use super::file::Credential;
 use base64::Engine;
@@ -36,8 +35,8 @@ pub(super) struct ClientFirst<'a> {
 }
 
 impl<'a> ClientFirst<'a> {
-    /// `gs2-header n=user,r=nonce`. Channel binding (`p=`), an identity to act as (`a=`) and mandatory extensions (`m=`) are
-    /// refused, because the broker supports none.
+    /// `gs2-header n=user,r=nonce`. Channel binding (`p=`), an identity to act as (`a=`) and mandatory extensions
+    /// (`m=`) are refused, because the broker supports none.
     pub(super) fn parse(message: &'a str) -> Option<Self> {
         let bare = message.strip_prefix("n,,").or_else(|| message.strip_prefix("y,,"))?;
         let gs2_header = &message[..message.len() - bare.len()];
@@ -85,12 +84,12 @@ pub(super) fn proof_is_valid(stored_key: &Key, auth_message: &[u8], proof: &Key)
     for (byte, mask) in client_key.iter_mut().zip(signature) {
         *byte ^= mask;
     }
-    // Compared in constant time, by way of their codes under one key.
+    // Comparing HMACs of both values makes this constant-time.
     let key = hmac::Key::new(hmac::HMAC_SHA256, stored_key);
     hmac::verify(&key, &hash(&client_key), hmac::sign(&key, stored_key).as_ref()).is_ok()
 }
 
-/// What shows the client that the broker knows its credential, in Base64.
+/// The ServerSignature in Base64, which proves to the client that the broker has its credential.
 pub(super) fn server_signature(server_key: &Key, auth_message: &[u8]) -> String {
     encode(&sign(server_key, auth_message))
 }

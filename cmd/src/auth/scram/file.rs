@@ -1,4 +1,5 @@
-//! The credential file: lines `user:iterations:salt:StoredKey:ServerKey` (or `tenant/user:…`), the last three in Base64.
+//! The credential file: lines `user:iterations:salt:StoredKey:ServerKey` (or `tenant/user:…`), the last three in
+//! Base64.
 
 use super::exchange::{self, Key};
 use crate::auth::error::LoadError;
@@ -16,30 +17,31 @@ use std::path::Path;
 /// Largest file: some 100,000 users.
 pub(crate) const FILE_BYTES_MAX: usize = 16 << 20;
 
-/// Iterations of new credentials. The client pays for them, at each connection, so they are fewer than a server would choose.
+/// Iterations of new credentials. The client pays for them, at each connection, so they are fewer than a server would
+/// choose.
 pub(crate) const ITERATIONS_DEFAULT: u32 = 15_000;
 
-/// Fewest iterations accepted: RFC 7677 section 4.
+/// Minimum iterations (RFC 7677 section 4).
 pub(crate) const ITERATIONS_MIN: u32 = 4_096;
 
-/// Most iterations accepted: a client would need seconds.
+/// Maximum iterations, which take a client seconds.
 pub(crate) const ITERATIONS_MAX: u32 = 10_000_000;
 
 /// Bytes of the salt of new credentials and decoys.
 const SALT_BYTES: usize = 16;
 
-/// What the broker knows about a user instead of the password.
+/// What the broker stores for a user instead of the password.
 #[derive(Clone)]
 pub(crate) struct Credential {
     pub(super) salt: Box<[u8]>,
     pub(super) iterations: u32,
     pub(super) stored_key: Key,
     pub(super) server_key: Key,
-    /// Whom it admits; none for a decoy.
+    /// `None` for a decoy.
     pub(super) identity: Option<Identity>,
 }
 
-/// Whom a credential admits.
+/// The owner of a credential.
 #[derive(Clone, Debug)]
 pub(super) struct Identity {
     pub(super) tenant: Option<TenantName>,
@@ -94,7 +96,7 @@ impl ScramFile {
         identities.map(|identity| (identity.tenant, identity.user)).collect()
     }
 
-    /// The credential of `login`; of an unknown one, something that looks like it and admits nobody.
+    /// The credential of `login`. An unknown login gets a plausible decoy that never authenticates.
     pub(super) fn credential_or_decoy(&self, login: &str) -> Credential {
         if let Some(credential) = self.credentials.get(login) {
             return credential.clone();
@@ -112,7 +114,7 @@ impl ScramFile {
 
 impl fmt::Debug for Credential {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // No keys: what is formatted may end in a log.
+        // Omit the keys, since this may be logged.
         f.debug_struct("Credential").field("identity", &self.identity).finish_non_exhaustive()
     }
 }
@@ -137,13 +139,13 @@ impl Credential {
             .is_some_and(|iterations| Self::derive(password, &self.salt, iterations).stored_key == self.stored_key)
     }
 
-    /// What stands behind the login in the file.
+    /// The part of its line that follows the login.
     pub(crate) fn to_line(&self) -> String {
         let [salt, stored, server] = [&*self.salt, &self.stored_key, &self.server_key].map(exchange::encode);
         format!("{}:{salt}:{stored}:{server}", self.iterations)
     }
 
-    /// Reads a line, taken apart at its first colon.
+    /// Parses a line that was split at its first colon.
     ///
     /// # Errors
     /// What is wrong with it, as a sentence.

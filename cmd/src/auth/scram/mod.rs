@@ -8,9 +8,9 @@
 //!                                                   ◄──      CONNACK (or AUTH 0x00)  v=signature
 //! ```
 //!
-//! The broker never sees the password, and its file does not hold what is needed to log in. An unknown user gets a salt like
-//! any other and fails at the proof, so that nobody can ask who exists. Names and passwords are compared as bytes: SASLprep is
-//! the identity on printable ASCII, to which `bifroctl passwd --scram` keeps them.
+//! The broker never sees the password, and its file is not enough to log in. An unknown user gets a salt like any other
+//! and fails at the proof, which prevents user enumeration. Names and passwords are compared as bytes.
+//! `bifroctl passwd --scram` restricts them to printable ASCII, which SASLprep leaves unchanged.
 
 mod exchange;
 pub(crate) mod file;
@@ -61,7 +61,7 @@ impl Scram {
         answer.unwrap_or(Answer::Refused(Refusal::BadCredentials))
     }
 
-    /// First step: answers any well-formed opening, whoever it is about.
+    /// First step: answers any well-formed message, whether or not the user exists.
     fn open(&self, message: &str) -> Option<Answer> {
         let mut random = [0; NONCE_BYTES];
         if SystemRandom::new().fill(&mut random).is_err() {
@@ -93,7 +93,7 @@ impl Scram {
             return None;
         }
         let auth_message = format!("{},{},{}", opening.client_first_bare, opening.server_first, last.without_proof);
-        // Looked up anew: if the file was reloaded meanwhile, what it says now counts. A decoy has no user to be granted.
+        // Look the user up again, since the file may have been reloaded. A decoy has no identity, so it always fails.
         let Credential { stored_key, server_key, identity, .. } = self.file.credential_or_decoy(&opening.user);
         let valid = proof_is_valid(&stored_key, auth_message.as_bytes(), &last.proof);
         let identity = identity.filter(|_| valid)?;
@@ -110,12 +110,12 @@ impl Scram {
 impl Provider for Scram {
     fn attempt(self: Arc<Self>, call: &Arc<Call>) -> Attempt {
         Attempt::Now(match &call.request.enhanced {
-            Some(enhanced) if self.speaks(&enhanced.method) => self.answer(enhanced),
+            Some(enhanced) if self.supports_method(&enhanced.method) => self.answer(enhanced),
             _ => Answer::NotMine,
         })
     }
 
-    fn speaks(&self, method: &str) -> bool {
+    fn supports_method(&self, method: &str) -> bool {
         method == METHOD
     }
 }

@@ -1,12 +1,14 @@
 //! The shard's memory budget, and what happens as it fills.
 //!
-//! | level | of the budget | what happens |
-//! |---|---|---|
-//! | relaxed | below 50 % | connections may buffer up to the configured high-water mark |
-//! | tight | from 50 % | the mark shrinks to [`TIGHT_HIGH_WATER_BYTES`]: slow QoS 0 subscribers lose messages earlier |
-//! | starved | transit memory from 75 % | connections that publish are paused until it is below 60 % again, unless they have messages to acknowledge |
-//! | overrun | transit memory from 100 % | messages that would have to wait for a connection are dropped, and connections that are in the middle of a large packet are closed (0x89) |
-//! | exhausted | from 100 % | CONNECT is refused (0x97, 3.x: 3; without Clean Start from 125 %), and so are new subscriptions, storing for offline sessions and retaining |
+//! - *Relaxed*, below 50 %: connections may buffer up to the configured high-water mark.
+//! - *Tight*, from 50 %: the mark shrinks to [`TIGHT_HIGH_WATER_BYTES`], so slow QoS 0 subscribers lose messages
+//!   earlier.
+//! - *Starved*, transit memory from 75 %: publishers are paused until it is below 60 % again, unless they have messages
+//!   to acknowledge.
+//! - *Overrun*, transit memory from 100 %: messages that would have to queue for a connection are dropped, and
+//!   connections in the middle of a large packet are closed (0x89).
+//! - *Exhausted*, from 100 %: CONNECT is refused (0x97, 3.x: 3; without Clean Start from 125 %), and so are new
+//!   subscriptions, storing for offline sessions and retaining.
 
 use bifro_core::limits::INBOX_OVERHEAD_BYTES;
 use bifro_core::metrics::ShardMetrics;
