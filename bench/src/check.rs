@@ -1,7 +1,7 @@
-//! What one subscriber has received from one publisher: lost, duplicated and reordered messages, exactly, at no cost for
-//! messages that come in order.
+//! Counts lost, duplicated and reordered messages between one publisher and one subscriber. The counts are exact, and
+//! messages in order take a fast path.
 
-/// Ranges of missing sequences remembered per flow; behind them a late message counts as a duplicate.
+/// Maximum gaps tracked per flow. A late message from an older gap counts as a duplicate.
 const GAPS_MAX: usize = 4096;
 
 /// Findings of a flow or of many.
@@ -15,7 +15,7 @@ pub struct Findings {
     pub reordered: u64,
     /// Not received although a later one was.
     pub gaps: u64,
-    /// Messages nobody of this run has sent, or not to this subscriber.
+    /// Messages that this run did not send to this subscriber.
     pub strays: u64,
 }
 
@@ -35,7 +35,7 @@ impl Findings {
 pub struct Flow {
     next: u64,
     received: u64,
-    /// Ranges that were skipped, ascending: first sequence and the one behind the last.
+    /// Skipped sequence numbers, as ascending half-open ranges.
     gaps: Vec<(u64, u64)>,
     forgotten: u64,
     duplicates: u64,
@@ -43,7 +43,7 @@ pub struct Flow {
 }
 
 impl Flow {
-    /// Message `sequence` has arrived. Says whether it is new.
+    /// Records the arrival of message `sequence`. Returns whether it is new.
     #[inline]
     pub fn record(&mut self, sequence: u64) -> bool {
         self.received += 1;
@@ -54,8 +54,8 @@ impl Flow {
         self.record_out_of_order(sequence)
     }
 
-    /// A message at a member of a shared group: which ones it gets and in what order is the broker's choice
-    /// [MQTT5-4.6.0-6], so they are only counted. Loss and duplicates of the group show in the sum of its members.
+    /// Counts a message at a member of a shared group. The broker chooses which messages it gets and in what order
+    /// [MQTT5-4.6.0-6], so loss and duplicates show only in the sum over the group.
     #[inline]
     pub const fn record_shared(&mut self) -> bool {
         self.received += 1;

@@ -1,7 +1,7 @@
-//! A client for loads that go step by step: publishes a batch and waits for its acknowledgements, receives a known number
-//! of messages.
+//! A client for loads that go step by step: publishes a batch and waits for its acknowledgements, receives a known
+//! number of messages.
 
-use crate::connect::{ConnectError, open, shake_hands};
+use crate::connect::{ConnectError, handshake, open};
 use crate::frames::{Identity, PING_REQUEST, Stamp, next_frame, put_disconnect, split_publish};
 use crate::options::LoadOptions;
 use crate::transport::{Connection, Transport};
@@ -11,7 +11,7 @@ use std::io;
 use std::time::Duration;
 
 /// How long a step waits for the broker.
-const PATIENCE: Duration = Duration::from_secs(5);
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A connection with what it has received.
 #[derive(Debug)]
@@ -19,11 +19,11 @@ pub struct Client {
     stream: Connection,
     version: Version,
     held: Vec<u8>,
-    /// Publications above QoS 0 the broker takes unacknowledged.
+    /// The broker's limit on unacknowledged QoS 1 and 2 publishes.
     pub receive_maximum: u16,
 }
 
-/// What came in one step.
+/// Packets received in one step.
 #[derive(Debug, Default)]
 struct Arrived {
     messages: u64,
@@ -35,7 +35,7 @@ impl Client {
     /// Connects as `client_id` and subscribes. `number` chooses target and source address.
     ///
     /// # Errors
-    /// Those of the handshake.
+    /// If the handshake fails.
     pub async fn connect(
         options: &LoadOptions,
         client_id: String,
@@ -47,7 +47,7 @@ impl Client {
         let mut stream = open(&Transport::new(options)?, target, number).await?;
         let version = options.version();
         let identity = Identity { version, client_id, clean, keep_alive_s: 0, credentials: options.credentials() };
-        let accepted = shake_hands(&mut stream, &identity, filters, options.quality()).await?;
+        let accepted = handshake(&mut stream, &identity, filters, options.quality()).await?;
         Ok(Self { stream, version, held: accepted.held, receive_maximum: accepted.receive_maximum })
     }
 
@@ -64,7 +64,7 @@ impl Client {
         self.step(|arrived| arrived.acknowledgements >= expected, &mut |_| {}).await
     }
 
-    /// Receives and acknowledges `expected` messages; `each` is told their stamps.
+    /// Receives and acknowledges `expected` messages, and passes their stamps to `each`.
     ///
     /// # Errors
     /// If the connection fails or they do not come in time.
@@ -86,10 +86,10 @@ impl Client {
         }
     }
 
-    /// Says goodbye and waits until the broker has closed.
+    /// Sends DISCONNECT and waits for the broker to close.
     ///
     /// # Errors
-    /// Those of the connection.
+    /// If the connection fails.
     pub async fn disconnect(mut self) -> io::Result<()> {
         let mut out = Vec::new();
         put_disconnect(self.version, &mut out);
@@ -97,7 +97,7 @@ impl Client {
         self.closed().await
     }
 
-    /// Handles what comes until `is_done`.
+    /// Handles incoming packets until `is_done`.
     async fn step(&mut self, is_done: impl Fn(&Arrived) -> bool, each: &mut dyn FnMut(Stamp)) -> io::Result<()> {
         let mut arrived = Arrived::default();
         loop {
@@ -115,7 +115,7 @@ impl Client {
 
     async fn fill(&mut self) -> io::Result<()> {
         let read = self.stream.read_more(Vec::with_capacity(64 * 1024));
-        let (result, bytes) = monoio::time::timeout(PATIENCE, read)
+        let (result, bytes) = monoio::time::timeout(STEP_TIMEOUT, read)
             .await
             .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "the broker did not answer in time"))?;
         if result? == 0 {

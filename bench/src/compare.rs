@@ -1,5 +1,5 @@
-//! `compare`: brokers side by side. Every run starts a fresh broker on its CPU and this binary anew on another; rounds
-//! alternate the brokers, so that what the machine does meanwhile meets all of them.
+//! `compare`: brokers side by side. Each run starts a fresh broker and a fresh generator on separate CPUs. Rounds
+//! alternate the brokers, so that background load affects all of them alike.
 
 use crate::options::CompareOptions;
 use crate::report::{Report, grouped};
@@ -14,13 +14,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Lines shown of the log of a broker that ended.
+/// Log lines shown when a broker exits unexpectedly.
 const LOG_LINES: usize = 20;
 
 /// How long a broker may take to listen, and to end.
 const BROKER_WAIT: Duration = Duration::from_secs(15);
 
-/// The file.
+/// The configuration file.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
@@ -28,7 +28,7 @@ pub struct Config {
     pub rounds: u32,
     /// Seconds to measure.
     pub duration_s: f64,
-    /// Seconds of load before.
+    /// Seconds of load before measuring.
     pub warm_up_s: f64,
     /// CPU of the broker.
     pub broker_cpus: Vec<usize>,
@@ -70,10 +70,10 @@ pub struct Scenario {
     pub duration_s: Option<f64>,
 }
 
-/// Why there is no comparison.
+/// Why a comparison failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CompareError {
-    /// A file or a process.
+    /// A file or process operation failed.
     #[error("{what}: {source}")]
     Io {
         /// What was tried.
@@ -81,7 +81,7 @@ pub enum CompareError {
         /// Why it failed.
         source: io::Error,
     },
-    /// The configuration.
+    /// The configuration is invalid.
     #[error("{path}: {source}")]
     Config {
         /// The file.
@@ -92,16 +92,16 @@ pub enum CompareError {
     /// A broker does not listen.
     #[error("{0} does not listen on port {1}")]
     NotListening(String, u16),
-    /// A broker ended by itself.
+    /// A broker exited unexpectedly.
     #[error("{broker} ended during {scenario} ({status}); the end of its log:\n{log}")]
     Ended {
         /// The broker.
         broker: String,
         /// The scenario.
         scenario: String,
-        /// How.
+        /// Its exit status.
         status: std::process::ExitStatus,
-        /// What it said last.
+        /// The end of its log.
         log: String,
     },
     /// A run without a result.
@@ -124,7 +124,7 @@ fn failed(what: impl Into<String>) -> impl FnOnce(io::Error) -> CompareError {
     move |source| CompareError::Io { what, source }
 }
 
-/// A broker that runs; ended when dropped.
+/// A running broker, stopped when dropped.
 struct Running {
     child: Child,
     dir: PathBuf,
@@ -270,7 +270,7 @@ const METRICS: [Metric; 7] = [
     ("gen CPUs", |report| report.generator_cpus),
 ];
 
-/// The middle one; the mean of the two in the middle of an even number. 0 of none.
+/// The median, or 0 for an empty slice. With an even count, the mean of the middle two.
 pub fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -286,11 +286,11 @@ struct Outcome<'a> {
     results: &'a Results,
 }
 
-/// Runs the comparison and returns its table. `say` hears of every run.
+/// Runs the comparison and returns its table. `on_progress` receives a progress line for each run.
 ///
 /// # Errors
 /// If the configuration is wrong, a broker does not start, or a run has no result.
-pub fn compare(options: &CompareOptions, say: &dyn Fn(&str)) -> Result<String, CompareError> {
+pub fn compare(options: &CompareOptions, on_progress: &dyn Fn(&str)) -> Result<String, CompareError> {
     let config = read(&options.config, options)?;
     let mut results = Results::new();
     let mut table = String::new();
@@ -300,7 +300,7 @@ pub fn compare(options: &CompareOptions, say: &dyn Fn(&str)) -> Result<String, C
                 let report = run_once(&config, broker, scenario)?;
                 let failures = report.failures.join("; ");
                 let rate = grouped(report.received_per_s);
-                say(&format!("{} round {round} {}: {rate} /s {failures}", scenario.name, broker.name));
+                on_progress(&format!("{} round {round} {}: {rate} /s {failures}", scenario.name, broker.name));
                 let of_scenario = results.entry(scenario.name.clone()).or_default();
                 of_scenario.entry(broker.name.clone()).or_default().push(report);
             }

@@ -33,7 +33,7 @@ pub enum ConnectError {
     /// SUBACK with a code.
     #[error("SUBACK with code {0}")]
     SubscriptionRefused(u8),
-    /// Another packet than was due.
+    /// An unexpected packet.
     #[error("a packet of type {0} instead of the acknowledgement")]
     Unexpected(u8),
 }
@@ -46,7 +46,7 @@ fn hint(error: &io::Error) -> &'static str {
     }
 }
 
-/// The source address of connection `number` to `target`: on loopback the ports of one address do not last.
+/// The source address of connection `number` to `target`. On loopback, one address does not have enough ports.
 fn source_of(target: SocketAddr, number: u64) -> Option<Ipv4Addr> {
     let IpAddr::V4(address) = target.ip() else { return None };
     let block = number / PORTS_PER_SOURCE;
@@ -56,7 +56,7 @@ fn source_of(target: SocketAddr, number: u64) -> Option<Ipv4Addr> {
 /// Connects to `target` as connection `number` of this process.
 ///
 /// # Errors
-/// Those of the socket, and of the transport's handshakes.
+/// If the socket or a handshake of the transport fails.
 pub async fn open(transport: &Transport, target: SocketAddr, number: u64) -> io::Result<Connection> {
     transport.connect(socket(target, number).await?, target).await
 }
@@ -80,7 +80,7 @@ async fn socket(target: SocketAddr, number: u64) -> io::Result<TcpStream> {
         Err(error) if error.raw_os_error() == Some(libc::EINPROGRESS) => true,
         Err(error) => return Err(error),
     };
-    // The ring wants sockets that block: it waits for them itself.
+    // io_uring needs blocking sockets, since it does the waiting itself.
     socket.set_nonblocking(false)?;
     let stream = TcpStream::from_std(socket.into())?;
     if is_pending {
@@ -94,20 +94,20 @@ async fn socket(target: SocketAddr, number: u64) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// What a handshake leaves behind.
+/// The result of a handshake.
 #[derive(Debug)]
 pub struct Accepted {
-    /// Bytes that came behind it.
+    /// Bytes received after it.
     pub held: Vec<u8>,
-    /// Publications above QoS 0 the broker takes unacknowledged [MQTT5-3.2.2.3.3].
+    /// The broker's limit on unacknowledged QoS 1 and 2 publishes [MQTT5-3.2.2.3.3].
     pub receive_maximum: u16,
 }
 
 /// Sends CONNECT and waits for CONNACK; then SUBSCRIBE and SUBACK if there are `filters`.
 ///
 /// # Errors
-/// What the broker answered instead.
-pub async fn shake_hands(
+/// If the connection fails, or the broker refuses or sends another packet.
+pub async fn handshake(
     stream: &mut Connection,
     identity: &Identity,
     filters: &[String],
@@ -148,7 +148,7 @@ fn receive_maximum(version: Version, body: &[u8]) -> u16 {
     announced.unwrap_or(u16::MAX)
 }
 
-/// Reads until a whole frame is there, takes it off `held` and returns what `read` makes of its body.
+/// Reads a whole frame, removes it from `held`, and returns `read` applied to its body.
 async fn wait_for<T>(
     stream: &mut Connection,
     first: u8,

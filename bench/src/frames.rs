@@ -1,5 +1,5 @@
-//! Frames as the generator writes and reads them: handshakes through the broker's codec, PUBLISH from a prebuilt image that
-//! is patched in place, and a reader that looks at no more than it must.
+//! Frames as the generator writes and reads them: handshakes through the broker's codec, PUBLISH from a prebuilt image
+//! that is patched in place, and a reader that looks at no more than it must.
 //!
 //! Every payload begins with a stamp of [`STAMP_BYTES`]: magic `u32`, publisher `u32`, sequence `u64`, intended time of
 //! sending `u64` in nanoseconds since the run began; all little-endian.
@@ -22,7 +22,7 @@ const MAGIC: u32 = 0x6249_6672;
 /// Receive Maximum the generator announces.
 pub const RECEIVE_MAXIMUM: u16 = u16::MAX;
 
-/// What a client says of itself.
+/// A client's CONNECT parameters.
 #[derive(Clone, Debug)]
 pub struct Identity {
     /// Version of the protocol.
@@ -139,7 +139,7 @@ impl PublishImage {
         self.bytes.len()
     }
 
-    /// Never: a frame has a header.
+    /// Always false, since a frame has a header.
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
@@ -178,7 +178,7 @@ pub struct Frame<'a> {
 /// The frame at the beginning of `bytes`; none if it is not complete.
 ///
 /// # Errors
-/// The bytes needed, if the length field is longer than four bytes (the peer does not speak MQTT).
+/// If the length field is longer than four bytes, which is not valid MQTT.
 #[inline]
 pub fn next_frame(bytes: &[u8]) -> Result<Option<Frame<'_>>, MalformedLength> {
     let (mut length, mut shift, mut at) = (0usize, 0, 1);

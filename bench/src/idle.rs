@@ -1,7 +1,7 @@
-//! `conn`: connections that only are there, or that come and go.
+//! `conn`: idle connections, or connection churn.
 
 use crate::check::Findings;
-use crate::connect::{ConnectError, open, shake_hands};
+use crate::connect::{ConnectError, handshake, open};
 use crate::frames::{Identity, PING_REQUEST, put_disconnect};
 use crate::options::ConnOptions;
 use crate::plan::Plan;
@@ -42,7 +42,7 @@ pub fn plan(options: &ConnOptions) -> Plan {
 /// Runs core `index` until the run stops.
 ///
 /// # Errors
-/// If there is no ring to be had.
+/// If the io_uring runtime cannot be created.
 pub fn run(index: usize, options: &ConnOptions, progress: &Arc<Progress>) -> std::io::Result<CoreResult> {
     let mut runtime =
         monoio::RuntimeBuilder::<monoio::IoUringDriver>::new().with_entries(4096).enable_timer().build()?;
@@ -107,7 +107,7 @@ impl Idle {
         let targets = &self.options.load.targets;
         let begin = Instant::now();
         let mut stream = open(&self.transport, targets[number as usize % targets.len()], number).await?;
-        shake_hands(&mut stream, &self.identity(name), &[], QoS::AtMostOnce).await?;
+        handshake(&mut stream, &self.identity(name), &[], QoS::AtMostOnce).await?;
         if self.progress.phase() <= Phase::Measure {
             self.latency.borrow_mut().saturating_record(begin.elapsed().as_nanos() as u64);
         }
@@ -150,7 +150,7 @@ async fn churn(idle: Rc<Idle>, number: u32) {
         monoio::time::sleep(Duration::from_millis(1)).await;
     }
     while idle.progress.phase() < Phase::Drain {
-        // The port of every connection we close is blocked for a minute: go through the source addresses.
+        // A closed connection's port is blocked for a minute, so rotate through the source addresses.
         let made = counters.published.fetch_add(1, Relaxed);
         let stream = idle.connect(made + 20_000, u64::from(number)).await;
         let mut stream = match stream {

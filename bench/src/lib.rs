@@ -1,8 +1,8 @@
-//! The load generator: drives any MQTT broker thread-per-core over io_uring, checks every message for loss, duplication and
-//! order, and compares brokers side by side.
+//! The load generator: drives any MQTT broker thread-per-core over io_uring, checks every message for loss, duplication
+//! and order, and compares brokers side by side.
 //!
-//! One [`worker`] per core owns its connections; nothing of a connection is touched by another thread. Workers share only
-//! the counters in [`progress`]. The coordinating thread ([`run`]) moves the phases and takes samples.
+//! One [`worker`] per core owns its connections; nothing of a connection is touched by another thread. Workers share
+//! only the counters in [`progress`]. The coordinating thread ([`run`]) moves the phases and takes samples.
 
 pub mod check;
 pub mod client;

@@ -19,7 +19,8 @@ pub struct Cli {
 /// What to do.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Idle connections: ramp up, hold, memory per connection; or, with --churn, connect and disconnect as fast as it goes.
+    /// Idle connections: ramp up, hold, memory per connection; or, with --churn, connect and disconnect as fast as it
+    /// goes.
     Conn(ConnOptions),
     /// Publishers to as many subscribers, each pair on a topic of its own.
     Pair(PairOptions),
@@ -67,13 +68,13 @@ impl From<Protocol> for Version {
     }
 }
 
-/// What every load has.
+/// Options common to all loads.
 #[derive(Args, Clone, Debug)]
 pub struct LoadOptions {
     /// Broker; several are used in turn.
     #[arg(long = "target", default_value = "127.0.0.1:1883")]
     pub targets: Vec<SocketAddr>,
-    /// Broker that publishers connect to, if it is another node of the cluster than that of the subscribers; several are used in turn.
+    /// Broker for the publishers, if it differs from the subscribers'; several are used in turn.
     #[arg(long)]
     pub publish_to: Vec<SocketAddr>,
     /// Protocol version.
@@ -88,7 +89,8 @@ pub struct LoadOptions {
     /// Messages published a second by all publishers together, at fixed times. Without it: saturation with --window.
     #[arg(long)]
     pub rate: Option<f64>,
-    /// Messages in flight per publisher: published, and not yet received by all subscribers (and acknowledged, above QoS 0).
+    /// Messages in flight per publisher: published, and not yet received by all subscribers (and acknowledged, above
+    /// QoS 0).
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=60_000))]
     pub window: u64,
     /// Seconds of load before measuring.
@@ -103,10 +105,10 @@ pub struct LoadOptions {
     /// Threads of the generator.
     #[arg(long, default_value_t = 1)]
     pub cores: usize,
-    /// CPUs to pin the threads to, by comma.
+    /// CPUs to pin the threads to, comma-separated.
     #[arg(long, value_delimiter = ',')]
     pub cpus: Vec<usize>,
-    /// Makes client identifiers and topics; a run with the same seed meets the sessions of the last one.
+    /// Seed for client identifiers and topics; a run with the same seed reuses the previous sessions.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
     /// User name.
@@ -115,16 +117,16 @@ pub struct LoadOptions {
     /// Password.
     #[arg(long, default_value = "")]
     pub password: String,
-    /// Connect through TLS; whom to trust is said by --ca or --insecure.
+    /// Connect through TLS; needs --ca or --insecure.
     #[arg(long)]
     pub tls: bool,
-    /// Certificates of those who may have signed the broker's, in PEM.
+    /// Trusted CA certificates, in PEM.
     #[arg(long)]
     pub ca: Option<PathBuf>,
     /// Trust any certificate.
     #[arg(long)]
     pub insecure: bool,
-    /// Name expected in the broker's certificate; its address without it.
+    /// Name expected in the broker's certificate; defaults to its address.
     #[arg(long)]
     pub server_name: Option<String>,
     /// Connect through WebSocket.
@@ -133,7 +135,7 @@ pub struct LoadOptions {
     /// Path of the WebSocket.
     #[arg(long, default_value = "/mqtt")]
     pub ws_path: String,
-    /// Process whose CPU time and memory are recorded; of several together.
+    /// Process whose CPU time and memory are recorded; several are summed.
     #[arg(long = "target-pid")]
     pub target_pids: Vec<u32>,
     /// Writes the result as JSON.
@@ -175,13 +177,13 @@ pub struct ConnOptions {
     /// Connections opened a second; 0 is as fast as it goes.
     #[arg(long, default_value_t = 0)]
     pub ramp: u32,
-    /// Keep-alive in seconds; half of it after the last packet a PINGREQ is sent.
+    /// Keep-alive in seconds; PINGREQ is sent at half that interval.
     #[arg(long, default_value_t = 60)]
     pub keep_alive: u16,
     /// Connect, CONNACK, DISCONNECT, again.
     #[arg(long)]
     pub churn: bool,
-    /// What every load has.
+    /// Options common to all loads.
     #[command(flatten)]
     pub load: LoadOptions,
 }
@@ -192,7 +194,7 @@ pub struct PairOptions {
     /// Pairs.
     #[arg(long, default_value_t = 50)]
     pub pairs: u32,
-    /// What every load has.
+    /// Options common to all loads.
     #[command(flatten)]
     pub load: LoadOptions,
 }
@@ -206,7 +208,7 @@ pub struct FanoutOptions {
     /// Subscribers.
     #[arg(long, default_value_t = 1000)]
     pub subscribers: u32,
-    /// What every load has.
+    /// Options common to all loads.
     #[command(flatten)]
     pub load: LoadOptions,
 }
@@ -220,7 +222,7 @@ pub struct FaninOptions {
     /// Members of the group.
     #[arg(long, default_value_t = 4)]
     pub members: u32,
-    /// What every load has.
+    /// Options common to all loads.
     #[command(flatten)]
     pub load: LoadOptions,
 }
@@ -234,7 +236,7 @@ pub struct TreeOptions {
     /// Subscribers; a third each with `#`, with `+` in the middle, with two `+`.
     #[arg(long, default_value_t = 48)]
     pub subscribers: u32,
-    /// What every load has.
+    /// Options common to all loads.
     #[command(flatten)]
     pub load: LoadOptions,
 }
@@ -248,7 +250,7 @@ pub struct RetainOptions {
     /// Subscribers that get them all, one after the other.
     #[arg(long, default_value_t = 10)]
     pub replays: u32,
-    /// What every load has.
+    /// Options common to all loads.
     #[command(flatten)]
     pub load: LoadOptions,
 }
@@ -262,7 +264,7 @@ pub struct SessionOptions {
     /// Messages queued for each; brokers bound their queues.
     #[arg(long, default_value_t = 500)]
     pub messages: u32,
-    /// What every load has.
+    /// Options common to all loads.
     #[command(flatten)]
     pub load: LoadOptions,
 }
@@ -270,7 +272,7 @@ pub struct SessionOptions {
 /// `takeover`.
 #[derive(Args, Clone, Debug)]
 pub struct TakeoverOptions {
-    /// What every load has.
+    /// Options common to all loads.
     #[command(flatten)]
     pub load: LoadOptions,
 }
@@ -284,7 +286,7 @@ pub struct MixOptions {
     /// Publishers in all, divided by weight.
     #[arg(long, default_value_t = 100)]
     pub publishers: u32,
-    /// What every load has.
+    /// Options common to all loads.
     #[command(flatten)]
     pub load: LoadOptions,
 }
@@ -295,10 +297,10 @@ pub struct CompareOptions {
     /// Brokers and scenarios.
     #[arg(long, default_value = "bench/compare.toml")]
     pub config: PathBuf,
-    /// Scenarios to run, by comma; all without it.
+    /// Scenarios to run, comma-separated; defaults to all.
     #[arg(long, value_delimiter = ',')]
     pub only: Vec<String>,
-    /// Brokers to run, by comma; all without it.
+    /// Brokers to run, comma-separated; defaults to all.
     #[arg(long, value_delimiter = ',')]
     pub brokers: Vec<String>,
     /// Rounds; each runs every broker once.
@@ -315,10 +317,10 @@ pub struct CompareOptions {
     pub json: Option<PathBuf>,
 }
 
-/// What the sink does wrong on purpose.
+/// A fault that the sink injects.
 #[derive(Clone, Copy, Debug, ValueEnum, PartialEq, Eq)]
 pub enum Fault {
-    /// Forgets every n-th message.
+    /// Drops every n-th message.
     Drop,
     /// Forwards every n-th message twice.
     Duplicate,
@@ -335,10 +337,10 @@ pub struct SinkOptions {
     /// CPU to pin it to.
     #[arg(long)]
     pub cpu: Option<usize>,
-    /// What it does wrong.
+    /// The fault to inject.
     #[arg(long, value_enum)]
     pub fault: Option<Fault>,
-    /// To every which message of a connection.
+    /// Inject the fault at every n-th message of a connection.
     #[arg(long, default_value_t = 1000)]
     pub every: u64,
 }

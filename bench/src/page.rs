@@ -1,4 +1,4 @@
-//! The result as a page that needs nothing but itself: the table, and plots as inline SVG.
+//! The result as a self-contained HTML page: the table, and plots as inline SVG.
 
 use crate::report::Report;
 use std::fmt::Write as _;

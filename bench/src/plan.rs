@@ -54,7 +54,7 @@ pub fn pair(options: &PairOptions) -> Plan {
     Plan { clients: subscribers.chain(publishers).collect(), copies: vec![1; options.pairs as usize] }
 }
 
-/// All publish to one topic, all subscribers have it.
+/// All clients publish or subscribe to one topic.
 pub fn fanout(options: &FanoutOptions) -> Plan {
     let seed = options.load.seed;
     let topic = format!("bench/{seed}/fanout");
@@ -117,13 +117,13 @@ pub fn tree(options: &TreeOptions) -> Plan {
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq)]
 #[serde(default, deny_unknown_fields)]
 pub struct Weights {
-    /// Of `pair`.
+    /// Weight of `pair`.
     pub pair: f64,
-    /// Of `fanout`, with ten subscribers.
+    /// Weight of `fanout`, with ten subscribers.
     pub fanout: f64,
-    /// Of `fanin`, with a member for every ten publishers.
+    /// Weight of `fanin`, with a member for every ten publishers.
     pub fanin: f64,
-    /// Of `tree`, with as many subscribers.
+    /// Weight of `tree`, with as many subscribers as publishers.
     pub tree: f64,
 }
 

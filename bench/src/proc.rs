@@ -1,4 +1,4 @@
-//! What the kernel says of a process: CPU time, memory, and our own limit of descriptors.
+//! Process statistics and settings: CPU time, memory, the descriptor limit and CPU affinity.
 
 use std::fs;
 
@@ -9,11 +9,11 @@ pub struct Usage {
     pub cpu_s: f64,
     /// Resident set, in bytes.
     pub rss_bytes: u64,
-    /// Proportional set, in bytes; 0 where the kernel does not say.
+    /// Proportional set, in bytes; 0 if it is not available.
     pub pss_bytes: u64,
 }
 
-/// Of process `pid`; none once it is gone.
+/// The usage of process `pid`; `None` once it has exited.
 pub fn usage(pid: u32) -> Option<Usage> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // SAFETY: sysconf takes no pointers.
@@ -26,7 +26,7 @@ pub fn usage(pid: u32) -> Option<Usage> {
     })
 }
 
-/// The same with the proportional set, which the kernel has to walk for.
+/// As [`usage`], plus the proportional set, for which the kernel must walk the page tables.
 pub fn usage_with_pss(pid: u32) -> Option<Usage> {
     let mut usage = usage(pid)?;
     let rollup = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap_or_default();
@@ -34,7 +34,7 @@ pub fn usage_with_pss(pid: u32) -> Option<Usage> {
     Some(usage)
 }
 
-/// Of several processes together, but for those that are gone.
+/// The total usage of the processes that still exist.
 pub fn of_all(pids: &[u32], usage: impl Fn(u32) -> Option<Usage>) -> Usage {
     pids.iter().filter_map(|&pid| usage(pid)).fold(Usage::default(), |sum, one| Usage {
         cpu_s: sum.cpu_s + one.cpu_s,
@@ -70,7 +70,7 @@ pub fn raise_descriptor_limit() -> u64 {
     limit.rlim_cur
 }
 
-/// Pins the calling thread to `cpu`. Says whether that worked.
+/// Pins the calling thread to `cpu`. Returns whether that succeeded.
 pub fn pin_thread(cpu: usize) -> bool {
     // SAFETY: a cpu_set_t of zeros is an empty set; it outlives the call, and CPU_SET checks its bounds.
     unsafe {

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::Instant;
 
-/// Where a run stands. Only the coordinating thread moves it, and only forward.
+/// The phase of a run. Only the coordinating thread advances it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd)]
 #[repr(u8)]
 pub enum Phase {
@@ -14,7 +14,7 @@ pub enum Phase {
     Ramp = 0,
     /// Load that is not measured.
     WarmUp = 1,
-    /// Load that is.
+    /// Load that is measured.
     Measure = 2,
     /// Nothing is published; what is under way is received.
     Drain = 3,
@@ -44,7 +44,7 @@ pub struct CoreProgress {
     pub published: AtomicU64,
     /// Connections the broker ended, or that could not be made.
     pub disconnects: AtomicU64,
-    /// Times the window of a publisher was opened although nothing had come back.
+    /// Times a publisher's stalled window was reopened.
     pub stalls: AtomicU64,
 }
 
@@ -62,7 +62,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Of a run that begins now.
+    /// The state of a run that begins now.
     pub fn new(publishers: usize, cores: usize) -> Self {
         Self {
             epoch: Instant::now(),
@@ -105,14 +105,14 @@ impl Progress {
         self.start_ns.load(Ordering::Acquire)
     }
 
-    /// Keeps the first reason a client failed for.
+    /// Records a client's failure, unless one is recorded already.
     pub fn fail(&self, reason: String) {
         if let Ok(mut failure) = self.failure.lock() {
             failure.get_or_insert(reason);
         }
     }
 
-    /// The first reason a client failed for.
+    /// The first client failure.
     pub fn failure(&self) -> Option<String> {
         self.failure.lock().ok().and_then(|failure| failure.clone())
     }

@@ -15,7 +15,7 @@ pub struct Sample {
     pub received_per_s: f64,
     /// Messages published a second since the last sample.
     pub published_per_s: f64,
-    /// CPUs the target was busy with since the last sample.
+    /// CPUs used by the target since the last sample.
     pub target_cpus: f64,
     /// Resident set of the target.
     pub target_rss_bytes: u64,
@@ -77,13 +77,13 @@ pub struct Report {
     pub findings: Findings,
     /// Copies that were published and never received, over the whole run.
     pub lost: u64,
-    /// Windows opened although nothing had come back.
+    /// Stalled windows that were reopened.
     pub stalls: u64,
     /// Connections the broker ended or refused.
     pub disconnects: u64,
-    /// CPUs the generator was busy with, measured.
+    /// CPUs used by the generator while measuring.
     pub generator_cpus: f64,
-    /// CPUs the target was busy with, measured.
+    /// CPUs used by the target while measuring.
     pub target_cpus: f64,
     /// Messages received (in `conn`: connections made) per second of the target's CPU time.
     pub received_per_cpu_s: f64,
@@ -102,12 +102,12 @@ pub struct Report {
 }
 
 impl Report {
-    /// Whether every check held.
+    /// Whether all checks passed.
     pub fn is_good(&self) -> bool {
         self.failures.is_empty()
     }
 
-    /// Writes down what must not be. At QoS 1 a message may come twice.
+    /// Records the failed checks. Duplicates are allowed at QoS 1.
     pub fn judge(&mut self, qos: u8, reason: Option<String>) {
         let findings = self.findings;
         let mut judge = |is_wrong: bool, what: String| {

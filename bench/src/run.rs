@@ -1,4 +1,4 @@
-//! A run from outside: starts the workers, moves the phases, takes samples, and puts the result together.
+//! Coordinates a run: starts the workers, advances the phases, takes samples and assembles the report.
 
 use crate::check::Findings;
 use crate::options::LoadOptions;
@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Between two samples, and looks at the phase.
+/// The coordinator's polling interval.
 const TICK: Duration = Duration::from_millis(20);
 
 /// Ticks between two samples.
@@ -20,13 +20,13 @@ const TICKS_PER_SAMPLE: u32 = 10;
 /// How long all clients may take to connect, besides a millisecond each.
 const RAMP_MAX: Duration = Duration::from_secs(30);
 
-/// Nothing received for so long: what has not come is lost.
+/// After this long without a message, the missing ones count as lost.
 const QUIET: Duration = Duration::from_secs(2);
 
-/// Told how far the run is, several times a second: seconds of load so far and in all, messages received a second.
+/// A progress callback, called several times a second with elapsed seconds, total seconds and the receive rate.
 pub type Observer<'a> = &'a dyn Fn(f64, f64, f64);
 
-/// What a core does, told its index; returns when the phase is [`Phase::Stop`].
+/// The work of one core, given its index. Returns when the phase is [`Phase::Stop`].
 pub type Body = Arc<dyn Fn(usize, &Arc<Progress>) -> std::io::Result<CoreResult> + Send + Sync>;
 
 struct Run<'a> {

@@ -1,4 +1,4 @@
-//! When an open loop means to send: fixed times, kept whether or not the broker keeps up, so that a stall shows in the
+//! The send times of an open-loop load. They are fixed whether or not the broker keeps up, so that a stall shows in the
 //! latency of every message it delayed (no coordinated omission).
 
 /// The times at which one publisher sends, in nanoseconds since the run began.

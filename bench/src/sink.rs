@@ -1,6 +1,5 @@
-//! `sink`: a peer that speaks just enough MQTT to be driven by `pair` and `fanout`. It forwards PUBLISH frames as they are and
-//! acknowledges at once: what the generator reaches against it is the generator's own limit. With a fault it is the
-//! deliberately broken broker that the checker must find.
+//! `sink`: a minimal MQTT peer for `pair` and `fanout`. It forwards PUBLISH frames unchanged and acknowledges at once,
+//! so it measures the generator's own limit. With an injected fault it tests the checker.
 
 use crate::frames::{Frame, next_frame};
 use crate::options::{Fault, SinkOptions};
@@ -39,12 +38,12 @@ struct Sink {
     fault: Option<(Fault, u64)>,
 }
 
-/// What a connection remembers.
+/// The state of a connection.
 struct Peer {
     sink: Rc<Sink>,
     link: Rc<Link>,
     level: u8,
-    /// The topic of its last PUBLISH, and who has it.
+    /// The topic of its last PUBLISH, and that topic's subscribers.
     topic: Vec<u8>,
     subscribers: Subscribers,
     published: u64,
@@ -52,7 +51,7 @@ struct Peer {
     late: Option<Vec<u8>>,
 }
 
-/// Serves until the process ends. `listening` is told the address.
+/// Serves until the process exits. `listening` is called with the bound address.
 ///
 /// # Errors
 /// If the address cannot be bound or there is no ring.
@@ -149,7 +148,7 @@ async fn write_loop(link: Rc<Link>, mut writer: OwnedWriteHalf<TcpStream>) {
 }
 
 impl Peer {
-    /// Answers a frame; none ends the connection.
+    /// Handles a frame. `None` closes the connection.
     fn answer(&mut self, frame: &Frame<'_>, whole: &[u8]) -> Option<()> {
         let body = frame.body;
         match frame.first >> 4 {

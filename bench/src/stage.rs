@@ -11,7 +11,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 
-/// Whom to trust, and under which name.
+/// The trusted CAs and the expected server name.
 #[derive(Clone, Debug)]
 pub struct TlsSettings {
     config: Arc<ClientConfig>,
@@ -19,8 +19,8 @@ pub struct TlsSettings {
 }
 
 impl TlsSettings {
-    /// Trusts the certificates in `ca`, or everybody if `insecure`; expects the target's address in the certificate unless a
-    /// `name` is given.
+    /// Trusts the certificates in `ca`, or everybody if `insecure`; expects the target's address in the certificate
+    /// unless a `name` is given.
     ///
     /// # Errors
     /// If there is neither, or the file or name is unusable.
@@ -30,7 +30,7 @@ impl TlsSettings {
             .with_safe_default_protocol_versions()
             .map_err(io::Error::other)?;
         let builder = match ca {
-            _ if insecure => builder.dangerous().with_custom_certificate_verifier(Arc::new(Anybody { provider })),
+            _ if insecure => builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyServer { provider })),
             Some(path) => builder.with_root_certificates(roots(path)?),
             None => {
                 let what = "--tls needs --ca FILE, with whom to trust, or --insecure";
@@ -48,7 +48,7 @@ impl TlsSettings {
     pub fn session(&self, address: IpAddr) -> io::Result<ClientConnection> {
         let name = self.name.clone().unwrap_or_else(|| ServerName::from(address));
         let mut session = ClientConnection::new(self.config.clone(), name).map_err(io::Error::other)?;
-        // Whoever writes hands everything on at once.
+        // The caller drains the buffer after every write.
         session.set_buffer_limit(None);
         Ok(session)
     }
@@ -65,13 +65,13 @@ fn roots(path: &Path) -> io::Result<RootCertStore> {
     if roots.is_empty() { Err(unusable("no certificate in it".to_owned())) } else { Ok(roots) }
 }
 
-/// Takes any certificate whose key signs.
+/// Accepts any certificate, but verifies the handshake signature.
 #[derive(Debug)]
-struct Anybody {
+struct AnyServer {
     provider: Arc<CryptoProvider>,
 }
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for AnyServer {
     fn verify_server_cert(
         &self,
         _end_entity: &CertificateDer<'_>,
@@ -111,14 +111,14 @@ impl ServerCertVerifier for Anybody {
 pub struct Stages {
     tls: Option<Box<ClientConnection>>,
     websocket: Option<WebSocket>,
-    /// Received, TLS taken off.
+    /// Received bytes, after decryption.
     plain: Vec<u8>,
-    /// To be sent, TLS not yet put on.
+    /// Bytes to send, before encryption.
     replies: Vec<u8>,
 }
 
 impl Stages {
-    /// Before the handshakes.
+    /// Creates the stages, before any handshake.
     ///
     /// # Errors
     /// If there is no randomness for a WebSocket key.
@@ -134,12 +134,12 @@ impl Stages {
             && self.websocket.as_ref().is_none_or(WebSocket::is_open)
     }
 
-    /// The peer has said that nothing more will come.
+    /// Whether the peer has sent a WebSocket close frame.
     pub fn is_closed(&self) -> bool {
         self.websocket.as_ref().is_some_and(WebSocket::is_closed)
     }
 
-    /// Takes bytes of the network in.
+    /// Consumes bytes from the network.
     ///
     /// # Errors
     /// If the peer breaks a rule.
@@ -165,7 +165,7 @@ impl Stages {
         }
     }
 
-    /// Appends what MQTT there is to `buffer`.
+    /// Appends the available MQTT bytes to `buffer`.
     ///
     /// # Errors
     /// If the peer breaks a rule of WebSocket.
@@ -177,10 +177,10 @@ impl Stages {
         Ok(())
     }
 
-    /// What has to be sent for `bytes` of MQTT, with what the stages have to say themselves.
+    /// Encodes MQTT `bytes` for the network, together with the stages' own pending output.
     ///
     /// # Errors
-    /// If TLS can take nothing.
+    /// If TLS fails.
     pub fn seal(&mut self, bytes: &[u8]) -> io::Result<Vec<u8>> {
         match &mut self.websocket {
             Some(websocket) => websocket.frame(bytes, &mut self.replies),
@@ -189,10 +189,10 @@ impl Stages {
         self.outgoing()
     }
 
-    /// What the stages have to say themselves.
+    /// The stages' own pending output.
     ///
     /// # Errors
-    /// If TLS can take nothing.
+    /// If TLS fails.
     pub fn outgoing(&mut self) -> io::Result<Vec<u8>> {
         let Some(tls) = &mut self.tls else { return Ok(std::mem::take(&mut self.replies)) };
         if !tls.is_handshaking() {

@@ -1,5 +1,5 @@
-//! Loads in stages, each timed for itself: `retain` (store, replay, clear), `session` (queue while away, return, drain) and
-//! `takeover` (one client identifier, again and again).
+//! Loads with separately timed stages: `retain` (store, replay, clear), `session` (queue while offline, reconnect,
+//! drain) and `takeover` (repeated connects with one client identifier).
 
 use crate::check::{Findings, Flow};
 use crate::client::Client;
@@ -15,7 +15,7 @@ use std::time::Instant;
 
 type Outcome = Result<Report, Box<dyn Error>>;
 
-/// Runs `stages` on a runtime of this thread, and adds what the target needed for it.
+/// Runs `stages` on this thread, and adds the resource usage to the report.
 fn on_this_thread(options: &LoadOptions, stages: impl Future<Output = Outcome>) -> Outcome {
     proc::raise_descriptor_limit();
     if let Some(cpu) = options.cpus.first() {
@@ -44,7 +44,7 @@ fn window(client: &Client, options: &LoadOptions) -> u64 {
     options.window.min(client.receive_maximum.into())
 }
 
-/// Publishes message 0 of every image (or its clearing), a window at a time.
+/// Publishes one message from each image, a window at a time.
 async fn publish_each(client: &mut Client, images: &[PublishImage], options: &LoadOptions) -> std::io::Result<()> {
     for some in images.chunks(window(client, options) as usize) {
         let mut frames = Vec::new();
@@ -131,7 +131,7 @@ pub fn session(options: &SessionOptions, stop: &AtomicBool) -> Outcome {
         let name = |index: u32| format!("bench-{}-session-{index}", load.seed);
         let topic = |index: u32| format!("bench/{}/session/{index}", load.seed);
         for index in 0..options.sessions {
-            // An older session of the name goes first.
+            // Discard any old session with this name first.
             Client::connect(load, name(index), true, &[], u64::from(index)).await?.disconnect().await?;
             let filter = [topic(index)];
             Client::connect(load, name(index), false, &filter, u64::from(index)).await?.disconnect().await?;
@@ -161,7 +161,7 @@ pub fn session(options: &SessionOptions, stop: &AtomicBool) -> Outcome {
                     strays += 1;
                 }
             };
-            // What has not come in time is lost; the count below says how much.
+            // Messages that miss the timeout are counted as lost below.
             let _ = subscriber.receive(u64::from(options.messages), each).await;
             latency.saturating_record(begin.elapsed().as_nanos() as u64);
             drained_s += begin.elapsed().as_secs_f64();

@@ -1,4 +1,4 @@
-//! What lies between a socket and MQTT: nothing, TLS, WebSocket, or both.
+//! The layers between a socket and MQTT: none, TLS, WebSocket, or both.
 
 use crate::options::LoadOptions;
 use crate::stage::{Stages, TlsSettings};
@@ -21,10 +21,10 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// As the options say.
+    /// The transport that the options select.
     ///
     /// # Errors
-    /// If a certificate file cannot be used, or nothing says whom to trust.
+    /// If the CA file is unusable, or TLS has neither `--ca` nor `--insecure`.
     pub fn new(options: &LoadOptions) -> io::Result<Self> {
         let tls =
             options.tls.then(|| TlsSettings::new(options.ca.as_deref(), options.insecure, options.server_name.clone()));
@@ -35,7 +35,7 @@ impl Transport {
     /// Goes through the handshakes on a connected socket.
     ///
     /// # Errors
-    /// Those of the socket, and what the peer did wrong.
+    /// If the socket fails or the peer violates a protocol.
     pub async fn connect(&self, mut stream: TcpStream, target: SocketAddr) -> io::Result<Connection> {
         if self.tls.is_none() && self.websocket_path.is_none() {
             return Ok(Connection { stream, stages: None });
@@ -85,7 +85,7 @@ impl Connection {
         write_all(&mut self.stream, self.stages.as_deref(), bytes).await
     }
 
-    /// For a task that reads and one that writes.
+    /// Splits the connection for a reading and a writing task.
     pub fn into_split(self) -> (ReadHalf, WriteHalf) {
         let (reader, writer) = self.stream.into_split();
         (ReadHalf { reader, stages: self.stages.clone() }, WriteHalf { writer, stages: self.stages })
@@ -130,7 +130,7 @@ async fn read_more(
         let (result, slice) = reader.read(buffer.slice_mut(before..)).await;
         return (result, slice.into_inner());
     };
-    // What came with the last handshake is there without reading.
+    // Data that arrived with the handshake is available without a read.
     let mut taken = stages.borrow_mut().take(&mut buffer);
     let mut received = Vec::new();
     while taken.is_ok() && buffer.len() == before && !stages.borrow().is_closed() {

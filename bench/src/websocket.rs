@@ -13,9 +13,9 @@ const ANSWER_BYTES_MAX: usize = 16 * 1024;
 /// One connection.
 #[derive(Debug)]
 pub struct WebSocket {
-    /// What the answer has to contain; none once it has come.
+    /// The expected `Sec-WebSocket-Accept`; `None` after the upgrade.
     awaits: Option<String>,
-    /// Differs from frame to frame. It keeps old proxies from mistaking frames for requests; nobody attacks a benchmark.
+    /// The mask, which changes with each frame. It is predictable, which is harmless in a benchmark.
     mask: u32,
     closed: bool,
 }
@@ -41,7 +41,7 @@ impl WebSocket {
         Ok(Self { awaits: Some(derive_accept_key(key.as_bytes())), mask: 0x5eed_cafe, closed: false })
     }
 
-    /// The upgrade is through.
+    /// Whether the upgrade is complete.
     pub const fn is_open(&self) -> bool {
         self.awaits.is_none()
     }
@@ -51,7 +51,7 @@ impl WebSocket {
         self.closed
     }
 
-    /// Takes the answer to the upgrade off `plain`, if it is there and still due.
+    /// Consumes the upgrade response from `plain`, if it is still expected and complete.
     ///
     /// # Errors
     /// If the broker refuses.

@@ -1,11 +1,11 @@
 //! One core of the generator: its connections, two tasks each.
 //!
-//! The reader receives into one recycled buffer, looks at each frame once, and counts a batch at a time. The writer sends
-//! what has gathered since its last send (acknowledgements, then as many publications as the window or the schedule
-//! allows) as one buffer. Nothing is allocated per message.
+//! The reader receives into one recycled buffer, looks at each frame once, and counts a batch at a time. The writer
+//! sends what has gathered since its last send (acknowledgements, then as many publications as the window or the
+//! schedule allows) as one buffer. Nothing is allocated per message.
 
 use crate::check::{Findings, Flow};
-use crate::connect::{ConnectError, open, shake_hands};
+use crate::connect::{ConnectError, handshake, open};
 use crate::frames::{Identity, PublishImage, Stamp, next_frame, packet_id, split_publish};
 use crate::options::LoadOptions;
 use crate::plan::{ClientPlan, Plan};
@@ -30,10 +30,10 @@ const BUFFER_BYTES: usize = 64 * 1024;
 /// Handshakes under way at a time on one core.
 const HANDSHAKES_MAX: usize = 64;
 
-/// Unacknowledged messages of one publisher in an open loop: identifiers must not come round.
+/// Maximum unacknowledged messages of an open-loop publisher, so that packet identifiers do not collide.
 const IN_FLIGHT_MAX: u64 = 60_000;
 
-/// A publisher whose window has been full for so long lost messages, and sends again.
+/// A publisher whose window stays full for this long assumes that messages were lost, and resumes.
 const STALL_NS: u64 = 2_000_000_000;
 
 /// The publishing side of a connection.
@@ -42,14 +42,14 @@ struct Publisher {
     index: usize,
     image: PublishImage,
     copies: u64,
-    /// Messages in flight at most: as asked for, and above QoS 0 as the broker takes.
+    /// Maximum messages in flight. Above QoS 0, the broker's Receive Maximum limits it too.
     window: u64,
     sent: Cell<u64>,
     acknowledged: Cell<u64>,
-    /// Messages given up in a stall.
-    forgiven: Cell<u64>,
+    /// Messages written off after a stall.
+    written_off: Cell<u64>,
     schedule: Cell<Option<Schedule>>,
-    /// Messages done when it was last looked at, and since when.
+    /// The last observed count of completed messages, and when it was first observed.
     watched: Cell<(u64, u64)>,
 }
 
@@ -88,7 +88,7 @@ struct Core {
 /// Runs core `index` of the generator until the run stops.
 ///
 /// # Errors
-/// If there is no ring to be had.
+/// If the io_uring runtime cannot be created.
 pub fn run(index: usize, plan: &Plan, options: &LoadOptions, progress: &Arc<Progress>) -> std::io::Result<CoreResult> {
     let mut runtime =
         monoio::RuntimeBuilder::<monoio::IoUringDriver>::new().with_entries(4096).enable_timer().build()?;
@@ -160,7 +160,7 @@ fn wake_publishers(core: &Core) {
     core.links.borrow().iter().filter(|link| link.publisher.is_some()).for_each(|link| link.wake.wake());
 }
 
-/// Gives this core's publishers their times and starts the task that keeps them.
+/// Assigns schedules to this core's publishers and starts their timer task.
 fn start_schedule(core: &Rc<Core>, rate: f64) {
     let publishers = core.progress.publishers.len() as u32;
     let links: Vec<(Rc<Link>, Schedule)> = core
@@ -184,7 +184,7 @@ fn start_schedule(core: &Rc<Core>, rate: f64) {
     }
 }
 
-/// Wakes each publisher at its times. The runtime's timers are too coarse (a millisecond): a timerfd is not.
+/// Wakes each publisher on schedule. Uses a timerfd, because the runtime's timers have millisecond resolution.
 async fn keep_time(core: &Core, links: &[(Rc<Link>, Schedule)]) -> std::io::Result<()> {
     // SAFETY: no pointers; the descriptor is checked before it is owned.
     let timer = unsafe { libc::timerfd_create(libc::CLOCK_MONOTONIC, libc::TFD_CLOEXEC) };
@@ -206,7 +206,8 @@ async fn keep_time(core: &Core, links: &[(Rc<Link>, Schedule)]) -> std::io::Resu
             continue;
         }
         let wait_ns = due_ns - now_ns;
-        // SAFETY: an itimerspec of zeros is valid, and it outlives the calls; the buffer has the eight bytes a timerfd writes.
+        // SAFETY: an itimerspec of zeros is valid, and it outlives the calls; the buffer has the eight bytes a timerfd
+        // writes.
         unsafe {
             let mut spec: libc::itimerspec = std::mem::zeroed();
             spec.it_value.tv_sec = (wait_ns / 1_000_000_000) as libc::time_t;
@@ -239,7 +240,7 @@ async fn start_client(
         keep_alive_s: 0,
         credentials: options.credentials(),
     };
-    let accepted = shake_hands(&mut stream, &identity, &client.filters, core.qos).await?;
+    let accepted = handshake(&mut stream, &identity, &client.filters, core.qos).await?;
     let publisher = client.publisher.map(|(index, topic)| Publisher {
         index: index as usize,
         image: PublishImage::new(core.version, &topic, core.qos, false, options.payload, index),
@@ -247,7 +248,7 @@ async fn start_client(
         window: core.window(&options, accepted.receive_maximum),
         sent: Cell::new(0),
         acknowledged: Cell::new(0),
-        forgiven: Cell::new(0),
+        written_off: Cell::new(0),
         schedule: Cell::new(None),
         watched: Cell::new((0, 0)),
     });
@@ -332,7 +333,7 @@ impl Core {
     fn done(&self, publisher: &Publisher) -> u64 {
         let received = self.progress.publishers[publisher.index].received.load(Relaxed);
         let received = received.checked_div(publisher.copies).unwrap_or(u64::MAX);
-        let received = received.saturating_add(publisher.forgiven.get());
+        let received = received.saturating_add(publisher.written_off.get());
         match self.qos {
             QoS::AtMostOnce => received.min(publisher.sent.get()),
             QoS::AtLeastOnce | QoS::ExactlyOnce => received.min(publisher.acknowledged.get()),
@@ -351,7 +352,7 @@ impl Core {
             Some(schedule) => schedule.due(now_ns).min(publisher.acknowledged.get() + publisher.window),
             None => {
                 let allowed = self.done(publisher) + publisher.window;
-                // A quarter of the window at a time, or every message that comes back would be a send of its own.
+                // Refill a quarter of the window at a time, to avoid one send per completed message.
                 if allowed < first + (publisher.window / 4).max(1) { first } else { allowed }
             }
         };
@@ -381,7 +382,7 @@ impl Core {
             if done != watched || publisher.sent.get() == done || publisher.schedule.get().is_some() {
                 publisher.watched.set((done, now_ns));
             } else if now_ns - since_ns > STALL_NS {
-                publisher.forgiven.set(publisher.forgiven.get() + publisher.sent.get() - done);
+                publisher.written_off.set(publisher.written_off.get() + publisher.sent.get() - done);
                 self.progress.cores[self.index].stalls.fetch_add(1, Relaxed);
                 link.wake.wake();
             }
@@ -424,7 +425,7 @@ impl Core {
         Ok(at)
     }
 
-    /// PUBACK or PUBCOMP. MQTT has them come in the order of the publications [MQTT-4.6.0-2].
+    /// Handles PUBACK or PUBCOMP, which must arrive in the order of publication [MQTT-4.6.0-2].
     fn acknowledgement(&self, link: &Link, body: &[u8]) -> Result<u64, String> {
         let publisher = link.publisher.as_ref().ok_or("an acknowledgement for a subscriber")?;
         let done = publisher.acknowledged.get();

@@ -1,5 +1,5 @@
-//! A blocking MQTT client for tests: it encodes with the broker's own codec, sends raw bytes when asked to, and shows every
-//! packet that comes back.
+//! A blocking MQTT client for tests: it encodes with the broker's own codec, sends raw bytes when asked to, and shows
+//! every packet that comes back.
 
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
@@ -87,7 +87,7 @@ pub struct ConnectOptions {
 }
 
 impl ConnectOptions {
-    /// A clean session without frills.
+    /// A clean session with default options.
     pub fn new(version: Version, client_id: &str) -> Self {
         Self {
             version,
@@ -152,7 +152,7 @@ impl Client {
         Self::over(Box::new(stream), version)
     }
 
-    /// Any stream.
+    /// A client on an existing stream.
     pub fn over(stream: Box<dyn Stream>, version: Version) -> Self {
         Self { stream, version, buffer: Vec::new(), next_id: 0 }
     }
@@ -181,7 +181,7 @@ impl Client {
     /// The reason (3.x: the return code) of a refusal; the broker has closed the connection then.
     ///
     /// # Panics
-    /// If something else comes.
+    /// On an unexpected packet.
     pub fn login(&mut self, options: &ConnectOptions) -> Result<Received, Reason> {
         self.send_bytes(&options.encode());
         let received = self.recv();
@@ -218,7 +218,7 @@ impl Client {
     /// The next packet, or none if the broker has closed the connection.
     ///
     /// # Panics
-    /// If nothing comes in time, or nonsense does.
+    /// On a timeout or a malformed packet.
     pub fn try_recv(&mut self) -> Option<Received> {
         self.recv_within(crate::PATIENCE).unwrap_or_else(|| panic!("nothing came within {:?}", crate::PATIENCE))
     }
@@ -234,7 +234,7 @@ impl Client {
     /// The next packet (inner none: the connection is closed), or outer none if nothing comes within `patience`.
     ///
     /// # Panics
-    /// If what comes is no packet.
+    /// On a malformed packet.
     pub fn recv_within(&mut self, patience: Duration) -> Option<Option<Received>> {
         let deadline = Instant::now() + patience;
         let options = DecodeOptions { version: Some(self.version), packet_bytes_max: u32::MAX };
@@ -266,7 +266,7 @@ impl Client {
     /// Asserts that nothing comes: a ping goes out, and its answer is the next packet.
     ///
     /// # Panics
-    /// If something else comes.
+    /// On an unexpected packet.
     pub fn expect_silence(&mut self) {
         self.send(&Packet::PingReq);
         let received = self.recv();
@@ -298,7 +298,7 @@ impl Client {
     /// Asserts that the connection is closed without another packet.
     ///
     /// # Panics
-    /// If something else comes.
+    /// On an unexpected packet.
     pub fn expect_closed(&mut self) {
         let received = self.try_recv();
         assert!(received.is_none(), "unexpected: {received:?}");
@@ -329,7 +329,7 @@ impl Client {
         suback.codes.to_vec()
     }
 
-    /// The next packet that is no QoS 0 PUBLISH; those on the way are lost.
+    /// The next packet other than a QoS 0 PUBLISH, which is discarded.
     fn recv_answer(&mut self) -> Received {
         loop {
             let received = self.recv();
@@ -379,7 +379,7 @@ impl Client {
     /// Publishes with QoS 1 and waits for the PUBACK's reason.
     ///
     /// # Panics
-    /// If something else comes.
+    /// On an unexpected packet.
     pub fn publish_acked(&mut self, topic: &str, payload: &[u8]) -> Reason {
         let id = self.publish(topic, payload, QoS::AtLeastOnce, false);
         let received = self.recv();
@@ -391,7 +391,7 @@ impl Client {
     /// Publishes with QoS 2 and goes through the whole handshake.
     ///
     /// # Panics
-    /// If something else comes.
+    /// On an unexpected packet.
     pub fn publish_exactly_once(&mut self, topic: &str, payload: &[u8]) -> Reason {
         let id = self.publish(topic, payload, QoS::ExactlyOnce, false).expect("QoS 2 has an id");
         let received = self.recv();
@@ -416,7 +416,7 @@ impl Client {
     /// Receives a PUBLISH, acknowledges it, and returns topic, payload and what else is in it.
     ///
     /// # Panics
-    /// If something else comes.
+    /// On an unexpected packet.
     pub fn recv_publish(&mut self) -> Received {
         let received = self.recv();
         let Packet::Publish(publish) = received.packet() else { panic!("not a PUBLISH: {received:?}") };
@@ -436,7 +436,7 @@ impl Client {
     /// Receives `count` PUBLISH packets and acknowledges them, handshakes of QoS 2 interleaved as they come.
     ///
     /// # Panics
-    /// If something else comes.
+    /// On an unexpected packet.
     pub fn recv_publishes(&mut self, count: usize) -> Vec<Received> {
         let (mut publishes, mut open) = (Vec::new(), 0);
         while publishes.len() < count || open > 0 {
@@ -463,10 +463,10 @@ impl Client {
         publishes
     }
 
-    /// What each PUBLISH of QoS 2 carries that has come, or comes within `patience` of the one before, in order; acknowledges them.
+    /// Receives and acknowledges QoS 2 publishes until nothing arrives for `patience`. Returns their payloads in order.
     ///
     /// # Panics
-    /// If something else comes.
+    /// On an unexpected packet.
     pub fn drain_exactly_once(&mut self, patience: Duration) -> Vec<Vec<u8>> {
         let mut payloads = Vec::new();
         while let Some(Some(received)) = self.recv_within(patience) {
@@ -482,7 +482,7 @@ impl Client {
         payloads
     }
 
-    /// Says DISCONNECT and waits for the broker to close.
+    /// Sends DISCONNECT and waits for the broker to close.
     pub fn disconnect(mut self) {
         self.send(&Packet::Disconnect(Disconnect { reason: Reason::SUCCESS, properties: Properties::default() }));
         self.expect_closed();

@@ -6,13 +6,13 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-/// What all nodes of a test share.
+/// The cluster secret of all test nodes.
 pub const SECRET: &[u8] = b"a secret that is long enough\n";
 
-/// Tables that let sessions keep what is published while their clients cannot come: the default limit is soon reached.
+/// Raises the queue limit of offline sessions, since tests soon reach the default.
 pub const LONG_QUEUES: &str = "[tenant_defaults]\ninbox_messages_max = 1000000\n";
 
-/// Ports from which the system chooses none by itself, so that what a test has been given stays free until it is used, and used again.
+/// Ports below the ephemeral range, so that an allocated port stays free until it is used, also across restarts.
 const PORTS: std::ops::Range<u16> = 20_000..30_000;
 
 /// Ranges of persistent sessions that the tests' clusters have.
@@ -20,14 +20,14 @@ pub fn ranges() -> f64 {
     crate::process::RANGES.into()
 }
 
-/// A port nobody uses now, followed by such ports for two shards. Never given twice by this process.
+/// A free port, followed by free ports for two shards. This process never returns one twice.
 ///
 /// # Panics
 /// If there is none left.
 pub fn free_address() -> SocketAddr {
     static GIVEN: AtomicU32 = AtomicU32::new(0);
     let triples = u32::from(PORTS.end - PORTS.start) / 3;
-    // Another run of the tests on this machine begins elsewhere.
+    // The process id gives concurrent test runs different starting points.
     let choice =
         |given: u32| PORTS.start + 3 * u16::try_from((std::process::id() + given) % triples).unwrap_or_default();
     let is_free = |port: &u16| (0..3).all(|shard| UdpSocket::bind(("127.0.0.1", port + shard)).is_ok());
@@ -36,12 +36,12 @@ pub fn free_address() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
 }
 
-/// A node at this address that asks these to be let in.
+/// Starts a node at `bind` that joins through `seeds`, and waits until it is ready.
 pub fn node(bind: SocketAddr, seeds: &[SocketAddr], extra: &str, secret: &[u8]) -> Broker {
     begin(bind, seeds, extra, secret).until_ready()
 }
 
-/// The same without waiting for it: it may wait for a majority of its seeds.
+/// As [`node`], without waiting. The node may need a majority of its seeds first.
 pub fn begin(bind: SocketAddr, seeds: &[SocketAddr], extra: &str, secret: &[u8]) -> Broker {
     begin_on(1, bind, seeds, extra, secret)
 }
@@ -52,14 +52,14 @@ fn begin_on(cores: u16, bind: SocketAddr, seeds: &[SocketAddr], extra: &str, sec
     Broker::begin_with(cores, &config, &[("cluster.secret", secret)])
 }
 
-/// The configuration's table of a node, with `extra` behind it. The secret is in `cluster.secret`.
+/// A node's `[cluster]` table, followed by `extra`. The secret is in `cluster.secret`.
 pub fn table(bind: SocketAddr, seeds: &[SocketAddr], extra: &str) -> String {
     let seeds: Vec<String> = seeds.iter().map(|seed| format!("\"{seed}\"")).collect();
     let seeds = seeds.join(", ");
     format!("[cluster]\nbind = \"{bind}\"\nseeds = [{seeds}]\nsecret_file = \"cluster.secret\"\n{extra}\n")
 }
 
-/// So many nodes of one shard that all know each other; the first is the seed of all.
+/// Starts `count` single-shard nodes and waits until they know each other. The first is the seed.
 ///
 /// # Panics
 /// If they do not in time.
@@ -67,7 +67,7 @@ pub fn cluster(count: usize) -> Vec<Broker> {
     cluster_on(count, 1)
 }
 
-/// As [`cluster`], with `extra` behind each node's table.
+/// As [`cluster`], with `extra` appended to each node's table.
 ///
 /// # Panics
 /// If they do not know each other in time.
@@ -96,10 +96,10 @@ fn cluster_of(count: usize, cores: u16, extra: &str) -> Vec<Broker> {
     nodes
 }
 
-/// What a node says of the cluster.
+/// A node's `/cluster` page.
 ///
 /// # Panics
-/// If it says something else.
+/// If the response is not JSON.
 pub fn page(node: &Broker) -> Value {
     let body = crate::http::get(node.address("admin"), "/cluster").body;
     serde_json::from_str(&body).unwrap_or_else(|error| panic!("{error}: {body}"))

@@ -1,10 +1,10 @@
-//! Programs of others that tests need: whether they are here.
+//! Finds the external programs that tests need.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// Whether a test can run that needs something from outside. On a developer's machine a missing program skips it, saying
-/// so; where `CI` is set it fails, unless `BIFRO_SKIP_FOREIGN=1` asks for less.
+/// Whether a test that needs an external program can run. A missing program skips the test with a notice. If `CI` is
+/// set, it fails the test instead, unless `BIFRO_SKIP_FOREIGN=1`.
 ///
 /// # Panics
 /// If it is missing in CI.
@@ -27,13 +27,12 @@ pub fn on_path(program: &str) -> bool {
 /// The top of the checkout.
 ///
 /// # Panics
-/// Never: this package lies in one.
+/// Never: the package is inside a checkout.
 pub fn checkout() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the package lies in the checkout")
 }
 
-/// An interpreter that can import paho: the checkout's own, or the system's. None if there is none, which is said, or fails where
-/// [`is_here`] does.
+/// A Python that can import paho: the checkout's own, or the system's. A missing one is handled as in [`is_here`].
 pub fn python_with_paho() -> Option<PathBuf> {
     let candidates = [checkout().join(".venv/bin/python"), PathBuf::from("python3")];
     let python = candidates.into_iter().find(|python| {

@@ -1,19 +1,19 @@
-//! What clients did and saw, and whether a broker that keeps its promises could have answered so.
+//! Records what clients sent and received, and checks it against the broker's guarantees.
 //!
-//! A [`History`] is a list of [`Event`]s in the order in which the clients of one thread had them; [`check()`] compares it with
-//! what was promised and returns every [`Violation`]. It is pure: no sockets, no clock.
+//! A [`History`] lists the [`Event`]s of one thread's clients in order. [`check()`] compares it with the promises and
+//! returns every [`Violation`]. It is pure: no sockets, no clock.
 //!
 //! # Model
-//! A *stream* is what one publisher sends to one topic, numbered from 0. An *audience* is whoever a promise is made to: one
-//! subscriber, or all members of one shared group together. Rules, per audience and stream:
+//! A *stream* is what one publisher sends to one topic, numbered from 0. An *audience* is one subscriber, or all
+//! members of one shared group together. Rules, per audience and stream:
 //! - what the broker has acknowledged arrives and is kept (unless the promise is at most once);
-//! - numbers seen for the first time only grow, if the promise is ordered [MQTT-4.6.0-6];
-//! - a number comes again only where MQTT allows it: never at QoS 2; at QoS 1 with DUP set [MQTT-3.3.1-1] or after a member of
-//!   the group departed with it; at QoS 0 and 1 after the publisher itself sent it again as a new message, which a QoS 1
-//!   publisher does that has no answer, and a QoS 2 publisher never does;
+//! - first deliveries have increasing numbers, if the promise is ordered [MQTT-4.6.0-6];
+//! - duplicates occur only where MQTT allows them: never at QoS 2; at QoS 1 with DUP set [MQTT-3.3.1-1] or after a
+//!   group member left with the message; at QoS 0 and 1 after the publisher resent it as a new message, which happens
+//!   only for an unacknowledged QoS 1 publish;
 //! - nothing arrives that was not published before, or that nobody promised.
 //!
-//! And per client id: of two connections that both have their CONNACK, at most one is served for what is asked later.
+//! Per client id: once two connections both have their CONNACK, at most one of them is served for later requests.
 
 mod check;
 #[cfg(test)]
@@ -21,12 +21,12 @@ mod tests;
 
 pub use check::{Violation, check};
 
-/// One message: which stream, and which of it.
+/// Identifies a message by stream and sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Mark {
     /// The stream.
     pub stream: u32,
-    /// Its place there, from 0.
+    /// Its sequence number, from 0.
     pub seq: u32,
 }
 
@@ -34,7 +34,7 @@ impl Mark {
     /// Bytes of a mark at the start of a payload.
     pub const BYTES: usize = 8;
 
-    /// A payload of `length` bytes (at least [`Mark::BYTES`]) that carries the mark; its other bytes repeat the last of it.
+    /// A payload of `length` bytes (at least [`Mark::BYTES`]): the mark, followed by a filler derived from it.
     pub fn payload(self, length: usize) -> Vec<u8> {
         let mut payload = Vec::with_capacity(length.max(Self::BYTES));
         payload.extend_from_slice(&self.stream.to_be_bytes());
@@ -43,7 +43,7 @@ impl Mark {
         payload
     }
 
-    /// The mark in a payload, if it is whole: nothing of another message in it.
+    /// The mark in a payload, or `None` if the payload is truncated or its filler is wrong.
     pub fn parse(payload: &[u8]) -> Option<Self> {
         let stream = u32::from_be_bytes(payload.get(..4)?.try_into().ok()?);
         let seq = u32::from_be_bytes(payload.get(4..8)?.try_into().ok()?);
@@ -61,32 +61,32 @@ impl Mark {
 pub enum Event {
     /// A publisher sent it, for the first time or, at QoS 1, again. A repetition at QoS 2 is part of the same exchange.
     Published {
-        /// What.
+        /// The message.
         mark: Mark,
     },
     /// The broker took it over: PUBACK or PUBREC without an error, or, at QoS 0, whatever proves that it was taken.
     Acknowledged {
-        /// What.
+        /// The message.
         mark: Mark,
     },
     /// A subscriber got it.
     Received {
-        /// For which audience.
+        /// The audience.
         audience: u32,
         /// Which member of it.
         member: u32,
-        /// What.
+        /// The message.
         mark: Mark,
         /// DUP was set.
         dup: bool,
-        /// The subscriber acknowledged it, or had not to: it counts as delivered.
+        /// It counts as delivered: the subscriber acknowledged it, or did not need to.
         kept: bool,
     },
     /// A member left its group, perhaps with messages unacknowledged.
     Departed {
-        /// Of which audience.
+        /// The audience.
         audience: u32,
-        /// Who.
+        /// The member.
         member: u32,
     },
     /// A connection got its CONNACK for a client id.
@@ -102,7 +102,7 @@ pub enum Event {
         id: u32,
         /// Connection.
         conn: u32,
-        /// When the request was sent, or the message published: a length of the history.
+        /// The logical time at which the request was sent or the message published.
         cause: usize,
     },
 }
@@ -121,31 +121,31 @@ pub enum Guarantee {
 /// A promise to an audience about a part of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Promise {
-    /// To whom.
+    /// The audience.
     pub audience: u32,
-    /// About what.
+    /// The stream.
     pub stream: u32,
-    /// The first number it holds for; earlier ones may come or not.
+    /// The first sequence number it covers. Earlier messages may or may not arrive.
     pub from: u32,
-    /// What.
+    /// The delivery guarantee.
     pub guarantee: Guarantee,
     /// Numbers come in order.
     pub ordered: bool,
 }
 
-/// Events in the order they were had.
+/// Events in the order they occurred.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     events: Vec<Event>,
 }
 
 impl History {
-    /// Notes an event.
+    /// Records an event.
     pub fn push(&mut self, event: Event) {
         self.events.push(event);
     }
 
-    /// Everything noted.
+    /// All recorded events.
     pub fn events(&self) -> &[Event] {
         &self.events
     }

@@ -1,4 +1,4 @@
-//! The least of an HTTP client: enough to read metrics, and to send what no well-behaved client would.
+//! A minimal HTTP client: enough to read metrics and to send malformed requests.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

@@ -1,5 +1,5 @@
-//! The harness of the process-level tests: real brokers as child processes, and clients that can do everything a real client
-//! can, and everything it must not.
+//! The harness of the process-level tests: real brokers as child processes, and clients that can do everything a real
+//! client can, and everything it must not.
 
 pub mod client;
 pub mod cluster;

@@ -1,10 +1,11 @@
-//! Many connections on one thread: a [`Swarm`] of non-blocking sockets over epoll that speaks with the broker's own codec,
-//! and on top of it publishers and subscribers that keep a [`crate::history::History`] ([`World`]).
+//! Many connections on one thread. A [`Swarm`] drives non-blocking sockets with epoll and the broker's own codec. A
+//! [`World`] adds publishers and subscribers that record a [`crate::history::History`].
 //!
 //! # Invariants
 //! - A key of a swarm names one connection for ever; it is not reused.
-//! - Everything a handler sends leaves before the turn ends, as far as the socket takes it; the rest follows when it does.
-//! - Nothing is random that was not seeded.
+//! - Everything a handler sends leaves before the turn ends, as far as the socket takes it; the rest follows when it
+//!   does.
+//! - All randomness is seeded.
 
 mod link;
 mod publisher;

@@ -10,32 +10,32 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Condvar, Mutex, Once};
 use std::time::{Duration, Instant};
 
-/// Ranges of persistent sessions of the brokers here, unless a test says otherwise: so few that it can wait for each.
+/// The default number of inbox ranges in tests: few enough that a test can wait for each.
 pub const RANGES: u16 = 8;
 
-/// A table for a broker that is to have as many ranges as users have.
+/// Configuration that selects the production default for the number of ranges.
 pub const DEFAULT_RANGES: &str = "[store]\n";
 
 static BUILD: Once = Once::new();
 static NEXT: AtomicU32 = AtomicU32::new(0);
 
 /// Brokers that every test of the binary uses: pid and directory.
-static LENT: Mutex<Vec<(u32, PathBuf)>> = Mutex::new(Vec::new());
+static SHARED: Mutex<Vec<(u32, PathBuf)>> = Mutex::new(Vec::new());
 
-/// Ends them.
-extern "C" fn end_lent() {
-    let Ok(lent) = LENT.lock() else { return };
-    for (pid, dir) in lent.iter() {
+/// Kills the shared brokers and removes their directories.
+extern "C" fn kill_shared() {
+    let Ok(shared) = SHARED.lock() else { return };
+    for (pid, dir) in shared.iter() {
         if let Ok(pid) = i32::try_from(*pid) {
-            // SAFETY: kill takes no pointers; nobody waits for a lent broker, so the pid is still its own.
+            // SAFETY: kill takes no pointers; nobody waits for a shared broker, so the pid is still its own.
             unsafe { libc::kill(pid, libc::SIGKILL) };
         }
         let _ = std::fs::remove_dir_all(dir);
     }
 }
 
-/// Directory of the binaries built by the profile these tests were built with. They are brought up to date first, unless
-/// `BIFRO_BUILT` is set in the environment. `BIFRO_BINARIES` names another directory, in which they are built.
+/// Directory of the binaries built by the profile these tests were built with. They are brought up to date first,
+/// unless `BIFRO_BUILT` is set in the environment. `BIFRO_BINARIES` names another directory, in which they are built.
 ///
 /// # Panics
 /// If they cannot be built.
@@ -50,13 +50,14 @@ pub fn binaries() -> PathBuf {
             return;
         }
         let mut cargo = Command::new("cargo");
-        // Cargo sets these for a test, and the build script of `ring` watches them: all above it would be built again.
+        // Cargo sets these for tests, and the build script of `ring` watches them, so they would cause a rebuild.
         for (name, _) in std::env::vars_os() {
             if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
                 cargo.env_remove(name);
             }
         }
-        // Tests and binaries together, as `cargo test` resolves them: with other features everything would be built twice.
+        // Tests and binaries together, as `cargo test` resolves them: with other features everything would be built
+        // twice.
         cargo.args(["build", "--quiet", "--locked", "--workspace", "--bins", "--tests"]);
         if profile.ends_with("release") {
             cargo.arg("--release");
@@ -80,7 +81,7 @@ fn filter_if_requested(command: &mut Command) {
     }
 }
 
-/// A fresh directory below the target directory, removed by whoever made it.
+/// A fresh temporary directory. The caller must remove it.
 ///
 /// # Panics
 /// If it cannot be made.
@@ -120,7 +121,7 @@ pub struct Crashed {
 }
 
 impl Crashed {
-    /// What it has left, twice.
+    /// Copies the directory.
     ///
     /// # Panics
     /// If it cannot be copied.
@@ -137,7 +138,7 @@ impl Crashed {
         self.begin_again().until_ready()
     }
 
-    /// The same without waiting for it; see [`Broker::until_ready`].
+    /// Restarts without waiting; see [`Broker::until_ready`].
     pub fn begin_again(self) -> Broker {
         Broker::begin_in(self.cores, self.dir)
     }
@@ -147,27 +148,28 @@ impl Crashed {
         Broker::launch(Command::new(program), self.cores, self.dir).until_ready()
     }
 
-    /// The same with further arguments.
+    /// As [`Self::begin_again`], with extra arguments.
     pub fn begin_with(self, arguments: &[&str]) -> Broker {
         let mut command = broker_command();
         command.args(arguments);
         Broker::launch(command, self.cores, self.dir)
     }
 
-    /// The same with another number of cores.
+    /// As [`Self::restart`], with another number of cores.
     pub fn restart_on(self, cores: u16) -> Broker {
         Broker::start_in(cores, self.dir)
     }
 }
 
 impl Broker {
-    /// A broker on `cores` shards with one TCP listener for anonymous clients, and `extra` TOML behind that.
+    /// A broker on `cores` shards with one TCP listener for anonymous clients, and `extra` TOML appended.
     pub fn start(cores: u16, extra: &str) -> Self {
         let listener = "[[listener]]\nprotocol = \"tcp\"\nbind = \"127.0.0.1:0\"\nauth = [\"anonymous\"]\n";
         Self::start_with(cores, &format!("{listener}{extra}"), &[])
     }
 
-    /// A broker with exactly this configuration (besides the admin's port and the log format), and files put beside it first.
+    /// A broker with exactly this configuration (besides the admin's port and the log format), and files put beside it
+    /// first.
     ///
     /// # Panics
     /// If it is not ready in time; the panic shows its log.
@@ -175,7 +177,7 @@ impl Broker {
         Self::begin_with(cores, config, files).until_ready()
     }
 
-    /// The same without waiting for it; see [`Self::until_ready`].
+    /// As [`Self::start_with`], without waiting; see [`Self::until_ready`].
     pub fn begin_with(cores: u16, config: &str, files: &[(&str, &[u8])]) -> Self {
         Self::begin_in(cores, Self::directory(config, files))
     }
@@ -208,8 +210,8 @@ impl Broker {
         dir
     }
 
-    /// As [`Self::start_with`], run by another program: `tool` and its arguments, of which `{dir}` stands for the broker's
-    /// directory. The process id is the tool's.
+    /// As [`Self::start_with`], run by another program: `tool` and its arguments, of which `{dir}` stands for the
+    /// broker's directory. The process id is the tool's.
     ///
     /// # Panics
     /// If it is not ready in time; the panic shows its log.
@@ -222,7 +224,7 @@ impl Broker {
         Self::launch(command, cores, dir).until_ready()
     }
 
-    /// A broker with the `node.toml` that lies in `dir`.
+    /// A broker with the `node.toml` in `dir`.
     ///
     /// # Panics
     /// If it is not ready in time; the panic shows its log.
@@ -262,7 +264,7 @@ impl Broker {
         Self { child, dir, log, listeners: Vec::new(), cores, keeps_dir: false }
     }
 
-    /// Waits until it is. Before, it has no addresses, and may wait for others.
+    /// Waits until the broker is ready, which may depend on other nodes. Its addresses are known only afterwards.
     ///
     /// # Panics
     /// If it is not ready in time; the panic shows its log.
@@ -273,7 +275,8 @@ impl Broker {
         self
     }
 
-    /// Lends the broker to every test of the binary: it is killed, and its directory removed, when the test process exits.
+    /// Shares the broker with every test of the binary: it is killed, and its directory removed, when the test process
+    /// exits.
     ///
     /// # Panics
     /// Never, unless another thread panicked here.
@@ -281,11 +284,11 @@ impl Broker {
         static HOOK: Once = Once::new();
         // SAFETY: the handler takes no argument, unwinds nowhere, and lives as long as the process.
         HOOK.call_once(|| unsafe {
-            libc::atexit(end_lent);
+            libc::atexit(kill_shared);
         });
-        let lent: &'static Self = Box::leak(Box::new(self));
-        LENT.lock().expect("no panic while it is held").push((lent.pid(), lent.dir.clone()));
-        lent
+        let shared: &'static Self = Box::leak(Box::new(self));
+        SHARED.lock().expect("no panic while it is held").push((shared.pid(), shared.dir.clone()));
+        shared
     }
 
     /// Process id.
@@ -339,7 +342,7 @@ impl Broker {
             seen = lines.0.len();
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() || lines.1 {
-                // Without the lock, which the broker's own end needs to show its log.
+                // Release the lock first: dropping the broker needs it to print the log.
                 let log = lines.0.join("\n");
                 drop(lines);
                 panic!("no log line «{what}»; the log:\n{log}");
@@ -359,7 +362,7 @@ impl Broker {
         assert_eq!(result, 0, "the broker is gone");
     }
 
-    /// Asks it to reload, and waits until it says how that went.
+    /// Sends SIGHUP and returns the log line with the result of the reload.
     pub fn reload(&self) -> String {
         let before = self.log_lines().len();
         self.signal(libc::SIGHUP);
@@ -374,7 +377,7 @@ impl Broker {
         }
     }
 
-    /// Asks it to end and waits.
+    /// Sends SIGTERM and waits for the exit.
     ///
     /// # Panics
     /// If it does not end in time.
@@ -383,7 +386,7 @@ impl Broker {
         self.wait(Duration::from_secs(40))
     }
 
-    /// Kills it as nothing can be caught (SIGKILL), and waits until it is gone.
+    /// Sends SIGKILL and waits for the exit.
     ///
     /// # Panics
     /// If it had ended already.
@@ -395,10 +398,10 @@ impl Broker {
         Crashed { dir: self.dir.clone(), cores: self.cores }
     }
 
-    /// Asks it to end, waits, and keeps what it leaves.
+    /// Sends SIGTERM, waits for the exit, and keeps the directory.
     ///
     /// # Panics
-    /// If it does not end in order.
+    /// If it does not exit successfully.
     pub fn stop(mut self) -> Crashed {
         self.signal(libc::SIGTERM);
         let status = self.wait(Duration::from_secs(40));
@@ -463,7 +466,7 @@ impl Broker {
         }
     }
 
-    /// Whether it still answers, and has lost nobody it should not have.
+    /// Asserts that the process is still running.
     ///
     /// # Panics
     /// If it has ended.

@@ -1,8 +1,10 @@
-//! The broker of the release before this one, and clusters of it.
+//! The broker of the previous release, and clusters that run it.
 //!
-//! `BIFRO_RELEASED` names the older broker, as a binary or packed with xz; without it the tests look for `shared/released/*-bifro-uring.xz` beside the checkout. To make one:
+//! `BIFRO_RELEASED` names the older broker, as a binary or packed with xz; without it the tests look for
+//! `shared/released/*-bifro-uring.xz` beside the checkout. To make one:
 //! ```sh
-//! git worktree add ../released 91fbade && cargo build --release --manifest-path ../released/Cargo.toml --bin bifro-uring
+//! git worktree add ../released 91fbade
+//! cargo build --release --manifest-path ../released/Cargo.toml --bin bifro-uring
 //! BIFRO_RELEASED=../released/target/release/bifro-uring cargo test -p bifro-tests --test cluster upgrade
 //! ```
 
@@ -16,7 +18,7 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// The broker of the release before; none: there is none here, which has been said.
+/// The previous release's broker. If there is none, prints a notice and returns `None`.
 ///
 /// # Panics
 /// If it cannot be unpacked.
@@ -58,7 +60,8 @@ pub fn three(program: &Path) -> Vec<Broker> {
     nodes
 }
 
-/// Waits until all know each other, and every range has a leader and its replicas. How many ranges there are the first release has decided.
+/// Waits until all nodes know each other and every range has its leader and replicas. The number of ranges depends on
+/// the release that founded the cluster.
 ///
 /// # Panics
 /// If that takes too long.
@@ -71,7 +74,7 @@ pub fn until_served(nodes: &[Broker]) {
         if lacking != [0.0; 3] {
             since = None;
         } else if since.get_or_insert_with(Instant::now).elapsed() > Duration::from_millis(300) {
-            // A leader looks at once where its range's replicas belong, when it hears of a node.
+            // A short quiet period is enough, since a leader checks placement as soon as it learns of a node.
             return;
         }
         assert!(start.elapsed() < 3 * PATIENCE, "unled, moving, unheard: {lacking:?}");

@@ -9,23 +9,23 @@ use bifro_mqtt::reason::Reason;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// Publishes that the publisher has unanswered at most, as mosquitto's.
+/// Maximum unacknowledged publishes, as in mosquitto's client.
 const IN_FLIGHT: u32 = 20;
 
-/// What is to be sent, and to whom.
+/// The parameters of a transfer.
 #[derive(Clone, Debug)]
 pub struct Stream {
-    /// Topic, and what the names of both clients begin with.
+    /// The topic, which is also part of both client ids.
     pub topic: String,
-    /// Version that both speak.
+    /// The protocol version of both clients.
     pub version: Version,
     /// QoS of publishes and subscription: 1 or 2.
     pub qos: QoS,
     /// The subscriber has a stored session.
     pub persistent: bool,
-    /// How many.
+    /// The number of messages.
     pub messages: u32,
-    /// The subscriber rests so long after every hundredth message.
+    /// The subscriber pauses this long after every hundredth message.
     pub rest: Duration,
 }
 
@@ -33,7 +33,7 @@ impl Stream {
     /// Sends all from one address to the other.
     ///
     /// # Panics
-    /// If a message is lost, comes twice or out of order, or the publisher is told anything but success.
+    /// If a message is lost, duplicated, reordered or refused.
     pub fn run(&self, publisher: SocketAddr, subscriber: SocketAddr) {
         let mut receiver = self.subscribed(subscriber);
         std::thread::scope(|scope| {
@@ -43,7 +43,7 @@ impl Stream {
     }
 
     fn options(&self, name: &str) -> ConnectOptions {
-        // MQTT 3.1 takes 23 bytes.
+        // MQTT 3.1 limits client ids to 23 bytes.
         ConnectOptions::new(self.version, &format!("{name}-{}", self.topic))
     }
 

@@ -23,10 +23,10 @@ impl Stream for TlsStream {
     }
 }
 
-/// A client's configuration: whom it trusts, and who it says it is.
+/// A client configuration with a trusted CA and an optional client certificate.
 ///
 /// # Panics
-/// If the certificates are none.
+/// If the certificates are invalid.
 pub fn client_config(trusted: &Authority, identity: Option<&Identity>) -> Arc<ClientConfig> {
     let mut roots = RootCertStore::empty();
     let authority = CertificateDer::from_pem_slice(trusted.pem().as_bytes()).expect("an authority");
@@ -44,8 +44,8 @@ pub fn client_config(trusted: &Authority, identity: Option<&Identity>) -> Arc<Cl
     })
 }
 
-/// Connects to `localhost` at this address and completes the handshake. A broker that wants another client certificate may
-/// say so only at the first read.
+/// Connects to `localhost` at this address and completes the handshake. A broker that wants another client certificate
+/// may say so only at the first read.
 ///
 /// # Errors
 /// When either side refuses the other.
@@ -115,7 +115,7 @@ impl Authority {
         Identity { certificate: certificate.pem(), key: key.serialize_pem(), serial }
     }
 
-    /// The list of those whose certificates are good no more.
+    /// A revocation list for these certificates, in PEM.
     ///
     /// # Panics
     /// If it cannot be made.

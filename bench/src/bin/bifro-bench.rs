@@ -23,7 +23,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Says whether every check held.
+/// Returns whether all checks passed.
 fn execute(command: Command) -> Result<bool, Box<dyn Error>> {
     match command {
         Command::Conn(options) => {
@@ -89,7 +89,7 @@ fn stop_flag() -> std::io::Result<Arc<AtomicBool>> {
     Ok(stop)
 }
 
-/// Writes and prints the result; says whether every check held.
+/// Writes and prints the result. Returns whether all checks passed.
 fn conclude(report: &Report, options: &LoadOptions) -> Result<bool, Box<dyn Error>> {
     write_files(report, options)?;
     print!("{}", report.table());

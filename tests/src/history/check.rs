@@ -1,4 +1,4 @@
-//! The rules of a history, see the page of [`super`].
+//! Checks a history against the rules described in [`super`].
 
 use super::{Event, Guarantee, History, Mark, Promise};
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -8,35 +8,35 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 pub enum Violation {
     /// Acknowledged to the publisher, never kept by the audience.
     Lost {
-        /// Who misses it.
+        /// The audience.
         audience: u32,
-        /// What.
+        /// The message.
         mark: Mark,
     },
-    /// Came again, and had no reason to.
+    /// A duplicate that MQTT does not allow.
     Repeated {
-        /// To whom.
+        /// The audience.
         audience: u32,
-        /// What.
+        /// The message.
         mark: Mark,
     },
     /// Came for the first time after a later one.
     OutOfOrder {
-        /// To whom.
+        /// The audience.
         audience: u32,
-        /// What.
+        /// The message.
         mark: Mark,
         /// The later one's number.
         after: u32,
     },
     /// Was not published before, or not promised to this audience.
     Unexpected {
-        /// To whom.
+        /// The audience.
         audience: u32,
-        /// What.
+        /// The message.
         mark: Mark,
     },
-    /// Two connections were served for one client id after both had been told that it is theirs.
+    /// Two connections with one client id were served after both had received their CONNACK.
     TwoOwners {
         /// Client id.
         id: u32,
@@ -66,12 +66,12 @@ struct Seen {
     marks: HashMap<u32, Copies>,
 }
 
-/// What came of one message.
+/// The deliveries of one message.
 #[derive(Debug, Default)]
 struct Copies {
     /// Members it came to, in order.
     members: Vec<u32>,
-    /// Without DUP: copies of a message of its own, as the broker sees it.
+    /// Deliveries without DUP, which the broker treats as separate messages.
     fresh: u32,
     /// Somebody kept it.
     kept: bool,
@@ -96,7 +96,7 @@ struct Checker<'p> {
 /// Every promise that was broken, in the order of discovery.
 ///
 /// # Panics
-/// If two promises speak of the same audience and stream.
+/// If two promises have the same audience and stream.
 pub fn check(history: &History, promises: &[Promise]) -> Vec<Violation> {
     let mut checker = Checker {
         promises: promises.iter().map(|promise| ((promise.audience, promise.stream), promise)).collect(),
@@ -162,8 +162,7 @@ impl Checker<'_> {
         copies.members.push(member);
         copies.fresh += u32::from(!dup);
         copies.kept |= kept;
-        // What the publisher sent again comes behind what it sent meanwhile, and is the first to be seen if the first copy was lost on its
-        // way to a subscriber of QoS 0, as it may be.
+        // At QoS 0 the first copy may be lost. A resent copy is then seen first, after later messages.
         let is_second_copy = promise.guarantee == Guarantee::AtMostOnce && sent > 1;
         let is_first = first && promise.ordered && !is_second_copy;
         if let Some(last) = seen.last.filter(|&last| is_first && mark.seq < last) {

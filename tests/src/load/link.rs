@@ -1,4 +1,4 @@
-//! One connection of a swarm: its socket, what it sends, and what of a packet has come so far.
+//! One connection of a swarm: its socket, its output and its incomplete input.
 
 use bifro_core::client::Version;
 use bifro_core::message::QoS;

@@ -1,4 +1,4 @@
-//! A publisher with a window: it numbers what it sends, repeats what was not acknowledged when it comes back, and notes both.
+//! A windowed publisher. It numbers its messages, resends unacknowledged ones after a reconnect, and records both.
 
 use super::link::Sender;
 use crate::client::ConnectOptions;
@@ -22,11 +22,11 @@ struct Flight {
     id: PacketId,
     index: usize,
     mark: Mark,
-    /// PUBREC has come: the message is the broker's.
+    /// PUBREC has arrived, so the broker owns the message.
     released: bool,
 }
 
-/// See the module's page.
+/// A client that publishes numbered streams.
 #[derive(Debug)]
 pub struct Publisher {
     /// How it connects.
@@ -121,7 +121,7 @@ impl Publisher {
         sender.publish(&stream.topic, &mark.payload(self.payload_bytes), stream.qos, id, dup);
     }
 
-    /// Something came. An error is what the broker must not do.
+    /// Handles a packet. An error means that the broker misbehaved.
     pub(super) fn handle(
         &mut self,
         sender: &mut Sender,

@@ -1,5 +1,5 @@
-//! A subscriber that acknowledges by the book: method B of QoS 2 keeps packet ids over reconnects, so what it notes as received
-//! is what an application would have got.
+//! A subscriber that follows method B of QoS 2 and keeps packet ids across reconnects. It records exactly what an
+//! application would receive.
 
 use super::link::Sender;
 use crate::client::ConnectOptions;
@@ -18,18 +18,18 @@ pub struct Subscription {
     pub qos: QoS,
 }
 
-/// See the module's page.
+/// A client that records the messages it receives.
 #[derive(Debug)]
 pub struct Subscriber {
     /// How it connects.
     pub options: ConnectOptions,
     /// Its subscriptions.
     pub subscriptions: Vec<Subscription>,
-    /// Whose promise its messages belong to.
+    /// The audience that it belongs to.
     pub audience: u32,
     /// Which member of the audience it is.
     pub member: u32,
-    /// It acknowledges; otherwise it takes messages and says nothing, as one that is about to fail.
+    /// Whether it acknowledges. If not, it behaves like a client that is about to fail.
     pub acknowledges: bool,
     /// Messages it has got, repetitions included.
     pub received: u64,
@@ -68,7 +68,7 @@ impl Subscriber {
         }
     }
 
-    /// Something came. An error is what the broker must not do.
+    /// Handles a packet. An error means that the broker misbehaved.
     pub(super) fn handle(
         &mut self,
         sender: &mut Sender,

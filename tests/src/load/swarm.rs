@@ -13,12 +13,12 @@ use std::time::Duration;
 const EVENTS_PER_TURN: usize = 512;
 const READ_BYTES: usize = 256 << 10;
 
-/// What a connection hears.
+/// An event on a connection.
 #[derive(Debug)]
 pub enum Incoming<'a> {
     /// A packet.
     Packet(Packet<'a>),
-    /// The end of the connection; its key is spent.
+    /// The connection has ended, and its key is no longer valid.
     Closed,
 }
 
@@ -81,7 +81,7 @@ impl Swarm {
         key
     }
 
-    /// The same to a broker that may be gone.
+    /// As [`Self::connect`], to a broker that may be down.
     ///
     /// # Errors
     /// If nobody listens.
@@ -122,7 +122,7 @@ impl Swarm {
         Some(&mut link.sender)
     }
 
-    /// Reads no more from a connection, or reads again.
+    /// Pauses or resumes reading from a connection.
     pub fn set_deaf(&mut self, key: usize, deaf: bool) {
         if let Some(Some(link)) = self.links.get_mut(key) {
             link.deaf = deaf;
@@ -147,10 +147,10 @@ impl Swarm {
         self.cut(key);
     }
 
-    /// Sends what waits, waits at most `patience` for something to happen, and hands everything that came to `handle`.
+    /// Flushes output, waits up to `patience` for events, and passes all input to `handle`.
     ///
     /// # Panics
-    /// If the broker sends what is no packet.
+    /// If the broker sends a malformed packet.
     pub fn turn(&mut self, patience: Duration, mut handle: impl FnMut(usize, &mut Sender, Incoming<'_>)) {
         self.flush(&mut handle);
         self.wait(patience);
@@ -170,7 +170,7 @@ impl Swarm {
             let Some(Some(link)) = self.links.get_mut(key) else { continue };
             link.dirty = false;
             if !link.flush() {
-                // What it sent before it broke is still to be read; the read also finds the end.
+                // Read what the broker sent before the failure. The read also detects the close.
                 self.read(key, handle);
                 continue;
             }

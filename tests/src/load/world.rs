@@ -12,7 +12,7 @@ enum Role {
     Subscriber(usize),
 }
 
-/// See the module's page.
+/// A set of clients whose history can be checked.
 #[derive(Debug)]
 pub struct World {
     /// Shown when anything fails.
@@ -34,7 +34,7 @@ pub struct World {
 }
 
 impl World {
-    /// Nobody yet.
+    /// A world without clients.
     pub fn new(broker: SocketAddr, seed: u64) -> Self {
         Self {
             seed,
@@ -79,8 +79,8 @@ impl World {
         self.subscriber_keys.insert(number, key);
     }
 
-    /// Cuts a publisher off, without DISCONNECT, and connects it again at once, before the broker can know. Only once it has its
-    /// CONNACK: of two connections that are both on their way the broker may take either for the later one.
+    /// Cuts a publisher off without DISCONNECT and reconnects before the broker notices. Does nothing before CONNACK,
+    /// because the broker may order two concurrent connects either way.
     pub fn flap_publisher(&mut self, number: usize) {
         if !self.publishers[number].is_connected() {
             return;
@@ -93,7 +93,7 @@ impl World {
         self.connect_publisher(number);
     }
 
-    /// The same for a subscriber.
+    /// As [`Self::flap_publisher`], for a subscriber.
     pub fn flap_subscriber(&mut self, number: usize) {
         if !self.subscribers[number].is_ready() {
             return;
@@ -117,7 +117,7 @@ impl World {
         self.history.push(Event::Departed { audience: subscriber.audience, member: subscriber.member });
     }
 
-    /// The broker has been killed: everybody hears what was on its way to them, and the end.
+    /// Reads all connections to their end after the broker was killed.
     pub fn broker_died(&mut self) {
         self.is_dead = true;
         self.run_until("the end of all connections", |world| world.swarm.is_empty());
@@ -129,12 +129,12 @@ impl World {
         self.subscribers.iter_mut().for_each(Subscriber::disconnected);
     }
 
-    /// Another broker has taken its place. Nobody is connected to it yet.
+    /// Sets the broker for later connections.
     pub fn set_broker(&mut self, broker: SocketAddr) {
         self.swarm.set_broker(broker);
     }
 
-    /// One round: publishers send, everybody hears.
+    /// Runs one round: publishers send, then all clients receive.
     pub fn turn(&mut self) {
         for (number, publisher) in self.publishers.iter_mut().enumerate() {
             if publisher.is_done() || self.is_dead {
@@ -163,10 +163,10 @@ impl World {
         assert!(self.faults.is_empty(), "seed {:#x}: {:#?}", self.seed, &self.faults[..self.faults.len().min(10)]);
     }
 
-    /// Turns until `done`, as long as anything happens.
+    /// Runs rounds until `done`.
     ///
     /// # Panics
-    /// If nothing happens for a while and it is still not done, or the broker does what it must not.
+    /// If progress stops first, or the broker misbehaves.
     pub fn run_until(&mut self, what: &str, mut done: impl FnMut(&Self) -> bool) {
         self.progress = Instant::now();
         while !done(self) {
@@ -194,18 +194,18 @@ impl World {
         assert!(violations.is_empty(), "seed {seed:#x}: {count} violations: {shown:#?}\n{}", self.story(shown));
     }
 
-    /// Everything that happened to the first mark of a violation, and who was concerned.
+    /// The events and subscribers related to the first violation that concerns a message.
     fn story(&self, violations: &[Violation]) -> String {
         let Some((audience, mark)) = violations.iter().find_map(Violation::concerns) else { return String::new() };
         let members = self.subscribers.iter().filter(|subscriber| subscriber.audience == audience);
         let mut story = members.take(3).map(|member| format!("{member:#?}\n")).collect::<String>();
         for (time, event) in self.history.events().iter().enumerate() {
-            let told = match *event {
+            let is_related = match *event {
                 Event::Published { mark: other } | Event::Acknowledged { mark: other } => other == mark,
                 Event::Received { audience: other, mark: seen, .. } => other == audience && seen.stream == mark.stream,
                 _ => false,
             };
-            if told {
+            if is_related {
                 story.push_str(&format!("{time}: {event:?}\n"));
             }
         }
