@@ -1,4 +1,4 @@
-//! The match cache of a shard: what every publish asks.
+//! Benchmarks the match cache, which every publish reads.
 
 use bifro_core::ids::{ReqId, ShardId, TenantIdx};
 use bifro_core::ports::Matches;

@@ -1,7 +1,8 @@
-//! What a machine changes of its records at rest, as one turn's bytes: they become one entry of the range's log, and whoever applies
-//! the entry, here or on another node, carries them out on the range's key-value space.
+//! The encoded record changes of a machine in one turn. They become one entry of the range's log, which every replica
+//! applies to the range's key-value space.
 //!
-//! An operation is its kind, the key with a length of two bytes, and for puts the value with a length of four, little-endian.
+//! An operation is its kind, the key with a two-byte length, and for puts the value with a four-byte length. Lengths
+//! are little-endian.
 
 use crate::record::RecordError;
 use alloc::vec::Vec;
@@ -11,7 +12,7 @@ const PUT: u8 = 1;
 const PUT_FRESH: u8 = 2;
 const DELETE: u8 = 3;
 
-/// Gathers changes.
+/// A buffer of encoded changes.
 #[derive(Debug, Default)]
 pub struct Changes(Vec<u8>);
 
@@ -35,17 +36,17 @@ pub enum Change<'a> {
 }
 
 impl Changes {
-    /// Nothing yet.
+    /// An empty buffer.
     pub const fn new() -> Self {
         Self(Vec::new())
     }
 
-    /// Whether there are none.
+    /// Whether there are no changes.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Bytes of them.
+    /// The encoded size in bytes.
     pub fn len(&self) -> usize {
         self.0.len()
     }
@@ -53,7 +54,7 @@ impl Changes {
     /// Sets a key to what `value` appends. `fresh` claims that the key is absent.
     ///
     /// # Panics
-    /// If key or value is too long for its length field: machines bound theirs.
+    /// If key or value is too long for its length field. The machines limit both.
     pub fn put(&mut self, key: &[u8], fresh: bool, value: impl FnOnce(&mut Vec<u8>)) {
         self.begin(if fresh { PUT_FRESH } else { PUT }, key);
         let length_at = self.0.len();
@@ -78,12 +79,12 @@ impl Changes {
         self.0.extend_from_slice(key);
     }
 
-    /// Takes out what has gathered; empty if nothing has.
+    /// Takes the encoded changes and leaves the buffer empty.
     pub fn take(&mut self) -> Vec<u8> {
         core::mem::take(&mut self.0)
     }
 
-    /// The changes in `bytes`, in order. After an error nothing follows.
+    /// The changes in `bytes`, in order. The iterator ends after the first error.
     pub fn read(bytes: &[u8]) -> impl Iterator<Item = Result<Change<'_>, RecordError>> {
         let mut rest = bytes;
         core::iter::from_fn(move || {

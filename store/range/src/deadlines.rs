@@ -3,7 +3,7 @@
 use alloc::collections::BTreeSet;
 use bifro_core::time::Instant;
 
-/// A set of (time, key) pairs. Whoever sets a deadline remembers it, and clears exactly that one.
+/// A set of (time, key) pairs. The caller must remember a deadline's time in order to clear it.
 #[derive(Debug)]
 pub(crate) struct Deadlines<K> {
     ordered: BTreeSet<(Instant, K)>,

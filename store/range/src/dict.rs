@@ -5,15 +5,17 @@
 //!   (nobody) ──────────► owned by A ───────────────────────► A kicked, B waits ──┐ register: C waits too
 //!       ▲                  │    ▲                                │       ▲───────┘
 //!       └──────────────────┘    └────────────────────────────────┘
-//!            A unregisters        A unregisters, or its deadline passes: B owns, and is kicked at once if C waits
+//!            A unregisters        A unregisters, or times out: B owns, and is kicked at once if C waits
 //! ```
-//! Two nodes that cannot reach each other may both give out a client id. When they meet again, the connection that came later keeps it, as far as that is known (`loss.rs`).
+//! Two partitioned nodes may both grant the same client id. When they reconnect, the newer connection keeps it, as far
+//! as the order is known (`loss.rs`).
 //!
-//! Whoever comes first is entered under the client id. If another user has that, one is entered under [`ClientInfo::id_of_user`], which is a client id of its own to
-//! everything below; where a tenant's client ids belong to nobody, never. Nodes of the release before do not say whose connection it is: that counts as anybody's.
+//! The first user of a client id is keyed by that id. Any other user is keyed by [`ClientInfo::id_of_user`], which the
+//! rest of this module treats as a separate client id. This does not apply to tenants whose users share client ids.
+//! Nodes of the previous release do not send the user, so their connections match any user.
 //!
-//! Invariants: an id has at most one owner; those who wait are served in the order they came; an owner with somebody
-//! waiting has been kicked and has a deadline.
+//! Invariants: an id has at most one owner; waiters are served in arrival order; an owner with waiters has been kicked
+//! and has a deadline.
 
 mod loss;
 
@@ -47,7 +49,7 @@ pub enum DictEffect {
     },
 }
 
-/// The owner of its client's id. Every connection has one of these, in a hash table between half and wholly full.
+/// The owner of a client id. Keep it small: there is one per connection, in a hash table that may be half empty.
 #[derive(Debug)]
 struct Owned {
     client: Client,
@@ -83,42 +85,42 @@ impl Equivalent<Owned> for TenantKeyRef<'_> {
     }
 }
 
-/// Whether both may be of one user.
-fn are_of_one_user(one: &ClientInfo, other: &ClientInfo) -> bool {
+/// Whether the two clients may belong to the same user.
+fn may_be_same_user(one: &ClientInfo, other: &ClientInfo) -> bool {
     one.user == other.user || [one, other].iter().any(|client| *client.user == *UNKNOWN_USER)
 }
 
-/// Somebody who wants to be the owner.
+/// A connection that waits to become the owner.
 #[derive(Debug)]
-struct Claim {
+struct Waiter {
     client: Client,
     conn: ConnRef,
     req: ReqId,
 }
 
-/// Others want what the owner has.
+/// A takeover in progress.
 #[derive(Debug)]
-struct Contest {
-    /// By when the owner, having been kicked, has to be gone.
+struct Takeover {
+    /// When the kicked owner must have unregistered.
     deadline: Instant,
-    waiting: VecDeque<Claim>,
+    waiting: VecDeque<Waiter>,
 }
 
-/// Owners of client ids, and who waits for them.
+/// The owners of client ids, and the connections that wait for them.
 #[derive(Debug, Default)]
 pub struct OwnerTable {
     owners: HashSet<Owned>,
-    contests: HashMap<TenantKey, Contest>,
+    takeovers: HashMap<TenantKey, Takeover>,
     deadlines: Deadlines<TenantKey>,
     losses: Losses,
-    /// Tenants whose client ids belong to nobody.
+    /// Tenants whose users share client ids.
     shared: HashSet<TenantIdx>,
-    /// Two users have had the same client id. Until then nobody is entered under an id of a user, and none has to be made up for a look.
-    has_namesakes: bool,
+    /// Two users have had the same client id. Until then there are no per-user keys, and lookups need not build one.
+    has_per_user_keys: bool,
 }
 
 impl OwnerTable {
-    /// Nobody owns anything.
+    /// An empty table.
     pub fn new() -> Self {
         Self::default()
     }
@@ -138,7 +140,7 @@ impl OwnerTable {
         self.owners.get(&client).map(|owned| owned.conn)
     }
 
-    /// Whether the client ids of a tenant belong to nobody: whoever connects with one takes it over, whichever user that is.
+    /// Sets whether a tenant's users share client ids. If so, a connection takes over its id from any user.
     pub fn share(&mut self, tenant: TenantIdx, is_shared: bool) {
         if is_shared {
             self.shared.insert(tenant);
@@ -147,18 +149,19 @@ impl OwnerTable {
         }
     }
 
-    /// The client as it is to be entered: under an id of its user if there is such a one already, or if another user has the client id.
-    fn entrant(&mut self, tenant: TenantIdx, client: &Client) -> Client {
+    /// The client with the id to key it by: the per-user id if that is in use already, or if another user has the plain
+    /// id.
+    fn keyed_client(&mut self, tenant: TenantIdx, client: &Client) -> Client {
         let is_entered =
-            || self.has_namesakes && self.owners.contains(&TenantKeyRef { tenant, name: &client.id_of_user() });
+            || self.has_per_user_keys && self.owners.contains(&TenantKeyRef { tenant, name: &client.id_of_user() });
         let owned = self.owners.get(&TenantKeyRef { tenant, name: &client.client_id });
         let is_apart = !self.shared.contains(&tenant)
-            && (is_entered() || owned.is_some_and(|owned| !are_of_one_user(&owned.client, client)));
-        self.has_namesakes |= is_apart;
+            && (is_entered() || owned.is_some_and(|owned| !may_be_same_user(&owned.client, client)));
+        self.has_per_user_keys |= is_apart;
         if is_apart { Arc::new(client.entered_as(&client.id_of_user())) } else { client.clone() }
     }
 
-    /// Makes `conn` the owner of `client`'s id, at once or when everybody before it has gone.
+    /// Makes `conn` the owner of `client`'s id, immediately or after the owner and all earlier waiters have left.
     pub fn register(
         &mut self,
         now: Instant,
@@ -168,7 +171,7 @@ impl OwnerTable {
         req: ReqId,
         effects: &mut Vec<DictEffect>,
     ) {
-        let client = self.entrant(tenant, client);
+        let client = self.keyed_client(tenant, client);
         let id = client.clone();
         let key = TenantKeyRef { tenant, name: &id.client_id };
         let Some(owner) = self.owner(key) else {
@@ -181,37 +184,37 @@ impl OwnerTable {
             effects.push(DictEffect::Registered { conn, req });
             return self.repeat_kick(key, conn, effects);
         }
-        let claim = Claim { client, conn, req };
-        let Some(contest) = self.contests.get_mut(&key) else {
-            self.contend(now, key, owner, VecDeque::from([claim]), effects);
+        let waiter = Waiter { client, conn, req };
+        let Some(takeover) = self.takeovers.get_mut(&key) else {
+            self.begin_takeover(now, key, owner, VecDeque::from([waiter]), effects);
             return;
         };
-        if contest.waiting.iter().any(|waiting| waiting.conn == conn) {
+        if takeover.waiting.iter().any(|waiting| waiting.conn == conn) {
             // An unanswered registration is repeated over a new link. It keeps its place.
             return;
         }
-        contest.waiting.push_back(claim);
-        if contest.waiting.len() > TAKEOVERS_WAITING_MAX
-            && let Some(unserved) = contest.waiting.pop_front()
+        takeover.waiting.push_back(waiter);
+        if takeover.waiting.len() > TAKEOVERS_WAITING_MAX
+            && let Some(unserved) = takeover.waiting.pop_front()
         {
             effects.push(DictEffect::Kick { conn: unserved.conn });
         }
     }
 
-    /// `conn`, registered elsewhere before, names its client id here. If somebody owns it or waits for it here, that is the newer
-    /// connection, and `conn` is kicked; unless that one was there already when the node of `conn` was lost.
+    /// Registers `conn`, which owned its client id on another node. If the id has an owner or waiters here, they count
+    /// as newer and `conn` is kicked. The exception is an uncontested owner from before the node of `conn` was lost.
     pub fn reregister(&mut self, tenant: TenantIdx, client: &Client, conn: ConnRef, effects: &mut Vec<DictEffect>) {
-        let client = self.entrant(tenant, client);
+        let client = self.keyed_client(tenant, client);
         let key = TenantKeyRef { tenant, name: &client.client_id };
         let owned = Owned { client: client.clone(), tenant, conn };
         match self.owner(key) {
             None => drop(self.owners.insert(owned)),
-            // Its node may say now whose it is.
+            // The repeated registration may include the user now.
             Some(owner) if owner == conn => {
                 self.owners.replace(owned);
                 self.repeat_kick(key, conn, effects);
             }
-            Some(owner) if self.losses.is_older(owner, conn) && !self.contests.contains_key(&key) => {
+            Some(owner) if self.losses.is_older(owner, conn) && !self.takeovers.contains_key(&key) => {
                 self.owners.replace(owned);
                 self.losses.end(owner);
                 self.losses.begin(conn);
@@ -223,33 +226,32 @@ impl OwnerTable {
 
     /// An owner registers again only over a new link. Its kick, if it had one, was lost with the old link.
     fn repeat_kick(&self, client: TenantKeyRef<'_>, owner: ConnRef, effects: &mut Vec<DictEffect>) {
-        if self.contests.contains_key(&client) {
+        if self.takeovers.contains_key(&client) {
             effects.push(DictEffect::Kick { conn: owner });
         }
     }
 
     /// A node has become synced or unsynced. An unsynced node may still be alive.
     pub fn set_synced(&mut self, now: Instant, node: NodeIdx, is_synced: bool) {
-        if is_synced { self.losses.find(now, node) } else { self.losses.lose(now, node) }
+        if is_synced { self.losses.mark_synced(now, node) } else { self.losses.mark_lost(now, node) }
     }
 
-    /// All connections of a node have gone with it.
+    /// Removes all connections of a dead node.
     pub fn remove_node(&mut self, now: Instant, node: NodeIdx, effects: &mut Vec<DictEffect>) {
-        self.losses.lose(now, node);
-        for contest in self.contests.values_mut() {
-            contest.waiting.retain(|claim| claim.conn.node != node);
+        self.losses.mark_lost(now, node);
+        for takeover in self.takeovers.values_mut() {
+            takeover.waiting.retain(|waiter| waiter.conn.node != node);
         }
         let gone = self.owners.iter().filter(|owned| owned.conn.node == node);
         let mut gone: Vec<_> = gone.map(|owned| (owned.key().to_key(), owned.conn)).collect();
-        // Any order will do, but not another one in each run.
+        // Any order is correct, but it must be deterministic.
         gone.sort_unstable_by_key(|(_, conn)| *conn);
         for (key, conn) in gone {
             self.release(now, TenantKeyRef { tenant: key.tenant, name: &key.name }, conn, effects);
         }
     }
 
-    /// `conn` has gone, or no longer wants the client id. Whoever is neither owner nor waiting is ignored: it has been
-    /// succeeded at its deadline.
+    /// Removes `conn` as owner or waiter. Does nothing if it is neither, because it was replaced at its deadline.
     pub fn unregister(
         &mut self,
         now: Instant,
@@ -259,48 +261,48 @@ impl OwnerTable {
         effects: &mut Vec<DictEffect>,
     ) {
         self.release(now, TenantKeyRef { tenant, name: &client.client_id }, conn, effects);
-        if self.has_namesakes {
+        if self.has_per_user_keys {
             self.release(now, TenantKeyRef { tenant, name: &client.id_of_user() }, conn, effects);
         }
     }
 
     fn release(&mut self, now: Instant, client: TenantKeyRef<'_>, conn: ConnRef, effects: &mut Vec<DictEffect>) {
         if self.owner(client) == Some(conn) {
-            self.succeed(now, client, effects);
-        } else if let Some(contest) = self.contests.get_mut(&client) {
-            contest.waiting.retain(|claim| claim.conn != conn);
+            self.promote_waiter(now, client, effects);
+        } else if let Some(takeover) = self.takeovers.get_mut(&client) {
+            takeover.waiting.retain(|waiter| waiter.conn != conn);
         }
     }
 
-    /// When [`OwnerTable::handle_timeout`] wants to be called next.
+    /// When [`OwnerTable::handle_timeout`] must be called next.
     pub fn next_timeout(&self) -> Option<Instant> {
         earlier(self.deadlines.next(), self.losses.forgotten_at())
     }
 
-    /// Gives up on owners that have not gone in time.
+    /// Replaces kicked owners that have not unregistered in time.
     pub fn handle_timeout(&mut self, now: Instant, effects: &mut Vec<DictEffect>) {
         self.losses.forget(now);
         while let Some(key) = self.deadlines.pop_due(now) {
             let client = TenantKeyRef { tenant: key.tenant, name: &key.name };
-            if self.contests.get(&client).is_some_and(|contest| contest.waiting.is_empty()) {
-                // Nobody wants it any more: the owner stays.
-                self.contests.remove(&client);
+            if self.takeovers.get(&client).is_some_and(|takeover| takeover.waiting.is_empty()) {
+                // No waiter is left, so the owner stays.
+                self.takeovers.remove(&client);
             } else {
-                self.succeed(now, client, effects);
+                self.promote_waiter(now, client, effects);
             }
         }
     }
 
-    /// The owner's place goes to whoever has waited longest, who is kicked in its turn if others wait as well.
-    fn succeed(&mut self, now: Instant, client: TenantKeyRef<'_>, effects: &mut Vec<DictEffect>) {
+    /// Makes the oldest waiter the owner, and kicks it in turn if there are more waiters.
+    fn promote_waiter(&mut self, now: Instant, client: TenantKeyRef<'_>, effects: &mut Vec<DictEffect>) {
         if let Some(owner) = self.owners.get(&client) {
             self.losses.end(owner.conn);
         }
-        let (key, contest) = self.contests.remove_entry(&client).unzip();
+        let (key, takeover) = self.takeovers.remove_entry(&client).unzip();
         let mut waiting = VecDeque::new();
-        if let Some((key, contest)) = key.zip(contest) {
-            self.deadlines.clear(contest.deadline, key);
-            waiting = contest.waiting;
+        if let Some((key, takeover)) = key.zip(takeover) {
+            self.deadlines.clear(takeover.deadline, key);
+            waiting = takeover.waiting;
         }
         let Some(next) = waiting.pop_front() else {
             self.owners.remove(&client);
@@ -310,22 +312,22 @@ impl OwnerTable {
         effects.push(DictEffect::Registered { conn: next.conn, req: next.req });
         self.owners.replace(Owned { client: next.client, tenant: client.tenant, conn: next.conn });
         if !waiting.is_empty() {
-            self.contend(now, client, next.conn, waiting, effects);
+            self.begin_takeover(now, client, next.conn, waiting, effects);
         }
     }
 
-    /// Tells `owner` to go, for the sake of those who wait.
-    fn contend(
+    /// Kicks `owner` and sets its deadline.
+    fn begin_takeover(
         &mut self,
         now: Instant,
         client: TenantKeyRef<'_>,
         owner: ConnRef,
-        waiting: VecDeque<Claim>,
+        waiting: VecDeque<Waiter>,
         effects: &mut Vec<DictEffect>,
     ) {
         let (key, deadline) = (client.to_key(), now + TAKEOVER_DEADLINE);
         self.deadlines.set(deadline, key.clone());
-        self.contests.insert(key, Contest { deadline, waiting });
+        self.takeovers.insert(key, Takeover { deadline, waiting });
         // The server must disconnect the existing client [MQTT-3.1.4-2] [MQTT5-3.1.4-3].
         effects.push(DictEffect::Kick { conn: owner });
     }
@@ -335,11 +337,11 @@ impl OwnerTable {
     /// # Panics
     /// If one does not hold.
     pub fn validate(&self) {
-        for (key, contest) in &self.contests {
+        for (key, takeover) in &self.takeovers {
             let owner = self.owner(TenantKeyRef { tenant: key.tenant, name: &key.name });
             let owner = owner.unwrap_or_else(|| panic!("{key:?}: a contest for what nobody owns"));
-            assert!(contest.waiting.len() <= TAKEOVERS_WAITING_MAX, "{key:?}: too many wait");
-            assert!(contest.waiting.iter().all(|claim| claim.conn != owner), "{key:?}: waits for itself");
+            assert!(takeover.waiting.len() <= TAKEOVERS_WAITING_MAX, "{key:?}: too many wait");
+            assert!(takeover.waiting.iter().all(|waiter| waiter.conn != owner), "{key:?}: waits for itself");
         }
     }
 }

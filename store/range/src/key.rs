@@ -35,16 +35,16 @@ impl Equivalent<TenantKey> for TenantKeyRef<'_> {
     }
 }
 
-/// Who has asked, and so hears the answer.
+/// The address for the answer to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ReplyTo {
-    /// Node of the request.
+    /// The requester's node.
     pub node: NodeIdx,
-    /// Shard of it.
+    /// The requester's shard.
     pub shard: ShardId,
-    /// As which leader of the range it was asked, by its own count; comes back with everything that is for the asker.
+    /// The requester's number for the leader announcement that it followed. Every answer and push echoes it.
     pub announcement: u32,
-    /// The request, as that shard numbers it.
+    /// The request's id on that shard.
     pub req: ReqId,
 }
 

@@ -3,57 +3,61 @@
 use bifro_core::limits::{BEHIND_MESSAGES_MAX, INBOX_PUSH_WINDOW};
 use core::time::Duration;
 
-/// How long a connection that was kicked may take to close its session. At the limit the successor is admitted anyway; the
-/// inbox's epoch fences the old one off.
+/// How long a connection that was kicked may take to close its session. At the limit the successor is admitted anyway;
+/// the inbox's epoch fences the old one off.
 pub const TAKEOVER_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Connections that may wait for one client id. At the limit the one that has waited longest is kicked unserved: its
-/// successors are waiting already, so it could only have been kicked at once.
+/// Connections that may wait for one client id. At the limit, the oldest waiter is kicked without becoming the owner.
+/// Its successors would have kicked it immediately anyway.
 pub const TAKEOVERS_WAITING_MAX: usize = 1_024;
 
-/// How long it is remembered, after a node was lost, which connections have come to own their client ids since: some 20 bytes each. If the node comes back later than
-/// that, of two connections with one id the one that is named last is kicked, though its client may be the one that lives.
+/// How long after the loss of a node new owners of client ids are tracked, at about 20 bytes each. If the node returns
+/// later, the connection that registers last loses a conflict, even if it is the client's live one.
 pub const LOSS_REMEMBERED_FOR: Duration = Duration::from_secs(3_600);
 
-/// Sessions ended by expiry in one call of the timer; the others follow in the next one, which is due at once. Bounds the
-/// time a turn spends on a tenant whose sessions all expire together.
+/// Sessions ended by expiry in one call of the timer; the others follow in the next one, which is due at once. Bounds
+/// the time a turn spends on a tenant whose sessions all expire together.
 pub const SESSIONS_EXPIRED_PER_CALL_MAX: usize = 256;
 
-/// Subscriptions, and as many messages, that are removed of an ended session in one step.
+/// Subscriptions, and messages, that one step deletes from an ended session.
 pub const REMOVED_PER_STEP_MAX: usize = if cfg!(test) { 16 } else { 1_024 };
 
-/// Between two such steps. Without it many would wait for one write to the disk, and be applied in one turn.
+/// The pause between deletion steps. Without it, many steps would wait for one disk write and be applied in one turn.
 pub const REMOVAL_PAUSE: Duration = Duration::from_millis(2);
 
-/// For each of its messages, the time between two searches of a full queue for expired ones: some hundred times what a search takes.
+/// The pause between expiry scans of a full queue, per queued message. A few hundred times the cost of the scan.
 pub const EXPIRY_SEARCH_PAUSE: Duration = Duration::from_micros(10);
 
-/// Records of sessions written anew in one call of the timer after the clock was set; the others follow in the next one, which is due at once.
+/// Session records rewritten per timer call after a clock change. The rest follow in the next call, which is due at
+/// once.
 pub const SESSIONS_REDATED_PER_CALL_MAX: usize = if cfg!(test) { 4 } else { 1_000 };
 
-/// The same of retained messages that expire.
+/// Records of expiring retained messages rewritten per timer call after a clock change.
 pub const RETAINED_REDATED_PER_CALL_MAX: usize = if cfg!(test) { 4 } else { 1_000 };
 
-/// Retained messages removed by expiry in one call of the timer; the others follow in the next one, which is due at once.
+/// Retained messages removed by expiry in one call of the timer; the others follow in the next one, which is due at
+/// once.
 pub const RETAINED_EXPIRED_PER_CALL_MAX: usize = 1_024;
 
-/// Retained messages expire in the timer at whole multiples of this, so that a million of them do not mean a million wakes.
-/// Reads are exact: they skip what has expired and is still there.
+/// The granularity of the expiry timer for retained messages, so that a million messages do not cause a million
+/// wake-ups. Reads are exact, because they skip expired messages.
 pub const RETAINED_EXPIRY_GRAIN: Duration = Duration::from_secs(1);
 
-/// Bytes a queued message costs beyond the message itself, which it may share with other inboxes: its entry in the queue.
+/// Bytes a queued message costs beyond the message itself, which it may share with other inboxes: its entry in the
+/// queue.
 pub const QUEUED_OVERHEAD_BYTES: u64 = 128;
 
-/// Messages of one session that wait in memory for its owner; beyond, they rest in the range's records until their turn comes near. More than there are as a rule while
-/// publishers wait for the owner.
-pub const INBOX_CARRIED_MAX: usize = if cfg!(test) { 2 } else { BEHIND_MESSAGES_MAX + 2 * INBOX_PUSH_WINDOW };
+/// Messages of one session that may wait in memory. Further ones are paged out. Backpressure on publishers usually
+/// keeps a queue below this.
+pub const INBOX_RESIDENT_MAX: usize = if cfg!(test) { 2 } else { BEHIND_MESSAGES_MAX + 2 * INBOX_PUSH_WINDOW };
 
-/// The same in bytes, with those that the owner has: beyond, messages rest, and none is fetched before it is the next.
-pub const INBOX_CARRIED_BYTES_MAX: u64 = if cfg!(test) { 40_000 } else { 1 << 20 };
+/// Bytes of one session's messages in memory, including pushed ones. Beyond this, messages are paged out and not
+/// prefetched.
+pub const INBOX_RESIDENT_BYTES_MAX: u64 = if cfg!(test) { 40_000 } else { 1 << 20 };
 
-/// Messages and bytes that are fetched at a time from among those that rest.
+/// Paged-out messages read by one fetch.
 pub const INBOX_FETCH_MESSAGES_MAX: usize = if cfg!(test) { 3 } else { 2 * INBOX_PUSH_WINDOW };
-/// See [`INBOX_FETCH_MESSAGES_MAX`]; a message larger than this is fetched alone.
+/// Bytes read by one fetch, beside [`INBOX_FETCH_MESSAGES_MAX`]. A larger message is fetched alone.
 pub const INBOX_FETCH_BYTES_MAX: usize = 256 << 10;
 
 /// Bytes a retained message costs beyond the message itself: its entry and its place in the index.
@@ -64,33 +68,36 @@ const _: () =
     assert!(SESSIONS_EXPIRED_PER_CALL_MAX > 0 && RETAINED_EXPIRED_PER_CALL_MAX > 0, "timers must make progress");
 const _: () = assert!(!RETAINED_EXPIRY_GRAIN.is_zero(), "it divides");
 
-/// Stored topics one search for retained messages looks at per call; beyond it the search goes on in the next call of the
-/// timer, which is due at once. At well under a microsecond each this keeps a turn short whatever the filter.
+/// Topics that a retained search visits per call. It then continues in the next timer call, which is due at once. A
+/// visit takes well under a microsecond, so turns stay short for any filter.
 pub const RETAINED_FIND_STEPS_MAX: usize = 4_096;
 
 const _: () = assert!(RETAINED_FIND_STEPS_MAX > 0, "a search must make progress");
 
-/// Bytes of retained messages that are found at a time, unless a single one is larger; the next ones are looked up when these have gone out.
+/// Bytes of retained messages in one page of results, unless a single message is larger. The next page is read when
+/// this one has been sent.
 pub const RETAINED_PART_BYTES: usize = if cfg!(test) { 4 << 20 } else { 256 << 10 };
 
-/// Topics the match cache looks at when a filter has it forget some; with more to look at it forgets all of the tenant's.
+/// Topics that the match cache visits to invalidate a filter. Beyond this, it invalidates all of the tenant's topics in
+/// the partition.
 pub const CACHE_FORGET_STEPS_MAX: usize = if cfg!(test) { 8 } else { 4_096 };
 
-/// Topics that are forgotten already and that the match cache removes with each answer it takes in.
-pub const CACHE_DISMANTLED_PER_ANSWER: usize = 4;
+/// Invalidated topics that the match cache frees with each answer it stores.
+pub const CACHE_FREED_PER_ANSWER: usize = 4;
 
-const _: () = assert!(CACHE_DISMANTLED_PER_ANSWER > 1, "more must go than come");
+const _: () = assert!(CACHE_FREED_PER_ANSWER > 1, "more must go than come");
 
-/// Bytes of one encoded command or record. A packet is shorter than 256 MiB, and what is written beside it (identity, topic,
-/// rules) is smaller by far. What is longer is refused unread.
+/// Bytes of one encoded command or record. A packet is under 256 MiB, and its metadata (identity, topic, rules) is far
+/// smaller. Longer input is rejected unread.
 pub const RECORD_BYTES_MAX: usize = 512 << 20;
 
-/// How long it is remembered that a retained message was cleared. A node that was away for longer may bring it back.
+/// How long the tombstone of a cleared retained message is kept. A node that was away for longer may bring the message
+/// back.
 pub const RETAINED_CLEARED_FOR: Duration = Duration::from_secs(7 * 24 * 3_600);
 
-/// Clearings that one range remembers; beyond, the oldest is forgotten. Without it a client that clears topics which never had a message
-/// would fill the memory.
+/// Tombstones per range. Beyond this, the oldest is dropped. Otherwise a client could fill the memory by clearing
+/// topics that never had a message.
 pub const RETAINED_CLEARED_MAX: usize = 65_536;
 
-/// The same in bytes, for topics that are long.
+/// Bytes of tombstones per range, which matters for long topics.
 pub const RETAINED_CLEARED_BYTES_MAX: u64 = if cfg!(test) { 64 << 20 } else { 16 << 20 };

@@ -1,4 +1,4 @@
-//! A table whose places carry generations: a [`Slot`] that outlives its occupant finds nobody, never the successor.
+//! A generational slot table. A stale [`Slot`] resolves to nothing, never to a later occupant.
 
 use alloc::vec::Vec;
 use bifro_core::ids::Slot;
@@ -9,10 +9,10 @@ struct Place<T> {
     occupant: Option<T>,
 }
 
-/// Occupants by [`Slot`]. Memory follows the highest number of occupants there ever were.
+/// Values by [`Slot`]. Memory use follows the peak number of values.
 ///
-/// Generations are counted by the table, not by the place: the one of the last occupant is all that has to be remembered for the next
-/// process to give out none again. The count returns after 2^32 occupants.
+/// The generation counter is per table, not per slot, so one stored number prevents reuse after a restart. It wraps
+/// after 2^32 insertions.
 #[derive(Debug)]
 pub(crate) struct SlotTable<T> {
     places: Vec<Place<T>>,
@@ -30,7 +30,7 @@ impl<T> SlotTable<T> {
     }
 
     /// # Panics
-    /// At 2^32 occupants, which no memory holds.
+    /// At 2^32 occupants, which cannot fit in memory.
     pub(crate) fn insert(&mut self, occupant: impl FnOnce(Slot) -> T) -> Slot {
         self.last_generation = self.last_generation.wrapping_add(1);
         let index = self.free.pop().unwrap_or_else(|| {
@@ -42,7 +42,7 @@ impl<T> SlotTable<T> {
         slot
     }
 
-    /// Puts an occupant of an earlier process back in its place, which must be free. To be ended by [`Self::restored`].
+    /// Restores a value to its slot. Returns false if the slot is taken. Call [`Self::restored`] after the last one.
     pub(crate) fn restore(&mut self, slot: Slot, occupant: T) -> bool {
         let index = slot.index as usize;
         while self.places.len() <= index {
@@ -56,7 +56,7 @@ impl<T> SlotTable<T> {
         is_free
     }
 
-    /// All occupants are back in their places; `last_generation` was given out by the earlier process.
+    /// Finishes restoring. `last_generation` is the last one that the earlier process assigned.
     pub(crate) fn restored(&mut self, last_generation: u32) {
         self.last_generation = last_generation;
         let vacant = (0..).zip(&self.places).filter(|(_, place)| place.occupant.is_none());

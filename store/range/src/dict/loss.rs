@@ -1,4 +1,4 @@
-//! Which owner is older, when a node comes back that was lost, and both it and the rest have given out a client id meanwhile.
+//! Decides which owner is older when a lost node returns and both sides have granted the same client id.
 
 use crate::limits::LOSS_REMEMBERED_FOR;
 use alloc::collections::BTreeMap;
@@ -7,7 +7,7 @@ use bifro_core::time::Instant;
 use bifro_core::timing::CLIENT_IDS_SYNCED_AFTER;
 use hashbrown::HashMap;
 
-/// Nodes that were lost, and who owns client ids since when, counted in losses.
+/// The lost nodes and the age of each owner. The number of losses so far serves as a logical clock.
 ///
 /// While a node is synced, a client id has one owner across both nodes. So if an owner from that time meets a
 /// connection with its id on a node that was lost since, that connection is newer: the client has moved there.
@@ -15,7 +15,7 @@ use hashbrown::HashMap;
 pub(super) struct Losses {
     count: u32,
     nodes: BTreeMap<NodeIdx, Lost>,
-    /// Of connections that have come to own their client ids after the first loss, how many there were then.
+    /// The loss count at which each connection became an owner. Owners from before the first loss are omitted.
     owners: HashMap<ConnRef, u32>,
     forgotten_at: Option<Instant>,
 }
@@ -23,15 +23,16 @@ pub(super) struct Losses {
 /// A node that was lost.
 #[derive(Debug)]
 struct Lost {
-    /// Which loss.
+    /// The loss count when the node was lost.
     number: u32,
-    /// Since when it is synced again.
+    /// When the node became synced again.
     synced_since: Option<Instant>,
 }
 
 impl Losses {
-    /// A node is unsynced. If it was synced only briefly, it may not have registered all its connections.
-    pub(super) fn lose(&mut self, now: Instant, node: NodeIdx) {
+    /// Records that a node is unsynced. After only a brief sync, the earlier loss still applies, because the node may
+    /// not have registered all its connections.
+    pub(super) fn mark_lost(&mut self, now: Instant, node: NodeIdx) {
         self.forgotten_at = Some(now + LOSS_REMEMBERED_FOR);
         let is_new = self.nodes.get_mut(&node).is_none_or(|lost| {
             let since = lost.synced_since.take();
@@ -43,34 +44,34 @@ impl Losses {
         }
     }
 
-    /// A node is synced.
-    pub(super) fn find(&mut self, now: Instant, node: NodeIdx) {
+    /// Records that a node is synced.
+    pub(super) fn mark_synced(&mut self, now: Instant, node: NodeIdx) {
         if let Some(lost) = self.nodes.get_mut(&node) {
             lost.synced_since.get_or_insert(now);
         }
     }
 
-    /// A connection owns its client id from now on.
+    /// Records that a connection has become an owner.
     pub(super) fn begin(&mut self, conn: ConnRef) {
         if self.count > 0 {
             self.owners.insert(conn, self.count);
         }
     }
 
-    /// It does not any more.
+    /// Records that a connection is no longer an owner.
     pub(super) fn end(&mut self, conn: ConnRef) {
         if self.count > 0 {
             self.owners.remove(&conn);
         }
     }
 
-    /// Whether `owner` had its client id before the node of `other` was lost, and `other` has come to it since.
+    /// Whether `owner` had its client id before the node of `other` was lost, so that `other` is newer.
     pub(super) fn is_older(&self, owner: ConnRef, other: ConnRef) -> bool {
         let since = self.owners.get(&owner).copied().unwrap_or_default();
         owner.node != other.node && self.nodes.get(&other.node).is_some_and(|lost| since < lost.number)
     }
 
-    /// When all of this is to be forgotten.
+    /// When all of this state expires.
     pub(super) const fn forgotten_at(&self) -> Option<Instant> {
         self.forgotten_at
     }

@@ -242,7 +242,8 @@ fn a_client_that_has_moved_here_since_a_node_was_lost_stays_here() {
     assert_eq!(dict.reregister(far(2)), [DictEffect::Kick { conn: far(2) }]);
 }
 
-/// This node may have stood still while the others went on without it: to itself it has lost nobody, but could not hear them.
+/// This node may have stood still while the others went on without it: to itself it has lost nobody, but could not hear
+/// them.
 #[test]
 fn a_node_counts_as_lost_anew_only_after_a_full_sync() {
     let mut dict = Driven::default();

@@ -1,14 +1,14 @@
-//! What one shard remembers of the partitions' answers. Looked up by every publish.
+//! A shard's cache of topic matches. Every publish reads it.
 //!
-//! Clients choose the topics, so it is bytes that are bounded, by an estimate that errs upwards: the topics added first go
-//! first. Topics with the same receivers, as all have that the same filters match, share them.
+//! Clients choose the topics, so the cache is bounded in bytes, by a conservative estimate. The oldest topics are
+//! evicted first. Topics that have the same receivers share one copy of them.
 //!
-//! No call takes time that grows with what is remembered. A filter that concerns more topics than one call may look at has
-//! all of the tenant's topics in the partition forgotten at once: their *area* is marked, nothing in it is found any more,
-//! and later calls take it apart.
+//! The cost of a call does not grow with the size of the cache. If a filter covers more topics than one call may visit,
+//! all of the tenant's topics in that partition (an *area*) are invalidated at once. The area is marked so that lookups
+//! miss, and later calls free it incrementally.
 
 use crate::key::{TenantKey, TenantKeyRef};
-use crate::limits::{CACHE_DISMANTLED_PER_ANSWER, CACHE_FORGET_STEPS_MAX};
+use crate::limits::{CACHE_FORGET_STEPS_MAX, CACHE_FREED_PER_ANSWER};
 use alloc::collections::VecDeque;
 use alloc::rc::Rc;
 use alloc::sync::Arc;
@@ -24,16 +24,16 @@ use smallvec::SmallVec;
 /// Requests that one answer serves.
 pub type WaitingRequests = SmallVec<[ReqId; 1]>;
 
-/// What a topic takes in the tables, its name apart, which is there twice.
+/// The memory of a topic in the tables, excluding its name, which is stored twice.
 const TOPIC_BYTES: usize = 176;
 
-/// What a set of receivers takes, the places in it apart.
+/// The memory of a receiver set, excluding its elements.
 const RECEIVERS_BYTES: usize = 176;
 
-/// What each place of a receiver takes at most.
+/// The maximum memory of one element of a receiver set.
 const PLACE_BYTES: usize = 16;
 
-/// No topic: the end of the order.
+/// Marks the end of the eviction list.
 const NONE: u32 = u32::MAX;
 
 /// A topic with its receivers.
@@ -49,7 +49,7 @@ struct Topic {
     newer: u32,
 }
 
-/// What topics share.
+/// A receiver set shared by several topics.
 #[derive(Debug)]
 struct Receivers {
     hash: u64,
@@ -57,39 +57,39 @@ struct Receivers {
     topics: usize,
 }
 
-/// What is remembered or waited for of one tenant in one partition.
+/// The cached and requested topics of one tenant in one partition.
 #[derive(Debug, Default)]
 struct Area {
     topics: TopicTree<u32>,
     asked: usize,
-    /// Nothing in it is found any more.
+    /// The area is invalidated, so lookups miss.
     is_forgotten: bool,
 }
 
 /// The match cache of one shard.
 ///
-/// Invariants: every topic stands in its area's tree, in `by_name` and in the order; `bytes` is what they and their
-/// receivers take; of each tenant and partition there is one area that is not forgotten, or none.
+/// Invariants: every topic is in its area's tree, in `by_name` and in the eviction list; `bytes` is the size of all
+/// topics and receivers; each tenant and partition has at most one valid area.
 #[derive(Debug)]
 pub struct MatchCache {
     bytes_max: usize,
     bytes: usize,
     hasher: DefaultHashBuilder,
     topics: Slab<Topic>,
-    /// Hash and place.
+    /// The hash of each topic, and its index in `topics`.
     by_name: HashTable<(u64, u32)>,
     receivers: HashTable<Receivers>,
     oldest: u32,
     newest: u32,
     areas: Slab<Area>,
     current: HashMap<(TenantIdx, ShardId), u32>,
-    /// Areas to be taken apart.
+    /// Invalidated areas that are not freed yet.
     forgotten: VecDeque<u32>,
     asked: HashMap<TenantKey, WaitingRequests>,
 }
 
 impl MatchCache {
-    /// An empty cache that may take so many bytes; the topic added last stays whatever it takes.
+    /// An empty cache limited to `bytes_max`. The newest topic is kept regardless of its size.
     pub fn new(bytes_max: usize) -> Self {
         Self {
             bytes_max,
@@ -107,34 +107,34 @@ impl MatchCache {
         }
     }
 
-    /// Changes how many bytes it may take from the next answer on.
+    /// Changes the size limit. It takes effect with the next answer.
     pub const fn set_bytes_max(&mut self, bytes_max: usize) {
         self.bytes_max = bytes_max;
     }
 
-    /// Bytes taken.
+    /// The estimated size in bytes.
     pub const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Topics remembered.
+    /// The number of cached topics.
     pub fn len(&self) -> usize {
         self.current.values().map(|&area| self.areas[area as usize].topics.len()).sum()
     }
 
-    /// No topic is remembered.
+    /// Whether no topic is cached.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The receivers of a topic, if remembered: one hash, one look-up, no allocation.
+    /// The receivers of a topic, if cached: one hash, one look-up, no allocation.
     pub fn matches(&self, topic: TenantKeyRef<'_>) -> Option<&Rc<Matches>> {
         let found = &self.topics[self.find(topic, self.hasher.hash_one(topic))? as usize];
         (!self.areas[found.area as usize].is_forgotten).then_some(&found.matches)
     }
 
-    /// Notes that `req` waits for the receivers of a topic of `partition`. Returns the topic if the partition is to be asked,
-    /// none if it has been asked already.
+    /// Records that `req` waits for the receivers of a topic. Returns the topic if the caller must query `partition`,
+    /// or `None` if a query is already pending.
     pub fn ask(&mut self, topic: TenantKeyRef<'_>, partition: ShardId, req: ReqId) -> Option<Arc<str>> {
         if let Some(waiting) = self.asked.get_mut(&topic) {
             waiting.push(req);
@@ -148,7 +148,7 @@ impl MatchCache {
         Some(name)
     }
 
-    /// Remembers a partition's answer. Returns it with the requests that wait for it.
+    /// Caches a partition's answer. Returns it with the requests that wait for it.
     pub fn answered(&mut self, key: TenantKey, partition: ShardId, matches: Matches) -> (Rc<Matches>, WaitingRequests) {
         let waiting = self.asked.remove(&key).unwrap_or_default();
         let hash = self.hasher.hash_one(&key);
@@ -159,15 +159,15 @@ impl MatchCache {
         let (matches, matches_hash) = self.share(matches);
         self.add(Topic { key, hash, matches: matches.clone(), matches_hash, area, older: NONE, newer: NONE });
         self.areas[area as usize].asked = self.areas[area as usize].asked.saturating_sub(1);
-        self.dismantle(CACHE_DISMANTLED_PER_ANSWER);
+        self.free_invalidated(CACHE_FREED_PER_ANSWER);
         while self.bytes > self.bytes_max && self.oldest != self.newest {
             self.remove(self.oldest);
         }
         (matches, waiting)
     }
 
-    /// Forgets the topics of a partition that `filter` matches, and perhaps others. Returns whether the cache is still
-    /// interested in any of the tenant there.
+    /// Invalidates the topics of a partition that `filter` matches, and possibly others. Returns whether the cache
+    /// still holds or awaits any of the tenant's topics in that partition.
     pub fn forget(&mut self, tenant: TenantIdx, partition: ShardId, filter: &str) -> bool {
         let Some(&id) = self.current.get(&(tenant, partition)) else { return false };
         let mut matching = Vec::new();
@@ -188,7 +188,7 @@ impl MatchCache {
         interested
     }
 
-    /// Forgets all of a tenant in a partition, whatever it is. What is waited for is still waited for.
+    /// Invalidates all of a tenant's topics in a partition. Pending queries stay pending.
     fn forget_area(&mut self, tenant: TenantIdx, partition: ShardId, id: u32) -> bool {
         self.current.remove(&(tenant, partition));
         let area = &mut self.areas[id as usize];
@@ -202,8 +202,8 @@ impl MatchCache {
         asked > 0
     }
 
-    /// Removes so many topics that are forgotten already.
-    fn dismantle(&mut self, topics: usize) {
+    /// Frees up to `topics` invalidated topics.
+    fn free_invalidated(&mut self, topics: usize) {
         for _ in 0..topics {
             let Some(&area) = self.forgotten.front() else { return };
             let first = self.areas[area as usize].topics.iter().next().map(|(_, &topic)| topic);
@@ -229,7 +229,7 @@ impl MatchCache {
         self.by_name.find(hash, is_it).map(|&(_, id)| id)
     }
 
-    /// Adds a topic that is not there, as the newest.
+    /// Adds an uncached topic as the newest.
     fn add(&mut self, topic: Topic) {
         self.bytes += topic_bytes(&topic.key);
         let id = place(self.topics.vacant_key());
@@ -243,7 +243,7 @@ impl MatchCache {
         self.newest = id;
     }
 
-    /// Removes a topic that is there.
+    /// Removes a cached topic.
     fn remove(&mut self, id: u32) {
         let Topic { key, hash, matches, matches_hash, area, older, newer } = self.topics.remove(id as usize);
         self.bytes -= topic_bytes(&key);
@@ -262,7 +262,7 @@ impl MatchCache {
         self.release(&matches, matches_hash);
     }
 
-    /// These receivers as other topics have them, if any has, and their hash.
+    /// Interns a receiver set. Returns the shared copy and its hash.
     fn share(&mut self, matches: Matches) -> (Rc<Matches>, u64) {
         let hash = self.hash_of(&matches);
         if let Some(known) =
@@ -278,7 +278,7 @@ impl MatchCache {
         (matches, hash)
     }
 
-    /// One topic fewer has these receivers.
+    /// Drops one topic's reference to a receiver set.
     fn release(&mut self, matches: &Rc<Matches>, hash: u64) {
         let Ok(mut entry) = self.receivers.find_entry(hash, |known| Rc::ptr_eq(&known.matches, matches)) else {
             return;
@@ -346,7 +346,7 @@ fn receivers_bytes(matches: &Matches) -> usize {
     RECEIVERS_BYTES + (places + nodes.len() + groups.len()) * PLACE_BYTES
 }
 
-/// Whether both name the same receivers. A group is the same only as long as none of its members has come or gone.
+/// Whether both have the same receivers. Groups are compared by identity, which changes with their members.
 fn are_same(one: &Matches, other: &Matches) -> bool {
     let are_same_groups = |one: &[Arc<GroupMatch>], other: &[Arc<GroupMatch>]| {
         one.len() == other.len() && one.iter().zip(other).all(|(one, other)| Arc::ptr_eq(one, other))

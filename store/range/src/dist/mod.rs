@@ -1,30 +1,30 @@
 //! Routes from topic filters to receivers, and the match caches that must never contradict them.
 //!
 //! # How a publish after SUBACK always matches
-//! Three kinds of party talk, each pair over a channel that keeps order (the mesh, or the range's change feed):
-//! a *partition* P that owns the routes of a topic, a *cache* C on each shard that publishes, and whoever adds a route.
+//! There are three parties: the *partition* P that owns the routes of a topic, a *cache* C on each publishing shard,
+//! and the requester that adds a route. Each pair communicates over an ordered channel.
 //!
-//! 1. P handles one request at a time. It answers *match* with what it holds at that moment, and notes C as interested.
-//! 2. P handles *add* by storing the route, telling every interested C to *forget* the topics that the filter matches, and
-//!    answering only when all of them have acknowledged. A filter whose first level is a wildcard is added to every
-//!    partition, and is added when all have answered.
+//! 1. P handles one request at a time. It answers *match* from its current routes, and marks C as interested.
+//! 2. On *add*, P stores the route and asks every interested C to *forget* the topics that the filter matches. It
+//!    answers when all have acknowledged. A filter whose first level is a wildcard is added to every partition, and all
+//!    of them must answer.
 //! 3. C removes those topics and acknowledges, in one step.
 //!
-//! Let a publisher on C publish to a matching topic after the SUBACK, hence after C's acknowledgement if C was told.
-//! - *C remembers an answer.* If P gave it after the route was stored, it has the route. If P gave it before, then P had
-//!   noted C as interested, so C was told to forget; the answer was sent before that and channels keep order, so C had it
-//!   when it forgot. So it is not remembered any more.
-//! - *C is waiting for an answer* (asked for an earlier publish; later ones join in). If P gave it before the route was
-//!   stored, then as above it reached C before C's acknowledgement, so C is not waiting for it now. So P gives it, or has
-//!   given it, after the route was stored.
+//! Suppose a client on C's shard publishes to a matching topic after the SUBACK, and so after any acknowledgement from
+//! C.
+//! - *C has a cached answer.* If P sent it after storing the route, it includes the route. If P sent it before, C was
+//!   marked as interested and received *forget* after that answer, because channels are ordered. So such an answer is
+//!   no longer cached.
+//! - *C is waiting for an answer* that an earlier publish requested. An answer sent before the route was stored would
+//!   have reached C before C acknowledged, as above. So the awaited answer is sent after the route was stored.
 //! - *C asks now.* P has stored the route already.
 //!
-//! Interest ends only by an acknowledgement that says so, and C says so only if it neither remembers nor waits for any topic of
-//! the tenant in P. A request sent after that acknowledgement reaches P after it and renews the interest; one sent before it
-//! is still being waited for, so C would not have said so. Hence P never takes the word of a C that it has answered since.
-//! No versions are needed: the order of the channels is the version.
+//! Interest ends only with an acknowledgement that says so, which C sends only if it neither caches nor awaits any of
+//! the tenant's topics in P. A later request reaches P after that acknowledgement and renews the interest. An earlier
+//! request would still be awaited, so C would not have ended its interest. Hence P never drops a C that it has answered
+//! since. The order of the channels makes version numbers unnecessary.
 //!
-//! Removed routes are forgotten in the same way, but nobody waits for it.
+//! Removing a route invalidates caches in the same way, but without acknowledgements.
 
 mod cache;
 mod partition;
@@ -50,8 +50,8 @@ pub struct RouteFilter {
 }
 
 impl RouteFilter {
-    /// From a filter as the client wrote it, which the session has checked. What is malformed as a shared filter is taken
-    /// for a plain one.
+    /// Parses a filter as the client sent it, after the session has validated it. A malformed shared filter is treated
+    /// as a plain one.
     pub fn parse(full: &str) -> Self {
         let limits =
             TopicLimits { bytes_max: usize::MAX, levels_max: TOPIC_LEVELS_HARD_MAX, level_bytes_max: usize::MAX };
@@ -63,13 +63,14 @@ impl RouteFilter {
         }
     }
 
-    /// From a filter and group already taken apart.
+    /// Builds it from a parsed filter and group.
     pub fn new(filter: &str, group: Option<&GroupName>) -> Self {
         Self { filter: filter.into(), group: group.cloned() }
     }
 }
 
-/// What decides about the partition of a topic, and of a filter unless it [spans](spans_partitions) all of them.
+/// The first level, which determines the partition of a topic, and of a filter unless it [spans](spans_partitions) all
+/// of them.
 pub fn first_level(topic_or_filter: &str) -> &str {
     topic_or_filter.split_once('/').map_or(topic_or_filter, |(first, _)| first)
 }

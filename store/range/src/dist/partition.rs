@@ -1,4 +1,4 @@
-//! The routes of one partition, and who has asked for them.
+//! The routes of one partition, and the caches that depend on them.
 
 use super::RouteFilter;
 use super::routes::RouteTable;
@@ -11,33 +11,33 @@ use bifro_core::ports::{Matches, PortError, Receiver};
 use hashbrown::HashMap;
 use slab::Slab;
 
-/// What a partition wants told, each to the shard named.
+/// A message from a partition to a shard.
 #[derive(Debug)]
 pub enum DistEffect {
-    /// Forget all topics of this partition that the filter matches; if `ack` is there, answer with
+    /// Invalidate all cached topics of this partition that the filter matches. If `ack` is set, answer with
     /// [`RoutePartition::forgotten`].
     Forget {
-        /// Whose cache.
+        /// The shard of the cache.
         shard: ShardId,
         /// Tenant.
         tenant: TenantIdx,
         /// The filter.
         route: Arc<RouteFilter>,
-        /// Names the route that is being added.
+        /// Identifies the route addition.
         ack: Option<u32>,
     },
     /// The route is in place in this partition, and no cache contradicts it.
     Added {
-        /// Who asked.
+        /// The requester.
         shard: ShardId,
-        /// As the asker numbers it.
+        /// The requester's id for the addition.
         token: u32,
-        /// Refusal, if any; then this partition has no such route.
+        /// On an error, the partition has not stored the route.
         result: Result<(), PortError>,
     },
     /// The answer to a match.
     Matched {
-        /// Who asked.
+        /// The requester.
         shard: ShardId,
         /// Tenant.
         tenant: TenantIdx,
@@ -51,19 +51,19 @@ pub enum DistEffect {
 #[derive(Debug, Default)]
 struct TenantPartition {
     routes: RouteTable,
-    /// Shards that may remember, or wait for, a match of this tenant; ascending, so that effects have one order.
+    /// Shards that may cache or await a match of this tenant. Sorted, so that effects are deterministic.
     interested: BTreeSet<ShardId>,
 }
 
 impl TenantPartition {
-    /// Has all caches forget what a route concerns; nobody waits for it.
+    /// Invalidates a route's topics in all interested caches, without acknowledgements.
     fn forget(&self, tenant: TenantIdx, route: &Arc<RouteFilter>, effects: &mut Vec<DistEffect>) {
         let forget = |&shard| DistEffect::Forget { shard, tenant, route: route.clone(), ack: None };
         effects.extend(self.interested.iter().map(forget));
     }
 }
 
-/// A route stored, waiting for caches to forget.
+/// A stored route that waits for the caches' acknowledgements.
 #[derive(Debug)]
 struct Adding {
     shard: ShardId,
@@ -111,7 +111,7 @@ impl RoutePartition {
         let before = partition.routes.len();
         let result = partition.routes.add(route, receiver, members_max);
         self.routes += partition.routes.len() - before;
-        // A route that was there already may still have caches to be waited for, so it is announced again.
+        // An existing route may still have invalidations in flight, so the caches are invalidated again.
         if result.is_err() || partition.interested.is_empty() {
             effects.push(DistEffect::Added { shard, token, result });
             return;
@@ -144,7 +144,7 @@ impl RoutePartition {
         self.drop_if_idle(tenant);
     }
 
-    /// The client of a group's member is connected, or not any more.
+    /// Records whether the client of a group member is disconnected.
     pub fn mark(
         &mut self,
         tenant: TenantIdx,
@@ -159,7 +159,8 @@ impl RoutePartition {
         }
     }
 
-    /// The cache of `shard` has forgotten what the route `ack` concerns. `interested`: it remembers or waits for other topics.
+    /// Handles a cache's acknowledgement for the addition `ack`. The cache is `interested` if it holds or awaits other
+    /// topics.
     pub fn forgotten(
         &mut self,
         shard: ShardId,
@@ -188,7 +189,7 @@ impl RoutePartition {
         effects.push(DistEffect::Matched { shard, tenant, topic, matches });
     }
 
-    /// The members of one group; nobody remembers the answer.
+    /// The members of one group. The result is not cached.
     pub fn match_group(&self, tenant: TenantIdx, route: &RouteFilter) -> Matches {
         let group = self.tenants.get(&tenant).and_then(|partition| partition.routes.group(route));
         Matches { groups: group.into_iter().collect(), ..Matches::default() }

@@ -9,7 +9,7 @@ use bifro_core::ids::{NodeIdx, RangeIdx, ShardId};
 use bifro_core::ports::{GroupMatch, GroupName, InboxPlaces, LivePlaces, Matches, PortError, Receiver};
 use bifro_mqtt::topic::FilterIndex;
 
-/// Who listens to one filter. Never empty.
+/// The receivers of one filter. Never empty.
 #[derive(Debug, Default)]
 struct FilterRoutes {
     direct: BTreeSet<Receiver>,
@@ -27,7 +27,7 @@ fn order(group: &GroupName) -> (&str, bool) {
     (&group.name, group.ordered)
 }
 
-/// Routes as a set: adding what is there and removing what is not change nothing.
+/// A set of routes. Adding and removing are idempotent.
 #[derive(Debug, Default)]
 pub(super) struct RouteTable {
     index: FilterIndex<FilterRoutes>,
@@ -55,7 +55,7 @@ impl RouteTable {
         Ok(())
     }
 
-    /// Whether there was such a route.
+    /// Removes a route. Returns whether it existed.
     pub(super) fn remove(&mut self, route: &RouteFilter, receiver: Receiver) -> bool {
         let Some(routes) = self.index.get_mut(&route.filter).first_mut() else { return false };
         let removed = match &route.group {
@@ -69,7 +69,7 @@ impl RouteTable {
         removed
     }
 
-    /// Notes whether a member of a group is connected; false if that was known, or there is no such member.
+    /// Records whether a group member is disconnected. Returns false if nothing changes or there is no such member.
     pub(super) fn mark(&mut self, route: &RouteFilter, member: Receiver, is_away: bool) -> bool {
         let Some(routes) = self.index.get_mut(&route.filter).first_mut() else { return false };
         let Some(Ok(place)) = route.group.as_ref().map(|name| routes.group(name)) else { return false };
@@ -86,7 +86,7 @@ impl RouteTable {
         true
     }
 
-    /// Everybody who listens to `topic`.
+    /// All receivers of `topic`.
     pub(super) fn matches(&self, topic: &str) -> Matches {
         let (mut direct, mut groups) = (Vec::new(), Vec::new());
         self.index.for_each_match(topic, |routes| {
@@ -168,7 +168,7 @@ fn remove_member(routes: &mut FilterRoutes, name: &GroupName, receiver: Receiver
     true
 }
 
-/// A group to be changed: caches have the one there is.
+/// Copies a group in order to change it, because caches share the original.
 fn clone_of(group: &GroupMatch) -> GroupMatch {
     let GroupMatch { group, filter, members, away } = group;
     GroupMatch { group: group.clone(), filter: filter.clone(), members: members.clone(), away: away.clone() }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::key::TenantKeyRef;
-use crate::limits::{CACHE_DISMANTLED_PER_ANSWER, CACHE_FORGET_STEPS_MAX};
+use crate::limits::{CACHE_FORGET_STEPS_MAX, CACHE_FREED_PER_ANSWER};
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -328,7 +328,7 @@ fn a_filter_with_more_to_look_at_than_a_call_may_has_all_forgotten_at_once() {
     assert!(topics.iter().all(|topic| cache.matches(key(topic)).is_none()));
     assert!(cache.matches(key("elsewhere")).is_some());
     assert_eq!(answer(&mut cache, 0, "t/asked"), [ReqId(7)]);
-    for topic in topics.iter().take(topics.len() / (CACHE_DISMANTLED_PER_ANSWER - 1) + 1) {
+    for topic in topics.iter().take(topics.len() / (CACHE_FREED_PER_ANSWER - 1) + 1) {
         answer(&mut cache, 0, topic);
         assert!(cache.matches(key(topic)).is_some(), "remembered anew");
     }

@@ -1,22 +1,22 @@
-//! What all inboxes of a table share: the sums over them, and what changes at rest.
+//! State shared by all inboxes of a table: their totals, and the changes to their stored records.
 //!
 //! The records of a range, in the order of their keys, which is the order in which they are loaded:
 //!
 //! | key | value |
 //! |---|---|
-//! | counter | generation of the session made last |
+//! | counter | generation of the newest session |
 //! | message, number | a message that several sessions have queued |
-//! | session, place | who it is, its epoch, expiry and will, and what was in flight when it was left |
-//! | subscription, place, subscription | filter and options |
-//! | queued, place, sequence | how a message is to be delivered; the message itself, if no other session has it |
-//! | received, place, packet id | a QoS 2 publish of the session's client, not released |
-//! | held, place, sequence | PUBREC has arrived for that message |
-//! | given, place, packet id, group | which process was about to give a QoS 2 publish of the session's client to a connection without a session ([`Given`]) |
-//! | origin, place of the publisher's inbox, packet id | a QoS 2 publish that is in these inboxes already: epoch and number of the publisher's ([`Origin`]) |
+//! | session, slot | client, epoch, expiry, will, and the messages in flight at the detach |
+//! | subscription, slot, subscription | filter and options |
+//! | queued, slot, sequence | delivery options; the message itself, if no other session has it |
+//! | received, slot, packet id | a QoS 2 publish of the session's client, not released |
+//! | held, slot, sequence | PUBREC has arrived for that message |
+//! | given, slot, packet id, group | the process about to deliver to a member without an inbox ([`Given`]) |
+//! | origin, publisher slot, packet id | epoch and number of a QoS 2 publish stored here ([`Origin`]) |
 //!
 //! A message of QoS 0 has no record: it may be lost.
 
-use super::queue::{Carried, Queued, SharedSources, Stored};
+use super::queue::{Queued, Resident, SharedSources, Stored};
 use super::session::Inbox;
 use super::subscriptions::Subscription;
 use super::table::Totals;
@@ -63,7 +63,7 @@ impl Kind {
     ];
 
     /// # Errors
-    /// If no key begins so.
+    /// If `byte` is not a known kind.
     pub(super) fn of(byte: u8) -> Result<Self, RecordError> {
         let found = Self::ALL.into_iter().find(|kind| *kind as u8 == byte);
         found.ok_or(RecordError::Value("kind of key"))
@@ -72,7 +72,7 @@ impl Kind {
 
 pub(super) type Key = SmallVec<[u8; 24]>;
 
-/// A record's key: its kind and numbers, most significant byte first, so that order of keys is order of numbers.
+/// Builds a record's key from its kind and numbers. Numbers are big-endian, so that keys sort numerically.
 pub(super) fn key(kind: Kind, of: Option<Slot>, last: &[u8]) -> Key {
     let mut key = Key::new();
     key.push(kind as u8);
@@ -84,10 +84,10 @@ pub(super) fn key(kind: Kind, of: Option<Slot>, last: &[u8]) -> Key {
     key
 }
 
-/// The place in the session's queue that the key of a record names.
+/// The sequence number in the key of a queued message.
 ///
 /// # Errors
-/// If it is no such key.
+/// If it is not the key of a message queued for this session.
 pub(super) fn place_of_queued(of: Slot, key: &[u8]) -> Result<InboxSeq, RecordError> {
     let place = key.strip_prefix(&*self::key(Kind::Queued, Some(of), &[])).and_then(|place| place.try_into().ok());
     place.map(|place| InboxSeq(u64::from_be_bytes(place))).ok_or(RecordError::Value("key of a queued message"))
@@ -96,28 +96,28 @@ pub(super) fn place_of_queued(of: Slot, key: &[u8]) -> Result<InboxSeq, RecordEr
 /// A message that several sessions have queued.
 #[derive(Debug)]
 pub(super) struct SharedMessage {
-    /// How many have.
+    /// The number of those sessions.
     pub(super) readers: u32,
-    /// It stays in memory, once, while theirs rest.
+    /// One copy stays in memory even while their queue entries are paged out.
     pub(super) message: Arc<Message>,
 }
 
-/// Whether a session had an owner when its record was written, and what follows if the process has ended since.
+/// Whether a session had an owner when its record was written, and what applies after a restart.
 #[derive(Clone, Debug)]
 pub(super) enum PresenceRecord {
-    /// It had: expiry interval in seconds and will, both counted from when the end is noticed.
+    /// It had an owner. The expiry interval and the will delay start when the loss of the owner is noticed.
     Attached { expiry_s: u32, will: Option<FutureWill> },
-    /// It had not.
+    /// It had no owner.
     Detached { expires_at: Option<Instant>, will: Option<(Instant, Arc<Message>)> },
 }
 
-/// See the module's page.
+/// The totals and pending record changes of a table.
 #[derive(Debug, Default)]
 pub(super) struct Books {
-    /// What dates in records go by.
+    /// Converts between monotonic time and the dates in records.
     pub(super) calendar: Calendar,
     pub(super) totals: Totals,
-    /// None where nothing is to be kept.
+    /// `None` if the table is not durable.
     pub(super) changes: Option<Changes>,
     /// Messages that several sessions have queued.
     pub(super) shared: HashMap<u64, SharedMessage>,
@@ -174,7 +174,7 @@ impl Books {
         changes.delete(&key(Kind::Subscription, Some(slot), &place.to_be_bytes()));
     }
 
-    /// Where the payload of a message is to be that `receivers` sessions are about to queue.
+    /// Decides where to store a message that `receivers` sessions are about to queue. Writes a shared record if needed.
     pub(super) fn place_message(&mut self, message: &Arc<Message>, receivers: usize) -> Stored {
         let Some(changes) = &mut self.changes else { return Stored::Nowhere };
         if receivers <= 1 {
@@ -189,7 +189,7 @@ impl Books {
         Stored::Shared(number)
     }
 
-    /// A message that sessions are about to queue.
+    /// Registers a shared message, with no readers yet.
     pub(super) fn share(&mut self, number: u64, message: &Arc<Message>) {
         self.totals.resident_bytes += message.footprint_bytes() as u64;
         self.shared.insert(number, SharedMessage { readers: 0, message: message.clone() });
@@ -199,12 +199,12 @@ impl Books {
         self.shared.get(&number).map(|shared| shared.message.clone())
     }
 
-    /// A session has queued this message.
+    /// Counts a session that has queued a shared message.
     pub(super) fn count_reader(&mut self, number: u64) {
         self.shared.get_mut(&number).expect("it was placed").readers += 1;
     }
 
-    /// Nobody has queued a message for which a place was made.
+    /// Deletes a shared message if no session has queued it after all.
     pub(super) fn release_place(&mut self, stored: Stored) {
         if let Stored::Shared(number) = stored
             && self.shared.get(&number).is_some_and(|shared| shared.readers == 0)
@@ -223,13 +223,13 @@ impl Books {
     }
 
     pub(super) fn put_queued(&mut self, slot: Slot, seq: InboxSeq, queued: &Queued) {
-        let (Some(changes), Some(carried)) = (&mut self.changes, &queued.carried) else { return };
+        let (Some(changes), Some(resident)) = (&mut self.changes, &queued.resident) else { return };
         let stored = queued.stored;
         if stored == Stored::Nowhere {
             return;
         }
         let key = key(Kind::Queued, Some(slot), &seq.0.to_be_bytes());
-        changes.put(&key, true, |out| write_queued(&mut Writer::dated(out, self.calendar), carried, stored));
+        changes.put(&key, true, |out| write_queued(&mut Writer::dated(out, self.calendar), resident, stored));
         if let Stored::Shared(number) = stored {
             self.count_reader(number);
         }
@@ -293,13 +293,15 @@ impl Books {
         forgotten.into_iter().for_each(|of| changes.delete(&key_of_origin(of)));
     }
 
-    /// Groups that a publish was stored for. A note that is gone at once, of the identifier 0, which no publish has, tells whether this is still who leads before anybody
-    /// hears the answer.
+    /// The groups that a publish was stored for.
+    ///
+    /// Also puts and deletes an origin with the unused packet identifier 0. The answer waits for that write to commit,
+    /// which proves that this node is still the leader.
     pub(super) fn inquire(&mut self, now: Instant, origin: &Origin) -> Vec<u64> {
-        let nobody = key_of_origin((origin.inbox.0.0, origin.inbox.1, 0, 0));
-        self.put_empty(&nobody);
+        let barrier = key_of_origin((origin.inbox.0.0, origin.inbox.1, 0, 0));
+        self.put_empty(&barrier);
         if let Some(changes) = &mut self.changes {
-            changes.delete(&nobody);
+            changes.delete(&barrier);
         }
         self.origins.inquire(now, origin, |()| true)
     }
@@ -359,7 +361,7 @@ fn write_options(writer: &mut Writer<'_>, options: &SubOptions) {
     writer.u32(subscription_id.map_or(0, core::num::NonZeroU32::get));
 }
 
-fn write_queued(writer: &mut Writer<'_>, Carried { message, shared }: &Carried, stored: Stored) {
+fn write_queued(writer: &mut Writer<'_>, Resident { message, shared }: &Resident, stored: Stored) {
     let counts = [message.subscription_ids.len(), shared.len()];
     let is_plain = counts == [0, 0];
     let is_shared = matches!(stored, Stored::Shared(_));
@@ -392,7 +394,7 @@ fn write_sources(writer: &mut Writer<'_>, sources: &SharedSources) {
     }
 }
 
-/// Whether a message of this QoS is kept at rest.
+/// Whether a message of this QoS is written to disk.
 pub(super) const fn is_kept(qos: QoS) -> bool {
     !matches!(qos, QoS::AtMostOnce)
 }

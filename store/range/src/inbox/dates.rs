@@ -1,6 +1,8 @@
-//! When a session ends is a span counted by this process, and a date in the session's record, which a later process or another leader reads. When somebody sets the clock, the span
-//! stays and the date is written anew. Of a session that nobody has been connected to since its record was read it is the other way round: its date was right, and
-//! comes sooner or later.
+//! Handles changes of the wall clock.
+//!
+//! A session's expiry is a monotonic deadline in memory, and a date in its record for later processes and leaders. When
+//! the clock is set, the deadline stays and the date is rewritten. If no client has connected since the record was
+//! loaded, the reverse applies: the date stays and the deadline moves.
 
 use super::session::{Inbox, Presence};
 use super::table::InboxTable;
@@ -10,12 +12,12 @@ use bifro_core::ids::Slot;
 use bifro_core::time::{Calendar, Instant};
 
 impl InboxTable {
-    /// What dates in records go by.
+    /// The mapping between monotonic time and the dates in records.
     pub const fn calendar(&self) -> Calendar {
         self.books.calendar
     }
 
-    /// From now on they go by this. [`InboxTable::handle_timeout`] writes the records that say otherwise, some at a time.
+    /// Replaces the calendar. [`InboxTable::handle_timeout`] rewrites the outdated records in batches.
     pub fn set_calendar(&mut self, calendar: Calendar) {
         let before = core::mem::replace(&mut self.books.calendar, calendar);
         if before == calendar {
@@ -25,15 +27,15 @@ impl InboxTable {
         slots.sort_unstable();
         slots.retain(|&slot| {
             let Some(inbox) = self.inboxes.occupant_mut(slot) else { return false };
-            let is_written_anew = !inbox.is_dated_before && inbox.has_dates();
-            inbox.reckon_dates(|at| calendar.moment(before.date(at)));
+            let needs_rewrite = !inbox.has_loaded_dates && inbox.has_dates();
+            inbox.convert_dates(|at| calendar.moment(before.date(at)));
             self.set_deadline(slot);
-            is_written_anew
+            needs_rewrite
         });
         self.redated = slots;
     }
 
-    /// Writes the next few records whose dates are those of a clock that was set since.
+    /// Rewrites the next batch of records that a clock change has outdated.
     pub(super) fn redate(&mut self) {
         let left = self.redated.len().saturating_sub(SESSIONS_REDATED_PER_CALL_MAX);
         for slot in self.redated.split_off(left) {
@@ -47,14 +49,14 @@ impl Inbox {
         matches!(&self.presence, Presence::Detached { expires_at, will } if expires_at.is_some() || will.is_some())
     }
 
-    /// Finds the moments of dates that were read from a record.
-    fn reckon_dates(&mut self, reckon: impl Fn(Instant) -> Instant) {
+    /// Recomputes the deadlines that were loaded from a record.
+    fn convert_dates(&mut self, convert: impl Fn(Instant) -> Instant) {
         if let Presence::Detached { expires_at, will } = &mut self.presence
-            && self.is_dated_before
+            && self.has_loaded_dates
         {
-            *expires_at = expires_at.map(&reckon);
+            *expires_at = expires_at.map(&convert);
             if let Some((at, _)) = will {
-                *at = reckon(*at);
+                *at = convert(*at);
             }
         }
     }

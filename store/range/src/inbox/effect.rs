@@ -1,4 +1,4 @@
-//! What the inboxes want done.
+//! The effects of an inbox table.
 
 use crate::dist::RouteFilter;
 use crate::key::ReplyTo;
@@ -16,34 +16,34 @@ use bifro_core::ports::{Attached, Given, InboxMessage, PortError, Receiver};
 pub enum InboxEffect {
     /// Answer to an attach.
     Attached {
-        /// Who asked.
+        /// The requester.
         to: ReplyTo,
         /// The inbox, or why there is none.
         result: Result<Box<Attached>, PortError>,
     },
-    /// As [`InboxEffect::Attached`], once every range of the node has forgotten the publishes that
-    /// [`Attached::received_qos2`] names: its last owner may not have seen to it.
+    /// Like [`InboxEffect::Attached`], but first every range must delete the origins of the publishes in
+    /// [`Attached::received_qos2`]. The previous owner may not have finished that.
     Resume {
-        /// Who asked.
+        /// The requester.
         to: ReplyTo,
         /// The inbox.
         attached: Box<Attached>,
     },
     /// Answer to [`InboxTable::forget_origins`](super::InboxTable::forget_origins).
     OriginsForgotten {
-        /// Who asked.
+        /// The requester.
         to: ReplyTo,
     },
     /// Answer to a step of a QoS 2 exchange.
     Done {
-        /// Who asked.
+        /// The requester.
         to: ReplyTo,
-        /// [`PortError::NotOwner`] if another has the inbox by now.
+        /// [`PortError::NotOwner`] if another connection owns the inbox now.
         result: Result<(), PortError>,
     },
     /// Answer to [`InboxTable::inquire`](super::InboxTable::inquire).
     Found {
-        /// Who asked.
+        /// The requester.
         to: ReplyTo,
         /// Groups that have the publish.
         groups: Vec<u64>,
@@ -52,62 +52,62 @@ pub enum InboxEffect {
     },
     /// Answer to a detach or discard.
     Detached {
-        /// Who asked.
+        /// The requester.
         to: ReplyTo,
     },
     /// Answer to a subscribe, once the route is there.
     Subscribed {
-        /// Who asked.
+        /// The requester.
         to: ReplyTo,
         /// Whether the filter was subscribed already.
         result: Result<bool, PortError>,
     },
     /// Answer to an unsubscribe.
     Unsubscribed {
-        /// Who asked.
+        /// The requester.
         to: ReplyTo,
         /// Whether there was such a subscription.
         existed: bool,
     },
     /// Answer to an insertion.
     Inserted {
-        /// Who asked.
+        /// The requester.
         to: ReplyTo,
         /// Refusal of the whole insertion, if any.
         result: Result<(), PortError>,
     },
-    /// Whoever inserts a message, which is answered next, has to wait for a client that is behind.
+    /// The publisher must wait for a slow subscriber. Precedes the answer to its insertion.
     Behind {
-        /// Who asked.
+        /// The requester.
         to: ReplyTo,
     },
-    /// These need not wait any more.
+    /// These publishers may continue.
     CaughtUp {
-        /// Who asked.
+        /// The requesters.
         to: Vec<ReplyTo>,
     },
-    /// Messages for the live owner; the first after a reattach, which may be of none, says that it is the owner.
+    /// Messages for the connected owner. The first push after a reattach confirms the ownership, and may be empty.
     Push {
         /// The owner.
         conn: ConnRef,
-        /// From its attach, or since then its reattach; see [`ReplyTo::announcement`].
+        /// From the owner's latest attach or reattach; see [`ReplyTo::announcement`].
         announcement: u32,
         /// The messages, in order.
         messages: Vec<InboxMessage>,
     },
-    /// Read the records from one key to before another, as many as
-    /// [`INBOX_FETCH_MESSAGES_MAX`](crate::limits::INBOX_FETCH_MESSAGES_MAX) and
-    /// [`INBOX_FETCH_BYTES_MAX`](crate::limits::INBOX_FETCH_BYTES_MAX) say, for [`InboxTable::fetched`](super::InboxTable::fetched).
+    /// Read the records in `from..to`, limited by [`INBOX_FETCH_MESSAGES_MAX`](crate::limits::INBOX_FETCH_MESSAGES_MAX)
+    /// and [`INBOX_FETCH_BYTES_MAX`](crate::limits::INBOX_FETCH_BYTES_MAX), and pass them to
+    /// [`InboxTable::fetched`](super::InboxTable::fetched).
     Fetch {
-        /// Whose they are.
+        /// The inbox.
         inbox: Slot,
         /// First key.
         from: Vec<u8>,
-        /// Beyond the last.
+        /// The exclusive end key.
         to: Vec<u8>,
     },
-    /// The session does not count on its owner any more: a connection of another node that is held for lost, or one that another has taken the session
-    /// from. Should it live, it has to go.
+    /// A connection no longer owns its session, because it is considered lost with its node or was taken over. It must
+    /// close if it is still open.
     Lost {
         /// The connection.
         conn: ConnRef,
@@ -123,7 +123,7 @@ pub enum InboxEffect {
         /// The subscription.
         receiver: Receiver,
     },
-    /// Remove a route, of which nothing is heard again.
+    /// Remove a route. No answer is expected.
     RemoveRoute {
         /// Tenant.
         tenant: TenantIdx,
@@ -132,7 +132,7 @@ pub enum InboxEffect {
         /// The subscription.
         receiver: Receiver,
     },
-    /// The client of a group's member is connected, or not any more.
+    /// The client of a group member has connected or disconnected.
     Mark {
         /// Tenant.
         tenant: TenantIdx,
@@ -145,7 +145,7 @@ pub enum InboxEffect {
     },
     /// Publish a will on behalf of the client.
     WillDue {
-        /// Whose will.
+        /// The client that set the will.
         client: Client,
         /// The will.
         will: Arc<Message>,
@@ -159,6 +159,6 @@ pub enum InboxEffect {
         /// The message.
         message: Arc<Message>,
     },
-    /// Tell operators.
+    /// Report an event to operators.
     Event(Event),
 }

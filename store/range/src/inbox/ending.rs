@@ -1,11 +1,11 @@
-//! The end of a session: will, routes, quotas, and what its shared groups can still deliver to others.
+//! Ends a session: publishes its will, removes its routes, releases its quotas and redelivers its shared messages.
 //!
-//! For clients a session ends at once. If it holds more than one step may remove, its remains stay in the table and in the records, as an
-//! expired session of a user that nobody can be. So whoever loads the records in the middle goes on removing them.
+//! To clients, a session ends immediately. If it is too large to delete in one step, its remains stay in the table and
+//! on disk as an expired session of a reserved user. So the deletion continues after a restart or a leader change.
 
 use super::books::Books;
 use super::effect::InboxEffect;
-use super::queue::{Carried, Queued, Stage};
+use super::queue::{Queued, Resident, Stage};
 use super::session::{Inbox, Presence};
 use super::table::InboxTable;
 use crate::key::{TenantKey, TenantKeyRef};
@@ -20,7 +20,7 @@ use bifro_core::ports::{PortError, Receiver};
 use bifro_core::settings::Resource;
 use bifro_core::time::Instant;
 
-/// What the user of a session's remains begins with.
+/// The prefix of the reserved user name for a session's remains.
 const REMAINS: &str = "\0ended ";
 
 impl InboxTable {
@@ -75,7 +75,7 @@ impl Inbox {
         !self.keeps_only_a_will && !self.has_ended()
     }
 
-    /// One step; true if nothing is left.
+    /// Runs one step of the deletion. Returns true if nothing is left.
     fn remove_some(
         &mut self,
         now: Instant,
@@ -95,28 +95,28 @@ impl Inbox {
         for (packet_id, given) in self.given.drain(..) {
             books.delete_given(self.slot, packet_id, given.group);
         }
-        // What was sent to the client is at the front, and goes in the first step.
+        // Messages sent to the client are at the front, and are all removed in the first step.
         for _ in 0..REMOVED_PER_STEP_MAX.max(self.queue.outstanding()) {
             let Some((seq, queued)) = self.queue.pop_first() else { break };
             books.delete_queued(self.slot, seq, &queued);
-            self.hand_back(now, queued, effects);
+            self.redeliver(now, queued, effects);
         }
         self.update_books(books);
         self.queue.len() + self.subscriptions.len() == 0
     }
 
-    /// Has another member get a message that came through a shared group.
-    fn hand_back(&self, now: Instant, queued: Queued, effects: &mut Vec<InboxEffect>) {
-        // What rests came through no shared group.
-        let Some(carried) = queued.carried else { return };
-        let again = match queued.qos {
+    /// Redelivers a message that came through a shared group to another member.
+    fn redeliver(&self, now: Instant, queued: Queued, effects: &mut Vec<InboxEffect>) {
+        // Messages from shared groups are never paged out.
+        let Some(resident) = queued.resident else { return };
+        let may_redeliver = match queued.qos {
             QoS::AtMostOnce => false,
             QoS::AtLeastOnce => true,
-            // What may have reached the client must not go to anybody else [MQTT5-4.8.2-5].
+            // A message that may have reached the client must not go to another member [MQTT5-4.8.2-5].
             QoS::ExactlyOnce => queued.stage == Stage::Waiting,
         };
-        let Carried { message, shared } = *carried;
-        if again && message.message.view().expiry_at.is_none_or(|expiry_at| expiry_at > now) {
+        let Resident { message, shared } = *resident;
+        if may_redeliver && message.message.view().expiry_at.is_none_or(|expiry_at| expiry_at > now) {
             for route in shared {
                 effects.push(InboxEffect::Redeliver { tenant: self.tenant, route, message: message.message.clone() });
             }

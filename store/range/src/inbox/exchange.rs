@@ -1,4 +1,5 @@
-//! Steps of QoS 2 exchanges: what an inbox notes of its client's publishes and of what its client receives, and what it knows of other clients' publishes.
+//! The steps of QoS 2 exchanges: for publishes from an inbox's client, deliveries to it, and the origins of other
+//! clients' publishes.
 
 use super::books::Books;
 use super::effect::InboxEffect;
@@ -16,13 +17,13 @@ fn owner_of(origin: &Origin) -> OwnerRef {
 }
 
 impl InboxTable {
-    /// PUBREC has arrived for a message: what its client is sent from now on is PUBREL.
+    /// Records PUBREC for a message. From now on, PUBREL is resent instead of the message.
     pub fn hold(&mut self, to: ReplyTo, owner: OwnerRef, seq: InboxSeq, effects: &mut Vec<InboxEffect>) {
         let result = self.step(owner, |inbox, books| inbox.hold(seq, books));
         effects.push(InboxEffect::Done { to, result });
     }
 
-    /// A QoS 2 publish of the session's client has been taken over; a repetition is to be recognised from now on.
+    /// Records a QoS 2 publish of the session's client as received, so that duplicates are recognised.
     pub fn receive(&mut self, to: ReplyTo, origin: Origin, effects: &mut Vec<InboxEffect>) {
         let result = self.step(owner_of(&origin), |inbox, books| {
             if !inbox.received_qos2.contains(&origin.packet_id) {
@@ -34,8 +35,8 @@ impl InboxTable {
         effects.push(InboxEffect::Done { to, result });
     }
 
-    /// A connection without an inbox, of the process of this `nonce`, is about to be given a publish of the session's client for a group. Refused if what is on its way so comes
-    /// too late, or a member with an inbox here has it.
+    /// Records that the process `nonce` is about to deliver this client's publish to a group member without an inbox.
+    /// Refused if the attempt is stale, or if a member with an inbox here has the message.
     pub fn note_given(&mut self, to: ReplyTo, origin: Origin, nonce: u64, effects: &mut Vec<InboxEffect>) {
         let result = match self.books.origins.seen(&origin, |_, ()| true) {
             Seen::Never => self.step(owner_of(&origin), |inbox, books| {
@@ -60,14 +61,16 @@ impl InboxTable {
         effects.push(InboxEffect::Done { to, result });
     }
 
-    /// A step of an exchange, which only the session's owner may take: of another's exchanges it knows nothing.
+    /// Runs a step of an exchange if `owner` still owns the session. A former owner must not touch its successor's
+    /// state.
     fn step(&mut self, owner: OwnerRef, step: impl FnOnce(&mut Inbox, &mut Books)) -> Result<(), PortError> {
         let inbox = self.inboxes.occupant_mut(owner.inbox).filter(|inbox| inbox.epoch == owner.epoch);
         step(inbox.ok_or(PortError::NotOwner)?, &mut self.books);
         Ok(())
     }
 
-    /// The publisher's inbox recognises repetitions of this publish itself now, or it has failed. `in_doubt`: it may still be on its way, and is not taken any more.
+    /// Deletes the origin of a publish that has failed, or whose duplicates the publisher's inbox now recognises. With
+    /// `in_doubt`, a copy may still be in flight and will be refused.
     pub fn forget(
         &mut self,
         now: Instant,
@@ -78,14 +81,15 @@ impl InboxTable {
     ) {
         self.books.forget_origin(now, &origin, in_doubt);
         if origin.inbox.0 == self.range() {
-            // Of another owner's exchanges nothing is forgotten.
+            // The exchanges of a newer owner are left alone.
             let _ = self.step(owner_of(&origin), |inbox, books| inbox.forget_given(origin.packet_id, books));
         }
         effects.push(InboxEffect::Done { to, result: Ok(()) });
     }
 
-    /// Which groups have members here that a publish was stored for (see [`Origins::inquire`](bifro_core::origins::Origins::inquire)), and, of a session here, which were to
-    /// be given it where nothing is stored.
+    /// Reports the groups for whose local members a publish was stored (see
+    /// [`Origins::inquire`](bifro_core::origins::Origins::inquire)). If the publisher's session is here, also reports
+    /// the deliveries to members without an inbox.
     pub fn inquire(&mut self, now: Instant, to: ReplyTo, origin: Origin, effects: &mut Vec<InboxEffect>) {
         let groups = self.books.inquire(now, &origin);
         let publisher = self.inboxes.occupant(origin.inbox.1).filter(|_| origin.inbox.0 == self.range());
@@ -94,7 +98,8 @@ impl InboxTable {
         effects.push(InboxEffect::Found { to, groups, given });
     }
 
-    /// As [`Self::forget`] of several, for an attach that waits: [`InboxEffect::OriginsForgotten`] answers.
+    /// [`Self::forget`] for several origins, on behalf of a waiting attach. Answered by
+    /// [`InboxEffect::OriginsForgotten`].
     pub fn forget_origins(&mut self, now: Instant, to: ReplyTo, origins: &[Origin], effects: &mut Vec<InboxEffect>) {
         origins.iter().for_each(|origin| self.books.forget_origin(now, origin, false));
         effects.push(InboxEffect::OriginsForgotten { to });
@@ -102,7 +107,7 @@ impl InboxTable {
 }
 
 impl Inbox {
-    /// A publish need not be looked for at connections without inboxes.
+    /// Deletes the records of a publish's deliveries to members without an inbox.
     fn forget_given(&mut self, packet_id: u16, books: &mut Books) {
         let Self { given, slot, .. } = self;
         for (_, given) in given.extract_if(.., |(of, _)| *of == packet_id) {

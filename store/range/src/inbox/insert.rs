@@ -1,8 +1,8 @@
-//! How a published message gets into the inboxes that its matches name.
+//! Inserts a published message into the matching inboxes.
 
 use super::books::Books;
 use super::effect::InboxEffect;
-use super::queue::{Carried, SharedSources, Stored};
+use super::queue::{Resident, SharedSources, Stored};
 use super::queued_bytes;
 use super::session::{Inbox, Presence};
 use super::table::InboxTable;
@@ -36,12 +36,15 @@ struct Delivery {
 }
 
 impl InboxTable {
-    /// Puts `message` into the inboxes that `places` (inbox, subscription) name. Places that no longer exist are skipped.
+    /// Puts `message` into the inboxes that `places` (inbox, subscription) name. Places that no longer exist are
+    /// skipped.
     ///
-    /// Either every inbox that has to keep the message (QoS 1 and 2) finds room for it in the tenant's quota, or none stores
-    /// it and the answer is [`PortError::QuotaExceeded`]. An inbox that is full by its own limits drops by its overflow
-    /// rule, which is no refusal. What has come with the same `origin` before is taken for done
-    /// [MQTT-4.3.3-2] [MQTT5-4.3.3-10]; what comes so late that its publisher has gone on is [`PortError::NotOwner`].
+    /// For QoS 1 and 2, the tenant's quota must have room for all inboxes. Otherwise none stores the message, and the
+    /// answer is [`PortError::QuotaExceeded`]. An inbox at its own limit applies its overflow rule, which is not an
+    /// error.
+    ///
+    /// A duplicate with the same `origin` succeeds without being stored [MQTT-4.3.3-2] [MQTT5-4.3.3-10]. A stale copy
+    /// that arrives after its publisher has moved on gets [`PortError::NotOwner`].
     #[expect(clippy::too_many_arguments, reason = "the request's fields, each of another type")]
     pub fn insert(
         &mut self,
@@ -95,8 +98,8 @@ impl InboxTable {
         effects.push(InboxEffect::Inserted { to, result });
     }
 
-    /// How a member of a shared group, an inbox with its subscription, stands that leaves a message to the others, since that is worse than `worst`. None: it takes the message, or
-    /// knows it already.
+    /// The standing of a shared group's member if it is worse than `worst`, in which case the member declines the
+    /// message. `None` if it accepts the message or has seen it already.
     pub fn declines(
         &self,
         settings: &TenantSettings,
@@ -113,7 +116,7 @@ impl InboxTable {
         (standing > worst).then_some(standing)
     }
 
-    /// Takes the tenant's space for all deliveries that must not be lost, or for none.
+    /// Reserves the tenant's space for all deliveries that must not be lost, or for none.
     fn reserve_all(&mut self, deliveries: &[(Slot, Delivery)], bytes: u64) -> Result<(), PortError> {
         for (index, (slot, delivery)) in deliveries.iter().enumerate() {
             if delivery.qos == QoS::AtMostOnce {
@@ -135,13 +138,13 @@ impl InboxTable {
 }
 
 impl Inbox {
-    /// What the subscriptions at `places` make of the message together; none if no one wants it.
+    /// Merges the subscriptions at `places` into one delivery. `None` if none of them wants the message.
     fn merge(&self, places: &[(Slot, u32)], message: &MessageView<'_>) -> Option<Delivery> {
         let mut merged: Option<Delivery> = None;
         for &(_, place) in places {
             let Some(subscription) = self.subscriptions.at(place) else { continue };
             let options = &subscription.options;
-            // A client's own messages are not for it [MQTT5-3.8.3-3].
+            // No Local: a client does not receive its own messages [MQTT5-3.8.3-3].
             if options.no_local && message.publisher == self.publisher {
                 continue;
             }
@@ -152,7 +155,8 @@ impl Inbox {
                 check: true,
                 shared: SharedSources::new(),
             });
-            // The maximum QoS of all that match [MQTT-3.3.5-1] [MQTT5-3.3.4-2], no more than was granted [MQTT5-4.8.2-3].
+            // The maximum QoS of all that match [MQTT-3.3.5-1] [MQTT5-3.3.4-2], no more than was granted
+            // [MQTT5-4.8.2-3].
             delivery.qos = delivery.qos.max(options.qos.min(message.qos));
             // [MQTT5-3.3.1-12] [MQTT5-3.3.1-13] [MQTT-3.3.1-9]
             delivery.retain |= options.retain_as_published && message.retain;
@@ -191,12 +195,12 @@ impl Inbox {
         if qos == QoS::AtMostOnce {
             match self.presence {
                 Presence::Attached(conn, announcement, _) if self.passes_qos0() => {
-                    let oldest = self.queue.evict_oldest_qos0().and_then(|queued| queued.carried);
+                    let oldest = self.queue.evict_oldest_qos0().and_then(|queued| queued.resident);
                     let Some(oldest) = oldest else {
                         effects.push(InboxEffect::Push { conn, announcement, messages: vec![inbox_message] });
                         return;
                     };
-                    let Carried { message, .. } = *oldest;
+                    let Resident { message, .. } = *oldest;
                     let messages = vec![InboxMessage { seq: None, ..message }];
                     effects.push(InboxEffect::Push { conn, announcement, messages });
                 }
@@ -217,13 +221,13 @@ impl Inbox {
         self.push(now, books, effects);
     }
 
-    /// Whether a message of QoS 0 goes to the client at once, or the oldest that waits in its place: nothing waits before it, or the client acknowledges too
-    /// little for its turn to come.
+    /// Whether QoS 0 bypasses the queue, oldest message first. It does if there is no backlog, or if the push window is
+    /// full, so that it would have to wait for acknowledgements.
     fn passes_qos0(&self) -> bool {
         !self.queue.has_backlog() || self.queue.outstanding() >= INBOX_PUSH_WINDOW
     }
 
-    /// How it stands to take a message that needs so many bytes. A connection that may go on counts.
+    /// How ready the inbox is for a message of `bytes`. An owner that may still reattach counts as connected.
     fn standing(&self, settings: &TenantSettings, bytes: u64) -> Standing {
         match self.presence {
             _ if self.has_ended() => Standing::Gone,
@@ -234,7 +238,7 @@ impl Inbox {
         }
     }
 
-    /// The limit that keeps `bytes` more out of the queue.
+    /// The limit that adding `bytes` would exceed.
     fn limit(&self, settings: &TenantSettings, bytes: u64) -> Option<QueueLimit> {
         QueueLimit::reached(settings, self.queue.len(), self.queue.bytes(), bytes)
     }
@@ -242,7 +246,7 @@ impl Inbox {
     /// Makes room for `bytes` more.
     ///
     /// # Errors
-    /// The limit at which the queue is, if what is in it may not be dropped.
+    /// The limit that was reached, if no queued message may be dropped.
     fn make_room(
         &mut self,
         now: Instant,
@@ -260,13 +264,13 @@ impl Inbox {
         let may_drop = settings.qos0_drop_oldest && bytes <= settings.inbox_bytes_max;
         while let Some(limit) = self.limit(settings, bytes) {
             let evicted = if may_drop { self.queue.evict_oldest_qos0() } else { None };
-            let Some(evicted) = evicted.and_then(|evicted| evicted.carried) else { return Err(limit) };
+            let Some(evicted) = evicted.and_then(|evicted| evicted.resident) else { return Err(limit) };
             self.overflow(settings, limit, &evicted.message, books, effects);
         }
         Ok(())
     }
 
-    /// Counts a message dropped because the queue is full. Operators hear of the first one, in debug mode of each.
+    /// Counts a message dropped because the queue is full. Reports the first drop, or every drop in debug mode.
     fn overflow(
         &mut self,
         settings: &TenantSettings,
@@ -276,8 +280,8 @@ impl Inbox {
         effects: &mut Vec<InboxEffect>,
     ) {
         books.totals.dropped_full += 1;
-        let told = Overflow::drop_one(&mut self.overflow, self.queue.len(), limit);
-        let Some(detail) = told.or_else(|| settings.debug_mode.then(|| "its queue is full".into())) else { return };
+        let report = Overflow::drop_one(&mut self.overflow, self.queue.len(), limit);
+        let Some(detail) = report.or_else(|| settings.debug_mode.then(|| "its queue is full".into())) else { return };
         let mut event = Event::of(EventKind::Overflowed, Some(&self.client), detail).on(dropped.message.topic());
         event.setting = Some(limit.setting());
         event.qos = Some(dropped.qos);

@@ -1,9 +1,8 @@
-//! What happens to a table whose range is led now here and now there: owners on other nodes that are lost, those that go on, and the end of
-//! a leadership.
+//! Handles leader changes and lost links in a table: lost owners, reattaching owners, and the end of a leadership.
 
 use super::effect::InboxEffect;
-use super::load::Witness;
-use super::pace::go_on;
+use super::load::PushHistory;
+use super::pace::release_waiters;
 use super::session::{Inbox, Presence};
 use super::table::{InboxTable, OwnerRef};
 use alloc::boxed::Box;
@@ -16,13 +15,13 @@ use bifro_core::timing::REATTACH_WITHIN;
 use core::time::Duration;
 
 impl InboxTable {
-    /// Connections of other nodes are lost, as far as anybody here knows: those that may go on are expected to, of the others the sessions go
-    /// on as if the connections had broken `now`.
+    /// Handles the loss of connections on other nodes. With `may_reattach`, their sessions wait for them to reattach.
+    /// Otherwise they are treated as disconnected at `now`.
     pub fn lose_owners(
         &mut self,
         now: Instant,
         is_lost: impl Fn(ConnRef) -> bool,
-        may_go_on: bool,
+        may_reattach: bool,
         effects: &mut Vec<InboxEffect>,
     ) {
         let slots: Vec<_> = self.index.values().copied().collect();
@@ -34,10 +33,10 @@ impl InboxTable {
                 continue;
             }
             let Some(terms) = terms.take() else { continue };
-            inbox.lose_owner(terms, Some(if may_go_on { now + REATTACH_WITHIN } else { now }));
+            inbox.lose_owner(terms, Some(if may_reattach { now + REATTACH_WITHIN } else { now }));
             inbox.update_books(&mut self.books);
             self.release_pace(slot, effects);
-            if may_go_on {
+            if may_reattach {
                 self.set_deadline(slot);
                 continue;
             }
@@ -48,7 +47,7 @@ impl InboxTable {
         }
     }
 
-    /// The range's leadership begins: the time runs in which the connections of its sessions must have gone on with them.
+    /// Starts the grace period in which owners must reattach to a new leader.
     pub fn expect_owners(&mut self, now: Instant) {
         let slots: Vec<_> = self.index.values().copied().collect();
         for slot in slots {
@@ -60,7 +59,8 @@ impl InboxTable {
         }
     }
 
-    /// A connection, which counts this leader as `announcement`, goes on with its session: what it has in hand is not pushed again.
+    /// Reattaches a connection that knows this leader by `announcement`. The messages it already has are not pushed
+    /// again.
     pub fn reattach(
         &mut self,
         now: Instant,
@@ -82,7 +82,7 @@ impl InboxTable {
         let before = effects.len();
         inbox.push(now, &mut self.books, effects);
         if !effects[before..].iter().any(|effect| matches!(effect, InboxEffect::Push { .. })) {
-            // So that the connection hears that it is the owner still.
+            // An empty push confirms the ownership.
             effects.push(InboxEffect::Push { conn, announcement, messages: Vec::new() });
         }
         inbox.update_books(&mut self.books);
@@ -94,10 +94,9 @@ impl InboxTable {
         self.inboxes.occupant(inbox).is_some_and(|inbox| inbox.subscriptions.at(subscription).is_some())
     }
 
-    /// The range is not led here any more: nothing of this table is true from now on. Gives back what it has taken of the tenants' quotas,
-    /// and emits the routes that have to go.
+    /// Consumes the table when its leadership ends. Releases its tenants' quotas and emits the removal of its routes.
     pub fn retire(mut self, effects: &mut Vec<InboxEffect>) {
-        go_on(self.pace.end(), effects);
+        release_waiters(self.pace.end(), effects);
         let (range, slots) = (self.range(), core::mem::take(&mut self.index).into_values());
         for slot in slots {
             let Some(mut inbox) = self.inboxes.remove(slot) else { continue };
@@ -117,7 +116,7 @@ impl InboxTable {
 }
 
 impl Inbox {
-    /// Nobody goes on with the session: it is as if its connection had broken `now`.
+    /// Stops waiting for the owner, and treats it as disconnected at `now`.
     pub(super) fn give_up_owner(&mut self, now: Instant) {
         if let Presence::Expected { terms, .. } = &mut self.presence {
             let (expiry_s, will) = (terms.0, terms.1.take());
@@ -126,11 +125,11 @@ impl Inbox {
         }
     }
 
-    /// Whoever had the session may go on with it, or somebody attaches to it anew: then whatever may have reached the client is sent again. Without
-    /// `until` it was another table's owner.
+    /// Waits for the owner to reattach. If a new connection attaches instead, all messages that may have reached the
+    /// client are resent. `until` is `None` if the owner was attached to an earlier table.
     pub(super) fn lose_owner(&mut self, terms: Box<(u32, Option<FutureWill>)>, until: Option<Instant>) {
-        let witness = if until.is_some() { Witness::Table } else { Witness::Nobody };
+        let history = if until.is_some() { PushHistory::Table } else { PushHistory::Unknown };
         self.presence = Presence::Expected { until, terms };
-        self.restore(witness);
+        self.restore(history);
     }
 }

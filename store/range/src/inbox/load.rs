@@ -1,8 +1,8 @@
-//! Taking over what an earlier process has left: records in the order of their keys, then one call that makes sessions of them.
+//! Rebuilds a table from its records. The caller passes them in key order, and a final call restores the sessions.
 
 use super::books::{Kind, PresenceRecord};
 use super::effect::InboxEffect;
-use super::queue::{Carried, Queued, SharedSources, Stage, Stored};
+use super::queue::{Queued, Resident, SharedSources, Stage, Stored};
 use super::session::{Inbox, Presence};
 use super::table::InboxTable;
 use crate::dist::RouteFilter;
@@ -25,7 +25,7 @@ use core::time::Duration;
 use hashbrown::HashMap;
 use smallvec::SmallVec;
 
-/// Records on their way into a table.
+/// Builds a table from its records.
 #[derive(Debug)]
 pub struct Loader {
     table: InboxTable,
@@ -34,7 +34,7 @@ pub struct Loader {
     presences: Vec<(Slot, PresenceRecord)>,
 }
 
-/// A key's numbers, behind its kind.
+/// The part of a key after its kind.
 struct Key<'a>(&'a [u8]);
 
 impl<'a> Key<'a> {
@@ -54,15 +54,15 @@ impl<'a> Key<'a> {
 }
 
 impl Loader {
-    /// Into this table, which must be empty.
+    /// Loads into `table`, which must be empty.
     pub fn new(table: InboxTable) -> Self {
         Self { table, last_generation: 0, messages: HashMap::new(), presences: Vec::new() }
     }
 
-    /// Takes the next record. `tenant` finds a tenant by its name.
+    /// Loads the next record. `tenant` finds a tenant by its name.
     ///
     /// # Errors
-    /// If it is not exactly one record, or speaks of what does not exist.
+    /// If the record is malformed, or refers to a missing session or message.
     pub fn load(
         &mut self,
         key: &[u8],
@@ -98,7 +98,7 @@ impl Loader {
                 let slot = key.slot()?;
                 let (range, packet_id) = (u16::from_be_bytes(key.take()?), u16::from_be_bytes(key.take()?));
                 let group = if key.0.is_empty() { 0 } else { u64::from_be_bytes(key.take()?) };
-                // Version 0.1 had no more than the key.
+                // Version 0.1 stored only the key.
                 let (epoch, nth) = if value.is_at_end() { (0, 0) } else { (value.u64()?, value.u64()?) };
                 self.table.books.origins.put((range, slot, packet_id, group), Note { epoch, nth }, ());
             }
@@ -140,11 +140,11 @@ impl Loader {
             Some((client_id, _)) => (Arc::new(client.entered_as(client_id)), true),
             None => (client, false),
         };
-        // Who owned it has gone with the earlier process; when it expires is decided in `finish`.
-        let nobody = Presence::Detached { expires_at: None, will: None };
-        let mut inbox = Inbox::new(slot, tenant.idx, client, publisher, tenant.quota.clone(), epoch, nobody);
+        // A placeholder until `finish` sets the real presence.
+        let detached = Presence::Detached { expires_at: None, will: None };
+        let mut inbox = Inbox::new(slot, tenant.idx, client, publisher, tenant.quota.clone(), epoch, detached);
         (inbox.in_flight, inbox.is_apart) = (in_flight, is_apart);
-        // Or a session that was resumed until its connection ends: that one has subscriptions.
+        // This also matches a session resumed with expiry 0, which differs by having subscriptions.
         inbox.keeps_only_a_will = matches!(&presence, PresenceRecord::Attached { expiry_s: 0, will: Some(_) });
         let is_counted = inbox.is_counted();
         if table.index.insert(key, slot).is_some() || !table.inboxes.restore(slot, inbox) {
@@ -171,17 +171,17 @@ impl Loader {
     }
 
     fn queued(&mut self, slot: Slot, seq: InboxSeq, value: &mut Reader<'_>) -> Result<(), RecordError> {
-        let (carried, stored) = read_queued(value, seq, |number| self.messages.get(&number).cloned())?;
+        let (resident, stored) = read_queued(value, seq, |number| self.messages.get(&number).cloned())?;
         if let Stored::Shared(number) = stored {
             let books = &mut self.table.books;
             if !books.shared.contains_key(&number) {
-                books.share(number, &carried.message.message);
+                books.share(number, &resident.message.message);
             }
             books.count_reader(number);
         }
         let presence = self.presences.binary_search_by_key(&slot, |(of, _)| *of).ok().map(|at| &self.presences[at].1);
         let was_attached = matches!(presence, Some(PresenceRecord::Attached { .. }));
-        let Carried { message, shared } = carried;
+        let Resident { message, shared } = resident;
         let is_exactly_once = message.qos == QoS::ExactlyOnce;
         let inbox = self.inbox(slot)?;
         let is_early = inbox.queue.len() < INBOX_PUSH_WINDOW && (was_attached || is_exactly_once);
@@ -189,15 +189,16 @@ impl Loader {
         inbox.queue.put(seq, message, shared, stored);
         inbox.queue.inherited = inbox.queue.end();
         if !may_be_in_flight {
-            inbox.queue.rest(seq);
+            inbox.queue.page_out(seq);
         }
         Ok(())
     }
 
-    /// Every record has been loaded: sessions go on where they stood. Those that had an owner expect it, once
-    /// [`InboxTable::expect_owners`] is called, if there is a `first` place for new messages: one that is beyond all which any other leader has
-    /// given out, so that an owner can say what it has. Otherwise they go on as if their connections had broken `now`. Emits the routes to be
-    /// added; wills and expiry follow by the timer.
+    /// Restores the sessions after the last record, and emits their routes. The timer handles wills and expiry.
+    ///
+    /// `first` is the first sequence number for new messages. It must exceed those of all earlier leaders, so that an
+    /// owner can report which messages it has. With `first`, sessions that had an owner wait for it to reattach,
+    /// counted from [`InboxTable::expect_owners`]. Without it, they are treated as disconnected at `now`.
     pub fn finish(self, now: Instant, first: Option<InboxSeq>, effects: &mut Vec<InboxEffect>) -> InboxTable {
         let Self { mut table, last_generation, messages, presences } = self;
         let range = table.range();
@@ -212,8 +213,8 @@ impl Loader {
                 }
                 PresenceRecord::Detached { expires_at, will } => {
                     inbox.presence = Presence::Detached { expires_at, will };
-                    inbox.is_dated_before = true;
-                    inbox.restore(Witness::Record);
+                    inbox.has_loaded_dates = true;
+                    inbox.restore(PushHistory::Record);
                 }
             }
             match first {
@@ -232,52 +233,53 @@ impl Loader {
             }
             table.set_deadline(slot);
         }
-        // A crash between a message's record and the last of its readers' leaves none behind: they are of one entry.
+        // A shared message is deleted in the same log entry as its last reader, so a crash cannot orphan it.
         debug_assert!(messages.keys().all(|number| table.books.shared.contains_key(number)));
         table
     }
 }
 
-/// How it is known what a session's last owner was pushed.
+/// The source of knowledge about which messages were pushed to a session's last owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Witness {
-    /// The owner left in order: the session's record says what was in flight.
+pub(super) enum PushHistory {
+    /// The owner detached cleanly, so the session's record lists the messages in flight.
     Record,
-    /// This table pushed it.
+    /// This table pushed them.
     Table,
-    /// An earlier process or leader did. It may be whatever the window lets through, all of which has been kept in memory.
-    Nobody,
+    /// An earlier process or leader pushed them. Any message in the push window may be among them, so the loader keeps
+    /// all of those in memory.
+    Unknown,
 }
 
 impl Inbox {
-    /// Nobody speaks for the session any more, and what its last owner did not come to say is not known.
-    pub(super) fn restore(&mut self, witness: Witness) {
-        self.restore_in_flight(witness);
+    /// Resets the queue of a session whose owner has gone, possibly without reporting its state.
+    pub(super) fn restore(&mut self, history: PushHistory) {
+        self.restore_in_flight(history);
         self.rewind();
-        self.queue.rest_all();
+        self.queue.page_out_all();
     }
 
-    /// What may have reached the client is sent again under its identifier [MQTT-4.4.0-1].
-    pub(super) fn restore_in_flight(&mut self, witness: Witness) {
+    /// Marks messages that may have reached the client to be resent with the same packet identifier [MQTT-4.4.0-1].
+    pub(super) fn restore_in_flight(&mut self, history: PushHistory) {
         self.in_flight.retain(|&(_, _, seq)| self.queue.entry(seq).is_some());
         let known: Vec<InboxSeq> = self.in_flight.iter().map(|&(_, _, seq)| seq).collect();
-        let window = if witness == Witness::Record { 0 } else { self.pushed_at_most() };
-        let was_pushed = |queued: &Queued| witness == Witness::Nobody || queued.stage != Stage::Waiting;
+        let window = if history == PushHistory::Record { 0 } else { self.pushed_at_most() };
+        let was_pushed = |queued: &Queued| history == PushHistory::Unknown || queued.stage != Stage::Waiting;
         let pushed = self.queue.iter().take(window).filter(|(_, queued)| was_pushed(queued));
-        // Queued with PUBREC seen and yet not in the record: the crash came between the two.
+        // PUBREC is stored for these messages, but a crash came before the session's record listed them.
         let held = self.queue.iter().skip(window).filter(|(_, queued)| queued.held);
         let more = pushed.chain(held).filter(|(seq, _)| !known.contains(seq));
         let more: Vec<_> = more.map(|(seq, queued)| (seq.packet_id(), queued.held, seq)).collect();
         if !more.is_empty() {
             self.in_flight.extend(more);
-            // Nobody knows in which order they were sent, but all that are of one topic were in that of their places.
+            // The send order is unknown, but messages of one topic were sent in sequence order.
             self.in_flight.sort_by_key(|&(_, _, seq)| seq);
         }
     }
 }
 
 impl Inbox {
-    /// How many messages an owner may have been pushed: those from the first on whose packet identifiers differ.
+    /// The most messages that can have been pushed: the longest prefix of the window with distinct packet identifiers.
     fn pushed_at_most(&self) -> usize {
         let mut used: Vec<NonZeroU16> = Vec::with_capacity(INBOX_PUSH_WINDOW);
         let fresh = |(seq, _): &(InboxSeq, &Queued)| {
@@ -289,15 +291,15 @@ impl Inbox {
     }
 }
 
-/// What the record of a queued message says. `shared` finds a message that several sessions have.
+/// Decodes the record of a queued message. `shared` looks up a message that several sessions have queued.
 ///
 /// # Errors
-/// If it is no such record, or the message is not there.
+/// If the record is malformed, or its shared message is missing.
 pub(super) fn read_queued(
     value: &mut Reader<'_>,
     seq: InboxSeq,
     shared: impl FnOnce(u64) -> Option<Arc<Message>>,
-) -> Result<(Carried, Stored), RecordError> {
+) -> Result<(Resident, Stored), RecordError> {
     let qos = read_qos(value)?;
     let flags = value.u8()?;
     let (mut subscription_ids, mut sources) = (SmallVec::new(), SharedSources::new());
@@ -315,7 +317,7 @@ pub(super) fn read_queued(
     };
     let (retain, check_delivery) = (flags & 1 != 0, flags & 2 != 0);
     let message = InboxMessage { seq: Some(seq), message, qos, retain, subscription_ids, check_delivery };
-    Ok((Carried { message, shared: sources }, stored))
+    Ok((Resident { message, shared: sources }, stored))
 }
 
 fn read_qos(value: &mut Reader<'_>) -> Result<QoS, RecordError> {

@@ -5,7 +5,7 @@
 //!   (none) ────────────► attached ──────────────────────────────► detached
 //!                         ▲  │  ▲        attach, no clean start      │ │
 //!                         │  │  └─────────────────────────────────────┘ │
-//!                         │  │ detach (expiry 0), discard                │ expiry, discard, attach with clean start
+//!                         │  │ detach (expiry 0), discard                │ expiry, discard, clean start
 //!                         │  └───────────────► ended ◄───────────────────┘
 //!                         └─ attach again: a new epoch, the old owner is fenced off
 //! ```
@@ -13,8 +13,8 @@
 //! - A session has at most one owner. Every attach takes a new epoch; a request with an older one changes nothing.
 //! - A message that was stored for a session stays until its owner commits it, it expires before its delivery began, a
 //!   named overflow rule drops it (counted), or the session ends.
-//! - What a session has taken of its tenant's quotas is given back when it ends, to the byte.
-//! - A subscription's place in its session is never used again, so an answer about a route cannot concern its successor.
+//! - When a session ends, it releases exactly the quota that it has acquired.
+//! - A subscription's number (its *place*) is never reused in a session, so a late answer cannot apply to a newer one.
 
 mod books;
 mod dates;
@@ -25,8 +25,8 @@ mod insert;
 mod leadership;
 mod load;
 mod pace;
+mod paging;
 mod queue;
-mod rest;
 mod session;
 mod subscriptions;
 mod table;
@@ -39,7 +39,7 @@ pub use table::{InboxTable, OwnerRef, Totals};
 
 use bifro_core::message::Message;
 
-/// Bytes one queued message counts with in its inbox and in the tenant's quota, whether it is in memory or rests.
+/// The size charged to the inbox and the tenant's quota for a queued message, whether or not it is in memory.
 pub const fn queued_bytes(message: &Message) -> u64 {
     message.footprint_bytes() as u64 + crate::limits::QUEUED_OVERHEAD_BYTES
 }

@@ -1,4 +1,4 @@
-//! Publishers that wait for sessions whose clients are connected and behind: see [`bifro_core::pace`].
+//! Backpressure on publishers from connected but slow subscribers: see [`bifro_core::pace`].
 
 use super::effect::InboxEffect;
 use super::table::InboxTable;
@@ -11,14 +11,14 @@ use bifro_core::pace::{Window, pacemaker};
 use bifro_core::time::Instant;
 
 impl InboxTable {
-    /// How far the client of a session is behind, if publishers are to wait for it.
+    /// The backlog of a session's client, if publishers should wait for it.
     pub(super) fn lag(&self, window: &Window, slot: Slot) -> Option<(usize, Slot)> {
         let inbox = self.inboxes.occupant(slot).filter(|inbox| inbox.has_owner())?;
         let backlog = inbox.queue.backlog();
         (window.is_exceeded_by(&backlog) && self.pace.counts(slot, &backlog)).then_some((backlog.messages, slot))
     }
 
-    /// Has whoever publishes a message wait for one of those that are `behind` of all its `receivers`.
+    /// Makes the publisher wait for one of the `receivers` that are `behind`, if the pacing rule selects one.
     pub(super) fn keep_pace(
         &mut self,
         now: Instant,
@@ -35,33 +35,33 @@ impl InboxTable {
         }
     }
 
-    /// A client may have taken messages: as many publishers go on.
+    /// Releases as many publishers as the client has consumed messages.
     pub(super) fn advance_pace(&mut self, slot: Slot, effects: &mut Vec<InboxEffect>) {
         if !self.pace.is_idle() {
             let inbox = self.inboxes.occupant(slot).filter(|inbox| inbox.has_owner());
             let backlog = inbox.map(|inbox| inbox.queue.backlog());
-            go_on(self.pace.look(slot, backlog), effects);
+            release_waiters(self.pace.look(slot, backlog), effects);
         }
     }
 
-    /// A session's connection has gone, or another one has the session: nobody waits for it.
+    /// Releases all publishers that wait for a session, because its connection has closed or was replaced.
     pub(super) fn release_pace(&mut self, slot: Slot, effects: &mut Vec<InboxEffect>) {
-        go_on(self.pace.look(slot, None), effects);
+        release_waiters(self.pace.look(slot, None), effects);
     }
 
-    /// Nobody waits any more for clients that are too slow.
-    pub(super) fn give_up_stalled(&mut self, now: Instant, effects: &mut Vec<InboxEffect>) {
+    /// Releases the publishers that wait for stalled clients.
+    pub(super) fn release_stalled(&mut self, now: Instant, effects: &mut Vec<InboxEffect>) {
         for (slot, detail, waiters) in self.pace.expire(now) {
             if let Some(inbox) = self.inboxes.occupant(slot) {
                 effects.push(InboxEffect::Event(Event::of(EventKind::SubStalled, Some(&inbox.client), detail)));
             }
-            go_on(waiters, effects);
+            release_waiters(waiters, effects);
         }
     }
 }
 
-/// These wait no longer.
-pub(super) fn go_on(waiters: VecDeque<ReplyTo>, effects: &mut Vec<InboxEffect>) {
+/// Lets these publishers continue.
+pub(super) fn release_waiters(waiters: VecDeque<ReplyTo>, effects: &mut Vec<InboxEffect>) {
     if !waiters.is_empty() {
         effects.push(InboxEffect::CaughtUp { to: waiters.into() });
     }

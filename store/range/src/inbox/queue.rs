@@ -1,6 +1,6 @@
 //! The messages of one session, in the order they were stored [MQTT-4.6.0-6] [MQTT5-4.6.0-5].
 //!
-//! What nobody waits for rests: its record is kept, the message itself is not in memory, and is fetched when its turn comes ([`super::rest`]).
+//! A message that is not needed soon is *paged out*: it exists only on disk until it is fetched ([`super::paging`]).
 
 use super::queued_bytes;
 use crate::dist::RouteFilter;
@@ -19,99 +19,100 @@ use smallvec::SmallVec;
 /// The shared groups through which a message came; empty for most.
 pub(super) type SharedSources = SmallVec<[Arc<RouteFilter>; 1]>;
 
-/// How far the delivery of a queued message has come.
+/// The delivery state of a queued message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// Not handed to anybody.
+    /// Not pushed to an owner yet.
     Waiting,
-    /// Handed to the live owner, who has not said yet that it is done.
+    /// Pushed to the connected owner, which has not committed it yet.
     Pushed,
-    /// Sent to the client over a connection that is gone: has to be sent again with the same packet id, so neither expiry
-    /// nor overflow touches it.
+    /// Sent to the client over a connection that has closed. It must be resent with the same packet id, so it is exempt
+    /// from expiry and overflow.
     Sent,
 }
 
-/// Where the payload of a queued message is at rest.
+/// Where the payload of a queued message is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stored {
-    /// Nowhere: it is forgotten with the process.
+    /// In memory only.
     Nowhere,
-    /// With its place in the queue.
+    /// In the record of its queue entry.
     Inline,
-    /// In a record of its own with this number, since several sessions have it.
+    /// In a separate record with this number, shared by several sessions.
     Shared(u64),
 }
 
-/// The part of a queued message that memory can do without.
+/// The part of a queued message that can be paged out.
 #[derive(Debug)]
-pub(super) struct Carried {
+pub(super) struct Resident {
     pub(super) message: InboxMessage,
     pub(super) shared: SharedSources,
 }
 
 #[derive(Debug)]
 pub(super) struct Queued {
-    /// None: it rests.
-    pub(super) carried: Option<Box<Carried>>,
+    /// `None` while paged out.
+    pub(super) resident: Option<Box<Resident>>,
     pub(super) stored: Stored,
     expiry_at: Option<Instant>,
-    /// What it counts with.
+    /// The size charged for the message.
     bytes: u32,
     pub(super) qos: QoS,
     pub(super) stage: Stage,
-    /// PUBREC has arrived for it: what is sent again is PUBREL.
+    /// PUBREC has arrived, so PUBREL is resent instead of the message.
     pub(super) held: bool,
 }
 
-/// The messages of a queue that rest.
+/// A summary of a queue's paged-out messages.
 #[derive(Debug, Default)]
-struct Resting {
+struct PagedOut {
     count: usize,
-    /// What memory is spared.
+    /// The memory saved.
     bytes: u64,
-    /// None rests below.
+    /// No message below this sequence number is paged out.
     from: u64,
 }
 
-impl Resting {
+impl PagedOut {
     fn add(&mut self, seq: InboxSeq, queued: &Queued) {
         self.from = if self.count == 0 { seq.0 } else { self.from.min(seq.0) };
         self.count += 1;
-        self.bytes += queued.spared_bytes();
+        self.bytes += queued.saved_bytes();
     }
 
     fn remove(&mut self, queued: &Queued) {
         self.count -= 1;
-        self.bytes -= queued.spared_bytes();
+        self.bytes -= queued.saved_bytes();
     }
 }
 
-/// Invariants: no entry below `cursor` waits; `waiting`, `waiting_qos0`, `resting` and `bytes` count what `entries` holds.
+/// Invariants: no entry below `cursor` waits; `waiting`, `waiting_qos0`, `paged_out` and `bytes` count what `entries`
+/// holds.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     entries: BTreeMap<InboxSeq, Queued>,
     /// Where the search for the next message to push begins.
     cursor: u64,
     next: u64,
-    /// Messages below this place were dated by an earlier process or leader.
+    /// Messages below this sequence number were dated by an earlier process or leader.
     pub(super) inherited: InboxSeq,
     waiting: usize,
     waiting_qos0: BTreeSet<InboxSeq>,
-    resting: Resting,
+    paged_out: PagedOut,
     bytes: u64,
-    /// Before this nobody searches for messages that have expired.
+    /// The earliest time for the next full scan for expired messages.
     expiry_hint: Option<Instant>,
 }
 
 impl Queue {
-    /// The place of the first message that waits, or of the next that is stored.
+    /// The sequence number of the first waiting message, or else of the next one to be stored.
     pub(super) fn first_waiting(&self) -> InboxSeq {
         let mut rest = self.entries.range(InboxSeq(self.cursor)..);
         let first = rest.find(|(_, queued)| queued.stage == Stage::Waiting);
         first.map_or(InboxSeq(self.next), |(&seq, _)| seq)
     }
 
-    /// Places that are given out from now on begin here, if not beyond.
+    /// Ensures that new sequence numbers are at least `first`.
     pub(super) fn skip_to(&mut self, first: InboxSeq) {
         self.next = self.next.max(first.0);
     }
@@ -126,21 +127,21 @@ impl Queue {
 
     /// Bytes that are in memory.
     pub(super) const fn resident_bytes(&self) -> u64 {
-        self.bytes - self.resting.bytes
+        self.bytes - self.paged_out.bytes
     }
 
-    /// How far the client is behind, what it was pushed included.
+    /// The client's backlog, including pushed messages.
     pub(super) fn backlog(&self) -> Backlog {
         let messages = self.entries.len();
         Backlog { messages, bytes: self.bytes, taken: self.next - messages as u64 }
     }
 
-    /// Messages that were handed out and are not done with.
+    /// The number of messages that were pushed or sent, and are not committed.
     pub(super) fn outstanding(&self) -> usize {
         self.entries.len() - self.waiting
     }
 
-    /// Something waits, so a newer message must wait behind it.
+    /// Whether any message is waiting, so that a newer one must queue behind it.
     pub(super) const fn has_backlog(&self) -> bool {
         self.waiting > 0
     }
@@ -149,18 +150,18 @@ impl Queue {
         self.entries.get(&seq)
     }
 
-    /// Notes that PUBREC has arrived; false if that was known, or there is no such message of QoS 2.
+    /// Records PUBREC. Returns false if it was recorded already, or there is no such QoS 2 message.
     pub(super) fn hold(&mut self, seq: InboxSeq) -> bool {
         let queued = self.entries.get_mut(&seq).filter(|queued| queued.qos == QoS::ExactlyOnce);
         queued.is_some_and(|queued| !core::mem::replace(&mut queued.held, true))
     }
 
-    /// Everything with its place, in order.
+    /// All messages in sequence order.
     pub(super) fn iter(&self) -> impl Iterator<Item = (InboxSeq, &Queued)> {
         self.entries.iter().map(|(&seq, queued)| (seq, queued))
     }
 
-    /// Takes out the oldest.
+    /// Removes the oldest message.
     pub(super) fn pop_first(&mut self) -> Option<(InboxSeq, Queued)> {
         let seq = *self.entries.first_key_value()?.0;
         Some((seq, self.remove(seq)?))
@@ -172,7 +173,7 @@ impl Queue {
         seq
     }
 
-    /// Puts a message in its place, behind all others.
+    /// Appends a message with the given sequence number, which must be the highest.
     pub(super) fn put(&mut self, seq: InboxSeq, mut message: InboxMessage, shared: SharedSources, stored: Stored) {
         self.next = seq.0 + 1;
         message.seq = Some(seq);
@@ -180,15 +181,15 @@ impl Queue {
         self.bytes += bytes;
         self.expiry_hint = earlier(self.expiry_hint, expiry_at);
         self.count_waiting(seq, qos);
-        let carried = Some(Box::new(Carried { message, shared }));
+        let resident = Some(Box::new(Resident { message, shared }));
         let bytes = u32::try_from(bytes).expect("a message has less than 4 GiB");
-        let queued = Queued { carried, stored, expiry_at, bytes, qos, stage: Stage::Waiting, held: false };
+        let queued = Queued { resident, stored, expiry_at, bytes, qos, stage: Stage::Waiting, held: false };
         self.entries.insert(seq, queued);
     }
 
-    /// Hands out waiting messages until `window` are outstanding; adds to `expired` what it found to be so [MQTT5-3.3.2-5].
+    /// Pushes waiting messages until `window` are outstanding. Moves expired ones to `expired` [MQTT5-3.3.2-5].
     ///
-    /// Two messages outstanding never have the same packet identifier.
+    /// Two outstanding messages never have the same packet identifier.
     pub(super) fn push(
         &mut self,
         now: Instant,
@@ -197,7 +198,7 @@ impl Queue {
         expired: &mut Vec<(InboxSeq, Queued)>,
     ) {
         let oldest = self.entries.first_key_value().map_or(0, |(seq, _)| seq.0);
-        // Places of two leaders are far apart.
+        // The sequence numbers of different leaders are far apart.
         let is_near = |seq: &InboxSeq| seq.0 - oldest < u64::from(InboxSeq::PACKET_IDS);
         while self.waiting > 0 && self.outstanding() < window {
             let mut rest = self.entries.range(InboxSeq(self.cursor)..);
@@ -209,10 +210,10 @@ impl Queue {
                 expired.extend(self.remove(seq).map(|queued| (seq, queued)));
                 continue;
             }
-            let Some(carried) = &queued.carried else { break };
+            let Some(resident) = &queued.resident else { break };
             self.cursor = seq.0 + 1;
             queued.stage = Stage::Pushed;
-            messages.push(carried.message.clone());
+            messages.push(resident.message.clone());
             self.waiting -= 1;
             self.waiting_qos0.remove(&seq);
         }
@@ -221,8 +222,8 @@ impl Queue {
     pub(super) fn remove(&mut self, seq: InboxSeq) -> Option<Queued> {
         let queued = self.entries.remove(&seq)?;
         self.bytes -= u64::from(queued.bytes);
-        if queued.carried.is_none() {
-            self.resting.remove(&queued);
+        if queued.resident.is_none() {
+            self.paged_out.remove(&queued);
         }
         if queued.stage == Stage::Waiting {
             self.waiting -= 1;
@@ -231,15 +232,15 @@ impl Queue {
         Some(queued)
     }
 
-    /// Drops the oldest QoS 0 message that waits. One that was pushed stays: dropping it here would not stop it, but would
-    /// let ever more be pushed.
+    /// Drops the oldest waiting QoS 0 message. Pushed ones stay: dropping one would not recall it, and would allow
+    /// unlimited further pushes.
     pub(super) fn evict_oldest_qos0(&mut self) -> Option<Queued> {
         let seq = *self.waiting_qos0.first()?;
         self.remove(seq)
     }
 
-    /// Takes out waiting messages that have expired [MQTT5-3.3.2-5]. As a rule those are the oldest; all others are looked at only if
-    /// one may have, and the more seldom the more there are.
+    /// Removes waiting messages that have expired [MQTT5-3.3.2-5]. These are usually the oldest. The rest is scanned
+    /// only if a message may have expired, and less often for longer queues.
     pub(super) fn purge_expired(&mut self, now: Instant, expired: &mut Vec<(InboxSeq, Queued)>) {
         let mut oldest = self.first_waiting();
         while self.entry(oldest).is_some_and(|queued| is_expired(queued, now)) {
@@ -261,9 +262,9 @@ impl Queue {
         self.expiry_hint = self.entries.values().filter_map(later).min().map(|first| first.max(not_before));
     }
 
-    /// The owner has gone: what it was pushed waits again, except what it had sent to the client.
+    /// Returns pushed messages to the waiting state after the owner has gone, except those `sent` to the client.
     pub(super) fn rewind(&mut self, sent: impl Iterator<Item = InboxSeq>) {
-        // As a rule they are the first of a queue that may be long.
+        // The queue may be long, but outstanding messages are usually at its front.
         let outstanding = self.outstanding();
         let handed_out = self.entries.iter_mut().filter(|(_, queued)| queued.stage != Stage::Waiting);
         for (&seq, queued) in handed_out.take(outstanding) {
@@ -287,64 +288,65 @@ impl Queue {
     }
 
     /// Messages that wait and are in memory.
-    pub(super) const fn carried_waiting(&self) -> usize {
-        self.waiting.saturating_sub(self.resting.count)
+    pub(super) const fn resident_waiting(&self) -> usize {
+        self.waiting.saturating_sub(self.paged_out.count)
     }
 
-    /// Lets go of a message that waits, if its record is enough to have it again.
-    pub(super) fn rest(&mut self, seq: InboxSeq) {
+    /// Pages out a waiting message, if it can be restored from its record.
+    pub(super) fn page_out(&mut self, seq: InboxSeq) {
         if let Some(queued) = self.entries.get_mut(&seq)
-            && queued.let_go()
+            && queued.try_page_out()
         {
-            self.resting.add(seq, queued);
+            self.paged_out.add(seq, queued);
         }
     }
 
-    /// Lets go of all messages that wait.
-    pub(super) fn rest_all(&mut self) {
-        let carried = self.entries.len() - self.resting.count;
-        for (&seq, queued) in self.entries.iter_mut().filter(|(_, queued)| queued.carried.is_some()).take(carried) {
-            if queued.let_go() {
-                self.resting.add(seq, queued);
+    /// Pages out all waiting messages that allow it.
+    pub(super) fn page_out_all(&mut self) {
+        let resident = self.entries.len() - self.paged_out.count;
+        for (&seq, queued) in self.entries.iter_mut().filter(|(_, queued)| queued.resident.is_some()).take(resident) {
+            if queued.try_page_out() {
+                self.paged_out.add(seq, queued);
             }
         }
     }
 
-    /// A message that rested is here again. Nothing happens if it has gone meanwhile.
-    pub(super) fn wake(&mut self, seq: InboxSeq, mut carried: Carried) {
-        let Some(queued) = self.entries.get_mut(&seq).filter(|queued| queued.carried.is_none()) else { return };
-        let view = carried.message.message.view();
+    /// Restores a paged-out message. Does nothing if it was removed meanwhile.
+    pub(super) fn page_in(&mut self, seq: InboxSeq, mut resident: Resident) {
+        let Some(queued) = self.entries.get_mut(&seq).filter(|queued| queued.resident.is_none()) else { return };
+        let view = resident.message.message.view();
         if seq >= self.inherited && view.expiry_at != queued.expiry_at {
-            // The clock was set since its record was written: it keeps the time that it has left.
-            carried.message.message = MessageView { expiry_at: queued.expiry_at, ..view }.to_message();
+            // The clock was set after the record was written. The message keeps its remaining lifetime.
+            resident.message.message = MessageView { expiry_at: queued.expiry_at, ..view }.to_message();
         }
-        queued.carried = Some(Box::new(carried));
-        self.resting.remove(queued);
+        queued.resident = Some(Box::new(resident));
+        self.paged_out.remove(queued);
     }
 
-    /// Whether a message rests.
-    pub(super) fn rests(&self, seq: InboxSeq) -> bool {
-        self.entries.get(&seq).is_some_and(|queued| queued.carried.is_none())
+    /// Whether a message is paged out.
+    pub(super) fn is_paged_out(&self, seq: InboxSeq) -> bool {
+        self.entries.get(&seq).is_some_and(|queued| queued.resident.is_none())
     }
 
-    /// The first message that rests, if fewer than `ahead` that do not are to be pushed before it. `None` else.
-    pub(super) fn next_resting(&mut self, ahead: usize) -> Option<InboxSeq> {
-        if self.resting.count == 0 {
+    /// The first paged-out message, if fewer than `ahead` messages wait before it.
+    pub(super) fn next_paged_out(&mut self, ahead: usize) -> Option<InboxSeq> {
+        if self.paged_out.count == 0 {
             return None;
         }
-        let mut rest = self.entries.range(InboxSeq(self.resting.from)..);
-        let seq = rest.find(|(_, queued)| queued.carried.is_none()).map(|(&seq, _)| seq)?;
-        self.resting.from = seq.0;
+        let mut rest = self.entries.range(InboxSeq(self.paged_out.from)..);
+        let seq = rest.find(|(_, queued)| queued.resident.is_none()).map(|(&seq, _)| seq)?;
+        self.paged_out.from = seq.0;
         let before = self.entries.range(InboxSeq(self.cursor.min(seq.0))..seq);
         (before.filter(|(_, queued)| queued.stage == Stage::Waiting).take(ahead).count() < ahead).then_some(seq)
     }
 
-    /// One beyond the last place.
+    /// The next sequence number to assign.
     pub(super) const fn end(&self) -> InboxSeq {
         InboxSeq(self.next)
     }
 
-    /// The owner goes on with what it has in hand, and is done with what else was pushed to it, which is taken out. The rest waits.
+    /// Reconciles the queue with a reattaching owner. Messages in `in_hand` stay pushed. Others that it has received
+    /// are complete, and are removed and returned. The rest wait.
     pub(super) fn reclaim(&mut self, in_hand: &InHand) -> Vec<(InboxSeq, Queued)> {
         let held: BTreeSet<InboxSeq> = in_hand.seqs.iter().copied().collect();
         let pushed = self.entries.range(..in_hand.next).map(|(&seq, _)| seq);
@@ -355,9 +357,9 @@ impl Queue {
         done
     }
 
-    /// Whether no message outstanding has the packet identifier of this one, which is behind them.
+    /// Whether no earlier message in the queue has the same packet identifier.
     fn has_own_packet_id(&self, seq: InboxSeq) -> bool {
-        // Not only up to the cursor: after a rewind it stands before the messages in flight.
+        // Do not stop at the cursor: after a rewind it is before the messages in flight.
         self.entries.range(..seq).all(|(other, _)| other.packet_id() != seq.packet_id())
     }
 
@@ -375,25 +377,25 @@ impl Queue {
         assert_eq!(self.waiting, self.entries.values().filter(|queued| waits(queued)).count());
         assert!(self.entries.range(..InboxSeq(self.cursor)).all(|(_, queued)| !waits(queued)));
         assert_eq!(self.bytes, self.entries.values().map(|queued| u64::from(queued.bytes)).sum::<u64>());
-        let resting: Vec<_> = self.entries.iter().filter(|(_, queued)| queued.carried.is_none()).collect();
-        assert_eq!(self.resting.count, resting.len());
-        assert_eq!(self.resting.bytes, resting.iter().map(|(_, queued)| queued.spared_bytes()).sum::<u64>());
-        assert!(resting.iter().all(|(seq, queued)| waits(queued) && seq.0 >= self.resting.from));
+        let paged_out: Vec<_> = self.entries.iter().filter(|(_, queued)| queued.resident.is_none()).collect();
+        assert_eq!(self.paged_out.count, paged_out.len());
+        assert_eq!(self.paged_out.bytes, paged_out.iter().map(|(_, queued)| queued.saved_bytes()).sum::<u64>());
+        assert!(paged_out.iter().all(|(seq, queued)| waits(queued) && seq.0 >= self.paged_out.from));
         let qos0 = self.entries.iter().filter(|(_, queued)| waits(queued) && queued.qos == QoS::AtMostOnce);
         assert!(qos0.map(|(seq, _)| seq).eq(self.waiting_qos0.iter()));
     }
 }
 
 impl Queued {
-    /// Lets go of the message, if it waits and its record is enough to have it again. What came through a shared group is kept: if the session
-    /// ends, another member is to have it, at once.
-    fn let_go(&mut self) -> bool {
+    /// Drops the message from memory if it is waiting and has a record. Messages from shared groups are kept, because
+    /// they must be redelivered immediately if the session ends.
+    fn try_page_out(&mut self) -> bool {
         let is_idle = self.stage == Stage::Waiting && self.stored != Stored::Nowhere;
-        is_idle && self.carried.take_if(|carried| carried.shared.is_empty()).is_some()
+        is_idle && self.resident.take_if(|resident| resident.shared.is_empty()).is_some()
     }
 
-    /// Memory that is spared while it rests.
-    fn spared_bytes(&self) -> u64 {
+    /// The memory saved while the message is paged out.
+    fn saved_bytes(&self) -> u64 {
         u64::from(self.bytes) - QUEUED_OVERHEAD_BYTES
     }
 }

@@ -22,27 +22,28 @@ use bifro_core::settings::{Quota, Resource};
 use bifro_core::time::Instant;
 use core::num::NonZeroU16;
 
-/// Whether somebody speaks for the session.
+/// Whether the session has an owner.
 #[derive(Debug)]
 pub(super) enum Presence {
-    /// This connection does, which counts this leader so. One of another node may be lost without a word: then these terms hold.
+    /// The owning connection and its announcement number for this leader. A remote owner may vanish without detaching,
+    /// so its expiry interval and will are kept too.
     Attached(ConnRef, u32, Option<Box<(u32, Option<FutureWill>)>>),
-    /// A connection did, and may go on: whoever led the range then has gone, or has lost sight of it.
+    /// The owner may reattach, after a leader change or a lost link.
     Expected {
-        /// Until then; none: its time has not begun.
+        /// The deadline. `None` until the grace period starts.
         until: Option<Instant>,
-        /// What holds for it if it does not.
+        /// The expiry interval and will that apply if it does not reattach.
         terms: Box<(u32, Option<FutureWill>)>,
     },
-    /// Nobody; the session and its will wait for their times.
+    /// No owner. The expiry and will timers are running.
     Detached {
-        /// None: never.
+        /// `None` if the session never expires.
         expires_at: Option<Instant>,
         will: Option<(Instant, Arc<Message>)>,
     },
 }
 
-/// A queue in numbers.
+/// The size of a queue.
 #[derive(Clone, Copy, Debug, Default)]
 struct Counted {
     messages: u64,
@@ -55,33 +56,36 @@ pub(super) struct Inbox {
     pub(super) slot: Slot,
     pub(super) tenant: TenantIdx,
     pub(super) client: Client,
-    /// Another user had the client id first: this session is entered, and stored, under [`id_of_user`](bifro_core::client::ClientInfo::id_of_user).
+    /// Another user had the client id first: this session is indexed and stored under
+    /// [`id_of_user`](bifro_core::client::ClientInfo::id_of_user).
     pub(super) is_apart: bool,
     pub(super) publisher: PublisherKey,
     pub(super) quota: Arc<Quota>,
     pub(super) epoch: u64,
     pub(super) presence: Presence,
-    /// It ends with its connection, which has it for its will: it does not count as a session of the tenant's, and without subscriptions it is none for a client to go on with.
+    /// The inbox only holds a connection's will and ends with that connection. It does not count as a session of the
+    /// tenant, and cannot be resumed unless it has subscriptions.
     pub(super) keeps_only_a_will: bool,
     pub(super) subscriptions: Subscriptions,
     pub(super) queue: Queue,
     pub(super) received_qos2: Vec<u16>,
-    /// QoS 2 publishes of the client that are not received, by packet identifier, and who was about to give them to a connection without an inbox.
+    /// For the client's QoS 2 publishes that are not recorded as received: the packet identifier, and the process that
+    /// was about to deliver to a group member without an inbox.
     pub(super) given: Vec<(u16, Given)>,
     pub(super) in_flight: Vec<(NonZeroU16, bool, InboxSeq)>,
-    /// Nobody has been connected since the session's record was read: its dates are those of the record.
-    pub(super) is_dated_before: bool,
+    /// No client has connected since the record was loaded, so the record's dates are authoritative.
+    pub(super) has_loaded_dates: bool,
     /// The deadline the table has set for this session.
     pub(super) deadline: Option<Instant>,
-    /// Groups have been told that its client is not connected.
+    /// The session's shared groups have it marked as disconnected.
     is_marked_away: bool,
-    /// The first of the messages that rest and are being fetched.
+    /// The first message of the fetch in progress.
     pub(super) fetching: Option<InboxSeq>,
-    /// The queue drops messages since it is full.
+    /// Set while the queue is full and drops messages.
     pub(super) overflow: Option<Box<Overflow>>,
-    /// Bytes taken of the tenant's quota; at rest those of the queue.
+    /// Bytes charged to the tenant's quota. Between calls, this equals the size of the queue.
     charged: u64,
-    /// What the totals count for this session.
+    /// This session's share of the totals.
     counted: Counted,
 }
 
@@ -110,7 +114,7 @@ impl Inbox {
             received_qos2: Vec::new(),
             given: Vec::new(),
             in_flight: Vec::new(),
-            is_dated_before: false,
+            has_loaded_dates: false,
             deadline: None,
             is_marked_away: false,
             fetching: None,
@@ -120,7 +124,7 @@ impl Inbox {
         }
     }
 
-    /// What it is entered under.
+    /// The session's key in the index.
     pub(super) fn id(&self) -> Cow<'_, str> {
         if self.is_apart { self.client.id_of_user().into() } else { Cow::Borrowed(&self.client.client_id) }
     }
@@ -156,7 +160,7 @@ impl Inbox {
     pub(super) fn resumed(&self, range: RangeIdx, durable: bool) -> Box<Attached> {
         let in_flight = self.in_flight.iter().filter_map(|&(packet_id, released, seq)| {
             let queued = self.queue.entry(seq)?;
-            let message = queued.carried.as_ref()?.message.clone();
+            let message = queued.resident.as_ref()?.message.clone();
             Some(InFlight { packet_id, released: released || queued.held, message })
         });
         Box::new(Attached {
@@ -174,7 +178,7 @@ impl Inbox {
         })
     }
 
-    /// Takes over what a connection leaves, what came from no inbox included as far as the tenant has room for it.
+    /// Takes over the messages of a closing connection. Unstored ones are queued if the tenant's quota allows it.
     pub(super) fn take_over(
         &mut self,
         left: Vec<(NonZeroU16, bool, Left)>,
@@ -206,7 +210,7 @@ impl Inbox {
         Some(self.store(message, SharedSources::new(), stored, books))
     }
 
-    /// Puts a message at the end of the queue, and in the books if it is to be kept.
+    /// Appends a message to the queue, and writes its record if it must be durable.
     pub(super) fn store(
         &mut self,
         message: InboxMessage,
@@ -222,11 +226,11 @@ impl Inbox {
         if let Some(queued) = self.queue.entry(seq) {
             books.put_queued(self.slot, seq, queued);
         }
-        self.rest_last(seq);
+        self.page_out_last(seq);
         seq
     }
 
-    /// Takes a message out of the queue and the books.
+    /// Removes a message from the queue and deletes its record.
     pub(super) fn remove(&mut self, seq: InboxSeq, books: &mut Books) {
         if let Some(queued) = self.queue.remove(seq) {
             books.delete_queued(self.slot, seq, &queued);
@@ -240,7 +244,7 @@ impl Inbox {
         }
     }
 
-    /// What a session that has no owner, and expects none, is at rest.
+    /// The presence to store for a detached session. `None` if it has or expects an owner.
     pub(super) fn presence_record(&self) -> Option<PresenceRecord> {
         match &self.presence {
             Presence::Attached(..) | Presence::Expected { .. } => None,
@@ -250,12 +254,12 @@ impl Inbox {
         }
     }
 
-    /// Takes what was pushed and not committed back, except what was in flight to the client.
+    /// Returns pushed, uncommitted messages to the waiting state, except those in flight to the client.
     pub(super) fn rewind(&mut self) {
         self.queue.rewind(self.in_flight.iter().map(|&(_, _, seq)| seq));
     }
 
-    /// A connection goes on with what it has in hand: what it does not name and was pushed to it is done, the rest waits.
+    /// Reconciles with a reattaching owner. Messages that it has received and does not list are deleted as complete.
     pub(super) fn reclaim(&mut self, in_hand: &InHand, books: &mut Books) {
         for (seq, queued) in self.queue.reclaim(in_hand) {
             books.delete_queued(self.slot, seq, &queued);
@@ -275,7 +279,7 @@ impl Inbox {
         self.fetch(effects);
     }
 
-    /// Messages that were taken out of the queue because they have expired.
+    /// Counts expired messages that were removed from the queue, and deletes their records.
     pub(super) fn drop_expired(&self, expired: &[(InboxSeq, Queued)], books: &mut Books) {
         books.totals.dropped_expired += expired.len() as u64;
         for (seq, queued) in expired {
@@ -283,15 +287,15 @@ impl Inbox {
         }
     }
 
-    /// Tells operators how much was dropped, if the queue was full and is not any more, or the session `ends`.
+    /// Reports how many messages were dropped, once an overflow is over or the session `ends`.
     pub(super) fn end_overflow(&mut self, ends: bool, effects: &mut Vec<InboxEffect>) {
         let left = if ends { 0 } else { self.queue.len() };
-        if let Some(told) = Overflow::end(&mut self.overflow, left) {
-            effects.push(InboxEffect::Event(Event::of(EventKind::Overflowed, Some(&self.client), told)));
+        if let Some(report) = Overflow::end(&mut self.overflow, left) {
+            effects.push(InboxEffect::Event(Event::of(EventKind::Overflowed, Some(&self.client), report)));
         }
     }
 
-    /// Takes `bytes` of the tenant's space for a message about to be stored.
+    /// Reserves `bytes` of the tenant's space for a message about to be stored.
     pub(super) fn reserve(&mut self, bytes: u64) -> bool {
         let admitted = self.quota.acquire(Resource::TotalPersistentSessionSpaceBytes, bytes);
         if admitted {
@@ -300,15 +304,15 @@ impl Inbox {
         admitted
     }
 
-    /// Counts what an earlier process left in the queue, whatever the quota says.
+    /// Charges the loaded queue to the quota, even beyond its limit.
     pub(super) fn recount(&mut self) {
         let bytes = self.queue.bytes();
         self.quota.recount(Resource::TotalPersistentSessionSpaceBytes, self.charged, bytes);
         self.charged = bytes;
     }
 
-    /// Gives back what was reserved and is not, or no longer, in the queue, and brings the totals up to date. Ends every
-    /// change of the queue.
+    /// Releases reserved quota that the queue does not use, and updates the totals. Call it after every change of the
+    /// queue.
     pub(super) fn update_books(&mut self, books: &mut Books) {
         let totals = &mut books.totals;
         let bytes = self.queue.bytes();
@@ -322,7 +326,7 @@ impl Inbox {
         totals.resident_bytes = totals.resident_bytes - before.resident_bytes + counted.resident_bytes;
     }
 
-    /// Takes one subscription of the tenant's quotas.
+    /// Acquires the tenant's quota for one subscription.
     pub(super) fn acquire_subscription(&self, shared: bool) -> bool {
         if !self.quota.acquire(Resource::TotalPersistentSubscriptions, 1) {
             return false;
@@ -341,8 +345,8 @@ impl Inbox {
         }
     }
 
-    /// A subscription has gone: its quota and its route go too, and whoever waited for the route hears `result`, or that the
-    /// subscription was made if there is nothing to complain of.
+    /// Releases the quota and route of a removed subscription. Pending subscribe requests get `refusal`, or else
+    /// succeed.
     pub(super) fn drop_subscription(
         &self,
         receiver: Receiver,
@@ -360,7 +364,7 @@ impl Inbox {
         }
     }
 
-    /// Tells the groups that the session is a member of whether its client is connected, if they have heard otherwise.
+    /// Notifies the session's shared groups if its client has connected or disconnected.
     pub(super) fn mark(&mut self, range: RangeIdx, effects: &mut Vec<InboxEffect>) {
         let is_away = matches!(self.presence, Presence::Detached { .. });
         if core::mem::replace(&mut self.is_marked_away, is_away) == is_away {

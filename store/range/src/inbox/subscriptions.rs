@@ -8,12 +8,12 @@ use bifro_core::ports::{PortError, SubOptions};
 use hashbrown::HashMap;
 use smallvec::SmallVec;
 
-/// Those who have subscribed to a filter whose route is on its way, and whether the filter was subscribed when they did.
+/// The subscribe requests that wait for a route, each with whether the subscription existed before it.
 pub(super) type Waiting = SmallVec<[(ReplyTo, bool); 1]>;
 
 #[derive(Debug)]
 pub(super) enum Route {
-    /// Being added; these hear of it.
+    /// The route is being added, and these requests wait for it.
     Pending(Waiting),
     /// In place: every publish finds it.
     Added,
@@ -28,8 +28,8 @@ pub(super) struct Subscription {
     pub(super) route: Route,
 }
 
-/// Ordered by place, which grows with every new subscription and is never used again. What is removed leaves a gap; when there are
-/// more gaps than subscriptions they are closed, so that a removal costs the same however many there are.
+/// A session's subscriptions, ordered by *place*, an increasing number that is never reused. A removal leaves a gap.
+/// Gaps are compacted when they outnumber the subscriptions, so a removal need not shift the vector.
 #[derive(Debug, Default)]
 pub(super) struct Subscriptions {
     ordered: Vec<(u32, Option<Subscription>)>,
@@ -56,7 +56,7 @@ impl Subscriptions {
         Some((place, self.at(place)?))
     }
 
-    /// Puts a subscription that an earlier process left in its place, behind all others; its route is to be added.
+    /// Appends a loaded subscription, whose `place` must be the highest. Its route is pending.
     pub(super) fn restore(&mut self, place: u32, full: &str, target: Arc<RouteFilter>, options: SubOptions) {
         let full: Arc<str> = full.into();
         self.next = place.saturating_add(1);
@@ -104,7 +104,7 @@ impl Subscriptions {
         self.places.len()
     }
 
-    /// Takes out the newest ones, so many at most.
+    /// Removes up to `most` of the newest subscriptions.
     pub(super) fn take_last(&mut self, most: usize) -> Vec<(u32, Subscription)> {
         let last = self.ordered.drain(self.ordered.len().saturating_sub(most)..);
         let taken: Vec<_> = last.filter_map(|(place, subscription)| Some((place, subscription?))).collect();

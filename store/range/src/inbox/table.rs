@@ -2,7 +2,7 @@
 
 use super::books::{Books, PresenceRecord};
 use super::effect::InboxEffect;
-use super::load::Witness;
+use super::load::PushHistory;
 use super::session::{Inbox, Presence};
 use super::subscriptions::{Route, Waiting};
 use crate::changes::Changes;
@@ -25,7 +25,7 @@ use bifro_core::time::{Instant, earlier};
 use core::time::Duration;
 use hashbrown::HashMap;
 
-/// Who claims to speak for an inbox: true as long as both are what the last attach answered.
+/// A claim to own an inbox. It is valid while it matches the result of the latest attach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OwnerRef {
     /// The inbox.
@@ -43,7 +43,7 @@ pub struct Totals {
     pub messages: u64,
     /// Bytes of messages queued, see [`queued_bytes`](super::queued_bytes).
     pub bytes: u64,
-    /// Of these, what is in memory: messages that rest in the records count with their entry in the queue.
+    /// The part of `bytes` that is in memory. A paged-out message counts only with its queue entry.
     pub resident_bytes: u64,
     /// Messages dropped so far because a queue was full.
     pub dropped_full: u64,
@@ -61,14 +61,14 @@ pub struct InboxTable {
     pub(super) deadlines: Deadlines<Slot>,
     pub(super) last_epoch: u64,
     pub(super) books: Books,
-    /// Sessions whose records go by a clock that was set since.
+    /// Sessions whose records must be rewritten after a clock change.
     pub(super) redated: Vec<Slot>,
-    /// Who waits for sessions whose clients are behind.
+    /// Publishers that wait for slow clients.
     pub(super) pace: Pace<ReplyTo>,
 }
 
 impl InboxTable {
-    /// An empty table that is forgotten with the process. `range` is where receivers of routes find it, `seed` the process's seed of publisher keys.
+    /// An empty in-memory table. `range` identifies it in routes, and `seed` is the process's seed for publisher keys.
     pub fn new(range: RangeIdx, seed: u64) -> Self {
         Self {
             range,
@@ -83,14 +83,14 @@ impl InboxTable {
         }
     }
 
-    /// An empty table whose changes are to be written. `seed` must be the same in the next process.
+    /// An empty table that records its changes for storage. `seed` must be the same in the next process.
     pub fn durable(range: RangeIdx, seed: u64) -> Self {
         let mut table = Self::new(range, seed);
         table.books.changes = Some(Changes::new());
         table
     }
 
-    /// What has changed at rest and was not taken yet; none if nothing is to be kept.
+    /// The pending record changes. `None` if the table is not durable.
     pub const fn changes(&mut self) -> Option<&mut Changes> {
         self.books.changes.as_mut()
     }
@@ -100,7 +100,7 @@ impl InboxTable {
         self.books.totals
     }
 
-    /// Makes `conn` the owner of its client's session: of the one there is, or of a new one.
+    /// Makes `conn` the owner of its client's session, which is resumed or created.
     #[expect(clippy::too_many_arguments, reason = "the request's fields, each of another type")]
     pub fn attach(
         &mut self,
@@ -148,7 +148,8 @@ impl InboxTable {
         effects.push(InboxEffect::Attached { to, result: Ok(Box::new(attached)) });
     }
 
-    /// A client's session, if it has one, and whether it is, or would be, entered under an id of its user: another one has the client id.
+    /// Finds a client's session. Also returns whether its key is the per-user id, because another user has the client
+    /// id.
     fn find(&self, tenant: &TenantCtx, client: &ClientInfo) -> (Option<Slot>, bool) {
         let entered = |name: &str| self.index.get(&TenantKeyRef { tenant: tenant.idx, name }).copied();
         let first = entered(&client.client_id);
@@ -158,11 +159,11 @@ impl InboxTable {
         if let Some(own) = entered(&client.id_of_user()) {
             return (Some(own), true);
         }
-        let is_anothers = |slot| self.inboxes.occupant(slot).is_some_and(|inbox| inbox.client.user != client.user);
-        if first.is_some_and(is_anothers) { (None, true) } else { (first, false) }
+        let has_other_user = |slot| self.inboxes.occupant(slot).is_some_and(|inbox| inbox.client.user != client.user);
+        if first.is_some_and(has_other_user) { (None, true) } else { (first, false) }
     }
 
-    /// Goes on with a session [MQTT-3.1.2-4] [MQTT5-3.1.2-5]. Its will is not published: a new connection was made in time
+    /// Resumes a session [MQTT-3.1.2-4] [MQTT5-3.1.2-5]. Its will is not published: a new connection was made in time
     /// [MQTT5-3.1.3-9].
     #[expect(clippy::too_many_arguments, reason = "the request's fields, each of another type")]
     fn resume(
@@ -180,21 +181,22 @@ impl InboxTable {
         let Some(inbox) = self.inboxes.occupant_mut(slot) else { return };
         inbox.epoch = epoch;
         inbox.client = client.clone();
-        inbox.is_dated_before = false;
+        inbox.has_loaded_dates = false;
         let before = core::mem::replace(&mut inbox.presence, attached_by(conn, to.announcement, &terms));
         if let Presence::Attached(owner, announcement, _) = before
             && owner != conn
         {
-            // It has not left, or this request was under way for so long that the client has come back meanwhile: then it has to once more.
+            // The old owner has not detached, or this request is so late that the client has reconnected. In that case
+            // it must reconnect again.
             effects.push(InboxEffect::Lost { conn: owner, announcement });
         }
         if durable && matches!(before, Presence::Attached(..)) {
-            // The old owner has not said what was in flight. A message after its PUBREC must not be sent again.
-            inbox.restore_in_flight(Witness::Table);
+            // The old owner has not reported its messages in flight. A message must not be resent after its PUBREC.
+            inbox.restore_in_flight(PushHistory::Table);
         }
         inbox.rewind();
         let attached = inbox.resumed(range, durable);
-        // Its last owner may have left before all ranges had forgotten what was noted here, and nobody else will see to that.
+        // The last owner may have left before all ranges had deleted the origins of these publishes.
         effects.push(if durable && !inbox.received_qos2.is_empty() {
             InboxEffect::Resume { to, attached }
         } else {
@@ -208,7 +210,7 @@ impl InboxTable {
         self.put_attached(slot, terms);
     }
 
-    /// The record of a session that has an owner.
+    /// Writes the record of a session that has an owner.
     fn put_attached(&mut self, slot: Slot, terms: AttachTerms) {
         if let Some(inbox) = self.inboxes.occupant(slot) {
             let AttachTerms { expiry_s, will, .. } = terms;
@@ -216,7 +218,7 @@ impl InboxTable {
         }
     }
 
-    /// Ends the client's session, if it has one: a transient one begins. A tenant that is not known here has none.
+    /// Ends the client's session, if any, because a transient one begins. An unknown tenant has no sessions.
     pub fn discard(
         &mut self,
         now: Instant,
@@ -231,7 +233,8 @@ impl InboxTable {
         effects.push(InboxEffect::Detached { to });
     }
 
-    /// The owner has gone and leaves `state`; the session stays for its expiry interval [MQTT5-3.1.2-23] [MQTT-3.1.2-5].
+    /// Detaches the owner and stores its `state`. The session stays for its expiry interval [MQTT5-3.1.2-23]
+    /// [MQTT-3.1.2-5].
     pub fn detach(
         &mut self,
         now: Instant,
@@ -242,13 +245,13 @@ impl InboxTable {
         effects: &mut Vec<InboxEffect>,
     ) {
         match self.inboxes.occupant_mut(owner.inbox).filter(|inbox| !inbox.has_ended()) {
-            // It is held for lost already, or this is said a second time, since an earlier leader has not answered.
+            // The owner is already considered lost, or this is a retry after a leader change.
             Some(inbox) if matches!(inbox.presence, Presence::Detached { .. }) => {}
             Some(inbox) if inbox.epoch == owner.epoch => {
                 if matches!(inbox.presence, Presence::Expected { .. }) {
                     inbox.reclaim(&state.in_hand, &mut self.books);
                 }
-                // A durable inbox was told of each when it was received.
+                // A durable inbox has recorded each of them on receipt.
                 if !self.books.is_durable() {
                     inbox.received_qos2 = state.received_qos2;
                 }
@@ -258,7 +261,7 @@ impl InboxTable {
                     (state.expiry_s != u32::MAX).then(|| now + Duration::from_secs(u64::from(state.expiry_s)));
                 let will = state.will.map(|(delay, will)| (now + delay, will));
                 inbox.presence = Presence::Detached { expires_at, will };
-                inbox.queue.rest_all();
+                inbox.queue.page_out_all();
                 inbox.update_books(&mut self.books);
                 if !self.fire(now, owner.inbox, effects) {
                     self.put_detached(owner.inbox);
@@ -276,7 +279,7 @@ impl InboxTable {
         effects.push(InboxEffect::Detached { to });
     }
 
-    /// Adds a subscription, or replaces the options of the one there is; answered once the route is in place.
+    /// Adds a subscription, or replaces the options of an existing one. Answered once the route is in place.
     pub fn subscribe(
         &mut self,
         to: ReplyTo,
@@ -369,7 +372,7 @@ impl InboxTable {
         }
     }
 
-    /// The client has done with these messages: they are forgotten, and as many more are pushed.
+    /// Deletes messages that the client has acknowledged, and refills the push window.
     pub fn commit(&mut self, now: Instant, owner: OwnerRef, done: &[InboxSeq], effects: &mut Vec<InboxEffect>) {
         let Some(inbox) = self.inboxes.occupant_mut(owner.inbox).filter(|inbox| inbox.epoch == owner.epoch) else {
             return;
@@ -383,22 +386,22 @@ impl InboxTable {
         self.advance_pace(owner.inbox, effects);
     }
 
-    /// Whether nobody has attached to the session since.
+    /// Whether `owner` is from the session's latest attach.
     pub fn is_owned(&self, owner: OwnerRef) -> bool {
         self.inboxes.occupant(owner.inbox).is_some_and(|inbox| inbox.epoch == owner.epoch)
     }
 
-    /// When [`InboxTable::handle_timeout`] wants to be called next.
+    /// When [`InboxTable::handle_timeout`] must be called next.
     pub fn next_timeout(&self) -> Option<Instant> {
         let next = earlier(self.deadlines.next(), self.pace.next_timeout());
         if self.redated.is_empty() { next } else { Some(Instant::default()) }
     }
 
-    /// Publishes wills and ends sessions whose time has come, at most
-    /// [`SESSIONS_EXPIRED_PER_CALL_MAX`] of them, and fewer if they hold much.
+    /// Publishes due wills and ends expired sessions: at most [`SESSIONS_EXPIRED_PER_CALL_MAX`], and fewer if they are
+    /// large.
     pub fn handle_timeout(&mut self, now: Instant, effects: &mut Vec<InboxEffect>) {
         self.redate();
-        self.give_up_stalled(now, effects);
+        self.release_stalled(now, effects);
         let mut held = 0;
         for _ in 0..SESSIONS_EXPIRED_PER_CALL_MAX {
             if held >= REMOVED_PER_STEP_MAX {
@@ -415,7 +418,8 @@ impl InboxTable {
         }
     }
 
-    /// Does what is due for one session that has no owner, and sets its next deadline. True if the session has ended.
+    /// Runs the due timers of a session without an owner and sets its next deadline. Returns true if the session has
+    /// ended.
     pub(super) fn fire(&mut self, now: Instant, slot: Slot, effects: &mut Vec<InboxEffect>) -> bool {
         let range = self.range;
         let Some(inbox) = self.inboxes.occupant_mut(slot) else { return true };
@@ -434,7 +438,7 @@ impl InboxTable {
         false
     }
 
-    /// Has the timer look at a session when something is due for it, and not when it was before.
+    /// Reschedules a session's timer for its next deadline.
     pub(super) fn set_deadline(&mut self, slot: Slot) {
         let Some(inbox) = self.inboxes.occupant_mut(slot) else { return };
         let next = inbox.next_deadline();
@@ -454,7 +458,7 @@ impl InboxTable {
         self.range
     }
 
-    /// The record of a session that has no owner.
+    /// Writes the record of a session that has no owner.
     pub(super) fn put_detached(&mut self, slot: Slot) {
         let Some(inbox) = self.inboxes.occupant(slot) else { return };
         if let Some(presence) = inbox.presence_record() {

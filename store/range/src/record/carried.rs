@@ -1,9 +1,9 @@
-//! Messages and clients on their way to another node, each an encoding by itself.
+//! Standalone encodings of messages and clients, for sending to another node.
 //!
-//! At rest a message's expiry is a moment of the clock that it was written by, and another node's clock may differ. So the moment of writing goes
-//! along, and the reader keeps what is left from the one to the other, counted from its own now. What the way takes is thereby
-//! given to the message, as with messages that are forwarded to live subscribers. When a client's credentials expire was said by their
-//! issuer, who knew none of the clocks: that moment is carried as it is.
+//! A message's expiry refers to the sender's clock, which may differ from the receiver's. So the encoding includes the
+//! send time, and the receiver adds the remaining lifetime to its own time. Transit time is not deducted, as for
+//! messages forwarded to live subscribers. The expiry of a client's credentials comes from their issuer, so it is sent
+//! unchanged.
 
 use super::stored::read_view;
 use super::{Reader, RecordError, Writer, read_client, write_client, write_message};
@@ -13,7 +13,7 @@ use bifro_core::client::{Client, ClientInfo};
 use bifro_core::message::{Message, MessageView};
 use bifro_core::time::Instant;
 
-/// A message as bytes, written `now`.
+/// Encodes a message that is sent at `now`.
 pub fn encode_message(message: &Message, now: Instant) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(message.footprint_bytes());
     let mut writer = Writer::begin(&mut bytes);
@@ -22,7 +22,7 @@ pub fn encode_message(message: &Message, now: Instant) -> Vec<u8> {
     bytes
 }
 
-/// What another node has written, by this node's clock.
+/// Decodes a message and converts its expiry to the local clock.
 ///
 /// # Errors
 /// If the bytes are not exactly one message.
@@ -31,23 +31,23 @@ pub fn decode_message(bytes: &[u8], now: Instant) -> Result<Arc<Message>, Record
     let view = read_view(&mut reader)?;
     let sent_at = reader.instant()?;
     reader.finish()?;
-    Ok(by_clock_here(view, sent_at, now))
+    Ok(to_local_clock(view, sent_at, now))
 }
 
-/// A message that was written by the clock of another node, which showed `sent_at` then.
-pub(crate) fn by_clock_here(view: MessageView<'_>, sent_at: Instant, now: Instant) -> Arc<Message> {
+/// Converts a message's expiry from the sender's clock, which showed `sent_at`, to the local clock.
+pub(crate) fn to_local_clock(view: MessageView<'_>, sent_at: Instant, now: Instant) -> Arc<Message> {
     let expiry_at = view.expiry_at.map(|at| now + at.since(sent_at));
     MessageView { expiry_at, ..view }.to_message()
 }
 
-/// A client as bytes, its tenant's name included.
+/// Encodes a client, including its tenant's name.
 pub fn encode_client(client: &ClientInfo) -> Vec<u8> {
     let mut bytes = Vec::new();
     write_client(&mut Writer::begin(&mut bytes), client);
     bytes
 }
 
-/// A client that another node has written.
+/// Decodes a client from another node.
 ///
 /// # Errors
 /// If the bytes are not exactly one client.

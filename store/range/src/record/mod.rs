@@ -1,18 +1,18 @@
-//! How commands and records are written: the bytes of the log's entries and of the state at rest.
+//! The encoding of commands and records, in log entries and in stored state.
 //!
-//! An encoding starts with [`FORMAT`] and is read to its last byte. Integers are little-endian, strings and byte strings carry a
-//! four-byte length that is checked against what is there before anything is allocated. What is read comes from a disk or
-//! from a peer, so nothing about it is asserted: whatever is wrong with it is a [`RecordError`].
+//! An encoding starts with [`FORMAT`] and must be consumed completely. Integers are little-endian. Strings and byte
+//! strings have a four-byte length, which is checked against the input before anything is allocated. Input comes from a
+//! disk or a peer, so it is never asserted: any defect is a [`RecordError`].
 //!
-//! **What is at rest is dated**: the moments in it are written and read by a [`Calendar`], since whoever reads them is a later process or another node. What is on its way
-//! to another node carries the sender's moments as they are, and the sender's now besides ([`encode_message`]).
+//! **Stored records hold wall-clock dates**, converted by a [`Calendar`], because a later process or another node reads
+//! them. Encodings sent to another node hold the sender's instants unchanged, plus the send time ([`encode_message`]).
 
 mod carried;
 mod stored;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use carried::by_clock_here;
+pub(crate) use carried::to_local_clock;
 pub use carried::{decode_client, decode_message, encode_client, encode_message};
 pub(crate) use stored::{read_client, read_message, write_client, write_message};
 
@@ -23,20 +23,20 @@ use bifro_core::time::{Calendar, Instant};
 /// Version of every encoding of this crate. A newer one is refused, not guessed at.
 pub const FORMAT: u8 = 1;
 
-/// What is wrong with an encoding. Nothing has been changed by what was read of it.
+/// A decoding error. The input read so far has changed nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RecordError {
-    /// It is longer than [`RECORD_BYTES_MAX`].
+    /// The input is longer than [`RECORD_BYTES_MAX`].
     TooLong,
-    /// It ends before what it announces.
+    /// The input ends too early.
     Truncated,
-    /// It goes on after its end.
+    /// The input has trailing bytes.
     Trailing,
-    /// It is in a format that this version does not know.
+    /// The format version is unknown.
     Format(u8),
     /// A string is not UTF-8.
     Utf8,
-    /// A field has a value that nobody writes; its name.
+    /// The named field has an invalid value.
     Value(&'static str),
 }
 
@@ -55,17 +55,17 @@ impl core::fmt::Display for RecordError {
 
 impl core::error::Error for RecordError {}
 
-/// Writes one encoding behind what is there already. Whether it is within [`RECORD_BYTES_MAX`] is asked of the reader.
+/// Appends one encoding to a buffer. Only the reader checks [`RECORD_BYTES_MAX`].
 #[derive(Debug)]
 pub(crate) struct Writer<'a>(&'a mut Vec<u8>, Calendar);
 
 impl<'a> Writer<'a> {
-    /// An encoding of which only the format is written. Moments are written as they are.
+    /// Starts an encoding whose instants are written unchanged.
     pub(crate) fn begin(out: &'a mut Vec<u8>) -> Self {
         Self::dated(out, Calendar::default())
     }
 
-    /// The same; moments become dates.
+    /// Starts an encoding whose instants are converted to dates.
     pub(crate) fn dated(out: &'a mut Vec<u8>, calendar: Calendar) -> Self {
         out.push(FORMAT);
         Self(out, calendar)
@@ -113,12 +113,12 @@ impl<'a> Writer<'a> {
 pub(crate) struct Reader<'a>(&'a [u8], Calendar);
 
 impl<'a> Reader<'a> {
-    /// Moments are read as they are.
+    /// Starts to read an encoding whose instants are unchanged.
     pub(crate) fn new(bytes: &'a [u8]) -> Result<Self, RecordError> {
         Self::dated(bytes, Calendar::default())
     }
 
-    /// Moments are found at the dates that were written.
+    /// Starts to read an encoding whose dates are converted to instants.
     pub(crate) fn dated(bytes: &'a [u8], calendar: Calendar) -> Result<Self, RecordError> {
         if bytes.len() > RECORD_BYTES_MAX {
             return Err(RecordError::TooLong);
@@ -194,7 +194,7 @@ impl<'a> Reader<'a> {
         self.0.is_empty()
     }
 
-    /// Ends the reading.
+    /// Checks that all input is consumed.
     pub(crate) fn finish(self) -> Result<(), RecordError> {
         if self.0.is_empty() { Ok(()) } else { Err(RecordError::Trailing) }
     }

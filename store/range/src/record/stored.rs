@@ -24,10 +24,10 @@ pub(crate) fn read_message(reader: &mut Reader<'_>) -> Result<Arc<Message>, Reco
     read_view(reader).map(|view| view.to_message())
 }
 
-/// A message that is not copied yet.
+/// Reads a message without copying it.
 pub(super) fn read_view<'a>(reader: &mut Reader<'a>) -> Result<MessageView<'a>, RecordError> {
     let topic = reader.str()?;
-    // What `MessageView::to_message` takes for granted of a packet.
+    // `MessageView::to_message` assumes this.
     if topic.is_empty() || topic.len() > usize::from(u16::MAX) {
         return Err(RecordError::Value("topic"));
     }
@@ -42,7 +42,7 @@ pub(super) fn read_view<'a>(reader: &mut Reader<'a>) -> Result<MessageView<'a>, 
     })
 }
 
-/// The whole identity: permissions are asked again when a stored message is delivered, with the rules that came with it.
+/// Writes the whole identity with its rules, because permissions are checked again when a stored message is delivered.
 pub(crate) fn write_client(writer: &mut Writer<'_>, client: &ClientInfo) {
     writer.bytes(client.tenant.as_bytes());
     writer.bytes(client.user.as_bytes());

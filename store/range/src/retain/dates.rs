@@ -1,5 +1,8 @@
-//! When a message expires is a moment of this process, and a date in its record, which a later process reads. When somebody sets the clock, the moment stays and the date is written
-//! anew; of a message whose record was read it is the other way round, as with [sessions](crate::inbox).
+//! Handles changes of the wall clock.
+//!
+//! A message's expiry is a monotonic deadline in memory, and a date in its record. When the clock is set, the deadline
+//! stays and the date is rewritten. For a message loaded from its record the reverse applies, as with
+//! [sessions](crate::inbox).
 
 use super::{Entry, RetainTable, records, round_up};
 use crate::key::TenantKey;
@@ -9,7 +12,7 @@ use bifro_core::message::MessageView;
 use bifro_core::time::{Calendar, Instant};
 
 impl RetainTable {
-    /// From now on dates go by this. [`RetainTable::handle_timeout`] writes the records that say otherwise, some at a time.
+    /// Replaces the calendar. [`RetainTable::handle_timeout`] rewrites the outdated records in batches.
     pub fn set_calendar(&mut self, calendar: Calendar) {
         let before = core::mem::replace(&mut self.calendar, calendar);
         if before == calendar {
@@ -20,8 +23,8 @@ impl RetainTable {
         for key in expiring {
             let of = self.tenants.get_mut(&key.tenant);
             let Some(entry) = of.and_then(|of| of.topics.get_mut(&key.name)) else { continue };
-            if entry.is_dated_before {
-                entry.reckon_expiry(|at| calendar.moment(before.date(at)));
+            if entry.has_loaded_dates {
+                entry.convert_expiry(|at| calendar.moment(before.date(at)));
             } else {
                 self.redated.push(key.clone());
             }
@@ -31,7 +34,7 @@ impl RetainTable {
         }
     }
 
-    /// Writes the next few records whose dates are those of a clock that was set since.
+    /// Rewrites the next batch of records that a clock change has outdated.
     pub(super) fn redate(&mut self) {
         let left = self.redated.len().saturating_sub(RETAINED_REDATED_PER_CALL_MAX);
         for key in self.redated.split_off(left) {
@@ -44,9 +47,9 @@ impl RetainTable {
 }
 
 impl Entry {
-    fn reckon_expiry(&mut self, reckon: impl FnOnce(Instant) -> Instant) {
+    fn convert_expiry(&mut self, convert: impl FnOnce(Instant) -> Instant) {
         let view = self.retained.message.view();
-        let expiry_at = view.expiry_at.map(reckon);
+        let expiry_at = view.expiry_at.map(convert);
         self.deadline = expiry_at.map(round_up);
         self.retained.message = MessageView { expiry_at, ..view }.to_message();
     }

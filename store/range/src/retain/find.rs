@@ -1,4 +1,4 @@
-//! The search for retained messages: within limits of the answer, and within a bounded number of steps per call.
+//! Searches retained messages, with limits on the result size and on the steps per call.
 
 use super::{RetainEffect, RetainTable};
 use crate::key::ReplyTo;
@@ -20,17 +20,17 @@ pub struct FindLimits {
 }
 
 impl FindLimits {
-    /// So many messages and bytes; `u64::MAX` means unlimited.
+    /// Limits of messages and bytes. `u64::MAX` means unlimited.
     pub const fn new((messages, bytes): (u64, u64)) -> Self {
         Self { messages, bytes }
     }
 
-    /// What is left of them.
+    /// The remaining messages and bytes.
     pub const fn left(self) -> (u64, u64) {
         (self.messages, self.bytes)
     }
 
-    /// These, and no more than so many bytes.
+    /// Lowers the byte limit to at most `bytes`.
     #[must_use]
     pub fn within_bytes(self, bytes: u64) -> Self {
         Self { bytes: self.bytes.min(bytes), ..self }
@@ -45,13 +45,13 @@ impl FindLimits {
         }
     }
 
-    /// Takes room for one more message; false if there is none.
+    /// Deducts one message from the limits. Returns false if it does not fit.
     pub fn admit(&mut self, retained: &RetainedMessage) -> bool {
         let bytes = retained.message.footprint_bytes() as u64;
         if self.messages == 0 || bytes > self.bytes {
             return false;
         }
-        // What is unlimited stays so.
+        // `u64::MAX` means unlimited and is not decremented.
         self.messages -= u64::from(self.messages != u64::MAX);
         self.bytes -= if self.bytes == u64::MAX { 0 } else { bytes };
         true
@@ -61,19 +61,19 @@ impl FindLimits {
 /// A search in one range.
 #[derive(Clone, Debug)]
 pub struct Find {
-    /// Whose messages.
+    /// The tenant.
     pub tenant: TenantIdx,
     /// Filter without share prefix.
     pub filter: Arc<str>,
-    /// The first topic to look at; empty: from the beginning.
+    /// The first topic to visit. Empty to start from the beginning.
     pub from: Box<str>,
-    /// What may be found in all.
+    /// The limits of the whole search.
     pub limits: FindLimits,
-    /// How many messages are answered at a time; fewer if they are large.
+    /// The maximum number of messages per answer. Fewer are returned if they are large.
     pub most: usize,
 }
 
-/// How far a search has come.
+/// Where a search has stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reached {
     /// There is no more.
@@ -84,9 +84,9 @@ pub enum Reached {
     Limits,
 }
 
-/// A search under way.
+/// A search in progress.
 #[derive(Debug)]
-pub(super) struct Finding {
+pub(super) struct Search {
     to: ReplyTo,
     find: Find,
     messages: Vec<RetainedMessage>,
@@ -94,25 +94,25 @@ pub(super) struct Finding {
 }
 
 impl RetainTable {
-    /// Finds the messages whose topics match a filter, by topic, within the limits. A search of more than
-    /// [`RETAINED_FIND_STEPS_MAX`] steps goes on in [`RetainTable::handle_timeout`]; a topic that is retained all
-    /// the while is found exactly once.
+    /// Finds the messages whose topics match a filter, in topic order, within the limits. A search of more than
+    /// [`RETAINED_FIND_STEPS_MAX`] steps continues in [`RetainTable::handle_timeout`]. A topic that stays retained
+    /// throughout is found exactly once.
     pub fn find(&mut self, now: Instant, to: ReplyTo, find: Find, effects: &mut Vec<RetainEffect>) {
-        self.go_on(now, Finding { to, find, messages: Vec::new(), bytes: 0 }, effects);
+        self.continue_search(now, Search { to, find, messages: Vec::new(), bytes: 0 }, effects);
     }
 
-    /// The same, but not in this call: whoever wants more and more at once gets a part in each turn.
+    /// Queues a search for the timer, so that a caller that requests page after page gets one per turn.
     pub fn find_later(&mut self, to: ReplyTo, find: Find) {
-        self.finds.push_back(Finding { to, find, messages: Vec::new(), bytes: 0 });
+        self.finds.push_back(Search { to, find, messages: Vec::new(), bytes: 0 });
     }
 
-    /// Takes as many steps as one call may, then answers or puts the search at the end of the queue.
-    pub(super) fn go_on(&mut self, now: Instant, mut finding: Finding, effects: &mut Vec<RetainEffect>) {
-        let Finding { find, messages, bytes, .. } = &mut finding;
+    /// Runs a search for one call's step budget, then answers or requeues it.
+    pub(super) fn continue_search(&mut self, now: Instant, mut search: Search, effects: &mut Vec<RetainEffect>) {
+        let Search { find, messages, bytes, .. } = &mut search;
         let mut reached = Reached::End;
         let ahead = self.tenants.get(&find.tenant).and_then(|of| {
             of.topics.scan(&find.filter, &find.from, RETAINED_FIND_STEPS_MAX, |topic, entry| {
-                // What has expired is not sent [MQTT5-3.3.2-5]; the timer will remove it.
+                // An expired message is not sent [MQTT5-3.3.2-5]; the timer will remove it.
                 if entry.retained.message.view().expiry_at.is_some_and(|at| at <= now) {
                     return ControlFlow::Continue(());
                 }
@@ -129,9 +129,9 @@ impl RetainTable {
         match ahead {
             Some(bookmark) if reached == Reached::End => {
                 find.from = bookmark.into();
-                self.finds.push_back(finding);
+                self.finds.push_back(search);
             }
-            _ => effects.push(RetainEffect::Found { to: finding.to, messages: finding.messages, reached }),
+            _ => effects.push(RetainEffect::Found { to: search.to, messages: search.messages, reached }),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Retained messages of one partition: the last one per topic [MQTT-3.3.1-5] [MQTT5-3.3.1-5].
 //!
-//! Invariants: a topic has at most one retained message, whose own topic is that topic; what a tenant's messages have taken
-//! of its quotas is given back to the byte when they go. Expired messages are never handed out; the timer removes them.
+//! Invariants: a topic has at most one retained message, stored under its own topic; a removed message releases exactly
+//! the quota that it acquired. Expired messages are never returned, and the timer removes them.
 
 mod dates;
 mod find;
@@ -34,37 +34,37 @@ use bifro_core::time::{Calendar, Instant, earlier};
 use bifro_mqtt::topic::TopicTree;
 use hashbrown::HashMap;
 
-/// What the table answers.
+/// An effect of a [`RetainTable`].
 #[derive(Debug)]
 pub enum RetainEffect {
-    /// A message was set or cleared, or was not.
+    /// The result of setting or clearing a message.
     Set {
-        /// Who asked.
+        /// The requester.
         to: ReplyTo,
         /// Refusal, if any.
         result: Result<(), PortError>,
     },
-    /// A message was set or cleared, and other nodes are to hear of it.
+    /// A message was set or cleared, and the change must be replicated.
     Changed {
-        /// Who asked.
+        /// The requester.
         to: ReplyTo,
         /// Tenant.
         tenant: TenantIdx,
         /// A [`Replica`], as bytes.
         replica: Vec<u8>,
     },
-    /// What another node knows of a topic has been taken over, unless something newer was known.
+    /// Another node's state of a topic was merged, or ignored because it was not newer.
     Merged {
-        /// Who asked.
+        /// The requester.
         to: ReplyTo,
     },
     /// A search is done.
     Found {
-        /// Who asked.
+        /// The requester.
         to: ReplyTo,
-        /// What matched, by topic, within the limits.
+        /// The matching messages within the limits, in topic order.
         messages: Vec<RetainedMessage>,
-        /// Whether that is all.
+        /// Where the search has stopped.
         reached: Reached,
     },
 }
@@ -74,10 +74,10 @@ struct Entry {
     retained: RetainedMessage,
     bytes: u64,
     version: Version,
-    /// When the timer looks at it.
+    /// When the expiry timer removes the message.
     deadline: Option<Instant>,
-    /// Its record was written by an earlier process: its expiry is the date in there.
-    is_dated_before: bool,
+    /// The message was loaded from its record, so the expiry date there is authoritative.
+    has_loaded_dates: bool,
 }
 
 #[derive(Debug)]
@@ -92,40 +92,40 @@ pub struct RetainTable {
     tenants: HashMap<TenantIdx, TenantRetained>,
     deadlines: Deadlines<TenantKey>,
     /// Searches that did not fit one call, oldest first.
-    finds: VecDeque<find::Finding>,
-    /// Who sets here, among several nodes that all have the same messages.
+    finds: VecDeque<find::Search>,
+    /// This node's id, if the table is replicated.
     me: Option<NodeId>,
-    /// Topics that were cleared.
-    cleared: HashMap<TenantKey, versions::Cleared>,
+    /// The tombstones of cleared topics.
+    cleared: HashMap<TenantKey, versions::Tombstone>,
     cleared_deadlines: Deadlines<TenantKey>,
     cleared_bytes: u64,
-    /// What changes at rest; none where nothing is to be kept.
+    /// The pending record changes. `None` if the table is not durable.
     changes: Option<Changes>,
-    /// What dates in versions and records go by.
+    /// Converts between monotonic time and the dates in versions and records.
     calendar: Calendar,
-    /// Topics whose records go by a clock that was set since.
+    /// Topics whose records must be rewritten after a clock change.
     redated: Vec<TenantKey>,
     messages: u64,
     bytes: u64,
 }
 
-/// Bytes one retained message counts with in the tenant's quota.
+/// The size charged to the tenant's quota for a retained message.
 pub const fn retained_bytes(message: &Message) -> u64 {
     message.footprint_bytes() as u64 + RETAINED_OVERHEAD_BYTES
 }
 
 impl RetainTable {
-    /// An empty table that is forgotten with the process.
+    /// An empty in-memory table.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// An empty table whose changes are to be written.
+    /// An empty table that records its changes for storage.
     pub fn durable() -> Self {
         Self { changes: Some(Changes::new()), ..Self::default() }
     }
 
-    /// What has changed at rest and was not taken yet; none if nothing is to be kept.
+    /// The pending record changes. `None` if the table is not durable.
     pub const fn changes(&mut self) -> Option<&mut Changes> {
         self.changes.as_mut()
     }
@@ -140,8 +140,8 @@ impl RetainTable {
         self.bytes
     }
 
-    /// Stores `message` for its topic in place of what was there, or removes what was there if the payload is empty
-    /// [MQTT-3.3.1-10] [MQTT-3.3.1-11] [MQTT5-3.3.1-6] [MQTT5-3.3.1-7].
+    /// Replaces the topic's retained message with `message`, or removes it if the payload is empty [MQTT-3.3.1-10]
+    /// [MQTT-3.3.1-11] [MQTT5-3.3.1-6] [MQTT5-3.3.1-7].
     ///
     /// # Errors
     /// [`PortError::QuotaExceeded`] if a quota or rate of the tenant is used up; then nothing has changed.
@@ -183,7 +183,8 @@ impl RetainTable {
         self.tenants.contains_key(&tenant)
     }
 
-    /// When [`RetainTable::handle_timeout`] wants to be called next: at once if a search goes on, or records are to be written anew.
+    /// When [`RetainTable::handle_timeout`] must be called next. Immediately if a search or a record rewrite is
+    /// pending.
     pub fn next_timeout(&self) -> Option<Instant> {
         if !self.finds.is_empty() || !self.redated.is_empty() {
             return Some(Instant::default());
@@ -191,16 +192,16 @@ impl RetainTable {
         earlier(self.deadlines.next(), self.cleared_deadlines.next())
     }
 
-    /// Removes what has expired, at most [`RETAINED_EXPIRED_PER_CALL_MAX`] messages, and goes on with the oldest search.
+    /// Removes up to [`RETAINED_EXPIRED_PER_CALL_MAX`] expired messages, and continues the oldest search.
     pub fn handle_timeout(&mut self, now: Instant, effects: &mut Vec<RetainEffect>) {
         self.redate();
         for _ in 0..RETAINED_EXPIRED_PER_CALL_MAX {
             let Some(key) = self.deadlines.pop_due(now) else { break };
             self.drop_expired(&key);
         }
-        self.drop_due_cleared(now, RETAINED_EXPIRED_PER_CALL_MAX);
+        self.expire_tombstones(now, RETAINED_EXPIRED_PER_CALL_MAX);
         if let Some(find) = self.finds.pop_front() {
-            self.go_on(now, find, effects);
+            self.continue_search(now, find, effects);
         }
     }
 
@@ -255,7 +256,7 @@ impl RetainTable {
     }
 }
 
-/// Takes what a topic's new message needs beyond its old one, or nothing.
+/// Adjusts the quota for replacing a topic's message. Returns false, with the quota unchanged, if it does not fit.
 fn take_space(quota: &Quota, old_bytes: Option<u64>, bytes: u64) -> bool {
     if old_bytes.is_none() && !quota.acquire(Resource::TotalRetainTopics, 1) {
         return false;

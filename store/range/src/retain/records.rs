@@ -1,4 +1,5 @@
-//! The table at rest: a record per topic, keyed by tenant and topic. Tenants are named, since their numbers belong to one process.
+//! The stored form of the table: one record per topic. Keys hold the tenant's name, because its index differs between
+//! processes.
 
 use super::versions::{Version, is_cleared};
 use super::{Entry, RetainTable, retained_bytes, round_up};
@@ -12,10 +13,10 @@ use bifro_core::ports::RetainedMessage;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Calendar;
 
-/// Bytes of a topic that are in its key as they are; a base takes keys below 64 KiB.
+/// The longest topic that appears in full in its key. The base requires keys under 64 KiB.
 const KEY_TOPIC_BYTES_MAX: usize = 4_096;
 
-/// The record of a topic's new message, or that it was cleared: then the payload is empty.
+/// Writes the record of a topic's message. An empty payload is a tombstone.
 pub(super) fn put(changes: &mut Changes, calendar: Calendar, retained: &RetainedMessage, version: Version) {
     changes.put(&key_of(retained), false, |out| {
         let mut writer = Writer::dated(out, calendar);
@@ -25,12 +26,12 @@ pub(super) fn put(changes: &mut Changes, calendar: Calendar, retained: &Retained
     });
 }
 
-/// The topic has no message any more.
+/// Deletes a topic's record.
 pub(super) fn delete(changes: &mut Changes, retained: &RetainedMessage) {
     changes.delete(&key_of(retained));
 }
 
-/// Tenant and topic, the tenant's length first. Of a long topic the beginning, and a hash of the whole.
+/// The length-prefixed tenant and topic. A long topic is truncated and followed by a hash of the whole.
 fn key_of(retained: &RetainedMessage) -> Vec<u8> {
     let topic = retained.message.topic().as_bytes();
     let mut key = Vec::new();
@@ -46,7 +47,7 @@ fn key_of(retained: &RetainedMessage) -> Vec<u8> {
 }
 
 impl RetainTable {
-    /// Takes a record over that an earlier process has left. It counts against the quota, but is not refused.
+    /// Loads a stored record. It is charged to the quota but never refused.
     ///
     /// # Errors
     /// If the bytes are not exactly one record; then nothing has changed.
@@ -59,28 +60,28 @@ impl RetainTable {
         let tenant = tenant(&publisher.tenant);
         let retained = RetainedMessage { message, publisher };
         if is_cleared(&retained) {
-            self.remember_cleared(tenant.idx, retained, version);
+            self.add_tombstone(tenant.idx, retained, version);
             return Ok(());
         }
         let bytes = retained_bytes(&retained.message);
-        self.count_unasked(&tenant, retained.message.topic(), bytes);
+        self.force_charge(&tenant, retained.message.topic(), bytes);
         let topic = retained.message.clone();
         self.put(&tenant, retained, bytes, version);
         let entry = self.tenant_mut(&tenant).topics.get_mut(topic.topic());
-        entry.expect("just put").is_dated_before = true;
+        entry.expect("just put").has_loaded_dates = true;
         Ok(())
     }
 
-    /// Puts a message that the quota has counted in its topic's place.
+    /// Stores a message that is already charged to the quota.
     pub(super) fn put(&mut self, tenant: &TenantCtx, retained: RetainedMessage, bytes: u64, version: Version) {
         let message = retained.message.clone();
         let deadline = message.view().expiry_at.map(round_up);
         let of = self.tenant_mut(tenant);
         let old =
-            of.topics.insert(message.topic(), Entry { retained, bytes, version, deadline, is_dated_before: false });
+            of.topics.insert(message.topic(), Entry { retained, bytes, version, deadline, has_loaded_dates: false });
         let key = || TenantKey { tenant: tenant.idx, name: message.topic().into() };
         if !self.cleared.is_empty() {
-            self.forget_cleared(&key());
+            self.take_tombstone(&key());
         }
         if let Some(at) = old.as_ref().and_then(|old| old.deadline) {
             self.deadlines.clear(at, key());

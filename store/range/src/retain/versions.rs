@@ -1,17 +1,17 @@
-//! The same retained messages on every node: each node has all of them, and of two messages for a topic the one with the newer version stays.
+//! Last-writer-wins replication of retained messages. Each node has all topics, and the newer version of a topic wins.
 //!
-//! A version is the time of the node where the message was published, but newer than whatever that node has seen of the topic, and the node's
-//! id: of what is published on two nodes at once, all choose the same. That a topic was cleared, or that its message has expired, is remembered for
-//! [`RETAINED_CLEARED_FOR`], so that a node which has not heard of it does not bring the message back, or the one before it.
+//! A version is the publishing node's time, raised above any version it has seen for the topic, and its id, which
+//! breaks ties. A cleared or expired message leaves a tombstone for [`RETAINED_CLEARED_FOR`], so that a node which
+//! missed the change cannot bring back that message or an older one.
 //!
-//! Two tables that differ are made equal by offering each other their versions ([`RetainTable::versions`], [`RetainTable::is_older`]) and
-//! handing over what the other lacks ([`RetainTable::replica`], [`RetainTable::merge`]); in whatever order, and as often as one likes.
+//! Two tables converge by comparing versions ([`RetainTable::versions`], [`RetainTable::is_older`]) and exchanging
+//! newer entries ([`RetainTable::replica`], [`RetainTable::merge`]). Merges may be reordered and repeated.
 
 use super::{RetainTable, records, retained_bytes, round_up};
 use crate::key::{TenantKey, TenantKeyRef};
 use crate::limits::{RETAINED_CLEARED_BYTES_MAX, RETAINED_CLEARED_FOR, RETAINED_CLEARED_MAX};
 use crate::record::{
-    Reader, RecordError, Writer, by_clock_here, read_client, read_message, write_client, write_message,
+    Reader, RecordError, Writer, read_client, read_message, to_local_clock, write_client, write_message,
 };
 use alloc::vec::Vec;
 use bifro_core::ids::{NodeId, TenantIdx};
@@ -21,12 +21,12 @@ use bifro_core::settings::Resource;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 
-/// Which of two messages for a topic is the later one.
+/// Orders the messages of a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version {
-    /// Microseconds of Unix time, or more.
+    /// Unix time in microseconds, raised if necessary to exceed the previous version.
     pub at: u64,
-    /// Where it was published.
+    /// The node where the message was published.
     pub node: NodeId,
 }
 
@@ -39,7 +39,7 @@ impl Version {
         writer.u64(self.node.0);
     }
 
-    /// What a record ends with; those of older versions of this program end before it.
+    /// Reads the version at the end of a record. Records of older releases have none.
     pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self, RecordError> {
         if reader.is_at_end() {
             return Ok(Self::OLDEST);
@@ -48,26 +48,26 @@ impl Version {
     }
 }
 
-/// A topic without a message: who cleared it and when.
+/// The tombstone of a cleared topic.
 #[derive(Debug)]
-pub(super) struct Cleared {
+pub(super) struct Tombstone {
     pub(super) version: Version,
     /// The clearing message, with an empty payload.
     pub(super) retained: RetainedMessage,
     forget_at: Instant,
 }
 
-/// A topic's message, or that it was cleared, on its way to another node.
+/// A topic's message or tombstone, as sent to another node.
 #[derive(Clone, Debug)]
 pub struct Replica {
-    /// The message; an empty payload: it was cleared.
+    /// The message. An empty payload is a tombstone.
     pub retained: RetainedMessage,
     /// Its version.
     pub version: Version,
 }
 
 impl Replica {
-    /// As bytes, for a node whose clock may be another: `now` goes along.
+    /// Encodes the replica together with `now`, because the receiver's clock may differ.
     pub fn encode(&self, now: Instant) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut writer = Writer::begin(&mut bytes);
@@ -78,28 +78,28 @@ impl Replica {
         bytes
     }
 
-    /// What another node has sent, by this node's clock.
+    /// Decodes a replica and converts its expiry to the local clock.
     ///
     /// # Errors
-    /// If the bytes are not exactly that.
+    /// If the bytes are not exactly one replica.
     pub fn decode(bytes: &[u8], now: Instant) -> Result<Self, RecordError> {
         let mut reader = Reader::new(bytes)?;
         let (publisher, message) = (read_client(&mut reader)?, read_message(&mut reader)?);
         let version = Version::read(&mut reader)?;
         let sent_at = reader.instant()?;
         reader.finish()?;
-        let message = by_clock_here(message.view(), sent_at, now);
+        let message = to_local_clock(message.view(), sent_at, now);
         Ok(Self { retained: RetainedMessage { message, publisher }, version })
     }
 }
 
 impl RetainTable {
-    /// From now on what is set and cleared has `me` in its version, and what was cleared is remembered.
+    /// Enables replication: new versions include `me`, and cleared topics leave tombstones.
     pub fn replicate(&mut self, me: NodeId) {
         self.me = Some(me);
     }
 
-    /// The version of what is known of a topic; none if nothing is.
+    /// The version of a topic's message or tombstone, if it has one.
     pub fn version(&self, tenant: TenantIdx, topic: &str) -> Option<Version> {
         let held = self.tenants.get(&tenant).and_then(|of| of.topics.get(topic)).map(|entry| entry.version);
         held.or_else(|| self.cleared.get(&TenantKeyRef { tenant, name: topic }).map(|cleared| cleared.version))
@@ -111,12 +111,12 @@ impl RetainTable {
         Version { at: self.calendar.date(now).as_micros().max(seen.at + 1), node: self.me.unwrap_or(NodeId(0)) }
     }
 
-    /// Whether what is known of a topic is older than `version`.
+    /// Whether the topic is unknown here or older than `version`.
     pub fn is_older(&self, tenant: TenantIdx, topic: &str, version: Version) -> bool {
         self.version(tenant, topic).is_none_or(|known| known < version)
     }
 
-    /// Everything that is known, by tenant and topic.
+    /// The versions of all messages and tombstones.
     pub fn versions(&self) -> impl Iterator<Item = (TenantIdx, &str, Version)> {
         let held = self
             .tenants
@@ -126,7 +126,7 @@ impl RetainTable {
         held.chain(cleared)
     }
 
-    /// What is known of a topic, for another node.
+    /// A topic's message or tombstone, for another node.
     pub fn replica(&self, tenant: TenantIdx, topic: &str) -> Option<Replica> {
         let held = self.tenants.get(&tenant).and_then(|of| of.topics.get(topic));
         let held = held.map(|entry| Replica { retained: entry.retained.clone(), version: entry.version });
@@ -136,8 +136,8 @@ impl RetainTable {
         })
     }
 
-    /// Takes over what another node knows of a topic, if it is newer. It counts against the quotas, and is never refused: where
-    /// it was published it was within them.
+    /// Stores another node's replica if it is newer. It is charged to the quotas but never refused, because the
+    /// publishing node has admitted it.
     pub fn merge(&mut self, now: Instant, tenant: &TenantCtx, replica: Replica) {
         let Replica { retained, version } = replica;
         let message = retained.message.clone();
@@ -150,21 +150,21 @@ impl RetainTable {
             return;
         }
         let bytes = retained_bytes(&message);
-        self.count_unasked(tenant, view.topic, bytes);
+        self.force_charge(tenant, view.topic, bytes);
         if let Some(changes) = &mut self.changes {
             records::put(changes, self.calendar, &retained, version);
         }
         self.put(tenant, retained, bytes, version);
     }
 
-    /// Counts a topic's message that is not refused whatever the quotas say.
-    pub(super) fn count_unasked(&self, tenant: &TenantCtx, topic: &str, bytes: u64) {
+    /// Charges a topic's message to the quotas, even beyond their limits.
+    pub(super) fn force_charge(&self, tenant: &TenantCtx, topic: &str, bytes: u64) {
         let held = self.tenants.get(&tenant.idx).and_then(|of| of.topics.get(topic)).map(|entry| entry.bytes);
         tenant.quota.recount(Resource::TotalRetainTopics, u64::from(held.is_some()), 1);
         tenant.quota.recount(Resource::TotalRetainMessageSpaceBytes, held.unwrap_or(0), bytes);
     }
 
-    /// The topic has no message from now on.
+    /// Removes a topic's message, and leaves a tombstone if the table is replicated.
     pub(super) fn clear(&mut self, tenant: TenantIdx, retained: RetainedMessage, version: Version) {
         let topic = retained.message.clone();
         let topic = topic.topic();
@@ -172,16 +172,16 @@ impl RetainTable {
         if self.me.is_none() {
             return;
         }
-        // Whatever of the message is not needed to say that it was cleared is left out.
+        // A tombstone needs no payload, properties or expiry.
         let view = MessageView { topic, properties: &[], payload: &[], expiry_at: None, ..retained.message.view() };
         let retained = RetainedMessage { message: view.to_message(), publisher: retained.publisher };
         if let Some(changes) = &mut self.changes {
             records::put(changes, self.calendar, &retained, version);
         }
-        self.remember_cleared(tenant, retained, version);
+        self.add_tombstone(tenant, retained, version);
     }
 
-    /// A topic's message has expired. An older one that may be left on a node which was away must not come in its place.
+    /// Clears an expired message. The tombstone keeps a returning node from restoring an older one.
     pub(super) fn drop_expired(&mut self, key: &TenantKey) {
         let held = self.tenants.get(&key.tenant).and_then(|of| of.topics.get(&key.name));
         if let Some((retained, version)) = held.map(|entry| (entry.retained.clone(), entry.version)) {
@@ -189,62 +189,62 @@ impl RetainTable {
         }
     }
 
-    pub(super) fn remember_cleared(&mut self, tenant: TenantIdx, retained: RetainedMessage, version: Version) {
+    pub(super) fn add_tombstone(&mut self, tenant: TenantIdx, retained: RetainedMessage, version: Version) {
         let key = TenantKey { tenant, name: retained.message.topic().into() };
         let cleared_at = self.calendar.moment(Instant::from_micros(version.at));
         let forget_at = round_up(cleared_at + RETAINED_CLEARED_FOR);
-        self.forget_cleared(&key);
+        self.take_tombstone(&key);
         self.cleared_deadlines.set(forget_at, key.clone());
         self.cleared_bytes += cleared_bytes(&retained);
-        self.cleared.insert(key, Cleared { version, retained, forget_at });
+        self.cleared.insert(key, Tombstone { version, retained, forget_at });
         while (self.cleared.len() > RETAINED_CLEARED_MAX || self.cleared_bytes > RETAINED_CLEARED_BYTES_MAX)
             && let Some(oldest) = self.cleared_deadlines.pop_first()
         {
-            self.drop_cleared(&oldest);
+            self.delete_tombstone(&oldest);
         }
     }
 
-    /// The topic has a message again, or another clearing; what is at rest is written over.
-    pub(super) fn forget_cleared(&mut self, key: &TenantKey) -> Option<Cleared> {
+    /// Removes a tombstone from memory. The caller overwrites or deletes its record.
+    pub(super) fn take_tombstone(&mut self, key: &TenantKey) -> Option<Tombstone> {
         let cleared = self.cleared.remove(key)?;
         self.cleared_bytes -= cleared_bytes(&cleared.retained);
         self.cleared_deadlines.clear(cleared.forget_at, key.clone());
         Some(cleared)
     }
 
-    /// Nobody who might bring the message back is expected any more.
-    fn drop_cleared(&mut self, key: &TenantKey) {
-        let Some(cleared) = self.forget_cleared(key) else { return };
+    /// Deletes a tombstone and its record.
+    fn delete_tombstone(&mut self, key: &TenantKey) {
+        let Some(cleared) = self.take_tombstone(key) else { return };
         if let Some(changes) = &mut self.changes {
             records::delete(changes, &cleared.retained);
         }
     }
 
-    /// Forgets clearings that are long ago.
-    pub(super) fn drop_due_cleared(&mut self, now: Instant, most: usize) {
+    /// Deletes up to `most` expired tombstones.
+    pub(super) fn expire_tombstones(&mut self, now: Instant, most: usize) {
         for _ in 0..most {
             let Some(key) = self.cleared_deadlines.pop_due(now) else { return };
-            self.drop_cleared(&key);
+            self.delete_tombstone(&key);
         }
     }
 
-    /// Topics that are remembered to be without a message.
+    /// The number of tombstones.
     pub fn cleared(&self) -> usize {
         self.cleared.len()
     }
 
-    /// Bytes that takes.
+    /// The size of all tombstones in bytes.
     pub const fn cleared_bytes(&self) -> u64 {
         self.cleared_bytes
     }
 }
 
-/// The clearing message, and its topic once more as key.
+/// The size of a tombstone: the clearing message, plus its topic as the key.
 fn cleared_bytes(retained: &RetainedMessage) -> u64 {
     retained_bytes(&retained.message) + retained.message.topic().len() as u64
 }
 
-/// Whether a record that was read says that its topic was cleared.
+/// Whether a loaded record is a tombstone.
 pub(super) fn is_cleared(retained: &RetainedMessage) -> bool {
     retained.message.payload().is_empty()
 }

@@ -1,4 +1,5 @@
-//! Sessions whose machine has its clock set, by hours: what they have left of their time is neither more nor less for that.
+//! Sessions whose machine has its clock set, by hours: what they have left of their time is neither more nor less for
+//! that.
 
 use super::durable::Kept;
 use super::*;
@@ -11,7 +12,8 @@ fn set_by(hours: i64) -> Calendar {
     Calendar::ahead_by(hours * HOUR.as_micros() as i64)
 }
 
-/// A session of client 1, whose owner goes for two hours. `calendars` are what the clock shows before it goes, and afterwards.
+/// A session of client 1, whose owner goes for two hours. `calendars` are what the clock shows before it goes, and
+/// afterwards.
 fn left_for_two_hours(calendars: [Calendar; 2]) -> Kept {
     let mut kept = Kept::new();
     kept.now = at(24 * 3600);

@@ -7,7 +7,7 @@ use super::*;
 use crate::changes::{Change, Changes};
 use crate::inbox::books::{Kind, key};
 use crate::inbox::load::read_queued;
-use crate::inbox::queue::Carried;
+use crate::inbox::queue::Resident;
 use crate::limits::INBOX_FETCH_MESSAGES_MAX;
 use crate::record::Reader;
 use alloc::collections::BTreeMap;
@@ -213,7 +213,7 @@ impl Kept {
                     .filter(|(_, queued)| queued.qos != QoS::AtMostOnce)
                     .map(|(seq, queued)| {
                         let at_rest = self.at_rest(slot, seq);
-                        let Carried { message, shared } = queued.carried.as_deref().unwrap_or(&at_rest);
+                        let Resident { message, shared } = queued.resident.as_deref().unwrap_or(&at_rest);
                         let sources: Vec<_> = shared.iter().map(|source| source.filter.clone()).collect();
                         (seq.0, message.qos, message.message.payload().to_vec(), queued.held, queued.stored, sources)
                     })
@@ -233,7 +233,7 @@ impl Kept {
     }
 
     /// What the record of a message says.
-    fn at_rest(&self, slot: Slot, seq: InboxSeq) -> Carried {
+    fn at_rest(&self, slot: Slot, seq: InboxSeq) -> Resident {
         let key = key(Kind::Queued, Some(slot), &seq.0.to_be_bytes());
         let mut value = Reader::new(&self.records[&*key]).expect("written by the table");
         let shared = |number| self.table.books.shared_message(number);

@@ -26,7 +26,8 @@ fn an_attach_resumes_the_session_with_everything_it_remembers() {
     assert_eq!(inbox.table.next_timeout(), None, "nothing is due while somebody is attached");
 }
 
-/// The request of a connection that has gone may come late, when its client is back on another. That one would wait for ever.
+/// The request of a connection that has gone may come late, when its client is back on another. That one would wait for
+/// ever.
 #[test]
 fn a_connection_whose_session_another_takes_without_its_leave_hears_of_it() {
     let (mut inbox, c) = (Driven::new(), client("c"));
@@ -128,7 +129,8 @@ fn a_new_connection_in_time_cancels_the_will() {
     assert_eq!(inbox.timeout(100), [""; 0]);
 }
 
-/// The session ends with Clean Start, so its will is due although its delay is not over [MQTT5-3.1.2-8] [MQTT5-3.1.2-4].
+/// The session ends with Clean Start, so its will is due although its delay is not over [MQTT5-3.1.2-8]
+/// [MQTT5-3.1.2-4].
 #[test]
 fn a_clean_start_publishes_the_will_of_the_session_it_ends() {
     let mut inbox = Driven::new();

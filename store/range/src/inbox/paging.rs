@@ -1,25 +1,26 @@
-//! Messages at rest: in the range's records, and not in memory until their session's owner is about to want them.
+//! Pages queued messages out of memory, and fetches them from the range's records shortly before the owner needs them.
 //!
 //! ```text
-//!  stored ──► carried ──push──► pushed ──commit──► gone
+//!  stored ──► resident ──push──► pushed ──commit──► gone
 //!               │  ▲
-//!          rest │  │ fetched: the owner has fewer than a window of carried messages before it
+//!      page out │  │ fetch: less than a window of resident messages precedes it
 //!               ▼  │
-//!             at rest
+//!            paged out
 //! ```
-//! A message rests as soon as nobody is there to have it, or others enough are before it ([`INBOX_CARRIED_MAX`], [`INBOX_CARRIED_BYTES_MAX`]). What has no
-//! record (QoS 0) never does, nor what came through a shared group. Of a message that rests the queue keeps what decides about it: place, size,
-//! QoS, expiry. One fetch is under way for a session at a time.
+//! A message is paged out if the session has no owner, or if enough messages precede it ([`INBOX_RESIDENT_MAX`],
+//! [`INBOX_RESIDENT_BYTES_MAX`]). Messages without a record (QoS 0) and messages from shared groups never are. The
+//! queue keeps the sequence number, size, QoS and expiry of a paged-out message. A session has at most one fetch in
+//! progress.
 //!
-//! [`InboxEffect::Fetch`] is an effect like any other: it is carried out when all changes before it are durable and applied. So the record of
-//! whatever rested then is there.
+//! Like any effect, [`InboxEffect::Fetch`] runs only when all earlier changes are durable and applied. So the records
+//! of all messages paged out by then exist.
 
 use super::books::{Kind, key, place_of_queued};
 use super::effect::InboxEffect;
 use super::load::read_queued;
 use super::session::{Inbox, Presence};
 use super::table::InboxTable;
-use crate::limits::{INBOX_CARRIED_BYTES_MAX, INBOX_CARRIED_MAX};
+use crate::limits::{INBOX_RESIDENT_BYTES_MAX, INBOX_RESIDENT_MAX};
 use crate::record::{Reader, RecordError};
 use alloc::vec::Vec;
 use bifro_core::ids::{InboxSeq, Slot};
@@ -30,7 +31,7 @@ impl InboxTable {
     /// The answer to [`InboxEffect::Fetch`]: records, in the order of their keys.
     ///
     /// # Errors
-    /// If one cannot be read, or that of the first message wanted is missing: the range's records are damaged.
+    /// If a record cannot be decoded, or the first requested one is missing. The range is damaged then.
     pub fn fetched<'a>(
         &mut self,
         now: Instant,
@@ -45,14 +46,14 @@ impl InboxTable {
         }
         for (key, value) in records {
             let seq = place_of_queued(inbox.slot, key)?;
-            if inbox.queue.rests(seq) {
+            if inbox.queue.is_paged_out(seq) {
                 let mut value = Reader::dated(value, self.books.calendar)?;
-                let (carried, _) = read_queued(&mut value, seq, |number| self.books.shared_message(number))?;
+                let (resident, _) = read_queued(&mut value, seq, |number| self.books.shared_message(number))?;
                 value.finish()?;
-                inbox.queue.wake(seq, carried);
+                inbox.queue.page_in(seq, resident);
             }
         }
-        if inbox.queue.rests(wanted) {
+        if inbox.queue.is_paged_out(wanted) {
             return Err(RecordError::Value("missing: a queued message"));
         }
         inbox.push(now, &mut self.books, effects);
@@ -66,24 +67,24 @@ impl Inbox {
         matches!(self.presence, Presence::Attached(..))
     }
 
-    /// Asks for messages that rest, before the owner, whom there must be, has to wait for them.
+    /// Prefetches paged-out messages so that the owner need not wait for them. The session must have an owner.
     pub(super) fn fetch(&mut self, effects: &mut Vec<InboxEffect>) {
         if self.fetching.is_some() {
             return;
         }
-        let is_full = self.queue.resident_bytes() > INBOX_CARRIED_BYTES_MAX;
-        let Some(first) = self.queue.next_resting(if is_full { 1 } else { INBOX_PUSH_WINDOW }) else { return };
+        let is_full = self.queue.resident_bytes() > INBOX_RESIDENT_BYTES_MAX;
+        let Some(first) = self.queue.next_paged_out(if is_full { 1 } else { INBOX_PUSH_WINDOW }) else { return };
         self.fetching = Some(first);
         let place = |seq: u64| key(Kind::Queued, Some(self.slot), &seq.to_be_bytes()).to_vec();
         effects.push(InboxEffect::Fetch { inbox: self.slot, from: place(first.0), to: place(self.queue.end().0) });
     }
 
-    /// The last message rests, if nobody wants it or more waits in memory than the owner can have soon.
-    pub(super) fn rest_last(&mut self, last: InboxSeq) {
-        let waiting = self.queue.carried_waiting();
-        let is_crowded = waiting > INBOX_CARRIED_MAX || self.queue.resident_bytes() > INBOX_CARRIED_BYTES_MAX;
+    /// Pages out the newest message if there is no owner, or if too much is waiting in memory.
+    pub(super) fn page_out_last(&mut self, last: InboxSeq) {
+        let waiting = self.queue.resident_waiting();
+        let is_crowded = waiting > INBOX_RESIDENT_MAX || self.queue.resident_bytes() > INBOX_RESIDENT_BYTES_MAX;
         if !self.has_owner() || is_crowded && waiting > 1 {
-            self.queue.rest(last);
+            self.queue.page_out(last);
         }
     }
 }
