@@ -1,4 +1,4 @@
-//! An entry from proposal to commitment, with disks and networks that take no time.
+//! Benchmarks an entry from proposal to commit, with zero disk and network latency.
 
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::rng::Prng;
@@ -40,7 +40,7 @@ impl Cluster {
                 let now = cluster.now;
                 cluster.nodes[node].handle_timeout(now);
             }
-            cluster.settle();
+            cluster.run_until_idle();
         }
         cluster
     }
@@ -50,7 +50,7 @@ impl Cluster {
     }
 
     /// Carries out effects and delivers messages until nothing is left.
-    fn settle(&mut self) {
+    fn run_until_idle(&mut self) {
         let now = self.now;
         loop {
             let mut idle = true;
@@ -105,7 +105,7 @@ fn commit(criterion: &mut Criterion) {
                         let group = cluster.nodes[leader].input(RANGE).expect("it is there");
                         group.propose(now, data.clone()).expect("it leads");
                     }
-                    cluster.settle();
+                    cluster.run_until_idle();
                     black_box(cluster.applied)
                 });
             });

@@ -1,44 +1,46 @@
-//! What a host may tune, and the relations between the values that safety rests on.
+//! The settings of a group, and the relations between them that safety depends on.
 
 use core::time::Duration;
 
-/// Settings of a group. All replicas of a group must agree on `election_timeout` and `clock_drift_percent`; the others are
-/// each replica's own.
+/// Settings of a group. All replicas of a group must agree on `election_timeout` and `clock_drift_percent`. The others
+/// may differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Without a word from the leader for this long a replica may vote for another; it campaigns itself between once and
-    /// twice this. A leader that has not heard from a quorum for this long gives up.
+    /// After this long without a message from the leader, a replica may vote for another candidate. It campaigns itself
+    /// after one to two times this. A leader steps down after this long without contact with a quorum.
     pub election_timeout: Duration,
-    /// A leader speaks to every peer at least this often, unless the group is quiet.
+    /// The interval between a leader's heartbeats, unless the group is quiet.
     pub heartbeat: Duration,
-    /// After this long without anything to do a leader lets the group go quiet. `None`: never.
+    /// The idle time after which a leader quiesces the group. `None` disables quiescence.
     pub quiesce_after: Option<Duration>,
     /// Whether a leader answers reads from its lease, without asking its peers.
     pub lease_reads: bool,
-    /// The stated bound on clocks: over one election timeout, the monotonic clocks of any two replicas advance by amounts
-    /// that differ by at most this many percent. Lease reads are linearizable only while it holds; nothing else needs it.
+    /// The assumed bound on clock drift: over one election timeout, the monotonic clocks of any two replicas advance by
+    /// amounts that differ by at most this many percent. Lease reads are linearizable only while it holds; nothing else
+    /// needs it.
     pub clock_drift_percent: u32,
-    /// Largest proposal, in bytes of data. Beyond it: refused as too large.
+    /// The largest proposal, in bytes of data. Larger ones are refused.
     pub proposal_bytes_max: usize,
-    /// Entries a leader takes that are not applied yet. At the limit proposals are refused as busy.
+    /// The maximum number of unapplied entries on a leader. At the limit, proposals are refused as busy.
     pub pending_entries_max: u64,
-    /// Their bytes, likewise. One proposal is always taken if none is pending. A follower drops appends while as much is not durable.
+    /// The maximum bytes of unapplied entries. A proposal is always accepted if none is pending. A follower drops
+    /// appends while this many bytes are not durable.
     pub pending_bytes_max: usize,
-    /// Append messages on their way to one peer. At the limit the peer is sent no more until it answers.
+    /// The maximum number of appends in flight to one peer. At the limit, replication pauses until the peer replies.
     pub inflight_messages_max: usize,
-    /// Their bytes, likewise.
+    /// The maximum bytes in flight to one peer.
     pub inflight_bytes_max: usize,
-    /// Bytes of entries in one append message, at least one entry.
+    /// The maximum bytes of entries in one append. A larger entry is sent alone.
     pub message_bytes_max: usize,
-    /// Bytes of entries kept in memory beyond those that are not durable or not applied yet. Older ones are fetched back from
-    /// the log when a slow peer needs them.
+    /// Bytes of entries kept in memory beyond those that are not durable or not applied yet. Older ones are fetched
+    /// back from the log when a slow peer needs them.
     pub tail_bytes_max: usize,
     /// Bytes of committed entries handed out to be applied before the first of them is reported applied.
     pub apply_bytes_max: usize,
 }
 
 impl Config {
-    /// The settings a broker starts with. At 100 ms heartbeats a leader's death is noticed within 2 s.
+    /// The broker's defaults. A dead leader is detected within 2 s.
     pub const DEFAULT: Self = Self {
         election_timeout: Duration::from_millis(1_000),
         heartbeat: Duration::from_millis(100),
@@ -55,14 +57,14 @@ impl Config {
         apply_bytes_max: 4 << 20,
     };
 
-    /// How long, on the leader's clock, a lease lasts from the moment its heartbeat was sent: the time for which the voters
-    /// refuse others, less what the clocks may differ.
+    /// The duration of a lease on the leader's clock, from when its heartbeat was sent. It is the time for which voters
+    /// refuse other candidates, minus the clock drift.
     pub fn lease(&self) -> Duration {
         self.election_timeout * (100 - self.clock_drift_percent) / 100
     }
 
     /// # Panics
-    /// If the values contradict each other: that is a mistake of the program, operators' values are checked on loading.
+    /// If the values are inconsistent. That is a bug, because operators' values are checked when they are loaded.
     pub fn validate(&self) {
         assert!(!self.heartbeat.is_zero(), "heartbeats must have a distance");
         assert!(self.heartbeat * 3 <= self.election_timeout, "two heartbeats may be lost without an election");

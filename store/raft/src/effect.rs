@@ -1,25 +1,25 @@
-//! What a group asks of its host.
+//! The actions that a group requests from its host.
 
 use crate::message::Message;
 use crate::types::{Entry, HardState, Index, LogId, ReadId, SnapshotMeta, Term, WriteId};
 use alloc::vec::Vec;
 use bifro_core::ids::NodeId;
 
-/// One thing to do. Effects are carried out in the order in which they come.
+/// An action for the host. Effects must be executed in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Write to the log and report [`crate::Group::handle_durable`] when it has been synced. Writes of a group are done in
-    /// order. At most one per turn.
+    /// Write to the log and report [`crate::Group::handle_durable`] when it has been synced. Writes of a group are done
+    /// in order. At most one per turn.
     Persist {
         /// Number of this write.
         write: WriteId,
         /// The new term and vote, if they changed.
         hard_state: Option<HardState>,
-        /// What happens to the entries.
+        /// The change to the log's entries.
         log: LogWrite,
     },
-    /// Send a message, once the write `after` is durable and not before: the message promises something that the write
-    /// holds. It may be lost, delayed and overtaken, and dropped at will.
+    /// Send a message, but only once the write `after` is durable, because the message depends on it. The message may
+    /// be lost, delayed, reordered or deliberately dropped.
     Send {
         /// The receiver.
         to: NodeId,
@@ -35,25 +35,25 @@ pub enum Effect {
     },
     /// Read old entries back from the log and report [`crate::Group::handle_fetched`].
     Fetch {
-        /// Name of the request.
+        /// The id of the request.
         fetch: FetchId,
-        /// The first wanted.
+        /// The first index to read.
         first: Index,
-        /// The last wanted.
+        /// The last index to read.
         last: Index,
         /// Stop after this many bytes ([`Entry::cost`]), but not before the first entry.
         bytes_max: usize,
     },
-    /// The replica has another role, or the leader is another one.
+    /// The replica's role, term or leader has changed.
     RoleChanged {
-        /// What it is now.
+        /// The current role.
         role: Role,
-        /// In which term.
+        /// The current term.
         term: Term,
-        /// Who leads, if it is known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// The state machine now contains everything that was acknowledged before the read was asked for: read.
+    /// The read may proceed: the state machine contains everything that was acknowledged before it was requested.
     ReadReady {
         /// The read.
         read: ReadId,
@@ -66,20 +66,20 @@ pub enum Effect {
         read: ReadId,
     },
     /// Make a snapshot of the state machine available and report [`crate::Group::offer_snapshot`], or
-    /// [`crate::Group::handle_snapshot_unavailable`]: a peer lags behind the beginning of the log.
+    /// [`crate::Group::handle_snapshot_unavailable`]. A peer needs entries that are compacted.
     PrepareSnapshot {
         /// The peer that needs it.
         to: NodeId,
         /// It must contain at least this entry.
         at_least: Index,
     },
-    /// Fetch the snapshot from the leader's host, in whatever chunks, install it durably in the state machine, and report
-    /// [`crate::Group::handle_snapshot_installed`] or [`crate::Group::handle_snapshot_failed`]. Another one may follow
-    /// before: it replaces this one.
+    /// Fetch the snapshot from the leader's host, install it durably in the state machine, and report
+    /// [`crate::Group::handle_snapshot_installed`] or [`crate::Group::handle_snapshot_failed`]. A later
+    /// `InstallSnapshot` replaces an unfinished one.
     InstallSnapshot {
-        /// Who has it.
+        /// The node that has the snapshot.
         from: NodeId,
-        /// What it stands for.
+        /// The snapshot's metadata.
         meta: SnapshotMeta,
     },
 }
@@ -91,30 +91,30 @@ pub enum LogWrite {
     Nothing,
     /// Remove every entry from the first of these on, then append these. Never empty.
     Append(Vec<Entry>),
-    /// Remove every entry; the log goes on behind `start`, first of all with `entries`, which may be empty.
+    /// Remove every entry and restart the log after `start`, with `entries`, which may be empty.
     Restart {
-        /// What the next entry follows.
+        /// The entry that precedes the new log.
         start: LogId,
-        /// What is appended at once.
+        /// The first entries of the new log.
         entries: Vec<Entry>,
     },
 }
 
-/// Name of a request for old entries.
+/// The id of a request for old entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FetchId(pub u64);
 
-/// What a replica is at the moment.
+/// The role of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Does not vote and does not campaign: a member that is only sent the log, or no member.
+    /// Neither votes nor campaigns. It is a member that only receives the log, or not a member.
     Learner,
     /// Follows the leader, or waits for one.
     Follower,
-    /// Asks whether an election has a chance.
+    /// Requests pre-votes, to learn whether it could win an election.
     PreCandidate,
     /// Asks for votes.
     Candidate,
-    /// Leads.
+    /// Accepts proposals and replicates the log.
     Leader,
 }

@@ -1,84 +1,84 @@
-//! Why something was refused. No variant here changes the group's state.
+//! The errors of a group. None of them changes its state.
 
 use crate::types::{Index, LogId};
 use bifro_core::ids::NodeId;
 use core::fmt;
 
-/// Why a proposal was not taken. It is not in the log and never will be.
+/// Why a proposal was refused. It is not in the log and never will be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProposeError {
-    /// Somebody else leads, or nobody.
+    /// This replica is not the leader.
     NotLeader {
-        /// Whom to ask, if it is known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// Too much is not applied yet: try again when something has been applied.
+    /// Too many entries are unapplied. Retry after some have been applied.
     Busy,
-    /// Leadership is being handed over: try again at the new leader.
+    /// A leadership transfer is in progress. Retry at the new leader.
     Transferring {
-        /// Who is to lead.
+        /// The target of the transfer.
         to: NodeId,
     },
     /// Larger than [`crate::Config::proposal_bytes_max`].
     TooLarge {
-        /// What would have been taken.
+        /// The limit.
         bytes_max: usize,
     },
 }
 
-/// Why a read was not taken.
+/// Why a read was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadError {
-    /// Somebody else leads, or nobody.
+    /// This replica is not the leader.
     NotLeader {
-        /// Whom to ask, if it is known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
     /// [`crate::limits::READS_PENDING_MAX`] reads are waiting.
     Busy,
 }
 
-/// Why members were not changed.
+/// Why a membership change was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeError {
-    /// Somebody else leads, or nobody.
+    /// This replica is not the leader.
     NotLeader {
-        /// Whom to ask, if it is known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
     /// Another change, or the leader's first entry, is not committed yet.
     Pending,
-    /// The members are already these.
+    /// The target equals the current membership.
     Unchanged,
-    /// A group needs a voter, at most [`crate::limits::MEMBERS_MAX`] members, and nobody twice.
+    /// A group needs a voter, at most [`crate::limits::MEMBERS_MAX`] members, and no duplicates.
     Malformed,
-    /// Leadership is being handed over.
+    /// A leadership transfer is in progress.
     Transferring {
-        /// Who is to lead.
+        /// The target of the transfer.
         to: NodeId,
     },
-    /// Would make somebody a voter whose log is not near the leader's: add it as a learner first.
+    /// A new voter's log is too far behind the leader's. Add it as a learner first.
     NotCaughtUp {
-        /// Who lags.
+        /// The lagging node.
         node: NodeId,
-        /// Up to where it agrees.
+        /// Its match index.
         matched: Index,
     },
 }
 
-/// Why leadership is not handed over.
+/// Why a leadership transfer was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransferError {
-    /// Somebody else leads, or nobody.
+    /// This replica is not the leader.
     NotLeader {
-        /// Whom to ask, if it is known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// The target is no voter, or leads already.
+    /// The target is not a voter, or is the leader already.
     NotEligible,
-    /// It is being handed over to somebody else.
+    /// A transfer to another node is in progress.
     Transferring {
-        /// Who is to lead.
+        /// The target of the transfer.
         to: NodeId,
     },
 }
@@ -86,50 +86,50 @@ pub enum TransferError {
 /// Why a replica is not made the only voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ForceError {
-    /// It leads, so the group has its majority.
+    /// The replica is the leader, so the group has a quorum.
     Leads,
-    /// A snapshot is on its way in: what the replica has is about to be replaced.
+    /// An incoming snapshot is about to replace the replica's state.
     Installing,
-    /// It belongs to the group no more.
+    /// The replica is no longer a member.
     NoMember,
 }
 
-/// How a peer broke the protocol. What the message says was ignored.
+/// A peer's protocol violation. The message was ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Violation {
-    /// Entries are not in order from behind `prev`, or their terms fall or exceed the message's.
+    /// The entries do not follow `prev` consecutively, or their terms decrease or exceed the message's.
     EntriesOutOfOrder,
     /// More than [`crate::limits::MESSAGE_ENTRIES_MAX`] entries.
     TooManyEntries,
     /// A set of members that is empty, unsorted or too large.
     MalformedMembership,
-    /// Two leaders in one term: election safety is broken, by a replica that lost what it had made durable.
+    /// Two leaders in one term. A replica has lost durable state, which breaks election safety.
     TwoLeaders {
-        /// Who was known to lead.
+        /// The leader that was known before.
         known: NodeId,
     },
-    /// Entries that contradict what is committed here, for the same reason.
+    /// Entries conflict with committed ones, because a replica has lost durable state.
     ContradictsCommitted {
-        /// Where.
+        /// The index of the conflict.
         at: Index,
     },
-    /// Confirms entries that the leader does not have.
+    /// The peer acknowledges entries that the leader does not have.
     ConfirmsBeyondLog {
-        /// What was confirmed.
+        /// The acknowledged index.
         matched: Index,
     },
-    /// A term or an index so large that counting on would overflow.
+    /// A term or index is so large that incrementing it could overflow.
     NumberTooLarge,
-    /// Sent to itself.
+    /// The sender is this replica.
     FromSelf,
 }
 
-/// Why a replica must not start from what it found.
+/// Why a replica cannot start from its stored state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RestoreError {
     /// Entries between the checkpoint and the log's beginning are missing.
-    BeginsBehindCheckpoint {
-        /// What the log's first entry follows.
+    BeginsAfterCheckpoint {
+        /// The entry that precedes the log.
         log_start: LogId,
     },
     /// The entry does not follow the one before it.
@@ -137,7 +137,7 @@ pub enum RestoreError {
         /// The entry.
         before: LogId,
     },
-    /// The log has entries of a later term than the newest one remembered.
+    /// The log has entries of a later term than the hard state.
     TermForgotten {
         /// The last entry.
         last: LogId,
@@ -149,7 +149,7 @@ pub enum RestoreError {
 pub enum FetchError {
     /// They are no longer in the log.
     Compacted,
-    /// The log could not be read; it is asked again later.
+    /// The log could not be read. The group retries later.
     Failed,
 }
 
@@ -210,7 +210,7 @@ display_as!(Violation, self, f, {
     Self::FromSelf => f.write_str("a message from itself"),
 });
 display_as!(RestoreError, self, f, {
-    Self::BeginsBehindCheckpoint { log_start } => write!(f, "the log begins behind {log_start}, the checkpoint is older"),
+    Self::BeginsAfterCheckpoint { log_start } => write!(f, "the log begins behind {log_start}, the checkpoint is older"),
     Self::Gap { before } => write!(f, "the log has a gap before {before}"),
     Self::TermForgotten { last } => write!(f, "the log ends with {last}, a later term than the one remembered"),
 });

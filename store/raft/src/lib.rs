@@ -1,34 +1,39 @@
-//! Raft without I/O: [`Group`] is one replica of one group, [`Multi`] all replicas of a shard with their messages joined
-//! per peer.
+//! Raft without I/O: [`Group`] is one replica of one group, [`Multi`] all replicas of a shard with their messages
+//! joined per peer.
 //!
 //! Sources: Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm" (cited as Raft), and Ongaro's
 //! dissertation "Consensus: Bridging Theory and Practice" (cited as dissertation).
 //!
 //! # How a host drives a group
 //! Feed any number of inputs (`handle_*`, and the commands `propose`, `read_index`, `change_membership`,
-//! `transfer_leadership`, `offer_snapshot`, `compact`), then end the turn with [`Group::poll_effects`] and carry out what
-//! comes, in order. One turn makes at most one write to the log and one append per peer, so whoever feeds more per turn
-//! batches more. Afterwards [`Group::next_timeout`] says when [`Group::handle_timeout`] is due; `None` means that only an
-//! input can change anything.
+//! `transfer_leadership`, `offer_snapshot`, `compact`), then end the turn with [`Group::poll_effects`] and execute the
+//! effects in order. One turn makes at most one write to the log and one append per peer, so more inputs per turn give
+//! larger batches. Afterwards [`Group::next_timeout`] says when [`Group::handle_timeout`] is due; `None` means that
+//! only an input can change anything.
 //!
 //! `now` must not go back between calls.
 //!
 //! # Durability is data
 //! [`Effect::Persist`] numbers each write; [`Effect::Send`] names the write that must be durable before the message may
-//! leave. The host keeps the message until then ([`Outbox`] does that), and reports [`Group::handle_durable`]. A leader sends
-//! its entries to its peers at once, and counts itself only when its own log is durable. Entries are handed out to be applied
-//! only when they are committed *and* durable here, so a checkpoint of the state machine never gets ahead of the log.
+//! leave. The host keeps the message until then ([`Outbox`] does that), and reports [`Group::handle_durable`]. A leader
+//! sends its entries to its peers at once, and counts itself only when its own log is durable. Entries are handed out
+//! to be applied only when they are committed *and* durable here, so a checkpoint of the state machine never gets ahead
+//! of the log.
 //!
-//! # How a replica goes and comes back
-//! A replica that was removed from its group goes for good in one of two ways. By itself, when [`Group::is_removed`] says so. Or told by the
-//! host of a leader whose members are committed and do not include it, if the newest members in its own log are from an earlier entry than
-//! those: otherwise it has been added again, or knows better. It leaves [`Group::tombstone`], made durable together with the removal of log
-//! and checkpoint. The next replica of the group on this node starts from that, and only once that is durable; it is made when a leader or a
-//! candidate speaks to it ([`Refusal::NoReplica`]), for nobody else may know yet that the node is a member.
+//! # Removing and re-creating a replica
+//! A replica that was removed from its group is deleted in one of two cases:
+//!
+//! - [`Group::is_removed`] returns true.
+//! - A leader's host reports a committed membership that excludes the replica, and the replica's latest membership is
+//!   from an earlier entry. Otherwise it was added again, or has newer information.
+//!
+//! The host makes [`Group::tombstone`] durable together with the deletion of the log and the checkpoint. Only then may
+//! a new replica of the group start on this node, from that tombstone. It is created when a leader or candidate
+//! contacts it ([`Refusal::NoReplica`]), because no one else may know yet that the node is a member.
 //!
 //! # The single-voter group
-//! It votes for itself in its first turn, leads when that vote is durable, commits whenever its log is durable, answers reads
-//! at once, and has no timer.
+//! It votes for itself in its first turn, leads when that vote is durable, commits whenever its log is durable, answers
+//! reads at once, and has no timer.
 #![no_std]
 extern crate alloc;
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Who belongs to a group, and what counts as a quorum of it.
+//! A group's membership and its quorum rules.
 
 use crate::limits::MEMBERS_MAX;
 use alloc::vec::Vec;
@@ -7,31 +7,31 @@ use bifro_core::ids::NodeId;
 /// The members of a group. In the joint phase of a change (`outgoing` is not empty) every decision needs a majority of
 /// `voters` and a majority of `outgoing` (Raft section 6).
 ///
-/// All lists are sorted and without duplicates. Nobody is both in `voters` and in `learners`; who is both in `outgoing` and
-/// in `learners` votes until the joint phase ends.
+/// All lists are sorted and have no duplicates. `voters` and `learners` are disjoint. A node in both `outgoing` and
+/// `learners` votes until the joint phase ends.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Membership {
-    /// Who votes.
+    /// The voters.
     pub voters: Vec<NodeId>,
-    /// Who voted before the change under way.
+    /// The voters before the change in progress.
     pub outgoing: Vec<NodeId>,
-    /// Who is only sent the log.
+    /// The members that receive the log but do not vote.
     pub learners: Vec<NodeId>,
 }
 
-/// How an election stands.
+/// The result of counting votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Poll {
-    /// A quorum is for it.
+    /// A quorum has granted its vote.
     Won,
-    /// A quorum for it is no longer possible.
+    /// A quorum is no longer possible.
     Lost,
-    /// Neither yet.
+    /// Undecided.
     Open,
 }
 
 impl Membership {
-    /// Members without a change under way, in any order.
+    /// A membership that is not joint. The nodes may be in any order.
     pub fn new(voters: impl IntoIterator<Item = NodeId>, learners: impl IntoIterator<Item = NodeId>) -> Self {
         let sorted = |nodes: &mut Vec<NodeId>| nodes.sort_unstable();
         let (mut voters, mut learners): (Vec<_>, Vec<_>) =
@@ -56,22 +56,22 @@ impl Membership {
         self.voters.binary_search(&node).is_ok() || self.outgoing.binary_search(&node).is_ok()
     }
 
-    /// Whether the node is sent the log.
+    /// Whether the node is a voter or a learner.
     pub fn contains(&self, node: NodeId) -> bool {
         self.is_voter(node) || self.learners.binary_search(&node).is_ok()
     }
 
-    /// Whether the node alone decides everything.
+    /// Whether the node is the only voter.
     pub fn is_sole_voter(&self, node: NodeId) -> bool {
         self.voters == [node] && (self.outgoing.is_empty() || self.outgoing == [node])
     }
 
-    /// Entries in all lists, counting who is in two of them twice.
+    /// The total length of all lists. A node in two lists counts twice.
     pub fn len(&self) -> usize {
         self.voters.len() + self.outgoing.len() + self.learners.len()
     }
 
-    /// Whether there are no members: a replica that has not been told yet.
+    /// Whether there are no members, as on a new replica that has not received a membership yet.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -85,7 +85,7 @@ impl Membership {
         all
     }
 
-    /// Whether it can be a group's members: see the type.
+    /// Whether the membership has a voter, is within the size limit, and meets the invariants of the type.
     pub fn is_well_formed(&self) -> bool {
         let sorted = |nodes: &[NodeId]| nodes.windows(2).all(|pair| pair[0] < pair[1]);
         let apart = self.voters.iter().all(|voter| self.learners.binary_search(voter).is_err());
@@ -98,13 +98,13 @@ impl Membership {
         Self { voters: target.voters.clone(), outgoing: self.voters.clone(), learners: target.learners.clone() }
     }
 
-    /// What follows the joint phase.
+    /// The membership after the joint phase.
     pub(crate) fn without_outgoing(&self) -> Self {
         Self { voters: self.voters.clone(), outgoing: Vec::new(), learners: self.learners.clone() }
     }
 
-    /// The highest value that a quorum has reached: what is committed, if asked for what each voter has; when a quorum was
-    /// last heard, if asked for times. The default value if there are no voters.
+    /// The highest value that a quorum has reached: the commit index for match indexes, or the last quorum contact for
+    /// times. The default value if there are no voters.
     pub fn reached_by_quorum<T: Ord + Copy + Default>(&self, reached: impl Fn(NodeId) -> T) -> T {
         let by_majority = |nodes: &[NodeId]| {
             let mut values: Vec<T> = nodes.iter().map(|&node| reached(node)).collect();
@@ -115,7 +115,7 @@ impl Membership {
         if self.outgoing.is_empty() { incoming } else { incoming.min(by_majority(&self.outgoing)) }
     }
 
-    /// How an election stands, given who has answered what.
+    /// Counts votes. `vote_of` returns `None` for a node that has not replied.
     pub fn poll(&self, vote_of: impl Fn(NodeId) -> Option<bool>) -> Poll {
         let by_majority = |nodes: &[NodeId]| {
             let count = |wanted: Option<bool>| nodes.iter().filter(|&&node| vote_of(node) == wanted).count();
@@ -152,7 +152,7 @@ mod tests {
         Membership { outgoing, ..Membership::new(voters.iter().copied().map(NodeId), []) }
     }
 
-    /// Whether these nodes may decide.
+    /// Whether these nodes are a quorum.
     fn decides(members: &Membership, quorum: u64) -> bool {
         members.poll(|node| Some(quorum >> node.0 & 1 == 1)) == Poll::Won
     }

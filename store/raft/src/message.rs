@@ -1,4 +1,4 @@
-//! What replicas of a group say to each other. Plain data: how it is framed is the business of the crate that sends it.
+//! The messages between replicas. They are plain data, and the host encodes them.
 
 use crate::error::Violation;
 use crate::limits::MESSAGE_ENTRIES_MAX;
@@ -10,40 +10,41 @@ use alloc::vec::Vec;
 pub struct Message {
     /// The sender's term.
     pub term: Term,
-    /// What it says.
+    /// The content.
     pub body: Body,
 }
 
-/// A leader's heartbeats and appends are numbered, so that an answer tells which of them it answers: reads and leases count
-/// from the moment that one was sent.
+/// A sequence number on a leader's heartbeats and appends, which replies echo. Reads and leases count from the time at
+/// which the acknowledged round began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Round(pub u64);
 
-/// What a message says.
+/// The content of a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {
-    /// "Would you vote for me in the term after mine?" Changes nothing at the receiver (Ongaro's dissertation, 9.6).
+    /// Asks whether the receiver would grant a vote in the next term. Changes neither its term nor its vote
+    /// (dissertation, 9.6).
     PreVote {
         /// The end of the sender's log.
         last: LogId,
     },
-    /// The answer. `term` of the message is the receiver's own.
+    /// The reply to `PreVote`. The message's `term` is the voter's own.
     PreVoteReply {
-        /// The term the question was asked in, to tell the answer from one to an earlier question.
+        /// The term of the request, so that stale replies can be ignored.
         asked_in: Term,
-        /// Whether it would.
+        /// Whether the vote would be granted.
         granted: bool,
     },
-    /// "Vote for me in this term" (Raft section 5.2).
+    /// Requests a vote in this term (Raft section 5.2).
     Vote {
         /// The end of the sender's log.
         last: LogId,
-        /// The leader itself asked for this election, so that having heard from it is no reason to refuse.
+        /// The election is a leadership transfer, so recent contact with the leader is no reason to refuse.
         transfer: bool,
     },
-    /// The answer; leaves only once the vote is durable.
+    /// The reply to `Vote`. Sent only once the vote is durable.
     VoteReply {
-        /// Whether it did.
+        /// Whether the vote is granted.
         granted: bool,
     },
     /// Entries of the leader's log (Raft section 5.3); without entries it is a probe.
@@ -52,69 +53,70 @@ pub enum Body {
         prev: LogId,
         /// In order, without gaps.
         entries: Vec<Entry>,
-        /// What the leader knows to be committed.
+        /// The leader's commit index.
         commit: Index,
-        /// Number of this message.
+        /// The leader's current round.
         round: Round,
     },
-    /// The log agrees with the leader's up to `matched`, durably.
+    /// The follower's log durably matches the leader's up to `matched`.
     Accepted {
-        /// The last entry known to agree.
+        /// The last entry known to match.
         matched: Index,
-        /// Number of the message answered; zero if none is.
+        /// The round of the request, or zero if there was none.
         round: Round,
     },
-    /// The entry at the append's `prev` is another one or missing.
+    /// The follower's entry at the append's `prev` is different or missing.
     Rejected {
         /// Index of that `prev`.
         at: Index,
-        /// The receiver's last entry that can still agree: the last one at or before `at` whose term is not above `prev`'s.
+        /// The follower's last entry that can still match: the last one at or before `at` whose term is not above
+        /// `prev`'s.
         hint: LogId,
-        /// Number of the message answered.
+        /// The round of the request.
         round: Round,
     },
-    /// The leader lives.
+    /// Shows that the leader is alive.
     Heartbeat {
-        /// What the receiver may take for committed: never beyond what it has confirmed.
+        /// The commit index, capped at the receiver's match index.
         commit: Index,
-        /// Number of this message.
+        /// The leader's current round.
         round: Round,
-        /// The group goes quiet: from now on the leader's node being alive stands for the leader being alive.
+        /// The group goes quiet. The leader is then assumed to be alive as long as its node is.
         quiesce: bool,
     },
-    /// The answer.
+    /// The reply to `Heartbeat`.
     HeartbeatReply {
-        /// Number of the message answered.
+        /// The round of the request.
         round: Round,
     },
-    /// The leader's log no longer reaches back to the receiver's: there is a snapshot to fetch from the leader's host.
+    /// The receiver needs compacted entries, and should fetch a snapshot from the leader's host.
     SnapshotOffer {
-        /// What it stands for.
+        /// The snapshot's metadata.
         meta: SnapshotMeta,
-        /// Number of this message.
+        /// The leader's current round.
         round: Round,
     },
     /// The snapshot offered is being fetched.
     SnapshotPending {
-        /// Number of the message answered.
+        /// The round of the request.
         round: Round,
     },
-    /// Fetching it failed: offer again, later.
+    /// The snapshot could not be fetched or installed. The leader offers one again later.
     SnapshotFailed {
         /// The last entry of the snapshot that failed.
         last: LogId,
     },
-    /// "Campaign at once": the leader hands over (dissertation, 3.10).
+    /// Asks the target of a leadership transfer to campaign immediately (dissertation, 3.10).
     TimeoutNow,
-    /// The answer to a message of a term that is over. `term` of the message tells which one it is now.
+    /// The reply to a leader of an old term. The message's `term` is the current one.
     TermIsOver,
 }
 
-/// Terms and indexes above this are refused: a replica counts on from what it is told.
+/// Larger terms and indexes are rejected, so that incrementing a received one cannot overflow.
 const NUMBER_MAX: u64 = u64::MAX / 2;
 
 impl Message {
-    /// Whether the message can be one, whatever the receiver's state.
+    /// Checks that the message is well formed, independently of the receiver's state.
     pub(crate) fn check(&self) -> Result<(), Violation> {
         let plausible = |number: u64| number <= NUMBER_MAX;
         let (numbers, round) = match &self.body {

@@ -1,21 +1,21 @@
-//! Mistakes that can be planted, to show that the simulator finds them. Only with the feature `mutations`, which nothing but
-//! the simulator's tests turns on; without it every question below is answered `false` at compile time.
+//! Bugs that can be injected, to show that the simulator finds them. They need the feature `mutations`, which only the
+//! simulator's tests turn on. Without it, every check for one is `false` at compile time.
 
 use crate::group::Group;
 
-/// One mistake.
+/// An injectable bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "mutations"), expect(unreachable_pub, reason = "public with the feature only"))]
 pub enum Mutation {
     /// The leader counts itself for entries that its own log may still lose.
     CountUnsyncedLeader,
-    /// A vote is told before it is durable.
+    /// A vote is sent before it is durable.
     VoteWithoutSync,
     /// Entries are confirmed before they are durable.
     AcceptWithoutSync,
     /// Entries of earlier terms are committed by counting (Raft figure 8).
     CommitOldTerm,
-    /// Entries are appended whatever stands before them.
+    /// Entries are appended without checking the preceding entry.
     SkipLogMatching,
     /// In the joint phase the new majority alone decides.
     ForgetOutgoingQuorum,
@@ -29,9 +29,9 @@ pub enum Mutation {
     VoteForStaleLog,
     /// Heartbeats tell followers to commit what they have not confirmed.
     CommitUnconfirmed,
-    /// Elections begin without asking whether they have a chance.
+    /// Elections begin without a pre-vote.
     SkipPreVote,
-    /// Whoever has just heard from a leader votes for another all the same.
+    /// A replica in recent contact with a leader still votes for another candidate.
     VoteDespiteLeader,
     /// A restarted replica forgets that it promised a leader not to vote.
     #[cfg(feature = "mutations")]
@@ -42,7 +42,7 @@ pub enum Mutation {
 
 #[cfg(feature = "mutations")]
 impl Mutation {
-    /// Every one of them.
+    /// All mutations.
     pub const ALL: [Self; 15] = [
         Self::CountUnsyncedLeader,
         Self::VoteWithoutSync,
@@ -64,7 +64,7 @@ impl Mutation {
 
 #[cfg(feature = "mutations")]
 impl Group {
-    /// Makes the group wrong from now on.
+    /// Injects a bug into the group.
     pub fn plant(&mut self, mutation: Mutation) {
         self.mutation = Some(mutation);
         if mutation == Mutation::ForgetPromise {

@@ -1,4 +1,4 @@
-//! The words of the protocol: terms, indexes, entries and what must survive a crash.
+//! The basic types of the protocol: terms, indexes, entries and persistent state.
 
 use crate::membership::Membership;
 use bifro_core::ids::NodeId;
@@ -16,40 +16,40 @@ impl Term {
     }
 }
 
-/// A place in the log. The first entry has index 1; zero stands before it.
+/// A position in the log. The first entry has index 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub struct Index(pub u64);
 
 impl Index {
-    /// The place before the first entry.
+    /// The index before the first entry.
     pub const ZERO: Self = Self(0);
 
-    /// The place after this one.
+    /// The index after this one.
     pub const fn next(self) -> Self {
         Self(self.0 + 1)
     }
 
-    /// The place before this one; [`Index::ZERO`] stays where it is.
+    /// The index before this one, saturating at [`Index::ZERO`].
     pub const fn previous(self) -> Self {
         Self(self.0.saturating_sub(1))
     }
 }
 
-/// Which entry: no two different entries of a group have equal term and index (Log Matching, Raft section 5.3). Ordered as
-/// "more up to date" is (section 5.4.1): by term, then by index.
+/// Identifies an entry uniquely within its group (Log Matching, Raft section 5.3). Ordered by term, then by index,
+/// which is Raft's "more up to date" (section 5.4.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub struct LogId {
     /// Term of the leader that appended it.
     pub term: Term,
-    /// Its place.
+    /// The entry's index.
     pub index: Index,
 }
 
 impl LogId {
-    /// What stands before the first entry.
+    /// The position before the first entry.
     pub const ZERO: Self = Self { term: Term(0), index: Index(0) };
 
-    /// An entry's name.
+    /// Builds an id from raw numbers.
     pub const fn new(term: u64, index: u64) -> Self {
         Self { term: Term(term), index: Index(index) }
     }
@@ -61,27 +61,26 @@ impl fmt::Display for LogId {
     }
 }
 
-/// One write to the log, in the order of [`crate::Effect::Persist`]; grows by one with each. A write is durable only
-/// with every one before it.
+/// The sequence number of an [`crate::Effect::Persist`]. A write counts as durable only if all earlier ones do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub struct WriteId(pub u64);
 
 impl WriteId {
-    /// What is durable from the start: a condition that is always met.
+    /// No write. It always counts as durable.
     pub const NONE: Self = Self(0);
 }
 
-/// Correlates [`crate::Group::read_index`] with its answer. The host's own; the group only repeats it.
+/// Correlates [`crate::Group::read_index`] with its answer. The host chooses it, and the group only echoes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ReadId(pub u64);
 
-/// What an entry does.
+/// The content of an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EntryKind {
-    /// Nothing: a new leader's first entry, with whose commit all before it is committed (Raft section 5.4.2).
+    /// A new leader's first entry. Committing it commits all earlier entries (Raft section 5.4.2).
     Noop,
-    /// The state machine's business. [`Bytes`]: a clone is a count, a received frame is sliced without a copy, and it may
-    /// be handed to the log's thread and to several peers at once.
+    /// Opaque data for the state machine. [`Bytes`] can be sliced, and shared with the log's thread and several peers,
+    /// without copying.
     Data(Bytes),
     /// From this entry on, committed or not, the group has these members (Raft section 6).
     Membership(Membership),
@@ -90,14 +89,14 @@ pub enum EntryKind {
 /// An entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Which one.
+    /// The entry's term and index.
     pub id: LogId,
-    /// What it does.
+    /// The entry's content.
     pub kind: EntryKind,
 }
 
 impl Entry {
-    /// Bytes it counts for against every limit: its data and a fixed part for the rest.
+    /// The size that counts against all limits: the data plus a fixed overhead.
     pub fn cost(&self) -> usize {
         crate::limits::ENTRY_OVERHEAD_BYTES
             + match &self.kind {
@@ -108,23 +107,26 @@ impl Entry {
     }
 }
 
-/// What a replica must not forget, beside its log (Raft figure 2, "persistent state").
+/// The state that a replica must persist besides its log (Raft figure 2, "persistent state").
 ///
-/// It outlives the replica: a node that leaves a group keeps it in the tombstone and starts from it if it ever joins again,
-/// because a replica that forgot its vote could give a second one in the same term. [`crate::Group::tombstone`] is what to keep.
+/// It outlives the replica: a node that leaves a group keeps it in the tombstone and starts from it if it ever joins
+/// again, because a replica that forgot its vote could give a second one in the same term. [`crate::Group::tombstone`]
+/// is what to keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct HardState {
     /// The newest term it has seen.
     pub term: Term,
-    /// Whom it voted for in that term.
+    /// The candidate it voted for in that term.
     pub vote: Option<NodeId>,
-    /// The entry that removed the node's earlier replica from the group, or a later one that is committed; [`LogId::ZERO`] if
-    /// there was none. The replica votes for nobody whose log ends before: with the log that it no longer has it would not have
-    /// done so either, and what that log held counts as being on a quorum. Nor does it campaign before its own log reaches there.
+    /// The entry that removed the node's earlier replica, or a later committed one. [`LogId::ZERO`] if there was no
+    /// removal.
+    ///
+    /// The replica refuses candidates whose log ends before this, as it would have with its deleted log, which may have
+    /// counted towards quorums. It also does not campaign until its own log reaches this entry.
     pub removed: LogId,
 }
 
-/// What a snapshot stands for: the state after `last`, and who the members were then.
+/// The metadata of a snapshot: its last entry and the membership at that point.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct SnapshotMeta {
     /// The last entry it contains.

@@ -19,12 +19,12 @@ impl Group {
         round: Round,
     ) -> Result<(), Violation> {
         if self.log.undurable_bytes() >= self.config.pending_bytes_max {
-            // The leader sends it again when the log has caught up: to it the message was lost.
+            // Drop the message. The leader treats it as lost and resends it.
             return Ok(());
         }
         let matched = entries.last().map_or(prev, |entry| entry.id).index;
         let committed = self.log.committed();
-        if !self.agrees_at(prev) && prev.index > committed && !self.is_planted(Mutation::SkipLogMatching) {
+        if !self.matches_at(prev) && prev.index > committed && !self.is_planted(Mutation::SkipLogMatching) {
             let hint = self.log.last_not_above(prev.index, prev.term);
             self.send(from, Body::Rejected { at: prev.index, hint, round });
             return Ok(());
@@ -34,7 +34,7 @@ impl Group {
         if let Some(id) = core::iter::once(prev).chain(below).find(|id| id.index <= committed && contradicts(*id)) {
             return Err(Violation::ContradictsCommitted { at: id.index });
         }
-        entries.into_iter().filter(|entry| entry.id.index > committed).for_each(|entry| self.take_over(entry));
+        entries.into_iter().filter(|entry| entry.id.index > committed).for_each(|entry| self.append_from_leader(entry));
         if self.log.mark_committed(commit.min(matched)) {
             self.note_committed();
         }
@@ -42,7 +42,7 @@ impl Group {
         Ok(())
     }
 
-    /// Confirms that the log agrees with the leader's up to `matched`, once it is durable.
+    /// Acknowledges that the log matches the leader's up to `matched`, once it is durable.
     pub(super) fn accept(&mut self, from: NodeId, matched: Index, round: Round) {
         let needs = if self.is_planted(Mutation::AcceptWithoutSync) { Needs::Nothing } else { Needs::Log };
         self.send_after(from, Body::Accepted { matched, round }, needs);
@@ -54,23 +54,23 @@ impl Group {
         }
         if quiesce && commit == self.log.last().index && self.log.durable() == commit {
             self.quiet_round = round;
-            self.fall_quiet();
+            self.quiesce();
         } else {
             self.send(from, Body::HeartbeatReply { round });
         }
     }
 
-    fn agrees_at(&self, prev: LogId) -> bool {
+    fn matches_at(&self, prev: LogId) -> bool {
         self.log.term_at(prev.index) == Some(prev.term)
     }
 
-    /// Appends a leader's entry, in place of one of another term and everything behind that.
-    fn take_over(&mut self, entry: Entry) {
+    /// Appends a leader's entry. A conflicting entry and all after it are truncated first.
+    fn append_from_leader(&mut self, entry: Entry) {
         match self.log.term_at(entry.id.index) {
             Some(term) if term == entry.id.term => return,
             Some(_) => self.truncate_from(entry.id.index),
             None if entry.id.index != self.log.last().index.next() || entry.id.term < self.log.last().term => {
-                // Only a planted mistake comes here.
+                // Reachable only with an injected mutation.
                 return;
             }
             None => {}

@@ -19,7 +19,7 @@ impl Group {
         self.arm_election_in(timeout + jitter);
     }
 
-    /// Sets the election deadline; none for who has nothing to do with elections.
+    /// Sets the election timer, or clears it on a leader, a quiet replica or a non-member.
     pub(super) fn arm_election_in(&mut self, delay: Duration) {
         if self.watches_leader() && !self.quiet && !matches!(self.state, State::Leader(_)) {
             self.timers.set(Timer::Election, self.now + delay);
@@ -34,45 +34,47 @@ impl Group {
         }
         self.leader = None;
         if !self.may_campaign() {
-            // A learner cannot win an election, but the question wakes a group that went quiet while the learner was away.
-            self.ask_voters(&Body::PreVote { last: self.log.last() });
+            // A learner cannot win an election, but its pre-vote wakes a group that went quiet while the learner was
+            // away.
+            self.send_to_voters(&Body::PreVote { last: self.log.last() });
             return self.arm_election();
         }
         let alone = self.members.current().is_sole_voter(self.identity.node);
         if alone || self.is_planted(Mutation::SkipPreVote) {
             self.campaign(false);
         } else {
-            self.ask_for_chances();
+            self.start_pre_vote();
         }
     }
 
-    /// The leader hands over: campaign at once, without PreVote and in spite of the lease (dissertation, 3.10).
+    /// Handles a leadership transfer: campaigns immediately, without PreVote and despite the lease (dissertation,
+    /// 3.10).
     pub(super) fn handle_timeout_now(&mut self) {
         if self.may_campaign() {
             self.campaign(true);
         }
     }
 
-    fn ask_for_chances(&mut self) {
+    fn start_pre_vote(&mut self) {
         self.state = State::PreCandidate { votes: BTreeMap::from([(self.identity.node, true)]) };
         self.arm_election();
-        self.ask_voters(&Body::PreVote { last: self.log.last() });
+        self.send_to_voters(&Body::PreVote { last: self.log.last() });
         self.count_votes();
     }
 
-    /// Asks for votes in a new term. The own one counts when it is durable.
+    /// Requests votes in a new term. The replica's own vote counts once it is durable.
     pub(super) fn campaign(&mut self, transfer: bool) {
         self.enter_term(self.term().next());
         self.hard_state.vote = Some(self.identity.node);
         self.state = State::Candidate { votes: BTreeMap::new() };
         self.arm_election();
-        self.ask_voters(&Body::Vote { last: self.log.last(), transfer });
+        self.send_to_voters(&Body::Vote { last: self.log.last(), transfer });
     }
 
-    fn ask_voters(&mut self, question: &Body) {
+    fn send_to_voters(&mut self, request: &Body) {
         for node in self.members.current().members() {
             if node != self.identity.node && self.members.current().is_voter(node) {
-                self.send(node, question.clone());
+                self.send(node, request.clone());
             }
         }
     }
@@ -95,7 +97,7 @@ impl Group {
         }
     }
 
-    /// The own vote, once it is durable.
+    /// Counts the replica's own vote if it is durable.
     pub(super) fn count_own_vote(&mut self) {
         let durable = !self.hard_state_changed && self.durable_write >= self.hard_state_write;
         let node = self.identity.node;
@@ -119,18 +121,18 @@ impl Group {
         }
     }
 
-    /// Moves to a later term, as a follower of nobody.
+    /// Moves to a later term, as a follower without a known leader.
     pub(super) fn enter_term(&mut self, term: Term) {
         assert!(term > self.term(), "terms only grow");
         self.hard_state.term = term;
         self.hard_state.vote = None;
         self.hard_state_changed |= !self.is_planted(Mutation::ForgetTerm);
-        // What was about to be said in the old term is of no use to anybody.
+        // Unsent messages of the old term are obsolete.
         self.outgoing.clear();
         self.step_down();
     }
 
-    /// Becomes a follower of nobody in the same term.
+    /// Becomes a follower without a known leader, in the same term.
     pub(super) fn step_down(&mut self) {
         let was_leader = matches!(self.state, State::Leader(_));
         if was_leader {

@@ -1,4 +1,4 @@
-//! Changing the members: by way of a joint phase whenever the voters change (Raft section 6), at once if only learners do.
+//! Membership changes. Changes of voters use joint consensus (Raft section 6). Changes of learners take one entry.
 
 use super::{Group, State};
 use crate::error::ChangeError;
@@ -11,11 +11,11 @@ use bifro_core::ids::NodeId;
 use bifro_core::time::Instant;
 
 impl Group {
-    /// Changes the members to these. The joint phase is left by itself when it is committed; the change is done when an
-    /// entry with the final members is applied. A leader that is no longer among the voters then hands over.
+    /// Starts a membership change. The joint phase ends automatically once it is committed, and the change is complete
+    /// when the final membership is applied. A leader that is no longer a voter then transfers its leadership.
     ///
     /// # Errors
-    /// If nothing was begun.
+    /// If the change is refused. The group is unchanged then.
     pub fn change_membership(
         &mut self,
         now: Instant,
@@ -64,7 +64,7 @@ impl Group {
         id
     }
 
-    /// The newest change is committed: leave the joint phase, or the leadership if it was given up with it.
+    /// Continues after a committed change: leaves the joint phase, or steps down if this replica is no longer a voter.
     pub(super) fn finish_change(&mut self) {
         let current = self.members.current();
         if current.is_joint() {
@@ -75,12 +75,12 @@ impl Group {
         }
     }
 
-    /// Steps down and has the best voter campaign.
+    /// Steps down and asks the most up-to-date voter to campaign.
     fn leave_leadership(&mut self) {
         let State::Leader(leader) = &self.state else { return };
         let voters = leader.peers.iter().filter(|(node, _)| self.members.current().is_voter(**node));
         let best = voters.max_by_key(|(_, peer)| peer.matched).map(|(node, _)| *node);
-        // They learn of the commit before the message that makes them campaign.
+        // Send the new commit index before `TimeoutNow`.
         self.replicate();
         if let Some(best) = best {
             self.send(best, Body::TimeoutNow);

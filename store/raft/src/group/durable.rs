@@ -1,22 +1,22 @@
-//! What is durable, and what follows from that.
+//! Tracks which writes are durable.
 
 use super::Group;
 use crate::types::{Index, WriteId};
 use bifro_core::time::Instant;
 
-/// A write that was handed out.
+/// A write that the host has not reported as durable.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PendingWrite {
     pub(super) write: WriteId,
-    /// Where the log ends with it, as far as that has not been replaced by a later write.
+    /// The last index that the write makes durable. Lowered if entries are replaced meanwhile.
     pub(super) last: Index,
 }
 
 impl Group {
-    /// The write and all before it have been synced.
+    /// Reports that `write` and all earlier writes are synced.
     ///
     /// # Panics
-    /// If it was not handed out: the host mistakes one group for another.
+    /// If the group never issued the write, which means that the host has confused two groups.
     pub fn handle_durable(&mut self, now: Instant, write: WriteId) {
         self.advance(now);
         assert!(write <= self.last_write, "only what was handed out can be durable");
@@ -31,8 +31,8 @@ impl Group {
         self.advance_commit();
     }
 
-    /// The log has not taken the entries from `first` on, for want of space: the next turn hands them out once more, in a write of its own.
-    /// The writes they were part of are reported durable as ever, and stand for the rest of what was in them.
+    /// Reports that the log refused the entries from `first` on, for lack of space. The next turn issues them again in
+    /// a new write. The host still reports the original writes as durable, which then covers only their other content.
     ///
     /// # Panics
     /// If they are durable.
@@ -42,7 +42,7 @@ impl Group {
         self.limit_pending_writes(first.previous());
     }
 
-    /// Entries from `index` on are replaced: writes under way no longer make them durable.
+    /// Removes the entries from `index` on. Pending writes no longer make those indexes durable.
     pub(super) fn truncate_from(&mut self, index: Index) {
         self.log.truncate_from(index);
         self.limit_pending_writes(index.previous());

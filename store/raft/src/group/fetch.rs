@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use bifro_core::ids::NodeId;
 use bifro_core::time::Instant;
 
-/// What old entries are wanted for.
+/// The purpose of a fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FetchFor {
     /// To be applied here.
@@ -19,10 +19,10 @@ pub(super) enum FetchFor {
 }
 
 impl Group {
-    /// Old entries, in answer to [`Effect::Fetch`]: from the first that was wanted, without gaps, at least one.
+    /// Answers [`Effect::Fetch`] with at least one entry, consecutive from the first requested.
     ///
     /// # Panics
-    /// If they are not entries of this log: the host has verified their checksums, so it mistakes one log for another.
+    /// If the entries are not from this log. The host has verified their checksums, so it has confused two logs.
     pub fn handle_fetched(&mut self, now: Instant, fetch: FetchId, result: Result<Vec<Entry>, FetchError>) {
         self.advance(now);
         let Some(at) = self.fetches.iter().position(|(id, _)| *id == fetch) else { return };
@@ -33,7 +33,7 @@ impl Group {
         }
         match (purpose, result) {
             (FetchFor::Apply, Ok(entries)) => self.hand_out(entries),
-            (FetchFor::Apply, Err(_)) => self.timers.set(Timer::FetchAgain, self.now + self.config.heartbeat),
+            (FetchFor::Apply, Err(_)) => self.timers.set(Timer::FetchRetry, self.now + self.config.heartbeat),
             (FetchFor::Peer(node), result) => self.send_fetched(node, fetch, result),
         }
     }
@@ -41,7 +41,7 @@ impl Group {
     /// Hands out committed entries to be applied, a batch at a time.
     pub(super) fn hand_out_appliable(&mut self) {
         let (first, last) = (self.log.handed_out().next(), self.log.appliable());
-        let waiting = self.log.applied() < self.log.handed_out() || self.timers.is_set(Timer::FetchAgain);
+        let waiting = self.log.applied() < self.log.handed_out() || self.timers.is_set(Timer::FetchRetry);
         if first > last || waiting || self.installing.is_some() {
             return;
         }
@@ -54,7 +54,7 @@ impl Group {
         }
     }
 
-    /// Hands out entries if they are the next ones; what was fetched may have been overtaken by a snapshot.
+    /// Hands out entries if they are next in order. A snapshot may have superseded fetched ones.
     fn hand_out(&mut self, entries: Vec<Entry>) {
         let next = self.log.handed_out().next();
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
@@ -76,13 +76,13 @@ impl Group {
                 }
             }
             Err(FetchError::Compacted) => peer.need_snapshot(None),
-            // The next heartbeat's answer leads here again.
+            // The fetch is retried after the next heartbeat.
             Err(FetchError::Failed) => peer.fetch_after = Some(now + wait),
         }
     }
 }
 
-/// A name for the next request.
+/// Allocates the id of the next fetch.
 pub(super) fn next_fetch(last: &mut FetchId) -> FetchId {
     *last = FetchId(last.0 + 1);
     *last

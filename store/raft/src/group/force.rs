@@ -1,10 +1,11 @@
-//! A group that has lost its majority for good, made anew of one replica. No part of Raft: what only the lost replicas had is lost, and
-//! should one of them come back, it must not be heard. Whoever asks for this has to see to that, and that nobody else leads who lives.
+//! Unsafe recovery: rebuilds a group that has permanently lost its quorum from one replica. This is not part of Raft,
+//! and entries that only the lost replicas had are lost. The caller must ensure that lost replicas never rejoin, and
+//! that no live replica is the leader.
 //!
-//! The replica becomes the sole voter by an entry of a term of its own, which lies far beyond all that others may have been in, and from
-//! then on everything is as Raft has it: the entry counts as soon as it is in the log, and with the commit of the leader's first one all before
-//! is committed, whether or not it was. Of the replicas that are left it has to be one whose log is the most up to date: then it has everything
-//! that any of them knows to be committed (Raft, section 5.4.1), and whatever they have beyond it can be replaced.
+//! The replica makes itself the sole voter with an entry in a term far above any that the others may have reached.
+//! Normal Raft rules apply from then on: the membership takes effect when it is appended, and the new leader's first
+//! commit also commits all earlier entries. The replica must have the most up-to-date log of the survivors. It then has
+//! every entry that any of them knows to be committed (Raft section 5.4.1), and their other entries can be replaced.
 
 use super::{Group, State};
 use crate::error::ForceError;
@@ -13,14 +14,14 @@ use crate::types::{EntryKind, LogId, Term};
 use alloc::collections::BTreeMap;
 use bifro_core::time::Instant;
 
-/// So many terms further than any that is known: candidates of the lost majority have seen a few more.
-const TERMS_LEFT_OUT: u64 = 1_000;
+/// How far to jump beyond the highest known term. Candidates among the lost replicas may have reached a few more.
+const TERMS_SKIPPED: u64 = 1_000;
 
 impl Group {
-    /// Makes this replica the only voter. `newest` is the newest term that any replica which is left has seen.
+    /// Makes this replica the only voter. `newest` is the highest term that any surviving replica has seen.
     ///
     /// # Errors
-    /// If nothing was begun.
+    /// If the recovery is refused. The group is unchanged then.
     pub fn force_sole_voter(&mut self, now: Instant, newest: Term) -> Result<LogId, ForceError> {
         self.advance(now);
         let (node, members) = (self.identity.node, self.members.current());
@@ -30,14 +31,14 @@ impl Group {
         if self.installing.is_some() {
             return Err(ForceError::Installing);
         }
-        // Without members it has only just been made, and the group is to begin with it.
+        // A replica without members was just created, and the group restarts from it.
         if !members.is_empty() && !members.contains(node) {
             return Err(ForceError::NoMember);
         }
-        self.enter_term(Term(self.term().max(newest).0 + TERMS_LEFT_OUT));
+        self.enter_term(Term(self.term().max(newest).0 + TERMS_SKIPPED));
         self.hard_state.vote = Some(node);
         let id = self.append_own(EntryKind::Membership(Membership::single(node)));
-        // Elected when its own vote is durable, which is written together with the entry.
+        // The replica wins once its own vote is durable. The vote is written together with the entry.
         self.state = State::Candidate { votes: BTreeMap::new() };
         self.arm_election();
         Ok(id)

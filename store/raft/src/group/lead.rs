@@ -1,4 +1,4 @@
-//! Leadership: how it begins, what it commits, when it ends.
+//! The leader's role: taking office, proposing, committing and stepping down.
 
 use super::leader::Leader;
 use super::progress::Progress;
@@ -16,11 +16,11 @@ use bytes::Bytes;
 use crate::membership::Membership;
 
 impl Group {
-    /// Adds an entry to the log. Its fate is told by [`crate::Effect::Apply`]: an entry handed out at its index either is
-    /// this one, which the term tells, or has taken its place for ever.
+    /// Appends an entry to the log. [`crate::Effect::Apply`] shows the outcome: if the entry applied at this index has
+    /// the same term, it is this one. Otherwise the proposal was permanently replaced.
     ///
     /// # Errors
-    /// If it was not added.
+    /// If the proposal is refused.
     pub fn propose(&mut self, now: Instant, data: Bytes) -> Result<LogId, ProposeError> {
         self.advance(now);
         let State::Leader(leader) = &mut self.state else {
@@ -43,7 +43,7 @@ impl Group {
         Ok(self.append_own(EntryKind::Data(data)))
     }
 
-    /// A quorum has voted, durably.
+    /// Becomes the leader after a quorum has voted durably.
     pub(super) fn become_leader(&mut self) {
         assert!(matches!(self.state, State::Candidate { .. }), "only a candidate is elected");
         let first = self.log.last().index.next();
@@ -54,7 +54,7 @@ impl Group {
         self.note_members_changed();
     }
 
-    /// The members that count are others, or the leader is new: peers and timers follow.
+    /// Updates peers and timers after a membership change or an election.
     pub(super) fn note_members_changed(&mut self) {
         let (node, now, next) = (self.identity.node, self.now, self.log.last().index);
         let members = self.members.current().members();
@@ -86,7 +86,7 @@ impl Group {
         self.timers.set(Timer::Heartbeat, self.now + self.config.heartbeat);
     }
 
-    /// A leader that no quorum answers gives up, so that its clients look for another (dissertation, 6.2).
+    /// Steps down if no quorum has replied recently, so that clients look for another leader (dissertation, 6.2).
     pub(super) fn check_quorum(&mut self) {
         let (node, now) = (self.identity.node, self.now);
         let State::Leader(leader) = &self.state else { return };
@@ -101,7 +101,8 @@ impl Group {
         }
     }
 
-    /// Commits what a quorum has durably, if it is of this term; with it everything before (Raft sections 5.3 and 5.4.2).
+    /// Commits up to the highest entry that is durable on a quorum, if it is of this term (Raft sections 5.3 and
+    /// 5.4.2).
     pub(super) fn advance_commit(&mut self) {
         let State::Leader(leader) = &self.state else { return };
         let own =
@@ -116,7 +117,7 @@ impl Group {
         }
     }
 
-    /// More is committed.
+    /// Reacts to an advance of the commit index.
     pub(super) fn note_committed(&mut self) {
         let committed = self.log.committed();
         self.members.commit(committed);
@@ -128,7 +129,7 @@ impl Group {
         }
     }
 
-    /// The members that decide.
+    /// The membership used for quorums.
     pub(super) fn counted_members(&self) -> Cow<'_, Membership> {
         if self.is_planted(Mutation::ForgetOutgoingQuorum) {
             return Cow::Owned(self.members.current().without_outgoing());

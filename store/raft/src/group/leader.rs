@@ -1,4 +1,4 @@
-//! What only a leader keeps.
+//! State that exists only on the leader.
 
 use super::progress::Progress;
 use crate::message::Round;
@@ -7,12 +7,12 @@ use alloc::collections::{BTreeMap, VecDeque};
 use bifro_core::ids::NodeId;
 use bifro_core::time::Instant;
 
-/// State of a leadership. Gone with it.
+/// The state of one leadership, dropped when it ends.
 #[derive(Debug)]
 pub(super) struct Leader {
-    /// Everybody else who is sent the log.
+    /// The replication progress of every other member.
     pub(super) peers: BTreeMap<NodeId, Progress>,
-    /// The leadership's first entry; nothing is known to be committed before it is.
+    /// The first entry of this term. The true commit index is unknown until it is committed.
     pub(super) first: Index,
     /// The current round.
     pub(super) round: Round,
@@ -24,18 +24,18 @@ pub(super) struct Leader {
     pub(super) reads: VecDeque<WaitingRead>,
     /// A round must begin for reads that were asked for in this turn.
     pub(super) wants_round: bool,
-    /// A peer is asked again where its log agrees, in a round of its own.
-    pub(super) asks_anew: bool,
+    /// A peer must be probed again, in a new round.
+    pub(super) needs_probe_round: bool,
     /// Heartbeats are due in this turn.
     pub(super) beat: bool,
-    /// Handing over.
+    /// The leadership transfer in progress.
     pub(super) transfer: Option<Transfer>,
-    /// Somebody was told to campaign in spite of the lease: there are no leases any more in this term, however late that
-    /// message arrives.
+    /// `TimeoutNow` was sent. It overrides the lease and may arrive at any time, so no lease is valid for the rest of
+    /// the term.
     pub(super) lease_forfeited: bool,
-    /// When there was last something to do.
+    /// When the group was last active.
     pub(super) busy_at: Instant,
-    /// The heartbeat with which the group went quiet; only answers to newer ones wake it.
+    /// The round in which the group went quiet. Replies to older rounds do not wake it.
     pub(super) quiet_round: Option<Round>,
 }
 
@@ -43,7 +43,7 @@ pub(super) struct Leader {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WaitingRead {
     pub(super) read: ReadId,
-    /// What must be applied before it is answered.
+    /// The index that must be applied before the read is answered.
     pub(super) index: Index,
     /// The round that must be confirmed; it begins at the end of the turn.
     pub(super) round: Round,
@@ -53,7 +53,7 @@ pub(super) struct WaitingRead {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Transfer {
     pub(super) to: NodeId,
-    /// Whether it was told to campaign.
+    /// Whether `TimeoutNow` was sent.
     pub(super) is_sent: bool,
 }
 
@@ -67,7 +67,7 @@ impl Leader {
             confirmed: None,
             reads: VecDeque::new(),
             wants_round: false,
-            asks_anew: false,
+            needs_probe_round: false,
             beat: true,
             transfer: None,
             lease_forfeited: false,
@@ -76,14 +76,14 @@ impl Leader {
         }
     }
 
-    /// Begins a round: whatever is sent from now on proves, once answered, that this was still the leader at `now`.
+    /// Begins a round. Replies to any later message prove that this replica was still the leader at `now`.
     pub(super) fn begin_round(&mut self, now: Instant) {
         self.round = Round(self.round.0 + 1);
         self.rounds.push_back((self.round, now));
-        (self.wants_round, self.asks_anew) = (false, false);
+        (self.wants_round, self.needs_probe_round) = (false, false);
     }
 
-    /// Notes that a quorum has answered `round`.
+    /// Records that a quorum has answered `round`.
     pub(super) fn confirm(&mut self, round: Round) {
         while let Some(&oldest) = self.rounds.front()
             && oldest.0 <= round

@@ -1,12 +1,12 @@
-//! The members over time: a change counts from the moment its entry is in the log and is undone with it.
+//! The membership history. A change takes effect when its entry is appended, and is undone if that is truncated.
 
 use crate::membership::Membership;
 use crate::types::{Index, SnapshotMeta};
 use alloc::collections::VecDeque;
 use bifro_core::ids::NodeId;
 
-/// The committed members and every later set that the log contains. A leader appends a change only when the one before is
-/// committed, so there is rarely more than one.
+/// The committed members and every later set that the log contains. A leader appends a change only when the one before
+/// is committed, so there is rarely more than one.
 #[derive(Debug)]
 pub(super) struct MemberHistory {
     committed: (Index, Membership),
@@ -19,13 +19,14 @@ impl MemberHistory {
         Self { committed: (meta.last.index, meta.membership.clone()), later: VecDeque::new() }
     }
 
-    /// The members that count.
+    /// The effective membership.
     pub(super) fn current(&self) -> &Membership {
         self.later.back().map_or(&self.committed.1, |(_, members)| members)
     }
 
-    /// Whether the node votes, or did before a change that can still be undone. The change may be in its log alone, and everybody else
-    /// need its vote for another that they cannot get; so it campaigns until it is certain that it is gone (dissertation, 4.2.2).
+    /// Whether the node is a voter, or was one before an uncommitted change. That change may be only in its own log, so
+    /// that no other node can win its vote and the election. So it campaigns until its removal is committed
+    /// (dissertation, 4.2.2).
     pub(super) fn may_campaign(&self, node: NodeId) -> bool {
         let mut newest = self.later.iter().rev();
         let (last, before) = (newest.next(), newest.next());
@@ -34,7 +35,7 @@ impl MemberHistory {
         last.is_voter(node) || before.is_voter(node)
     }
 
-    /// The entry they come from.
+    /// The index of the entry that set the effective membership.
     pub(super) fn since(&self) -> Index {
         self.later.back().map_or(self.committed.0, |(index, _)| *index)
     }
@@ -52,7 +53,7 @@ impl MemberHistory {
         self.later.len() != before
     }
 
-    /// Notes what can no longer be undone.
+    /// Marks the changes up to `index` as committed.
     pub(super) fn commit(&mut self, index: Index) {
         while self.later.front().is_some_and(|(at, _)| *at <= index) {
             self.committed = self.later.pop_front().expect("there is a front");

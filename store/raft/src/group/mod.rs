@@ -1,12 +1,12 @@
-//! One replica of one group: state, construction, and the inputs that are not somebody else's subject. The rest is in the
-//! modules below, each an `impl Group` for one part of the protocol.
+//! One replica of one group: its state, construction and input dispatch. Each submodule is an `impl Group` for one part
+//! of the protocol.
 //!
 //! ```text
-//!              timeout              a quorum would              a quorum did, own vote durable
+//!              timeout              pre-vote won                election won, own vote durable
 //!   Follower ───────────► PreCandidate ───────────► Candidate ───────────────────────────────► Leader
 //!      ▲   ▲                 │                          │                                        │
-//!      │   └─────────────────┘  leader heard, refused   │          higher term, quorum not heard,│
-//!      └────────────────────────────────────────────────┴────────────── no voter any more ───────┘
+//!      │   └─────────────────┘  leader found, or lost   │              higher term, quorum lost, │
+//!      └────────────────────────────────────────────────┴────────────── no longer a voter ───────┘
 //! ```
 
 mod append;
@@ -51,7 +51,7 @@ use members::MemberHistory;
 use output::Outgoing;
 use timers::{Timer, Timers};
 
-/// Which replica of which group.
+/// Identifies a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Identity {
     /// The group.
@@ -60,28 +60,28 @@ pub struct Identity {
     pub node: NodeId,
 }
 
-/// What a replica finds when it starts.
+/// The stored state that a replica starts from.
 ///
-/// A group is born by giving every founding member the same `checkpoint`: its members, and as `last` [`LogId::ZERO`] if the
-/// state machine is empty, or `1.1` if it is not, so that whoever joins later is sent a snapshot first. Whoever joins later
-/// starts from the default.
+/// To bootstrap a group, give every founding member the same `checkpoint` with the initial membership. Its `last` is
+/// [`LogId::ZERO`] if the state machine is empty. Otherwise it is `1.1`, so that later members get a snapshot first. A
+/// replica that joins later starts from the default.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Restored {
     /// Term and vote from the log, or from a tombstone of this replica.
     pub hard_state: HardState,
-    /// What the state machine contains.
+    /// The state machine's last checkpoint.
     pub checkpoint: SnapshotMeta,
-    /// What the log's first entry follows.
+    /// The entry that precedes the log.
     pub log_start: LogId,
 }
 
-/// One replica of one group. The crate's page says how it is driven.
+/// One replica of one group. See the crate documentation for how to drive it.
 #[derive(Debug)]
 pub struct Group {
     identity: Identity,
     config: Config,
     rng: Prng,
-    /// The latest time any input came with.
+    /// The latest time passed to any call.
     now: Instant,
     hard_state: HardState,
     hard_state_changed: bool,
@@ -89,12 +89,12 @@ pub struct Group {
     members: MemberHistory,
     state: State,
     leader: Option<NodeId>,
-    /// Until when, counted from here, no other candidate is voted for: the leader was heard then, or the replica started
-    /// then and cannot know what it promised.
+    /// When the leader was last in contact. The replica votes for no other candidate for an election timeout after
+    /// that. Startup counts as contact, because earlier promises are unknown.
     last_contact: Option<Instant>,
-    /// The leader's node being alive stands for the leader being alive.
+    /// The group is quiesced: the leader is assumed to be alive as long as its node is.
     quiet: bool,
-    /// The heartbeat with which it went quiet, as a follower.
+    /// On a follower, the round of the heartbeat that quiesced it.
     quiet_round: Round,
     timers: Timers,
     /// Writes that are not durable.
@@ -115,7 +115,7 @@ pub struct Group {
     pub(crate) mutation: Option<crate::mutation::Mutation>,
 }
 
-/// The role with what belongs to it.
+/// The role and its specific state.
 #[derive(Debug)]
 enum State {
     Follower,
@@ -125,14 +125,15 @@ enum State {
 }
 
 impl Group {
-    /// A replica as it was left. `entries` are all that stand behind `restored.log_start` in its log. A sole voter campaigns
-    /// in its first turn.
+    /// Restores a replica. `entries` are all log entries after `restored.log_start`. A sole voter campaigns in its
+    /// first turn.
     ///
     /// # Errors
-    /// If the log begins behind the state machine's checkpoint or has gaps: it is damaged, and the replica must not start.
+    /// If the log starts after the checkpoint, has gaps, or has a later term than the hard state. The replica must not
+    /// start then.
     ///
     /// # Panics
-    /// If the configuration contradicts itself.
+    /// If the configuration is inconsistent.
     pub fn new(
         config: Config,
         identity: Identity,
@@ -189,7 +190,7 @@ impl Group {
         self.identity
     }
 
-    /// What it is at the moment.
+    /// The current role.
     pub fn role(&self) -> Role {
         match self.state {
             State::Follower if !self.is_voter() => Role::Learner,
@@ -200,7 +201,7 @@ impl Group {
         }
     }
 
-    /// Who leads, as far as is known.
+    /// The leader, if known.
     pub const fn leader(&self) -> Option<NodeId> {
         self.leader
     }
@@ -210,17 +211,17 @@ impl Group {
         self.hard_state.term
     }
 
-    /// The members that count: those of the newest entry that changes them, committed or not.
+    /// The effective membership: the latest one in the log, committed or not.
     pub fn membership(&self) -> &Membership {
         self.members.current()
     }
 
-    /// The entry that [`Group::membership`] comes from, or the checkpoint or snapshot if that had them.
+    /// The index of the entry, checkpoint or snapshot that [`Group::membership`] comes from.
     pub fn members_since(&self) -> Index {
         self.members.since()
     }
 
-    /// Up to where a peer is known to agree, durably; `None` unless this replica leads and sends it the log.
+    /// A peer's durable match index. `None` unless this replica is the leader and the peer is a member.
     pub fn matched(&self, peer: NodeId) -> Option<Index> {
         match &self.state {
             State::Leader(leader) => leader.peers.get(&peer).map(|peer| peer.matched),
@@ -233,7 +234,7 @@ impl Group {
         self.log.last()
     }
 
-    /// What the first entry that is not compacted follows.
+    /// The last compacted entry, which precedes the log.
     pub const fn log_start(&self) -> LogId {
         self.log.start()
     }
@@ -263,23 +264,23 @@ impl Group {
         self.quiet
     }
 
-    /// Whether the replica may be removed for good by what it knows itself: its log ends with its removal, and that is
-    /// committed. With anything behind that it may have been added again, and have confirmed entries which count, before it has
-    /// the entry that says so.
+    /// Whether the replica's own log shows that it can be deleted: the log ends with its removal, which is committed.
+    /// If later entries exist, it may have been added again and counted in a quorum before receiving the entry that
+    /// adds it.
     pub fn is_removed(&self) -> bool {
         let current = self.members.current();
         let gone = !current.is_empty() && !current.is_joint() && !current.contains(self.identity.node);
         gone && self.members.since() == self.log.last().index && self.log.committed() == self.log.last().index
     }
 
-    /// When a leader has spoken last, or the replica has started.
+    /// When the last message from a leader arrived, or else when the replica started.
     pub const fn last_contact(&self) -> Option<Instant> {
         self.last_contact
     }
 
-    /// What must be kept of a replica that is removed for good, and what its successor starts from if the node ever joins
-    /// again: see [`HardState`]. It takes the newest entry that this replica knows to be committed for the one that removed it; a host
-    /// that was told by others which one it was puts that there, if it is later.
+    /// The state to keep when the replica is deleted, from which a new one starts if the node rejoins: see
+    /// [`HardState`]. It uses the last committed entry as the removal point. A host that has learned a later one should
+    /// substitute it.
     pub fn tombstone(&self) -> HardState {
         let index = self.log.committed();
         let term = self.log.term_at(index).expect("what is committed is not before the start");
@@ -287,10 +288,10 @@ impl Group {
         HardState { removed, ..self.hard_state }
     }
 
-    /// A peer said something.
+    /// Handles a message from a peer.
     ///
     /// # Errors
-    /// If it may not have. What it says is then ignored; only its term, and that its sender leads, may have been noted.
+    /// If the message violates the protocol. Its content is ignored, but its term and leader may have been recorded.
     pub fn handle_message(&mut self, now: Instant, from: NodeId, message: Message) -> Result<(), Violation> {
         self.advance(now);
         if from == self.identity.node {
@@ -320,7 +321,7 @@ impl Group {
         Ok(())
     }
 
-    /// A message of the current term.
+    /// Handles a message of the current term.
     fn handle_current(&mut self, from: NodeId, body: Body) -> Result<(), Violation> {
         match body {
             Body::PreVote { .. } | Body::PreVoteReply { .. } | Body::Vote { .. } | Body::TermIsOver => {}
@@ -350,7 +351,7 @@ impl Group {
         Ok(())
     }
 
-    /// A deadline has come: see [`Group::next_timeout`]. Calling it early or late does no harm.
+    /// Runs the timers that are due: see [`Group::next_timeout`]. Calling it early or late is harmless.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.advance(now);
         for timer in Timer::ALL {
@@ -360,7 +361,7 @@ impl Group {
                     Timer::Heartbeat => self.handle_heartbeat_timeout(),
                     Timer::CheckQuorum => self.check_quorum(),
                     Timer::Transfer => self.abort_transfer(),
-                    Timer::FetchAgain => {}
+                    Timer::FetchRetry => {}
                 }
             }
         }
@@ -380,8 +381,8 @@ impl Group {
         self.log.mark_applied(index);
     }
 
-    /// Forgets the entries up to `to`: the state machine's durable checkpoint contains them, and the host's log may drop
-    /// them. Peers that lag further behind will need a snapshot.
+    /// Discards the entries up to `to`, which must be in the state machine's durable checkpoint. The host's log may
+    /// then drop them. Peers that still need them get a snapshot.
     ///
     /// # Panics
     /// If they are not applied.
@@ -389,7 +390,7 @@ impl Group {
         self.log.compact(to);
     }
 
-    /// Time as the group knows it does not go back.
+    /// Advances the group's time, which never goes back.
     fn advance(&mut self, now: Instant) {
         self.now = self.now.max(now);
     }
@@ -398,13 +399,13 @@ impl Group {
         self.members.current().is_voter(self.identity.node)
     }
 
-    /// Whether it may become a candidate. A replica that joins again reads the log from the beginning, and finds itself a voter of long
-    /// ago, perhaps the only one: until its log is past its removal, what it says of the members is history.
+    /// Whether the replica may become a candidate. A rejoining replica replays the log and may find itself an earlier
+    /// voter, even the only one. So memberships are ignored until its log reaches its removal.
     fn may_campaign(&self) -> bool {
         self.log.last() >= self.hard_state.removed && self.members.may_campaign(self.identity.node)
     }
 
-    /// Whether silence of the leader is its business: it votes, or it is a learner.
+    /// Whether the replica runs an election timer, as voters and learners do.
     fn watches_leader(&self) -> bool {
         self.may_campaign() || self.members.current().contains(self.identity.node)
     }
@@ -426,7 +427,7 @@ impl Group {
         id
     }
 
-    /// The leader as the sender of a message of `term` must be it.
+    /// Checks that no other node is known as the leader of `term`.
     fn check_leader(&self, from: NodeId, term: Term) -> Result<(), Violation> {
         match self.leader {
             Some(known) if term == self.term() && known != from => Err(Violation::TwoLeaders { known }),
@@ -435,7 +436,7 @@ impl Group {
     }
 }
 
-/// The log and the members, from what the host has found.
+/// Rebuilds the log and the membership history from the stored state.
 fn restore(
     config: &Config,
     restored: &Restored,
@@ -443,7 +444,7 @@ fn restore(
 ) -> Result<(Log, MemberHistory), RestoreError> {
     let checkpoint = &restored.checkpoint;
     if restored.log_start.index > checkpoint.last.index {
-        return Err(RestoreError::BeginsBehindCheckpoint { log_start: restored.log_start });
+        return Err(RestoreError::BeginsAfterCheckpoint { log_start: restored.log_start });
     }
     let mut log = Log::new(restored.log_start);
     let mut members = MemberHistory::new(checkpoint);

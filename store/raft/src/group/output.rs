@@ -1,4 +1,4 @@
-//! The end of a turn: what was gathered becomes effects, with the writes they wait for.
+//! Ends a turn: converts pending output into effects, each message with the write that it depends on.
 
 use super::Group;
 use super::durable::PendingWrite;
@@ -9,10 +9,10 @@ use alloc::vec::Vec;
 use bifro_core::ids::NodeId;
 use bifro_core::time::Instant;
 
-/// What a message promises, and so what must be durable before it leaves.
+/// The state that must be durable before a message is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Needs {
-    /// Nothing. Only planted mistakes say so: even a refusal tells the sender's term.
+    /// Nothing. Used only by mutations, because even a rejection reveals the sender's term.
     Nothing,
     /// Term and vote.
     HardState,
@@ -29,7 +29,7 @@ pub(super) struct Outgoing {
 }
 
 impl Group {
-    /// Says something that promises nothing but the term.
+    /// Queues a message that depends only on the hard state.
     pub(super) fn send(&mut self, to: NodeId, body: Body) {
         self.send_after(to, body, Needs::HardState);
     }
@@ -38,7 +38,8 @@ impl Group {
         self.outgoing.push(Outgoing { to, message: Message { term: self.term(), body }, needs });
     }
 
-    /// Ends the turn: appends to `out` what is to be done, in order. With no input since the last call, it appends nothing.
+    /// Ends the turn and appends its effects to `out`, in order. Appends nothing if there was no input since the last
+    /// call.
     pub fn poll_effects(&mut self, now: Instant, out: &mut Vec<Effect>) {
         self.advance(now);
         self.replicate();
@@ -59,7 +60,7 @@ impl Group {
         }
     }
 
-    /// The turn's write, and the messages with what they wait for.
+    /// Emits the turn's write, then the messages with their durability conditions.
     fn write(&mut self, out: &mut Vec<Effect>) {
         if self.hard_state_changed || self.log.has_unwritten() {
             let write = WriteId(self.last_write.0 + 1);

@@ -1,12 +1,12 @@
-//! What a leader knows about one peer.
+//! The leader's view of one peer's replication progress.
 //!
 //! ```text
 //!            Accepted                    Rejected, or silence
 //!   Probe ───────────────► Stream ───────────────────────────► Probe
 //!     │ ▲                    │
-//!     │ │ failed             │ log no longer reaches back
+//!     │ │ failed             │ needed entries are compacted
 //!     ▼ │                    ▼
-//!   Snapshot ◄───────────────┘       Accepted at or behind the log's start: Stream
+//!   Snapshot ◄───────────────┘       Accepted at or after the log's start: Stream
 //! ```
 
 use crate::effect::FetchId;
@@ -15,57 +15,57 @@ use crate::types::{Index, SnapshotMeta};
 use alloc::collections::VecDeque;
 use bifro_core::time::Instant;
 
-/// How a peer is sent the log.
+/// How the log is replicated to a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// Where the logs agree is not known: one message at a time. `asked` is whether it is under way.
+    /// The match index is unknown, so one append is sent at a time. `asked` is true while it is in flight.
     Probe { asked: bool },
-    /// Message upon message, without waiting for answers.
+    /// Appends are pipelined without waiting for replies.
     Stream,
-    /// It needs a snapshot.
+    /// The peer needs a snapshot.
     Snapshot(Phase),
 }
 
-/// Where a snapshot for a peer stands.
+/// The state of a snapshot for a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// The host is to be asked for one, after a failure not before some time.
+    /// Not requested from the host yet. After a failure, the request waits until `not_before`.
     Wanted { not_before: Option<Instant> },
-    /// The host makes one available.
+    /// The host is preparing the snapshot.
     Preparing,
-    /// The peer is told of it until it has it.
+    /// The offer is repeated until the peer has the snapshot.
     Offered(SnapshotMeta),
 }
 
-/// One peer.
+/// The replication state of one peer.
 #[derive(Clone, Debug)]
 pub(super) struct Progress {
     pub(super) mode: Mode,
-    /// The last entry it has confirmed durably.
+    /// The last entry that the peer has acknowledged as durable.
     pub(super) matched: Index,
     /// The next entry to send.
     pub(super) next: Index,
-    /// When it was last heard.
+    /// When the peer last replied.
     pub(super) last_contact: Instant,
     /// The newest round it has answered.
     pub(super) acked: Round,
-    /// The commit index it was last told.
+    /// The commit index last sent in an append.
     pub(super) commit_sent: Index,
-    /// What the last heartbeat told it is committed, and the first round that told it so.
+    /// The commit index in the last heartbeat, and the first round that carried it.
     pub(super) heartbeat_commit: (Index, Round),
-    /// Entries for it that are being read.
+    /// The pending fetch of entries for this peer.
     pub(super) fetching: Option<FetchId>,
-    /// Reading them failed: not again before this.
+    /// The earliest time to retry a failed fetch.
     pub(super) fetch_after: Option<Instant>,
-    /// What was sent may be lost: ask where it stands.
+    /// Appends may have been lost, so an empty one must check the peer's position.
     pub(super) in_doubt: bool,
-    /// Rejections of what was sent before this round say nothing new.
-    pub(super) asked_since: Round,
+    /// Rejections from before this round are stale.
+    pub(super) probe_round: Round,
     inflight: Inflight,
 }
 
 impl Progress {
-    /// A peer of which nothing is known; `next` is where to begin asking.
+    /// A peer with unknown progress. Probing starts at `next`.
     pub(super) fn new(now: Instant, next: Index) -> Self {
         Self {
             mode: Mode::Probe { asked: false },
@@ -78,26 +78,26 @@ impl Progress {
             fetching: None,
             fetch_after: None,
             in_doubt: false,
-            asked_since: Round(0),
+            probe_round: Round(0),
             inflight: Inflight::default(),
         }
     }
 
-    /// Begins again behind what is confirmed, one message at a time.
+    /// Restarts probing after the match index.
     pub(super) fn probe(&mut self) {
         self.probe_from(self.matched.next());
     }
 
-    /// Asks about an earlier place than before, because the peer does not agree there. What it denies after having confirmed it
-    /// was confirmed by a replica that it has replaced: removed from the group, and added again in the same term, after which an
-    /// old answer came late. Whatever that one confirmed was committed before the peer was added again, so nothing
-    /// was counted that should not have been.
+    /// Probes an earlier index after a rejection.
+    ///
+    /// This may lower `matched`, if the peer was removed and added again in the same term and a late acknowledgement
+    /// came from its old replica. That is safe: those entries were committed before the peer was added again.
     pub(super) fn retreat_to(&mut self, next: Index) {
         self.matched = self.matched.min(next.previous());
         self.probe_from(next);
     }
 
-    /// Asks about the entry before `next`, one message at a time.
+    /// Starts to probe the entry before `next`.
     pub(super) fn probe_from(&mut self, next: Index) {
         self.mode = Mode::Probe { asked: false };
         self.next = next.max(self.matched.next());
@@ -106,23 +106,23 @@ impl Progress {
         self.fetching = None;
     }
 
-    /// Turns to the snapshot.
+    /// Switches to snapshot mode.
     pub(super) fn need_snapshot(&mut self, not_before: Option<Instant>) {
         self.probe();
         self.mode = Mode::Snapshot(Phase::Wanted { not_before });
     }
 
-    /// Notes that entries up to `last` were sent.
+    /// Records that entries up to `last` were sent.
     pub(super) fn note_sent(&mut self, last: Index, bytes: usize) {
         self.next = last.next();
         self.inflight.messages.push_back((last, bytes));
         self.inflight.bytes += bytes;
     }
 
-    /// Notes that entries up to `matched` are confirmed. Returns whether that was news. A log that begins behind `matched`
-    /// cannot serve it yet.
+    /// Records an acknowledgement up to `matched`, and returns whether the match index has advanced. A peer that needs
+    /// a snapshot still needs one if the log starts after `matched`.
     pub(super) fn note_accepted(&mut self, matched: Index, log_start: Index) -> bool {
-        let news = matched > self.matched;
+        let has_advanced = matched > self.matched;
         self.matched = self.matched.max(matched);
         match self.mode {
             Mode::Stream => {
@@ -131,7 +131,7 @@ impl Progress {
             }
             Mode::Snapshot(ref phase) if self.matched < log_start => {
                 if matches!(phase, Phase::Offered(meta) if meta.last.index <= matched) {
-                    // What it was offered it has; it needs a newer one.
+                    // The peer has the offered snapshot, but needs a newer one.
                     self.need_snapshot(None);
                 } else {
                     self.next = self.next.max(self.matched.next());
@@ -145,11 +145,11 @@ impl Progress {
         if self.next == self.matched.next() {
             self.in_doubt = false;
         }
-        news
+        has_advanced
     }
 
-    /// Whether it has said that it knows everything up to `last` to be committed.
-    pub(super) fn knows_all(&self, last: Index) -> bool {
+    /// Whether the peer has acknowledged that all entries up to `last` are committed.
+    pub(super) fn knows_committed(&self, last: Index) -> bool {
         self.mode == Mode::Stream
             && self.matched == last
             && self.heartbeat_commit.0 == last
@@ -162,7 +162,7 @@ impl Progress {
     }
 
     /// # Panics
-    /// If what is known contradicts itself.
+    /// If an invariant does not hold.
     pub(super) fn validate(&self, last: Index) {
         assert!(self.matched < self.next, "what is confirmed is not sent again");
         assert!(self.next <= last.next(), "only what is in the log is sent");
@@ -172,7 +172,7 @@ impl Progress {
     }
 }
 
-/// Appends under way: last index and bytes of each.
+/// Appends in flight: last index and bytes of each.
 #[derive(Clone, Debug, Default)]
 struct Inflight {
     messages: VecDeque<(Index, usize)>,

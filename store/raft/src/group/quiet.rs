@@ -1,10 +1,10 @@
-//! Quiescence: an idle group sends nothing and has no timers. The leader's node being alive, which the underlay watches once
-//! for all groups, stands for the leader being alive.
+//! Quiescence: an idle group goes *quiet*, sends nothing and has no timers. The leader is assumed to be alive as long
+//! as its node is, which the underlay monitors once for all groups.
 //!
-//! A leader lets the group go quiet when everybody has everything, knows it to be committed, and has said so lately: a learner that
-//! misses the heartbeat which says that the group goes quiet must not miss anything else, since it never asks. A follower agrees only
-//! if it knows all to be committed; otherwise it answers, and the leader wakes. Quiet is only the absence of timers: no safety
-//! argument counts on it, and a lease runs out while it lasts.
+//! A leader quiesces when every peer has all entries, knows that they are committed, and has replied recently. So a
+//! peer that misses the quiescing heartbeat misses nothing else. A follower quiesces only if its whole log is
+//! committed. Otherwise it replies, which wakes the leader. Quiescence only stops timers: safety does not depend on it,
+//! and leases still expire.
 
 use super::timers::Timer;
 use super::{Group, State};
@@ -14,7 +14,7 @@ use bifro_core::time::Instant;
 use core::time::Duration;
 
 impl Group {
-    /// The underlay has declared a node dead. A quiet group that it belongs to wakes.
+    /// Wakes a quiet group that depends on a node which the underlay has declared dead.
     pub fn handle_node_down(&mut self, now: Instant, node: NodeId) {
         self.advance(now);
         if !self.quiet {
@@ -26,28 +26,30 @@ impl Group {
             }
         } else if self.leader.is_none_or(|leader| leader == node) {
             self.quiet = false;
-            // Every group that the node led wakes now: they campaign at different times.
+            // All groups that the node led wake now, so spread out their elections.
             let timeout = self.config.election_timeout.as_micros() as u64;
             let delay = Duration::from_micros(self.rng.below(timeout));
             self.arm_election_in(delay);
         }
     }
 
-    /// Whether everybody has everything, and nothing has happened for a while.
-    pub(super) fn may_fall_quiet(&self) -> bool {
+    /// Whether all peers are up to date and the group has been idle for long enough.
+    pub(super) fn may_quiesce(&self) -> bool {
         let (State::Leader(leader), Some(after)) = (&self.state, self.config.quiesce_after) else { return false };
         let idle = leader.beat && self.now.since(leader.busy_at) >= after && !leader.wants_round;
         let last = self.log.last().index;
         let done = self.log.applied() == last && self.log.durable() == last && !self.members.current().is_joint();
         let waiting = leader.transfer.is_some() || !leader.reads.is_empty() || leader.peers.is_empty();
-        let lately = self.config.heartbeat * 3;
-        let caught_up =
-            leader.peers.values().all(|peer| peer.knows_all(last) && self.now.since(peer.last_contact) <= lately);
+        let silence_max = self.config.heartbeat * 3;
+        let caught_up = leader
+            .peers
+            .values()
+            .all(|peer| peer.knows_committed(last) && self.now.since(peer.last_contact) <= silence_max);
         idle && done && !waiting && caught_up
     }
 
-    /// No more timers.
-    pub(super) fn fall_quiet(&mut self) {
+    /// Quiesces the replica and stops its timers.
+    pub(super) fn quiesce(&mut self) {
         self.quiet = true;
         for timer in [Timer::Heartbeat, Timer::CheckQuorum, Timer::Election] {
             self.timers.clear(timer);
@@ -57,7 +59,7 @@ impl Group {
         }
     }
 
-    /// There is something to do again, or a doubt.
+    /// Leaves quiescence, because there is work or a node may have failed.
     pub(super) fn wake(&mut self) {
         if !self.quiet {
             return;
@@ -70,7 +72,8 @@ impl Group {
             leader.beat = true;
             self.arm_leader_timers();
         } else {
-            // Until now the leader was taken to be alive. If it is, this wakes it, and its heartbeat comes before an election does.
+            // The leader was assumed to be alive until now. If it is, this reply wakes it, and its heartbeat prevents
+            // an election.
             self.last_contact = Some(now);
             self.arm_election();
             if let Some(leader) = self.leader {

@@ -1,10 +1,12 @@
-//! Linearizable reads: what was acknowledged before the read was asked for is in the state machine when it is answered.
+//! Linearizable reads: a read sees everything that was acknowledged before it was requested.
 //!
-//! A read notes the commit index (at least the leadership's first entry, before whose commit the leader does not know what is
-//! committed), makes sure that this still is the leader, and waits until that index is applied (dissertation, 6.4). To make
-//! sure, either a quorum answers a message that was sent after the read was asked for, or the lease is running: a quorum
-//! answered a message sent less than [`crate::Config::lease`] ago, and until an election timeout after it none of them votes
-//! for another.
+//! A read records the commit index, confirms that this replica is still the leader, and waits until that index is
+//! applied (dissertation, 6.4). The index is at least the term's first entry, because the true commit index is unknown
+//! before that commits.
+//!
+//! Leadership is confirmed when a quorum replies to a message sent after the read was requested, or by a valid lease.
+//! The lease is valid if a quorum has replied to a message sent less than [`crate::Config::lease`] ago. Those voters
+//! refuse other candidates for an election timeout after that message.
 
 use super::leader::WaitingRead;
 use super::{Group, State};
@@ -19,11 +21,11 @@ use bifro_core::ids::NodeId;
 use bifro_core::time::Instant;
 
 impl Group {
-    /// Asks for the moment at which the state machine may be read: [`Effect::ReadReady`], or [`Effect::ReadFailed`] if
-    /// leadership is lost before.
+    /// Requests a linearizable read. Answered by [`Effect::ReadReady`], or by [`Effect::ReadFailed`] if leadership is
+    /// lost first.
     ///
     /// # Errors
-    /// If it was not taken.
+    /// If the read is refused.
     pub fn read_index(&mut self, now: Instant, read: ReadId) -> Result<(), ReadError> {
         self.advance(now);
         let waiting = self.confirmed_reads.len();
@@ -49,7 +51,7 @@ impl Group {
         Ok(())
     }
 
-    /// Whether the lease is running.
+    /// Whether the lease is valid.
     fn has_lease(&self) -> bool {
         let State::Leader(leader) = &self.state else { return false };
         let Some((_, began)) = leader.confirmed else { return false };
@@ -57,7 +59,7 @@ impl Group {
         self.config.lease_reads && running && !leader.lease_forfeited
     }
 
-    /// Notes what a quorum has answered.
+    /// Confirms the rounds that a quorum has acknowledged, and the reads that wait for them.
     pub(super) fn confirm_rounds(&mut self) {
         let node = self.identity.node;
         let State::Leader(leader) = &self.state else { return };
@@ -75,14 +77,14 @@ impl Group {
         }
     }
 
-    /// Leadership is lost: what was not confirmed cannot be answered here.
+    /// Fails the unconfirmed reads, because leadership is lost.
     pub(super) fn fail_reads(&mut self) {
         let State::Leader(leader) = &mut self.state else { return };
         let failed = leader.reads.drain(..).map(|waiting| Effect::ReadFailed { read: waiting.read });
         self.events.extend(failed);
     }
 
-    /// Answers what the state machine has reached.
+    /// Answers the confirmed reads whose index is applied.
     pub(super) fn answer_reads(&mut self, out: &mut Vec<Effect>) {
         let applied = self.log.applied();
         while let Some((read, index)) = self.confirmed_reads.front().copied()

@@ -1,4 +1,4 @@
-//! The leader's side of replication: what each peer is sent at the end of a turn, and what its answers mean.
+//! The leader's side of replication: sends appends and heartbeats at the end of a turn, and handles the replies.
 
 use super::fetch::{FetchFor, next_fetch};
 use super::leader::Leader;
@@ -16,8 +16,8 @@ use alloc::vec::Vec;
 use bifro_core::ids::NodeId;
 use bifro_core::time::Instant;
 
-/// What is needed to speak to peers, besides what is known about them.
-struct Speaker<'a> {
+/// The parts of a group needed to send to peers, borrowed separately from their progress.
+struct Sender<'a> {
     term: Term,
     now: Instant,
     round: Round,
@@ -31,38 +31,38 @@ struct Speaker<'a> {
 }
 
 impl Group {
-    /// Sends every peer what it lacks and may be sent.
+    /// Sends each peer its missing entries, as far as flow control allows.
     pub(super) fn replicate(&mut self) {
         if self.quiet || !matches!(self.state, State::Leader(_)) {
             return;
         }
-        self.hand_over_if_ready();
-        let falls_quiet = self.may_fall_quiet();
-        let (mut speaker, leader) = self.speaker().expect("this is the leader");
-        let speak = leader.beat || leader.wants_round;
-        if speak || leader.asks_anew {
-            leader.begin_round(speaker.now);
-            speaker.round = leader.round;
+        self.transfer_if_ready();
+        let quiesces = self.may_quiesce();
+        let (mut sender, leader) = self.sender().expect("this is the leader");
+        let sends_heartbeats = leader.beat || leader.wants_round;
+        if sends_heartbeats || leader.needs_probe_round {
+            leader.begin_round(sender.now);
+            sender.round = leader.round;
         }
         leader.beat = false;
         for (to, peer) in &mut leader.peers {
-            if !falls_quiet {
-                speaker.feed(*to, peer);
+            if !quiesces {
+                sender.replicate_to(*to, peer);
             }
-            if speak {
-                speaker.heartbeat(*to, peer, falls_quiet);
+            if sends_heartbeats {
+                sender.heartbeat(*to, peer, quiesces);
             }
         }
         self.confirm_rounds();
-        if falls_quiet {
-            self.fall_quiet();
+        if quiesces {
+            self.quiesce();
         }
     }
 
-    fn speaker(&mut self) -> Option<(Speaker<'_>, &mut Leader)> {
+    fn sender(&mut self) -> Option<(Sender<'_>, &mut Leader)> {
         let commit_unconfirmed = self.is_planted(Mutation::CommitUnconfirmed);
         let State::Leader(leader) = &mut self.state else { return None };
-        let speaker = Speaker {
+        let sender = Sender {
             term: self.hard_state.term,
             now: self.now,
             round: leader.round,
@@ -74,17 +74,17 @@ impl Group {
             last_fetch: &mut self.last_fetch,
             commit_unconfirmed,
         };
-        Some((speaker, leader))
+        Some((sender, leader))
     }
 
     /// Sends entries that were fetched for a peer.
     pub(super) fn send_entries(&mut self, to: NodeId, entries: Vec<Entry>) {
-        let Some((mut speaker, leader)) = self.speaker() else { return };
+        let Some((mut sender, leader)) = self.sender() else { return };
         let Some(peer) = leader.peers.get_mut(&to).filter(|peer| peer.mode == Mode::Stream) else { return };
-        speaker.append(to, peer, entries);
+        sender.append(to, peer, entries);
     }
 
-    /// A peer has answered `round`, which says that it lives and follows.
+    /// Records a peer's reply to `round`, which shows that it is alive and follows this leader.
     pub(super) fn note_contact(&mut self, from: NodeId, round: Round) {
         let now = self.now;
         let Some(leader) = self.leader_state() else { return };
@@ -116,17 +116,17 @@ impl Group {
         self.note_contact(from, round);
         let agrees = self.log.last_not_above(hint.index.min(at), hint.term);
         let Some(leader) = self.leader_state() else { return };
-        let Some(peer) = leader.peers.get_mut(&from).filter(|peer| round >= peer.asked_since) else { return };
+        let Some(peer) = leader.peers.get_mut(&from).filter(|peer| round >= peer.probe_round) else { return };
         match peer.mode {
             Mode::Stream if at >= peer.matched => peer.probe(),
             Mode::Probe { .. } if at == peer.next.previous() => peer.retreat_to(at.min(agrees.index.next())),
-            // An answer to what was sent before it was known better.
+            // A stale rejection of an earlier append.
             Mode::Stream | Mode::Probe { .. } | Mode::Snapshot(_) => return,
         }
-        // One lost or overtaken message of a stream has all behind it rejected. Each of these answers would begin the search
-        // anew if they were not told apart from the answer to the next question, which is in a round of its own.
-        peer.asked_since = Round(leader.round.0 + 1);
-        leader.asks_anew = true;
+        // One lost or reordered append causes all later ones to be rejected. Probe in a new round, so that those
+        // rejections can be recognised as stale and do not restart the search.
+        peer.probe_round = Round(leader.round.0 + 1);
+        leader.needs_probe_round = true;
     }
 
     pub(super) fn handle_heartbeat_reply(&mut self, from: NodeId, round: Round) {
@@ -140,13 +140,13 @@ impl Group {
     }
 }
 
-impl Speaker<'_> {
+impl Sender<'_> {
     /// Sends a peer what its mode allows.
-    fn feed(&mut self, to: NodeId, peer: &mut Progress) {
+    fn replicate_to(&mut self, to: NodeId, peer: &mut Progress) {
         if peer.mode == Mode::Stream {
             self.stream(to, peer);
         }
-        // Streaming may have found that the log no longer reaches back.
+        // Streaming may have found that the needed entries are compacted.
         match &mut peer.mode {
             Mode::Stream | Mode::Probe { asked: true } | Mode::Snapshot(Phase::Preparing | Phase::Offered(_)) => {}
             Mode::Probe { asked: false } => self.probe(to, peer),
@@ -160,42 +160,43 @@ impl Speaker<'_> {
         }
     }
 
-    /// Asks whether the logs agree before `next`, with entries if they are at hand.
+    /// Probes whether the logs match before `next`. Includes entries if they are in memory.
     fn probe(&mut self, to: NodeId, peer: &mut Progress) {
         let last = self.log.last().index;
         let Some(prev) = self.prev(peer) else {
             peer.need_snapshot(None);
-            return self.feed(to, peer);
+            return self.replicate_to(to, peer);
         };
         let entries = self.log.slice(peer.next, last, self.config.message_bytes_max).unwrap_or_default();
         peer.mode = Mode::Probe { asked: true };
         peer.commit_sent = self.log.committed();
-        self.say_append(to, prev, entries);
+        self.send_append(to, prev, entries);
     }
 
     /// Sends everything the window has room for.
     fn stream(&mut self, to: NodeId, peer: &mut Progress) {
         let last = self.log.last().index;
-        // Even with the window full: what fills it may be lost, and can then not be asked about any more.
+        // Check this even if the window is full: the appends in flight may be lost, and compacted entries cannot be
+        // probed.
         let Some(prev) = self.prev(peer) else { return peer.need_snapshot(None) };
-        let mut silent = true;
+        let mut sent_nothing = true;
         while peer.next <= last && !peer.is_full(self.config.inflight_messages_max, self.config.inflight_bytes_max) {
             let Some(entries) = self.log.slice(peer.next, last, self.config.message_bytes_max) else {
                 self.fetch(to, peer, last);
                 break;
             };
             self.append(to, peer, entries);
-            silent = false;
+            sent_nothing = false;
         }
-        let news = peer.commit_sent < self.log.committed().min(peer.next.previous());
-        if silent && (news || peer.in_doubt) {
+        let has_new_commit = peer.commit_sent < self.log.committed().min(peer.next.previous());
+        if sent_nothing && (has_new_commit || peer.in_doubt) {
             peer.in_doubt = false;
             peer.commit_sent = self.log.committed();
-            self.say_append(to, prev, Vec::new());
+            self.send_append(to, prev, Vec::new());
         }
     }
 
-    /// What stands before the next entry for the peer; `None` if that is forgotten.
+    /// The entry before the peer's next one. `None` if it is compacted.
     fn prev(&self, peer: &Progress) -> Option<LogId> {
         let index = peer.next.previous();
         self.log.term_at(index).map(|term| LogId { term, index })
@@ -205,12 +206,12 @@ impl Speaker<'_> {
         let (Some(prev), Some(last)) = (self.prev(peer), entries.last().map(|entry| entry.id.index)) else { return };
         peer.note_sent(last, entries.iter().map(Entry::cost).sum());
         peer.commit_sent = self.log.committed();
-        self.say_append(to, prev, entries);
+        self.send_append(to, prev, entries);
     }
 
-    fn say_append(&mut self, to: NodeId, prev: LogId, entries: Vec<Entry>) {
+    fn send_append(&mut self, to: NodeId, prev: LogId, entries: Vec<Entry>) {
         let commit = self.log.committed();
-        self.say(to, Body::Append { prev, entries, commit, round: self.round });
+        self.send(to, Body::Append { prev, entries, commit, round: self.round });
     }
 
     fn fetch(&mut self, to: NodeId, peer: &mut Progress, last: Index) {
@@ -228,17 +229,17 @@ impl Speaker<'_> {
 
     fn heartbeat(&mut self, to: NodeId, peer: &mut Progress, quiesce: bool) {
         if let Mode::Snapshot(Phase::Offered(meta)) = &peer.mode {
-            self.say(to, Body::SnapshotOffer { meta: meta.clone(), round: self.round });
+            self.send(to, Body::SnapshotOffer { meta: meta.clone(), round: self.round });
         }
         let confirmed = if self.commit_unconfirmed { self.log.last().index } else { peer.matched };
         let commit = self.log.committed().min(confirmed);
         if peer.heartbeat_commit.0 != commit {
             peer.heartbeat_commit = (commit, self.round);
         }
-        self.say(to, Body::Heartbeat { commit, round: self.round, quiesce });
+        self.send(to, Body::Heartbeat { commit, round: self.round, quiesce });
     }
 
-    fn say(&mut self, to: NodeId, body: Body) {
+    fn send(&mut self, to: NodeId, body: Body) {
         let message = Message { term: self.term, body };
         self.outgoing.push(Outgoing { to, message, needs: Needs::HardState });
     }

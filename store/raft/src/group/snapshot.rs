@@ -1,5 +1,5 @@
-//! Snapshots, as far as the protocol is concerned: offered, being fetched, installed, failed. How the bytes travel, in which
-//! chunks and how fast, is between the hosts; the receiver fetches, so it can resume.
+//! The protocol states of a snapshot: offered, being fetched, installed, failed. The hosts transfer the data and choose
+//! the chunk size and rate. The receiver pulls, so it can resume a transfer.
 
 use super::Group;
 use super::members::MemberHistory;
@@ -11,11 +11,11 @@ use bifro_core::ids::NodeId;
 use bifro_core::time::Instant;
 
 impl Group {
-    /// A snapshot for a peer is available here, in answer to [`Effect::PrepareSnapshot`]. The peer is told until it has it;
-    /// the host keeps it until the peer has fetched it or another one is asked for.
+    /// Answers [`Effect::PrepareSnapshot`]. The group repeats the offer until the peer has the snapshot. The host must
+    /// keep it until the peer has fetched it or another one is requested.
     ///
     /// # Panics
-    /// If it contains what is not committed.
+    /// If the snapshot contains uncommitted entries.
     pub fn offer_snapshot(&mut self, now: Instant, to: NodeId, meta: SnapshotMeta) {
         self.advance(now);
         assert!(meta.last.index <= self.log.committed(), "a snapshot contains what is committed");
@@ -32,13 +32,13 @@ impl Group {
         }
     }
 
-    /// No snapshot for a peer can be made at the moment; the host is asked again after an election timeout.
+    /// Reports that no snapshot can be made now. The group retries after an election timeout.
     pub fn handle_snapshot_unavailable(&mut self, now: Instant, to: NodeId) {
         self.advance(now);
         self.want_snapshot_later(to, |phase| *phase == Phase::Preparing);
     }
 
-    /// The peer could not fetch or install it.
+    /// Handles a peer's failure to fetch or install a snapshot.
     pub(super) fn handle_snapshot_refused(&mut self, from: NodeId, last: LogId) {
         self.note_contact(from, Round(0));
         self.want_snapshot_later(from, |phase| matches!(phase, Phase::Offered(meta) if meta.last == last));
@@ -59,7 +59,7 @@ impl Group {
         if meta.last.index <= committed {
             self.accept(from, committed, round);
         } else if self.log.term_at(meta.last.index) == Some(meta.last.term) {
-            // The log has all of it: it was only not known to be committed.
+            // The log already has these entries. Only the commit index was behind.
             self.log.mark_committed(meta.last.index);
             self.note_committed();
             self.accept(from, meta.last.index, round);
@@ -72,8 +72,8 @@ impl Group {
         }
     }
 
-    /// The state machine durably is what the snapshot says, in answer to [`Effect::InstallSnapshot`]. Entries handed out
-    /// before count for nothing any more: the host does not apply them.
+    /// Reports that the snapshot of [`Effect::InstallSnapshot`] is installed durably. The host must not apply entries
+    /// that were handed out before.
     ///
     /// # Panics
     /// If the state machine had been ahead of the snapshot.
@@ -98,7 +98,7 @@ impl Group {
         }
     }
 
-    /// The snapshot cannot be fetched or installed; the state machine is what it was before.
+    /// Reports that the snapshot could not be fetched or installed. The state machine must be unchanged.
     pub fn handle_snapshot_failed(&mut self, now: Instant) {
         self.advance(now);
         let Some(meta) = self.installing.take() else { return };

@@ -5,22 +5,22 @@ use bifro_core::time::Instant;
 /// What a deadline is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Timer {
-    /// Nothing was heard from a leader, or an election has come to nothing.
+    /// The leader is silent, or an election has no result.
     Election,
-    /// The leader must speak.
+    /// The leader must send heartbeats.
     Heartbeat,
-    /// The leader must have heard from a quorum.
+    /// The leader must check that it is in contact with a quorum.
     CheckQuorum,
-    /// Leadership was not taken over.
+    /// A leadership transfer has timed out.
     Transfer,
-    /// Entries that could not be read are asked for again.
-    FetchAgain,
+    /// A failed fetch is retried.
+    FetchRetry,
 }
 
 impl Timer {
-    /// Every timer, in the order in which those due at once are served.
+    /// All timers, in the order in which they run if several are due.
     pub(super) const ALL: [Self; 5] =
-        [Self::CheckQuorum, Self::Transfer, Self::Heartbeat, Self::FetchAgain, Self::Election];
+        [Self::CheckQuorum, Self::Transfer, Self::Heartbeat, Self::FetchRetry, Self::Election];
 }
 
 /// At most one deadline per purpose.
@@ -43,7 +43,7 @@ impl Timers {
         self.0[timer as usize].is_some()
     }
 
-    /// Removes the deadline if it has come; returns whether it had.
+    /// Clears the timer if it is due, and returns whether it was.
     pub(super) fn take_due(&mut self, timer: Timer, now: Instant) -> bool {
         let due = self.0[timer as usize].is_some_and(|at| at <= now);
         if due {

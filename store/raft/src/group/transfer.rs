@@ -1,4 +1,4 @@
-//! Handing leadership over (dissertation, 3.10): bring the target up to date, then tell it to campaign at once.
+//! Leadership transfer (dissertation, 3.10): bring the target up to date, then send it `TimeoutNow`.
 
 use super::leader::Transfer;
 use super::timers::Timer;
@@ -9,11 +9,11 @@ use bifro_core::ids::NodeId;
 use bifro_core::time::Instant;
 
 impl Group {
-    /// Hands leadership over to another voter. Proposals are refused until that has happened or an election timeout has
-    /// passed, after which this replica goes on leading.
+    /// Transfers leadership to another voter. Proposals are refused meanwhile. After an election timeout, the transfer
+    /// is aborted and this replica remains the leader.
     ///
     /// # Errors
-    /// If nothing was begun.
+    /// If the transfer is refused. The group is unchanged then.
     pub fn transfer_leadership(&mut self, now: Instant, to: NodeId) -> Result<(), TransferError> {
         self.advance(now);
         let eligible = to != self.identity.node && self.members.current().is_voter(to);
@@ -32,13 +32,13 @@ impl Group {
         Ok(())
     }
 
-    /// Whether it leads, and another is to.
+    /// Whether this replica is the leader and is transferring its leadership.
     pub const fn is_transferring(&self) -> bool {
         matches!(&self.state, State::Leader(leader) if leader.transfer.is_some())
     }
 
-    /// Tells the target to campaign, once it has the whole log. From then on there is no lease: voters disregard it.
-    pub(super) fn hand_over_if_ready(&mut self) {
+    /// Sends `TimeoutNow` once the target has the whole log. This forfeits the lease, because voters then disregard it.
+    pub(super) fn transfer_if_ready(&mut self) {
         let last = self.log.last().index;
         let Some(leader) = self.leader_state() else { return };
         let Some(Transfer { to, is_sent: false }) = leader.transfer else { return };

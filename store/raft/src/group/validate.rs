@@ -1,14 +1,15 @@
-//! What is always true between two calls.
+//! The invariants of a group.
 
 use super::timers::Timer;
 use super::{Group, State};
 use crate::limits::READS_PENDING_MAX;
 
 impl Group {
-    /// Checks what must be true between any two calls. Cheap enough for every turn of a test, not for every turn of a broker.
+    /// Checks the invariants that hold between any two calls. Cheap enough for every turn of a test, not for every turn
+    /// of a broker.
     ///
     /// # Panics
-    /// If the replica contradicts itself.
+    /// If an invariant does not hold.
     pub fn validate(&self) {
         self.log.validate();
         assert!(self.log.last().term <= self.term(), "no entry is of a later term");

@@ -1,8 +1,8 @@
 //! Elections, from the voter's side.
 //!
-//! Who has heard from a leader within an election timeout votes for nobody else and does not even take note of the
-//! candidate's term (Raft section 6, dissertation 4.2.3). Leases rest on this, so it also binds a replica that has just
-//! started: it cannot know whom it heard before.
+//! Within an election timeout of contact with a leader, a replica refuses votes and ignores the candidate's term (Raft
+//! section 6, dissertation 4.2.3). Leases depend on this, so it also applies after startup, when earlier contact is
+//! unknown.
 
 use super::output::Needs;
 use super::{Group, State};
@@ -19,7 +19,7 @@ impl Group {
     }
 
     pub(super) fn handle_pre_vote(&mut self, from: NodeId, term: Term, last: LogId) {
-        let refused = term < self.term() || self.has_live_leader() || last < self.least_log();
+        let refused = term < self.term() || self.has_live_leader() || last < self.min_candidate_log();
         self.wake_for(from);
         self.send(from, Body::PreVoteReply { asked_in: term, granted: !refused });
     }
@@ -35,10 +35,10 @@ impl Group {
             }
             self.enter_term(term);
         }
-        // In the candidate's term already, by another message, the promise to the leader of an earlier one still holds.
-        let again = self.hard_state.vote == Some(from);
-        let free = (self.hard_state.vote.is_none() && !bound) || again || self.is_planted(Mutation::VoteTwice);
-        let up_to_date = last >= self.least_log() || self.is_planted(Mutation::VoteForStaleLog);
+        // Another message may have raised the term already. The promise to the earlier leader still holds then.
+        let is_repeat = self.hard_state.vote == Some(from);
+        let free = (self.hard_state.vote.is_none() && !bound) || is_repeat || self.is_planted(Mutation::VoteTwice);
+        let up_to_date = last >= self.min_candidate_log() || self.is_planted(Mutation::VoteForStaleLog);
         let granted = free && up_to_date && self.leader.is_none();
         if granted {
             self.hard_state_changed |= self.hard_state.vote != Some(from);
@@ -49,20 +49,20 @@ impl Group {
         self.send_after(from, Body::VoteReply { granted }, needs);
     }
 
-    /// Where a candidate's log must reach to get a vote (Raft section 5.4.1).
-    fn least_log(&self) -> LogId {
+    /// The minimum last entry that a candidate needs to get this vote (Raft section 5.4.1).
+    fn min_candidate_log(&self) -> LogId {
         self.log.last().max(self.hard_state.removed)
     }
 
-    /// Somebody doubts that the leader lives: reason enough to be no longer quiet, if it is a member. A replica that does not
-    /// know that it was removed doubts for ever.
+    /// Leaves quiescence if a member suspects the leader. Non-members are ignored, because a replica that is unaware of
+    /// its removal campaigns forever.
     fn wake_for(&mut self, candidate: NodeId) {
         if self.quiet && self.members.current().contains(candidate) {
             self.wake();
         }
     }
 
-    /// Whoever leads in this term has spoken.
+    /// Records a message from the leader of the current term.
     pub(super) fn follow(&mut self, leader: NodeId) {
         if !matches!(self.state, State::Follower) {
             self.state = State::Follower;

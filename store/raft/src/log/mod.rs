@@ -1,5 +1,5 @@
-//! The log as its group sees it: how far it reaches, which terms its entries have, how far they are written, durable,
-//! committed and applied; and the newest entries themselves. Older ones are in the host's log only.
+//! A group's view of its log: its bounds and terms, the written, durable, committed and applied indexes, and the newest
+//! entries. Older entries are only in the host's log.
 //!
 //! ```text
 //!  start        applied   handed_out   committed        last
@@ -19,7 +19,7 @@ use alloc::vec::Vec;
 use tail::Tail;
 use terms::TermRuns;
 
-/// The log of one replica. Its marks are read freely and moved by the methods only.
+/// The log of one replica. Its indexes change only through its methods.
 #[derive(Debug)]
 pub(crate) struct Log {
     start: LogId,
@@ -32,7 +32,7 @@ pub(crate) struct Log {
     committed: Index,
     handed_out: Index,
     applied: Index,
-    /// The host's log must begin anew behind `start`.
+    /// The host's log must restart after `start`.
     restarting: bool,
 }
 
@@ -54,7 +54,7 @@ impl Log {
         }
     }
 
-    /// What the first entry follows.
+    /// The entry that precedes the log.
     pub(crate) const fn start(&self) -> LogId {
         self.start
     }
@@ -89,7 +89,7 @@ impl Log {
         self.committed.min(self.durable)
     }
 
-    /// The entry's term; `None` if it is before `start` or behind the end.
+    /// The entry's term; `None` if it is before `start` or past the end.
     pub(crate) fn term_at(&self, index: Index) -> Option<Term> {
         if index == self.start.index {
             Some(self.start.term)
@@ -117,14 +117,14 @@ impl Log {
         self.tail.push(entry);
     }
 
-    /// Takes over an entry that is in the host's log already.
+    /// Appends an entry that is in the host's log already.
     pub(crate) fn restore(&mut self, entry: Entry) {
         let index = entry.id.index;
         self.append(entry);
         (self.written, self.durable) = (index, index);
     }
 
-    /// Notes that the state machine's checkpoint contains everything up to `index`.
+    /// Records that the state machine's checkpoint contains everything up to `index`.
     pub(crate) fn mark_restored_applied(&mut self, index: Index) {
         let index = self.committed.max(index);
         (self.committed, self.handed_out, self.applied) = (index, index, index);
@@ -145,12 +145,12 @@ impl Log {
         self.durable = self.durable.min(last);
     }
 
-    /// Forgets everything: the log goes on behind `start`, up to which the state machine contains everything.
+    /// Discards all entries and restarts after `start`. The state machine must contain everything up to there.
     pub(crate) fn restart(&mut self, start: LogId) {
         *self = Self { restarting: true, ..Self::new(start) };
     }
 
-    /// Forgets the entries up to `to`, as far as they are durable.
+    /// Discards the entries up to `to`, as far as they are durable.
     ///
     /// # Panics
     /// If one of them is not applied.
@@ -169,26 +169,26 @@ impl Log {
         }
     }
 
-    /// Notes that everything up to `index` was synced, as far as it has not been replaced meanwhile.
+    /// Records that everything up to `index` was synced, as far as it has not been replaced meanwhile.
     pub(crate) fn mark_durable(&mut self, index: Index) {
         self.durable = self.durable.max(index.min(self.written));
     }
 
-    /// Notes that everything up to `index` is committed, as far as it is here. Returns whether that was news.
+    /// Advances the commit index to `index`, at most to the last entry. Returns whether it has changed.
     pub(crate) fn mark_committed(&mut self, index: Index) -> bool {
         let index = index.min(self.last.index);
-        let news = index > self.committed;
+        let has_advanced = index > self.committed;
         self.committed = self.committed.max(index);
-        news
+        has_advanced
     }
 
-    /// Notes that entries were handed out to be applied.
+    /// Records that entries were handed out to be applied.
     pub(crate) fn mark_handed_out(&mut self, index: Index) {
         assert!(index <= self.appliable(), "only what is committed and durable is applied");
         self.handed_out = self.handed_out.max(index);
     }
 
-    /// Notes that everything up to `index` was applied.
+    /// Records that everything up to `index` was applied.
     ///
     /// # Panics
     /// If it was not handed out.
@@ -197,7 +197,7 @@ impl Log {
         self.applied = self.applied.max(index);
     }
 
-    /// Notes that the state machine was replaced by one that contains everything up to `index`.
+    /// Records that the state machine was replaced by one that contains everything up to `index`.
     pub(crate) fn mark_installed(&mut self, index: Index) {
         self.mark_committed(index);
         assert!(index <= self.committed, "what a snapshot contains is committed");
@@ -215,7 +215,7 @@ impl Log {
         self.restarting || self.written < self.last.index
     }
 
-    /// What is to be written now.
+    /// Takes the next write for the host.
     pub(crate) fn take_unwritten(&mut self) -> LogWrite {
         let first = self.written.next();
         let entries = self.tail.slice(first, self.last.index, usize::MAX).unwrap_or_default();
@@ -230,7 +230,7 @@ impl Log {
         }
     }
 
-    /// Entries from `first` on are to be written once more.
+    /// Marks the entries from `first` on as unwritten.
     ///
     /// # Panics
     /// If they were durable.
@@ -239,9 +239,9 @@ impl Log {
         self.written = self.written.min(first.previous());
     }
 
-    /// Cost of what is not durable.
+    /// The cost of the entries that are not durable.
     pub(crate) fn undurable_bytes(&self) -> usize {
-        self.tail.cost_behind(self.durable)
+        self.tail.cost_after(self.durable)
     }
 
     /// Entries that are not applied.
@@ -249,13 +249,13 @@ impl Log {
         self.last.index.0 - self.applied.0
     }
 
-    /// Their cost, as far as they are in memory.
+    /// The cost of the unapplied entries in memory.
     pub(crate) fn pending_bytes(&self) -> usize {
-        self.tail.cost_behind(self.applied)
+        self.tail.cost_after(self.applied)
     }
 
-    /// Drops durable entries from memory: those applied when there is more than `bytes_max`, others when there is
-    /// `pending_max` more than that.
+    /// Evicts durable entries from memory: applied ones above `bytes_max`, unapplied ones above
+    /// `bytes_max + pending_max`.
     pub(crate) fn evict(&mut self, bytes_max: usize, pending_max: usize) {
         while let Some(first) = self.tail.first().filter(|&first| first <= self.durable) {
             let allowed = if first <= self.applied { bytes_max } else { bytes_max.saturating_add(pending_max) };
@@ -272,7 +272,7 @@ impl Log {
     }
 
     /// # Panics
-    /// If the marks contradict each other.
+    /// If an invariant does not hold.
     pub(crate) fn validate(&self) {
         assert!(self.start.index <= self.applied, "nothing unapplied was forgotten");
         assert!(self.applied <= self.handed_out, "nothing was applied that was not handed out");

@@ -4,7 +4,7 @@ use crate::types::{Entry, Index};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-/// A stretch of entries without gaps that ends where the log ends. Knows the cost of any part of it in constant time.
+/// A contiguous suffix of the log. Gives the cost of any part in constant time.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tail {
     entries: VecDeque<Kept>,
@@ -55,8 +55,8 @@ impl Tail {
         usize::try_from(total - self.dropped).expect("the entries are in memory")
     }
 
-    /// Cost of the entries here that stand behind `index`.
-    pub(super) fn cost_behind(&self, index: Index) -> usize {
+    /// The cost of the entries after `index`.
+    pub(super) fn cost_after(&self, index: Index) -> usize {
         let Some(first) = self.first() else { return 0 };
         if index < first {
             return self.cost();
@@ -66,8 +66,8 @@ impl Tail {
         usize::try_from(total - before).expect("the entries are in memory")
     }
 
-    /// The entries from `first` to `last`, as many as cost no more than `bytes_max`, but at least one. `None` if `first` is
-    /// not here.
+    /// The entries from `first` to `last`, as many as cost no more than `bytes_max`, but at least one. `None` if
+    /// `first` is not here.
     pub(super) fn slice(&self, first: Index, last: Index, bytes_max: usize) -> Option<Vec<Entry>> {
         let from = self.position(first)?;
         let to = usize::try_from(last.0 + 1 - first.0).expect("the entries are in memory").saturating_add(from);
@@ -120,10 +120,10 @@ mod tests {
     fn costs_survive_dropping_and_truncating() {
         let each = 100 + ENTRY_OVERHEAD_BYTES;
         let mut tail = tail();
-        assert_eq!((tail.cost(), tail.cost_behind(Index(6))), (5 * each, 2 * each));
+        assert_eq!((tail.cost(), tail.cost_after(Index(6))), (5 * each, 2 * each));
         tail.drop_first();
         tail.truncate_from(Index(8));
-        assert_eq!((tail.cost(), tail.cost_behind(Index(0)), tail.cost_behind(Index(7))), (3 * each, 3 * each, 0));
+        assert_eq!((tail.cost(), tail.cost_after(Index(0)), tail.cost_after(Index(7))), (3 * each, 3 * each, 0));
         tail.truncate_from(Index(0));
         assert_eq!((tail.cost(), tail.first()), (0, None));
         tail.push(entry(9, 100));

@@ -1,12 +1,12 @@
-//! Everything one shard says to one peer in a turn.
+//! All messages from one shard to one peer in a turn.
 
 use crate::message::{Body, Message, Round};
 use crate::types::{Index, Term};
 use alloc::vec::Vec;
 use bifro_core::ids::RangeId;
 
-/// Messages of many groups for one peer. Heartbeats, which are most of the messages of an idle shard, are kept apart in a
-/// form of fixed size.
+/// Messages of many groups for one peer. Heartbeats, which are most of the messages of an idle shard, are kept apart in
+/// a form of fixed size.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Batch {
     /// Heartbeats.
@@ -24,9 +24,9 @@ pub struct Beat {
     pub range: RangeId,
     /// The sender's term.
     pub term: Term,
-    /// What the receiver may take for committed.
+    /// The commit index, capped at the receiver's match index.
     pub commit: Index,
-    /// Number of the heartbeat.
+    /// The leader's current round.
     pub round: Round,
     /// The group goes quiet.
     pub quiesce: bool,
@@ -39,7 +39,7 @@ pub struct BeatReply {
     pub range: RangeId,
     /// The sender's term.
     pub term: Term,
-    /// Number of the heartbeat answered.
+    /// The round of the request.
     pub round: Round,
 }
 
@@ -64,8 +64,7 @@ impl Batch {
         self.len() == 0
     }
 
-    /// The messages again. What was an append before a heartbeat stays before it, so that a group goes quiet with what it has
-    /// been sent.
+    /// Unpacks the messages. Appends come before heartbeats, so that a follower has its entries before it goes quiet.
     pub fn into_messages(self) -> impl Iterator<Item = (RangeId, Message)> {
         let beats = self.beats.into_iter().map(|Beat { range, term, commit, round, quiesce }| {
             (range, Message { term, body: Body::Heartbeat { commit, round, quiesce } })

@@ -1,4 +1,5 @@
-//! All replicas of one shard: finds the group for each input, ends the turn for those that had one, joins messages per peer.
+//! All replicas of one shard: finds the group for each input, ends the turn for those that had one, joins messages per
+//! peer.
 
 mod batch;
 mod outbox;
@@ -20,7 +21,7 @@ use bifro_core::time::Instant;
 
 /// The replicas of one shard. Feed inputs, end the turn with [`Multi::poll_effects`], send [`Multi::take_batches`].
 ///
-/// A group that had no input costs nothing in a turn: what is done is in proportion to the groups that had one.
+/// The cost of a turn is proportional to the number of groups that had input.
 #[derive(Debug, Default)]
 pub struct Multi {
     groups: BTreeMap<RangeId, Member>,
@@ -34,26 +35,26 @@ pub struct Multi {
 #[derive(Debug)]
 struct Member {
     group: Group,
-    /// Where it stands in `deadlines`.
+    /// The group's entry in `deadlines`.
     deadline: Option<Instant>,
 }
 
-/// A message that reached no group or offended it.
+/// A message that found no group or violated the protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// There is no such replica. To a leader and to a candidate the host gives one, from the tombstone if there is one: the node
-    /// may be a member by now, whose vote is needed.
+    /// There is no such replica. If the sender is a leader or candidate, the host creates one, from the tombstone if
+    /// any, because the node may have become a member whose vote is needed.
     NoReplica {
         /// The group.
         range: RangeId,
-        /// What was said to it.
+        /// The undelivered message.
         message: Message,
     },
     /// The peer broke the protocol.
     Violation {
         /// The group.
         range: RangeId,
-        /// How.
+        /// The violation.
         violation: Violation,
     },
 }
@@ -62,7 +63,7 @@ impl Multi {
     /// Adds a replica.
     ///
     /// # Panics
-    /// If there is one of that group.
+    /// If the group already has a replica here.
     pub fn insert(&mut self, group: Group) {
         let range = group.identity().range;
         let before = self.groups.insert(range, Member { group, deadline: None });
@@ -70,7 +71,7 @@ impl Multi {
         self.touched.insert(range);
     }
 
-    /// Takes a replica out, with everything it still wanted to say.
+    /// Removes a replica and drops its held messages.
     pub fn remove(&mut self, range: RangeId) -> Option<Group> {
         let member = self.groups.remove(&range)?;
         if let Some(deadline) = member.deadline {
@@ -81,7 +82,7 @@ impl Multi {
         Some(member.group)
     }
 
-    /// A replica, to look at.
+    /// The replica of a group.
     pub fn group(&self, range: RangeId) -> Option<&Group> {
         self.groups.get(&range).map(|member| &member.group)
     }
@@ -91,14 +92,14 @@ impl Multi {
         self.groups.values().map(|member| &member.group)
     }
 
-    /// A replica, to give it an input; its turn ends with the shard's. `None` if there is none.
+    /// Borrows a replica for input, and includes it in the next [`Multi::poll_effects`]. `None` if there is none.
     pub fn input(&mut self, range: RangeId) -> Option<&mut Group> {
         let member = self.groups.get_mut(&range)?;
         self.touched.insert(range);
         Some(&mut member.group)
     }
 
-    /// What a peer's shard said in one of its turns. Adds to `refused` what could not be delivered.
+    /// Handles a batch from a peer. Appends undeliverable messages to `refused`.
     pub fn handle_batch(&mut self, now: Instant, from: NodeId, batch: Batch, refused: &mut Vec<Refusal>) {
         for (range, message) in batch.into_messages() {
             match self.input(range) {
@@ -120,18 +121,19 @@ impl Multi {
         }
     }
 
-    /// The log has not taken a group's entries from `first` on; see [`Group::handle_refused`]. To be told before their write is.
+    /// Reports that the log refused a group's entries from `first` on: see [`Group::handle_refused`]. Call it before
+    /// reporting their write as durable.
     pub fn handle_refused(&mut self, now: Instant, range: RangeId, first: Index) {
         if let Some(group) = self.input(range) {
-            // A snapshot may have taken the place of some of them.
+            // A snapshot may have replaced some of the entries.
             let first = first.max(group.durable().next());
             group.handle_refused(now, first);
             self.outbox.handle_refused(range, first);
         }
     }
 
-    /// The underlay has declared a node dead: quiet groups that it belongs to wake. Told once, so what the node said before and what
-    /// comes after this is to be dropped, until the underlay has it back: its last word might send a group to sleep.
+    /// Wakes the quiet groups that depend on a node which the underlay has declared dead. This is reported only once,
+    /// so the caller must drop the node's messages until it is alive again. A late heartbeat could quiesce a group.
     pub fn handle_node_down(&mut self, now: Instant, node: NodeId) {
         for (range, member) in &mut self.groups {
             if member.group.is_quiet() {
@@ -141,7 +143,7 @@ impl Multi {
         }
     }
 
-    /// The earliest deadline has come: see [`Multi::next_timeout`].
+    /// Runs the timers that are due: see [`Multi::next_timeout`].
     pub fn handle_timeout(&mut self, now: Instant) {
         while let Some(&(deadline, range)) = self.deadlines.first()
             && deadline <= now
@@ -160,8 +162,8 @@ impl Multi {
         self.deadlines.first().map(|(deadline, _)| *deadline)
     }
 
-    /// Ends the turn of every group that had an input: appends to `out` what is to be done, in order, except for messages,
-    /// which go to the batches.
+    /// Ends the turn of every group that had input. Appends the effects to `out` in order, except messages, which are
+    /// batched.
     pub fn poll_effects(&mut self, now: Instant, out: &mut Vec<(RangeId, Effect)>) {
         while let Some(range) = self.touched.pop_first() {
             let Some(member) = self.groups.get_mut(&range) else { continue };
@@ -183,7 +185,7 @@ impl Multi {
         }
     }
 
-    /// What may be sent now, one batch per peer.
+    /// Takes the messages that may be sent now, one batch per peer.
     pub fn take_batches(&mut self) -> impl Iterator<Item = (NodeId, Batch)> + use<> {
         self.outbox.take_batches()
     }

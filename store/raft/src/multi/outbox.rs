@@ -1,4 +1,4 @@
-//! Messages on their way out of a shard: held until what they promise is durable, then joined per peer.
+//! Holds a shard's outgoing messages until the writes they depend on are durable, then batches them per peer.
 
 use super::batch::Batch;
 use crate::limits::MESSAGES_HELD_MAX;
@@ -9,9 +9,8 @@ use bifro_core::ids::{NodeId, RangeId};
 
 /// A shard's outgoing messages.
 ///
-/// This is where durability conditions are kept: a message goes into a batch only when the write it names was reported. The
-/// messages of a group leave in the order in which they were said, except that those which wait are overtaken by those that
-/// need not.
+/// A message enters a batch only when its write is reported durable. A group's messages keep their order, except that
+/// those which need not wait overtake those which do.
 #[derive(Debug, Default)]
 pub struct Outbox {
     batches: BTreeMap<NodeId, Batch>,
@@ -26,8 +25,8 @@ struct Held {
 }
 
 impl Outbox {
-    /// Takes over [`crate::Effect::Send`]. Beyond [`MESSAGES_HELD_MAX`] waiting messages of a group it is dropped, which to the
-    /// protocol is a loss like any other.
+    /// Queues an [`crate::Effect::Send`]. If the group has [`MESSAGES_HELD_MAX`] messages waiting, it is dropped, which
+    /// the protocol treats as message loss.
     pub fn push(&mut self, range: RangeId, to: NodeId, message: Message, after: WriteId) {
         if after == WriteId::NONE {
             self.batches.entry(to).or_default().push(range, message);
@@ -39,7 +38,7 @@ impl Outbox {
         }
     }
 
-    /// Lets go what waited for the write.
+    /// Releases the messages that waited for `write`.
     pub fn handle_durable(&mut self, range: RangeId, write: WriteId) {
         let Some(held) = self.held.get_mut(&range) else { return };
         let waiting = held.len();
@@ -56,19 +55,20 @@ impl Outbox {
         }
     }
 
-    /// Drops the confirmations of entries from `first` on: the writes that they wait for were made without those. The leader asks again.
+    /// Drops the acknowledgements of entries from `first` on, because their writes did not include them. The leader
+    /// retries.
     pub fn handle_refused(&mut self, range: RangeId, first: Index) {
         if let Some(held) = self.held.get_mut(&range) {
             held.retain(|held| !matches!(held.message.body, Body::Accepted { matched, .. } if matched >= first));
         }
     }
 
-    /// Forgets what a group wanted to say: it is gone, or it was started again.
+    /// Drops the held messages of a group that was removed or restarted.
     pub fn forget(&mut self, range: RangeId) {
         self.held.remove(&range);
     }
 
-    /// What may be sent now, per peer.
+    /// Takes the messages that may be sent now, one batch per peer.
     pub fn take_batches(&mut self) -> impl Iterator<Item = (NodeId, Batch)> + use<> {
         core::mem::take(&mut self.batches).into_iter()
     }
