@@ -61,7 +61,7 @@ impl Node {
     }
 
     /// Hands over what `other` lacks of a topic, as bytes.
-    fn tell(&self, now: Instant, topic: &str, other: &mut Self) {
+    fn send(&self, now: Instant, topic: &str, other: &mut Self) {
         let Some(replica) = self.table.replica(TenantIdx(0), topic) else { return };
         if other.table.is_older(TenantIdx(0), topic, replica.version) {
             let replica = Replica::decode(&replica.encode(now), now).expect("just encoded");
@@ -101,13 +101,13 @@ fn nodes_that_have_heard_of_everything_have_the_same_whatever_the_order() {
             } else {
                 let other = (node + 1 + rng.below(2) as usize) % 3;
                 let [one, two] = nodes.get_disjoint_mut([node, other]).expect("two of them");
-                one.tell(last, topic, two);
+                one.send(last, topic, two);
             }
         }
         for round in 0..2 {
             for (from, to) in [(0, 1), (1, 2), (2, 0), (1, 0), (2, 1), (0, 2)] {
                 let [from, to] = nodes.get_disjoint_mut([from, to]).expect("two of them");
-                TOPICS.iter().for_each(|topic| from.tell(last, topic, to));
+                TOPICS.iter().for_each(|topic| from.send(last, topic, to));
             }
             if round == 1 {
                 assert_eq!(nodes[0].known(), nodes[1].known(), "seed {seed}");
@@ -126,9 +126,9 @@ fn nodes_that_have_heard_of_everything_have_the_same_whatever_the_order() {
 fn what_is_published_after_something_was_heard_is_newer_whatever_the_clock_says() {
     let (mut ahead, mut behind) = (Node::new(1), Node::new(2));
     ahead.set(at(60_000), "a", "first");
-    ahead.tell(at(0), "a", &mut behind);
+    ahead.send(at(0), "a", &mut behind);
     behind.set(at(1), "a", "second");
-    behind.tell(at(1), "a", &mut ahead);
+    behind.send(at(1), "a", &mut ahead);
     assert_eq!(ahead.known(), behind.known());
     assert_eq!(ahead.known()[0].2, b"second");
 }
@@ -137,13 +137,13 @@ fn what_is_published_after_something_was_heard_is_newer_whatever_the_clock_says(
 fn a_cleared_topic_is_remembered_for_a_week_and_not_brought_back() {
     let (mut one, mut other) = (Node::new(1), Node::new(2));
     one.set(at(0), "a", "x");
-    one.tell(at(0), "a", &mut other);
+    one.send(at(0), "a", &mut other);
     one.set(at(1), "a", "");
     assert_eq!((one.table.messages(), one.table.cleared()), (0, 1));
     // The other did not hear of it, and offers what it has.
-    other.tell(at(2), "a", &mut one);
+    other.send(at(2), "a", &mut one);
     assert_eq!(one.table.messages(), 0);
-    one.tell(at(2), "a", &mut other);
+    one.send(at(2), "a", &mut other);
     assert_eq!((other.table.messages(), other.table.cleared()), (0, 1));
     let later = at(1) + RETAINED_CLEARED_FOR + RETAINED_EXPIRY_GRAIN;
     assert!(one.table.next_timeout().is_some_and(|at| at <= later));
@@ -156,19 +156,19 @@ fn a_cleared_topic_is_remembered_for_a_week_and_not_brought_back() {
 fn a_message_that_has_expired_does_not_give_way_to_the_one_before_it_also_after_a_restart() {
     let (mut one, mut away) = (Node::new(1), Node::new(2));
     one.set(at(0), "a", "old");
-    one.tell(at(0), "a", &mut away);
+    one.send(at(0), "a", &mut away);
     let newer = message("a", "new", Some(at(10_000)));
     one.table.set(at(1), &one.tenant, &tests::publisher(), &newer).expect("no quota");
     for has_restarted in [false, true] {
         one.table.handle_timeout(at(10_000), &mut vec![]);
         assert_eq!((one.table.messages(), one.table.cleared()), (0, 1));
-        away.tell(at(11_000), "a", &mut one);
+        away.send(at(11_000), "a", &mut one);
         assert_eq!(one.table.messages(), 0, "the other node is back, restarted: {has_restarted}");
         if !has_restarted {
             one = one.restarted();
         }
     }
-    one.tell(at(12_000), "a", &mut away);
+    one.send(at(12_000), "a", &mut away);
     assert_eq!((away.table.messages(), away.table.cleared()), (0, 1));
 }
 

@@ -43,7 +43,7 @@ impl Alone {
     }
 
     /// Turns, and does all that was handed to the storage; what is completed.
-    fn settle(&mut self) -> Vec<Completion> {
+    fn run_until_idle(&mut self) -> Vec<Completion> {
         let mut out = Out::default();
         for _ in 0..20 {
             self.services.poll(self.now);
@@ -62,11 +62,11 @@ impl Alone {
 #[test]
 fn a_subscription_that_ends_with_the_leadership_leaves_no_route_behind() {
     let mut alone = Alone::new();
-    alone.settle();
+    alone.run_until_idle();
     let (client, conn) = (client("c"), conn(ShardId(0), 1));
     let tenant = alone.tenant.clone();
     alone.services.attach(alone.now, ReqId(1), conn, &client, &tenant, AttachTerms::default());
-    let attached = alone.settle().into_iter().find_map(|completion| match completion {
+    let attached = alone.run_until_idle().into_iter().find_map(|completion| match completion {
         Completion::Attached { result: Ok(attached), .. } => Some(attached),
         _ => None,
     });
@@ -74,7 +74,7 @@ fn a_subscription_that_ends_with_the_leadership_leaves_no_route_behind() {
     let inbox = attached.inbox.expect("it is attached");
     let owner = InboxOwner { conn, client: &client, tenant: TENANT, inbox, epoch: attached.epoch };
     alone.services.subscribe(alone.now, ReqId(2), owner, "a", QOS1);
-    alone.settle();
+    alone.run_until_idle();
     assert_eq!(alone.services.dist.partition().routes(), 1);
     // The table forgets it at once. The route goes when that is durable, but the leadership ends first.
     alone.services.unsubscribe(alone.now, ReqId(3), owner, "a");

@@ -135,8 +135,8 @@ impl World {
         self.listen();
     }
 
-    fn settle(&mut self) {
-        self.sim.settle();
+    fn run_until_idle(&mut self) {
+        self.sim.run_until_idle();
         self.listen();
         assert!(self.adding.is_empty() && self.publishing.is_empty(), "everybody was answered");
     }
@@ -146,7 +146,7 @@ impl World {
         for shard in 0..self.sim.shards.len() as u16 {
             for topic in TOPICS {
                 self.publish(ShardId(shard), topic);
-                self.settle();
+                self.run_until_idle();
                 let found = self.sim.call(ShardId(shard), |services, _, tenant| services.matches(tenant.idx, topic));
                 let exact: BTreeSet<Receiver> = self.confirmed(topic).into_iter().collect();
                 assert_eq!(all(&found.expect("remembered")), exact, "{topic} on {shard}");
@@ -169,7 +169,7 @@ fn a_publish_after_the_suback_matches_under_all_interleavings() {
         for _ in 0..200 {
             world.act();
         }
-        world.settle();
+        world.run_until_idle();
         world.check_all();
         published += world.published;
     }
@@ -186,7 +186,7 @@ fn after_everybody_has_left_no_route_and_no_interest_is_left_behind() {
         while !world.routes.is_empty() {
             world.unsubscribe();
         }
-        world.settle();
+        world.run_until_idle();
         world.sim.assert_nothing_used();
         world.check_all();
     }
@@ -209,7 +209,7 @@ fn a_group_is_never_larger_than_allowed_and_partitions_agree_on_it() {
                 services.add_route(now, req, tenant, "+/x", Some(&group("g")), receiver);
             });
         }
-        sim.settle();
+        sim.run_until_idle();
         let results: Vec<Result<(), PortError>> = (sim.take_completed().into_iter())
             .filter_map(|(_, completion)| match completion {
                 Completion::RouteAdded { result, .. } => Some(result),
@@ -238,13 +238,13 @@ fn the_members_of_a_group_are_found_on_the_shard_that_has_them() {
     sim.call(ShardId(2), |services, now, tenant| {
         services.add_route(now, req, tenant, "a/+", Some(&group("g")), receiver);
     });
-    sim.settle();
+    sim.run_until_idle();
     for (shard, name, members) in [(0, "g", 1), (1, "g", 1), (3, "h", 0)] {
         let req = sim.req();
         sim.call(ShardId(shard), |services, now, tenant| {
             services.request_group(now, req, tenant.idx, "a/+", &group(name));
         });
-        sim.settle();
+        sim.run_until_idle();
         let completed = sim.take_completed();
         let (_, Completion::Matched { matches, .. }) = completed.last().expect("answered") else {
             panic!("{completed:?}")
@@ -258,7 +258,7 @@ fn hits_and_misses_are_counted() {
     let mut world = World::new(9, 2);
     for _ in 0..3 {
         world.publish(ShardId(0), "a/1");
-        world.settle();
+        world.run_until_idle();
     }
     let counted = &world.sim.metrics[0];
     assert_eq!((counted.match_cache_misses.read(), counted.match_cache_hits.read()), (1, 2));

@@ -120,7 +120,7 @@ impl Sim {
     }
 
     /// Delivers everything, dropping nothing that is heard.
-    fn settle(&mut self) {
+    fn run_until_idle(&mut self) {
         while self.step() {}
     }
 
@@ -136,7 +136,7 @@ impl Sim {
                 self.call(ShardId(shard), |services, now, _| services.handle_timeout(now));
             }
         }
-        self.settle();
+        self.run_until_idle();
     }
 
     fn take_completed(&mut self) -> Vec<(ShardId, Completion)> {

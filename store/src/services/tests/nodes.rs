@@ -78,7 +78,7 @@ impl Cluster {
         for key in cluster.links.keys().copied().collect::<Vec<_>>() {
             cluster.link(key);
         }
-        cluster.settle();
+        cluster.run_until_idle();
         cluster
     }
 
@@ -221,7 +221,7 @@ impl Cluster {
     }
 
     /// Delivers everything, and lets everybody tell everything.
-    fn settle(&mut self) {
+    fn run_until_idle(&mut self) {
         while self.step() || self.go_on() {}
     }
 
@@ -249,7 +249,7 @@ impl Cluster {
             self.nodes[node].advance_by(by);
             self.post(node);
         }
-        self.settle();
+        self.run_until_idle();
     }
 
     fn completed(&mut self, node: usize) -> Vec<Completion> {
@@ -272,7 +272,7 @@ impl Cluster {
                 services.request_matches(now, req, tenant.idx, topic);
             };
             self.call(node, ShardId(0), ask);
-            self.settle();
+            self.run_until_idle();
         }
         let mut reached = self.reached(node, ShardId(0), topic).expect("it has been asked for").0;
         reached.sort_unstable();
@@ -419,16 +419,16 @@ fn a_filter_reaches_the_other_nodes_with_its_first_subscriber_and_leaves_them_wi
     assert_eq!(cluster.reached_in_the_end(0, "a/1"), [], "all are synced, and nobody listens");
     for at in 0..2 {
         let req = cluster.subscribe(2, at as u16, "a/+", None, at);
-        cluster.settle();
+        cluster.run_until_idle();
         assert!(cluster.completed(2).iter().any(added(req)));
     }
     assert_eq!(cluster.reached_in_the_end(0, "a/1"), [2]);
     assert_eq!(cluster.reached_in_the_end(1, "a/1"), [2]);
     cluster.unsubscribe(2, 0, "a/+", None, 0);
-    cluster.settle();
+    cluster.run_until_idle();
     assert_eq!(cluster.reached_in_the_end(0, "a/1"), [2], "one is left");
     cluster.unsubscribe(2, 1, "a/+", None, 1);
-    cluster.settle();
+    cluster.run_until_idle();
     assert_eq!(cluster.reached_in_the_end(0, "a/1"), []);
     assert!(cluster.nodes.iter().all(|node| node.gauge(|metrics| metrics.routes.read()) == 0));
 }
@@ -439,7 +439,7 @@ fn a_subscriber_waits_for_a_node_that_cannot_be_reached_until_it_dies_or_the_lea
     let key = (0, 0, 1);
     cluster.cut(key);
     let req = cluster.subscribe(0, 0, "b", None, 1);
-    cluster.settle();
+    cluster.run_until_idle();
     assert!(!cluster.completed(0).iter().any(added(req)), "node 1 still holds a lease");
     cluster.notice(key);
     cluster.advance(LINK_LEASE.as_secs());
@@ -447,13 +447,13 @@ fn a_subscriber_waits_for_a_node_that_cannot_be_reached_until_it_dies_or_the_lea
     assert_eq!(cluster.reached_in_the_end(1, "b"), [0]);
     assert_eq!(cluster.nodes[1].shards[0].cluster().unsynced, [idx(0)]);
     cluster.link(key);
-    cluster.settle();
+    cluster.run_until_idle();
     assert!(cluster.nodes[1].shards[0].cluster().unsynced.is_empty());
     assert_eq!(cluster.reached_in_the_end(1, "b"), [0]);
 
     cluster.cut(key);
     let req = cluster.subscribe(0, 0, "c/d", None, 2);
-    cluster.settle();
+    cluster.run_until_idle();
     assert!(!cluster.completed(0).iter().any(added(req)));
     cluster.kill(1);
     cluster.advance_by(ROUTE_LEASE_OVER);
@@ -465,13 +465,13 @@ fn what_was_unsubscribed_while_a_link_was_down_is_forgotten_when_it_is_up_again(
     let mut cluster = Cluster::new(3, 2);
     cluster.subscribe(1, 0, "a/1", None, 1);
     cluster.subscribe(1, 0, "a/2", None, 2);
-    cluster.settle();
+    cluster.run_until_idle();
     let key = (1, 0, 0);
     cluster.cut(key);
     cluster.notice(key);
     cluster.unsubscribe(1, 0, "a/1", None, 1);
     cluster.link(key);
-    cluster.settle();
+    cluster.run_until_idle();
     assert_eq!(cluster.reached_in_the_end(0, "a/1"), []);
     assert_eq!(cluster.reached_in_the_end(0, "a/2"), [1]);
 }
@@ -484,13 +484,13 @@ fn a_group_has_its_members_of_all_nodes_on_each() {
         cluster.subscribe(2, 1, "a/1", Some(&group), at);
     }
     cluster.subscribe(0, 0, "a/1", Some(&group), 9);
-    cluster.settle();
+    cluster.run_until_idle();
     let members = |cluster: &mut Cluster| {
         let req = cluster.nodes[1].req();
         cluster.call(1, ShardId(0), |services, now, tenant| {
             services.request_group(now, req, tenant.idx, "a/1", &group);
         });
-        cluster.settle();
+        cluster.run_until_idle();
         let matched = cluster.completed(1).into_iter().find_map(|completion| match completion {
             Completion::Matched { req: of, matches } if of == req => Some(matches),
             _ => None,
@@ -500,10 +500,10 @@ fn a_group_has_its_members_of_all_nodes_on_each() {
     let of = |node, shard, nth| Receiver::Remote { node: idx(node), shard: ShardId(shard), nth };
     assert_eq!(members(&mut cluster), [of(0, 0, 0), of(2, 1, 0), of(2, 1, 1), of(2, 1, 2)]);
     cluster.unsubscribe(2, 1, "a/1", Some(&group), 0);
-    cluster.settle();
+    cluster.run_until_idle();
     assert_eq!(members(&mut cluster), [of(0, 0, 0), of(2, 1, 0), of(2, 1, 1)]);
     cluster.kill(2);
-    cluster.settle();
+    cluster.run_until_idle();
     assert_eq!(members(&mut cluster), [of(0, 0, 0)]);
 }
 
@@ -512,17 +512,17 @@ fn one_connection_owns_a_client_id_among_all_nodes() {
     for seed in 0..40 {
         let mut cluster = Cluster::new(seed, 3);
         let first = cluster.connect(0, 0, 1, "c");
-        cluster.settle();
+        cluster.run_until_idle();
         assert!(cluster.completed(0).iter().any(registered(first)));
         let second = cluster.connect(2, 2, 2, "c");
-        cluster.settle();
+        cluster.run_until_idle();
         assert_eq!(kicked(&cluster.completed(0)), [1]);
         assert!(!cluster.completed(2).iter().any(registered(second)), "the old one is still there");
         cluster.disconnect(0, 0, 1, "c");
-        cluster.settle();
+        cluster.run_until_idle();
         assert!(cluster.completed(2).iter().any(registered(second)));
         cluster.disconnect(2, 2, 2, "c");
-        cluster.settle();
+        cluster.run_until_idle();
         assert!(cluster.nodes.iter().flat_map(|node| &node.shards).all(|services| services.dict.is_empty()));
     }
 }
@@ -532,11 +532,11 @@ fn a_dead_nodes_connections_own_nothing() {
     for seed in 0..20 {
         let mut cluster = Cluster::new(seed, 3);
         cluster.connect(2, 0, 1, "c");
-        cluster.settle();
+        cluster.run_until_idle();
         let second = cluster.connect(0, 0, 2, "c");
         // Whoever was responsible dies with it, or notices.
         cluster.kill(2);
-        cluster.settle();
+        cluster.run_until_idle();
         assert!(cluster.completed(0).iter().any(registered(second)), "seed {seed}");
     }
 }
@@ -553,10 +553,10 @@ fn a_request_that_a_link_has_lost_is_made_again_over_the_next() {
     let req = cluster.connect(0, 0, 1, &id);
     cluster.cut(key);
     cluster.notice(key);
-    cluster.settle();
+    cluster.run_until_idle();
     assert!(!cluster.completed(0).iter().any(registered(req)));
     cluster.link(key);
-    cluster.settle();
+    cluster.run_until_idle();
     assert!(cluster.completed(0).iter().any(registered(req)));
 }
 
@@ -568,13 +568,13 @@ fn an_answer_takes_the_link_of_the_question_for_there_may_be_no_other_yet() {
         keys.iter().for_each(|&key| cluster.cut(key));
         // On its way to node 2 nothing goes over the others' links.
         let req = cluster.connect(2, 1, 1, "c");
-        cluster.settle();
+        cluster.run_until_idle();
         assert!(cluster.completed(2).iter().any(registered(req)), "seed {seed}");
         let taken_over = cluster.connect(2, 2, 2, "c");
-        cluster.settle();
+        cluster.run_until_idle();
         assert_eq!(kicked(&cluster.completed(2)), [1], "seed {seed}");
         cluster.disconnect(2, 1, 1, "c");
-        cluster.settle();
+        cluster.run_until_idle();
         assert!(cluster.completed(2).iter().any(registered(taken_over)), "seed {seed}");
     }
 }
@@ -585,14 +585,14 @@ fn halves_that_come_together_keep_one_of_two_connections_with_one_client_id() {
         let mut cluster = Cluster::new(seed, 4);
         cluster.tell_nodes_that(|me, other| (me < 2) == (other < 2));
         let (one, other) = (cluster.connect(0, 0, 1, "c"), cluster.connect(3, 0, 2, "c"));
-        cluster.settle();
+        cluster.run_until_idle();
         assert!(cluster.completed(0).iter().any(registered(one)));
         assert!(cluster.completed(3).iter().any(registered(other)));
         cluster.tell_nodes();
         for key in cluster.links.keys().copied().collect::<Vec<_>>() {
             cluster.link(key);
         }
-        cluster.settle();
+        cluster.run_until_idle();
         let kicks = [kicked(&cluster.completed(0)), kicked(&cluster.completed(3))].concat();
         assert_eq!(kicks.len(), 1, "seed {seed}: {kicks:?}");
     }

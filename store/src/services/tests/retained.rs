@@ -11,11 +11,11 @@ fn set(sim: &mut Sim, shard: ShardId, topic: &str, payload: &str) {
 
 /// What a filter finds, asked on `shard`, as `topic=payload`.
 fn find(sim: &mut Sim, shard: ShardId, filter: &str) -> Vec<String> {
-    sim.settle();
+    sim.run_until_idle();
     sim.take_completed();
     let req = sim.req();
     sim.call(shard, |services, now, tenant| services.find(now, req, tenant, filter));
-    sim.settle();
+    sim.run_until_idle();
     let completed = sim.take_completed();
     let found = completed.into_iter().find_map(|(_, completion)| match completion {
         Completion::Retained { req: answered, messages, .. } if answered == req => Some(messages),
@@ -30,13 +30,13 @@ fn find(sim: &mut Sim, shard: ShardId, filter: &str) -> Vec<String> {
 fn searches_beyond_what_a_turn_has_time_for_are_answered_later() {
     let mut sim = Sim::new(1, 2);
     set(&mut sim, ShardId(0), "a/b", "x");
-    sim.settle();
+    sim.run_until_idle();
     sim.take_completed();
     for _ in 0..5_000 {
         let req = sim.req();
         sim.call(ShardId(0), |services, now, tenant| services.find(now, req, tenant, "a/+"));
     }
-    sim.settle();
+    sim.run_until_idle();
     assert!(sim.completed.len() < 5_000, "some wait for the next turns");
     sim.advance(0);
     let found = |(_, completion): &(ShardId, Completion)| matches!(completion, Completion::Retained { messages, .. } if messages.len() == 1);
@@ -80,7 +80,7 @@ fn concurrent_sets_and_clears_leave_one_last_writer_per_topic_and_never_mix_topi
         for topic in TOPICS {
             set(&mut sim, ShardId(2), topic, "");
         }
-        sim.settle();
+        sim.run_until_idle();
         sim.assert_nothing_used();
         assert_eq!(sim.gauge(|m| m.retained_messages.read() + m.retained_bytes.read()), 0);
     }
@@ -91,7 +91,7 @@ fn a_write_that_was_answered_is_followed_by_the_next() {
     let mut sim = Sim::new(5, 4);
     for (shard, payload) in [(0, "one"), (3, "two"), (1, ""), (2, "three")] {
         set(&mut sim, ShardId(shard), "t", payload);
-        sim.settle();
+        sim.run_until_idle();
         let expected: Vec<String> = if payload.is_empty() { vec![] } else { vec![format!("t={payload}")] };
         assert_eq!(find(&mut sim, ShardId(0), "t"), expected);
         assert_eq!(find(&mut sim, ShardId(2), "+"), expected);
@@ -117,7 +117,7 @@ fn quotas_hold_over_all_shards() {
     for index in 0..30 {
         set(&mut sim, ShardId(index % 4), &format!("t/{index}"), "x");
     }
-    sim.settle();
+    sim.run_until_idle();
     let refused = |(_, completion): &&(ShardId, Completion)| {
         matches!(completion, Completion::RetainSet { result: Err(PortError::QuotaExceeded), .. })
     };

@@ -225,7 +225,7 @@ impl World {
         self.listen();
     }
 
-    fn settle(&mut self) {
+    fn run_until_idle(&mut self) {
         loop {
             self.listen();
             if !self.sim.step() {
@@ -237,16 +237,16 @@ impl World {
 
     /// Connects everybody and has them acknowledge until nothing is left.
     fn drain(&mut self) {
-        self.settle();
+        self.run_until_idle();
         for index in 0..self.devices.len() {
             self.connect(index);
         }
-        self.settle();
+        self.run_until_idle();
         while self.devices.iter().any(|device| !device.unacknowledged.is_empty()) {
             for index in 0..self.devices.len() {
                 self.acknowledge(index);
             }
-            self.settle();
+            self.run_until_idle();
         }
     }
 }
@@ -281,15 +281,15 @@ fn ended_sessions_leave_no_route_no_byte_and_no_quota_behind() {
         for _ in 0..300 {
             world.act();
         }
-        world.settle();
+        world.run_until_idle();
         for index in 0..world.devices.len() {
             world.connect(index);
         }
-        world.settle();
+        world.run_until_idle();
         for index in 0..world.devices.len() {
             world.disconnect(index, if index == 0 { 0 } else { 60 });
         }
-        world.settle();
+        world.run_until_idle();
         world.sim.advance(60);
         world.listen();
         world.sim.assert_nothing_used();
@@ -317,16 +317,16 @@ fn a_takeover_finds_the_session_as_the_old_connection_left_it() {
     for seed in 0..30 {
         let mut world = World::new(seed, 4);
         world.connect(0);
-        world.settle();
+        world.run_until_idle();
         for _ in 0..5 {
             world.publish(0);
-            world.settle();
+            world.run_until_idle();
         }
         let Phase::Live(old) = world.devices[0].phase else { panic!("live") };
         let (shard, req, client) = (world.sim.any_shard(), world.sim.req(), world.devices[0].client.clone());
         let new = conn(shard, 1_000);
         world.sim.call(shard, |services, now, tenant| services.register(now, req, new, &client, tenant));
-        world.sim.settle();
+        world.sim.run_until_idle();
         let completed = world.sim.take_completed();
         assert!(matches!(completed[..], [(_, Completion::Kick { conn })] if conn == old), "{completed:?}");
         world.disconnect(0, 3_600);

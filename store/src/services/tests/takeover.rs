@@ -132,7 +132,7 @@ fn a_connection_that_never_goes_is_succeeded_after_the_deadline() {
     storm.connect(ShardId(0));
     storm.calm();
     storm.connect(ShardId(3));
-    storm.sim.settle();
+    storm.sim.run_until_idle();
     storm.sim.take_completed();
     storm.sim.advance(4);
     assert!(storm.sim.take_completed().is_empty());
@@ -145,7 +145,7 @@ fn connections_that_give_up_while_waiting_are_not_served() {
     let mut storm = Storm::new(2);
     for shard in [0, 1, 2] {
         storm.connect(ShardId(shard));
-        storm.sim.settle();
+        storm.sim.run_until_idle();
         storm.listen();
     }
     storm.leave(1);

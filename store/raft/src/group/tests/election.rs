@@ -22,7 +22,7 @@ fn a_voter_asks_before_it_campaigns_and_votes_durably() {
     );
     let request = Body::Vote { last: LogId::ZERO, transfer: false };
     assert_eq!(
-        rig.tell(N3, 0, Body::PreVoteReply { asked_in: Term(0), granted: true }),
+        rig.receive(N3, 0, Body::PreVoteReply { asked_in: Term(0), granted: true }),
         [
             role(Role::Candidate, 1, None),
             persist_vote(1, 1, Some(N1)),
@@ -31,7 +31,7 @@ fn a_voter_asks_before_it_campaigns_and_votes_durably() {
         ]
     );
     assert_eq!(
-        rig.tell(N2, 1, Body::VoteReply { granted: true }),
+        rig.receive(N2, 1, Body::VoteReply { granted: true }),
         [],
         "the own vote does not count before it is durable"
     );
@@ -58,17 +58,17 @@ fn a_vote_leaves_when_it_is_durable_and_is_given_once_a_term() {
     let mut rig = Rig::follower(&[1, 1]);
     let request = Body::Vote { last: LogId::new(1, 2), transfer: false };
     assert_eq!(
-        rig.tell(N2, 2, request.clone()),
+        rig.receive(N2, 2, request.clone()),
         [
             role(Role::Follower, 2, None),
             persist_vote(1, 2, Some(N2)),
             send(N2, 2, Body::VoteReply { granted: true }, 1)
         ]
     );
-    assert_eq!(rig.tell(N3, 2, request.clone()), [send(N3, 2, Body::VoteReply { granted: false }, 1)]);
+    assert_eq!(rig.receive(N3, 2, request.clone()), [send(N3, 2, Body::VoteReply { granted: false }, 1)]);
     rig.group.handle_durable(rig.now, WriteId(1));
-    assert_eq!(rig.tell(N2, 2, request.clone()), [send(N2, 2, Body::VoteReply { granted: true }, 0)], "again");
-    assert_eq!(rig.tell(N3, 1, request), [send(N3, 2, Body::VoteReply { granted: false }, 0)], "an old term");
+    assert_eq!(rig.receive(N2, 2, request.clone()), [send(N2, 2, Body::VoteReply { granted: true }, 0)], "again");
+    assert_eq!(rig.receive(N3, 1, request), [send(N3, 2, Body::VoteReply { granted: false }, 0)], "an old term");
 }
 
 #[test]
@@ -77,11 +77,11 @@ fn nobody_is_voted_for_whose_log_lacks_entries() {
         let mut rig = Rig::follower(&[1, 2]);
         let last = LogId::new(last.0, last.1);
         assert_eq!(
-            rig.tell(N2, 3, pre_vote(last)),
+            rig.receive(N2, 3, pre_vote(last)),
             [send(N2, 2, Body::PreVoteReply { asked_in: Term(3), granted }, 0)],
             "asked with {last}"
         );
-        let effects = rig.tell(N2, 4, Body::Vote { last, transfer: false });
+        let effects = rig.receive(N2, 4, Body::Vote { last, transfer: false });
         assert_eq!(effects.last(), Some(&send(N2, 4, Body::VoteReply { granted }, 1)), "asked with {last}");
     }
 }
@@ -90,15 +90,15 @@ fn nobody_is_voted_for_whose_log_lacks_entries() {
 fn who_hears_a_leader_ignores_candidates_unless_the_leader_sends_them() {
     let mut rig = Rig::follower(&[1]);
     let beat = Body::Heartbeat { commit: crate::Index(0), round: Round(4), quiesce: false };
-    rig.tell(N2, 1, beat);
+    rig.receive(N2, 1, beat);
     let last = LogId::new(9, 9);
     assert_eq!(
-        rig.tell(N3, 1, pre_vote(last)),
+        rig.receive(N3, 1, pre_vote(last)),
         [send(N3, 1, Body::PreVoteReply { asked_in: Term(1), granted: false }, 0)]
     );
-    assert_eq!(rig.tell(N3, 7, Body::Vote { last, transfer: false }), [], "not even its term is taken note of");
+    assert_eq!(rig.receive(N3, 7, Body::Vote { last, transfer: false }), [], "not even its term is taken note of");
     assert_eq!(rig.group.term(), Term(1));
-    let effects = rig.tell(N3, 7, Body::Vote { last, transfer: true });
+    let effects = rig.receive(N3, 7, Body::Vote { last, transfer: true });
     assert_eq!(effects.last(), Some(&send(N3, 7, Body::VoteReply { granted: true }, 1)));
 }
 
@@ -107,9 +107,9 @@ fn a_restarted_voter_refuses_for_an_election_timeout_because_it_may_have_promise
     let mut rig = Rig::restored(HardState { term: Term(1), ..HardState::default() }, &[N1, N2, N3], [noop(1, 1)]);
     rig.poll();
     let request = Body::Vote { last: LogId::new(1, 1), transfer: false };
-    assert_eq!(rig.tell(N2, 2, request.clone()), []);
+    assert_eq!(rig.receive(N2, 2, request.clone()), []);
     rig.now = rig.now + Duration::from_secs(1);
-    assert_eq!(rig.tell(N2, 2, request).last(), Some(&send(N2, 2, Body::VoteReply { granted: true }, 1)));
+    assert_eq!(rig.receive(N2, 2, request).last(), Some(&send(N2, 2, Body::VoteReply { granted: true }, 1)));
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn told_to_campaign_a_voter_does_so_at_once() {
     let mut rig = Rig::follower(&[1]);
     let request = Body::Vote { last: LogId::new(1, 1), transfer: true };
     assert_eq!(
-        rig.tell(N2, 1, Body::TimeoutNow),
+        rig.receive(N2, 1, Body::TimeoutNow),
         [
             role(Role::Candidate, 2, None),
             persist_vote(1, 2, Some(N1)),
@@ -133,14 +133,14 @@ fn a_later_term_is_durable_before_it_is_spoken_of() {
     let append =
         Body::Append { prev: LogId::new(1, 1), entries: alloc::vec![], commit: crate::Index(0), round: Round(1) };
     assert_eq!(
-        rig.tell(N3, 5, append),
+        rig.receive(N3, 5, append),
         [
             role(Role::Follower, 5, Some(N3)),
             persist_vote(1, 5, None),
             send(N3, 5, Body::Accepted { matched: crate::Index(1), round: Round(1) }, 1)
         ]
     );
-    assert_eq!(rig.tell(N2, 4, Body::TimeoutNow), [send(N2, 5, Body::TermIsOver, 1)], "an old leader is told");
+    assert_eq!(rig.receive(N2, 4, Body::TimeoutNow), [send(N2, 5, Body::TermIsOver, 1)], "an old leader is told");
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn a_learner_neither_campaigns_nor_has_a_deadline() {
     let mut rig = Rig::with_voters(&[N2, N3]);
     assert_eq!(rig.poll(), []);
     assert_eq!((rig.group.role(), rig.group.next_timeout()), (Role::Learner, None));
-    assert_eq!(rig.tell(N2, 0, Body::TimeoutNow), [role(Role::Learner, 0, Some(N2))]);
+    assert_eq!(rig.receive(N2, 0, Body::TimeoutNow), [role(Role::Learner, 0, Some(N2))]);
 }
 
 #[test]

@@ -18,7 +18,7 @@ fn accepted(matched: u64) -> Body {
 fn entries_are_confirmed_when_durable_and_applied_when_committed_too() {
     let mut rig = Rig::follower(&[1]);
     assert_eq!(
-        rig.tell(N2, 1, append((1, 1), vec![data(1, 2), data(1, 3)], 2)),
+        rig.receive(N2, 1, append((1, 1), vec![data(1, 2), data(1, 3)], 2)),
         [
             role(Role::Follower, 1, Some(N2)),
             persist_entries(1, &[data(1, 2), data(1, 3)]),
@@ -35,21 +35,21 @@ fn entries_are_confirmed_when_durable_and_applied_when_committed_too() {
 #[test]
 fn a_repeated_append_changes_nothing_and_is_confirmed_again() {
     let mut rig = Rig::follower(&[1]);
-    rig.tell(N2, 1, append((1, 1), vec![data(1, 2)], 0));
+    rig.receive(N2, 1, append((1, 1), vec![data(1, 2)], 0));
     assert_eq!(
-        rig.tell(N2, 1, append((1, 1), vec![data(1, 2)], 0)),
+        rig.receive(N2, 1, append((1, 1), vec![data(1, 2)], 0)),
         [send(N2, 1, accepted(2), 1)],
         "still not durable"
     );
     rig.group.handle_durable(rig.now, WriteId(1));
-    assert_eq!(rig.tell(N2, 1, append((1, 1), vec![data(1, 2)], 0)), [send(N2, 1, accepted(2), 0)]);
+    assert_eq!(rig.receive(N2, 1, append((1, 1), vec![data(1, 2)], 0)), [send(N2, 1, accepted(2), 0)]);
 }
 
 #[test]
 fn a_conflicting_entry_goes_with_everything_behind_it() {
     let mut rig = Rig::follower(&[1, 1, 1, 2]);
     assert_eq!(
-        rig.tell(N3, 3, append((1, 2), vec![data(3, 3)], 0)).get(1),
+        rig.receive(N3, 3, append((1, 2), vec![data(3, 3)], 0)).get(1),
         Some(&Effect::Persist {
             write: WriteId(1),
             hard_state: Some(crate::HardState { term: Term(3), ..Default::default() }),
@@ -62,8 +62,8 @@ fn a_conflicting_entry_goes_with_everything_behind_it() {
 #[test]
 fn a_write_that_was_overtaken_by_a_truncation_makes_nothing_durable() {
     let mut rig = Rig::follower(&[1]);
-    rig.tell(N2, 1, append((1, 1), vec![data(1, 2), data(1, 3)], 0));
-    rig.tell(N3, 2, append((1, 1), vec![data(2, 2), data(2, 3)], 0));
+    rig.receive(N2, 1, append((1, 1), vec![data(1, 2), data(1, 3)], 0));
+    rig.receive(N3, 2, append((1, 1), vec![data(2, 2), data(2, 3)], 0));
     rig.group.handle_durable(rig.now, WriteId(1));
     rig.poll();
     assert_eq!(rig.group.durable(), Index(1));
@@ -82,7 +82,7 @@ fn a_refusal_names_the_last_entry_that_can_still_agree() {
         let mut rig = Rig::follower(terms);
         let hint = LogId::new(hint.0, hint.1);
         let rejected = Body::Rejected { at: Index(prev.1), hint, round: Round(7) };
-        let effects = rig.tell(N2, 5, append(prev, vec![], 0));
+        let effects = rig.receive(N2, 5, append(prev, vec![], 0));
         assert!(
             matches!(effects.last(), Some(Effect::Send { message, .. }) if message.body == rejected),
             "{terms:?} asked about {prev:?}: {effects:?}"
@@ -93,7 +93,7 @@ fn a_refusal_names_the_last_entry_that_can_still_agree() {
 #[test]
 fn the_commit_index_is_believed_only_as_far_as_the_logs_agree() {
     let mut rig = Rig::follower(&[1, 1, 1]);
-    rig.tell(N3, 2, append((1, 1), vec![], 3));
+    rig.receive(N3, 2, append((1, 1), vec![], 3));
     assert_eq!(rig.group.committed(), Index(1), "2 and 3 may be others than the leader's");
 }
 
@@ -101,7 +101,7 @@ fn the_commit_index_is_believed_only_as_far_as_the_logs_agree() {
 fn unlawful_messages_are_named_and_ignored() {
     let rig = || {
         let mut rig = Rig::follower(&[1, 1]);
-        rig.tell(N2, 1, append((1, 2), vec![], 2));
+        rig.receive(N2, 1, append((1, 2), vec![], 2));
         rig
     };
     for (from, term, body, violation) in [

@@ -40,7 +40,7 @@ fn whoever_comes_back_in_an_older_term_is_told_that_it_is_over() {
     rig.poll();
     rig.group.handle_durable(rig.now, WriteId(2));
     let append = Body::Append { prev: LogId::new(1, 1), entries: vec![data(7, 2)], commit: Index(2), round: Round(1) };
-    rig.tell(N2, 7, append);
+    rig.receive(N2, 7, append);
     assert_eq!((rig.group.role(), rig.group.term()), (Role::Leader, Term(1_001)));
 }
 

@@ -30,8 +30,8 @@ fn without_a_lease_a_quorum_must_answer_what_was_sent_after_the_read_was_asked_f
     rig.group.read_index(rig.now, READ).expect("it leads");
     let asked = round(&rig.poll());
     let before = Round(asked.0 - 1);
-    assert!(!ready(&rig.tell(N2, 1, Body::HeartbeatReply { round: before })), "an older answer");
-    assert!(ready(&rig.tell(N3, 1, Body::HeartbeatReply { round: asked })));
+    assert!(!ready(&rig.receive(N2, 1, Body::HeartbeatReply { round: before })), "an older answer");
+    assert!(ready(&rig.receive(N3, 1, Body::HeartbeatReply { round: asked })));
 }
 
 #[test]
@@ -60,8 +60,8 @@ fn a_new_leader_answers_nothing_before_its_first_entry_is_applied() {
     let mut rig = Rig::leader();
     rig.group.read_index(rig.now, READ).expect("it leads");
     let asked = round(&rig.poll());
-    assert!(!ready(&rig.tell(N2, 1, Body::HeartbeatReply { round: asked })), "it does not know what is committed");
-    rig.tell(N2, 1, Body::Accepted { matched: Index(1), round: asked });
+    assert!(!ready(&rig.receive(N2, 1, Body::HeartbeatReply { round: asked })), "it does not know what is committed");
+    rig.receive(N2, 1, Body::Accepted { matched: Index(1), round: asked });
     rig.group.handle_applied(rig.now, Index(1));
     assert!(ready(&rig.poll()));
 }
@@ -71,7 +71,7 @@ fn reads_fail_with_the_leadership_and_elsewhere() {
     let mut rig = Rig::settled_leader();
     rig.now = rig.now + Duration::from_millis(950);
     rig.group.read_index(rig.now, READ).expect("it leads");
-    let effects = rig.tell(N3, 9, Body::TermIsOver);
+    let effects = rig.receive(N3, 9, Body::TermIsOver);
     assert!(effects.contains(&Effect::ReadFailed { read: READ }));
     assert_eq!(rig.group.read_index(rig.now, READ), Err(ReadError::NotLeader { leader: None }));
 }

@@ -58,7 +58,7 @@ impl Rig {
     /// The leader of three in term 1; its first entry is durable, confirmed by n2, committed and applied.
     pub(super) fn settled_leader() -> Self {
         let mut rig = Self::leader();
-        rig.tell(N2, 1, Body::Accepted { matched: crate::Index(1), round: Round(1) });
+        rig.receive(N2, 1, Body::Accepted { matched: crate::Index(1), round: Round(1) });
         rig.group.handle_applied(rig.now, crate::Index(1));
         rig.poll();
         rig
@@ -66,9 +66,9 @@ impl Rig {
 
     fn elect(&mut self) {
         self.time_out();
-        self.tell(N2, 0, Body::PreVoteReply { asked_in: Term(0), granted: true });
+        self.receive(N2, 0, Body::PreVoteReply { asked_in: Term(0), granted: true });
         self.group.handle_durable(self.now, WriteId(1));
-        self.tell(N2, 1, Body::VoteReply { granted: true });
+        self.receive(N2, 1, Body::VoteReply { granted: true });
         assert_eq!(self.group.role(), Role::Leader);
     }
 
@@ -80,7 +80,7 @@ impl Rig {
     }
 
     /// A message and the end of the turn.
-    pub(super) fn tell(&mut self, from: NodeId, term: u64, body: Body) -> Vec<Effect> {
+    pub(super) fn receive(&mut self, from: NodeId, term: u64, body: Body) -> Vec<Effect> {
         let message = Message { term: Term(term), body };
         self.group.handle_message(self.now, from, message).expect("a lawful message");
         self.poll()

@@ -14,7 +14,7 @@ fn meta(term: u64, index: u64) -> SnapshotMeta {
 fn compacted() -> Rig {
     let mut rig = Rig::settled_leader();
     rig.group.compact(Index(1));
-    rig.tell(N3, 1, Body::HeartbeatReply { round: Round(1) });
+    rig.receive(N3, 1, Body::HeartbeatReply { round: Round(1) });
     rig
 }
 
@@ -23,12 +23,12 @@ fn a_peer_that_lags_too_far_is_offered_a_snapshot_until_it_has_it() {
     let mut rig = Rig::settled_leader();
     rig.group.compact(Index(1));
     let wanted = || Effect::PrepareSnapshot { to: N3, at_least: Index(1) };
-    assert_eq!(rig.tell(N3, 1, Body::HeartbeatReply { round: Round(1) }), [wanted()]);
+    assert_eq!(rig.receive(N3, 1, Body::HeartbeatReply { round: Round(1) }), [wanted()]);
     rig.group.offer_snapshot(rig.now, N3, meta(1, 1));
     let offer = |round| send(N3, 1, Body::SnapshotOffer { meta: meta(1, 1), round: Round(round) }, 0);
     assert!(rig.poll().contains(&offer(2)));
     assert!(rig.time_out().contains(&offer(3)), "again with each heartbeat");
-    rig.tell(N3, 1, Body::SnapshotFailed { last: LogId::new(1, 1) });
+    rig.receive(N3, 1, Body::SnapshotFailed { last: LogId::new(1, 1) });
     assert!(!rig.time_out().contains(&wanted()), "not at once");
     rig.now = rig.now + Duration::from_secs(1);
     assert!(rig.poll().contains(&wanted()), "but an election timeout later");
@@ -39,7 +39,7 @@ fn with_the_snapshot_a_peer_is_streamed_to() {
     let mut rig = compacted();
     rig.group.offer_snapshot(rig.now, N3, meta(1, 1));
     rig.poll();
-    rig.tell(N3, 1, Body::Accepted { matched: Index(1), round: Round(0) });
+    rig.receive(N3, 1, Body::Accepted { matched: Index(1), round: Round(0) });
     rig.group.propose(rig.now, bytes::Bytes::from_static(b"x")).expect("it leads");
     let sent = rig.poll().into_iter().any(|effect| {
         matches!(effect, Effect::Send { to: N3, message, .. } if matches!(message.body, Body::Append { prev, .. } if prev == LogId::new(1, 1)))
@@ -51,9 +51,9 @@ fn with_the_snapshot_a_peer_is_streamed_to() {
 fn an_installed_snapshot_replaces_a_log_that_does_not_reach_it() {
     let mut rig = Rig::follower(&[1, 1]);
     let offer = Body::SnapshotOffer { meta: meta(2, 9), round: Round(3) };
-    rig.tell(N2, 2, offer.clone());
+    rig.receive(N2, 2, offer.clone());
     rig.group.handle_durable(rig.now, WriteId(1));
-    assert_eq!(rig.tell(N2, 2, offer), [send(N2, 2, Body::SnapshotPending { round: Round(3) }, 0)], "under way");
+    assert_eq!(rig.receive(N2, 2, offer), [send(N2, 2, Body::SnapshotPending { round: Round(3) }, 0)], "under way");
     rig.group.handle_snapshot_installed(rig.now, &meta(2, 9));
     let restart = LogWrite::Restart { start: LogId::new(2, 9), entries: vec![] };
     assert_eq!(
@@ -69,7 +69,7 @@ fn an_installed_snapshot_replaces_a_log_that_does_not_reach_it() {
 #[test]
 fn a_snapshot_of_what_is_here_is_not_fetched() {
     let mut rig = Rig::follower(&[1, 1]);
-    let effects = rig.tell(N2, 1, Body::SnapshotOffer { meta: meta(1, 2), round: Round(3) });
+    let effects = rig.receive(N2, 1, Body::SnapshotOffer { meta: meta(1, 2), round: Round(3) });
     assert!(effects.contains(&send(N2, 1, Body::Accepted { matched: Index(2), round: Round(3) }, 0)));
     assert_eq!(rig.group.committed(), Index(2));
 }
@@ -77,10 +77,10 @@ fn a_snapshot_of_what_is_here_is_not_fetched() {
 #[test]
 fn while_a_snapshot_is_installed_nothing_is_applied() {
     let mut rig = Rig::follower(&[1, 1]);
-    rig.tell(N2, 1, Body::SnapshotOffer { meta: meta(1, 9), round: Round(3) });
+    rig.receive(N2, 1, Body::SnapshotOffer { meta: meta(1, 9), round: Round(3) });
     let append = Body::Append { prev: LogId::new(1, 2), entries: vec![], commit: Index(2), round: Round(4) };
     let applies = |effects: &[Effect]| effects.iter().any(|effect| matches!(effect, Effect::Apply { .. }));
-    assert!(!applies(&rig.tell(N2, 1, append)));
+    assert!(!applies(&rig.receive(N2, 1, append)));
     rig.group.handle_snapshot_failed(rig.now);
     assert!(applies(&rig.poll()));
 }
@@ -94,11 +94,11 @@ fn entries_no_longer_in_memory_are_fetched_for_a_slow_peer() {
     }
     rig.poll();
     rig.group.handle_durable(rig.now, WriteId(3));
-    rig.tell(N2, 1, Body::Accepted { matched: Index(4), round: Round(1) });
+    rig.receive(N2, 1, Body::Accepted { matched: Index(4), round: Round(1) });
     rig.group.handle_applied(rig.now, Index(4));
     rig.poll();
     assert!(rig.group.tail_bytes() <= 1 << 20);
-    let effects = rig.tell(N3, 1, Body::Accepted { matched: Index(1), round: Round(1) });
+    let effects = rig.receive(N3, 1, Body::Accepted { matched: Index(1), round: Round(1) });
     let fetch = Effect::Fetch { fetch: FetchId(1), first: Index(2), last: Index(4), bytes_max: 512 << 10 };
     assert!(effects.contains(&fetch), "{effects:?}");
     let entry =

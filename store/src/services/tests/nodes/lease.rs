@@ -10,7 +10,7 @@ fn a_node_that_is_taken_for_dead_is_waited_for_until_its_lease_is_over() {
     let mut cluster = Cluster::new(1, 2);
     cluster.tell_nodes_that(|me, _| me == 1);
     let req = cluster.subscribe(0, 0, "b", None, 1);
-    cluster.settle();
+    cluster.run_until_idle();
     assert_eq!(cluster.reached_in_the_end(1, "b"), [], "node 1 lives, and has not got the route");
     assert!(!cluster.completed(0).iter().any(added(req)), "so nobody may count on it yet");
     cluster.advance_by(ROUTE_LEASE_OVER);
@@ -28,10 +28,10 @@ fn a_node_that_has_asked_for_nothing_lately_is_not_waited_for_when_it_dies() {
     cluster.lives[1] = false;
     cluster.advance_by(ROUTE_LEASE_OVER);
     let req = cluster.subscribe(0, 0, "b", None, 1);
-    cluster.settle();
+    cluster.run_until_idle();
     assert!(!cluster.completed(0).iter().any(added(req)), "nobody says that it is dead");
     cluster.tell_nodes();
-    cluster.settle();
+    cluster.run_until_idle();
     assert!(cluster.completed(0).iter().any(added(req)));
 }
 
@@ -66,7 +66,7 @@ fn a_loss_that_is_reported_and_not_yet_received_counts() {
     node.leases.refresh(&node.cx.links);
     assert_eq!(node.cluster().unsynced, [idx(0)]);
     cluster.link((0, 0, 1));
-    cluster.settle();
+    cluster.run_until_idle();
     assert_eq!(cluster.nodes[1].shards[1].cluster().unsynced, []);
 }
 

@@ -15,7 +15,7 @@ impl Cluster {
     /// Topics and payloads, as a subscriber on the node finds them.
     pub(super) fn retained(&mut self, node: usize) -> Vec<String> {
         let req = self.find(node);
-        self.settle();
+        self.run_until_idle();
         self.found(node, req).expect("an answer")
     }
 
@@ -52,7 +52,7 @@ fn a_retained_message_is_on_every_node_before_its_publisher_hears_of_it() {
             assert_eq!(cluster.retained(node), ["a/b=x"], "node {node}");
         }
         cluster.retain(2, 0, "a/b", "");
-        cluster.settle();
+        cluster.run_until_idle();
         for node in 0..3 {
             assert!(cluster.retained(node).is_empty(), "node {node}");
         }
@@ -65,7 +65,7 @@ fn a_publisher_does_not_wait_for_a_node_that_dies_or_whose_link_has_lapsed() {
     let keys: Vec<_> = cluster.links.keys().copied().filter(|&(from, _, to)| from == 0 && to == 1).collect();
     keys.iter().for_each(|&key| cluster.cut(key));
     let req = cluster.retain(0, 0, "a", "x");
-    cluster.settle();
+    cluster.run_until_idle();
     assert!(!cluster.completed(0).iter().any(set(req)));
     keys.iter().for_each(|&key| cluster.notice(key));
     cluster.advance(LINK_LEASE.as_secs());
@@ -73,7 +73,7 @@ fn a_publisher_does_not_wait_for_a_node_that_dies_or_whose_link_has_lapsed() {
     let req = cluster.retain(2, 0, "b", "x");
     // Whatever is under way to it is lost with it.
     cluster.kill(1);
-    cluster.settle();
+    cluster.run_until_idle();
     assert!(cluster.completed(2).iter().any(set(req)));
 }
 
@@ -124,7 +124,7 @@ fn nodes_that_meet_again_have_the_same_retained_messages_whatever_each_was_told_
         for topic in &topics {
             cluster.retain(0, 0, topic, "first");
         }
-        cluster.settle();
+        cluster.run_until_idle();
         let keys: Vec<_> = cluster.links.keys().copied().collect();
         for &key in keys.iter().filter(|(from, _, to)| *from == 2 || *to == 2) {
             cluster.cut(key);
@@ -142,7 +142,7 @@ fn nodes_that_meet_again_have_the_same_retained_messages_whatever_each_was_told_
         for key in keys.into_iter().filter(|(from, _, to)| *from == 2 || *to == 2) {
             cluster.link(key);
         }
-        cluster.settle();
+        cluster.run_until_idle();
         let one = cluster.retained(0);
         assert_eq!(cluster.retained(1), one, "seed {seed}");
         assert_eq!(cluster.retained(2), one, "seed {seed}");

@@ -23,7 +23,7 @@ fn two_nodes(ranges: u16) -> Cluster {
 }
 
 /// A shard of node 1 hears whether node 0 lives.
-fn hear(cluster: &mut Cluster, shard: u16, lives: bool) {
+fn set_peer_alive(cluster: &mut Cluster, shard: u16, lives: bool) {
     let other = Node {
         idx: idx(0),
         id: NodeId(100),
@@ -42,22 +42,22 @@ fn hear(cluster: &mut Cluster, shard: u16, lives: bool) {
 /// The first shard of node 1 learns that node 0 has died, and then that it is back. Its links are made again. No
 /// message passes between the shards.
 fn come_back_to_the_first_shard(cluster: &mut Cluster) {
-    hear(cluster, 0, false);
+    set_peer_alive(cluster, 0, false);
     for key in [(0, 0, 1), (1, 0, 0)] {
         cluster.cut(key);
         cluster.notice(key);
     }
-    hear(cluster, 0, true);
+    set_peer_alive(cluster, 0, true);
     cluster.link((0, 0, 1));
     cluster.link((1, 0, 0));
 }
 
 /// The second hears both now.
 fn come_back_to_the_second_shard(cluster: &mut Cluster) {
-    hear(cluster, 1, false);
+    set_peer_alive(cluster, 1, false);
     cluster.cut((1, 1, 0));
     cluster.notice((1, 1, 0));
-    hear(cluster, 1, true);
+    set_peer_alive(cluster, 1, true);
     cluster.link((1, 1, 0));
 }
 
@@ -78,9 +78,9 @@ fn carry_all(cluster: &mut Cluster) {
 fn a_node_is_synced_also_on_a_shard_that_learns_late_of_its_return() {
     let mut cluster = two_nodes(0);
     come_back_to_the_first_shard(&mut cluster);
-    cluster.settle();
+    cluster.run_until_idle();
     come_back_to_the_second_shard(&mut cluster);
-    cluster.settle();
+    cluster.run_until_idle();
     for shard in &cluster.nodes[1].shards {
         assert_eq!(shard.cluster().unsynced, []);
     }
@@ -92,13 +92,13 @@ fn routes_sent_after_a_return_are_not_removed_with_the_old_ones() {
     let is_local = |topic: &String| cluster.nodes[1].shards[0].cx.layout.partition_of(TENANT, topic) == ShardId(0);
     let topic = (0..).map(|n| format!("t{n}")).find(is_local).expect("half of them are");
     cluster.subscribe(0, 0, &topic, None, 1);
-    cluster.settle();
+    cluster.run_until_idle();
     come_back_to_the_first_shard(&mut cluster);
     carry_all(&mut cluster);
     // Only now the second shard is told, and says, that nobody counts on what the node has announced before.
-    cluster.settle();
+    cluster.run_until_idle();
     come_back_to_the_second_shard(&mut cluster);
-    cluster.settle();
+    cluster.run_until_idle();
     assert_eq!(cluster.reached_in_the_end(1, &topic), [0], "it listens still");
 }
 
@@ -111,7 +111,7 @@ fn what_a_node_announcements_after_its_return_is_not_forgotten_with_what_it_anno
         .call(1, ShardId(0), |services, now, _| services.receive_remote(now, Via::To(idx(0)), None, &announcement));
     assert!(read && cluster.nodes[1].shards[0].cluster().are_ranges_led);
     come_back_to_the_second_shard(&mut cluster);
-    cluster.settle();
+    cluster.run_until_idle();
     assert!(cluster.nodes[1].shards[0].cluster().are_ranges_led, "it says so once");
 }
 
@@ -119,7 +119,7 @@ fn what_a_node_announcements_after_its_return_is_not_forgotten_with_what_it_anno
 fn a_new_leadership_refuses_earlier_messages_and_fails_those_in_flight() {
     let mut cluster = two_nodes(1);
     cluster.link((0, 0, 1));
-    cluster.settle();
+    cluster.run_until_idle();
     let peer = (idx(0), ShardId(0));
     let leads = Message::Leadership(LeadershipMessage::Leads { range: RangeIdx(0), term: 1 });
     cluster.call(1, ShardId(0), |services, now, _| services.receive(now, ShardId(1), leads));
@@ -160,7 +160,7 @@ fn a_new_leadership_refuses_earlier_messages_and_fails_those_in_flight() {
 fn a_connection_owns_its_inbox_again_only_when_the_next_leader_has_said_so() {
     let mut cluster = two_nodes(1);
     cluster.link((1, 0, 0));
-    cluster.settle();
+    cluster.run_until_idle();
     let (req, range, conn, client) = (ReqId(1), RangeIdx(0), conn(ShardId(0), 7), client("c"));
     let answer = |cluster: &mut Cluster, announcement, answer: InboxAnswer| {
         let bytes = Remote::Inbox(answer.to_wire(Caller::of(conn, announcement), Instant::default())).encode();
@@ -196,9 +196,9 @@ fn a_connection_owns_its_inbox_again_only_when_the_next_leader_has_said_so() {
 #[test]
 fn a_node_that_announces_what_it_led_before_another_is_not_counted_on_also_when_the_other_is_gone() {
     let mut cluster = two_nodes(1);
-    hear(&mut cluster, 0, true);
+    set_peer_alive(&mut cluster, 0, true);
     cluster.link((1, 0, 0));
-    cluster.settle();
+    cluster.run_until_idle();
     let announcement = |cluster: &mut Cluster, of: u16, term| {
         cluster.call(1, ShardId(0), |services, now, _| {
             let leads = Remote::Leads { range: 0, term }.encode();
@@ -230,7 +230,7 @@ fn clients_that_have_moved_away_from_a_node_which_is_cut_off_stay_where_they_are
             for (at, id) in (0..).zip(&ids) {
                 cluster.connect(node, 0, at, id);
             }
-            cluster.settle();
+            cluster.run_until_idle();
         };
         connect(&mut cluster, 0);
         // Nodes renew their leases four times a second.
@@ -246,7 +246,7 @@ fn clients_that_have_moved_away_from_a_node_which_is_cut_off_stay_where_they_are
         for key in cluster.links.keys().copied().collect::<Vec<_>>() {
             cluster.link(key);
         }
-        cluster.settle();
+        cluster.run_until_idle();
         assert_eq!(kicked(&cluster.completed(1)), [0; 0], "seed {seed}");
         let mut left = kicked(&cluster.completed(0));
         left.sort_unstable();

@@ -13,7 +13,7 @@ fn without(seed: u64, role: Roles, nodes: &[usize]) -> Cluster {
         cluster.duties[node].roles = Roles::ALL.without(role);
     }
     cluster.tell_nodes();
-    cluster.settle();
+    cluster.run_until_idle();
     cluster
 }
 
@@ -38,9 +38,9 @@ fn a_node_without_copies_sets_and_finds_retained_messages_on_those_that_have_the
         }
         assert_eq!((messages(&cluster, 0), messages(&cluster, 1), messages(&cluster, 2)), (6, 0, 6));
         cluster.retain(0, 0, "t/3", "");
-        cluster.settle();
+        cluster.run_until_idle();
         cluster.retain(1, 0, "t/4", "other words");
-        cluster.settle();
+        cluster.run_until_idle();
         let found = cluster.retained(1);
         assert_eq!((found.len(), &*found[3]), (5, "t/4=other words"));
         let is_done = |services: &RangeServices| services.retain.is_idle();
@@ -58,16 +58,16 @@ fn the_group_that_a_rule_names_is_asked_for_a_tenant_s_retained_messages_while_i
         let places = [(NodeId(wanted as u64 + 100), place)].into();
         cluster.traffic = Arc::new(Traffic { rules: [rule].into(), places });
         cluster.tell_nodes();
-        cluster.settle();
+        cluster.run_until_idle();
         let asked = |cluster: &Cluster| {
             let busy = cluster.links.iter().find(|((from, ..), link)| *from == 1 && !link.there.is_empty());
             busy.map(|((_, _, to), _)| *to)
         };
         cluster.find(1);
         assert_eq!(asked(&cluster), Some(wanted));
-        cluster.settle();
+        cluster.run_until_idle();
         cluster.kill(wanted);
-        cluster.settle();
+        cluster.run_until_idle();
         cluster.find(1);
         assert_eq!(asked(&cluster), Some(2 - wanted), "no node of the group lives");
     }
@@ -80,7 +80,7 @@ fn whatever_becomes_of_the_node_that_is_asked_another_one_answers() {
         for topic in ["a", "b", "c"] {
             cluster.retain(0, 0, topic, "kept");
         }
-        cluster.settle();
+        cluster.run_until_idle();
         let (found, kept) = (cluster.find(1), cluster.retain(1, 0, "d", "kept"));
         for _ in 0..cluster.pick(12) {
             cluster.step();
@@ -96,7 +96,7 @@ fn whatever_becomes_of_the_node_that_is_asked_another_one_answers() {
                 cluster.notice(key);
             }
         }
-        cluster.settle();
+        cluster.run_until_idle();
         cluster.advance(LINK_LEASE.as_secs());
         let completed = cluster.completed(1);
         assert!(completed.iter().any(set(kept)), "seed {seed}");
@@ -113,7 +113,7 @@ fn whatever_becomes_of_the_node_that_is_asked_another_one_answers() {
 fn with_nobody_to_ask_for_long_nothing_is_set_or_found() {
     let mut cluster = without(1, Roles::RETAIN, &[0, 1, 2]);
     let (found, kept) = (cluster.find(1), cluster.retain(1, 0, "a", "lost"));
-    cluster.settle();
+    cluster.run_until_idle();
     assert!(cluster.completed(1).is_empty(), "somebody may come");
     cluster.advance(6);
     let completed = cluster.completed(1);
@@ -124,7 +124,7 @@ fn with_nobody_to_ask_for_long_nothing_is_set_or_found() {
     let (found, kept) = (cluster.find(1), cluster.retain(1, 0, "a", "in time"));
     cluster.duties[2].roles = Roles::ALL;
     cluster.tell_nodes();
-    cluster.settle();
+    cluster.run_until_idle();
     let completed = cluster.completed(1);
     assert!(completed.iter().any(set(kept)), "{completed:?}");
     assert!(
@@ -142,7 +142,7 @@ fn persistent_sessions_are_refused_while_no_node_may_have_them() {
             let terms = AttachTerms { clean_start: false, expiry_s: 60, will: None };
             services.attach(now, req, conn, &client, tenant, terms);
         });
-        cluster.settle();
+        cluster.run_until_idle();
         cluster.completed(0).into_iter().find_map(|completion| match completion {
             Completion::Attached { req: of, result } if of == req => Some(result.map(|_| ())),
             _ => None,

@@ -8,7 +8,7 @@ fn connect(cluster: &mut Cluster, node: usize, at: u32, user: &str) -> Vec<u32> 
     let client = Arc::new(ClientInfo { user: user.into(), ..(*client("c")).clone() });
     let (req, conn) = (cluster.nodes[node].req(), conn(ShardId(0), at));
     cluster.call(node, ShardId(0), |services, now, tenant| services.register(now, req, conn, &client, tenant));
-    cluster.settle();
+    cluster.run_until_idle();
     let (mut gone, mut is_registered) = (Vec::new(), false);
     for other in 0..cluster.nodes.len() {
         let completions: Vec<_> =
