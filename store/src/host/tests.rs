@@ -84,7 +84,7 @@ impl Rig {
         self.host.end_turn(self.now);
     }
 
-    /// Turns until it holds.
+    /// Runs turns until `wanted` holds.
     fn turn_until(&mut self, wanted: impl Fn(&mut Self) -> bool) {
         let patience = std::time::Instant::now() + Duration::from_secs(20);
         while !wanted(self) {
@@ -172,7 +172,7 @@ fn what_was_applied_is_there_after_a_crash_with_and_without_checkpoints() {
             if overlay_bytes < usize::MAX {
                 rig.turn_until(|rig| figure(rig, "kv_checkpoints") > 0);
             }
-            // Nothing is ended in order: what the directory holds is what a crash leaves.
+            // No clean shutdown, so the directory is left as after a crash.
             drop(rig);
         }
     }

@@ -1,4 +1,4 @@
-//! The log against the simplest thing that could be one: a list of all entries that were ever there.
+//! Checks the log against a simple model: a list of all entries.
 
 use super::Log;
 use crate::types::{Entry, EntryKind, Index, LogId};
@@ -32,7 +32,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What the log must be.
+/// The expected state of the log.
 #[derive(Default)]
 struct Model {
     /// All entries, the first at index 1; what is compacted is still here.

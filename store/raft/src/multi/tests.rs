@@ -1,6 +1,5 @@
-//! Three shards in virtual time from one seed, in few lines (`tests/sim` is the thorough simulator): messages are lost
-//! and late, syncs take their time, nodes crash and lose what was not synced. What is applied must be the same
-//! everywhere; afterwards, without faults, everybody must get everything.
+//! A small seeded simulation of three shards (`tests/sim` is the thorough one). Messages are lost and delayed, syncs
+//! are slow, and crashes lose unsynced writes. All nodes must apply the same entries, and catch up once the faults end.
 
 use super::Multi;
 use crate::{Batch, Body, EntryKind, Index, Message, Round, Term};
@@ -34,7 +33,7 @@ struct Cluster {
     now: Instant,
     nodes: Vec<Node>,
     mail: Vec<(Instant, usize, NodeId, Batch)>,
-    /// What was applied anywhere, by place.
+    /// The entries applied on any node, by index.
     history: Vec<Entry>,
     leaders: BTreeMap<u64, NodeId>,
     faults: bool,

@@ -202,7 +202,7 @@ fn far(index: u32) -> ConnRef {
 }
 
 impl Driven {
-    /// A connection names its client id here, having owned it elsewhere.
+    /// Registers a connection that owned its client id on another node.
     fn reregister(&mut self, conn: ConnRef) -> Vec<DictEffect> {
         let mut effects = vec![];
         self.table.reregister(CLIENT.tenant, &client(), conn, &mut effects);
@@ -242,8 +242,7 @@ fn a_client_that_has_moved_here_since_a_node_was_lost_stays_here() {
     assert_eq!(dict.reregister(far(2)), [DictEffect::Kick { conn: far(2) }]);
 }
 
-/// This node may have stood still while the others went on without it: to itself it has lost nobody, but could not hear
-/// them.
+/// This node may have been paused while the others continued. It has declared no node dead, but was out of sync.
 #[test]
 fn a_node_counts_as_lost_anew_only_after_a_full_sync() {
     let mut dict = Driven::default();
@@ -307,7 +306,7 @@ fn whoever_comes_takes_over_a_client_id_that_belongs_to_nobody() {
     assert_eq!(dict.unregister_of("ann", 2, 1), [registered(2)]);
 }
 
-/// A node of the release before names nobody: as there, one client id has one connection.
+/// A node of the previous release sends no user, so one client id has one connection, as in that release.
 #[test]
 fn a_connection_of_an_unknown_user_counts_as_anybodys() {
     for (first, second) in [("ann", UNKNOWN_USER), (UNKNOWN_USER, "ann"), (UNKNOWN_USER, UNKNOWN_USER)] {

@@ -312,7 +312,7 @@ fn topics_with_the_same_receivers_share_them() {
     assert!(cache.bytes() < 1_000);
 }
 
-/// A wide filter stops nobody: so many steps, then everything of the tenant in the partition counts as forgotten.
+/// A wide filter does not stall the shard: after the step limit, the whole area is invalidated.
 #[test]
 fn a_filter_with_more_to_look_at_than_a_call_may_has_all_forgotten_at_once() {
     let mut cache = MatchCache::new(usize::MAX);

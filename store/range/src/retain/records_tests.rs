@@ -1,4 +1,4 @@
-//! The table at rest: exact changes, and equal tables from the records at any moment.
+//! The stored table: exact record changes, and recovery to an equal table at any point.
 
 use super::*;
 use crate::changes::{Change, Changes};
@@ -21,7 +21,7 @@ fn tenant() -> Arc<TenantCtx> {
     Arc::new(TenantCtx { idx: TenantIdx(0), name: "t".into(), settings: TenantSettings::default(), quota })
 }
 
-/// A table, its tenant and its records at rest.
+/// A table, its tenant and its stored records.
 struct Driven {
     table: RetainTable,
     tenant: Arc<TenantCtx>,
@@ -33,7 +33,7 @@ impl Driven {
         Self { table: RetainTable::durable(), tenant: tenant(), records: Records::new() }
     }
 
-    /// As another process finds it.
+    /// The table after a restart.
     fn recovered(&self) -> Self {
         let mut driven = Self { records: self.records.clone(), ..Self::new() };
         for record in self.records.values() {
@@ -49,7 +49,7 @@ impl Driven {
         assert_eq!(self.tenant.quota.used(Resource::TotalRetainMessageSpaceBytes), self.table.bytes());
     }
 
-    /// Writes what has changed; how many records that were.
+    /// Writes the changes and returns the number of records.
     fn write(&mut self) -> usize {
         self.check();
         let bytes = self.table.changes().map(Changes::take).unwrap_or_default();
@@ -119,7 +119,7 @@ fn what_is_set_after_the_clock_was_has_the_right_dates_at_rest() {
 fn a_message_expires_when_it_should_whenever_the_clock_was_set() {
     const HOUR: u64 = 3600;
     let ahead = |hours: i64| Calendar::ahead_by(hours * 3_600_000_000);
-    // Set by this process, and the clock afterwards.
+    // This process stores the messages, and then the clock is set.
     let mut driven = Driven::new();
     (0..6).for_each(|n| _ = driven.set(10 * HOUR, &alloc::format!("{n}"), b"x", Some(12 * HOUR)));
     driven.table.set_calendar(ahead(5));
@@ -128,7 +128,7 @@ fn a_message_expires_when_it_should_whenever_the_clock_was_set() {
         assert_eq!(driven.expire(10 * HOUR), written, "some at a time");
     }
     assert_eq!(driven.table.next_timeout(), Some(at(12 * HOUR)));
-    // By an earlier process, whose clock was right, and this one starts five hours behind.
+    // An earlier process with a correct clock stored them, and this one starts five hours behind.
     let mut next = driven.recovered();
     assert_eq!(next.table.next_timeout(), Some(at(17 * HOUR)));
     next.table.set_calendar(ahead(5));

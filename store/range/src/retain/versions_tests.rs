@@ -1,4 +1,4 @@
-//! Tables of several nodes, that hear of each other in any order.
+//! Tables of several nodes that exchange changes in any order.
 
 use super::*;
 use crate::changes::{Change, Changes};
@@ -44,7 +44,7 @@ impl Node {
         self.table.set(now, &self.tenant, &tests::publisher(), &message(topic, payload, None)).expect("no quota");
     }
 
-    /// As another process finds it that knows nothing but the records.
+    /// The node after a restart from its records.
     fn restarted(mut self) -> Self {
         let (mut records, mut node) = (BTreeMap::new(), Self::new(1));
         let changes = self.table.changes().map(Changes::take).unwrap_or_default();
@@ -60,7 +60,7 @@ impl Node {
         node
     }
 
-    /// Hands over what `other` lacks of a topic, as bytes.
+    /// Sends a topic to `other` in encoded form, if it is newer.
     fn send(&self, now: Instant, topic: &str, other: &mut Self) {
         let Some(replica) = self.table.replica(TenantIdx(0), topic) else { return };
         if other.table.is_older(TenantIdx(0), topic, replica.version) {
@@ -140,7 +140,7 @@ fn a_cleared_topic_is_remembered_for_a_week_and_not_brought_back() {
     one.send(at(0), "a", &mut other);
     one.set(at(1), "a", "");
     assert_eq!((one.table.messages(), one.table.cleared()), (0, 1));
-    // The other did not hear of it, and offers what it has.
+    // The other node missed the change and offers its old message.
     other.send(at(2), "a", &mut one);
     assert_eq!(one.table.messages(), 0);
     one.send(at(2), "a", &mut other);

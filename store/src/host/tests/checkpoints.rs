@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Lets so much time pass, in turns of a tenth of a second.
+/// Advances by `time`, in turns of 100 ms.
 fn pass(rig: &mut Rig, time: Duration) {
     let end = rig.now + time;
     while rig.now < end {

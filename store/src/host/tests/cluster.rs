@@ -1,9 +1,9 @@
-//! Several hosts in one process: real logs and bases in directories of their own, a network that the test rules, and
-//! time that passes by turns, so that a slow machine makes the test longer and nothing else.
+//! Several hosts in one process, with real logs and bases, a simulated network and virtual time. A slow machine only
+//! makes the tests take longer.
 //!
-//! Each seat has an owner as the services will be one: it loads a range that it leads, records only then, holds what
-//! depends on gates, and throws all away when it follows. What its gates let go is acknowledged: every later leader
-//! must have it.
+//! Each seat (a node) has an owner that behaves like the services. It loads a range that it leads, then records
+//! changes, holds results until their gates open, and drops everything when it becomes a follower. A released result
+//! counts as acknowledged, so every later leader must have it.
 
 use super::super::*;
 use super::Records;
@@ -50,7 +50,7 @@ pub(super) struct Cluster {
     pub(super) net: Net,
     pub(super) rng: Prng,
     pub(super) now: Instant,
-    /// What somebody was told is done. A key is written once.
+    /// The acknowledged writes. Each key is written once.
     pub(super) acknowledged: Records,
 }
 
@@ -88,7 +88,7 @@ impl Cluster {
         self.seats[at] = Some(Seat { host, _node: node, is_ready: false, loaded, expected, held, lost });
     }
 
-    /// What the directory holds is what a crash leaves: nothing is ended in order.
+    /// Stops a seat without a clean shutdown, as in a crash.
     pub(super) fn stop(&mut self, at: usize) {
         self.seats[at] = None;
         self.net.in_flight.retain(|(_, from, to, _)| *from != at && *to != at);
@@ -107,7 +107,7 @@ impl Cluster {
         self.net.cut.extend(others.flat_map(|other| [(at, other), (other, at)]));
     }
 
-    /// The seat that leads and is loaded, of those the one with the newest term.
+    /// The loaded leader with the newest term.
     pub(super) fn leader(&self) -> Option<usize> {
         let ready = |at: &usize| self.seats[*at].as_ref().is_some_and(|seat| seat.is_ready);
         let leading = (0..self.seats.len()).filter(ready).filter(|at| self.group(*at).is_some());
@@ -156,7 +156,7 @@ impl Cluster {
         }
     }
 
-    /// One turn of everybody.
+    /// Runs one turn on every seat.
     pub(super) fn round(&mut self) {
         self.now = self.now + TICK;
         self.deliver();
@@ -164,7 +164,7 @@ impl Cluster {
         for at in 0..self.seats.len() {
             let Some(seat) = &mut self.seats[at] else { continue };
             seat.host.poll(self.now);
-            // What has opened before a leadership ended in this turn has opened.
+            // Release the gates that opened before a leadership ended in this turn.
             seat.release(&mut self.acknowledged);
             seat.handle_changes(&self.acknowledged);
             seat.host.end_turn(self.now);
@@ -240,7 +240,7 @@ impl Cluster {
 }
 
 impl Seat {
-    /// What the owner does about changes.
+    /// Reacts to the host's changes as an owner does.
     fn handle_changes(&mut self, acknowledged: &Records) {
         for change in self.host.take_changes() {
             match change {

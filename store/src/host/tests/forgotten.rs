@@ -1,5 +1,5 @@
-//! Records of the log that are lost while its entries are there: version 0.1 cuts off a file of moved ones after some
-//! power cuts.
+//! Log records that are lost while the entries survive. After some power cuts, version 0.1 truncates a file of
+//! rewritten records.
 
 use super::super::entry::{LOG_START, read_log_id};
 use super::*;
@@ -15,7 +15,7 @@ fn fatal() -> Fatal {
     Arc::new(|reason| panic!("fatal: {reason}"))
 }
 
-/// A range with a checkpoint of some entries and, behind it, `last` more in the log.
+/// A range with a checkpoint of some entries and, after it, `last` more in the log.
 fn leave(dir: &tempfile::TempDir, last: u64) -> Records {
     let mut rig = Rig::open(dir, config());
     for key in 0..3 {
@@ -31,7 +31,7 @@ fn leave(dir: &tempfile::TempDir, last: u64) -> Records {
     rig.records(A)
 }
 
-/// Leaves of the range's log its entries behind the checkpoint and these records.
+/// Reduces the range's log to the entries after the checkpoint and the records in `kept`.
 fn forget_all_but(dir: &Path, kept: &[Record]) {
     let data = DataDir::open(dir).expect("a data directory");
     let (wal, groups) = Wal::open(&data, WalConfig::default(), fatal()).expect("a log");

@@ -1,4 +1,4 @@
-//! Who leads, what their gates let go, and what is left when they are cut off or crash.
+//! Leaders and their gates, under partitions and crashes.
 
 use super::cluster::{Cluster, RANGE};
 use bifro_raft::Membership;
@@ -19,7 +19,7 @@ fn what_the_leader_records_is_applied_everywhere() {
         assert_eq!(host.leads(RANGE), at == leader);
     }
     let other = cluster.ids[(leader + 1) % 3];
-    // Two of them are enough to commit: the third's word may still be on its way to the leader.
+    // Two replicas are enough to commit, so the third acknowledgement may still be in flight.
     cluster.pass(Duration::from_secs(1));
     assert_eq!(cluster.host(leader).lag(RANGE, other), Some(0));
 }

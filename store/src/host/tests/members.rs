@@ -1,4 +1,4 @@
-//! Replicas that come and go.
+//! Adding and removing replicas.
 
 use super::super::frame::{FrameWriter, Part};
 use super::cluster::{Cluster, RANGE};
@@ -87,7 +87,7 @@ fn a_removal_that_a_crash_cuts_short_is_finished_at_the_start() {
     let is_going =
         |cluster: &Cluster| cluster.seats[removed].as_ref().is_some_and(|seat| seat.host.removals.contains_key(&RANGE));
     cluster.until("the replica is going", is_going);
-    // The log is written to its end, but nobody is left to have the space dropped.
+    // The log write completes, but the node stops before it drops the space.
     cluster.stop(removed);
     cluster.start(removed);
     assert!(cluster.host(removed).membership(RANGE).is_none(), "it does not come back");
@@ -128,7 +128,7 @@ fn a_leader_that_is_removed_hands_over_and_goes() {
     cluster.await_agreement(&rest);
 }
 
-/// What the leader said before the removal may take longer than the removal.
+/// A message that the leader sent before the removal may arrive after it.
 #[test]
 fn a_replica_that_was_made_by_a_late_word_goes_and_comes_when_it_is_a_member() {
     let mut cluster = Cluster::new(3, 1, |_| {});

@@ -1,4 +1,4 @@
-//! Faults by chance, from seeds: nothing acknowledged is lost, replicas agree, lost gates stay closed.
+//! Seeded random faults: nothing acknowledged is lost, replicas agree, lost gates stay closed.
 
 use super::cluster::{Cluster, RANGE};
 use bifro_core::rng::Prng;
@@ -25,7 +25,7 @@ fn disturb(cluster: &mut Cluster, rng: &mut Prng) {
         6 => {
             let (now, to) = (cluster.now, cluster.ids[at]);
             if let Some(leader) = cluster.leader() {
-                // It may be itself, or have lost its leadership.
+                // The target may be the leader itself, or the leadership may be lost.
                 let _may_be_refused = cluster.host(leader).transfer_leadership(now, RANGE, to);
             }
         }
@@ -34,7 +34,7 @@ fn disturb(cluster: &mut Cluster, rng: &mut Prng) {
             let target = Membership::new(voters, (rng.below(2) == 0).then_some(cluster.ids[at]));
             let now = cluster.now;
             if let Some(leader) = cluster.leader() {
-                // Another may be under way, or somebody lack too much.
+                // Another change may be in progress, or a node may lag too much.
                 let _may_be_refused = cluster.host(leader).change_membership(now, RANGE, target);
             }
         }
@@ -72,8 +72,8 @@ fn run(seed: u64) {
     let members = cluster.group(leader).expect("it leads").membership().clone();
     let (inside, outside): (Vec<usize>, Vec<usize>) = (0..4).partition(|at| members.contains(cluster.ids[*at]));
     cluster.await_agreement(&inside);
-    // One that was made for a candidate which had been removed has no members, and a learner that slept while it was
-    // removed sleeps on.
+    // A replica created by a removed candidate has no members, and a learner that was quiet during its removal stays
+    // quiet.
     let is_harmless = |cluster: &Cluster, at: usize| {
         cluster.group(at).is_none_or(|group| group.membership().is_empty() || group.is_quiet())
     };

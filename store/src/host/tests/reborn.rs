@@ -1,5 +1,5 @@
-//! Entries that the log had forgotten and its engine has kept: small files, so that in a second as much is cleared as
-//! otherwise in hours.
+//! Compacted entries that the log engine brings back. Small files make it purge as much in a second as normally in
+//! hours.
 
 use super::*;
 use crate::wal::WalEvent;
@@ -7,7 +7,7 @@ use std::path::Path;
 
 /// A range whose entries are moved to the rewritten files while it is idle, and compacted later.
 const IDLE: RangeId = A;
-/// A range whose traffic has old files cleared.
+/// A range whose traffic causes old files to be purged.
 const BUSY: RangeId = B;
 
 fn small() -> StoreConfig {
@@ -21,7 +21,7 @@ fn small() -> StoreConfig {
     StoreConfig { wal, space: SpaceLimits { overlay_bytes: 2_000, ..SpaceLimits::default() }, ..config() }
 }
 
-/// Numbers and sizes of the log's files that end like this, but for those that wait to be used again.
+/// The numbers and sizes of the log's files with this suffix, except those kept for reuse.
 fn files(dir: &Path, suffix: &str) -> BTreeMap<u64, u64> {
     let files = std::fs::read_dir(dir.join("wal")).expect("a log").map(|entry| entry.expect("a file"));
     let number = |name: &str| name.strip_suffix(suffix)?.parse().ok();
@@ -35,7 +35,7 @@ impl Rig {
         self.wait(range, gate);
     }
 
-    /// Traffic in the busy range until it holds.
+    /// Writes to the busy range until `wanted` holds.
     fn busy_until(&mut self, wanted: impl Fn() -> bool) {
         let patience = std::time::Instant::now() + Duration::from_secs(20);
         while !wanted() {
@@ -48,14 +48,14 @@ impl Rig {
 /// How the idle range is compacted after its entries were moved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Compacted {
-    /// Behind its next traffic.
+    /// After its next writes.
     Later,
-    /// Right behind what was moved.
+    /// Exactly up to the moved entries.
     AsMoved,
 }
 
-/// Leaves a directory whose rewritten file has entries of the idle range that were compacted since, with nothing that
-/// says so but the record of the log's beginning. `last` more entries come after the compaction.
+/// Creates a directory whose rewritten file has compacted entries of the idle range. Only the log start record shows
+/// that they are obsolete. `last` more entries follow the compaction.
 fn leave(dir: &tempfile::TempDir, compacted: Compacted, last: u64) -> Records {
     let mut rig = Rig::open(dir, small());
     for key in 0..3 {
@@ -75,7 +75,7 @@ fn leave(dir: &tempfile::TempDir, compacted: Compacted, last: u64) -> Records {
     rig.records(IDLE)
 }
 
-/// Holds what it is to hold, and goes on, over several starts.
+/// Checks over several restarts that the range has the expected records and accepts writes.
 fn check(dir: &tempfile::TempDir, mut expected: Records, what: &str) {
     for round in 100..103 {
         let mut rig = Rig::open(dir, small());

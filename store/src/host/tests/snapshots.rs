@@ -3,7 +3,7 @@
 use super::cluster::{Cluster, RANGE};
 use std::time::Duration;
 
-/// With limits so small that checkpoints are frequent and a snapshot has many pieces.
+/// A cluster with limits so small that checkpoints are frequent and a snapshot has many chunks.
 fn small() -> Cluster {
     Cluster::new(3, 0, |settings| {
         settings.space.overlay_bytes = 4_096;
@@ -12,7 +12,7 @@ fn small() -> Cluster {
     })
 }
 
-/// Cuts off a follower until the leader's log begins behind the end of its own. Which one it is.
+/// Partitions a follower until the leader has compacted past the end of its log. Returns that follower.
 fn leave_behind(cluster: &mut Cluster) -> usize {
     cluster.write(0..5, 200);
     let leader = cluster.await_leader();
@@ -36,8 +36,8 @@ fn is_receiving(cluster: &Cluster, at: usize) -> bool {
     cluster.seats[at].as_ref().is_some_and(|seat| seat.host.receiving.contains(&RANGE))
 }
 
-/// It has more than the first piece.
-fn has_pieces(cluster: &Cluster, at: usize) -> bool {
+/// Whether the seat has received more than one chunk.
+fn has_chunks(cluster: &Cluster, at: usize) -> bool {
     let incoming = cluster.seats[at].as_ref().and_then(|seat| seat.host.ranges.get(&RANGE)?.incoming.as_ref());
     incoming.is_some_and(|incoming| incoming.chunks() > 1)
 }
@@ -53,14 +53,14 @@ fn who_lacks_what_was_compacted_gets_a_snapshot_even_over_a_bad_network() {
         cluster.until("it is in place", |cluster| !is_receiving(cluster, behind));
         (cluster.net.loss, cluster.net.repeat) = (0, 0);
         cluster.await_agreement(&[0, 1, 2]);
-        // The log behind it holds.
+        // The log after the snapshot survives a restart.
         cluster.stop(behind);
         cluster.start(behind);
         cluster.await_agreement(&[0, 1, 2]);
     }
 }
 
-/// A cluster and its node that has the first pieces of a slow snapshot.
+/// A cluster and its node that has the first chunks of a slow snapshot.
 fn amid_a_snapshot() -> (Cluster, usize) {
     let mut cluster = small();
     cluster.settings.replication.chunk_pause = Duration::from_millis(200);
@@ -68,7 +68,7 @@ fn amid_a_snapshot() -> (Cluster, usize) {
     cluster.stop(behind);
     cluster.start(behind);
     cluster.net.cut.clear();
-    cluster.until("some of it is there", |cluster| has_pieces(cluster, behind));
+    cluster.until("some of it is there", |cluster| has_chunks(cluster, behind));
     (cluster, behind)
 }
 
@@ -93,7 +93,7 @@ fn a_crash_in_the_middle_of_a_snapshot_leaves_the_old_state() {
     cluster.start(behind);
     let before = cluster.group(behind).expect("it is up").last();
     cluster.net.cut.clear();
-    cluster.until("some of it is there", |cluster| has_pieces(cluster, behind));
+    cluster.until("some of it is there", |cluster| has_chunks(cluster, behind));
     cluster.stop(behind);
     cluster.start(behind);
     assert_eq!(cluster.group(behind).expect("it is up").last(), before);
@@ -128,7 +128,7 @@ fn a_snapshot_takes_the_place_of_a_longer_log_that_came_to_nothing() {
     cluster.net.cut.clear();
     cluster.until("a snapshot begins", |cluster| is_receiving(cluster, old));
     cluster.await_agreement(&[0, 1, 2]);
-    // What it had in its place is gone from the disk as well.
+    // The replaced entries are gone from the disk too.
     cluster.stop(old);
     cluster.start(old);
     cluster.await_agreement(&[0, 1, 2]);

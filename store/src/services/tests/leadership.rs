@@ -1,4 +1,4 @@
-//! The end of a leadership, over storage that does what the test says.
+//! The end of a leadership, on simulated storage.
 
 use super::*;
 use crate::fatal::Fatal;
@@ -42,7 +42,7 @@ impl Alone {
         Self { services, storage, tenant, now }
     }
 
-    /// Turns, and does all that was handed to the storage; what is completed.
+    /// Runs turns and all storage work, and returns the completions.
     fn run_until_idle(&mut self) -> Vec<Completion> {
         let mut out = Out::default();
         for _ in 0..20 {

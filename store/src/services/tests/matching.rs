@@ -1,4 +1,4 @@
-//! A publish after SUBACK always matches, whatever the order in which shards hear of each other.
+//! A publish after SUBACK always matches, whatever the order of messages between shards.
 
 use super::*;
 use bifro_core::ports::{Dist, GroupName, Matches, PortError, Receiver};
@@ -141,7 +141,7 @@ impl World {
         assert!(self.adding.is_empty() && self.publishing.is_empty(), "everybody was answered");
     }
 
-    /// With nothing under way, every shard knows exactly the routes there are, remembered or asked.
+    /// Checks that, with no messages in flight, every shard matches exactly the existing routes, cached or not.
     fn check_all(&mut self) {
         for shard in 0..self.sim.shards.len() as u16 {
             for topic in TOPICS {

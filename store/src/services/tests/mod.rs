@@ -37,7 +37,7 @@ struct Sim {
     tenant: Arc<TenantCtx>,
     metrics: Vec<Arc<ShardMetrics>>,
     last_req: u64,
-    /// Everything sent and heard, in order.
+    /// All messages and completions, in order.
     trace: Vec<String>,
 }
 
@@ -85,7 +85,7 @@ impl Sim {
         ShardId(self.rng.below(self.shards.len() as u64) as u16)
     }
 
-    /// Calls one shard's services and collects what they want.
+    /// Calls one shard's services and collects their output.
     fn call<R>(&mut self, shard: ShardId, call: impl FnOnce(&mut RangeServices, Instant, &TenantCtx) -> R) -> R {
         let services = &mut self.shards[shard.index()];
         services.begin_turn(self.now);
@@ -119,7 +119,7 @@ impl Sim {
         true
     }
 
-    /// Delivers everything, dropping nothing that is heard.
+    /// Delivers all messages, and keeps the completions.
     fn run_until_idle(&mut self) {
         while self.step() {}
     }

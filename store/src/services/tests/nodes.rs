@@ -1,4 +1,4 @@
-//! Several nodes: links that come and go, nodes that die, and what must hold all the while.
+//! Invariants across several nodes, while links fail and nodes die.
 
 mod lease;
 mod replicas;
@@ -34,7 +34,7 @@ struct Cluster {
     nodes: Vec<Sim>,
     lives: Vec<bool>,
     duties: Vec<Duties>,
-    /// One of them says that it is impaired.
+    /// The node that reports itself as impaired.
     impaired: Option<usize>,
     traffic: Arc<Traffic>,
     links: BTreeMap<Key, Link>,
@@ -74,7 +74,7 @@ impl Cluster {
                 }
             }
         }
-        cluster.tell_nodes();
+        cluster.announce_nodes();
         for key in cluster.links.keys().copied().collect::<Vec<_>>() {
             cluster.link(key);
         }
@@ -97,7 +97,7 @@ impl Cluster {
         result
     }
 
-    /// What a node wants sent goes into the links that are up.
+    /// Moves a node's outgoing messages into the links that are up.
     fn post(&mut self, node: usize) {
         while let Some((shard, send)) = self.nodes[node].remote.pop_front() {
             match send.via {
@@ -129,7 +129,7 @@ impl Cluster {
         self.call(from, ShardId(shard), |services, now, _| services.link_up(now, Via::To(idx(to)), true));
     }
 
-    /// Cuts a link: the dialler notices first, if it is told to.
+    /// Cuts a link. Only the dialling side notices.
     fn cut(&mut self, (from, shard, to): Key) {
         self.links.insert((from, shard, to), Link::default());
         self.call(from, ShardId(shard), |services, now, _| services.link_down(now, Via::To(idx(to))));
@@ -140,13 +140,13 @@ impl Cluster {
         self.call(to, end, |services, now, _| services.link_down(now, Via::From(idx(from), ShardId(shard))));
     }
 
-    fn tell_nodes(&mut self) {
+    fn announce_nodes(&mut self) {
         let lives = self.lives.clone();
-        self.tell_nodes_that(|_, other| lives[other]);
+        self.set_views(|_, other| lives[other]);
     }
 
-    /// Tells each node which of the others live, as it sees them.
-    fn tell_nodes_that(&mut self, sees: impl Fn(usize, usize) -> bool) {
+    /// Gives each node its view of which other nodes are alive.
+    fn set_views(&mut self, sees: impl Fn(usize, usize) -> bool) {
         for me in 0..self.nodes.len() {
             let others = (0..self.nodes.len()).filter(|&node| node != me && sees(me, node)).map(|node| Node {
                 idx: idx(node),
@@ -179,7 +179,7 @@ impl Cluster {
                 *link = Link::default();
             }
         }
-        self.tell_nodes();
+        self.announce_nodes();
     }
 
     /// Delivers one message inside some node or over some link. False if there is none.
@@ -220,13 +220,13 @@ impl Cluster {
         assert!(read, "{via:?}");
     }
 
-    /// Delivers everything, and lets everybody tell everything.
+    /// Delivers all messages and finishes all syncs.
     fn run_until_idle(&mut self) {
-        while self.step() || self.go_on() {}
+        while self.step() || self.run_due_timers() {}
     }
 
-    /// Calls those who want to be called at once. False if there are none.
-    fn go_on(&mut self) -> bool {
+    /// Runs the timers that are due. Returns false if there are none.
+    fn run_due_timers(&mut self) -> bool {
         let mut worked = false;
         for node in 0..self.nodes.len() {
             for shard in 0..self.nodes[node].shards.len() {
@@ -256,7 +256,7 @@ impl Cluster {
         self.nodes[node].take_completed().into_iter().map(|(_, completion)| completion).collect()
     }
 
-    /// Nodes that a publish on this shard goes to: because they listen, or because nobody knows whether they do.
+    /// The nodes that a publish on this shard goes to, because they have subscribers or are unsynced.
     fn reached(&mut self, node: usize, shard: ShardId, topic: &str) -> Option<(Vec<usize>, bool)> {
         let matches = self.call(node, shard, |services, _, tenant| services.matches(tenant.idx, topic))?;
         let unsynced = self.nodes[node].shards[shard.index()].cluster().unsynced;
@@ -264,7 +264,7 @@ impl Cluster {
         Some((reached, !matches.live.is_empty()))
     }
 
-    /// As [`Self::reached`], once everybody has answered.
+    /// As [`Self::reached`], once all answers have arrived.
     fn reached_in_the_end(&mut self, node: usize, topic: &str) -> Vec<usize> {
         if self.reached(node, ShardId(0), topic).is_none() {
             let req = self.nodes[node].req();
@@ -347,7 +347,7 @@ fn check_all_publishers(cluster: &mut Cluster, confirmed: &Confirmed) {
     }
 }
 
-/// Links are cut at any time; the end that does not notice goes on relying on them for less than the lease.
+/// Links are cut at random. The other end notices within the lease.
 #[test]
 fn a_publish_after_suback_matches_on_every_node_whatever_becomes_of_the_links() {
     for seed in 0..60 {
@@ -375,7 +375,7 @@ fn a_publish_after_suback_matches_on_every_node_whatever_becomes_of_the_links() 
                     unnoticed = Some(key);
                 }
                 5 => {
-                    // What the other end notices at the latest now it has noticed before the lease ends.
+                    // The other end notices now at the latest, before the lease ends.
                     if let Some(key) = unnoticed.take() {
                         cluster.notice(key);
                         if cluster.pick(2) == 0 {
@@ -396,7 +396,7 @@ fn a_publish_after_suback_matches_on_every_node_whatever_becomes_of_the_links() 
                         cluster.step();
                     }
                     if cluster.pick(2) == 0 {
-                        cluster.go_on();
+                        cluster.run_due_timers();
                     }
                 }
             }
@@ -534,7 +534,7 @@ fn a_dead_nodes_connections_own_nothing() {
         cluster.connect(2, 0, 1, "c");
         cluster.run_until_idle();
         let second = cluster.connect(0, 0, 2, "c");
-        // Whoever was responsible dies with it, or notices.
+        // The responsible node either dies with the owner or notices its death.
         cluster.kill(2);
         cluster.run_until_idle();
         assert!(cluster.completed(0).iter().any(registered(second)), "seed {seed}");
@@ -583,12 +583,12 @@ fn an_answer_takes_the_link_of_the_question_for_there_may_be_no_other_yet() {
 fn halves_that_come_together_keep_one_of_two_connections_with_one_client_id() {
     for seed in 0..20 {
         let mut cluster = Cluster::new(seed, 4);
-        cluster.tell_nodes_that(|me, other| (me < 2) == (other < 2));
+        cluster.set_views(|me, other| (me < 2) == (other < 2));
         let (one, other) = (cluster.connect(0, 0, 1, "c"), cluster.connect(3, 0, 2, "c"));
         cluster.run_until_idle();
         assert!(cluster.completed(0).iter().any(registered(one)));
         assert!(cluster.completed(3).iter().any(registered(other)));
-        cluster.tell_nodes();
+        cluster.announce_nodes();
         for key in cluster.links.keys().copied().collect::<Vec<_>>() {
             cluster.link(key);
         }

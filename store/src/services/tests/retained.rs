@@ -25,7 +25,7 @@ fn find(sim: &mut Sim, shard: ShardId, filter: &str) -> Vec<String> {
     found.expect("answered").iter().map(|retained| line(&retained.message)).collect()
 }
 
-/// As of a client that subscribes to thousands of filters at once.
+/// Models a client that subscribes to thousands of filters at once.
 #[test]
 fn searches_beyond_what_a_turn_has_time_for_are_answered_later() {
     let mut sim = Sim::new(1, 2);

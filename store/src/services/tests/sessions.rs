@@ -63,7 +63,7 @@ struct World {
     /// Publishes that wait for matches or for inboxes, with how many inboxes have to answer.
     publishing: BTreeMap<ReqId, (usize, Arc<Published>)>,
     inserting: BTreeMap<ReqId, (usize, String)>,
-    /// What the publisher was told is stored, per device.
+    /// The messages acknowledged to the publisher, per device.
     accepted: Vec<BTreeSet<String>>,
     published: usize,
 }
@@ -235,7 +235,7 @@ impl World {
         self.listen();
     }
 
-    /// Connects everybody and has them acknowledge until nothing is left.
+    /// Connects all devices and lets them acknowledge until the queues are empty.
     fn drain(&mut self) {
         self.run_until_idle();
         for index in 0..self.devices.len() {
@@ -252,7 +252,7 @@ impl World {
 }
 
 /// [MQTT-3.1.2-5] [MQTT5-3.1.2-23] [MQTT-4.4.0-1]: once an insertion is acknowledged, the client gets it,
-/// wherever and however often it reconnects.
+/// A client receives every stored message, wherever and however often it reconnects.
 #[test]
 fn no_message_that_an_inbox_has_taken_over_is_lost() {
     let mut accepted = 0;

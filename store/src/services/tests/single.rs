@@ -13,7 +13,7 @@ impl One {
         Self { sim: Sim::new(1, 1), client: client("c") }
     }
 
-    /// Calls, and returns the one thing heard of it.
+    /// Makes a call and returns its single completion.
     fn done(&mut self, call: impl FnOnce(&mut RangeServices, Instant, ReqId, &Client, &TenantCtx)) -> Completion {
         let (req, client) = (self.sim.req(), self.client.clone());
         self.sim.call(ShardId(0), |services, now, tenant| call(services, now, req, &client, tenant));
@@ -104,7 +104,7 @@ fn a_tenant_nobody_was_told_of_is_refused_and_nothing_hangs() {
     assert!(matches!(completed, Completion::Retained { messages, .. } if messages.is_empty()));
 }
 
-/// Dropped messages are told to the metrics once each.
+/// The metrics count each dropped message once.
 #[test]
 fn messages_dropped_by_full_inboxes_are_counted() {
     let settings = TenantSettings { inbox_messages_max: 1, ..TenantSettings::default() };

@@ -63,7 +63,7 @@ impl Storm {
         assert!(owners <= 1, "{owners} owners at once: {:?}", self.conns);
     }
 
-    /// Lets kicked connections go, in random order with everything else, until nothing moves.
+    /// Closes kicked connections, interleaved randomly with other events, until idle.
     fn calm(&mut self) {
         loop {
             let kicked = self.conns.iter().position(|&(_, state)| state == State::Kicked);

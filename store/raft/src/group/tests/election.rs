@@ -153,7 +153,7 @@ fn a_learner_neither_campaigns_nor_has_a_deadline() {
 
 #[test]
 fn a_leader_that_hears_no_quorum_gives_up() {
-    let mut rig = Rig::settled_leader();
+    let mut rig = Rig::established_leader();
     let deadline = rig.now + Duration::from_millis(2_100);
     while rig.group.role() == Role::Leader {
         rig.time_out();

@@ -1,4 +1,4 @@
-//! What is left of a group that has lost its majority.
+//! Forced recovery of a group that has lost its quorum.
 
 use super::rig::*;
 use crate::types::{Index, LogId, Term, WriteId};
@@ -8,7 +8,7 @@ use alloc::vec;
 #[test]
 fn the_replica_that_is_left_leads_by_itself_when_its_vote_and_its_members_are_durable() {
     let mut rig = Rig::follower(&[1, 1]);
-    // It had heard of a leader in term 3 and of no entry of it.
+    // A leader of term 3 is known, but none of its entries are here.
     let id = rig.group.force_sole_voter(rig.now, Term(3)).expect("nobody leads");
     assert_eq!(id, LogId::new(1_003, 3));
     let effects = rig.poll();
@@ -21,7 +21,7 @@ fn the_replica_that_is_left_leads_by_itself_when_its_vote_and_its_members_are_du
     rig.group.handle_durable(rig.now, WriteId(1));
     let effects = rig.poll();
     assert_eq!(rig.group.role(), Role::Leader);
-    // The entry is of its own term, and it is all the voters there are: with it everything is committed that it had.
+    // The entry is of its own term and it is the only voter, so its whole log is committed.
     let applied = effects.iter().find_map(|effect| match effect {
         Effect::Apply { entries } => Some(entries.iter().map(|entry| entry.id.index.0).collect::<vec::Vec<_>>()),
         _ => None,
@@ -46,7 +46,7 @@ fn whoever_comes_back_in_an_older_term_is_told_that_it_is_over() {
 
 #[test]
 fn a_replica_that_leads_or_is_no_member_is_not_made_the_only_one() {
-    let mut rig = Rig::settled_leader();
+    let mut rig = Rig::established_leader();
     assert_eq!(rig.group.force_sole_voter(rig.now, Term(1)), Err(ForceError::Leads));
     let mut rig = Rig::with_voters(&[N2, N3]);
     assert_eq!(rig.group.force_sole_voter(rig.now, Term(1)), Err(ForceError::NoMember));

@@ -1,4 +1,4 @@
-//! What the simulator has found, each as the shortest story that shows it.
+//! Minimal regression tests for bugs that the simulator has found.
 
 use super::rig::*;
 use crate::types::{Entry, EntryKind, HardState, Index, LogId, Term, WriteId};
@@ -31,10 +31,10 @@ fn votes(effects: &[Effect]) -> bool {
     effects.iter().any(grants)
 }
 
-/// It is streamed to, everything in its window is lost, and the log is compacted beyond.
+/// The peer is streaming, all appends in flight are lost, and the log is compacted past them.
 #[test]
 fn a_peer_whose_window_is_full_of_lost_entries_is_sent_a_snapshot() {
-    let mut rig = Rig::settled_leader();
+    let mut rig = Rig::established_leader();
     rig.receive(N3, 1, Body::Accepted { matched: Index(1), round: Round(1) });
     for write in 3..103 {
         rig.group.propose(rig.now, bytes::Bytes::from_static(b"x")).expect("it leads");
@@ -48,10 +48,10 @@ fn a_peer_whose_window_is_full_of_lost_entries_is_sent_a_snapshot() {
     assert_eq!(effects, [Effect::PrepareSnapshot { to: N3, at_least: Index(90) }]);
 }
 
-/// It was removed and added again in one term; an answer of its former life came late.
+/// The peer was removed and added again in one term, and a reply from its old replica came late.
 #[test]
 fn a_peer_that_denies_what_it_confirmed_is_asked_further_back() {
-    let mut rig = Rig::settled_leader();
+    let mut rig = Rig::established_leader();
     rig.receive(N3, 1, Body::Accepted { matched: Index(1), round: Round(1) });
     let denial = |round| Body::Rejected { at: Index(1), hint: LogId::ZERO, round: Round(round) };
     assert_eq!(asked(&rig.receive(N3, 1, denial(1)), N3), [LogId::new(1, 1)], "is that so?");
@@ -59,7 +59,7 @@ fn a_peer_that_denies_what_it_confirmed_is_asked_further_back() {
     assert_eq!(asked(&rig.receive(N3, 1, denial(2)), N3), [LogId::ZERO]);
 }
 
-/// Its removal is in its log alone, and the voter that is left cannot win without it: the shorter log gets no vote.
+/// Only this replica has the removal. The remaining voter needs its vote, but has a shorter log and cannot get it.
 #[test]
 fn a_voter_campaigns_until_its_removal_is_committed() {
     let log = [noop(1, 1), members(2, &[N2], &[N1, N2]), members(3, &[N2], &[])];
@@ -75,7 +75,7 @@ fn a_voter_campaigns_until_its_removal_is_committed() {
     assert_eq!((rig.group.role(), rig.group.committed()), (Role::Learner, Index(4)));
 }
 
-/// With the empty log it has now it would help a candidate of long ago to a majority of the members of long ago.
+/// With its empty log, it could otherwise give a stale candidate a quorum of an old membership.
 #[test]
 fn a_replica_that_joins_again_votes_for_nobody_without_its_removal() {
     let tombstone = HardState { term: Term(2), vote: None, removed: LogId::new(2, 5) };
@@ -86,7 +86,7 @@ fn a_replica_that_joins_again_votes_for_nobody_without_its_removal() {
     assert!(votes(&rig.receive(N2, 4, vote(5))));
 }
 
-/// It reads the log from the beginning, and there it is the only voter.
+/// It replays the log from the start, where it was the only voter.
 #[test]
 fn a_replica_that_joins_again_does_not_lead_by_the_members_of_long_ago() {
     let tombstone = HardState { term: Term(3), vote: None, removed: LogId::new(2, 5) };
@@ -96,7 +96,7 @@ fn a_replica_that_joins_again_does_not_lead_by_the_members_of_long_ago() {
     assert_eq!((rig.group.role(), rig.group.term()), (Role::Follower, Term(3)));
 }
 
-/// It was removed, added again, and has confirmed an entry before it has the one that says so.
+/// It was removed and added again, and has acknowledged an entry before receiving the one that adds it.
 #[test]
 fn a_replica_with_entries_behind_its_removal_may_not_go() {
     let mut rig = Rig::restored(HardState { term: Term(1), ..HardState::default() }, &[N1, N2], [noop(1, 1)]);
@@ -112,7 +112,7 @@ fn a_replica_with_entries_behind_its_removal_may_not_go() {
     assert!(!rig.group.is_removed());
 }
 
-/// It comes to the candidate's term by another message than the request.
+/// The replica learns the candidate's term from another message than the vote request.
 #[test]
 fn the_promise_to_a_leader_holds_in_the_term_after_it_too() {
     let mut rig = Rig::follower(&[1]);
@@ -125,7 +125,7 @@ fn the_promise_to_a_leader_holds_in_the_term_after_it_too() {
     assert!(votes(&rig.receive(N3, 2, vote)));
 }
 
-/// It does not know that it was removed, and asks for votes for ever.
+/// A replica that is unaware of its removal requests votes forever.
 #[test]
 fn a_quiet_group_is_not_woken_by_strangers() {
     let mut rig = Rig::follower(&[1]);
@@ -140,7 +140,7 @@ fn a_quiet_group_is_not_woken_by_strangers() {
     assert!(effects.contains(&wake), "nor does it elect another leader if the old one can be woken");
 }
 
-/// It was away when the group went quiet, and nobody speaks to it.
+/// The learner was down when the group went quiet, so it receives no messages.
 #[test]
 fn a_learner_that_hears_no_leader_asks() {
     let mut rig = Rig::restored(HardState::default(), &[N2, N3], []);

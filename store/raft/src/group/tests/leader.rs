@@ -34,7 +34,7 @@ fn appends(effects: &[Effect], to: NodeId) -> Vec<(u64, Vec<u64>)> {
 
 #[test]
 fn it_counts_itself_only_when_its_own_log_is_durable() {
-    let mut rig = Rig::settled_leader();
+    let mut rig = Rig::established_leader();
     let index = propose(&mut rig);
     rig.poll();
     rig.receive(N2, 1, accepted(index));
@@ -45,7 +45,7 @@ fn it_counts_itself_only_when_its_own_log_is_durable() {
 
 #[test]
 fn the_peers_alone_can_commit_what_the_leader_has_not_synced() {
-    let mut rig = Rig::settled_leader();
+    let mut rig = Rig::established_leader();
     let index = propose(&mut rig);
     rig.poll();
     rig.receive(N2, 1, accepted(index));
@@ -56,7 +56,7 @@ fn the_peers_alone_can_commit_what_the_leader_has_not_synced() {
 
 #[test]
 fn a_confirmed_peer_is_streamed_to_without_waiting_and_others_are_asked_once() {
-    let mut rig = Rig::settled_leader();
+    let mut rig = Rig::established_leader();
     propose(&mut rig);
     let effects = rig.poll();
     assert_eq!(appends(&effects, N2), [(1, vec![2])]);
@@ -67,7 +67,7 @@ fn a_confirmed_peer_is_streamed_to_without_waiting_and_others_are_asked_once() {
 
 #[test]
 fn the_window_bounds_what_is_under_way() {
-    let mut rig = Rig::settled_leader();
+    let mut rig = Rig::established_leader();
     let sent = (0..100).filter(|_| {
         propose(&mut rig);
         !appends(&rig.poll(), N2).is_empty()
@@ -79,7 +79,7 @@ fn the_window_bounds_what_is_under_way() {
 
 #[test]
 fn a_refusal_moves_to_where_the_logs_can_agree() {
-    let mut rig = Rig::settled_leader();
+    let mut rig = Rig::established_leader();
     (0..5).for_each(|_| _ = propose(&mut rig));
     rig.poll();
     let rejected = Body::Rejected { at: Index(0), hint: LogId::ZERO, round: Round(1) };
@@ -107,7 +107,7 @@ fn entries_of_an_earlier_term_are_committed_only_with_one_of_this_term() {
 
 #[test]
 fn a_peer_cannot_confirm_what_is_not_there() {
-    let mut rig = Rig::settled_leader();
+    let mut rig = Rig::established_leader();
     let message = crate::Message { term: crate::Term(1), body: accepted(99) };
     let violation = Violation::ConfirmsBeyondLog { matched: Index(99) };
     assert_eq!(rig.group.handle_message(rig.now, N3, message), Err(violation));
@@ -115,7 +115,7 @@ fn a_peer_cannot_confirm_what_is_not_there() {
 
 #[test]
 fn leadership_is_handed_over_when_the_target_has_everything() {
-    let mut rig = Rig::settled_leader();
+    let mut rig = Rig::established_leader();
     let index = propose(&mut rig);
     rig.poll();
     rig.group.transfer_leadership(rig.now, N2).expect("a voter");
@@ -131,7 +131,7 @@ fn leadership_is_handed_over_when_the_target_has_everything() {
 
 #[test]
 fn voters_change_by_way_of_a_joint_phase_which_is_left_by_itself() {
-    let mut rig = Rig::settled_leader();
+    let mut rig = Rig::established_leader();
     rig.receive(N3, 1, accepted(1));
     let n4 = NodeId(4);
     rig.group.change_membership(rig.now, vec![N1, N2, n4], vec![]).expect("a change");
@@ -149,7 +149,7 @@ fn voters_change_by_way_of_a_joint_phase_which_is_left_by_itself() {
 
 #[test]
 fn a_leader_that_is_no_voter_any_more_hands_over() {
-    let mut rig = Rig::settled_leader();
+    let mut rig = Rig::established_leader();
     rig.group.change_membership(rig.now, vec![N2, N3], vec![]).expect("a change");
     rig.poll();
     rig.receive(N2, 1, accepted(2));

@@ -1,4 +1,4 @@
-//! Exact effects: what a replica asks for, to the last effect, per situation.
+//! Compares the exact effects of a replica in each situation.
 
 mod election;
 mod follower;

@@ -1,4 +1,4 @@
-//! Linearizable reads, by asking and by lease.
+//! Linearizable reads, by quorum and by lease.
 
 use super::rig::*;
 use crate::types::{Index, ReadId};
@@ -25,7 +25,7 @@ fn ready(effects: &[Effect]) -> bool {
 
 #[test]
 fn without_a_lease_a_quorum_must_answer_what_was_sent_after_the_read_was_asked_for() {
-    let mut rig = Rig::settled_leader();
+    let mut rig = Rig::established_leader();
     rig.now = rig.now + Duration::from_millis(950);
     rig.group.read_index(rig.now, READ).expect("it leads");
     let asked = round(&rig.poll());
@@ -36,7 +36,7 @@ fn without_a_lease_a_quorum_must_answer_what_was_sent_after_the_read_was_asked_f
 
 #[test]
 fn a_lease_lasts_from_the_moment_its_round_began_less_the_clock_bound() {
-    let mut rig = Rig::settled_leader();
+    let mut rig = Rig::established_leader();
     let sent_at = rig.now;
     rig.now = sent_at + Duration::from_millis(899);
     rig.group.read_index(rig.now, READ).expect("it leads");
@@ -48,7 +48,7 @@ fn a_lease_lasts_from_the_moment_its_round_began_less_the_clock_bound() {
 
 #[test]
 fn the_lease_is_forfeited_for_good_when_somebody_is_told_to_campaign() {
-    let mut rig = Rig::settled_leader();
+    let mut rig = Rig::established_leader();
     rig.group.transfer_leadership(rig.now, N2).expect("a voter");
     rig.poll();
     rig.group.read_index(rig.now, READ).expect("it leads");
@@ -68,7 +68,7 @@ fn a_new_leader_answers_nothing_before_its_first_entry_is_applied() {
 
 #[test]
 fn reads_fail_with_the_leadership_and_elsewhere() {
-    let mut rig = Rig::settled_leader();
+    let mut rig = Rig::established_leader();
     rig.now = rig.now + Duration::from_millis(950);
     rig.group.read_index(rig.now, READ).expect("it leads");
     let effects = rig.receive(N3, 9, Body::TermIsOver);

@@ -24,7 +24,7 @@ impl Rig {
         Self::restored(HardState::default(), voters, [])
     }
 
-    /// A replica that was here before.
+    /// A replica restored from stored state.
     pub(super) fn restored(hard_state: HardState, voters: &[NodeId], log: impl IntoIterator<Item = Entry>) -> Self {
         let membership = Membership::new(voters.iter().copied(), []);
         let checkpoint = SnapshotMeta { last: LogId::ZERO, membership };
@@ -56,7 +56,7 @@ impl Rig {
     }
 
     /// The leader of three in term 1; its first entry is durable, confirmed by n2, committed and applied.
-    pub(super) fn settled_leader() -> Self {
+    pub(super) fn established_leader() -> Self {
         let mut rig = Self::leader();
         rig.receive(N2, 1, Body::Accepted { matched: crate::Index(1), round: Round(1) });
         rig.group.handle_applied(rig.now, crate::Index(1));
@@ -79,7 +79,7 @@ impl Rig {
         self.poll()
     }
 
-    /// A message and the end of the turn.
+    /// Delivers a message and ends the turn.
     pub(super) fn receive(&mut self, from: NodeId, term: u64, body: Body) -> Vec<Effect> {
         let message = Message { term: Term(term), body };
         self.group.handle_message(self.now, from, message).expect("a lawful message");

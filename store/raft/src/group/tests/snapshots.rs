@@ -1,4 +1,4 @@
-//! Peers behind the beginning of the log, and old entries.
+//! Peers that need compacted or evicted entries.
 
 use super::rig::*;
 use crate::types::{Index, LogId, SnapshotMeta, WriteId};
@@ -12,7 +12,7 @@ fn meta(term: u64, index: u64) -> SnapshotMeta {
 
 /// A leader that has compacted its first entry, which n3 lacks.
 fn compacted() -> Rig {
-    let mut rig = Rig::settled_leader();
+    let mut rig = Rig::established_leader();
     rig.group.compact(Index(1));
     rig.receive(N3, 1, Body::HeartbeatReply { round: Round(1) });
     rig
@@ -20,7 +20,7 @@ fn compacted() -> Rig {
 
 #[test]
 fn a_peer_that_lags_too_far_is_offered_a_snapshot_until_it_has_it() {
-    let mut rig = Rig::settled_leader();
+    let mut rig = Rig::established_leader();
     rig.group.compact(Index(1));
     let wanted = || Effect::PrepareSnapshot { to: N3, at_least: Index(1) };
     assert_eq!(rig.receive(N3, 1, Body::HeartbeatReply { round: Round(1) }), [wanted()]);
@@ -87,7 +87,7 @@ fn while_a_snapshot_is_installed_nothing_is_applied() {
 
 #[test]
 fn entries_no_longer_in_memory_are_fetched_for_a_slow_peer() {
-    let mut rig = Rig::settled_leader();
+    let mut rig = Rig::established_leader();
     // Three entries of a megabyte: the tail keeps one megabyte of what is durable and applied.
     for _ in 0..3 {
         rig.group.propose(rig.now, bytes::Bytes::from(vec![0; 1 << 20])).expect("it leads");

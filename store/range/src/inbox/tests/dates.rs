@@ -1,5 +1,4 @@
-//! Sessions whose machine has its clock set, by hours: what they have left of their time is neither more nor less for
-//! that.
+//! Setting the clock by hours does not change the remaining lifetime of a session.
 
 use super::durable::Kept;
 use super::*;
@@ -12,8 +11,7 @@ fn set_by(hours: i64) -> Calendar {
     Calendar::ahead_by(hours * HOUR.as_micros() as i64)
 }
 
-/// A session of client 1, whose owner goes for two hours. `calendars` are what the clock shows before it goes, and
-/// afterwards.
+/// A session of client 1, detached with two hours to live. `calendars` are the clock before and after the detach.
 fn left_for_two_hours(calendars: [Calendar; 2]) -> Kept {
     let mut kept = Kept::new();
     kept.now = at(24 * 3600);
@@ -68,7 +66,7 @@ fn a_session_of_an_earlier_process_ends_at_its_date_though_the_clock_was_wrong_a
     };
     assert_eq!(started_behind().sessions_after(HOUR), 1);
     assert_eq!(started_behind().sessions_after(3 * HOUR), 0);
-    // Its date is right: it is not written anew, and the process after this one finds it as well.
+    // The date is correct, so it is not rewritten, and the next process finds it too.
     assert_eq!(started_behind().restarted(set_by(10)).sessions_after(HOUR), 1);
 }
 

@@ -1,4 +1,4 @@
-//! Inboxes at rest: exact changes, and sessions that another process goes on with.
+//! Durable inboxes: exact record changes, and sessions that survive a restart.
 
 mod ending;
 mod exchanges;
@@ -57,12 +57,12 @@ impl Kept {
         }
     }
 
-    /// As another process finds it.
+    /// The table after a restart.
     pub(super) fn recovered(&self) -> (Self, Vec<String>) {
         self.loaded(None)
     }
 
-    /// As the next leader finds it, which gives out places from `first` on.
+    /// The table as loaded by the next leader, whose sequence numbers start at `first`.
     fn loaded(&self, first: Option<InboxSeq>) -> (Self, Vec<String>) {
         let tenant = tenant(self.tenant.settings.inbox_messages_max);
         let mut kept = Self { records: self.records.clone(), now: self.now, tenant, ..Self::new() };
@@ -85,7 +85,7 @@ impl Kept {
         lines
     }
 
-    /// Answers routes, notes what clients hear, writes what has changed, and then reads what is to be fetched.
+    /// Confirms routes, records the answers to clients, writes the changes, and then serves fetches.
     fn carry_out(&mut self, effects: Vec<InboxEffect>) {
         let (mut more, mut fetches) = (vec![], vec![]);
         for effect in effects {
@@ -182,7 +182,7 @@ impl Kept {
         self.run(|kept, effects| kept.table.hold(TO, owner, seq, effects))
     }
 
-    /// The connection goes, and leaves everything that was pushed in flight.
+    /// Detaches the connection with all pushed messages still in flight.
     pub(super) fn detach(&mut self, who: u32, expiry_s: u32) -> Vec<String> {
         let Some(owner) = self.owners.remove(&name(who)) else { return vec![] };
         let pushed = self.pushed.remove(&name(who)).unwrap_or_default();
@@ -202,7 +202,7 @@ impl Kept {
         })
     }
 
-    /// Everything that outlives the process, by client; what may be lost with it is left out.
+    /// All durable state, by client.
     fn dump(&self) -> Vec<String> {
         let mut lines: Vec<String> = (self.table.index.iter())
             .map(|(key, &slot)| {
@@ -232,7 +232,7 @@ impl Kept {
         lines
     }
 
-    /// What the record of a message says.
+    /// Decodes the record of a queued message.
     fn at_rest(&self, slot: Slot, seq: InboxSeq) -> Resident {
         let key = key(Kind::Queued, Some(slot), &seq.0.to_be_bytes());
         let mut value = Reader::new(&self.records[&*key]).expect("written by the table");
@@ -430,7 +430,7 @@ proptest! {
         before.into_iter().for_each(|one| drop(step(&mut kept, one)));
         let (mut recovered, _) = kept.recovered();
         prop_assert_eq!(kept.dump(), recovered.dump());
-        // And it goes on: what it writes from now on is as complete.
+        // The records written after recovery must be complete too.
         after.into_iter().for_each(|one| drop(step(&mut recovered, one)));
         let (again, _) = recovered.recovered();
         prop_assert_eq!(recovered.dump(), again.dump());
@@ -448,7 +448,7 @@ struct Moving {
 
 impl Moving {
     fn new() -> Self {
-        // More than any row of steps publishes: a full queue drops.
+        // More than any sequence of steps publishes, because a full queue drops messages.
         let mut kept = Kept { tenant: tenant(1_000), ..Kept::new() };
         kept.attach(1, false);
         kept.subscribe(1, "a/#", QOS2);
@@ -473,7 +473,7 @@ impl Moving {
         self.next = pushed.last().and_then(|last| last.seq).map_or(self.next, |last| InboxSeq(last.0 + 1));
     }
 
-    /// Another node leads. It has stored some messages before it hears of the connection.
+    /// Changes the leader. The new one stores some messages before the connection reattaches.
     fn change_leader(&mut self, messages: u8, lost_commits: u8) {
         self.term += 1;
         let (mut kept, _) = self.kept.loaded(Some(InboxSeq(self.term << 40)));

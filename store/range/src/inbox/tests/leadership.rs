@@ -58,7 +58,7 @@ fn a_session_whose_owner_is_lost_goes_on_as_after_a_broken_connection() {
     assert!(lost(&mut led, 4).is_empty(), "another node's connections are lost");
     assert_eq!(lost(&mut led, 3), ["lost 7"]);
     assert!(lost(&mut led, 3).is_empty(), "it is lost once");
-    // Should the connection live after all, and say how it left: that is known by now.
+    // A late detach from the lost connection is ignored.
     let state = DetachState { expiry_s: 0, ..DetachState::default() };
     let owner = led.owner;
     led.run(|led, effects| led.table.detach(at(4), TO, owner, &client("c"), state, effects));
@@ -125,7 +125,7 @@ fn a_connection_that_goes_on_hears_that_it_is_the_owner_also_if_it_lacks_nothing
     assert!(matches!(&*effects, [InboxEffect::Push { messages, .. }] if messages.is_empty()), "{effects:?}");
 }
 
-/// Found by the simulator: the client would have got it before what is being fetched [MQTT-4.6.0-6].
+/// Otherwise the client would receive it before the messages being fetched [MQTT-4.6.0-6].
 #[test]
 fn what_waits_behind_messages_that_are_being_fetched_was_not_in_flight() {
     let mut led = Led::by(of_node(3));

@@ -26,8 +26,7 @@ fn an_attach_resumes_the_session_with_everything_it_remembers() {
     assert_eq!(inbox.table.next_timeout(), None, "nothing is due while somebody is attached");
 }
 
-/// The request of a connection that has gone may come late, when its client is back on another. That one would wait for
-/// ever.
+/// A closed connection's attach may arrive after its client has reconnected. The new connection would wait forever.
 #[test]
 fn a_connection_whose_session_another_takes_without_its_leave_hears_of_it() {
     let (mut inbox, c) = (Driven::new(), client("c"));

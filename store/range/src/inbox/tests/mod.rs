@@ -71,7 +71,7 @@ fn message_with(payload: &str, qos: QoS, expiry_at: Option<Instant>, publisher: 
     MessageView { topic: "a/b", properties: &[], payload, qos, retain: true, expiry_at, publisher }.to_message()
 }
 
-/// What of an effect matters to most tests, one line each.
+/// A one-line summary of an effect.
 fn line(effect: &InboxEffect) -> String {
     let text = |message: &Message| String::from_utf8(message.payload().to_owned()).unwrap();
     match effect {
@@ -114,7 +114,7 @@ struct Driven {
     table: InboxTable,
     tenant: TenantCtx,
     now: Instant,
-    /// Of the last attach.
+    /// The result of the last attach.
     attached: Attached,
     /// Subscriptions made, with their inbox.
     places: Vec<(Slot, u32)>,

@@ -1,4 +1,4 @@
-//! What is in memory of messages that nobody waits for, and how they come back.
+//! Paging queued messages out of memory and back in.
 
 use super::durable::Kept;
 use super::*;

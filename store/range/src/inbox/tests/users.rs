@@ -61,8 +61,8 @@ fn a_session_that_belongs_to_its_client_id_goes_to_whoever_connects_with_it() {
     assert!(!inbox.attached.is_apart);
 }
 
-/// The first user's record is as it always was; the other's has a client id that no client can have, to the release
-/// before as well.
+/// The first user's record has the plain client id. The other has an id that no client can use, even in the previous
+/// release.
 #[test]
 fn another_process_finds_the_sessions_of_both_users() {
     let attach = |kept: &mut Kept, index: u32, user: &str| {

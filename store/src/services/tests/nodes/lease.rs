@@ -8,7 +8,7 @@ use bifro_core::timing::{ROUTE_LEASE, ROUTE_LEASE_OVER};
 #[test]
 fn a_node_that_is_taken_for_dead_is_waited_for_until_its_lease_is_over() {
     let mut cluster = Cluster::new(1, 2);
-    cluster.tell_nodes_that(|me, _| me == 1);
+    cluster.set_views(|me, _| me == 1);
     let req = cluster.subscribe(0, 0, "b", None, 1);
     cluster.run_until_idle();
     assert_eq!(cluster.reached_in_the_end(1, "b"), [], "node 1 lives, and has not got the route");
@@ -30,7 +30,7 @@ fn a_node_that_has_asked_for_nothing_lately_is_not_waited_for_when_it_dies() {
     let req = cluster.subscribe(0, 0, "b", None, 1);
     cluster.run_until_idle();
     assert!(!cluster.completed(0).iter().any(added(req)), "nobody says that it is dead");
-    cluster.tell_nodes();
+    cluster.announce_nodes();
     cluster.run_until_idle();
     assert!(cluster.completed(0).iter().any(added(req)));
 }
@@ -39,7 +39,7 @@ fn a_node_that_has_asked_for_nothing_lately_is_not_waited_for_when_it_dies() {
 fn the_reports_of_a_paused_shard_are_not_trusted() {
     let mut cluster = Cluster::new(3, 2);
     assert_eq!(cluster.nodes[1].shards[1].cluster().unsynced, []);
-    // Node 0 tells the first shard of node 1, which stands still from now on; the second goes on.
+    // Node 0's link arrives at the first shard of node 1, which is now paused. The second shard keeps running.
     cluster.nodes[1].now = cluster.nodes[1].now + ROUTE_LEASE;
     let now = cluster.nodes[1].now;
     cluster.nodes[1].shards[1].begin_turn(now);

@@ -71,14 +71,14 @@ fn a_publisher_does_not_wait_for_a_node_that_dies_or_whose_link_has_lapsed() {
     cluster.advance(LINK_LEASE.as_secs());
     assert!(cluster.completed(0).iter().any(set(req)));
     let req = cluster.retain(2, 0, "b", "x");
-    // Whatever is under way to it is lost with it.
+    // Messages in flight to the node are lost with it.
     cluster.kill(1);
     cluster.run_until_idle();
     assert!(cluster.completed(2).iter().any(set(req)));
 }
 
-/// Everything is delivered but what comes back over a link, which is returned.
-fn settle_without(cluster: &mut Cluster, key: Key) -> VecDeque<RemoteSend> {
+/// Delivers everything except the replies on one link, and returns those.
+fn run_without_replies(cluster: &mut Cluster, key: Key) -> VecDeque<RemoteSend> {
     let mut held = VecDeque::new();
     loop {
         held.append(&mut cluster.links.get_mut(&key).expect("all have links to all").back);
@@ -93,18 +93,18 @@ fn a_publisher_does_not_wait_for_a_node_that_is_impaired_and_its_late_answers_ar
     let mut cluster = Cluster::new(3, 3);
     let key = (0, 0, 2);
     let first = cluster.retain(0, 0, "a", "x");
-    let late = settle_without(&mut cluster, key);
+    let late = run_without_replies(&mut cluster, key);
     assert!(!cluster.completed(0).iter().any(set(first)));
     cluster.impaired = Some(2);
-    cluster.tell_nodes();
+    cluster.announce_nodes();
     assert!(cluster.completed(0).iter().any(set(first)), "as soon as it says so");
     let second = cluster.retain(0, 0, "b", "x");
-    let later = settle_without(&mut cluster, key);
+    let later = run_without_replies(&mut cluster, key);
     assert!(cluster.completed(0).iter().any(set(second)), "it is told, and not asked");
     cluster.impaired = None;
-    cluster.tell_nodes();
+    cluster.announce_nodes();
     let third = cluster.retain(0, 0, "c", "x");
-    let last = settle_without(&mut cluster, key);
+    let last = run_without_replies(&mut cluster, key);
     for (answers, is_answered) in [(late, false), (later, false), (last, true)] {
         cluster.links.get_mut(&key).expect("it is there").back.extend(answers);
         while !cluster.links[&key].back.is_empty() {

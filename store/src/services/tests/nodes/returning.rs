@@ -8,7 +8,7 @@ use bifro_core::nodes::Member;
 use bifro_core::ports::{InHand, Inbox, InboxOwner};
 use bifro_core::roles::Duties;
 
-/// Node 0 of one shard and node 1 of two, which counts on announcements for so many ranges.
+/// Node 0 with one shard, and node 1 with two, which tracks the leaders of `ranges` ranges.
 fn two_nodes(ranges: u16) -> Cluster {
     let mut cluster = Cluster::new(1, 2);
     let tenant = cluster.nodes[1].tenant.clone();
@@ -22,7 +22,7 @@ fn two_nodes(ranges: u16) -> Cluster {
     cluster
 }
 
-/// A shard of node 1 hears whether node 0 lives.
+/// Notifies a shard of node 1 whether node 0 is alive.
 fn set_peer_alive(cluster: &mut Cluster, shard: u16, lives: bool) {
     let other = Node {
         idx: idx(0),
@@ -52,7 +52,7 @@ fn come_back_to_the_first_shard(cluster: &mut Cluster) {
     cluster.link((1, 0, 0));
 }
 
-/// The second hears both now.
+/// The second shard now learns of the death and the return.
 fn come_back_to_the_second_shard(cluster: &mut Cluster) {
     set_peer_alive(cluster, 1, false);
     cluster.cut((1, 1, 0));
@@ -61,14 +61,14 @@ fn come_back_to_the_second_shard(cluster: &mut Cluster) {
     cluster.link((1, 1, 0));
 }
 
-/// What the link of node 0 carries arrives, and everybody goes on telling.
+/// Delivers the messages on node 0's link, and continues the syncs.
 fn carry_all(cluster: &mut Cluster) {
     loop {
         let link = &cluster.links[&(0, 0, 1)];
         match (link.there.is_empty(), link.back.is_empty()) {
             (false, _) => cluster.carry((0, 0, 1), true),
             (true, false) => cluster.carry((0, 0, 1), false),
-            (true, true) if cluster.go_on() => {}
+            (true, true) if cluster.run_due_timers() => {}
             (true, true) => return,
         }
     }
@@ -95,7 +95,7 @@ fn routes_sent_after_a_return_are_not_removed_with_the_old_ones() {
     cluster.run_until_idle();
     come_back_to_the_first_shard(&mut cluster);
     carry_all(&mut cluster);
-    // Only now the second shard is told, and says, that nobody counts on what the node has announced before.
+    // Only now does the second shard receive and confirm the request to drop the node's old announcements.
     cluster.run_until_idle();
     come_back_to_the_second_shard(&mut cluster);
     cluster.run_until_idle();
@@ -129,7 +129,7 @@ fn a_new_leadership_refuses_earlier_messages_and_fails_those_in_flight() {
     let via = Via::From(peer.0, peer.1);
     cluster.call(1, ShardId(0), |services, now, _| services.receive_remote(now, via, None, &follows));
     assert!(cluster.nodes[1].shards[0].is_followed_by(peer.0, peer.1));
-    // Another node leads in a later term: what was on its way to inboxes here has failed, and what is on its way there.
+    // Another node leads in a later term, so messages in flight to inboxes on either node fail.
     let seen = cluster.nodes[1].shards[0].cluster().leadership_version;
     let announcement = Remote::Leads { range: 0, term: 2 }.encode();
     cluster.call(1, ShardId(0), |services, now, _| services.receive_remote(now, Via::To(idx(0)), None, &announcement));
@@ -220,7 +220,7 @@ fn a_node_that_announces_what_it_led_before_another_is_not_counted_on_also_when_
     assert!(is_complete(&cluster));
 }
 
-/// Their first connections are still there: that node may not leave their sessions before it reaches a leader.
+/// The old connections still exist, because that node cannot detach their sessions until it reaches a leader.
 #[test]
 fn clients_that_have_moved_away_from_a_node_which_is_cut_off_stay_where_they_are_when_it_is_back() {
     for seed in 0..10 {
@@ -239,10 +239,10 @@ fn clients_that_have_moved_away_from_a_node_which_is_cut_off_stay_where_they_are
             cluster.cut(key);
             cluster.notice(key);
         }
-        cluster.tell_nodes_that(|me, other| (me == 0) == (other == 0));
+        cluster.set_views(|me, other| (me == 0) == (other == 0));
         connect(&mut cluster, 1);
         cluster.completed(1);
-        cluster.tell_nodes();
+        cluster.announce_nodes();
         for key in cluster.links.keys().copied().collect::<Vec<_>>() {
             cluster.link(key);
         }

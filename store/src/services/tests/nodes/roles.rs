@@ -12,7 +12,7 @@ fn without(seed: u64, role: Roles, nodes: &[usize]) -> Cluster {
     for &node in nodes {
         cluster.duties[node].roles = Roles::ALL.without(role);
     }
-    cluster.tell_nodes();
+    cluster.announce_nodes();
     cluster.run_until_idle();
     cluster
 }
@@ -57,7 +57,7 @@ fn the_group_that_a_rule_names_is_asked_for_a_tenant_s_retained_messages_while_i
         let place = "groups=near".parse().expect("a place");
         let places = [(NodeId(wanted as u64 + 100), place)].into();
         cluster.traffic = Arc::new(Traffic { rules: [rule].into(), places });
-        cluster.tell_nodes();
+        cluster.announce_nodes();
         cluster.run_until_idle();
         let asked = |cluster: &Cluster| {
             let busy = cluster.links.iter().find(|((from, ..), link)| *from == 1 && !link.there.is_empty());
@@ -123,7 +123,7 @@ fn with_nobody_to_ask_for_long_nothing_is_set_or_found() {
     assert!(completed.iter().any(is_empty), "{completed:?}");
     let (found, kept) = (cluster.find(1), cluster.retain(1, 0, "a", "in time"));
     cluster.duties[2].roles = Roles::ALL;
-    cluster.tell_nodes();
+    cluster.announce_nodes();
     cluster.run_until_idle();
     let completed = cluster.completed(1);
     assert!(completed.iter().any(set(kept)), "{completed:?}");
@@ -150,6 +150,6 @@ fn persistent_sessions_are_refused_while_no_node_may_have_them() {
     };
     assert_eq!(attach(&mut cluster), Some(Err(PortError::Unavailable)));
     cluster.duties[2] = Duties { is_draining: true, ..Duties::default() };
-    cluster.tell_nodes();
+    cluster.announce_nodes();
     assert_eq!(attach(&mut cluster), Some(Ok(())), "one that is to go has them until others come");
 }

@@ -3,7 +3,7 @@
 use super::*;
 use bifro_core::client::ClientInfo;
 
-/// A connection of a user's client `c`, which has its client id; and who had to go for it.
+/// Registers a user's client `c`, and returns the connections that were kicked.
 fn connect(cluster: &mut Cluster, node: usize, at: u32, user: &str) -> Vec<u32> {
     let client = Arc::new(ClientInfo { user: user.into(), ..(*client("c")).clone() });
     let (req, conn) = (cluster.nodes[node].req(), conn(ShardId(0), at));
@@ -33,7 +33,7 @@ fn users_with_the_same_client_id_stay_connected_on_any_nodes() {
 fn with_nodes_of_the_release_before_a_user_has_one_connection_among_all() {
     for (first, second) in [(0, 1), (1, 0)] {
         let mut cluster = Cluster::new(2, 2);
-        // Node 1 is of that release: it names no users, and is told none.
+        // Node 1 runs the previous release, so it neither sends nor receives users.
         for (node, other) in [(0, idx(1)), (1, idx(0))] {
             for services in &mut cluster.nodes[node].shards {
                 assert!(services.cx.links.is_current(other));

@@ -1,4 +1,4 @@
-//! What one node says arrives on another, every field of it; what nobody says is refused, and never panics.
+//! Every field survives the round trip between nodes. Invalid input is refused and never panics.
 
 use super::*;
 use crate::services::inbox::{InboxRequest, Step};
@@ -69,7 +69,7 @@ fn client() -> Client {
     })
 }
 
-/// With properties and all, and 3 s left when `now` is on the clock of the node.
+/// A message with properties that expires 3 s after `now`.
 fn message(payload: &[u8], now: Instant) -> Arc<Message> {
     let properties = b"\x01\x01\x26\x00\x03key\x00\x05value";
     let (qos, publisher) = (QoS::ExactlyOnce, PublisherKey(77));
@@ -131,7 +131,7 @@ fn detach_state(now: Instant) -> DetachState {
     }
 }
 
-/// Requests that travel, by the clock of the sender or the receiver; `node` is whom the connection is one of.
+/// Sample requests. `now` is the sender's or receiver's clock, and `node` is the connection's node.
 fn requests(node: NodeIdx, now: Instant) -> Vec<InboxRequest> {
     let (req, client, owner) = (REQ, client(), owner());
     let tenant = TenantIdx(6);
@@ -165,7 +165,7 @@ fn requests(node: NodeIdx, now: Instant) -> Vec<InboxRequest> {
     ]
 }
 
-/// Answers and pushes, likewise.
+/// Sample answers and pushes.
 fn answers(node: NodeIdx, now: Instant) -> Vec<InboxAnswer> {
     let (req, refusals) = (REQ, [PortError::QuotaExceeded, PortError::NotOwner, PortError::Unavailable]);
     let conn = ConnRef { node, shard: SHARD, slot: slot(1) };
@@ -198,7 +198,7 @@ fn write(request: InboxRequest) -> RemoteInbox {
     RemoteInbox::request(&to_leader(request), SENT_AT)
 }
 
-/// As the sender writes them.
+/// All samples in wire form.
 pub(in crate::services::wire) fn all() -> Vec<RemoteInbox> {
     let answers = answers(NODE, SENT_AT).into_iter().map(|answer| answer.to_wire(caller(NODE), SENT_AT));
     requests(NodeIdx::HERE, SENT_AT).into_iter().map(write).chain(answers).collect()
@@ -211,7 +211,7 @@ fn carry(message: &RemoteInbox) -> Option<RemoteInbox> {
     }
 }
 
-/// As the receiver reads it under the name of tenant `t`.
+/// Reads a message as the receiver does, for tenant `t`.
 fn read(message: RemoteInbox) -> Option<Received> {
     message.read(NODE, Some(&tenant("t")), READ_AT)
 }
@@ -232,7 +232,7 @@ fn everything_that_is_said_arrives_with_all_that_belongs_to_it() {
     }
 }
 
-/// Nodes of the release before hear of a session all the same.
+/// Nodes of the previous release still get the session.
 #[test]
 fn a_session_apart_is_told_to_nodes_of_this_release_only_as_such() {
     let attached = Attached { is_apart: true, ..attached(SENT_AT) };
@@ -342,7 +342,7 @@ proptest! {
         let at = at % bytes.len();
         bytes[at] ^= flip;
         if let Some(Remote::Inbox(message)) = Remote::decode(&bytes) {
-            // What is read at all is something that can be said, and is written alike.
+            // Anything that decodes must encode again consistently.
             if let Some(received) = read(message) {
                 let again = match &received {
                     Received::Request(request) => RemoteInbox::request(request, READ_AT),

@@ -1,4 +1,4 @@
-//! Sessions that hold more than one step removes.
+//! Sessions that are too large to delete in one step.
 
 use super::*;
 use crate::limits::{REMOVAL_PAUSE, REMOVED_PER_STEP_MAX};

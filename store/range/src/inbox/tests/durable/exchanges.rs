@@ -1,4 +1,4 @@
-//! QoS 2 exchanges over crashes and changes of owner: what is recognised, for how long, and who may say so.
+//! QoS 2 exchanges across crashes and owner changes: duplicate detection, its duration, and fencing.
 
 use super::*;
 
@@ -85,7 +85,7 @@ fn a_connection_that_has_lost_its_session_hears_so_of_its_exchanges_which_change
     assert_eq!(kept.table.inboxes.occupant(lost.inbox).expect("it is there").received_qos2, [7]);
 }
 
-/// Ranges may still have notes of what the last owner had received, and its identifier may name another message soon.
+/// Ranges may still hold origins from the last owner, whose packet identifiers may be reused soon.
 #[test]
 fn whoever_takes_a_session_over_or_comes_back_to_it_has_forgotten_everywhere_what_was_received() {
     let mut kept = Kept::new();
