@@ -1,9 +1,9 @@
-//! Instructions the broker executes per message, counted by callgrind in a release build of the whole process: a figure that
-//! noisy machines do not blur. What the kernel does is not in it.
+//! Instructions the broker executes per message, counted by callgrind in a release build of the whole process. The
+//! count is stable on noisy machines and excludes the kernel.
 //!
-//! `instructions` compares with the record in `bench/instructions.toml` and fails if a path has become worse by more than
-//! 10 %; `--update` writes the record, `--keep DIR` keeps the dumps for callgrind_annotate. `scripts/instructions.sh` builds
-//! what is needed and runs this.
+//! `instructions` compares with the record in `bench/instructions.toml` and fails if a path has become worse by more
+//! than 10 %; `--update` writes the record, `--keep DIR` keeps the dumps for callgrind_annotate.
+//! `scripts/instructions.sh` builds what is needed and runs this.
 
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
@@ -17,13 +17,13 @@ use std::process::{Command, ExitCode};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Worse by more than this fails.
+/// A larger regression fails the check.
 const TOLERANCE: f64 = 0.10;
-/// Messages on their way at a time; the broker gets them in one write.
+/// Messages in flight at a time; the broker gets them in one write.
 const WINDOW: u16 = 100;
 const PAYLOAD_BYTES: usize = 256;
 const FANOUT: usize = 100;
-/// Windows before counting, so that caches and tables are there.
+/// Windows sent before counting, to warm up caches and tables.
 const WARM_UP: usize = 5;
 
 const TOOL: &[&str] = &[
@@ -35,14 +35,14 @@ const TOOL: &[&str] = &[
     "--quiet",
 ];
 
-/// One way through the broker.
+/// One path through the broker.
 struct Way {
     name: &'static str,
     /// Windows counted.
     windows: usize,
     /// Messages delivered, stored or (for connections) accepted per window.
     per_window: usize,
-    /// Sets up and returns what runs one window.
+    /// Sets up the clients and returns a closure that runs one window.
     prepare: fn(SocketAddr) -> Box<dyn FnMut()>,
 }
 
@@ -96,7 +96,7 @@ fn write(record: &Path, counted: &[(&'static str, u64)]) {
     std::fs::write(record, text).expect("the record can be written");
 }
 
-/// All ways in one broker under callgrind.
+/// Measures all paths in one broker under callgrind.
 fn count(keep: Option<&Path>) -> Vec<(&'static str, u64)> {
     let broker = start();
     let mut dumps = 0;
@@ -117,9 +117,9 @@ fn count(keep: Option<&Path>) -> Vec<(&'static str, u64)> {
     counted
 }
 
-/// Starts the broker under callgrind. valgrind lets no thread run while another one is inside `io_uring_enter`, asleep or not, so
-/// the shard has to be kept awake for the others to get ready. For the same reason nothing is kept on disk: the log's thread would wait for
-/// the shard, and the shard for it.
+/// Starts the broker under callgrind. valgrind lets no thread run while another one is inside `io_uring_enter`, asleep
+/// or not, so the shard has to be kept awake for the others to get ready. For the same reason nothing is kept on disk:
+/// the log's thread would wait for the shard, and the shard for it.
 fn start() -> Broker {
     let port = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a free port").port();
     let config = format!(
@@ -140,7 +140,7 @@ fn start() -> Broker {
     })
 }
 
-/// Ends the nudging, however the start ends.
+/// Stops waking the shard even if the start panics.
 struct SetOnDrop<'a>(&'a AtomicBool);
 
 impl Drop for SetOnDrop<'_> {
@@ -162,7 +162,7 @@ fn total(dump: &PathBuf) -> u64 {
     total.and_then(|total| total.trim().parse().ok()).unwrap_or_else(|| panic!("no total in {}", dump.display()))
 }
 
-/// A window of messages in one piece, with packet ids 1 to [`WINDOW`] above QoS 0.
+/// A window of messages in one buffer, with packet ids 1 to [`WINDOW`] above QoS 0.
 fn publishes(topic: &str, qos: QoS) -> Vec<u8> {
     let mut bytes = Vec::new();
     for id in 1..=WINDOW {
@@ -180,7 +180,7 @@ fn publishes(topic: &str, qos: QoS) -> Vec<u8> {
     bytes
 }
 
-/// Takes a window of messages in, then acknowledges all of them in one piece.
+/// Receives a window of messages, then acknowledges them in one write.
 fn take_in(subscriber: &mut Client) {
     let mut acks = Vec::new();
     for _ in 0..WINDOW {
@@ -239,7 +239,7 @@ fn stored(broker: SocketAddr) -> Box<dyn FnMut()> {
     })
 }
 
-/// All of a window at a time: how often the shard turns for each is then not the machine's choice.
+/// Connects a whole window at once, so that the number of turns per connection does not depend on timing.
 fn connections(broker: SocketAddr) -> Box<dyn FnMut()> {
     Box::new(move || {
         let connecting = (0..WINDOW).map(|number| {

@@ -1,5 +1,5 @@
-//! The load generator against the real broker: every subcommand for a moment, without loss, duplicates or reordering; and
-//! against its own sink made faulty, which its checker must find.
+//! Runs each subcommand of the load generator briefly against the real broker, expecting no loss, duplicates or
+//! reordering. Also checks that the generator detects faults injected into its own sink.
 
 use bifro_tests::process::{Broker, binaries, fresh_dir};
 use bifro_tests::tls::Authority;

@@ -1,8 +1,9 @@
-//! The table of normative statements and the tests that show them, `tests/CONFORMANCE.md`, generated from citations.
+//! The table of normative statements and the tests that cover them, `tests/CONFORMANCE.md`, generated from citations.
 //!
-//! A test cites a clause as `[MQTT-3.1.2-4]` (3.1.1) or `[MQTT5-3.1.2-4]` (5.0) in a comment above or inside it. Statements
-//! and whom they bind are listed in `tests/conformance/*.tsv`; what needs no test is in `exceptions.tsv` with its reason.
-//! `BIFRO_BLESS=1 cargo test -p bifro-tests --test conformance` writes the table anew and prints the clauses still open.
+//! A test cites a clause as `[MQTT-3.1.2-4]` (3.1.1) or `[MQTT5-3.1.2-4]` (5.0) in a comment above or inside it.
+//! Statements and whom they bind are listed in `tests/conformance/*.tsv`; those that need no test are in
+//! `exceptions.tsv` with a reason. `BIFRO_BLESS=1 cargo test -p bifro-tests --test conformance` regenerates the table
+//! and prints the clauses still open.
 
 mod sources;
 
@@ -134,8 +135,8 @@ fn citations(line: &str) -> Vec<String> {
     candidates.filter(is_clause).map(str::to_owned).collect()
 }
 
-/// Clause and test of every citation in the file's test code. A citation above a function belongs to it as one inside does;
-/// one in the file's header, or in a script, belongs to the file.
+/// Clause and test of every citation in the file's test code. A citation above or inside a function belongs to that
+/// function; one in the file's header, or in a script, belongs to the file.
 fn cited_by_tests(source: &Source) -> Vec<(String, String)> {
     let is_rust = source.path.ends_with(".rs");
     let begin = if is_rust { test_lines_begin(source) } else { 0 };

@@ -1,4 +1,4 @@
-//! What README and the pages under docs/ promise: links lead somewhere, commands and flags exist, configurations are taken.
+//! Checks README and the pages under docs/: links resolve, commands and flags exist, and configurations are valid.
 
 mod quick_start;
 #[expect(dead_code, reason = "telling test code from other code is for the tests of style")]

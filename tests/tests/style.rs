@@ -1,5 +1,5 @@
-//! The habits of STYLE that a compiler does not check. Where reality is not there yet, a ratchet holds it: the numbers below
-//! may only fall, and a test that finds one too high asks for it to be lowered.
+//! Style rules that the compiler does not check. Remaining violations are ratcheted: the numbers below may only fall,
+//! and a test that finds one too high asks for it to be lowered.
 
 mod sources;
 

@@ -1,4 +1,4 @@
-//! The echo server as a shard drives it: turn, handle, one send per connection that got something, park.
+//! An echo server with the loop of a shard: turn, handle events, send once per connection, park.
 
 use bifro_core::ids::Slot;
 use bifro_mqtt::wire::Wire;
@@ -7,7 +7,7 @@ use bifro_net::ring::{Counters, Event, Ring};
 use std::io;
 use std::time::Duration;
 
-/// Bytes a connection may have waiting before it is not read any more.
+/// Pending bytes above which reading from a connection pauses.
 const HIGH_WATER_BYTES: usize = 256 << 10;
 /// Wires kept for reuse.
 const SPARE_WIRES_MAX: usize = 1024;
@@ -90,12 +90,12 @@ impl Echo {
                 self.touch(slot);
             }
             Event::Closed { slot, error: Some(_) } | Event::Sent { slot, error: Some(_), .. } => self.ring.abort(slot),
-            // Nothing of others is watched here.
+            // This server watches no descriptors.
             Event::Readable { .. } => {}
         }
     }
 
-    /// Something changed for this connection: look at it at the end of the turn.
+    /// Marks the connection for the flush at the end of the turn.
     fn touch(&mut self, slot: Slot) {
         if !std::mem::replace(&mut self.conns[slot.index as usize].dirty, true) {
             self.dirty.push(slot);

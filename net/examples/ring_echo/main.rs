@@ -1,5 +1,5 @@
-//! TCP echo on the network ring: `ring_echo [port] [shards]`. One shard by default; it reports its counters when its standard
-//! input ends.
+//! TCP echo on the network ring: `ring_echo [port] [shards]`. One shard by default; it reports its counters when its
+//! standard input ends.
 
 mod echo;
 

@@ -1,8 +1,9 @@
-//! The loop of one shard: ring, mesh and [`Broker`] brought together.
+//! The event loop of one shard, which connects the ring, the mesh and the [`Broker`].
 //!
-//! A turn takes from each source what is there, up to a bound ([`TURN_WORK`]), and leaves the rest, in order, to the next turn:
-//! first fresh bytes, then bytes of connections that send more than their share (the bulk queue), then the other shards. The bulk queue
-//! also waits while another shard is behind ([`MeshEnd::is_peer_behind`]): a queue between shards is the same for everybody.
+//! A turn handles input from each source up to a budget ([`TURN_WORK`]) and leaves the rest, in order, for the next
+//! turn. Newly received bytes come first, then bytes from connections that exceeded their share (the bulk queue), then
+//! messages from other shards. The bulk queue also waits while another shard is behind ([`MeshEnd::is_peer_behind`]),
+//! because all connections share the queues between shards.
 
 use super::clients::conn::{PauseReasons, RingOp};
 use super::uplinks::Uplinks;
@@ -26,45 +27,46 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// Messages taken from the mesh at a time. What is left there tells its sender that this shard is behind.
+/// Messages taken from the mesh at a time. The remaining backlog shows the sender that this shard is behind.
 const MESH_CHUNK: usize = 64;
 /// Commands taken per turn.
 const COMMANDS_PER_TURN: usize = 1_024;
-/// What one turn does before everything produced is handed to the ring, in deliveries: some milliseconds.
+/// The work budget of a turn, in deliveries: a few milliseconds. Output goes to the ring at the end of the turn.
 pub(super) const TURN_WORK: usize = 32_768;
-/// What one turn does at most for connections that send more than their share. Everybody's latency has half of a turn in it, and
-/// a larger one would save them little: measured with a flood of 1 KiB messages, a turn costs 2 % of what this much work does.
+/// The part of the budget for connections that exceed their share. Half a turn adds to every client's latency, and a
+/// larger budget would gain little: in a flood of 1 KiB messages, a turn's overhead measures 2 % of this much work.
 const BULK_WORK: usize = TURN_WORK / 4;
-/// Messages of other shards that a turn takes at least, if there are as many and they are not fan-outs worth half a turn.
+/// Minimum number of waiting messages from other shards that a turn handles, unless they use half its budget first.
 const PEER_MESSAGES: usize = 128;
 /// Bytes received that count as much as one delivery.
 const BYTES_PER_WORK: usize = 8;
-/// What a new connection counts as, in deliveries.
+/// The cost of a new connection, in deliveries.
 const ACCEPT_WORK: usize = 64;
-/// Connections whose end one turn handles, at some 20 µs each. When thousands break off together, those that live on come first.
+/// Maximum number of closed connections handled in a turn, at about 20 µs each. When thousands close at once, the open
+/// connections have priority.
 const ENDS_PER_TURN: usize = 256;
-/// Ends that one turn looks behind.
+/// Maximum number of close events that a turn collects to reach the events behind them.
 const ENDS_SKIPPED_MAX: usize = 4_096;
 /// How long a listener that cannot accept waits.
 const ACCEPT_BACK_OFF: Duration = Duration::from_millis(200);
-/// A shard turns at least this often, so that the admin thread sees that it lives.
+/// A shard runs a turn at least this often, so that the admin thread sees that it is alive.
 pub const HEARTBEAT: Duration = Duration::from_secs(1);
 
-/// How often a shard looks whether the others have recovered.
+/// How often a shard checks whether the others have recovered.
 const RECOVERY_POLL: Duration = Duration::from_millis(2);
 
-/// Names the socket of the links among what the ring watches.
+/// The token under which the ring watches the links' socket.
 const UPLINKS: u16 = 0;
 
-/// What a shard is made of.
+/// The inputs of [`Shard::new`].
 pub struct ShardParts<S: Services> {
-    /// Which shard.
+    /// The shard's id.
     pub shard: ShardId,
     /// Settings.
     pub settings: Arc<BrokerSettings>,
     /// Its metric cells.
     pub metrics: Arc<ShardMetrics>,
-    /// Called each turn: the shard lives.
+    /// Called in each turn to signal liveness.
     pub beat: Box<dyn Fn()>,
     /// Where events go.
     pub events: EventSink,
@@ -80,7 +82,7 @@ pub struct ShardParts<S: Services> {
     pub mesh: MeshEnd<ShardMessage<S::Message>>,
     /// Commands from other threads.
     pub inlet: Inlet<Command>,
-    /// Its end of the links to other nodes, and how it greets them; none if the node stands alone.
+    /// Its endpoint for links to other nodes, and its handshake message. `None` on a standalone node.
     pub links: Option<(Links, Hello)>,
     /// Its network ring, with listeners not yet added.
     pub ring: Ring,
@@ -88,7 +90,7 @@ pub struct ShardParts<S: Services> {
     pub listeners: Vec<(u16, OwnedFd)>,
     /// The clock.
     pub clock: Clock,
-    /// Shards of the process that have not taken in yet what an earlier process left. Clients are heard when none is left.
+    /// Number of shards that are still recovering stored state. Clients are accepted once it reaches zero.
     pub recovering: Arc<AtomicUsize>,
 }
 
@@ -104,16 +106,16 @@ pub struct Shard<S: Services> {
     /// Number of the turn.
     turn: u32,
     ring_events: Vec<RingEvent>,
-    /// Events of the ring that wait for their turn.
+    /// Ring events not yet handled.
     events: VecDeque<RingEvent>,
-    /// Connections that have ended and wait for their turn, and whether they broke.
+    /// Closed connections not yet handled, and whether each closed with an error.
     ended: VecDeque<(Slot, bool)>,
     /// Received buffers of connections that have used up their share of a turn.
     bulk: VecDeque<(Slot, BufferId, u32)>,
-    /// They wait until another shard has caught up, or a node.
+    /// The bulk queue is waiting for another shard or node to catch up.
     bulk_waits: bool,
     peer_scratch: Vec<(ShardId, ShardMessage<S::Message>)>,
-    /// Messages of other shards that wait for their turn.
+    /// Messages from other shards not yet handled.
     from_peers: VecDeque<(ShardId, ShardMessage<S::Message>)>,
     /// Bytes of the messages that wait for room in the mesh, roughly.
     overflow_bytes: u64,
@@ -123,11 +125,11 @@ pub struct Shard<S: Services> {
     listeners: Vec<(u16, OwnedFd)>,
     recovering: Arc<AtomicUsize>,
     is_recovered: bool,
-    /// All shards are.
+    /// All shards have recovered.
     is_open: bool,
 }
 
-/// What a turn came to.
+/// The outcome of a turn.
 enum Turn {
     /// There was something to do, or still is.
     Worked,
@@ -208,7 +210,7 @@ impl<S: Services> Shard<S> {
         (self.beat)();
         self.turn_ring()?;
         self.turn = self.turn.wrapping_add(1);
-        // What has come was sent before: so it is judged by what held when it was sent, or later.
+        // Read the clock after receiving, so that no input is handled at a time earlier than it was sent.
         self.broker.begin_turn(self.clock.now());
         if self.broker.is_clock_due() {
             self.broker.set_clock(self.clock.calendar());
@@ -239,7 +241,8 @@ impl<S: Services> Shard<S> {
         })
     }
 
-    /// The kernel tells some 20 events at a time. While it tells nothing but ends, which can wait, it is asked for what is behind them.
+    /// Collects ring events. io_uring reports about 20 at a time. Close events can wait, so collecting continues while
+    /// a batch contains nothing else.
     fn turn_ring(&mut self) -> io::Result<()> {
         loop {
             let before = self.ring_events.len();
@@ -252,7 +255,8 @@ impl<S: Services> Shard<S> {
         }
     }
 
-    /// Ends connections that were reset before their CONNECT is read: their clients may have new ones by now, which these would put out.
+    /// Closes connections that were reset before their CONNECT was read. The client may have reconnected by now, and
+    /// the stale CONNECT would take over its new connection.
     fn end_reset_newcomers(&mut self) {
         for event in &self.ring_events {
             if let RingEvent::Closed { slot, error: Some(_) } = *event
@@ -286,7 +290,7 @@ impl<S: Services> Shard<S> {
     }
 
     fn handle_ring_events(&mut self) {
-        // Whoever has sent more than its share gets its part of the turn even so.
+        // Reserve a part of the budget for the bulk queue, so that it does not starve.
         let most = if self.bulk.is_empty() { TURN_WORK } else { TURN_WORK - BULK_WORK };
         let mut ends = 0;
         while self.broker.clients.work < most {
@@ -339,8 +343,8 @@ impl<S: Services> Shard<S> {
         self.ring.recycle(buffer);
     }
 
-    /// Serves connections that send more than their share, in the order in which it came. They wait while another shard is
-    /// behind: what others send there would have to wait behind theirs. True if any was served.
+    /// Serves the bulk queue in order of arrival. The queue waits while another shard is behind, so that bulk traffic
+    /// does not delay other clients' messages to that shard. Returns true if a buffer was served.
     fn handle_bulk(&mut self) -> bool {
         self.bulk_waits = !self.bulk.is_empty() && (self.mesh.is_peer_behind() || self.broker.remotes.is_node_behind());
         if self.bulk_waits {
@@ -362,11 +366,11 @@ impl<S: Services> Shard<S> {
         worked
     }
 
-    /// True if there was anything.
+    /// Handles messages from other shards. Returns true if there were any.
     fn handle_peers(&mut self) -> bool {
         let own = self.broker.clients.work;
         let mut handled = 0;
-        // However busy the own connections are, the other shards get half as much.
+        // Other shards get half as much work as the local connections, however busy those are.
         while self.broker.clients.work < own + TURN_WORK / 2
             && (handled < PEER_MESSAGES || self.broker.clients.work < own + own / 2)
         {
@@ -376,7 +380,7 @@ impl<S: Services> Shard<S> {
                     break;
                 }
                 self.from_peers.extend(self.peer_scratch.drain(..));
-                // What a peer has sent is not from the future: else a message would have longer to live than it was given.
+                // Refresh the time: a message stamped later than `now` would outlive its expiry interval.
                 self.broker.set_now(self.clock.now());
             }
             let Some((from, message)) = self.from_peers.pop_front() else { break };
@@ -386,7 +390,7 @@ impl<S: Services> Shard<S> {
         handled > 0
     }
 
-    /// True if there were any.
+    /// Handles commands from other threads. Returns true if there were any.
     fn handle_commands(&mut self) -> bool {
         for handled in 0..COMMANDS_PER_TURN {
             let Some(command) = self.inlet.pop() else { return handled > 0 };
@@ -398,7 +402,7 @@ impl<S: Services> Shard<S> {
         true
     }
 
-    /// True if there was anything.
+    /// Drives the links to other nodes. Returns true if there was work.
     fn handle_uplinks(&mut self) -> bool {
         self.uplinks.as_mut().is_some_and(|uplinks| uplinks.turn(&mut self.broker))
     }
@@ -413,7 +417,7 @@ impl<S: Services> Shard<S> {
         }
         let before = self.mesh.overflow_len() as u64;
         self.mesh.flush();
-        // Which messages went is the mesh's business: they are counted with their average.
+        // The mesh does not report which messages it flushed, so assume the average size.
         let left = self.mesh.overflow_len() as u64;
         self.overflow_bytes = (self.overflow_bytes / before.max(1)).saturating_mul(left);
     }
@@ -421,7 +425,7 @@ impl<S: Services> Shard<S> {
     fn accept(&mut self, listener: u16, fd: OwnedFd, peer: Option<SocketAddr>) {
         self.broker.clients.work += ACCEPT_WORK;
         if self.broker.is_draining() {
-            // Accepted before the listeners were closed; nobody would tell it to go.
+            // Accepted just before the listeners closed. The drain would miss this connection, so drop it.
             return;
         }
         let settings = &self.broker.settings.listeners[usize::from(listener)];
@@ -450,7 +454,7 @@ impl<S: Services> Shard<S> {
         }
     }
 
-    /// Lets clients wait in the listener's backlog once they have all descriptors that they may have.
+    /// Pauses the listener once connections use up their share of descriptors. New clients wait in its backlog.
     fn keep_reserve(&mut self, listener: u16) {
         let descriptors = self.broker.settings.listeners[usize::from(listener)].limiter.descriptors();
         if !descriptors.has_room() && self.ring.pause_accept(listener) {
@@ -467,8 +471,8 @@ impl<S: Services> Shard<S> {
         self.accept_retries.push((self.broker.now + ACCEPT_BACK_OFF, listener));
     }
 
-    /// Until every shard has taken in what an earlier process left, clients wait in the listeners' backlogs, and what the start has made
-    /// due waits as well.
+    /// Starts listening once every shard has recovered its stored state. Until then clients wait in the listeners'
+    /// backlogs, and publishes that became due at startup are held back.
     fn open_when_recovered(&mut self) {
         if self.is_open {
             return;
@@ -486,7 +490,7 @@ impl<S: Services> Shard<S> {
         }
     }
 
-    /// Tries listeners again that could not accept.
+    /// Resumes paused listeners after their back-off.
     fn retry_accepts(&mut self) {
         let (now, ring, listeners) = (self.broker.now, &mut self.ring, &self.broker.settings.listeners);
         self.accept_retries.retain_mut(|(at, listener)| {

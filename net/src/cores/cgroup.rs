@@ -1,4 +1,4 @@
-//! The CPU quota of the control groups this process is in, version 2 or 1. The tightest group on the way up counts.
+//! The CPU quota of this process under cgroup v1 or v2: the lowest quota of its group and that group's ancestors.
 
 use std::path::{Path, PathBuf};
 
@@ -24,7 +24,7 @@ pub(super) fn quota_millicpus(root: &Path) -> Option<u64> {
     quotas.min()
 }
 
-/// The least quota from the group at `path` up to the mount point. Inside a container the path is often the host's and
+/// The lowest quota from the group at `path` up to the mount point. Inside a container the path is often the host's and
 /// does not exist; then the mount point is the container's own group.
 fn tightest(mount: &Path, path: &str, quota: fn(&Path) -> Option<u64>) -> Option<u64> {
     let group = mount.join(path);
@@ -39,7 +39,7 @@ fn quota_v2(group: &Path) -> Option<u64> {
 
 fn quota_v1(group: &Path) -> Option<u64> {
     let read = |file: &str| std::fs::read_to_string(group.join(file)).ok()?.trim().parse::<i64>().ok();
-    // A quota of -1 is none.
+    // A quota of -1 means unlimited.
     let quota = u64::try_from(read("cpu.cfs_quota_us")?).ok()?;
     millicpus(quota, u64::try_from(read("cpu.cfs_period_us")?).ok()?)
 }
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
     use std::fs;
 
-    /// A made-up root directory with the given files, removed again at the end.
+    /// A temporary root directory with the given files, removed on drop.
     struct Root(PathBuf);
 
     impl Root {

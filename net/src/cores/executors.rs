@@ -1,13 +1,13 @@
 //! One thread per shard. On io_uring it runs a glommio executor. glommio itself needs io_uring, so on epoll the thread
 //! runs the shard as its only task.
 //!
-//! **Of glommio's reactor a shard uses nothing but `yield_task_queue_now`.** Its timers, files and sockets do not work here: the
-//! reactor is looked at only when no task can run, and the network loop always can (see [`PREEMPT`]). That loop lets other tasks
-//! run about every millisecond, in [`crate::ring::Ring::park`]; they must bound how long they run between two awaits, since
-//! `yield_if_needed` never acts. What a shard is to wait for comes through its own ring.
+//! **A shard uses only `yield_task_queue_now` of glommio's reactor.** glommio's timers, files and sockets do not work
+//! here: the reactor is polled only when no task is runnable, and the network loop always is (see [`PREEMPT`]). The
+//! loop yields to other tasks about every millisecond, in [`crate::ring::Ring::park`]. Those tasks must bound their run
+//! time between awaits, since `yield_if_needed` never yields. A shard waits for events only through its own ring.
 //!
-//! All executors are made before any work starts, so that a machine that cannot carry them is told so before anything
-//! listens. A panic anywhere on a shard ends the process: a node that lost a shard must not look alive.
+//! All executors are created before any work starts, so a lack of resources is reported before the node listens. A
+//! panic on any shard exits the process: a node that lost a shard must not look alive.
 
 use crate::ring::{Backend, explain};
 use bifro_core::ids::ShardId;
@@ -28,11 +28,11 @@ pub const SHARD_PANIC_EXIT_CODE: i32 = 70;
 /// Memory each executor registers for its file I/O: glommio needs half a MiB, its default of ten exceeds common limits
 /// of lockable memory.
 const IO_MEMORY_BYTES: usize = 512 << 10;
-/// When glommio's preemption timer fires: never, in the life of a process.
+/// The period of glommio's preemption timer, long enough that it never fires.
 ///
-/// If the timer expires between being set and the first look for work, glommio 0.9 takes that for a lack of work and sleeps in its
-/// reactor, runnable tasks or not (glommio/glommio#53, mended but not released). A thread that is not run for that long at that
-/// moment, on a crowded host or in a paused container, is enough, and nothing ends the sleep.
+/// If the timer expires before the first poll for work, glommio 0.9 sleeps in its reactor even though tasks are
+/// runnable, and nothing wakes it (glommio/glommio#53, fixed but not released). With a short period, this happens when
+/// the thread is descheduled at that moment, on an overloaded host or in a paused container.
 const PREEMPT: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
 /// Shares of the network queue; other queues are weighed against it.
 const NET_SHARES: usize = 1000;
@@ -44,7 +44,7 @@ pub struct ExecutorsConfig {
     pub backend: Backend,
     /// Shards, at least one.
     pub shards: u16,
-    /// One CPU per shard, or None to let them float; see [`super::pinning`].
+    /// One CPU per shard, or `None` for no pinning; see [`super::pinning`].
     pub pin: Option<Vec<usize>>,
     /// Threads are called `{name}-{shard}`.
     pub name: String,
@@ -53,28 +53,28 @@ pub struct ExecutorsConfig {
 /// Why no shard was started.
 #[derive(Debug, thiserror::Error)]
 pub enum SpawnError {
-    /// The configuration contradicts itself.
+    /// There are no shards, or the numbers of shards and CPUs differ.
     #[error("{shards} shards cannot be pinned to {cpus} CPUs")]
     Pinning {
-        /// Shards asked for.
+        /// Number of shards.
         shards: u16,
-        /// CPUs listed for them.
+        /// Number of CPUs to pin them to.
         cpus: usize,
     },
-    /// No thread.
+    /// A thread could not be spawned.
     #[error("cannot start the thread of shard {}: {source}", shard.0)]
     Thread {
         /// The shard.
         shard: ShardId,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
-    /// No executor.
+    /// An executor could not be created.
     #[error("cannot start the executor of shard {}: {reason}", shard.0)]
     Executor {
         /// The shard.
         shard: ShardId,
-        /// Why, with what to change.
+        /// The cause and its remedy.
         reason: String,
     },
 }
@@ -88,7 +88,7 @@ pub struct ShardThread {
 }
 
 impl ShardThread {
-    /// Ends a sleep in glommio's reactor, where no shard should be.
+    /// Wakes the thread if it is stuck in glommio's reactor, where a shard should never sleep.
     pub fn wake(&self) {
         if let Some(waker) = self.alarm.get() {
             waker.wake_by_ref();
@@ -118,10 +118,10 @@ impl Executors {
     }
 }
 
-/// Starts the executors and, once all stand, runs `make(shard)` to completion on each.
+/// Starts the executors and, once all are ready, runs `make(shard)` to completion on each.
 ///
 /// # Errors
-/// If a thread or an executor cannot be made; then no work has started.
+/// If a thread or an executor cannot be created. No work has started in that case.
 pub fn spawn_executors<F, W>(config: &ExecutorsConfig, make: F) -> Result<Executors, SpawnError>
 where
     F: Fn(ShardId) -> W + Send + Sync + 'static,
@@ -145,13 +145,13 @@ where
         starts.push(start);
     }
     drop(ready);
-    // Each thread answers once; if one fails, dropping `starts` sends the others home.
+    // Each thread replies once. If one fails, dropping `starts` makes the others exit.
     for answer in answers.iter().take(threads.len()) {
         let (shard, thread) = answer?;
         shards[shard.index()] = Some(thread);
     }
     for start in starts {
-        // A thread that is gone has ended the process.
+        // The send fails only if the thread has died, which exits the process.
         let _ = start.send(());
     }
     Ok(Executors { threads, shards: shards.into_iter().flatten().collect() })
@@ -176,7 +176,7 @@ fn prepare(config: &ExecutorsConfig, shard: ShardId) -> Result<Option<LocalExecu
     made.map(Some).map_err(io::Error::from).map_err(|error| format!("{error}: {}", explain(&error)))
 }
 
-/// The life of a shard's thread.
+/// The main function of a shard's thread.
 fn run<W: Future<Output = ()> + 'static>(
     shard: ShardId,
     config: &ExecutorsConfig,
@@ -192,9 +192,9 @@ fn run<W: Future<Output = ()> + 'static>(
         }
     };
     let alarm = Arc::new(OnceLock::new());
-    // SAFETY: it takes nothing and cannot fail. glibc has a wrapper only from 2.30.
+    // SAFETY: `gettid` has no arguments and cannot fail. glibc has a wrapper only from 2.30.
     let thread = ShardThread { id: unsafe { libc::syscall(libc::SYS_gettid) } as libc::pid_t, alarm: alarm.clone() };
-    // If the other side is gone, another shard failed: nothing was started.
+    // A closed channel means that another shard failed to start.
     if ready.send(Ok((shard, thread))).is_err() || started.recv().is_err() {
         return;
     }
@@ -214,7 +214,7 @@ fn run<W: Future<Output = ()> + 'static>(
 fn run_on_glommio(executor: &LocalExecutor, alarm: Arc<OnceLock<Waker>>, work: impl Future<Output = ()> + 'static) {
     executor.run(async move {
         let queue = glommio::executor().create_task_queue(Shares::Static(NET_SHARES), Latency::NotImportant, "net");
-        // A task with nothing to do, for others to wake the executor by.
+        // An idle task, whose waker lets other threads wake the executor.
         let idle = poll_fn(move |context| {
             alarm.get_or_init(|| context.waker().clone());
             Poll::<()>::Pending

@@ -8,7 +8,7 @@ pub use executors::{Executors, ExecutorsConfig, SHARD_PANIC_EXIT_CODE, ShardThre
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// CPUs that are online and that the affinity mask (and with it the cpuset cgroup) admits, ascending. Never empty.
+/// CPUs that are online and that the affinity mask (and with it the cpuset cgroup) allows, ascending. Never empty.
 pub fn usable_cpus() -> Vec<usize> {
     let online = std::fs::read_to_string("/sys/devices/system/cpu/online").ok().and_then(|list| parse_list(&list));
     let admitted = affinity();
@@ -21,13 +21,13 @@ pub fn usable_cpus() -> Vec<usize> {
     }
 }
 
-/// How many shards to run: one per usable CPU, but not more than the cgroup's CPU quota pays for (rounded up).
+/// How many shards to run: one per usable CPU, but not more than the cgroup's CPU quota allows (rounded up).
 pub fn recommended_shards() -> u16 {
     shards_for(usable_cpus().len(), cgroup::quota_millicpus(Path::new("/")))
 }
 
-/// The CPUs to pin `shards` executors to, or None if they should float: when there are fewer CPUs than shards, or when
-/// a quota says that the CPUs are shared with others.
+/// The CPUs to pin `shards` executors to. `None` if there are fewer CPUs than shards, or if a quota indicates that the
+/// CPUs are shared with other processes.
 pub fn pinning(shards: u16) -> Option<Vec<usize>> {
     let cpus = usable_cpus();
     let affordable = shards_for(cpus.len(), cgroup::quota_millicpus(Path::new("/")));
@@ -45,10 +45,10 @@ fn shards_for(cpus: usize, quota_millicpus: Option<u64>) -> u16 {
 fn affinity() -> Vec<usize> {
     // SAFETY: a mask of zeroes is an empty set.
     let mut mask: libc::cpu_set_t = unsafe { std::mem::zeroed() };
-    // SAFETY: the mask is as large as said.
+    // SAFETY: the size passed is that of the mask.
     let known = unsafe { libc::sched_getaffinity(0, size_of::<libc::cpu_set_t>(), &raw mut mask) } == 0;
     if !known {
-        // More CPUs than the mask holds: their number is still known.
+        // The host has more CPUs than the mask can hold. Fall back to their count.
         return (0..std::thread::available_parallelism().map_or(1, usize::from)).collect();
     }
     let bits = 8 * size_of::<libc::cpu_set_t>();

@@ -7,21 +7,21 @@ use socket2::Socket;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 
-/// Connections that one turn takes from a listening socket.
+/// Maximum number of connections accepted from one listening socket in a turn.
 pub const ACCEPTS: u32 = 8;
 
-/// System calls with which a turn catches up after an accept.
+/// Maximum number of extra rounds of completions that a turn collects after an accept.
 const CATCH_UPS_MAX: usize = 64;
 
 /// A listening socket.
 #[derive(Debug)]
 pub(super) struct Acceptor {
-    /// None once it has stopped for good.
+    /// `None` once the listener is closed.
     socket: Option<Socket>,
     listener: u16,
-    /// A poll is with the kernel.
+    /// A poll is in flight.
     armed: bool,
-    /// The turn in which it was queued.
+    /// The turn in which the poll was queued.
     armed_in: u64,
     /// Nothing is accepted for now.
     paused: bool,
@@ -32,7 +32,7 @@ impl Ring {
     /// Accepts connections from a listening socket; its events carry `listener`.
     ///
     /// # Panics
-    /// If it is no socket.
+    /// If `fd` cannot be made non-blocking.
     pub fn listen(&mut self, fd: OwnedFd, listener: u16) {
         let index = next_index(self.acceptors.len());
         let socket = Socket::from(fd);
@@ -48,7 +48,7 @@ impl Ring {
         self.arm_accept(index);
     }
 
-    /// Accepts no more until [`Self::resume_accept`]. False if that is so already.
+    /// Suspends accepting until [`Self::resume_accept`]. Returns false if the listener was already paused.
     pub fn pause_accept(&mut self, listener: u16) -> bool {
         let mut was_running = false;
         for acceptor in self.acceptors.iter_mut().filter(|acceptor| acceptor.listener == listener) {
@@ -95,7 +95,8 @@ impl Ring {
             acceptor.socket = None;
         }
         let Some(socket) = acceptor.socket.as_ref().filter(|_| !acceptor.paused) else { return };
-        // An accept that finds nothing makes a socket and destroys it. So several are tried only if the poll did not have to wait.
+        // Even on an empty backlog, `accept4` allocates and frees a socket. So accept several connections only if the
+        // poll completed immediately.
         let has_backlog = self.turns == acceptor.armed_in + 1;
         for _ in 0..if has_backlog { ACCEPTS } else { 1 } {
             match socket.accept() {
@@ -126,7 +127,7 @@ impl Ring {
     }
 }
 
-/// Errors of one connection that died in the backlog, or of nobody; accepting simply goes on [accept(2)].
+/// Whether the error leaves the listener usable, such as that of a connection that failed in the backlog [accept(2)].
 fn is_transient(error: &io::Error) -> bool {
     matches!(
         error.raw_os_error(),

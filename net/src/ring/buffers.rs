@@ -1,8 +1,8 @@
 //! The provided buffers: one anonymous mapping that holds the ring of descriptors shared with the kernel and, after it,
 //! the buffers themselves.
 //!
-//! A buffer is offered to the kernel (which may write to it at any time), held by a [`BufferId`], which cannot be copied: that
-//! is what makes [`Buffers::slice`] sound, or spare. The tail is published once per turn.
+//! A buffer is spare, offered to the kernel (which may write to it at any time), or held through a [`BufferId`]. The id
+//! cannot be copied, which makes [`Buffers::slice`] sound. The tail is published once per turn.
 //!
 //! ```text
 //!             publish               completion
@@ -10,9 +10,9 @@
 //!     ▲                                         recycle  │
 //!     └──────────────────────────────────────────────────┘
 //! ```
-//! The kernel takes what it is offered in order, so a ring with every buffer in it would go round through all of them: all
-//! would be resident, and none in the cache. Only as many are offered as recent turns have needed, and the one given back
-//! last is offered first; what a burst has touched is given back to the system when it is over.
+//! The kernel uses offered buffers in order. If all were offered, it would cycle through the whole pool, so every
+//! buffer would be resident and none cached. The pool therefore offers only as many as recent turns needed, most
+//! recently recycled first, and releases the extra memory after a burst.
 
 use io_uring::{IoUring, types::BufRingEntry};
 use std::io;
@@ -26,13 +26,13 @@ pub(super) const BUFFER_GROUP: u16 = 0;
 /// Page size assumed for placing the buffers behind the descriptor ring; larger pages only waste the difference.
 const PAGE_BYTES: usize = 4096;
 
-/// Buffers offered at least, if there are as many.
+/// Minimum number of buffers to offer, if the pool has that many.
 const OFFER_MIN: u16 = 32;
 
-/// Turns over which the need is watched before fewer are offered.
+/// Length of the window over which demand is measured before the offer shrinks.
 const WATCH_TURNS: u16 = 256;
 
-/// Time over which it is watched if the ring turns more slowly.
+/// Length of that window when turns are infrequent.
 const WATCH_TIME: Duration = Duration::from_secs(1);
 
 /// A received buffer on loan from the ring. Give it back with `recycle`; dropping it loses the buffer for the life of
@@ -53,23 +53,23 @@ pub(super) struct Buffers {
     buffer_bytes: u32,
     /// Next descriptor to fill; wraps.
     tail: u16,
-    /// Tail the kernel knows.
+    /// The tail last published to the kernel.
     published: u16,
-    /// Neither offered nor on loan; the last one given back is on top.
+    /// Stack of buffers that are neither offered nor held. The most recently recycled is on top.
     spare: Vec<u16>,
-    /// Buffers that hold memory, by number, because the kernel has written to them.
+    /// For each buffer id, whether the buffer has been written to and so occupies memory.
     resident: Vec<bool>,
-    /// Buffers the kernel has or is about to be shown.
+    /// Number of buffers in the descriptor ring, published or not.
     offered: u16,
-    /// How many are to be offered.
+    /// Target for `offered`.
     offer: u16,
     /// Taken by the kernel since the last publish.
     taken: u16,
-    /// Most that were taken between two publishes, of late.
+    /// Maximum of `taken` in the current window.
     taken_peak: u16,
-    /// Publishes until the peak is judged.
+    /// Publishes left in the current window.
     watch: u16,
-    /// When it was last judged, as far as [`Self::rest`] was told.
+    /// When [`Self::rest`] last checked the demand.
     judged_at: Option<Instant>,
 }
 
@@ -119,7 +119,7 @@ impl Buffers {
         })
     }
 
-    /// Tells the kernel about the descriptor ring.
+    /// Registers the descriptor ring with the kernel.
     ///
     /// # Errors
     /// As `IORING_REGISTER_PBUF_RING`.
@@ -150,12 +150,12 @@ impl Buffers {
         self.spare.push(id.0);
     }
 
-    /// A receive ended for want of a buffer: more are to be offered.
+    /// Doubles the offer because buffers are running out.
     pub(super) fn note_shortage(&mut self) {
         self.offer = self.offer.saturating_mul(2).min(self.count);
     }
 
-    /// Offers the kernel as many buffers as it is to have.
+    /// Refills the descriptor ring up to the target and publishes its tail.
     pub(super) fn publish(&mut self) {
         self.judge();
         while self.offered < self.offer
@@ -172,7 +172,7 @@ impl Buffers {
         self.published = self.tail;
     }
 
-    /// Buffers the kernel has or is about to be shown.
+    /// Number of buffers in the descriptor ring, published or not.
     pub(super) const fn available(&self) -> u16 {
         self.offered
     }
@@ -205,7 +205,7 @@ impl Buffers {
         self.offered += 1;
     }
 
-    /// Follows the need: more at once when a turn took more than half, fewer when no turn of late has taken an eighth.
+    /// Doubles the offer if a turn used more than half of it. Halves it if no turn in the window used an eighth.
     fn judge(&mut self) {
         let taken = std::mem::take(&mut self.taken);
         self.taken_peak = self.taken_peak.max(taken);
@@ -218,8 +218,8 @@ impl Buffers {
         }
     }
 
-    /// The ring is about to sleep, with nothing complete: the kernel writes to buffers only inside `io_uring_enter`
-    /// (`DEFER_TASKRUN`), so that even those it has been offered may be emptied. Does so after a burst.
+    /// Releases memory after a burst. Call only before the ring sleeps, with no completion pending. The kernel writes
+    /// to buffers only inside `io_uring_enter` (`DEFER_TASKRUN`), so offered buffers can be released too.
     pub(super) fn rest(&mut self, now: Instant) {
         if self.offer <= OFFER_MIN || now - *self.judged_at.get_or_insert(now) < WATCH_TIME {
             return;
@@ -231,7 +231,7 @@ impl Buffers {
         }
     }
 
-    /// Begins a new watch. True if fewer buffers are to be offered from now on.
+    /// Starts a new window and halves the offer if demand was low. Returns true if the offer shrank.
     fn offers_too_many(&mut self) -> bool {
         self.watch = WATCH_TURNS;
         let peak = std::mem::take(&mut self.taken_peak);
@@ -242,7 +242,7 @@ impl Buffers {
         too_many
     }
 
-    /// Gives the memory of the spare buffers that were used least recently back to the system.
+    /// Releases the memory of the least recently used spare buffers.
     fn release_spare(&mut self) {
         let unused = self.spare.len().saturating_sub(usize::from(self.offer));
         for at in 0..unused {
@@ -250,7 +250,7 @@ impl Buffers {
         }
     }
 
-    /// The same for buffers the kernel has been offered, but for those it will use first.
+    /// Releases the memory of offered buffers, except those that the kernel will use first.
     fn release_offered(&mut self) {
         for at in self.offer..self.offered {
             self.release(self.offered_id(at));
@@ -264,8 +264,8 @@ impl Buffers {
             return;
         }
         let address = self.buffer_ptr(id).cast_mut().cast();
-        // SAFETY: whole pages of a private anonymous mapping that no slice refers to and that nobody writes to now: they read
-        // as zeroes afterwards. Failure leaves them as they are.
+        // SAFETY: whole pages of a private anonymous mapping that no slice refers to and that nobody writes to now:
+        // they read as zeroes afterwards. Failure leaves them as they are.
         unsafe { libc::madvise(address, self.buffer_bytes as usize, libc::MADV_DONTNEED) };
     }
 
@@ -312,14 +312,14 @@ mod tests {
         }
     }
 
-    /// One turn in which the kernel uses `taken` of what it was offered, in order, and all is given back.
+    /// Simulates a turn: the kernel fills the first `taken` offered buffers, and all of them are recycled.
     fn turn(buffers: &mut Buffers, offered: &mut VecDeque<u16>, taken: usize) {
         let from = buffers.tail;
         buffers.publish();
         let entries = buffers.mapping.as_ptr().cast::<BufRingEntry>();
         for at in 0..buffers.tail.wrapping_sub(from) {
             let entry = usize::from(from.wrapping_add(at) & (buffers.count - 1));
-            // SAFETY: within the ring, and nobody else reads or writes it: no kernel has been told of it.
+            // SAFETY: within the ring, which is not registered with the kernel, so access is exclusive.
             offered.push_back(unsafe { (*entries.add(entry)).bid() });
         }
         let held: Vec<BufferId> = offered.drain(..taken.min(offered.len())).map(|id| buffers.take(id)).collect();
@@ -356,7 +356,7 @@ mod tests {
         }
         assert_eq!(buffers.offer, OFFER_MIN);
         let resident = buffers.resident.iter().filter(|&&resident| resident).count();
-        // Those spared when the offer was last halved, and those that were offered at that time.
+        // Still resident: the spare buffers kept when the offer was last halved, and those offered at that time.
         assert!(resident <= 3 * usize::from(OFFER_MIN), "{resident} buffers still hold memory");
     }
 

@@ -184,7 +184,7 @@ impl Epoll {
         }
     }
 
-    /// Reads one vector of buffers. An end that follows the bytes is reported in the same turn.
+    /// Reads one vector of buffers. Unless the vector fills up, an end of stream behind the bytes is reported too.
     fn read(&mut self, slot: Slot, fd: RawFd, buffers: &mut Buffers, buffers_used: &mut u16) {
         let index = slot.index as usize;
         while self.streams[index].receiving && self.streams[index].readable {

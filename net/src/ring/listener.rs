@@ -1,4 +1,4 @@
-//! Making listening sockets, and asking a connection for its peer.
+//! Creates listening TCP and Unix sockets.
 
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use std::io;
@@ -7,9 +7,9 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::Path;
 
-/// A TCP listener for [`super::Ring::listen`]. With `reuseport` several shards may bind the same address, and the kernel
-/// spreads connections over them. Accepted sockets inherit `TCP_NODELAY`, and `SO_KEEPALIVE`, without which a client that has no Keep Alive and loses its
-/// power would stay for ever.
+/// A TCP listener for [`super::Ring::listen`]. With `reuseport` several shards may bind the same address, and the
+/// kernel spreads connections over them. Accepted sockets inherit `TCP_NODELAY`, and `SO_KEEPALIVE`, without which a
+/// client that has no Keep Alive and loses power would stay connected forever.
 ///
 /// # Errors
 /// As `socket`, `bind` and `listen`.
@@ -27,7 +27,7 @@ pub fn listener_tcp(addr: SocketAddr, backlog: i32, reuseport: bool) -> io::Resu
 /// A listener on a socket file with permissions `mode`. A file left behind by a dead process is replaced.
 ///
 /// # Errors
-/// `AddrInUse` if somebody listens on `path`, or if it is not a socket; else as `bind`, `listen` and `chmod`.
+/// `AddrInUse` if a process listens on `path`, or if it is not a socket; otherwise as `bind`, `listen` and `chmod`.
 pub fn listener_unix(path: &Path, mode: u32, backlog: i32) -> io::Result<OwnedFd> {
     remove_stale(path)?;
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
@@ -42,7 +42,7 @@ pub fn listener_unix(path: &Path, mode: u32, backlog: i32) -> io::Result<OwnedFd
     Ok(socket.into())
 }
 
-/// Removes a socket file nobody listens on.
+/// Removes a socket file that has no listener.
 fn remove_stale(path: &Path) -> io::Result<()> {
     let in_use = |reason: &str| io::Error::new(io::ErrorKind::AddrInUse, format!("{}: {reason}", path.display()));
     match std::fs::symlink_metadata(path) {

@@ -12,11 +12,11 @@
 //! Invariants:
 //! - a ring never leaves the thread that made it (`SINGLE_ISSUER`), hence `!Send`;
 //! - a slot is reused, with the next generation, only when no kernel operation names its old occupant;
-//! - a [`Wire`] handed to [`Ring::send`] stays put until its completion; there is one send in flight per slot;
+//! - a [`Wire`] handed to [`Ring::send`] does not move until its completion; there is one send in flight per slot;
 //! - connections are blocking descriptors: with `O_NONBLOCK` io_uring would answer `EAGAIN` instead of waiting.
 //!
-//! What is deliberately absent: timers other than the deadline of `park`, knowledge of bytes, limits on what a connection may
-//! queue. Those belong to the driver.
+//! The ring has no timers other than the deadline of `park`, does not parse bytes, and does not limit what a connection
+//! queues. The driver does all that.
 
 mod accept;
 mod buffers;
@@ -56,10 +56,10 @@ use std::time::Duration;
 use user_data::Op;
 use watch::Watched;
 
-/// Finished sends kept for reuse; more than one turn's worth of sends per shard rarely is in flight.
+/// Maximum number of finished sends kept for reuse. A shard rarely has more than one turn's sends in flight.
 const SPARE_SENDS_MAX: usize = 256;
-/// Unread bytes thrown away before a graceful close, so that the close does not turn into a reset that could destroy the
-/// last bytes sent.
+/// Unread bytes thrown away before a graceful close, so that the close does not turn into a reset that could destroy
+/// the last bytes sent.
 const DISCARD_BYTES: usize = 1 << 20;
 
 /// The kernel interface that a ring runs on. Both give the same events.
@@ -97,9 +97,9 @@ pub struct RingConfig {
     pub cq_entries: u32,
     /// Receive buffers, a power of two up to 32,768.
     pub buffers: u16,
-    /// Bytes of one receive buffer, and so the most one event carries.
+    /// Size of one receive buffer, which is also the maximum that one event carries.
     pub buffer_bytes: u32,
-    /// How long [`Ring::park`] looks for work before it sleeps. Zero saves power, about 100 µs saves wake-up latency.
+    /// How long [`Ring::park`] polls for work before it sleeps. Zero saves power, about 100 µs saves wake-up latency.
     pub spin: Duration,
 }
 
@@ -125,51 +125,51 @@ pub enum Event {
         listener: u16,
         /// The connection, to be passed to [`Ring::add`] or dropped.
         fd: OwnedFd,
-        /// Where it comes from; none for a Unix socket.
+        /// The peer's address; `None` for a Unix socket.
         peer: Option<SocketAddr>,
     },
-    /// Accepting stopped, typically for want of descriptors. It goes on after [`Ring::resume_accept`], for which the
-    /// owner should wait a little.
+    /// Accepting stopped, typically because descriptors ran out. The owner should back off briefly and then call
+    /// [`Ring::resume_accept`].
     AcceptFailed {
         /// As given to [`Ring::listen`].
         listener: u16,
-        /// Why.
+        /// The error from `accept4`.
         error: io::Error,
     },
     /// Bytes arrived. The buffer must be given back with [`Ring::recycle`].
     Received {
         /// The socket.
         slot: Slot,
-        /// Where the bytes are.
+        /// The buffer that holds the bytes.
         buffer: BufferId,
-        /// How many.
+        /// Number of bytes received.
         len: u32,
     },
-    /// The peer ended its side (no error) or the connection broke. Nothing more will be received; the slot stays valid,
-    /// and after an orderly end writable, until [`Ring::close`] or [`Ring::abort`].
+    /// The peer closed its side (no error) or the connection failed. Nothing more will be received. The slot stays
+    /// valid until [`Ring::close`] or [`Ring::abort`], and stays writable if there was no error.
     Closed {
         /// The socket.
         slot: Slot,
-        /// None at an orderly end.
+        /// `None` if the peer closed gracefully.
         error: Option<io::Error>,
     },
-    /// A send is over; the next one may start.
+    /// A send has completed, so the next one may start.
     Sent {
         /// The socket.
         slot: Slot,
-        /// The wire as it was, for reuse.
+        /// The unchanged wire, for reuse.
         wire: Wire,
-        /// Set if not all of it was taken by the kernel.
+        /// Set if the kernel did not accept the whole wire.
         error: Option<io::Error>,
     },
-    /// Something arrived at a descriptor given to [`Ring::watch`].
+    /// Data arrived on a descriptor passed to [`Ring::watch`].
     Readable {
-        /// As given there.
+        /// The token passed with the descriptor.
         token: u16,
     },
 }
 
-/// What a ring has done since it was made.
+/// Totals since the ring was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     /// Calls of `io_uring_enter` or `epoll_wait`.
@@ -178,9 +178,9 @@ pub struct Counters {
     pub sends: u64,
     /// Buffers received.
     pub recvs: u64,
-    /// Receives that ended for want of a buffer.
+    /// Receives that stopped because no buffer was available.
     pub enobufs: u64,
-    /// Sends the kernel took only part of, resumed by the ring.
+    /// Partial sends, which the ring resumed.
     pub short_sends: u64,
     /// Times the submission queue was full.
     pub queue_full: u64,
@@ -195,11 +195,11 @@ pub struct Ring {
     buffers: Buffers,
     sockets: Sockets,
     acceptors: Vec<Acceptor>,
-    /// Those that have accepted in this turn.
+    /// Indexes of the acceptors that accepted in this turn.
     accepted: Vec<u32>,
     turns: u64,
     watched: Vec<Watched>,
-    /// Sockets whose receive ended for want of a buffer, oldest first.
+    /// Sockets whose receive stopped because no buffer was available, oldest first.
     starved: VecDeque<Slot>,
     reaped: Vec<Completion>,
     #[expect(clippy::vec_box, reason = "the kernel holds pointers into a Sending: it must not move between uses")]
@@ -209,7 +209,7 @@ pub struct Ring {
 }
 
 impl Ring {
-    /// Makes a ring that belongs to the calling thread.
+    /// Creates a ring that belongs to the calling thread.
     ///
     /// # Errors
     /// A [`Refusal`] of io_uring, which says what to change. `InvalidInput` if the number of buffers is not a power
@@ -242,7 +242,7 @@ impl Ring {
         self.sockets.insert(fd)
     }
 
-    /// Starts receiving; it goes on until the stream ends, is paused or closed.
+    /// Starts receiving, until the stream ends or the socket is paused or closed.
     ///
     /// # Panics
     /// If the slot was closed.
@@ -266,7 +266,7 @@ impl Ring {
     /// If the slot was closed.
     pub fn resume_recv(&mut self, slot: Slot) {
         self.sockets.open_mut(slot).paused = false;
-        // If the cancelled receive has not ended yet, its end starts the next one.
+        // If the cancelled receive is still in flight, its completion starts the next one.
         self.arm_recv(slot);
     }
 
@@ -285,7 +285,7 @@ impl Ring {
         self.counters.sends += 1;
     }
 
-    /// Whether a send is in flight. False for a slot that is gone.
+    /// Whether a send is in flight. False for a stale slot.
     pub fn is_sending(&self, slot: Slot) -> bool {
         self.sockets.occupant(slot).is_some_and(|socket| socket.send.is_some())
     }
@@ -295,8 +295,8 @@ impl Ring {
         self.sockets.occupant(slot).is_some_and(|socket| socket.life == Life::Open)
     }
 
-    /// Ends a connection in order: no more events, the send in flight completes, then the socket is closed. A peer that
-    /// never reads can delay that without bound; [`Self::abort`] then cuts it short. Does nothing on a slot that is gone.
+    /// Closes a connection gracefully: events stop, the send in flight completes, then the socket is closed. A peer
+    /// that never reads can delay this indefinitely; use [`Self::abort`] then. Does nothing on a stale slot.
     pub fn close(&mut self, slot: Slot) {
         let Some(socket) = self.sockets.occupant_mut(slot) else { return };
         if socket.life == Life::Open {
@@ -306,8 +306,7 @@ impl Ring {
         }
     }
 
-    /// Ends a connection at once: no more events, everything in flight is cancelled, the socket closed. Does nothing on
-    /// a slot that is gone.
+    /// Closes a connection immediately: events stop and requests in flight are cancelled. Does nothing on a stale slot.
     pub fn abort(&mut self, slot: Slot) {
         let Some(socket) = self.sockets.occupant_mut(slot) else { return };
         if socket.life != Life::Aborting {
@@ -357,12 +356,12 @@ impl Ring {
         self.buffers.recycle(buffer);
     }
 
-    /// What this ring has done so far.
+    /// The ring's current counters.
     pub const fn counters(&self) -> Counters {
         self.kernel.counters(self.counters)
     }
 
-    /// Sockets in the table, those being closed included.
+    /// Number of sockets, including those that are closing.
     pub const fn sockets(&self) -> usize {
         self.sockets.len()
     }
@@ -383,7 +382,7 @@ impl Ring {
         }
     }
 
-    /// Starts the receives that wait for a buffer, at most one per buffer there is.
+    /// Restarts receives that wait for a buffer, at most one per available buffer.
     fn rearm_starved(&mut self) {
         for _ in 0..self.starved.len().min(usize::from(self.buffers.available())) {
             let slot = self.starved.pop_front().expect("counted above");
@@ -489,7 +488,7 @@ impl Ring {
 
 impl Drop for Ring {
     fn drop(&mut self) {
-        // The kernel reads from wires and writes to buffers for as long as a request lives: end them all first.
+        // The kernel accesses wires and buffers while a request is in flight, so cancel all requests first.
         if !self.kernel.quiesce() {
             tracing::error!("the kernel did not let go of a ring's requests; leaking their memory");
             self.buffers.leak();

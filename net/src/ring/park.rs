@@ -1,9 +1,9 @@
-//! Sleeping and being woken. A shard sleeps in its own ring, in one system call, and other threads end the sleep through an
-//! eventfd that the ring polls.
+//! Parking and waking. A shard sleeps in its own ring, in one system call. Other threads wake it through an eventfd
+//! that the ring polls.
 //!
-//! glommio's reactor is not asked: one of its wake-ups costs about fifteen system calls. What else runs on the executor has its
-//! turn before each sleep and about every millisecond, but what it waits for must come from the shard (a waker called from the
-//! loop): glommio's I/O and timers do not work here ([`crate::cores`]).
+//! This bypasses glommio's reactor, where a wake-up costs about fifteen system calls. Other tasks on the executor run
+//! before each sleep and about every millisecond. The shard's loop must wake them, because glommio's I/O and timers do
+//! not work here ([`crate::cores`]).
 
 use super::user_data::Op;
 use super::{Backend, Ring, RingConfig};
@@ -12,7 +12,7 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long a busy shard goes on before the executor's other tasks have their turn.
+/// How long a busy shard runs before it yields to the executor's other tasks.
 const BUSY_SLICE: Duration = Duration::from_millis(1);
 
 /// Wakes a parked ring from any thread.
@@ -22,7 +22,7 @@ pub struct Waker {
 }
 
 impl Waker {
-    /// Ends the ring's current or next [`Ring::park`]. Costs a system call: ask only when the shard is parked.
+    /// Ends the ring's current or next [`Ring::park`]. Costs a system call, so use it only when the shard is parked.
     pub fn wake(&self) {
         let one = 1_u64;
         // SAFETY: eight readable bytes, as an eventfd takes them. It fails only if the counter is about to overflow,
@@ -31,14 +31,14 @@ impl Waker {
     }
 }
 
-/// The sleeping side.
+/// The state for parking a ring.
 #[derive(Debug)]
 pub(super) struct Sleeper {
     waker: Waker,
     backend: Backend,
-    /// How long to look for work before sleeping.
+    /// How long to poll for work before sleeping.
     spin: Duration,
-    /// When other tasks last could run.
+    /// When the shard last yielded to other tasks.
     rested_at: Instant,
 }
 
@@ -49,7 +49,7 @@ impl Sleeper {
         if raw < 0 {
             return Err(io::Error::last_os_error());
         }
-        // SAFETY: the descriptor was just made and belongs to nobody else.
+        // SAFETY: the descriptor is new and has no other owner.
         let eventfd = Arc::new(unsafe { OwnedFd::from_raw_fd(raw) });
         Ok(Self { waker: Waker { eventfd }, backend, spin, rested_at: Instant::now() })
     }
@@ -64,14 +64,14 @@ impl Sleeper {
 }
 
 impl Ring {
-    /// What other threads use to end a [`Self::park`].
+    /// A handle with which other threads interrupt [`Self::park`].
     pub fn waker(&self) -> Waker {
         self.sleeper.waker.clone()
     }
 
-    /// Sleeps until something completes, a [`Waker`] is used, or `deadline` (from now) has passed; it may return early,
-    /// too. With anything queued or complete it only lets other tasks run, once a millisecond. Blocks the thread. A caller
-    /// that is cancelled in here must take a turn before it parks again.
+    /// Blocks the thread until a request completes, a [`Waker`] fires or `deadline` (relative to now) passes. May
+    /// return early. If work is pending, it only yields to other tasks, once a millisecond. A caller that cancels this
+    /// future must run a turn before it parks again.
     ///
     /// # Errors
     /// Only errors after which the ring is unusable.
@@ -95,7 +95,7 @@ impl Ring {
         self.kernel.wait(deadline)
     }
 
-    /// Looks for work for the time configured. True if there is some.
+    /// Polls for work for the configured time. Returns true if there is work.
     fn spin_for_work(&mut self, deadline: Option<Duration>) -> io::Result<bool> {
         let spin = deadline.map_or(self.sleeper.spin, |delay| delay.min(self.sleeper.spin));
         let start = self.sleeper.rested_at;
@@ -111,8 +111,8 @@ impl Ring {
         }
     }
 
-    /// Watches the eventfd. It is never read: every write completes the poll once more, and its counter has room for more writes
-    /// than there will ever be.
+    /// Polls the eventfd. It is never read: each write completes the poll again, and the 64-bit counter cannot overflow
+    /// in practice.
     pub(super) fn arm_wake(&mut self) {
         self.kernel.poll(Op::Wake, self.sleeper.waker.eventfd.as_raw_fd());
     }

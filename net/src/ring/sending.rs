@@ -17,7 +17,7 @@ pub(super) enum Unsent<'a> {
     Pieces(&'a libc::msghdr),
 }
 
-/// A wire on its way out. Must stay where it is (boxed) while the kernel works on it.
+/// A wire being sent. Boxed, because it must not move while the kernel reads it.
 #[derive(Debug)]
 pub(super) struct Sending {
     wire: Wire,

@@ -1,4 +1,4 @@
-//! The table of sockets: who occupies which slot and what the kernel is still doing on its behalf.
+//! The socket table: the socket in each slot and its requests in flight.
 //!
 //! ```text
 //!          add              close                 nothing in flight
@@ -13,7 +13,7 @@ use super::user_data::INDEX_MAX;
 use bifro_core::ids::Slot;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
-/// Where a socket is in its life.
+/// The lifecycle state of a socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Life {
     /// In use.
@@ -37,11 +37,11 @@ pub(super) struct Socket {
     pub(super) wanted: bool,
     /// The owner asked for a pause.
     pub(super) paused: bool,
-    /// A receive is with the kernel.
+    /// A receive is in flight.
     pub(super) armed: bool,
-    /// That receive has been asked to end.
+    /// That receive is being cancelled.
     pub(super) cancelling: bool,
-    /// The peer ended the stream or broke it: nothing more will ever be received.
+    /// The stream has ended or failed, so nothing more will be received.
     pub(super) ended: bool,
 }
 
@@ -104,24 +104,24 @@ impl Sockets {
         Slot { index, generation }
     }
 
-    /// The occupant of `slot`, unless it has left.
+    /// The socket in `slot`, or `None` if the slot is stale.
     pub(super) fn occupant(&self, slot: Slot) -> Option<&Socket> {
         self.entries
             .get(slot.index as usize)
             .filter(|socket| socket.generation == slot.generation && socket.fd.is_some())
     }
 
-    /// The occupant of `slot`, unless it has left.
+    /// The socket in `slot`, or `None` if the slot is stale.
     pub(super) fn occupant_mut(&mut self, slot: Slot) -> Option<&mut Socket> {
         self.entries
             .get_mut(slot.index as usize)
             .filter(|socket| socket.generation == slot.generation && socket.fd.is_some())
     }
 
-    /// The occupant of `slot`, which the caller has not closed.
+    /// The open socket in `slot`.
     ///
     /// # Panics
-    /// If it was closed: using a connection after closing it is a fault of the caller.
+    /// If the socket was closed, which is a bug in the caller.
     pub(super) fn open_mut(&mut self, slot: Slot) -> &mut Socket {
         let socket = self.occupant_mut(slot).expect("the slot was closed");
         assert!(socket.life == Life::Open, "the slot was closed");
@@ -146,7 +146,7 @@ impl Sockets {
         self.entries.len() - self.vacant.len()
     }
 
-    /// Forgets every send in flight without freeing it, for a kernel that does not let go.
+    /// Leaks every send in flight, for when the kernel may still read from them.
     pub(super) fn leak_sends(&mut self) {
         for send in self.entries.iter_mut().filter_map(|socket| socket.send.take()) {
             Box::leak(send);

@@ -1,4 +1,4 @@
-//! The ring against real sockets, driven without an executor: turns are taken until what is awaited has happened.
+//! Tests of the ring with real sockets and no executor. Each test runs turns until its condition holds.
 
 mod closing;
 mod receiving;
@@ -12,7 +12,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-/// After this a test has failed; never waited out by one that succeeds.
+/// Only a failing test waits this long.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A small ring for each back end. The output of a failed test ends with the name of the back end.
@@ -28,7 +28,7 @@ fn after_idle_turns(before: Counters, backend: Backend, turns: u64) -> Counters 
     Counters { enters: before.enters + if backend == Backend::Epoll { turns } else { 0 }, ..before }
 }
 
-/// A ring, its listener, and everything that happened so far.
+/// A ring, its listener, and the events so far.
 struct Bench {
     ring: Ring,
     addr: SocketAddr,
@@ -115,8 +115,7 @@ impl Bench {
         self.received.iter().find(|(known, _)| *known == slot).map_or(&[], |(_, bytes)| bytes)
     }
 
-    /// Waits until everything asked of the kernel before has had its effect: a fresh connection says something, and what
-    /// it says is heard.
+    /// Waits until all earlier requests have taken effect, by receiving a byte on a new connection.
     fn round_trip(&mut self) {
         let (mut client, slot) = self.connect();
         self.ring.recv(slot);
@@ -128,7 +127,7 @@ impl Bench {
     }
 }
 
-/// Bytes that differ from place to place.
+/// Bytes whose values depend on their offset.
 fn pattern(len: usize) -> Vec<u8> {
     (0..len).map(|at| (at % 251) as u8 ^ (at / 65_536) as u8).collect()
 }

@@ -29,11 +29,11 @@ const OPCODES: [(&str, u8); 5] = [
     ("IORING_OP_ASYNC_CANCEL", opcode::AsyncCancel::CODE),
 ];
 
-/// One io_uring with its overflow of requests.
+/// An io_uring and its backlog of requests.
 pub(super) struct Uring {
     ring: IoUring,
-    /// Requests that found the submission queue full and the kernel unwilling to take more. Bounded by what the ring
-    /// can ask for: a receive, a send and their cancels per socket.
+    /// Requests that did not fit into the submission queue even after a submit. Bounded by one receive, one send and
+    /// their cancellations per socket.
     backlog: VecDeque<squeue::Entry>,
     /// Requests whose final completion is outstanding, cancels excepted.
     in_flight: u32,
@@ -50,7 +50,7 @@ impl std::fmt::Debug for Uring {
 }
 
 impl Uring {
-    /// Sets the ring up, registers `buffers`, and checks that the kernel allows all that the ring will ask of it.
+    /// Sets up the ring, registers `buffers`, and checks that the kernel supports every operation that the ring uses.
     pub(super) fn new(config: &RingConfig, buffers: &mut Buffers) -> Result<Self, Refusal> {
         let refused = |operation| move |error| Refusal { operation, error };
         let ring: IoUring = IoUring::builder()
@@ -112,7 +112,7 @@ impl Uring {
         }
         if self.backlog.is_empty() {
             self.queue_full += 1;
-            // A refusal is not lost: what stays queued is submitted by the next turn, which reports errors.
+            // The error can be ignored: the next turn submits the remaining entries and reports errors.
             let _ = self.submit(EnterFlags::empty());
             if self.try_push(&entry) {
                 return;
@@ -147,7 +147,7 @@ impl Uring {
     fn submit(&mut self, flags: EnterFlags) -> io::Result<()> {
         self.enters += 1;
         let queued = u32::try_from(self.ring.submission().len()).expect("the queue has at most 32768 entries");
-        // SAFETY: no argument is passed; the entries were vouched for when pushed.
+        // SAFETY: no argument is passed; the entries are valid, see `try_push`.
         let entered = unsafe { self.ring.submitter().enter::<libc::sigset_t>(queued, 0, flags.bits(), None) };
         match entered {
             Ok(_) => Ok(()),
@@ -178,7 +178,7 @@ impl Uring {
         queued || !self.backlog.is_empty() || !self.ring.completion().is_empty()
     }
 
-    /// Submits what is queued and sleeps until something completes or `deadline` (from now) has passed; a signal ends it, too.
+    /// Submits queued requests and sleeps until a completion, a signal or `deadline` (relative to now).
     ///
     /// # Errors
     /// Only errors that make the ring unusable.
@@ -219,7 +219,7 @@ impl Uring {
     }
 }
 
-/// Interrupted, or completions must be reaped first: the next turn goes on.
+/// Whether the next turn can retry: the call was interrupted, or completions must be reaped first.
 fn is_transient(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EINTR | libc::EBUSY | libc::EAGAIN))
 }

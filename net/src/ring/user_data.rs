@@ -1,4 +1,4 @@
-//! What a completion belongs to, packed into the 64 bits that the kernel carries from request to completion:
+//! The identity of a request, packed into the 64 bits that the kernel carries from request to completion:
 //! `kind (8) | index (24) | generation (32)`. The generation lets a completion that outlives its socket be recognised.
 
 use bifro_core::ids::Slot;
@@ -9,17 +9,17 @@ pub(super) const INDEX_MAX: u32 = (1 << 24) - 1;
 /// A kernel operation of the ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Op {
-    /// A request whose outcome nobody waits for: a cancel.
+    /// A cancellation, whose result is not needed.
     Ignored,
     /// Multishot receive of a socket.
     Recv(Slot),
     /// The one send in flight of a socket.
     Send(Slot),
-    /// Accept, by place in the table of acceptors.
+    /// Poll of a listening socket, by index of the acceptor.
     Accept(u32),
     /// Multishot poll of the eventfd that other threads wake the shard with.
     Wake,
-    /// Multishot poll of somebody else's descriptor, by place in the table of those.
+    /// Multishot poll of a watched descriptor, by its index.
     Watch(u32),
 }
 

@@ -1,6 +1,6 @@
-//! Readiness of descriptors that somebody else reads from, such as the UDP socket of a QUIC endpoint.
+//! Readiness of descriptors that the ring does not read itself, such as the UDP socket of a QUIC endpoint.
 //!
-//! Invariant: the ring polls a duplicate that it owns, so that a poll never names a number which was closed and given to another file.
+//! Invariant: the ring polls its own duplicate, so a poll never refers to a descriptor that was closed and reused.
 
 use super::kernel::Completion;
 use super::user_data::{INDEX_MAX, Op};
@@ -16,14 +16,14 @@ pub(super) struct Watched {
 }
 
 impl Ring {
-    /// Reports [`Event::Readable`] with this token whenever something arrives at the socket or pipe `fd`, from now until the ring is
-    /// dropped. What is there already is reported, too; what was reported and left unread is not reported again until more arrives, so
-    /// read until `WouldBlock`, or remember that there is more.
+    /// Reports [`Event::Readable`] with `token` whenever data arrives on the socket or pipe `fd`, until the ring is
+    /// dropped. Data that is already waiting is reported too. Events are edge-triggered: read until `WouldBlock`, or
+    /// remember that data is left.
     ///
-    /// The ring keeps a duplicate: a socket stays bound until the ring is gone, too.
+    /// The ring keeps a duplicate of `fd`, so a socket stays bound until the ring is dropped.
     ///
     /// # Errors
-    /// As `dup`, typically for want of descriptors.
+    /// As `dup`, typically when descriptors run out.
     pub fn watch(&mut self, fd: BorrowedFd<'_>, token: u16) -> io::Result<()> {
         let fd = fd.try_clone_to_owned()?;
         let index = u32::try_from(self.watched.len()).ok().filter(|index| *index <= INDEX_MAX);

@@ -1,4 +1,4 @@
-//! How long a cluster of three takes to know that one of its processes is gone, and to serve its sessions again.
+//! How long a three-node cluster takes to detect a killed node and to serve that node's sessions again.
 
 use crate::{Row, choose};
 use bifro_core::message::QoS;
@@ -9,14 +9,14 @@ use bifro_tests::{Broker, PATIENCE};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// Sessions that are away: some are led by each node.
+/// Offline sessions, enough that each node leads some.
 const SESSIONS: u32 = 24;
 
-/// From the kill on.
+/// Times measured from the kill.
 struct Gone {
-    /// Until both others know.
+    /// Until both other nodes have detected the failure.
     known: Duration,
-    /// Until a publisher of another node has been acknowledged a message to each session, one after the other.
+    /// Until a publisher on another node has an acknowledgement for one message to each session, sent sequentially.
     published: Duration,
     /// Until a client of the node that was killed has received a message on another.
     received: Duration,
@@ -44,7 +44,7 @@ pub(crate) fn measure() -> Vec<Row> {
     ]
 }
 
-/// Kills whichever leads most, and starts it again.
+/// Kills and restarts the node that leads the most ranges.
 fn kill_one(nodes: &mut Vec<Broker>) -> Gone {
     let led = |node: &Broker| node.metric("bifro_ranges_led") as u32;
     nodes.sort_by_key(led);
@@ -69,7 +69,7 @@ fn kill_one(nodes: &mut Vec<Broker>) -> Gone {
                 let received = client.recv_within(PATIENCE).flatten().expect("a message");
                 let Packet::Publish(publish) = received.packet() else { panic!("not a PUBLISH: {received:?}") };
                 client.ack(AckKind::PubAck, publish.packet_id.expect("QoS 1"));
-                // Of the last time may be there still: it was not acknowledged before the client was dropped.
+                // An unacknowledged message from the previous round may still be queued.
                 if publish.payload == name.as_bytes() {
                     break;
                 }
@@ -93,7 +93,7 @@ fn kill_one(nodes: &mut Vec<Broker>) -> Gone {
     gone
 }
 
-/// Connects to a session that is kept, as soon as the node lets it.
+/// Resumes a persistent session, retrying until the node accepts it.
 fn resume(node: SocketAddr, id: &str) -> Client {
     let options = ConnectOptions { clean: false, ..ConnectOptions::new(bifro_core::client::Version::V311, id) };
     let deadline = Instant::now() + PATIENCE;

@@ -1,4 +1,4 @@
-//! Storage: what a start takes after a kill, what a returning session waits, and what is written for each byte of payload.
+//! Storage figures: startup after a kill, the latency of resuming a session, and write amplification.
 
 use crate::{Row, choose};
 use bifro_core::client::Version;
@@ -12,9 +12,9 @@ use bifro_tests::{Broker, Client, ConnectOptions};
 use std::time::{Duration, Instant};
 
 const PAYLOAD_BYTES: usize = 256;
-/// Sessions connected at a time while they are made.
+/// Sessions connected at a time during setup.
 const BATCH: u32 = 500;
-/// Publishers, and what each has without an acknowledgement at most.
+/// The number of publishers, and the maximum that each has in flight.
 const PUBLISHERS: usize = 16;
 const WINDOW: usize = 500;
 const SETTINGS: &str = "[tenant_defaults]\ninbox_messages_max = 1000000\n";
@@ -90,7 +90,7 @@ fn make_sessions(broker: &Broker, sessions: u32) {
     }
 }
 
-/// Publishes `each` messages to each session; how many a second were acknowledged.
+/// Publishes `each` messages to each session. Returns acknowledgements per second.
 fn publish(broker: &Broker, sessions: u32, each: u32) -> f64 {
     let topics = (0..each).flat_map(move |_| 0..sessions).map(|n| format!("away/{n}"));
     let began = Instant::now();
@@ -137,7 +137,7 @@ fn publish_all(broker: &Broker, mut topics: impl Iterator<Item = String>, qos: Q
     acknowledged
 }
 
-/// What sessions here and there wait for their first message, in ascending order.
+/// The time to the first message for a sample of sessions, in ascending order.
 fn first_messages(broker: &Broker, sessions: u32) -> Vec<Duration> {
     let mut waits: Vec<Duration> = (0..200)
         .map(|n| {
@@ -152,7 +152,7 @@ fn first_messages(broker: &Broker, sessions: u32) -> Vec<Duration> {
     waits
 }
 
-/// Persistent sessions that subscribe and unsubscribe, as many requests under way as the broker takes.
+/// Persistent sessions that subscribe and unsubscribe, with as many requests in flight as the broker accepts.
 fn subscribing() -> Row {
     let each: u32 = choose(10_000, 500);
     let broker = Broker::start(1, DEFAULT_RANGES);
@@ -210,7 +210,7 @@ fn amplification(how: &str, at_once: bool) -> Row {
                 }
             });
         }
-        // What is acknowledged is committed.
+        // Let the broker commit the acknowledgements.
         swarm.turn(Duration::from_millis(200), |_, _, _| {});
         swarm
     });
@@ -227,7 +227,7 @@ fn amplification(how: &str, at_once: bool) -> Row {
     )
 }
 
-/// What the process has sent to the storage layer (`/proc/PID/io`).
+/// Bytes that the process has sent to the storage layer (`/proc/PID/io`).
 fn written_bytes(broker: &Broker) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{}/io", broker.pid())).expect("the broker lives");
     let line = text.lines().find_map(|line| line.strip_prefix("write_bytes: ")).expect("it counts");

@@ -1,4 +1,4 @@
-//! A closed loop of publishers and subscribers: so many messages on their way per publisher, never more.
+//! A closed loop of publishers and subscribers, with a fixed window of messages in flight per publisher.
 
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
@@ -26,7 +26,7 @@ struct Channel {
     subscribers: u64,
 }
 
-/// See the module's page.
+/// The clients of the loop.
 pub(crate) struct Flow {
     swarm: Swarm,
     roles: HashMap<usize, Role>,
@@ -84,7 +84,7 @@ impl Flow {
         key
     }
 
-    /// Runs for so long; returns the messages delivered and the time it took.
+    /// Runs for `span`; returns the messages delivered and the time it took.
     pub(crate) fn run(&mut self, span: Duration) -> (u64, Duration) {
         let before = self.delivered();
         let start = Instant::now();
@@ -104,7 +104,7 @@ impl Flow {
             let slowest = channel.delivered / channel.subscribers;
             let done = if qos == QoS::AtMostOnce { slowest } else { slowest.min(channel.acknowledged) };
             let room = (done + self.window).saturating_sub(channel.published);
-            // A few at a time cost a wake-up each; half a window at once is a steady flow.
+            // Send at least half a window at once, because each small batch costs a wake-up.
             if room * 2 < self.window {
                 continue;
             }

@@ -1,7 +1,7 @@
-//! Messages of QoS 0 from publishers of one node to subscribers of another, per second of both nodes' CPU time, beside the same within each node.
+//! QoS 0 throughput between two nodes, per second of their combined CPU time, compared with local delivery.
 //!
-//! Each node has one shard and a CPU for itself, as on machines of their own; the generator has to share with them. Both nodes have as many publishers and
-//! subscribers as in the comparison, and are at work at the same time in both: what the one takes from the other's caches and clock, it takes in both.
+//! Each node has one shard and its own CPU, which it shares only with the generator. Both cases have the same clients
+//! per node and load both nodes at once, so cache and clock interference is the same.
 
 use crate::target::{pin, unpin};
 use crate::{Row, choose, generator};
@@ -29,7 +29,7 @@ pub(crate) fn measure() -> Vec<Row> {
 }
 
 fn row([one, other]: &[Broker; 2], window: u32) -> Row {
-    // The pairs subscribe at one node after the other, and publish to the same or to the other.
+    // Pairs subscribe on alternating nodes, and publish to the same node or the other.
     let (both, processes) = ([one.tcp(), other.tcp()], [one.pid(), other.pid()]);
     let within = |_| rate(window, &both, &both, &processes);
     let across = |_| rate(window, &both, &[other.tcp(), one.tcp()], &processes);

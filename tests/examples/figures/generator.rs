@@ -5,7 +5,8 @@ use serde_json::Value;
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 
-/// Runs `bifro-bench` with the words of `line` against these brokers, counting these processes' CPU time. Returns its report.
+/// Runs `bifro-bench` with the arguments in `line` against these brokers, counting these processes' CPU time. Returns
+/// its report.
 ///
 /// # Panics
 /// If one of its checks fails: a message was lost, came twice or out of order.
@@ -23,7 +24,7 @@ pub(crate) fn run(line: &str, targets: &[SocketAddr], processes: &[u32]) -> Valu
     let output = command.stdout(Stdio::null()).output().expect("bifro-bench is built");
     assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
     let text = std::fs::read_to_string(&report).expect("a report");
-    // A directory that stays is no harm.
+    // A leftover directory is harmless.
     let _ = std::fs::remove_dir_all(dir);
     serde_json::from_str(&text).expect("JSON")
 }

@@ -1,4 +1,4 @@
-//! Idle connections: memory of each, and that keep-alive loses none.
+//! Idle connections: measures memory per connection and checks that keep-alive drops none.
 
 use crate::{Row, choose};
 use bifro_mqtt::packet::Packet;
@@ -12,7 +12,7 @@ const PING_EVERY: Duration = Duration::from_secs(45);
 pub(crate) fn measure() -> Vec<Row> {
     let (connections, span) = choose((15_000, Duration::from_secs(600)), (2_000, Duration::from_secs(20)));
     let broker = Broker::start(2, "");
-    // What it takes for itself it has taken by then.
+    // Let the broker's baseline memory stabilise.
     std::thread::sleep(Duration::from_secs(3));
     let empty = broker.resident_bytes();
     let mut swarm = Swarm::new(broker.tcp());
@@ -28,7 +28,7 @@ pub(crate) fn measure() -> Vec<Row> {
     let start = Instant::now();
     let (mut pinged, mut connected_bytes) = (0, None);
     while start.elapsed() < span {
-        // Each connection's ping has its own moment, so the load is even.
+        // Pings are staggered to keep the load even.
         let rounds = start.elapsed().as_secs_f64() / PING_EVERY.as_secs_f64();
         let due = (rounds * f64::from(connections)) as usize;
         for number in pinged..due {

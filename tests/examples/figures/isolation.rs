@@ -20,7 +20,7 @@ const PER_SECOND: u32 = 50;
 const FLOOD_PAYLOAD_BYTES: usize = 1024;
 const FLOOD_WRITE_BYTES: usize = 64 << 10;
 
-/// Where the flooder's connection is, seen from its subscriber's.
+/// The shard of the flooder's connection, relative to its subscriber's.
 #[derive(Clone, Copy, PartialEq)]
 enum Layout {
     OneCore,
@@ -75,17 +75,17 @@ fn measure_on(layout: Layout, qos: QoS) -> Vec<Row> {
     let control = Flood::default();
     let (mut quiet, mut aside, mut loud) = (Phase::default(), Phase::default(), Phase::default());
     std::thread::scope(|scope| {
-        // Before anything can fail: the scope waits for the flooder.
+        // Set up before anything can panic, because the scope waits for the flooder.
         let _stop = (StopOnDrop(&flood.stop), StopOnDrop(&control.stop));
         scope.spawn(|| swallow(&sink));
         scope.spawn(|| flood.run(flooder, qos));
         scope.spawn(|| control.run(TcpStream::connect(sink_address).expect("the sink listens"), qos));
         precede_others();
-        // In turn, so that whatever else the machine does falls on all alike.
+        // Alternate the phases, so that background load affects all of them equally.
         for round in 0..3 * choose(5, 3) {
             flood.on.store(round % 3 == 2, Ordering::Relaxed);
             control.on.store(round % 3 == 1, Ordering::Relaxed);
-            // What was on its way when the phase changed belongs to neither.
+            // Discard the messages that were in flight when the phase changed.
             pairs.run(Duration::from_millis(500));
             match round % 3 {
                 0 => quiet.measure(&broker, &flood, &mut pairs),
@@ -113,7 +113,7 @@ fn rows_of(layout: Layout, qos: QoS, quiet: Phase, aside: &Summary, loud: Phase)
     ]
 }
 
-/// What `connect` made, and the shard on which its connection landed.
+/// Returns the result of `connect` and the shard that accepted the connection.
 fn landing<T>(broker: &Broker, connect: impl FnOnce() -> T) -> (T, usize) {
     let before = broker.metric_by_shard("bifro_connections_accepted_total");
     let connected = connect();
@@ -127,7 +127,7 @@ fn landing<T>(broker: &Broker, connect: impl FnOnce() -> T) -> (T, usize) {
     }
 }
 
-/// The kernel chooses the shard: connects until it has chosen `shard`, or another one.
+/// The kernel chooses the shard, so this reconnects until it gets `shard` (if `same`) or a different one.
 fn connect_flooder(broker: &Broker, shard: usize, same: bool) -> TcpStream {
     loop {
         let (stream, landed) = landing(broker, || TcpStream::connect(broker.tcp()).expect("the broker listens"));
@@ -137,7 +137,7 @@ fn connect_flooder(broker: &Broker, shard: usize, same: bool) -> TcpStream {
     }
 }
 
-/// What was measured in all phases of one kind.
+/// The measurements from all phases of one kind.
 #[derive(Default)]
 struct Phase {
     latencies: Vec<Duration>,
@@ -177,13 +177,13 @@ impl Display for Summary {
     }
 }
 
-/// Lets this thread run as soon as it has something to do, so that what is measured is the broker's delay, and not how long
-/// the flooder keeps the generator's CPU. Refused without privileges; then the control shows how much that is.
+/// Raises this thread's priority, so that latencies do not include waiting for the flooder to yield the CPU. This needs
+/// privileges. Without them, the control phase shows the size of that error.
 fn precede_others() {
     schedule(libc::SCHED_FIFO, 1);
 }
 
-/// Sets how this thread is scheduled; those it starts from now on are not more than ordinary.
+/// Sets this thread's scheduling policy. Threads that it spawns do not inherit a raised priority.
 fn schedule(policy: libc::c_int, priority: libc::c_int) {
     let parameters = libc::sched_param { sched_priority: priority };
     let policy = if policy == libc::SCHED_FIFO { policy | libc::SCHED_RESET_ON_FORK } else { policy };
@@ -193,7 +193,7 @@ fn schedule(policy: libc::c_int, priority: libc::c_int) {
     }
 }
 
-/// Takes whatever comes on one connection.
+/// Discards everything received on one connection.
 fn swallow(sink: &TcpListener) {
     schedule(libc::SCHED_IDLE, 0);
     let (mut stream, _) = sink.accept().expect("the control flood connects");
@@ -201,7 +201,7 @@ fn swallow(sink: &TcpListener) {
     while std::io::Read::read(&mut stream, &mut scratch).is_ok_and(|count| count > 0) {}
 }
 
-/// Ends the flooder, however the measurement ends.
+/// Stops the flooder even if the measurement panics.
 struct StopOnDrop<'f>(&'f AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
@@ -219,7 +219,7 @@ struct Flood {
 }
 
 impl Flood {
-    /// On threads that give way to whoever else wants to run: the delay is to be the broker's, not the machine's.
+    /// Runs on low-priority threads, so that CPU contention does not add to the measured latency.
     fn run(&self, mut stream: TcpStream, qos: QoS) {
         schedule(libc::SCHED_IDLE, 0);
         stream.set_write_timeout(Some(Duration::from_millis(50))).expect("a timeout");
@@ -253,8 +253,8 @@ impl Flood {
     }
 }
 
-/// PUBLISH packets to be written again and again. There are many more of them than the broker takes without acknowledging, so
-/// that no packet id is used again before its acknowledgement [MQTT-2.3.1-2].
+/// PUBLISH packets to be written again and again. There are many more of them than the broker takes without
+/// acknowledging, so that no packet id is used again before its acknowledgement [MQTT-2.3.1-2].
 fn flood_packets(qos: QoS) -> Vec<u8> {
     let mut bytes = Vec::new();
     for id in 1..=4096 {
@@ -272,7 +272,7 @@ fn flood_packets(qos: QoS) -> Vec<u8> {
     bytes
 }
 
-/// One kind of phase in figures.
+/// Statistics for one kind of phase.
 struct Summary {
     p50: Duration,
     p99: Duration,
@@ -310,8 +310,7 @@ impl Pairs {
         Self { swarm, publishers, epoch: Instant::now() }
     }
 
-    /// Latencies of everything sent within `span`. It is waited for the last of them: to leave out what is still on its way
-    /// would leave out the slowest.
+    /// Latencies of all messages sent within `span`. Waits for those still in flight, since they include the slowest.
     fn run(&mut self, span: Duration) -> Vec<Duration> {
         let interval = Duration::from_secs(1) / (PER_SECOND * PAIRS as u32);
         let (epoch, start) = (self.epoch, self.epoch.elapsed());

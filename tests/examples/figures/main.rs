@@ -1,8 +1,9 @@
 //! The measured acceptance figures, as a Markdown table: `scripts/figures.sh` builds everything and runs this.
 //!
-//! `figures [idle] [syscalls] [isolation] [straggler] [throughput] [queued] [durable] [cluster] [replicated] [forwarding] [rolling] [upgrade]`, all of them by default. `BIFRO_FIGURES_SHORT=1` measures in
-//! seconds what otherwise takes minutes. Broker and generator are separate processes; where it says "pinned", the broker has
-//! CPU 0 and the generator CPU 1.
+//! `figures [idle] [syscalls] [isolation] [straggler] [throughput] [queued] [durable] [cluster] [replicated]
+//! [forwarding] [rolling] [upgrade]`, all of them by default. `BIFRO_FIGURES_SHORT=1` measures in seconds what
+//! otherwise takes minutes. Broker and generator are separate processes; where it says "pinned", the broker has CPU 0
+//! and the generator CPU 1.
 
 mod cluster;
 mod durable;
@@ -33,7 +34,7 @@ impl Row {
     }
 }
 
-/// Takes one group of figures.
+/// Measures one group of figures.
 type Measure = fn() -> Vec<Row>;
 
 /// Measure in seconds, not in minutes.

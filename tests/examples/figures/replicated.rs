@@ -1,13 +1,15 @@
-//! What three voters cost: persistent sessions on a cluster of three nodes of one shard each, beside a single node, all on the same CPUs.
+//! The cost of replication: persistent sessions on three single-shard nodes, compared with one node on the same CPUs.
 //!
-//! Every message is on the disks of two of the three before its acknowledgement, and of all three soon after. The generator shares the CPUs with the nodes.
+//! Every message is on the disks of two of the three before its acknowledgement, and of all three soon after. The
+//! generator shares the CPUs with the nodes.
 
 use crate::cluster::until_led;
 use crate::{Row, choose, generator};
 use bifro_tests::Broker;
 use bifro_tests::cluster::cluster;
 
-/// What is published: name, and options of `bifro-bench pair`. Both clients of a pair are at one node, as many pairs at each; who leads the session is any.
+/// Workloads: a name and options for `bifro-bench pair`. Pairs are spread evenly, with both clients on the same node.
+/// Any node may lead a pair's session.
 const LOADS: [(&str, &str); 5] = [
     ("1 pair, 1 in flight", "--pairs 1 --window 1"),
     ("48 pairs, 1 in flight each", "--pairs 48 --window 1"),
@@ -16,7 +18,7 @@ const LOADS: [(&str, &str); 5] = [
     ("48 pairs, 10,000/s in all", "--pairs 48 --rate 10000"),
 ];
 
-/// What one run of the generator found.
+/// The results of one run of the generator.
 struct Found {
     per_s: f64,
     p50_ms: f64,
@@ -25,7 +27,7 @@ struct Found {
 }
 
 impl Found {
-    /// Under a `seed` that no other run has: a session that goes on may have messages waiting.
+    /// `seed` must be unique to this run, because a resumed session may have queued messages.
     fn of(nodes: &[Broker], load: &str, seed: usize) -> Self {
         let duration = choose("10", "3");
         let line = format!("pair --persistent --qos 1 --duration {duration} --seed {seed} {load}");
@@ -62,7 +64,7 @@ pub(crate) fn measure() -> Vec<Row> {
     LOADS.map(row).into()
 }
 
-/// That of median rate per second of CPU time, as told.
+/// Formats the round with the median rate per second of CPU time.
 fn median(mut rounds: Vec<Found>) -> String {
     rounds.sort_by(|a, b| a.per_cpu_s.total_cmp(&b.per_cpu_s));
     let Found { per_s, p50_ms, p99_ms, per_cpu_s } = &rounds[rounds.len() / 2];

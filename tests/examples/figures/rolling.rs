@@ -1,7 +1,7 @@
-//! A rolling restart of three nodes under load, and a rolling upgrade with the way back: what clients see of them.
+//! The effect on clients of a rolling restart, upgrade and rollback of three nodes under load.
 //!
-//! Each publisher sends to a persistent session of its own, on another node. Clients know one node each and connect to it again as soon as it
-//! is back, so a client is away for as long as its node is.
+//! Each publisher sends to a persistent session of its own, on another node. Clients know one node each and connect to
+//! it again as soon as it is back, so a client is away for as long as its node is.
 
 use crate::cluster::until_led;
 use crate::{Row, choose};
@@ -22,14 +22,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 const PUBLISHERS: usize = 20;
-/// Messages without an acknowledgement at most. What there is no room for waits, and is sent as soon as there is.
+/// Maximum number of unacknowledged messages. Further messages wait until there is room.
 const WINDOW: usize = 256;
 const PAYLOAD_BYTES: usize = 256;
-/// Times without an answer that are worth a line.
+/// Stalls of this length are reported.
 const LONG: Duration = Duration::from_millis(500);
 const BETWEEN_ATTEMPTS: Duration = Duration::from_millis(20);
 
-/// What the publishers send together.
+/// The combined load of the publishers.
 #[derive(Clone, Copy)]
 struct Traffic {
     per_s: u32,
@@ -37,10 +37,10 @@ struct Traffic {
     qos: &'static [QoS],
 }
 
-/// Where nodes are reached; none while one is down.
+/// The address of each node; `None` while it is down.
 type Addresses = Mutex<[Option<SocketAddr>; 3]>;
 
-/// What clients of either kind have: a session at a node.
+/// A publisher's or subscriber's session on a node.
 struct Session {
     home: usize,
     options: ConnectOptions,
@@ -48,7 +48,7 @@ struct Session {
     is_connected: bool,
     next_attempt: Instant,
     disconnects: u32,
-    /// Refused with CONNACK, or broken before that.
+    /// Connections refused by CONNACK or closed before it.
     refused: u32,
 }
 
@@ -81,7 +81,7 @@ struct Publisher {
     qos: QoS,
     interval: Duration,
     in_flight: VecDeque<(PacketId, u32)>,
-    /// Of those, the ones whose PUBREC has come.
+    /// The messages in flight that have received PUBREC.
     released: HashSet<PacketId>,
     /// When the next message is due, and its number.
     due: Instant,
@@ -89,9 +89,9 @@ struct Publisher {
     acknowledged: Vec<u32>,
     begun: Instant,
     last_answer: Instant,
-    /// It lost its connection since.
+    /// The connection was lost since the last acknowledgement.
     was_away: bool,
-    /// The longest times without an answer: while it was connected, and with the time that it was not.
+    /// The longest gaps between acknowledgements, excluding and including time offline.
     stall: Duration,
     stall_away: Duration,
 }
@@ -174,7 +174,7 @@ struct Subscriber {
     session: Session,
     filter: String,
     is_subscribed: bool,
-    /// How often each number has come.
+    /// How often each sequence number was received.
     heard: Vec<u32>,
     unreleased: HashSet<PacketId>,
     /// When the last message came, and the longest time between two.
@@ -256,7 +256,7 @@ impl Load {
         Self { swarm: Swarm::new(any), roles: HashMap::new(), publishers, subscribers }
     }
 
-    /// Whoever has to connects; publishers send what is due, if they are to; everybody hears.
+    /// Reconnects clients, sends the messages that are due if `are_publishing`, and handles incoming packets.
     fn turn(&mut self, addresses: &Addresses, are_publishing: bool) {
         let addresses = *addresses.lock().expect("nobody panics with it");
         let Self { swarm, roles, publishers, subscribers } = self;
@@ -288,7 +288,7 @@ impl Load {
         });
     }
 
-    /// Nobody has published yet: from now on stalls count.
+    /// Starts measuring stalls. Called before the first publish.
     fn begin(&mut self) {
         let now = Instant::now();
         for publisher in &mut self.publishers {
@@ -345,7 +345,7 @@ pub(crate) fn upgrade() -> Vec<Row> {
     roll(three(&before), &[&binaries().join("bifro-uring"), &before], traffic)
 }
 
-/// All nodes get each of the programs in turn.
+/// Rolls each of `programs` out to all nodes, in order.
 fn roll(mut nodes: Vec<Broker>, programs: &[&Path], traffic: Traffic) -> Vec<Row> {
     until_led(&nodes);
     let reached = |at: usize| Some(nodes[at].tcp());

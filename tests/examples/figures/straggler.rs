@@ -1,4 +1,4 @@
-//! What a thousand subscribers lose if one more reads slowly.
+//! The effect of one slow subscriber on a thousand others.
 
 use crate::flow::Flow;
 use crate::target::Target;
@@ -8,7 +8,7 @@ use bifro_core::message::QoS;
 use bifro_tests::Client;
 use std::time::{Duration, Instant};
 
-/// The slow one takes so long for each message.
+/// The slow subscriber's time per message.
 const READING: Duration = Duration::from_millis(50);
 /// Long enough for it to fall far behind.
 const SPAN: Duration = Duration::from_secs(4);

@@ -1,4 +1,4 @@
-//! System calls per delivered message of a saturating fan-out: as strace counts them, and, undisturbed, as the ring does.
+//! System calls per delivered message in a saturating fan-out, counted by strace and, without tracing, by the ring.
 
 use crate::flow::Flow;
 use crate::target::{pinned, unpin};
@@ -48,7 +48,7 @@ fn under_strace(broker: &Broker, flow: &mut Flow) -> Option<(u64, u64)> {
         .stderr(Stdio::null())
         .spawn()
         .ok()?;
-    // It is attached when the kernel names it as the tracer.
+    // strace is attached when the kernel names it as the tracer.
     let status = format!("/proc/{}/status", broker.pid());
     while std::fs::read_to_string(&status).ok()?.contains("TracerPid:\t0\n") {
         if strace.try_wait().ok()?.is_some() {

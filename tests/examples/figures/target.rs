@@ -1,4 +1,4 @@
-//! What is measured: the broker, or mosquitto for comparison, and its CPU time.
+//! The process under measurement (this broker or mosquitto) and its CPU time.
 
 use bifro_tests::Broker;
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -10,7 +10,7 @@ pub(crate) struct Target {
     pub(crate) name: &'static str,
     pub(crate) address: SocketAddr,
     pid: u32,
-    /// Kept so that it ends with the measurement.
+    /// Held so that the process is killed when the measurement ends.
     _process: Process,
 }
 
@@ -22,7 +22,7 @@ enum Process {
 impl Drop for Process {
     fn drop(&mut self) {
         if let Self::Mosquitto(child) = self {
-            // Both fail only if it is gone already.
+            // Both calls fail only if the process has already exited.
             let _ = child.kill();
             let _ = child.wait();
         }
@@ -37,7 +37,7 @@ impl Target {
         Self { name: "bifro-uring", address, pid, _process: Process::Bifro { _broker: broker } }
     }
 
-    /// Mosquitto as installed, pinned; none if it is not.
+    /// The installed mosquitto, pinned. `None` if it is not installed.
     pub(crate) fn mosquitto() -> Option<Self> {
         let port = TcpListener::bind("127.0.0.1:0").and_then(|socket| socket.local_addr()).expect("a free port").port();
         let dir = bifro_tests::process::fresh_dir("mosquitto");
@@ -83,7 +83,7 @@ pub(crate) fn pinned<T>(start: impl FnOnce() -> T) -> T {
     started
 }
 
-/// Lets this thread run everywhere again.
+/// Lets this thread run on any CPU again.
 pub(crate) fn unpin() {
     set_affinity(0..64);
 }

@@ -1,4 +1,4 @@
-//! Messages per second of the broker's CPU time, beside mosquitto's in the same run.
+//! Messages per second of the broker's CPU time, compared with mosquitto's in the same run.
 
 use crate::flow::Flow;
 use crate::target::Target;

@@ -1,4 +1,4 @@
-//! The sizes: of each, its usual number and what is done with so many.
+//! The cases: for each dimension, its typical size and its workload.
 
 use crate::meter::{Step, measure};
 use bifro_core::client::Version;
@@ -11,7 +11,7 @@ use bifro_mqtt::packet::{
 use bifro_mqtt::property::Properties;
 use bifro_tests::{Broker, Client, ConnectOptions};
 
-/// Name, usual number, and what is measured with a number.
+/// Name, typical size, and the function that measures a given size.
 type Case = (&'static str, usize, fn(usize) -> Vec<Step>);
 
 pub(crate) const CASES: [Case; 11] = [
@@ -28,7 +28,7 @@ pub(crate) const CASES: [Case; 11] = [
     ("payloads", 10_000, payloads),
 ];
 
-/// Packets under way at a time.
+/// Maximum number of packets in flight.
 const WINDOW: usize = 50;
 /// Filters in one packet.
 const FILTERS: usize = 100;
@@ -39,7 +39,7 @@ fn client(broker: &Broker, id: &str) -> Client {
     Client::connect(broker.tcp(), Version::V311, id)
 }
 
-/// Sends packets, each of which is answered by one.
+/// Sends packets that each get one response.
 fn exchange(client: &mut Client, packets: impl Iterator<Item = Vec<u8>>) {
     let mut unanswered = 0;
     for packet in packets {
@@ -231,10 +231,10 @@ fn tenants(count: usize) -> Vec<Step> {
     vec![measure(&broker, "reloaded", count, || drop(broker.reload()))]
 }
 
-/// As many logins at each size.
+/// The same number of logins at each size.
 fn users(count: usize) -> Vec<Step> {
     const LOGINS: usize = 500;
-    // Of "secret", as mosquitto writes it: cheap to verify, so that finding the user shows.
+    // The hash of "secret" in mosquitto's format. It is cheap to verify, so the cost of the user lookup is visible.
     const HASH: &str =
         "$6$Z3Jvd3RoLXNhbHQh$+Tef0IopOhq+Vnk1X8i2FlOiJi8AHon+ecZlEkrq6wiJYjMQovzb11ffjsQeqdH+Nxxmu8bZyFwpU/ZeQM7HKw==";
     let lines: String = (0..count).map(|n| format!("user-{n}:{HASH}\n")).collect();
@@ -252,7 +252,7 @@ fn users(count: usize) -> Vec<Step> {
     vec![logged_in, measure(&broker, "reloaded", count, || drop(broker.reload()))]
 }
 
-/// As many publishes at each size.
+/// The same number of publishes at each size.
 fn rules(count: usize) -> Vec<Step> {
     const PUBLISHES: usize = 2_000;
     let lines =

@@ -1,8 +1,8 @@
 //! What a unit costs at 1, 10 and 100 times the usual size: `scripts/growth.sh` builds and runs this.
 //!
-//! `growth [NAME…]`, everything by default. A line per step: processor time and memory of the broker for each unit, and the longest
-//! turn that others had to wait for, at each size. It fails if a unit costs more than twice as much at the largest size as at the
-//! smallest, or if anybody had to wait for more than 50 ms. Processor time is measured, not time: a busy machine changes little.
+//! `growth [NAME…]` runs all cases by default. For each step and size it prints the broker's CPU time and memory per
+//! unit, and the longest turn. It fails if a unit costs more than twice as much at the largest size as at the smallest,
+//! or if a client waits more than 50 ms. It measures CPU time, so other load on the machine matters little.
 
 #![expect(clippy::print_stdout, reason = "a report on standard output is what the program is for")]
 
@@ -14,13 +14,13 @@ use meter::{Cost, Step};
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Times the usual size.
+/// Multiples of the typical size.
 const FACTORS: [usize; 3] = [1, 10, 100];
 
-/// What others may have to wait for, in processor time.
+/// The longest allowed wait for other clients, in CPU time.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
-/// Below these a difference is noise: per unit in time and bytes.
+/// Differences per unit below these thresholds are noise.
 const CPU_NOISE: Duration = Duration::from_micros(3);
 const BYTES_NOISE: f64 = 256.0;
 
@@ -44,7 +44,7 @@ fn main() -> ExitCode {
     if faults.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// What grows faster than the work.
+/// Describes a cost that grows faster than the size, if there is one.
 fn grown([small, _, large]: [&Cost; 3]) -> Option<String> {
     if large.cpu_each() > 2 * small.cpu_each() + CPU_NOISE {
         return Some(format!("{:?} of processor time each, with few {:?}", large.cpu_each(), small.cpu_each()));

@@ -7,9 +7,10 @@ use std::fmt::{Display, Formatter};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// The threads that others wait for.
+/// The threads that clients wait for.
 const SHARDS: &[&str] = &["shard"];
-/// Those, and the ones that reload files and verify passwords. Storage works when it sees fit, and cannot be put down to a step.
+/// The shards, and the threads that reload files and verify passwords. Storage threads work in the background, so their
+/// time cannot be attributed to a step.
 const WORKERS: &[&str] = &["shard", "signals", "auth"];
 
 /// A step of a case.
@@ -18,7 +19,7 @@ pub(crate) struct Step {
     pub(crate) cost: Cost,
 }
 
-/// What it took.
+/// The cost of a step.
 pub(crate) struct Cost {
     units: usize,
     cpu: Duration,
@@ -44,7 +45,7 @@ impl Display for Cost {
     }
 }
 
-/// Ends the quiet client, whatever happens to the work.
+/// Stops the quiet client even if the work panics.
 struct StopOnDrop<'a>(&'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
@@ -53,7 +54,7 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-/// Has `work` done, which consists of so many units.
+/// Runs and measures `work`, which consists of `units` units.
 pub(crate) fn measure(broker: &Broker, what: &'static str, units: usize, work: impl FnOnce()) -> Step {
     let is_over = AtomicBool::new(false);
     let (cpu, bytes) = (cpu_of(broker, WORKERS), resident(broker));
@@ -85,7 +86,7 @@ fn resident(broker: &Broker) -> i64 {
     i64::try_from(broker.resident_bytes()).expect("less than 8 EiB")
 }
 
-/// Processor time of the threads whose names begin so.
+/// CPU time of the threads whose names start with one of `threads`.
 fn cpu_of(broker: &Broker, threads: &[&str]) -> Duration {
     let tasks = std::fs::read_dir(format!("/proc/{}/task", broker.pid())).expect("the broker lives");
     let times = tasks.flatten().filter_map(|task| {

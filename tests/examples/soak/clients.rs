@@ -1,5 +1,5 @@
-//! Publishers and subscribers on one thread. They connect to whichever node there is, come back when they are cut off, and repeat what was not
-//! acknowledged.
+//! Publishers and subscribers on one thread. They connect to any running node, reconnect after a failure, and resend
+//! unacknowledged messages.
 
 use crate::model::{Heard, Stream};
 use bifro_core::client::Version;
@@ -17,32 +17,32 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 const PUBLISHERS: u32 = 8;
-/// Subscribers that are there whenever a node is, and have everything.
+/// Subscribers that stay connected and receive all messages.
 const PRESENT: u32 = 2;
-/// Subscribers that come by now and then; they have what the slower publishers send.
+/// Subscribers that connect intermittently and receive only from the slower publishers.
 const PASSING: u32 = 4;
-/// Messages without an acknowledgement at most.
+/// Maximum number of unacknowledged messages.
 const WINDOW: usize = 40;
-/// Messages by which the fastest publisher may be ahead of the subscribers that are present. Without it, it keeps their queues at a gigabyte, and
-/// the disk is busy with little else.
+/// Maximum lead of the fastest publisher over the permanent subscribers, in messages. Without a limit their queues stay
+/// at a gigabyte and dominate the disk load.
 const LEAD_MAX: u32 = 40;
 const BETWEEN_ATTEMPTS: Duration = Duration::from_millis(50);
-/// A client that has heard nothing for so long tries another node.
+/// A client that has received nothing for this long tries another node.
 const PATIENCE: Duration = Duration::from_secs(8);
 /// How long everything may take to arrive at the end.
 const DELIVERY: Duration = Duration::from_secs(120);
 
-/// What clients and nodes tell each other.
+/// State shared between the clients and the thread that controls the nodes.
 #[derive(Debug)]
 pub(crate) struct Fleet {
-    /// Where each node is reached; none while it is down.
+    /// The address of each node; `None` while it is down.
     addresses: Mutex<Vec<Option<SocketAddr>>>,
     is_over: AtomicBool,
     is_done: AtomicBool,
     has_failed: AtomicBool,
     /// Bytes of payload acknowledged.
     bytes: AtomicU64,
-    /// The longest time without an acknowledgement while a node was up, in milliseconds, since it was last asked for.
+    /// The longest time without an acknowledgement while a node was up, in milliseconds, since it was last read.
     pause_ms: AtomicU64,
 }
 
@@ -58,7 +58,7 @@ impl Fleet {
         }
     }
 
-    /// A node is somewhere else, or down.
+    /// Records a node's new address, or that it is down.
     pub(crate) fn set(&self, node: usize, address: Option<SocketAddr>) {
         self.addresses.lock().unwrap_or_else(PoisonError::into_inner)[node] = address;
     }
@@ -67,17 +67,17 @@ impl Fleet {
         self.addresses.lock().unwrap_or_else(PoisonError::into_inner).iter().flatten().copied().collect()
     }
 
-    /// Publishers are to stop, and everything is to arrive.
+    /// Stops the publishers. Subscribers continue until all messages have arrived.
     pub(crate) fn end(&self) {
         self.is_over.store(true, Ordering::Release);
     }
 
-    /// The nodes are gone: nothing is to be expected any more.
+    /// Aborts the clients because the nodes are gone.
     pub(crate) fn give_up(&self) {
         self.has_failed.store(true, Ordering::Release);
     }
 
-    /// Whether going on is of no use.
+    /// Whether the run has failed.
     pub(crate) fn has_failed(&self) -> bool {
         self.has_failed.load(Ordering::Acquire)
     }
@@ -115,7 +115,7 @@ impl Session {
         Self { options, key: None, is_connected: false, exists: false, attempted: now, heard: now, pinged: now }
     }
 
-    /// Connects if there is no connection; gives up one on which nothing comes.
+    /// Connects if there is no connection, and drops a connection that has timed out.
     fn tend(&mut self, swarm: &mut Swarm, up: &[SocketAddr], rng: &mut Prng) -> Option<usize> {
         if let Some(key) = self.key {
             if self.heard.elapsed() > PATIENCE {
@@ -139,7 +139,7 @@ impl Session {
         (self.key, self.is_connected) = (None, false);
     }
 
-    /// CONNACK has come: whether the session is served. A refusal is followed by the end of the connection.
+    /// Handles CONNACK and returns whether the session was accepted. After a refusal the broker closes the connection.
     fn greeted(&mut self, refused: bool, present: bool) -> Result<bool, String> {
         if refused {
             return Ok(false);
@@ -158,14 +158,14 @@ struct Flight {
     stream: Stream,
     seq: u32,
     bytes: u64,
-    /// PUBREC has come.
+    /// PUBREC was received.
     released: bool,
 }
 
 #[derive(Debug)]
 struct Publisher {
     session: Session,
-    /// Streams with the number that is sent next.
+    /// Its streams, each with the next sequence number.
     streams: [(Stream, u32); 2],
     in_flight: VecDeque<Flight>,
     /// Between two messages.
@@ -212,7 +212,7 @@ impl Publisher {
         }
     }
 
-    /// Returns the bytes that were acknowledged by this.
+    /// Handles a packet and returns the number of bytes that it acknowledges.
     fn handle(&mut self, sender: &mut Sender, packet: &Packet<'_>) -> Result<u64, String> {
         match packet {
             Packet::ConnAck(ack) => {
@@ -259,7 +259,7 @@ struct Subscriber {
     filters: Vec<String>,
     heard: BTreeMap<Stream, Heard>,
     unreleased: HashSet<PacketId>,
-    /// It stays away until then, and comes for a while.
+    /// For an intermittent subscriber, when it next connects or disconnects.
     passing: Option<Instant>,
     is_subscribed: bool,
 }
@@ -314,7 +314,7 @@ impl Subscriber {
     }
 }
 
-/// What came of it.
+/// The results of a run.
 #[derive(Debug, Default)]
 pub(crate) struct Totals {
     messages: u64,
@@ -340,17 +340,17 @@ struct Crowd {
     swarm: Swarm,
     publishers: Vec<Publisher>,
     subscribers: Vec<Subscriber>,
-    /// Whose a connection is: publishers first.
+    /// The client index of each connection. Publishers are numbered first.
     owners: HashMap<usize, usize>,
     rng: Prng,
-    /// The last acknowledgement, or since when there was a node.
+    /// The time of the last acknowledgement, or when a node became available.
     acknowledged: Instant,
 }
 
 /// Publishes and receives until the end, and until everything has arrived.
 ///
 /// # Errors
-/// What a broker must not do.
+/// If the broker violates a guarantee.
 pub(crate) fn run(fleet: &Fleet, seed: u64) -> Result<Totals, String> {
     let mut crowd = Crowd {
         // Each connection names its broker.
@@ -390,7 +390,7 @@ impl Crowd {
     fn turn(&mut self, fleet: &Fleet, is_over: bool) -> Result<(), String> {
         let up = fleet.up();
         let Self { swarm, publishers, subscribers, owners, rng, acknowledged } = self;
-        // Nobody publishes before all have subscribed.
+        // Publishing starts once all subscribers have subscribed.
         let may_publish = !is_over && subscribers.iter().all(|subscriber| subscriber.is_subscribed);
         for (number, publisher) in publishers.iter_mut().enumerate() {
             owners.extend(publisher.session.tend(swarm, &up, rng).map(|key| (key, number)));
@@ -403,7 +403,7 @@ impl Crowd {
             if let Some(until) = subscriber.passing.filter(|_| subscriber.is_subscribed && !is_over)
                 && until <= Instant::now()
             {
-                // It goes without a word, for up to half a minute, or comes for some seconds.
+                // Drop the connection for up to half a minute, or connect for a few seconds.
                 let goes = subscriber.session.key.take().inspect(|&key| swarm.cut(key)).is_some();
                 subscriber.session.closed();
                 let time = if goes { rng.below(30_000) } else { 1_000 + rng.below(5_000) };
@@ -452,7 +452,7 @@ impl Crowd {
         fault.map_or(Ok(()), Err)
     }
 
-    /// What has not arrived yet, if anything.
+    /// Describes the messages that are still missing, if any.
     fn missing(&self) -> Option<String> {
         if let Some(publisher) = self.publishers.iter().find(|publisher| !publisher.in_flight.is_empty()) {
             return Some(format!("{} waits for {:?}", publisher.session.options.client_id, publisher.in_flight[0]));

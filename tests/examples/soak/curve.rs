@@ -1,14 +1,14 @@
-//! What the brokers take, restart by restart, and whether it grows without end.
+//! Records the brokers' resource usage at each restart and detects unbounded growth.
 
 use std::fmt;
 use std::io::Write;
 use std::time::Duration;
 
-/// Fewer lines than this say nothing about growth.
+/// Minimum number of samples needed to detect growth.
 const LINES_MIN: usize = 12;
 const MIB: f64 = (1 << 20) as f64;
 
-/// Prints a line for whoever watches, if anybody does.
+/// Prints a line, ignoring errors.
 pub(crate) fn say(line: impl fmt::Display) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
@@ -19,7 +19,7 @@ pub(crate) struct Line {
     pub(crate) time: Duration,
     /// Bytes of payload acknowledged so far.
     pub(crate) bytes: u64,
-    /// The same per second since the line before.
+    /// Bytes of payload acknowledged per second since the previous line.
     pub(crate) bytes_per_s: f64,
     pub(crate) memory_bytes: u64,
     pub(crate) disk_bytes: u64,
@@ -69,9 +69,10 @@ impl Curve {
         self.0.len()
     }
 
-    /// What is half as much again in the last third as in the second, and more than a bit; none if nothing is, or there are too few lines.
+    /// Describes a value that grew by half, and by more than noise, from the second third of the run to the last.
+    /// `None` if no value did, or if there are too few lines.
     pub(crate) fn growth(&self) -> Option<String> {
-        /// A column: its name, its value, and how much more is no growth.
+        /// A column: its name, its value and its noise threshold.
         type Column = (&'static str, fn(&Line) -> f64, f64);
         let columns: [Column; 4] = [
             ("memory in MiB", |line| line.memory_bytes as f64 / MIB, 128.0),

@@ -1,8 +1,10 @@
-//! Real brokers for minutes or hours: gigabytes of uneven load, restarts of all kinds, other numbers of cores from start to start, clocks
-//! that jump, in a cluster one node away for long. A model of every session knows what was acknowledged.
+//! Soak test: runs real brokers for minutes or hours under gigabytes of uneven load, with all kinds of restart,
+//! changing core counts, clock jumps and, in a cluster, long outages of one node. A model of each session tracks the
+//! acknowledged messages.
 //!
-//! `soak [--minutes M] [--cluster] [--seed S]`, as `scripts/soak.sh` builds and runs it. It prints a line per restart and fails if anything was
-//! lost, came twice or out of order, if a start was refused, or if memory, disk, open files or the time to start grow without end.
+//! `soak [--minutes M] [--cluster] [--seed S]`, as `scripts/soak.sh` builds and runs it. It prints a line per restart
+//! and fails if anything was lost, duplicated or reordered, if a start was refused, or if memory, disk, open files or
+//! the time to start grow without bound.
 
 mod clients;
 mod curve;
@@ -13,7 +15,7 @@ use clients::Fleet;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// What the command line asks for.
+/// The command-line options.
 #[derive(Clone, Copy, Debug)]
 struct Plan {
     time: Duration,
@@ -55,7 +57,7 @@ fn run(plan: Plan) -> Result<(), String> {
     let fleet = Fleet::new(plan.nodes);
     let (clients, weather) = std::thread::scope(|scope| {
         let clients = scope.spawn(|| clients::run(&fleet, plan.seed));
-        // A panic here shows the log of the broker that was to be started; the clients need not wait for it then.
+        // A panic here prints the log of the broker that failed to start. Catch it, so that the clients stop waiting.
         let weather = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| nodes::weather(&fleet, plan)));
         if !matches!(weather, Ok(Ok(_))) {
             fleet.give_up();

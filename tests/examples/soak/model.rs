@@ -1,13 +1,13 @@
-//! What is sent, and what of it a subscriber has. Constant memory, however many messages there are: of each stream it is known up to where it
-//! has come, since messages of one publisher to one topic come in order [MQTT-4.6.0-6].
+//! The model of sent and received messages. It needs only one position per stream, since messages from one publisher to
+//! one topic arrive in order [MQTT-4.6.0-6].
 
 use bifro_core::message::QoS;
 use bifro_core::rng::Prng;
 
-/// Bytes that say which message it is.
+/// Length of the header that identifies a message.
 const MARK_BYTES: usize = 8;
 
-/// What one publisher sends to one topic, numbered from 0.
+/// The messages that one publisher sends to one topic, numbered from 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Stream {
     pub(crate) publisher: u32,
@@ -50,7 +50,7 @@ impl Stream {
         payload
     }
 
-    /// Which message a payload is, if it is one as it was sent.
+    /// The stream and sequence number of a payload. `None` if it is corrupt.
     pub(crate) fn parse(payload: &[u8]) -> Option<(Self, u32)> {
         let number = |at: usize| Some(u32::from_be_bytes(payload.get(at..at + 4)?.try_into().ok()?));
         let (stream, seq) = (Self::of(number(0)?)?, number(MARK_BYTES / 2)?);
@@ -58,17 +58,17 @@ impl Stream {
     }
 }
 
-/// How far one subscriber has come in one stream.
+/// One subscriber's position in one stream.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Heard {
-    /// The number that is to come next.
+    /// The next expected sequence number.
     pub(crate) next: u32,
-    /// Messages of QoS 1 that came again, as they may.
+    /// Duplicates of QoS 1 messages, which are allowed.
     pub(crate) repeated: u64,
 }
 
 impl Heard {
-    /// A message has come that is not the repetition of an exchange of QoS 2.
+    /// Checks a received message. The caller filters out QoS 2 retransmissions.
     pub(crate) fn hear(&mut self, stream: Stream, seq: u32) -> Result<(), String> {
         match seq {
             _ if seq == self.next => self.next += 1,

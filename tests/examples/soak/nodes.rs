@@ -1,5 +1,5 @@
-//! The brokers and what happens to them, and what must be there afterwards besides the streams: sessions that nobody uses, retained messages,
-//! sessions that come and go for ever.
+//! Runs the brokers and injects faults. Also checks the state besides the streams: idle sessions, retained messages and
+//! short-lived sessions.
 
 use crate::Plan;
 use crate::clients::Fleet;
@@ -19,16 +19,16 @@ use std::time::{Duration, Instant};
 /// Sessions that have one message and are left alone until the end.
 const IDLE: u32 = 20;
 const RETAINED: u64 = 40;
-/// After so many rounds a session that came and went is ended.
+/// Rounds after which a short-lived session is deleted.
 const LIVES: u32 = 3;
-/// One in so many restarts comes after a long absence.
+/// One restart in this many follows a long outage.
 const LONG_ABSENCE_EVERY: usize = 50;
 /// How long a cluster may take to have all replicas where they belong.
 const SETTLING: Duration = Duration::from_secs(180);
-/// The file through which libfaketime is told the time; `scripts/soak.sh` sets it where the library is installed.
+/// The file from which libfaketime reads the time; `scripts/soak.sh` sets it where the library is installed.
 const CLOCK: &str = "FAKETIME_TIMESTAMP_FILE";
 
-/// What must be there besides the streams.
+/// The expected state besides the streams.
 #[derive(Debug, Default)]
 struct Kept {
     retained: BTreeMap<String, String>,
@@ -39,7 +39,7 @@ fn session(id: &str, clean: bool) -> ConnectOptions {
     ConnectOptions { clean, keep_alive: 0, ..ConnectOptions::new(Version::V311, id) }
 }
 
-/// A session that is subscribed to the topic of its name, and away.
+/// Creates an offline session that is subscribed to the topic `id`.
 fn leave_session(node: &Broker, id: &str) {
     let (mut client, _) = Client::connect_with(node.tcp(), &session(id, false));
     client.subscribe(id, QoS::ExactlyOnce);
@@ -57,7 +57,7 @@ impl Kept {
         Self::default()
     }
 
-    /// Some retained messages are replaced, one session comes, and one goes for good.
+    /// Replaces some retained messages, creates one session and deletes one.
     fn change(&mut self, node: &Broker, rng: &mut Prng) {
         let mut client = Client::connect(node.tcp(), Version::V311, "keeper");
         for _ in 0..5 {
@@ -80,7 +80,7 @@ impl Kept {
         self.round += 1;
     }
 
-    /// All retained messages are there, and no others.
+    /// Checks that exactly the expected retained messages exist.
     fn check(&self, node: &Broker) {
         let mut client = Client::connect(node.tcp(), Version::V311, "reader");
         client.subscribe("kept/#", QoS::AtMostOnce);
@@ -95,7 +95,7 @@ impl Kept {
         client.expect_silence();
     }
 
-    /// The sessions that nobody has used since the beginning have their message.
+    /// Checks that each idle session still has its message.
     fn end(&self, node: &Broker) {
         for id in (0..IDLE).map(|n| format!("idle/{n}")) {
             let (mut client, hello) = Client::connect_with(node.tcp(), &session(&id, false));
@@ -110,13 +110,13 @@ fn is_present(hello: Packet<'_>) -> bool {
     matches!(hello, Packet::ConnAck(ack) if ack.session_present)
 }
 
-/// Ends nodes and starts them again until the time is over. A node that does not start, or lacks what it must have, is a panic.
+/// Restarts nodes until the time is up. Panics if a node fails to start or has lost state.
 ///
 /// # Errors
-/// If a cluster does not come to rest.
+/// If the cluster does not stabilise.
 pub(crate) fn weather(fleet: &Fleet, plan: Plan) -> Result<Curve, String> {
     let (begin, mut rng) = (Instant::now(), Prng::new(plan.seed ^ 0x50a4));
-    // What comes while a subscriber finds another node.
+    // Queues must hold the messages that arrive while a subscriber reconnects.
     let queues =
         format!("{DEFAULT_RANGES}{LONG_QUEUES}inbox_bytes_max = {}\nmqtt_3_qos2_send_maximum = 64\n", 1_u64 << 30);
     let mut nodes = if plan.nodes == 1 { vec![Broker::start(2, &queues)] } else { cluster_with(plan.nodes, &queues) };
@@ -129,7 +129,7 @@ pub(crate) fn weather(fleet: &Fleet, plan: Plan) -> Result<Curve, String> {
         std::thread::sleep(Duration::from_millis(2_000 + rng.below(6_000)));
         kept.change(&nodes[rng.below(plan.nodes as u64) as usize], &mut rng);
         let at = rng.below(plan.nodes as u64) as usize;
-        // Others go on without it, now and then for a gigabyte.
+        // The other nodes continue without this one, sometimes for a gigabyte of traffic.
         let is_long = curve.len() % LONG_ABSENCE_EVERY == 2;
         let absence = if is_long { (1 << 30, plan.time / 10) } else { (64 << 20, Duration::from_secs(3)) };
         let start = restart(&mut nodes, at, absence, fleet, &mut rng);
@@ -148,14 +148,14 @@ pub(crate) fn weather(fleet: &Fleet, plan: Plan) -> Result<Curve, String> {
     }
     kept.end(&nodes[0]);
     fleet.end();
-    // The clients have all that is on its way to them before the nodes go.
+    // Keep the nodes running until the clients have received everything.
     while !fleet.is_done() {
         std::thread::sleep(Duration::from_millis(50));
     }
     Ok(curve)
 }
 
-/// Now and then the clock jumps under the running nodes, or one of several stands still.
+/// Occasionally makes the clock jump, or pauses one node of a cluster.
 fn disturb(nodes: &[Broker], rng: &mut Prng) {
     match rng.below(6) {
         0 => jump(rng),
@@ -169,8 +169,8 @@ fn disturb(nodes: &[Broker], rng: &mut Prng) {
     }
 }
 
-/// Ends a node in one way or another, and starts it again, perhaps with other cores and another time. In a cluster it is away until `most` bytes have
-/// passed, or for `patience`. Returns how long the start took.
+/// Stops a node in a random way and restarts it, possibly with a different core count and clock. In a cluster it stays
+/// down for `most` bytes of traffic, or for `patience`. Returns the startup time.
 fn restart(
     nodes: &mut Vec<Broker>,
     at: usize,

@@ -1,5 +1,4 @@
-//! A node's state machines at rest: checkpoints and what they let the log forget, snapshots for peers and from them, and the removal of a
-//! replica.
+//! Checkpoints, log compaction, snapshots and removal of a node's replicas.
 
 use crate::disk::{Checkpoint, What, Write};
 use crate::node::Node;
@@ -10,7 +9,7 @@ use bifro_raft::{Index, LogId, SnapshotMeta};
 use std::time::Duration;
 
 impl Node {
-    /// The operator wants a checkpoint.
+    /// Starts a checkpoint at the operator's request.
     pub(crate) fn begin_checkpoint(&mut self, world: &mut World, range: RangeId) {
         let Some((_, replica)) = self.replica(range) else { return };
         if replica.installing.is_none() {
@@ -20,7 +19,7 @@ impl Node {
         }
     }
 
-    /// A checkpoint becomes durable: the log may be compacted, often not quite as far.
+    /// Makes a checkpoint durable and compacts the log, often keeping a few entries that the checkpoint covers.
     pub(crate) fn finish_checkpoint(&mut self, world: &mut World, range: RangeId, checkpoint: Checkpoint) {
         let last = checkpoint.meta.last.index;
         if self.disk.stored(range).is_some_and(|stored| stored.checkpoint.meta.last.index >= last) {
@@ -38,7 +37,7 @@ impl Node {
         self.disk.write(write);
     }
 
-    /// Makes a snapshot for a peer, unless that happens to be impossible.
+    /// Offers a snapshot to a peer, or randomly reports it as unavailable.
     pub(crate) fn offer_snapshot(&mut self, world: &mut World, range: RangeId, to: NodeId, at_least: Index) {
         let now = self.clock.read(world.queue.now());
         let unavailable = world.weather.fails && world.rng.below(8) == 0;
@@ -54,7 +53,7 @@ impl Node {
         replica.offered.insert(to, checkpoint);
     }
 
-    /// A snapshot has been fetched, or could not be.
+    /// Installs a fetched snapshot, or reports that the fetch failed.
     pub(crate) fn finish_install(
         &mut self,
         world: &mut World,
@@ -91,7 +90,8 @@ impl Node {
         }
     }
 
-    /// Removes a replica for good: what stays is its tombstone. `removed` is as in [`bifro_raft::HardState`], if others told it.
+    /// Removes a replica and leaves a tombstone. If another node reported the removal, `removed` is as in
+    /// [`bifro_raft::HardState`].
     pub(crate) fn remove_replica(&mut self, world: &mut World, range: RangeId, removed: LogId) {
         let shard = self.running();
         let group = shard.multi.group(range).expect("it lives");

@@ -1,5 +1,5 @@
-//! The workload: clients that append to keys and read them, one operation at a time each, and try again somewhere else until they have
-//! an answer.
+//! The workload: clients that append to keys and read them. Each runs one operation at a time and retries on other
+//! nodes until it gets a response.
 
 use crate::invariants::Checks;
 use crate::machine::{Command, KEYS};
@@ -10,22 +10,22 @@ use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::rng::Prng;
 use std::time::Duration;
 
-/// After so long without an answer a client tries another node.
+/// How long a client waits for a response before it tries another node.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Between an attempt that was refused and the next one, at most.
+/// Maximum random delay before a rejected attempt is retried.
 const BACK_OFF: Duration = Duration::from_millis(80);
 
-/// The client that only reads, anywhere.
+/// The client that only reads, from random nodes.
 const READER: usize = 0;
 
-/// An operation without an answer.
+/// A pending operation.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Operation {
     pub(crate) range: RangeId,
     pub(crate) key: usize,
     pub(crate) write: bool,
-    /// The newest version that anybody was told when it began.
+    /// The newest version returned to any client before the operation began.
     floor: u64,
 }
 
@@ -33,13 +33,13 @@ pub(crate) struct Operation {
 #[derive(Debug)]
 pub(crate) struct Client {
     index: usize,
-    /// Commands it has had.
+    /// Sequence number of its latest command.
     number: u64,
     attempt: u64,
     pub(crate) operation: Option<Operation>,
-    /// Whom it takes for the leader.
+    /// The node that it believes is the leader.
     hint: Option<NodeId>,
-    /// The last attempt was taken, and an answer is awaited.
+    /// The last attempt was accepted and awaits a response.
     taken: bool,
     rng: Prng,
 }
@@ -49,12 +49,13 @@ impl Client {
         Self { index, number: 0, attempt: 0, operation: None, hint: None, taken: false, rng }
     }
 
-    /// The name of the current attempt.
+    /// Identifies the current attempt.
     pub(crate) fn ticket(&self) -> Ticket {
         Ticket { client: self.index, attempt: self.attempt }
     }
 
-    /// Makes the next attempt, at a new operation if there is none and one may begin. Returns at which node.
+    /// Starts the next attempt, with a new operation if none is pending and `may_begin` is set. Returns the operation
+    /// and the node to send it to.
     pub(crate) fn attempt(
         &mut self,
         checks: &[Checks],
@@ -64,7 +65,7 @@ impl Client {
     ) -> Option<(Operation, NodeId)> {
         self.attempt += 1;
         if std::mem::take(&mut self.taken) {
-            // Nothing was heard for too long.
+            // The previous attempt timed out.
             self.hint = None;
         }
         if self.operation.is_none() && may_begin {
@@ -75,7 +76,7 @@ impl Client {
             self.operation = Some(Operation { range, key, write, floor });
         }
         let operation = self.operation?;
-        // Some look for themselves, the reader always, so that deposed leaders are asked too.
+        // Sometimes ignore the hint (the reader always does), so that deposed leaders get requests too.
         let wanders = self.index == READER || self.rng.below(4) == 0;
         let anyone = NodeId(self.rng.below(nodes as u64));
         Some((operation, self.hint.filter(|_| !wanders).unwrap_or(anyone)))
@@ -87,7 +88,7 @@ impl Client {
         Command { client: self.index, number: self.number, key: operation.key }.encode(filler)
     }
 
-    /// The attempt was taken, or not; then `hint` may know better.
+    /// Records whether node `at` accepted the attempt. A rejection may carry a leader hint.
     pub(crate) fn note_attempt(&mut self, world: &mut World, at: NodeId, result: Result<(), Option<NodeId>>) {
         self.taken = result.is_ok();
         let delay = match result {
@@ -103,7 +104,7 @@ impl Client {
         world.queue.after(delay, Event::Client(self.ticket()));
     }
 
-    /// An answer; one to an attempt that was given up is ignored.
+    /// Handles a response, unless its attempt was abandoned.
     pub(crate) fn handle_answer(&mut self, world: &mut World, ticket: Ticket, answer: Answer) {
         if ticket != self.ticket() {
             return;

@@ -1,4 +1,4 @@
-//! What a node takes for the time: a clock that runs a little fast or slow, and may jump ahead.
+//! A node's clock, which may drift and jump forward.
 
 use crate::queue::Moment;
 use bifro_core::time::Instant;
@@ -9,9 +9,9 @@ const MILLION: u128 = 1_000_000;
 /// A node's clock. It never goes back while the node runs.
 #[derive(Clone, Debug)]
 pub(crate) struct Clock {
-    /// When it was last touched.
+    /// When the clock was last adjusted.
     anchor: Moment,
-    /// What it showed then.
+    /// Its reading at `anchor`.
     shown: Instant,
     /// Microseconds it advances per million.
     rate: u64,
@@ -23,24 +23,24 @@ impl Clock {
         Self { anchor: Moment(0), shown, rate: MILLION as u64 }
     }
 
-    /// What it shows.
+    /// The clock's reading at `now`.
     pub(crate) fn read(&self, now: Moment) -> Instant {
         let passed = now.since(self.anchor).as_micros() * u128::from(self.rate) / MILLION;
         self.shown + Duration::from_micros(passed as u64)
     }
 
-    /// The first moment at which it shows `wanted`, if nobody touches it.
+    /// The first moment at which the clock reads `wanted`, unless it is adjusted before.
     pub(crate) fn when(&self, wanted: Instant) -> Moment {
         let missing = wanted.since(self.shown).as_micros() * MILLION;
         self.anchor + Duration::from_micros(missing.div_ceil(u128::from(self.rate)) as u64)
     }
 
-    /// Lets it run at another rate.
+    /// Changes the rate from `now` on.
     pub(crate) fn set_rate(&mut self, now: Moment, rate: u64) {
         *self = Self { anchor: now, shown: self.read(now), rate };
     }
 
-    /// Lets it jump ahead.
+    /// Moves the clock forward.
     pub(crate) fn jump(&mut self, now: Moment, by: Duration) {
         *self = Self { anchor: now, shown: self.read(now) + by, rate: self.rate };
     }

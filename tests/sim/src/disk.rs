@@ -1,9 +1,8 @@
-//! A node's disk: one write-ahead log for all its groups, whose writes are durable only when synced, and the durable checkpoints of
-//! its state machines.
+//! A node's disk: one write-ahead log for all its groups, whose writes are durable only when synced, and the durable
+//! checkpoints of its state machines.
 //!
-//! A crash loses what was not synced, except for some writes from the front, as a real page cache would have it; a write is one
-//! checksummed record, so one that is torn is no write. A slow disk takes long to sync, a full one does not sync at all until there is
-//! room.
+//! A crash keeps a random prefix of the unsynced writes and loses the rest. Each write is one checksummed record, so a
+//! torn write counts as lost. A slow disk takes long to sync, and a full disk does not sync until it has room.
 
 use crate::logcopy::LogCopy;
 use crate::machine::Machine;
@@ -20,7 +19,7 @@ pub(crate) struct Checkpoint {
     pub(crate) machine: Machine,
 }
 
-/// What is durable of one group.
+/// The durable state of one group.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stored {
     pub(crate) hard_state: HardState,
@@ -34,19 +33,19 @@ pub(crate) struct Stored {
 #[derive(Clone, Debug)]
 pub(crate) struct Write {
     pub(crate) range: RangeId,
-    /// Which of the group's replicas on this node wrote it.
+    /// The incarnation of the replica that wrote the record.
     pub(crate) life: u64,
     pub(crate) what: What,
 }
 
-/// What a record says.
+/// The content of a record.
 #[derive(Clone, Debug)]
 pub(crate) enum What {
     /// A group's write.
     Persist { write: WriteId, hard_state: Option<HardState>, log: LogWrite },
     /// Entries up to this are no longer needed.
     Compact { to: Index },
-    /// The replica is removed, but for this.
+    /// The replica is removed and leaves this tombstone.
     Remove(HardState),
 }
 
@@ -56,24 +55,24 @@ pub(crate) struct Disk {
     groups: BTreeMap<RangeId, Stored>,
     /// Written, not synced.
     cached: VecDeque<Write>,
-    /// How many of them the sync under way will make durable; zero if none is.
+    /// Number of cached writes that the sync in progress covers; zero if there is no sync.
     syncing: usize,
     pub(crate) slow_until: Moment,
     pub(crate) full_until: Moment,
 }
 
 impl Disk {
-    /// Puts a founding member's state there.
+    /// Stores the initial state of a founding member.
     pub(crate) fn found(&mut self, range: RangeId, checkpoint: Checkpoint) {
         self.groups.insert(range, Stored { checkpoint, ..Stored::default() });
     }
 
-    /// What is durable of the group.
+    /// The durable state of a group.
     pub(crate) fn stored(&self, range: RangeId) -> Option<&Stored> {
         self.groups.get(&range)
     }
 
-    /// Everything durable.
+    /// The durable state of all groups.
     pub(crate) fn all_stored(&self) -> impl Iterator<Item = (RangeId, &Stored)> {
         self.groups.iter().map(|(range, stored)| (*range, stored))
     }
@@ -83,7 +82,7 @@ impl Disk {
         self.cached.push_back(write);
     }
 
-    /// Begins a sync of everything written, if none is under way and there is something. Returns whether it did.
+    /// Starts a sync of all cached writes. Returns false if there are none or a sync is in progress.
     pub(crate) fn begin_sync(&mut self) -> bool {
         if self.syncing > 0 || self.cached.is_empty() {
             return false;
@@ -92,7 +91,7 @@ impl Disk {
         true
     }
 
-    /// The sync is done: what it covered is durable.
+    /// Completes the sync and returns the writes that became durable.
     pub(crate) fn finish_sync(&mut self) -> Vec<Write> {
         let done: Vec<Write> = self.cached.drain(..self.syncing).collect();
         self.syncing = 0;
@@ -100,14 +99,14 @@ impl Disk {
         done
     }
 
-    /// Makes a checkpoint durable: that is another file than the log, with syncs of its own.
+    /// Makes a checkpoint durable. Checkpoints are synced independently of the log.
     pub(crate) fn keep_checkpoint(&mut self, range: RangeId, checkpoint: Checkpoint) {
         let stored = self.groups.entry(range).or_default();
         stored.is_removed = false;
         stored.checkpoint = checkpoint;
     }
 
-    /// The node crashes: of what was not synced a part from the front may have got through.
+    /// Simulates a crash: only a random prefix of the unsynced writes survives.
     pub(crate) fn crash(&mut self, rng: &mut Prng) {
         let kept = if rng.below(2) == 0 { 0 } else { rng.below(self.cached.len() as u64 + 1) as usize };
         let kept: Vec<Write> = self.cached.drain(..).take(kept).collect();

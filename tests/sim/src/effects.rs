@@ -1,4 +1,4 @@
-//! The end of a node's turn: its groups' effects are carried out.
+//! Executes the effects of a node's groups at the end of a turn.
 
 use crate::disk::{What, Write};
 use crate::machine::Command;
@@ -11,7 +11,7 @@ use bifro_raft::{Effect, Entry, EntryKind, FetchError, Group, Index, LogWrite, R
 use std::time::Duration;
 
 impl Node {
-    /// Ends the turn, up to where batches may leave.
+    /// Executes all pending effects. Does not send batches.
     pub(crate) fn turn(&mut self, world: &mut World) -> Result<(), Crashed> {
         let mut effects = Vec::new();
         loop {
@@ -87,7 +87,7 @@ impl Node {
         Ok(())
     }
 
-    /// Has the invariants look at what is written.
+    /// Checks a log write against the invariants.
     fn note_write(&self, world: &mut World, range: RangeId, log: &LogWrite) {
         let (LogWrite::Append(entries) | LogWrite::Restart { entries, .. }) = log else { return };
         let (group, replica) = self.replica(range).expect("it lives");
@@ -107,7 +107,7 @@ impl Node {
         }
     }
 
-    /// Applies what was handed out.
+    /// Applies the committed entries that are waiting.
     pub(crate) fn apply_waiting(&mut self, world: &mut World, range: RangeId) -> Result<(), Crashed> {
         let (id, now) = (self.id(), self.clock.read(world.queue.now()));
         let shard = self.running();
@@ -141,7 +141,7 @@ impl Node {
         self.reaches(CrashPoint::AfterApply)
     }
 
-    /// A client wants a command done.
+    /// Proposes a client's command.
     pub(crate) fn propose(
         &mut self,
         world: &World,
@@ -157,7 +157,7 @@ impl Node {
             Ok(id) => {
                 let replica = shard.replicas.get_mut(&range).expect("it lives");
                 let before = replica.proposals.insert(id.index, (id.term, ticket));
-                // What stood there before in this replica's own leadership was overwritten by another leader.
+                // An earlier proposal of this replica at this index was overwritten by another leader.
                 shard.answers.extend(before.map(|(_, ticket)| (ticket, Answer::Lost)));
                 Ok(())
             }
@@ -167,7 +167,7 @@ impl Node {
         }
     }
 
-    /// A client wants to read.
+    /// Starts a client's read.
     pub(crate) fn read(
         &mut self,
         world: &mut World,
@@ -199,7 +199,7 @@ impl Node {
         shard.answers.push((ticket, Answer::Read { version }));
     }
 
-    /// Old entries from the log, unless reading fails.
+    /// Reads old entries from the log. May fail at random.
     pub(crate) fn read_back(
         &self,
         world: &mut World,

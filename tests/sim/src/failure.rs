@@ -1,14 +1,14 @@
-//! A violation, and what shows it again with the least: the same whatever is simulated.
+//! Reporting and minimising a violation, for both kinds of simulation.
 
 use std::any::Any;
 use std::fmt;
 
-/// What a simulation is asked to do.
+/// The options of a simulation.
 pub trait Asked: Clone {
     /// Nodes of the cluster.
     fn nodes(&self) -> usize;
 
-    /// The command that does it with this seed.
+    /// The command line that runs these options with `seed`.
     fn command(&self, seed: u64) -> String;
 }
 
@@ -17,21 +17,21 @@ pub trait Asked: Clone {
 pub struct Failure<O> {
     /// The run's seed.
     pub seed: u64,
-    /// What it was asked to do, with no more than is needed to see it, as far as that is known.
+    /// The smallest options known to reproduce the violation.
     pub options: O,
     /// When, in virtual time.
     pub at: String,
-    /// What is not true.
+    /// The message of the failed check.
     pub violation: String,
 }
 
 impl<O: Asked> Failure<O> {
-    /// The command that shows it again.
+    /// The command line that reproduces the violation.
     pub fn command(&self) -> String {
         self.options.command(self.seed)
     }
 
-    /// Leaves out as many of these as the failure does not need to happen.
+    /// Disables each of `kinds` that is not needed to reproduce a failure.
     pub(crate) fn without<K, P>(
         &self,
         kinds: impl IntoIterator<Item = K>,
@@ -57,13 +57,13 @@ impl<O: Asked> fmt::Display for Failure<O> {
     }
 }
 
-/// What a panic says.
+/// The message of a panic.
 pub(crate) fn words(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic without words").to_owned()
 }
 
-/// An argument that leaves kinds of fault out; nothing if there are none.
+/// The `--without` argument for these kinds of fault; empty if there are none.
 pub(crate) fn without(names: impl Iterator<Item = &'static str>) -> String {
     let names: Vec<&str> = names.collect();
     if names.is_empty() { String::new() } else { format!(" --without {}", names.join(",")) }

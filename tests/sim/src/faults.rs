@@ -1,4 +1,4 @@
-//! What goes wrong: draws a fault of a kind that the weather has and makes it happen. Every fault ends by itself after a while.
+//! Fault injection: picks one of the kinds enabled for the episode. Every fault ends by itself.
 
 use crate::network::Cut;
 use crate::node::CrashPoint;
@@ -10,7 +10,7 @@ use bifro_raft::Role;
 use std::time::Duration;
 
 impl Simulation {
-    /// Makes the next fault happen and schedules the one after.
+    /// Injects a fault and schedules the next.
     pub(crate) fn fault(&mut self) {
         if !self.faulty {
             return;
@@ -33,7 +33,7 @@ impl Simulation {
         }
     }
 
-    /// Some node, leaders more often than others.
+    /// Picks a random node, with a bias towards leaders.
     fn victim(&mut self) -> usize {
         let leaders: Vec<usize> = (0..self.nodes.len()).filter(|node| self.leads_something(*node)).collect();
         if !leaders.is_empty() && self.world.rng.below(2) == 0 {
@@ -70,7 +70,7 @@ impl Simulation {
         }
     }
 
-    /// Crashes a node now, or at its next step of some kind; at times everybody.
+    /// Crashes a node now or at its next crash point. Occasionally crashes all nodes.
     fn bring_down(&mut self) {
         let node = self.victim();
         match self.world.rng.below(15) {
@@ -92,7 +92,8 @@ impl Simulation {
         }
     }
 
-    /// A clock drifts, within the stated bound if leases rest on it; otherwise far, and may jump.
+    /// Makes a clock drift. With lease reads the drift stays within their bound. Otherwise it is large, and the clock
+    /// may also jump.
     fn turn_clock(&mut self) {
         self.world.report.clock_faults += 1;
         let (node, now) = (self.victim(), self.world.queue.now());

@@ -1,6 +1,6 @@
-//! The simulator: a whole cluster of Raft shards in one process, in virtual time, from one seed. It drives the machines that the
-//! broker drives, [`bifro_raft::Multi`], over a network, disks and clocks that do what real ones do on their worst day, and checks
-//! after every event what must always be true.
+//! The simulator: a whole cluster of Raft shards in one process, in virtual time, from one seed. It drives the same
+//! state machines as the broker, [`bifro_raft::Multi`], over a faulty network, disks and clocks, and checks the
+//! invariants after every event.
 //!
 //! ```text
 //!   seed ─► Prng ─► Settings (once), Weather (per episode)
@@ -10,9 +10,9 @@
 //!                        └─ after healing ─► liveness
 //! ```
 //!
-//! A run is a row of episodes of one virtual minute. In each, faults happen for [`options::FAULTY`], then all of them end, and
-//! [`options::HEALED_WITHIN`] later everything must be well. Nothing depends on the length of the run, so a failure at some minute needs no
-//! later ones to be seen again. Two runs with equal seeds and options are equal, event by event.
+//! A run is a sequence of episodes of one virtual minute. Each injects faults for [`options::FAULTY`], heals them all,
+//! and checks liveness [`options::HEALED_WITHIN`] later. Nothing depends on the length of the run, so a failure
+//! reproduces without the later episodes. Runs with the same seed and options are identical, event by event.
 
 mod checkpoints;
 mod client;
@@ -48,24 +48,24 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 /// A violation by Raft groups.
 pub type Failure = failure::Failure<Options>;
 
-/// A run in which nothing that must be true was found false.
+/// A run without violations.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Passed {
-    /// What it has been through.
+    /// Counts of faults and operations.
     pub report: Report,
-    /// What happened, as one number.
+    /// A hash of the run's events.
     pub trace: u64,
 }
 
 /// Runs one seed.
 ///
 /// # Errors
-/// If something that must be true is not.
+/// If an invariant is violated.
 pub fn simulate(seed: u64, options: &Options) -> Result<Passed, Box<Failure>> {
     guard(seed, options, Simulation::new(seed, options.clone()), Simulation::run)
 }
 
-/// Runs a simulation, and turns what breaks an invariant into a failure.
+/// Runs a simulation and converts a panic into a failure.
 fn guard(
     seed: u64,
     options: &Options,
@@ -83,7 +83,7 @@ fn guard(
     }
 }
 
-/// Leaves out as many kinds of fault as a failure does not need to happen.
+/// Disables every kind of fault that is not needed to reproduce a failure.
 pub fn minimise(failure: &Failure) -> Failure {
     failure.without(Kind::ALL, |options, (kind, _)| options.without.push(kind), simulate)
 }

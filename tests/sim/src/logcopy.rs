@@ -1,9 +1,9 @@
-//! A copy of a replica's log as the host holds it: what was written, or what was synced.
+//! The host's copy of a replica's log, either as written or as synced.
 
 use bifro_raft::{Entry, Index, LogId, LogWrite, Term};
 use std::collections::VecDeque;
 
-/// Entries without gaps behind `start`.
+/// Consecutive entries after `start`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LogCopy {
     start: LogId,
@@ -11,7 +11,7 @@ pub(crate) struct LogCopy {
 }
 
 impl LogCopy {
-    /// What the first entry follows.
+    /// The id that precedes the first entry.
     pub(crate) fn start(&self) -> LogId {
         self.start
     }
@@ -32,7 +32,7 @@ impl LogCopy {
         self.entries.get(usize::try_from(at).ok()?)
     }
 
-    /// The term of an entry, or of what stands before the first.
+    /// The term at `index`, which may be that of `start`.
     pub(crate) fn term_at(&self, index: Index) -> Option<Term> {
         if index == self.start.index { Some(self.start.term) } else { self.entry(index).map(|entry| entry.id.term) }
     }
@@ -68,8 +68,7 @@ impl LogCopy {
         }
     }
 
-    /// Entries from `first` to `last`, as many as cost no more than `bytes_max`, but at least one; `None` if `first` is not
-    /// here.
+    /// Entries from `first` to `last`, limited to `bytes_max` but at least one. `None` if `first` is not in the log.
     pub(crate) fn slice(&self, first: Index, last: Index, bytes_max: usize) -> Option<Vec<Entry>> {
         self.entry(first)?;
         let mut bytes = 0;

@@ -1,8 +1,8 @@
-//! The replicated state machine: append-only values under a few keys. Small enough to be copied for every checkpoint, and
-//! still a witness of everything that was applied: each value is the hash of all commands that made it, in order.
+//! The replicated state machine: append-only values under a few keys. Each value is a hash chain of its commands, so
+//! the state reflects the whole history and is still small enough to copy for every checkpoint.
 //!
-//! A client's command carries the client's own number, and the machine remembers each client's last one, so that a command
-//! proposed again after a lost answer is applied once.
+//! Each command has a sequence number, and the machine stores the last one of each client. A command that is retried
+//! after a lost response is therefore applied once.
 
 use bifro_core::ids::keyed_hash;
 use bifro_raft::LogId;
@@ -14,11 +14,11 @@ pub(crate) const CLIENTS: usize = 6;
 /// Keys of each group.
 pub(crate) const KEYS: usize = 3;
 
-/// "Append yourself to the key."
+/// A command that appends its own identity to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Command {
     pub(crate) client: usize,
-    /// Grows with each command of the client.
+    /// The client's sequence number.
     pub(crate) number: u64,
     pub(crate) key: usize,
 }
@@ -26,7 +26,7 @@ pub(crate) struct Command {
 impl Command {
     const BYTES: usize = 10;
 
-    /// The entry's data, made longer by `filler` bytes.
+    /// The entry's data, padded with `filler` bytes.
     pub(crate) fn encode(self, filler: usize) -> Bytes {
         let mut bytes = Vec::with_capacity(Self::BYTES + filler);
         bytes.extend([self.client as u8, self.key as u8]);
@@ -35,7 +35,7 @@ impl Command {
         Bytes::from(bytes)
     }
 
-    /// The command again.
+    /// The inverse of [`Self::encode`].
     pub(crate) fn decode(bytes: &[u8]) -> Self {
         let (&[client, key], rest) = bytes.split_first_chunk().expect("only commands are proposed");
         let number = u64::from_le_bytes(*rest.first_chunk().expect("only commands are proposed"));
@@ -63,8 +63,8 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// Applies a command. Returns the version it made, now or when it was applied first; `None` if it is older than what its
-    /// client did since.
+    /// Applies a command and returns the version that it produced; a duplicate returns the original version. `None` if
+    /// a later command of the client was already applied.
     pub(crate) fn apply(&mut self, command: Command) -> Option<u64> {
         let session = &mut self.sessions[command.client];
         if command.number < session.0 {
@@ -79,7 +79,7 @@ impl Machine {
         Some(session.1)
     }
 
-    /// What replicas compare.
+    /// A checksum for comparing replicas.
     pub(crate) fn checksum(&self) -> u64 {
         let words = self.values.iter().flat_map(|value| [value.version, value.chain]);
         let words = words.chain(self.sessions.iter().flat_map(|session| [session.0, session.1]));

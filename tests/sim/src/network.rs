@@ -1,12 +1,12 @@
-//! The network between the nodes: every direction of every pair is a link that loses, delays, duplicates and reorders batches, and
-//! can be cut or clogged for a time.
+//! The network between the nodes: every direction of every pair is a link that loses, delays, duplicates and reorders
+//! batches, and can be cut or clogged for a time.
 
 use crate::options::{Weather, within};
 use crate::queue::Moment;
 use bifro_core::rng::Prng;
 use std::time::Duration;
 
-/// A straggler is late by up to this: long enough to come from another term.
+/// Maximum delay of a straggler, long enough for it to arrive in a later term.
 const STRAGGLER_DELAY_MAX: Duration = Duration::from_secs(8);
 
 /// All links.
@@ -17,7 +17,8 @@ pub(crate) struct Network {
     rng: Prng,
 }
 
-/// Which links a cut concerns: one direction of one pair, one pair, everything to, from or around a node, or the cluster in two.
+/// The links that a cut affects: one or both directions of a pair, all links to and/or from a node, or those between
+/// two sides of a partition.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cut {
     node: usize,
@@ -27,7 +28,7 @@ pub(crate) struct Cut {
 }
 
 impl Cut {
-    /// Draws one around a node, or between it and the other.
+    /// Picks a random cut. `node` and `other` are used by the shapes that need them.
     pub(crate) fn drawn(rng: &mut Prng, node: usize, other: usize) -> Self {
         Self { node, other, sides: rng.next_u64(), shape: rng.below(6) }
     }
@@ -48,16 +49,16 @@ impl Cut {
 /// One direction between two nodes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Link {
-    /// Nothing gets through before this.
+    /// Batches sent before this time are dropped.
     cut_until: Moment,
-    /// What is sent before this arrives after it.
+    /// Batches sent before this time are held until then.
     clogged_until: Moment,
-    /// When the last of what was sent arrives.
+    /// Arrival time of the last batch sent in order.
     busy_until: Moment,
 }
 
 impl Network {
-    /// Open links between so many nodes.
+    /// A fully connected network of `nodes` nodes.
     pub(crate) fn new(nodes: usize, rng: Prng) -> Self {
         Self { nodes, links: vec![Link::default(); nodes * nodes], rng }
     }
@@ -90,7 +91,7 @@ impl Network {
         self.links[from * self.nodes + to].cut_until = until;
     }
 
-    /// Cuts several for a time.
+    /// Cuts every link that `cut` affects.
     pub(crate) fn cut_all(&mut self, cut: Cut, until: Moment) {
         for from in 0..self.nodes {
             for to in (0..self.nodes).filter(|&to| to != from && cut.concerns(from, to)) {
@@ -109,7 +110,7 @@ impl Network {
         self.links[from * self.nodes + to].cut_until <= now
     }
 
-    /// Opens every link. What is under way stays under way.
+    /// Opens every link. Batches in flight are unaffected.
     pub(crate) fn heal(&mut self) {
         self.links.fill(Link::default());
     }

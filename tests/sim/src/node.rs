@@ -1,5 +1,5 @@
-//! A node: the host of one shard of replicas. It does what bifro-raft's page asks of a host, over a simulated disk, network and
-//! clock, and crashes where it is told to.
+//! A node, which hosts one shard of replicas. It implements bifro-raft's host contract over a simulated disk, network
+//! and clock, and can crash at chosen points.
 
 use crate::clock::Clock;
 use crate::disk::{Disk, Stored, What, Write};
@@ -17,15 +17,15 @@ use std::time::Duration;
 /// A step at which a node crashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CrashPoint {
-    /// A write was asked for and not done.
+    /// A write was requested but not performed.
     BeforeWrite,
-    /// It was done, not synced.
+    /// The write was performed but not synced.
     AfterWrite,
-    /// It was synced, the group does not know.
+    /// The write was synced but not reported to the group.
     AfterSync,
-    /// The group knows, nothing that waited for it has left.
+    /// The sync was reported, but the messages that waited for it were not sent.
     AfterReport,
-    /// Entries were applied, nobody was told.
+    /// Entries were applied, but no response was sent.
     AfterApply,
 }
 
@@ -34,16 +34,16 @@ impl CrashPoint {
         [Self::BeforeWrite, Self::AfterWrite, Self::AfterSync, Self::AfterReport, Self::AfterApply];
 }
 
-/// The node has come to the step at which it crashes.
+/// The node has reached its crash point.
 #[derive(Debug)]
 pub(crate) struct Crashed;
 
-/// What runs on a node that is up.
+/// The volatile state of a running node.
 #[derive(Debug, Default)]
 pub(crate) struct Shard {
     pub(crate) multi: Multi,
     pub(crate) replicas: BTreeMap<RangeId, Replica>,
-    /// Groups whose removed replica is not gone from the disk yet: no new one is made before.
+    /// Groups whose replica's removal is not yet durable. No new replica is created until it is.
     pub(crate) is_removing: BTreeSet<RangeId>,
     /// When a wake-up is scheduled.
     wake_at: Option<Moment>,
@@ -56,7 +56,7 @@ pub(crate) struct Node {
     pub(crate) index: usize,
     pub(crate) clock: Clock,
     pub(crate) disk: Disk,
-    /// Counts crashes: what an earlier life of the node set going is forgotten.
+    /// Number of crashes. Events scheduled in an earlier boot are ignored.
     pub(crate) boot: u64,
     pub(crate) frozen_until: Moment,
     pub(crate) crash_at: Option<CrashPoint>,
@@ -67,7 +67,7 @@ pub(crate) struct Node {
 impl Node {
     /// A node that is down and has nothing on its disk.
     pub(crate) fn new(index: usize) -> Self {
-        // Any start will do, so long as nodes do not agree.
+        // The offset is arbitrary, but differs between nodes.
         let clock = Clock::new(Instant::from_micros(1 + index as u64 * 1_000_003));
         Self {
             index,
@@ -81,12 +81,11 @@ impl Node {
         }
     }
 
-    /// Its name.
     pub(crate) fn id(&self) -> NodeId {
         NodeId(self.index as u64)
     }
 
-    /// What runs on it.
+    /// The node's volatile state.
     ///
     /// # Panics
     /// If it is down.
@@ -94,13 +93,13 @@ impl Node {
         self.shard.as_mut().expect("only what runs is given inputs")
     }
 
-    /// A replica of the group, with its host's part, if the node is up and has one.
+    /// A replica of the group, with the host's state for it, if the node is up and has one.
     pub(crate) fn replica(&self, range: RangeId) -> Option<(&Group, &Replica)> {
         let shard = self.shard.as_ref()?;
         Some((shard.multi.group(range)?, shard.replicas.get(&range)?))
     }
 
-    /// Starts with what is on the disk.
+    /// Starts the node from its durable state.
     pub(crate) fn start(&mut self, world: &mut World) {
         assert!(self.shard.is_none(), "only a node that is down starts");
         self.shard = Some(Shard::default());
@@ -155,7 +154,7 @@ impl Node {
         self.frozen_until = Moment(0);
     }
 
-    /// Whether this is the step at which it crashes.
+    /// Fails if the node is set to crash at `point`.
     pub(crate) fn reaches(&mut self, point: CrashPoint) -> Result<(), Crashed> {
         if self.crash_at == Some(point) { Err(Crashed) } else { Ok(()) }
     }
@@ -206,7 +205,7 @@ impl Node {
         }
     }
 
-    /// Something that it set going is done.
+    /// Handles a timer or the completion of an operation.
     pub(crate) fn handle(&mut self, world: &mut World, input: Input) -> Result<(), Crashed> {
         let now = self.clock.read(world.queue.now());
         self.running().replicas.values_mut().for_each(|replica| replica.promise.begin_turn(false));
@@ -214,7 +213,7 @@ impl Node {
             Input::Wake => {
                 let moment = world.queue.now();
                 let shard = self.running();
-                // An earlier one may have been scheduled since, and have rung already.
+                // This wake-up may have been superseded by an earlier one.
                 if shard.wake_at.is_some_and(|at| at <= moment) {
                     shard.wake_at = None;
                     shard.multi.handle_timeout(now);
@@ -233,13 +232,13 @@ impl Node {
                 self.finish_checkpoint(world, range, *checkpoint);
             }
             Input::Remove { range, life } if self.lives(range, life) => self.drop_removed(world, range),
-            // The replica has gone meanwhile. Snapshots are fetched from another node, so not here.
+            // The replica was removed meanwhile. `Simulation` handles fetched snapshots, which involve two nodes.
             _ => {}
         }
         Ok(())
     }
 
-    /// Whether the replica is still the same.
+    /// Whether incarnation `life` of the replica still exists.
     pub(crate) fn lives(&self, range: RangeId, life: u64) -> bool {
         self.replica(range).is_some_and(|(_, replica)| replica.life == life)
     }
@@ -266,7 +265,7 @@ impl Node {
         Ok(())
     }
 
-    /// Schedules what the turn has left to be done: batches, the sync, the next wake-up.
+    /// Sends the turn's batches, starts a sync and schedules the next wake-up.
     pub(crate) fn flush(&mut self, world: &mut World) {
         self.send(world);
         if self.disk.begin_sync() {
@@ -305,7 +304,7 @@ impl Node {
     }
 }
 
-/// The groups whose leader speaks in a batch.
+/// The group and term of each message in a batch that comes from a leader.
 fn heard_leaders(batch: &Batch) -> impl Iterator<Item = (RangeId, Term)> {
     let spoken = batch.messages.iter().filter(|(_, message)| message.body.is_from_leader());
     let beats = batch.beats.iter().map(|beat| (beat.range, beat.term));

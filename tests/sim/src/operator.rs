@@ -1,4 +1,4 @@
-//! What an operator, or a balance planner, does all the time: moves members and leaderships, takes checkpoints.
+//! Simulates an operator or balance planner: membership changes, leadership transfers and checkpoints.
 
 use crate::options::{Kind, around, pick};
 use crate::simulation::Simulation;
@@ -8,7 +8,7 @@ use bifro_core::rng::Prng;
 use bifro_raft::{Membership, Role};
 
 impl Simulation {
-    /// Does something, if the weather has it, and schedules the next.
+    /// Performs a random operation, if its kind is enabled, and schedules the next.
     pub(crate) fn operate(&mut self) {
         if !self.faulty {
             return;
@@ -53,8 +53,8 @@ impl Simulation {
         self.end_turn(at);
     }
 
-    /// Tells replicas that do not know that they were removed. Not one that may have been added again since: its newest
-    /// members are from a later entry then.
+    /// Removes replicas that missed their own removal. Skips a replica whose membership is at least as new as the
+    /// leader's, because it may have been added again.
     fn drop_forgotten(&mut self, range: RangeId) {
         let Some(at) = self.some_leader(range) else { return };
         let (group, replica) = self.nodes[at].replica(range).expect("it leads");
@@ -83,7 +83,7 @@ impl Simulation {
     }
 }
 
-/// The members with one or two nodes in other roles. More often than not there are three voters or more.
+/// A membership in which up to two nodes change roles. It usually has at least three voters.
 fn proposed_members(rng: &mut Prng, nodes: u64, current: &Membership) -> (Vec<NodeId>, Vec<NodeId>) {
     let (mut voters, mut learners) = (current.voters.clone(), current.learners.clone());
     for _ in 0..1 + rng.below(2) {

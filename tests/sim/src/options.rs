@@ -1,21 +1,21 @@
-//! What a simulation is asked to do, and the fault model: a run draws its settings once and its weather anew for every episode,
-//! so that some episodes are wild, some have one kind of fault only, and together they have all of them.
+//! The options and the fault model. A run draws its settings once, and its *weather* (kinds and rates of faults) for
+//! each episode. Some episodes thus have many kinds of fault and some only one.
 
 use bifro_core::rng::Prng;
 use bifro_raft::Config;
 use std::time::Duration;
 
-/// Virtual length of an episode: faults for [`FAULTY`], then none until its end, by when everything must be well again.
+/// Virtual length of an episode: faults for [`FAULTY`], then time to recover.
 pub const EPISODE: Duration = Duration::from_secs(60);
 
 /// How much of an episode has faults.
 pub const FAULTY: Duration = Duration::from_secs(45);
 
-/// After healing, clients go on for this long and then begin nothing new.
+/// How long after healing clients keep starting operations.
 pub const CLIENTS_GO_ON: Duration = Duration::from_secs(3);
 
-/// The liveness bound: so long after healing every group has one leader, every command and read is answered, and all members have
-/// equal states.
+/// The liveness bound: this long after healing every group has one leader, every command and read is answered, and all
+/// members have equal states.
 pub const HEALED_WITHIN: Duration = Duration::from_secs(12);
 
 /// What to simulate.
@@ -27,15 +27,15 @@ pub struct Options {
     pub minutes: u64,
     /// Kinds of fault that are left out.
     pub without: Vec<Kind>,
-    /// From this virtual second on, everything that happens is told on standard error.
+    /// Print every event to standard error from this virtual second on.
     pub narrate_from: Option<u64>,
-    /// A mistake to plant in every replica.
+    /// A bug to inject into every replica.
     #[cfg(feature = "mutations")]
     pub mutation: Option<bifro_raft::Mutation>,
 }
 
 impl Options {
-    /// Everything, on so many nodes and for so long.
+    /// Options with all kinds of fault enabled.
     pub fn new(nodes: usize, minutes: u64) -> Self {
         Self {
             nodes,
@@ -53,19 +53,19 @@ impl Options {
 pub enum Kind {
     /// Batches are lost, duplicated, reordered, some by seconds.
     Loss,
-    /// Links are cut, in one direction or both; the cluster is parted.
+    /// Links are cut, in one direction or both, or the cluster is partitioned.
     Cuts,
-    /// Links hold back what they are given, and let it all go at once.
+    /// Links hold batches back and then release them all at once.
     Clogs,
     /// Nodes crash, at any time or exactly at a step of persisting, and start again.
     Crashes,
     /// Disks are slow or full.
     Disks,
-    /// Clocks drift; where no lease rests on them they drift far and jump.
+    /// Clocks drift. Without lease reads they drift far and jump.
     Clocks,
-    /// Nodes stand still for a while.
+    /// Nodes are paused for a while.
     Freezes,
-    /// Members come, go, and change their roles.
+    /// Members join, leave and change roles.
     Changes,
     /// Leadership is handed over.
     Transfers,
@@ -94,22 +94,22 @@ impl Kind {
     }
 }
 
-/// What holds for a whole run.
+/// Parameters that are fixed for a whole run.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) config: Config,
     pub(crate) groups: u64,
-    /// A client's rest between an answer and its next operation, at most.
+    /// A client's maximum delay between a response and its next operation.
     pub(crate) think: Duration,
-    /// How many of a hundred operations are reads.
+    /// Percentage of operations that are reads.
     pub(crate) reads_percent: u64,
-    /// Bytes added to commands, at most.
+    /// Maximum padding of a command, in bytes.
     pub(crate) filler: u64,
 }
 
 impl Settings {
-    /// Draws them. Small limits make rare paths frequent; not so small that a replica which begins with nothing cannot catch up within
-    /// [`HEALED_WITHIN`].
+    /// Draws random settings. Small limits make rare paths frequent, but must still let an empty replica catch up
+    /// within [`HEALED_WITHIN`].
     pub(crate) fn drawn(rng: &mut Prng) -> Self {
         let config = Config {
             quiesce_after: pick(rng, &[None, Some(Duration::from_millis(500)), Some(Duration::from_secs(3))]),
@@ -133,34 +133,34 @@ impl Settings {
     }
 }
 
-/// What an episode is like.
+/// The kinds of fault, fault rates and delays of one episode.
 #[derive(Clone, Debug)]
 pub(crate) struct Weather {
     pub(crate) kinds: Vec<Kind>,
-    /// Between two faults, on average.
+    /// Mean interval between faults.
     pub(crate) pace: Duration,
-    /// Between two operations of the operator, on average.
+    /// Mean interval between the operator's actions.
     pub(crate) operations: Duration,
-    /// Batches lost of a thousand.
+    /// Batches lost, per thousand.
     pub(crate) loss: u64,
-    /// Batches duplicated of a thousand.
+    /// Batches duplicated, per thousand.
     pub(crate) duplicates: u64,
-    /// Batches of a thousand that arrive seconds later.
+    /// Batches delayed by seconds, per thousand.
     pub(crate) stragglers: u64,
     /// Links keep the order, except for stragglers, as connections do.
     pub(crate) ordered: bool,
     pub(crate) delay: Duration,
     pub(crate) jitter: Duration,
-    /// A sync takes up to this.
+    /// Maximum duration of a sync.
     pub(crate) sync: Duration,
-    /// Applying takes up to this; zero: it is done within the turn.
+    /// Maximum delay before entries are applied. If zero, they are applied within the turn.
     pub(crate) apply: Duration,
-    /// Old entries cannot always be read, nor snapshots be made or fetched.
+    /// Reading old entries, and creating or fetching snapshots, can fail.
     pub(crate) fails: bool,
 }
 
 impl Weather {
-    /// Nothing goes wrong.
+    /// No faults.
     pub(crate) fn fair() -> Self {
         Self {
             kinds: Vec::new(),
@@ -204,23 +204,23 @@ impl Weather {
         }
     }
 
-    /// Whether such things happen.
+    /// Whether `kind` is enabled.
     pub(crate) fn has(&self, kind: Kind) -> bool {
         self.kinds.contains(&kind)
     }
 }
 
-/// One of these, each as likely.
+/// Picks one of `choices` uniformly.
 pub(crate) fn pick<T: Copy>(rng: &mut Prng, choices: &[T]) -> T {
     choices[rng.below(choices.len() as u64) as usize]
 }
 
-/// A duration below this one.
+/// A random duration up to `most`.
 pub(crate) fn within(rng: &mut Prng, most: Duration) -> Duration {
     Duration::from_micros(rng.below(most.as_micros() as u64 + 1))
 }
 
-/// A duration around this one: between a tenth and about twice.
+/// A random duration between 0.1 and 1.9 times `mean`.
 pub(crate) fn around(rng: &mut Prng, mean: Duration) -> Duration {
     mean / 10 + within(rng, mean * 9 / 5)
 }

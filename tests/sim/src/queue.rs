@@ -1,5 +1,4 @@
-//! The virtual clock and what is going to happen: events in the order of their time, those of one moment in the order in which
-//! they were scheduled.
+//! The virtual clock and the event queue. Events are ordered by time, then by when they were scheduled.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -32,7 +31,7 @@ impl fmt::Display for Moment {
     }
 }
 
-/// Events to come. Time goes on as they are taken out.
+/// Scheduled events. Popping an event advances the time.
 #[derive(Debug)]
 pub(crate) struct Queue<E> {
     now: Moment,
@@ -48,12 +47,12 @@ struct Scheduled<E> {
 }
 
 impl<E> Queue<E> {
-    /// Nothing to come, at the beginning of time.
+    /// An empty queue at time zero.
     pub(crate) fn new() -> Self {
         Self { now: Moment(0), scheduled: BinaryHeap::new(), sequence: 0 }
     }
 
-    /// The time of the event taken out last.
+    /// The time of the last event popped.
     pub(crate) fn now(&self) -> Moment {
         self.now
     }
@@ -64,7 +63,7 @@ impl<E> Queue<E> {
         self.scheduled.push(Scheduled { at: at.max(self.now), sequence: self.sequence, event });
     }
 
-    /// Schedules an event so much later than now.
+    /// Schedules an event `delay` from now.
     pub(crate) fn after(&mut self, delay: Duration, event: E) {
         self.at(self.now + delay, event);
     }
@@ -93,7 +92,7 @@ impl<E> PartialOrd for Scheduled<E> {
 }
 
 impl<E> Ord for Scheduled<E> {
-    /// The heap's greatest is the earliest.
+    /// Reversed, so that the max-heap yields the earliest event.
     fn cmp(&self, other: &Self) -> Ordering {
         (other.at, other.sequence).cmp(&(self.at, self.sequence))
     }

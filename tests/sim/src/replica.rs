@@ -1,4 +1,4 @@
-//! What a host keeps about one replica besides the group: gone with a crash.
+//! The host's volatile state for one replica, apart from the Raft group.
 
 use crate::disk::{Checkpoint, Stored};
 use crate::invariants::lease_promise::LeasePromise;
@@ -9,7 +9,7 @@ use bifro_core::time::Instant;
 use bifro_raft::{Entry, EntryKind, Group, HardState, Index, Membership, ReadId, Role, SnapshotMeta, Term};
 use std::collections::BTreeMap;
 
-/// Names one operation of one client, and which attempt at it.
+/// Identifies one attempt of one client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ticket {
     pub(crate) client: usize,
@@ -19,7 +19,7 @@ pub(crate) struct Ticket {
 /// One replica.
 #[derive(Debug)]
 pub(crate) struct Replica {
-    /// Tells it from the replicas that this node had of the group before.
+    /// The incarnation, which distinguishes this replica from earlier ones of the group on this node.
     pub(crate) life: u64,
     /// The log as written.
     pub(crate) log: LogCopy,
@@ -28,20 +28,20 @@ pub(crate) struct Replica {
     pub(crate) machine: Machine,
     /// The members as of the last entry applied.
     pub(crate) members: Membership,
-    /// Handed out, not applied yet.
+    /// Committed entries that wait to be applied.
     pub(crate) applying: Vec<Entry>,
-    /// Proposals whose fate is open, by place, with the term they were proposed in.
+    /// Pending proposals by index, with the term in which they were proposed.
     pub(crate) proposals: BTreeMap<Index, (Term, Ticket)>,
     pub(crate) reads: BTreeMap<ReadId, (usize, Ticket)>,
     /// Snapshots that peers may fetch.
     pub(crate) offered: BTreeMap<NodeId, Checkpoint>,
     pub(crate) installing: Option<SnapshotMeta>,
     pub(crate) promise: LeasePromise,
-    /// What was seen of the group when the last turn ended.
+    /// The group's state at the end of the last turn.
     pub(crate) seen: Seen,
 }
 
-/// What the invariants compare a turn's end with.
+/// The previous state of a group, for the invariant checks.
 #[derive(Clone, Debug)]
 pub(crate) struct Seen {
     pub(crate) committed: Index,
@@ -53,7 +53,7 @@ pub(crate) struct Seen {
 }
 
 impl Replica {
-    /// What the host of a replica that has just been started knows.
+    /// The state of a replica that has just started.
     pub(crate) fn new(life: u64, group: &Group, stored: &Stored, now: Instant) -> Self {
         let seen = Seen {
             committed: group.committed(),
@@ -80,7 +80,7 @@ impl Replica {
         replica
     }
 
-    /// The entry that the newest members come from.
+    /// The index of the latest membership entry, or the start of the log.
     pub(crate) fn members_since(&self) -> Index {
         let is_change = |entry: &&Entry| matches!(entry.kind, EntryKind::Membership(_));
         self.log.entries().rev().find(is_change).map_or(self.log.start().index, |entry| entry.id.index)
@@ -92,7 +92,7 @@ impl Replica {
         Checkpoint { meta, machine: self.machine.clone() }
     }
 
-    /// The state machine becomes another one.
+    /// Replaces the state machine with a snapshot.
     pub(crate) fn install(&mut self, checkpoint: &Checkpoint) {
         self.machine = checkpoint.machine.clone();
         self.members = checkpoint.meta.membership.clone();

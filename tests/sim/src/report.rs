@@ -1,6 +1,6 @@
-//! What a simulation has been through: shows that the faults happened and that work was done in spite of them.
+//! Counters of a simulation. They show that faults were injected and that the cluster still made progress.
 
-/// Counts by name, each with its label.
+/// Defines `Report` with the given counters and labels.
 macro_rules! counters {
     ($($(#[doc = $doc:literal])+ $name:ident: $label:literal),+ $(,)?) => {
         /// Counts over one simulation, or several.
@@ -40,7 +40,7 @@ counters! {
     writes: "commands answered",
     /// Reads answered.
     reads: "reads answered",
-    /// Answers that came from a proposal or read that was tried again.
+    /// Proposals and reads that were lost and had to be retried.
     retries: "attempts given up",
     /// Leaders elected.
     elections: "leaders elected",
@@ -58,11 +58,11 @@ counters! {
     disk_faults: "disks slow or full",
     /// Clocks that changed their rate or jumped.
     clock_faults: "clocks changed",
-    /// Nodes that stood still.
+    /// Nodes that were paused.
     freezes: "freezes",
     /// Membership changes begun.
     changes: "membership changes",
-    /// Of them, those with a joint phase.
+    /// Membership changes that used joint consensus.
     joint_changes: "joint changes",
     /// Transfers of leadership begun.
     transfers: "transfers",
@@ -78,8 +78,8 @@ counters! {
     removals: "replicas removed",
     /// Batches sent.
     batches: "batches sent",
-    /// Messages in them.
+    /// Messages in those batches.
     messages: "messages in them",
-    /// Episodes after whose healing everything was well.
+    /// Episodes that passed the liveness check.
     episodes: "episodes",
 }

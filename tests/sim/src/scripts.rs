@@ -1,4 +1,4 @@
-//! Directed scripts: faults at chosen times, where what must be true is about a whole story and not about any one event.
+//! Scripted scenarios with faults at chosen times, for properties of a sequence of events.
 
 use crate::guard;
 use crate::options::{Options, Settings, Weather};
@@ -9,17 +9,17 @@ use bifro_core::rng::Prng;
 use bifro_raft::{Config, Role, Term};
 use std::time::Duration;
 
-/// Long enough for an election, and for a leader to be at home.
+/// Long enough to elect a stable leader.
 const SETTLED: Duration = Duration::from_secs(5);
 
 /// Long enough to begin ten elections that cannot be won.
 const ALONE: Duration = Duration::from_secs(20);
 
-/// A follower is alone for a while and comes back. The others have had a leader all the time, and keep it in its term: who has been
-/// away has nothing to say about that (dissertation, 9.6).
+/// Isolates a follower and reconnects it. The follower must not disrupt the leader that the others kept (dissertation,
+/// 9.6).
 ///
 /// # Errors
-/// If leader or term are others afterwards.
+/// If the leader or the term has changed afterwards.
 pub fn a_follower_comes_back(seed: u64, options: &Options) -> Result<(), String> {
     let settings = Settings { groups: 1, ..Settings::drawn(&mut Prng::new(seed)) };
     let mut simulation = Simulation::with_settings(seed, options.clone(), settings);
@@ -38,11 +38,11 @@ pub fn a_follower_comes_back(seed: u64, options: &Options) -> Result<(), String>
     }
 }
 
-/// Leaders are cut off, one after another, while clients write elsewhere and ask anywhere: a leader that does not know yet that it
-/// was deposed must not answer from its own state. With leases in even seeds, without in odd ones.
+/// Isolates one leader after another while clients write to the new leader and read from any node. A deposed leader
+/// must not serve stale reads. Even seeds use leases, odd seeds do not.
 ///
 /// # Errors
-/// If something that must be true is not.
+/// If an invariant is violated.
 pub fn leaders_are_cut_off(seed: u64, options: &Options) -> Result<(), String> {
     let drawn = Settings::drawn(&mut Prng::new(seed));
     let config = Config { lease_reads: seed.is_multiple_of(2), quiesce_after: None, ..Config::DEFAULT };
@@ -70,7 +70,7 @@ fn isolate(simulation: &mut Simulation, node: usize, until: Moment) {
     }
 }
 
-/// Who leads the first group, in which term.
+/// The leader and term of the first group.
 fn leader(simulation: &Simulation) -> Result<(usize, Term), String> {
     let leads = |node: usize| {
         let (group, _) = simulation.nodes[node].replica(RangeId(0))?;

@@ -1,4 +1,4 @@
-//! One simulation: the cluster from the first event to the last.
+//! The event loop of a simulated cluster of Raft groups.
 
 use crate::client::Client;
 use crate::disk::Checkpoint;
@@ -25,11 +25,11 @@ pub(crate) struct Simulation {
     pub(crate) nodes: Vec<Node>,
     clients: Vec<Client>,
     underlay: Underlay,
-    /// Things go wrong at the moment.
+    /// Faults are being injected.
     pub(crate) faulty: bool,
     /// When the episode's faults end.
     pub(crate) heals_at: Moment,
-    /// A node that stays down when the others are healed: they can do without.
+    /// A node that stays down after healing. No quorum needs it.
     absent: Option<usize>,
     /// Clients begin new operations.
     clients_begin: bool,
@@ -42,7 +42,7 @@ impl Simulation {
         Self::with_settings(seed, options, settings)
     }
 
-    /// The same with these settings.
+    /// Like [`Self::new`], with the given settings.
     pub(crate) fn with_settings(seed: u64, options: Options, settings: Settings) -> Self {
         let rng = Prng::new(seed).derive(options.nodes as u64);
         let nodes = options.nodes;
@@ -105,7 +105,7 @@ impl Simulation {
         self.run_until(begin + EPISODE);
     }
 
-    /// Lets everything happen until this moment.
+    /// Handles events until `end`.
     pub(crate) fn run_until(&mut self, end: Moment) {
         while self.world.queue.now() < end {
             let event = self.world.queue.pop().expect("the underlay always looks again");
@@ -113,7 +113,7 @@ impl Simulation {
         }
     }
 
-    /// What has been seen.
+    /// The counters so far.
     pub(crate) fn report(&self) -> &Report {
         &self.world.report
     }
@@ -197,7 +197,7 @@ impl Simulation {
         (open && !fails && offered.meta == *meta).then(|| offered.clone())
     }
 
-    /// Ends a node's turn: what it did, what the invariants say to it, what leaves.
+    /// Ends a node's turn: executes its effects, checks the invariants and sends its output.
     pub(crate) fn end_turn(&mut self, at: usize) {
         if let Err(Crashed) = self.nodes[at].turn(&mut self.world) {
             return self.crash_as_aimed(at);
@@ -230,7 +230,7 @@ impl Simulation {
         }
     }
 
-    /// Crashes a node that is up, and has it start again after a while.
+    /// Crashes a running node and schedules its restart.
     pub(crate) fn crash(&mut self, at: usize) {
         if self.nodes[at].shard.is_none() {
             return;
@@ -257,14 +257,14 @@ impl Simulation {
         }
     }
 
-    /// A client acts.
+    /// Runs a client's next attempt.
     fn act(&mut self, ticket: Ticket) {
         let client = &mut self.clients[ticket.client];
         if client.ticket() != ticket {
             return;
         }
         if client.operation.is_none() && !self.clients_begin {
-            // It rests until there is something to do again.
+            // Idle until clients may start operations again.
             return self.world.queue.after(Duration::from_secs(1), Event::Client(ticket));
         }
         let Some((operation, at)) =
@@ -324,7 +324,7 @@ impl Simulation {
         }
     }
 
-    /// A node without which every group still has a quorum, whichever of the members it may have in the end.
+    /// Picks a node without which every group keeps a quorum, whichever pending membership takes effect.
     fn dispensable(&mut self) -> Option<usize> {
         let node = self.world.rng.below(self.nodes.len() as u64 * 2);
         let decides =

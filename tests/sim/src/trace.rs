@@ -1,11 +1,11 @@
-//! What happened, as one number: equal seeds must give equal traces.
+//! A hash of a run's events. Equal seeds must give equal traces.
 
-/// Everything that was noted, in order.
+/// An order-dependent hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub(crate) struct Trace(u64);
 
 impl Trace {
-    /// Notes something.
+    /// Adds `words` to the hash.
     pub(crate) fn note(&mut self, words: &[u64]) {
         for word in words {
             // FNV-1a over words, with a shift so that high bits count too.
@@ -13,7 +13,6 @@ impl Trace {
         }
     }
 
-    /// The number.
     pub(crate) const fn hash(self) -> u64 {
         self.0
     }

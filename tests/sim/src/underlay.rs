@@ -1,16 +1,17 @@
-//! A stand-in for the underlay: each node learns, some time after, that another cannot be reached. Told once, until the other is back.
+//! A model of the underlay's failure detector. Each node learns, after a delay and once per outage, that another node
+//! is unreachable.
 
 use crate::node::Node;
 use crate::world::World;
 use std::time::Duration;
 
-/// Between two looks.
+/// Interval between probes.
 pub(crate) const LOOK: Duration = Duration::from_millis(500);
 
-/// Looks that must fail in a row.
+/// Consecutive failed probes after which a node is declared dead.
 const MISSES: u32 = 3;
 
-/// Who has missed whom how often.
+/// The number of consecutive failed probes for each pair of nodes.
 #[derive(Debug)]
 pub(crate) struct Underlay {
     misses: Vec<u32>,
@@ -22,12 +23,12 @@ impl Underlay {
         Self { misses: vec![0; nodes * nodes], nodes }
     }
 
-    /// Whether `at` has declared `other` dead, and so drops what it still hears from it.
+    /// Whether `at` has declared `other` dead, and so drops its messages.
     pub(crate) fn has_given_up(&self, at: usize, other: usize) -> bool {
         self.misses[at * self.nodes + other] >= MISSES
     }
 
-    /// Everybody looks for everybody. Returns who declares whom dead.
+    /// Probes all pairs. Returns `(observer, peer)` for each peer newly declared dead.
     pub(crate) fn look(&mut self, world: &World, nodes: &[Node]) -> Vec<(usize, usize)> {
         let now = world.queue.now();
         let lives = |node: usize| nodes[node].shard.is_some() && nodes[node].frozen_until <= now;

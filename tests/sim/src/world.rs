@@ -1,4 +1,4 @@
-//! What all nodes share: time, network, chance, and the invariants that watch them.
+//! State shared by all nodes: time, network, randomness and the invariant checks.
 
 use crate::disk::Checkpoint;
 use crate::invariants::Checks;
@@ -12,12 +12,12 @@ use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::rng::Prng;
 use bifro_raft::{Batch, FetchId, Index, LogId, SnapshotMeta};
 
-/// Something that happens.
+/// A scheduled event.
 #[derive(Debug)]
 pub(crate) enum Event {
     /// A batch arrives.
     Deliver { from: usize, to: usize, batch: Batch },
-    /// Something that a node set going is done; forgotten if the node has crashed since.
+    /// A node's timer or completion. Ignored if the node has crashed since it was scheduled.
     Node { node: usize, boot: u64, input: Input },
     /// A node starts again.
     Start { node: usize },
@@ -25,19 +25,19 @@ pub(crate) enum Event {
     Client(Ticket),
     /// The next fault.
     Fault,
-    /// The operator does something: members, leaderships, checkpoints.
+    /// The operator changes members, transfers leadership or takes a checkpoint.
     Operate,
-    /// The underlay looks who is alive.
+    /// The failure detector probes all nodes.
     Underlay,
     /// The episode's faults end.
     Heal,
-    /// Clients begin nothing new.
+    /// Clients stop starting operations.
     Settle,
-    /// Everything must be well.
+    /// The cluster must have recovered by now.
     Judge,
 }
 
-/// Something that a node set going is done.
+/// A timer or the completion of an operation that a node started.
 #[derive(Debug)]
 pub(crate) enum Input {
     /// The earliest deadline has come.
@@ -54,18 +54,18 @@ pub(crate) enum Input {
     SnapshotFetched { range: RangeId, life: u64, from: NodeId, meta: SnapshotMeta },
     /// A checkpoint is durable.
     Checkpointed { range: RangeId, life: u64, checkpoint: Box<Checkpoint> },
-    /// A replica that was removed from its group can go.
+    /// A replica that was removed from its group can be deleted.
     Remove { range: RangeId, life: u64 },
 }
 
-/// What a client hears.
+/// A response to a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
-    /// The command made this version, at this place of the log.
+    /// The command produced this version, at this log position.
     Written { version: u64, id: LogId },
-    /// The key has this version and hash.
+    /// The key has this version.
     Read { version: u64 },
-    /// Neither done nor to be done by this attempt.
+    /// The attempt has not taken effect and never will.
     Lost,
 }
 
@@ -82,7 +82,7 @@ pub(crate) struct World {
     pub(crate) trace: Trace,
     pub(crate) report: Report,
     pub(crate) answers: Vec<(Ticket, Answer)>,
-    /// Reads asked for, to give each a name of its own.
+    /// Number of reads requested, used for unique read ids.
     pub(crate) reads: u64,
 }
 
@@ -92,7 +92,7 @@ impl World {
         &mut self.checks[range.0 as usize]
     }
 
-    /// Tells what happens, if that is wanted.
+    /// Prints an event if narration is on.
     pub(crate) fn tell(&self, what: impl FnOnce() -> String) {
         let now = self.queue.now();
         if self.options.narrate_from.is_some_and(|from| now.0 >= from * 1_000_000) {

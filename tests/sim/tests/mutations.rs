@@ -1,4 +1,4 @@
-//! The simulator's own test: every mistake that can be planted is found, within a stated number of seeds.
+//! Tests the simulator itself: it must detect every injected bug within a fixed number of seeds.
 #![cfg(feature = "mutations")]
 
 use bifro_net::broker::Mutation as BrokerMutation;
@@ -14,10 +14,10 @@ fn options(mutation: Mutation, seed: u64) -> Options {
     Options { mutation: Some(mutation), ..Options::new(3 + 2 * (seed as usize % 2), MINUTES) }
 }
 
-/// Seeds within which each is found.
+/// The number of seeds within which a mutation must be detected.
 const fn seeds(mutation: Mutation) -> u64 {
     match mutation {
-        // A log that is short of something committed must be the first to campaign, and win.
+        // Rare: a node that lacks a committed entry must campaign first, and win.
         Mutation::VoteForStaleLog => 400,
         _ => 10,
     }
@@ -32,9 +32,9 @@ fn every_planted_mistake_is_found() {
     let mut missed = Vec::new();
     for mutation in Mutation::ALL {
         let found = match mutation {
-            // Terms that run away are no violation at any one moment: that takes a story.
+            // Rising terms violate no invariant, so this needs a scripted scenario.
             Mutation::SkipPreVote => scripts::a_follower_comes_back(0, &options(mutation, 0)).err(),
-            // A deposed leader must be asked in the second or so in which it does not know that it is: seldom by chance.
+            // A read must reach a deposed leader in the second before it steps down, which is rare in a random run.
             Mutation::EternalLease | Mutation::ReadWithoutQuorum => {
                 (0..20).find_map(|seed| scripts::leaders_are_cut_off(seed, &options(mutation, 0)).err())
             }
@@ -58,10 +58,10 @@ fn a_violation_is_seen_again_with_the_least_command() {
     assert!(least.command().starts_with(&format!("bifro-sim --seed {} --nodes ", failure.seed)));
 }
 
-/// Seeds within which each mistake in the services or the broker is found.
+/// The number of seeds within which a mutation of the services or the broker must be detected.
 const SERVICES_SEEDS: u64 = 120;
 
-/// A seed that is known to find a mistake. It is tried first, which only saves time.
+/// A seed that is known to detect a mutation. It is tried first, which only saves time.
 fn known_seed(name: &str) -> u64 {
     match name {
         "RetryNewestFirst" | "RouteUnled" => 1,
@@ -79,7 +79,7 @@ fn known_seed(name: &str) -> u64 {
     }
 }
 
-/// The mistakes that no seed finds.
+/// The mutations that no seed detects.
 fn missed<M: Copy + Debug>(mutations: &[M], plant: impl Fn(&mut services::Options, M)) -> Vec<M> {
     let is_found = |mutation: M| {
         let mut options = services::Options::new(3, 1);

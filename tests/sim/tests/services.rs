@@ -1,4 +1,4 @@
-//! The services' simulation on an ordinary day: few seeds, so that it is part of every test run. `scripts/ci.sh` runs more.
+//! Simulates the services with a few seeds, as part of every test run. `scripts/ci.sh` runs more.
 
 use bifro_sim::services::{Kind, Options, Report, simulate};
 

@@ -1,4 +1,4 @@
-//! The simulator on an ordinary day: few seeds, so that it is part of every test run. `scripts/ci.sh` runs more.
+//! Simulates Raft groups with a few seeds, as part of every test run. `scripts/ci.sh` runs more.
 
 use bifro_sim::{Kind, Options, Report, scripts, simulate};
 

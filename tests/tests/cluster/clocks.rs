@@ -1,4 +1,4 @@
-//! Clocks that are wrong, and are set: sessions end neither before nor after their time.
+//! Sessions expire on time even if clocks are wrong or jump.
 
 use super::faults::{CLOCK, all_alive, shim, shimmed};
 use bifro_core::client::Version;

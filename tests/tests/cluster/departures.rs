@@ -1,4 +1,4 @@
-//! Nodes that are to go: drained while everybody goes on, or removed when they do not come back.
+//! Draining a node while the cluster keeps serving, and removing a dead node.
 
 use super::replication::{payload, replicated, resume, until_replicated};
 use bifro_core::client::Version;

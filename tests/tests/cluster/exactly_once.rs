@@ -1,4 +1,4 @@
-//! QoS 2 publishes whose client loses its node before it hears PUBREC, and repeats them on another one.
+//! QoS 2 publishes whose client loses its node before PUBREC and resends them to another node.
 
 use super::replication::{payload, resume, until_replicated};
 use bifro_core::client::Version;
@@ -30,8 +30,8 @@ fn listener(node: &Broker, id: &str) -> Client {
     client
 }
 
-/// [MQTT-4.3.3-2] [MQTT5-4.3.3-10] of those that have no session: nobody has noted for them what they were given but the shard they are on. The exchange cannot end, since a
-/// third node stands still, when the publisher's node dies. rumqttc does not set DUP.
+/// [MQTT-4.3.3-2] [MQTT5-4.3.3-10] for subscribers without a session, whose deliveries only their own shard records. A
+/// paused third node keeps the exchange open until the publisher's node dies. rumqttc does not set DUP.
 #[test]
 fn what_a_client_repeats_on_another_node_comes_once_to_connections_without_a_session() {
     for dup in [true, false] {
@@ -70,8 +70,9 @@ fn payloads(client: &mut Client, patience: Duration) -> Vec<String> {
 /// Publishes that a node of two shards has under way for a client.
 const UNDER_WAY: usize = 12;
 
-/// [MQTT-4.3.3-2] [MQTT5-4.3.3-10] [MQTT5-4.8.2]: any member of the group could be chosen for the repetition, on another node or with another session. The exchanges cannot end, since a node with
-/// a subscriber of all of them stands still, and with it some of the members, when the publisher's node dies.
+/// [MQTT-4.3.3-2] [MQTT5-4.3.3-10] [MQTT5-4.8.2]: the resent message could go to any member, on another node or with
+/// another session. A paused node, which hosts some members and a subscriber to all messages, keeps the exchanges open
+/// until the publisher's node dies.
 #[test]
 fn what_a_client_repeats_on_another_node_comes_to_one_member_of_a_group() {
     let mut nodes = cluster_on(3, 2);
@@ -111,8 +112,8 @@ fn what_a_client_repeats_on_another_node_comes_to_one_member_of_a_group() {
     assert_eq!(next, ["0"]);
 }
 
-/// [MQTT5-4.8.2-5]: the publisher's node dies with members that had some of the messages, and their connections are all there was of them. The exchanges cannot end before, since a
-/// node with a subscriber of all of them stands still.
+/// [MQTT5-4.8.2-5]: the publisher's node dies together with members that received some messages and have no session. A
+/// paused node with a subscriber to all messages keeps the exchanges open until then.
 #[test]
 fn what_a_member_without_a_session_had_goes_to_nobody_else_when_it_dies_with_the_publisher_s_node() {
     let mut nodes = cluster_on(3, 2);

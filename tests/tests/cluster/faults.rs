@@ -1,4 +1,4 @@
-//! What goes wrong with one node besides its network: its disk is full, its clock is wrong, it is replaced. Clients publish and receive on all
+//! Node faults other than the network: a full disk, a wrong clock, replacement. Clients publish and receive on all
 //! nodes meanwhile, and nothing acknowledged may be lost.
 
 use super::partitions::is_root;
@@ -85,8 +85,8 @@ fn lead(node: &Broker, name: &str) {
     }
 }
 
-/// Waits until the first node says that something is wrong with it and leads nothing, and 16 sessions take messages published on it and on the
-/// second.
+/// Waits until the first node reports itself unhealthy and leads no range, and 16 sessions accept messages published on
+/// the first and second nodes.
 fn until_others_lead(nodes: &[Broker], publishers: &mut [Client; 2]) {
     let start = Instant::now();
     nodes[0].wait_for_metric("bifro_ranges_led", |led| led == 0.0);
@@ -134,7 +134,7 @@ pub(crate) fn shimmed(library: &Path, settings: &[String]) -> Vec<Broker> {
     settings.iter().zip(&bind).map(start).collect()
 }
 
-/// The disk of the leader of all ranges does not answer for a while: it writes, and never hears that anything is durable.
+/// The disk of the node that leads all ranges stalls for a while, so its writes do not become durable.
 #[test]
 fn a_node_whose_disk_stalls_gives_its_ranges_away_and_nothing_acknowledged_is_lost() {
     let library = shim("stall", STALL);
@@ -268,8 +268,8 @@ int clock_gettime(clockid_t id, struct timespec *time) {
 }
 "#;
 
-/// A node that died for good is replaced on its address by one with an empty directory: when it is evicted its replicas are made anew, and then
-/// another may die.
+/// A dead node is replaced at the same address by one with an empty directory. After the eviction its replicas are
+/// rebuilt, and the cluster survives another failure.
 #[test]
 fn a_node_replaced_with_an_empty_disk_takes_the_place_of_the_one_that_died() {
     let bind: Vec<SocketAddr> = (0..3).map(|_| free_address()).collect();
@@ -293,8 +293,7 @@ fn a_node_replaced_with_an_empty_disk_takes_the_place_of_the_one_that_died() {
     });
 }
 
-/// A node that was away for so long that it was evicted comes back with its old disk: its replicas are no members any more, and nobody counts
-/// their votes.
+/// An evicted node returns with its old disk. Its replicas are no longer members, so their votes do not count.
 #[test]
 fn a_node_that_comes_back_with_an_old_disk_after_its_eviction_harms_nobody() {
     let bind: Vec<SocketAddr> = (0..4).map(|_| free_address()).collect();

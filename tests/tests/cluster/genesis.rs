@@ -1,4 +1,4 @@
-//! A cluster is made once, by a majority of its seeds, whoever starts when and ends when.
+//! A cluster is founded once, by a majority of its seeds, in whatever order nodes start and stop.
 
 use bifro_core::client::Version;
 use bifro_core::message::QoS;

@@ -1,4 +1,4 @@
-//! What a member of a shared group leaves goes to a member on another node.
+//! Messages left behind by a member of a shared group go to a member on another node.
 
 use bifro_core::client::Version;
 use bifro_core::message::QoS;

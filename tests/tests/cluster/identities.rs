@@ -1,4 +1,4 @@
-//! Copies of data directories, old ones, and nodes that come back elsewhere: who is a node, and who is not.
+//! Node identity with copied or stale data directories and changed addresses.
 
 use super::ranges::range;
 use super::recovery::{UNUSABLE, publish_to_all, recover_all, remove_lost, seeds, until_equal};
@@ -30,7 +30,8 @@ fn move_to(node: &Crashed, from: &[SocketAddr], to: &[SocketAddr]) {
     std::fs::write(&file, moved).expect("written");
 }
 
-/// A cluster of three with 16 sessions that have a message each, and a retained one; and copies of its directories, with addresses and seeds of their own.
+/// A three-node cluster with 16 sessions of one message each and a retained message. Also returns copies of its
+/// directories, with their own addresses and seeds.
 fn copied() -> (Vec<Broker>, Vec<Crashed>) {
     let (bind, nodes) = seeds(3);
     leave_sessions(&nodes[1], 16);

@@ -1,4 +1,4 @@
-//! Nodes as real processes that find each other, lose each other and meet again.
+//! Cluster tests with real processes: discovery, failures and recovery.
 
 mod certificates;
 mod clocks;

@@ -1,4 +1,4 @@
-//! Clients of several nodes: what is published on one is received on all, whoever dies meanwhile.
+//! Delivery between nodes: a message published on one node is received on all, even while nodes fail.
 
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
@@ -191,8 +191,8 @@ fn a_flood_to_a_subscriber_that_does_not_read_on_another_node_costs_bounded_memo
     assert!(worst < Duration::from_secs(2), "{worst:?}");
 }
 
-/// What a client sent to a node that stood still waits in its socket, and is the first that the node hears when it goes on. By then others have
-/// subscribed without waiting for it.
+/// A publish sent to a paused node waits in the socket and is the first input when the node resumes. By then, clients
+/// of other nodes have subscribed without that node's confirmation.
 #[test]
 fn a_node_that_stood_still_acknowledges_nothing_that_passes_new_subscribers() {
     let nodes = cluster_on(3, 2);

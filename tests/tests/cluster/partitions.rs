@@ -1,4 +1,4 @@
-//! Cut networks, by `scripts/cluster.sh` in network namespaces. Needs root.
+//! Network partitions, made by `scripts/cluster.sh` in network namespaces. Needs root.
 
 use super::replication::kept;
 use super::storm::{Addresses, Clients, under};

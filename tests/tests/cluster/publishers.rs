@@ -1,4 +1,4 @@
-//! What publishers are told, and what they can rely on.
+//! The acknowledgements that publishers receive, and what they guarantee.
 
 use bifro_core::client::Version;
 use bifro_core::message::QoS;

@@ -1,4 +1,4 @@
-//! What operators see of ranges, and change of them.
+//! Inspecting and changing ranges as an operator.
 
 use super::departures::bifroctl;
 use super::replication::{leave_sessions, publish, replicated};

@@ -1,4 +1,4 @@
-//! Most of the nodes burn. What is left goes on when an operator says so, and what was lost does not come back.
+//! Recovery after losing a majority of nodes: the rest continue on an operator's command, and lost nodes cannot rejoin.
 
 use super::departures::{bifroctl, told_of};
 use super::ranges::{list, range, text};

@@ -1,4 +1,4 @@
-//! Persistent sessions that outlive nodes: whoever dies, nothing acknowledged is lost, and clients go on elsewhere.
+//! Persistent sessions survive the failure of any node: no acknowledged message is lost, and clients resume elsewhere.
 
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
@@ -115,7 +115,8 @@ fn sessions_are_reached_from_every_node_and_resumed_on_any() {
     }
 }
 
-/// A leader that has synced a message before its followers have is missing only their word, and waits for none of its heartbeats, which are 100 ms apart.
+/// A leader that syncs a message before its followers needs only their acknowledgement. It must not wait for the next
+/// heartbeat, which is up to 100 ms away.
 #[test]
 fn a_publish_is_acknowledged_as_soon_as_a_follower_has_it() {
     let nodes = replicated(3);
@@ -162,7 +163,7 @@ fn a_session_outlives_the_node_of_its_client_and_the_node_that_led_it() {
     while payload(&mut client) != "at last" {}
 }
 
-/// Each node is killed in turn and comes back, while a publisher on another sends without a pause to a session that is away.
+/// Each node is killed and restarted in turn, while a publisher on another sends continuously to an offline session.
 #[test]
 fn every_node_is_killed_in_turn_and_no_acknowledged_message_is_lost() {
     let mut nodes = replicated(3);

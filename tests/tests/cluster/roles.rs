@@ -1,4 +1,4 @@
-//! Six processes of different roles that are one cluster: a seed, three that store, two front ends; and mosquitto's clients.
+//! A cluster with separate roles (a seed, three storage nodes, two front ends), tested with mosquitto's clients.
 
 use super::departures::bifroctl;
 use super::replication::until_replicated;

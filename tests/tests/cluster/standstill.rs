@@ -1,7 +1,7 @@
-//! A node that leads stands still, for so long that others take its place, and goes on as if nothing had been. Clients publish and receive on
-//! all nodes meanwhile.
+//! A leader is paused until other nodes replace it, and then resumes. Clients publish and receive on all nodes
+//! meanwhile.
 //!
-//! `BIFRO_STANDSTILL_SECONDS` is how long it does the second time, by default ten: 60 is long enough for it to be evicted.
+//! `BIFRO_STANDSTILL_SECONDS` sets the length of the second pause (default 10). With 60 the node is evicted.
 
 use super::replication::until_replicated;
 use super::storm::{Clients, addresses_of, under};

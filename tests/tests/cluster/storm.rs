@@ -1,5 +1,5 @@
-//! Nodes are killed, stopped and started again, over and over, while clients publish and receive on all of them; then it is counted.
-//! `BIFRO_STORM_ROUNDS` makes it longer.
+//! Nodes are killed, stopped and restarted repeatedly while clients publish and receive on all of them. Then the
+//! messages are counted. `BIFRO_STORM_ROUNDS` makes the test longer.
 
 use super::replication::{kept, until_replicated};
 use bifro_core::message::QoS;
@@ -112,7 +112,8 @@ fn publisher(n: usize, world: &World) -> Sent {
     seen
 }
 
-/// Receives for a session that is resumed wherever it can be. Returns every message, and how often it came; and how often it was disconnected.
+/// Receives on a session, resuming it on any available node. Returns the count of each message and the number of
+/// disconnects.
 fn subscriber(n: usize, world: &World) -> (BTreeMap<String, u32>, u32) {
     let mut rng = Prng::new(1_000 + n as u64);
     let options = kept(&format!("subscriber-{n}"));
@@ -234,8 +235,8 @@ fn sessions_live_through_a_storm() {
     });
 }
 
-/// Every node is ended in order and started again, one after the other, under clients that each know one of them: those of the node that is
-/// restarted are disconnected, the others hear nothing of it.
+/// Each node is restarted gracefully in turn. Each client uses one node, and only the clients of the restarting node
+/// are disconnected.
 #[test]
 fn a_rolling_restart_loses_nothing_and_disconnects_each_client_once() {
     let (mut nodes, addresses) = three();

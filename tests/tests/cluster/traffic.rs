@@ -1,4 +1,4 @@
-//! Traffic rules: which groups of nodes serve which tenants, whatever node an operator has told it, and whatever dies.
+//! Traffic rules, which assign tenants to groups of nodes. They can be set on any node and survive failures.
 
 use super::departures::bifroctl;
 use bifro_core::client::Version;

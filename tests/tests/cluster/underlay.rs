@@ -1,4 +1,4 @@
-//! Construction, failure detection, leaving, coming back; strangers.
+//! Membership: forming a cluster, failure detection, leaving, rejoining, and rejecting foreign nodes.
 
 use bifro_tests::Broker;
 use bifro_tests::cluster::{SECRET, begin, cluster, cluster_id, free_address, id, node, page, wait_for};

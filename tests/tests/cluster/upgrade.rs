@@ -1,4 +1,5 @@
-//! Nodes of the release before this one are upgraded one after the other, and taken back, while clients publish and receive with QoS 1 and 2 on all of them.
+//! A rolling upgrade from the previous release and a rollback, while clients publish and receive with QoS 1 and 2 on
+//! all nodes.
 
 use super::replication::resume;
 use super::storm::{Addresses, Clients, addresses_of, moved, under};
@@ -87,7 +88,8 @@ impl Roamer<'_> {
         (sent, worst)
     }
 
-    /// Counts how often an application gets each number (method B of QoS 2), until it has all that were sent and nothing more comes.
+    /// Counts how often an application gets each number (method B of QoS 2), until it has all that were sent and
+    /// nothing more comes.
     fn receive(mut self, sent: &OnceLock<u32>) -> BTreeMap<u32, u32> {
         let (mut client, mut heard) = (self.enter(), BTreeMap::new());
         let (mut held, mut quiet_since) = (HashSet::new(), Instant::now());
@@ -123,7 +125,7 @@ impl Roamer<'_> {
     }
 }
 
-/// What was there before the first node is upgraded, and has to be afterwards: sessions with what they have queued, and retained messages.
+/// Creates state that must survive the upgrade: sessions with queued messages, and retained messages.
 fn leave_things(node: &Broker) {
     let mut publisher = Client::connect(node.tcp(), Version::V5, "leaves-things");
     for n in 0..AWAY {

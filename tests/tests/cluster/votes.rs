@@ -1,4 +1,4 @@
-//! Who votes in the ranges when nodes go in whatever manner: a majority of what there was goes on.
+//! The voters of ranges when nodes leave or fail: a majority of the previous voters keeps a range available.
 
 use super::replication::{replicated, resume, until_replicated};
 use bifro_core::client::Version;

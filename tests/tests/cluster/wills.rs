@@ -1,4 +1,4 @@
-//! Wills of clients that have no session, when their node ends.
+//! Wills of clients that have no session, when their node stops.
 
 use super::replication::replicated;
 use bifro_core::client::Version;

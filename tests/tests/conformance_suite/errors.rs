@@ -1,4 +1,5 @@
-//! Chapters 1.5, 2 and 4.8 (3.1.1), 4.13 (5.0): what is malformed closes the connection, with the reason where there is one.
+//! Chapters 1.5, 2 and 4.8 (3.1.1), 4.13 (5.0): a malformed packet closes the connection, with a reason code where
+//! there is one.
 
 use crate::suite::{ALL, AT_LEAST_ONCE, AT_MOST_ONCE, anybody, frame, join_tenant, name, no_properties, text};
 use bifro_core::client::Version;

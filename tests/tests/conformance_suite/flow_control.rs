@@ -136,7 +136,8 @@ fn a_smaller_window_after_a_reconnect_holds_for_what_is_sent_again() {
     client.expect_silence();
 }
 
-/// [MQTT5-3.3.4-7]: without `disconnect_on_excess`. Many clients send all they have when they are back, whatever Receive Maximum says.
+/// [MQTT5-3.3.4-7]: without `disconnect_on_excess`. Many clients send their whole backlog after a reconnect, ignoring
+/// Receive Maximum.
 #[test]
 fn a_client_that_sends_all_it_has_at_once_gets_on() {
     for version in ALL {
@@ -180,7 +181,8 @@ fn a_client_that_exceeds_the_servers_receive_maximum_is_put_out() {
     }
 }
 
-/// [MQTT5-3.3.4-7] [MQTT5-4.9.0-1]: PUBACK, PUBCOMP, and PUBREC with an error give a place back; PUBREC without does not.
+/// [MQTT5-3.3.4-7] [MQTT5-4.9.0-1]: PUBACK, PUBCOMP, and PUBREC with an error restore the send quota; a successful
+/// PUBREC does not.
 #[test]
 fn acknowledgements_give_places_back() {
     let (mut client, _) = join_tenant("one", Version::V5);

@@ -1,5 +1,6 @@
-//! The normative statements of MQTT 3.1.1 and 5.0 that bind a server, shown at the wire by a raw client against a real
-//! broker: a module per chapter, and the statements by number above each test. `tests/CONFORMANCE.md` is made from them.
+//! The normative statements of MQTT 3.1.1 and 5.0 that bind a server, tested on the wire by a raw client against a real
+//! broker: a module per chapter, and the statements by number above each test. `tests/CONFORMANCE.md` is generated from
+//! them.
 
 mod acks;
 mod aliases;

@@ -79,8 +79,8 @@ fn what_waited_for_a_session_arrives_in_order_and_before_what_is_new() {
     }
 }
 
-/// [MQTT-4.6.0-2] [MQTT-4.6.0-3] [MQTT-4.6.0-4] [MQTT5-4.6.0-2] [MQTT5-4.6.0-3] [MQTT5-4.6.0-4]: client statements by
-/// the letter, which the server keeps to as the receiver and sender that it is.
+/// [MQTT-4.6.0-2] [MQTT-4.6.0-3] [MQTT-4.6.0-4] [MQTT5-4.6.0-2] [MQTT5-4.6.0-3] [MQTT5-4.6.0-4]: these formally bind
+/// clients, but the server follows them too.
 #[test]
 fn acknowledgements_leave_in_the_order_of_what_they_answer() {
     for version in ALL {

@@ -124,7 +124,8 @@ fn no_property_stands_twice_in_connack_and_all_are_of_connack() {
     assert!(seen.contains(&PropertyId::AssignedClientIdentifier) && seen.contains(&PropertyId::SessionExpiryInterval));
 }
 
-/// [MQTT5-3.3.4-3] [MQTT5-3.3.2-17]: user properties of SUBSCRIBE, UNSUBSCRIBE and acknowledgements are taken and go nowhere.
+/// [MQTT5-3.3.4-3] [MQTT5-3.3.2-17]: user properties of SUBSCRIBE, UNSUBSCRIBE and acknowledgements are accepted and
+/// ignored.
 #[test]
 fn user_properties_of_other_packets_are_accepted() {
     let user = block(|w| w.pair(PropertyId::UserProperty, "k", "v").pair(PropertyId::UserProperty, "k", "v"));

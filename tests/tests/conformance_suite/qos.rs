@@ -1,4 +1,4 @@
-//! Chapter 4.3 and 4.4: the server as the sender of QoS 1 and 2, and what it sends again.
+//! Chapter 4.3 and 4.4: the server as the sender of QoS 1 and 2, and retransmission.
 
 use crate::suite::{
     ALL, AT_LEAST_ONCE, EXACTLY_ONCE, anybody, as_ack, as_publish, at_once, expect_ack, id, lasting, name, pass, resume,

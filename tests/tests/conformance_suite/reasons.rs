@@ -1,5 +1,5 @@
-//! Every reason code this server sends, and how to provoke it: by packet, in the order of the codes. Those that are shown
-//! elsewhere name their test.
+//! Every reason code this server sends, and how to provoke it: by packet, in the order of the codes. For codes tested
+//! elsewhere, a comment names the test.
 
 use crate::suite::{
     AT_LEAST_ONCE, AT_MOST_ONCE, EXACTLY_ONCE, answer_to, anybody, as_ack, block, broken_listener, broker,
@@ -34,7 +34,8 @@ fn anonymous(properties: &[u8]) -> ConnectOptions {
     options
 }
 
-/// [MQTT5-3.2.2-8] [MQTT5-3.2.2-7] [MQTT5-3.2.2-6] [MQTT5-4.13.2-1]; 0x84 for a level and 0x8C are in `connect` and `auth`.
+/// [MQTT5-3.2.2-8] [MQTT5-3.2.2-7] [MQTT5-3.2.2-6] [MQTT5-4.13.2-1]; 0x84 for a level and 0x8C are in `connect` and
+/// `auth`.
 #[test]
 fn connack_says_why() {
     let of = |tenant: &str| of_tenant(tenant, Version::V5);
@@ -122,8 +123,8 @@ fn connack_says_which_quota_is_used_up() {
     assert!(refused > 0, "three in less than two seconds");
 }
 
-/// [MQTT5-3.4.2-1] [MQTT5-3.5.2-1] [MQTT5-3.6.2-1] [MQTT5-3.7.2-1]; 0x83 needs a service that does not answer, and is shown
-/// by the session's own tests.
+/// [MQTT5-3.4.2-1] [MQTT5-3.5.2-1] [MQTT5-3.6.2-1] [MQTT5-3.7.2-1]; 0x83 needs a service that does not answer, and is
+/// covered by the session's own tests.
 #[test]
 fn acknowledgements_say_how_it_went() {
     let utf8 = block(|w| w.byte(PropertyId::PayloadFormatIndicator, 1));

@@ -1,4 +1,4 @@
-//! What the chapters share: one broker for all of them, names that do not collide, and packets with every field spelt out.
+//! Shared fixtures: one broker for all chapters, unique names, and packets with every field explicit.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -31,8 +31,8 @@ pub(crate) const QOS: [QoS; 3] = [AT_MOST_ONCE, AT_LEAST_ONCE, EXACTLY_ONCE];
 
 const JWT_SECRET: &[u8] = b"the secret of the conformance suite, 32 bytes and more";
 
-/// Listeners: TCP for anybody, WebSocket for anybody, TCP with tokens, TCP with SCRAM, TCP with a provider that is down. A
-/// token names its tenant, and each tenant has one thing that is different.
+/// Listeners: anonymous TCP, anonymous WebSocket, TCP with tokens, TCP with SCRAM, and TCP with a provider that is
+/// down. A token names its tenant, and each tenant differs from the default in one respect.
 const CONFIG: &str = r#"
 [[listener]]
 protocol = "tcp"

@@ -1,4 +1,4 @@
-//! Rows 8, 10 and 11: names that would change what a rule means, files that say nothing or nonsense, and wills as a back door.
+//! Rows 8, 10 and 11: names that would change a rule's meaning, empty or invalid files, and wills that bypass rules.
 
 use crate::arena::{Arena, MIB, VERSIONS, expect_refused};
 use bifro_core::client::Version;

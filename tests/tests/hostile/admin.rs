@@ -1,4 +1,4 @@
-//! Row 22: the HTTP endpoint for operators, used by no operator.
+//! Row 22: hostile requests to the admin HTTP endpoint.
 
 use crate::arena::{Arena, MIB};
 use bifro_tests::{PATIENCE, http};

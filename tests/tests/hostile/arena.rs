@@ -1,4 +1,4 @@
-//! A broker with a bystander: someone who uses it as one should while somebody else does not.
+//! A broker with a bystander: a well-behaved client that runs while another client misbehaves.
 
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
@@ -38,7 +38,7 @@ impl Arena {
         Self::around(Broker::start(2, extra))
     }
 
-    /// The same with one shard, for tight bounds on memory. Each shard keeps the buffers and tables that a flood has
+    /// An arena with one shard, for tight bounds on memory. Each shard keeps the buffers and tables that a flood has
     /// made it use, so with two the growth depends on where the kernel puts the connections.
     pub(crate) fn on_one_shard(extra: &str) -> Self {
         Self::around(Broker::start(1, extra))
@@ -148,7 +148,8 @@ fn go_round(address: SocketAddr, rounds: &(Mutex<u64>, Condvar), stopped: &Recei
     }
 }
 
-/// Asserts that a CONNECT was refused: with `reason` (5.0) or `return_code` (3.x), or, where neither is given, by closing.
+/// Asserts that a CONNECT was refused: with `reason` (5.0) or `return_code` (3.x), or, where neither is given, by
+/// closing.
 pub(crate) fn expect_refused(client: &mut Client, reason: Option<bifro_mqtt::reason::Reason>) {
     if let Some(reason) = reason {
         let received = client.recv();

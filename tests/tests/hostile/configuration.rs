@@ -1,4 +1,4 @@
-//! Rows 26 and 30: files that say something else than they mean, at start and at reload.
+//! Rows 26 and 30: invalid or misleading configuration files, at startup and on reload.
 
 use crate::arena::{Arena, MIB};
 use bifro_core::client::Version;

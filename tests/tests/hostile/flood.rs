@@ -1,4 +1,4 @@
-//! Rows 4 and 29: much of the same, sent by those who never read, never release, or have not even said who they are.
+//! Rows 4 and 29: floods from clients that never read, never send PUBREL, or have not authenticated.
 
 use crate::arena::{Arena, MIB, VERSIONS};
 use crate::raw::{PINGREQ, block, field, packet};
@@ -67,7 +67,8 @@ fn row_04_qos2_flood_with_one_packet_id_and_no_pubrel_is_one_message() {
     arena.finish(16 * MIB);
 }
 
-/// What is kept for each identifier is its number, and there are 65,535. Who wants to hold clients to Receive Maximum can: `flow_control` shows it.
+/// The broker stores only the packet identifiers, of which there are 65,535. Receive Maximum can also be enforced: see
+/// `flow_control`.
 #[test]
 fn row_04_qos2_flood_with_many_packet_ids_and_no_pubrel_costs_little() {
     let mut arena = Arena::new();

@@ -1,4 +1,4 @@
-//! Rows 1, 2, 3 and 16: lengths that lie, and errors in the middle of what was half understood.
+//! Rows 1, 2, 3 and 16: wrong lengths, and errors in partly decoded input.
 
 use crate::arena::{Arena, MIB, VERSIONS};
 use crate::raw::{PINGREQ, PUBLISH, RawConnect, field, packet, publish, subscribe, user_property};

@@ -1,4 +1,4 @@
-//! Rows 6 and 13: packets that are not for a client to send, that answer nothing, or that ask for nothing.
+//! Rows 6 and 13: server-only packets, unsolicited acknowledgements and empty requests.
 
 use crate::arena::{Arena, MIB, VERSIONS};
 use crate::raw::{AUTH, PINGREQ, SUBSCRIBE, UNSUBSCRIBE, block, field, packet, publish, subscribe, text_property};

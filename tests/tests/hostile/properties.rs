@@ -1,4 +1,4 @@
-//! Row 5: properties that do not belong there, stand twice, or have a value outside their range.
+//! Row 5: properties that are misplaced, duplicated or out of range.
 
 use crate::arena::{Arena, MIB, expect_refused};
 use crate::raw::{
@@ -114,7 +114,8 @@ fn row_05_a_packet_with_a_wrong_property_ends_the_connection_with_the_reason() {
         cases.push(("AUTH", packet(AUTH, &[&[0x18], &block(V5, &block_of)]), reason));
     }
     for (name, bytes, reason) in cases {
-        // One subscription identifier in a PUBLISH is well-formed, and forbidden to clients [MQTT5-3.3.4-6]: 0x82 as well.
+        // One subscription identifier in a PUBLISH is well-formed, and forbidden to clients [MQTT5-3.3.4-6]: 0x82 as
+        // well.
         let mut client = arena.client(V5, "offender");
         client.send_bytes(&bytes);
         eprintln!("{name}: {bytes:02x?}");

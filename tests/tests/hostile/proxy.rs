@@ -1,6 +1,6 @@
-//! Row 21: who says where a client comes from, and who may.
+//! Row 21: client addresses reported by proxies, and which proxies are trusted.
 //!
-//! Anonymous clients are admitted from this machine only, so an address that is believed shows in the answer to CONNECT.
+//! Anonymous clients are admitted only from this machine, so CONNACK shows whether the broker trusted an address.
 
 use crate::arena::{Arena, MIB, VERSIONS};
 use crate::ws_client;

@@ -1,4 +1,4 @@
-//! Packets as no encoder would write them.
+//! Builds malformed packets.
 
 use bifro_core::client::Version;
 

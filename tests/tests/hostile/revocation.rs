@@ -1,4 +1,4 @@
-//! Row 9: a permission that is taken away while what it allowed is still there: session, subscription, queue, retained message.
+//! Row 9: revoking a permission while a session, subscription, queue or retained message still depends on it.
 
 use crate::access::{guarded, replace_rules};
 use crate::arena::{MIB, VERSIONS};
@@ -34,8 +34,8 @@ fn row_09_a_live_subscription_ends_with_its_permission() {
             writer.publish_acked(topic, b"after");
         }
         writer.publish_acked("open/exact", b"after");
-        // The wildcard that covers more than was revoked goes on, without what was. Copies of the first message may come
-        // before, one for each subscription that matched.
+        // The broader wildcard subscription keeps delivering, except for the revoked topics. Copies of the first
+        // message may arrive first, one for each subscription that matched.
         let next = loop {
             let received = topic_and_payload(&reader.recv_publish());
             if received.1 == b"after" {

@@ -1,4 +1,4 @@
-//! Row 19: clients that take their time, fall silent, or never read.
+//! Row 19: clients that send slowly, stop sending, or never read.
 
 use crate::arena::{Arena, MIB, VERSIONS};
 use crate::raw::packet;

@@ -1,4 +1,4 @@
-//! Row 14: bytes that are no UTF-8, or UTF-8 that no string may contain, in every field that is a string.
+//! Row 14: invalid UTF-8 and forbidden code points in every string field.
 
 use crate::arena::{Arena, MIB, VERSIONS};
 use crate::raw::{

@@ -1,4 +1,4 @@
-//! Rows 17 and 24: many at once for what only one can have.
+//! Rows 17 and 24: many connections compete for something that only one can hold.
 
 use crate::arena::{Arena, MIB};
 use bifro_core::client::Version;
@@ -23,8 +23,7 @@ fn contender(number: usize) -> ConnectOptions {
     options
 }
 
-/// Whether the connection is the one that has stayed. One that has lost was told so, where its version can say it
-/// [MQTT5-3.1.4-3].
+/// Whether this connection survived. A replaced connection is notified if its version supports that [MQTT5-3.1.4-3].
 fn has_stayed(client: &mut Client, number: usize) -> bool {
     client.send(&Packet::PingReq);
     let mut told = false;

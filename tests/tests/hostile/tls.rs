@@ -1,4 +1,4 @@
-//! Row 31: the wrong protocol on the wrong port, handshakes that never end, and certificates that prove nothing.
+//! Row 31: the wrong protocol on the wrong port, handshakes that never end, and invalid certificates.
 
 use crate::arena::{Arena, MIB, VERSIONS};
 use bifro_core::client::Version;

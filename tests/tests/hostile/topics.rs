@@ -1,4 +1,4 @@
-//! Rows 7, 15, 20 and 27: topics that are none, that are too much, or that an alias stands for.
+//! Rows 7, 15, 20 and 27: invalid topics, topics beyond the limits, and topic aliases.
 
 use crate::arena::{Arena, MIB, VERSIONS, expect_refused};
 use crate::raw::{field, packet, publish, subscribe, text_property, unsubscribe, user_property};

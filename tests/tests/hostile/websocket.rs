@@ -1,4 +1,4 @@
-//! Row 28: frames and handshakes that WebSocket forbids, and those it allows but nobody sends.
+//! Row 28: WebSocket frames and handshakes that are forbidden, or valid but unusual.
 
 use crate::arena::{Arena, MIB, VERSIONS};
 use crate::ws_client::{self, BINARY, CLOSE, CONTINUATION, FIN, PING, PONG, TEXT, UPGRADE, frame};

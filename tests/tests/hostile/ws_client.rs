@@ -1,4 +1,4 @@
-//! A WebSocket client that can also do what none should: every frame is written by hand.
+//! A WebSocket client that builds its own frames, so it can violate the protocol.
 
 use bifro_tests::PATIENCE;
 use bifro_tests::client::Stream;
@@ -27,8 +27,8 @@ const MASK: [u8; 4] = [0x5A, 0xC3, 0x01, 0xFE];
 pub(crate) const UPGRADE: &str = "Host: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
                                   Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
 
-/// A connection after the handshake. As a [`Stream`] it puts each write into one binary frame and shows the payload of what
-/// comes back; a close frame is the end.
+/// A connection after the handshake. As a [`Stream`] it puts each write into one binary frame and reads the payload of
+/// incoming frames. A close frame ends the stream.
 pub(crate) struct WsClient {
     stream: TcpStream,
     raw: Vec<u8>,

@@ -1,5 +1,5 @@
-//! README and "Getting started" as somebody follows them: what they say to type is typed, in their order, on a machine of its own, as far as
-//! Linux makes one by namespaces. Only cargo is spared: the programs are built already.
+//! Runs the commands of README and "Getting started" in order, isolated in Linux namespaces. Only cargo is skipped,
+//! because the programs are already built.
 
 use super::parts;
 use super::sources::root;
@@ -18,8 +18,8 @@ fn is_root() -> bool {
     unsafe { libc::geteuid() == 0 }
 }
 
-/// A machine without any network but its own, on which nothing runs yet. It ends with its first program, or when the time is up. None if the
-/// user may not make one.
+/// A command that runs in fresh namespaces with a private network. They end with their first process or at a timeout.
+/// `None` if the user may not create namespaces.
 fn machine() -> Option<Command> {
     let machine = || {
         let mut command = Command::new("timeout");

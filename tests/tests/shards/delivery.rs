@@ -1,4 +1,5 @@
-//! Two hundred clients over two shards: order, nothing acknowledged lost, QoS 2 exactly once, over flapping connections.
+//! Two hundred clients over two shards: order, nothing acknowledged lost, QoS 2 exactly once, over flapping
+//! connections.
 
 use crate::{broker, expect_both_shards, options};
 use bifro_core::message::QoS;
@@ -39,8 +40,8 @@ fn wish(prefix: &str, rng: &mut Prng) -> Wish {
     Wish { subscriptions, residue, qos }
 }
 
-/// [MQTT-4.6.0-6], [MQTT5-4.6.0-6] per publisher and topic; [MQTT-4.3.2-2], [MQTT-4.3.3-2]; sessions keep QoS 1 and 2 messages
-/// while their client is away [MQTT-3.1.2-5], [MQTT5-4.1.0-1].
+/// [MQTT-4.6.0-6], [MQTT5-4.6.0-6] per publisher and topic; [MQTT-4.3.2-2], [MQTT-4.3.3-2]; sessions keep QoS 1 and 2
+/// messages while their client is away [MQTT-3.1.2-5], [MQTT5-4.1.0-1].
 #[test]
 fn two_hundred_clients_of_two_shards_get_what_was_promised() {
     let broker = broker();

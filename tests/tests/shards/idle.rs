@@ -1,4 +1,5 @@
-//! Idle connections over both shards: kept alive by pings, none lost, and cheap. `scripts/figures.sh` measures the full size.
+//! Idle connections over both shards: kept alive by pings, none lost, and cheap. `scripts/figures.sh` measures the full
+//! size.
 
 use crate::{broker, expect_both_shards, options};
 use bifro_mqtt::packet::Packet;

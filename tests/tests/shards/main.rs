@@ -1,5 +1,5 @@
-//! Two shards really share the work: clients of both, with a history checker. Every test drives a real broker with `--cores 2`
-//! and names its seed when it fails; `BIFRO_SEED` replays one, `BIFRO_SOAK_SECONDS` goes on with new seeds for so long.
+//! Tests with clients on two shards and a history checker. Every test drives a real broker with `--cores 2` and names
+//! its seed when it fails; `BIFRO_SEED` replays one, `BIFRO_SOAK_SECONDS` runs new seeds for that long.
 
 mod delivery;
 mod idle;

@@ -1,4 +1,4 @@
-//! Publishers that are faster than their subscriber: nothing that was acknowledged is dropped for one that reads.
+//! Publishers that outpace their subscriber: no acknowledged message is dropped while the subscriber keeps reading.
 
 use bifro_core::client::Version;
 use bifro_core::message::QoS;

@@ -1,5 +1,5 @@
-//! Subscribe, then publish: once a SUBACK has been received, whatever any client of any shard publishes arrives; once an
-//! UNSUBACK has been received, nothing does. Hammered with fresh topics whose match was cached as "nobody" a moment before.
+//! Races between subscribing and publishing: a message published on any shard after SUBACK arrives, and one published
+//! after UNSUBACK does not. Uses fresh topics for which an empty match has just been cached.
 
 use crate::{broker, expect_both_shards, options};
 use bifro_core::message::QoS;
@@ -128,8 +128,8 @@ impl Hammer {
     }
 }
 
-/// [MQTT-3.8.4-1] and [MQTT-3.10.4-2] as a client may understand them: the acknowledgement is the moment from which it holds,
-/// for publishers on every shard.
+/// [MQTT-3.8.4-1] and [MQTT-3.10.4-2] from a client's view: the change is in effect once it is acknowledged, for
+/// publishers on every shard.
 #[test]
 fn what_is_published_after_suback_arrives_and_after_unsuback_does_not() {
     let broker = broker();

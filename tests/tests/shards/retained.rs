@@ -1,4 +1,4 @@
-//! Retained messages: the last writer wins, for readers on both shards alike, whoever writes from wherever.
+//! Retained messages: the last write wins for readers on both shards, whichever shard it came from.
 
 use crate::{broker, expect_both_shards};
 use bifro_core::message::QoS;
@@ -28,8 +28,8 @@ fn write(client: &mut Client, topic: &str, payload: &[u8], seed: u64) {
     assert!(!ack.reason.is_error(), "seed {seed:#x}: {received:?}");
 }
 
-/// What new subscribers find, by topic. Retained messages come after the SUBACK, and nothing marks the last one; so all readers
-/// subscribe first, and each is read until nothing has come for a while.
+/// The retained messages that new subscribers receive, by topic. Retained messages come after the SUBACK, and nothing
+/// marks the last one; so all readers subscribe first, and each is read until nothing has come for a while.
 fn read(broker: &Broker, seed: u64) -> Vec<HashMap<String, Vec<u8>>> {
     let subscribe = |reader: u32| {
         let name = format!("reader{seed:x}-{reader}");

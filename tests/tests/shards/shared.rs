@@ -1,4 +1,4 @@
-//! Shared subscriptions with members on both shards that come and go.
+//! Shared subscriptions with members on both shards that join and leave.
 
 use crate::{broker, expect_both_shards, options};
 use bifro_core::message::QoS;

@@ -1,5 +1,5 @@
-//! Takeover storms: a hundred connections with one client id at the same time, clean and persistent, 3.1.1 and 5.0, from both
-//! shards; one owner at every moment, one in the end.
+//! Takeover storms: a hundred connections with one client id at the same time, clean and persistent, 3.1.1 and 5.0,
+//! from both shards; one owner at every moment, one in the end.
 
 use crate::{broker, expect_both_shards};
 use bifro_core::client::Version;

@@ -1,4 +1,4 @@
-//! Wills across shards: once for each client that is lost, never for one that says goodbye.
+//! Wills across shards: published once for each lost connection, and never after DISCONNECT.
 
 use crate::{broker, expect_both_shards};
 use bifro_core::message::QoS;
@@ -17,8 +17,8 @@ fn mortal(seed: u64, n: u32) -> ConnectOptions {
     options
 }
 
-/// [MQTT-3.1.2-8], [MQTT5-3.1.2-8]: a connection that is lost, or taken over, publishes its will; [MQTT-3.14.4-3]: one that is
-/// ended by DISCONNECT does not.
+/// [MQTT-3.1.2-8], [MQTT5-3.1.2-8]: a connection that is lost, or taken over, publishes its will; [MQTT-3.14.4-3]: one
+/// that is ended by DISCONNECT does not.
 #[test]
 fn lost_and_replaced_clients_leave_one_will_each_and_polite_ones_none() {
     let broker = broker();

@@ -1,4 +1,4 @@
-//! The checkout's own source files, for tests that judge them.
+//! The checkout's own source files, for tests that check them.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -49,8 +49,8 @@ pub(crate) fn is_test_file(path: &str) -> bool {
     path.starts_with("tests/") || path.contains("/tests/") || path.ends_with("/tests.rs") || path.ends_with("_test.rs")
 }
 
-/// The line, from 0, at which a Rust file's test module begins; the number of lines if there is none. Test modules stand
-/// last.
+/// The line, from 0, at which a Rust file's test module begins; the number of lines if there is none. Test modules come
+/// last in a file.
 pub(crate) fn test_lines_begin(source: &Source) -> usize {
     if is_test_file(&source.path) {
         return 0;

@@ -1,4 +1,4 @@
-//! Ends of connections, and what becomes of their slots.
+//! Closing connections and reusing their slots.
 
 use super::*;
 
@@ -110,7 +110,7 @@ fn nothing_received_is_reported_after_close() {
         bench.ring.close(slot);
         bench.until("closed", |bench| bench.ring.sockets() == 0);
         assert_eq!(bench.bytes_of(slot), b"");
-        // Its buffer is back: all of them are usable.
+        // The buffer was recycled, so the whole pool is usable.
         let (mut client, slot) = bench.connect();
         bench.ring.recv(slot);
         let said = pattern(50_000);

@@ -1,4 +1,4 @@
-//! Accepting and receiving: echo, pauses, want of buffers, want of descriptors, readiness of foreign descriptors.
+//! Accepting and receiving: echo, pauses, and running out of buffers or descriptors.
 
 use super::*;
 

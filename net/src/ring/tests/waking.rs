@@ -5,7 +5,7 @@ use crate::cores::{ExecutorsConfig, spawn_executors};
 use std::sync::Mutex;
 use std::sync::mpsc::channel;
 
-/// Runs `work` on one shard to its result.
+/// Runs `work` on one shard and returns its result.
 fn on_executor<T: Send + 'static, W: Future<Output = T> + 'static>(
     backend: Backend,
     work: impl FnOnce() -> W + Send + 'static,
@@ -23,7 +23,7 @@ fn on_executor<T: Send + 'static, W: Future<Output = T> + 'static>(
     result
 }
 
-/// Parks until `done` or the test's patience ends.
+/// Parks until `done` or the test times out.
 async fn park_until(bench: &mut Bench, what: &str, done: impl Fn(&Bench) -> bool) {
     let start = Instant::now();
     bench.turn();
@@ -40,7 +40,7 @@ fn a_deadline_ends_the_sleep_whatever_an_earlier_sleep_was_given() {
         on_executor(small.backend, move || async move {
             let mut ring = Ring::new(small).expect("a ring");
             let mut events = Vec::new();
-            // A far deadline first, overtaken by a wake.
+            // First a distant deadline, interrupted by a wake-up.
             ring.waker().wake();
             ring.park(Some(PATIENCE)).await.expect("park");
             for delay in [Duration::from_millis(30), Duration::from_millis(10)] {

@@ -1,4 +1,4 @@
-//! Descriptors of others: readiness is reported once per arrival, and however often the kernel ends the poll.
+//! Watched descriptors: readiness is reported once per arrival, even after the kernel terminates the poll.
 
 use super::*;
 use std::net::UdpSocket;

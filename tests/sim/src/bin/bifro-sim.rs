@@ -1,5 +1,6 @@
-//! Soaks: `bifro-sim --seed S --minutes M [--seeds N] [--nodes N]` runs seeds S, S+1, … of Raft groups, `bifro-sim services --seed S …` of the services
-//! over them, and ends with 1 at the first violation.
+//! The simulator's command line. `bifro-sim --seed S --minutes M [--seeds N] [--nodes
+//! N]` simulates Raft groups with seeds S, S+1, …, and `bifro-sim services --seed S …` whole brokers. Exits with status
+//! 1 at the first violation.
 #![expect(clippy::print_stdout, reason = "a report on standard output is what the program is for")]
 
 use bifro_sim::{Kind, Options, Report, minimise, services, simulate};
@@ -96,7 +97,7 @@ fn services_kind(name: &str) -> Result<services::Kind, String> {
 
 fn main() -> ExitCode {
     let Arguments { what, raft } = Arguments::parse();
-    // Violations are told below, and looking for the least command makes more of them.
+    // Silence panics: violations are printed below, and minimising a failure causes more of them.
     std::panic::set_hook(Box::new(|_| {}));
     match what {
         None => run_raft(raft),
@@ -127,7 +128,7 @@ fn run_raft(Raft { seeds, minutes, nodes, without }: Raft) -> ExitCode {
 fn run_services(arguments: Services) -> ExitCode {
     let Services { seeds, episodes, nodes, without, go_on, .. } = arguments;
     if seeds.narrate_from.is_some() {
-        // What the services have to say stands between what happens.
+        // Interleave the services' log with the narration.
         tracing_subscriber::fmt().with_env_filter("debug").without_time().with_writer(std::io::stderr).init();
     }
     let mut options = services::Options::new(nodes as usize, episodes);

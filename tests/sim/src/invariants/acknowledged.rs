@@ -1,4 +1,4 @@
-//! No acknowledged command is lost: when all is well again, every replica has it, exactly once.
+//! No acknowledged command is lost: after healing, every replica has it, exactly once.
 
 use crate::machine::{CLIENTS, Machine};
 use bifro_raft::LogId;
@@ -6,9 +6,9 @@ use bifro_raft::LogId;
 /// Each client's last acknowledged command.
 #[derive(Debug, Default)]
 pub(crate) struct Acknowledged {
-    /// Its number and the version it made.
+    /// Its sequence number and the version that it produced.
     last: [(u64, u64); CLIENTS],
-    /// The furthest place in the log that was acknowledged.
+    /// The highest acknowledged log position.
     furthest: LogId,
 }
 
@@ -19,7 +19,7 @@ impl Acknowledged {
         self.furthest = self.furthest.max(id);
     }
 
-    /// Looks for every acknowledged command in a state.
+    /// Checks that `machine` contains every acknowledged command.
     pub(crate) fn check(&self, machine: &Machine) {
         let (applied, furthest) = (machine.applied, self.furthest);
         assert!(applied.index >= furthest.index, "acknowledged: {furthest} is lost, states end at {applied}");

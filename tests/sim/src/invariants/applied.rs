@@ -1,10 +1,10 @@
-//! State Machine Safety: if a replica has applied an entry at an index, no other will ever apply another one there (Raft
-//! figure 3). And each applies them one after another.
+//! State Machine Safety: no two replicas apply different entries at the same index (Raft figure 3). Each replica also
+//! applies entries in order, without gaps.
 
 use bifro_core::ids::NodeId;
 use bifro_raft::{Entry, LogId};
 
-/// Everything that was applied anywhere, by place.
+/// Every entry applied on any replica, by index.
 #[derive(Debug, Default)]
 pub(crate) struct StateMachineSafety {
     history: Vec<Entry>,

@@ -1,17 +1,18 @@
-//! What is committed: on a quorum of disks, by a leader whose own term it is (Raft sections 5.3 and 5.4.2), and for ever.
+//! Commitment: a committed entry is durable on a quorum and never changes, and a leader commits by counting replicas
+//! only in its own term (Raft sections 5.3 and 5.4.2).
 
 use crate::node::Node;
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_raft::{Index, LogId, Membership, Role, Term};
 
-/// Every committed entry, and the newest term in which one up to it was first seen to be.
+/// Every committed entry, with the highest term in which it or an earlier entry was first seen committed.
 #[derive(Debug, Default)]
 pub(crate) struct Commitment {
     entries: Vec<(LogId, Term)>,
 }
 
 impl Commitment {
-    /// The last committed entry that was so before `term`.
+    /// The last entry committed before `term`.
     pub(crate) fn before(&self, term: Term) -> Option<LogId> {
         let end = self.entries.partition_point(|(_, seen)| *seen < term);
         self.entries[..end].last().map(|(id, _)| *id)
@@ -26,7 +27,7 @@ impl Commitment {
         self.entries.get(usize::try_from(index.0.checked_sub(1)?).ok()?).map(|(id, _)| *id)
     }
 
-    /// A node's turn has ended: looks at what it has taken for committed in it.
+    /// Checks the entries that a node marked as committed in its last turn.
     pub(crate) fn note(&mut self, nodes: &[Node], at: usize, range: RangeId) {
         let node = nodes[at].id();
         let (group, replica) = nodes[at].replica(range).expect("it has had a turn");

@@ -1,11 +1,11 @@
-//! Configuration Safety: members change one step at a time, each step only when the one before is committed, and voters only by way
-//! of a joint phase, so that any two quorums that may decide meet (Raft section 6).
+//! Configuration Safety: a membership change starts only after the previous one is committed, and voters change only
+//! through joint consensus, so any two active quorums intersect (Raft section 6).
 
 use crate::replica::Replica;
 use bifro_core::ids::NodeId;
 use bifro_raft::{Entry, EntryKind, Index, Membership};
 
-/// Remembers nothing: each step is judged by the leader's own log.
+/// Stateless: each change is checked against the leader's own log.
 #[derive(Debug, Default)]
 pub(crate) struct ConfigurationSafety;
 
@@ -28,7 +28,7 @@ impl ConfigurationSafety {
     }
 }
 
-/// Whether every quorum of the one meets every quorum of the other.
+/// Whether every quorum of `current` intersects every quorum of `next`.
 fn is_step(current: &Membership, next: &Membership) -> bool {
     if current.is_joint() {
         return !next.is_joint() && next.voters == current.voters;

@@ -5,7 +5,7 @@ use bifro_core::ids::NodeId;
 use bifro_raft::Term;
 use std::collections::BTreeMap;
 
-/// Who led when.
+/// The leader of each term.
 #[derive(Debug, Default)]
 pub(crate) struct ElectionSafety {
     leaders: BTreeMap<Term, NodeId>,

@@ -1,4 +1,4 @@
-//! Leader Completeness: what is committed in a term is in the logs of the leaders of all later ones (Raft figure 3).
+//! Leader Completeness: an entry committed in a term is in the log of every later leader (Raft figure 3).
 
 use super::commitment::Commitment;
 use crate::logcopy::LogCopy;

@@ -1,12 +1,12 @@
-//! The promise that leases rest on: who has heard from a leader within an election timeout, or cannot know because it has just
-//! started, votes for nobody else, unless the leader itself has asked for the election (Raft section 6, dissertation 6.4.1).
+//! The promise that leases depend on: a replica votes for no other node within an election timeout of its start or its
+//! last contact with a leader, except in a leadership transfer (Raft section 6, dissertation 6.4.1).
 
 use bifro_core::ids::NodeId;
 use bifro_core::time::Instant;
 use bifro_raft::{Batch, Body};
 use std::time::Duration;
 
-/// Whether a batch has a vote that a leader wanted.
+/// Whether a batch contains a vote request for a leadership transfer.
 pub(crate) fn is_released_by(batch: &Batch) -> bool {
     batch.messages.iter().any(|(_, message)| matches!(message.body, Body::Vote { transfer: true, .. }))
 }
@@ -14,9 +14,9 @@ pub(crate) fn is_released_by(batch: &Batch) -> bool {
 /// What one replica has promised.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LeasePromise {
-    /// When, by its own clock, it last heard from a leader, or was started.
+    /// Local time of the last contact with a leader, or of the replica's start.
     heard: Instant,
-    /// In this turn somebody campaigned because the leader asked for it.
+    /// This turn handles a vote request for a leadership transfer.
     released: bool,
 }
 
@@ -26,17 +26,17 @@ impl LeasePromise {
         Self { heard: now, released: false }
     }
 
-    /// The leader has spoken, and was believed.
+    /// Records that the replica accepted a message from its leader.
     pub(crate) fn note_heard(&mut self, now: Instant) {
         self.heard = now;
     }
 
-    /// A turn begins, with a vote that a leader wanted or without.
+    /// Starts a turn. `released` is the result of [`is_released_by`] for its input.
     pub(crate) fn begin_turn(&mut self, released: bool) {
         self.released = released;
     }
 
-    /// The replica votes for somebody else.
+    /// Checks a vote for another node.
     pub(crate) fn check_vote(&self, node: NodeId, candidate: NodeId, now: Instant, election_timeout: Duration) {
         let since = now.since(self.heard);
         let free = self.released || since >= election_timeout;

@@ -1,22 +1,22 @@
-//! Commands and reads of a key are linearizable (Herlihy and Wing 1990). The values only grow, one version per command, so versions
-//! are the order, and it is enough that no operation comes before one that was finished when it began: a read sees at least
-//! every version that was told before, a command makes a newer one.
+//! Commands and reads of a key are linearizable (Herlihy and Wing 1990). Each command increments the version, so
+//! versions define the order, and it suffices to check that order against real time. A read must see at least the
+//! newest version returned before it began, and a command must produce a newer one.
 
 use crate::machine::KEYS;
 
-/// The newest version of each key that anybody was told.
+/// The newest version of each key returned to any client.
 #[derive(Debug, Default)]
 pub(crate) struct Linearizable {
     told: [u64; KEYS],
 }
 
 impl Linearizable {
-    /// An operation begins: what it must not be older than.
+    /// The lower bound on the version for an operation that begins now.
     pub(crate) fn floor(&self, key: usize) -> u64 {
         self.told[key]
     }
 
-    /// A read that began when `floor` was told is answered.
+    /// Checks the result of a read that began at version `floor`.
     pub(crate) fn note_read(&mut self, key: usize, floor: u64, version: u64) {
         assert!(
             version >= floor,
@@ -25,7 +25,7 @@ impl Linearizable {
         self.told[key] = self.told[key].max(version);
     }
 
-    /// A command that began when `floor` was told is answered.
+    /// Checks the result of a command that began at version `floor`.
     pub(crate) fn note_written(&mut self, key: usize, floor: u64, version: u64) {
         assert!(
             version > floor,

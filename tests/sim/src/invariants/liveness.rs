@@ -1,12 +1,12 @@
-//! Liveness, the stated time after all faults have ended: every group has exactly one leader, every command and read is answered, and
-//! all members have applied the same, to equal checksums.
+//! Liveness, checked a fixed time after all faults have ended: every group has exactly one leader, every command and
+//! read is answered, and all members have applied the same entries and have equal checksums.
 
 use super::Checks;
 use crate::node::Node;
 use bifro_core::ids::RangeId;
 use bifro_raft::{Group, Role};
 
-/// Judges a healed cluster with so many operations unanswered.
+/// Checks a healed cluster. `waiting` is the number of pending operations.
 pub(crate) fn check(nodes: &[Node], checks: &[Checks], waiting: usize) {
     assert!(waiting == 0, "liveness: {waiting} operations are not answered");
     for (range, checks) in checks.iter().enumerate() {
@@ -29,7 +29,7 @@ fn check_group(nodes: &[Node], range: RangeId, checks: &Checks) {
     for member in group.membership().members() {
         let node = &nodes[member.0 as usize];
         if node.shard.is_none() {
-            // It stays away on purpose; the others can do without.
+            // The node is kept down on purpose. The others have a quorum without it.
             continue;
         }
         let Some((_, replica)) = node.replica(range) else { panic!("liveness: {member} has no replica of {range}") };
@@ -40,7 +40,7 @@ fn check_group(nodes: &[Node], range: RangeId, checks: &Checks) {
     }
 }
 
-/// A replica in words, for a failure.
+/// Describes a replica for a failure message.
 fn state(node: &Node, range: RangeId) -> String {
     let describe = |group: &Group| {
         let (role, term, quiet) = (group.role(), group.term().0, if group.is_quiet() { ", quiet" } else { "" });

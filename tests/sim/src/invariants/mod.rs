@@ -1,4 +1,4 @@
-//! What must always be true, one invariant per file, and what must be true again when all faults are over.
+//! The safety invariants, one per file, and the liveness check that runs after healing.
 
 pub(crate) mod acknowledged;
 pub(crate) mod applied;
@@ -17,7 +17,7 @@ use crate::replica::Replica;
 use bifro_core::ids::NodeId;
 use bifro_raft::Term;
 
-/// The invariants of one group, with what they remember.
+/// The state of the invariant checks of one group.
 #[derive(Debug, Default)]
 pub(crate) struct Checks {
     pub(crate) election_safety: election_safety::ElectionSafety,
@@ -31,7 +31,7 @@ pub(crate) struct Checks {
 }
 
 impl Checks {
-    /// A replica leads from now on.
+    /// Checks a newly elected leader.
     pub(crate) fn note_leader(&mut self, node: NodeId, term: Term, replica: &Replica, stored: Option<&Stored>) {
         self.election_safety.note(node, term, stored);
         leader_completeness::check(&self.commitment, node, term, &replica.log);

@@ -1,5 +1,5 @@
-//! What a message promises is durable when it leaves: the sender's term, its vote, the entries it confirms; and a vote is given once
-//! per term (Raft section 5.2).
+//! The sender's term, its vote and the entries that it acknowledges are durable before a message is sent. A node votes
+//! at most once per term (Raft section 5.2).
 
 use crate::disk::{Disk, Stored};
 use crate::world::World;
@@ -7,13 +7,13 @@ use bifro_core::ids::NodeId;
 use bifro_raft::{Batch, Body, Message, Term};
 use std::collections::BTreeMap;
 
-/// Who voted for whom.
+/// The vote of each node in each term.
 #[derive(Debug, Default)]
 pub(crate) struct Promises {
     votes: BTreeMap<(Term, NodeId), NodeId>,
 }
 
-/// A batch leaves.
+/// Checks an outgoing batch.
 pub(crate) fn check(world: &mut World, disk: &Disk, from: NodeId, to: NodeId, batch: &Batch) {
     let small = batch.beats.iter().map(|beat| (beat.range, beat.term));
     let small = small.chain(batch.replies.iter().map(|reply| (reply.range, reply.term)));
@@ -39,7 +39,7 @@ impl Promises {
                 let kept = durable.term > term || durable.vote == Some(to);
                 assert!(kept, "promises: {from} votes for {to} in term {} before that is durable", term.0);
             }
-            // What was confirmed in a term that is over may have been replaced since.
+            // Entries acknowledged in an earlier term may have been overwritten since.
             Body::Accepted { matched, .. } if durable.term == term && !stored.is_removed => {
                 let kept = stored.log.last().index.max(stored.checkpoint.meta.last.index);
                 assert!(kept >= matched, "promises: {from} confirms {}, durable is only {}", matched.0, kept.0);

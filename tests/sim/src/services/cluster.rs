@@ -1,4 +1,4 @@
-//! One simulation: the cluster from the first event to the last.
+//! The event loop of a simulated cluster of brokers.
 
 use super::connections::Conn;
 use super::endpoint::{LinkOutput, Note, Parcel};
@@ -27,17 +27,17 @@ use bifro_swim::Message as Membership;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What a node's clock shows at the beginning: Unix time, as a node's does.
+/// The initial reading of the clocks. It is Unix time, as on a real node.
 const EPOCH: Instant = Instant::from_micros(1_700_000_000_000_000);
 /// How far a clock may be ahead.
 const SKEW: Duration = Duration::from_secs(600);
-/// How often it is looked whether everything is well again.
+/// Interval between liveness checks after healing.
 const LOOK: Duration = Duration::from_millis(250);
 
-/// Something that happens.
+/// A scheduled event.
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// A shard turns.
+    /// A shard runs a turn.
     Turn(Place),
     /// A write to a node's log is done.
     Written {
@@ -49,7 +49,7 @@ pub(crate) enum Event {
         node: usize,
         boot: u64,
     },
-    /// A node's underlay looks at the clock.
+    /// A node's membership timer fires.
     Membership {
         node: usize,
         boot: u64,
@@ -75,12 +75,12 @@ pub(crate) enum Event {
         way: usize,
         note: Note,
     },
-    /// A client's words arrive.
+    /// A packet from a client arrives.
     ToServer {
         conn: ConnId,
         what: ToServer,
     },
-    /// Words for a client arrive.
+    /// A packet for a client arrives.
     ToClient {
         conn: ConnId,
         what: ToClient,
@@ -91,7 +91,7 @@ pub(crate) enum Event {
         packet_id: u16,
         once: bool,
     },
-    /// A client does the next thing.
+    /// A client takes its next step.
     Subscriber {
         index: usize,
     },
@@ -105,16 +105,16 @@ pub(crate) enum Event {
     Start {
         node: usize,
     },
-    /// The next fault, and the next of several cuts.
+    /// Injects the next fault. `Flap` injects the next cut of a series.
     Fault,
     Flap,
-    /// A process that has said goodbye ends.
+    /// A process that is stopping or leaving exits.
     End(usize, u64),
     /// The episode's faults end.
     Heal,
-    /// Clients begin nothing new.
+    /// Clients stop starting operations.
     Quiesce,
-    /// It is looked whether everything is well again.
+    /// Checks liveness.
     Look {
         healed: Moment,
     },
@@ -133,7 +133,7 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// Tells what happens, if that is wanted.
+    /// Prints an event if narration is on.
     pub(crate) fn tell(&self, what: impl FnOnce() -> String) {
         let now = self.queue.now();
         if self.options.narrate_from.is_some_and(|from| now.0 >= from * 1_000_000) {
@@ -154,10 +154,10 @@ pub(crate) struct Simulation {
     pub(crate) listeners: Vec<Listener>,
     pub(crate) checks: Checks,
     boots: u64,
-    /// Things go wrong at the moment.
+    /// Faults are being injected.
     pub(super) faulty: bool,
     pub(super) heals_at: Moment,
-    /// Clients begin new things.
+    /// Clients may start new operations.
     pub(crate) clients_begin: bool,
     pub(crate) seen: Seen,
 }
@@ -284,7 +284,7 @@ impl Simulation {
         process.shards.get_mut(usize::from(place.shard))
     }
 
-    /// There is something for a shard to do.
+    /// Schedules a turn for a shard that has new input.
     pub(super) fn wake(&mut self, node: usize, shard: u16) {
         let delay = within(&mut self.world.rng, self.world.weather.turn);
         self.turn_at(node, shard, self.world.queue.now() + delay);
@@ -326,7 +326,7 @@ impl Simulation {
         if has_stopped {
             return self.shard_stopped(place);
         }
-        // A shard that wants to go on at once does so after a breath.
+        // A minimum delay makes time advance even if the shard is always busy.
         let at = self.nodes[node].clock.when(next).max(now + Duration::from_micros(100));
         self.turn_at(node, shard, at);
     }
@@ -358,7 +358,7 @@ impl Simulation {
         }
     }
 
-    /// What the shards have handed to the storage begins.
+    /// Starts the writes and jobs that the shards have queued for the storage.
     fn begin_storing(&mut self, node: usize) {
         let now = self.world.queue.now();
         let slow = if self.nodes[node].slow_until > now { Duration::from_secs(2) } else { Duration::ZERO };
@@ -407,7 +407,7 @@ impl Simulation {
         self.follow_membership(node);
     }
 
-    /// Ends a process, and has the node start again after a while.
+    /// Kills a process and schedules the node's restart.
     pub(super) fn crash(&mut self, node: usize) {
         let Some(process) = self.nodes[node].process.take() else { return };
         self.world.report.crashes += 1;

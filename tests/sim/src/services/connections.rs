@@ -6,7 +6,7 @@ use super::messages::{ConnId, ToClient, ToServer};
 use crate::options::within;
 use crate::queue::Moment;
 
-/// Whose connection it is.
+/// The client that owns a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ClientKey {
     Subscriber(usize),
@@ -23,23 +23,23 @@ pub(super) struct Conn {
     pub(super) must_be_refused: bool,
     pub(super) client: ClientKey,
     pub(super) place: Place,
-    /// What was said before arrives by then.
+    /// Arrival time of the last packet sent, for each direction.
     to_server: Moment,
     to_client: Moment,
     is_open: bool,
-    /// The client has left it: it hears nothing more.
+    /// The client has closed the connection and receives nothing more.
     is_left: bool,
 }
 
 impl Simulation {
-    /// A client connects to some node that is up. None if none is.
+    /// Connects a client to a random running node. `None` if all nodes are down.
     pub(super) fn connect(&mut self, client: ClientKey) -> Option<ConnId> {
         let up: Vec<usize> = (0..self.nodes.len()).filter(|node| self.nodes[*node].process.is_some()).collect();
         let node = *up.get(self.world.rng.below(up.len() as u64) as usize)?;
         self.connect_to(node, client)
     }
 
-    /// A client connects to some shard of this node. None if it is down.
+    /// Connects a client to a random shard of `node`. `None` if the node is down.
     pub(super) fn connect_to(&mut self, node: usize, client: ClientKey) -> Option<ConnId> {
         let boot = self.nodes[node].process.as_ref()?.boot;
         let shard = self.world.rng.below(self.nodes[node].shards.into()) as u16;
@@ -63,7 +63,7 @@ impl Simulation {
         Some(id)
     }
 
-    /// A client says something.
+    /// Sends a packet from a client.
     pub(super) fn tell_server(&mut self, id: ConnId, what: ToServer) {
         let (now, delay) = (self.world.queue.now(), within(&mut self.world.rng, self.world.weather.client));
         let Some(conn) = self.conns.get_mut(&id).filter(|conn| !conn.is_left) else { return };

@@ -9,18 +9,18 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 
-/// What arrives reliably and in order.
+/// Data that is delivered reliably and in order.
 #[derive(Clone, Debug)]
 pub(crate) enum Parcel {
-    /// The answer to a call.
+    /// Accepts a connection attempt.
     Answer,
-    /// Who this end is.
+    /// The sender's identity.
     Greet(Hello),
-    /// Messages, each behind its length.
+    /// Length-prefixed messages.
     Run(Lane, Bytes),
 }
 
-/// What is sent once, and may be lost.
+/// A signal that is sent once and may be lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Note {
     Ping,
@@ -28,7 +28,7 @@ pub(crate) enum Note {
     Close,
 }
 
-/// What the network brings.
+/// Input from the network.
 #[derive(Clone, Debug)]
 pub(crate) enum LinkInput {
     Called(LinkId),
@@ -36,13 +36,13 @@ pub(crate) enum LinkInput {
     Note(LinkId, Note),
 }
 
-/// What the network is to carry.
+/// Output to the network.
 #[derive(Clone, Debug)]
 pub(crate) enum LinkOutput {
     Dial(LinkId, SocketAddr),
     Parcel(LinkId, Parcel),
     Note(LinkId, Note),
-    /// This end is gone. What it has sent and has not arrived is lost.
+    /// This end has closed. Its parcels in flight are lost.
     Over(LinkId),
 }
 
@@ -50,7 +50,7 @@ pub(crate) enum LinkOutput {
 struct End {
     dialled: bool,
     is_up: bool,
-    /// The end of the handshake, and later of the idle time.
+    /// The handshake deadline, or the idle deadline once the link is up.
     expires_at: Instant,
     /// Something was sent since the last read.
     has_sent: bool,
@@ -98,7 +98,7 @@ impl Endpoint {
         }
     }
 
-    /// Takes a parcel, or a ping.
+    /// Handles a parcel, or a ping if `parcel` is `None`.
     fn receive(&mut self, link: LinkId, parcel: Option<Parcel>) {
         // The answer for an unknown link is QUIC's stateless reset.
         let Some(end) = self.ends.get_mut(&link) else { return self.outputs.push(LinkOutput::Note(link, Note::Close)) };

@@ -1,4 +1,5 @@
-//! What goes wrong: draws a fault of a kind that the weather has and makes it happen. Every fault ends by itself, at the latest when the episode heals.
+//! Fault injection: picks one of the kinds enabled for the episode. Every fault ends by itself, at the latest when the
+//! episode heals.
 
 use super::cluster::{Event, Simulation};
 use super::links::Place;
@@ -9,14 +10,14 @@ use crate::queue::Moment;
 use bifro_net::broker::Command;
 use std::time::Duration;
 
-/// How long a process goes on after it has begun to leave.
+/// How long a process keeps running after it has begun to leave.
 const FAREWELL: Duration = Duration::from_millis(500);
 
 /// How long a process may take to close its connections and hand over its ranges.
 const STOP_WITHIN: Duration = Duration::from_secs(3);
 
 impl Simulation {
-    /// Makes the next fault happen and schedules the one after.
+    /// Injects a fault and schedules the next.
     pub(super) fn fault(&mut self) {
         if !self.faulty {
             return;
@@ -57,7 +58,7 @@ impl Simulation {
         self.world.network.cut_all(cut, until);
     }
 
-    /// A cut for a second or so, and again after as long.
+    /// Schedules a series of cuts, each about a second long and a second apart.
     fn flap(&mut self) {
         self.world.report.flaps += 1;
         for round in 0..1 + self.world.rng.below(6) {
@@ -66,7 +67,7 @@ impl Simulation {
         }
     }
 
-    /// One cut of several.
+    /// Injects one cut of a series.
     pub(super) fn flap_once(&mut self) {
         if self.faulty {
             self.cut(&[600, 1_500]);
@@ -114,7 +115,7 @@ impl Simulation {
         }
     }
 
-    /// A process tells the others that it leaves, and ends.
+    /// A process announces that it leaves the cluster, then exits.
     fn leave(&mut self, node: usize) {
         if self.world.queue.now() + FAREWELL >= self.heals_at {
             return self.crash(node);
@@ -148,7 +149,7 @@ impl Simulation {
         self.nodes[node].stalled_until[shard] = until;
     }
 
-    /// A node that is up is to go, or may stay after all. Most are to stay, as an operator would have it.
+    /// Starts or cancels the drain of a running node. Only a minority of nodes drains at a time.
     fn drain(&mut self) {
         let node = self.victim();
         let leaving = self.nodes.iter().filter(|node| node.is_draining).count();
@@ -159,7 +160,7 @@ impl Simulation {
         }
     }
 
-    /// An operator has a node go, or stay.
+    /// Starts or cancels a drain, as an operator would.
     pub(super) fn set_draining(&mut self, node: usize, is_draining: bool) {
         let of = &mut self.nodes[node];
         if std::mem::replace(&mut of.is_draining, is_draining) == is_draining {

@@ -1,5 +1,5 @@
-//! What is between the ends of links: parcels arrive in the order in which they were sent, late where the network is cut, as long as both ends are
-//! there; notes arrive or are lost.
+//! The network between link endpoints. While both ends exist, parcels arrive in order, and a cut only delays them.
+//! Notes can be lost.
 
 use super::cluster::{Event, Simulation};
 use super::endpoint::{LinkInput, LinkOutput, Note, Parcel};
@@ -9,7 +9,7 @@ use bifro_net::links::LinkId;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// From one attempt to get something through to the next.
+/// The retransmission interval.
 const RETRANSMIT: Duration = Duration::from_millis(120);
 
 /// A shard of a process.
@@ -20,11 +20,11 @@ pub(crate) struct Place {
     pub(crate) shard: u16,
 }
 
-/// A link: who has called, and who was called if the call has arrived.
+/// A link: the dialling end, and the accepting end once the connection attempt has arrived.
 #[derive(Debug)]
 pub(crate) struct Link {
     ends: [Option<Place>; 2],
-    /// To the other end.
+    /// The outgoing pipe of each end.
     pipes: [Pipe; 2],
 }
 
@@ -36,7 +36,7 @@ struct Pipe {
 }
 
 impl Simulation {
-    /// Carries out what a shard wants of links.
+    /// Handles the output of a shard's endpoint.
     pub(super) fn carry(&mut self, from: Place, outputs: Vec<LinkOutput>) {
         for output in outputs {
             if let LinkOutput::Dial(..) | LinkOutput::Over(_) | LinkOutput::Note(_, Note::Close) = output {
@@ -95,7 +95,7 @@ impl Simulation {
         }
     }
 
-    /// A call arrives, or is repeated until somebody answers or nobody waits for it.
+    /// Delivers a connection attempt, or retries it until the peer is reachable or the dialling end gives up.
     pub(super) fn call_arrives(&mut self, link: LinkId, from: Place, to: usize, shard: u16) {
         let waits = self.shard(from).is_some_and(|shard| shard.uplinks.transport().knows(link));
         if !waits {
@@ -118,7 +118,7 @@ impl Simulation {
         }
     }
 
-    /// The first parcel of a direction arrives, unless it is held up.
+    /// Delivers the first parcel of a pipe, or retries later if the network is cut.
     pub(super) fn parcel_arrives(&mut self, link: LinkId, way: usize) {
         let Some(found) = self.links.get(&link) else { return };
         let (Some(from), Some(to), false) = (found.ends[way], found.ends[1 - way], found.pipes[way].parcels.is_empty())
@@ -136,7 +136,7 @@ impl Simulation {
         }
     }
 
-    /// Something that is sent once arrives.
+    /// Delivers a note.
     pub(super) fn note_arrives(&mut self, link: LinkId, way: usize, note: Note) {
         let Some(found) = self.links.get(&link) else { return };
         if let Some(to) = found.ends[1 - way] {

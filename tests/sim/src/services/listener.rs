@@ -1,5 +1,5 @@
-//! Clients without a session: they listen to one filter on a node for a while, and then on another. Nothing is kept for them while they are away; while they are
-//! there, a message of QoS 2 comes once.
+//! Clients without a session. Each subscribes to one filter on a node for a while, then reconnects. No messages are
+//! stored for it while it is offline. While it is connected, it gets a QoS 2 message at most once.
 
 use super::cluster::{Event, Simulation};
 use super::connections::ClientKey;
@@ -9,17 +9,17 @@ use crate::options::around;
 use crate::queue::Moment;
 use std::time::Duration;
 
-/// Between two things that one does, on average.
+/// Mean interval between a listener's steps.
 const PACE: Duration = Duration::from_millis(900);
-/// It waits no longer for SUBACK.
+/// How long a listener waits for SUBACK.
 const PATIENCE: Duration = Duration::from_secs(8);
 
-/// What one is doing.
+/// The state of a listener.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) enum Listener {
     #[default]
     Away,
-    /// It waits for SUBACK.
+    /// Waiting for SUBACK.
     Asking(ConnId, Moment, usize),
     Listening(ConnId, usize),
 }
@@ -32,7 +32,7 @@ impl Listener {
         }
     }
 
-    /// What it listens to, or wants to.
+    /// The filter of the active or pending subscription.
     const fn filter(self) -> Option<usize> {
         match self {
             Self::Away => None,
@@ -42,7 +42,7 @@ impl Listener {
 }
 
 impl Simulation {
-    /// One does the next thing.
+    /// Runs a listener's next step.
     pub(super) fn listener_acts(&mut self, index: usize) {
         let (now, delay) = (self.world.queue.now(), around(&mut self.world.rng, PACE));
         self.world.queue.after(delay, Event::Listener { index });
@@ -52,7 +52,7 @@ impl Simulation {
             Listener::Listening(conn, _) if self.clients_begin && self.world.rng.below(30) == 0 => {
                 self.listener_leaves(index, conn);
             }
-            // The first connection stays: the broker has to end it.
+            // Leave the old connection open: the broker must close it.
             Listener::Listening(conn, _) if self.clients_begin && self.world.rng.below(60) == 0 => {
                 self.checks.delivery.stops_listening(conn);
                 self.connect_listener(index);
@@ -79,7 +79,7 @@ impl Simulation {
         self.listeners[index] = Listener::Away;
     }
 
-    /// One hears something.
+    /// Handles a packet for a listener.
     pub(super) fn listener_hears(&mut self, index: usize, conn: ConnId, what: &ToClient) {
         if self.listeners[index].conn() != Some(conn) {
             return;

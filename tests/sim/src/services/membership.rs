@@ -16,7 +16,7 @@ impl Simulation {
         }
         process.swim_at = None;
         if stands_until > now {
-            // What has arrived is heard before anybody is judged by not having been heard.
+            // After a pause, handle queued messages before timeouts, so that their senders are not suspected.
             let at = stands_until + Duration::from_micros(1);
             process.swim_at = Some(at);
             return self.world.queue.at(at, Event::Membership { node, boot });
@@ -38,7 +38,7 @@ impl Simulation {
         }
     }
 
-    /// Carries out what a node's underlay wants.
+    /// Executes the effects of a node's membership protocol.
     pub(super) fn follow_membership(&mut self, node: usize) {
         let now = self.world.queue.now();
         let clock = self.nodes[node].now(now);
@@ -76,7 +76,7 @@ impl Simulation {
 
     fn send_membership(&mut self, from: usize, to: usize, message: Membership) {
         let now = self.world.queue.now();
-        // A stream repeats what is lost, as long as anything gets through.
+        // Bulk messages use a stream, which retransmits, so only a cut loses them.
         let weather = &self.world.weather.network;
         let weather = if message.is_bulk() {
             crate::options::Weather { loss: 0, duplicates: 0, ..weather.clone() }

@@ -1,38 +1,38 @@
-//! What the simulated clients publish, subscribe to, say and hear.
+//! The topics, filters and packets of the simulated clients.
 
 use bifro_core::client::Version;
 use bifro_mqtt::topic::filter_matches;
 
-/// What is published to.
+/// The topics that clients publish to.
 pub(crate) const TOPICS: [&str; 7] = ["a/1", "a/2", "b/1", "b/x/y", "c", "r/1", "r/2"];
 
 /// The topics from here on have retained messages.
 pub(crate) const RETAINED_FROM: usize = 5;
 
-/// What is subscribed to.
+/// The filters that clients subscribe to.
 pub(crate) const FILTERS: [&str; 10] =
     ["a/1", "a/+", "b/#", "+/1", "#", "c", "b/x/y", "r/+", "$share/mixed/#", "$share/sessions/+/1"];
 
 /// The filter `#`.
 pub(crate) const EVERYTHING: usize = 4;
 
-/// The filters from here on are of groups. The first one's members have sessions or not, the second one's all have.
+/// Filters from this index on are shared. Members of the first group may have sessions; those of the second all do.
 pub(crate) const GROUPS_FROM: usize = 8;
 pub(crate) const MIXED: usize = GROUPS_FROM;
 pub(crate) const SESSIONS: usize = GROUPS_FROM + 1;
 
-/// A filter without prefix.
+/// A filter without its `$share` prefix.
 pub(crate) fn filter_of(filter: usize) -> &'static str {
     let full = FILTERS[filter];
     full.strip_prefix("$share/").and_then(|shared| shared.split_once('/')).map_or(full, |(_, filter)| filter)
 }
 
-/// Whether a topic's messages are for a filter, by their places in the lists.
+/// Whether a filter matches a topic. Both are given by index.
 pub(crate) fn is_for(topic: u32, filter: usize) -> bool {
     filter_matches(filter_of(filter), TOPICS[topic as usize])
 }
 
-/// One message: the how manyth of which publisher to which topic.
+/// Identifies a message by publisher, topic and sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Mark {
     pub(crate) publisher: u32,
@@ -59,11 +59,11 @@ impl Mark {
     }
 }
 
-/// A client's connection, counted over the whole simulation.
+/// The id of a client connection, unique within a simulation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ConnId(pub(crate) u64);
 
-/// Who a client is.
+/// The parameters of a client's CONNECT.
 #[derive(Clone, Debug)]
 pub(crate) struct Login {
     pub(crate) client_id: String,
@@ -82,39 +82,39 @@ impl Login {
     }
 }
 
-/// What a client says.
+/// A packet or event from a client.
 #[derive(Clone, Debug)]
 pub(crate) enum ToServer {
     /// CONNECT.
     Connect(Login),
-    /// It subscribes to one of [`FILTERS`] with QoS 0, and wants the retained messages.
+    /// SUBSCRIBE to one of [`FILTERS`] with QoS 0 and retained messages.
     ReadRetained(usize),
-    /// It subscribes to one of [`FILTERS`].
+    /// SUBSCRIBE to one of [`FILTERS`].
     Subscribe(usize),
-    /// It does not any more.
+    /// UNSUBSCRIBE.
     Unsubscribe(usize),
     /// PUBACK, or PUBREC if `once` is set.
     Acknowledge { packet_id: u16, once: bool },
     /// PUBCOMP.
     Complete { packet_id: u16 },
-    /// It publishes with QoS 1.
+    /// PUBLISH with QoS 1.
     Publish(Mark),
-    /// It publishes with QoS 2, under this packet identifier, and says whether it may have done so before.
+    /// PUBLISH with QoS 2. `is_repeated` is the DUP flag.
     PublishOnce { mark: Mark, packet_id: u16, is_repeated: bool },
     /// PUBREL.
     Release { packet_id: u16 },
-    /// It goes in order.
+    /// DISCONNECT.
     Disconnect,
-    /// It is gone.
+    /// The connection breaks.
     Broken,
 }
 
-/// What a client hears.
+/// A packet or event for a client.
 #[derive(Clone, Debug)]
 pub(crate) enum ToClient {
     /// CONNACK. `filters` are the subscriptions of the session, unless it has ended in the same turn.
     Accepted { present: bool, filters: Option<Vec<usize>> },
-    /// A message.
+    /// PUBLISH.
     Message { mark: Mark, packet_id: u16 },
     /// PUBREL.
     Released { packet_id: u16 },
@@ -122,12 +122,12 @@ pub(crate) enum ToClient {
     Subscribed(usize, bool),
     /// UNSUBACK.
     Unsubscribed(usize),
-    /// PUBACK, with an error if it is false.
+    /// PUBACK, and whether it reports success.
     Published(Mark, bool),
-    /// PUBREC, with an error if it is not taken.
+    /// PUBREC, and whether it reports success.
     Received { packet_id: u16, taken: bool },
     /// PUBCOMP.
     Completed { packet_id: u16 },
-    /// The connection is over.
+    /// The connection was closed.
     Closed,
 }

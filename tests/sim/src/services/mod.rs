@@ -8,7 +8,8 @@
 //!                        │        └─► Subscriber, Publisher, Listener ─► invariants
 //!                        └─ after healing ─► invariants::liveness
 //! ```
-//! A run is a row of episodes. In each, faults happen for [`options::FAULTY`], then all of them end, and within stated times everything must be well.
+//! A run is a sequence of episodes. Each injects faults for [`options::FAULTY`] and then heals them all. The cluster
+//! must then recover within fixed deadlines.
 
 mod broker;
 mod cluster;
@@ -38,21 +39,21 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 /// A violation by the services.
 pub type Failure = failure::Failure<Options>;
 
-/// A run in which nothing that must be true was found false.
+/// A run without violations.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Passed {
-    /// What it has been through.
+    /// Counts of faults and operations.
     pub report: Report,
-    /// What happened, as one number.
+    /// A hash of the run's events.
     pub trace: u64,
-    /// How long it was, in virtual seconds.
+    /// The run's length in virtual seconds.
     pub seconds: u64,
 }
 
 /// Runs one seed.
 ///
 /// # Errors
-/// If something that must be true is not.
+/// If an invariant is violated.
 pub fn simulate(seed: u64, options: &Options) -> Result<Passed, Box<Failure>> {
     #[cfg(feature = "mutations")]
     bifro_net::broker::Mutation::plant(options.broker_mutation);
@@ -70,7 +71,7 @@ pub fn simulate(seed: u64, options: &Options) -> Result<Passed, Box<Failure>> {
     }
 }
 
-/// Leaves out as many kinds of fault as a failure does not need to happen.
+/// Disables every kind of fault that is not needed to reproduce a failure.
 pub fn minimise(failure: &Failure) -> Failure {
     failure.without(Kind::ALL, |options, (kind, _)| options.without.push(kind), simulate)
 }

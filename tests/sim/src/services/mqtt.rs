@@ -1,4 +1,4 @@
-//! Turns what a simulated client says into MQTT packets, and the broker's packets into what the client hears.
+//! Encodes and decodes the MQTT packets of a simulated client.
 
 use super::messages::{FILTERS, Login, Mark, TOPICS, ToClient, ToServer};
 use bifro_core::client::Version;
@@ -74,7 +74,7 @@ impl Mqtt {
         id(self.last_id)
     }
 
-    /// The bytes for something that a client says. `None` if it breaks the connection.
+    /// Encodes a client's packet. `None` if the client breaks the connection instead.
     pub(super) fn encode(&mut self, said: &ToServer) -> Option<Vec<u8>> {
         let (packet_id, properties, mut scratch) = (self.next_id(), Properties::default(), Vec::new());
         let packet = match *said {

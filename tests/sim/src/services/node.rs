@@ -1,4 +1,5 @@
-//! A node: its disk and clock, and the process that runs on it as long as it is up, with the real storage, services and underlay.
+//! A node: its disk and clock, and the process that runs on it as long as it is up, with the real storage, services and
+//! underlay.
 
 use super::broker::{self, Unrestricted};
 use super::cluster::World;
@@ -33,34 +34,34 @@ pub(crate) struct Node {
     pub(crate) shards: u16,
     pub(crate) clock: Clock,
     disk: Disk,
-    /// Its starts, and whom it has met: what a node's data directory says of them.
+    /// The start count and the known peers, which a real node keeps in its data directory.
     starts: u32,
     pub(crate) peers: Vec<Peer>,
     pub(crate) process: Option<Process>,
-    /// An operator wants it to go, which it remembers.
+    /// The node is being drained. This survives restarts.
     pub(crate) is_draining: bool,
     pub(crate) frozen_until: Moment,
-    /// By shard.
+    /// When the stall of each shard ends.
     pub(crate) stalled_until: Vec<Moment>,
     pub(crate) slow_until: Moment,
 }
 
-/// A node's process. Dropped it is dead.
+/// A node's process. Dropping it simulates a kill.
 pub(crate) struct Process {
-    /// Which of all: what another process of the node has set going is forgotten.
+    /// Unique among all processes. Events scheduled by an earlier process are ignored.
     pub(crate) boot: u64,
     pub(crate) shards: Vec<Shard>,
     /// Set once it is asked to stop.
     pub(crate) stop_by: Option<Moment>,
     pub(crate) swim: Swim,
-    /// By when it has met everybody who lives.
+    /// The time by which the process has discovered all live nodes.
     met_at: Instant,
-    /// When the next of each is to happen.
+    /// When each shard's next turn is scheduled.
     pub(crate) turns: Vec<Option<Moment>>,
     pub(crate) swim_at: Option<Moment>,
     pub(crate) is_writing: bool,
     pub(crate) does_jobs: bool,
-    /// Every process that ever was a node, by its number.
+    /// The index assigned to each peer process seen so far.
     known: BTreeMap<(NodeId, u64), NodeIdx>,
     sent: Option<Arc<Nodes>>,
     /// Dropped after the shards.
@@ -72,7 +73,7 @@ pub(crate) fn address(node: usize) -> SocketAddr {
     ([10, 0, 0, node as u8 + 1], PORT).into()
 }
 
-/// The node that listens there.
+/// The node that listens on `address`.
 pub(crate) fn at(address: SocketAddr) -> usize {
     match address.ip() {
         std::net::IpAddr::V4(ip) => usize::from(ip.octets()[3]) - 1,
@@ -97,7 +98,7 @@ impl Node {
         }
     }
 
-    /// Starts a process, the `boot`th of all.
+    /// Starts a process with the unique number `boot`.
     pub(crate) fn start(&mut self, boot: u64, cluster: &ClusterGenesis, world: &World) {
         let (now, id, index) = (self.clock.read(world.queue.now()), self.id, (self.id.0 - 100) as usize);
         let fatal: Fatal = Arc::new(move |reason| panic!("{id} must not go on: {reason}"));
@@ -157,19 +158,19 @@ impl Node {
         });
     }
 
-    /// What its clock shows.
+    /// The reading of the node's clock.
     pub(crate) fn now(&self, at: Moment) -> Instant {
         self.clock.read(at)
     }
 
-    /// Until when nothing of it runs, or nothing of one of its shards.
+    /// Until when the node, or the given shard, is paused.
     pub(crate) fn stands_until(&self, shard: Option<u16>) -> Moment {
         shard.map_or(self.frozen_until, |shard| self.frozen_until.max(self.stalled_until[usize::from(shard)]))
     }
 }
 
 impl Process {
-    /// Who lives, as the shards are to know it, if that is news. As bifro-cmd's `node/watcher.rs` reckons.
+    /// The membership view for the shards, if it has changed. Mirrors bifro-cmd's `node/watcher.rs`.
     pub(crate) fn nodes(&mut self, now: Instant) -> Option<Arc<Nodes>> {
         let members: Vec<Member> = self.swim.members().cloned().collect();
         let present = members.iter().filter(|member| member.status.is_present());
@@ -202,7 +203,7 @@ impl Process {
     }
 }
 
-/// What the nodes have agreed on. All of them are there from the beginning.
+/// The cluster's genesis, with all nodes as founders.
 pub(crate) fn genesis(nodes: usize, ranges: u16, seed: u64) -> ClusterGenesis {
     let founders = (0..nodes as u64).map(|node| NodeId(node + 100)).collect();
     ClusterGenesis { cluster: ClusterId(1), seed, ranges, founders }

@@ -1,4 +1,5 @@
-//! What a simulation of the services is asked to do, and its fault model: settings drawn once for a run, weather anew for every episode.
+//! The options and the fault model for simulating the services. A run draws its settings once, and its *weather* (kinds
+//! and rates of faults) for each episode.
 
 use crate::options::pick;
 use bifro_core::rng::Prng;
@@ -8,23 +9,23 @@ use std::time::Duration;
 /// How much of an episode has faults.
 pub const FAULTY: Duration = Duration::from_secs(40);
 
-/// So long after healing everybody is to know that everybody lives: who was lost for long is asked only so often (bifro-swim's
-/// `heal_interval_max` is 15 s).
+/// Deadline after healing for all nodes to see each other alive. A node that was unreachable for long is probed rarely
+/// (bifro-swim's `heal_interval_max` is 15 s).
 pub const MEMBERS_WITHIN: Duration = Duration::from_secs(20);
 
-/// So long after healing every range is to have one leader, whom everybody knows.
+/// Deadline after healing for every range to have one leader that all nodes know.
 pub const LED_WITHIN: Duration = Duration::from_secs(30);
 
-/// So long after healing clients begin nothing new.
+/// How long after healing clients keep starting operations.
 pub const CLIENTS_GO_ON: Duration = Duration::from_secs(32);
 
-/// So long after healing every publish is to be answered, every message that was owed received, and no queue to hold anything.
+/// Deadline after healing for all publishes to be answered, all messages delivered and all queues empty.
 pub const DRAINED_WITHIN: Duration = Duration::from_secs(45);
 
 /// Virtual length of an episode.
 pub const EPISODE: Duration = Duration::from_secs(90);
 
-/// Shards of a node at most.
+/// Maximum number of shards per node.
 pub const SHARDS_MAX: u64 = 2;
 
 /// What to simulate.
@@ -36,18 +37,18 @@ pub struct Options {
     pub episodes: u64,
     /// Kinds of fault that are left out.
     pub without: Vec<Kind>,
-    /// From this virtual second on, everything that happens is told on standard error.
+    /// Print every event to standard error from this virtual second on.
     pub narrate_from: Option<u64>,
-    /// A mistake to plant in the services of every shard.
+    /// A bug to inject into the services of every shard.
     #[cfg(feature = "mutations")]
     pub mutation: Option<bifro_store::services::Mutation>,
-    /// A mistake to plant in every broker.
+    /// A bug to inject into every broker.
     #[cfg(feature = "mutations")]
     pub broker_mutation: Option<bifro_net::broker::Mutation>,
 }
 
 impl Options {
-    /// Chooses a mistake by its name. Returns false if there is none of that name.
+    /// Selects a mutation by name. Returns false if the name is unknown.
     #[cfg(feature = "mutations")]
     pub fn plant(&mut self, name: &str) -> bool {
         self.mutation = bifro_store::services::Mutation::ALL.into_iter().find(|known| format!("{known:?}") == name);
@@ -56,7 +57,7 @@ impl Options {
         self.mutation.is_some() || self.broker_mutation.is_some()
     }
 
-    /// Plants the mistake, if there is one.
+    /// Applies the selected mutation, if any.
     pub(crate) fn planted(&self, services: RangeServices) -> RangeServices {
         #[cfg(feature = "mutations")]
         if let Some(mutation) = self.mutation {
@@ -67,7 +68,7 @@ impl Options {
         services
     }
 
-    /// Everything, on so many nodes and for so long.
+    /// Options with all kinds of fault enabled.
     pub const fn new(nodes: usize, episodes: u64) -> Self {
         Self {
             nodes,
@@ -85,15 +86,15 @@ impl Options {
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Processes end at any moment, with what their disk has by then, and start again.
+    /// Processes exit at any moment and restart from the state on disk.
     Crashes,
     /// Links are cut: one direction, one pair, everything around a node, or the cluster in two.
     Cuts,
     /// A cut that comes and goes every other second.
     Flaps,
-    /// A process stands still for up to 20 s.
+    /// A process is paused for up to 20 s.
     Freezes,
-    /// One shard of a process stands still; its underlay does not.
+    /// One shard of a process is paused while its underlay keeps running.
     Stalls,
     /// Datagrams of the underlay are lost and late.
     Loss,
@@ -101,7 +102,7 @@ pub enum Kind {
     Disks,
     /// Clocks are minutes apart.
     Clocks,
-    /// An operator wants nodes to go, and changes his mind.
+    /// An operator starts and cancels drains.
     Drains,
 }
 
@@ -125,36 +126,36 @@ impl Kind {
     }
 }
 
-/// What holds for a whole run.
+/// Parameters that are fixed for a whole run.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) ranges: u16,
     pub(crate) subscribers: usize,
-    /// Between two things that a subscriber does, on average.
+    /// Mean interval between a subscriber's steps.
     pub(crate) subscriber_pace: Duration,
     pub(crate) publishers: usize,
-    /// Of them, members of groups and nothing else.
+    /// Additional subscribers that only join a shared group.
     pub(crate) members: usize,
     /// Clients without a session.
     pub(crate) listeners: usize,
-    /// Publishes a publisher has under way at most.
+    /// Maximum number of publishes in flight per publisher.
     pub(crate) window: usize,
-    /// Between two publishes of a publisher, on average.
+    /// Mean interval between a publisher's publishes.
     pub(crate) pace: Duration,
     /// Bytes of changes at which a range asks for a checkpoint.
     pub(crate) overlay_bytes: usize,
     /// Entries that stay in the log behind a checkpoint.
     pub(crate) kept_entries: u64,
-    /// Bytes of a piece of a snapshot.
+    /// Size of a snapshot chunk.
     pub(crate) chunk_bytes: usize,
 }
 
 impl Settings {
-    /// Draws them. Small limits make rare paths frequent.
+    /// Draws random settings. Small limits make rare paths frequent.
     pub(crate) fn drawn(rng: &mut Prng) -> Self {
         Self {
             ranges: 1 + rng.below(5) as u16,
-            // Where few listen, a node that misses one of them sends nothing to where it is.
+            // With few subscribers, a missing route is not masked by other routes to the same node.
             subscribers: 1 + rng.below(8) as usize,
             subscriber_pace: Duration::from_millis(pick(rng, &[250, 900])),
             publishers: 2 + rng.below(3) as usize,
@@ -169,26 +170,26 @@ impl Settings {
     }
 }
 
-/// What an episode is like.
+/// The kinds of fault, fault rates and delays of one episode.
 #[derive(Clone, Debug)]
 pub(crate) struct Weather {
     pub(crate) kinds: Vec<Kind>,
-    /// Between two faults, on average.
+    /// Mean interval between faults.
     pub(crate) pace: Duration,
-    /// Of the network between nodes, for datagrams; what links carry is late like them, and neither lost nor out of order.
+    /// Applies to datagrams between nodes. Links have the same delays, but no loss or reordering.
     pub(crate) network: crate::options::Weather,
-    /// A write to the log takes up to this.
+    /// Maximum duration of a log write.
     pub(crate) sync: Duration,
-    /// A job of the engine takes up to this.
+    /// Maximum duration of a storage engine job.
     pub(crate) job: Duration,
-    /// A shard begins its turn up to this after there is something to do.
+    /// Maximum delay from new input to a shard's turn.
     pub(crate) turn: Duration,
-    /// Between client and node.
+    /// Maximum latency between a client and a node.
     pub(crate) client: Duration,
 }
 
 impl Weather {
-    /// Nothing goes wrong.
+    /// No faults.
     pub(crate) fn fair() -> Self {
         Self {
             kinds: Vec::new(),
@@ -204,7 +205,7 @@ impl Weather {
     /// Draws an episode's weather.
     pub(crate) fn drawn(rng: &mut Prng, options: &Options) -> Self {
         let mut kinds = Vec::new();
-        // Drawn apart, so that the weather without drains is the same whether or not there may be any.
+        // Uses a separate generator, so that drains do not affect the other draws.
         let drains = rng.derive(1).below(100) < 40;
         for (kind, _) in Kind::ALL {
             let is_drawn = if kind == Kind::Drains { drains } else { rng.below(100) < 55 };
@@ -234,7 +235,7 @@ impl Weather {
         }
     }
 
-    /// Whether such things happen.
+    /// Whether `kind` is enabled.
     pub(crate) fn has(&self, kind: Kind) -> bool {
         self.kinds.contains(&kind)
     }

@@ -1,6 +1,6 @@
-//! Clients that publish: each message waits for its acknowledgement, and what was not acknowledged when a connection ends is published again on the next one, in
-//! order and before anything new. Some have a session, and publish a part of their messages with QoS 2, under few packet identifiers, which are used again as
-//! soon as they are free. Not all say of what they repeat that they do (DUP). Some are of MQTT 3.1.1, whose connection is closed when a publish has failed.
+//! Publishing clients. After a reconnect they first resend their unacknowledged messages, in order. Some have a session
+//! and publish part of their messages with QoS 2, reusing a few packet identifiers as early as possible. Not all set
+//! DUP when they resend. Some use MQTT 3.1.1, where a failed publish closes the connection.
 
 use super::cluster::{Event, Simulation};
 use super::connections::ClientKey;
@@ -12,13 +12,13 @@ use bifro_core::rng::Prng;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// It waits no longer for an answer to what it publishes, or for its session.
+/// How long a publisher waits for an acknowledgement.
 const PATIENCE: Duration = Duration::from_secs(15);
 const CONNECTING: Duration = Duration::from_secs(8);
-/// Packet identifiers it has for QoS 2: what a range still remembers of one would be noticed.
+/// Packet identifiers for QoS 2. There are few, so that reuse exposes stale state in a range.
 const PACKET_IDS: std::ops::RangeInclusive<u16> = 1..=4;
 
-/// What it is doing.
+/// The state of a publisher's connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Phase {
     #[default]
@@ -31,9 +31,9 @@ enum Phase {
 #[derive(Debug)]
 struct Sent {
     mark: Mark,
-    /// When it was published last.
+    /// When the message was last sent.
     at: Moment,
-    /// Of QoS 2.
+    /// Set for QoS 2.
     packet_id: Option<u16>,
 }
 
@@ -48,12 +48,12 @@ impl Sent {
     }
 }
 
-/// One of them.
+/// A publishing client.
 #[derive(Debug, Default)]
 pub(crate) struct Publisher {
-    /// Whose session it has, if it has one.
+    /// The login of its persistent session, if it has one.
     session: Option<Login>,
-    /// It had it before.
+    /// The broker has accepted this session before.
     was_accepted: bool,
     sets_dup: bool,
     phase: Phase,
@@ -71,12 +71,12 @@ impl Publisher {
         Self { session, sets_dup: rng.below(2) == 0, ..Self::default() }
     }
 
-    /// What it waits for.
+    /// The unacknowledged messages.
     pub(crate) fn waits_for(&self) -> impl Iterator<Item = Mark> {
         self.unacknowledged.iter().map(|sent| sent.mark)
     }
 
-    /// Whether everything it has said was answered.
+    /// Whether all its packets have been acknowledged.
     pub(crate) fn is_idle(&self) -> bool {
         self.unacknowledged.is_empty() && self.releasing.is_empty()
     }
@@ -93,7 +93,7 @@ impl Publisher {
         PACKET_IDS.into_iter().find(|id| !is_used(id))
     }
 
-    /// Takes what was acknowledged out of what waits.
+    /// Removes the first matching message from the unacknowledged ones.
     fn take(&mut self, is_it: impl Fn(&Sent) -> bool) -> Option<Mark> {
         let at = self.unacknowledged.iter().position(is_it)?;
         self.unacknowledged.remove(at).map(|sent| sent.mark)
@@ -101,7 +101,7 @@ impl Publisher {
 }
 
 impl Simulation {
-    /// It publishes, or comes back.
+    /// Runs a publisher's next step: it publishes, disconnects or reconnects.
     pub(super) fn publisher_acts(&mut self, index: usize) {
         let (now, delay) = (self.world.queue.now(), around(&mut self.world.rng, self.world.settings.pace));
         self.world.queue.after(delay, Event::Publisher { index });
@@ -122,7 +122,7 @@ impl Simulation {
         match self.world.rng.below(200) {
             0 => return self.publisher_leaves(index, conn),
             1..=3 if self.publishers[index].session.is_some() => return self.publisher_leaves(index, conn),
-            // The first connection stays: somebody has to end it.
+            // Leave the old connection open: the broker must close it.
             4..=5 if self.publishers[index].session.is_some() => return self.connect_publisher(index),
             _ => {}
         }
@@ -164,7 +164,7 @@ impl Simulation {
         self.tell_server(conn, ToServer::Connect(login));
     }
 
-    /// It is connected: it says again what was not answered.
+    /// Resends the unacknowledged packets after CONNACK.
     fn publisher_goes_on(&mut self, index: usize, conn: ConnId) {
         let (now, publisher) = (self.world.queue.now(), &mut self.publishers[index]);
         publisher.phase = Phase::Live(conn);
@@ -177,7 +177,7 @@ impl Simulation {
         packets.into_iter().for_each(|packet| self.tell_server(conn, packet));
     }
 
-    /// It hears something.
+    /// Handles a packet for a publisher.
     pub(super) fn publisher_hears(&mut self, index: usize, conn: ConnId, what: &ToClient) {
         let publisher = &mut self.publishers[index];
         let is_current = matches!(publisher.phase, Phase::Connecting(of, _) | Phase::Live(of) if of == conn);

@@ -1,4 +1,4 @@
-//! What a simulation of the services has been through.
+//! Counters of a simulation of the services.
 
 use crate::report::counters;
 
@@ -9,9 +9,9 @@ counters! {
     turns: "turns of shards",
     /// Messages published.
     published: "messages published",
-    /// Of them, with QoS 2.
+    /// Messages published with QoS 2.
     published_once: "messages published with QoS 2",
-    /// Of them, again on another connection.
+    /// Messages resent on a new connection.
     published_again: "messages published again",
     /// Publishes acknowledged.
     acknowledged: "publishes acknowledged",
@@ -19,38 +19,38 @@ counters! {
     refused: "publishes refused",
     /// Messages received by sessions.
     received: "messages received",
-    /// Messages heard by clients without a session.
+    /// Messages received by clients without a session.
     heard: "messages heard without a session",
-    /// Messages that members of groups got.
+    /// Messages received by members of shared groups.
     shared: "messages of groups",
-    /// Questions of which groups have a publish.
+    /// Inquiries about which groups already have a message.
     inquired: "questions of which groups have a publish",
     /// Connections of sessions.
     connects: "connections of sessions",
-    /// Subscriptions and their ends.
+    /// SUBSCRIBE and UNSUBSCRIBE requests.
     subscriptions: "subscriptions and unsubscriptions",
     /// Processes that ended.
     crashes: "crashes",
     /// Cuts of the network.
     cuts: "cuts",
-    /// Cuts that came and went.
+    /// Series of short cuts.
     flaps: "flaps",
-    /// Processes that stood still.
+    /// Processes that were paused.
     freezes: "freezes",
-    /// Shards that stood still.
+    /// Shards that were paused.
     stalls: "stalls",
     /// Disks that were slow.
     disk_faults: "slow disks",
-    /// Nodes that were told to go.
+    /// Drains started.
     drains: "drains",
     /// Batches over links.
     batches: "batches over links",
-    /// Of them, by way of a third node.
+    /// Batches relayed through a third node.
     relayed: "relayed batches",
     /// Processes that were asked to stop, and closed their connections.
     stops: "orderly stops",
     /// Retained messages compared between the nodes.
     retained: "retained messages compared",
-    /// Episodes after whose healing everything was well.
+    /// Episodes that passed the liveness check.
     episodes: "episodes",
 }

@@ -15,7 +15,7 @@ use bifro_store::services::{Message, RangeServices};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// What has come and waits for a turn.
+/// Input that waits for the next turn.
 #[derive(Debug, Default)]
 pub(crate) struct Inputs {
     pub(crate) clients: VecDeque<(ConnId, ToServer)>,
@@ -30,7 +30,7 @@ pub(crate) struct Inputs {
 pub(crate) struct Outputs {
     pub(crate) clients: Vec<(ConnId, ToClient)>,
     pub(crate) mesh: Vec<(ShardId, ShardMessage<Message>)>,
-    /// Publishes that may have failed, whether or not their client hears of it.
+    /// Publishes that may have failed, whether or not their client is notified.
     pub(crate) given_up: Vec<Mark>,
 }
 
@@ -56,7 +56,7 @@ pub(crate) struct Shard {
     pub(crate) uplinks: Uplinks<Endpoint>,
     pub(crate) metrics: Arc<ShardMetrics>,
     pub(crate) inputs: Inputs,
-    /// It was drained, and turns no more.
+    /// The shard has been drained and runs no more turns.
     pub(crate) has_stopped: bool,
     settings: Arc<BrokerSettings>,
     is_listening: bool,
@@ -129,7 +129,7 @@ impl Shard {
         std::mem::take(&mut self.outputs)
     }
 
-    /// When to turn again even if nothing comes.
+    /// When the next turn is due without new input.
     pub(crate) fn next_turn(&self, now: Instant) -> Instant {
         let is_readable = |conn| self.slot_of(conn).is_none_or(|slot| !self.sockets[&slot].is_paused);
         let has_input = !self.inputs.sent.is_empty() || self.inputs.clients.iter().any(|(conn, _)| is_readable(*conn));
@@ -210,8 +210,8 @@ impl Shard {
         }
     }
 
-    /// The broker has counted a time-out. It does not tell a client that has left, or one of MQTT 3, which publish
-    /// that was: it may be any of a connection that has one overdue.
+    /// Handles a publish timeout seen in the metrics. A disconnected or MQTT 3 client does not learn which publish
+    /// timed out, so all unanswered publishes of a connection with an overdue one count as given up.
     fn give_up_overdue(&mut self, now: Instant) {
         let overdue: Vec<_> =
             self.unanswered.iter().filter(|open| open.deadline <= now).map(|open| open.conn).collect();

@@ -1,5 +1,5 @@
-//! Clients with persistent sessions: they subscribe, receive and acknowledge, go and come back elsewhere, and at times connect a second time while the
-//! first connection is still there.
+//! Clients with persistent sessions. They subscribe, receive, acknowledge and reconnect to other nodes, sometimes while
+//! their old connection is still open.
 
 use super::cluster::{Event, Simulation};
 use super::connections::ClientKey;
@@ -11,12 +11,12 @@ use bifro_core::client::Version;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// It waits no longer for an answer.
+/// How long a subscriber waits for a response.
 const PATIENCE: Duration = Duration::from_secs(8);
-/// A lazy acknowledgement takes up to this.
+/// Maximum delay of a slow acknowledgement.
 const LAZY: Duration = Duration::from_secs(3);
 
-/// What it is doing.
+/// The state of a subscriber's connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Away,
@@ -24,18 +24,18 @@ enum Phase {
     Live(ConnId),
 }
 
-/// One of them.
+/// A subscribing client.
 #[derive(Debug)]
 pub(crate) struct Subscriber {
     client: Login,
-    /// If it is a member of a group and nothing else: its filter.
+    /// The filter of its shared group. A member of a group has no other subscriptions.
     group: Option<usize>,
     phase: Phase,
-    /// What it has asked for, and when.
+    /// When each pending SUBSCRIBE or UNSUBSCRIBE was sent, by filter.
     asked: BTreeMap<usize, Moment>,
-    /// What it was told that it has.
+    /// The subscriptions that the broker has granted.
     filters: BTreeSet<usize>,
-    /// It had a session.
+    /// The broker has accepted this session before.
     was_accepted: bool,
 }
 
@@ -52,7 +52,7 @@ impl Subscriber {
 }
 
 impl Simulation {
-    /// It does the next thing.
+    /// Runs a subscriber's next step.
     pub(super) fn subscriber_acts(&mut self, index: usize) {
         let (now, delay) = (self.world.queue.now(), around(&mut self.world.rng, self.world.settings.subscriber_pace));
         self.world.queue.after(delay, Event::Subscriber { index });
@@ -85,7 +85,7 @@ impl Simulation {
                 self.ask(index, conn, filter, ToServer::Unsubscribe(filter));
             }
             32..=39 => self.abandon(index, conn),
-            // The first connection stays: somebody has to end it.
+            // Leave the old connection open: the broker must close it.
             40..=43 => self.connect_subscriber(index),
             44..=47 => {
                 self.tell_server(conn, ToServer::Disconnect);
@@ -102,7 +102,7 @@ impl Simulation {
         self.tell_server(conn, what);
     }
 
-    /// It gives the connection up.
+    /// Drops the connection without DISCONNECT.
     fn abandon(&mut self, index: usize, conn: ConnId) {
         self.tell_server(conn, ToServer::Broken);
         self.leaves(index);
@@ -123,7 +123,7 @@ impl Simulation {
         self.tell_server(conn, ToServer::Connect(client));
     }
 
-    /// It hears something over one of its connections.
+    /// Handles a packet on one of a subscriber's connections.
     pub(super) fn subscriber_hears(&mut self, index: usize, conn: ConnId, what: ToClient) {
         let now = self.world.queue.now();
         let phase = self.subscribers[index].phase;

@@ -1,19 +1,19 @@
-//! Clients of other houses on a cluster whose nodes die and lose each other: rumqttc in both its versions and paho-mqtt, which reconnect by
-//! their own logic. What they did and saw is a history, and that is compared with what is promised:
+//! Third-party clients on a cluster with crashes and partitions: rumqttc (both protocol versions) and paho-mqtt, each
+//! with its own reconnect logic. Their history is checked against these guarantees:
 //!
-//! - nothing acknowledged is lost to a persistent session, and it is never gone;
-//! - what a publisher that waits for each answer has sent comes in its order;
-//! - of QoS 2 nothing comes twice, whoever loses a connection in the middle;
-//! - of two connections of one client id one is served.
+//! - a persistent session is never lost, and misses no acknowledged message;
+//! - messages arrive in order if their publisher waits for each acknowledgement;
+//! - no QoS 2 message is duplicated, whichever connection breaks;
+//! - of two connections with the same client id, only one is served.
 //!
 //! | | node 1 | node 2 | node 3 |
 //! |---|---|---|---|
 //! | publishers | rumqttc 5.0 QoS 1, paho 3.1.1 QoS 1 | paho 5.0 QoS 2 | rumqttc 3.1.1 QoS 1, rumqttc 5.0 QoS 2 |
 //! | subscribers | paho 5.0 QoS 2 | rumqttc 3.1.1 QoS 1, paho 3.1.1 QoS 2 | rumqttc 5.0 QoS 1 |
 //!
-//! And one more subscriber wanders: its client id connects to another node each time something goes wrong, without leaving the last.
-//! rumqttc 0.25 forgets at the end of a connection which messages of QoS 2 it has received, and takes PUBREL for them as an error ever after:
-//! so its subscribers have QoS 1.
+//! One more subscriber, the wanderer, connects to another node at each fault without closing its old connection. The
+//! rumqttc subscribers use QoS 1: rumqttc 0.25 forgets its received QoS 2 messages when a connection ends, and then
+//! treats every PUBREL for them as an error.
 
 mod paho;
 mod record;
@@ -72,7 +72,7 @@ fn promises() -> Vec<Promise> {
             stream: stream.number,
             from: 0,
             guarantee: if qos.min(stream.qos) == 2 { Guarantee::ExactlyOnce } else { Guarantee::AtLeastOnce },
-            // Who does not wait may be overtaken by itself; and of two connections of the wanderer we may hear in any order.
+            // Pipelined messages may be reordered, and so may the records of the wanderer's two connections.
             ordered: stream.window == 1 && audience != WANDERER,
         })
     };

@@ -1,4 +1,4 @@
-//! What all foreign clients did and saw, by whichever thread hears of it.
+//! The history of all third-party clients, shared between their threads.
 
 use bifro_tests::history::{Event, History, Mark, Promise, Violation, check};
 use std::collections::{BTreeMap, HashMap, HashSet};

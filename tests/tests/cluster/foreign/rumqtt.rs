@@ -1,4 +1,4 @@
-//! rumqttc, in both versions it knows. Each client is a thread that turns its event loop, which connects again by itself.
+//! rumqttc with MQTT 3.1.1 and 5.0. Each client is a thread that polls its event loop, which reconnects automatically.
 
 use super::record::{Heard, Record};
 use super::{PACE, Stream, UNANSWERED};
@@ -26,7 +26,7 @@ pub(super) enum Part {
 }
 
 const REQUESTS: usize = 16;
-/// More than a client sends here: its packet identifiers do not come round, which would change the order of what it sends again.
+/// More than a client sends here, so packet identifiers do not wrap. Wrapping would reorder retransmissions.
 const IN_FLIGHT_MAX: u16 = u16::MAX;
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 /// rumqttc itself tries again at once.

@@ -1,38 +1,40 @@
-//! What a publisher was told is safe reaches every session that had subscribed before it was published, and each session sees the messages of one publisher
-//! to one topic for the first time in the order in which they were published, but for those that a node has given up at their deadline: its publisher may
-//! publish such a message again, behind others. The rules are those of bifro-tests' history checker for QoS 1.
+//! An acknowledged message reaches every session that subscribed before it was published. For each publisher and topic,
+//! first deliveries to a session are in publish order. Messages that a node gave up at their deadline are exempt from
+//! the order, because the publisher may resend them after later ones. These are the QoS 1 rules of the history checker
+//! in bifro-tests.
 //!
-//! A message of QoS 2 has one packet identifier in a session for ever: it may come again under that, and under no other. Order is promised among messages of one QoS
-//! [MQTT5-4.6.0-6].
+//! A QoS 2 message may be redelivered to a session only under its original packet identifier. Order is guaranteed among
+//! messages of the same QoS [MQTT5-4.6.0-6].
 //!
-//! A connection without a session gets a message of QoS 2 once, and what is published after its SUBACK while everything is well.
+//! A connection without a session gets a QoS 2 message at most once. While the cluster is healthy, it gets every
+//! message published after its SUBACK.
 
 use super::super::messages::{ConnId, FILTERS, Mark, TOPICS, is_for};
 use super::groups::Groups;
 use crate::queue::Moment;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A message on its way.
+/// A published message.
 #[derive(Debug)]
 struct Sent {
     at: Moment,
     /// Sessions that had subscribed before it was published.
     promised: BTreeSet<usize>,
-    /// Those of them that are still to have it.
+    /// The sessions in `promised` that have not received it yet.
     owed: BTreeSet<usize>,
     is_acknowledged: bool,
-    /// A node has, whether or not its publisher was still there to hear it.
+    /// A node gave up on the message, whether or not the publisher was notified.
     is_given_up: bool,
 }
 
-/// What is known of one session.
+/// The model of one session.
 #[derive(Debug, Default)]
 struct Session {
-    /// Filters for which it has SUBACK, and for which it has not asked to be unsubscribed, and since when.
+    /// Filters with a SUBACK and no later UNSUBSCRIBE, with the time of the SUBACK.
     filters: BTreeMap<usize, Moment>,
-    /// By publisher, topic, and whether they are of QoS 2.
+    /// Sequence numbers received, by publisher, topic and whether the QoS is 2.
     seen: BTreeMap<(u32, u32, bool), BTreeSet<u32>>,
-    /// Of messages of QoS 2.
+    /// The packet identifier of each QoS 2 message received.
     packet_ids: BTreeMap<Mark, u16>,
 }
 
@@ -42,15 +44,15 @@ impl Session {
     }
 }
 
-/// What is known of a connection without a session.
+/// The model of a connection without a session.
 #[derive(Debug)]
 struct Listening {
-    /// Its filter, and since when it has SUBACK. A message may come ahead of that.
+    /// Its filter and the time of its SUBACK. Messages may arrive before the SUBACK.
     since: Option<(usize, Moment)>,
     heard: BTreeSet<Mark>,
 }
 
-/// See the module's page.
+/// Checks the delivery guarantees described in the module documentation.
 #[derive(Debug)]
 pub(crate) struct Delivery {
     listening: BTreeMap<ConnId, Listening>,
@@ -65,19 +67,19 @@ impl Delivery {
         Self { listening: BTreeMap::new(), sent: BTreeMap::new(), sessions, groups: Groups::default() }
     }
 
-    /// Its SUBACK has arrived.
+    /// Records a session's SUBACK.
     pub(crate) fn subscribed(&mut self, session: usize, filter: usize, since: Moment) {
         self.sessions[session].filters.entry(filter).or_insert(since);
     }
 
-    /// It asks to be unsubscribed: from now on nothing is promised.
+    /// Records an UNSUBSCRIBE, which ends the guarantees for the filter.
     pub(crate) fn unsubscribes(&mut self, session: usize, filter: usize) {
         self.sessions[session].filters.remove(&filter);
         let session_now = &self.sessions[session];
         for (mark, sent) in &mut self.sent {
             if !session_now.wants(mark.topic, sent.at) {
                 sent.owed.remove(&session);
-                // It may have missed a first try, and get a later one.
+                // The session may miss the first attempt and receive a retry.
                 sent.promised.remove(&session);
             }
         }
@@ -92,7 +94,7 @@ impl Delivery {
         self.sent.insert(mark, Sent { at, promised, owed, is_acknowledged: false, is_given_up: false });
     }
 
-    /// When it was.
+    /// When the message was first published.
     pub(crate) fn published_at(&self, mark: Mark) -> Option<Moment> {
         self.sent.get(&mark).map(|sent| sent.at)
     }
@@ -103,14 +105,14 @@ impl Delivery {
         }
     }
 
-    /// A node has not had it taken over in time.
+    /// Records that a node could not complete the publish in time.
     pub(crate) fn given_up(&mut self, mark: Mark) {
         if let Some(sent) = self.sent.get_mut(&mark) {
             sent.is_given_up = true;
         }
     }
 
-    /// Nobody needs to have it.
+    /// Records that the publish was rejected, so delivery is not required.
     pub(crate) fn refused(&mut self, mark: Mark) {
         self.groups.refused(mark);
         if let Some(sent) = self.sent.get_mut(&mark) {
@@ -119,11 +121,11 @@ impl Delivery {
         }
     }
 
-    /// A session has it.
+    /// Checks a delivery to a session.
     pub(crate) fn received(&mut self, session: usize, mark: Mark, packet_id: u16) {
         let Some(sent) = self.sent.get_mut(&mark) else { panic!("{mark:?} was never published") };
         sent.owed.remove(&session);
-        // One that was published before may come now because its publisher repeats it: late, and out of order.
+        // A message published before the subscription may arrive out of order if its publisher resends it.
         let is_promised = sent.promised.contains(&session) && !sent.is_given_up;
         if mark.once {
             let first = *self.sessions[session].packet_ids.entry(mark).or_insert(packet_id);
@@ -139,24 +141,24 @@ impl Delivery {
         self.listening.entry(conn).or_insert_with(|| Listening { since: None, heard: BTreeSet::new() })
     }
 
-    /// A connection without a session has SUBACK.
+    /// Records the SUBACK of a connection without a session.
     pub(crate) fn listens(&mut self, conn: ConnId, filter: usize, since: Moment) {
         self.listening(conn).since = Some((filter, since));
     }
 
-    /// It is over.
+    /// Records the end of a connection without a session.
     pub(crate) fn stops_listening(&mut self, conn: ConnId) {
         self.listening.remove(&conn);
     }
 
-    /// It has a message.
+    /// Checks a delivery to a connection without a session.
     pub(crate) fn heard(&mut self, conn: ConnId, mark: Mark) {
         assert!(self.sent.contains_key(&mark), "{mark:?} was never published");
         let is_new = self.listening(conn).heard.insert(mark);
         assert!(is_new || !mark.once, "{conn:?} without a session gets {mark:?} a second time");
     }
 
-    /// What was published after `well`, acknowledged, and not heard by somebody without a session who listened.
+    /// Finds an acknowledged message, published after `well`, that a subscribed listener did not receive.
     pub(crate) fn missed_by_listener(&self, well: Moment) -> Option<(ConnId, Mark)> {
         self.listening.iter().find_map(|(&conn, listening)| {
             let (filter, since) = listening.since?;
@@ -170,7 +172,7 @@ impl Delivery {
         })
     }
 
-    /// Whether nobody misses anything.
+    /// Whether all required deliveries to sessions and groups have happened.
     pub(crate) fn is_all_received(&self) -> bool {
         self.sent.values().all(|sent| !sent.is_acknowledged || sent.owed.is_empty()) && self.missed_by_group().is_none()
     }
@@ -179,7 +181,7 @@ impl Delivery {
         self.groups.missed(|mark| self.sent.get(&mark).is_some_and(|sent| sent.is_acknowledged))
     }
 
-    /// After everything has had its time: who misses what.
+    /// Panics with details if a required delivery is missing.
     pub(crate) fn check_all_received(&self) {
         let missed = self.missed_by_group();
         assert!(missed.is_none(), "{missed:?} was acknowledged, and never came to a member of the group of sessions");

@@ -1,31 +1,32 @@
-//! A message of QoS 2 comes to one member of a shared group, whatever dies and however often it is tried; it may come again under its packet identifier in the same session. What was
-//! acknowledged comes to one if the members all have sessions, and one of them had subscribed before it was published.
+//! A QoS 2 message reaches at most one member of a shared group, despite crashes and retries. It may be redelivered in
+//! the same session under the same packet identifier. An acknowledged message reaches a member if all members have
+//! sessions and one of them subscribed before it was published.
 
 use super::super::messages::{ConnId, Mark, SESSIONS, is_for};
 use crate::queue::Moment;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Which member has a message.
+/// The member that received a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Member {
-    /// With the packet identifier.
+    /// A session and the packet identifier used.
     Session(usize, u16),
     Conn(ConnId),
 }
 
-/// See the module's page.
+/// Checks the guarantees for shared groups.
 #[derive(Debug, Default)]
 pub(crate) struct Groups {
-    /// By filter of the group.
+    /// The recipient of each QoS 2 message, by the group's filter.
     had: BTreeMap<(usize, Mark), Member>,
-    /// Since when there is a member with a session whose members all have one.
+    /// When the [`SESSIONS`] group got its first member.
     since: Option<Moment>,
-    /// To be had by a member of that group.
+    /// Messages that this group has yet to receive.
     owed: BTreeSet<Mark>,
 }
 
 impl Groups {
-    /// A session has SUBACK.
+    /// Records a session's SUBACK.
     pub(crate) fn joined(&mut self, filter: usize, since: Moment) {
         if filter == SESSIONS {
             self.since.get_or_insert(since);
@@ -39,12 +40,12 @@ impl Groups {
         }
     }
 
-    /// Nobody needs to have it.
+    /// Records that the publish was rejected, so delivery is not required.
     pub(crate) fn refused(&mut self, mark: Mark) {
         self.owed.remove(&mark);
     }
 
-    /// A member has it.
+    /// Checks a delivery to a member.
     pub(crate) fn got(&mut self, filter: usize, mark: Mark, member: Member) {
         if filter == SESSIONS {
             self.owed.remove(&mark);
@@ -56,7 +57,7 @@ impl Groups {
         assert!(first == member, "{mark:?} comes to {first:?} and {member:?} of one group");
     }
 
-    /// What of these was never had.
+    /// Finds an acknowledged message that no member received.
     pub(crate) fn missed(&self, mut is_acknowledged: impl FnMut(Mark) -> bool) -> Option<Mark> {
         self.owed.iter().copied().find(|mark| is_acknowledged(*mark))
     }

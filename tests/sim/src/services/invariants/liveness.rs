@@ -1,5 +1,5 @@
-//! What must be true some time after healing: everybody knows everybody, every range has one leader whom all know, everything is answered and received, and
-//! all nodes have the same retained messages.
+//! Liveness after healing: all nodes see each other alive, every range has one leader known to all, every publish is
+//! answered and delivered, and all nodes have the same retained messages.
 
 use super::super::cluster::Simulation;
 use super::super::messages::{ConnId, Mark};
@@ -12,20 +12,20 @@ use bifro_core::ports::Services;
 use bifro_swim::Status;
 use std::collections::BTreeSet;
 
-/// What has been seen to be true since the episode was healed.
+/// The liveness conditions met since the episode healed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Seen {
     members: bool,
     led: bool,
-    /// Since when at the latest, as far as it was looked.
+    /// When a check first found that all ranges have leaders.
     pub(crate) led_since: Option<Moment>,
     drained: bool,
-    /// Everything is as it should be.
+    /// All conditions are met.
     pub(crate) all: bool,
 }
 
 impl Simulation {
-    /// Looks what is true by now; what is not true in time is a violation.
+    /// Checks the remaining conditions. Panics if one has missed its deadline.
     pub(crate) fn look(&mut self, healed: Moment) {
         let since = self.world.queue.now().since(healed);
         let mut seen = self.seen;
@@ -117,7 +117,7 @@ impl Simulation {
         self.processes().flat_map(|(_, process)| &process.shards)
     }
 
-    /// What the brokers still hold, although the clients wait for nothing.
+    /// Describes state that the brokers still hold although the clients are idle.
     fn leftover(&self) -> Option<String> {
         let mut clients = BTreeSet::new();
         if let Some(conn) = self.shards().flat_map(Shard::conns).find(|conn| !clients.insert(self.conns[conn].client)) {
@@ -137,7 +137,7 @@ impl Simulation {
             && self.leftover().is_none()
     }
 
-    /// What somebody without a session misses.
+    /// Finds a message that a client without a session missed.
     fn missed_by_listener(&self) -> Option<(ConnId, Mark)> {
         self.seen.led_since.and_then(|since| self.checks.delivery.missed_by_listener(since))
     }

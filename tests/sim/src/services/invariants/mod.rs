@@ -1,4 +1,4 @@
-//! What must always be true, one invariant per file, and what must be true again when all faults are over.
+//! The safety invariants, one per file, and the liveness check that runs after healing.
 
 pub(crate) mod delivery;
 pub(crate) mod groups;
@@ -7,7 +7,7 @@ pub(crate) mod owners;
 mod resending;
 mod retained;
 
-/// Those that remember something.
+/// The state of the invariant checks.
 #[derive(Debug)]
 pub(crate) struct Checks {
     pub(crate) delivery: delivery::Delivery,

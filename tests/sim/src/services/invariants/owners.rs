@@ -1,4 +1,4 @@
-//! Of two connections of one client id that both have their CONNACK, at most one is served for what is asked later.
+//! Once two connections with the same client id both have a CONNACK, at most one is served for later requests.
 
 use super::super::messages::ConnId;
 use crate::queue::Moment;
@@ -7,21 +7,21 @@ use std::collections::BTreeMap;
 #[derive(Debug)]
 struct Owner {
     connected: Moment,
-    /// When the last thing was asked, or published, for which it was served.
+    /// The time of the latest request or publish for which this connection was served.
     last_cause: Option<Moment>,
 }
 
-/// See the module's page.
+/// The accepted connections of each client.
 #[derive(Debug, Default)]
 pub(crate) struct Owners(BTreeMap<usize, BTreeMap<ConnId, Owner>>);
 
 impl Owners {
-    /// It has its CONNACK.
+    /// Records a CONNACK.
     pub(crate) fn connected(&mut self, client: usize, conn: ConnId, now: Moment) {
         self.0.entry(client).or_default().insert(conn, Owner { connected: now, last_cause: None });
     }
 
-    /// It got an answer to what was asked then, or a message that was published then.
+    /// Checks a response or delivery. `cause` is the time of the request or publish.
     pub(crate) fn served(&mut self, client: usize, conn: ConnId, cause: Option<Moment>) {
         let conns = self.0.entry(client).or_default();
         let Some(owner) = conns.get_mut(&conn) else { return };

@@ -1,5 +1,5 @@
 //! A session is sent a packet again only on a new connection [MQTT5-4.4.0-1], and never after PUBREL [MQTT5-4.3.3-6].
-//! The identifier of a QoS 2 packet is not reused before PUBREL: the client would drop the new message as a repetition.
+//! The identifier of a QoS 2 packet is not reused before PUBREL: the client would drop the new message as a duplicate.
 
 use super::super::messages::{ConnId, Mark};
 use crate::queue::Moment;
@@ -15,7 +15,7 @@ pub(crate) struct Resending {
 }
 
 impl Resending {
-    /// A PUBLISH has come over a connection that was opened at `opened`.
+    /// Checks a PUBLISH received on a connection that was opened at `opened`.
     pub(crate) fn published(&mut self, subscriber: usize, conn: ConnId, opened: Moment, packet_id: u16, mark: Mark) {
         assert!(self.sent.insert((conn, packet_id, mark)), "{conn:?} is sent {mark:?} twice as packet {packet_id}");
         if let Some(&at) = self.released.get(&(subscriber, mark)) {
@@ -26,7 +26,7 @@ impl Resending {
         }
     }
 
-    /// A PUBREL has come.
+    /// Records a PUBREL.
     pub(crate) fn released(&mut self, subscriber: usize, now: Moment, packet_id: u16) {
         if let Some(mark) = self.unreleased.remove(&(subscriber, packet_id)) {
             self.released.insert((subscriber, mark), now);

@@ -1,4 +1,4 @@
-//! When all is quiet, a new subscriber gets the same retained messages on every node.
+//! Once the cluster is idle, a new subscriber gets the same retained messages on every node.
 
 use super::super::cluster::Simulation;
 use super::super::connections::ClientKey;
