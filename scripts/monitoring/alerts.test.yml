@@ -1,0 +1,186 @@
+# For `promtool test rules`. Each alert must fire for the instance "bad" and stay silent for "good".
+rule_files: [alerts.yml]
+evaluation_interval: 1m
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="bifro", instance="good"}', values: 1x30}
+      - {series: 'up{job="bifro", instance="bad"}', values: 0x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroNodeDown", instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'process_start_time_seconds{job="bifro", instance="good"}', values: 1x15 900x15}
+      - {series: 'process_start_time_seconds{job="bifro", instance="bad"}', values: 0+60x30}
+      - {series: 'bifro_build_info{job="bifro", instance="good"}', values: 1x30}
+      - {series: 'bifro_build_info{job="bifro", instance="bad"}', values: 1x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroNodeRestarting", instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'bifro_ranges_unled{job="bifro", instance="good"}', values: 0x19 4 0x10}
+      - {series: 'bifro_ranges_unled{job="bifro", instance="bad"}', values: 4x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroRangesWithoutLeader", instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'bifro_nodes_unheard{job="bifro", instance="good"}', values: 0x19 1 0x10}
+      - {series: 'bifro_nodes_unheard{job="bifro", instance="bad"}', values: 1x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroNodeUnheard", instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'bifro_cluster_members_dead{job="bifro", instance="good"}', values: 0x18 1 1 0x10}
+      - {series: 'bifro_cluster_members_dead{job="bifro", instance="bad"}', values: 1x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroMemberDead", instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'bifro_ranges_degraded{job="bifro", instance="good"}', values: 0x17 9x3 0x9}
+      - {series: 'bifro_ranges_degraded{job="bifro", instance="bad"}', values: 9x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroRangesDegraded", instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'bifro_ranges_moving{job="bifro", instance="good"}', values: 0x14 9x6 0x9}
+      - {series: 'bifro_ranges_moving{job="bifro", instance="bad"}', values: 9x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroRangesStuckMoving", instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'bifro_wal_space_short{job="bifro", instance="good"}', values: 0x30}
+      - {series: 'bifro_wal_space_short{job="bifro", instance="bad"}', values: 1x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroDiskFull", instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'bifro_wal_space_free_bytes{job="bifro", instance="good"}', values: 9000-10x30}
+      - {series: 'bifro_wal_space_free_bytes{job="bifro", instance="bad"}', values: 9000-100x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroDiskFilling", instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'bifro_store_stalled{job="bifro", instance="good"}', values: 1 0x29}
+      - {series: 'bifro_store_stalled{job="bifro", instance="bad"}', values: 0x17 1 0x12}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroDiskStalled", instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'bifro_kv_corruptions_total{job="bifro", instance="good"}', values: 0x30}
+      - {series: 'bifro_kv_corruptions_total{job="bifro", instance="bad"}', values: 0x9 1x20}
+      - {series: 'bifro_wal_read_failures_total{job="bifro", instance="good"}', values: 0x30}
+      - {series: 'bifro_wal_read_failures_total{job="bifro", instance="bad"}', values: 0x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroDataDamaged", instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'bifro_memory_used_bytes{job="bifro", instance="good"}', values: 74x30}
+      - {series: 'bifro_memory_used_bytes{job="bifro", instance="bad"}', values: 76x30}
+      - {series: 'bifro_memory_budget_bytes{job="bifro", instance="good"}', values: 100x30}
+      - {series: 'bifro_memory_budget_bytes{job="bifro", instance="bad"}', values: 100x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroMemoryHigh", instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'process_open_fds{job="bifro", instance="good"}', values: 79x30}
+      - {series: 'process_open_fds{job="bifro", instance="bad"}', values: 81x30}
+      - {series: 'process_max_fds{job="bifro", instance="good"}', values: 100x30}
+      - {series: 'process_max_fds{job="bifro", instance="bad"}', values: 100x30}
+      - {series: 'bifro_build_info{job="bifro", instance="good"}', values: 1x30}
+      - {series: 'bifro_build_info{job="bifro", instance="bad"}', values: 1x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroDescriptorsHigh", instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'bifro_dropped_queue_full_total{job="bifro", instance="good"}', values: 7x17 0x12}
+      - {series: 'bifro_dropped_queue_full_total{job="bifro", instance="bad"}', values: 0+1x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroQueuesOverflowing", instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'bifro_publish_timeouts_total{job="bifro", instance="good"}', values: 7x30}
+      - {series: 'bifro_publish_timeouts_total{job="bifro", instance="bad"}', values: 0+1x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroPublishesTimingOut", instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'bifro_clock_difference_ms{job="bifro", instance="good"}', values: 900x30}
+      - {series: 'bifro_clock_difference_ms{job="bifro", instance="bad"}', values: 1100x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroClocksDiffer", instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'bifro_certificate_expires_in_seconds{job="bifro", instance="good"}', values: 1300000x30}
+      - {series: 'bifro_certificate_expires_in_seconds{job="bifro", instance="bad"}', values: 1200000x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroCertificateExpiring", instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'bifro_auth_failures_total{job="bifro", instance="good"}', values: 0+50x30}
+      - {series: 'bifro_auth_failures_total{job="bifro", instance="bad"}', values: 0+70x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroAuthenticationFailures", instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'bifro_tenant_used{job="bifro", instance="good"}', values: 89x30}
+      - {series: 'bifro_tenant_used{job="bifro", instance="bad"}', values: 91x30}
+      - {series: 'bifro_tenant_limit{job="bifro", instance="good"}', values: 100x30}
+      - {series: 'bifro_tenant_limit{job="bifro", instance="bad"}', values: 100x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroTenantNearQuota", instance="bad"}', value: 1}]

@@ -1,0 +1,148 @@
+# Prometheus alert rules. BifroNodeDown expects "bifro" in the name of the scrape job.
+groups:
+  - name: bifro-uring
+    rules:
+      - alert: BifroNodeDown
+        expr: up{job=~".*bifro.*"} == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer scrapes"
+          description: "Check the process, its log and admin.bind."
+
+      - alert: BifroNodeRestarting
+        expr: changes(process_start_time_seconds[15m]) > 2 and on (job, instance) bifro_build_info
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps restarting"
+          description: "The exit code and the end of the log give the reason."
+
+      - alert: BifroRangesWithoutLeader
+        expr: bifro_ranges_unled > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} sees ranges without a leader"
+          description: "Publishers wait. Start the missing nodes; `bifroctl range list` names the ranges."
+
+      - alert: BifroNodeUnheard
+        expr: bifro_nodes_unheard > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} lacks the subscriptions of a live node"
+          description: "Publishers of QoS 1 and 2 wait. Open the UDP ports that follow cluster.bind."
+
+      - alert: BifroMemberDead
+        expr: bifro_cluster_members_dead > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} sees a dead node"
+          description: "Start the node, or take it out with `bifroctl node remove`."
+
+      - alert: BifroRangesDegraded
+        expr: bifro_ranges_degraded > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} leads ranges that lack a replica"
+          description: "One more failure may stop them. Start or replace the missing node."
+
+      - alert: BifroRangesStuckMoving
+        expr: bifro_ranges_moving > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not finish moving replicas"
+          description: "`bifroctl range show` names the replica that is behind. Check its disk and network."
+
+      - alert: BifroDiskFull
+        expr: bifro_wal_space_short > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses messages for lack of disk space"
+          description: "Free some space, or enlarge the volume of node.data_dir."
+
+      - alert: BifroDiskFilling
+        expr: predict_linear(bifro_wal_space_free_bytes[1h], 4 * 3600) < 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} will fill its disk within four hours"
+          description: "Look for growing queues (bifro_inbox_bytes), or enlarge the volume."
+
+      - alert: BifroDiskStalled
+        expr: max_over_time(bifro_store_stalled[5m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has waited more than 3 s for a write"
+          description: "Check the latency of the disk and its I/O quota."
+
+      - alert: BifroDataDamaged
+        expr: increase(bifro_kv_corruptions_total[1h]) + increase(bifro_wal_read_failures_total[1h]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has read damaged records"
+          description: "Replace the disk. Rejoin the cluster with an empty directory, or restore a backup."
+
+      - alert: BifroMemoryHigh
+        expr: bifro_memory_used_bytes / bifro_memory_budget_bytes > 0.75
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses more than 75 % of its memory budget"
+          description: "Look for slow subscribers and long queues, or raise node.memory_budget_mib."
+
+      - alert: BifroDescriptorsHigh
+        expr: process_open_fds / process_max_fds > 0.8 and on (job, instance) bifro_build_info
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses more than 80 % of its file descriptors"
+          description: "Raise the limit of open files, or add nodes."
+
+      - alert: BifroQueuesOverflowing
+        expr: increase(bifro_dropped_queue_full_total[5m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} drops messages of full queues"
+          description: "The event `overflowed` in the log names the clients and the limit."
+
+      - alert: BifroPublishesTimingOut
+        expr: increase(bifro_publish_timeouts_total[5m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} fails publishes after their deadline"
+          description: "Check `bifroctl cluster` and the disks."
+
+      - alert: BifroClocksDiffer
+        expr: bifro_clock_difference_ms > 1000
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} differs from another node's clock by more than 1 s"
+          description: "Sessions and messages may expire at the wrong time. Check NTP."
+
+      - alert: BifroCertificateExpiring
+        expr: bifro_certificate_expires_in_seconds < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has a certificate that expires within two weeks"
+          description: "Renew it, then reload the node; restart it for a certificate of cluster.tls."
+
+      - alert: BifroAuthenticationFailures
+        expr: rate(bifro_auth_failures_total[5m]) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} refuses more than one login a second"
+          description: "The log names the clients and their addresses."
+
+      - alert: BifroTenantNearQuota
+        expr: bifro_tenant_used / bifro_tenant_limit > 0.9
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has a tenant above 90 % of a quota"
+          description: "Raise {{ $labels.resource }} of tenant {{ $labels.tenant }}, or its clients will be refused."
