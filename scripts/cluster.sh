@@ -14,6 +14,7 @@
 #   scripts/cluster.sh mute A B      nothing gets from A to B (network namespaces only)
 #   scripts/cluster.sh heal          everything gets everywhere again
 #   scripts/cluster.sh down          end everything; the data stays until the next `up`
+#   scripts/cluster.sh statefulset   run the Helm chart's pods as Kubernetes would, on 10.78.0: see its --help
 #
 # Node I: MQTT on 10.77.0.I:1883 and admin on 10.77.0.I:9091, or on loopback MQTT on port 18830+I and admin on 19090+I.
 # Everything is below target/cluster. BIFRO_URING and BIFROCTL name other binaries than those in target/release; BIFRO_CLUSTER names
@@ -139,13 +140,13 @@ await_service() {
 }
 
 up() {
-    local count=${1:?how many nodes?} seeds= of=$1
+    local count=${1:?how many nodes?} seeds='' of=$1
     case ${2:-} in
         --roles) [ "$count" -ge 5 ] || fail "--roles needs 5 nodes or more: a seed, three that store, and front ends"; ROLES=yes of=3 ;;
         "") ;;
         *) fail "$2 is no option of up" ;;
     esac
-    [ -x "$BROKER" ] && [ -x "$CTL" ] || fail "build first: cargo build --release"
+    [[ -x $BROKER && -x $CTL ]] || fail "build first: cargo build --release"
     down 2>/dev/null || true
     rm -rf "$STATE"
     mkdir -p "$STATE"
@@ -190,12 +191,20 @@ heal() {
 down() {
     for i in $(nodes); do
         # They may have ended, or stand still.
-        kill -CONT "$(pid "$i")" 2>/dev/null && kill "$(pid "$i")" 2>/dev/null || true
+        { kill -CONT "$(pid "$i")" && kill "$(pid "$i")"; } 2>/dev/null || true
     done
     for i in $(nodes); do
         for _ in $(seq 100); do kill -0 "$(pid "$i")" 2>/dev/null || break; sleep 0.1; done
     done
     if in_namespaces 2>/dev/null; then remove_network; fi
+}
+
+statefulset() {
+    source scripts/package/tools.sh
+    need ip iproute2
+    need_helm
+    use_test_python
+    exec python3 -Bu scripts/statefulset "$STATE-sts" "${BIFRO_CLUSTER_NETWORK:-10.78.0}" "$BROKER" "$CTL" "$@"
 }
 
 case ${1:-} in
@@ -210,5 +219,6 @@ case ${1:-} in
     mute) route "${2:?which nodes?}" add "${3:?which nodes?}" ;;
     heal) heal ;;
     down) down ;;
+    statefulset) statefulset "${@:2}" ;;
     *) sed -n '2,/^set/s/^# \{0,1\}//p' "$0"; exit 2 ;;
 esac

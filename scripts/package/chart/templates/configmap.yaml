@@ -1,0 +1,14 @@
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ include "bifro.name" . }}
+  {{- include "bifro.metadata" . | nindent 2 }}
+data:
+  node.toml: |
+    {{- include "bifro.config" . | trim | nindent 4 }}
+  pod.sh: |
+    {{- .Files.Get "files/pod.sh" | trim | nindent 4 }}
+  last-pod: {{ include "bifro.host" (list . (sub .Values.replicas 1)) }}
+  {{- with .Values.auth.acl }}
+  acl.conf: {{ toJson . }}
+  {{- end }}

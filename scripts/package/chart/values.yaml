@@ -1,0 +1,131 @@
+image:
+  # Where you pushed the result of `scripts/package.sh image`. The default fits one loaded into kind or minikube.
+  repository: localhost/bifro-uring
+  # Default: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Such as [{name: registry-login}].
+  pullSecrets: []
+
+# Pods. Three survive the loss of one. Drain pods before you lower this: see docs/kubernetes.md.
+replicas: 3
+# Parallel or OrderedReady. Cannot be changed after the installation.
+podManagementPolicy: Parallel
+# How long a restarted pod has to catch up before a rolling update takes the next one.
+minReadySeconds: 15
+
+cluster:
+  # How many of the first pods are seeds: 1, 3 or 5, capped by `replicas`. A majority of them founds the cluster.
+  seeds: 3
+  # Secret whose key `secret` (16 characters or more) the pods share. Default: one is generated and kept.
+  # Required with Argo CD and `helm template`, which would generate a new one each time.
+  existingSecret: ""
+  # DNS domain of the Kubernetes cluster.
+  domain: cluster.local
+  # Family of the pods' primary addresses: IPv4 or IPv6.
+  ipFamily: IPv4
+
+# All clients are refused until passwordSecret, anonymous or a provider in config.auth is set.
+auth:
+  # Secret whose key `passwords` is a file written by `bifroctl passwd` or mosquitto_passwd.
+  passwordSecret: ""
+  # Admit clients without credentials, from anywhere.
+  anonymous: false
+  # Access rules, as text. Default: clients may do everything.
+  acl: ""
+
+tls:
+  # Secret of type kubernetes.io/tls, for the listeners tls and wss. Mounted at /etc/bifro-uring/secrets/NAME.
+  secret: ""
+
+# `port` is that of the Service. `config` takes keys of a [[listener]] in node.toml, such as {auth: [jwt]}.
+listeners:
+  tcp: {enabled: true, port: 1883, config: {}}
+  ws: {enabled: false, port: 8083, config: {}}
+  tls: {enabled: false, port: 8883, config: {}}
+  wss: {enabled: false, port: 8084, config: {}}
+
+# Tables of node.toml, merged over what the chart sets. A change restarts the pods one by one.
+config:
+  node:
+    # 0 would start a shard for every core of the machine, unless there is a CPU limit.
+    cores: 2
+    # Pinning helps only with exclusive cores (the kubelet's static CPU policy).
+    pin: false
+    shutdown_deadline_s: 30
+  tenant_defaults:
+    # A client that moves to another pod has not failed.
+    no_will_at_shutdown: true
+
+# Names of more Secrets to mount at /etc/bifro-uring/secrets/NAME, for `config` to refer to.
+extraSecrets: []
+# More environment variables of the broker, as in a container's `env`.
+extraEnv: []
+
+shutdown:
+  # How long a terminating pod keeps serving, until load balancers have dropped it.
+  delaySeconds: 5
+  # A terminating pod always hands over its clients and leaderships. With this it hands over its replicas too
+  # (`bifroctl node drain`) and gets new ones after its restart. That keeps three copies among four or more pods.
+  drain: false
+  # How long to wait for that at most.
+  drainSeconds: 300
+
+# The volume of each pod: ext4 or XFS. Cannot be changed here after the installation.
+persistence:
+  size: 10Gi
+  # Default: the default class.
+  storageClass: ""
+
+# The Service for MQTT clients.
+service:
+  type: ClusterIP
+  annotations: {}
+  # For NodePort and LoadBalancer. Local preserves the clients' addresses.
+  externalTrafficPolicy: Local
+
+# Closes all ports but the listeners to other pods, because the admin endpoint has no authentication.
+networkPolicy:
+  enabled: true
+  # Who may reach the admin endpoint, such as Prometheus: entries of a NetworkPolicy's `from`.
+  adminFrom: []
+
+# For the Prometheus Operator.
+serviceMonitor:
+  enabled: false
+  interval: 15s
+  # Labels by which your Prometheus selects ServiceMonitors.
+  labels: {}
+
+# Lets evictions take one pod at a time.
+podDisruptionBudget:
+  enabled: true
+
+# The broker's memory budget is 60 % of the limit.
+resources:
+  requests: {cpu: 500m, memory: 1Gi}
+  limits: {memory: 1Gi}
+
+# Whether a machine of its own for each pod is `preferred` or `required`.
+antiAffinity: preferred
+
+# These go into the pod as they are.
+nodeSelector: {}
+tolerations: []
+topologySpreadConstraints: []
+priorityClassName: ""
+podAnnotations: {}
+podLabels: {}
+podSecurityContext:
+  runAsNonRoot: true
+  # On OpenShift set these three to null.
+  runAsUser: 1883
+  runAsGroup: 1883
+  fsGroup: 1883
+  fsGroupChangePolicy: OnRootMismatch
+  # RuntimeDefault usually forbids io_uring, and the broker then uses epoll.
+  seccompProfile: {type: RuntimeDefault}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}

@@ -1,0 +1,62 @@
+"""Renders the chart and has the broker check the result. check.sh runs this, with helm and the broker on PATH."""
+
+import subprocess
+import tempfile
+import tomllib
+import unittest
+from pathlib import Path
+
+import yaml
+
+CHART = Path(__file__).parent / "chart"
+FULL = f"--values={CHART}/ci/full-values.yaml"
+
+
+def helm(*flags):
+    return subprocess.run(["helm", "template", "mqtt", CHART, *flags], capture_output=True, text=True)
+
+
+class Chart(unittest.TestCase):
+    def render(self, *flags):
+        result = helm(*flags)
+        self.assertEqual(result.returncode, 0, result.stderr)
+        return {manifest["kind"]: manifest for manifest in yaml.safe_load_all(result.stdout)}
+
+    def test_the_broker_accepts_the_configuration(self):
+        for flag in ("--set=replicas=3", "--set=replicas=1", FULL):
+            with self.subTest(flag), tempfile.NamedTemporaryFile(buffering=0) as file:
+                file.write(self.render(flag)["ConfigMap"]["data"]["node.toml"].encode())
+                result = subprocess.run(["bifro-uring", "--config", file.name, "--print-config"], capture_output=True)
+                self.assertEqual(result.returncode, 0, result.stderr)
+
+    def test_config_is_merged_over_the_charts_own(self):
+        config = tomllib.loads(self.render(FULL)["ConfigMap"]["data"]["node.toml"])
+        tenant = {"retain_enabled": False, "quota": {"total_session_memory_bytes": 10**10}}
+        self.assertEqual(config["tenant"], {"example.com": tenant})
+        self.assertIs(config["node"]["pin"], False)
+        self.assertEqual(set(config["listener"][1]["tls"]), {"certificate", "key", "min_version"})
+
+    def test_pods_restart_for_config_but_not_for_scale_or_rules(self):
+        def template(*flags):
+            return self.render(FULL, *flags)["StatefulSet"]["spec"]["template"]
+
+        self.assertEqual(template(), template("--set=replicas=7,auth.acl=deny all #"))
+        self.assertNotEqual(template(), template("--set=config.node.cores=4"))
+
+    def test_bad_values_are_refused_by_name(self):
+        for value, named in {
+            "replicaCount=3": "replicaCount",
+            "replicas=0": "replicas",
+            "listeners.tls.enabled=true": "tls.secret",
+            "tls.secret=certificate": "listeners.tls.enabled",
+            "listeners.tcp.enabled=false": "no listener",
+            "serviceMonitor.enabled=true": "networkPolicy.adminFrom",
+        }.items():
+            result = helm("--set", value)
+            self.assertNotEqual(result.returncode, 0, value)
+            self.assertIn(named, result.stderr)
+
+    def test_the_version_is_the_workspaces(self):
+        version = tomllib.loads((CHART / "../../../Cargo.toml").read_text())["workspace"]["package"]["version"]
+        chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
+        self.assertEqual((chart["version"], chart["appVersion"]), (version, version))

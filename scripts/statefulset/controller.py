@@ -1,0 +1,145 @@
+"""Creates, replaces and deletes the chart's pods in the order of the StatefulSet controller, and keeps their names."""
+
+import base64
+import json
+import shutil
+import subprocess
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import yaml
+from pod import Pod, ip, wait_for
+
+CHART = Path(__file__).resolve().parent.parent / "package/chart"
+VALUES = "--set=auth.anonymous=true,config.node.cores=1,config.node.memory_budget_mib=256"
+# Names follow pods with a delay, so a broker starts while its own name is missing or stale.
+DNS_DELAY_S = 2
+
+
+class StatefulSet:
+    """A release of the chart, kept in the directory `state`, with addresses from `network`.0/24."""
+
+    def __init__(self, state, network, programs):
+        self.state = state
+        self.network = network
+        self.programs = programs
+        # Addresses to which the Service would send new connections.
+        self.endpoints = {}
+        # What the next pods get in place of new addresses.
+        self.reused_addresses = []
+
+    def _load(self, name):
+        return json.loads((self.state / f"{name}.json").read_text())
+
+    def _store(self, name, value):
+        (self.state / f"{name}.json").write_text(json.dumps(value))
+
+    @property
+    def spec(self):
+        return self._load("StatefulSet")["spec"]
+
+    @property
+    def pods(self):
+        """Those that exist, by ordinal."""
+        ordinals = sorted(int(path.parent.name.removeprefix("pod-")) for path in self.state.glob("pod-*/address"))
+        return [Pod(self.state, ordinal) for ordinal in ordinals]
+
+    def install(self, flags):
+        """Like `helm install`, on empty volumes."""
+        self.down()
+        shutil.rmtree(self.state, ignore_errors=True)
+        self.state.mkdir(parents=True)
+        (self.state / "nsswitch.conf").write_text("hosts: files\n")
+        (self.state / "hosts").touch()
+        self._store("flags", [VALUES])
+        self._store("created", 0)
+        self.render(flags)
+        ip(f"link add {self.state.name} address 02:00:00:00:00:fe type bridge")
+        ip(f"address add {self.network}.254/24 dev {self.state.name}")
+        ip(f"link set {self.state.name} up")
+        self.reconcile()
+
+    def render(self, flags):
+        """Adds flags of helm to the earlier ones, and updates the mounted files."""
+        flags = self._load("flags") + flags
+        rendered = subprocess.run(["helm", "template", "bifro", CHART, *flags], check=True, stdout=subprocess.PIPE)
+        self._store("flags", flags)
+        for manifest in yaml.safe_load_all(rendered.stdout):
+            kind = manifest["kind"]
+            directory = self.state / kind / manifest["metadata"]["name"]
+            if kind == "StatefulSet":
+                self._store(kind, manifest)
+            elif kind == "Service" and manifest["spec"].get("clusterIP") == "None":
+                self._store("headless", manifest)
+            elif kind == "ConfigMap" or (kind == "Secret" and not directory.exists()):
+                directory.mkdir(parents=True, exist_ok=True)
+                for name, text in manifest["data"].items():
+                    (directory / ".new").write_bytes(base64.b64decode(text) if kind == "Secret" else text.encode())
+                    (directory / ".new").rename(directory / name)
+
+    def _publish_names(self):
+        service, name = self._load("headless"), self._load("StatefulSet")["metadata"]["name"]
+        domain = "{name}.{namespace}.svc.cluster.local".format(**service["metadata"])
+        unready = service["spec"].get("publishNotReadyAddresses")
+        pods = [pod for pod in self.pods if unready or pod.ordinal in self.endpoints]
+        lines = [f"{pod.address} {name}-{pod.ordinal}.{domain}\n" for pod in pods]
+        (self.state / "hosts").write_text("127.0.0.1 localhost\n" + "".join(lines))
+
+    def _next_address(self):
+        if self.reused_addresses:
+            return self.reused_addresses.pop(0)
+        created = self._load("created")
+        self._store("created", created + 1)
+        return f"{self.network}.{created % 253 + 1}"
+
+    def _create(self, pods):
+        spec = self.spec["template"]["spec"]
+        for pod in pods:
+            pod.create(spec, self._next_address(), self.programs)
+        time.sleep(DNS_DELAY_S)
+        self._publish_names()
+        for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
+            for pod in pods:
+                wait_for(f"the {probe}: see {pod.dir}/log", lambda pod=pod, probe=probe: pod.passes(spec, probe))
+        for pod in pods:
+            self.endpoints[pod.ordinal] = pod.address
+            print(f"pod {pod.ordinal}: MQTT {pod.address}:1883, admin {pod.address}:9091")
+        time.sleep(self.spec["minReadySeconds"])
+        wait_for("all pods to be ready", lambda: all(pod.passes(spec, "readinessProbe") for pod in self.pods))
+
+    def reconcile(self):
+        """Creates the missing pods, each with a new address, and deletes those beyond `replicas`."""
+        replicas = self.spec["replicas"]
+        missing = [pod for ordinal in range(replicas) if not (pod := Pod(self.state, ordinal)).address]
+        surplus = [pod for pod in reversed(self.pods) if pod.ordinal >= replicas]
+        if not self.pods:
+            self._publish_names()
+        for action, pods in ((self._create, missing), (self.delete, surplus)):
+            if self.spec["podManagementPolicy"] == "OrderedReady":
+                for pod in pods:
+                    action([pod])
+            elif pods:
+                action(pods)
+
+    def delete(self, pods, force=False):
+        """Deletes pods at the same time; with `force` by SIGKILL."""
+
+        def delete_one(pod):
+            self.endpoints.pop(pod.ordinal, None)
+            if not force and pod.is_running():
+                pod.terminate(self.spec["template"]["spec"])
+            pod.remove()
+
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(delete_one, pods))
+
+    def roll(self):
+        """A rolling update: from the highest ordinal down, each pod once the one before is available."""
+        for pod in reversed(self.pods):
+            self.delete([pod])
+            self.reconcile()
+
+    def down(self):
+        self.delete(self.pods, force=True)
+        ip(f"link delete {self.state.name}", check=False)
