@@ -148,8 +148,8 @@ fn check_name(name: &str) -> Result<(), CtlError> {
     let is_usable = name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.chars().all(plain);
     if !is_usable || name.len() > NAME_CHARS_MAX {
         let problem = format!(
-            "{name:?} cannot be the name of files: take 1 to {NAME_CHARS_MAX} letters, digits, '.', '-' and '_', the first a \
-             letter or digit"
+            "{name:?} cannot be the name of files: take 1 to {NAME_CHARS_MAX} letters, digits, '.', '-' and '_', \
+             the first a letter or digit"
         );
         return Err(CtlError::Usage(problem));
     }

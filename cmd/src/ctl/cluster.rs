@@ -86,7 +86,8 @@ fn table(page: &ClusterPage) -> String {
 
 fn line([id, address, status, health, starts, shards, led, replicas, connections, roles]: [&str; 10]) -> String {
     format!(
-        "{id:<22} {address:<22} {status:<8} {health:<8} {starts:>6} {shards:>6} {led:>5} {replicas:>8} {connections:>11}  {roles}\n"
+        "{id:<22} {address:<22} {status:<8} {health:<8} {starts:>6} {shards:>6} {led:>5} {replicas:>8} \
+         {connections:>11}  {roles}\n"
     )
 }
 

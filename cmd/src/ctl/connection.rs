@@ -6,12 +6,13 @@ use super::tls;
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::codec::{DecodeOptions, decode, encode};
-use bifro_mqtt::packet::{ConnAck, Connect, Disconnect, Packet};
+use bifro_mqtt::packet::{Ack, ConnAck, Connect, Disconnect, Packet, PacketId};
 use bifro_mqtt::property::Properties;
 use bifro_mqtt::reason::Reason;
 use std::fmt;
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
+use std::os::linux::net::TcpStreamExt;
 use std::time::{Duration, Instant};
 
 /// Keep Alive asked for, in seconds.
@@ -22,6 +23,9 @@ const PACKET_BYTES_MAX: u32 = 268_435_460;
 
 /// Bytes read at once.
 const READ_BYTES: usize = 64 << 10;
+
+/// Queued bytes at which [`Connection::queue_bytes`] sends them.
+const QUEUED_BYTES_MAX: usize = 64 << 10;
 
 trait Stream: Read + Write {}
 
@@ -37,6 +41,8 @@ pub(super) struct Connection {
     timeout: Duration,
     received: Vec<u8>,
     consumed: usize,
+    queued: Vec<u8>,
+    next_packet_id: PacketId,
     last_sent: Instant,
     keep_alive: Duration,
     limits: Limits,
@@ -48,6 +54,7 @@ pub(super) struct Limits {
     pub(super) qos: QoS,
     pub(super) retain: bool,
     pub(super) packet_bytes: u32,
+    pub(super) receive_maximum: u16,
 }
 
 impl fmt::Debug for Connection {
@@ -92,9 +99,16 @@ impl Connection {
             timeout: options.timeout(),
             received: Vec::new(),
             consumed: 0,
+            queued: Vec::new(),
+            next_packet_id: PacketId::MIN,
             last_sent: Instant::now(),
             keep_alive: Duration::from_secs(KEEP_ALIVE_S.into()),
-            limits: Limits { qos: QoS::ExactlyOnce, retain: true, packet_bytes: PACKET_BYTES_MAX },
+            limits: Limits {
+                qos: QoS::ExactlyOnce,
+                retain: true,
+                packet_bytes: PACKET_BYTES_MAX,
+                receive_maximum: u16::MAX,
+            },
         };
         connection.introduce(options, password.as_deref())?;
         Ok(connection)
@@ -161,6 +175,26 @@ impl Connection {
         Ok(true)
     }
 
+    pub(super) fn next_packet_id(&mut self) -> PacketId {
+        let id = self.next_packet_id;
+        self.next_packet_id = id.checked_add(1).unwrap_or(PacketId::MIN);
+        id
+    }
+
+    /// Queues a packet. The queue is sent before the next read from the socket, or write to it.
+    pub(super) fn queue(&mut self, packet: &Packet<'_>) {
+        encode(packet, self.version, &mut self.queued);
+    }
+
+    /// Queues encoded packets, or sends them if the queue would be full.
+    pub(super) fn queue_bytes(&mut self, bytes: &[u8]) -> Result<(), CtlError> {
+        if self.queued.len() + bytes.len() >= QUEUED_BYTES_MAX {
+            return self.send_bytes(bytes);
+        }
+        self.queued.extend_from_slice(bytes);
+        Ok(())
+    }
+
     /// Sends one packet.
     pub(super) fn send(&mut self, packet: &Packet<'_>) -> Result<(), CtlError> {
         let mut bytes = Vec::new();
@@ -170,8 +204,9 @@ impl Connection {
 
     /// Sends encoded packets.
     pub(super) fn send_bytes(&mut self, bytes: &[u8]) -> Result<(), CtlError> {
-        let sent = self.stream.write_all(bytes).and_then(|()| self.stream.flush());
-        sent.map_err(|source| self.lost("sending", source))?;
+        let sent = self.stream.write_all(&self.queued).and_then(|()| self.stream.write_all(bytes));
+        self.queued.clear();
+        sent.and_then(|()| self.stream.flush()).map_err(|source| self.lost("sending", source))?;
         self.last_sent = Instant::now();
         Ok(())
     }
@@ -201,6 +236,9 @@ impl Connection {
             }
             self.received.drain(..self.consumed);
             self.consumed = 0;
+            if !self.queued.is_empty() {
+                self.send_bytes(&[])?;
+            }
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() || !self.read(doing, left)? {
                 return Ok(None);
@@ -211,6 +249,9 @@ impl Connection {
     /// Reads what comes within `patience`; false if nothing does.
     fn read(&mut self, doing: &'static str, patience: Duration) -> Result<bool, CtlError> {
         self.socket.set_read_timeout(Some(patience)).map_err(|source| self.lost(doing, source))?;
+        // mosquitto uses Nagle's algorithm, so a delayed ACK holds back the packet after a SUBACK for 40 ms.
+        // A failure only costs that time.
+        let _ = self.socket.set_quickack(true);
         let before = self.received.len();
         self.received.resize(before + READ_BYTES, 0);
         let read = self.stream.read(&mut self.received[before..]);
@@ -251,6 +292,11 @@ impl Connection {
     }
 }
 
+/// An acknowledgement that reports success.
+pub(super) fn success(packet_id: PacketId) -> Ack<'static> {
+    Ack { packet_id, reason: Reason::SUCCESS, properties: Properties::default() }
+}
+
 /// What a CONNACK says.
 struct Answer {
     refusal: Option<(Reason, Option<String>)>,
@@ -267,6 +313,7 @@ impl Answer {
                 qos: properties.maximum_qos().unwrap_or(QoS::ExactlyOnce),
                 retain: properties.retain_available().unwrap_or(true),
                 packet_bytes: properties.maximum_packet_size().unwrap_or(PACKET_BYTES_MAX),
+                receive_maximum: properties.receive_maximum().unwrap_or(u16::MAX),
             },
             keep_alive_s: properties.server_keep_alive(),
         }

@@ -25,7 +25,8 @@ pub enum CtlError {
     },
     /// Another edit of the file is under way.
     #[error(
-        "{lock}: exists, so another bifroctl is changing the file; if none runs, one was killed: remove it and try again"
+        "{lock}: exists, so another bifroctl is changing the file; if none runs, one was killed: remove it and \
+         try again"
     )]
     Busy {
         /// The file that stands for the edit.
@@ -65,6 +66,9 @@ pub enum CtlError {
     /// The command line, or what was typed, is not usable.
     #[error("{0}")]
     Usage(String),
+    /// Some retained messages were not copied.
+    #[error("the copy is incomplete: {0}")]
+    Incomplete(String),
     /// Standard input or the terminal could not be read.
     #[error("cannot read {what} ({source})")]
     Input {

@@ -6,10 +6,12 @@
 mod certs;
 mod cluster;
 mod connection;
+mod copy;
 mod credential_file;
 mod doctor;
 mod error;
 mod health;
+mod import;
 mod node;
 mod options;
 mod passwd;
@@ -56,6 +58,10 @@ enum Command {
     Doctor(doctor::DoctorArgs),
     /// Ask a node whether it is alive or ready: exit code 0 if so, otherwise 1.
     Health(health::HealthArgs),
+    /// Translate the configuration of another broker.
+    Import(import::ImportArgs),
+    /// Copy data from one broker to another.
+    Copy(copy::CopyArgs),
     /// Publish messages.
     Pub(publish::PublishArgs),
     /// Subscribe, and print what comes.
@@ -95,6 +101,8 @@ impl Cli {
             Command::Service(args) => args.run(console),
             Command::Doctor(args) => args.run(console),
             Command::Health(args) => args.run(console),
+            Command::Import(args) => args.run(console),
+            Command::Copy(args) => args.run(console),
             Command::Pub(args) => args.run(console),
             Command::Sub(args) => args.run(console),
         }

@@ -32,10 +32,10 @@ pub(super) struct ConnectOptions {
     pub(super) host: Server,
     /// Port of the broker; 1883, with TLS 8883. Wins over one in --host.
     #[arg(long, short)]
-    port: Option<u16>,
+    pub(super) port: Option<u16>,
     /// Version of MQTT.
     #[arg(long, short = 'V', value_enum, default_value_t)]
-    protocol: Protocol,
+    pub(super) protocol: Protocol,
     /// Client identifier; without one the broker assigns it.
     #[arg(long, short, default_value = "")]
     pub(super) id: String,
@@ -44,16 +44,16 @@ pub(super) struct ConnectOptions {
     pub(super) username: Option<String>,
     /// Password; visible to other users of this machine.
     #[arg(long, short = 'P', conflicts_with = "password_file")]
-    password: Option<String>,
+    pub(super) password: Option<String>,
     /// File with the password; line breaks at its end are not part of it.
     #[arg(long)]
-    password_file: Option<PathBuf>,
+    pub(super) password_file: Option<PathBuf>,
     /// Seconds to wait for the connection, and for each answer.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600))]
-    timeout: u64,
+    pub(super) timeout: u64,
     /// Use TLS and trust the web's certificate authorities, unless --cafile names others.
     #[arg(long)]
-    tls: bool,
+    pub(super) tls: bool,
     /// PEM file of certificate authorities to trust; implies --tls.
     #[arg(long)]
     pub(super) cafile: Option<PathBuf>,

@@ -99,8 +99,8 @@ fn add(console: &mut Console<'_>, who: &Who, scram: Option<NonZeroU32>, from_std
     let credential = match scram {
         Some(iterations) => {
             if ![login.as_str(), &password].iter().all(|text| is_printable_ascii(text)) {
-                let problem = "SCRAM users and passwords are kept to printable ASCII, because clients differ in how they \
-                               prepare anything else; choose another one, or use a password file";
+                let problem = "SCRAM users and passwords are kept to printable ASCII, because clients differ in how \
+                               they prepare anything else; choose another one, or use a password file";
                 return Err(CtlError::Usage(problem.to_owned()));
             }
             Credential::derive(password.as_bytes(), &Credential::fresh_salt()?, iterations).to_line()

@@ -1,6 +1,6 @@
 //! `bifroctl pub`: publishes messages, and with QoS 1 and 2 waits until the broker has taken each over.
 
-use super::connection::Connection;
+use super::connection::{Connection, success};
 use super::options::{ConnectOptions, parse_qos};
 use super::{Console, CtlError};
 use crate::auth::LoadError;
@@ -9,12 +9,10 @@ use crate::auth::source;
 use bifro_core::message::QoS;
 use bifro_mqtt::codec::encode;
 use bifro_mqtt::packet::{Ack, Packet, PacketId, Publish, PublishProperties};
-use bifro_mqtt::property::Properties;
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::topic::check_name;
 use clap::Args;
 use std::io::{BufRead, BufReader, Read};
-use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 
 /// Largest payload: what a packet holds, less the longest topic.
@@ -70,8 +68,7 @@ impl PublishArgs {
         check_name(&self.topic, &PATTERN_LIMITS)
             .map_err(|error| CtlError::Usage(format!("{:?} is no topic name ({error})", self.topic)))?;
         let whole = self.payload.whole(console.input)?;
-        let mut publisher =
-            Publisher { args: self, connection: Connection::open(&self.connect)?, next_id: NonZeroU16::MIN };
+        let mut publisher = Publisher { args: self, connection: Connection::open(&self.connect)? };
         publisher.check()?;
         match whole {
             Some(payload) => publisher.publish(&payload, console)?,
@@ -113,7 +110,6 @@ fn read_all(input: &mut dyn Read) -> Result<Vec<u8>, CtlError> {
 struct Publisher<'a> {
     args: &'a PublishArgs,
     connection: Connection,
-    next_id: NonZeroU16,
 }
 
 impl Publisher<'_> {
@@ -162,7 +158,7 @@ impl Publisher<'_> {
     /// Publishes one message. False if the broker says that nobody subscribes to the topic.
     fn publish_once(&mut self, payload: &[u8]) -> Result<bool, CtlError> {
         let qos = self.args.qos;
-        let packet_id = (qos != QoS::AtMostOnce).then(|| self.take_id());
+        let packet_id = (qos != QoS::AtMostOnce).then(|| self.connection.next_packet_id());
         let publish = Publish {
             dup: false,
             qos,
@@ -193,8 +189,7 @@ impl Publisher<'_> {
             Packet::PubRec(ack) => Some(*ack),
             _ => None,
         })?;
-        let release = Ack { packet_id: id, reason: Reason::SUCCESS, properties: Properties::default() };
-        self.connection.send(&Packet::PubRel(release))?;
+        self.connection.send(&Packet::PubRel(success(id)))?;
         self.wait(id, "waiting for PUBCOMP", |packet| match packet {
             Packet::PubComp(ack) => Some(*ack),
             _ => None,
@@ -221,11 +216,5 @@ impl Publisher<'_> {
             Some(None) => Err(self.connection.protocol("another packet came than the acknowledgement that is due")),
             None => Err(self.connection.timed_out(doing)),
         }
-    }
-
-    fn take_id(&mut self) -> PacketId {
-        let id = self.next_id;
-        self.next_id = id.checked_add(1).unwrap_or(NonZeroU16::MIN);
-        id
     }
 }

@@ -7,7 +7,7 @@ use std::net::{IpAddr, TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 /// The port of admin endpoints.
-const ADMIN_PORT: u16 = 9091;
+pub(super) const ADMIN_PORT: u16 = 9091;
 
 /// A host, perhaps with its port and with what it speaks.
 #[derive(Clone, Debug, PartialEq, Eq)]

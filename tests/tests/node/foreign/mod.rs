@@ -11,6 +11,7 @@
 //! The users of the mTLS listener are named by their certificates: its scenarios run below `by-user/alice/`, where only
 //! `alice` may publish and subscribe.
 
+mod migration;
 mod mosquitto;
 mod mqttjs;
 mod paho;

@@ -1,0 +1,112 @@
+//! The options of mosquitto 2.0: what each applies to, and what to tell the user if it is not translated.
+
+use self::Scope::{DefaultListener, Global, Listener, Security};
+use super::conf::Conf;
+use super::report::Report;
+
+/// What an option applies to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scope {
+    Global,
+    /// The current listener.
+    Listener,
+    /// The default listener, wherever the line is.
+    DefaultListener,
+    /// The current listener with `per_listener_settings true`, otherwise all listeners.
+    Security,
+}
+
+/// For options that are translated wherever they have an effect.
+const INACTIVE: &str = "not imported: it has no effect in this place, or its listener is left out or locked; check \
+                        that it follows the intended `listener` line in the same file";
+
+/// Scope, option names (`*` ends a prefix) and advice.
+const OPTIONS: &[(Scope, &str, &str)] = &[
+    (DefaultListener, "port bind_address", INACTIVE),
+    (
+        Listener,
+        "listener protocol socket_domain bind_interface mount_point max_connections max_qos max_topic_alias certfile \
+         keyfile tls_version require_certificate use_identity_as_username use_subject_as_username \
+         use_username_as_clientid psk_hint tls_engine tls_engine_kpass_sha1 tls_keyform",
+        INACTIVE,
+    ),
+    (Security, "allow_anonymous password_file acl_file psk_file plugin", INACTIVE),
+    (
+        Global,
+        "per_listener_settings clientid_prefixes persistence persistent_client_expiration queue_qos0_messages \
+         retain_available max_inflight_messages max_queued_messages max_queued_bytes max_packet_size \
+         message_size_limit memory_limit log_type",
+        INACTIVE,
+    ),
+    (
+        Listener,
+        "cafile capath crlfile",
+        "not imported: no client certificates are verified with it; if it holds intermediate certificates of the \
+         server, append them to the server's certificate file",
+    ),
+    (
+        Listener,
+        "ciphers ciphers_tls1.3 dhparamfile",
+        "cipher suites are fixed (ECDHE with AES-GCM or ChaCha20); check that old devices support one",
+    ),
+    (Listener, "http_dir", "the broker serves no files; use a web server"),
+    (
+        Security,
+        "allow_zero_length_clientid auto_id_prefix",
+        "a client without an id always gets one that starts with `auto-`; check rules that rely on client ids",
+    ),
+    (Global, "include_dir", "ignored in an included file, as mosquitto does; move it to the main file to use it"),
+    (
+        Global,
+        "auth_opt_* plugin_opt_* auth_plugin_deny_special_chars",
+        "option of a plugin; see the note on the `plugin` line",
+    ),
+    (
+        Global,
+        "connection",
+        "this broker opens no bridges; configure the bridge on the remote broker, or keep a mosquitto that bridges \
+         to both",
+    ),
+    (
+        Global,
+        "address addresses bridge_* cleansession clientid idle_timeout keepalive_interval local_cleansession \
+         local_clientid local_password local_username notification_topic notifications notifications_local_only \
+         password remote_clientid remote_password remote_username restart_timeout round_robin start_type threshold \
+         topic try_private username",
+        "option of a bridge; see the note on the `connection` line",
+    ),
+    (
+        Global,
+        "persistence_file persistence_location",
+        "mosquitto's database is not read; set node.data_dir to a new directory and run `bifroctl copy retained`",
+    ),
+    (Global, "autosave_interval autosave_on_changes", "not needed: changes are stored before they are acknowledged"),
+    (Global, "pid_file user", "the broker neither forks nor changes its user; set this in the service manager"),
+    (Global, "log_dest log_facility", "the log goes to standard error; collect it with the service manager"),
+    (Global, "log_timestamp log_timestamp_format", "timestamps are fixed; for parsers set log.format = \"json\""),
+    (Global, "connection_messages", "set the level of client_connected and other events in [log.events]"),
+    (Global, "websockets_log_level websockets_headers_size", "not needed: it configures libwebsockets"),
+    (Global, "sys_interval", "there are no $SYS topics; read /metrics at admin.bind"),
+    (Global, "set_tcp_nodelay", "not needed: TCP_NODELAY is always set"),
+    (Global, "check_retain_source", "always on; keep the publish permission of users who have retained messages"),
+    (Global, "allow_duplicate_messages", "cannot be configured; test clients that have overlapping subscriptions"),
+    (Global, "upgrade_outgoing_qos", "QoS is never raised on delivery; publish with the QoS that subscribers need"),
+    (Global, "max_keepalive", "Keep Alive has no upper limit; set it in the clients"),
+    (Global, "max_inflight_bytes", "messages in flight are limited by count; set tenant_defaults.send_maximum"),
+    (Global, "retry_interval", "mosquitto 2.0 ignores it; to resend, set tenant_defaults.resend_timeout_s"),
+    (Global, "store_clean_interval", "not needed: it is obsolete in mosquitto too"),
+];
+
+/// The scope and advice of a known option.
+pub(super) fn lookup(key: &str) -> Option<(Scope, &'static str)> {
+    let matches = |name: &str| name.strip_suffix('*').map_or(name == key, |prefix| key.starts_with(prefix));
+    OPTIONS.iter().find(|(_, names, _)| names.split(' ').any(matches)).map(|&(scope, _, advice)| (scope, advice))
+}
+
+/// Reports every line that the translation has not used.
+pub(super) fn report_unused(conf: &Conf, report: &mut Report) {
+    for line in conf.unused() {
+        let (_, advice) = lookup(&line.key).expect("the reader rejects unknown options");
+        line.note(report, advice);
+    }
+}
