@@ -1,7 +1,7 @@
 //! `bifroctl certs`: a CA for a cluster, and the certificates of its nodes.
 //!
-//! What it makes is what `[cluster.tls]` wants: certificates for servers and clients with the one DNS name that nodes call each other by. Each
-//! is checked as a node will check it, before anything is written.
+//! The certificates suit `[cluster.tls]`: they are valid for servers and clients, with the DNS name that all nodes
+//! share. Each passes a node's checks before anything is written.
 
 use super::Console;
 use super::error::CtlError;
@@ -32,11 +32,11 @@ const NODE_DAYS: u32 = 365;
 /// A hundred years.
 const DAYS_MAX: i64 = 36_500;
 const DAY: Duration = Duration::from_secs(86_400);
-/// What clocks of nodes may be behind this one's.
-const CLOCKS_APART: Duration = Duration::from_secs(3_600);
-/// Longest name of a node: that of a certificate's owner (RFC 5280, A.1).
+/// Certificates are backdated by this much, for nodes whose clocks are behind.
+const CLOCK_SKEW: Duration = Duration::from_secs(3_600);
+/// Longest node name: the limit of a Common Name (RFC 5280, A.1).
 const NAME_CHARS_MAX: usize = 64;
-/// Who may read what.
+/// File permissions.
 const KEY_MODE: u32 = 0o600;
 const CERTIFICATE_MODE: u32 = 0o644;
 
@@ -49,10 +49,10 @@ pub(super) struct CertsArgs {
 
 #[derive(Debug, Subcommand)]
 enum CertsCommand {
-    /// Make a CA: ca.pem, which all nodes need, and ca.key, which none does. Whoever has ca.key can make nodes.
+    /// Create a CA: ca.pem, which all nodes need, and ca.key, which no node needs. Anyone with ca.key can add nodes.
     Ca {
         #[command(flatten)]
-        place: Place,
+        destination: Destination,
         /// Days it is valid.
         #[arg(long, default_value_t = CA_DAYS, value_parser = clap::value_parser!(u32).range(1..=DAYS_MAX))]
         days: u32,
@@ -60,8 +60,8 @@ enum CertsCommand {
     /// Make a node's certificate and key, NAME.pem and NAME.key, with the CA of the directory.
     Node {
         #[command(flatten)]
-        place: Place,
-        /// Whose they are: letters, digits, '.', '-' and '_'. Nodes do not look at it.
+        destination: Destination,
+        /// Name of the node: letters, digits, '.', '-' and '_'. Nodes do not check it.
         #[arg(long)]
         name: String,
         /// Days they are valid; not longer than the CA is.
@@ -71,11 +71,11 @@ enum CertsCommand {
 }
 
 #[derive(Debug, Args)]
-struct Place {
-    /// Directory of the CA; made if it is not there.
+struct Destination {
+    /// Directory of the CA; created if needed.
     #[arg(long)]
     dir: PathBuf,
-    /// Replace files that are there.
+    /// Replace existing files.
     #[arg(long)]
     force: bool,
 }
@@ -83,14 +83,14 @@ struct Place {
 impl CertsArgs {
     pub(super) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
         match &self.command {
-            CertsCommand::Ca { place, days } => make_ca(console, place, *days),
-            CertsCommand::Node { place, name, days } => make_node(console, place, name, *days),
+            CertsCommand::Ca { destination, days } => make_ca(console, destination, *days),
+            CertsCommand::Node { destination, name, days } => make_node(console, destination, name, *days),
         }
     }
 }
 
-fn make_ca(console: &mut Console<'_>, place: &Place, days: u32) -> Result<(), CtlError> {
-    let pair = Pair::new(place, "ca")?;
+fn make_ca(console: &mut Console<'_>, destination: &Destination, days: u32) -> Result<(), CtlError> {
+    let pair = Pair::new(destination, "ca")?;
     let key = KeyPair::generate()?;
     // Two CAs with one name would be hard to tell apart in a log.
     let digest = digest(&SHA256, key.public_key_raw());
@@ -103,11 +103,11 @@ fn make_ca(console: &mut Console<'_>, place: &Place, days: u32) -> Result<(), Ct
     pair.report(console, "keep the second where nobody else can read it: it makes nodes")
 }
 
-fn make_node(console: &mut Console<'_>, place: &Place, name: &str, days: u32) -> Result<(), CtlError> {
+fn make_node(console: &mut Console<'_>, destination: &Destination, name: &str, days: u32) -> Result<(), CtlError> {
     check_name(name)?;
-    let pair = Pair::new(place, name)?;
-    let ca = read(&place.dir.join("ca.pem"))?;
-    let (issuer, ends) = issuer(&ca, &read(&place.dir.join("ca.key"))?)?;
+    let pair = Pair::new(destination, name)?;
+    let ca = read(&destination.dir.join("ca.pem"))?;
+    let (issuer, ends) = issuer(&ca, &read(&destination.dir.join("ca.key"))?)?;
     let key = KeyPair::generate()?;
     let mut params = params(days, name);
     if u64::try_from(params.not_after.unix_timestamp()).is_ok_and(|last| last > ends) {
@@ -135,10 +135,10 @@ fn params(days: u32, name: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name.remove(DnType::CommonName);
     params.distinguished_name.push(DnType::CommonName, name);
-    // A clock before 1970 makes a certificate that has expired, which the check tells.
+    // A clock before 1970 yields an expired certificate, which the check reports.
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let epoch = date_time_ymd(1970, 1, 1);
-    params.not_before = epoch + now.saturating_sub(CLOCKS_APART);
+    params.not_before = epoch + now.saturating_sub(CLOCK_SKEW);
     params.not_after = epoch + now + DAY * days;
     params
 }
@@ -159,7 +159,7 @@ fn check_name(name: &str) -> Result<(), CtlError> {
     Ok(())
 }
 
-/// What signs certificates, and when the CA ends, in seconds since 1970.
+/// The issuer, and the CA's expiry time in seconds since 1970.
 fn issuer(ca: &PemFile, key: &PemFile) -> Result<(Issuer<'static, KeyPair>, u64), CtlError> {
     let fault = |file: &PemFile, problem: &str| CtlError::CertificateFile {
         file: file.name.clone(),
@@ -188,7 +188,7 @@ fn read(path: &Path) -> Result<PemFile, CtlError> {
     Ok(PemFile { name: path.display().to_string(), bytes: source::read_pem(path, PEM_BYTES_MAX)? })
 }
 
-/// A certificate's file and that of its key.
+/// The paths of a certificate and its key.
 struct Pair {
     dir: PathBuf,
     certificate: PathBuf,
@@ -197,12 +197,12 @@ struct Pair {
 }
 
 impl Pair {
-    /// In this place, if it is free or may be replaced.
-    fn new(place: &Place, name: &str) -> Result<Self, CtlError> {
-        let path = |ending: &str| place.dir.join(format!("{name}.{ending}"));
-        let (dir, force) = (place.dir.clone(), place.force);
+    /// Fails if either file exists, unless `--force` is given.
+    fn new(destination: &Destination, name: &str) -> Result<Self, CtlError> {
+        let path = |ending: &str| destination.dir.join(format!("{name}.{ending}"));
+        let (dir, force) = (destination.dir.clone(), destination.force);
         let pair = Self { dir, certificate: path("pem"), key: path("key"), force };
-        // `write` does not overwrite either; asked here, nothing is made in vain, and not one file without the other.
+        // `write` checks this too. Checking early avoids writing one file without the other.
         let taken = [&pair.certificate, &pair.key].into_iter().find(|path| fs::symlink_metadata(path).is_ok());
         if let Some(path) = taken.filter(|_| !pair.force) {
             return Err(CtlError::Exists { path: path.clone() });

@@ -10,11 +10,11 @@ use std::io::{Read, Write};
 use std::time::Duration;
 
 /// How long a node may take to answer.
-const PATIENCE: Duration = Duration::from_secs(15);
-/// What is asked for.
+const TIMEOUT: Duration = Duration::from_secs(15);
+/// Path and query of the request.
 const PAGE: &str = "/cluster?loads";
-/// Bytes of the longest answer.
-const ANSWER_BYTES: u64 = 16 << 20;
+/// Largest response, in bytes.
+const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 
 /// Shows the nodes of the cluster.
 #[derive(Debug, Args)]
@@ -22,7 +22,7 @@ pub(super) struct ClusterArgs {
     /// Admin endpoint of any node: host and port.
     #[arg(long, default_value = "127.0.0.1:9091")]
     admin: String,
-    /// Print what the node answered, as JSON.
+    /// Print the node's response as JSON.
     #[arg(long)]
     json: bool,
 }
@@ -35,7 +35,7 @@ impl ClusterArgs {
     }
 }
 
-/// The nodes as the one with this admin endpoint sees them.
+/// Fetches the cluster's membership from an admin endpoint.
 pub(super) fn page(admin: &str) -> Result<ClusterPage, CtlError> {
     read(admin, &ask(admin, "GET", PAGE)?)
 }
@@ -91,7 +91,7 @@ fn line([id, address, status, health, starts, shards, led, replicas, connections
     )
 }
 
-/// What a node does, in a word if that is everything or nothing.
+/// A node's roles, or `all` or `none`.
 fn roles(node: &NodePage) -> String {
     match node.roles.len() {
         0 => "none".to_owned(),
@@ -100,22 +100,22 @@ fn roles(node: &NodePage) -> String {
     }
 }
 
-/// The body of what a node's admin endpoint answers.
+/// Sends a request to an admin endpoint and returns the response body.
 pub(super) fn ask(admin: &str, method: &str, path: &str) -> Result<String, CtlError> {
     let server =
         Server::parse_admin(admin).map_err(|problem| CtlError::Usage(format!("--admin {admin}: {problem}")))?;
     let refuse = |problem: String| CtlError::Admin { server: server.to_string(), problem };
     let connect = |source| CtlError::Connect { server: server.to_string(), source };
-    let mut stream = server.connect(server.port.unwrap_or_default(), PATIENCE).map_err(connect)?;
-    stream.set_read_timeout(Some(PATIENCE)).map_err(connect)?;
-    // By its address: the endpoint does not answer to every name that leads there.
+    let mut stream = server.connect(server.port.unwrap_or_default(), TIMEOUT).map_err(connect)?;
+    stream.set_read_timeout(Some(TIMEOUT)).map_err(connect)?;
+    // Send the IP address as Host, since the endpoint rejects unknown host names.
     let address = stream.peer_addr().map_err(connect)?;
     let request =
         format!("{method} {path} HTTP/1.0\r\nHost: {address}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
     let mut answer = String::new();
     stream
         .write_all(request.as_bytes())
-        .and_then(|()| stream.take(ANSWER_BYTES).read_to_string(&mut answer))
+        .and_then(|()| stream.take(RESPONSE_BYTES_MAX).read_to_string(&mut answer))
         .map_err(|error| refuse(format!("does not answer ({error})")))?;
     let (head, body) = answer.split_once("\r\n\r\n").unwrap_or_default();
     match head.split(' ').nth(1) {

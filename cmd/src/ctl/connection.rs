@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 /// Keep Alive asked for, in seconds.
 const KEEP_ALIVE_S: u16 = 60;
 
-/// Largest packet there can be: the tool takes what the broker takes.
+/// The largest packet that MQTT allows; the tool adds no limit of its own.
 const PACKET_BYTES_MAX: u32 = 268_435_460;
 
 /// Bytes read at once.
@@ -110,11 +110,11 @@ impl Connection {
                 receive_maximum: u16::MAX,
             },
         };
-        connection.introduce(options, password.as_deref())?;
+        connection.handshake(options, password.as_deref())?;
         Ok(connection)
     }
 
-    fn introduce(&mut self, options: &ConnectOptions, password: Option<&[u8]>) -> Result<(), CtlError> {
+    fn handshake(&mut self, options: &ConnectOptions, password: Option<&[u8]>) -> Result<(), CtlError> {
         let connect = Connect {
             version: self.version,
             bridge: false,
@@ -128,16 +128,16 @@ impl Connection {
         };
         self.send(&Packet::Connect(connect))?;
         let answer = self.receive("waiting for CONNACK", self.timeout, |packet| match packet {
-            Packet::ConnAck(ack) => Some(Answer::of(ack)),
+            Packet::ConnAck(ack) => Some(Handshake::of(ack)),
             _ => None,
         })?;
         match answer {
-            Some(Some(Answer { refusal: None, limits, keep_alive_s })) => {
+            Some(Some(Handshake { refusal: None, limits, keep_alive_s })) => {
                 self.limits = limits;
                 self.keep_alive = Duration::from_secs(keep_alive_s.unwrap_or(KEEP_ALIVE_S).into());
                 Ok(())
             }
-            Some(Some(Answer { refusal: Some((reason, detail)), .. })) => {
+            Some(Some(Handshake { refusal: Some((reason, detail)), .. })) => {
                 Err(self.refused("the connection", from_v3(reason, self.version), detail))
             }
             Some(None) => Err(self.protocol("the first packet is no CONNACK")),
@@ -166,7 +166,8 @@ impl Connection {
         (self.keep_alive / 2).saturating_sub(self.last_sent.elapsed()).max(Duration::from_millis(10))
     }
 
-    /// Sends PINGREQ if nothing else was sent for half of Keep Alive [MQTT-3.1.2-23] [MQTT5-3.1.2-20]. Says whether it did.
+    /// Sends PINGREQ if nothing else was sent for half of Keep Alive [MQTT-3.1.2-23] [MQTT5-3.1.2-20]. Returns whether
+    /// it did.
     pub(super) fn keep_alive(&mut self) -> Result<bool, CtlError> {
         if self.keep_alive.is_zero() || self.last_sent.elapsed() < self.keep_alive / 2 {
             return Ok(false);
@@ -211,24 +212,24 @@ impl Connection {
         Ok(())
     }
 
-    /// Waits for a packet and hands it to `handle`; none if there was none in `patience`.
+    /// Waits for a packet and passes it to `handle`. Returns `None` if none arrives within `timeout`.
     ///
     /// # Errors
-    /// [`CtlError`]; a DISCONNECT from the broker is one.
+    /// [`CtlError`], also if the broker sends DISCONNECT.
     pub(super) fn receive<T>(
         &mut self,
         doing: &'static str,
-        patience: Duration,
+        timeout: Duration,
         handle: impl FnOnce(&Packet<'_>) -> T,
     ) -> Result<Option<T>, CtlError> {
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         let options = DecodeOptions { version: Some(self.version), packet_bytes_max: PACKET_BYTES_MAX };
         loop {
             let decoded = decode(&self.received[self.consumed..], &options)
                 .map_err(|error| CtlError::malformed(&self.server, error))?;
             if let Some((packet, length)) = decoded {
                 if let Packet::Disconnect(Disconnect { reason, properties }) = packet {
-                    return Err(self.refused("to go on", reason, explained(&properties)));
+                    return Err(self.refused("to go on", reason, reason_detail(&properties)));
                 }
                 let value = handle(&packet);
                 self.consumed += length;
@@ -246,9 +247,9 @@ impl Connection {
         }
     }
 
-    /// Reads what comes within `patience`; false if nothing does.
-    fn read(&mut self, doing: &'static str, patience: Duration) -> Result<bool, CtlError> {
-        self.socket.set_read_timeout(Some(patience)).map_err(|source| self.lost(doing, source))?;
+    /// Reads from the socket. Returns false if nothing arrives within `timeout`.
+    fn read(&mut self, doing: &'static str, timeout: Duration) -> Result<bool, CtlError> {
+        self.socket.set_read_timeout(Some(timeout)).map_err(|source| self.lost(doing, source))?;
         // mosquitto uses Nagle's algorithm, so a delayed ACK holds back the packet after a SUBACK for 40 ms.
         // A failure only costs that time.
         let _ = self.socket.set_quickack(true);
@@ -265,7 +266,7 @@ impl Connection {
         }
     }
 
-    /// Says DISCONNECT and closes.
+    /// Sends DISCONNECT and closes the connection.
     pub(super) fn close(mut self) -> Result<(), CtlError> {
         self.send(&Packet::Disconnect(Disconnect { reason: Reason::SUCCESS, properties: Properties::default() }))
     }
@@ -297,18 +298,18 @@ pub(super) fn success(packet_id: PacketId) -> Ack<'static> {
     Ack { packet_id, reason: Reason::SUCCESS, properties: Properties::default() }
 }
 
-/// What a CONNACK says.
-struct Answer {
+/// The fields of a CONNACK that the tool uses.
+struct Handshake {
     refusal: Option<(Reason, Option<String>)>,
     limits: Limits,
     keep_alive_s: Option<u16>,
 }
 
-impl Answer {
+impl Handshake {
     fn of(ack: &ConnAck<'_>) -> Self {
         let properties = &ack.properties;
         Self {
-            refusal: (ack.reason != Reason::SUCCESS).then(|| (ack.reason, explained(properties))),
+            refusal: (ack.reason != Reason::SUCCESS).then(|| (ack.reason, reason_detail(properties))),
             limits: Limits {
                 qos: properties.maximum_qos().unwrap_or(QoS::ExactlyOnce),
                 retain: properties.retain_available().unwrap_or(true),
@@ -320,8 +321,8 @@ impl Answer {
     }
 }
 
-/// What the broker says besides the reason: in words, or where to go.
-fn explained(properties: &Properties<'_>) -> Option<String> {
+/// The Reason String, or else the Server Reference.
+fn reason_detail(properties: &Properties<'_>) -> Option<String> {
     let reference = || properties.server_reference().map(|reference| format!("use {reference}"));
     properties.reason_string().map(str::to_owned).or_else(reference)
 }

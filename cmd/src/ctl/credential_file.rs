@@ -1,7 +1,8 @@
-//! Changing one line of a credential file, so that whoever reads it at any moment sees the old file or the new one, whole.
+//! Atomic edits of a credential file: a reader sees either the whole old file or the whole new one.
 //!
-//! The new content is written beside the file under a fixed name that only one edit can hold, synced, and renamed over it. New
-//! files are readable by their owner only; of existing ones owner and group stay, and so do their permissions, but for others'.
+//! The new content is written to a lock file in the same directory, synced, and renamed over the original. A new file
+//! is readable by its owner only. An existing file keeps its owner, its group and the group's read and write
+//! permissions; other users lose access.
 
 use super::error::CtlError;
 use crate::auth::LoadError;
@@ -25,7 +26,7 @@ pub(super) enum Format {
     Scram,
 }
 
-/// An edit under way; dropping it leaves the file as it is.
+/// An edit in progress; dropping it leaves the file unchanged.
 #[derive(Debug)]
 pub(super) struct Edit {
     path: PathBuf,
@@ -36,12 +37,12 @@ pub(super) struct Edit {
 
 impl Drop for Edit {
     fn drop(&mut self) {
-        // After a rename it is gone already.
+        // After a commit the lock file no longer exists.
         let _ = fs::remove_file(&self.lock);
     }
 }
 
-/// What stands behind `login` in the file, if anything.
+/// The credential of `login`, if the file has one.
 ///
 /// # Errors
 /// [`LoadError`], with file and line.
@@ -55,7 +56,7 @@ pub(super) fn find(path: &Path, login: &str) -> Result<Option<(Format, String)>,
     Ok(None)
 }
 
-/// Whether `password` is the one of the line's rest that [`find`] gave.
+/// Whether `password` matches the credential that [`find`] returned.
 pub(super) fn is_password(format: Format, rest: &str, login: &str, password: &[u8]) -> bool {
     match format {
         Format::Password => PasswordHash::parse(rest.trim()).is_ok_and(|hash| hash.is_of(password)),
@@ -75,7 +76,8 @@ fn parse(line: &str) -> Result<(Format, &str), String> {
 }
 
 impl Edit {
-    /// Begins to change the file at `path`; it need not exist. All its credentials must be of `format`, if one is given.
+    /// Begins to change the file at `path`; it need not exist. All its credentials must be of `format`, if one is
+    /// given.
     ///
     /// # Errors
     /// [`CtlError`] if the file is malformed or of another format, or another edit is under way.
@@ -85,7 +87,7 @@ impl Edit {
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => return Err(CtlError::file(path, "look at it")(error)),
         };
-        // A link stays a link: what it points to is replaced.
+        // Keep a symbolic link and replace its target.
         let path = match existing {
             Some(_) => fs::canonicalize(path).map_err(CtlError::file(path, "follow it"))?,
             None => path.to_owned(),
@@ -125,7 +127,7 @@ impl Edit {
         Ok(())
     }
 
-    /// Sets the credential of `login`. Says whether there was one before.
+    /// Sets the credential of `login`. Returns whether it replaced one.
     pub(super) fn set(&mut self, login: &str, credential: &str) -> bool {
         let line = format!("{login}:{credential}");
         match self.lines.iter_mut().find(|line| is_of(line, login)) {
@@ -140,7 +142,7 @@ impl Edit {
         }
     }
 
-    /// Removes the credential of `login`. Says whether there was one.
+    /// Removes the credential of `login`. Returns whether there was one.
     pub(super) fn remove(&mut self, login: &str) -> bool {
         let before = self.lines.len();
         self.lines.retain(|line| !is_of(line, login));

@@ -18,9 +18,9 @@ pub enum CtlError {
     File {
         /// The file.
         path: PathBuf,
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// Another edit of the file is under way.
@@ -29,16 +29,16 @@ pub enum CtlError {
          try again"
     )]
     Busy {
-        /// The file that stands for the edit.
+        /// The lock file.
         lock: PathBuf,
     },
-    /// A file is there that would have to be overwritten.
+    /// An existing file would have to be overwritten.
     #[error("{path}: exists already, and nothing was written; take another --dir or --name, or --force to replace it")]
     Exists {
         /// The file.
         path: PathBuf,
     },
-    /// A file of the CA does not do, or nodes would not take what was to become a file.
+    /// A CA file is unusable, or nodes would reject the new certificate.
     #[error("{file}: {problem}; nothing was written")]
     CertificateFile {
         /// The file.
@@ -54,13 +54,13 @@ pub enum CtlError {
     NoSuchUser {
         /// The file.
         path: PathBuf,
-        /// Whom the command named.
+        /// The login given on the command line.
         login: String,
     },
     /// The password is not the user's.
     #[error("wrong password for {login:?}")]
     WrongPassword {
-        /// Whom the command named.
+        /// The login given on the command line.
         login: String,
     },
     /// The command line, or what was typed, is not usable.
@@ -74,16 +74,16 @@ pub enum CtlError {
     Input {
         /// What was to be read.
         what: &'static str,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// Whoever read the output has gone; no fault.
+    /// The reader of standard output has closed it; not a failure.
     #[error("standard output is closed")]
     OutputClosed,
     /// Standard output could not be written.
     #[error("cannot write to standard output ({0})")]
     Output(#[source] io::Error),
-    /// An admin endpoint does not say what it was asked.
+    /// An admin endpoint gave no valid response.
     #[error("{server}: {problem}; is this the address in admin.bind of a node?")]
     Admin {
         /// Host and port.
@@ -96,7 +96,7 @@ pub enum CtlError {
     Connect {
         /// Host and port.
         server: String,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// TLS cannot be set up.
@@ -112,9 +112,9 @@ pub enum CtlError {
     Lost {
         /// Host and port.
         server: String,
-        /// What was under way.
+        /// The operation in progress.
         doing: &'static str,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// No answer in time.
@@ -122,10 +122,10 @@ pub enum CtlError {
     Timeout {
         /// Host and port.
         server: String,
-        /// What was under way.
+        /// The operation in progress.
         doing: &'static str,
     },
-    /// The broker said no.
+    /// The broker refused a request.
     #[error("{server}: the broker refused {what}: {reason}{detail}")]
     Refused {
         /// Host and port.
@@ -134,7 +134,7 @@ pub enum CtlError {
         what: String,
         /// The reason code.
         reason: Reason,
-        /// The broker's own words, if it gave any.
+        /// The broker's explanation, if any.
         detail: String,
     },
     /// The broker broke the protocol.
@@ -142,7 +142,7 @@ pub enum CtlError {
     Protocol {
         /// Host and port.
         server: String,
-        /// How.
+        /// The violation.
         problem: String,
     },
 }

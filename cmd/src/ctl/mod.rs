@@ -1,7 +1,8 @@
-//! `bifroctl`, the operator's tool: credential files, certificates of nodes, the cluster, and a first message without other tools.
+//! `bifroctl`, the operator's tool: credential files, node certificates, cluster administration, migration from other
+//! brokers, and a simple MQTT client.
 //!
-//! Exit codes: 0 done, 1 failed (the reason is on standard error), 2 wrong usage. Secrets are never written to standard output or
-//! error.
+//! Exit codes: 0 done, 1 failed (the reason is on standard error), 2 wrong usage. Secrets are never written to standard
+//! output or error.
 
 mod certs;
 mod cluster;
@@ -50,7 +51,7 @@ enum Command {
     Cluster(cluster::ClusterArgs),
     /// Drain a node, or remove it from the cluster.
     Node(node::NodeArgs),
-    /// Show the ranges, have one led by another node, or recover what is left of it.
+    /// Show ranges, transfer their leadership, or recover them after a loss of quorum.
     Range(range::RangeArgs),
     /// Show what each node does.
     Service(service::ServiceArgs),
@@ -64,11 +65,11 @@ enum Command {
     Copy(copy::CopyArgs),
     /// Publish messages.
     Pub(publish::PublishArgs),
-    /// Subscribe, and print what comes.
+    /// Subscribe and print the messages.
     Sub(subscribe::SubscribeArgs),
 }
 
-/// Where the tool reads and writes; the process's streams, or a test's.
+/// The tool's standard streams, which tests replace.
 pub struct Console<'a> {
     /// Standard input.
     pub input: &'a mut dyn Read,
@@ -87,7 +88,7 @@ impl fmt::Debug for Console<'_> {
 }
 
 impl Cli {
-    /// Does what the command line asks for.
+    /// Runs the command.
     ///
     /// # Errors
     /// [`CtlError`]: what happened, where, and what to do.
@@ -109,7 +110,7 @@ impl Cli {
     }
 }
 
-/// The process: parses the command line, runs it on the process's streams, and reports.
+/// Parses the command line, runs the command and reports any error.
 pub fn main() -> ExitCode {
     let cli: Cli = bifro_manuals::parse();
     let (mut input, mut output, mut notes) = (io::stdin().lock(), io::stdout().lock(), io::stderr());
@@ -118,7 +119,7 @@ pub fn main() -> ExitCode {
     match cli.run(&mut console) {
         Ok(()) | Err(CtlError::OutputClosed) => ExitCode::SUCCESS,
         Err(error) => {
-            // If standard error is gone as well, the exit code has to do.
+            // If standard error is closed too, only the exit code reports the failure.
             let _ = writeln!(notes, "bifroctl: {error}");
             ExitCode::FAILURE
         }

@@ -1,4 +1,4 @@
-//! `bifroctl node`: what an operator wants of one node of the cluster, told to the admin endpoint of any.
+//! `bifroctl node`: drains or removes a node through the admin endpoint of any node.
 
 use super::Console;
 use super::cluster::{ClusterArgs, ask, page, print};
@@ -7,8 +7,8 @@ use bifro_core::ids::NodeId;
 use clap::{Args, Subcommand};
 use std::time::Duration;
 
-/// From one look at a node that is being drained to the next.
-const LOOK: Duration = Duration::from_millis(500);
+/// Interval between polls of a draining node.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Shows, drains or removes nodes.
 #[derive(Debug, Args)]
@@ -21,7 +21,7 @@ pub(super) struct NodeArgs {
 enum NodeCommand {
     /// Show the nodes of the cluster, as `bifroctl cluster` does.
     List(ClusterArgs),
-    /// Have a node give away its replicas and send its clients elsewhere, and wait until it has.
+    /// Move a node's replicas and clients to other nodes, and wait until that is done.
     Drain {
         #[command(flatten)]
         node: NodeOptions,
@@ -29,16 +29,16 @@ enum NodeCommand {
         #[arg(long)]
         no_wait: bool,
     },
-    /// Have a node that is draining, or drained, be as any other again.
+    /// Return a draining or drained node to service.
     Undrain {
         #[command(flatten)]
         node: NodeOptions,
     },
-    /// Have others take the place of a node that does not come back: it is dead, or drained and then ends.
+    /// Remove a dead or drained node permanently; other nodes take its place. A drained node then exits.
     Remove {
         /// Id of the node, as `bifroctl cluster` shows it.
         node: String,
-        /// Its disk is lost for good: it is never let in again with the data it had, and ranges may be without what only it had.
+        /// The node's disk is lost: it can never rejoin with its old data, and ranges may lose data that only it had.
         #[arg(long)]
         lost: bool,
         /// Admin endpoint of any other node: host and port.
@@ -62,13 +62,13 @@ impl NodeArgs {
             NodeCommand::List(args) => args.run(console),
             NodeCommand::Drain { node, no_wait } => {
                 let id = node.id()?;
-                print(console, &tell(&node.admin, &id, "drain")?)?;
+                print(console, &send_command(&node.admin, &id, "drain")?)?;
                 if *no_wait { Ok(()) } else { watch(console, &node.admin, &id) }
             }
-            NodeCommand::Undrain { node } => print(console, &tell(&node.admin, &node.id()?, "undrain")?),
+            NodeCommand::Undrain { node } => print(console, &send_command(&node.admin, &node.id()?, "undrain")?),
             NodeCommand::Remove { node, lost, admin } => {
-                let wish = if *lost { "remove?lost" } else { "remove" };
-                print(console, &tell(admin, &checked(node)?, wish)?)
+                let command = if *lost { "remove?lost" } else { "remove" };
+                print(console, &send_command(admin, &parse_node_id(node)?, command)?)
             }
         }
     }
@@ -78,23 +78,23 @@ impl NodeOptions {
     fn id(&self) -> Result<String, CtlError> {
         let alone = || CtlError::Usage("this node is alone: its configuration has no [cluster]".to_owned());
         match &self.node {
-            Some(node) => checked(node),
+            Some(node) => parse_node_id(node),
             None => page(&self.admin)?.local.ok_or_else(alone),
         }
     }
 }
 
-/// The id as nodes write it.
-pub(super) fn checked(node: &str) -> Result<String, CtlError> {
+/// Validates a node id and returns its canonical form.
+pub(super) fn parse_node_id(node: &str) -> Result<String, CtlError> {
     let wrong = |_| CtlError::Usage(format!("{node:?} is no id of a node: `bifroctl cluster` shows them"));
     node.parse().map(|id: NodeId| id.to_string()).map_err(wrong)
 }
 
-fn tell(admin: &str, node: &str, wish: &str) -> Result<String, CtlError> {
-    ask(admin, "POST", &format!("/cluster/nodes/{node}/{wish}"))
+fn send_command(admin: &str, node: &str, command: &str) -> Result<String, CtlError> {
+    ask(admin, "POST", &format!("/cluster/nodes/{node}/{command}"))
 }
 
-/// Shows what is left on a node until nothing is.
+/// Prints a node's remaining replicas and connections until it is drained.
 fn watch(console: &mut Console<'_>, admin: &str, id: &str) -> Result<(), CtlError> {
     let mut shown = None;
     loop {
@@ -114,6 +114,6 @@ fn watch(console: &mut Console<'_>, admin: &str, id: &str) -> Result<(), CtlErro
             }
             print(console, &format!("{replicas} replicas, {connections} connections\n"))?;
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }

@@ -1,4 +1,4 @@
-//! The command line of everything that connects.
+//! Connection options of the MQTT commands.
 
 use super::error::CtlError;
 use super::server::Server;
@@ -27,10 +27,10 @@ pub(super) enum Protocol {
 /// Options of the connection.
 #[derive(Clone, Debug, Args)]
 pub(super) struct ConnectOptions {
-    /// Host name or address of the broker; `host:port` and `mqtts://host` will do as well.
+    /// Host name or address of the broker; also accepts `host:port` and `mqtts://host`.
     #[arg(long, short = 'H', default_value = "localhost", value_parser = Server::parse)]
     pub(super) host: Server,
-    /// Port of the broker; 1883, with TLS 8883. Wins over one in --host.
+    /// Port of the broker; 1883, with TLS 8883. Overrides a port in --host.
     #[arg(long, short)]
     pub(super) port: Option<u16>,
     /// Version of MQTT.
@@ -63,7 +63,8 @@ pub(super) struct ConnectOptions {
     /// PEM file with the client's private key.
     #[arg(long, requires = "cert")]
     pub(super) key: Option<PathBuf>,
-    /// Use TLS without checking who the broker is: whoever sits between may read and change everything.
+    /// Use TLS without verifying the broker's certificate. An attacker on the network can then read and change all
+    /// traffic.
     #[arg(long, conflicts_with = "cafile")]
     pub(super) insecure: bool,
 }
@@ -93,7 +94,7 @@ impl ConnectOptions {
         Duration::from_secs(self.timeout)
     }
 
-    /// The password, from wherever it is to come.
+    /// The password from `--password` or `--password-file`.
     pub(super) fn password(&self) -> Result<Option<Vec<u8>>, CtlError> {
         let Some(path) = &self.password_file else {
             return Ok(self.password.clone().map(String::into_bytes));

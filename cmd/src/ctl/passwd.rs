@@ -25,11 +25,11 @@ enum PasswdCommand {
     /// Add a user, or change a user's password. Creates the file if there is none.
     Add {
         #[command(flatten)]
-        who: Who,
+        account: Account,
         /// Write a SCRAM-SHA-256 credential instead of an Argon2id hash.
         #[arg(long)]
         scram: bool,
-        /// Iterations of the SCRAM credential; the client pays for them at each connection.
+        /// Iterations of the SCRAM credential; the client computes them for each connection.
         #[arg(long, requires = "scram", default_value_t = ITERATIONS_DEFAULT,
               value_parser = clap::value_parser!(u32).range(i64::from(ITERATIONS_MIN)..=i64::from(ITERATIONS_MAX)))]
         iterations: u32,
@@ -40,12 +40,12 @@ enum PasswdCommand {
     /// Remove a user.
     Delete {
         #[command(flatten)]
-        who: Who,
+        account: Account,
     },
     /// Check a user's password; exit code 1 if it is wrong.
     Verify {
         #[command(flatten)]
-        who: Who,
+        account: Account,
         /// Read the password from the first line of standard input instead of asking for it.
         #[arg(long)]
         password_stdin: bool,
@@ -53,7 +53,7 @@ enum PasswdCommand {
 }
 
 #[derive(Debug, Args)]
-struct Who {
+struct Account {
     /// The credential file.
     file: PathBuf,
     /// The user; `tenant/user` names the tenant as well.
@@ -63,7 +63,7 @@ struct Who {
     tenant: Option<String>,
 }
 
-impl Who {
+impl Account {
     fn login(&self) -> Result<String, CtlError> {
         let login = match &self.tenant {
             Some(tenant) => format!("{tenant}/{}", self.user),
@@ -80,21 +80,26 @@ impl Who {
 impl PasswdArgs {
     pub(super) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
         match &self.command {
-            PasswdCommand::Add { who, scram, iterations, password_stdin } => {
+            PasswdCommand::Add { account, scram, iterations, password_stdin } => {
                 let iterations = scram.then_some(*iterations).and_then(NonZeroU32::new);
-                add(console, who, iterations, *password_stdin)
+                add(console, account, iterations, *password_stdin)
             }
-            PasswdCommand::Delete { who } => delete(console, who),
-            PasswdCommand::Verify { who, password_stdin } => verify(console, who, *password_stdin),
+            PasswdCommand::Delete { account } => delete(console, account),
+            PasswdCommand::Verify { account, password_stdin } => verify(console, account, *password_stdin),
         }
     }
 }
 
-fn add(console: &mut Console<'_>, who: &Who, scram: Option<NonZeroU32>, from_stdin: bool) -> Result<(), CtlError> {
-    let login = who.login()?;
+fn add(
+    console: &mut Console<'_>,
+    account: &Account,
+    scram: Option<NonZeroU32>,
+    from_stdin: bool,
+) -> Result<(), CtlError> {
+    let login = account.login()?;
     let format = if scram.is_some() { Format::Scram } else { Format::Password };
-    // Before the password is asked for, so that nobody types it in vain.
-    let mut edit = Edit::begin(&who.file, Some(format))?;
+    // Check the file before prompting for the password.
+    let mut edit = Edit::begin(&account.file, Some(format))?;
     let password = new_password(console, from_stdin)?;
     let credential = match scram {
         Some(iterations) => {
@@ -110,31 +115,31 @@ fn add(console: &mut Console<'_>, who: &Who, scram: Option<NonZeroU32>, from_std
     let existed = edit.set(&login, &credential);
     edit.commit()?;
     let done = if existed { "changed" } else { "added" };
-    writeln!(console.notes, "{}: {done} {login:?}; reload the broker to use it", who.file.display())
+    writeln!(console.notes, "{}: {done} {login:?}; reload the broker to use it", account.file.display())
         .map_err(CtlError::output)
 }
 
-fn delete(console: &mut Console<'_>, who: &Who) -> Result<(), CtlError> {
-    let login = who.login()?;
-    let mut edit = Edit::begin(&who.file, None)?;
+fn delete(console: &mut Console<'_>, account: &Account) -> Result<(), CtlError> {
+    let login = account.login()?;
+    let mut edit = Edit::begin(&account.file, None)?;
     if !edit.remove(&login) {
-        return Err(CtlError::NoSuchUser { path: who.file.clone(), login });
+        return Err(CtlError::NoSuchUser { path: account.file.clone(), login });
     }
     edit.commit()?;
-    writeln!(console.notes, "{}: removed {login:?}; reload the broker to use it", who.file.display())
+    writeln!(console.notes, "{}: removed {login:?}; reload the broker to use it", account.file.display())
         .map_err(CtlError::output)
 }
 
-fn verify(console: &mut Console<'_>, who: &Who, from_stdin: bool) -> Result<(), CtlError> {
-    let login = who.login()?;
-    let Some((format, rest)) = find(&who.file, &login)? else {
-        return Err(CtlError::NoSuchUser { path: who.file.clone(), login });
+fn verify(console: &mut Console<'_>, account: &Account, from_stdin: bool) -> Result<(), CtlError> {
+    let login = account.login()?;
+    let Some((format, rest)) = find(&account.file, &login)? else {
+        return Err(CtlError::NoSuchUser { path: account.file.clone(), login });
     };
     let password = if from_stdin { read_password(console.input)? } else { ask(console, "Password: ")? };
     if !is_password(format, &rest, &login, password.as_bytes()) {
         return Err(CtlError::WrongPassword { login });
     }
-    writeln!(console.notes, "{}: the password of {login:?} is right", who.file.display()).map_err(CtlError::output)
+    writeln!(console.notes, "{}: the password of {login:?} is right", account.file.display()).map_err(CtlError::output)
 }
 
 fn new_password(console: &mut Console<'_>, from_stdin: bool) -> Result<String, CtlError> {

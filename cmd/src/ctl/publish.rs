@@ -1,4 +1,4 @@
-//! `bifroctl pub`: publishes messages, and with QoS 1 and 2 waits until the broker has taken each over.
+//! `bifroctl pub`: publishes messages, and with QoS 1 and 2 waits for each acknowledgement.
 
 use super::connection::{Connection, success};
 use super::options::{ConnectOptions, parse_qos};
@@ -79,7 +79,7 @@ impl PublishArgs {
 }
 
 impl Payload {
-    /// The payload; none if it comes line by line.
+    /// The payload, or `None` with `--lines`.
     fn whole(&self, input: &mut dyn Read) -> Result<Option<Vec<u8>>, CtlError> {
         if self.lines {
             return Ok(None);
@@ -113,7 +113,7 @@ struct Publisher<'a> {
 }
 
 impl Publisher<'_> {
-    /// What the broker does not accept is not sent [MQTT5-3.2.2-11] [MQTT5-3.2.2-14].
+    /// Rejects a QoS or RETAIN flag that the broker does not support [MQTT5-3.2.2-11] [MQTT5-3.2.2-14].
     fn check(&self) -> Result<(), CtlError> {
         let limits = self.connection.limits();
         if self.args.qos > limits.qos {

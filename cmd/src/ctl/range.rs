@@ -1,16 +1,16 @@
-//! `bifroctl range`: the ranges, who leads them, and who has their replicas; told by the admin endpoint of any node.
+//! `bifroctl range`: ranges with their leaders and replicas, through the admin endpoint of any node.
 
 use super::Console;
 use super::cluster::{ask, print};
 use super::error::CtlError;
-use super::node::checked;
+use super::node::parse_node_id;
 use crate::admin::{RangePage, RangesPage};
 use bifro_core::ids::{RangeId, RangeKind};
 use clap::{Args, Subcommand, ValueEnum};
 
 const PAGE: &str = "/ranges";
 
-/// Shows the ranges, has them led by other nodes, and recovers what is left of them.
+/// Shows ranges, transfers their leadership, and recovers them.
 #[derive(Debug, Args)]
 pub(super) struct RangeArgs {
     #[command(subcommand)]
@@ -19,12 +19,12 @@ pub(super) struct RangeArgs {
 
 #[derive(Debug, Subcommand)]
 enum RangeSubcommand {
-    /// Show all ranges: who leads them, who votes, how they are.
+    /// Show all ranges with leader, voters and health.
     List {
-        /// Only those of which this node has a replica.
+        /// Only ranges with a replica on this node.
         #[arg(long)]
         node: Option<String>,
-        /// Only those of this kind.
+        /// Only ranges of this kind.
         #[arg(long, value_enum)]
         kind: Option<Kind>,
         #[command(flatten)]
@@ -37,7 +37,7 @@ enum RangeSubcommand {
         #[command(flatten)]
         from: Endpoint,
     },
-    /// Have a range led by another of its voters. It stays so until a node comes or goes.
+    /// Transfer the leadership of a range to another voter. It stays there until a node joins or leaves.
     Lead {
         /// As `bifroctl range list` names it: inbox:7.
         range: String,
@@ -48,8 +48,8 @@ enum RangeSubcommand {
         #[arg(long, default_value = "127.0.0.1:9091")]
         admin: String,
     },
-    /// Have a range go on without a majority of its replicas, which is lost for good; with the newest that is left. The nodes that had the
-    /// others must have been removed as lost before.
+    /// Recover a range that has permanently lost a majority of its replicas, from the newest remaining one. First
+    /// remove the lost nodes with `bifroctl node remove --lost`.
     Recover {
         /// As `bifroctl range list` names it: inbox:7.
         #[arg(required_unless_present = "all", conflicts_with = "all")]
@@ -57,7 +57,7 @@ enum RangeSubcommand {
         /// All ranges that have lost their majority.
         #[arg(long)]
         all: bool,
-        /// What was acknowledged and only the lost replicas had is lost.
+        /// Accept the loss of acknowledged data that only the lost replicas had.
         #[arg(long, required = true)]
         accept_loss: bool,
         /// Admin endpoint of any node: host and port.
@@ -66,7 +66,7 @@ enum RangeSubcommand {
     },
 }
 
-/// What ranges are for.
+/// What a range stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Kind {
     /// Persistent sessions.
@@ -89,7 +89,7 @@ impl RangeArgs {
     pub(super) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
         match &self.command {
             RangeSubcommand::List { node, kind, from } => {
-                let node = node.as_deref().map(checked).transpose()?;
+                let node = node.as_deref().map(parse_node_id).transpose()?;
                 let mut page = from.page()?;
                 page.ranges.retain(|range| {
                     let is_of_kind = kind.is_none_or(|kind| range.kind == kind.name());
@@ -98,7 +98,7 @@ impl RangeArgs {
                 from.print(console, &page, table)
             }
             RangeSubcommand::Show { range, from } => {
-                let name = checked_range(range)?;
+                let name = parse_range(range)?;
                 let mut page = from.page()?;
                 page.ranges.retain(|range| range.range == name);
                 if page.ranges.is_empty() {
@@ -108,11 +108,11 @@ impl RangeArgs {
                 from.print(console, &page, details)
             }
             RangeSubcommand::Lead { range, node, admin } => {
-                let path = format!("/ranges/{}/lead/{}", checked_range(range)?, checked(node)?);
+                let path = format!("/ranges/{}/lead/{}", parse_range(range)?, parse_node_id(node)?);
                 print(console, &ask(admin, "POST", &path)?)
             }
             RangeSubcommand::Recover { range, admin, .. } => {
-                let range = range.as_deref().map_or(Ok("all".to_owned()), checked_range)?;
+                let range = range.as_deref().map_or(Ok("all".to_owned()), parse_range)?;
                 print(console, &ask(admin, "POST", &format!("/ranges/{range}/recover?accept-loss"))?)
             }
         }
@@ -153,8 +153,8 @@ impl Endpoint {
     }
 }
 
-/// The name as nodes write it.
-fn checked_range(range: &str) -> Result<String, CtlError> {
+/// Validates a range name and returns its canonical form.
+fn parse_range(range: &str) -> Result<String, CtlError> {
     let wrong = |_| CtlError::Usage(format!("{range:?} is no range: `bifroctl range list` shows them"));
     range.parse().map(|range: RangeId| range.to_string()).map_err(wrong)
 }
@@ -182,7 +182,7 @@ fn count(of: Option<u64>) -> String {
     of.map_or_else(|| "-".to_owned(), |count| count.to_string())
 }
 
-/// Who votes, and who learns.
+/// The voters, then the learners marked with `+`.
 fn voters(range: &RangePage) -> String {
     let learners: String = range.learners.iter().map(|node| format!(",+{node}")).collect();
     range.voters.join(",") + &learners

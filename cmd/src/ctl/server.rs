@@ -1,4 +1,4 @@
-//! Where a command connects to, as people write it.
+//! Server addresses as given on the command line.
 
 use bifro_core::config::address::split_host_port;
 use std::fmt;
@@ -6,10 +6,10 @@ use std::io::{Error, ErrorKind, Result as IoResult};
 use std::net::{IpAddr, TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
-/// The port of admin endpoints.
+/// Default port of the admin endpoint.
 pub(super) const ADMIN_PORT: u16 = 9091;
 
-/// A host, perhaps with its port and with what it speaks.
+/// A host, an optional port, and whether to use TLS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Server {
     pub(super) host: String,
@@ -18,7 +18,8 @@ pub(super) struct Server {
 }
 
 impl Server {
-    /// Reads `host`, `host:port`, `:port`, `port`, each also behind `mqtt://` or `mqtts://`. No host is this machine.
+    /// Parses `host`, `host:port`, `:port` or `port`, optionally after `mqtt://` or `mqtts://`. The default host is
+    /// localhost.
     ///
     /// # Errors
     /// What is wrong, as a sentence.
@@ -34,7 +35,7 @@ impl Server {
         Ok(Self { host, port, tls })
     }
 
-    /// An admin endpoint, on its usual port unless the text names one.
+    /// Parses the address of an admin endpoint; the port is optional.
     ///
     /// # Errors
     /// What is wrong, as a sentence.
@@ -43,14 +44,14 @@ impl Server {
         Ok(Self { host, port: port.or(Some(ADMIN_PORT)), tls: false })
     }
 
-    /// Tries the host's addresses in turn, each for as long as `patience`.
+    /// Tries the host's addresses in turn, with `timeout` for each.
     ///
     /// # Errors
-    /// That of the last address.
-    pub(super) fn connect(&self, port: u16, patience: Duration) -> IoResult<TcpStream> {
+    /// The error of the last address.
+    pub(super) fn connect(&self, port: u16, timeout: Duration) -> IoResult<TcpStream> {
         let mut last = Error::new(ErrorKind::NotFound, "the host has no address");
         for address in (self.host.as_str(), port).to_socket_addrs()? {
-            match TcpStream::connect_timeout(&address, patience) {
+            match TcpStream::connect_timeout(&address, timeout) {
                 Ok(socket) => return Ok(socket),
                 Err(error) => last = error,
             }

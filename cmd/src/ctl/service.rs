@@ -1,4 +1,4 @@
-//! `bifroctl service`: what each node of the cluster does, and how far, from what it says of itself; and whom it does it for.
+//! `bifroctl service`: the services of each node with their reported state, and the traffic rules of tenants.
 
 use super::Console;
 use super::cluster::{ask, page, print};
@@ -9,7 +9,7 @@ use bifro_core::traffic::Service;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-/// Shows what each node does, and has tenants served by groups of nodes.
+/// Shows the services of nodes, and assigns tenants to groups of nodes.
 #[derive(Debug, Args)]
 pub(super) struct ServiceArgs {
     #[command(subcommand)]
@@ -18,7 +18,7 @@ pub(super) struct ServiceArgs {
 
 #[derive(Debug, Subcommand)]
 enum ServiceCommand {
-    /// Show the services of all nodes that are not gone: those of their roles, and in which state each is.
+    /// Show the services of all current nodes, with the state of each.
     List {
         /// Admin endpoint of any node: host and port.
         #[arg(long, default_value = "127.0.0.1:9091")]
@@ -27,7 +27,7 @@ enum ServiceCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Show which groups of nodes serve which tenants, and which nodes they are of.
+    /// Show which groups serve which tenants, and the groups of each node.
     Traffic {
         /// Admin endpoint of any node: host and port.
         #[arg(long, default_value = "127.0.0.1:9091")]
@@ -36,9 +36,10 @@ enum ServiceCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Have tenants served by groups of nodes, on all nodes from now on. Clients that are elsewhere are sent there bit by bit.
+    /// Assign tenants to groups of nodes, cluster-wide. Clients on other nodes are redirected gradually.
     Direct {
-        /// mqtt: where clients are served; retain: who is asked for retained messages by nodes without copies.
+        /// mqtt: the nodes that serve clients; retain: the nodes that answer lookups from nodes without retained
+        /// messages.
         service: String,
         /// Groups with their weights, 1 to 100: blue=9 green=1. They are in the nodes' configuration: cluster.groups.
         #[arg(required = true)]
@@ -46,7 +47,7 @@ enum ServiceCommand {
         #[command(flatten)]
         rule: RuleOptions,
     },
-    /// Take a rule back.
+    /// Remove a rule.
     Undirect {
         /// mqtt or retain.
         service: String,
@@ -57,7 +58,7 @@ enum ServiceCommand {
 
 #[derive(Debug, Args)]
 struct RuleOptions {
-    /// Of tenants whose names begin so; the rule with the longest such prefix counts. Default: all.
+    /// Apply to tenants whose names have this prefix; the longest matching prefix wins. Default: all.
     #[arg(long, value_name = "PREFIX", default_value = "")]
     tenants: String,
     /// Admin endpoint of any node: host and port.
@@ -83,14 +84,14 @@ impl ServiceArgs {
                 let text = if *json { format!("{body}\n") } else { traffic(&read_traffic(admin, &body)?) };
                 print(console, &text)
             }
-            ServiceCommand::Direct { service, groups, rule } => rule.tell(console, service, Some(&groups.join(" "))),
-            ServiceCommand::Undirect { service, rule } => rule.tell(console, service, None),
+            ServiceCommand::Direct { service, groups, rule } => rule.submit(console, service, Some(&groups.join(" "))),
+            ServiceCommand::Undirect { service, rule } => rule.submit(console, service, None),
         }
     }
 }
 
 impl RuleOptions {
-    fn tell(&self, console: &mut Console<'_>, service: &str, groups: Option<&str>) -> Result<(), CtlError> {
+    fn submit(&self, console: &mut Console<'_>, service: &str, groups: Option<&str>) -> Result<(), CtlError> {
         let service = service.parse::<Service>().map_err(|problem| CtlError::Usage(problem.to_string()))?;
         let query = [("tenants", Some(&*self.tenants)), ("groups", groups)];
         let query = query.into_iter().filter_map(|(name, value)| Some((name, value?)));
@@ -157,7 +158,7 @@ fn rows(node: &NodePage) -> Vec<Row<'_>> {
     services.collect()
 }
 
-/// What is known of a service. A node that does not answer may be doing anything.
+/// The state of a service. It is unknown if the node does not respond.
 fn state(node: &NodePage, service: &str) -> String {
     if !node.roles.iter().any(|role| role == service) {
         return "off".to_owned();

@@ -30,7 +30,7 @@ pub(super) struct SubscribeArgs {
     /// Leave out messages that were retained before (MQTT 5 only).
     #[arg(long)]
     no_retained: bool,
-    /// End after so many messages; without it, never.
+    /// Exit after this many messages; by default, never.
     #[arg(long, short = 'C', value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
     /// Print the topic before each payload, and on standard error when the subscription is made.
@@ -38,17 +38,17 @@ pub(super) struct SubscribeArgs {
     verbose: bool,
 }
 
-/// What a packet from the broker comes to.
+/// The result of handling a packet from the broker.
 enum Received {
-    /// The subscription is answered: refused filters with their codes.
-    Answered(Vec<(usize, Reason)>),
-    /// A message was printed, or not because it was a duplicate; something is to be sent.
+    /// SUBACK, with the index and reason code of each refused filter.
+    SubAck(Vec<(usize, Reason)>),
+    /// PUBLISH, printed unless it is a duplicate, with the acknowledgement to send.
     Message { printed: bool, reply: Vec<u8> },
-    /// Something that only needs a reply.
+    /// A packet that only needs this reply.
     Reply(Vec<u8>),
-    /// The broker is alive.
+    /// PINGRESP.
     Pong,
-    /// Nothing that may come here.
+    /// A packet that is not valid in this state.
     Unexpected,
 }
 
@@ -60,8 +60,14 @@ impl SubscribeArgs {
         }
         let mut connection = Connection::open(&self.connect)?;
         self.subscribe(&mut connection)?;
-        Subscriber { args: self, version: connection.version(), answered: false, printed: 0, held: HashSet::new() }
-            .run(&mut connection, console)?;
+        Subscriber {
+            args: self,
+            version: connection.version(),
+            subscribed: false,
+            printed: 0,
+            awaiting_pubrel: HashSet::new(),
+        }
+        .run(&mut connection, console)?;
         connection.close()
     }
 
@@ -86,25 +92,25 @@ impl SubscribeArgs {
 struct Subscriber<'a> {
     args: &'a SubscribeArgs,
     version: Version,
-    answered: bool,
+    subscribed: bool,
     printed: u64,
-    /// QoS 2 messages whose PUBREL is due: a repetition is not printed again [MQTT-4.3.3-2] [MQTT5-4.3.3-10].
-    held: HashSet<PacketId>,
+    /// QoS 2 messages that await PUBREL; duplicates are not printed [MQTT-4.3.3-2] [MQTT5-4.3.3-10].
+    awaiting_pubrel: HashSet<PacketId>,
 }
 
 impl Subscriber<'_> {
     fn run(mut self, connection: &mut Connection, console: &mut Console<'_>) -> Result<(), CtlError> {
         let mut ping_unanswered = false;
         while self.args.count.is_none_or(|count| self.printed < count) {
-            let patience = if self.answered { connection.idle_time() } else { connection.timeout() };
+            let timeout = if self.subscribed { connection.idle_time() } else { connection.timeout() };
             let received =
-                connection.receive("waiting for messages", patience, |packet| self.handle(packet, console.output))?;
+                connection.receive("waiting for messages", timeout, |packet| self.handle(packet, console.output))?;
             match received {
                 Some(received) => {
                     ping_unanswered = false;
                     self.follow_up(received.map_err(CtlError::output)?, connection, console)?;
                 }
-                None if !self.answered => return Err(connection.timed_out("waiting for SUBACK")),
+                None if !self.subscribed => return Err(connection.timed_out("waiting for SUBACK")),
                 None if ping_unanswered => return Err(connection.timed_out("waiting for PINGRESP")),
                 None => {}
             }
@@ -120,12 +126,12 @@ impl Subscriber<'_> {
         console: &mut Console<'_>,
     ) -> Result<(), CtlError> {
         match received {
-            Received::Answered(refused) => {
+            Received::SubAck(refused) => {
                 if let Some((index, reason)) = refused.first() {
                     let filter = self.args.topic.get(*index).map_or("", String::as_str);
                     return Err(connection.refused(format!("the subscription to {filter}"), *reason, None));
                 }
-                self.answered = true;
+                self.subscribed = true;
                 if self.args.verbose {
                     writeln!(console.notes, "subscribed to {}", self.args.topic.join(", "))
                         .map_err(CtlError::output)?;
@@ -144,10 +150,10 @@ impl Subscriber<'_> {
 
     fn handle(&mut self, packet: &Packet<'_>, output: &mut dyn Write) -> io::Result<Received> {
         Ok(match packet {
-            Packet::SubAck(ack) if !self.answered => self.check(ack),
+            Packet::SubAck(ack) if !self.subscribed => self.check(ack),
             Packet::Publish(publish) => self.handle_publish(publish, output)?,
             Packet::PubRel(ack) => {
-                self.held.remove(&ack.packet_id);
+                self.awaiting_pubrel.remove(&ack.packet_id);
                 Received::Reply(self.reply(ack.packet_id, Packet::PubComp))
             }
             Packet::PingResp => Received::Pong,
@@ -160,7 +166,7 @@ impl Subscriber<'_> {
             return Received::Unexpected; // [MQTT-3.8.4-5] [MQTT5-3.8.4-6]
         }
         let reasons = ack.codes.iter().map(|code| Reason(*code)).enumerate();
-        Received::Answered(reasons.filter(|(_, reason)| reason.is_error()).collect())
+        Received::SubAck(reasons.filter(|(_, reason)| reason.is_error()).collect())
     }
 
     fn handle_publish(&mut self, publish: &Publish<'_>, output: &mut dyn Write) -> io::Result<Received> {
@@ -168,7 +174,7 @@ impl Subscriber<'_> {
             (QoS::AtLeastOnce, Some(id)) => self.reply(id, Packet::PubAck),
             (QoS::ExactlyOnce, Some(id)) => {
                 let reply = self.reply(id, Packet::PubRec);
-                if !self.held.insert(id) {
+                if !self.awaiting_pubrel.insert(id) {
                     return Ok(Received::Message { printed: false, reply });
                 }
                 reply
