@@ -151,7 +151,7 @@ impl RetainedArgs {
 
     /// Warns about messages that no subscription reveals. The source's count lags behind, so this is not an error.
     fn compare_with_own_count(&self, source: &Endpoint, listed: &Listing) -> Option<String> {
-        if self.expect.is_some() || self.topic != ["#"] {
+        if !listed.is_complete || self.expect.is_some() || self.topic != ["#"] {
             return None;
         }
         match list::own_count(source) {
