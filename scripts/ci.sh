@@ -76,6 +76,7 @@ install_packages() {
     local missing=()
     { command -v cc && command -v make; } >/dev/null || missing+=(build-essential)
     command -v mosquitto_pub >/dev/null || missing+=(mosquitto-clients)
+    command -v mosquitto_passwd >/dev/null || missing+=(mosquitto)
     command -v openssl >/dev/null || missing+=(openssl)
     command -v strace >/dev/null || missing+=(strace)
     compgen -G '/usr/lib/*/faketime' >/dev/null || missing+=(libfaketime)
