@@ -7,8 +7,9 @@ const ENVIRONMENT: &str = "Every configuration key can also be set in the enviro
     node.data_dir, BIFRO_LISTENER__0__BIND the address of the first listener. A flag wins over a variable, and a \
     variable over the file.";
 
-/// A multi-tenant MQTT broker, thread-per-core on io_uring. Without arguments it serves this machine's clients on 127.0.0.1:1883
-/// (TCP) and 127.0.0.1:8083 (WebSocket).
+/// A multi-tenant MQTT broker with one thread per core.
+///
+/// Without arguments it serves this machine's clients on 127.0.0.1:1883 (TCP) and 127.0.0.1:8083 (WebSocket).
 #[derive(Debug, Parser)]
 #[command(name = "bifro-uring", version, after_help = ENVIRONMENT)]
 pub struct Arguments {
@@ -21,8 +22,9 @@ pub struct Arguments {
     /// Keep nothing on disk: sessions and retained messages end with the process. Wins over `store.durability`.
     #[arg(long)]
     pub volatile: bool,
-    /// Start a copy of a data directory apart from the cluster it was copied from. Copies that are given the same name are one new cluster, with all that is stored; the
-    /// original is never met. Does nothing at later starts. Of fewer nodes than there were, see `bifroctl range recover`.
+    /// Start a copy of a data directory separately from the cluster it was copied from. Copies given the same name form
+    /// one new cluster with all stored data, and never join the original. Has no effect at later starts. If only some
+    /// nodes were copied, see `bifroctl range recover`.
     #[arg(long, value_name = "NAME")]
     pub as_new_cluster: Option<String>,
     /// Check the configuration and everything it names, then exit.

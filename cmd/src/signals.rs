@@ -1,4 +1,4 @@
-//! Signals, turned into what they ask for. A thread of its own waits for them, so that no shard ever runs in a handler.
+//! Turns signals into requests. A dedicated thread waits for them, so that no shard has to act on a signal.
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::{Handle, Signals};
@@ -33,8 +33,8 @@ pub struct SignalThread {
     thread: Option<JoinHandle<()>>,
 }
 
-/// Starts to call `act` for each request, one after the other, on a thread of its own. A reload is not followed by further ones that
-/// arrived while it ran, except for one.
+/// Calls `act` for each request in turn, on a dedicated thread. Reloads requested during a reload are coalesced into
+/// one.
 ///
 /// # Errors
 /// The handlers cannot be installed or the thread cannot be started.
@@ -56,7 +56,7 @@ pub fn start(mut act: impl FnMut(Request) + Send + 'static) -> io::Result<Signal
 impl Drop for SignalThread {
     fn drop(&mut self) {
         self.handle.close();
-        // Dropped by the callback itself, the thread cannot wait for its own end.
+        // If the callback drops this, the thread must not join itself.
         if let Some(thread) = self.thread.take().filter(|thread| thread.thread().id() != std::thread::current().id()) {
             let _ = thread.join();
         }
@@ -74,8 +74,8 @@ mod tests {
     /// One test, since signals reach the whole process.
     #[test]
     fn hup_reloads_the_first_term_drains_and_the_second_exits() {
-        let (told, requests) = channel();
-        let thread = start(move |request| told.send(request).expect("the test listens")).expect("handlers");
+        let (sender, requests) = channel();
+        let thread = start(move |request| sender.send(request).expect("the test listens")).expect("handlers");
         for (signal, expected) in
             [(SIGHUP, Request::Reload), (SIGTERM, Request::Drain), (SIGHUP, Request::Reload), (SIGINT, Request::Exit)]
         {

@@ -1,7 +1,8 @@
 //! The node's configuration as values: every section of `node.toml`, with its defaults.
 //!
-//! These structures say what a key is called, its unit and its default; `bifro-cmd` reads the file, checks the bounds and
-//! reports mistakes with file, line and key. Unknown keys are errors everywhere, so a key that is here does something.
+//! These structures say what a key is called, its unit and its default; `bifro-cmd` reads the file, checks the bounds
+//! and reports mistakes with file, line and key. Unknown keys are errors everywhere, so a key that is here does
+//! something.
 
 pub mod address;
 mod cidr;
@@ -19,7 +20,7 @@ use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 use serde::{Deserialize, Serialize};
 
-/// Everything the node can be told, authentication providers apart.
+/// The node's configuration, except for authentication and access rules.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NodeConfig {
@@ -89,9 +90,10 @@ pub struct ProcessConfig {
     pub memory_budget_mib: u64,
     /// Time sessions are given to end after SIGTERM, in seconds.
     pub shutdown_deadline_s: u32,
-    /// How many clients are told to go to another node in a second, when this one is drained.
+    /// Clients redirected to other nodes per second while this one is drained.
     pub drain_per_s: u32,
-    /// How long an idle shard polls before it sleeps, in microseconds; 0 = not at all. Saves wake-ups at the price of a busy core.
+    /// How long an idle shard polls before it sleeps, in microseconds; 0 = not at all. Saves wake-ups at the price of a
+    /// busy core.
     pub spin_us: u32,
 }
 
@@ -122,7 +124,7 @@ pub enum IoMode {
     Epoll,
 }
 
-/// When what a client is told is safe.
+/// When a write is acknowledged to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum StoreDurability {
@@ -138,13 +140,14 @@ pub enum StoreDurability {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct StoreConfig {
-    /// When what a client is told is safe.
+    /// When a write is acknowledged to the client.
     pub durability: StoreDurability,
-    /// Ranges that sessions, and as many that retained messages are spread over; decided when the data directory is new, or the cluster is made.
+    /// Number of ranges for sessions, and likewise for retained messages. Fixed when the data directory or the cluster
+    /// is created.
     pub ranges: u16,
-    /// Free disk space, in MiB, below which new messages are refused; half of it is kept for what makes room.
+    /// Free disk space, in MiB, below which new messages are refused. Half of it is kept for writes that free space.
     pub disk_reserve_mib: u32,
-    /// Memory for changes that are in the log and not in the key-value base yet, in MiB.
+    /// Memory for changes that are in the log but not yet in the key-value engine, in MiB.
     pub checkpoint_mib: u32,
 }
 
@@ -161,11 +164,12 @@ pub struct AdminConfig {
     /// Address to listen on; empty = no HTTP endpoint.
     #[serde(serialize_with = "address::or_empty", deserialize_with = "address::of_admin")]
     pub bind: Option<SocketAddr>,
-    /// Names by which browsers and scripts may call the endpoint, besides addresses and names that mean something in private networks alone.
+    /// Host names that the endpoint accepts, besides IP addresses and names of private networks.
     pub hosts: Vec<String>,
     /// Tenants with metrics of their own at most; the others are summed up as `other`.
     pub tenant_metrics_max: u32,
-    /// A shard that has not turned for so long is reported as unhealthy, in seconds. If it cannot be woken for as long again, the process ends.
+    /// Seconds without a heartbeat after which a shard is unhealthy. If it cannot be woken for as long again, the
+    /// process exits.
     pub stall_s: u32,
 }
 
@@ -189,8 +193,8 @@ pub struct LimitsConfig {
     pub write_high_water_bytes: u32,
     /// A connection over the high-water mark for so long is closed, in seconds.
     pub slow_subscriber_s: u32,
-    /// How long a QoS 1 or 2 publish waits for everybody to take it over, in milliseconds; then MQTT 5 publishers get
-    /// 0x83 and 3.x publishers no acknowledgement.
+    /// How long a QoS 1 or 2 publish waits for all sessions to accept it, in milliseconds. After that MQTT 5 publishers
+    /// get 0x83, and 3.x publishers are disconnected.
     pub publish_deadline_ms: u32,
     /// Bytes one connection may have served per turn before the next one gets its share.
     pub turn_bytes: u32,
@@ -232,10 +236,10 @@ pub enum LogLevel {
     Error,
     /// Something deserves a look.
     Warn,
-    /// The course of things.
+    /// Normal operation.
     #[default]
     Info,
-    /// For the search for a fault.
+    /// Details for troubleshooting.
     Debug,
     /// Everything.
     Trace,
@@ -304,7 +308,7 @@ pub enum AuthMethod {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ListenerConfig {
-    /// What it speaks.
+    /// The transport protocol.
     pub protocol: Protocol,
     /// Address to listen on; all protocols but `unix`.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "address::of_listener")]
@@ -315,7 +319,7 @@ pub struct ListenerConfig {
     /// Permission bits of the socket; `unix` only.
     #[serde(default = "listener_default::mode")]
     pub mode: u32,
-    /// Authentication chain; may be left out only where nobody from outside can reach: then anonymous.
+    /// Authentication chain. Only local listeners may omit it; they then admit anonymous clients.
     #[serde(default)]
     pub auth: Vec<AuthMethod>,
     /// Open connections at most, over all shards.
@@ -336,10 +340,12 @@ pub struct ListenerConfig {
     /// Connections the kernel keeps waiting for accept, per shard.
     #[serde(default = "listener_default::backlog")]
     pub backlog: u32,
-    /// Path of the WebSocket endpoint; `ws` and `wss` only. Default: `/mqtt`, and `/` for clients that have not been given one.
+    /// Path of the WebSocket endpoint; `ws` and `wss` only. Default: `/mqtt`, and `/` for clients that have not been
+    /// given one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ws_path: Option<String>,
-    /// Origins of the web pages that may connect, `*` for any; `ws` and `wss` only. Empty: any may, but one of another machine counts as from there.
+    /// Origins of the web pages that may connect, `*` for any; `ws` and `wss` only. If empty, all may, but a page from
+    /// another machine counts as a remote client.
     #[serde(default)]
     pub ws_origins: Vec<String>,
     /// Expect a PROXY protocol header (version 1 or 2) from the addresses in `proxy_trusted`.
@@ -433,7 +439,7 @@ pub struct TlsConfig {
     /// Lists of revoked client certificates, PEM or DER.
     #[serde(default)]
     pub crl: Vec<String>,
-    /// Refuse clients whose certificate no list vouches for that is up to date.
+    /// Refuse clients whose certificate is not covered by a current revocation list.
     #[serde(default)]
     pub crl_strict: bool,
     /// Lowest protocol version.

@@ -7,8 +7,8 @@ use std::error::Error;
 use std::io::Write;
 use std::process::ExitCode;
 
-/// A shard's heap is millions of small things, sessions' messages among them, that come and go in any order. glibc's allocator, which searches its lists of free
-/// pieces and joins them again, took half of a shard's time while ten million messages were queued.
+/// A shard allocates and frees millions of small objects in any order. glibc's allocator spent half of a shard's time
+/// searching and merging free lists while ten million messages were queued.
 #[global_allocator]
 static HEAP: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
@@ -16,7 +16,7 @@ fn main() -> ExitCode {
     match run(bifro_manuals::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // Standard error may be gone; then there is nobody to tell.
+            // If standard error is closed, only the exit code is left.
             let _ = writeln!(std::io::stderr(), "bifro-uring: {error}");
             error.downcast_ref().map_or(ExitCode::FAILURE, StartError::exit_code)
         }

@@ -1,4 +1,4 @@
-//! A configuration file as parsed TOML that still knows on which line each key stands.
+//! A parsed configuration that remembers the line or variable of each key.
 //!
 //! Two indexes over the same text: the tree, from which sections are taken out and deserialised, and the flat list of
 //! [`Entry`]s, by which spans become keys and keys become lines.
@@ -16,7 +16,7 @@ use toml::de::{DeTable, DeValue};
 pub(super) struct Entry {
     /// Where in the configuration, as an operator would write it: `listener[0].backlog`, `tenant.acme.quota`.
     pub(super) path: String,
-    /// The same for every element of an array and for every tenant: `listener.backlog`, `tenant_defaults.quota`.
+    /// The path without array indexes and tenant names: `listener.backlog`, `tenant_defaults.quota`.
     pub(super) pattern: String,
     /// The number, if it is one.
     pub(super) integer: Option<i128>,
@@ -37,7 +37,7 @@ impl<'t> Document<'t> {
     /// Parses `text`; `file` names it in errors.
     ///
     /// # Errors
-    /// The text is no TOML.
+    /// The text is not TOML.
     pub(super) fn parse(file: &str, text: &'t str) -> Result<Self, ConfigErrors> {
         Self::parse_with(file, text, Vec::new())
     }
@@ -147,10 +147,10 @@ impl<'t> Document<'t> {
         self.read(table)
     }
 
-    /// `value`, which stands at `path`, as a table.
+    /// `value`, found at `path`, as a table.
     ///
     /// # Errors
-    /// It is something else.
+    /// The value has another type.
     pub(super) fn expect_table(&self, path: &str, value: Spanned<DeValue<'t>>) -> Result<DeTable<'t>, ConfigErrors> {
         match value.into_inner() {
             DeValue::Table(table) => Ok(table),
@@ -175,7 +175,7 @@ impl<'t> Document<'t> {
         T::deserialize(toml::de::Deserializer::from(Spanned::new(0..0, table))).map_err(|error| {
             let span = error.span().unwrap_or_default();
             let key = self.key_at(&span).map_or_else(String::new, |entry| entry.path.clone());
-            // The library repeats the value, and those of headers are secrets.
+            // The parser's message includes the value, and header values are secrets.
             let problem =
                 if key.contains(".headers") { "write headers = { Name = \"value\" }" } else { error.message() };
             self.error_at(&span, key, problem.to_owned()).into()
@@ -200,15 +200,15 @@ fn line_of(text: &str, offset: usize) -> usize {
     1 + text.as_bytes().iter().take(offset).filter(|&&byte| byte == b'\n').count()
 }
 
-/// What to do about a sign of the line that looks like a blank or a quote and is none; nothing if it has no such.
+/// A hint if the line has a character that only looks like a space or a quote; otherwise empty.
 fn lookalike(text: &str, line: Option<usize>) -> String {
     let line = line.and_then(|line| text.lines().nth(line - 1)).unwrap_or_default();
     let is_one = |c: &char| "\u{a0}\u{202f}\u{200b}\u{2018}\u{2019}\u{201c}\u{201d}\u{201e}".contains(*c);
-    let told = |c: char| {
+    let hint = |c: char| {
         let code = u32::from(c);
         format!("; the line has U+{code:04X}, as text copied from a page may: type its blanks and quotes anew")
     };
-    line.chars().find(is_one).map(told).unwrap_or_default()
+    line.chars().find(is_one).map(hint).unwrap_or_default()
 }
 
 fn index(table: &DeTable<'_>, path: &str, pattern: &str, entries: &mut Vec<Entry>) {

@@ -1,12 +1,11 @@
-//! What is wrong with a configuration, told so that it can be mended without a look at the source: where, which key, what
-//! was given and what is allowed.
+//! Configuration errors. Each names the location, the key, the given value and what is allowed.
 
 use std::fmt;
 
 /// One mistake.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct ConfigError {
-    /// File as it was named, or a description of where the configuration came from.
+    /// The file as given, or the variable or flag that has the mistake.
     pub file: String,
     /// Line of the mistake, from 1; none if there is no single place for it.
     pub line: Option<usize>,

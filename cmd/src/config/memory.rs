@@ -1,16 +1,16 @@
-//! How much memory the node may use: what the operator says, or 60 % of what the control group or the machine has.
+//! The node's memory budget: the configured value, or 60 % of what the control group or the machine has.
 
 use bifro_core::config::ProcessConfig;
 use std::fs;
 use std::path::Path;
 
-/// Share of the available memory a node takes if it is told nothing, in percent.
+/// Default share of the available memory, in percent.
 const SHARE_PERCENT: u64 = 60;
 
 /// The smallest budget that a node can work with.
 pub const BUDGET_MIB_MIN: u64 = 64;
 
-/// What to assume when the machine does not tell, in bytes.
+/// Assumed memory if the real amount cannot be read, in bytes.
 const UNKNOWN_MACHINE_BYTES: u64 = 1 << 30;
 
 /// Memory budget of the whole process, in bytes.

@@ -1,8 +1,8 @@
 //! Loading the configuration: read, merge, check, and compare with the one in force.
 //!
-//! Order of the checks: TOML syntax; range of every number ([`bounds`]); names and types of keys (serde); relations between
-//! keys ([`rules`]). Every mistake names file, line and key. Nothing is applied unless everything is in order, so a bad file
-//! at reload changes nothing.
+//! Order of the checks: TOML syntax; range of every number ([`bounds`]); names and types of keys (serde); relations
+//! between keys ([`rules`]). Every mistake names file, line and key. Nothing is applied unless everything is in order,
+//! so a bad file at reload changes nothing.
 
 mod bounds;
 mod chains;
@@ -36,7 +36,8 @@ use document::Document;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 
-/// The commented reference: every key with its unit, default and bound. Also the configuration of a node without a file.
+/// The commented reference: every key with its unit, default and bound. Also the configuration of a node without a
+/// file.
 pub const REFERENCE: &str = include_str!("../../node.toml");
 
 /// Largest file: room for 100,000 tenants.
@@ -73,13 +74,13 @@ pub struct Loaded {
     pub source: Source,
     /// The variables that override the file at every load.
     pub environment: Environment,
-    /// What `--cores` said; it wins over the file at every load.
+    /// The value of `--cores`; it overrides file and environment at every load.
     pub cores_flag: Option<u16>,
     /// Whether `--volatile` was given; it wins likewise.
     pub volatile_flag: bool,
-    /// Whether the file says how many ranges there are to be, which is decided only once.
+    /// Whether `store.ranges` is set explicitly. The key only has an effect on a new cluster.
     pub names_ranges: bool,
-    /// Where in the file each key stands.
+    /// Where each key was set.
     pub lines: Lines,
 }
 
@@ -185,7 +186,7 @@ impl Loaded {
         Ok(loaded)
     }
 
-    /// The providers of each listener, as authentication names them.
+    /// The authentication providers of each listener.
     pub fn auth_chains(&self) -> ListenerChains {
         self.config.listener.iter().map(|listener| chains::of(listener, &self.auth)).collect()
     }
@@ -247,7 +248,8 @@ impl Loaded {
             listener.path.iter_mut().chain(tls)
         });
         for path in node.chain(listeners) {
-            // Both parts are UTF-8 unless the directory is not; then the path stays as written rather than being mangled.
+            // Both parts are UTF-8 unless the directory is not; then the path stays as written rather than being
+            // mangled.
             if let Some(joined) = resolve(base, Path::new(path)).to_str() {
                 *path = joined.to_owned();
             }
@@ -259,7 +261,7 @@ impl Loaded {
     }
 }
 
-/// Everything a file can say.
+/// All sections, for serialization.
 #[derive(Serialize)]
 struct Printed<'a> {
     #[serde(flatten)]
@@ -268,7 +270,7 @@ struct Printed<'a> {
     acl: &'a AclConfig,
 }
 
-/// Puts a mistake that authentication found under its line.
+/// Adds the location to an error in `[auth]`.
 fn auth_error(document: &Document<'_>, error: LoadError) -> ConfigError {
     match error {
         LoadError::Setting { key, problem } => document.error(key, problem),

@@ -1,5 +1,5 @@
-//! What a changed configuration means for a running node: most keys about tenants, logging and certificates take effect at
-//! once, the others only at the next start, and then the operator is told which.
+//! Compares configurations at a reload. Most keys about tenants, logging and certificates take effect at once. The
+//! others need a restart and are reported.
 
 use super::{Loaded, Printed};
 use crate::auth::AuthConfig;
@@ -15,8 +15,9 @@ pub struct Reload {
     pub needs_restart: Vec<String>,
 }
 
-/// Compares the configuration in force with one just loaded. What files contain (certificates, access rules, passwords) is
-/// not compared: it is read again at each reload. `[auth]` and `[acl]` of the new one can be put in force as they are.
+/// Compares the configuration in force with one just loaded. What files contain (certificates, access rules, passwords)
+/// is not compared: it is read again at each reload. `[auth]` and `[acl]` of the new one can be put in force as they
+/// are.
 pub fn diff(old: &Loaded, new: &Loaded) -> Reload {
     let wanted = without_tenants(&new.config);
     let mut config = with_live_keys(without_tenants(&old.config), &wanted);
@@ -28,7 +29,7 @@ pub fn diff(old: &Loaded, new: &Loaded) -> Reload {
     let mut needs_restart: Vec<String> = keys.filter(|&key| now.get(key) != wanted.get(key)).cloned().collect();
     needs_restart.sort_unstable();
     needs_restart.dedup();
-    // All of a tenant can change, and there may be many: their keys need not be compared.
+    // All tenant keys are live, and there may be many tenants, so they are not compared.
     config.tenant.clone_from(&new.config.tenant);
     Reload { config, needs_restart }
 }
@@ -49,7 +50,7 @@ fn without_tenants(config: &NodeConfig) -> NodeConfig {
     }
 }
 
-/// `config` with everything from `new` that a running node can take over, tenants apart.
+/// `config` with the live keys of `new`, except for named tenants.
 fn with_live_keys(mut config: NodeConfig, new: &NodeConfig) -> NodeConfig {
     config.log.level = new.log.level;
     config.log.events.clone_from(&new.log.events);

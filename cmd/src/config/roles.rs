@@ -1,10 +1,10 @@
-//! What a role that the node does not have makes of the rest of its configuration.
+//! Applies disabled roles to the rest of the configuration.
 
 use super::document::Document;
 use super::error::ConfigError;
 use bifro_core::config::{NodeConfig, StoreDurability};
 
-/// Leaves out what belongs to roles that the node does not have. Returns what contradicts them: a key that would do nothing.
+/// Removes the settings of disabled roles. Returns an error for each key that contradicts the roles.
 pub(super) fn apply(document: &Document<'_>, config: &mut NodeConfig) -> Vec<ConfigError> {
     let mut wrong = Vec::new();
     let states = |path: &str| document.entries().iter().any(|entry| entry.path == path);

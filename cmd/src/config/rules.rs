@@ -1,4 +1,4 @@
-//! What one key's range cannot say: keys that need, exclude or contradict each other.
+//! Checks across keys: those that need, exclude or contradict each other.
 //!
 //! A key that would do nothing is an error too: an operator who sets it expects something to happen.
 
@@ -90,7 +90,7 @@ fn check_cluster(report: &mut Report<'_, '_>, cluster: &ClusterConfig) {
     if let Some(advertise) = &cluster.advertise {
         let nowhere = advertise.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified());
         report.refuse(nowhere, "cluster.advertise", format!("nobody can reach {advertise}"));
-        if let Some(problem) = misplaced(advertise) {
+        if let Some(problem) = address_problem(advertise) {
             report.refuse(true, "cluster.advertise", problem);
         }
     }
@@ -100,13 +100,13 @@ fn check_cluster(report: &mut Report<'_, '_>, cluster: &ClusterConfig) {
             report.refuse(true, &format!("cluster.{key}"), problem.to_string());
         }
     }
-    if let Some(problem) = cluster.seeds.iter().find_map(|seed| misplaced(seed)) {
+    if let Some(problem) = cluster.seeds.iter().find_map(|seed| address_problem(seed)) {
         report.refuse(true, "cluster.seeds", problem);
     }
 }
 
-/// What is wrong with the place of a node, if anything.
-fn misplaced(place: &str) -> Option<String> {
+/// What is wrong with a node's `host:port`, if anything.
+fn address_problem(place: &str) -> Option<String> {
     let is_not = format!("{place:?} is not of the form \"host:port\"");
     match split_host_port(place) {
         Ok((host, _)) if host.is_empty() || place.contains(char::is_whitespace) => Some(is_not),
@@ -117,7 +117,7 @@ fn misplaced(place: &str) -> Option<String> {
     }
 }
 
-/// Where the listener is: address or path, and what belongs to either.
+/// Checks the address or socket path, and the keys that depend on which it is.
 fn check_place(report: &mut Report<'_, '_>, at: &str, listener: &ListenerConfig) {
     let unset = ListenerConfig::new(listener.protocol);
     if listener.protocol == Protocol::Unix {
@@ -137,11 +137,11 @@ fn check_place(report: &mut Report<'_, '_>, at: &str, listener: &ListenerConfig)
     }
 }
 
-/// What only browsers and HTTP have.
+/// Checks the keys that only WebSocket listeners have.
 fn check_websocket(report: &mut Report<'_, '_>, at: &str, listener: &ListenerConfig) {
     let (path, origins) = (format!("{at}.ws_path"), format!("{at}.ws_origins"));
     if !listener.protocol.is_websocket() {
-        // `--print-config` of the release before says "/mqtt" for every listener.
+        // The previous release's `--print-config` writes "/mqtt" for every listener.
         let is_set = listener.ws_path.as_deref().is_some_and(|path| path != "/mqtt");
         report.refuse(is_set, &path, "only ws and wss have a path");
         report.refuse(!listener.ws_origins.is_empty(), &origins, "only ws and wss are for web pages");
@@ -217,7 +217,7 @@ fn check_tls(report: &mut Report<'_, '_>, at: &str, listener: &ListenerConfig) {
     report.refuse(tls.crl_strict && !has_lists, &format!("{key}.crl_strict"), "does nothing without crl");
 }
 
-/// No two sockets on one address. Port 0 is another one each time.
+/// No two sockets may share an address. Port 0 never collides.
 fn check_addresses(report: &mut Report<'_, '_>, config: &NodeConfig) {
     let mut taken: HashMap<SocketAddr, String> = HashMap::new();
     let listeners = config.listener.iter().enumerate();

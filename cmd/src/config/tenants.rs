@@ -1,4 +1,4 @@
-//! `[tenant_defaults]` and `[tenant.NAME]`: a tenant's table states only what differs, and is laid over the defaults.
+//! `[tenant_defaults]` and `[tenant.NAME]`: a tenant's table overrides the defaults key by key.
 
 use super::document::Document;
 use super::error::{ConfigError, ConfigErrors};
@@ -12,7 +12,7 @@ const NAME_BYTES_MAX: usize = 128;
 /// Takes the tenants' tables out of the document: the defaults, and each named tenant with the defaults filled in.
 ///
 /// # Errors
-/// A key is unknown or mistyped, or a tenant's name cannot be one.
+/// A key is unknown or mistyped, or a tenant's name is invalid.
 pub(super) fn take(
     document: &mut Document<'_>,
 ) -> Result<(TenantConfig, BTreeMap<String, TenantConfig>), ConfigErrors> {
@@ -30,7 +30,7 @@ pub(super) fn take(
     Ok((read(document, "tenant_defaults", defaults)?, tenants))
 }
 
-/// A name is substituted for `%t` in access rules and becomes a label of metrics, so it must be no topic of its own.
+/// A name replaces `%t` in access rules and becomes a metric label, so it must not contain topic syntax.
 fn check_name(document: &Document<'_>, path: &str, name: &str) -> Result<(), ConfigError> {
     if name.is_empty() || name.len() > NAME_BYTES_MAX {
         return Err(document.error(path, format!("a tenant's name has 1 to {NAME_BYTES_MAX} bytes")));

@@ -6,13 +6,13 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 use std::time::Duration;
 
-/// How often a name that is not known yet is looked up again: that of a container may come after its start.
+/// Attempts to resolve a name: a container's DNS record may appear after its start.
 const ATTEMPTS: u32 = 60;
 const PAUSE: Duration = Duration::from_secs(1);
-/// After so many attempts an operator is told what the node waits for.
-const FIRST_WORD: u32 = 2;
+/// The attempt after which a warning is logged.
+const WARN_AFTER: u32 = 2;
 
-/// The address that the configuration names; else the one it listens on; if that is every address, the one from which the seeds are reached. `bound` is where it listens.
+/// `cluster.advertise` if set, otherwise `bound`. If that is a wildcard, the source address on the route to the seeds.
 pub(super) fn advertised(config: &ClusterConfig, bound: SocketAddr) -> Result<SocketAddr, StartError> {
     let find: &dyn Fn() -> io::Result<SocketAddr> = match &config.advertise {
         Some(name) => &|| look_up(name, bound),
@@ -28,7 +28,7 @@ pub(super) fn advertised(config: &ClusterConfig, bound: SocketAddr) -> Result<So
             }
             Ok(address) => return Ok(address),
             Err(error) if attempt == ATTEMPTS => return Err(StartError::Advertise(error.to_string())),
-            Err(error) if attempt == FIRST_WORD => {
+            Err(error) if attempt == WARN_AFTER => {
                 tracing::warn!(%error, "cannot tell yet where other nodes reach this one; trying again for a minute");
             }
             Err(_) => {}
@@ -37,7 +37,7 @@ pub(super) fn advertised(config: &ClusterConfig, bound: SocketAddr) -> Result<So
     }
 }
 
-/// The first address of this name that is of the kind this node listens on, or the first.
+/// Resolves `name`, preferring the address family of `bound`.
 pub(crate) fn look_up(name: &str, bound: SocketAddr) -> io::Result<SocketAddr> {
     let failed = |problem: String| io::Error::other(format!("{name}: {problem}"));
     let found: Vec<SocketAddr> = name.to_socket_addrs().map_err(|error| failed(error.to_string()))?.collect();
@@ -45,7 +45,7 @@ pub(crate) fn look_up(name: &str, bound: SocketAddr) -> io::Result<SocketAddr> {
     fits.or(found.first()).copied().ok_or_else(|| failed("has no address".to_owned()))
 }
 
-/// This node's own address on the way to the first seed that there is a way to; to another machine, if any seed is on one.
+/// The source address on the route to the first routable seed. Remote seeds are preferred to loopback.
 fn towards(seeds: &[String], bound: SocketAddr) -> io::Result<SocketAddr> {
     let mut problem = io::Error::other("no seed has an address: name this node's own");
     let mut local = None;
@@ -59,7 +59,7 @@ fn towards(seeds: &[String], bound: SocketAddr) -> io::Result<SocketAddr> {
     local.map(|from| SocketAddr::new(from.ip(), bound.port())).ok_or(problem)
 }
 
-/// From where this machine would send to that address. Nothing is sent.
+/// The source address that the kernel would use for `to`. Nothing is sent.
 fn source(to: SocketAddr) -> io::Result<SocketAddr> {
     let any: SocketAddr = if to.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0_u16; 8], 0).into() };
     let socket = UdpSocket::bind(any)?;

@@ -1,4 +1,4 @@
-//! A copy of a node's data directory becomes part of a cluster of its own: for trying something with real data beside the cluster that serves.
+//! Moves a copied data directory into a new cluster, for experiments with real data beside production.
 
 use super::StartError;
 use super::storage::directory;
@@ -7,7 +7,8 @@ use bifro_cluster::identity::Identity;
 use bifro_genesis::Ledger;
 use std::path::Path;
 
-/// Sets the node's data directory apart from the cluster that it is of, unless that was done under this name before. Returns what to tell.
+/// Moves the data directory to the cluster called `name`, unless it is there already. Returns a message for the
+/// operator.
 ///
 /// # Errors
 /// There is no name or no directory, or it cannot be used.
@@ -20,7 +21,7 @@ pub fn set_apart(loaded: &Loaded, name: &str) -> Result<String, StartError> {
     let Some(apart) = dir.apart(name)? else {
         return Ok(format!("the data directory is of no cluster but {name:?}: nothing is changed"));
     };
-    // First, so that a process that ends here has not met the others either.
+    // Forget the peers first, so that a restart after a crash at this point does not contact them.
     Identity::forget_peers(Path::new(&loaded.config.node.data_dir))?;
     let cluster = apart.cluster;
     let nodes = apart.founders.len();

@@ -1,4 +1,4 @@
-//! Certificates end while nobody looks: the log says so once a day, from some weeks before.
+//! Warns of expiring certificates once a day, starting some weeks ahead.
 
 use super::error::StartError;
 use crate::admin::{CertificateCell, Terms, now_s};
@@ -7,16 +7,17 @@ use bifro_net::broker::BrokerSettings;
 use bifro_net::links::Certificates;
 use std::time::Duration;
 
-/// Between two looks.
+/// Time between checks.
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// What other nodes are shown is called so, where listeners have their names.
+/// The label of the cluster certificate, in place of a listener's name.
 const CLUSTER: &str = "cluster";
 
-/// Has the metric and the log know the certificates in force. What has to be said of them now, was said when they were read.
+/// Registers the current certificates for the metric and the daily check. Today's warnings were logged when they were
+/// loaded.
 ///
 /// # Errors
-/// Those of the cluster cannot be read.
+/// The cluster's certificates cannot be read.
 pub(super) fn watch(
     loaded: &Loaded,
     settings: &BrokerSettings,

@@ -1,4 +1,4 @@
-//! The node's part in a cluster, if it is to have one.
+//! Founding and joining the cluster, if one is configured.
 
 use super::StartError;
 use super::address::advertised;
@@ -29,8 +29,9 @@ use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-/// How long a node that is to join others waits for their answer before it hears clients: what these publish before could not reach the others.
-const JOIN_PATIENCE: Duration = Duration::from_secs(2);
+/// How long a joining node waits for a peer before it accepts clients, whose messages could not be forwarded until
+/// then.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the system is asked for a port that is followed by as many free ones as there are shards.
 const BIND_ATTEMPTS: u32 = 64;
 
@@ -39,12 +40,11 @@ const SECRET_BYTES_MAX: usize = 1 << 20;
 /// Characters of the shortest secret.
 const SECRET_CHARACTERS_MIN: usize = 16;
 
-/// The secret of the configuration; an empty one if it names none, which only a node may do that has certificates or that nobody else can
-/// reach.
+/// The configured secret, or an empty one. The rules allow that only with certificates or on loopback.
 pub(super) fn secret(config: &ClusterConfig) -> Result<Secret, StartError> {
     let Some(file) = &config.secret_file else { return Ok(Secret::new("")) };
     let refuse = |problem: String| StartError::Secret { file: file.clone(), problem };
-    // As it is, with a byte-order mark if there is one: nodes of the release before count that as well.
+    // A byte-order mark is kept, because the previous release treats it as part of the secret.
     let bytes = read_bytes(Path::new(file), SECRET_BYTES_MAX).map_err(|fault| refuse(fault.problem))?;
     let text = String::from_utf8(bytes)
         .map_err(|_| refuse("is no text; `openssl rand -hex 32` makes a good one".to_owned()))?;
@@ -58,17 +58,17 @@ pub(super) fn secret(config: &ClusterConfig) -> Result<Secret, StartError> {
     Ok(Secret::new(&text))
 }
 
-/// The certificates of the configuration, if it names any; logs what will keep other nodes away from this one soon.
+/// Loads the cluster's certificates, if configured, and warns if they expire soon.
 pub(super) fn certificates(config: &ClusterConfig) -> Result<Option<Certificates>, StartError> {
     let certificates = config.tls.as_ref().map(Certificates::load).transpose()?;
     warn(certificates.iter().filter_map(|certificates| certificates.term().remark(now_s())));
     Ok(certificates)
 }
 
-/// What the rest of the process is to its part in the cluster.
+/// The parts of the process that cluster membership uses.
 pub(super) struct Process<'a> {
     pub(super) storage: &'a Storage,
-    /// By shard, as what follows.
+    /// Indexed by shard, like the next two fields.
     pub(super) metrics: &'a [Arc<ShardMetrics>],
     pub(super) beats: &'a [Arc<ShardBeat>],
     pub(super) shards: &'a [InletSender<Command>],
@@ -86,8 +86,7 @@ pub(super) struct Member {
 }
 
 impl Member {
-    /// Binds the ports of the cluster that the configuration names, if it names one, and begins to find out what the cluster is. A node
-    /// that keeps nothing has no directory.
+    /// If a cluster is configured, binds its ports and starts to found or discover it. A volatile node has no `dir`.
     pub(super) fn prepare(
         loaded: &Loaded,
         dir: Option<&NodeDir>,
@@ -122,17 +121,18 @@ impl Member {
         Ok(Some(Self { config: config.clone(), hello, identity, entrance, links }))
     }
 
-    /// Who this node is.
+    /// This node's id.
     pub(super) const fn node(&self) -> NodeId {
         self.hello.node
     }
 
-    /// What this process has drawn; others know it by that.
+    /// The random number that identifies this process to other nodes.
     pub(super) const fn nonce(&self) -> u64 {
         self.hello.nonce
     }
 
-    /// Waits until the cluster is known, however long that takes, and that no other process is this node; none if this node keeps nothing.
+    /// Waits without a timeout until the cluster is known, and checks that no other process has this node's identity.
+    /// `None` for a volatile node.
     pub(super) fn found(&mut self) -> Result<Option<ClusterGenesis>, StartError> {
         let known = self.entrance.wait()?;
         self.entrance.claim()?;
@@ -144,14 +144,14 @@ impl Member {
         Ok(known)
     }
 
-    /// Each shard's links, and how it greets others over them. Once.
+    /// Takes each shard's links and its handshake message. Call it once.
     pub(super) fn take_links(&mut self) -> Vec<(Links, Hello)> {
         let hello = self.hello;
         let greeted = |(shard, links)| (links, Hello { shard: ShardId(shard), ..hello });
         (0..).zip(self.links.drain(..)).map(greeted).collect()
     }
 
-    /// Joins, and waits until another member is known to all shards; not for long, since there may be none.
+    /// Joins, and waits until all shards know another member. It times out, because there may be none.
     pub(super) fn join(self, loaded: &Loaded, process: &Process<'_>, cell: &ClusterCell) -> Underlay {
         let config = &self.config;
         let (beats, stall) = (process.beats.to_vec(), Duration::from_secs(loaded.config.admin.stall_s.into()));
@@ -159,7 +159,7 @@ impl Member {
         let stalls = process.metrics.to_vec();
         let address = self.entrance.address().to_string();
         let is_first = self.identity.known().peers.is_empty() && config.seeds.iter().all(|seed| *seed == address);
-        let (told, is_told) = mpsc::channel();
+        let (joined, has_joined) = mpsc::channel();
         let ranges = process.ranges.clone();
         let listeners = u16::try_from(loaded.config.listener.len()).unwrap_or(u16::MAX);
         let grace = Duration::from_secs(config.eviction_grace_s.into());
@@ -181,15 +181,15 @@ impl Member {
                 if turns && has_space && !is_stalled { Health::Well } else { Health::Impaired }
             }),
             watcher: Box::new(move |view| {
-                if watcher.see(view) {
-                    // Nobody may wait any more.
-                    let _ = told.send(());
+                if watcher.update(view) {
+                    // The receiver is gone after startup.
+                    let _ = joined.send(());
                 }
             }),
             fatal: exit_process(),
         });
         cell.show(underlay.handle().clone());
-        if !is_first && is_told.recv_timeout(JOIN_PATIENCE).is_err() {
+        if !is_first && has_joined.recv_timeout(JOIN_TIMEOUT).is_err() {
             let seeds = &config.seeds;
             tracing::warn!(?seeds, "no other node has answered yet; going on alone, and asking them again and again");
         }
@@ -197,7 +197,7 @@ impl Member {
     }
 }
 
-/// What the node brings along to the genesis of its cluster.
+/// This node's proposal and stored state for founding the cluster.
 fn founding(dir: &NodeDir, ranges: u16, identity: &Identity, timings: &Config) -> Result<Founding, StartError> {
     let draft = Draft { cluster: ClusterId(random()?.max(1)), seed: random()?, ranges };
     let file = dir.file();
@@ -214,7 +214,7 @@ fn founding(dir: &NodeDir, ranges: u16, identity: &Identity, timings: &Config) -
     })
 }
 
-/// Says that the configuration's number of ranges is not the one in force.
+/// Warns if the configured number of ranges differs from the cluster's.
 pub(super) fn compare_ranges(loaded: &Loaded, decided: &ClusterGenesis) {
     let (configured, in_force) = (loaded.config.store.ranges, decided.ranges);
     if loaded.names_ranges && configured != in_force {
@@ -224,8 +224,8 @@ pub(super) fn compare_ranges(loaded: &Loaded, decided: &ClusterGenesis) {
     }
 }
 
-/// Binds the underlay's port, and the ports after it for the shards. If the system is to choose, until it has chosen one that is followed by
-/// free ones.
+/// Binds the underlay's port and the following ports for the shards. With port 0 it retries until the following ports
+/// are free too.
 fn bind(
     address: SocketAddr,
     shards: u16,
@@ -255,7 +255,7 @@ fn bind(
     }
 }
 
-/// What this node bears.
+/// This node's current load.
 fn load(metrics: &[Arc<ShardMetrics>], listeners: u16) -> Load {
     let sum = |count: fn(&ShardMetrics) -> u64| metrics.iter().map(|metrics| count(metrics)).sum::<u64>();
     let ranges = |count: u64| u16::try_from(count).unwrap_or(u16::MAX);
@@ -277,7 +277,7 @@ fn end_process() {
     }
 }
 
-/// Everything in proportion to the probe interval, as in the defaults.
+/// Scales the membership timings with the probe interval, in the proportions of the defaults.
 fn timings(config: &ClusterConfig) -> Config {
     let probe_interval = Duration::from_millis(config.probe_interval_ms.into());
     Config {

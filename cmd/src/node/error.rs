@@ -36,16 +36,16 @@ pub enum StartError {
     /// The cluster.
     #[error(transparent)]
     Cluster(#[from] UnderlayError),
-    /// What the cluster is.
+    /// Founding or joining the cluster failed.
     #[error("cluster: {0}")]
     Founding(#[from] FoundingError),
-    /// The node is, or was, another process.
+    /// Another process has, or had, this node's identity.
     #[error(transparent)]
     Claim(#[from] ClaimError),
     /// The address at which others reach the node.
     #[error("cluster.advertise: {0}")]
     Advertise(String),
-    /// Copies of a data directory that are to be apart.
+    /// `--as-new-cluster` cannot be applied.
     #[error("--as-new-cluster: {0}")]
     Apart(&'static str),
     /// A port of the cluster.
@@ -53,11 +53,11 @@ pub enum StartError {
         "cluster: {address}: {error}; a node of {shards} shards needs the {shards} ports after that of cluster.bind as well"
     )]
     ClusterPort {
-        /// Where.
+        /// The address that could not be bound.
         address: SocketAddr,
         /// How many ports follow the first.
         shards: u16,
-        /// Why not.
+        /// The cause.
         error: std::io::Error,
     },
     /// The cluster's secret.
@@ -93,7 +93,7 @@ impl StartError {
         }
     }
 
-    /// What the process ends with: a node that must not go on with its data says so to whoever would start it again.
+    /// The exit code. A distinct one tells the supervisor that the node must not continue with this data.
     pub fn exit_code(&self) -> ExitCode {
         match self {
             Self::Claim(_) => u8::try_from(fatal::EXIT_CODE).map_or(ExitCode::FAILURE, ExitCode::from),

@@ -57,8 +57,8 @@ pub(crate) fn bind_remedy(refusal: &io::Error) -> &'static str {
     }
 }
 
-/// Where WebSocket clients are served unless `ws_path` says otherwise: the usual path, and the one that MQTT.js, HiveMQ's and paho's clients ask for
-/// when they have not been given any.
+/// Where WebSocket clients are served unless `ws_path` says otherwise: the usual path, and the one that MQTT.js,
+/// HiveMQ's and paho's clients ask for when they have not been given any.
 const WS_PATHS: [&str; 2] = ["/mqtt", "/"];
 
 /// Transport of a protocol's connections.
@@ -98,7 +98,7 @@ pub(super) const fn protocol_name(protocol: Protocol) -> &'static str {
     }
 }
 
-/// Reads a listener's certificates, and logs what will keep clients away from it now or soon.
+/// Reads a listener's certificates, and warns of problems that make clients fail now or soon.
 ///
 /// # Errors
 /// When a file cannot be used; the error names it.
@@ -184,13 +184,13 @@ pub(super) struct Sockets {
     pub(super) fds: Vec<OwnedFd>,
 }
 
-/// How long an address may stay taken although its owner is dead: the kernel takes the io_uring of a killed process apart,
-/// and with it the sockets, only some time after the process is gone.
-const RELEASE_PATIENCE: Duration = Duration::from_secs(2);
+/// How long an address may stay bound after its process was killed: the kernel tears down an io_uring, and with it the
+/// sockets, asynchronously.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Tries again for [`RELEASE_PATIENCE`] while the address is in use, so that a restart right after a crash succeeds.
+/// Tries again for [`RELEASE_TIMEOUT`] while the address is in use, so that a restart right after a crash succeeds.
 pub(super) fn once_free<T>(attempt: impl Fn() -> io::Result<T>) -> io::Result<T> {
-    let deadline = Instant::now() + RELEASE_PATIENCE;
+    let deadline = Instant::now() + RELEASE_TIMEOUT;
     loop {
         match attempt() {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && Instant::now() < deadline => {
@@ -220,7 +220,7 @@ pub(super) fn open(listener: &ListenerConfig, shards: u16) -> Result<Sockets, Li
     }
     // The configuration's rules demand one of the two.
     let mut address = listener.bind.unwrap_or(SocketAddr::from(([127, 0, 0, 1], 1883)));
-    // SO_REUSEPORT would share the address with another process without a word: without it, the system says so.
+    // Bind once without SO_REUSEPORT, which would silently share the address with another process.
     drop(once_free(|| listener_tcp(address, backlog, false)).map_err(bind)?);
     let mut fds = Vec::new();
     for _ in 0..shards {

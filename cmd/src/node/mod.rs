@@ -1,7 +1,7 @@
 //! A running node: shards, listeners, admin thread and signals brought together, from start to exit.
 //!
-//! Order of the start: what can be refused (configuration, machine, files, addresses) comes before anything runs. Order of
-//! the end: readiness goes first, then listeners, then sessions, then the shards, then the admin thread.
+//! Startup does the steps that can fail (configuration, machine, files, addresses) before it serves clients. Shutdown
+//! withdraws readiness first, then stops listeners, sessions, shards and the admin thread.
 
 mod address;
 mod apart;
@@ -56,12 +56,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use storage::Storage;
 
-/// Commands that may wait for one shard; with more the sender tries again.
+/// Capacity of a shard's command queue. If it is full, the sender retries.
 const INLET_CAPACITY: usize = 16_384;
 /// How long shards may take beyond the shutdown deadline before the process exits without them.
-const DRAIN_PATIENCE: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the log may take to be written at exit.
-const LOG_PATIENCE: Duration = Duration::from_secs(1);
+const LOG_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Checks everything a start would check, without starting. What a start would warn of goes to standard error.
 ///
@@ -106,7 +106,7 @@ struct ShardSeed {
     links: Option<(Links, Hello)>,
 }
 
-/// Runs a node until it has been told to end.
+/// Runs a node until it is asked to stop.
 ///
 /// # Errors
 /// Why it could not start.
@@ -118,14 +118,14 @@ pub fn run(loaded: Loaded) -> Result<(), StartError> {
     if let Err(error) = &result {
         tracing::error!(%error, "the node cannot start");
     }
-    logging.flush(LOG_PATIENCE);
+    logging.flush(LOG_TIMEOUT);
     result
 }
 
 fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(), StartError> {
     let Findings { backend, connections_fit, .. } = check_machine(&loaded, shards)?;
     let clock = Clock::start();
-    let early = signals::start(end_unserved(logging.clone()))?;
+    let early = signals::start(exit_during_startup(logging.clone()))?;
     let acl = Arc::new(AclAuthorizer::load(&loaded.acl)?);
     logging.events().explain_with(listeners::reasons(&loaded, acl.clone()));
     let tenants = Arc::new(TenantRegistry::new(Arc::new(ConfiguredTenants::of(&loaded.config))));
@@ -135,7 +135,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     let (cluster_cell, shards_cell, storage_cell) =
         (state.cluster.clone(), state.shards.clone(), state.storage.clone());
     let certificates = state.certificates.clone();
-    // Before the node waits for its cluster: whoever supervises it is to see that it lives.
+    // Start this before waiting for the cluster, so that liveness probes succeed meanwhile.
     let admin = admin::start(&loaded.config.admin, state)?;
     let notifier = Notifier::start(&metrics, &beats)?;
     let (storage, mut member) = found(&loaded, shards, clock, &notifier)?;
@@ -200,7 +200,7 @@ fn check_machine(loaded: &Loaded, shards: u16) -> Result<Findings, StartError> {
     Ok(findings)
 }
 
-/// What the admin endpoint reads, of which the shards and the cluster's thread are told.
+/// The state that the admin endpoint reads, and that the shards and the cluster thread update.
 fn admin_state(
     loaded: &Loaded,
     shards: u16,
@@ -225,7 +225,7 @@ fn admin_state(
     }
 }
 
-/// Opens the storage of a node of its cluster, which has to be known before: the node waits for it, unless it is alone or keeps nothing.
+/// Waits until the cluster is founded, unless the node is standalone or volatile, and opens the storage.
 fn found(
     loaded: &Loaded,
     shards: u16,
@@ -247,13 +247,13 @@ fn found(
     Ok((Arc::new(Storage::open(loaded, dir.zip(known), id, shards)?), member))
 }
 
-/// What signals do until the node has something to serve: told to end, it ends at once, for nobody has been promised anything.
-fn end_unserved(logging: Arc<Logging>) -> impl FnMut(Request) + Send {
+/// The signal handler during startup. It exits at once, because nothing has been acknowledged yet.
+fn exit_during_startup(logging: Arc<Logging>) -> impl FnMut(Request) + Send {
     move |request| match request {
         Request::Reload => tracing::warn!("told to reload while starting: nothing is reloaded"),
         Request::Drain | Request::Exit => {
             tracing::info!("told to end before the node was ready");
-            logging.flush(LOG_PATIENCE);
+            logging.flush(LOG_TIMEOUT);
             std::process::exit(0);
         }
     }
@@ -350,7 +350,7 @@ fn spawn_shards(
     common: Common<'_>,
 ) -> Result<Executors, StartError> {
     let (executors, ring) = io_settings(loaded, shards, backend);
-    // Each shard takes its seed once; what a shard owns cannot be shared, so it is handed over and not lent.
+    // A shard's parts cannot be shared, so each shard takes its own out of the list.
     let seeds: Mutex<Vec<Option<ShardSeed>>> = Mutex::new(seeds.into_iter().map(Some).collect());
     let Common { settings, auth, acl, tenants, storage, clock, logging } = common;
     let events = logging.events().clone();
@@ -370,7 +370,7 @@ fn spawn_shards(
             let (thread, bell) = (std::thread::current(), mesh.bell());
             let wake: Wake = Arc::new(move || {
                 bell.ring();
-                // Until the shard turns its thread waits like any other.
+                // Before its event loop starts, the shard parks its thread instead.
                 thread.unpark();
             });
             let Some(services) = storage.services(shard, metrics.clone(), wake, clock.now(), &tenants) else { return };
@@ -415,16 +415,16 @@ fn handle_signals(
         Request::Reload => notifier.reloading(|| reloader.reload(&logging)),
         Request::Drain => {
             readiness.enter(Phase::Draining);
-            notifier.stopping(deadline + DRAIN_PATIENCE + LOG_PATIENCE);
+            notifier.stopping(deadline + DRAIN_TIMEOUT + LOG_TIMEOUT);
             tracing::info!(deadline_s = deadline.as_secs(), "draining: no new connections, sessions are being ended");
             for sender in &senders {
                 reload::send(sender, || Command::Drain { within: deadline });
             }
-            exit_after(deadline + DRAIN_PATIENCE, logging.clone());
+            exit_after(deadline + DRAIN_TIMEOUT, logging.clone());
         }
         Request::Exit => {
             tracing::warn!("told to end a second time: exiting without waiting for the sessions");
-            logging.flush(LOG_PATIENCE);
+            logging.flush(LOG_TIMEOUT);
             std::process::exit(1);
         }
     };
@@ -436,7 +436,7 @@ fn exit_after(patience: Duration, logging: Arc<Logging>) {
     std::thread::spawn(move || {
         std::thread::sleep(patience);
         tracing::error!("a shard has not ended in time; exiting without it");
-        logging.flush(LOG_PATIENCE);
+        logging.flush(LOG_TIMEOUT);
         std::process::exit(1);
     });
 }

@@ -1,4 +1,4 @@
-//! Tenants as the configuration describes them, for the registry; and as the registry knows them, for the metrics.
+//! Adapters: from configured tenants to the registry, and from the registry to the metrics.
 
 use crate::admin::TenantSource;
 use bifro_core::config::{NodeConfig, TenantConfig};
@@ -16,7 +16,7 @@ pub(super) struct ConfiguredTenants {
 }
 
 impl ConfiguredTenants {
-    /// A node of a cluster accepts, and announces, no larger payloads than can go to the others.
+    /// In a cluster, payload limits are capped at what can be forwarded to other nodes.
     pub(super) fn of(config: &NodeConfig) -> Self {
         let mut tenants = Self { defaults: config.tenant_defaults.clone(), named: config.tenant.clone() };
         if config.cluster.is_some() {
@@ -29,7 +29,7 @@ impl ConfiguredTenants {
         tenants
     }
 
-    /// The keys that are above the bound, and are not any more. What tenants have from the defaults is told of once.
+    /// Caps the limits and returns the keys that were too high. An inherited default is reported once.
     fn bound_payloads(&mut self) -> Vec<String> {
         let defaults = self.defaults.settings.clone();
         let mut keys = bound("tenant_defaults", &mut self.defaults.settings, None);

@@ -1,7 +1,8 @@
-//! SIGHUP: everything that can change while the node runs is read again, checked as a whole, and only then put in force.
+//! SIGHUP: everything that can change while the node runs is read again, checked as a whole, and only then put in
+//! force.
 //!
-//! Invariant: if anything is wrong (configuration, certificate, password file, access rules), nothing changes, and the log
-//! says which file and line.
+//! Invariant: if anything is wrong (configuration, certificate, password file, access rules), nothing changes, and the
+//! log says which file and line.
 
 use super::listeners::{self, ListenerError};
 use super::policy::ConfiguredTenants;
@@ -19,9 +20,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long the shards may take to put a reload in force before it is reported without them.
-const SHARD_PATIENCE: Duration = Duration::from_secs(5);
+const SHARD_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What is in force, and what has to be told of changes.
+/// The current configuration, and the components that a reload updates.
 #[derive(Debug)]
 pub(super) struct Reloader {
     loaded: Loaded,
@@ -96,9 +97,9 @@ impl Reloader {
     }
 }
 
-/// Waits until every shard has taken the new rules over and let go of its copy, so that "done" means in force.
+/// Waits until every shard has applied the reload and dropped its reference, so that "done" means effective.
 fn wait_for_shards(reload: &Arc<Reload>) {
-    let deadline = Instant::now() + SHARD_PATIENCE;
+    let deadline = Instant::now() + SHARD_TIMEOUT;
     while Arc::strong_count(reload) > 1 {
         if Instant::now() >= deadline {
             tracing::warn!("a shard has not taken over the reload yet");

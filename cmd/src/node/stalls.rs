@@ -1,10 +1,10 @@
-//! Watches the shards from a thread of its own. One that has not turned for `admin.stall_s` is named in the log with what it waits
-//! for, and woken. If it sleeps on all the same, for as long again, the process ends, so that whoever supervises it starts it anew:
-//! a node that has lost a shard must not look alive.
+//! Watches the shards from a dedicated thread. A shard without a heartbeat for `admin.stall_s` is logged with its
+//! thread's state, and woken. If it keeps sleeping for as long again, the process exits so that its supervisor restarts
+//! it: a node that has lost a shard must not look alive.
 //!
-//! It also has the log tell what has happened again and again.
+//! The thread also flushes the log's summaries of repeated events.
 //!
-//! Time is counted in looks of this thread, each of which is a second: while the whole process or machine stands still nobody is blamed.
+//! Time is counted in checks, one per second, so a pause of the whole process or machine is not taken for a stall.
 
 use crate::admin::ShardBeat;
 use crate::logging::Logging;
@@ -17,8 +17,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// From one look to the next.
-const LOOK: Duration = Duration::from_secs(1);
+/// Time between checks.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A shard, and the ways to wake it.
 pub(super) struct Watched {
@@ -27,7 +27,7 @@ pub(super) struct Watched {
     pub(super) inlet: InletSender<Command>,
 }
 
-/// All shards, by shard.
+/// All shards, in order.
 pub(super) fn watched(
     beats: &[Arc<ShardBeat>],
     executors: &Executors,
@@ -39,9 +39,9 @@ pub(super) fn watched(
         .collect()
 }
 
-/// What a thread does, as the kernel tells it.
+/// A thread's activity as reported by `/proc`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Doing {
+struct Activity {
     /// The letter of `/proc/self/task/ID/stat`.
     state: char,
     /// How long it has run, in nanoseconds.
@@ -50,7 +50,7 @@ struct Doing {
     call: Option<libc::c_long>,
 }
 
-impl fmt::Display for Doing {
+impl fmt::Display for Activity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.state {
             'R' => return f.write_str("it is working on something long, or gets no CPU"),
@@ -67,8 +67,8 @@ impl fmt::Display for Doing {
     }
 }
 
-impl Doing {
-    /// What a thread of this process does; none if it has ended, or if the kernel does not tell.
+impl Activity {
+    /// Reads the activity of one of our threads; `None` if it has exited or `/proc` lacks the data.
     fn read(thread: libc::pid_t) -> Option<Self> {
         let read = |name: &str| std::fs::read_to_string(format!("/proc/self/task/{thread}/{name}")).ok();
         // The name, in brackets, may hold anything.
@@ -79,75 +79,79 @@ impl Doing {
     }
 }
 
-/// What is to be done about a shard.
+/// The result of checking a shard.
 #[derive(Debug, PartialEq, Eq)]
 enum Finding {
-    /// It turns.
-    Well,
-    /// It turns again, after so many looks.
+    /// The shard runs.
+    Healthy,
+    /// The shard runs again, after this many checks.
     Recovered(u32),
-    /// It has not turned for long enough to say so, since this look.
+    /// The shard has just reached the stall threshold.
     Stalled,
-    /// It still does not turn.
+    /// The stall continues.
     StillStalled,
-    /// It sleeps, and nothing wakes it.
+    /// The shard sleeps and cannot be woken.
     Lost,
 }
 
 /// What is known of one shard.
 #[derive(Debug, Default)]
 struct Watch {
-    /// The last sign of life seen.
+    /// The last heartbeat seen.
     beat: Duration,
-    /// Looks since then.
+    /// Checks since then.
     quiet: u32,
-    /// What it did when it was seen doing something else than before, and the looks since.
-    doing: Option<(Doing, u32)>,
+    /// The thread's last activity, and for how many checks it has been unchanged.
+    activity: Option<(Activity, u32)>,
 }
 
 impl Watch {
-    /// One look. `beat` is the time of the shard's last sign of life.
-    fn look(&mut self, beat: Duration, doing: Option<Doing>, patience: u32) -> Finding {
+    /// Checks the shard once. `beat` is the time of its last heartbeat; `threshold` counts checks.
+    fn check(&mut self, beat: Duration, activity: Option<Activity>, threshold: u32) -> Finding {
         if beat != self.beat || beat.is_zero() {
             let quiet = std::mem::take(self).quiet;
             self.beat = beat;
-            return if quiet >= patience { Finding::Recovered(quiet) } else { Finding::Well };
+            return if quiet >= threshold { Finding::Recovered(quiet) } else { Finding::Healthy };
         }
         self.quiet += 1;
-        let same = self.doing.filter(|(before, _)| doing == Some(*before)).map_or(0, |(_, looks)| looks + 1);
-        self.doing = doing.map(|doing| (doing, same));
-        let sleeps = doing.is_some_and(|doing| doing.state == 'S');
+        let same = self.activity.filter(|(before, _)| activity == Some(*before)).map_or(0, |(_, checks)| checks + 1);
+        self.activity = activity.map(|activity| (activity, same));
+        let sleeps = activity.is_some_and(|activity| activity.state == 'S');
         match self.quiet {
-            quiet if quiet < patience => Finding::Well,
-            quiet if quiet == patience => Finding::Stalled,
-            quiet if quiet >= 2 * patience && sleeps && same >= patience => Finding::Lost,
+            quiet if quiet < threshold => Finding::Healthy,
+            quiet if quiet == threshold => Finding::Stalled,
+            quiet if quiet >= 2 * threshold && sleeps && same >= threshold => Finding::Lost,
             _ => Finding::StillStalled,
         }
     }
 }
 
-/// Starts to watch. Shards that have not turned for the first time yet, or have ended, are left alone.
+/// Starts the thread. It ignores shards that have not started their loop yet, or have exited.
 pub(super) fn start(shards: Vec<Watched>, stall_s: u32, logging: Arc<Logging>) -> io::Result<()> {
     let mut watches: Vec<Watch> = shards.iter().map(|_| Watch::default()).collect();
     let watch = move || {
         loop {
-            std::thread::sleep(LOOK);
+            std::thread::sleep(CHECK_INTERVAL);
             logging.events().tell_repeated(std::time::Instant::now());
             for (shard, (watched, watch)) in shards.iter().zip(&mut watches).enumerate() {
                 if !Path::new("/proc/self/task").join(watched.thread.id.to_string()).exists() {
                     continue;
                 }
-                let doing = Doing::read(watched.thread.id);
-                match watch.look(watched.beat.last(), doing, stall_s.max(1)) {
-                    Finding::Well => continue,
+                let activity = Activity::read(watched.thread.id);
+                match watch.check(watched.beat.last(), activity, stall_s.max(1)) {
+                    Finding::Healthy => continue,
                     Finding::Recovered(quiet) => {
                         tracing::warn!(shard, seconds = quiet, "the shard turns again");
                         continue;
                     }
                     Finding::Stalled => {
-                        let doing =
-                            doing.map_or_else(|| "what it does is not known".to_owned(), |doing| doing.to_string());
-                        tracing::error!(shard, seconds = stall_s, "the shard does not turn, its clients wait: {doing}");
+                        let activity = activity
+                            .map_or_else(|| "what it does is not known".to_owned(), |activity| activity.to_string());
+                        tracing::error!(
+                            shard,
+                            seconds = stall_s,
+                            "the shard does not turn, its clients wait: {activity}"
+                        );
                     }
                     Finding::StillStalled => {}
                     Finding::Lost => {
@@ -155,7 +159,7 @@ pub(super) fn start(shards: Vec<Watched>, stall_s: u32, logging: Arc<Logging>) -
                             shard,
                             "the shard sleeps and cannot be woken; the process ends, to be started anew"
                         );
-                        logging.flush(super::LOG_PATIENCE);
+                        logging.flush(super::LOG_TIMEOUT);
                         std::process::exit(SHARD_PANIC_EXIT_CODE);
                     }
                 }
@@ -171,31 +175,34 @@ pub(super) fn start(shards: Vec<Watched>, stall_s: u32, logging: Arc<Logging>) -
 mod tests {
     use super::*;
 
-    const PATIENCE: u32 = 3;
+    const THRESHOLD: u32 = 3;
 
-    fn doing(state: char, ran_ns: u64) -> Option<Doing> {
-        Some(Doing { state, ran_ns, call: Some(libc::SYS_futex) })
+    fn activity(state: char, ran_ns: u64) -> Option<Activity> {
+        Some(Activity { state, ran_ns, call: Some(libc::SYS_futex) })
     }
 
-    /// What each of `looks` finds of a shard whose last sign of life was a second after its start.
-    fn findings(looks: impl IntoIterator<Item = Option<Doing>>) -> Vec<Finding> {
+    /// The finding of each check, for a shard whose last heartbeat was a second after its start.
+    fn findings(checks: impl IntoIterator<Item = Option<Activity>>) -> Vec<Finding> {
         let mut watch = Watch::default();
-        assert_eq!(watch.look(Duration::from_secs(1), None, PATIENCE), Finding::Well);
-        looks.into_iter().map(|doing| watch.look(Duration::from_secs(1), doing, PATIENCE)).collect()
+        assert_eq!(watch.check(Duration::from_secs(1), None, THRESHOLD), Finding::Healthy);
+        checks.into_iter().map(|activity| watch.check(Duration::from_secs(1), activity, THRESHOLD)).collect()
     }
 
     #[test]
     fn a_shard_that_sleeps_and_cannot_be_woken_is_lost_after_twice_the_patience() {
-        use Finding::{Lost, Stalled, StillStalled, Well};
-        assert_eq!(findings((0..6).map(|_| doing('S', 5))), [Well, Well, Stalled, StillStalled, StillStalled, Lost]);
+        use Finding::{Healthy, Lost, Stalled, StillStalled};
+        assert_eq!(
+            findings((0..6).map(|_| activity('S', 5))),
+            [Healthy, Healthy, Stalled, StillStalled, StillStalled, Lost]
+        );
     }
 
     #[test]
     fn a_shard_that_works_waits_for_the_disk_or_was_stopped_is_never_lost() {
         for state in ['R', 'D', 'T', 't'] {
-            assert!(!findings((0..100).map(|_| doing(state, 5))).contains(&Finding::Lost), "{state}");
+            assert!(!findings((0..100).map(|_| activity(state, 5))).contains(&Finding::Lost), "{state}");
         }
-        assert!(!findings((0..100).map(|look| doing('S', look))).contains(&Finding::Lost), "it runs in between");
+        assert!(!findings((0..100).map(|check| activity('S', check))).contains(&Finding::Lost), "it runs in between");
         assert!(!findings((0..100).map(|_| None)).contains(&Finding::Lost), "the kernel does not tell");
     }
 
@@ -203,31 +210,31 @@ mod tests {
     fn a_shard_that_turns_again_is_told_once_and_one_that_has_not_begun_is_left_alone() {
         let mut watch = Watch::default();
         for _ in 0..100 {
-            assert_eq!(watch.look(Duration::ZERO, doing('S', 5), PATIENCE), Finding::Well);
+            assert_eq!(watch.check(Duration::ZERO, activity('S', 5), THRESHOLD), Finding::Healthy);
         }
         let beat = Duration::from_secs(1);
-        let found: Vec<_> = (0..5).map(|_| watch.look(beat, doing('S', 5), PATIENCE)).collect();
+        let found: Vec<_> = (0..5).map(|_| watch.check(beat, activity('S', 5), THRESHOLD)).collect();
         assert_eq!(found[3..], [Finding::Stalled, Finding::StillStalled]);
-        assert_eq!(watch.look(2 * beat, doing('S', 6), PATIENCE), Finding::Recovered(4));
-        assert_eq!(watch.look(3 * beat, doing('S', 7), PATIENCE), Finding::Well);
+        assert_eq!(watch.check(2 * beat, activity('S', 6), THRESHOLD), Finding::Recovered(4));
+        assert_eq!(watch.check(3 * beat, activity('S', 7), THRESHOLD), Finding::Healthy);
     }
 
     #[test]
     fn what_a_thread_waits_for_is_read_from_the_kernel() {
-        let (say, heard) = std::sync::mpsc::channel();
+        let (sender, receiver) = std::sync::mpsc::channel();
         let (end, ended) = std::sync::mpsc::channel::<()>();
         let thread = std::thread::spawn(move || {
             // SAFETY: it takes nothing and cannot fail.
-            say.send(unsafe { libc::gettid() }).expect("the test listens");
+            sender.send(unsafe { libc::gettid() }).expect("the test listens");
             let _ = ended.recv();
         });
-        let id = heard.recv().expect("it says so");
-        let sleeps =
-            std::iter::repeat_with(|| Doing::read(id)).find(|doing| doing.is_some_and(|doing| doing.state == 'S'));
-        let said = sleeps.flatten().expect("it waits").to_string();
-        assert_eq!(said, "it sleeps in futex: it waits for another thread");
+        let id = receiver.recv().expect("it says so");
+        let sleeps = std::iter::repeat_with(|| Activity::read(id))
+            .find(|activity| activity.is_some_and(|activity| activity.state == 'S'));
+        let text = sleeps.flatten().expect("it waits").to_string();
+        assert_eq!(text, "it sleeps in futex: it waits for another thread");
         drop(end);
         thread.join().expect("it ends");
-        assert_eq!(Doing::read(id), None);
+        assert_eq!(Activity::read(id), None);
     }
 }

@@ -21,50 +21,51 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Barrier, Mutex, PoisonError};
 use std::time::Duration;
 
-/// Memory for the base's blocks, as a share of the node's budget, and its bounds. It is never given back, and more of it helps nobody: queues are
-/// read once, from their beginning on, and the system keeps files in memory as well.
+/// The key-value engine's block cache as a fraction of the memory budget, and its bounds. It is never freed, and a
+/// larger one does not help: queues are read once, in order, and the kernel caches files too.
 const CACHE_SHARE: u64 = 32;
 const CACHE_BYTES: (u64, u64) = (8 << 20, 64 << 20);
-/// Memory for changes on their way to the base, as a share of the node's budget at most, and how little of it a range can do with.
+/// The largest fraction of the memory budget for changes that await a checkpoint, and the minimum for one overlay.
 const CHANGES_SHARE: u64 = 4;
 const OVERLAY_BYTES_MIN: usize = 64 << 10;
-/// Size of the log above which old files are cleared, as a share of the disk, and its bounds. It keeps half as much again for new files.
+/// The log size above which old files are purged, as a fraction of the disk, and its bounds. The log keeps half as much
+/// again for new files.
 const LOG_SHARE: u64 = 64;
 const LOG_BYTES: (u64, u64) = (64 << 20, 256 << 20);
 /// How long a node that is to serve clients waits for the leaders of all ranges.
-const LEADERS_PATIENCE: Duration = Duration::from_secs(10);
-/// How often the start looks whether the shards have recovered.
+const LEADERS_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often startup polls for the shards' recovery.
 const RECOVERY_POLL: Duration = Duration::from_millis(1);
 
-/// Where sessions and retained messages are kept, if they are.
+/// The storage of sessions and retained messages, durable or volatile.
 pub(super) struct Storage {
     node: Option<Arc<Node>>,
     seed: u64,
     shards: u16,
-    /// Who the node is in its cluster, if it is in one.
+    /// The node's id, if it is in a cluster.
     member: Option<NodeId>,
     roles: Roles,
     leases: Arc<LeaseCells>,
-    /// Shards whose services are not in their places yet, and one for the node, until it admits clients.
+    /// The number of shards that are still recovering, plus one until the node admits clients.
     pub(super) recovering: Arc<AtomicUsize>,
-    reading: Reading,
+    recovery: Recovery,
 }
 
-/// The shards read what an earlier process left: all of them, or none goes on.
-struct Reading {
-    /// All shards have read what there is, and so know of every tenant.
+/// Coordinates recovery: either all shards succeed, or none continues.
+struct Recovery {
+    /// Passed when all shards have read their data, and so have registered every tenant.
     all: Barrier,
     has_failed: AtomicBool,
-    /// Why, until somebody takes it.
+    /// The first error, until it is taken.
     error: Mutex<Option<HostError>>,
 }
 
-impl Reading {
+impl Recovery {
     fn new(shards: u16) -> Self {
         Self { all: Barrier::new(shards.into()), has_failed: AtomicBool::new(false), error: Mutex::default() }
     }
 
-    /// A shard has read what is its own. Waits for the others; none if any of them has failed.
+    /// Reports one shard's result and waits for the others. `None` if any shard failed.
     fn finish<T>(&self, read: Result<T, HostError>) -> Option<T> {
         let read = match read {
             Ok(read) => Some(read),
@@ -78,14 +79,14 @@ impl Reading {
         read.filter(|_| !self.has_failed.load(Ordering::Acquire))
     }
 
-    /// What the first shard that failed could not read. Once: the shards go by `has_failed`.
+    /// Takes the first error. The shards check `has_failed`, so this does not affect them.
     fn take_error(&self) -> Option<HostError> {
         self.error.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 }
 
 impl Storage {
-    /// Opens the storage, unless nothing is to be kept. `member`: who the node is in its cluster, if it is in one.
+    /// Opens the storage, unless the node is volatile. `member` is the node's id if it is in a cluster.
     pub(super) fn open(
         loaded: &Loaded,
         kept: Option<(NodeDir, ClusterGenesis)>,
@@ -111,11 +112,11 @@ impl Storage {
             roles: loaded.config.roles.roles(),
             leases: LeaseCells::new(shards),
             recovering: Arc::new(AtomicUsize::new(usize::from(shards) + 1)),
-            reading: Reading::new(shards),
+            recovery: Recovery::new(shards),
         })
     }
 
-    /// A key nobody outside can guess, for hashing client identifiers and topics.
+    /// The secret key for hashing client identifiers and topics.
     pub(super) const fn seed(&self) -> u64 {
         self.seed
     }
@@ -124,8 +125,8 @@ impl Storage {
         self.node.as_ref().map(|node| node.cells())
     }
 
-    /// A shard's services, with everything an earlier process left. To be called on the shard's thread, once on each. None if any
-    /// shard cannot read what there is: then the node does not start.
+    /// Recovers a shard's services. Call it once on each shard's thread. `None` if any shard fails to recover; then the
+    /// node does not start.
     pub(super) fn services(
         &self,
         shard: ShardId,
@@ -144,23 +145,23 @@ impl Storage {
         };
         let tenants = tenants.clone();
         let tenant: FindTenant = Arc::new(move |name| {
-            // A tenant too many shares what the default tenant has, as its clients are refused.
+            // A tenant beyond the limit is accounted to the default tenant; its clients are refused anyway.
             tenants.intern(&TenantName::from(name)).unwrap_or_else(|| tenants.all()[0].clone())
         });
         let services = match self.member {
             Some(_) => RangeServices::clustered(placement, node, wake, exit_process(), now, tenant),
             None => RangeServices::durable(placement, node, wake, exit_process(), now, &*tenant),
         };
-        self.reading.finish(services).map(|services| services.with_roles(self.roles))
+        self.recovery.finish(services).map(|services| services.with_roles(self.roles))
     }
 
     /// Waits until every shard has recovered.
     ///
     /// # Errors
-    /// What one of them could not read; all have ended then.
+    /// The first shard's error; all shards stop in that case.
     pub(super) fn wait(&self) -> Result<(), StartError> {
         while self.recovering.load(Ordering::Acquire) > 1 {
-            if let Some(error) = self.reading.take_error() {
+            if let Some(error) = self.recovery.take_error() {
                 return Err(error.into());
             }
             std::thread::sleep(RECOVERY_POLL);
@@ -168,12 +169,12 @@ impl Storage {
         Ok(())
     }
 
-    /// Waits until every range of persistent sessions has a leader, so that the first clients need not; not for long, since there may be
-    /// too few nodes yet.
+    /// Waits until every range of persistent sessions has a leader, so that the first clients need not wait. It times
+    /// out, because there may be too few nodes yet.
     pub(super) fn wait_for_leaders(&self, metrics: &[Arc<ShardMetrics>]) {
         let start = std::time::Instant::now();
         let unled = || metrics.iter().map(|metrics| metrics.ranges_unled.read()).max().unwrap_or_default();
-        while unled() > 0 && start.elapsed() < LEADERS_PATIENCE {
+        while unled() > 0 && start.elapsed() < LEADERS_TIMEOUT {
             std::thread::sleep(RECOVERY_POLL);
         }
         if unled() > 0 {
@@ -185,13 +186,13 @@ impl Storage {
         }
     }
 
-    /// The node is where it belongs: the shards open their listeners.
+    /// Lets the shards start accepting connections.
     pub(super) fn admit_clients(&self) {
         self.recovering.fetch_sub(1, Ordering::Release);
     }
 }
 
-/// Takes hold of the data directory, unless nothing is to be kept.
+/// Opens and locks the data directory, unless the node is volatile.
 pub(super) fn directory(loaded: &Loaded) -> Result<Option<NodeDir>, StartError> {
     match loaded.config.store.durability {
         StoreDurability::Volatile => Ok(None),
@@ -242,27 +243,27 @@ mod tests {
 
     #[test]
     fn no_shard_goes_on_once_another_has_failed_whoever_has_heard_of_it() {
-        let reading = Reading::new(3);
+        let recovery = Recovery::new(3);
         let error = HostError::Threads(std::io::Error::other("out of threads"));
         std::thread::scope(|scope| {
-            let first = scope.spawn(|| reading.finish::<()>(Err(error)));
-            // Whoever waits for the start takes the error before the other shards look.
-            while reading.take_error().is_none() {
+            let first = scope.spawn(|| recovery.finish::<()>(Err(error)));
+            // The main thread takes the error before the other shards finish.
+            while recovery.take_error().is_none() {
                 std::thread::yield_now();
             }
-            let second = scope.spawn(|| reading.finish(Ok(())));
-            assert_eq!(reading.finish(Ok(())), None);
+            let second = scope.spawn(|| recovery.finish(Ok(())));
+            assert_eq!(recovery.finish(Ok(())), None);
             assert_eq!((first.join().expect("ended"), second.join().expect("ended")), (None, None));
         });
     }
 
     #[test]
     fn shards_that_have_read_everything_go_on() {
-        let reading = Reading::new(2);
+        let recovery = Recovery::new(2);
         std::thread::scope(|scope| {
-            let other = scope.spawn(|| reading.finish(Ok(1)));
-            assert_eq!((reading.finish(Ok(2)), other.join().expect("ended")), (Some(2), Some(1)));
+            let other = scope.spawn(|| recovery.finish(Ok(1)));
+            assert_eq!((recovery.finish(Ok(2)), other.join().expect("ended")), (Some(2), Some(1)));
         });
-        assert!(reading.take_error().is_none());
+        assert!(recovery.take_error().is_none());
     }
 }

@@ -1,4 +1,4 @@
-//! Tells the shards who belongs to the cluster and lives, as the underlay sees it, and people what the cluster lacks.
+//! Passes the underlay's membership view to the shards, and warns of roles that no node has.
 
 use bifro_cluster::View;
 use bifro_core::ids::{NodeId, NodeIdx};
@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Roles that somebody has to have, and what happens without.
+/// Roles that at least one node needs, with the consequence if none has it.
 const NEEDED: [(Roles, &str); 3] = [
     (Roles::INBOX, "inbox: persistent sessions are refused (0x88) until a node with roles.inbox = true joins"),
     (Roles::RETAIN, "retain: no message is retained, and none is found, until a node with roles.retain = true joins"),
@@ -22,24 +22,25 @@ const NEEDED: [(Roles, &str); 3] = [
         "session_dict: all nodes keep the owners of client ids until one with roles.session_dict = true joins",
     ),
 ];
-/// How long nobody must have had a role before that is said: the node may not have met the others yet.
-const MISSING: Duration = Duration::from_secs(5);
+/// How long a role must be missing before the warning: this node may not have met the others yet.
+const MISSING_ROLE_DELAY: Duration = Duration::from_secs(5);
 
-/// Tells the shards who lives.
+/// Sends membership changes to the shards.
 pub(super) struct Watcher {
     shards: Vec<InletSender<Command>>,
-    /// What each shard was told last.
-    told: Vec<Option<Arc<Nodes>>>,
+    /// The last view sent to each shard.
+    reported: Vec<Option<Arc<Nodes>>>,
     newest: Option<Arc<Nodes>>,
-    /// Every process that ever was a node, by its number.
+    /// The index of every process seen so far, by node id and nonce.
     known: HashMap<(NodeId, u64), NodeIdx>,
-    /// Roles that nobody has, since when, and which of them were complained of.
+    /// The missing roles, since when they are missing, and which of them were logged.
     missing: (Roles, Instant, Roles),
-    /// By when everybody who belongs to the cluster has come, or is not expected any more.
+    /// After this time, members that have not been seen are no longer expected.
     met_at: Instant,
 }
 
-/// Whether a node keeps its replicas and their votes: also one that has died or left, until it is evicted. Who was drained before it left has none.
+/// Whether a node keeps its replicas and votes. One that died or left does until it is evicted, unless it was drained
+/// before it left.
 fn belongs(member: &Peer) -> bool {
     match member.status {
         Status::Alive | Status::Suspect => true,
@@ -49,7 +50,7 @@ fn belongs(member: &Peer) -> bool {
     }
 }
 
-/// What is known of those who do not live. `is_young`: this process may not have met everybody yet.
+/// Describes the absent members. `is_young`: this process may not have seen all members yet.
 fn away(view: &View, is_young: bool) -> Away {
     let taken: HashSet<SocketAddr> = (view.members.iter().filter(|member| member.status.is_present()))
         .map(|member| member.announcement.address)
@@ -60,7 +61,7 @@ fn away(view: &View, is_young: bool) -> Away {
     Away { replaced: ids(&is_replaced), gone: is_young.then(|| ids(&|member| !belongs(member))) }
 }
 
-/// What records say of who serves whom. What cannot be read is of a newer version.
+/// The traffic rules and node groups in `records`. Unreadable records come from a newer version and are skipped.
 pub(crate) fn traffic(records: &[Record]) -> Traffic {
     let mut traffic = Traffic::default();
     for Record { key, text, .. } in records.iter().filter(|record| !record.text.is_empty()) {
@@ -73,15 +74,15 @@ pub(crate) fn traffic(records: &[Record]) -> Traffic {
 }
 
 impl Watcher {
-    /// `grace` is how long a node that does not live keeps its replicas.
+    /// `grace` is how long an absent node keeps its replicas.
     pub(super) fn new(shards: Vec<InletSender<Command>>, grace: Duration) -> Self {
         let now = Instant::now();
         let (missing, met_at) = ((Roles::NONE, now, Roles::NONE), now + grace);
-        Self { told: vec![None; shards.len()], shards, newest: None, known: HashMap::new(), missing, met_at }
+        Self { reported: vec![None; shards.len()], shards, newest: None, known: HashMap::new(), missing, met_at }
     }
 
-    /// True if all shards know of some other node.
-    pub(super) fn see(&mut self, view: &View) -> bool {
+    /// Sends `view` to the shards. Returns whether all of them now know of another node.
+    pub(super) fn update(&mut self, view: &View) -> bool {
         let present = view.members.iter().filter(|member| member.status.is_present());
         let mut others: Vec<_> = present.filter_map(|member| self.node(&member.announcement)).collect();
         others.sort_by_key(|node| node.idx);
@@ -95,28 +96,28 @@ impl Watcher {
         if self.newest.as_deref() != Some(&nodes) {
             self.newest = Some(Arc::new(nodes));
         }
-        self.complain();
+        self.warn_of_missing_roles();
         let Some(newest) = &self.newest else { return false };
-        for (shard, told) in self.shards.iter().zip(&mut self.told) {
+        for (shard, reported) in self.shards.iter().zip(&mut self.reported) {
             // A mailbox that is full now is tried again within a second.
-            if told.as_ref().is_none_or(|told| !Arc::ptr_eq(told, newest))
+            if reported.as_ref().is_none_or(|reported| !Arc::ptr_eq(reported, newest))
                 && shard.send(Command::Nodes(newest.clone())).is_ok()
             {
-                *told = Some(newest.clone());
+                *reported = Some(newest.clone());
             }
         }
-        !newest.others.is_empty() && self.told.iter().flatten().all(|told| Arc::ptr_eq(told, newest))
+        !newest.others.is_empty() && self.reported.iter().flatten().all(|reported| Arc::ptr_eq(reported, newest))
     }
 
-    /// Says what clients will miss, once nobody has had a role for a while.
-    fn complain(&mut self) {
+    /// Warns once a role has been missing for a while.
+    fn warn_of_missing_roles(&mut self) {
         let Some(nodes) = &self.newest else { return };
         let has = |role: Roles| nodes.members.iter().any(|member| member.duties.roles.has(role));
         let missing = NEEDED.iter().filter(|(role, _)| !has(*role)).fold(Roles::NONE, |all, (role, _)| all.with(*role));
-        let (before, since, told) = self.missing;
+        let (before, since, reported) = self.missing;
         if missing != before {
             self.missing = (missing, Instant::now(), Roles::NONE);
-        } else if told != missing && since.elapsed() >= MISSING {
+        } else if reported != missing && since.elapsed() >= MISSING_ROLE_DELAY {
             self.missing.2 = missing;
             for (_, what) in NEEDED.iter().filter(|(role, _)| missing.has(*role)) {
                 tracing::warn!("no node of the cluster has the role {what}");
@@ -161,7 +162,7 @@ mod tests {
     fn seen(members: Vec<Peer>, grace: Duration) -> Nodes {
         let view = View { cluster: None, me: announcement(1), members, unseen: Vec::new(), records: Vec::new() };
         let mut watcher = Watcher::new(Vec::new(), grace);
-        watcher.see(&view);
+        watcher.update(&view);
         watcher.newest.as_deref().expect("it has seen somebody").clone()
     }
 

@@ -22,7 +22,7 @@ const YEAR_S: u64 = 31_556_952;
 /// The default of `fs.nr_open`, above which no descriptor limit can be set.
 const NR_OPEN_DEFAULT: u64 = 1 << 20;
 
-/// What a node is to do, as far as the machine has to allow it.
+/// The parts of the configuration that decide which resources a node needs.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Needs {
     /// Shards.
@@ -45,20 +45,20 @@ impl Needs {
         }
     }
 
-    /// Descriptors without which there is no node: per shard its rings, event descriptors and listeners, and the rest.
+    /// Descriptors needed to start: a fixed number, plus each shard's rings, eventfds and listeners.
     const fn descriptors_min(&self) -> u64 {
         64 + self.shards * 32
     }
 
-    /// Descriptors kept back of `limit`, so that the log, the key-value base, links and operators have theirs when clients have taken all others.
-    /// Accepts that are under way when the last is taken still bring connections.
+    /// The part of `limit` that clients cannot use, so that the log, the key-value engine, links and the admin endpoint
+    /// keep working. It includes accepts that are already pending when the limit is reached.
     fn descriptors_reserved(&self, limit: u64) -> u64 {
         let under_way = 2 * u64::from(bifro_net::ring::ACCEPTS) * self.shards * self.listeners;
         self.descriptors_min() + under_way + OTHER_FILES + files_cached(limit) as u64
     }
 }
 
-/// Files of the log, connections of operators and calls to authentication services.
+/// Log files, admin connections and requests to authentication services.
 const OTHER_FILES: u64 = 128;
 
 /// Fewer connections than this are worth a warning, whatever the configuration asks for.
@@ -186,7 +186,7 @@ fn check_descriptors(have: u64, needs: &Needs, system_max: u64) -> Result<(u64, 
     Ok((fit, Some(warning)))
 }
 
-/// Descriptors that the process may have; as many as there are numbers if the system does not say.
+/// The descriptor limit of the process; `u64::MAX` if it cannot be read.
 pub fn descriptors() -> u64 {
     raise_to_hard(libc::RLIMIT_NOFILE).unwrap_or(u64::MAX)
 }

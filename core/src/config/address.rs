@@ -1,4 +1,4 @@
-//! Addresses as people write them: with a name that everybody knows, with a star, or as a port alone.
+//! Parses addresses, including the short forms `localhost:1883`, `*:1883` and a bare port.
 
 use super::LOOPBACK;
 use alloc::format;
@@ -10,8 +10,7 @@ use serde::{Deserializer, Serializer};
 
 const EVERYWHERE: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
-/// Host and port, without a look at whether the host can be one: `host:port`, `[::1]:port`, `host`, `:port`, or `port` alone. The host is empty
-/// if there is none.
+/// Splits `host:port`, `[::1]:port`, `host`, `:port` or `port`. The host is not validated, and is empty if absent.
 ///
 /// # Errors
 /// What is wrong, as a sentence, with the right form.
@@ -38,8 +37,8 @@ pub fn split_host_port(text: &str) -> Result<(&str, Option<u16>), String> {
     Ok((host, port))
 }
 
-/// An address of this machine to listen on. `localhost` is the loopback address; a star, or no host at all, is every address. `usual` is the port
-/// that messages show.
+/// An address of this machine to listen on. `localhost` is the loopback address; a star, or no host at all, is every
+/// address. `usual` is the port that messages show.
 ///
 /// # Errors
 /// What is wrong, as a sentence, with the right form.
@@ -77,7 +76,7 @@ pub(super) fn of_node<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Sock
     deserializer.deserialize_any(Written(|text: &str| parse_bind(text, 7946)))
 }
 
-/// `admin.bind`: empty for none. Whoever reaches it is an operator, so it is not everybody by the lack of a word.
+/// `admin.bind`: empty for none. The endpoint has no authentication, so a wildcard address must be explicit.
 pub(super) fn of_admin<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<SocketAddr>, D::Error> {
     deserializer.deserialize_any(Written(|text: &str| {
         if text.is_empty() {

@@ -11,7 +11,7 @@ pub struct Cidr {
     prefix: u8,
 }
 
-/// Why a text is no network.
+/// Why a text is not a valid network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CidrError;
 

@@ -14,21 +14,22 @@ pub struct ClusterConfig {
     /// Address to listen on for other nodes (UDP).
     #[serde(deserialize_with = "super::address::of_node")]
     pub bind: SocketAddr,
-    /// Where other nodes reach this one, `host:port`; none: `bind`, or the address from which the seeds are reached if that is every address.
+    /// Where other nodes reach this one, `host:port`; none: `bind`, or the address from which the seeds are reached if
+    /// that is every address.
     pub advertise: Option<String>,
-    /// Whom to ask to be let in, `host:port`.
+    /// Nodes to contact in order to join, `host:port`.
     pub seeds: Vec<String>,
-    /// File with what all nodes of the cluster know and nobody else.
+    /// File with the cluster's shared secret.
     pub secret_file: Option<String>,
-    /// Groups that this node is of, for traffic rules.
+    /// Groups that this node belongs to, for traffic rules.
     pub groups: Vec<String>,
-    /// Where clients reach this node, `host:port`: told to those that other nodes send here.
+    /// Where clients reach this node, `host:port`; sent to clients that other nodes redirect here.
     pub server_reference: Option<String>,
     /// Time from one probe of another node to the next, in milliseconds.
     pub probe_interval_ms: u32,
     /// How long a node is dead before others take its place, in seconds.
     pub eviction_grace_s: u32,
-    /// `[cluster.tls]`: certificates that nodes show each other; none: nobody's are verified.
+    /// `[cluster.tls]`: mutual TLS between nodes. Without it, certificates are not verified.
     pub tls: Option<ClusterTlsConfig>,
 }
 
@@ -45,7 +46,7 @@ pub struct ClusterTlsConfig {
 }
 
 impl ClusterConfig {
-    /// What the others are to know of this node.
+    /// The groups and the server reference that this node announces.
     pub fn place(&self) -> Place {
         Place {
             groups: self.groups.iter().map(|group| group.as_str().into()).collect(),

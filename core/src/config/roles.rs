@@ -3,19 +3,19 @@
 use crate::roles::Roles;
 use serde::{Deserialize, Serialize};
 
-/// `[roles]`: everything, unless a key says otherwise.
+/// `[roles]`: all are enabled by default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RolesConfig {
-    /// Clients connect to it.
+    /// The node accepts clients.
     pub mqtt: bool,
-    /// It may have replicas of persistent sessions.
+    /// The node may hold replicas of persistent sessions.
     pub inbox: bool,
-    /// It has a copy of every retained message.
+    /// The node holds a copy of every retained message.
     pub retain: bool,
-    /// It may be responsible for client ids.
+    /// The node may track the owners of client ids.
     pub session_dict: bool,
-    /// It has an admin endpoint.
+    /// The node has an admin endpoint.
     pub api: bool,
 }
 
@@ -26,7 +26,7 @@ impl Default for RolesConfig {
 }
 
 impl RolesConfig {
-    /// As a set.
+    /// The enabled roles as a set.
     pub fn roles(&self) -> Roles {
         let Self { mqtt, inbox, retain, session_dict, api } = *self;
         let each = [
