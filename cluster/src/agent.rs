@@ -1,4 +1,4 @@
-//! The underlay's thread: drives the machine, tells the rest of the process, keeps what the next process needs.
+//! The membership thread: drives SWIM, publishes the cluster view, and persists the state needed after a restart.
 
 use crate::commands::{Asker, Commands, Done};
 use crate::entrance::Standpoint;
@@ -29,80 +29,80 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
-/// Requests of operators that wait.
+/// Capacity of the queue of admin requests.
 const REQUESTS: usize = 16;
-/// Messages fed to the machine before it looks at the clock.
+/// Most messages handled before timeouts are checked.
 const BATCH: usize = 1_024;
-/// How often the node looks how it is.
+/// How often the node checks its health.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
-/// How long this node waits at most until others know that it leaves.
+/// The longest time this node spends announcing that it leaves.
 const FAREWELL: Duration = Duration::from_secs(2);
-/// How long what was said at last is given to arrive.
+/// How long the last messages get to arrive before connections are closed.
 const LINGER: Duration = Duration::from_millis(200);
 
-/// Answers about ranges that wait to be passed on.
+/// Capacity of the queue of answers to range commands.
 const RANGE_ANSWERS: usize = 256;
 
-/// Hears what this node's shards say of their ranges, once; on any thread.
+/// Receives the shards' answer to a range command. May be called on any thread.
 pub type RangesDone = Box<dyn FnOnce(RangeAnswer) + Send>;
 
-/// What a node that joins brings along, besides its [`crate::Place`].
+/// What a node needs to join, in addition to its [`crate::Place`].
 pub struct Settings {
-    /// Of which cluster it is; none if it keeps nothing.
+    /// The node's cluster, or `None` if the node has no storage.
     pub cluster: Option<ClusterId>,
-    /// Starts and peers.
+    /// The stored start count and peers.
     pub identity: Identity,
     /// Timings.
     pub swim: Config,
     /// Shards of this node.
     pub shards: u16,
-    /// What the node does for the others.
+    /// The node's roles.
     pub roles: Roles,
-    /// What it says of itself beyond that, to be read by whoever knows how.
+    /// The text of this node's record. Membership does not interpret it.
     pub place: String,
-    /// What it bears. Called on the underlay's thread.
+    /// Returns the node's load. Called on the underlay's thread.
     pub load: Box<dyn Fn() -> Load + Send>,
-    /// Has its shards do what an operator wants of their ranges. Called on the underlay's thread, and must not wait.
+    /// Passes a range command to the shards. Called on the underlay's thread, and must not block.
     pub ranges: Box<dyn Fn(RangeCommand, RangesDone) + Send>,
-    /// Has the process end in order, as an operator wants it to. Called on the underlay's thread.
+    /// Starts a graceful shutdown at an operator's request. Called on the underlay's thread.
     pub end: Box<dyn Fn() + Send>,
-    /// How the node is. Called once a second, on the underlay's thread.
+    /// Returns the node's health. Called once a second, on the underlay's thread.
     pub health: Box<dyn Fn() -> Health + Send>,
-    /// Called when there may be news of the members, on the underlay's thread.
+    /// Called on the underlay's thread when the membership may have changed.
     pub watcher: Box<dyn FnMut(&View) + Send>,
-    /// Called when this process must not go on, with the reason.
+    /// Called when this process must exit, with the reason.
     pub fatal: Arc<dyn Fn(&str) + Send + Sync>,
 }
 
-/// What the rest of the process has to do with a running underlay. Copies share everything.
+/// A handle to the running underlay. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct Handle {
-    /// What is known of the cluster.
+    /// The current cluster view.
     pub view: ViewCell,
-    /// Figures.
+    /// Membership metrics.
     pub metrics: Arc<UnderlayMetrics>,
     requests: mpsc::Sender<Request>,
 }
 
 impl Handle {
-    /// A member that is dead or has left does not come back, an operator says; never, if it is expelled ([`Swim::remove`]). False if there is no
-    /// such member.
+    /// Removes a member that is dead or has left. If expelled, it can never rejoin ([`Swim::remove`]). Returns false if
+    /// there is no such member.
     pub async fn remove(&self, id: NodeId, is_expelled: bool) -> bool {
         let (done, outcome) = oneshot::channel();
-        // If the underlay has ended there is nobody left to remove.
+        // A stopped underlay has no members.
         self.requests.send(Request::Remove { id, is_expelled, done }).await.is_ok() && outcome.await.unwrap_or_default()
     }
 
-    /// Has all nodes know a text. False if there is no room for it.
+    /// Replicates a record to all nodes. Returns false if there is no room for it.
     pub async fn put_record(&self, key: Key, text: String) -> bool {
         let (done, outcome) = oneshot::channel();
         self.requests.send(Request::Record { key, text, done }).await.is_ok() && outcome.await.unwrap_or_default()
     }
 
-    /// This node says something else of itself than before. Waits until the underlay's thread can hear it: not for tasks.
+    /// Updates this node's record. Blocks while the request queue is full, so do not call it from an async task.
     pub fn set_place(&self, place: String) {
         let (key, done) = (Key::Node(self.view.get().me.id), oneshot::channel().0);
-        // If the underlay has ended there is nobody left to tell.
+        // Fails only if the underlay has stopped.
         let _ = self.requests.blocking_send(Request::Record { key, text: place, done });
     }
 
@@ -113,13 +113,13 @@ impl Handle {
         answered.await.ok()
     }
 
-    /// What each node bears that answers soon.
+    /// The load of each node that answers in time.
     pub async fn loads(&self) -> BTreeMap<NodeId, Load> {
         let answers = self.ask_all(AdminCommand::ReportLoad).await;
         answers.into_iter().filter_map(|(node, answer)| Some((node, answer?.load))).collect()
     }
 
-    /// What each node that lives answers soon, if it does.
+    /// Sends a command to all live nodes. A node that does not answer in time maps to `None`.
     pub async fn ask_all(&self, command: AdminCommand) -> BTreeMap<NodeId, Option<Answer>> {
         let view = self.view.get();
         let present = view.members.iter().filter(|member| member.status.is_present());
@@ -141,7 +141,7 @@ impl Handle {
     }
 }
 
-/// What the rest of the process wants of the underlay.
+/// A request from a [`Handle`].
 #[derive(Debug)]
 enum Request {
     /// See [`Handle::remove`].
@@ -152,7 +152,7 @@ enum Request {
     AdminCommand { node: NodeId, command: AdminCommand, done: Done },
 }
 
-/// The running underlay. Dropping it ends it without a word; see [`Self::leave`].
+/// The running underlay. Dropping it stops it without notifying peers; see [`Self::leave`].
 pub struct Underlay {
     pub(crate) address: SocketAddr,
     pub(crate) handle: Handle,
@@ -161,17 +161,17 @@ pub struct Underlay {
 }
 
 impl Underlay {
-    /// Where it listens.
+    /// The listen address.
     pub const fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// What is known of the cluster, and what can be asked of it.
+    /// The handle for the cluster view and admin commands.
     pub const fn handle(&self) -> &Handle {
         &self.handle
     }
 
-    /// Tells the others that this node goes, and ends.
+    /// Announces that this node leaves, and stops the thread.
     pub fn leave(mut self) {
         if let Some(leave) = self.leave.take() {
             let _ = leave.send(());
@@ -188,7 +188,7 @@ impl std::fmt::Debug for Underlay {
     }
 }
 
-/// What comes to the thread.
+/// The thread's input channels.
 pub(crate) struct Inputs {
     messages: mpsc::Receiver<Message>,
     asked: mpsc::Receiver<Request>,
@@ -197,7 +197,7 @@ pub(crate) struct Inputs {
     leave_requested: oneshot::Receiver<()>,
 }
 
-/// What the thread owns.
+/// The thread's state.
 pub(crate) struct Agent {
     swim: Swim,
     clock: Clock,
@@ -214,12 +214,12 @@ pub(crate) struct Agent {
     health: Box<dyn Fn() -> Health + Send>,
     watcher: Box<dyn FnMut(&View) + Send>,
     fatal: Arc<dyn Fn(&str) + Send + Sync>,
-    /// Of whom it was said that others have its identity or its address.
+    /// Rate-limits warnings about duplicate identities and addresses, per node.
     repeats: Repeats<NodeId>,
 }
 
 impl Agent {
-    /// A node that joins from here over these links, the word with which it leaves, and what is to be known of it.
+    /// Returns the agent, its inputs, its handle, and the sender that makes it leave.
     pub(crate) fn new(
         place: &Standpoint,
         links: Links,
@@ -311,7 +311,7 @@ impl Agent {
                 }
                 () = sleep(due.unwrap_or(HEALTH_INTERVAL)), if due.is_some() => {}
             }
-            // What has come is heard before anybody is judged by not having been heard.
+            // Handle received messages before timeouts, to avoid false suspicions.
             for _ in 0..BATCH {
                 let Ok(message) = messages.try_recv() else { break };
                 self.swim.handle_message(message, self.clock.now());
@@ -337,7 +337,7 @@ impl Agent {
     fn handle_request(&mut self, request: Request) {
         match request {
             Request::Remove { id, is_expelled, done } => {
-                // Whoever asked may have gone.
+                // The caller may have given up.
                 let _ = done.send(self.swim.remove(id, is_expelled, self.clock.now()));
             }
             Request::Record { key, text, done } => drop(done.send(self.swim.put_record(key, text))),
@@ -348,7 +348,7 @@ impl Agent {
         }
     }
 
-    /// Does what an operator wants of this node.
+    /// Executes an admin command on this node.
     fn execute(&mut self, command: AdminCommand, asker: Asker) {
         let is_draining = self.swim.me().duties.is_draining;
         match command {
@@ -356,7 +356,7 @@ impl Agent {
             AdminCommand::Leave if is_draining && !std::mem::replace(&mut self.is_ending, true) => (self.end)(),
             AdminCommand::Ranges(command) => {
                 let answers = self.range_answers.clone();
-                // Too many at a time are asked for again.
+                // If the queue is full the answer is dropped. A remote sender retries.
                 return (self.ranges)(command, Box::new(move |answer| drop(answers.try_send((answer, asker)))));
             }
             AdminCommand::Drain(_) | AdminCommand::Leave | AdminCommand::ReportLoad => {}
@@ -367,13 +367,13 @@ impl Agent {
     fn answer(&mut self, asker: Asker, ranges: RangeAnswer) {
         let load = Load { is_draining: self.swim.me().duties.is_draining, ..(self.load)() };
         match asker {
-            // It may have gone.
+            // The caller may have given up.
             Asker::Here(done) => drop(done.send(Answer { load, ranges })),
             Asker::There { node, address, seq } => self.swim.answer(node, address, seq, Answer { load, ranges }),
         }
     }
 
-    /// `looked`: a second is over, so that what changes without an event is seen as well.
+    /// Executes SWIM's effects. `is_tick` is set once a second, to also publish changes that raise no event.
     fn carry_out(&mut self, looked: bool) {
         let mut happened = false;
         while let Some(effect) = self.swim.poll_effect() {
@@ -403,7 +403,7 @@ impl Agent {
         });
     }
 
-    /// Lets the rest of the process see the members.
+    /// Publishes the cluster view to the rest of the process.
     fn show(&mut self) {
         let members: Vec<Member> = self.swim.members().cloned().collect();
         let count = |status| members.iter().filter(|member| member.status == status).count() as u64;
@@ -417,7 +417,7 @@ impl Agent {
         self.view.set(view);
     }
 
-    /// Says what happened, and does what has to be done about it.
+    /// Logs an event and reacts to it.
     fn report(&self, event: Event) {
         let address = |id: NodeId| self.swim.member(id).map(|member| member.announcement.address);
         let place = |id: NodeId| address(id).map_or_else(String::new, |address| address.to_string());
@@ -429,7 +429,7 @@ impl Agent {
             Event::Suspected(id) => {
                 self.metrics.suspicions.add(1);
                 tracing::info!(node = %id, address = place(id), "a node does not answer");
-                // A process that was replaced does not answer on its predecessor's connection.
+                // The node may have restarted, and then cannot answer on the old connection.
                 if let Some(address) = address(id) {
                     self.links.renew(address);
                 }
@@ -471,7 +471,7 @@ impl Agent {
     }
 }
 
-/// Writes down what is known, off the thread: a disk that stalls must not make the node seem dead.
+/// Persists membership state on another thread, so that a stalled disk does not make the node look dead.
 struct Keeper {
     identity: Arc<Mutex<Identity>>,
     writing: Arc<AtomicBool>,
@@ -484,7 +484,8 @@ impl Keeper {
         Self { identity: Arc::new(Mutex::new(identity)), writing: Arc::default(), changed: false, keeps }
     }
 
-    /// Writes down whether the node is to go. Only then it says so; but it does even if its disk fails, which may be why it is to go.
+    /// Persists the drain state, then has it announced. It is announced even if the write fails, because a failing disk
+    /// may be the reason for the drain.
     fn keep_draining(&self, is_draining: bool, asker: Asker) {
         let (identity, keeps) = (self.identity.clone(), self.keeps.clone());
         tokio::task::spawn_blocking(move || {
@@ -492,7 +493,7 @@ impl Keeper {
             if let Err(error) = saved {
                 tracing::error!(%error, is_draining, "a restart of this node will forget whether it is to go");
             }
-            // Without the underlay there is nobody to tell.
+            // Fails only if the underlay has stopped.
             let _ = keeps.blocking_send((is_draining, asker));
         });
     }

@@ -1,4 +1,4 @@
-//! Drives [`bifro_swim::Claim`]: asks others how they know this node, each over a connection of its own, before the node is a member.
+//! Drives [`bifro_swim::Claim`]: before the node joins, queries peers about it, each over a separate connection.
 
 use crate::error::ClaimError;
 use crate::frame::{self, Kind, Version};
@@ -12,34 +12,34 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-/// How long a connection may take, and how long the answer.
+/// The timeout for connecting, and again for the reply.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// From one question to the next.
+/// The interval between queries to one address.
 const PAUSE: Duration = Duration::from_millis(200);
-/// How long all the seeds' names may take to be looked up.
+/// The total timeout for resolving the seeds.
 const LOOK_UP: Duration = Duration::from_secs(1);
-/// What nobody waits for: only that there is a bound.
+/// An arbitrary sleep time for when no timeout is pending.
 const LONG: Duration = Duration::from_secs(60);
 
-/// What a node that has been a member brings along to become one again.
+/// What a former member needs to claim its identity again.
 pub(crate) struct Claimant {
     pub(crate) id: NodeId,
-    /// Tells this process from others of the node.
+    /// Distinguishes this process from others with the same node id.
     pub(crate) nonce: u64,
     pub(crate) cluster: ClusterId,
     /// The number of this start.
     pub(crate) start: u32,
     pub(crate) seeds: Vec<String>,
     pub(crate) peers: Vec<Peer>,
-    /// How long members need at most to find a process dead.
+    /// The longest time that members need to declare a process dead.
     pub(crate) detection: Duration,
 }
 
 impl Claimant {
-    /// Waits until it is clear whether this process may speak for its node.
+    /// Waits until it is known whether this process may use the node's identity.
     ///
     /// # Errors
-    /// Why it may not.
+    /// The reason why it may not.
     pub(crate) async fn settle(self, links: Links) -> Result<(), ClaimError> {
         let clock = Clock::start();
         let places = self.places().await;
@@ -51,7 +51,7 @@ impl Claimant {
                 let (cluster, id) = (self.cluster, self.id);
                 tokio::spawn(async move {
                     let word = ask(&links, address, cluster, id, &question).await;
-                    // Nobody waits for it once the verdict is there.
+                    // The receiver is dropped after the verdict.
                     let _ = told.send((address, word)).await;
                 });
             }
@@ -76,7 +76,7 @@ impl Claimant {
         }
     }
 
-    /// Whom an earlier process knew, and the seeds.
+    /// The addresses to query: stored peers and seeds.
     async fn places(&self) -> Vec<SocketAddr> {
         let mut places: Vec<SocketAddr> = self.peers.iter().map(|peer| peer.address).collect();
         places.truncate(bifro_swim::limits::CLAIM_PLACES / 2);
@@ -89,7 +89,8 @@ impl Claimant {
         places
     }
 
-    /// Asks for a table, and says nothing of this node. What is answered comes back over the same connection, which the receiver knows by an address where nobody is (RFC 6666).
+    /// A request for the member table that does not announce this node. Its sender address is in the discard prefix
+    /// (RFC 6666), so the receiver maps it only to this connection and replies there.
     fn question(&self) -> Message {
         let [a, b, c, d] = [48, 32, 16, 0].map(|shift| (self.nonce >> shift) as u16);
         let address = SocketAddr::from((Ipv6Addr::new(0x100, 0, 0, 0, a, b, c, d), 1));
@@ -98,7 +99,7 @@ impl Claimant {
     }
 }
 
-/// Asks whoever is there how it knows node `id`.
+/// Queries the node at `address` about node `id`.
 async fn ask(links: &Links, address: SocketAddr, cluster: ClusterId, id: NodeId, question: &Message) -> Word {
     let ours = Hello { standing: Standing::Of(cluster), address: question.address };
     let Ok(Ok((connection, theirs))) = timeout(PATIENCE, links.connect(address, ours)).await else {
@@ -130,7 +131,7 @@ async fn exchange(connection: &quinn::Connection, id: NodeId, question: &Message
     }
 }
 
-/// What an answer says about node `id`, if it is one.
+/// Extracts what a reply says about node `id`. Returns `None` for other messages.
 fn read(message: Message, id: NodeId) -> Option<Word> {
     if message.from == id {
         let is_word = |rumour: &Rumour| matches!(rumour, Rumour::Alive(said) if said.id == id);

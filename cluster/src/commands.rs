@@ -12,9 +12,9 @@ use tokio::sync::oneshot;
 /// Receives the node's answer. It is dropped if there is none.
 pub(crate) type Done = oneshot::Sender<Answer>;
 
-/// Who waits for this node's answer.
+/// The sender of a command to this node.
 pub(crate) enum Asker {
-    /// Somebody in this process.
+    /// A caller in this process.
     Here(Done),
     /// Another node.
     There { node: NodeId, address: SocketAddr, seq: u64 },
@@ -67,12 +67,12 @@ impl Commands {
         if self.open.get(&seq).is_some_and(|open| open.node == from)
             && let Some(open) = self.open.remove(&seq)
         {
-            // Whoever asked may have gone.
+            // The caller may have given up.
             let _ = open.done.send(answer);
         }
     }
 
-    /// There is no such node any more.
+    /// Drops a command whose target is no longer a member.
     pub(crate) fn cancel(&mut self, seq: u64) {
         self.open.remove(&seq);
     }

@@ -1,5 +1,5 @@
-//! The underlay before the node is a member: its port is open, it answers questions about the genesis of the cluster, and finds out itself
-//! what it is a member of. All on the thread on which the underlay runs later.
+//! The underlay before the node joins: it opens the port, answers genesis requests, and discovers the node's cluster.
+//! The same thread runs the underlay afterwards.
 
 use crate::agent::{Agent, Inputs, Settings, Underlay};
 use crate::claiming::Claimant;
@@ -16,43 +16,44 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use tokio::sync::{mpsc, oneshot};
 
-/// Messages that wait for the machine.
+/// Capacity of the queue of membership messages.
 const INBOX: usize = 8_192;
-/// Questions that wait for theirs.
+/// Capacity of the queue of genesis requests.
 const QUESTIONS: usize = 64;
 
-/// Where a node is, and whom it takes.
+/// A node's id, addresses and credentials.
 pub struct Place {
-    /// Who this node is.
+    /// This node's id.
     pub id: NodeId,
-    /// A random number that no other process has: tells it from one with a copy of its data directory.
+    /// A random number that distinguishes this process from one with a copy of its data directory.
     pub nonce: u64,
-    /// Where it listens: a socket that is bound already.
+    /// The bound socket to listen on.
     pub socket: UdpSocket,
-    /// Where others reach it; none: where it listens.
+    /// The address that peers use. Defaults to the listen address.
     pub advertise: Option<SocketAddr>,
-    /// Whom it asks to be let in: `host:port`. Names are looked up again and again.
+    /// The seeds, as `host:port`. Names are resolved periodically.
     pub seeds: Vec<String>,
-    /// What all nodes of the cluster know.
+    /// The cluster's shared secret.
     pub secret: Secret,
-    /// Who this node is to TLS, and whom it takes; none: it takes any certificate, and the secret has to do.
+    /// This node's certificate and trusted CA. Without them any certificate is accepted, and only the secret
+    /// authenticates peers.
     pub certificates: Option<Certificates>,
 }
 
-/// What of a [`Place`] a member needs.
+/// The part of a [`Place`] that is needed after the port is open.
 pub(crate) struct Standpoint {
     pub(crate) id: NodeId,
     pub(crate) nonce: u64,
-    /// Where others reach this node.
+    /// The address that peers use.
     pub(crate) advertised: SocketAddr,
-    /// Where it listens.
+    /// The listen address.
     pub(crate) bound: SocketAddr,
     pub(crate) seeds: Vec<String>,
     pub(crate) metrics: Arc<UnderlayMetrics>,
 }
 
 impl Standpoint {
-    /// What is to be found out of a node that has been a member before.
+    /// The identity claim to run, if the node has been a member before.
     fn claimant(&self, founding: &Founding) -> Option<Claimant> {
         let cluster = founding.ledger.decided.as_ref()?.cluster;
         let (seeds, peers) = (self.seeds.clone(), founding.peers.clone());
@@ -61,7 +62,7 @@ impl Standpoint {
     }
 }
 
-/// See the module's page. Dropping it closes the port.
+/// A node that listens, but has not joined yet. Dropping it closes the port.
 pub struct Entrance {
     at: Standpoint,
     links: Links,
@@ -73,10 +74,10 @@ pub struct Entrance {
 }
 
 impl Entrance {
-    /// Opens it. A node that keeps nothing has no founding.
+    /// Opens the port and starts the thread. `founding` is `None` for a node without storage.
     ///
     /// # Errors
-    /// The socket cannot be used, or the thread not be started.
+    /// The socket cannot be used, or the thread cannot be started.
     pub fn open(place: Place, founding: Option<Founding>) -> Result<Self, UnderlayError> {
         let bound = place.socket.local_addr()?;
         let advertised = place.advertise.unwrap_or(bound);
@@ -109,7 +110,7 @@ impl Entrance {
                     None => drop(asked),
                 }
                 if let Some(claimant) = claimant {
-                    // If nobody waits any more the process ends.
+                    // The receiver is dropped only when the process exits.
                     tokio::spawn(async move { drop(settle.send(claimant.settle(asking).await)) });
                 }
                 if let Ok((mut agent, inputs)) = joining.await {
@@ -121,21 +122,21 @@ impl Entrance {
         Ok(Self { at, links, messages, known, claimed, join, thread })
     }
 
-    /// Where it listens.
+    /// The listen address.
     pub const fn address(&self) -> SocketAddr {
         self.at.bound
     }
 
-    /// Waits until the cluster is known, however long that takes; none for a node that keeps nothing.
+    /// Waits, without a timeout, until the cluster is known. Returns `None` for a node without storage.
     ///
     /// # Errors
-    /// Why it never will be.
+    /// Founding has failed permanently.
     pub fn wait(&mut self) -> Result<Option<ClusterGenesis>, FoundingError> {
         let Some(known) = self.known.take() else { return Ok(None) };
         known.blocking_recv().unwrap_or(Err(FoundingError::Ended)).map(Some)
     }
 
-    /// Waits until it is clear that no other process is this node, and that its data are the newest there are of it.
+    /// Waits for confirmation that no other process has this node's identity, and that its data directory is not stale.
     ///
     /// # Errors
     /// The node must not join.
@@ -144,10 +145,10 @@ impl Entrance {
         claimed.blocking_recv().unwrap_or(Err(ClaimError::Ended))
     }
 
-    /// The node is a member from now on.
+    /// Joins the cluster.
     pub fn join(self, settings: Settings) -> Underlay {
         let (agent, inputs, handle, leave) = Agent::new(&self.at, self.links, self.messages, settings);
-        // Should the thread have ended, the underlay has.
+        // Fails only if the underlay's thread has already stopped.
         let _ = self.join.send((agent, inputs));
         Underlay { address: self.at.bound, handle, leave: Some(leave), thread: Some(self.thread) }
     }

@@ -1,4 +1,4 @@
-//! What keeps the underlay from starting.
+//! Errors that prevent the underlay from starting.
 
 use bifro_core::ids::{ClusterId, NodeId};
 use bifro_net::links::tls::TlsError;
@@ -6,33 +6,33 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// See the module's page.
+/// The underlay could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum UnderlayError {
-    /// The file of starts and peers.
+    /// The membership file cannot be read or written.
     #[error("{}: {problem}", path.display())]
     Identity {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// Why not.
+        /// The cause.
         problem: String,
     },
-    /// A certificate could not be made, or TLS not be set up.
+    /// Generating a certificate or setting up TLS failed.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// A thread could not be started, or its socket not be used.
+    /// Starting the thread or using its socket failed.
     #[error("the cluster's thread: {0}")]
     Thread(#[from] io::Error),
 }
 
-/// What an expelled node is told.
+/// The error message of an expelled node.
 pub(crate) const EXPELLED: &str = "an operator has declared this node lost for good, and others have gone on without what it has: it cannot come back with its old \
     data. Start it as a new node, with an empty data directory";
 
-/// Why a process may not speak for its node. Another start changes nothing.
+/// Why a process may not use its node's identity. A restart does not help.
 #[derive(Debug, thiserror::Error)]
 pub enum ClaimError {
-    /// Another process does.
+    /// Another process is using it.
     #[error(
         "this node ({me}) runs already, at {address}, and stays: is this data directory a copy of that one's? Each node needs its own. To try something with a copy, \
          start it apart from the cluster: `bifro-uring --as-new-cluster NAME`, with the same name for each copied node, keeps all that is stored and never meets the original. \
@@ -44,7 +44,7 @@ pub enum ClaimError {
         /// Where the other process is.
         address: SocketAddr,
     },
-    /// The data are older than what the cluster has of the node.
+    /// The data directory is stale: the cluster has seen a later state of the node.
     #[error(
         "the data directory is older than what the cluster has of this node ({me}): this would be its start {ours}, and others know of start {known}. Was it restored from a backup? \
          It lacks what the node has promised and acknowledged since, so it must not take part. Start the node with an empty data directory: it comes as a new one, and the others give \
@@ -54,9 +54,9 @@ pub enum ClaimError {
     Outdated {
         /// This node.
         me: NodeId,
-        /// What start this would be.
+        /// The start count according to the data directory.
         ours: u32,
-        /// What start others know of.
+        /// The start count that peers have seen.
         known: u32,
     },
     /// An operator has declared the node lost.
@@ -67,13 +67,13 @@ pub enum ClaimError {
     Ended,
 }
 
-/// Why a node does not get to know its cluster.
+/// Why a node cannot found or discover its cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum FoundingError {
-    /// What it promised could not be kept.
+    /// The ledger could not be written.
     #[error("cannot take part in making a cluster: {0}")]
     Keep(String),
-    /// It has made a cluster by itself, and is to be of another.
+    /// The node has founded a cluster alone, and a seed belongs to another.
     #[error(
         "this node ({me}) has data of the cluster {ours}, which it made by itself, and {other} at {place} is of the cluster {theirs}: two clusters \
          cannot become one. Start the node that is to come in with an empty data_dir (what it has stored stays in the old one), or take the other \

@@ -1,4 +1,4 @@
-//! Drives [`bifro_genesis::Founding`]: asks seeds over the links, writes the ledger, tells an operator whom the node waits for.
+//! Drives [`bifro_genesis::Founding`]: sends requests to seeds, writes the ledger, and logs which seeds are missing.
 
 use crate::entrance::Standpoint;
 use crate::error::FoundingError;
@@ -15,34 +15,34 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant as TokioInstant, MissedTickBehavior, interval_at, sleep};
 
-/// How soon an operator is told whom the node waits for, and how often after that.
+/// The delay before missing seeds are first logged, and the interval after that.
 const FIRST_WORD: Duration = Duration::from_secs(2);
 const NEXT_WORD: Duration = Duration::from_secs(5);
-/// How soon the same is said again.
+/// The interval at which an unchanged warning is repeated.
 const SAME_WORD: Duration = Duration::from_secs(60);
-/// Replies that wait for the machine.
+/// Capacity of the queue of replies.
 const REPLIES: usize = 256;
-/// For how long nothing is to be done if the machine wants nothing: only that there is a bound.
+/// An arbitrary sleep time for when no timeout is pending.
 const LONG: Duration = Duration::from_secs(60);
 
-/// Puts a ledger on the disk and returns when it is there.
+/// Writes a ledger, and returns when it is durable.
 pub type Keep = Box<dyn FnMut(&Ledger) -> Result<(), String> + Send>;
 
-/// What a node brings along to the genesis of its cluster.
+/// What a node needs to found or discover its cluster.
 pub struct Founding {
-    /// What its disk holds.
+    /// The stored ledger.
     pub ledger: Ledger,
-    /// What it would have the cluster be.
+    /// The values that this node would propose.
     pub draft: Draft,
-    /// Puts a ledger on the disk and returns when it is there.
+    /// Writes a ledger, and returns when it is durable.
     pub keep: Keep,
-    /// It has met nobody yet: if others are of another cluster than it, this is the one that does not go on.
+    /// The node has never met a peer. If its cluster conflicts with a seed's, it refuses to start.
     pub is_newcomer: bool,
     /// The number of this start.
     pub start: u32,
-    /// Whom an earlier process knew.
+    /// The stored peers.
     pub peers: Vec<Peer>,
-    /// How long members need at most to find a process dead.
+    /// The longest time that members need to declare a process dead.
     pub detection: Duration,
 }
 
@@ -50,9 +50,9 @@ pub struct Founding {
 struct Place {
     name: String,
     addresses: Vec<SocketAddr>,
-    /// A question that can be asked again at any time is on its way to it.
+    /// A [`Question::Ask`] to this seed is in flight.
     is_asked: bool,
-    /// Why it was not heard last time.
+    /// Why the last request failed.
     problem: Option<String>,
 }
 
@@ -77,25 +77,25 @@ impl Place {
 
 type Told = Result<ClusterGenesis, FoundingError>;
 
-/// See the module's page.
+/// The driver of the founding protocol.
 pub(crate) struct Founder {
     machine: bifro_genesis::Founding,
     clock: Clock,
     me: NodeId,
-    /// Where this node is reached, and where it listens.
+    /// This node's advertised address and listen address.
     own: [SocketAddr; 2],
     places: Vec<Place>,
     links: Links,
     keep: Keep,
     /// See [`Founding::is_newcomer`].
     is_newcomer: bool,
-    /// Whom to tell when the cluster is known; nobody any more.
+    /// Receives the outcome. `None` once it is sent.
     tell: Option<oneshot::Sender<Told>>,
     askers: HashMap<u64, oneshot::Sender<Reply>>,
     asked: u64,
-    /// What an operator was told last, and when.
+    /// The last warning about missing seeds, and its time.
     said: Option<(String, TokioInstant)>,
-    /// Another cluster that was told of.
+    /// The foreign cluster that was logged last.
     stranger: Option<ClusterId>,
     replied: mpsc::Sender<(usize, Result<Reply, String>)>,
     replies: mpsc::Receiver<(usize, Result<Reply, String>)>,
@@ -109,7 +109,7 @@ impl Founder {
                 names.push(seed.clone());
             }
         }
-        // A node that is told of nobody is the first.
+        // A node without seeds founds the cluster alone.
         if names.is_empty() {
             names.push(at.advertised.to_string());
         }
@@ -144,7 +144,7 @@ impl Founder {
         }
     }
 
-    /// Until the thread ends: when this node knows its cluster, others ask.
+    /// Founds or discovers the cluster, then answers other nodes' requests until the thread stops.
     pub(crate) async fn run(mut self, mut questions: mpsc::Receiver<Asked>) {
         if let Err(error) = self.found(&mut questions).await {
             return self.tell(Err(error));
@@ -158,7 +158,7 @@ impl Founder {
         }
     }
 
-    /// Until the cluster is known.
+    /// Runs until the cluster is known.
     async fn found(&mut self, questions: &mut mpsc::Receiver<Asked>) -> Result<(), FoundingError> {
         let (resolved, mut addresses) = mpsc::channel(1);
         tokio::spawn(look_up(self.places.iter().map(|place| place.name.clone()).collect(), resolved));
@@ -197,11 +197,11 @@ impl Founder {
         }
     }
 
-    /// The seeds' names have been looked up.
+    /// Updates the seeds' resolved addresses.
     fn find(&mut self, found: Vec<Vec<SocketAddr>>) {
         let now = self.clock.now();
         for (seat, mut addresses) in found.into_iter().enumerate() {
-            // What this node's socket cannot reach is another way to the same node, as a rule.
+            // An address of the other IP family usually leads to the same node.
             if addresses.iter().any(|address| address.is_ipv4() == self.own[1].is_ipv4()) {
                 addresses.retain(|address| address.is_ipv4() == self.own[1].is_ipv4());
             }
@@ -219,7 +219,7 @@ impl Founder {
         self.machine.handle_timeout(now);
     }
 
-    /// In order: what comes after a ledger may leave only when that is on the disk.
+    /// Executes effects in order, so a ledger is durable before any later message is sent.
     fn carry_out(&mut self) -> Result<(), FoundingError> {
         while let Some(effect) = self.machine.poll_effect() {
             match effect {
@@ -227,7 +227,7 @@ impl Founder {
                 Effect::Ask { seat, question } => self.ask(seat, question),
                 Effect::Reply { asker, reply } => {
                     if let Some(asker) = self.askers.remove(&asker) {
-                        // It may have given up.
+                        // The requester may have given up.
                         let _ = asker.send(reply);
                     }
                 }
@@ -245,14 +245,14 @@ impl Founder {
 
     fn tell(&mut self, told: Told) {
         if let Some(tell) = self.tell.take() {
-            // If nobody waits any more the process ends.
+            // The receiver is dropped only when the process exits.
             let _ = tell.send(told);
         }
     }
 
     fn ask(&mut self, seat: usize, question: Question) {
         let place = &mut self.places[seat];
-        // One that does not answer is called again and again by each call already.
+        // One query at a time is enough, because QUIC retransmits.
         if question == Question::Ask && std::mem::replace(&mut place.is_asked, true) {
             return;
         }
@@ -260,13 +260,14 @@ impl Founder {
             let (links, question, replied) = (self.links.clone(), question.clone(), self.replied.clone());
             tokio::spawn(async move {
                 let reply = links.ask(address, &question).await;
-                // Nobody waits for it once the cluster is known.
+                // Replies are not needed once the cluster is known.
                 let _ = replied.send((seat, reply)).await;
             });
         }
     }
 
-    /// Another node's cluster is not this one's. A node that has met nobody yet does not begin to; others go on without that one.
+    /// Handles a seed of another cluster. A sole founder that has never met a peer fails. Other nodes warn and
+    /// continue.
     fn refuse(&mut self, seat: usize, node: NodeId, theirs: &ClusterGenesis) -> Result<(), FoundingError> {
         let Some(ours) = self.machine.decided() else { return Ok(()) };
         if self.is_newcomer && ours.is_of_one(self.me) {

@@ -5,27 +5,27 @@ use quinn::crypto::rustls::HandshakeData;
 
 /// First bytes of a frame.
 const MAGIC: [u8; 2] = *b"bf";
-/// What the names of all versions begin with.
+/// The prefix of all ALPN protocol names.
 const PROTOCOL: &str = "bifro-cluster/";
 /// Bytes of a header.
 pub(crate) const HEADER_BYTES: usize = 8;
 
-/// A version of the frames and of what is in them; newer ones are greater. A connection runs on the newest that both ends speak.
+/// The protocol version; newer is greater. A connection uses the newest version that both ends support.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Version(u8);
 
 impl Version {
-    /// What every node speaks.
+    /// The version that every node supports.
     pub(crate) const FIRST: Self = Self(4);
-    /// All that this release speaks, newest first.
+    /// The versions that this release supports, newest first.
     pub(crate) const SPOKEN: &[Self] = &[Self::FIRST];
 
-    /// How it is named in a handshake.
+    /// The version's ALPN name.
     pub(crate) fn alpn(self) -> Vec<u8> {
         format!("{PROTOCOL}{}", self.0).into_bytes()
     }
 
-    /// On which a connection runs.
+    /// The version that a connection has negotiated.
     pub(crate) fn of(connection: &Connection) -> Self {
         let data = connection.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok());
         let agreed = data.and_then(|data| data.protocol);
@@ -58,7 +58,7 @@ pub(crate) fn wrap(version: Version, kind: Kind, payload: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// The payload of a frame that is nothing but one whole frame of this kind.
+/// The payload, if `frame` is exactly one frame of this version and kind.
 pub(crate) fn unwrap(version: Version, kind: Kind, frame: &[u8]) -> Option<&[u8]> {
     let (header, payload) = frame.split_at_checked(HEADER_BYTES)?;
     let length = u32::from_le_bytes(header[4..].try_into().ok()?);

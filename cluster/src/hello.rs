@@ -1,4 +1,4 @@
-//! The greeting: who an end of a connection is, with the proof that it may be here. Each end's first frame.
+//! The first frame from each end of a connection: its cluster, its address, and the proof of the shared secret.
 //!
 //! ```text
 //! proof 32 | standing u8: 0 asks, 1 of a cluster, 2 of any | cluster u64, little-endian | where it listens, text
@@ -8,25 +8,25 @@ use bifro_core::ids::ClusterId;
 use bifro_net::links::PROOF_BYTES;
 use std::net::SocketAddr;
 
-/// What an end has to do with a cluster.
+/// An endpoint's cluster membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Standing {
-    /// It is no member: all it may do is ask about the genesis.
+    /// Not a member. It may only send genesis requests.
     Asks,
-    /// It is a member of this one.
+    /// A member of this cluster.
     Of(ClusterId),
-    /// It keeps nothing, and is a member of whichever it meets first.
+    /// A node without storage, which joins the first cluster it meets.
     Any,
 }
 
-/// What two ends are to each other.
+/// The relation between the two ends of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Relation {
     /// Members of one cluster.
     Members,
-    /// One of them is no member.
+    /// At least one end is not a member.
     Question,
-    /// Members of two clusters: the other's.
+    /// Members of different clusters: the local one and the peer's.
     Strangers(ClusterId, ClusterId),
 }
 
@@ -62,7 +62,7 @@ impl Hello {
         bytes
     }
 
-    /// The greeting and its proof, if it is one.
+    /// Decodes a greeting and its proof.
     pub(crate) fn decode(bytes: &[u8]) -> Option<(Self, &[u8])> {
         let (proof, rest) = bytes.split_at_checked(PROOF_BYTES)?;
         let (&tag, rest) = rest.split_first()?;

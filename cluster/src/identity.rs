@@ -1,7 +1,7 @@
-//! What a node keeps about the cluster: how often it was started, whom to look for, who never comes back, what operators have decided for all, and whether it is to go.
+//! A node's durable membership state: start count, known peers, expelled nodes, shared records and drain state.
 //!
-//! One TOML file, replaced as a whole: written beside, synced, renamed. The number of starts is on the disk before the first word is
-//! said, so that no word of a process is older than one of its predecessor.
+//! It is one TOML file, replaced atomically by write, sync and rename. The start count is durable before the node
+//! announces itself, so a process's incarnations are always newer than its predecessor's.
 
 use crate::error::UnderlayError;
 use bifro_core::ids::NodeId;
@@ -37,7 +37,7 @@ struct Contents {
 struct KnownRecord {
     key: String,
     text: String,
-    // As ids.
+    // A string, because TOML integers are signed.
     count: String,
     by: String,
 }
@@ -45,7 +45,7 @@ struct KnownRecord {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct KnownPeer {
-    // TOML's integers have a sign.
+    // A string, because TOML integers are signed.
     id: String,
     address: SocketAddr,
 }
@@ -53,21 +53,21 @@ struct KnownPeer {
 /// The file, and what was last written to it.
 #[derive(Debug)]
 pub struct Identity {
-    /// None if nothing is kept.
+    /// `None` for a node without storage.
     path: Option<PathBuf>,
     starts: u32,
     is_draining: bool,
     known: Known,
 }
 
-/// What the next process needs to know of the cluster.
+/// The cluster state that survives a restart.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Known {
-    /// Whom to look for.
+    /// The peers to contact at startup.
     pub peers: Vec<Peer>,
-    /// Who never comes back.
+    /// The nodes that may never rejoin.
     pub expelled: Vec<Peer>,
-    /// What anybody may decide, and somebody has.
+    /// The records. Only shared ones are stored.
     pub records: Vec<Record>,
 }
 
@@ -85,7 +85,7 @@ impl KnownPeer {
 }
 
 impl KnownRecord {
-    /// What a node says of itself the next process says anew.
+    /// Skips node records, which each node publishes again at startup.
     fn of(record: &Record) -> Option<Self> {
         let Record { key: Key::Shared(key), version, text } = record else { return None };
         let (count, by) = (version.count.to_string(), version.by.to_string());
@@ -102,10 +102,10 @@ impl KnownRecord {
 }
 
 impl Identity {
-    /// Reads the file, if there is one. This start counts from [`Self::begin`] on.
+    /// Reads the file, if there is one. The new start count is not stored until [`Self::begin`].
     ///
     /// # Errors
-    /// It cannot be read or written, or is not what this version writes.
+    /// The file is unreadable, damaged, or of a newer format.
     pub fn open(data_dir: &Path) -> Result<Self, UnderlayError> {
         let path = data_dir.join(FILE);
         let refuse = |problem: String| UnderlayError::Identity { path: path.clone(), problem };
@@ -117,7 +117,8 @@ impl Identity {
         Ok(Self { starts: kept.starts.saturating_add(1), path: Some(path), ..kept })
     }
 
-    /// Writes down that the node was started once more: before its first word, and not if it may not say any, so that old data do not come to seem new.
+    /// Stores the new start count. Call this before the node announces itself, but only after its claim has succeeded.
+    /// Otherwise failed starts would make a stale data directory look current.
     ///
     /// # Errors
     /// The file cannot be written.
@@ -125,17 +126,17 @@ impl Identity {
         self.write()
     }
 
-    /// Forgets whom to look for, of a node that is to have nothing to do with them.
+    /// Clears the stored peers, to separate a node from its former cluster.
     ///
     /// # Errors
-    /// The file cannot be read or written, or is not what this version writes.
+    /// The file cannot be read or written, or is damaged or of a newer format.
     pub fn forget_peers(data_dir: &Path) -> Result<(), UnderlayError> {
         let mut identity = Self::open(data_dir)?;
         identity.known.peers.clear();
         identity.write()
     }
 
-    /// Of a node that keeps nothing: every start is the first one of a new node.
+    /// The identity of a node without storage, which is a new node at every start.
     pub fn volatile() -> Self {
         Self { path: None, starts: 1, is_draining: false, known: Known::default() }
     }
@@ -145,17 +146,17 @@ impl Identity {
         self.starts
     }
 
-    /// What an earlier process knew.
+    /// The stored cluster state.
     pub const fn known(&self) -> &Known {
         &self.known
     }
 
-    /// Whether the node is to go, as an operator said.
+    /// Whether the node is being drained.
     pub const fn is_draining(&self) -> bool {
         self.is_draining
     }
 
-    /// Keeps that it is to go, or that it is not, if that is news.
+    /// Stores the drain state, if it has changed.
     ///
     /// # Errors
     /// The file cannot be written.
@@ -167,7 +168,7 @@ impl Identity {
         self.write()
     }
 
-    /// Keeps these, if they are others than before.
+    /// Stores the start count and cluster state, if they have changed.
     ///
     /// # Errors
     /// The file cannot be written.

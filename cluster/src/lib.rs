@@ -1,8 +1,8 @@
-//! The underlay cluster: who is there, over QUIC, without a registry.
+//! The underlay: cluster membership over QUIC, without an external registry.
 //!
-//! [`Underlay`] drives [`bifro_swim::Swim`] on a thread of its own with a tokio runtime, off the data cores: membership costs a kilobyte a
-//! second, and a shard that hangs must not keep its node from saying so. What others need to know is in [`View`], replaced whenever
-//! something happens.
+//! [`Underlay`] drives [`bifro_swim::Swim`] on its own tokio thread, away from the shards. Membership needs only a
+//! kilobyte per second, and a node must still be able to report a hung shard. The rest of the process reads a [`View`],
+//! which is replaced on every change.
 //!
 //! ```text
 //!   bifro-swim ── effects ──► links ── QUIC datagrams (probes, gossip), one stream per table ──► peers
@@ -10,11 +10,12 @@
 //!       └────── messages ◄──────┘      secret: every connection proves it over the TLS exporter;
 //!                                      certificates, if there are any, are of the cluster's CA at both ends
 //! ```
-//! A node comes in two steps. Its [`Entrance`] opens the port and finds out what the cluster is, as [`bifro_genesis::Founding`] has it, while nobody
-//! is a member: the storage cannot be opened before. If it has been a member, it asks meanwhile whether another process is this node ([`ClaimError`]). Then it [joins](Entrance::join). Members of different clusters do not talk with each
-//! other, whatever secret they share.
+//! A node starts in two steps. First its [`Entrance`] opens the port and discovers the cluster with
+//! [`bifro_genesis::Founding`], because storage cannot be opened before that. Meanwhile a former member checks that no
+//! other process has its identity ([`ClaimError`]). Then the node [joins](Entrance::join). Members of different
+//! clusters reject each other, even if they share a secret.
 //!
-//! Files in the data directory: [`identity`] has the number of starts, the peers to look for at the next one, and whether the node is to go.
+//! [`identity`] stores the start count, the known peers and the drain state in the data directory.
 mod agent;
 mod claiming;
 mod commands;

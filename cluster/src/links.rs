@@ -1,5 +1,5 @@
-//! Connections to other nodes: one per address at a time, made when there is something to send, proven before anything else is
-//! said, dropped by QUIC when nothing was said for long.
+//! QUIC connections to other nodes, one per address. They are opened on demand, authenticated before use, and closed
+//! when idle.
 
 use crate::error::UnderlayError;
 use crate::frame::{self, Kind, Version};
@@ -19,50 +19,49 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
-/// How long a connection may take to be made and proven.
+/// The timeout for connecting and authenticating.
 const HANDSHAKE: Duration = Duration::from_secs(3);
-/// A connection on which nothing was said for so long is closed.
+/// A connection that is idle for this long is closed.
 const IDLE: Duration = Duration::from_secs(30);
-/// The round trip that is assumed before one was measured: nodes are near each other, and a lost packet of a handshake is not to
-/// cost a second.
+/// The initial round-trip estimate. Nodes are close together, and a lost handshake packet should not cost a second.
 const INITIAL_RTT: Duration = Duration::from_millis(50);
 /// How long a table may take to be sent or received.
 const BULK: Duration = Duration::from_secs(10);
-/// Messages that wait for a connection to be made.
+/// Most messages queued while a connection is being opened.
 const QUEUE: usize = 64;
 /// Streams one peer may have open at a time.
 const STREAMS: u32 = 64;
 /// Bytes of the largest message: a table of [`bifro_swim::limits::MEMBERS`] with records of usual length.
 pub(crate) const BULK_BYTES: usize = bifro_swim::limits::MEMBERS * (2 * bifro_swim::limits::RUMOUR_BYTES + 256);
-/// How long a connection for a question may take: it is made anew with the next.
+/// The connect timeout for a genesis request. A retry opens a new connection.
 const QUESTION_DIAL: Duration = Duration::from_secs(1);
-/// How long the answer to it may take: it may have to be written to a slow disk first.
+/// The timeout for its reply. The peer may have to write to a slow disk first.
 const QUESTION: Duration = Duration::from_secs(10);
-/// Other clusters that are told of, each once.
+/// Most foreign clusters that are logged, once each.
 const STRANGERS_TOLD: usize = 64;
-/// Bytes of a question or a reply.
+/// Largest genesis request or reply, in bytes.
 const QUESTION_BYTES: usize = bifro_genesis::limits::MESSAGE_BYTES + frame::HEADER_BYTES;
 /// Bytes of the greeting: a proof, a cluster and an address.
 const HELLO_BYTES: usize = 256;
-/// Connections of others that have not proven themselves yet.
+/// Most incoming connections that are not yet authenticated.
 const STRANGERS: usize = 256;
-/// Why a connection is closed: the secret was not proven.
+/// Close code: the peer did not prove the secret.
 const REFUSED: u32 = 1;
-/// Why a connection is closed: the ends are of two clusters.
+/// Close code: the peer belongs to another cluster.
 const STRANGER: u32 = 2;
 
-/// What goes over a connection.
+/// An encoded message to send.
 struct Parcel {
     message: Bytes,
-    /// Over a stream of its own.
+    /// Send it on its own stream, not as a datagram.
     bulk: bool,
 }
 
 /// Why there is no connection to a node.
 pub(crate) enum NoLink {
-    /// One end does not take the other's certificate: nothing that mends itself.
+    /// One end rejects the other's certificate. Retrying does not help.
     Certificate(String),
-    /// Who answers is no member of this cluster; whatever connection there was before led to another process.
+    /// The peer is not a member of this cluster, so any older connection to its address is stale.
     NoMember(&'static str),
     /// Anything else.
     Other(String),
@@ -81,19 +80,19 @@ impl NoLink {
     }
 }
 
-/// Who has called.
+/// An authenticated incoming connection.
 enum Guest {
     Member(SocketAddr, Connection),
     Asker(Connection),
 }
 
-/// A question of another node.
+/// A genesis request from another node.
 pub(crate) struct Asked {
     pub(crate) question: Question,
     pub(crate) answer: oneshot::Sender<Reply>,
 }
 
-/// What there is to one address.
+/// The connection state for one address.
 #[derive(Default)]
 struct Link {
     open: Option<Connection>,
@@ -102,7 +101,7 @@ struct Link {
     queue: Vec<Parcel>,
 }
 
-/// See the module's page. Copies share everything.
+/// The QUIC endpoint and its connections. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Links(Arc<Inner>);
 
@@ -116,23 +115,23 @@ struct Inner {
     links: Mutex<HashMap<SocketAddr, Link>>,
     strangers: Arc<Semaphore>,
     told: Mutex<HashSet<ClusterId>>,
-    /// What was refused or has refused, and why.
+    /// Rate-limits warnings about failed handshakes, by peer and reason.
     refusals: Repeats<(IpAddr, String)>,
     ports: Ports,
     metrics: Arc<UnderlayMetrics>,
 }
 
-/// Where what comes is taken.
+/// The channels for received messages.
 pub(crate) struct Ports {
-    /// Messages of members.
+    /// Membership messages.
     pub(crate) messages: mpsc::Sender<Message>,
-    /// Questions about the genesis. Closed: this node keeps nothing.
+    /// Genesis requests. Closed if this node has no storage.
     pub(crate) questions: mpsc::Sender<Asked>,
 }
 
 impl Links {
-    /// Takes questions of others from now on, and messages from when this node is a [member](Self::enter). To be called on the runtime
-    /// that is to do the work.
+    /// Starts accepting genesis requests. Membership messages are accepted once this node is a [member](Self::enter).
+    /// Spawns its tasks on the current runtime.
     pub(crate) fn start(
         me: NodeId,
         socket: UdpSocket,
@@ -168,7 +167,7 @@ impl Links {
         Ok(links)
     }
 
-    /// This node is a member from now on.
+    /// Makes this node a member.
     pub(crate) fn enter(&self, standing: Standing) {
         *self.0.standing.lock().unwrap_or_else(PoisonError::into_inner) = standing;
     }
@@ -177,7 +176,7 @@ impl Links {
         *self.0.standing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Of which cluster this node is, if of one that is known.
+    /// This node's cluster, if known.
     pub(crate) fn cluster(&self) -> Option<ClusterId> {
         match self.standing() {
             Standing::Of(cluster) => Some(cluster),
@@ -185,7 +184,7 @@ impl Links {
         }
     }
 
-    /// Asks the node that listens here, over a connection of its own: one that was there before might lead to a process that is gone.
+    /// Sends a genesis request over a new connection, because an existing one might lead to a dead process.
     ///
     /// # Errors
     /// Why there is no reply.
@@ -218,7 +217,7 @@ impl Links {
         bifro_genesis::wire::decode_reply(payload).map_err(|error| error.to_string())
     }
 
-    /// Answers whoever is no member, or asks although it is one.
+    /// Serves the genesis requests on a connection.
     async fn answer(&self, connection: Connection) {
         let version = Version::of(&connection);
         while let Ok((mut send, mut receive)) = connection.accept_bi().await {
@@ -239,7 +238,7 @@ impl Links {
         }
     }
 
-    /// Sends a message, or drops it: membership says everything more than once.
+    /// Sends a message, or drops it. The membership protocol tolerates loss.
     pub(crate) fn send(&self, address: SocketAddr, message: &Message) {
         let parcel = Parcel { message: Bytes::from_owner(wire::encode(message)), bulk: message.is_bulk() };
         let mut links = self.links();
@@ -256,7 +255,7 @@ impl Links {
         self.start_to_dial(address, link);
     }
 
-    /// Makes another connection, to be used instead of the one there is: that may lead to a process that is gone.
+    /// Replaces the connection to `address`, which may lead to a dead process.
     pub(crate) fn renew(&self, address: SocketAddr) {
         self.start_to_dial(address, self.links().entry(address).or_default());
     }
@@ -268,7 +267,7 @@ impl Links {
         }
     }
 
-    /// Tells everybody connected that this process ends, and waits until it has been said.
+    /// Closes all connections, and waits briefly for the peers to be notified.
     pub(crate) async fn close(&self) {
         self.0.endpoint.close(VarInt::from_u32(0), b"the node ends");
         let _ = timeout(Duration::from_secs(1), self.0.endpoint.wait_idle()).await;
@@ -350,7 +349,8 @@ impl Links {
         }
     }
 
-    /// What the ends are to each other. Strangers are told of once, and a node that keeps nothing is from now on of the cluster it meets.
+    /// Determines the relation to a peer. Logs each foreign cluster once. A node without storage adopts the peer's
+    /// cluster.
     fn meet(&self, peer: SocketAddr, ours: Standing, theirs: Standing) -> Relation {
         let relation = ours.relation(theirs);
         match relation {
@@ -375,14 +375,14 @@ impl Links {
         Hello { standing, address: self.0.advertised }
     }
 
-    /// Calls whoever listens here and greets it.
+    /// Connects to `address` and exchanges greetings.
     pub(crate) async fn connect(&self, address: SocketAddr, ours: Hello) -> Result<(Connection, Hello), NoLink> {
         let connecting = self.0.endpoint.connect(address, tls::SERVER_NAME);
         let connecting = connecting.map_err(|error| NoLink::Other(error.to_string()))?;
         let connection = connecting.await.map_err(|error| NoLink::lost(&error))?;
         match self.greet(&connection, ours).await {
             Ok(hello) => Ok((connection, hello)),
-            // Whoever was called judges the caller's certificate when the caller has finished already.
+            // The server verifies the client's certificate after the client has completed its handshake.
             Err(problem) => Err(match connection.close_reason().as_ref().and_then(tls::refusal) {
                 Some(refusal) => NoLink::Certificate(refusal),
                 None => NoLink::Other(problem),
@@ -390,7 +390,7 @@ impl Links {
         }
     }
 
-    /// Proves the secret to whom this node has called, and sees it proven.
+    /// The client side of the greeting: sends the proof of the secret, and verifies the peer's.
     async fn greet(&self, connection: &Connection, ours: Hello) -> Result<Hello, String> {
         const UNPROVEN: &str = "it does not know this cluster's secret, or not the same";
         let (mut send, mut receive) = connection.open_bi().await.map_err(|error| error.to_string())?;
@@ -406,7 +406,7 @@ impl Links {
         Some(frame::wrap(Version::of(connection), Kind::Hello, &hello.encode(&proof)))
     }
 
-    /// What the peer says of itself, if it knows the secret.
+    /// Decodes the peer's greeting, if its proof is valid.
     fn check(&self, connection: &Connection, end: End, hello: &[u8]) -> Option<Hello> {
         let (hello, proof) = Hello::decode(frame::unwrap(Version::of(connection), Kind::Hello, hello)?)?;
         self.0.secret.verify(end, proof, exporter(connection)).then_some(hello)
@@ -434,7 +434,7 @@ impl Links {
         }
     }
 
-    /// Sees the secret proven by whoever has called, and proves it.
+    /// The server side of the greeting: verifies the peer's proof of the secret, and sends its own.
     async fn welcome(&self, incoming: Incoming) -> Option<Guest> {
         let peer = incoming.remote_address();
         let connection = match incoming.await {
@@ -468,14 +468,14 @@ impl Links {
             Relation::Members => Some(Guest::Member(hello.address, connection)),
             Relation::Question => Some(Guest::Asker(connection)),
             Relation::Strangers(..) => {
-                // The caller closes when it has read whom it has called.
+                // The peer closes the connection after it has read the greeting.
                 connection.closed().await;
                 None
             }
         }
     }
 
-    /// Uses this connection from now on, first for what waits.
+    /// Makes this the current connection to `address`, and sends the queued messages.
     fn register(&self, address: SocketAddr, connection: &Connection) {
         self.0.metrics.connections.add(1);
         let mut links = self.links();
@@ -487,7 +487,7 @@ impl Links {
         }
     }
 
-    /// Takes what comes until the connection is closed.
+    /// Receives messages until the connection is closed.
     async fn receive(&self, address: SocketAddr, connection: Connection) {
         let version = Version::of(&connection);
         loop {
@@ -536,7 +536,7 @@ impl Links {
     }
 }
 
-/// What [`Secret`] asks of a TLS session.
+/// The TLS keying material exporter that [`Secret`] needs.
 fn exporter(connection: &Connection) -> impl FnOnce(&mut [u8], &[u8], &[u8]) -> bool {
     |output, label, context| connection.export_keying_material(output, label, context).is_ok()
 }

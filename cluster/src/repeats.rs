@@ -1,23 +1,24 @@
-//! Lines that others can cause again and again: the first is written at once, those after it are counted, and their number is written now and then.
+//! Rate limiting for log lines that peers can trigger. The first is logged at once. Repeats are counted, and the count
+//! is logged periodically.
 
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// From one line of a kind to the next.
+/// The minimum interval between two lines of one kind.
 const PAUSE: Duration = Duration::from_secs(600);
-/// Kinds that are counted at a time. Of more nothing is written: whoever makes up new ones fills no disk.
+/// Most kinds tracked at a time. Further kinds are not logged, so a peer cannot fill the disk by varying them.
 const KINDS: usize = 256;
 
-/// See the module's page. A kind is what the line would say besides the number.
+/// A log rate limiter. `K` identifies a kind of line.
 #[derive(Debug)]
 pub(crate) struct Repeats<K>(Mutex<HashMap<K, Kind>>);
 
 #[derive(Debug)]
 struct Kind {
     told: Instant,
-    /// Since then.
+    /// Occurrences since the last logged line.
     count: u64,
 }
 
@@ -28,7 +29,7 @@ impl<K> Default for Repeats<K> {
 }
 
 impl<K: Eq + Hash> Repeats<K> {
-    /// It has happened once more. If that is to be written now: how many times since it was written last.
+    /// Counts an occurrence. If it should be logged, returns the number of occurrences since the last line.
     pub(crate) fn count(&self, kind: K) -> Option<u64> {
         self.count_at(kind, Instant::now())
     }

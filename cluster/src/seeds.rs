@@ -1,4 +1,4 @@
-//! Where the seeds are: their names are looked up again and again, for they come to mean other addresses.
+//! Resolves the seeds' names periodically, because their addresses can change.
 
 use crate::repeats::Repeats;
 use std::net::SocketAddr;
@@ -8,12 +8,12 @@ use tokio::time::{sleep, timeout};
 
 /// How often the names are looked up.
 const INTERVAL: Duration = Duration::from_secs(30);
-/// The same while one of them has no address: what names it may be just starting.
+/// The interval while a name does not resolve. Its host may just be starting.
 const INTERVAL_LACKING: Duration = Duration::from_secs(5);
 /// How long a look-up may take.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Reports the addresses of each seed, whenever they are others than before, until nobody wants them.
+/// Sends the seeds' addresses whenever they change, until the receiver is dropped.
 pub(crate) async fn look_up(seeds: Vec<String>, resolved: mpsc::Sender<Vec<Vec<SocketAddr>>>) {
     let (mut before, repeats) = (None, Repeats::default());
     while !resolved.is_closed() {

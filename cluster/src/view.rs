@@ -5,22 +5,22 @@ use bifro_core::metric_cells;
 use bifro_swim::{Announcement, Member, Peer, Record};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The cluster at some moment.
+/// A snapshot of the membership.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// Which cluster; none if this node keeps nothing and has not met anybody who does.
+    /// The cluster id. `None` if this node has no storage, and has not met a node that has.
     pub cluster: Option<ClusterId>,
     /// This node.
     pub me: Announcement,
-    /// All others that are known, also those who are dead or gone.
+    /// All other known members, including those that are dead or have left.
     pub members: Vec<Member>,
     /// Members that an earlier process knew, and this one has not met yet.
     pub unseen: Vec<Peer>,
-    /// What nodes and operators have said that all are to know.
+    /// The records that nodes and operators have published.
     pub records: Vec<Record>,
 }
 
-/// The newest [`View`], replaced by the underlay and read by anybody.
+/// The newest [`View`], replaced by the underlay and read by any thread.
 #[derive(Clone, Debug)]
 pub struct ViewCell(Arc<Mutex<Arc<View>>>);
 
@@ -40,7 +40,8 @@ impl ViewCell {
 }
 
 metric_cells! {
-    /// The cells of the underlay, written by its thread. Names as in [`bifro_core::metrics::ShardMetrics`], after `bifro_cluster_`.
+    /// The cells of the underlay, written by its thread. Names as in [`bifro_core::metrics::ShardMetrics`], after
+    /// `bifro_cluster_`.
     UnderlayMetrics {
         members_present: Gauge, "Nodes that take part in the cluster, this one included.";
         members_suspect: Gauge, "Members that did not answer somebody and have not spoken up since.";

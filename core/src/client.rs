@@ -35,7 +35,7 @@ pub enum Transport {
     Unix,
 }
 
-/// Where a client is: what an operator needs of a socket address, in fewer bytes.
+/// A client's IP address and port. Smaller than a `SocketAddr`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Peer {
     /// Its address.
@@ -56,7 +56,7 @@ impl From<Peer> for SocketAddr {
     }
 }
 
-/// The authenticated identity of a session; immutable, shared by everything that speaks of the client.
+/// The authenticated identity of a session. Immutable and shared.
 #[derive(Clone, Debug)]
 pub struct ClientInfo {
     /// Tenant as authentication named it.
@@ -71,33 +71,33 @@ pub struct ClientInfo {
     pub transport: Transport,
     /// Peer address: as the PROXY header gave it where one was trusted; none on Unix sockets.
     pub peer: Option<Peer>,
-    /// Rules that authentication attached to this client; they are asked before the ACL file.
+    /// Rules that authentication attached to this client; they are checked before the ACL file.
     pub rules: Box<[Rule]>,
     /// When the credentials expire (JWT `exp`): the session is closed with 0x87 then.
     pub expires_at: Option<Instant>,
 }
 
-// One for every connection, idle or not.
+// Every connection holds one, even when idle.
 const _: () = assert!(size_of::<ClientInfo>() <= 104);
 
-/// The user of a client whose node does not say it. Nobody is called so.
+/// Placeholder for the user when the client's node does not report one. Not a valid user name.
 pub const UNKNOWN_USER: &str = "\0";
 
 impl ClientInfo {
-    /// The client id with the user in it, for where two users have the same one. It is no other client's, since client ids contain no U+0000
-    /// [MQTT-1.5.3-2] [MQTT5-1.5.4-2].
+    /// The client id qualified with the user, for when two users share a client id. It cannot collide with a plain
+    /// client id, which never contains U+0000 [MQTT-1.5.3-2] [MQTT5-1.5.4-2].
     pub fn id_of_user(&self) -> String {
         [&*self.client_id, &*self.user].join("\0")
     }
 
-    /// The client that is entered under this id, which is its own or [`ClientInfo::id_of_user`].
+    /// A copy with the id that the client is registered under: its own, or [`ClientInfo::id_of_user`].
     #[must_use]
     pub fn entered_as(&self, id: &str) -> Self {
         Self { client_id: id.into(), ..self.clone() }
     }
 }
 
-/// Takes an id apart that is [`ClientInfo::id_of_user`]: client id and user. None if it is a client's own.
+/// Splits a [`ClientInfo::id_of_user`] into client id and user. Returns `None` for a plain client id.
 pub fn split_id(id: &str) -> Option<(&str, &str)> {
     id.split_once('\0')
 }

@@ -1,8 +1,9 @@
-//! QoS 2 publishes that a shard's connections without inboxes were given, so that none is given one twice.
+//! Deduplicates QoS 2 publishes for a shard's connections that have no inbox.
 //!
-//! A note stands as a range's does ([`crate::origins`]) until the publish is over. It is in memory alone, as those connections are: a node that was taken for dead
-//! when its notes were to be forgotten keeps them. So the identifier does not suffice: what comes over another connection of the publisher is its
-//! repetition only if topic and payload are what they were, and what comes over the same connection under another number is another message.
+//! As in a range ([`crate::origins`]), a note is kept until the publish is complete. Notes are in memory only, like the
+//! connections. A node that was wrongly declared dead misses the request to forget its notes, so the packet identifier
+//! alone does not identify a duplicate. A publish from a later connection of the publisher is a duplicate only if topic
+//! and payload match too. A publish from the same connection with a higher sequence number is a new message.
 
 use crate::ids::keyed_hash;
 use crate::inquiry::Inquiry;
@@ -13,22 +14,22 @@ use crate::time::Instant;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-/// Those that were forgotten are swept out of the order once there are so many more of them than of others.
+/// The eviction queue is compacted when its forgotten entries outnumber the live ones by more than this.
 const SPENT_MAX: usize = if cfg!(test) { 4 } else { 1_024 };
 
-/// QoS 2 publishes of one of a publisher's connections that need not be recognised any more.
+/// QoS 2 publishes from one connection that no longer need deduplication.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Over {
-    /// Whose they are; of several, the first.
+    /// The origin of the first publish.
     pub origin: Origin,
     /// Packet identifiers of the others.
     pub others: Vec<u16>,
-    /// They may still be on their way, and are not taken any more.
+    /// Copies may still be in flight, and must be rejected.
     pub in_doubt: bool,
 }
 
 impl Over {
-    /// What the inbox of a session that was just attached has noted: it recognises the repetitions itself. None if that is nothing.
+    /// The publishes that a newly attached inbox has recorded, if any. The inbox deduplicates these itself.
     #[must_use]
     pub fn noted(attached: &Attached) -> Option<Self> {
         let (&packet_id, others) = attached.received_qos2.split_first()?;
@@ -37,23 +38,23 @@ impl Over {
     }
 }
 
-/// What tells publishes under one identifier apart.
+/// A hash that distinguishes publishes with the same packet identifier.
 #[must_use]
 pub fn content_of(topic: &str, payload: &[u8]) -> u64 {
     keyed_hash(0, &[topic.as_bytes(), payload])
 }
 
-/// See the module's page.
+/// The QoS 2 publishes that were delivered to this shard's connections.
 #[derive(Debug, Default)]
 pub struct Delivered {
-    /// With a hash of topic and payload.
+    /// Each note holds a hash of topic and payload.
     origins: Origins<u64>,
     in_order: VecDeque<(OriginKey, Note)>,
     dropped: u64,
 }
 
 impl Delivered {
-    /// True if the connections have not been given this publish before; now they have.
+    /// Records a publish. Returns true if it is new and should be delivered.
     pub fn take(&mut self, origin: &Origin, topic: &str, payload: &[u8]) -> bool {
         let content = content_of(topic, payload);
         let (key, note) = (origin_key(origin), note_of(origin));
@@ -75,7 +76,7 @@ impl Delivered {
         true
     }
 
-    /// How many notes were dropped at the limit since this was asked last.
+    /// The number of notes evicted at the limit since the last call.
     pub const fn take_dropped(&mut self) -> u64 {
         core::mem::replace(&mut self.dropped, 0)
     }

@@ -1,5 +1,5 @@
-//! Typed events for operators (BifroMQ's event types, as far as they apply to one node). Per-message events are emitted only
-//! for tenants in debug mode.
+//! Typed events for operators (BifroMQ's event types, as far as they apply to one node). Per-message events are emitted
+//! only for tenants in debug mode.
 
 use crate::client::Client;
 use crate::message::QoS;
@@ -16,7 +16,7 @@ pub enum DropReason {
     Overflow,
     /// The subscriber may not receive the topic.
     NoSubPermission,
-    /// The subscriber is the publisher and asked not to hear itself.
+    /// The subscriber is the publisher and has set No Local.
     NoLocal,
     /// The connection could not take it.
     ChannelError,
@@ -56,7 +56,8 @@ events! {
     NotAuthorizedClient = "not_authorized_client";
     /// The connection broke before a session existed.
     ChannelError = "channel_error";
-    /// The connection ended before it had brought a packet, or asked for a web page, as health checks of load balancers do (debug).
+    /// The connection closed before its first packet, or sent an HTTP request, like a load balancer's health check
+    /// (debug).
     Probed = "probed";
     /// A limit of the listener, or its list of proxies, does not admit the connection.
     ConnectionRefused = "connection_refused";
@@ -76,7 +77,7 @@ events! {
     ClientConnected = "client_connected";
     /// A packet could not be decoded.
     BadPacket = "bad_packet";
-    /// The client said DISCONNECT, or closed without it.
+    /// The client sent DISCONNECT, or closed without it.
     ByClient = "by_client";
     /// The server ended the session.
     ByServer = "by_server";
@@ -128,7 +129,7 @@ events! {
     WillDisted = "will_disted";
     /// A will could not be published.
     WillDistError = "will_dist_error";
-    /// A publish could not be taken over in time.
+    /// A publish was not accepted by its receivers in time.
     PubDistError = "pub_dist_error";
     /// PUBACK sent (debug).
     PubAcked = "pub_acked";
@@ -154,7 +155,7 @@ events! {
     PubActionDisallow = "pub_action_disallow";
     /// A subscription was refused by permission.
     SubActionDisallow = "sub_action_disallow";
-    /// Permission for a whole subscription was revoked: its messages are left out until it is back.
+    /// Permission for a whole subscription was revoked: its messages are skipped until it is restored.
     SubRevoked = "sub_revoked";
     /// A subscription was acknowledged.
     SubAcked = "sub_acked";
@@ -170,33 +171,33 @@ events! {
     Overflowed = "overflowed";
     /// A tenant's quota is used up.
     OutOfTenantResource = "out_of_tenant_resource";
-    /// A session came into being.
+    /// A session was created.
     MqttSessionStart = "mqtt_session_start";
-    /// A session ended for good.
+    /// A session ended permanently.
     MqttSessionStop = "mqtt_session_stop";
 }
 
-/// A key of the configuration that has decided.
+/// The configuration key that caused an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Setting {
-    /// Of the client's tenant, such as `payload_bytes_max` or `quota.total_connections`.
+    /// A key of the client's tenant, such as `payload_bytes_max` or `quota.total_connections`.
     Tenant(&'static str),
-    /// Of the listener, such as `connections_max`.
+    /// A key of the listener, such as `connections_max`.
     Listener(&'static str),
-    /// With its table, such as `limits.slow_subscriber_s`.
+    /// A key with its table name, such as `limits.slow_subscriber_s`.
     Node(&'static str),
 }
 
-/// What is known of a connection before authentication has told who is there.
+/// What is known about a connection before it is authenticated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stranger {
-    /// Where it comes from.
+    /// The peer address.
     pub peer: Option<SocketAddr>,
     /// The listener on which it arrived.
     pub listener: u16,
     /// The client identifier it has sent.
     pub client_id: Option<Box<str>>,
-    /// The user name it has sent. May be a token: what logs it has to look.
+    /// The user name it has sent. May be a token, so check it before logging.
     pub user: Option<Box<str>>,
 }
 
@@ -205,13 +206,13 @@ pub struct Stranger {
 pub struct Event {
     /// What happened.
     pub kind: EventKind,
-    /// Whom it concerns, once authentication has told.
+    /// The client, after authentication.
     pub client: Option<Client>,
-    /// Whom it concerns before that.
+    /// The connection, before authentication.
     pub stranger: Option<Box<Stranger>>,
     /// The tenant, where no single client is known.
     pub tenant: Option<TenantName>,
-    /// The key that has decided, where one has.
+    /// The configuration key that caused the event, if any.
     pub setting: Option<&'static Setting>,
     /// Topic or filter, where there is one.
     pub topic: Option<Box<str>>,
@@ -219,7 +220,7 @@ pub struct Event {
     pub qos: Option<QoS>,
     /// Why a message was dropped.
     pub dropped: Option<DropReason>,
-    /// What there is to say beyond that.
+    /// A human-readable description.
     pub detail: Box<str>,
 }
 
@@ -239,14 +240,14 @@ impl Event {
         }
     }
 
-    /// About a connection that has no client yet.
+    /// Sets the unauthenticated connection.
     #[must_use]
     pub fn by(mut self, stranger: Stranger) -> Self {
         self.stranger = Some(Box::new(stranger));
         self
     }
 
-    /// About a tenant, where no single client is known.
+    /// Sets the tenant, for events without a single client.
     #[must_use]
     pub fn in_tenant(mut self, tenant: &TenantName) -> Self {
         self.tenant = Some(tenant.clone());
@@ -258,14 +259,14 @@ impl Event {
         self.client.as_ref().map(|client| &*client.tenant).or(self.tenant.as_deref())
     }
 
-    /// With the key that has decided.
+    /// Sets the configuration key that caused the event.
     #[must_use]
     pub const fn because_of(mut self, setting: &'static Setting) -> Self {
         self.setting = Some(setting);
         self
     }
 
-    /// With a topic or filter.
+    /// Sets the topic or filter.
     #[must_use]
     pub fn on(mut self, topic: &str) -> Self {
         self.topic = Some(topic.into());

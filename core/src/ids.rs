@@ -7,13 +7,13 @@ use core::fmt;
 pub struct ShardId(pub u16);
 
 impl ShardId {
-    /// The shard's place in per-shard tables.
+    /// The shard's index in per-shard tables.
     pub const fn index(self) -> usize {
         self.0 as usize
     }
 }
 
-/// A node of the cluster: drawn once, kept in its data directory, never given to another node.
+/// A node's id: random, stored in its data directory, and never reused.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, rkyv::Archive, rkyv::Serialize, rkyv::Deserialize,
 )]
@@ -28,13 +28,13 @@ impl fmt::Display for NodeId {
 impl core::str::FromStr for NodeId {
     type Err = core::num::ParseIntError;
 
-    /// As it is displayed, or the number alone.
+    /// Parses the displayed form, or the bare number.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         text.strip_prefix('n').unwrap_or(text).parse().map(Self)
     }
 }
 
-/// A cluster: drawn once by the node that founds it, never zero, and kept by every node that ever was part of it.
+/// A cluster's id: chosen at random by the founding node, never zero, and stored by every node that joins.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, rkyv::Archive, rkyv::Serialize, rkyv::Deserialize,
 )]
@@ -46,12 +46,12 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// What ranges are for.
+/// The kind of data in a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RangeKind {
     /// Persistent sessions.
     Inbox = 1,
-    /// Retained messages, of one node each.
+    /// Retained messages. Each of these ranges is local to one node.
     Retain = 2,
 }
 
@@ -59,7 +59,7 @@ impl RangeKind {
     /// Every kind.
     pub const ALL: [Self; 2] = [Self::Inbox, Self::Retain];
 
-    /// The word for it.
+    /// The name used in range ids.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Inbox => "inbox",
@@ -80,7 +80,7 @@ impl RangeId {
         Self((kind as u64) << 32 | nth.0 as u64)
     }
 
-    /// Which range of which kind; none if it is none that a broker has.
+    /// The kind and index, or `None` if the broker has no such range id.
     pub fn parts(self) -> Option<(RangeKind, RangeIdx)> {
         let kind = RangeKind::ALL.into_iter().find(|kind| *kind as u64 == self.0 >> 32)?;
         let nth = u16::try_from(self.0 & 0xffff_ffff).ok()?;
@@ -97,14 +97,14 @@ impl fmt::Display for RangeId {
     }
 }
 
-/// Text that names no range.
+/// The text is not a range id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NoRange;
 
 impl core::str::FromStr for RangeId {
     type Err = NoRange;
 
-    /// As it is displayed: `inbox:7`.
+    /// Parses the displayed form, such as `inbox:7`.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (kind, nth) = text.split_once(':').ok_or(NoRange)?;
         let kind = RangeKind::ALL.into_iter().find(|known| known.name() == kind).ok_or(NoRange)?;
@@ -112,12 +112,12 @@ impl core::str::FromStr for RangeId {
     }
 }
 
-/// A range of persistent sessions, as this node counts them: dense from zero. Which shard has it is the services' business.
+/// The index of a range of persistent sessions, dense from zero. The services map it to a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct RangeIdx(pub u16);
 
 impl RangeIdx {
-    /// The range's place in per-range tables.
+    /// The range's index in per-range tables.
     pub const fn index(self) -> usize {
         self.0 as usize
     }
@@ -127,13 +127,12 @@ impl RangeIdx {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct TenantIdx(pub u32);
 
-/// A place in a per-shard table together with the generation of its occupant, so that a reference which outlives
-/// the occupant is recognised instead of reaching its successor.
+/// An index into a per-shard table, with a generation that detects stale references after the entry is reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Slot {
     /// Index into the owner's table.
     pub index: u32,
-    /// Generation of the occupant.
+    /// Generation of the entry.
     pub generation: u32,
 }
 
@@ -143,8 +142,8 @@ impl fmt::Display for Slot {
     }
 }
 
-/// A process that is or was a node of the cluster, as this process counts them: from 1; [`NodeIdx::HERE`] is this process. A node that
-/// was started again is counted anew, so nothing said to its predecessor is ever taken for its own.
+/// A process-local index for a current or former node process. [`NodeIdx::HERE`] is this process; peers start at 1. A
+/// restarted node gets a new index, so it never receives messages meant for its previous process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct NodeIdx(pub u16);
 
@@ -156,11 +155,11 @@ impl NodeIdx {
 /// A connection on some shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ConnRef {
-    /// Node whose shard that is.
+    /// Node that the shard belongs to.
     pub node: NodeIdx,
     /// Shard that accepted the connection and owns it for its whole life.
     pub shard: ShardId,
-    /// Place in that shard's connection table.
+    /// Slot in that shard's connection table.
     pub slot: Slot,
 }
 
@@ -172,18 +171,18 @@ pub struct ReqId(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PublisherKey(pub u64);
 
-/// Place of a message in one inbox; grows with each stored message, by one or to where the places of the range's next leader begin.
+/// The sequence number of a message in an inbox. It grows by one per message, and jumps ahead when the range gets a new
+/// leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct InboxSeq(pub u64);
 
 impl InboxSeq {
-    /// Packet identifiers that messages of a durable inbox are sent with: 1 to this. Those above are for messages that come from no
-    /// inbox.
+    /// Messages of a durable inbox use packet identifiers from 1 to this. Higher ones are for all other messages.
     pub const PACKET_IDS: u16 = 32_767;
 
-    /// The packet identifier of the message, which follows from its place: after a crash nobody knows what was in flight, and the client
-    /// must find a QoS 2 message that it has received already under the same identifier [MQTT-4.3.3-1] [MQTT-4.4.0-1]. Of the
-    /// messages outstanding no two have the same; the inbox sees to that.
+    /// The message's packet identifier. It is derived from the sequence number because a crash loses the in-flight
+    /// state, and a QoS 2 message must be resent with the same identifier [MQTT-4.3.3-1] [MQTT-4.4.0-1]. The inbox
+    /// ensures that outstanding messages have distinct identifiers.
     pub const fn packet_id(self) -> core::num::NonZeroU16 {
         let id = (self.0 % Self::PACKET_IDS as u64) as u16 + 1;
         core::num::NonZeroU16::new(id).expect("one is added")
@@ -195,7 +194,7 @@ impl PublisherKey {
     pub const NOBODY: Self = Self(0);
 }
 
-/// The key by which a client is recognised as a publisher, the same wherever it is computed in this process.
+/// The key that identifies a client as a publisher, on every shard of this process.
 ///
 /// `seed` is the process's secret, so that nobody can construct a client id that collides with another's.
 pub fn publisher_key(seed: u64, tenant_name: &str, client_id: &str) -> PublisherKey {
@@ -205,8 +204,8 @@ pub fn publisher_key(seed: u64, tenant_name: &str, client_id: &str) -> Publisher
 /// Tells publisher keys apart from other uses of [`keyed_hash`] with the same seed.
 const PUBLISHER_SALT: u64 = 0x7075_626c_6973_6865;
 
-/// A keyed 64-bit hash of several byte strings, each told apart from its neighbours by its length. The same on every
-/// platform and for ever, so that it may decide about placement. Not for secrets.
+/// A keyed 64-bit hash of several length-prefixed byte strings. It is stable across platforms and releases, because
+/// placement depends on it. Not cryptographic.
 pub fn keyed_hash(seed: u64, parts: &[&[u8]]) -> u64 {
     let mut state = crate::rng::mix(seed);
     for part in parts {

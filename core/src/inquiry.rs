@@ -1,28 +1,29 @@
-//! Which groups have a QoS 2 publish that may have been tried before, as the publisher's node knows it, and who may have noted that.
+//! Tracks, on the publisher's node, which shared groups already have a QoS 2 publish that is being retried.
 //!
 //! ```text
 //! Known ──offered to groups──► Unknown ──tried again──► Asking ──all have answered──► Known: the groups found have it, the others are offered it
 //!                                                       ▲    │
 //!                                                       └────┘ an answer was lost: asked once more
 //! ```
-//! Whoever has died cannot answer. What its ranges have noted others know; of connections without an inbox the publisher's own inbox knows that they were about to be given it ([`Given`]). Such a
-//! group has it: whether the connection had received it is not known any more, and nobody else may [MQTT5-4.8.2-5].
+//! A dead node cannot answer. Its ranges' notes survive on other replicas. For its connections without an inbox, the
+//! publisher's inbox has recorded the intent to deliver ([`Given`]). Such a group counts as having the publish: the
+//! member may have received it, so no other member may [MQTT5-4.8.2-5].
 
 use crate::ids::{NodeIdx, RangeIdx};
 use crate::origins::group_id;
 use crate::ports::{Given, GroupMatch, Origin};
 use alloc::vec::Vec;
 
-/// Which groups have a QoS 2 publish?
+/// A request for the groups that have a QoS 2 publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Inquiry {
-    /// Whose it is; tries up to this one are over.
+    /// The publish. Attempts up to and including this one are fenced off.
     pub origin: Origin,
     /// See [`content_of`](crate::delivered::content_of).
     pub content: u64,
 }
 
-/// Who was given a publish, and may have noted it.
+/// A receiver that was sent a publish, and may have recorded it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Holder {
     /// Connections of this node.
@@ -36,56 +37,56 @@ pub enum Holder {
 /// What is known of the groups that have a publish.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Groups {
-    /// Nothing.
+    /// Any group may have the publish.
     Unknown,
-    /// Being asked for.
+    /// An inquiry is in progress.
     Asking {
-        /// These do, by the answers so far.
+        /// The groups reported so far.
         found: Vec<u64>,
-        /// Processes that are asked themselves, by their nonces.
+        /// The nonces of the processes that are queried directly.
         asked: Vec<u64>,
     },
-    /// These do, and no others.
+    /// Exactly these groups have the publish.
     Known(Vec<u64>),
 }
 
 impl Groups {
-    /// Of a publish that was offered to none.
+    /// The state of a publish that was not offered to any group.
     pub const NONE: Self = Self::Known(Vec::new());
 
-    /// Of one whose client may have sent it before, or not.
+    /// The initial state. `is_repeated` means that the client may have sent the publish before.
     #[must_use]
     pub const fn of(is_repeated: bool) -> Self {
         if is_repeated { Self::Unknown } else { Self::NONE }
     }
 
-    /// Everybody is being asked, these processes among them.
+    /// Starts an inquiry that includes the processes in `asked`.
     #[must_use]
     pub const fn asking(asked: Vec<u64>) -> Self {
         Self::Asking { found: Vec::new(), asked }
     }
 
-    /// Whether a group is known to have it.
+    /// Whether a group is known to have the publish.
     #[must_use]
     pub fn include(&self, group: &GroupMatch) -> bool {
         matches!(self, Self::Known(found) if found.contains(&group_id(&group.filter, &group.group)))
     }
 
-    /// Somebody has answered that these do.
+    /// Adds the groups from one response.
     pub fn add_found(&mut self, groups: &[u64]) {
         if let Self::Asking { found, .. } = self {
             found.extend(groups);
         }
     }
 
-    /// The publisher's inbox has answered that these were about to have it.
+    /// Adds the intended deliveries that the publisher's inbox reports, except those of directly queried processes.
     pub fn add_given(&mut self, given: &[Given]) {
         if let Self::Asking { found, asked } = self {
             found.extend(given.iter().filter(|given| !asked.contains(&given.nonce)).map(|given| given.group));
         }
     }
 
-    /// All have answered. False: nobody was asked.
+    /// Ends the inquiry after the last response. Returns false if none was in progress.
     pub fn finish(&mut self) -> bool {
         let Self::Asking { found, .. } = self else { return false };
         *self = Self::Known(core::mem::take(found));

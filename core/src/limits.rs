@@ -3,16 +3,16 @@
 /// Levels the matchers accept at most, whatever the settings say: bounds recursion and the cost of one match.
 pub const TOPIC_LEVELS_HARD_MAX: usize = 1_024;
 
-/// Answers of the permission check one session remembers; at the limit the cache is emptied.
+/// Permission results cached per session. At the limit the cache is cleared.
 pub const PERMISSION_CACHE_ENTRIES_MAX: usize = 256;
 
-/// Longest topic among them, in bytes; longer ones are asked about each time, or they would fill the memory.
+/// Longest topic in the permission cache, in bytes. Longer topics are checked every time, to bound memory.
 pub const PERMISSION_CACHE_TOPIC_BYTES_MAX: usize = 256;
 
 /// The size of a shard's match cache, enough for a million topics or so. At the limit, the oldest entries are dropped.
 pub const MATCH_CACHE_BYTES_MAX: usize = 256 << 20;
 
-/// The same as a part of the shard's memory budget, if that is less.
+/// The match cache is also limited to the shard's memory budget divided by this.
 pub const MATCH_CACHE_BUDGET_PARTS: usize = 8;
 
 /// Messages an inbox pushes to its live owner ahead of commits; beyond it they wait in the inbox.
@@ -28,6 +28,6 @@ pub const BEHIND_MESSAGES_MAX: usize = 1_000;
 /// Bytes one connection may have served per turn before the next one gets its share.
 pub const TURN_BYTES_PER_CONN: usize = 64 << 10;
 
-/// Delivered QoS 2 publishes that a shard remembers. Beyond this the oldest is forgotten, and a repetition of it would
+/// Delivered QoS 2 publishes that a shard remembers. Beyond this the oldest is forgotten, and a duplicate of it would
 /// be delivered again.
 pub const DELIVERED_MAX: usize = if cfg!(test) { 4 } else { 65_536 };

@@ -29,7 +29,7 @@ impl QoS {
     }
 }
 
-/// A message without an owner: what a decoded PUBLISH and a stored [`Message`] have in common.
+/// A borrowed message: what a decoded PUBLISH and a stored [`Message`] have in common.
 #[derive(Clone, Copy, Debug)]
 pub struct MessageView<'a> {
     /// Topic name, never empty, never with wildcards.

@@ -22,13 +22,13 @@ impl Cell {
         self.0.store(n, Ordering::Relaxed);
     }
 
-    /// The value as of some moment ago.
+    /// A recent value.
     pub fn read(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// Counter or gauge, as Prometheus tells them apart.
+/// The Prometheus metric type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// Only grows.
@@ -37,7 +37,7 @@ pub enum Kind {
     Gauge,
 }
 
-/// Declares a table of cells that can name itself: the fields, their kinds and their help texts.
+/// Declares a struct of cells, with the name, kind and help text of each.
 #[macro_export]
 macro_rules! metric_cells {
     ($(#[$attribute:meta])* $table:ident { $($field:ident: $kind:ident, $help:literal;)* }) => {
@@ -56,8 +56,7 @@ macro_rules! metric_cells {
 }
 
 metric_cells! {
-    /// The cells of one shard. Names follow Prometheus' conventions once `bifro_` is put before them and, for counters, `_total`
-    /// behind them.
+    /// The cells of one shard. Exported names get the prefix `bifro_` and, for counters, the suffix `_total`.
     ShardMetrics {
         connections: Gauge, "Open network connections.";
         sessions: Gauge, "Connected MQTT sessions.";

@@ -1,4 +1,4 @@
-//! The nodes of the cluster as everything above the underlay sees them: who lives, and where.
+//! The cluster as the layers above membership see it: the live nodes and their addresses.
 
 use crate::ids::{NodeId, NodeIdx, keyed_hash};
 use crate::roles::{Duties, Roles};
@@ -7,110 +7,109 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::net::SocketAddr;
 
-/// Another node that lives.
+/// A live peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Node {
-    /// How this process counts it.
+    /// Its process-local index.
     pub idx: NodeIdx,
-    /// Who it is.
+    /// Its id.
     pub id: NodeId,
-    /// Which process of it: drawn at its start.
+    /// Identifies its current process. Chosen at random at startup.
     pub nonce: u64,
-    /// Where its underlay listens; its shard i listens at the port after the i-th.
+    /// Its membership address. Shard `i` listens on this port + 1 + `i`.
     pub address: SocketAddr,
     /// How many shards it has.
     pub shards: u16,
-    /// What is to be expected of it.
+    /// Its roles and drain state.
     pub duties: Duties,
-    /// It can be relied on, as it says itself: its disk has space and does not stall, its shards turn.
+    /// The node reports itself healthy: its disk has space and is not stalled, and its shards make progress.
     pub is_well: bool,
 }
 
 impl Node {
-    /// Where its shard `shard` listens. None if there is no such port.
+    /// The address of one of its shards, or `None` if the port would overflow.
     pub fn endpoint(&self, shard: u16) -> Option<SocketAddr> {
         let port = self.address.port().checked_add(1)?.checked_add(shard)?;
         Some(SocketAddr::new(self.address.ip(), port))
     }
 }
 
-/// A node that belongs to the cluster, whether or not it lives.
+/// A member of the cluster, alive or not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Who.
+    /// Its id.
     pub id: NodeId,
-    /// What is to be expected of it.
+    /// Its roles and drain state.
     pub duties: Duties,
 }
 
-/// Those who do not live, as far as it matters to replicas that they have.
+/// What replica placement needs to know about nodes that are down.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Away {
-    /// Members at whose address another node lives: there they do not come back.
+    /// Members whose address now belongs to another live node, so they cannot return there.
     pub replaced: Vec<NodeId>,
-    /// Who is known not to come back, while this process is so young that others who belong to the cluster may not have been met yet. None once they
-    /// have had the time to come.
+    /// Nodes known not to return. Set only shortly after startup, while this process may not have met all members.
     pub gone: Option<Vec<NodeId>>,
 }
 
-/// Everybody who lives.
+/// A snapshot of the cluster's nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Nodes {
     /// This node.
     pub me: NodeId,
-    /// The others, by their index.
+    /// The live peers, sorted by index.
     pub others: Vec<Node>,
-    /// Everybody who belongs to the cluster, this node included, in order: who lives, and who has died not long ago and is expected back.
+    /// All members, sorted by id: this node, live peers, and recently dead nodes that are expected back.
     pub members: Vec<Member>,
-    /// What is known of those who do not live.
+    /// Nodes that are down.
     pub away: Away,
-    /// Who is to serve whom.
+    /// The traffic rules.
     pub traffic: Arc<Traffic>,
 }
 
-/// Where a client belongs that this node is not to serve.
+/// A redirect for a client that this node should not serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Elsewhere<'a> {
-    /// Server Reference, if the nodes it belongs to have said where clients reach them.
+    /// Server Reference, if the target nodes advertise a client address.
     pub reference: Option<&'a str>,
 }
 
 impl Nodes {
-    /// This node by itself.
+    /// A cluster of only this node.
     pub fn alone(me: NodeId) -> Self {
         let members = alloc::vec![Member { id: me, duties: Duties::default() }];
         Self { me, others: Vec::new(), members, away: Away::default(), traffic: Arc::default() }
     }
 
-    /// What is to be expected of this node.
+    /// This node's roles and drain state.
     pub fn my_duties(&self) -> Duties {
         let mine = self.members.binary_search_by_key(&self.me, |member| member.id);
         mine.map_or_else(|_| Duties::default(), |at| self.members[at].duties)
     }
 
-    /// Those who may be given replicas, in order.
+    /// The members that accept replicas, sorted by id.
     pub fn hosts(&self) -> Vec<NodeId> {
         let hosts = self.members.iter().filter(|member| member.duties.takes_on(Roles::INBOX));
         hosts.map(|member| member.id).collect()
     }
 
-    /// Whether a node that this process has not met may still come, with what it has.
+    /// Whether a node that this process has not met may still appear with its replicas.
     pub fn may_come(&self, id: NodeId) -> bool {
         let is_met = self.members.binary_search_by_key(&id, |member| member.id).is_ok();
         !is_met && self.away.gone.as_ref().is_some_and(|gone| !gone.contains(&id))
     }
 
-    /// The node, if it lives.
+    /// The peer with this index, if it is alive.
     pub fn get(&self, idx: NodeIdx) -> Option<&Node> {
         self.others.binary_search_by_key(&idx, |node| node.idx).ok().map(|at| &self.others[at])
     }
 
-    /// Whether another node lives.
+    /// Whether a peer is alive.
     pub fn lives(&self, id: NodeId) -> bool {
         self.others.iter().any(|node| node.id == id)
     }
 
-    /// Whether another node lives and is well.
+    /// Whether a peer is alive and healthy.
     pub fn is_well(&self, id: NodeId) -> bool {
         self.others.iter().any(|node| node.id == id && node.is_well)
     }
@@ -120,9 +119,9 @@ impl Nodes {
         self.others.iter().find(|node| node.id == id && node.nonce == nonce)
     }
 
-    /// The node responsible for a name, the same on all nodes that agree on who lives: highest random weight (Thaler, Ravishankar 1998), so
-    /// that a node that comes or goes moves only its own share. Of those that take this on; if there is none, of those whose role it is
-    /// and that are about to go; if there is none either, of all, for somebody has to.
+    /// The node responsible for a name. Nodes with the same membership view agree on it. Rendezvous hashing (Thaler,
+    /// Ravishankar 1998) ensures that a joining or leaving node moves only its own share. Prefers nodes with the
+    /// session dict role that are not draining, then draining ones with the role, then any node.
     pub fn responsible(&self, parts: &[&[u8]]) -> NodeIdx {
         let name = keyed_hash(0, parts);
         let weight = |id: NodeId, duties: Duties| {
@@ -134,21 +133,22 @@ impl Nodes {
         others.chain([me]).max().map_or(NodeIdx::HERE, |(_, idx)| idx)
     }
 
-    /// Live nodes that take on a service, this one among them.
+    /// The live nodes, including this one, that accept new work for a service.
     fn offering(&self, service: Service) -> impl Iterator<Item = NodeId> {
         let others = self.others.iter().map(|node| (node.id, node.duties));
         let all = others.chain([(self.me, self.my_duties())]);
         all.filter(move |(_, duties)| duties.takes_on(service.role())).map(|(id, _)| id)
     }
 
-    /// The group whose nodes are to serve whoever has this `name`; none if any node may.
+    /// The node group that serves the hash `name`, or `None` if any node may.
     pub fn group_for(&self, service: Service, tenant: &str, name: u64) -> Option<&str> {
         let rule = self.traffic.rule(service, tenant)?;
         rule.choose(name, |group| self.offering(service).any(|node| self.traffic.is_of(node, group)))
     }
 
-    /// Where a tenant's client belongs; none if this node serves it. A client that `can_be_told` a Server Reference belongs to the group that its name draws; any other
-    /// may stay wherever its tenant is served, since it could only try at random.
+    /// Where to redirect a client, or `None` if this node serves it. A client that `accepts_reference` belongs to the
+    /// group that its id hashes to. Other clients could only retry at random, so they may stay on any node that serves
+    /// their tenant.
     pub fn elsewhere(&self, tenant: &str, client_id: &str, can_be_told: bool) -> Option<Elsewhere<'_>> {
         let name = keyed_hash(0, &[tenant.as_bytes(), client_id.as_bytes()]);
         let group = self.group_for(Service::Mqtt, tenant, name)?;
@@ -163,7 +163,7 @@ impl Nodes {
         (!is_served_here).then_some(Elsewhere { reference })
     }
 
-    /// Where clients reach another node, of those that are `fit`: the same one for each `name`.
+    /// The client address of a peer that satisfies `fit`. The choice is stable for each `name`.
     pub fn reference(&self, name: u64, fit: impl Fn(NodeId) -> bool) -> Option<&str> {
         let known = self.offering(Service::Mqtt).filter(|&node| node != self.me && fit(node));
         let known = known.filter_map(|node| Some((node, self.traffic.reference(node)?)));
@@ -191,7 +191,7 @@ mod tests {
         Nodes { others: (1..).zip(others).map(node).collect(), members, ..Nodes::alone(NodeId(me)) }
     }
 
-    /// As the nodes see it when this one has these duties.
+    /// The cluster view when this node has the given duties.
     fn assign(nodes: &mut Nodes, id: u64, duties: Duties) {
         nodes.others.iter_mut().filter(|node| node.id.0 == id).for_each(|node| node.duties = duties);
         nodes.members.iter_mut().filter(|member| member.id.0 == id).for_each(|member| member.duties = duties);

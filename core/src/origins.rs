@@ -1,15 +1,16 @@
-//! Which QoS 2 publishes somebody has already, a range's inboxes or a shard's connections, so that none of them is taken a second time: neither when its client repeats it
-//! over another connection [MQTT-4.3.3-2] [MQTT5-4.3.3-10], nor when a node tries it again since it does not know whether it arrived.
+//! Deduplication of QoS 2 publishes, for a range's inboxes or a shard's connections. Duplicates arise when the client
+//! resends a publish on a new connection [MQTT-4.3.3-2] [MQTT5-4.3.3-10], or when a node retries one whose outcome is
+//! unknown.
 //!
-//! A note stands from when the message is taken until it is forgotten. Then its packet identifier may name another message, while what was on its
-//! way of the first one over a link that has ended may still arrive, for as long as [`ORIGINS_FENCED_FOR`]. It is refused: as coming of an earlier
-//! connection of the publisher than the one that had it forgotten, or, if its own connection had, as what was said to be in doubt.
+//! A *note* records an accepted publish until it is forgotten. After that the packet identifier may be reused, but old
+//! copies from a closed link can still arrive for up to [`ORIGINS_FENCED_FOR`]. Such a copy is rejected if it comes
+//! from an earlier connection than the request to forget, or if that request marked the publish as in doubt.
 //!
-//! Whether a client repeats a message is not told by DUP, which not all set (rumqttc 0.25 does not): it is by the identifier alone.
+//! Duplicates are detected by packet identifier alone, because some clients (rumqttc 0.25) do not set DUP.
 //!
 //! # Groups
-//! Of a shared group any member may get a publish the next time, so whoever has it must be asked for before it is offered a second time: who notes
-//! publishes says for which groups ([`Origins::inquire`]). What is still on its way of the tries before is late from then on.
+//! A retry may choose another member of a shared group. So before a retry, the publisher's node asks which groups
+//! already have the publish ([`Origins::inquire`]). From then on, copies from earlier attempts are rejected as late.
 
 use crate::ids::{Slot, keyed_hash};
 use crate::ports::{GroupName, Origin};
@@ -20,10 +21,11 @@ use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 use smallvec::SmallVec;
 
-/// The publish an origin names, whichever of the client's connections it came by: its inbox's range and place, the packet identifier, and the group.
+/// Identifies a publish across the client's connections: its inbox's range and slot, the packet identifier, and the
+/// group.
 pub type OriginKey = (u16, Slot, u16, u64);
 
-/// Stands for all groups.
+/// The group id that means all groups.
 const GROUPS: u64 = u64::MAX;
 
 /// The key of an origin.
@@ -36,14 +38,14 @@ const fn with_group((range, slot, packet_id, _): OriginKey, group: u64) -> Origi
     (range, slot, packet_id, group)
 }
 
-/// How [`Origin::group`] names a group of a tenant. `filter` is without prefix.
+/// The id of a tenant's shared group, as used in [`Origin::group`]. `filter` has no prefix.
 #[must_use]
 pub fn group_id(filter: &str, group: &GroupName) -> u64 {
     let parts: [&[u8]; 3] = [filter.as_bytes(), group.name.as_bytes(), &[group.ordered.into()]];
     keyed_hash(0, &parts).clamp(1, GROUPS - 1)
 }
 
-/// What was taken under an identifier: by which of the publisher's connections, and which of its publishes.
+/// The connection and sequence number of the publish that was accepted under a packet identifier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Note {
     /// [`Origin::epoch`].
@@ -62,26 +64,26 @@ const fn attempt_of(origin: &Origin) -> Note {
     Note { epoch: origin.epoch, nth: origin.attempt }
 }
 
-/// What is to be done with a publish.
+/// The result of a duplicate check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Seen {
-    /// It is taken.
+    /// The publish is new, and is accepted.
     Never,
-    /// It was.
+    /// The publish is a duplicate.
     Before,
-    /// It comes so late that its client is past it.
+    /// The publish is a stale copy that is fenced off.
     Late,
 }
 
-/// See the module's page. `T`: what whoever notes a publish needs to know it again.
+/// The accepted publishes. `T` is extra data that the caller needs to recognise a duplicate.
 #[derive(Debug)]
 pub struct Origins<T = ()> {
     notes: HashMap<OriginKey, (Note, T)>,
-    /// Of publishes, with no group in their keys: groups that there are notes of.
+    /// For each publish (keyed with group 0), the groups that have a note.
     groups: HashMap<OriginKey, Vec<u64>>,
-    /// By publisher: the last of its connections that had something forgotten or asked for, and when.
+    /// For each publisher, the highest epoch of a forget or inquire request, and the time of the last one.
     fences: HashMap<(u16, Slot), (u64, Instant)>,
-    /// What was forgotten in doubt, or, for [`GROUPS`], asked for, and when.
+    /// Publishes that were forgotten in doubt or, under [`GROUPS`], inquired about, and when.
     doubtful: HashMap<OriginKey, (Note, Instant)>,
     sweep_at: Instant,
 }
@@ -94,7 +96,7 @@ impl<T> Default for Origins<T> {
 }
 
 impl<T> Origins<T> {
-    /// Whether a publish was taken before: whatever has its identifier was, if it `is_same`.
+    /// Checks for a duplicate. A note with the same key counts only if `is_same` accepts it.
     pub fn seen(&self, origin: &Origin, is_same: impl FnOnce(Note, &T) -> bool) -> Seen {
         let (key, note) = (origin_key(origin), note_of(origin));
         let fence = self.fences.get(&(key.0, key.1));
@@ -110,14 +112,14 @@ impl<T> Origins<T> {
         }
     }
 
-    /// Notes a publish.
+    /// Records a publish.
     pub fn put(&mut self, key: OriginKey, note: Note, kept: T) {
         if self.notes.insert(key, (note, kept)).is_none() && key.3 != 0 {
             self.groups.entry(with_group(key, 0)).or_default().push(key.3);
         }
     }
 
-    /// What is noted under an identifier.
+    /// The note for a key.
     #[must_use]
     pub fn note(&self, key: OriginKey) -> Option<Note> {
         self.notes.get(&key).map(|(note, _)| *note)
@@ -143,7 +145,7 @@ impl<T> Origins<T> {
         noted
     }
 
-    /// Removes a note, and nothing that was put after it.
+    /// Removes the note for `key`, unless it is newer than `note`.
     pub fn remove(&mut self, key: OriginKey, note: Note) -> bool {
         let is_removed = self.note(key).is_some_and(|noted| noted <= note) && self.notes.remove(&key).is_some();
         if is_removed
@@ -158,8 +160,9 @@ impl<T> Origins<T> {
         is_removed
     }
 
-    /// A publish need not be recognised any more, whoever got it. `in_doubt`: it may still be on its way, and is not taken any more. Returns the notes that are gone: none if its
-    /// publisher has gone on over another connection, and may repeat it there.
+    /// Forgets a publish, for all its groups. If `in_doubt`, copies may still be in flight and will be rejected.
+    /// Returns the removed keys. Removes nothing if the publisher has a newer connection, where it may resend the
+    /// publish.
     pub fn forget(&mut self, now: Instant, origin: &Origin, in_doubt: bool) -> SmallVec<[OriginKey; 1]> {
         let (key, note) = (origin_key(origin), note_of(origin));
         let is_past = self.fences.get(&(key.0, key.1)).is_some_and(|&(epoch, _)| note.epoch < epoch);
@@ -174,8 +177,8 @@ impl<T> Origins<T> {
         keys
     }
 
-    /// Groups that a publish was taken for, if it `is_same`, in ascending order; whatever is on its way to groups of tries up to this one, or of the publisher's earlier connections, is not
-    /// taken any more.
+    /// Returns the groups, in ascending order, whose note of this publish satisfies `is_same`. Fences off the groups'
+    /// copies from attempts up to this one, and all copies from the publisher's earlier connections.
     pub fn inquire(&mut self, now: Instant, origin: &Origin, is_same: impl Fn(&T) -> bool) -> Vec<u64> {
         let key = origin_key(origin);
         self.fence(now, with_group(key, GROUPS), attempt_of(origin), true);
@@ -185,7 +188,7 @@ impl<T> Origins<T> {
         groups
     }
 
-    /// What comes of the publisher's earlier connections is late; in doubt, so is what has this key up to this note.
+    /// Fences off the publisher's earlier connections and, if `in_doubt`, copies with this key up to `note`.
     fn fence(&mut self, now: Instant, key: OriginKey, note: Note, in_doubt: bool) {
         let fence = self.fences.entry((key.0, key.1)).or_default();
         *fence = (fence.0.max(note.epoch), now);

@@ -1,4 +1,5 @@
-//! What operators hear of a session's queue that is full and drops messages: one line when that begins, one when it is over, with how many they were.
+//! Log messages for a session queue that overflows: one when it starts dropping, and one with the count when it
+//! recovers.
 
 use crate::event::Setting;
 use crate::settings::{Resource, TenantSettings};
@@ -6,7 +7,7 @@ use alloc::boxed::Box;
 use alloc::format;
 use core::fmt;
 
-/// Why a queue takes nothing more.
+/// The limit that a full queue has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum QueueLimit {
     /// `inbox_messages_max`.
@@ -20,7 +21,7 @@ pub enum QueueLimit {
 }
 
 impl QueueLimit {
-    /// Its key.
+    /// The limit's configuration key.
     pub const fn setting(self) -> &'static Setting {
         match self {
             Self::Messages(_) => &Setting::Tenant("inbox_messages_max"),
@@ -30,7 +31,7 @@ impl QueueLimit {
         }
     }
 
-    /// The limit at which a queue of so many messages and bytes is, with `more` bytes; none if there is room.
+    /// The limit that prevents adding a message of `more` bytes to the queue, or `None` if there is room.
     pub const fn reached(settings: &TenantSettings, messages: usize, bytes: u64, more: u64) -> Option<Self> {
         if messages >= settings.inbox_messages_max as usize {
             Some(Self::Messages(settings.inbox_messages_max))
@@ -53,16 +54,16 @@ impl fmt::Display for QueueLimit {
     }
 }
 
-/// A queue drops messages: from the first until half of it has gone.
+/// An overflow in progress. It lasts from the first drop until the queue has shrunk by half.
 #[derive(Debug)]
 pub struct Overflow {
     dropped: u64,
-    /// Messages left at which it is over.
+    /// The queue length at which the overflow ends.
     until: usize,
 }
 
 impl Overflow {
-    /// One more message was dropped from, or for want of room in, a queue of `messages`. What to say, if it is the first.
+    /// Counts a drop at queue length `messages`. Returns a log message for the first drop.
     pub fn drop_one(this: &mut Option<Box<Self>>, messages: usize, limit: QueueLimit) -> Option<Box<str>> {
         if let Some(overflow) = this {
             overflow.dropped += 1;
@@ -72,7 +73,7 @@ impl Overflow {
         Some(format!("its queue is full and messages are dropped: {limit}").into())
     }
 
-    /// So many messages are left. What to say, if it is over.
+    /// Ends the overflow if the queue length `messages` is low enough, and then returns a log message.
     pub fn end(this: &mut Option<Box<Self>>, messages: usize) -> Option<Box<str>> {
         let overflow = this.take_if(|overflow| messages <= overflow.until)?;
         let noun = if overflow.dropped == 1 { "message was" } else { "messages were" };

@@ -1,18 +1,19 @@
-//! Publishers go at the pace of their receivers.
+//! Backpressure from receivers to publishers.
 //!
-//! A receiver is *behind* while more waits for it than its [`Window`] has room for. Whoever publishes to it then waits: each message that the receiver
-//! takes lets one publish go on, the oldest first, and all go on once it has caught up or left. So its queue grows by no more than what its publishers
-//! may have in flight, however much was in it before.
+//! A receiver is *behind* while its backlog exceeds its [`Window`]. Publishes to it then wait. Each message that the
+//! receiver consumes releases the oldest waiting publish, and all are released when it catches up or leaves. So its
+//! queue grows by at most what its publishers can have in flight, whatever its size was before.
 //!
-//! What it takes within [`Window::patience`] decides whether publishers go on waiting, until it has caught up, down to half of its window:
+//! A receiver is classified by its progress within [`Window::patience`]. The class holds until its backlog is down to
+//! half the window:
 //!
-//! | it has taken | it is | publishers wait |
+//! | consumed | class | publishers wait |
 //! |---|---|---|
 //! | a window's worth | keeping up | yes |
-//! | a message for each publish that waits | *slow* | only while its queue is half full: a burst costs them nothing, and it loses nothing |
-//! | less | *stalled* | no; it counts as slow when it has taken several times as much |
+//! | one message per waiting publish | *slow* | only while its queue is half full, so bursts pass without loss |
+//! | less | *stalled* | no; it becomes slow after consuming several times as much |
 //!
-//! So no publish waits for long, and nothing waits in a circle for ever, not even clients that acknowledge a message only when their answer to it has been
+//! So waits are short and cannot deadlock, even if a client acknowledges a message only after its own reply has been
 //! acknowledged.
 
 use crate::ids::Slot;
@@ -24,34 +25,34 @@ use alloc::vec::Vec;
 use core::time::Duration;
 use hashbrown::HashMap;
 
-/// Of so many receivers of a message the slowest one is not waited for: what it costs the others would be out of proportion.
+/// For every this many receivers of a message, one slow receiver is ignored, so that it does not delay all others.
 const RECEIVERS_PER_STRAGGLER: usize = 20;
 
-/// Messages that a stalled receiver has to take, for each publish that it has kept waiting, until it is waited for again. So one that is too slow for
-/// good holds its publishers up for a small part of the time.
+/// Messages that a stalled receiver must consume, per publish it blocked, before publishers wait for it again. So a
+/// permanently slow receiver blocks them only for a small fraction of the time.
 const PROBATION: u64 = 8;
 
-/// What operators are told of a receiver.
+/// Log messages for slow and stalled receivers.
 const SLOW: &str = "it takes messages more slowly than they come: they are queued, and its publishers wait for it when half of \
                     inbox_messages_max or inbox_bytes_max is reached";
 const STALLED: &str = "it has kept publishers waiting for stalled_subscriber_ms: they wait for it no more, and messages are \
                        dropped when its queue is full";
 
-/// What may wait for a receiver before its publishers do.
+/// The backlog that a receiver may have before its publishers wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Window {
     /// Messages.
     pub messages: usize,
     /// Their bytes.
     pub bytes: u64,
-    /// Messages and bytes that may wait for a slow one.
+    /// The limits in messages and bytes for a slow receiver.
     pub for_slow: (usize, u64),
-    /// So long it may need for as much; zero: nobody ever waits for it.
+    /// The time a receiver has to consume one window. Zero disables backpressure.
     pub patience: Duration,
 }
 
 impl Window {
-    /// A part of what a queue takes by these settings, so that there is room for what publishers have in flight.
+    /// A fraction of the tenant's queue limits, which leaves room for publishes in flight.
     pub fn of(settings: &TenantSettings) -> Self {
         Self {
             messages: (settings.inbox_messages_max as usize / 2).min(BEHIND_MESSAGES_MAX),
@@ -76,20 +77,20 @@ impl Window {
     }
 }
 
-/// What waits for a receiver.
+/// The messages queued for a receiver.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Backlog {
     /// Messages.
     pub messages: usize,
     /// Their bytes.
     pub bytes: u64,
-    /// Messages that have left the queue so far, from some number on.
+    /// Counts the messages that have left the queue. Only differences are meaningful.
     pub taken: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// Its time runs until then; as listed in [`Pace::due`].
+    /// Progress is measured until this deadline, which is also in [`Pace::due`].
     Timed(Instant),
     Slow,
     Stalled,
@@ -100,16 +101,17 @@ struct Receiver<W> {
     window: Window,
     /// The oldest first.
     waiters: VecDeque<W>,
-    /// As it was seen last.
+    /// The last observed backlog.
     backlog: Backlog,
-    /// What it had taken when it got its time, and how much more it is to take until that is over, or to be stalled no more.
+    /// `start` is the consumed count when the state began. `goal` is how many more messages the receiver must consume
+    /// to meet the deadline, or to leave the stalled state.
     start: u64,
     goal: u64,
     state: State,
 }
 
 impl<W> Receiver<W> {
-    /// Gives it time for a window's worth, or for what waits for it if that is less. Returns when that is over.
+    /// Starts a period in which to consume one window, or the whole backlog if that is less. Returns the deadline.
     fn begin(&mut self, now: Instant) -> Instant {
         self.start = self.backlog.taken;
         self.goal = self.window.messages.min(self.backlog.messages) as u64;
@@ -119,7 +121,7 @@ impl<W> Receiver<W> {
     }
 }
 
-/// Who waits for whom; see the module's page.
+/// The receivers that are behind, and the publishes that wait for each.
 #[derive(Debug)]
 pub struct Pace<W> {
     receivers: HashMap<Slot, Receiver<W>>,
@@ -133,12 +135,12 @@ impl<W> Default for Pace<W> {
 }
 
 impl<W> Pace<W> {
-    /// Nobody is behind, as far as anybody had to wait for it.
+    /// Whether no receiver is being tracked.
     pub fn is_idle(&self) -> bool {
         self.receivers.is_empty()
     }
 
-    /// Whether a receiver that is behind is waited for.
+    /// Whether publishers should wait for this receiver, which is behind.
     pub fn counts(&self, receiver: Slot, backlog: &Backlog) -> bool {
         self.receivers.get(&receiver).is_none_or(|of| match of.state {
             State::Timed(_) => true,
@@ -147,13 +149,14 @@ impl<W> Pace<W> {
         })
     }
 
-    /// Has `waiter` wait for a receiver that counts and is behind.
+    /// Makes `waiter` wait for a receiver that is behind, and for which [`Self::counts`] is true.
     pub fn wait(&mut self, now: Instant, receiver: Slot, window: Window, backlog: Backlog, waiter: W) {
         let new = || Receiver { window, waiters: VecDeque::new(), backlog, start: 0, goal: 0, state: State::Slow };
         let of = self.receivers.entry(receiver).or_insert_with(new);
         of.window = window;
         of.waiters.push_back(waiter);
-        // What it has taken is for `look` to count, unless it was within its window until now: then publishes that did not wait have used that room.
+        // Leave consumed messages for `look` to count, unless the receiver was within its window until now. In that
+        // case, publishes that did not wait have already used the room.
         let was_within = backlog.messages == window.messages + 1;
         of.backlog = if was_within { backlog } else { Backlog { taken: of.backlog.taken, ..backlog } };
         if !matches!(of.state, State::Timed(_)) {
@@ -162,7 +165,7 @@ impl<W> Pace<W> {
         }
     }
 
-    /// A receiver may have taken messages, or has left, if there is no `backlog`. Returns those who go on.
+    /// Updates a receiver's backlog; `None` means that it has left. Returns the released waiters.
     pub fn look(&mut self, receiver: Slot, backlog: Option<Backlog>) -> VecDeque<W> {
         let Some(of) = self.receivers.get_mut(&receiver) else { return VecDeque::new() };
         if let Some(backlog) = backlog.filter(|backlog| !of.window.is_regained_by(backlog)) {
@@ -181,18 +184,19 @@ impl<W> Pace<W> {
         self.receivers.remove(&receiver).map(|of| of.waiters).unwrap_or_default()
     }
 
-    /// Everybody has left. Returns those who waited.
+    /// Removes all receivers. Returns all waiters.
     pub fn end(&mut self) -> VecDeque<W> {
         self.due.clear();
         self.receivers.drain().flat_map(|(_, of)| of.waiters).collect()
     }
 
-    /// When [`Self::expire`] wants to be called next.
+    /// When [`Self::expire`] should be called next.
     pub fn next_timeout(&self) -> Option<Instant> {
         self.due.first().map(|(at, _)| *at)
     }
 
-    /// Receivers that are slow or have stalled, which of both in words, and those who need not wait for them any more.
+    /// Handles expired deadlines. Returns each newly slow or stalled receiver, with a log message and the released
+    /// waiters.
     pub fn expire(&mut self, now: Instant) -> Vec<(Slot, &'static str, VecDeque<W>)> {
         let mut stalled = Vec::new();
         while let Some(&(at, receiver)) = self.due.first()
@@ -216,8 +220,8 @@ impl<W> Pace<W> {
     }
 }
 
-/// Of the receivers of one message that are `behind`, by how many messages, the one that its publisher waits for: the one that has most before it, but for the slowest
-/// twentieth of all `receivers`.
+/// Chooses the receiver that a publisher waits for. `behind` lists the receivers that are behind, with their backlogs.
+/// The largest backlog wins, after skipping the slowest twentieth of all `receivers`.
 pub fn pacemaker(behind: &mut [(usize, Slot)], receivers: usize) -> Option<Slot> {
     let stragglers = receivers / RECEIVERS_PER_STRAGGLER;
     if behind.len() <= stragglers {

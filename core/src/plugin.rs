@@ -1,4 +1,4 @@
-//! What can be plugged in: authentication (answers later, by request id), authorisation (answers at once, from memory).
+//! Plugin interfaces: authentication (asynchronous, by request id) and authorisation (synchronous, from memory).
 //!
 //! Both fail closed: an error, a timeout or an unreadable source denies.
 
@@ -20,7 +20,7 @@ pub enum Action {
     Subscribe,
 }
 
-/// Allow or deny; the first rule that applies decides, none denies if any rule exists.
+/// Allow or deny. The first matching rule decides. If there are rules and none matches, access is denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Effect {
     /// The action is permitted.
@@ -40,27 +40,28 @@ pub struct Rule {
     pub pattern: Box<str>,
 }
 
-/// The answer to a permission question.
+/// The result of a permission check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Verdict {
     /// Permitted as a whole.
     Allowed,
-    /// A subscription is permitted, but some topics its filter covers are not: ask again for each delivery.
+    /// A subscription is permitted, but some topics its filter covers are not: check each delivery.
     Partly,
-    /// The filter of a subscription reaches beyond what is permitted: some topics that it covers are. It is refused, or permitted as [`Verdict::Partly`].
+    /// Only some topics of the subscription's filter are permitted. The subscription is refused, or treated as
+    /// [`Verdict::Partly`].
     Beyond,
     /// Refused.
     Denied,
 }
 
-/// Answers permission questions from memory; called on shards, so it must not block.
+/// Checks permissions from memory; called on shards, so it must not block.
 pub trait Authorizer: Send + Sync + core::fmt::Debug {
-    /// May `client` do `action` on `topic`? `topic` is a topic filter for subscriptions (without any `$share` prefix) and
-    /// a topic name for publishing and for deliveries.
+    /// May `client` do `action` on `topic`? `topic` is a topic filter for subscriptions (without any `$share` prefix)
+    /// and a topic name for publishing and for deliveries.
     fn check(&self, client: &ClientInfo, action: Action, topic: &str) -> Verdict;
 }
 
-/// What a CONNECT (or the AUTH packets after it) tells an authentication chain.
+/// The input to an authentication chain, from CONNECT or a later AUTH packet.
 #[derive(Clone, Debug)]
 pub struct AuthRequest {
     /// Listener on which the client arrived; chooses the chain.
@@ -71,7 +72,7 @@ pub struct AuthRequest {
     pub transport: Transport,
     /// Peer address.
     pub peer: Option<SocketAddr>,
-    /// Why the client need not be where `peer` is, in words: a proxy has passed the connection on, or a web page has opened it. None if it is there.
+    /// Why `peer` may not be the real client, if so: a proxy forwarded the connection, or a web page opened it.
     pub elsewhere: Option<Box<str>>,
     /// Client identifier, assigned already if the client sent none.
     pub client_id: Box<str>,
@@ -94,16 +95,16 @@ pub struct EnhancedAuth {
     pub data: Option<Box<[u8]>>,
     /// Opaque state the provider returned with its last `Continue`; none on the first step.
     pub state: Option<Box<[u8]>>,
-    /// Who the session belongs to that re-authenticates, if this is not a CONNECT: it stays with that tenant and user.
+    /// The session's identity, for a re-authentication. Its tenant and user cannot change.
     pub reauthenticates: Option<Client>,
 }
 
 /// How an authentication step ended.
 #[derive(Debug)]
 pub enum AuthOutcome {
-    /// The client is who it says.
+    /// The client is authenticated.
     Granted(Box<Grant>),
-    /// The exchange goes on: send AUTH 0x18 with this data.
+    /// The exchange continues: send AUTH 0x18 with this data.
     Continue {
         /// Authentication Data for the client.
         data: Option<Box<[u8]>>,
@@ -140,7 +141,7 @@ pub enum Refusal {
     BadCredentials,
     /// Known, but not admitted: 0x87.
     NotAuthorized,
-    /// Known, but not by this client id: 0x85.
+    /// Known, but not allowed to use this client id: 0x85.
     ClientId,
     /// Banned: 0x8A.
     Banned,
@@ -156,7 +157,7 @@ pub trait Authenticator {
     /// Begins a step, and answers at once if it can.
     fn start(&mut self, req: ReqId, request: AuthRequest, now: Instant) -> Option<AuthOutcome>;
 
-    /// What dates in credentials are compared with from now on; until then a calendar that shows what `now` says.
+    /// Sets the calendar used to check dates in credentials. Until the first call, the date equals `now`.
     fn set_calendar(&mut self, _calendar: Calendar) {}
 
     /// The client has gone: the answer to `req` is no longer wanted.

@@ -24,12 +24,12 @@ use alloc::rc::Rc;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-/// How a subscription wants its messages.
+/// The delivery options of a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SubOptions {
     /// Granted QoS: the highest its messages are delivered with.
     pub qos: QoS,
-    /// The subscriber's own messages are not for it [MQTT5-3.8.3-3].
+    /// Do not deliver the subscriber's own messages [MQTT5-3.8.3-3].
     pub no_local: bool,
     /// Keep the retain flag as published [MQTT5-3.3.1-13].
     pub retain_as_published: bool,
@@ -51,20 +51,20 @@ pub struct GroupName {
 /// Who gets the messages of a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Receiver {
-    /// The live subscribers of one filter on one shard; the shard fans out from this place of its fan-out table.
+    /// The live subscribers of one filter on one shard; the shard fans out from this slot of its fan-out table.
     Live {
         /// Shard that fans out.
         shard: ShardId,
-        /// Place in its fan-out table.
+        /// Slot in its fan-out table.
         slot: Slot,
     },
     /// One persistent session's subscription, stored at its inbox.
     Inbox {
         /// Range that holds the inbox.
         range: RangeIdx,
-        /// The inbox's place in that range.
+        /// The inbox's slot in that range.
         inbox: Slot,
-        /// The subscription's place in the inbox.
+        /// The subscription's index in the inbox.
         subscription: u32,
     },
     /// Subscribers of a shard of another node, which fans out there.
@@ -97,7 +97,7 @@ impl GroupMatch {
         !self.away.is_empty() && self.away.binary_search_by(|away| (*away as usize).cmp(&at)).is_ok()
     }
 
-    /// The place of the `nth` member that is not away.
+    /// The position of the `nth` member that is not away.
     pub fn nth_there(&self, nth: usize) -> usize {
         // `away[k] - k` connected members come before the kth disconnected one.
         let (mut low, mut high) = (0, self.away.len());
@@ -113,18 +113,18 @@ impl GroupMatch {
     }
 }
 
-/// Places of one shard's fan-out table; shared because they cross shards with each message.
+/// Slots of one shard's fan-out table; shared because they cross shards with each message.
 pub type LivePlaces = Arc<[Slot]>;
 
-/// Places (inbox, subscription) in one range; shared because they cross shards with each message.
+/// Pairs of inbox and subscription in one range; shared because they cross shards with each message.
 pub type InboxPlaces = Arc<[(Slot, u32)]>;
 
-/// Everybody a topic's messages go to, grouped the way they are delivered.
+/// All receivers of a topic, grouped by delivery path.
 #[derive(Debug, Default)]
 pub struct Matches {
-    /// Live subscribers: per shard the places of its fan-out table, shards ascending.
+    /// Live subscribers: per shard the slots of its fan-out table, shards ascending.
     pub live: Vec<(ShardId, LivePlaces)>,
-    /// Persistent sessions: per range the (inbox, subscription) places, ranges ascending.
+    /// Persistent sessions: per range the (inbox, subscription) pairs, ranges ascending.
     pub inboxes: Vec<(RangeIdx, InboxPlaces)>,
     /// Other nodes with subscribers, ascending: each gets the message once.
     pub nodes: Vec<NodeIdx>,
@@ -133,7 +133,7 @@ pub struct Matches {
 }
 
 impl Matches {
-    /// Nobody listens.
+    /// Whether there are no receivers.
     pub const fn is_empty(&self) -> bool {
         self.live.is_empty() && self.inboxes.is_empty() && self.nodes.is_empty() && self.groups.is_empty()
     }
@@ -146,7 +146,7 @@ pub enum PortError {
     QuotaExceeded,
     /// The session is no longer the owner of what it asked about.
     NotOwner,
-    /// Not now; the client may retry: 0x83.
+    /// Temporarily unavailable; the client may retry: 0x83.
     Unavailable,
     /// A member of a shared group leaves the message to the others, and reports its standing.
     Declined(Standing),
@@ -184,7 +184,7 @@ pub struct Out<M> {
 }
 
 impl<M> Out<M> {
-    /// Whether there is nothing.
+    /// Whether there are no effects.
     pub fn is_empty(&self) -> bool {
         self.sends.is_empty() && self.remote.is_empty() && self.completions.is_empty()
     }
@@ -204,7 +204,7 @@ pub enum Completion {
         /// The request.
         req: ReqId,
     },
-    /// The connection must go: another one has registered its client id. Answer with [`SessionDict::unregister`].
+    /// The connection must close: another one has registered its client id. Answer with [`SessionDict::unregister`].
     Kick {
         /// Connection on this shard.
         conn: ConnRef,
@@ -227,7 +227,7 @@ pub enum Completion {
     Attached {
         /// The request.
         req: ReqId,
-        /// The inbox and what it remembers.
+        /// The inbox and its session state.
         result: Result<Box<Attached>, PortError>,
     },
     /// [`Inbox::detach`] or [`Inbox::discard`] is done.
@@ -350,7 +350,7 @@ pub enum Completion {
     Event(crate::event::Event),
 }
 
-/// One retained message with its publisher, whose permission is asked again before each delivery.
+/// One retained message with its publisher, whose permission is checked again before each delivery.
 #[derive(Clone, Debug)]
 pub struct RetainedMessage {
     /// The message.
@@ -359,12 +359,12 @@ pub struct RetainedMessage {
     pub publisher: Client,
 }
 
-/// Where a search for retained messages goes on.
+/// A cursor for continuing a search for retained messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RetainedRest {
     /// The range that is next.
     pub range: RangeIdx,
-    /// The first topic in it that was not looked at.
+    /// The first topic in that range that has not been visited.
     pub topic: Box<str>,
     /// Messages that may still be found, and their bytes; `u64::MAX` = no limit.
     pub within: (u64, u64),
@@ -442,7 +442,7 @@ pub trait Services: SessionDict + Dist + Inbox + Retain {
     /// Fires what is due.
     fn handle_timeout(&mut self, now: Instant);
 
-    /// When [`Services::handle_timeout`] wants to be called next.
+    /// When [`Services::handle_timeout`] should be called next.
     fn next_timeout(&self) -> Option<Instant>;
 
     /// Takes the results of the storage. Returns true if there were any.
@@ -452,7 +452,7 @@ pub trait Services: SessionDict + Dist + Inbox + Retain {
     /// and call this again, because the next turn may be far away.
     fn end_turn(&mut self, now: Instant) -> bool;
 
-    /// Whether [`Services::poll`] would find nothing. To be asked after announcing a park and before parking.
+    /// Whether [`Services::poll`] would find nothing. Call it after announcing a park and before parking.
     fn is_quiet(&self) -> bool;
 
     /// Whether the state of an earlier process is restored. Clients are admitted when this holds on all shards.
@@ -470,7 +470,7 @@ pub trait Services: SessionDict + Dist + Inbox + Retain {
     /// Sets the calendar for stored dates. Until the first call, dates equal `now`.
     fn set_calendar(&mut self, _calendar: Calendar) {}
 
-    /// Other nodes have come or gone.
+    /// The membership has changed.
     fn set_nodes(&mut self, now: Instant, nodes: &Arc<Nodes>);
 
     /// A link is up. Nothing that an earlier link carried is assumed to have arrived. `is_current` says that the other
@@ -500,7 +500,7 @@ pub trait Services: SessionDict + Dist + Inbox + Retain {
 /// The cluster as one shard sees it at this moment.
 #[derive(Clone, Copy, Debug)]
 pub struct ClusterView<'a> {
-    /// Sessions of a node that dies go on elsewhere.
+    /// Whether sessions fail over to other nodes.
     pub is_replicated: bool,
     /// Every range has an announced leader. If not, [`Dist::matches`] may lack persistent sessions.
     pub are_ranges_led: bool,

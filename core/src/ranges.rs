@@ -5,38 +5,38 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// A replica, as its node knows it.
+/// The state of a replica, as reported by its node.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ReplicaReport {
-    /// Of which range.
+    /// The range.
     pub range: RangeId,
-    /// On which node.
+    /// The replica's node.
     pub node: NodeId,
-    /// Who leads the range, as far as is known there.
+    /// The leader, if the replica knows one.
     pub leader: Option<NodeId>,
-    /// For how long nobody has, in milliseconds; zero if somebody does.
+    /// Milliseconds without a leader; zero if there is one.
     pub leaderless_ms: u64,
     /// The newest term it has seen.
     pub term: u64,
     /// Term of the last entry of its log.
     pub last_term: u64,
-    /// Index of that.
+    /// Index of the last entry of its log.
     pub last_index: u64,
-    /// Up to where its log is known to be committed.
+    /// The commit index.
     pub committed: u64,
-    /// Up to where it is applied.
+    /// The applied index.
     pub applied: u64,
     /// Entries in its log; those before are in the checkpoint only.
     pub log_entries: u64,
-    /// Who votes.
+    /// The voters.
     pub voters: Vec<NodeId>,
-    /// Who voted before the change under way.
+    /// The old voters, during a membership change.
     pub outgoing: Vec<NodeId>,
-    /// Who is only sent the log.
+    /// The learners.
     pub learners: Vec<NodeId>,
-    /// How many entries the other members are not known to have, if it leads.
+    /// On the leader, the number of entries that each other member has not acknowledged.
     pub lags: Vec<(NodeId, u64)>,
-    /// What the range holds, where that is in memory: on the node that serves it.
+    /// The size of the range's data. Only the node that serves the range reports it.
     pub held: Option<Held>,
 }
 
@@ -54,7 +54,7 @@ pub struct Held {
     pub sessions: u64,
     /// Messages queued in them, or retained ones.
     pub messages: u64,
-    /// Bytes of these.
+    /// Bytes of these messages.
     pub bytes: u64,
 }
 

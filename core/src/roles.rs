@@ -1,14 +1,14 @@
-//! What a node does for its cluster, and whether it still takes on anything new.
+//! A node's roles and drain state.
 
 use core::fmt;
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// A set of things that a node does.
+/// A set of roles.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Roles(u8);
 
 impl Roles {
-    /// Nothing but to know who is there: a node for others to find the cluster through.
+    /// Membership only, for a node that serves just as a seed.
     pub const NONE: Self = Self(0);
     /// Clients connect to it.
     pub const MQTT: Self = Self(1);
@@ -20,10 +20,10 @@ impl Roles {
     pub const SESSION_DICT: Self = Self(1 << 3);
     /// It has an admin endpoint.
     pub const API: Self = Self(1 << 4);
-    /// Everything.
+    /// All roles.
     pub const ALL: Self = Self(0b1_1111);
 
-    /// Each role by the name that an operator gives it.
+    /// Each role with its name in the configuration.
     pub const NAMED: [(&'static str, Self); 5] = [
         ("mqtt", Self::MQTT),
         ("inbox", Self::INBOX),
@@ -32,24 +32,24 @@ impl Roles {
         ("api", Self::API),
     ];
 
-    /// Whether all of these are among them.
+    /// Whether the set contains all of `roles`.
     pub const fn has(self, roles: Self) -> bool {
         self.0 & roles.0 == roles.0
     }
 
-    /// These and those.
+    /// The union with `roles`.
     #[must_use]
     pub const fn with(self, roles: Self) -> Self {
         Self(self.0 | roles.0)
     }
 
-    /// These without those.
+    /// The set without `roles`.
     #[must_use]
     pub const fn without(self, roles: Self) -> Self {
         Self(self.0 & !roles.0)
     }
 
-    /// Their names.
+    /// The names of the roles in the set.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
         Self::NAMED.into_iter().filter(move |(_, role)| self.has(*role)).map(|(name, _)| name)
     }
@@ -61,24 +61,24 @@ impl fmt::Debug for Roles {
     }
 }
 
-/// What others may expect of a node.
+/// The roles and drain state that a node advertises.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Duties {
-    /// What it does.
+    /// The node's roles.
     pub roles: Roles,
-    /// It is to go: it takes on nothing new, and gives away what it has.
+    /// The node accepts no new work, and hands its current work to other nodes.
     pub is_draining: bool,
 }
 
 impl Default for Duties {
-    /// Of a node like any other.
+    /// All roles, not draining.
     fn default() -> Self {
         Self { roles: Roles::ALL, is_draining: false }
     }
 }
 
 impl Duties {
-    /// Whether it takes on something new of this kind.
+    /// Whether the node accepts new work for `role`.
     pub const fn takes_on(self, role: Roles) -> bool {
         self.roles.has(role) && !self.is_draining
     }

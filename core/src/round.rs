@@ -1,12 +1,14 @@
-//! Which member of a shared group gets a message.
+//! The search for a member of a shared group that can accept a message.
 //!
-//! The message goes round the group. Each member that is asked takes it, or declines and says how it stands ([`Standing`]). After a round it is known who stands best, and the next one
-//! begins there and asks no more than that. So a queue is full before a message is dropped only if all are; and since each round asks less than the one before, there are four at most, and
-//! most messages need one question.
+//! A *round* offers the message to each member in turn, together with a threshold. A member accepts if its [`Standing`]
+//! is at least as good as the threshold. Otherwise it declines and reports its standing. If all decline, the next round
+//! starts at the best member, with that member's standing as the threshold. So a message is dropped only if the queues
+//! of all members that were tried are full. Each round relaxes the threshold, so there are at most four. Most messages
+//! need a single offer.
 
 use crate::rng::Prng;
 
-/// How a member of a group stands to take a message, the best first.
+/// How ready a group member is for a message. Ordered from best to worst, so smaller is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Standing {
     /// It is connected, and would send the message at once.
@@ -17,7 +19,7 @@ pub enum Standing {
     Away,
     /// Its queue is full: it would drop the message.
     Full,
-    /// It is no member any more.
+    /// It has left the group.
     Gone,
 }
 
@@ -32,33 +34,34 @@ impl Standing {
     }
 }
 
-/// Questions to other shards after which whoever is connected and has room will do: in a large group where all are busy, each message would cost one for each member.
+/// After this many offers to other shards, a busy member is accepted too. Otherwise, in a large group where all are
+/// busy, each message would cost one request per member.
 const QUESTIONS_FOR_THE_BEST: u8 = 8;
 
-/// Questions after which the best of those asked gets the message, whatever the others would say.
+/// After this many offers to other shards, the round ends early if an acceptable member has been seen.
 const QUESTIONS_MAX: u8 = 64;
 
-/// How far a message has come on its way round a group.
+/// The state of the search for one message.
 #[derive(Clone, Debug)]
 pub struct Round {
-    /// The member whose turn it is.
+    /// The index of the current member.
     at: u32,
-    /// Members that have not been asked in this round, this one included.
+    /// Members not yet tried in this round, including the current one.
     left: u32,
-    /// With which standing, at worst, a member takes the message in this round, and in any.
+    /// The threshold: the worst standing that is accepted in this round.
     worst: Standing,
     limit: Standing,
     questions: u8,
-    /// The best of those that have declined in this round, and its place.
+    /// The standing and index of the best member that has declined in this round.
     best: (Standing, u32),
-    /// Those that stand as well, of which it was drawn.
+    /// The number of members tied for `best`. One of them is chosen by reservoir sampling.
     equals: u32,
     rng: Prng,
 }
 
 impl Round {
-    /// The first round through `members`, of which there is one at least, from this one on. Nobody takes the message who stands worse than `limit`. With `rng` one is drawn of those who
-    /// stand equally well.
+    /// Starts the first round at index `at` of a non-empty group, with the threshold `worst`. No round accepts a
+    /// standing worse than `limit`. `rng` breaks ties.
     ///
     /// # Panics
     /// If a group has 2^32 members.
@@ -69,30 +72,30 @@ impl Round {
         Self { at, left, worst: worst.min(limit), limit, questions: 0, best, equals: 0, rng }
     }
 
-    /// The place of the member whose turn it is.
+    /// The index of the current member.
     #[must_use]
     pub const fn at(&self) -> usize {
         self.at as usize
     }
 
-    /// With which standing, at worst, it takes the message.
+    /// The threshold for an offer to a member on this shard.
     #[must_use]
     pub const fn worst(&self) -> Standing {
         self.worst
     }
 
-    /// Likewise, if it is asked on another shard.
+    /// Counts an offer to a member on another shard, and returns the threshold to send with it.
     pub fn question(&mut self) -> Standing {
         self.questions = self.questions.saturating_add(1);
         if self.questions > QUESTIONS_FOR_THE_BEST { self.worst.max(Standing::Busy) } else { self.worst }
     }
 
-    /// The member whose turn it was has declined: it is that of the next one. True if a new round begins.
+    /// Records that the current member has declined, and advances to the next. Returns true if a new round begins.
     ///
     /// # Errors
-    /// If nobody is left who stands well enough: how the best of them stands.
+    /// The best standing seen, if no member is within the limit.
     pub fn declined(&mut self, standing: Standing, members: usize) -> Result<bool, Standing> {
-        // Whatever a node says, each round is the last of its kind.
+        // A decline always counts as worse than the threshold, so the search ends even if a peer misreports.
         let standing = standing.max(self.worst.worse());
         self.equals = if standing < self.best.0 { 1 } else { self.equals + u32::from(standing == self.best.0) };
         if standing <= self.best.0 && self.rng.below(self.equals.into()) == 0 {
@@ -120,7 +123,7 @@ mod tests {
     use Standing::{Away, Busy, Full, Gone, Ready};
     use alloc::vec::Vec;
 
-    /// Who takes a message, and how many were asked.
+    /// Returns the member that accepts, and the number of offers.
     fn offered(members: &[Standing], from: usize, limit: Standing) -> (Result<usize, Standing>, usize) {
         let (mut round, mut asked) = (Round::new(from, members.len(), Ready, limit, Prng::new(7)), 0);
         loop {
@@ -180,7 +183,7 @@ mod tests {
     fn it_ends_however_members_change_their_minds() {
         let mut round = Round::new(0, 2, Ready, Full, Prng::new(7));
         let mut rounds = Vec::new();
-        // Each says that it would take the message, and does not when it is asked.
+        // Each member reports an acceptable standing, but declines every offer.
         while let Ok(is_new) = round.declined(Ready, 2) {
             rounds.extend(is_new.then_some(round.worst()));
         }

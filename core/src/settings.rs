@@ -7,18 +7,19 @@ use alloc::string::String;
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use serde::{Deserialize, Serialize};
 
-/// To whom a session belongs, within its tenant.
+/// The owner of a session, within its tenant.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SessionOwner {
-    /// To the user who made it: another one with the same client id has a session of their own.
+    /// The user who created it. Another user with the same client id gets a separate session.
     #[default]
     User,
-    /// To whoever connects with its client id.
+    /// Any user who connects with its client id.
     ClientId,
 }
 
-/// Behaviour of the broker towards one tenant's clients. Every field is a key of `[tenant_defaults]` and `[tenant.NAME]`.
+/// Behaviour of the broker towards one tenant's clients. Every field is a key of `[tenant_defaults]` and
+/// `[tenant.NAME]`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TenantSettings {
@@ -48,11 +49,11 @@ pub struct TenantSettings {
     pub shared_subscription_enabled: bool,
     /// Grant subscriptions to filters of which only a part is permitted, and leave out the rest.
     pub partial_subscription_enabled: bool,
-    /// To whom a session belongs.
+    /// Who owns a session.
     pub session_owner: SessionOwner,
     /// Where the tenant's clients are sent instead (Server Reference, at most 65,535 bytes); empty = they stay here.
     pub redirect_to: String,
-    /// Whether they are told to stay there: 0x9D instead of 0x9C.
+    /// Whether the redirect is permanent: 0x9D instead of 0x9C.
     pub redirect_permanently: bool,
     /// Highest QoS clients may publish with and are granted.
     pub maximum_qos: u8,
@@ -74,7 +75,7 @@ pub struct TenantSettings {
     pub receive_maximum: u16,
     /// QoS 1 and 2 messages in flight to one client at most, even if its Receive Maximum is larger.
     pub send_maximum: u16,
-    /// The same for a client of MQTT 3 once it is sent QoS 2: it cannot say how many it takes.
+    /// The in-flight limit for an MQTT 3 client once it is sent QoS 2. Such a client has no Receive Maximum.
     pub mqtt_3_qos2_send_maximum: u16,
     /// Bytes per second accepted from one connection; 0 = unlimited.
     pub inbound_bytes_per_s_max: u64,
@@ -84,13 +85,13 @@ pub struct TenantSettings {
     pub will_bytes_max: u32,
     /// Largest payload of a publish, in bytes; the server's Maximum Packet Size leaves room for topic and properties.
     pub payload_bytes_max: u32,
-    /// Disconnect clients that exceed Receive Maximum, Maximum Packet Size, or the limits of payloads and topics, as MQTT 5
-    /// has it; else they are read from later, or the one publish is refused.
+    /// Disconnect clients that exceed Receive Maximum, Maximum Packet Size, or the limits of payloads and topics, as
+    /// MQTT 5 specifies. Otherwise reading is paused, or only that publish is refused.
     pub disconnect_on_excess: bool,
     /// MQTT 3.x only: seconds without acknowledgement before a live client gets the message again; 0 = never (MQTT 5
     /// forbids it [MQTT5-4.4.0-1]).
     pub resend_timeout_s: u32,
-    /// MQTT 3.x only: how often at most; the message stays in flight afterwards.
+    /// MQTT 3.x only: the maximum number of resends; the message stays in flight afterwards.
     pub resend_times_max: u32,
     /// Most filters in one SUBSCRIBE or UNSUBSCRIBE.
     pub filters_per_packet_max: u32,
@@ -112,8 +113,8 @@ pub struct TenantSettings {
     pub inbox_messages_max: u32,
     /// Most bytes queued for one session.
     pub inbox_bytes_max: u64,
-    /// Publishers of QoS 1 and 2 wait for a connected subscriber that is behind, unless it keeps them waiting for longer than this, in
-    /// milliseconds; 0 = they never wait.
+    /// Publishers of QoS 1 and 2 wait for a connected subscriber that is behind, unless it keeps them waiting for
+    /// longer than this, in milliseconds; 0 = they never wait.
     pub stalled_subscriber_ms: u32,
     /// When the queue is full, drop the oldest QoS 0 message for the new one.
     pub qos0_drop_oldest: bool,
@@ -240,7 +241,7 @@ macro_rules! resources {
             /// Every resource, in the order of [`Resource::index`].
             pub const ALL: &'static [Self] = &[$(Self::$variant),*];
 
-            /// Place in the quota's tables.
+            /// Index in the quota's tables.
             pub const fn index(self) -> usize { self as usize }
 
             /// The key in `[tenant.NAME.quota]`, also the metric's label.
@@ -359,7 +360,7 @@ impl Quota {
         self.used[resource.index()].load(Ordering::Relaxed)
     }
 
-    /// Takes `amount` of a level, or takes nothing and says no. Give it back with [`Quota::release`].
+    /// Reserves `amount` of a level, or returns false and reserves nothing. Undo it with [`Quota::release`].
     pub fn acquire(&self, resource: Resource, amount: u64) -> bool {
         debug_assert!(!resource.is_rate());
         let limit = self.limit(resource);
@@ -379,12 +380,13 @@ impl Quota {
         admitted
     }
 
-    /// The key of the one among these that has said no since it was last asked for: for the log of whoever only hears that some limit was reached.
+    /// The key of the first resource in `among` that has refused a request, and clears that mark. Lets a caller that
+    /// only sees a quota error log which limit was reached.
     pub fn take_refusal(&self, among: &[Resource]) -> Option<&'static Setting> {
         among.iter().find(|one| self.has_refused[one.index()].swap(false, Ordering::Relaxed)).map(|one| one.setting())
     }
 
-    /// Counts `held` instead of `counted` of a level, whatever the limit says: for what can only be measured afterwards.
+    /// Replaces `counted` with `held` in a level, ignoring the limit. For usage that can only be measured afterwards.
     pub fn recount(&self, resource: Resource, counted: u64, held: u64) {
         debug_assert!(!resource.is_rate());
         let used = &self.used[resource.index()];

@@ -7,7 +7,7 @@ use alloc::sync::Arc;
 /// The tenant's name, from authentication.
 pub type TenantName = Arc<str>;
 
-/// Tenant of clients that authentication puts into no other.
+/// The tenant of clients to which authentication assigns none.
 pub const DEFAULT_TENANT: &str = "default";
 
 /// What the machines need to know of a tenant; replaced as a whole at reload.

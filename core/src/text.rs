@@ -1,7 +1,7 @@
-//! Text as editors, shells and other systems save it: with a byte-order mark or without, in UTF-8 or UTF-16, with any line ends.
+//! Decodes text files: UTF-8 or UTF-16, with or without a byte-order mark, with any line endings.
 //!
-//! Everything that people write for the broker comes through here, so that a file means the same however it was saved. What could be read
-//! in two ways is refused, with its line and the remedy.
+//! All files that users write for the broker are read through this module, so their encoding does not change their
+//! meaning. Ambiguous input is rejected with its line number and a remedy.
 
 use alloc::format;
 use alloc::string::String;
@@ -11,10 +11,10 @@ use core::fmt;
 /// The byte-order mark in UTF-8.
 const MARK: [u8; 3] = [0xEF, 0xBB, 0xBF];
 
-/// What old systems end a file with (Ctrl-Z), as `copy a+b` still does on Windows.
+/// The DOS end-of-file marker (Ctrl-Z), which `copy a+b` still appends on Windows.
 const END_OF_FILE: u8 = 0x1A;
 
-/// Why bytes are no text.
+/// A decoding error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NotText {
     /// The line, from 1.
@@ -31,7 +31,7 @@ impl fmt::Display for NotText {
 
 impl core::error::Error for NotText {}
 
-/// What `bytes` say, without marks, each line ended by a line feed.
+/// Decodes `bytes`, removes byte-order marks, and converts line endings to line feeds.
 ///
 /// # Errors
 /// [`NotText`] if they are neither UTF-8 nor UTF-16.
@@ -52,7 +52,8 @@ pub fn decode(bytes: Vec<u8>) -> Result<String, NotText> {
     })
 }
 
-/// The same for formats that leave room for anything between their own lines, as PEM does: what is not UTF-16 need not be UTF-8.
+/// Like [`decode`], but does not require valid UTF-8. For formats such as PEM that allow arbitrary bytes between their
+/// sections.
 ///
 /// # Errors
 /// [`NotText`] if UTF-16 is damaged.
@@ -67,8 +68,8 @@ pub fn plain(bytes: Vec<u8>) -> Result<Vec<u8>, NotText> {
     Ok(tidy(bytes))
 }
 
-/// The secret that a file holds. Text counts without its mark and the line breaks at its end. Anything else may be random bytes, and only
-/// one line break at its end does not count.
+/// Extracts a secret from a file's content. Text loses its byte-order mark and all trailing line breaks. Other content
+/// may be random bytes, so it loses at most one trailing line break.
 pub fn secret(bytes: Vec<u8>) -> Vec<u8> {
     let is_text = |text: &str| !text.trim_end_matches(['\r', '\n']).contains(|c: char| c.is_control() && c != '\t');
     let from_utf16 = Utf16::of(&bytes).and_then(|encoding| encoding.decode(&bytes).ok());
@@ -86,16 +87,17 @@ pub fn secret(bytes: Vec<u8>) -> Vec<u8> {
     bytes
 }
 
-/// How UTF-16 is laid out.
+/// A UTF-16 byte order.
 #[derive(Clone, Copy)]
 struct Utf16 {
-    /// Bytes of the mark.
+    /// Length of the byte-order mark.
     skip: usize,
     unit: fn([u8; 2]) -> u16,
 }
 
 impl Utf16 {
-    /// By its mark; or by its first two characters if these are of ASCII, as in all our formats: no other text has every other byte 0.
+    /// Detects UTF-16 by its byte-order mark, or by the zero bytes in two leading ASCII characters. All supported
+    /// formats start with ASCII.
     fn of(bytes: &[u8]) -> Option<Self> {
         match bytes {
             [0xFF, 0xFE, ..] => Some(Self { skip: 2, unit: u16::from_le_bytes }),
@@ -117,7 +119,8 @@ impl Utf16 {
     }
 }
 
-/// `bytes` without marks at the starts of lines, where joined files have them as well, and with line feeds for all line ends.
+/// Converts line endings to line feeds. Removes byte-order marks at the start of every line, because concatenated files
+/// have them there.
 fn tidy(bytes: Vec<u8>) -> Vec<u8> {
     if !bytes.contains(&b'\r') && !bytes.windows(MARK.len()).any(|window| window == MARK) {
         return bytes;

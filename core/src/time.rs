@@ -3,9 +3,9 @@
 use core::ops::{Add, Sub};
 use core::time::Duration;
 
-/// Microseconds since the Unix epoch, read once at process start and advanced by the monotonic clock: it never goes
-/// back within a process, and no step of the wall clock touches it. All time-outs are reckoned in it. It means nothing to others: a moment that is stored,
-/// or that somebody outside has named, passes through the process's [`Calendar`].
+/// Microseconds since the Unix epoch, read once at startup and then advanced by the monotonic clock. It never
+/// decreases, and wall-clock steps do not affect it. All timeouts use it. It is valid only within this process: stored
+/// and external times must be converted with [`Calendar`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub struct Instant(u64);
 
@@ -49,14 +49,15 @@ impl Sub<Duration> for Instant {
     }
 }
 
-/// How the time of day stands to the [`Instant`]s of this process. The driver looks at the wall clock again and again and tells machines when this changes.
+/// The offset between the wall clock and this process's [`Instant`]s. The driver polls the wall clock, and notifies the
+/// state machines when the offset changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Calendar {
     ahead_us: i64,
 }
 
 impl Calendar {
-    /// By so many microseconds the time of day is ahead of this process's instants, or behind them.
+    /// A wall clock that is `ahead_us` microseconds ahead of this process's instants, or behind if negative.
     pub const fn ahead_by(ahead_us: i64) -> Self {
         Self { ahead_us }
     }
@@ -66,22 +67,22 @@ impl Calendar {
         self.ahead_us
     }
 
-    /// What a calendar shows at a moment of this process.
+    /// Converts an instant of this process to wall-clock time.
     #[must_use]
     pub const fn date(self, at: Instant) -> Instant {
         Instant(at.0.saturating_add_signed(self.ahead_us))
     }
 
-    /// The moment of this process at which a calendar shows `date`.
+    /// Converts wall-clock time to an instant of this process.
     #[must_use]
     pub const fn moment(self, date: Instant) -> Instant {
-        // What never comes does not come nearer.
+        // `u64::MAX` means never, and is not shifted.
         if date.0 == u64::MAX { date } else { Instant(date.0.saturating_add_signed(self.ahead_us.saturating_neg())) }
     }
 }
 
-/// The earlier of two moments that need not come. (An iterator over options is what this replaces: `flatten().min()` over an array
-/// compiled to kilobytes of vector code and took a tenth of a busy broker's time.)
+/// The earlier of two optional deadlines. Avoid `flatten().min()` over an array: it compiles to kilobytes of vector
+/// code, and costs a tenth of a busy broker's CPU time.
 pub fn earlier(one: Option<Instant>, other: Option<Instant>) -> Option<Instant> {
     match (one, other) {
         (Some(one), Some(other)) => Some(one.min(other)),

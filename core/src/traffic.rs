@@ -1,8 +1,10 @@
-//! Traffic rules: which groups of nodes serve which tenants, and with which weights. Operators change them at run time; all nodes have the same, as records of the membership.
+//! Traffic rules: which groups of nodes serve which tenants, and with which weights. Operators change them at run time,
+//! and they reach all nodes as membership records.
 //!
-//! A rule is for one [`Service`] and for the tenants whose names begin with its prefix; of several the longest prefix counts. Of the rule's groups that have a node one is chosen for each
-//! client, by its weight: the same wherever that is asked, and as long as groups neither gain nor lose their last node. **A rule never leaves a tenant without a node**: if none of its
-//! groups has one, any node serves it.
+//! A rule applies to one [`Service`] and to the tenants whose names start with its prefix. The longest prefix wins.
+//! Each client is assigned, by weight, to one of the rule's groups that has a node. All nodes make the same choice, and
+//! it changes only when a group gains its first node or loses its last. **A rule never leaves a tenant without a
+//! node**: if all its groups are empty, any node serves the tenant.
 //!
 //! | record | text |
 //! |---|---|
@@ -19,31 +21,31 @@ use alloc::vec::Vec;
 use core::fmt;
 use core::str::FromStr;
 
-/// What keys of rules begin with.
+/// The key prefix of rule records.
 const RULES: &str = "traffic/";
 /// The highest weight of a group.
 const WEIGHT_MAX: u8 = 100;
-/// Groups of one node or one rule.
+/// Most groups of one node or one rule.
 const GROUPS_MAX: usize = 8;
-/// Bytes of a group's name.
+/// Longest group name, in bytes.
 const GROUP_BYTES_MAX: usize = 32;
-/// Bytes of a Server Reference that a node announces.
+/// Longest Server Reference that a node advertises, in bytes.
 const REFERENCE_BYTES_MAX: usize = 200;
 
-/// What tenants can be directed to.
+/// A service that traffic rules apply to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Service {
-    /// The nodes that their clients connect to.
+    /// Client connections.
     Mqtt,
-    /// The nodes that are asked for their retained messages by nodes without copies.
+    /// Lookups of retained messages by nodes that have no copy.
     Retain,
 }
 
 impl Service {
-    /// All of them.
+    /// All services.
     pub const ALL: [Self; 2] = [Self::Mqtt, Self::Retain];
 
-    /// What operators call it.
+    /// The name used in rules.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Mqtt => "mqtt",
@@ -60,7 +62,7 @@ impl Service {
     }
 }
 
-/// Why a text is no rule, or says nothing of a node.
+/// An invalid rule or node record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TrafficError(String);
 
@@ -136,10 +138,10 @@ impl FromStr for Weights {
     }
 }
 
-/// What a node says of itself.
+/// The groups and client address that a node advertises.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Place {
-    /// Groups that it is of.
+    /// The groups that the node belongs to.
     pub groups: Vec<Box<str>>,
     /// Where clients reach it: Server Reference [MQTT5-3.2.2.3.16].
     pub reference: Option<Box<str>>,
@@ -147,7 +149,7 @@ pub struct Place {
 
 impl Place {
     /// # Errors
-    /// If a group has no fit name, or there are too many of them.
+    /// If a group name is invalid, or there are too many groups.
     pub fn check_groups(&self) -> Result<(), TrafficError> {
         if self.groups.len() > GROUPS_MAX {
             return Err(TrafficError(format!("a node is of at most {GROUPS_MAX} groups")));
@@ -156,7 +158,7 @@ impl Place {
     }
 
     /// # Errors
-    /// If the reference is none.
+    /// If the reference is empty, too long, or not printable ASCII without spaces.
     pub fn check_reference(&self) -> Result<(), TrafficError> {
         let is_fit = |reference: &&str| {
             (1..=REFERENCE_BYTES_MAX).contains(&reference.len())
@@ -184,7 +186,7 @@ impl fmt::Display for Place {
 impl FromStr for Place {
     type Err = TrafficError;
 
-    /// What it does not know is of a newer version.
+    /// Ignores unknown fields, which a newer version may have added.
     fn from_str(text: &str) -> Result<Self, TrafficError> {
         let mut place = Self::default();
         for (name, value) in text.split(' ').filter_map(|part| part.split_once('=')) {
@@ -203,11 +205,11 @@ impl FromStr for Place {
 /// A rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rule {
-    /// Of which service.
+    /// The service it applies to.
     pub service: Service,
-    /// Of which tenants: those whose names begin so.
+    /// The prefix of the tenant names it applies to.
     pub prefix: Box<str>,
-    /// Who serves them.
+    /// The groups that serve these tenants.
     pub weights: Weights,
 }
 
@@ -217,14 +219,14 @@ impl Rule {
         format!("{RULES}{}/{prefix}", service.name())
     }
 
-    /// A record's rule, if it is one.
+    /// Parses a record. Returns `None` if it is not a rule.
     pub fn read(key: &str, text: &str) -> Option<Self> {
         let (service, prefix) = key.strip_prefix(RULES)?.split_once('/')?;
         Some(Self { service: service.parse().ok()?, prefix: prefix.into(), weights: text.parse().ok()? })
     }
 
-    /// The group for whoever has this `name`, of those that have a node. Each group draws as many lots as it weighs, the highest wins: so a change of one weight
-    /// moves no more than it has to.
+    /// Chooses a non-empty group for the hash `name`. Each group gets one hash per unit of weight, and the highest hash
+    /// wins. So changing a weight moves as few clients as possible.
     pub fn choose(&self, name: u64, has_node: impl Fn(&str) -> bool) -> Option<&str> {
         let lot = |group: &str, weight: u8| {
             (0..weight).map(|lot| keyed_hash(name, &[group.as_bytes(), &[lot]])).max().unwrap_or(0)
@@ -234,12 +236,12 @@ impl Rule {
     }
 }
 
-/// All rules, and what nodes say of themselves.
+/// All rules and node records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
-    /// In any order.
+    /// The rules, unordered.
     pub rules: Vec<Rule>,
-    /// Nodes that have said something.
+    /// The nodes that have a record.
     pub places: BTreeMap<NodeId, Place>,
 }
 
@@ -250,7 +252,7 @@ impl Traffic {
         self.rules.iter().filter(fits).max_by_key(|rule| rule.prefix.len())
     }
 
-    /// Whether a node is of a group.
+    /// Whether a node belongs to a group.
     pub fn is_of(&self, node: NodeId, group: &str) -> bool {
         self.places.get(&node).is_some_and(|place| place.groups.iter().any(|of| **of == *group))
     }

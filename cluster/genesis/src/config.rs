@@ -2,22 +2,22 @@
 
 use core::time::Duration;
 
-/// Timings of [`crate::Founding`]. None of them bears on what is decided, only on how soon.
+/// Timings of [`crate::Founding`]. They affect how soon a value is decided, never safety.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// From one question to a seed to the same question again.
+    /// The interval at which requests to seeds are resent.
     pub ask_interval: Duration,
-    /// A seed that was not heard for so long is not there.
+    /// A seed that has not replied for this long counts as unreachable.
     pub freshness: Duration,
-    /// Nodes that hear a majority at the same moment begin to propose within this time, so that one is first.
+    /// The maximum random delay before a proposal, so that nodes do not all propose at once.
     pub spread: Duration,
-    /// How long a proposer waits at most for the seeds that are not needed for a majority: whoever promises is a founder.
+    /// How long a proposer waits for promises beyond a majority. Every seed that promises becomes a founder.
     pub gather: Duration,
-    /// How long each step of a proposal may take the first time. Doubled with each failure, a few times: disks may be slow.
+    /// The initial timeout of each proposal phase. The first few failures double it, because disks may be slow.
     pub patience: Duration,
-    /// How long a node that has promised another to accept its proposal leaves it time.
+    /// How long a node refrains from proposing after it has seen another node's higher ballot.
     pub courtesy: Duration,
-    /// How long a node that knows its cluster waits at most for another to say the same.
+    /// How long a node that knows its cluster waits for a seed to confirm it.
     pub confirm: Duration,
 }
 

@@ -1,9 +1,9 @@
-//! One node's part in the genesis: acceptor, proposer and learner in one. See the crate's page.
+//! One node's Paxos state machine: acceptor, proposer and learner. See the crate documentation.
 //!
 //! Invariants:
-//! - what is decided never changes, and once it is known every question is answered with it;
-//! - whatever is said follows from a ledger that an earlier effect had kept;
-//! - a node proposes only what it may accept itself: when it promises another to wait, its own proposal is over.
+//! - the decided value never changes, and once known it is the answer to every request;
+//! - every message depends only on ledger state that an earlier effect has persisted;
+//! - a node proposes only what it may accept itself: a promise to another proposer ends its own proposal.
 
 use crate::config::Config;
 use crate::ledger::{Ballot, ClusterGenesis, Ledger, Vote};
@@ -15,53 +15,53 @@ use bifro_core::rng::Prng;
 use bifro_core::time::Instant;
 use core::time::Duration;
 
-/// How often the patience with a proposal is doubled at most.
+/// The maximum number of times that the phase timeout and the jitter are doubled.
 const DOUBLINGS: u32 = 4;
 
-/// What a node would have the cluster be. Its numbers are the host's to draw: nobody outside may guess them.
+/// The values that this node would propose. The host must generate the id and the seed unpredictably.
 #[derive(Clone, Debug)]
 pub struct Draft {
-    /// Not zero.
+    /// The cluster id; not zero.
     pub cluster: ClusterId,
     /// See [`ClusterGenesis::seed`].
     pub seed: u64,
-    /// At least one.
+    /// The number of ranges; at least one.
     pub ranges: u16,
 }
 
-/// One thing for the host to do, after all before it are done.
+/// An action for the host. Effects must be executed in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Write this to the disk. Nothing after it may be done before it is durable.
+    /// Write the ledger to disk. Later effects must wait until it is durable.
     Keep(Ledger),
-    /// Ask the seed at this place. Question and reply may be lost, late, and come more than once.
+    /// Send a request to a seed. Requests and replies may be lost, delayed or duplicated.
     Ask {
-        /// Its place in the seed list.
+        /// The index in the seed list.
         seat: usize,
-        /// What.
+        /// The request.
         question: Question,
     },
-    /// Reply to whoever has asked.
+    /// Send a reply.
     Reply {
-        /// As given with the question.
+        /// The token that was passed in with the request.
         asker: u64,
-        /// What.
+        /// The reply.
         reply: Reply,
     },
-    /// The cluster is known: the node can go on. Once.
+    /// The cluster is known, and startup can continue. Emitted once.
     Settled(ClusterGenesis),
-    /// This node knows its cluster, and another node one that is not the same.
+    /// A seed belongs to a different cluster than this node.
     Conflict {
-        /// At which place.
+        /// Its index in the seed list.
         seat: usize,
-        /// Who.
+        /// Its id.
         node: NodeId,
         /// Its cluster.
         theirs: ClusterGenesis,
     },
 }
 
-/// See the crate's page.
+/// See the state diagram in the crate documentation.
 #[derive(Clone, Debug)]
 enum Phase {
     Confirming {
@@ -71,7 +71,7 @@ enum Phase {
     Asking {
         /// No proposal before this.
         not_before: Instant,
-        /// When to propose, since a majority is there.
+        /// When to propose. Set while a majority is reachable.
         propose_at: Option<Instant>,
     },
     Preparing {
@@ -79,7 +79,7 @@ enum Phase {
         begun: Instant,
         until: Instant,
         promises: Tally,
-        /// What was accepted under the highest number so far, if anything: it may be decided.
+        /// The accepted value with the highest ballot so far. It may already be decided.
         highest: Option<Vote>,
     },
     Accepting {
@@ -89,7 +89,7 @@ enum Phase {
     },
 }
 
-/// See the module's page.
+/// The state machine that founds or discovers a cluster.
 #[derive(Clone, Debug)]
 pub struct Founding {
     config: Config,
@@ -98,9 +98,9 @@ pub struct Founding {
     ledger: Ledger,
     seats: Seats,
     phase: Phase,
-    /// When the seeds are to be asked again what they were asked last.
+    /// When to resend the current request.
     ask_at: Instant,
-    /// The highest round anybody has told of.
+    /// The highest round seen.
     round: u64,
     /// Proposals in a row that failed.
     failures: u32,
@@ -109,11 +109,11 @@ pub struct Founding {
 }
 
 impl Founding {
-    /// A node with what its disk holds, and so many seeds, none of which it knows the place of yet. Places first, then
-    /// [`Self::handle_timeout`].
+    /// Creates the machine from the stored ledger, with `seeds` unresolved seeds. Call [`Self::set_seat`] for them,
+    /// then [`Self::handle_timeout`].
     ///
     /// # Panics
-    /// If the draft is none.
+    /// If the draft has cluster id zero or no ranges.
     pub fn new(
         config: Config,
         me: NodeId,
@@ -134,22 +134,22 @@ impl Founding {
         Self { config, me, draft, ledger, seats, phase, ask_at: now, round, failures: 0, rng, effects }
     }
 
-    /// What to do next, if anything is to be done.
+    /// The next effect, if any.
     pub fn poll_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }
 
-    /// What is decided, as far as this node knows.
+    /// The decided value, if this node knows it.
     pub const fn decided(&self) -> Option<&ClusterGenesis> {
         self.ledger.decided.as_ref()
     }
 
-    /// Whom this node waits for. Of no meaning once something is decided.
+    /// The seeds that this node is waiting for. Meaningless once a value is decided.
     pub fn waiting(&self, now: Instant) -> Waiting {
         self.seats.waiting(self.me, now, self.config.freshness)
     }
 
-    /// When [`Self::handle_timeout`] is due; never again once settled.
+    /// When [`Self::handle_timeout`] is due. `None` once the cluster is established.
     pub fn next_timeout(&self) -> Option<Instant> {
         let due = match &self.phase {
             Phase::Settled => return None,
@@ -163,17 +163,17 @@ impl Founding {
         Some(due.min(self.ask_at))
     }
 
-    /// A seed's place is known, or another than before.
+    /// Records what a seed's name currently resolves to.
     ///
     /// # Panics
-    /// If there are not so many seeds.
+    /// If `seat` is out of range.
     pub fn set_seat(&mut self, seat: usize, to: Seat, now: Instant) {
         self.seats.set(seat, to);
-        // Whoever is there is asked at once.
+        // Contact the seed immediately.
         self.ask_at = now;
     }
 
-    /// Time has passed.
+    /// Resends requests and handles phase timeouts.
     pub fn handle_timeout(&mut self, now: Instant) {
         if self.ask_at <= now && !matches!(self.phase, Phase::Settled) {
             self.ask_again(now);
@@ -190,7 +190,7 @@ impl Founding {
         self.progress(now);
     }
 
-    /// Another node asks. The reply carries `asker`.
+    /// Handles another node's request. The reply carries `asker`.
     pub fn handle_question(&mut self, asker: u64, question: Question, now: Instant) {
         let answer = match (&self.ledger.decided, question) {
             (Some(value), _) => Answer::Decided(value.clone()),
@@ -224,14 +224,14 @@ impl Founding {
         self.progress(now);
     }
 
-    /// The seed at this place has replied to a question of this process.
+    /// Handles a seed's reply to a request from this process.
     ///
     /// # Panics
-    /// If there are not so many seeds.
+    /// If `seat` is out of range.
     pub fn handle_reply(&mut self, seat: usize, reply: Reply, now: Instant) {
         let Reply { from, answer } = reply;
         if from == self.me {
-            // The seed is this node, by another address than it knows of itself.
+            // The seed is this node, under an address that it did not recognise.
             if self.seats.at(seat) == Seat::Elsewhere {
                 self.set_seat(seat, Seat::Mine, now);
             }
@@ -271,7 +271,7 @@ impl Founding {
         self.effects.push_back(Effect::Keep(self.ledger.clone()));
     }
 
-    /// Accepts nothing of a lower number any more. Another's proposal ends this node's own, and gets time.
+    /// Promises to reject lower ballots. If the ballot is another node's, abandons the local proposal and backs off.
     fn promise(&mut self, ballot: Ballot, now: Instant) {
         if ballot == self.ledger.promised {
             return;
@@ -289,7 +289,7 @@ impl Founding {
         self.back_off(now, self.config.courtesy);
     }
 
-    /// Gives the own proposal up, if there is one, and makes none for some time.
+    /// Abandons the local proposal, if any, and delays the next one.
     fn back_off(&mut self, now: Instant, courtesy: Duration) {
         if !matches!(self.phase, Phase::Asking { .. }) {
             self.failures += 1;
@@ -304,7 +304,7 @@ impl Founding {
         Duration::from_micros(self.rng.below(u64::try_from(below.as_micros()).unwrap_or(u64::MAX)))
     }
 
-    /// Asks those who have not answered what this phase is about.
+    /// Sends the current phase's request to the seeds that have not answered it.
     fn ask_again(&mut self, now: Instant) {
         self.ask_at = now + self.config.ask_interval;
         for seat in self.seats.others() {
@@ -320,7 +320,7 @@ impl Founding {
         }
     }
 
-    /// Takes the next steps that are possible.
+    /// Advances through the phases as far as possible.
     fn progress(&mut self, now: Instant) {
         self.consider(now);
         if let Phase::Preparing { ballot, begun, promises, highest, .. } = &self.phase
@@ -328,7 +328,7 @@ impl Founding {
             && (promises.is_complete() || now >= *begun + self.config.gather)
         {
             let value = match highest {
-                // It may be decided already, so nothing else may be (Paxos, P2c).
+                // This value may already be decided, so no other may be proposed (Paxos, P2c).
                 Some(vote) => vote.value.clone(),
                 None => ClusterGenesis {
                     cluster: self.draft.cluster,
@@ -347,7 +347,7 @@ impl Founding {
         }
     }
 
-    /// Begins a proposal when a majority is there to hear it.
+    /// Starts a proposal when a majority is reachable.
     fn consider(&mut self, now: Instant) {
         let Phase::Asking { not_before, propose_at } = self.phase else { return };
         let present = self.seats.present(self.me, now, self.config.freshness);
@@ -392,14 +392,14 @@ impl Founding {
         self.ask_again(now);
     }
 
-    /// A majority has accepted this: it is decided.
+    /// Records a value that a majority has accepted.
     fn decide(&mut self, value: ClusterGenesis) {
         self.ledger.decided = Some(value);
         self.keep();
         self.settle();
     }
 
-    /// Somebody knows what is decided.
+    /// Handles a decided value reported by another node.
     fn learn(&mut self, seat: usize, node: NodeId, value: ClusterGenesis) {
         match &self.ledger.decided {
             None => self.decide(value),

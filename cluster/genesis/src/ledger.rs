@@ -1,39 +1,39 @@
-//! What is agreed on, and what a node must not forget meanwhile.
+//! The value to agree on, and a node's durable Paxos state.
 
 use alloc::vec::Vec;
 use bifro_core::ids::{ClusterId, NodeId};
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// What all nodes of a cluster agree on, once and for ever.
+/// The permanent parameters that all nodes of a cluster agree on.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ClusterGenesis {
-    /// Which cluster.
+    /// The cluster id.
     pub cluster: ClusterId,
-    /// Key of the hashes that decide about placement; secret.
+    /// The secret key of the placement hashes.
     pub seed: u64,
     /// Ranges of persistent sessions, and as many of retained messages; at least one.
     pub ranges: u16,
-    /// Who had a part in it, in ascending order, each once; at least one.
+    /// The founding nodes: sorted, unique and not empty.
     pub founders: Vec<NodeId>,
 }
 
 impl ClusterGenesis {
-    /// Whether it is one that can have been proposed.
+    /// Whether a correct node could have proposed this value.
     pub fn is_valid(&self) -> bool {
         let ascending = self.founders.is_sorted_by(|one, next| one < next);
         self.cluster.0 != 0 && self.ranges > 0 && ascending && (1..=crate::limits::SEEDS).contains(&self.founders.len())
     }
 
-    /// Whether it tells of a node that has only ever been by itself.
+    /// Whether `node` is the only founder.
     pub fn is_of_one(&self, node: NodeId) -> bool {
         self.founders == [node]
     }
 }
 
-/// The number of a proposal: no two proposals have the same, for a node keeps each it has used.
+/// A proposal number. It is unique, because a node persists each ballot before using it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
 pub struct Ballot {
-    /// Higher than all the proposer knew of; zero of no proposal.
+    /// Higher than any round the proposer has seen. Zero means no proposal.
     pub round: u64,
     /// Number of the proposer's [`NodeId`].
     pub node: u64,
@@ -42,19 +42,19 @@ pub struct Ballot {
 /// A value that an acceptor has accepted.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Vote {
-    /// In which proposal.
+    /// The proposal's ballot.
     pub ballot: Ballot,
-    /// Which value.
+    /// The proposal's value.
     pub value: ClusterGenesis,
 }
 
-/// A node's memory as acceptor and learner: on the disk before anybody hears what follows from it.
+/// A node's acceptor and learner state. It must be durable before any message that depends on it is sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ledger {
-    /// Nothing of a lower number is accepted any more.
+    /// Lower ballots are rejected.
     pub promised: Ballot,
-    /// What was accepted last.
+    /// The last accepted proposal.
     pub accepted: Option<Vote>,
-    /// What is decided, as far as this node knows.
+    /// The decided value, if this node knows it.
     pub decided: Option<ClusterGenesis>,
 }

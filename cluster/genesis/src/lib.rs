@@ -1,8 +1,8 @@
-//! The genesis of a cluster without I/O: all nodes agree, once and for ever, on one [`ClusterGenesis`].
+//! Founds a cluster, without I/O: all nodes agree on one permanent [`ClusterGenesis`].
 //!
-//! Source: Lamport, "Paxos Made Simple" (cited as Paxos). The nodes at the addresses of the static seed list are the acceptors, each of
-//! them may propose, and every node learns. Nothing is decided that a majority of the list has not accepted, so two halves that start
-//! apart never make two clusters, and whoever proposes may crash at any point: what it may have brought about, the next one finds.
+//! Source: Lamport, "Paxos Made Simple" (cited as Paxos). The nodes in the static seed list are the acceptors and
+//! proposers, and every node is a learner. A decision needs a majority of the list, so two sides of a partition never
+//! create two clusters. A proposer may crash at any point: the next one finds any value that may have been decided.
 //!
 //! ```text
 //!             no majority heard ┌──────────┐ a majority of the seeds knows of no cluster, nor does this one
@@ -17,17 +17,18 @@
 //! ```
 //!
 //! # How a host drives it
-//! Tell where each seed is ([`Founding::set_seat`]), feed questions and replies of others and call [`Founding::handle_timeout`] when
-//! [`Founding::next_timeout`] has come. Carry out what [`Founding::poll_effect`] yields **in order**: nothing after an [`Effect::Keep`]
-//! may leave before what it holds is on the disk. `now` must not go back. Once settled, the machine still answers questions.
+//! Report the resolved seeds ([`Founding::set_seat`]), pass in requests and replies, and call
+//! [`Founding::handle_timeout`] at [`Founding::next_timeout`]. Execute the effects from [`Founding::poll_effect`] **in
+//! order**: an [`Effect::Keep`] must be durable before any later message is sent. `now` must be monotonic. The machine
+//! keeps answering requests after the cluster is established.
 //!
 //! # What it relies on
-//! - The seed list is the same on all nodes that are to found a cluster.
-//! - A node does not lose what it was told to keep. One that starts with an empty directory while the cluster is being made counts as
-//!   another acceptor, although it has forgotten its predecessor's promises.
-//! - A seed that stands for several addresses has no vote: which node it means may differ from one look-up to the next.
+//! - All founding nodes have the same seed list.
+//! - A node does not lose its ledger. If it restarts with an empty directory during founding, it counts as a new
+//!   acceptor and has forgotten its earlier promises.
+//! - A seed that resolves to several addresses has no vote, because each lookup may yield a different node.
 //!
-//! A node that has data of a life by itself knows a decided value: its own. Where it meets another decided value, it is told by
+//! A node that has run standalone already has a decided value: its own. If it sees a different decided value, it emits
 //! [`Effect::Conflict`].
 #![no_std]
 extern crate alloc;

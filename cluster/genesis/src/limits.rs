@@ -1,6 +1,6 @@
-//! What is bounded here, and by how much.
+//! Size limits.
 
-/// Seeds of a cluster, and so its founders. What names more is no message.
+/// Most seeds, and therefore founders, of a cluster. A message with more founders is malformed.
 pub const SEEDS: usize = 1_024;
-/// Bytes of the longest question or reply: two values with as many founders as there may be, and what is around them.
+/// Largest request or reply, in bytes: two values with the most founders, plus overhead.
 pub const MESSAGE_BYTES: usize = 2 * (SEEDS * 8 + 64) + 256;

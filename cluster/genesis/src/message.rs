@@ -1,20 +1,20 @@
-//! What nodes ask each other, and what they reply.
+//! The requests and replies of the protocol.
 
 use crate::ledger::{Ballot, ClusterGenesis, Vote};
 use bifro_core::ids::NodeId;
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// A question to a seed. Whoever knows what is decided replies that, whatever the question.
+/// A request to a seed. A node that knows the decided value replies with it to every request.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Question {
-    /// Do you know of a cluster?
+    /// Asks for the decided value.
     Ask,
-    /// Promise to accept nothing of a lower number, and tell what you have accepted (Paxos, 2.2, phase 1).
+    /// Asks for a promise to reject lower ballots, and for the last accepted value (Paxos, 2.2, phase 1).
     Prepare {
         /// Number of the proposal.
         ballot: Ballot,
     },
-    /// Accept this, unless you have promised otherwise (Paxos, 2.2, phase 2).
+    /// Asks to accept a proposal, unless a higher ballot was promised (Paxos, 2.2, phase 2).
     Accept {
         /// Number and value of the proposal.
         vote: Vote,
@@ -24,36 +24,36 @@ pub enum Question {
 /// What a seed answers.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Answer {
-    /// This is decided.
+    /// The decided value.
     Decided(ClusterGenesis),
-    /// I know of no cluster.
+    /// The seed knows no decided value.
     Undecided,
-    /// I keep nothing, and so have no vote.
+    /// The seed has no storage, and so no vote.
     NoVote,
-    /// I accept nothing of a lower number.
+    /// The seed will reject lower ballots.
     Promise {
-        /// Than this.
+        /// The promised ballot.
         ballot: Ballot,
-        /// What I have accepted before.
+        /// The last proposal that the seed accepted.
         accepted: Option<Vote>,
     },
-    /// I have accepted the value of this proposal.
+    /// The seed has accepted the proposal.
     Accepted {
         /// Its number.
         ballot: Ballot,
     },
-    /// I have promised another to accept nothing of so low a number.
+    /// The seed has promised a higher ballot.
     Refused {
-        /// The number of the other's proposal.
+        /// The promised ballot.
         promised: Ballot,
     },
 }
 
-/// An answer, and whose it is.
+/// An answer with its sender.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Reply {
-    /// Who says so.
+    /// The sender.
     pub from: NodeId,
-    /// What.
+    /// The answer.
     pub answer: Answer,
 }

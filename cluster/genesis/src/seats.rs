@@ -1,4 +1,4 @@
-//! The seed list as the places of acceptors: who was heard where, and what a majority is.
+//! Tracks which seeds are reachable, and counts their votes. A *seat* is one entry of the seed list.
 
 use alloc::collections::BTreeSet;
 use alloc::vec;
@@ -7,7 +7,7 @@ use bifro_core::ids::NodeId;
 use bifro_core::time::Instant;
 use core::time::Duration;
 
-/// What is known of the place of a seed.
+/// What an entry of the seed list resolves to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Seat {
     /// Its name has not been looked up.
@@ -16,26 +16,26 @@ pub enum Seat {
     Mine,
     /// It is another address.
     Elsewhere,
-    /// It stands for several addresses: it can be asked, and has no vote.
+    /// It resolves to several addresses. It can be queried, but has no vote.
     Shared,
 }
 
-/// Whom a node waits for that knows of no cluster yet.
+/// The progress of a node that does not know its cluster yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Waiting {
-    /// Seeds that are there and have a vote, this node included if it is one.
+    /// The number of reachable voting seeds, including this node if it is one.
     pub heard: usize,
-    /// All seeds.
+    /// The number of seeds.
     pub seeds: usize,
-    /// This node is one of them: if none it only asks, and creates nothing.
+    /// Whether this node is a seed. Otherwise it only queries, and never proposes.
     pub is_seed: bool,
-    /// Places of seeds that were not heard.
+    /// Indexes of unreachable seeds.
     pub missing: Vec<usize>,
-    /// Places of seeds that are there and have no vote: they keep nothing, or stand for several addresses.
+    /// Indexes of reachable seeds without a vote: they have no storage, or resolve to several addresses.
     pub without_vote: Vec<usize>,
 }
 
-/// When a seed was heard last.
+/// The last reply from a seed.
 #[derive(Clone, Copy, Debug)]
 struct Heard {
     node: NodeId,
@@ -43,12 +43,12 @@ struct Heard {
     has_vote: bool,
 }
 
-/// The votes of one phase: by place, so that nobody who comes to an address after another counts besides it.
+/// The votes of one phase, by seat, so that two nodes that use one address in succession count only once.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tally(Vec<Option<NodeId>>);
 
 impl Tally {
-    /// With the votes of `me` at its own places.
+    /// A tally in which `me` has voted in its own seats.
     pub(crate) fn new(seats: &Seats, me: NodeId) -> Self {
         Self(seats.0.iter().map(|(seat, _)| (*seat == Seat::Mine).then_some(me)).collect())
     }
@@ -63,12 +63,12 @@ impl Tally {
         self.0.get(seat).is_some_and(Option::is_some)
     }
 
-    /// Who has voted, each once.
+    /// The distinct voters.
     pub(crate) fn nodes(&self) -> BTreeSet<NodeId> {
         self.0.iter().flatten().copied().collect()
     }
 
-    /// A node at several places has one vote: the others of its places are never filled, and count all the same.
+    /// A node in several seats has one vote, but all its seats count towards the total.
     pub(crate) fn is_majority(&self) -> bool {
         self.nodes().len() > self.0.len() / 2
     }
@@ -78,7 +78,7 @@ impl Tally {
     }
 }
 
-/// The places, in the order of the seed list.
+/// The seats, in the order of the seed list.
 #[derive(Clone, Debug)]
 pub(crate) struct Seats(Vec<(Seat, Option<Heard>)>);
 
@@ -99,7 +99,7 @@ impl Seats {
         self.0.iter().any(|(seat, _)| *seat == Seat::Mine)
     }
 
-    /// Places that can be asked.
+    /// The seats to send requests to.
     pub(crate) fn others(&self) -> Vec<usize> {
         let places = self.0.iter().enumerate();
         places.filter(|(_, (seat, _))| matches!(seat, Seat::Elsewhere | Seat::Shared)).map(|(at, _)| at).collect()
@@ -109,7 +109,7 @@ impl Seats {
         self.0[seat].1 = Some(Heard { node, at: now, has_vote });
     }
 
-    /// Who is there and has a vote.
+    /// The reachable voting seeds.
     pub(crate) fn present(&self, me: NodeId, now: Instant, freshness: Duration) -> Tally {
         let mut tally = Tally::new(self, me);
         for (at, (seat, heard)) in self.0.iter().enumerate() {

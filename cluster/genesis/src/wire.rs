@@ -1,4 +1,4 @@
-//! Questions and replies as bytes: rkyv's archives, without alignment, checked whenever they are read.
+//! The encoding of requests and replies: unaligned rkyv archives, validated on every read.
 
 use crate::ledger::{ClusterGenesis, Vote};
 use crate::message::{Answer, Question, Reply};
@@ -7,7 +7,7 @@ use core::fmt;
 use rkyv::rancor;
 use rkyv::util::AlignedVec;
 
-/// What came is no question, or no reply.
+/// The bytes are not a valid request or reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Malformed(String);
 
@@ -19,15 +19,15 @@ impl fmt::Display for Malformed {
 
 impl core::error::Error for Malformed {}
 
-/// The bytes of a question; at most [`crate::limits::MESSAGE_BYTES`].
+/// Encodes a request; at most [`crate::limits::MESSAGE_BYTES`].
 ///
 /// # Panics
-/// Never: a question has no parts whose archiving can fail.
+/// Never: a request has no parts whose archiving can fail.
 pub fn encode_question(question: &Question) -> AlignedVec {
     rkyv::to_bytes::<rancor::Error>(question).expect("plain values can be archived")
 }
 
-/// The bytes of a reply; at most [`crate::limits::MESSAGE_BYTES`].
+/// Encodes a reply; at most [`crate::limits::MESSAGE_BYTES`].
 ///
 /// # Panics
 /// Never: a reply has no parts whose archiving can fail.
@@ -35,10 +35,10 @@ pub fn encode_reply(reply: &Reply) -> AlignedVec {
     rkyv::to_bytes::<rancor::Error>(reply).expect("plain values can be archived")
 }
 
-/// The question in `bytes`.
+/// Decodes a request.
 ///
 /// # Errors
-/// If there is none, or it has a value that nobody can have proposed.
+/// If the encoding or the value in it is invalid.
 pub fn decode_question(bytes: &[u8]) -> Result<Question, Malformed> {
     let question = rkyv::from_bytes::<Question, rancor::Error>(bytes).map_err(|error| Malformed(error.to_string()))?;
     let value = match &question {
@@ -49,10 +49,10 @@ pub fn decode_question(bytes: &[u8]) -> Result<Question, Malformed> {
     Ok(question)
 }
 
-/// The reply in `bytes`.
+/// Decodes a reply.
 ///
 /// # Errors
-/// If there is none, or it has a value that nobody can have proposed.
+/// If the encoding or the value in it is invalid.
 pub fn decode_reply(bytes: &[u8]) -> Result<Reply, Malformed> {
     let reply = rkyv::from_bytes::<Reply, rancor::Error>(bytes).map_err(|error| Malformed(error.to_string()))?;
     let value = match &reply.answer {

@@ -1,14 +1,15 @@
-//! Whether a process may speak for its node: found out before it says its first word.
+//! Checks that a process may use its node's identity, before it announces itself.
 //!
-//! A data directory can be a copy: of one whose node runs, or of one that has been in use since. So members are asked how they know the node, and whoever is said to be the node is
-//! asked itself:
+//! A data directory may be a copy whose original is still running, or has been used since. So the process asks members
+//! what they know about the node, and also queries any address that they report for it:
 //! ```text
 //! another process of the node answers ───────────────────► Taken
 //! members hear one that this process does not hear ─ ask again until they doubt it too; else ─► Taken
 //! nobody hears one, members know of as many starts or more ─► Outdated
 //! nobody hears one ──────────────────────────────────────► Free
 //! ```
-//! A process that was killed is followed at once by one at the same address, where nobody else can be; by one at another address as soon as the members miss it.
+//! A killed process can be replaced immediately at the same address, which no other process can hold. At another
+//! address, it can be replaced as soon as the members suspect it.
 
 use crate::limits;
 use crate::member::{Incarnation, Status};
@@ -19,52 +20,53 @@ use bifro_core::time::Instant;
 use core::net::SocketAddr;
 use core::time::Duration;
 
-/// What was heard from where somebody was asked.
+/// The result of querying one address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Word {
-    /// Nothing.
+    /// No reply.
     Silence,
-    /// Whoever is there is no member: a node that is being started, or one of another cluster.
+    /// The process there is not a member: it is still starting, or belongs to another cluster.
     Vacant,
-    /// Another node of the cluster, and how it knows the node.
+    /// Another member, with its entry for this node, if any.
     Member(Option<Report>),
-    /// Another process of the node.
+    /// Another process with this node's identity.
     Itself,
 }
 
-/// What a process is to do about its identity.
+/// The outcome of a claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Speak for the node.
+    /// The process may use the identity.
     Free,
-    /// Leave it to the process at this address.
+    /// The process at this address has the identity.
     Taken(SocketAddr),
-    /// End: members know of so many starts of the node, and the data directory of fewer.
+    /// The data directory is stale: members have seen this higher start count. The process must exit.
     Outdated(u32),
-    /// End: the node was expelled.
+    /// The node was expelled. The process must exit.
     Expelled,
 }
 
 #[derive(Debug)]
 struct Place {
     word: Option<Word>,
-    /// When it is to be asked; none while it is.
+    /// When to query next. `None` while a query is in flight.
     ask_at: Option<Instant>,
 }
 
-/// See the module's page.
+/// The state of an identity check.
 #[derive(Debug)]
 pub struct Claim {
     start: u32,
     places: BTreeMap<SocketAddr, Place>,
-    /// From one question to the next.
+    /// The interval between queries to one address.
     pause: Duration,
-    /// Until when members may come to miss somebody whom this process does not hear.
+    /// The deadline for members to suspect a process that this one cannot reach.
     until: Instant,
 }
 
 impl Claim {
-    /// For the start of this number of a node, asking these addresses. Members need at most `patience` to find a process dead.
+    /// Begins a claim for start number `start`, by querying `places`. `patience` is the longest time that members need
+    /// to declare a process dead.
     pub fn new(
         start: u32,
         places: impl IntoIterator<Item = SocketAddr>,
@@ -77,7 +79,7 @@ impl Claim {
         Self { start, places, pause, until: now + patience }
     }
 
-    /// Whom to ask now. Each is to be followed by a word, be it [`Word::Silence`].
+    /// The addresses to query now. The caller must report a result for each, if only [`Word::Silence`].
     pub fn asks(&mut self, now: Instant) -> Vec<SocketAddr> {
         let due = self.places.iter_mut().filter(|(_, place)| place.ask_at.is_some_and(|at| at <= now));
         let asked = due.map(|(&address, place)| {
@@ -87,12 +89,12 @@ impl Claim {
         asked.collect()
     }
 
-    /// When there is somebody to ask, unless somebody answers first.
+    /// When the next query is due.
     pub fn next_timeout(&self) -> Option<Instant> {
         self.places.values().filter_map(|place| place.ask_at).min()
     }
 
-    /// What came of asking there.
+    /// Records the result of a query.
     pub fn hear(&mut self, address: SocketAddr, word: Word, now: Instant) {
         if let Word::Member(Some(Report { announcement, status })) = &word
             && status.is_present()
@@ -102,7 +104,7 @@ impl Claim {
         self.places.insert(address, Place { word: Some(word), ask_at: Some(now + self.pause) });
     }
 
-    /// What to do, once that is known.
+    /// The verdict, once it is known.
     pub fn verdict(&self, now: Instant) -> Option<Verdict> {
         let itself = self.places.iter().find(|(_, place)| place.word == Some(Word::Itself));
         if let Some((&address, _)) = itself {
@@ -156,7 +158,7 @@ mod tests {
         claim
     }
 
-    /// What a member says of start `start` of node 1, which it knows to be where node `place` would be.
+    /// A member's report that start `start` of node 1 is at the address of node `place`.
     fn knows(start: u32, place: u64, status: Status) -> Word {
         let mut announcement = announcement(1, start, 9);
         announcement.address = address(place);

@@ -2,34 +2,35 @@
 
 use core::time::Duration;
 
-/// Timings and multipliers of [`crate::Swim`]. The defaults find a killed process in under 2 s in a cluster of three and in under 4 s in one of a hundred.
+/// Timings and multipliers of [`crate::Swim`]. The defaults find a killed process in under 2 s in a cluster of three
+/// and in under 4 s in one of a hundred.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// Time from one probe to the next; SWIM's protocol period. A probe without an answer by its end has failed.
     pub probe_interval: Duration,
-    /// How long a direct answer may take before others are asked to probe.
+    /// The timeout of a direct probe, after which indirect probes are sent.
     pub probe_timeout: Duration,
-    /// How many others are asked.
+    /// The number of members asked to probe indirectly.
     pub indirect_probes: usize,
-    /// Time from one round of gossip to the next, if there is any.
+    /// The interval between gossip rounds, while rumours are queued.
     pub gossip_interval: Duration,
-    /// To how many members each round goes.
+    /// The number of recipients of a gossip round.
     pub gossip_fanout: usize,
-    /// A rumour is passed on this many times the decimal logarithm of the cluster's size.
+    /// A rumour is sent this many times the decimal logarithm of the cluster's size.
     pub retransmit_factor: u32,
-    /// A suspect has this many probe intervals, times the decimal logarithm of the cluster's size, to show that it lives, at least.
+    /// The minimum suspicion timeout is this many probe intervals, times the decimal logarithm of the cluster's size.
     pub suspicion_factor: u32,
-    /// The longest suspicion, of which few others are witness, in multiples of the shortest.
+    /// The maximum suspicion timeout, as a multiple of the minimum. It applies while no other member confirms.
     pub suspicion_max_factor: u32,
-    /// Time from one exchange of tables with somebody to the next.
+    /// The mean interval between table exchanges with a random member.
     pub sync_interval: Duration,
-    /// How soon somebody lost is asked again at first.
+    /// The initial retry interval for an unreachable address.
     pub heal_interval: Duration,
-    /// How soon somebody lost is asked again after many attempts.
+    /// The maximum retry interval for an unreachable address.
     pub heal_interval_max: Duration,
-    /// How long a member is dead or has left before it is evicted, that is, before what it kept is to be kept elsewhere.
+    /// How long after its death or departure a member is evicted, so that its replicas are placed elsewhere.
     pub eviction_grace: Duration,
-    /// How long a member that left is remembered, so that old news do not bring it back.
+    /// How long a member that left is remembered, so that stale rumours do not bring it back.
     pub departure_memory: Duration,
 }
 
@@ -54,17 +55,17 @@ impl Default for Config {
 }
 
 impl Config {
-    /// How often a rumour is passed on in a cluster of `members`.
+    /// How often a rumour is sent in a cluster of `members`.
     pub(crate) fn transmissions(&self, members: usize) -> u32 {
         self.retransmit_factor * (magnitude(members) / 1_000 + 1)
     }
 
-    /// How long members, of so many, need at most to find a process dead: not always, since messages are lost.
+    /// The longest time to declare a process dead in a cluster of `members`, unless messages are lost.
     pub fn detection(&self, members: usize) -> Duration {
         self.suspicion(members).1 + 2 * self.probe_interval
     }
 
-    /// The shortest and the longest suspicion in a cluster of `members`.
+    /// The minimum and maximum suspicion timeouts in a cluster of `members`.
     pub(crate) fn suspicion(&self, members: usize) -> (Duration, Duration) {
         let shortest = self.probe_interval * self.suspicion_factor * magnitude(members).max(1_000) / 1_000;
         (shortest, shortest * self.suspicion_max_factor)

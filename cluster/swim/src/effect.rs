@@ -1,73 +1,73 @@
-//! What a host is to do.
+//! The outputs of the state machine.
 
 use crate::member::{AdminCommand, Answer};
 use crate::message::Message;
 use bifro_core::ids::NodeId;
 use core::net::SocketAddr;
 
-/// One thing to do.
+/// An action for the host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Send this. It may be lost: as a datagram, or over a stream if [`Message::is_bulk`] says so.
+    /// Send a message: on a stream if [`Message::is_bulk`], otherwise as a datagram. It may be lost.
     Send {
-        /// Where to.
+        /// The destination.
         address: SocketAddr,
-        /// What.
+        /// The message.
         message: Message,
     },
-    /// Do what an operator wants of this node, then [say so](crate::Swim::answer).
+    /// Execute an admin command, then [answer](crate::Swim::answer) it.
     Execute {
-        /// Who passes it on.
+        /// The node that sent the command.
         from: NodeId,
-        /// Where from.
+        /// Its address.
         address: SocketAddr,
-        /// Of the command.
+        /// The command's sequence number.
         seq: u64,
-        /// What.
+        /// The command.
         command: AdminCommand,
     },
-    /// Another node has done what an operator wants of it.
+    /// Another node has answered an admin command.
     Answered {
-        /// Which node.
+        /// The node that answered.
         from: NodeId,
-        /// Of the command.
+        /// The command's sequence number.
         seq: u64,
-        /// What it says.
+        /// The answer.
         answer: Answer,
     },
-    /// Something happened.
+    /// A membership event.
     Event(Event),
 }
 
 /// What happened to the membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A member is there that was not, or not any more.
+    /// A member has joined or rejoined.
     Joined(NodeId),
-    /// What a member says of itself is new: its address, its health, its process.
+    /// A member's announcement has changed, such as its address, health or process.
     Changed(NodeId),
     /// A member did not answer.
     Suspected(NodeId),
-    /// A suspect spoke up.
+    /// A suspect refuted the suspicion.
     Refuted(NodeId),
-    /// A suspect did not speak up in time.
+    /// A suspicion timed out.
     Died(NodeId),
-    /// A member is dead, or has left, for so long that what it kept is to be kept elsewhere.
+    /// A member's eviction grace has expired, so its replicas should be placed elsewhere.
     Evicted(NodeId),
-    /// A member said that it goes.
+    /// A member left voluntarily.
     Left(NodeId),
-    /// A member does not come back, an operator said.
+    /// An operator removed a member.
     Removed(NodeId),
-    /// Two live members say that they are at one address: the second was believed, the first is suspected.
+    /// Two live members announce the same address. The second keeps it, and the first is suspected.
     AddressTaken(NodeId, NodeId),
     /// There is a new record, or a new version of one.
     Recorded,
-    /// A later process with this node's identity speaks up at this address. It is told that this one stays.
+    /// A later process with this node's identity has appeared at this address. This process keeps the identity.
     Outlasted(SocketAddr),
-    /// Another process has this node's identity, and others know that one: this one must end.
+    /// Another process has taken over this node's identity. This process must exit.
     Superseded,
-    /// Others know of so many starts of this node, more than its data directory does: that is older than what they have of it. It must end.
+    /// The data directory is stale: peers have seen this higher start count. This process must exit.
     Outdated(u32),
-    /// An operator has said that this node never comes back: it must end.
+    /// An operator has expelled this node. This process must exit.
     Expelled,
 }

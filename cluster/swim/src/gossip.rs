@@ -1,14 +1,14 @@
-//! Rumours that are still to be passed on, the least told first.
+//! The queue of rumours to disseminate, least transmitted first.
 
 use crate::message::Rumour;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bifro_core::ids::NodeId;
 
-/// How often a rumour has been told, and a number that makes younger ones of equally told come first.
+/// A rumour's transmission count, and a tie-breaker that puts newer rumours first.
 type Place = (u32, u64);
 
-/// See the module's page. There is at most one rumour about a node: news replace it.
+/// The queued rumours, at most one per node.
 #[derive(Debug, Default)]
 pub(crate) struct Gossip {
     queue: BTreeMap<Place, Rumour>,
@@ -21,14 +21,14 @@ impl Gossip {
         self.queue.is_empty()
     }
 
-    /// To be told from now on, instead of what was told about its subject.
+    /// Queues a rumour, replacing any earlier one about the same node.
     pub(crate) fn add(&mut self, rumour: Rumour) {
         self.added += 1;
         self.put((0, u64::MAX - self.added), rumour);
     }
 
-    /// The rumours for one message: `first` whatever else there is, then the least told, each at most once. One that has been told
-    /// `most` times is dropped.
+    /// Selects up to `room` rumours for one message: `first`, then the least transmitted about other nodes. A rumour is
+    /// dropped after `most` transmissions.
     pub(crate) fn tell(&mut self, first: Option<Rumour>, most: u32, room: usize) -> Vec<Rumour> {
         let subject = first.as_ref().map(Rumour::subject);
         let mut told: Vec<Rumour> = first.into_iter().collect();

@@ -1,4 +1,4 @@
-//! Addresses where a member was or should be, asked for ever: more and more rarely, and never all at once.
+//! Retries the addresses of missing members and seeds indefinitely, with exponential backoff and jitter.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -13,7 +13,7 @@ struct Attempt {
     delay: Duration,
 }
 
-/// See the module's page.
+/// The retry schedule.
 #[derive(Debug, Default)]
 pub(crate) struct Healing {
     attempts: BTreeMap<SocketAddr, Attempt>,
@@ -21,7 +21,7 @@ pub(crate) struct Healing {
 }
 
 impl Healing {
-    /// Asks exactly these from now on: those that are new at once, the others when they are due.
+    /// Replaces the set of addresses. New ones are due immediately; the others keep their schedule.
     pub(crate) fn set(&mut self, wanted: &BTreeSet<SocketAddr>, now: Instant, first: Duration) {
         self.attempts.retain(|address, _| wanted.contains(address));
         for &address in wanted {
@@ -34,14 +34,14 @@ impl Healing {
         self.next
     }
 
-    /// Whom to ask now.
+    /// Returns the addresses that are due, and reschedules them.
     pub(crate) fn due(&mut self, now: Instant, most: Duration, rng: &mut Prng) -> Vec<SocketAddr> {
         if self.next.is_none_or(|next| next > now) {
             return Vec::new();
         }
         let due = self.attempts.iter_mut().filter(|(_, attempt)| attempt.due <= now);
         let due = due.map(|(&address, attempt)| {
-            // Half of it at random, so that those who were cut off together do not ask together.
+            // Randomise half the delay, so that nodes that were cut off together do not retry together.
             let jitter = rng.below(u64::try_from(attempt.delay.as_micros() / 2).unwrap_or(u64::MAX));
             attempt.due = now + attempt.delay / 2 + Duration::from_micros(jitter);
             attempt.delay = (attempt.delay * 2).min(most);

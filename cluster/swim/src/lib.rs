@@ -1,31 +1,34 @@
-//! SWIM membership without I/O: who is in the cluster, who has failed, and how everybody gets to know.
+//! SWIM membership without I/O: the member table, failure detection and dissemination.
 //!
-//! Sources: Das, Gupta, Motivala, "SWIM: Scalable Weakly-consistent Infection-style Process Group Membership Protocol" (cited as
-//! SWIM); Dadgar, Phillips, Currey, "Lifeguard: Local Health Awareness for More Accurate Failure Detection" (cited as Lifeguard).
+//! Sources: Das, Gupta, Motivala, "SWIM: Scalable Weakly-consistent Infection-style Process Group Membership Protocol"
+//! (cited as SWIM); Dadgar, Phillips, Currey, "Lifeguard: Local Health Awareness for More Accurate Failure Detection"
+//! (cited as Lifeguard).
 //!
 //! # How a host drives it
-//! Feed any number of inputs ([`Swim::handle_message`], [`Swim::handle_timeout`] and the commands), then carry out what
-//! [`Swim::poll_effect`] yields, in order. [`Swim::next_timeout`] says when [`Swim::handle_timeout`] is due. What has arrived is to
-//! be fed before a timeout that is due: a process that was stopped must not take its own silence for that of others.
+//! Feed any number of inputs ([`Swim::handle_message`], [`Swim::handle_timeout`] and the commands), then execute the
+//! effects from [`Swim::poll_effect`] in order. [`Swim::next_timeout`] says when [`Swim::handle_timeout`] is due.
+//! Handle received messages before timeouts, so that a paused process does not suspect healthy members.
 //!
-//! `now` must not go back between calls. Clocks of different nodes are never compared.
+//! `now` must be monotonic. Clocks of different nodes are never compared.
 //!
 //! # Identity
-//! A node keeps its [`NodeId`](bifro_core::ids::NodeId) in its data directory, with the number of times it was started. Its [`Incarnation`] has that
-//! number first, so what a process says is newer than everything said by or about its predecessors, whatever its address. Before a process says anything it asks
-//! whether another one has its identity ([`Claim`]). Of two that speak up all the same the one that runs and is heard stays, and the other ends ([`Event::Superseded`]).
-//! A node that was expelled has nothing newer to say: it ends when it hears of it ([`Event::Expelled`]).
+//! A node stores its [`NodeId`](bifro_core::ids::NodeId) and its start count in its data directory. The start count is
+//! the high part of its [`Incarnation`], so a new process overrides all rumours about its predecessors, even from a new
+//! address. Before a process announces itself, it checks that no other has its identity ([`Claim`]). If two announce
+//! themselves anyway, the one that has been running and connected stays, and the other exits ([`Event::Superseded`]).
+//! An expelled node cannot refute its removal, and exits when it learns of it ([`Event::Expelled`]).
 //!
 //! # What spreads how
-//! News travel as [`Rumour`]s, piggybacked on probes and in gossip of their own, each a number of times that grows with the logarithm
-//! of the cluster. What gossip has missed, the exchange of whole tables mends; it begins with a digest, so that in a quiet cluster its cost
-//! does not depend on the cluster's size.
+//! Updates spread as [`Rumour`]s, piggybacked on probes and in dedicated gossip messages. Their retransmission count is
+//! logarithmic in the cluster size. Full table exchanges repair what gossip has missed. An exchange starts with a
+//! digest, so its cost is constant in a quiet cluster.
 //!
-//! The same tables carry *records*: small texts that all nodes are to have, the newest version of each.
+//! Table exchanges also carry *records*: small versioned texts that are replicated to all nodes.
 //!
 //! # Healing never ends
-//! Seeds that are no members and members that have died are asked for ever, more and more rarely, up to [`Config::heal_interval_max`]. Two halves of a
-//! cluster that have declared each other dead meet again through the first such message: everybody who hears that it is dead says that it is not.
+//! Dead members, and seeds that are not members, are retried indefinitely, with backoff up to
+//! [`Config::heal_interval_max`]. If two sides of a partition have declared each other dead, the first successful retry
+//! merges them: each node that learns of its own death refutes it.
 #![no_std]
 extern crate alloc;
 #[cfg(test)]

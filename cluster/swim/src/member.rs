@@ -9,56 +9,56 @@ use bifro_core::time::Instant;
 use core::net::SocketAddr;
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// Tells older from newer words of one node. Words about it at the same incarnation: alive, then suspect, then dead or gone.
+/// Orders the rumours about one node. At equal incarnations, suspect overrides alive, and dead or left overrides both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default, Archive, Serialize, Deserialize)]
 pub struct Incarnation {
     /// How many times the node was started, this time included.
     pub start: u32,
-    /// How many times this process has spoken up since: against a suspicion, or because something about it changed.
+    /// Incremented when the process refutes a suspicion or changes its announcement.
     pub word: u32,
 }
 
 impl Incarnation {
-    /// Than which there is nothing newer: of a node that has been expelled.
+    /// The highest incarnation, which marks an expelled node.
     pub const LAST: Self = Self { start: u32::MAX, word: u32::MAX };
 
-    /// The next word of the same process.
+    /// The next incarnation of the same process.
     pub(crate) const fn next(self) -> Self {
         Self { start: self.start, word: self.word.saturating_add(1) }
     }
 }
 
-/// How a node says it is. Everybody who hears of it can take leaderships and traffic from it.
+/// A node's self-reported health. Peers use it to move leaderships and traffic away.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Archive, Serialize, Deserialize)]
 pub enum Health {
-    /// As it should be.
+    /// Healthy.
     #[default]
     Well,
-    /// It lives and cannot be relied on: its disk is full or stalls, or a shard does not turn.
+    /// Alive but unreliable: its disk is full or stalled, or a shard is hung.
     Impaired,
 }
 
-/// What a node says of itself.
+/// The state that a node advertises.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Announcement {
-    /// Who.
+    /// Its id.
     pub id: NodeId,
-    /// When, in its own count.
+    /// The version of this announcement.
     pub incarnation: Incarnation,
-    /// Drawn at each start: tells two processes with one identity apart.
+    /// Random for each start. Distinguishes two processes with the same identity.
     pub nonce: u64,
     /// Where its underlay listens.
     pub address: SocketAddr,
     /// How many shards it has; their overlay endpoints are the ports after the underlay's.
     pub shards: u16,
-    /// How it is.
+    /// Its health.
     pub health: Health,
-    /// What others may expect of it.
+    /// Its roles and drain state.
     pub duties: Duties,
 }
 
 impl Announcement {
-    /// The node as the other parts of a process know it, which counts it so.
+    /// Converts to a [`Node`] with the local index `idx`.
     pub fn to_node(&self, idx: NodeIdx) -> Node {
         let Self { id, nonce, address, shards, health, duties, .. } = *self;
         Node { idx, id, nonce, address, shards, duties, is_well: health == Health::Well }
@@ -78,7 +78,7 @@ pub enum AdminCommand {
     Ranges(RangeCommand),
 }
 
-/// What a node bears, as it says itself.
+/// A node's self-reported load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Archive, Serialize, Deserialize)]
 pub struct Load {
     /// Connections of clients.
@@ -91,16 +91,16 @@ pub struct Load {
     pub listeners: u16,
     /// Retained messages of which it has a copy.
     pub retained: u32,
-    /// Whether it gives all that away.
+    /// Whether it is being drained.
     pub is_draining: bool,
 }
 
 /// What a node answers to an admin command.
 #[derive(Clone, Debug, PartialEq, Eq, Default, Archive, Serialize, Deserialize)]
 pub struct Answer {
-    /// What it bears.
+    /// The node's load.
     pub load: Load,
-    /// Of its ranges, if the command was about them.
+    /// The result of a range command; otherwise empty.
     pub ranges: RangeAnswer,
 }
 
@@ -110,23 +110,23 @@ impl From<Load> for Answer {
     }
 }
 
-/// What others think of a member.
+/// A member's status, as its peers see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
 pub enum Status {
-    /// It answers.
+    /// It answers probes.
     Alive,
-    /// It did not answer somebody and has not spoken up since.
+    /// It failed a probe, and has not refuted the suspicion yet.
     Suspect,
-    /// It did not speak up in time.
+    /// It did not refute a suspicion in time.
     Dead,
-    /// It said that it goes.
+    /// It left voluntarily.
     Left,
-    /// It does not come back, an operator said.
+    /// An operator removed it.
     Removed,
 }
 
 impl Status {
-    /// Whether it takes part: suspects do.
+    /// Whether the member is alive or suspect.
     pub const fn is_present(self) -> bool {
         matches!(self, Self::Alive | Self::Suspect)
     }
@@ -135,23 +135,23 @@ impl Status {
 /// A member as this node knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// What it said last.
+    /// Its latest announcement.
     pub announcement: Announcement,
-    /// What is thought of it at that incarnation.
+    /// Its status at that incarnation.
     pub status: Status,
-    /// Since when.
+    /// When the status was set.
     pub since: Instant,
     /// It was dead, or had left without having been drained, for longer than [`crate::Config::eviction_grace`].
     pub evicted: bool,
 }
 
 impl Member {
-    /// Whether it was removed so that it never comes back, not as a newcomer either.
+    /// Whether it was removed permanently, so that it cannot rejoin.
     pub fn is_expelled(&self) -> bool {
         self.status == Status::Removed && self.announcement.incarnation == Incarnation::LAST
     }
 
-    /// One that was expelled in the time of an earlier process.
+    /// An entry for an expelled node whose announcement is unknown.
     pub(crate) fn expelled(peer: Peer, now: Instant) -> Self {
         let announcement = Announcement {
             id: peer.id,

@@ -1,7 +1,9 @@
-//! How news about a node change what is known of it (SWIM, 4.2).
+//! Merges rumours into the member table (SWIM, 4.2).
 //!
-//! At equal incarnations the worse word wins: alive, suspect, dead, gone, removed. A newer incarnation wins over everything, and only the node
-//! itself makes one. A node that was expelled is removed at the last of all incarnations, so that none of its words is newer. News about an incarnation whose announcement has not come are ignored: it is on its way.
+//! At equal incarnations the later status in this list wins: alive, suspect, dead, left, removed. A higher incarnation
+//! always wins, and only the node itself can raise it. An expelled node is removed at the highest incarnation, so it
+//! cannot refute that. A suspicion or death at an unknown incarnation is ignored, because the announcement is still in
+//! flight.
 
 use crate::effect::Event;
 use crate::limits;
@@ -13,7 +15,7 @@ use bifro_core::ids::NodeId;
 use bifro_core::time::Instant;
 
 impl Swim {
-    /// Takes news in, and passes them on if they are news.
+    /// Applies a rumour, and gossips it if it is new.
     pub(crate) fn hear(&mut self, rumour: Rumour, now: Instant) {
         if rumour.subject() == self.me.id {
             self.hear_of_me(&rumour, now);
@@ -28,7 +30,7 @@ impl Swim {
         }
     }
 
-    /// Takes in a row of another's table.
+    /// Merges one row of a peer's table.
     pub(crate) fn merge(&mut self, report: Report, from: NodeId, now: Instant) {
         let Report { announcement, status } = report;
         let (id, incarnation) = (announcement.id, announcement.incarnation);
@@ -49,7 +51,7 @@ impl Swim {
         }
     }
 
-    /// Somebody was removed before this node had heard of it: whoever still takes it for a member does not bring it back.
+    /// Records the removal of an unknown node, so that a stale peer cannot reintroduce it.
     fn note_removed(&mut self, announcement: Announcement, now: Instant) {
         if self.members.len() < limits::MEMBERS {
             let id = announcement.id;
@@ -58,7 +60,8 @@ impl Swim {
         }
     }
 
-    /// Two tables differ about who lives. That one is asked itself, by telling it that it is dead: if it lives, it has a newer word.
+    /// Resolves a disagreement between two tables by sending the member a rumour of its death. If it is alive, it
+    /// refutes the rumour.
     fn challenge(&mut self, id: NodeId) {
         let Some(member) = self.members.get(&id) else { return };
         let Announcement { incarnation, address, .. } = member.announcement;
@@ -77,7 +80,7 @@ impl Swim {
                     self.end_by(Event::Superseded);
                 }
             }
-            // There is no newer word to say.
+            // The highest incarnation cannot be refuted.
             Rumour::Removed { incarnation: Incarnation::LAST, .. } => self.end_by(Event::Expelled),
             Rumour::Suspect { incarnation, .. }
             | Rumour::Dead { incarnation, .. }
@@ -96,7 +99,7 @@ impl Swim {
         }
     }
 
-    /// This process must not go on, unless it is about to end anyway.
+    /// Stops the machine with a fatal event, unless it is already leaving or stopped.
     fn end_by(&mut self, event: Event) {
         if self.phase == Phase::Taking {
             self.phase = Phase::Superseded;
@@ -104,7 +107,8 @@ impl Swim {
         }
     }
 
-    /// Speaks up with a word newer than `heard`. That may be of a later start than this one's: of a copy of the data directory, which is gone.
+    /// Announces an incarnation above `received`. That may have a higher start count, if it came from a copy of the
+    /// data directory that is no longer running.
     fn refute(&mut self, heard: Incarnation) {
         if self.phase == Phase::Taking {
             self.me.incarnation = self.me.incarnation.max(heard);
@@ -168,7 +172,7 @@ impl Swim {
         }
     }
 
-    /// `from` has not heard from a member.
+    /// Records that `from` suspects member `id`.
     pub(crate) fn suspect(&mut self, id: NodeId, from: NodeId, now: Instant) {
         let (others, span) = (self.present().saturating_sub(2), self.config.suspicion(self.present()));
         let Some(member) = self.members.get_mut(&id) else { return };
@@ -200,7 +204,7 @@ impl Swim {
         }
         let was_present = member.status.is_present();
         let address = member.announcement.address;
-        // A last word is the newest whatever was missed before it.
+        // A departure applies even if earlier announcements were missed.
         member.announcement.incarnation = incarnation;
         member.status = end;
         member.since = now;

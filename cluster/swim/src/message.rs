@@ -1,4 +1,4 @@
-//! What nodes tell each other.
+//! The messages of the membership protocol.
 
 use crate::member::{AdminCommand, Announcement, Answer, Incarnation, Status};
 use crate::records::Record;
@@ -8,45 +8,45 @@ use bifro_core::ranges::RangeAnswer;
 use core::net::SocketAddr;
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// News about one node.
+/// A membership update about one node.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Rumour {
-    /// A node's own word.
+    /// A node's own announcement.
     Alive(Announcement),
-    /// It did not answer `from`.
+    /// The node failed a probe by `from`.
     Suspect {
-        /// Who.
+        /// The suspect.
         id: NodeId,
-        /// As of which word of it.
+        /// The incarnation that this applies to.
         incarnation: Incarnation,
-        /// Who says so: independent witnesses shorten the suspicion.
+        /// The node that suspects it. Independent confirmations shorten the timeout.
         from: NodeId,
     },
-    /// It did not refute a suspicion in time.
+    /// The node did not refute a suspicion in time.
     Dead {
-        /// Who.
+        /// The dead node.
         id: NodeId,
-        /// As of which word of it.
+        /// The incarnation that this applies to.
         incarnation: Incarnation,
     },
-    /// Its own last word.
+    /// The node left voluntarily.
     Left {
-        /// Who.
+        /// The node that left.
         id: NodeId,
-        /// As of which word of it.
+        /// The incarnation that this applies to.
         incarnation: Incarnation,
     },
-    /// An operator's word: it does not come back.
+    /// An operator removed the node.
     Removed {
-        /// Who.
+        /// The removed node.
         id: NodeId,
-        /// As of which word of it.
+        /// The incarnation that this applies to.
         incarnation: Incarnation,
     },
 }
 
 impl Rumour {
-    /// Whom it is about.
+    /// The node that the rumour is about.
     pub const fn subject(&self) -> NodeId {
         match self {
             Self::Alive(announcement) => announcement.id,
@@ -55,75 +55,75 @@ impl Rumour {
     }
 }
 
-/// One row of a table.
+/// One row of a member table.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Report {
     /// The member.
     pub announcement: Announcement,
-    /// What the sender thinks of it.
+    /// Its status in the sender's table.
     pub status: Status,
 }
 
-/// What a message is for.
+/// The type and content of a message.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Body {
-    /// Are you there?
+    /// A direct probe.
     Ping {
-        /// Comes back in the answer.
+        /// Echoed in the reply.
         seq: u64,
     },
-    /// Is `target` there? I cannot reach it.
+    /// Asks the receiver to probe `target` on the sender's behalf.
     PingRequest {
-        /// Comes back in the answer.
+        /// Echoed in the reply.
         seq: u64,
-        /// Who.
+        /// The node to probe.
         target: NodeId,
-        /// Where.
+        /// Its address.
         address: SocketAddr,
     },
-    /// I am, or the one you asked about is.
+    /// A direct or indirect probe succeeded.
     Ack {
-        /// Of the question.
+        /// The request's sequence number.
         seq: u64,
     },
-    /// I am, but the one you asked about has not answered me yet (Lifeguard, 4.1).
+    /// The target of an indirect probe has not answered yet (Lifeguard, 4.1).
     Nack {
-        /// Of the question.
+        /// The request's sequence number.
         seq: u64,
     },
     /// Only rumours.
     Gossip,
     /// An admin command.
     Command {
-        /// Comes back in the answer.
+        /// Echoed in the reply.
         seq: u64,
-        /// What.
+        /// The command.
         command: AdminCommand,
     },
-    /// It is done, or refused, and this is what I have to say. Over a stream if it is about ranges.
+    /// The answer to an admin command. Sent on a stream if it is about ranges.
     CommandReply {
-        /// Of the command.
+        /// The command's sequence number.
         seq: u64,
-        /// Of the sender.
+        /// The answer.
         answer: Answer,
     },
-    /// Is your table like mine? Over a stream.
+    /// Starts a table exchange if the receiver's digest differs. Sent on a stream.
     Digest {
-        /// Of the present members and the records.
+        /// A hash of the present members and the records.
         digest: u64,
     },
-    /// My table. Over a stream.
+    /// The sender's member table. Sent on a stream.
     Table {
         /// Its rows, the sender's own among them.
         reports: Vec<Report>,
         /// All records.
         records: Vec<Record>,
-        /// Whether yours is wanted in return.
+        /// Whether the receiver should reply with its own table.
         answer: bool,
     },
-    /// News. Over a stream.
+    /// Record updates. Sent on a stream.
     Records {
-        /// What.
+        /// The updated records.
         records: Vec<Record>,
     },
 }
@@ -131,15 +131,15 @@ pub enum Body {
 /// A message between two nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Message {
-    /// Who sends it.
+    /// The sender.
     pub from: NodeId,
     /// Where the sender listens.
     pub address: SocketAddr,
-    /// For whom it is; none if the sender knows only the address.
+    /// The recipient, or `None` if the sender knows only its address.
     pub to: Option<NodeId>,
-    /// What for.
+    /// The content.
     pub body: Body,
-    /// News that travel along.
+    /// Piggybacked rumours.
     pub rumours: Vec<Rumour>,
 }
 

@@ -1,5 +1,5 @@
-//! Failure detection: everybody probes one other at a time, in an order in which nobody waits for ever (SWIM, 4.3), first itself,
-//! then through others, and judges the slower, the worse it hears itself (Lifeguard, 4.1).
+//! Failure detection. Each node probes one member at a time, in shuffled round-robin order (SWIM, 4.3): first directly,
+//! then indirectly. Its timeouts grow as its own local health gets worse (Lifeguard, 4.1).
 
 use crate::limits;
 use crate::member::Status;
@@ -18,29 +18,29 @@ struct Probe {
     target: NodeId,
     address: SocketAddr,
     seq: u64,
-    /// When others are asked; none once they are.
+    /// When to send indirect probes. `None` once they are sent.
     ask_at: Option<Instant>,
-    /// When it has failed.
+    /// The probe's deadline.
     end: Instant,
-    /// How many were asked, each of whom says at least that it is there itself.
+    /// The number of indirect probes sent. Each should yield at least a nack.
     asked: u32,
     nacks: u32,
 }
 
-/// A probe for somebody else.
+/// An indirect probe on behalf of another node.
 #[derive(Debug)]
 struct Relay {
     origin: (NodeId, SocketAddr),
     seq: u64,
-    /// When the origin is told that there is no answer yet; none once it was.
+    /// When to send a nack to the origin. `None` once it is sent.
     nack_at: Option<Instant>,
     end: Instant,
 }
 
-/// See the module's page.
+/// The state of the failure detector.
 #[derive(Debug)]
 pub(crate) struct Prober {
-    /// Members in the order of this round, and how far it is.
+    /// The probe order of this round. `at` is the next position.
     order: Vec<NodeId>,
     at: usize,
     /// When the next probe starts.
@@ -55,13 +55,13 @@ impl Prober {
         Self { order: Vec::new(), at: 0, next: now, current: None, relays: BTreeMap::new(), seq: 0 }
     }
 
-    /// A new member gets a place at random in what is left of the round.
+    /// Inserts a new member at a random position in the rest of the round.
     pub(crate) fn add(&mut self, id: NodeId, rng: &mut Prng) {
         let at = self.at + rng.below((self.order.len() - self.at + 1) as u64) as usize;
         self.order.insert(at, id);
     }
 
-    /// Forgets what is under way.
+    /// Cancels all probes in progress.
     pub(crate) fn start_anew(&mut self, now: Instant) {
         self.current = None;
         self.relays.clear();
@@ -90,7 +90,7 @@ impl Prober {
 }
 
 impl Swim {
-    /// Does what is due of the probes.
+    /// Handles probe timeouts, and starts the next probe if it is due.
     pub(crate) fn probe(&mut self, now: Instant) {
         self.end_relays(now);
         match &mut self.prober.current {
@@ -128,7 +128,7 @@ impl Swim {
         None
     }
 
-    /// No answer yet: others try, and so does this node once more.
+    /// Sends the indirect probes, and repeats the direct one.
     fn ask_others(&mut self) {
         let Some(probe) = &mut self.prober.current else { return };
         probe.ask_at = None;
@@ -145,7 +145,7 @@ impl Swim {
 
     fn fail_probe(&mut self, now: Instant) {
         let Some(probe) = self.prober.current.take() else { return };
-        // Those who were asked and did not even say that they are there: is it this node that hears nothing?
+        // Missing nacks suggest that the problem is local.
         let silent = if probe.asked == 0 { 1 } else { probe.asked.saturating_sub(probe.nacks) };
         self.feel_worse(silent);
         self.suspect(probe.target, self.me.id, now);
@@ -155,7 +155,7 @@ impl Swim {
         if self.prober.current.as_ref().is_some_and(|probe| probe.seq == seq) {
             self.prober.current = None;
             self.feel_better();
-            // Whoever is well again is not slow for the rest of a long interval.
+            // Apply the improved local health to the current interval too.
             self.prober.next = self.prober.next.min(now + self.config.probe_interval * (self.local_health + 1));
         } else if let Some(relay) = self.prober.relays.remove(&seq) {
             self.send(Some(relay.origin.0), relay.origin.1, Body::Ack { seq: relay.seq });
@@ -175,7 +175,7 @@ impl Swim {
             return;
         }
         let own = self.prober.next_seq();
-        // In time for the origin to hear it before its probe has failed.
+        // The nack must reach the origin before its probe times out.
         let nack_at = Some(now + self.config.probe_timeout * 4 / 5);
         self.prober.relays.insert(own, Relay { origin, seq, nack_at, end: now + self.config.probe_interval });
         self.send(Some(target), address, Body::Ping { seq: own });
@@ -204,7 +204,7 @@ impl Prober {
         self.next = now + core::time::Duration::from_secs(1);
     }
 
-    /// Of the last probe.
+    /// The sequence number of the last probe.
     pub(crate) const fn seq_for_test(&self) -> u64 {
         self.seq
     }

@@ -1,9 +1,12 @@
-//! Small texts that all nodes are to have: what nodes say of themselves beyond their [`Announcement`](crate::Announcement), and what operators have decided for the whole cluster.
+//! Small texts that are replicated to all nodes: node metadata beyond the [`Announcement`](crate::Announcement), and
+//! cluster-wide settings from operators.
 //!
-//! Each record has one version that counts, the newest ([`Version`]); what is taken back stays as an empty text, so that nobody brings it back. News go to a few members at once, who pass
-//! them on; whatever they miss, the exchange of tables mends, whose digest covers the records.
+//! The newest [`Version`] of a record wins. A deleted record stays as a tombstone with empty text, so that stale copies
+//! cannot revive it. Updates are sent to a few members, which forward them. The table exchange, whose digest covers the
+//! records, repairs any gaps.
 //!
-//! A record [of a node](Key::Node) is that node's own: it says again what others have wrong, a predecessor's word included. It goes with the member.
+//! A [node record](Key::Node) belongs to its node, which overwrites any differing copy, including one from its previous
+//! process. The record is dropped when the member is forgotten.
 
 use crate::effect::Event;
 use crate::limits;
@@ -15,32 +18,32 @@ use alloc::vec::Vec;
 use bifro_core::ids::{NodeId, keyed_hash};
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// What a record is about.
+/// The key of a record.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
 pub enum Key {
-    /// A node, which alone says it.
+    /// A node's own record. Only that node writes it.
     Node(NodeId),
-    /// Something that anybody may decide.
+    /// A record that any node may write.
     Shared(String),
 }
 
-/// Tells older from newer: whoever says something has counted on from the newest it knew. Of two who did not know of each other one wins, the same everywhere.
+/// A Lamport timestamp. The writer's id breaks ties between concurrent writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
 pub struct Version {
-    /// Counted over all records.
+    /// One more than the highest count that the writer has seen in any record.
     pub count: u64,
-    /// Who has said it.
+    /// The writer's node id.
     pub by: u64,
 }
 
-/// One text.
+/// A versioned text.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Record {
-    /// What about.
+    /// The key.
     pub key: Key,
-    /// Which version.
+    /// The version.
     pub version: Version,
-    /// What. Empty: nothing any more.
+    /// The value. Empty for a deleted record.
     pub text: String,
 }
 
@@ -68,7 +71,7 @@ impl Records {
         self.0.get(key).map_or("", |(_, text)| text)
     }
 
-    /// True if that is news.
+    /// Stores a record if it is newer and fits. Returns whether it was stored.
     fn merge(&mut self, record: Record) -> bool {
         let is_known = self.0.get(&record.key).is_some_and(|(version, _)| *version >= record.version);
         if is_known || record.bytes() > limits::RECORD_BYTES {
@@ -81,7 +84,7 @@ impl Records {
         true
     }
 
-    /// Makes room by forgetting what was taken back first.
+    /// Drops the oldest tombstone. Returns false if there is none.
     fn forget_oldest(&mut self) -> bool {
         let gone = self.0.iter().filter(|(_, (_, text))| text.is_empty());
         let oldest = gone.min_by_key(|(_, (version, _))| *version).map(|(key, _)| key.clone());
@@ -99,7 +102,7 @@ impl Records {
 }
 
 impl Swim {
-    /// What all nodes are to know, from now on. False if there is no room for it.
+    /// Writes a record and replicates it. Returns false if there is no room for it.
     pub fn put_record(&mut self, key: Key, text: String) -> bool {
         if self.records.text(&key) == text {
             return true;
@@ -113,7 +116,7 @@ impl Swim {
         is_kept
     }
 
-    /// Takes over what an earlier process knew.
+    /// Restores the records that an earlier process stored.
     pub fn recall_records(&mut self, records: Vec<Record>) {
         records.into_iter().for_each(|record| _ = self.records.merge(record));
     }
@@ -123,7 +126,7 @@ impl Swim {
         self.records.all()
     }
 
-    /// Merges these, and passes on what is news.
+    /// Merges received records, and forwards the new ones.
     pub(crate) fn hear_records(&mut self, mut records: Vec<Record>) {
         let own = Key::Node(self.me.id);
         let said = String::from(self.records.text(&own));
@@ -136,7 +139,7 @@ impl Swim {
 
     fn pass_on(&mut self, news: Vec<Record>) {
         self.tell(Event::Recorded);
-        // So many are what a newcomer hears, and others know.
+        // A large batch means that this node has just joined, and the others already have these records.
         if news.len() <= limits::RECORDS_PASSED_ON {
             for (id, address) in self.pick(limits::RECORD_FANOUT, &[]) {
                 self.send(Some(id), address, Body::Records { records: news.clone() });
@@ -144,7 +147,7 @@ impl Swim {
         }
     }
 
-    /// Equal where the same is known: of members that are not present it does not matter.
+    /// A hash of the records' keys and versions. Skips the records of members that are not present.
     pub(crate) fn records_digest(&self) -> u64 {
         let matters = |key: &Key| match key {
             Key::Node(id) => *id == self.me.id || self.members.get(id).is_some_and(|member| member.status.is_present()),
@@ -160,7 +163,7 @@ impl Swim {
         })
     }
 
-    /// Forgets the records of nodes that are forgotten.
+    /// Drops the records of nodes that are no longer in the member table.
     pub(crate) fn forget_records(&mut self) {
         let (me, members) = (self.me.id, &self.members);
         self.records.0.retain(|key, _| match key {

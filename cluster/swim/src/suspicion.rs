@@ -1,20 +1,20 @@
-//! How long a suspect has to show that it lives: the shorter, the more independent witnesses there are (Lifeguard, 4.2).
+//! The suspicion timeout, which shrinks as independent witnesses confirm the suspicion (Lifeguard, 4.2).
 
 use alloc::vec::Vec;
 use bifro_core::ids::NodeId;
 use bifro_core::time::Instant;
 use core::time::Duration;
 
-/// What is left, in thousandths, of the way from the shortest to the longest suspicion with 0, 1, … further witnesses out of as many
-/// as are expected: 1 − log(witnesses + 1) / log(expected + 1).
+/// The timeout's position between minimum and maximum, in thousandths. Indexed by the expected and the actual number of
+/// further witnesses: 1 − log(witnesses + 1) / log(expected + 1).
 const LEFT: [[u32; 4]; 4] = [[0, 0, 0, 0], [1_000, 0, 0, 0], [1_000, 369, 0, 0], [1_000, 500, 208, 0]];
 
 /// One suspicion.
 #[derive(Debug)]
 pub(crate) struct Suspicion {
-    /// The one who raised it, and witnesses since.
+    /// The node that raised the suspicion, then those that confirmed it.
     witnesses: Vec<NodeId>,
-    /// How many further witnesses make it the shortest.
+    /// The number of confirmations that reduces the timeout to its minimum.
     expected: usize,
     since: Instant,
     shortest: Duration,
@@ -22,7 +22,7 @@ pub(crate) struct Suspicion {
 }
 
 impl Suspicion {
-    /// `others`: who could be witnesses.
+    /// `others` is the number of members that could confirm the suspicion.
     pub(crate) fn new(
         from: NodeId,
         others: usize,
@@ -31,12 +31,12 @@ impl Suspicion {
         now: Instant,
     ) -> Self {
         let wanted = (factor.saturating_sub(2) as usize).min(LEFT.len() - 1);
-        // Where there are too few to be waited for, one word is enough.
+        // If too few members could confirm, use the minimum timeout.
         let expected = if others < wanted { 0 } else { wanted };
         Self { witnesses: alloc::vec![from], expected, since: now, shortest, longest }
     }
 
-    /// True if the witness is a new one whom it is worth telling others about.
+    /// Records a confirmation. Returns true if it shortens the timeout, and so should be gossiped.
     pub(crate) fn add_witness(&mut self, from: NodeId) -> bool {
         let is_news = self.witnesses.len() <= self.expected && !self.witnesses.contains(&from);
         if is_news {
@@ -45,13 +45,13 @@ impl Suspicion {
         is_news
     }
 
-    /// When the suspect is dead.
+    /// When the suspect is declared dead.
     pub(crate) fn deadline(&self) -> Instant {
         let left = LEFT[self.expected][(self.witnesses.len() - 1).min(self.expected)];
         self.since + self.shortest + self.longest.saturating_sub(self.shortest) * left / 1_000
     }
 
-    /// This process did not run for so long: nobody could have told it anything.
+    /// Extends the timeout by the time that this process was paused, and could not receive a refutation.
     pub(crate) fn extend(&mut self, by: Duration) {
         self.since = self.since + by;
     }

@@ -1,4 +1,4 @@
-//! The machine: its state, its inputs, and what it does by the clock.
+//! The SWIM state machine: its state, inputs and timers.
 
 use crate::config::Config;
 use crate::effect::{Effect, Event};
@@ -19,36 +19,36 @@ use bifro_core::time::{Instant, earlier};
 use core::net::SocketAddr;
 use core::time::Duration;
 
-/// How exact eviction and forgetting are.
+/// How often members are checked for eviction and expiry.
 const HOUSEKEEPING: Duration = Duration::from_secs(1);
 
-/// Somebody known from an earlier process.
+/// A peer that is remembered across restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// Who.
+    /// Its id.
     pub id: NodeId,
-    /// Where it was.
+    /// Its last known address.
     pub address: SocketAddr,
 }
 
-/// One node's view of the cluster. See the crate's page.
+/// One node's view of the cluster. See the crate documentation.
 #[derive(Debug)]
 pub struct Swim {
     pub(crate) config: Config,
     pub(crate) me: Announcement,
-    /// Everybody else.
+    /// All other members.
     pub(crate) members: BTreeMap<NodeId, Member>,
     /// Present members by address.
     pub(crate) addresses: BTreeMap<SocketAddr, NodeId>,
     pub(crate) suspicions: BTreeMap<NodeId, Suspicion>,
     pub(crate) gossip: Gossip,
     pub(crate) prober: Prober,
-    /// Lifeguard's local health multiplier: how much slower this node judges, because it seems to be slow itself.
+    /// Lifeguard's local health multiplier. It stretches probe timeouts when this node seems slow itself.
     pub(crate) local_health: u32,
     pub(crate) rng: Prng,
-    /// Whom to ask has to be worked out anew.
+    /// The set of addresses to retry must be recomputed.
     pub(crate) healing_is_stale: bool,
-    /// This node spoke up against news of its end since that was last looked at.
+    /// This node has refuted a rumour about itself since the flag was last cleared.
     pub(crate) spoke_up: bool,
     healing: Healing,
     seeds: Vec<SocketAddr>,
@@ -62,17 +62,18 @@ pub struct Swim {
     pub(crate) phase: Phase,
 }
 
-/// How far this process is.
+/// The lifecycle of this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
     Taking,
     Leaving,
-    /// It must end: another process has this node's identity, or there is nothing newer for it to say.
+    /// The process must exit: its identity is taken, stale or expelled.
     Superseded,
 }
 
 impl Swim {
-    /// A node that knows nobody yet. `me` has the word 0 of its start; `remembered` are the [`Self::peers`] of an earlier process.
+    /// Creates a node with an empty member table. `me` has the first incarnation of its start. `remembered` are the
+    /// [`Self::peers`] of an earlier process.
     pub fn new(config: Config, me: Announcement, remembered: Vec<Peer>, rng: Prng, now: Instant) -> Self {
         let next_sync = now + config.sync_interval;
         Self {
@@ -100,22 +101,22 @@ impl Swim {
         }
     }
 
-    /// What this node says of itself.
+    /// This node's announcement.
     pub const fn me(&self) -> &Announcement {
         &self.me
     }
 
-    /// Everybody else who is known, also those who are dead or gone.
+    /// All other known members, including those that are dead or have left.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
         self.members.values()
     }
 
-    /// One of them.
+    /// Looks up another member.
     pub fn member(&self, id: NodeId) -> Option<&Member> {
         self.members.get(&id)
     }
 
-    /// How many take part, this node included.
+    /// The number of present members, including this node.
     pub fn present(&self) -> usize {
         1 + self.addresses.len()
     }
@@ -125,19 +126,19 @@ impl Swim {
         self.local_health
     }
 
-    /// How many addresses are asked again and again, because nobody answers there.
+    /// The number of unreachable addresses that are being retried.
     pub fn lost(&self) -> usize {
         self.healing.len()
     }
 
-    /// Whom to remember for the next start: whoever did not leave.
+    /// The peers to store for the next start: all that have neither left nor been removed.
     pub fn peers(&self) -> Vec<Peer> {
         let members = self.members.values().filter(|member| member.status <= Status::Dead);
         let known = members.map(|member| Peer { id: member.announcement.id, address: member.announcement.address });
         known.chain(self.unseen().copied()).collect()
     }
 
-    /// Asks these addresses, unless members are there, for ever. Replaces those of the last call.
+    /// Replaces the seed addresses. Each is retried indefinitely while no present member has it.
     pub fn set_seeds(&mut self, mut seeds: Vec<SocketAddr>, now: Instant) {
         seeds.truncate(limits::SEEDS);
         self.seeds = seeds;
@@ -145,7 +146,7 @@ impl Swim {
         self.refresh_healing(now);
     }
 
-    /// Says how this node is, if that has changed.
+    /// Announces this node's health, if it has changed.
     pub fn set_health(&mut self, health: Health) {
         if self.me.health != health {
             self.me.health = health;
@@ -153,7 +154,7 @@ impl Swim {
         }
     }
 
-    /// Says whether this node is to go, if that is news.
+    /// Announces this node's drain state, if it has changed.
     pub fn set_draining(&mut self, is_draining: bool) {
         if self.me.duties.is_draining != is_draining {
             self.me.duties.is_draining = is_draining;
@@ -161,8 +162,8 @@ impl Swim {
         }
     }
 
-    /// Tells a member what an operator wants of it. It may be lost, and may be told again with the same number. False if there is no
-    /// such member now.
+    /// Sends an admin command to a member. It may be lost, and can be resent with the same `seq`. Returns false if the
+    /// member is not present.
     pub fn command(&mut self, id: NodeId, seq: u64, command: AdminCommand) -> bool {
         let member = self.members.get(&id).filter(|member| member.status.is_present());
         let Some(address) = member.map(|member| member.announcement.address) else { return false };
@@ -170,12 +171,12 @@ impl Swim {
         true
     }
 
-    /// What [`Effect::Execute`] asked for is done.
+    /// Sends the answer to an [`Effect::Execute`].
     pub fn answer(&mut self, to: NodeId, address: SocketAddr, seq: u64, answer: Answer) {
         self.send(Some(to), address, Body::CommandReply { seq, answer });
     }
 
-    /// Says that this node goes. It is to be driven on until [`Self::has_announced_leave`].
+    /// Announces that this node leaves. Keep driving the machine until [`Self::has_announced_leave`].
     pub fn leave(&mut self) {
         if self.phase == Phase::Taking {
             self.phase = Phase::Leaving;
@@ -184,13 +185,14 @@ impl Swim {
         }
     }
 
-    /// Whether everything this node has to say was said as often as it is to be.
+    /// Whether all queued rumours are fully transmitted, or no peer is left to receive them.
     pub fn has_announced_leave(&self) -> bool {
         self.gossip.is_empty() || self.addresses.is_empty()
     }
 
-    /// A member that is dead or has left does not come back, an operator says: it is asked no more, and others take its place at once. Old
-    /// news do not bring it back; it itself could come, as a newcomer, unless it is expelled, which also a node can be that is not known. False if there is no such member.
+    /// Removes a member that is dead or has left. It is no longer retried, and is replaced immediately. Stale rumours
+    /// cannot revive it, but it may rejoin unless it is expelled. An unknown node can be expelled too. Returns false if
+    /// there is no such member.
     pub fn remove(&mut self, id: NodeId, is_expelled: bool, now: Instant) -> bool {
         match self.members.get(&id) {
             _ if id == self.me.id => return false,
@@ -206,18 +208,18 @@ impl Swim {
         true
     }
 
-    /// Who was known to an earlier process, and has not been met by this one.
+    /// The remembered peers that this process has not met yet.
     pub fn unseen(&self) -> impl Iterator<Item = &Peer> {
         self.remembered.iter().filter(|peer| !self.members.contains_key(&peer.id))
     }
 
-    /// Who was expelled, to be kept for the next process.
+    /// The expelled nodes, to store for the next start.
     pub fn expelled(&self) -> Vec<Peer> {
         let expelled = self.members.values().filter(|member| member.is_expelled());
         expelled.map(|member| Peer { id: member.announcement.id, address: member.announcement.address }).collect()
     }
 
-    /// Somebody was expelled whom this process has never met, which is no reason to let it in.
+    /// Records the expulsion of an unknown node, so that it cannot join later.
     pub(crate) fn note_expelled(&mut self, id: NodeId, now: Instant) {
         if self.members.len() < limits::MEMBERS {
             let nowhere = SocketAddr::from(([0, 0, 0, 0], 0));
@@ -229,13 +231,13 @@ impl Swim {
         }
     }
 
-    /// Takes over whom an earlier process knew to be expelled.
+    /// Restores the expelled nodes that an earlier process stored.
     pub fn recall_expelled(&mut self, expelled: &[Peer], now: Instant) {
         self.members.extend(expelled.iter().map(|peer| (peer.id, Member::expelled(*peer, now))));
         self.healing_is_stale = true;
     }
 
-    /// The next thing to do, in order.
+    /// The next effect, in order.
     pub fn poll_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }
@@ -249,7 +251,8 @@ impl Swim {
         if self.gossip.is_empty() { next } else { earlier(next, Some(self.next_gossip)) }
     }
 
-    /// When there is something to do whether or not there is news. News that come after a quiet time are due at once, which makes nobody late.
+    /// The next deadline, excluding gossip. After a quiet period the gossip deadline is in the past, which must not be
+    /// mistaken for a pause of this process.
     pub(crate) fn next_duty(&self) -> Option<Instant> {
         let mut next = earlier(self.prober.next_timeout(), self.healing.next_due());
         let suspicion = self.suspicions.values().map(Suspicion::deadline).min();
@@ -257,7 +260,7 @@ impl Swim {
         earlier(next, Some(self.next_sync.min(self.next_housekeeping)))
     }
 
-    /// Does what is due by now.
+    /// Handles all expired timers.
     pub fn handle_timeout(&mut self, now: Instant) {
         if self.phase == Phase::Superseded {
             return;
@@ -287,7 +290,7 @@ impl Swim {
         }
     }
 
-    /// This process did not run: whoever seems to be silent may have spoken. Nobody is judged by that time.
+    /// Compensates for a pause of this process, so that the pause does not count against other members.
     fn resume_after(&mut self, late: Duration, now: Instant) {
         self.suspicions.values_mut().for_each(|suspicion| suspicion.extend(late));
         self.prober.start_anew(now);
@@ -322,7 +325,7 @@ impl Swim {
         let (grace, memory) = (self.config.eviction_grace, self.config.departure_memory);
         let mut evicted = Vec::new();
         for member in self.members.values_mut() {
-            // Who gave away what it had before it left leaves nothing to be kept elsewhere.
+            // A node that was drained before it left has no replicas to replace.
             let leaves_a_gap = match member.status {
                 Status::Dead => true,
                 Status::Left => !member.announcement.duties.is_draining,
@@ -341,7 +344,7 @@ impl Swim {
         evicted.into_iter().for_each(|id| self.tell(Event::Evicted(id)));
     }
 
-    /// Forgets who has been thus for longest, of more than so many; nobody who was expelled.
+    /// Keeps at most `most` members with `status`, by forgetting the oldest. Expelled members are exempt.
     fn bound(&mut self, status: Status, most: usize) {
         let thus = self.members.values().filter(|member| member.status == status && !member.is_expelled());
         let mut thus: Vec<(Instant, NodeId)> = thus.map(|member| (member.since, member.announcement.id)).collect();
@@ -354,7 +357,8 @@ impl Swim {
         }
     }
 
-    /// Works out whom to ask again and again: seeds, remembered peers and dead members, where no present member is.
+    /// Recomputes the addresses to retry: seeds, remembered peers and dead members, unless a present member has the
+    /// address.
     pub(crate) fn refresh_healing(&mut self, now: Instant) {
         if !core::mem::take(&mut self.healing_is_stale) {
             return;
@@ -369,7 +373,7 @@ impl Swim {
         self.healing.set(&wanted, now, self.config.heal_interval);
     }
 
-    /// A message has come.
+    /// Handles a received message.
     pub fn handle_message(&mut self, message: Message, now: Instant) {
         if self.phase == Phase::Superseded {
             return;
@@ -380,7 +384,8 @@ impl Swim {
         }
         let is_own = from == self.me.id;
         if is_own || to.is_some_and(|to| to != self.me.id) {
-            // For somebody who was here, or from somebody who has this node's identity: it is told who is here.
+            // The message is for a previous owner of this address, or from a process with this node's identity. Reply
+            // with this node's announcement.
             if !(is_own && address == self.me.address) && self.phase != Phase::Superseded {
                 let word = Rumour::Alive(self.me.clone());
                 self.send_with(Some(from), address, Body::Gossip, Some(word));
@@ -421,7 +426,7 @@ impl Swim {
         for report in reports {
             self.merge(report, from, now);
         }
-        // Whoever said that this node is dead hears its answer at once: it may have no other way to.
+        // Send a refutation directly, because the peer may have no other way to receive it.
         if answer || self.spoke_up {
             let table = self.table(false);
             self.send(Some(from), address, table);
@@ -445,7 +450,7 @@ impl Swim {
         if self.phase == Phase::Leaving { Status::Left } else { Status::Alive }
     }
 
-    /// Equal for equal sets of present members with equal words, whatever is thought of them, and equal records.
+    /// A hash of the present members' ids and incarnations, and of the records. It ignores suspicions.
     fn digest(&self) -> u64 {
         let me = core::iter::once(&self.me).filter(|_| self.phase == Phase::Taking);
         let present = self.members.values().filter(|member| member.status.is_present()).map(|m| &m.announcement);
@@ -455,7 +460,7 @@ impl Swim {
         })
     }
 
-    /// Sends with the rumours that fit; first what the receiver needs to know about itself.
+    /// Sends a message with as many rumours as fit, starting with any that the receiver must learn about itself.
     pub(crate) fn send(&mut self, to: Option<NodeId>, address: SocketAddr, body: Body) {
         let first = to.and_then(|to| self.verdict(to, address));
         self.send_with(to, address, body, first);
@@ -470,8 +475,8 @@ impl Swim {
         self.effects.push_back(Effect::Send { address, message });
     }
 
-    /// What a node has to hear of itself, if it is not thought to be alive (Lifeguard's buddy system), or not to be where it is: another
-    /// process has its identity.
+    /// The rumour that a node must learn about itself: that it is not considered alive (Lifeguard's buddy system), or
+    /// that a process at another address has its identity.
     fn verdict(&self, id: NodeId, address: SocketAddr) -> Option<Rumour> {
         let member = self.members.get(&id)?;
         let incarnation = member.announcement.incarnation;
@@ -510,7 +515,7 @@ impl Swim {
         self.local_health = self.local_health.saturating_sub(1);
     }
 
-    /// As if everything had been told.
+    /// Empties the gossip queue.
     #[cfg(test)]
     pub(crate) fn forget_news(&mut self) {
         self.gossip = Gossip::default();

@@ -1,11 +1,13 @@
-//! Which of two processes with one identity stays: the one that runs and is heard.
+//! Decides which of two processes with the same identity stays.
 //!
-//! A copy of a data directory that is started elsewhere has been started once more than the process that it was copied from, so its word is newer. But so is the word of a
-//! process that was started in place of one that had stood still. The difference is what the older one has lived through: it has *tenure* if it has run all the time and a majority
-//! of the members has been there. Then it has the last word, by counting its own start beyond the other's, and the other one ends. Without tenure it ends itself.
+//! A process started from a copied data directory has a higher start count than the original. So does a legitimate
+//! replacement for a hung process. The older process distinguishes the two cases by its own history. It has *tenure* if
+//! it has run without a pause while a majority of the members was present. With tenure, it raises its start count above
+//! its rival's, and the rival exits. Without tenure, it exits itself.
 //!
-//! A process whose whole machine was suspended does not notice that it stood still. Then both have tenure, and either insists a few times: the one that is challenged first,
-//! which is the older, gives up first. Words only grow and every process ends by the newer word of another, so never both end.
+//! A process does not notice when its whole machine is suspended. Then both may have tenure, and each defends its
+//! identity a limited number of times. The older one is challenged first, so it gives up first. Incarnations only grow,
+//! and a process yields only to a higher one, so they never both exit.
 
 use crate::limits;
 use crate::member::{Announcement, Incarnation, Member, Status};
@@ -13,18 +15,19 @@ use crate::swim::Swim;
 use bifro_core::time::Instant;
 use core::time::Duration;
 
-/// So many probe intervals a process must have run in company.
+/// Tenure requires this many probe intervals with a majority present.
 const PROBES: u32 = 25;
-/// After so many without it others may have let a successor in: fewer are what a busy machine costs.
+/// A pause of more probe intervals than this resets tenure, because peers may have admitted a successor. Shorter pauses
+/// are normal on a busy machine.
 const STILL: u32 = 4;
 
-/// See the module's page.
+/// Tracks whether this process has tenure.
 #[derive(Debug)]
 pub(crate) struct Tenure {
     started: Instant,
-    /// Since when this process has run without standing still while a majority was there; none: it is not there.
+    /// The start of the current uninterrupted period with a majority. `None` while there is no majority.
     since: Option<Instant>,
-    /// The process against which it has insisted last, and how many times.
+    /// The nonce of the last rival, and the number of defences against it.
     against: (u64, u32),
 }
 
@@ -37,7 +40,7 @@ impl Tenure {
         self.since.is_some_and(|since| now.since(since) >= wanted)
     }
 
-    /// Counts one more insistence against this process; false if there were enough.
+    /// Counts a defence against the process with `nonce`. Returns false if the limit is exceeded.
     fn insist(&mut self, nonce: u64) -> bool {
         let before = if self.against.0 == nonce { self.against.1 } else { 0 };
         self.against = (nonce, before + 1);
@@ -46,14 +49,14 @@ impl Tenure {
 }
 
 impl Swim {
-    /// The process did not run for so long, until now.
+    /// Records a pause of length `late` that has just ended.
     pub(crate) fn note_standstill(&mut self, late: Duration, now: Instant) {
         if late > self.config.probe_interval * STILL {
             self.tenure.since = self.tenure.since.map(|_| now);
         }
     }
 
-    /// Looks whether a majority is there. Who is away for so long that others have taken its place is not missed.
+    /// Checks whether a majority is present. Evicted members do not count.
     pub(crate) fn look_for_company(&mut self, now: Instant) {
         let is_missed = |member: &&Member| member.status == Status::Dead && !member.evicted;
         let mut missed = self.members.values().filter(is_missed).count();
@@ -64,14 +67,14 @@ impl Swim {
         self.tenure.since = if has_majority { self.tenure.since.or(Some(now)) } else { None };
     }
 
-    /// Whether this process is the one that others have known all the time.
+    /// Whether this process has run long enough, without a pause, with a majority present.
     pub(crate) fn has_tenure(&self, now: Instant) -> bool {
-        // What has come while the process stood still is heard before the time is looked at.
+        // Messages are handled before timeouts, so a pause may not have been recorded yet.
         let late = self.next_duty().map_or(Duration::ZERO, |due| now.since(due));
         late <= self.config.probe_interval * STILL && self.tenure.lasts(now, self.config.probe_interval * PROBES)
     }
 
-    /// Has the last word against a later process with this node's identity. False if that one is to stay.
+    /// Overrides a later process with this node's identity. Returns false if this process must yield instead.
     pub(crate) fn outlast(&mut self, other: &Announcement, now: Instant) -> bool {
         let start = other.incarnation.start.saturating_add(1);
         if start == Incarnation::LAST.start || !self.has_tenure(now) || !self.tenure.insist(other.nonce) {

@@ -1,4 +1,4 @@
-//! Messages as bytes: rkyv's archive of [`Message`], without alignment, checked whenever it is read.
+//! The encoding of a [`Message`]: an unaligned rkyv archive, validated on every read.
 
 use crate::message::Message;
 use alloc::string::{String, ToString};
@@ -6,7 +6,7 @@ use core::fmt;
 use rkyv::rancor;
 use rkyv::util::AlignedVec;
 
-/// What came is no message.
+/// The bytes are not a valid message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Malformed(String);
 
@@ -18,7 +18,7 @@ impl fmt::Display for Malformed {
 
 impl core::error::Error for Malformed {}
 
-/// The bytes of a message. At most [`crate::limits::DATAGRAM_BYTES`] unless it [is bulk](Message::is_bulk).
+/// Encodes a message. At most [`crate::limits::DATAGRAM_BYTES`] unless it [is bulk](Message::is_bulk).
 ///
 /// # Panics
 /// Never: a message has no parts whose archiving can fail.
@@ -26,10 +26,10 @@ pub fn encode(message: &Message) -> AlignedVec {
     rkyv::to_bytes::<rancor::Error>(message).expect("plain values can be archived")
 }
 
-/// The message in `bytes`.
+/// Decodes a message.
 ///
 /// # Errors
-/// If it is none.
+/// If the bytes are not a valid message.
 pub fn decode(bytes: &[u8]) -> Result<Message, Malformed> {
     rkyv::from_bytes::<Message, rancor::Error>(bytes).map_err(|error| Malformed(error.to_string()))
 }

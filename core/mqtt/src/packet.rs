@@ -107,7 +107,7 @@ pub struct Publish<'a> {
     pub qos: QoS,
     /// RETAIN.
     pub retain: bool,
-    /// Topic name; empty if an alias stands for it. Valid UTF-8, no U+0000; wildcards are the session's to refuse.
+    /// Topic name; empty if an alias stands for it. Valid UTF-8, no U+0000; the session rejects wildcards.
     pub topic: &'a str,
     /// Packet identifier, for QoS 1 and 2.
     pub packet_id: Option<PacketId>,
@@ -117,18 +117,18 @@ pub struct Publish<'a> {
     pub payload: &'a [u8],
 }
 
-/// The properties of a PUBLISH, picked apart once.
+/// The properties of a PUBLISH, parsed once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PublishProperties<'a> {
     /// The whole block.
     pub all: Properties<'a>,
-    /// Topic Alias; 0 is the session's to refuse.
+    /// Topic Alias; the session rejects 0.
     pub topic_alias: Option<u16>,
     /// Message Expiry Interval in seconds.
     pub message_expiry: Option<u32>,
     /// Payload Format Indicator is 1: the payload claims to be UTF-8.
     pub payload_is_utf8: bool,
-    /// Response Topic; wildcards are the session's to refuse [MQTT5-3.3.2-14].
+    /// Response Topic; the session rejects wildcards [MQTT5-3.3.2-14].
     pub response_topic: Option<&'a str>,
     /// There are subscription identifiers, which a client must not send [MQTT5-3.3.4-6].
     pub has_subscription_ids: bool,
@@ -178,7 +178,7 @@ pub struct SubscribeFilters<'a> {
 /// One filter of a SUBSCRIBE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SubscribeFilter<'a> {
-    /// Full topic filter, `$share/…` included; syntax is the session's to check.
+    /// Full topic filter, `$share/…` included; the session checks its syntax.
     pub filter: &'a str,
     /// Requested QoS.
     pub qos: QoS,
@@ -197,7 +197,7 @@ pub struct SubAck<'a> {
     pub packet_id: PacketId,
     /// Properties (5.0).
     pub properties: Properties<'a>,
-    /// One code per filter, as they stand on the wire of the version in use; empty in an UNSUBACK of 3.x.
+    /// One code per filter, as encoded in the version in use; empty in an UNSUBACK of 3.x.
     pub codes: &'a [u8],
 }
 

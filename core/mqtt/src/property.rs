@@ -60,7 +60,7 @@ enum ValueType {
 }
 
 impl PropertyId {
-    /// The property with this identifier. All of them fit one byte of the variable byte integer that identifiers are.
+    /// The property with this identifier. Identifiers are variable byte integers, but all fit in one byte.
     const fn from_byte(byte: u8) -> Option<Self> {
         Some(match byte {
             1 => Self::PayloadFormatIndicator,
@@ -164,7 +164,7 @@ impl<'a> PropertyValue<'a> {
         })
     }
 
-    /// Passes over a value of type `value_type` without looking at its content.
+    /// Skips a value of type `value_type` without looking at its content.
     fn skip(reader: &mut Reader<'a>, value_type: ValueType) -> Result<(), DecodeError> {
         match value_type {
             ValueType::Byte => reader.take(1).map(drop),
@@ -177,7 +177,7 @@ impl<'a> PropertyValue<'a> {
     }
 }
 
-/// One property where it stands.
+/// One encoded property.
 #[derive(Clone, Copy, Debug)]
 struct Field<'a> {
     id: PropertyId,
@@ -211,8 +211,8 @@ impl<'a> Iterator for Fields<'a> {
 }
 
 /// A block of properties without its length prefix. One that the decoder made is valid for its packet: known ids,
-/// allowed there, none twice that must not be, strings in UTF-8, values in range. Of any other, iteration ends at the
-/// first property that cannot be read.
+/// allowed there, no forbidden duplicates, strings in UTF-8, values in range. For any other block, iteration ends at
+/// the first property that cannot be read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Properties<'a> {
     raw: &'a [u8],
@@ -338,7 +338,7 @@ accessors! {
     receive_maximum: u16 = ReceiveMaximum, PropertyValue::U16(v) => Some(v);
     /// Topic Alias Maximum.
     topic_alias_maximum: u16 = TopicAliasMaximum, PropertyValue::U16(v) => Some(v);
-    /// Topic Alias; 0 is the session's to refuse.
+    /// Topic Alias; the session rejects 0.
     topic_alias: u16 = TopicAlias, PropertyValue::U16(v) => Some(v);
     /// Maximum QoS.
     maximum_qos: QoS = MaximumQos, PropertyValue::Byte(v) => QoS::from_bits(v);

@@ -34,7 +34,7 @@ reasons! {
     NO_MATCHING_SUBSCRIBERS = 0x10;
     /// UNSUBACK: there was no such subscription.
     NO_SUBSCRIPTION_EXISTED = 0x11;
-    /// AUTH: the exchange goes on.
+    /// AUTH: the exchange continues.
     CONTINUE_AUTHENTICATION = 0x18;
     /// AUTH: start anew on a live connection.
     RE_AUTHENTICATE = 0x19;
@@ -60,7 +60,7 @@ reasons! {
     SERVER_BUSY = 0x89;
     /// CONNACK: banned.
     BANNED = 0x8A;
-    /// DISCONNECT: the server goes away.
+    /// DISCONNECT: the server is shutting down.
     SERVER_SHUTTING_DOWN = 0x8B;
     /// Authentication method unknown or changed.
     BAD_AUTHENTICATION_METHOD = 0x8C;

@@ -1,4 +1,4 @@
-//! What a session wants sent: bytes in order, with large payloads shared instead of copied.
+//! A session's output buffer: bytes in order, with large payloads shared instead of copied.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -9,13 +9,13 @@ use bifro_core::message::Message;
 /// more segment of a send.
 pub const SHARED_PAYLOAD_BYTES_MIN: usize = 16 << 10;
 
-/// Bytes to send on one connection. Small packets are copied into `bytes`; a large payload is a cut: it goes out, by
-/// reference, after the first so many of them.
+/// Bytes to send on one connection. Small packets are copied into `bytes`. A large payload is a [`Cut`]: a reference
+/// that is spliced in at an offset.
 #[derive(Debug, Default)]
 pub struct Wire {
     /// Copied bytes.
     pub bytes: Vec<u8>,
-    /// Rare, and so apart: every connection has a wire.
+    /// Boxed, because it is rare and every connection has a wire.
     shared: Option<Box<Shared>>,
 }
 
@@ -23,7 +23,7 @@ pub struct Wire {
 #[derive(Debug, Default)]
 struct Shared {
     cuts: Vec<Cut>,
-    /// Of all their payloads.
+    /// Total size of the payloads.
     bytes: usize,
 }
 
@@ -57,14 +57,14 @@ impl Wire {
         self.shared.as_ref().map_or(&[], |shared| &shared.cuts)
     }
 
-    /// Puts the payload of `message` next.
+    /// Appends the payload of `message` by reference.
     pub fn push_shared(&mut self, message: Arc<Message>) {
         let shared = self.shared.get_or_insert_default();
         shared.bytes += message.payload().len();
         shared.cuts.push((self.bytes.len(), message));
     }
 
-    /// Forgets everything, keeps the allocation of the copied bytes.
+    /// Empties the wire, but keeps the allocation of `bytes`.
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.shared = None;

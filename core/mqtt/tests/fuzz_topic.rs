@@ -1,6 +1,6 @@
-//! Random changes and questions to the two topic indexes, held against plain lists and `filter_matches`; and their cost at
-//! scale. `BIFRO_FUZZ_SECONDS` (default 1) is how long each fuzzer runs, `BIFRO_FUZZ_SEED` (default 1) what it begins with,
-//! `BIFRO_TOPIC_SCALE` (default 20,000) how many filters the cost is measured with.
+//! Random changes and questions to the two topic indexes, held against plain lists and `filter_matches`; and their cost
+//! at scale. `BIFRO_FUZZ_SECONDS` (default 1) is how long each fuzzer runs, `BIFRO_FUZZ_SEED` (default 1) what it
+//! begins with, `BIFRO_TOPIC_SCALE` (default 20,000) how many filters the cost is measured with.
 
 use bifro_core::rng::Prng;
 use bifro_mqtt::topic::{
@@ -193,8 +193,8 @@ fn checks_and_relations_hold_together() {
     });
 }
 
-// The tests below print times and memory, meaningful in release builds and for one test per process, and hold the costs that
-// do not depend on the machine.
+// The tests below print times and memory, meaningful in release builds and for one test per process, and hold the costs
+// that do not depend on the machine.
 
 #[test]
 fn cost_of_exact_routes() {

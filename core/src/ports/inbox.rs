@@ -17,7 +17,7 @@ use alloc::vec::Vec;
 /// One queued message of an inbox.
 #[derive(Clone, Debug)]
 pub struct InboxMessage {
-    /// Its place in the inbox; named again at commit. QoS 0 messages that were never stored have none.
+    /// Its sequence number, used to commit it. `None` for QoS 0 messages that were never stored.
     pub seq: Option<InboxSeq>,
     /// The message.
     pub message: Arc<Message>,
@@ -27,19 +27,19 @@ pub struct InboxMessage {
     pub retain: bool,
     /// Ids of all subscriptions that matched, ascending.
     pub subscription_ids: smallvec::SmallVec<[core::num::NonZeroU32; 1]>,
-    /// Ask the permission again before delivery.
+    /// Check the permission again before delivery.
     pub check_delivery: bool,
 }
 
 /// What an inbox hands to the connection that attaches to it.
 #[derive(Clone, Debug, Default)]
 pub struct Attached {
-    /// An earlier session goes on: Session Present.
+    /// An earlier session is resumed: Session Present.
     pub present: bool,
     /// Another user has a session with the same client id, so this one is stored under
     /// [`id_of_user`](crate::client::ClientInfo::id_of_user).
     pub is_apart: bool,
-    /// Place of the inbox, for the caller's later requests.
+    /// Location of the inbox, for the caller's later requests.
     pub inbox: Option<(RangeIdx, Slot)>,
     /// Fences off earlier owners: every later request carries it.
     pub epoch: u64,
@@ -52,7 +52,7 @@ pub struct Attached {
     pub received_qos2: Vec<u16>,
     /// Messages that were in flight to the client, in the order they were first sent.
     pub in_flight: Vec<InFlight>,
-    /// The place of the first message that waits to be pushed, or of the next that will be stored.
+    /// The sequence number of the first message that waits to be pushed, or of the next that will be stored.
     pub next: InboxSeq,
 }
 
@@ -70,7 +70,7 @@ pub struct InFlight {
 /// A message that a connection leaves behind.
 #[derive(Clone, Debug)]
 pub enum Left {
-    /// The inbox has it, at this place.
+    /// The inbox stores it under this sequence number.
     Stored(InboxSeq),
     /// It did not come from the inbox, for example a retained message. The inbox stores it now.
     Unstored(Box<InboxMessage>),
@@ -85,10 +85,10 @@ pub struct InHand {
     pub next: InboxSeq,
 }
 
-/// What a connection leaves with its inbox when it goes.
+/// The state that a closing connection hands back to its inbox.
 #[derive(Clone, Debug, Default)]
 pub struct DetachState {
-    /// What it has of the inbox's messages.
+    /// The messages it has received from the inbox.
     pub in_hand: InHand,
     /// Packet ids of QoS 2 publishes received but not yet released.
     pub received_qos2: Vec<u16>,
@@ -162,7 +162,7 @@ pub trait Inbox {
     fn commit(&mut self, now: Instant, owner: InboxOwner<'_>, done: Vec<InboxSeq>);
 
     /// All receivers have a QoS 2 publish of the inbox's client. The inbox keeps the packet identifier until
-    /// [`Inbox::release`], to recognise a repetition [MQTT-4.3.3-2]. Only for inboxes that are [`Attached::durable`].
+    /// [`Inbox::release`], to recognise a duplicate [MQTT-4.3.3-2]. Only for inboxes that are [`Attached::durable`].
     /// Completes with [`Completion::InboxDone`], as do all QoS 2 steps except [`Inbox::inquire`].
     fn note_received(&mut self, now: Instant, req: ReqId, origin: Origin);
 
@@ -195,14 +195,14 @@ pub trait Inbox {
     fn is_followed_by(&self, node: NodeIdx, shard: ShardId) -> bool;
 }
 
-/// What a connection asks of its inbox.
+/// The parameters of an attach request.
 #[derive(Clone, Debug, Default)]
 pub struct AttachTerms {
     /// Ends the existing session, and begins a new one.
     pub clean_start: bool,
     /// The Session Expiry Interval if the process ends before the connection, in seconds; `u32::MAX` = never.
     pub expiry_s: u32,
-    /// Will, for the same case.
+    /// The will to publish if the process ends before the connection.
     pub will: Option<FutureWill>,
 }
 
@@ -262,7 +262,7 @@ impl Origin {
 pub struct Given {
     /// [`Origin::group`].
     pub group: u64,
-    /// Drawn by the process at its start; see [`Node::nonce`](crate::nodes::Node::nonce).
+    /// Chosen at random by the process at its start; see [`Node::nonce`](crate::nodes::Node::nonce).
     pub nonce: u64,
 }
 

@@ -169,8 +169,8 @@ impl World {
         }
     }
 
-    /// What a majority of the seeds' disks has ever accepted under one number is one value, and nothing else is decided; under one number
-    /// there is one value; what a node has decided stays.
+    /// What a majority of the seeds' disks has ever accepted under one number is one value, and nothing else is
+    /// decided; under one number there is one value; what a node has decided stays.
     fn check(&mut self, node: usize) {
         let disk = &self.nodes[node].disk;
         if let Some(vote) = &disk.accepted {

@@ -143,7 +143,8 @@ fn who_is_expelled_is_told_so_whenever_it_comes_back_and_whomever_it_asks() {
     world.run_until(Duration::from_secs(60), "all know of it", |world| [1, 2, 4].iter().all(|&id| knows(world, id)));
 }
 
-/// Node 4 stands still while node 3 dies and is removed; when it goes on, everybody else has had time to forget whoever left.
+/// Node 4 stands still while node 3 dies and is removed; when it goes on, everybody else has had time to forget whoever
+/// left.
 #[test]
 fn who_was_removed_is_not_brought_back_by_old_news_but_may_come_back_itself() {
     let config = Config { departure_memory: Duration::from_secs(20), ..Config::default() };

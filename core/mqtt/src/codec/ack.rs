@@ -31,7 +31,7 @@ impl AckKind {
     }
 }
 
-/// Appends the four bytes that say success, the same in every version.
+/// Appends a successful acknowledgement: four bytes, identical in all versions.
 pub fn encode_ack(kind: AckKind, packet_id: PacketId, out: &mut Vec<u8>) {
     let [high, low] = packet_id.get().to_be_bytes();
     out.extend_from_slice(&[kind.first_byte(), 2, high, low]);
@@ -42,8 +42,8 @@ pub fn encode_ping_resp(out: &mut Vec<u8>) {
     out.extend_from_slice(&[PacketType::PingResp.first_byte(), 0]);
 }
 
-/// The end of a packet of MQTT 5 that is short when there is little to say: no bytes mean success, and without
-/// properties their length may be missing too.
+/// Decodes the optional tail of an MQTT 5 packet. An empty tail means success, and a property length of zero may be
+/// omitted.
 fn decode_end<'a>(
     body: &mut Reader<'a>,
     packet: PacketType,
@@ -58,7 +58,7 @@ fn decode_end<'a>(
     Ok((reason, properties))
 }
 
-/// Appends the end of such a packet, as short as it may be.
+/// Appends that tail in its shortest form.
 fn put_end(out: &mut Vec<u8>, reason: Reason, properties: Properties<'_>) {
     let has_properties = !properties.raw().is_empty();
     if reason != Reason::SUCCESS || has_properties {
@@ -109,8 +109,7 @@ pub(super) fn encode_disconnect(disconnect: &Disconnect<'_>, version: Version, o
     });
 }
 
-/// Decodes the body of an AUTH. An empty one says success and nothing else; any other names its method (section
-/// 3.15.2.2.2).
+/// Decodes the body of an AUTH. An empty one means success; any other names its method (section 3.15.2.2.2).
 pub(super) fn decode_auth(mut body: Reader<'_>) -> Result<Auth<'_>, DecodeError> {
     let is_empty = body.is_empty();
     let (reason, properties) = decode_end(&mut body, PacketType::Auth, PropertyOwner::Auth)?;

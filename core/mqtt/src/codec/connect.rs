@@ -33,7 +33,7 @@ struct Flags {
 
 impl Flags {
     fn decode(bits: u8, version: Version) -> Result<Self, DecodeError> {
-        // MQTT 3.1 does not use the lowest bit, nor those of the will without one, and asks nothing of them.
+        // MQTT 3.1 ignores the lowest bit, and the will bits if there is no will.
         let unused = match version {
             Version::V31 if bits & WILL == 0 => 1 | WILL_QOS | WILL_RETAIN,
             Version::V31 => 1,
@@ -62,7 +62,7 @@ impl Flags {
     }
 }
 
-/// Decodes the body of a CONNECT: fields in the one order there is [MQTT-3.1.3-1] [MQTT5-3.1.3-1].
+/// Decodes the body of a CONNECT, whose fields have a fixed order [MQTT-3.1.3-1] [MQTT5-3.1.3-1].
 pub(super) fn decode(mut body: Reader<'_>) -> Result<Connect<'_>, DecodeError> {
     let (version, bridge) = decode_protocol(&mut body)?;
     let flags = Flags::decode(body.u8()?, version)?;
@@ -78,7 +78,7 @@ pub(super) fn decode(mut body: Reader<'_>) -> Result<Connect<'_>, DecodeError> {
     let username = if announced(USER_NAME, &body) { Some(body.string()?) } else { None };
     // [MQTT-3.1.2-21] [MQTT5-3.1.2-19]
     let password = if announced(PASSWORD, &body) { Some(body.binary()?) } else { None };
-    // Nor may there be what is not announced [MQTT-3.1.2-18] [MQTT-3.1.2-20] [MQTT5-3.1.2-16] [MQTT5-3.1.2-18].
+    // Fields without their flag must be absent [MQTT-3.1.2-18] [MQTT-3.1.2-20] [MQTT5-3.1.2-16] [MQTT5-3.1.2-18].
     body.finish()?;
     let clean_start = flags.has(CLEAN_START);
     Ok(Connect { version, bridge, clean_start, keep_alive, properties, client_id, will, username, password })
@@ -120,7 +120,7 @@ fn decode_will<'a>(body: &mut Reader<'a>, flags: Flags, version: Version) -> Res
     })
 }
 
-/// Appends a CONNECT as its own version writes it.
+/// Appends a CONNECT in the encoding of its own version.
 pub(super) fn encode(connect: &Connect<'_>, out: &mut Vec<u8>) {
     let is_v5 = connect.version == Version::V5;
     let name = if connect.version == Version::V31 { "MQIsdp" } else { "MQTT" };
@@ -181,7 +181,7 @@ pub(super) fn decode_ack(mut body: Reader<'_>, version: Version) -> Result<ConnA
     Ok(ConnAck { session_present, reason, properties })
 }
 
-/// Appends a CONNACK. A reason that is a return code of 3.x already, as decoding one yields, stays what it is there.
+/// Appends a CONNACK. For 3.x, a reason that is already a 3.x return code (as the decoder yields) is written unchanged.
 pub(super) fn encode_ack(ack: &ConnAck<'_>, version: Version, out: &mut Vec<u8>) {
     let code = match version {
         Version::V5 => ack.reason.0,

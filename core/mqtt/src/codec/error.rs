@@ -1,5 +1,4 @@
-//! The ways in which received bytes can fail to be a packet: one variant each, with the MQTT 5 reason it is answered
-//! with.
+//! Decoding errors, each with the MQTT 5 reason code that it is answered with.
 //!
 //! 0x81 stands for bytes that cannot be parsed, 0x82 for a packet that can be parsed but is forbidden [MQTT5-4.13.1-1];
 //! which is which follows the specification's wording clause by clause.
@@ -9,7 +8,7 @@ use crate::reason::Reason;
 use bifro_core::client::Version;
 use core::fmt;
 
-/// How a packet is wrong. The connection is to be closed, whichever it is [MQTT-4.8.0-1].
+/// Why a packet is invalid. Every error closes the connection [MQTT-4.8.0-1].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DecodeError {
     /// Larger than accepted, as the fixed header says.
@@ -79,7 +78,7 @@ pub enum DecodeError {
     },
     /// A property in a packet that must not have it.
     PropertyNotAllowed(PropertyId),
-    /// A property twice that may stand once.
+    /// A property that may occur only once is repeated.
     PropertyRepeated(PropertyId),
     /// A property with a value outside its range.
     PropertyOutOfRange(PropertyId),
@@ -90,7 +89,7 @@ pub enum DecodeError {
 }
 
 impl DecodeError {
-    /// The reason an MQTT 5 client is told.
+    /// The reason code sent to an MQTT 5 client.
     pub const fn reason(self) -> Reason {
         match self {
             Self::PacketTooLarge => Reason::PACKET_TOO_LARGE,
@@ -128,14 +127,14 @@ impl DecodeError {
         }
     }
 
-    /// How to write the CONNACK that refuses a CONNECT which was wrong in this way: as the version that the client can
-    /// be assumed to read. None: close without an answer, as 3.1.1 demands [MQTT-3.1.4-1] and 5.0 allows
+    /// The version in which to encode the CONNACK that refuses this CONNECT: the one the client most likely
+    /// understands. `None` means to close without a reply, as 3.1.1 requires [MQTT-3.1.4-1] and 5.0 allows
     /// [MQTT5-3.1.4-1].
     pub const fn connack_version(self) -> Option<Version> {
         match self {
             // Return code 1, which every 3.x client knows [MQTT-3.1.2-2].
             Self::ProtocolNameUnknown => Some(Version::V311),
-            // A level from the future is more likely to read MQTT 5 [MQTT5-3.1.2-2].
+            // A client with a newer level is more likely to understand MQTT 5 [MQTT5-3.1.2-2].
             Self::ProtocolLevelUnknown { level } if level & 0x7F > Version::V5 as u8 => Some(Version::V5),
             Self::ProtocolLevelUnknown { .. } => Some(Version::V311),
             // Only MQTT 5 has properties, so the version is known.

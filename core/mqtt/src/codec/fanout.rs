@@ -1,4 +1,4 @@
-//! One message on its way to many subscribers.
+//! Encodes one message for many subscribers.
 //!
 //! Copies for subscribers of one kind (MQTT 5 or older, with or without packet identifier) differ in the first byte and
 //! the identifier only. The first copy of a kind is encoded onto the wire; if a second follows, that one is also kept,
@@ -20,9 +20,9 @@ use bifro_core::message::{Message, MessageView, QoS};
 use bifro_core::time::Instant;
 use core::num::NonZeroU32;
 
-/// Largest copy that is kept for the next subscriber, in bytes. Measured per subscriber, kept against encoded anew: 7
-/// and 23 ns at 64 bytes of payload, 55 and 86 ns at 4 KiB, 101 and 122 ns at 8 KiB, no difference at 16 KiB. Longer
-/// ones are encoded for each subscriber, so that the scratch stays in the first-level cache.
+/// Largest copy that is kept for the next subscriber, in bytes. Measured per subscriber, copying versus encoding: 7 and
+/// 23 ns at 64 bytes of payload, 55 and 86 ns at 4 KiB, 101 and 122 ns at 8 KiB, no difference at 16 KiB. Longer ones
+/// are encoded for each subscriber, so that the scratch stays in the first-level cache.
 const KEPT_BYTES_MAX: usize = 4 << 10;
 
 /// What distinguishes one subscriber's copy of a PUBLISH.
@@ -51,7 +51,7 @@ impl PublishSpec<'_> {
         first_byte(self.dup, self.qos, self.retain)
     }
 
-    /// The same bytes serve other subscribers, but for the first byte and the packet identifier.
+    /// Whether other subscribers can reuse these bytes, apart from the first byte and the packet identifier.
     const fn is_plain(&self) -> bool {
         !self.is_v5() || (self.alias.is_none() && self.subscription_ids.is_empty())
     }
@@ -73,7 +73,7 @@ impl PublishSpec<'_> {
 /// Kinds of plain copies.
 const KINDS: usize = 4;
 
-/// Memory that fan-outs of one shard use one after the other, so that none of them allocates.
+/// A buffer that a shard reuses for all fan-outs, to avoid allocations.
 #[derive(Debug, Default)]
 pub struct FanoutScratch {
     bytes: Vec<u8>,
@@ -101,7 +101,7 @@ impl Scratch<'_> {
     }
 }
 
-/// How far a kind of plain copies has come.
+/// The cache state of one kind of plain copy.
 #[derive(Clone, Copy, Debug)]
 enum Kind {
     /// No subscriber yet.
@@ -117,7 +117,7 @@ enum Kind {
     },
 }
 
-/// A place in the scratch.
+/// An offset into the scratch.
 fn place(at: usize) -> u16 {
     u16::try_from(at).expect("the scratch stays within four times KEPT_BYTES_MAX")
 }
@@ -125,7 +125,7 @@ fn place(at: usize) -> u16 {
 /// Lengths of one copy.
 #[derive(Clone, Copy, Debug)]
 struct Lengths {
-    /// Of the properties, without their own length.
+    /// Length of the properties, without their length prefix.
     properties: u32,
     remaining: u32,
     packet: usize,
@@ -134,7 +134,7 @@ struct Lengths {
 /// One message on its way to many subscribers: encoded once per kind of subscriber, then copied and patched.
 #[derive(Debug)]
 pub struct Fanout<'m> {
-    /// The message; not to be exchanged for another one but by [`Fanout::follow`].
+    /// The message. Replace it only through [`Fanout::follow`].
     pub view: MessageView<'m>,
     owned: Option<Arc<Message>>,
     now: Instant,
@@ -150,7 +150,7 @@ impl<'m> Fanout<'m> {
         Self { view, owned, now, kinds: [Kind::Unseen; KINDS], scratch }
     }
 
-    /// The same with memory from a fan-out before, for those who have many.
+    /// Like [`Self::new`], but reuses `scratch`.
     pub fn with_scratch(
         view: MessageView<'m>,
         owned: Option<Arc<Message>>,
@@ -161,7 +161,7 @@ impl<'m> Fanout<'m> {
         Self { view, owned, now, kinds: [Kind::Unseen; KINDS], scratch: Scratch::Lent(scratch) }
     }
 
-    /// Goes on with the next message, which differs by its payload alone.
+    /// Switches to the next message, which differs only in its payload.
     pub fn follow(&mut self, payload: &'m [u8]) {
         self.view.payload = payload;
         self.owned = None;
@@ -169,7 +169,7 @@ impl<'m> Fanout<'m> {
         self.scratch.bytes_mut().clear();
     }
 
-    /// The message with an owner, made at the first call.
+    /// The owned message, allocated on the first call.
     pub fn message(&mut self) -> &Arc<Message> {
         self.owned.get_or_insert_with(|| self.view.to_message())
     }
@@ -183,8 +183,8 @@ impl<'m> Fanout<'m> {
     /// Packet Size [MQTT5-3.1.2-24].
     ///
     /// # Panics
-    /// If there is a packet identifier with QoS 0, or none with another QoS [MQTT-2.3.1-5] [MQTT5-2.2.1-2]; if the topic
-    /// is longer than 65,535 bytes or a subscription identifier above 268,435,455, which no decoded packet has.
+    /// If there is a packet identifier with QoS 0, or none with another QoS [MQTT-2.3.1-5] [MQTT5-2.2.1-2]; if the
+    /// topic is longer than 65,535 bytes or a subscription identifier above 268,435,455, which no decoded packet has.
     #[inline(always)]
     pub fn append(&mut self, spec: &PublishSpec<'_>, wire: &mut Wire) -> bool {
         assert!(
@@ -271,7 +271,7 @@ impl<'m> Fanout<'m> {
         Some(lengths)
     }
 
-    /// The topic as it stands in the packet: empty once the subscriber knows the alias.
+    /// The topic to encode: empty once the subscriber knows the alias.
     const fn topic(&self, spec: &PublishSpec<'_>) -> &'m str {
         match spec.alias {
             Some((_, false)) if spec.is_v5() => "",
@@ -279,7 +279,7 @@ impl<'m> Fanout<'m> {
         }
     }
 
-    /// None if no packet can be that long.
+    /// `None` if the packet would exceed the protocol's maximum size.
     fn lengths(&self, spec: &PublishSpec<'_>) -> Option<Lengths> {
         let mut properties = 0;
         let mut body = 2 + self.topic(spec).len() + self.view.payload.len();

@@ -71,7 +71,7 @@ impl PacketType {
     }
 }
 
-/// What the first byte of a packet says.
+/// The decoded first byte of a packet.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FirstByte {
     pub(super) packet_type: PacketType,
@@ -79,7 +79,7 @@ pub(super) struct FirstByte {
 }
 
 impl FirstByte {
-    /// Reads the byte and refuses what can be refused before anything else of the packet has arrived.
+    /// Decodes the byte, so that an invalid packet is rejected before its remainder arrives.
     #[inline]
     pub(super) fn decode(first: u8, version: Option<Version>) -> Result<Self, DecodeError> {
         let packet_type = PacketType::from_first_byte(first).ok_or(DecodeError::PacketTypeReserved)?;
@@ -153,7 +153,7 @@ pub fn packet_len(bytes: &[u8], packet_bytes_max: u32) -> Result<Option<usize>, 
     Ok(lengths(bytes, packet_bytes_max)?.map(|lengths| lengths.packet))
 }
 
-/// What [`super::decode`] looks at first: the first byte, then the lengths. None if more bytes are needed.
+/// The first step of [`super::decode`]: the first byte, then the lengths. None if more bytes are needed.
 #[inline(always)]
 pub(super) fn decode(bytes: &[u8], options: &DecodeOptions) -> Result<Option<(FirstByte, Lengths)>, DecodeError> {
     let Some(&first) = bytes.first() else { return Ok(None) };

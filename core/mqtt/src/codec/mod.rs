@@ -1,8 +1,8 @@
 //! Decoding and encoding of control packets of MQTT 3.1, 3.1.1 and 5.0, for both ends of a connection.
 //!
 //! Decoding borrows from the received bytes and allocates nothing; it accepts exactly what the specifications allow and
-//! has one [`DecodeError`] for each way to fail. What depends on a session (topic syntax, topic aliases, identifiers in
-//! use, which side may send what) is the session's to check. Encoding appends to a buffer. [`Fanout`] encodes one
+//! has one [`DecodeError`] for each way to fail. The session checks everything that depends on its state (topic syntax,
+//! topic aliases, identifiers in use, which side may send what). Encoding appends to a buffer. [`Fanout`] encodes one
 //! PUBLISH for many subscribers.
 
 mod ack;
@@ -33,17 +33,17 @@ use writer::put_packet;
 /// How to decode.
 #[derive(Clone, Copy, Debug)]
 pub struct DecodeOptions {
-    /// Version of the connection; none until CONNECT has said, then only CONNECT is decoded.
+    /// The connection's version. `None` before CONNECT, when only CONNECT is accepted.
     pub version: Option<Version>,
     /// Largest packet accepted in bytes, fixed header included [MQTT5-3.1.2-24].
     pub packet_bytes_max: u32,
 }
 
-/// Looks at the start of `bytes`. Returns the packet and its length, or none if more bytes are needed; a packet that is
-/// wrong in its fixed header is refused as soon as that byte is there.
+/// Decodes the packet at the start of `bytes`. Returns it with its length, or `None` if more bytes are needed. An
+/// invalid fixed header is rejected as soon as it arrives.
 ///
 /// # Errors
-/// One variant per way a peer can be wrong; the connection is to be closed.
+/// The packet is invalid, and the connection must be closed.
 #[inline]
 pub fn decode<'a>(bytes: &'a [u8], options: &DecodeOptions) -> Result<Option<(Packet<'a>, usize)>, DecodeError> {
     let Some((first, lengths)) = header::decode(bytes, options)? else { return Ok(None) };
@@ -57,8 +57,8 @@ pub fn decode<'a>(bytes: &'a [u8], options: &DecodeOptions) -> Result<Option<(Pa
     Ok(Some((packet, lengths.packet)))
 }
 
-/// Looks at the start of a packet that [`decode`] has refused as too large: a PUBLISH can be answered, and the rest of it passed
-/// over as it comes. None if more bytes are needed.
+/// Decodes the start of a packet that [`decode`] has rejected as too large, so that a PUBLISH can be answered and its
+/// remainder skipped. Returns `None` if more bytes are needed.
 ///
 /// # Errors
 /// [`DecodeError::PacketTooLarge`] if it is another packet; else as [`decode`].
@@ -82,7 +82,7 @@ pub fn decode_oversize<'a>(
 fn decode_body(first: FirstByte, body: Reader<'_>, version: Version) -> Result<Packet<'_>, DecodeError> {
     let packet_type = first.packet_type;
     Ok(match packet_type {
-        // A second CONNECT is the session's to refuse, with a better reason than a decoder has [MQTT-3.1.0-2].
+        // The session rejects a second CONNECT, with a more specific reason [MQTT-3.1.0-2].
         PacketType::Connect => Packet::Connect(connect::decode(body)?),
         PacketType::ConnAck => Packet::ConnAck(connect::decode_ack(body, version)?),
         PacketType::Publish => Packet::Publish(publish::decode(first.flags, body, version)?),
@@ -105,9 +105,9 @@ fn decode_body(first: FirstByte, body: Reader<'_>, version: Version) -> Result<P
 /// For PUBLISH to subscribers use [`Fanout`].
 ///
 /// # Panics
-/// If the packet cannot be written: a field or the whole is too long, a PUBLISH has an identifier that does not go with
-/// its QoS, or the packet is an AUTH and the version is not 5.0. No decoded packet does, written as the version it came
-/// in.
+/// If the packet cannot be written: a field or the whole is too long, a PUBLISH has an identifier that does not match
+/// its QoS, or the packet is an AUTH and the version is not 5.0. A decoded packet can always be encoded in its own
+/// version.
 pub fn encode(packet: &Packet<'_>, version: Version, out: &mut Vec<u8>) {
     match packet {
         Packet::Connect(connect) => connect::encode(connect, out),

@@ -34,16 +34,16 @@ pub(super) fn decode(flags: u8, mut body: Reader<'_>, version: Version) -> Resul
     Ok(Publish { dup, qos, retain, topic, packet_id, properties, payload: body.rest() })
 }
 
-/// The beginning of a PUBLISH that is too large to be taken: enough to answer it. The rest of it need not be kept.
+/// The start of an oversize PUBLISH: enough to acknowledge it without buffering the rest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OversizePublish<'a> {
-    /// Sent before, as the client says.
+    /// DUP.
     pub dup: bool,
     /// QoS.
     pub qos: QoS,
     /// Topic name; empty if an alias stands for it.
     pub topic: &'a str,
-    /// There if QoS is above 0.
+    /// Packet identifier, for QoS 1 and 2.
     pub packet_id: Option<PacketId>,
     /// Bytes of the whole packet.
     pub packet_bytes: usize,
@@ -61,7 +61,7 @@ pub(super) fn decode_beginning(
     Ok(OversizePublish { dup: flags & DUP != 0, qos, topic, packet_id, packet_bytes })
 }
 
-/// Checks a block of properties and picks it apart, in one pass.
+/// Checks a block of properties and extracts its fields, in one pass.
 fn decode_properties(block: &[u8]) -> Result<PublishProperties<'_>, DecodeError> {
     let mut picked = PublishProperties { all: Properties::new(block), ..PublishProperties::default() };
     let mut reader = Reader::new(block);

@@ -1,5 +1,4 @@
-//! A bounded reader over received bytes: every step either yields a field or says how the peer is wrong; nothing
-//! indexes.
+//! A bounded reader over received bytes. Every read returns a field or an error, and never panics.
 
 use super::DecodeError;
 use crate::packet::PacketId;
@@ -15,7 +14,7 @@ pub(crate) fn varint(bytes: &[u8]) -> Result<Option<(u32, usize)>, DecodeError> 
     for (at, &byte) in bytes.iter().take(VARINT_BYTES_MAX).enumerate() {
         value |= u32::from(byte & 0x7F) << (7 * at);
         if byte & 0x80 == 0 {
-            // A last byte of zero adds nothing: the sender must have used fewer [MQTT5-1.5.5-1].
+            // A final zero byte means that the encoding is not minimal [MQTT5-1.5.5-1].
             return if byte == 0 && at > 0 { Err(DecodeError::VarIntNotMinimal) } else { Ok(Some((value, at + 1))) };
         }
     }
@@ -44,7 +43,7 @@ impl<'a> Reader<'a> {
         self.rest.is_empty()
     }
 
-    /// All fields have been read.
+    /// Fails if bytes are left over.
     #[inline]
     pub(crate) const fn finish(&self) -> Result<(), DecodeError> {
         if self.is_empty() { Ok(()) } else { Err(DecodeError::TrailingBytes) }

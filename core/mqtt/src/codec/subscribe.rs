@@ -77,7 +77,7 @@ pub(super) fn decode_ack(mut body: Reader<'_>, version: Version) -> Result<SubAc
     let (packet_id, properties) = decode_header(&mut body, version, PropertyOwner::Ack)?;
     let codes = decode_codes(body.rest(), |code| match version {
         Version::V5 => code.is_allowed_in(PacketType::SubAck),
-        // Failure came with 3.1.1, but servers say it to 3.1 as well: it has no other way to hear of it.
+        // The failure code is new in 3.1.1, but servers also send it to 3.1 clients, for lack of an alternative.
         Version::V31 | Version::V311 => matches!(code.0, 0..=2 | 0x80),
     })?;
     Ok(SubAck { packet_id, properties, codes })

@@ -51,7 +51,7 @@ pub(crate) fn put_properties(out: &mut Vec<u8>, properties: Properties<'_>) {
     out.extend_from_slice(properties.raw());
 }
 
-/// Length of a block of properties as its field wants it.
+/// The value of a property block's length field.
 pub(crate) fn block_len(block: &[u8]) -> u32 {
     u32::try_from(block.len()).expect("a block of properties fits a packet")
 }

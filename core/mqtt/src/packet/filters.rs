@@ -2,7 +2,7 @@
 //!
 //! Invariant of both: `raw` is a sequence of exactly `count` entries, each with a string in UTF-8 and, in a SUBSCRIBE,
 //! a byte of valid options. [`SubscribeFilters::decode`], [`SubscribeFilters::encode`] and their counterparts are the
-//! only makers.
+//! only constructors.
 
 use super::{SubscribeFilter, SubscribeFilters, UnsubscribeFilters};
 use crate::codec::DecodeError;
@@ -87,7 +87,7 @@ impl<'a> SubscribeFilters<'a> {
         self.count as usize
     }
 
-    /// There are no filters, which a decoded packet cannot be.
+    /// Whether there are no filters. Never true for a decoded packet.
     pub const fn is_empty(&self) -> bool {
         self.count == 0
     }
@@ -114,7 +114,7 @@ impl<'a> Iterator for SubscribeFilterIter<'a> {
 
     fn next(&mut self) -> Option<Self::Item> {
         self.left = self.left.checked_sub(1)?;
-        // The entries were valid for their version; all of them are for MQTT 5, whose options contain those of 3.x.
+        // The entries are already validated, and the options of MQTT 5 are a superset of those of 3.x.
         Some(read_filter(&mut self.reader, Version::V5).expect("the maker of the filters has checked them"))
     }
 
@@ -162,7 +162,7 @@ impl<'a> UnsubscribeFilters<'a> {
         self.count as usize
     }
 
-    /// There are no filters, which a decoded packet cannot be.
+    /// Whether there are no filters. Never true for a decoded packet.
     pub const fn is_empty(&self) -> bool {
         self.count == 0
     }

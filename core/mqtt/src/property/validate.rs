@@ -5,7 +5,7 @@ use super::{Properties, PropertyId, PropertyValue};
 use crate::codec::DecodeError;
 use crate::codec::reader::Reader;
 
-/// What has a block of properties.
+/// The packet or will that a block of properties belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PropertyOwner {
     /// CONNECT.
@@ -177,7 +177,7 @@ impl Validator {
         if is_in_range(id, value) { Ok((id, value)) } else { Err(DecodeError::PropertyOutOfRange(id)) }
     }
 
-    /// Checks what can only be said of the whole block.
+    /// Checks the rules that involve several properties.
     const fn finish(&self) -> Result<(), DecodeError> {
         // Section 3.1.2.11.10.
         if self.seen.contains(PropertyId::AuthenticationData) && !self.seen.contains(PropertyId::AuthenticationMethod) {

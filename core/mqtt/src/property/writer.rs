@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 /// `PropertyWriter::new(&mut block).u16(PropertyId::ReceiveMaximum, 64).str(PropertyId::ReasonString, "busy");`
 ///
 /// # Panics
-/// Every call does if the property is not of the type that is written, or the value too long for its field.
+/// Every method panics if the property is not of the type that is written, or the value too long for its field.
 #[derive(Debug)]
 pub struct PropertyWriter<'b> {
     out: &'b mut Vec<u8>,

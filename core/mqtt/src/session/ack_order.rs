@@ -1,9 +1,10 @@
 //! Bookkeeping of QoS 1 and 2 publishes from the client: which packet identifiers are in use, and the acknowledgements,
-//! which leave in the order in which the publishes arrived [MQTT-4.6.0-2] [MQTT-4.6.0-3] [MQTT5-4.6.0-2] [MQTT5-4.6.0-3].
+//! which are sent in the order in which the publishes arrived [MQTT-4.6.0-2] [MQTT-4.6.0-3] [MQTT5-4.6.0-2]
+//! [MQTT5-4.6.0-3].
 //!
-//! Invariants: a QoS 2 identifier is in `open` from its first PUBLISH on this connection until its PUBCOMP, or its PUBREC
-//! with an error; `resumed` holds those an earlier connection left behind; `window_used` is what the client's send quota
-//! [MQTT5-4.9.0-1] must have been reduced by.
+//! Invariants: a QoS 2 identifier is in `open` from its first PUBLISH on this connection until its PUBCOMP, or its
+//! PUBREC with an error; `resumed` holds those an earlier connection left behind; `window_used` is what the client's
+//! send quota [MQTT5-4.9.0-1] must have been reduced by.
 
 use super::exchange::PublishToken;
 use crate::packet::PacketId;
@@ -12,30 +13,30 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bifro_core::message::QoS;
 
-/// See the module's page.
+/// The client's unfinished QoS 1 and 2 publishes.
 #[derive(Debug, Default)]
 pub(super) struct Inbound {
     pending: VecDeque<Pending>,
-    /// Token of the front of `pending`; the others count on.
+    /// Token of the front of `pending`; later entries have consecutive tokens.
     front: u32,
-    /// Entries of `pending` that count for the client's send quota, with QoS 1.
+    /// The number of QoS 1 entries in `pending` that count against the client's send quota.
     qos1_unfinished: u32,
-    /// QoS 2 publishes that were taken on, up to a number that does not matter.
+    /// The number of QoS 2 publishes accepted so far, saturating.
     qos2_begun: u16,
     open: Vec<u16>,
     resumed: Vec<u16>,
-    /// Of `open` and `resumed`: PUBREL has come, and the inbox has not forgotten the identifier yet.
+    /// Identifiers in `open` or `resumed` whose PUBREL has arrived, but which the inbox still stores.
     releasing: Vec<u16>,
 }
 
-/// A PUBLISH whose acknowledgement has not left.
+/// A PUBLISH whose acknowledgement has not been sent.
 #[derive(Clone, Copy, Debug)]
 struct Pending {
     packet_id: PacketId,
     qos2: bool,
-    /// The client says that it may have sent it before.
+    /// The DUP flag.
     dup: bool,
-    /// It takes a place of the client's send quota.
+    /// It counts against the client's send quota.
     counts: bool,
     answer: Option<Answer>,
 }
@@ -45,9 +46,9 @@ struct Pending {
 pub(super) enum Answer {
     /// PUBACK or PUBREC.
     Send(Reason),
-    /// The same, with a refusal that says which limit the payload is above.
+    /// PUBACK or PUBREC with an error that names the exceeded payload limit.
     TooLarge,
-    /// Nothing: MQTT 3.x has no way to say no, and the client is to try again.
+    /// No answer. MQTT 3.x has no negative acknowledgement, so the client must retry.
     Nothing,
 }
 
@@ -56,7 +57,7 @@ pub(super) enum Answer {
 pub(super) enum Known {
     /// Not in use.
     New,
-    /// A PUBLISH with the same identifier and QoS is being worked on; its acknowledgement answers both.
+    /// A PUBLISH with the same identifier and QoS is in progress; its acknowledgement answers both.
     InProgress,
     /// QoS 2, acknowledged with PUBREC on this connection and not released.
     Open,
@@ -69,15 +70,15 @@ pub(super) enum Known {
 /// What a PUBREL means to a session with a durable inbox.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Release {
-    /// The inbox is to forget the identifier.
+    /// The inbox must delete the identifier.
     Begun,
-    /// It is about to.
+    /// The deletion is already in progress.
     UnderWay,
     /// There is nothing to release.
     Unknown,
 }
 
-/// An acknowledgement that may leave.
+/// An acknowledgement that is ready to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Ready {
     pub(super) packet_id: PacketId,
@@ -111,17 +112,17 @@ impl Inbound {
         }
     }
 
-    /// Places of the client's send quota in use.
+    /// How much of the client's send quota is in use.
     pub(super) fn window_used(&self) -> usize {
         self.qos1_unfinished as usize + self.open.len()
     }
 
-    /// Whether fewer QoS 2 publishes were taken on than an earlier connection can have left unanswered.
+    /// Whether fewer QoS 2 publishes were accepted than an earlier connection can have left unanswered.
     pub(super) const fn may_repeat(&self, unanswered_max: usize) -> bool {
         (self.qos2_begun as usize) < unanswered_max
     }
 
-    /// Takes on a PUBLISH to be answered later.
+    /// Accepts a PUBLISH to be answered later.
     pub(super) fn begin(&mut self, packet_id: PacketId, qos: QoS, dup: bool) -> PublishToken {
         let qos2 = qos == QoS::ExactlyOnce;
         if qos2 {
@@ -133,7 +134,7 @@ impl Inbound {
         self.push(Pending { packet_id, qos2, dup, counts: true, answer: None })
     }
 
-    /// The PUBLISH that was taken on last is not to be answered: it ends the session.
+    /// Undoes the last [`Self::begin`], because that PUBLISH ends the session.
     pub(super) fn take_back(&mut self) {
         match self.pending.pop_back() {
             Some(pending) if pending.qos2 => self.open.truncate(self.open.len() - 1),
@@ -142,7 +143,7 @@ impl Inbound {
         }
     }
 
-    /// Queues an answer that changes nothing: to a repetition, or to an identifier in use.
+    /// Queues an answer that changes nothing: to a duplicate, or to an identifier in use.
     pub(super) fn answer_in_turn(&mut self, packet_id: PacketId, qos: QoS, reason: Reason) {
         let qos2 = qos == QoS::ExactlyOnce;
         self.push(Pending { packet_id, qos2, dup: false, counts: false, answer: Some(Answer::Send(reason)) });
@@ -160,7 +161,7 @@ impl Inbound {
         self.open.push(packet_id.get());
     }
 
-    /// The outcome of the PUBLISH with this token is known. A token of none is ignored.
+    /// Records the outcome of a PUBLISH. An unknown token is ignored.
     pub(super) fn settle(&mut self, token: PublishToken, answer: Answer) {
         let place = token.0.wrapping_sub(self.front) as usize;
         if let Some(pending) = self.pending.get_mut(place) {
@@ -168,7 +169,7 @@ impl Inbound {
         }
     }
 
-    /// The next acknowledgement whose turn it is, if it is known.
+    /// Pops the oldest acknowledgement, if its outcome is known.
     pub(super) fn next_ready(&mut self) -> Option<Ready> {
         let Pending { packet_id, qos2, counts, answer, .. } = *self.pending.front()?;
         let answer = answer?;
@@ -177,7 +178,7 @@ impl Inbound {
         if counts && !qos2 {
             self.qos1_unfinished -= 1;
         }
-        // An error ends the exchange, and so does silence: the identifier is free again [MQTT5-4.3.3-9].
+        // An error or an omitted answer ends the exchange: the identifier is free again [MQTT5-4.3.3-9].
         let ends = match answer {
             Answer::Send(reason) => reason.is_error(),
             Answer::TooLarge | Answer::Nothing => true,
@@ -203,7 +204,7 @@ impl Inbound {
         false
     }
 
-    /// PUBREL, of which a durable inbox is to hear before it is answered with PUBCOMP.
+    /// Handles a PUBREL that a durable inbox must store before PUBCOMP is sent.
     pub(super) fn begin_release(&mut self, packet_id: PacketId) -> Release {
         let id = packet_id.get();
         if self.pending.iter().any(|pending| pending.qos2 && pending.packet_id == packet_id) {
@@ -225,20 +226,20 @@ impl Inbound {
         self.release(packet_id);
     }
 
-    /// Packet identifier of a QoS 2 publish that is being worked on, and whether the client may have sent it before.
+    /// The packet identifier and DUP flag of a QoS 2 publish in progress.
     pub(super) fn qos2_publish(&self, token: PublishToken) -> Option<(PacketId, bool)> {
         let place = token.0.wrapping_sub(self.front) as usize;
         let pending = self.pending.get(place).filter(|pending| pending.qos2 && pending.counts)?;
         Some((pending.packet_id, pending.dup))
     }
 
-    /// Identifiers an earlier connection left behind.
+    /// Restores the identifiers of an earlier connection.
     pub(super) fn resume(&mut self, packet_ids: Vec<u16>) {
         self.resumed = packet_ids;
     }
 
-    /// QoS 2 publishes whose routing has not ended yet. Whether the client's repetition is to be routed again, or only
-    /// answered, is known when it has.
+    /// QoS 2 publishes that are still being routed. The outcome decides whether a resend is routed again or only
+    /// acknowledged.
     pub(super) fn undecided_qos2(&self) -> Vec<(PublishToken, PacketId)> {
         let pending = (0..).map(|place| PublishToken(self.front.wrapping_add(place))).zip(&self.pending);
         let undecided = pending.filter(|(_, pending)| pending.qos2 && pending.counts && pending.answer.is_none());
@@ -256,12 +257,12 @@ impl Inbound {
         self.resumed.iter().chain(self.open.iter().filter(taken_over)).copied().collect()
     }
 
-    /// Some publishes are unanswered.
+    /// Whether any publish is unacknowledged.
     pub(super) fn is_waited_for(&self) -> bool {
         !self.pending.is_empty()
     }
 
-    /// So much is unanswered that the driver is to stop reading.
+    /// Whether so many publishes are unacknowledged that the driver must stop reading.
     pub(super) fn is_full(&self, limit: usize) -> bool {
         self.pending.len() >= limit
     }
@@ -274,7 +275,7 @@ impl Inbound {
     }
 
     /// # Panics
-    /// If an invariant of the module's page does not hold.
+    /// If an invariant in the module documentation does not hold.
     pub(super) fn validate(&self) {
         let unfinished = self.pending.iter().filter(|pending| pending.counts && !pending.qos2).count();
         assert_eq!(unfinished, self.qos1_unfinished as usize, "QoS 1 publishes are counted once");

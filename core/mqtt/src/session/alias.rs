@@ -1,9 +1,8 @@
-//! Topic aliases, one table per direction. Both live and die with the network connection [MQTT5-3.3.2-7].
-//! The client's are accepted up to the announced maximum [MQTT5-3.3.2-12], the server's stay within the client's
-//! [MQTT5-3.3.2-11].
+//! Topic aliases, one table per direction. Both last as long as the network connection [MQTT5-3.3.2-7]. The client's
+//! are accepted up to the announced maximum [MQTT5-3.3.2-12], the server's stay within the client's [MQTT5-3.3.2-11].
 //!
-//! Towards the client the server sets an alias for a topic it has sent recently, and gives the alias of the topic least
-//! recently used to the next one. Its table is searched in order, so it is kept small.
+//! The server assigns an alias to a topic that it has sent recently, and reuses the least recently used alias. Its
+//! table is searched linearly, so it is kept small.
 
 use super::Session;
 use alloc::boxed::Box;
@@ -17,7 +16,7 @@ const OUTBOUND_MAX: u16 = 32;
 /// Topics remembered as seen once.
 const CANDIDATES: usize = 8;
 
-/// Shorter topics do not repay the three bytes of the property.
+/// Shorter topics are not worth the three bytes of the property.
 const TOPIC_BYTES_MIN: usize = 6;
 
 /// Both tables of a connection that uses any.
@@ -85,13 +84,13 @@ struct Entry {
 pub(super) struct AliasUse {
     /// The alias; never zero.
     pub(super) alias: u16,
-    /// The topic goes along, since the client does not know the alias yet, or knows it for another topic.
+    /// The topic is sent too, since the client does not know the alias yet, or knows it for another topic.
     pub(super) sets: bool,
 }
 
 impl OutboundAliases {
-    /// A table for a client that accepts `client_max` aliases and a server that wants to use at most `server_max`; none if
-    /// either is zero.
+    /// A table for a client that accepts `client_max` aliases and a server that wants to use at most `server_max`; none
+    /// if either is zero.
     pub(super) fn new(client_max: u16, server_max: u16) -> Option<Self> {
         let limit = client_max.min(server_max).min(OUTBOUND_MAX);
         (limit > 0).then(|| Self {
@@ -118,7 +117,7 @@ impl OutboundAliases {
         if self.entries.len() < usize::from(self.limit) {
             return Some(AliasUse { alias: number(self.entries.len()), sets: true });
         }
-        // Wrapping ages: a clock that turns over makes one poor choice, not a wrong one.
+        // If the counter wraps, one eviction is suboptimal but still correct.
         let oldest = self.entries.iter().enumerate().max_by_key(|(_, entry)| self.clock.wrapping_sub(entry.used));
         oldest.map(|(at, _)| AliasUse { alias: number(at), sets: true })
     }
@@ -170,12 +169,12 @@ impl Session {
     }
 }
 
-/// The alias of a place in the table.
+/// The alias for a table index.
 fn number(at: usize) -> u16 {
     u16::try_from(at + 1).expect("the table has at most OUTBOUND_MAX places")
 }
 
-/// Fowler, Noll, Vo 1a, 32 bits, never zero: tells recent topics apart, well enough for a guess.
+/// 32-bit FNV-1a, never zero. Good enough to guess whether a topic was sent recently.
 fn fnv1a(bytes: &[u8]) -> u32 {
     bytes.iter().fold(0x811c_9dc5_u32, |hash, &byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)).max(1)
 }

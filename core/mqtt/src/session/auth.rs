@@ -21,9 +21,9 @@ pub(super) struct ReAuth {
 enum ReAuthStep {
     /// Nothing is under way.
     Idle,
-    /// The authentication chain is asked.
+    /// Waiting for the authentication chain.
     Asking,
-    /// The client's next AUTH is due; the provider's state goes with it.
+    /// Waiting for the client's next AUTH. Holds the provider's state.
     AwaitingAuth(Box<[u8]>),
 }
 
@@ -75,7 +75,7 @@ impl Session {
 
     fn adopt_grant(&mut self, cx: &Cx<'_>, grant: Grant, method: &str, out: &mut Outbox<'_>) {
         let Some(before) = &self.client else { return };
-        // A session belongs to one tenant: who turns out to be another's client has no business here.
+        // Re-authentication must not change the session's tenant.
         if grant.tenant.as_ref().is_some_and(|tenant| *tenant != before.tenant) {
             return self.fail(cx, Violation::ReAuthRefused, out);
         }

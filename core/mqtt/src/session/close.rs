@@ -28,7 +28,7 @@ impl Session {
         self.fail_because(cx, violation, "", out);
     }
 
-    /// As [`Self::fail`]; `why` is for operators alone.
+    /// As [`Self::fail`]; `why` is only logged.
     pub(super) fn fail_because(&mut self, cx: &Cx<'_>, violation: Violation, why: &str, out: &mut Outbox<'_>) {
         let separator = if why.is_empty() { "" } else { ": " };
         let mut event = self.event_of(violation.event(), &format!("{}{separator}{why}", violation.detail()));
@@ -39,14 +39,14 @@ impl Session {
         self.fail_with(cx, violation.reason(), violation.detail(), event, violation.is_peers_fault(), out);
     }
 
-    /// The driver puts the client out, which is told of it if it can be.
+    /// Disconnects the client at the driver's request, and sends the reason if the protocol allows it.
     pub fn put_out(&mut self, cx: &Cx<'_>, reason: Reason, event: Event, out: &mut Outbox<'_>) {
         let (told, event) = (event.detail.clone(), self.sign(event));
         self.fail_with(cx, reason, &told, event, false, out);
     }
 
-    /// As [`Session::fail`], for a publish that may not be: those before it are acknowledged first. Their client would repeat them on its next
-    /// connection, and be put out again, while subscribers get them each time.
+    /// As [`Session::fail`], but first acknowledges the earlier publishes. Otherwise the client would resend them and
+    /// be disconnected again, and subscribers would receive them each time.
     pub(super) fn fail_once_answered(&mut self, cx: &Cx<'_>, violation: Violation, out: &mut Outbox<'_>) {
         if self.inbound.as_deref().is_some_and(Inbound::is_waited_for) {
             self.last_word = Some(violation);
@@ -55,7 +55,7 @@ impl Session {
         }
     }
 
-    /// The first packet is not CONNECT, so nobody knows what the peer would understand: it is told nothing.
+    /// Closes without a reply. The first packet is not CONNECT, so the peer's protocol version is unknown.
     pub(super) fn fail_silently(&mut self, cx: &Cx<'_>, violation: Violation, out: &mut Outbox<'_>) {
         self.event(violation.event(), violation.detail(), out);
         self.end(cx, Ending { closed: Closed::Violation(violation.reason()), publishes_will: false }, out);
@@ -85,7 +85,7 @@ impl Session {
         self.end(cx, Ending { closed, publishes_will: true }, out);
     }
 
-    /// The bytes received are no packet.
+    /// Ends the session after a decoding error.
     pub(super) fn end_malformed(&mut self, cx: &Cx<'_>, error: DecodeError, out: &mut Outbox<'_>) {
         let reason = error.reason();
         let detail = format!("{error}");
@@ -108,7 +108,7 @@ impl Session {
         self.end(cx, Ending { closed: Closed::Violation(reason), publishes_will: false }, out);
     }
 
-    /// The first bytes are another protocol's, as `told` says: their sender would not understand an answer.
+    /// Closes without a reply, because the first bytes belong to another protocol. `detail` is logged.
     pub fn handle_foreign(&mut self, cx: &Cx<'_>, told: &str, out: &mut Outbox<'_>) {
         self.event(EventKind::ProtocolError, told, out);
         self.end(cx, Ending { closed: Closed::Violation(Reason::MALFORMED_PACKET), publishes_will: false }, out);
@@ -137,7 +137,7 @@ impl Session {
         self.hang_up(EventKind::ByClient, "closed without DISCONNECT", cx, out);
     }
 
-    /// The transport is broken, or refuses to carry on.
+    /// The transport has failed.
     pub fn handle_broken(&mut self, cx: &Cx<'_>, out: &mut Outbox<'_>) {
         self.hang_up(EventKind::ClientChannelError, "the connection broke", cx, out);
     }
@@ -151,7 +151,7 @@ impl Session {
         self.abandon(cx, Event::of(kind, None, detail), out);
     }
 
-    /// The driver gives the connection up without a word to the client. Operators are told by `event`, and by it alone.
+    /// Drops the connection without notifying the client. `event` is the only report of the cause.
     pub fn abandon(&mut self, cx: &Cx<'_>, event: Event, out: &mut Outbox<'_>) {
         if self.is_closed() {
             return;
@@ -191,7 +191,7 @@ impl Session {
         let settings = &cx.tenant.settings;
         let publishes_will = match reason {
             Reason::SERVER_SHUTTING_DOWN => !settings.no_will_at_shutdown,
-            // A client that goes on at another node, unlike one whose tenant has moved away.
+            // The client moves to another node of this cluster. A tenant's `redirect_to` does not count.
             Reason::USE_ANOTHER_SERVER
                 if server_reference.is_none_or(|reference| reference != settings.redirect_to) =>
             {
@@ -245,12 +245,12 @@ impl Session {
         matches!(&self.stage, Stage::Connecting(connecting) if connecting.ending.is_some())
     }
 
-    /// The one way out of every stage.
+    /// Every stage ends through this function.
     fn end(&mut self, cx: &Cx<'_>, ending: Ending, out: &mut Outbox<'_>) {
         match &mut self.stage {
             Stage::Closed => {}
             Stage::Connecting(connecting) if connecting.step == Step::Attaching => {
-                // The inbox is about to be ours: it is left in order once it is, see `take_over`.
+                // An attach is in flight. `take_over` detaches cleanly when it completes.
                 connecting.ending.get_or_insert(ending);
             }
             Stage::Fresh(_) | Stage::Connecting(_) => {
@@ -261,7 +261,7 @@ impl Session {
         }
     }
 
-    /// Carries `ending` out.
+    /// Releases the will, inbox, quotas and client id, and emits `Close`.
     pub(super) fn finish(&mut self, cx: &Cx<'_>, ending: Ending, out: &mut Outbox<'_>) {
         let outlives_s = if self.inbox.is_some() { self.expiry_s } else { 0 };
         if !ending.publishes_will {
@@ -308,7 +308,7 @@ const fn farewell(reason: Reason, properties: Properties<'_>) -> Packet<'_> {
     Packet::Disconnect(Disconnect { reason, properties })
 }
 
-/// The code of CONNACK that comes closest to one of DISCONNECT, and what it does not say.
+/// The closest CONNACK code for a DISCONNECT code, and a reason string for the lost detail.
 const fn in_connack(reason: Reason) -> (Reason, &'static str) {
     match reason {
         Reason::USE_ANOTHER_SERVER

@@ -1,4 +1,4 @@
-//! CONNACK: what an MQTT 5 client is told about its session and about the server.
+//! CONNACK: the session parameters and server capabilities sent to the client.
 
 use super::connect::Connecting;
 use super::{Cx, Outbox, Session};
@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use bifro_core::client::Version;
 
 impl Session {
-    /// CONNACK with success. It is the first packet of every connection but for AUTH [MQTT-3.2.0-1] [MQTT5-3.2.0-1].
+    /// CONNACK with success. It is the first packet of every connection except for AUTH [MQTT-3.2.0-1] [MQTT5-3.2.0-1].
     pub(super) fn send_connack(
         &self,
         cx: &Cx<'_>,

@@ -1,4 +1,4 @@
-//! CONNECT up to the question who the client is: what can be judged before its tenant is known.
+//! CONNECT up to authentication: the checks that do not depend on the tenant.
 
 use super::will::Will;
 use super::{Cx, Effect, Origin, Outbox, Session, Stage, Violation};
@@ -13,7 +13,7 @@ use bifro_core::plugin::{AuthRequest, EnhancedAuth, Grant};
 #[derive(Debug)]
 pub(super) struct Connecting {
     pub(super) step: Step,
-    /// What authentication was asked; without secrets unless the exchange may go on.
+    /// The authentication request. It keeps the secrets only for enhanced authentication.
     pub(super) request: AuthRequest,
     pub(super) will: Option<Box<Will>>,
     pub(super) grant: Option<Box<Grant>>,
@@ -28,7 +28,7 @@ pub(super) struct Connecting {
     /// The client's Topic Alias Maximum.
     pub(super) alias_maximum: u16,
     pub(super) wants_response_information: bool,
-    /// Where packet identifiers begin if an earlier session goes on.
+    /// The first packet identifier to use if a session is resumed.
     pub(super) first_packet_id: u16,
     /// The session is over; `Close` waits for the inbox.
     pub(super) ending: Option<super::close::Ending>,
@@ -39,7 +39,7 @@ pub(super) struct Connecting {
 pub(super) enum Step {
     /// The authentication chain.
     Authenticating,
-    /// The client's next AUTH; the provider's state goes with it.
+    /// The client's next AUTH. Holds the provider's state.
     AwaitingAuth(Box<[u8]>),
     /// The driver's `handle_identified`.
     Identifying,
@@ -55,7 +55,7 @@ impl Connecting {
         matches!(self.step, Step::AwaitingAuth(_))
     }
 
-    /// What the client says of itself.
+    /// The identity that the client claims.
     pub(super) fn stranger(&self) -> Stranger {
         let AuthRequest { peer, listener, client_id, username, .. } = &self.request;
         Stranger { peer: *peer, listener: *listener, client_id: Some(client_id.clone()), user: username.clone() }
@@ -83,7 +83,7 @@ impl Session {
 }
 
 /// # Errors
-/// The first thing that makes the CONNECT unacceptable whoever the client may be.
+/// The first violation that does not depend on the client's identity.
 fn connecting(cx: &Cx<'_>, origin: &Origin, connect: &Connect<'_>) -> Result<Connecting, Violation> {
     if cx.over_budget {
         return Err(Violation::OverBudget);
@@ -136,7 +136,7 @@ fn connecting(cx: &Cx<'_>, origin: &Origin, connect: &Connect<'_>) -> Result<Con
     })
 }
 
-/// The whole first question: with secrets, even if only the answer is kept.
+/// The first authentication request, including the secrets that the stored copy may omit.
 fn first_step(origin: &Origin, connect: &Connect<'_>, connecting: &Connecting) -> AuthRequest {
     AuthRequest {
         password: connect.password.map(Into::into),

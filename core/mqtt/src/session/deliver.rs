@@ -1,8 +1,8 @@
-//! Messages to the client. [`Session::deliver`] is the hot path: a QoS 0 message costs a few branches and the copy of its
-//! encoding.
+//! Messages to the client. [`Session::deliver`] is the hot path: a QoS 0 message costs a few branches and the copy of
+//! its encoding.
 //!
-//! Whatever waits keeps its place: as long as the queue is not empty, everything goes behind it, so that no message
-//! overtakes another of its topic and QoS [MQTT-4.6.0-6] [MQTT5-4.6.0-6]. QoS 0 waits for QoS 0 alone: see [`super::queue`].
+//! While the queue is not empty, new messages are queued too, so that no message overtakes another of its topic and QoS
+//! [MQTT-4.6.0-6] [MQTT5-4.6.0-6]. QoS 0 waits only for QoS 0: see [`super::queue`].
 
 use super::alias::AliasUse;
 use super::exchange::{Delivered, Delivery};
@@ -62,13 +62,13 @@ impl Session {
         }
     }
 
-    /// Room on the wire again: send what waited.
+    /// The connection is writable again: sends queued messages.
     pub fn handle_writable(&mut self, cx: &Cx<'_>, out: &mut Outbox<'_>) {
         self.drain(cx, out);
     }
 
-    /// Something waits that the send window would let pass: it waits for the wire. The driver calls
-    /// [`Session::handle_writable`] when the wire has drained.
+    /// Whether a queued message is waiting only for room on the wire. The driver calls [`Session::handle_writable`]
+    /// when the wire has drained.
     pub fn wants_writable(&self) -> bool {
         let has_next = |outbound: &Outbound| outbound.queue.has_next(outbound.has_room(self.send_window));
         self.is_connected() && self.outbound.as_deref().is_some_and(has_next)
@@ -83,7 +83,7 @@ impl Session {
         resumes: Option<PacketId>,
         out: &mut Outbox<'_>,
     ) -> Delivered {
-        // What an earlier connection has sent already is not judged again: its identifier is in use [MQTT5-4.4.0-1].
+        // A resent message is not checked again, because its identifier is already in use [MQTT5-4.4.0-1].
         if resumes.is_none() {
             if (delivery.check || self.flags.checks_all) && !self.may_receive(cx, message.view.topic) {
                 return self.discard(cx, DropReason::NoSubPermission, message.view.topic, delivery, out);
@@ -127,7 +127,7 @@ impl Session {
         Delivered::Sent
     }
 
-    /// The identifier of a message that is sent for the first time, as far as is known.
+    /// The packet identifier for a message that is not known to have been sent before.
     fn new_packet_id(&mut self, seq: Option<InboxSeq>) -> PacketId {
         match seq {
             Some(seq) if self.has_durable_inbox() => seq.packet_id(),
@@ -135,7 +135,7 @@ impl Session {
         }
     }
 
-    /// Enters a message that has just been sent in the books.
+    /// Records a sent message as in flight.
     #[inline(never)]
     fn fly(
         &mut self,
@@ -152,7 +152,8 @@ impl Session {
         if is_new_id && !is_given {
             outbound.use_id();
         }
-        // Retained messages come from no inbox: it gets them if the connection goes before the client has them.
+        // Retained messages are not in the inbox. They are handed to it if the connection closes before they are
+        // acknowledged.
         let may_be_left = self.inbox.is_some() && delivery.seq.is_none();
         let kept = (rule.is_some() || may_be_given_back || may_be_left).then(|| {
             let shared = outbound.shared_name(delivery).filter(|_| may_be_given_back);
@@ -176,7 +177,7 @@ impl Session {
         delivery: &Delivery<'_>,
         out: &mut Outbox<'_>,
     ) -> Delivered {
-        // What an inbox has stored waits however small its QoS.
+        // A message stored in an inbox is always queued, whatever its QoS.
         let exempt = delivery.seq.is_some();
         if out.congested && delivery.qos == QoS::AtMostOnce && !exempt {
             if !core::mem::replace(&mut self.outbound.get_or_insert_default().has_dropped_qos0, true) {
@@ -244,7 +245,7 @@ impl Session {
         Delivered::Dropped(reason)
     }
 
-    /// Sends what waits, as far as window and wire allow, and no more in one go than a connection's share of a turn.
+    /// Sends queued messages while the window and the wire allow it, up to the connection's share of a turn.
     pub(super) fn drain(&mut self, cx: &Cx<'_>, out: &mut Outbox<'_>) {
         let start = out.wire.len();
         while !out.congested && out.wire.len() - start < out.share && self.wants_writable() {
@@ -260,7 +261,7 @@ impl Session {
         }
     }
 
-    /// Tells operators how much was dropped, if the queue was full and is not any more, or the session `ends`.
+    /// Logs the number of dropped messages if the queue has recovered from an overflow, or the session `ends`.
     pub(super) fn end_overflow(&mut self, ends: bool, out: &mut Outbox<'_>) {
         if let Some(told) = self.outbound.as_deref_mut().and_then(|outbound| outbound.queue.end_overflow(ends)) {
             self.event(EventKind::Overflowed, &told, out);

@@ -1,5 +1,4 @@
-//! What goes in and out of the machine: the context of a call, the effects it asks the driver to carry out, and where
-//! they gather.
+//! The session's inputs and outputs: the call context, the effects, and the outbox that collects them.
 
 use super::PublishToken;
 use crate::packet::PacketId;
@@ -26,7 +25,7 @@ pub struct Cx<'a> {
     pub now: Instant,
     /// Tenant of the session; before authentication the default tenant.
     pub tenant: &'a TenantCtx,
-    /// Answers permission questions.
+    /// Checks permissions.
     pub authorizer: &'a dyn Authorizer,
     /// The shard is over its memory budget: new CONNECTs are refused with 0x97 (3.x: 3), and queues take nothing more.
     pub over_budget: bool,
@@ -44,7 +43,7 @@ pub struct Outbox<'a> {
     pub tally: &'a mut Tally,
     /// The connection is over its write high-water mark: QoS 0 is dropped, QoS 1 and 2 wait.
     pub congested: bool,
-    /// Bytes of what waits that are put on the wire in one go, so that others get their share of a turn.
+    /// Most bytes of queued messages to write at once, so that other connections get their share of a turn.
     pub share: usize,
 }
 
@@ -54,7 +53,7 @@ impl Outbox<'_> {
         self.effects.push(Effect::Event(event));
     }
 
-    /// Commits one place in the inbox, in the same effect as the one before if nothing came between.
+    /// Commits one inbox message. Consecutive commits share one effect.
     pub(super) fn commit(&mut self, seq: Option<InboxSeq>) {
         let Some(seq) = seq else { return };
         match self.effects.last_mut() {
@@ -64,8 +63,8 @@ impl Outbox<'_> {
     }
 }
 
-/// Counts of what became of outbound messages; the driver moves them into its metric cells and sets them to zero.
-/// It counts every message once, those that [`Session::deliver`](super::Session::deliver) answers for included.
+/// Counters of outbound messages. The driver moves them into its metric cells and resets them. Every message counts
+/// once, even if [`Session::deliver`](super::Session::deliver) also returns its outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
     /// PUBLISH packets put on the wire.
@@ -108,14 +107,13 @@ pub struct Origin {
     pub transport: Transport,
     /// Peer address.
     pub peer: Option<SocketAddr>,
-    /// Why the client need not be there; see [`AuthRequest::elsewhere`].
+    /// Why `peer` may not be the real client; see [`AuthRequest::elsewhere`].
     pub elsewhere: Option<Box<str>>,
     /// Leaf certificate (DER) the client proved to own.
     pub certificate: Option<Box<[u8]>>,
     /// Random bits for an assigned client identifier.
     pub nonce: u128,
-    /// Largest packet accepted before the client's tenant is known, in bytes: nobody fills memory before
-    /// authentication.
+    /// Largest packet accepted before the client's tenant is known, in bytes. Bounds memory use before authentication.
     pub pre_auth_packet_bytes_max: u32,
 }
 
@@ -123,7 +121,7 @@ pub struct Origin {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(pub u32);
 
-/// What the driver is to do.
+/// An action for the driver.
 #[derive(Debug)]
 pub enum Effect {
     /// Ask the authentication chain; answer with [`Session::handle_auth`](super::Session::handle_auth).
@@ -131,7 +129,8 @@ pub enum Effect {
     /// The identity is established: from here on `Cx::tenant` is this tenant's. The driver interns the tenant named in
     /// the grant and answers at once with [`Session::handle_identified`](super::Session::handle_identified).
     Identify(Box<Identity>),
-    /// Become the owner of the client id; answer with [`Session::handle_registered`](super::Session::handle_registered).
+    /// Become the owner of the client id; answer with
+    /// [`Session::handle_registered`](super::Session::handle_registered).
     Register,
     /// Persistent session: attach to the inbox; answer with
     /// [`Session::handle_attached`](super::Session::handle_attached).
@@ -143,7 +142,7 @@ pub enum Effect {
     /// Make a subscription (or replace the options of one); answer with
     /// [`Session::handle_subscribed`](super::Session::handle_subscribed).
     Subscribe {
-        /// For the answer.
+        /// Identifies the completion.
         token: Token,
         /// Filter as the client wrote it.
         full: Box<str>,
@@ -158,7 +157,7 @@ pub enum Effect {
     },
     /// End a subscription; answer with [`Session::handle_unsubscribed`](super::Session::handle_unsubscribed).
     Unsubscribe {
-        /// For the answer.
+        /// Identifies the completion.
         token: Token,
         /// Filter as the client wrote it.
         full: Box<str>,
@@ -169,23 +168,23 @@ pub enum Effect {
     },
     /// Look up retained messages; answer with [`Session::handle_retained`](super::Session::handle_retained).
     FindRetained {
-        /// For the answer.
+        /// Identifies the completion.
         token: Token,
         /// Filter without share prefix.
         filter: Box<str>,
-        /// Where an earlier answer has ended; none: at the beginning.
+        /// The cursor from the previous page, or `None` for the first page.
         rest: Option<Box<RetainedRest>>,
     },
-    /// A QoS 1 or 2 publish was refused, and its client can hear that by the end of its connection alone: end that when the client may
-    /// try again.
+    /// A QoS 1 or 2 publish was refused, and only a disconnect can signal that. Close the connection when the client
+    /// may retry.
     Refuse(PublishToken),
     /// Publish the will now.
     PublishWill(Arc<Message>),
-    /// Tell the inbox that these are done with.
+    /// Remove these finished messages from the inbox.
     Commit(Vec<InboxSeq>),
-    /// Tell who leads the inbox now what there is of it.
+    /// Report the received messages to the inbox's new leader.
     Reattach(InHand),
-    /// PUBREC has come for a message of a durable inbox: have the inbox remember, then call
+    /// PUBREC has arrived for a message of a durable inbox: store that in the inbox, then call
     /// [`Session::handle_held`](super::Session::handle_held).
     Hold {
         /// The message.
@@ -193,19 +192,19 @@ pub enum Effect {
         /// The packet identifier it was sent with.
         packet_id: PacketId,
     },
-    /// PUBREL has come: have the durable inbox forget the identifier, then call
+    /// PUBREL has arrived: delete the identifier from the durable inbox, then call
     /// [`Session::handle_released`](super::Session::handle_released).
     Release {
         /// The identifier.
         packet_id: PacketId,
     },
-    /// Leave the inbox (persistent sessions only). Always before [`Effect::Unregister`].
+    /// Detach from the inbox (persistent sessions only). Always before [`Effect::Unregister`].
     Detach {
-        /// What is known.
+        /// The state to hand back.
         state: Box<DetachState>,
         /// QoS 2 publishes that are still being routed. The driver waits for each, adds the identifiers of those that
-        /// succeeded to `state.received_qos2`, and detaches then: the client repeats them on its next connection, and
-        /// a repetition must not reach the subscribers again [MQTT-4.3.3-2] [MQTT5-4.3.3-10].
+        /// succeeded to `state.received_qos2`, and then detaches. The client resends them on its next connection, and a
+        /// duplicate must not reach the subscribers again [MQTT-4.3.3-2] [MQTT5-4.3.3-10].
         undecided: Vec<(PublishToken, PacketId)>,
     },
     /// Give this message of a shared group to another member.
@@ -217,13 +216,13 @@ pub enum Effect {
         /// The message.
         message: Arc<Message>,
     },
-    /// Give up the client id (only after `Register`), once the inbox has been left.
+    /// Release the client id, after detaching from the inbox. Only emitted after `Register`.
     Unregister,
     /// Credentials or identity changed by re-authentication.
     Reidentified(Client),
     /// Send what is on the wire, then close the connection. Always the last effect of a session.
     Close(Closed),
-    /// Tell operators.
+    /// Report an event.
     Event(Event),
 }
 
@@ -237,7 +236,7 @@ pub struct Identity {
 /// Why a session ended, for metrics and logs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Closed {
-    /// The client said DISCONNECT.
+    /// The client sent DISCONNECT.
     ByClient,
     /// The transport closed or broke without DISCONNECT.
     Transport,

@@ -1,4 +1,4 @@
-//! Messages on their way through the machine: what it hands out to be routed, and what it is handed to deliver.
+//! The messages that pass through a session: publishes to route, and deliveries to send.
 
 use alloc::borrow::Cow;
 use alloc::rc::Rc;
@@ -9,8 +9,8 @@ use bifro_core::ports::{GroupName, PortError};
 use bifro_core::time::Instant;
 use core::num::NonZeroU32;
 
-/// A PUBLISH that passed all checks and wants to be routed. The one effect that borrows, so that a payload is not copied
-/// unless somebody needs to keep it.
+/// A PUBLISH that passed all checks and should be routed. It is the only output that borrows from the packet, so the
+/// payload is copied only if it must be kept.
 #[derive(Debug)]
 pub struct PublishRequest<'p> {
     /// Topic name, resolved if the client sent an alias.
@@ -47,9 +47,9 @@ impl PublishRequest<'_> {
 /// A topic name from the packet, or from the alias table.
 #[derive(Clone, Debug)]
 pub enum TopicName<'p> {
-    /// Stands in the packet.
+    /// Borrowed from the packet.
     Packet(&'p str),
-    /// An alias stood for it.
+    /// Resolved from an alias.
     Alias(Rc<str>),
 }
 
@@ -70,12 +70,12 @@ pub struct PublishToken(pub u32);
 /// How routing a publish ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Published {
-    /// Every receiver has taken it over.
+    /// Every receiver has accepted it.
     Done {
-        /// Somebody subscribes to the topic.
+        /// The topic has subscribers.
         matched: bool,
     },
-    /// Refused, or not done in time: MQTT 5 hears 0x97 or 0x83, MQTT 3.x hears nothing and retries.
+    /// Refused or timed out. MQTT 5 clients receive 0x97 or 0x83. MQTT 3.x clients get no acknowledgement, and retry.
     Failed(PortError),
 }
 
@@ -88,20 +88,20 @@ pub struct Delivery<'a> {
     pub retain: bool,
     /// Ids of all subscriptions that matched.
     pub subscription_ids: &'a [NonZeroU32],
-    /// Ask the permission for this topic again.
+    /// Check the permission for this topic again.
     pub check: bool,
-    /// Place in the inbox, for persistent sessions.
+    /// Sequence number in the inbox, for persistent sessions.
     pub seq: Option<InboxSeq>,
     /// The shared subscription (filter without prefix, group) through which it came.
     pub shared: Option<(&'a str, &'a GroupName)>,
 }
 
-/// What became of a delivery.
+/// The outcome of a delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delivered {
     /// On the wire.
     Sent,
-    /// Waits in the session for its turn.
+    /// In the session's queue.
     Queued,
     /// Dropped, and counted.
     Dropped(DropReason),

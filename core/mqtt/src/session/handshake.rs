@@ -1,4 +1,4 @@
-//! From the answer of authentication to CONNACK: identity, quotas, ownership of the client id, inbox.
+//! From the authentication result to CONNACK: identity, quotas, ownership of the client id, inbox.
 
 use super::connect::{Connecting, Step};
 use super::{Cx, Effect, Identity, InboxHandle, Outbox, Session, Stage, Violation};
@@ -69,7 +69,7 @@ impl Session {
         out.effects.push(Effect::Identify(Box::new(Identity { client })));
     }
 
-    /// Answer to [`Effect::Identify`]: the tenant is interned, `cx.tenant` is it from now on.
+    /// Answer to [`Effect::Identify`]: the tenant is interned, and is passed as `cx.tenant` from now on.
     pub fn handle_identified(&mut self, cx: &Cx<'_>, tenant: TenantIdx, publisher: PublisherKey, out: &mut Outbox<'_>) {
         let Stage::Connecting(connecting) = &mut self.stage else { return };
         if connecting.step != Step::Identifying {
@@ -94,7 +94,7 @@ impl Session {
         out.effects.push(Effect::Register);
     }
 
-    /// Sends the client elsewhere if its tenant is to be served elsewhere [MQTT5-4.11].
+    /// Redirects the client if its tenant has `redirect_to` set [MQTT5-4.11].
     pub(super) fn redirect(&mut self, cx: &Cx<'_>, out: &mut Outbox<'_>) -> bool {
         let settings = &cx.tenant.settings;
         if settings.redirect_to.is_empty() {
@@ -110,7 +110,7 @@ impl Session {
         if !quota.spend(Resource::TotalConnectPerSecond, 1, cx.now) {
             return Err(Violation::ConnectRate);
         }
-        // Acquiring nothing asks whether the level is within its limit; the driver counts the bytes.
+        // Acquiring zero only checks whether the level is within its limit; the driver counts the bytes.
         if !quota.acquire(Resource::TotalSessionMemoryBytes, 0) {
             return Err(Violation::MemoryQuota);
         }
@@ -121,7 +121,7 @@ impl Session {
         Ok(())
     }
 
-    /// What was asked and what the tenant allows give what holds for this connection.
+    /// Derives the connection's limits from the client's request and the tenant's settings.
     fn adopt_settings(&mut self, settings: &TenantSettings) {
         let Stage::Connecting(connecting) = &mut self.stage else { return };
         connecting.step = Step::Registering;
@@ -187,7 +187,7 @@ impl Session {
 }
 
 /// # Errors
-/// What the client's tenant does not allow.
+/// The tenant's settings reject the CONNECT.
 fn admit(cx: &Cx<'_>, connecting: &Connecting) -> Result<(), Violation> {
     let settings = &cx.tenant.settings;
     let enabled = match connecting.request.version {
@@ -205,7 +205,7 @@ fn admit(cx: &Cx<'_>, connecting: &Connecting) -> Result<(), Violation> {
     Ok(())
 }
 
-/// What the client is told when authentication refuses it.
+/// The violation for an authentication refusal.
 pub(super) const fn refused(refusal: Refusal) -> Violation {
     match refusal {
         Refusal::BadCredentials => Violation::BadCredentials,

@@ -1,7 +1,7 @@
-//! QoS 1 and 2 messages on their way to the client, their packet identifiers, and what waits behind them.
+//! QoS 1 and 2 messages in flight to the client, their packet identifiers, and the queue behind them.
 //!
-//! Invariants: no two messages share an identifier [MQTT-2.3.1-4] [MQTT5-2.2.1-4]; there are never more in flight than the
-//! send window, but for PUBRELs that an earlier connection left behind.
+//! Invariants: no two messages share an identifier [MQTT-2.3.1-4] [MQTT5-2.2.1-4]; there are never more in flight than
+//! the send window, except for PUBRELs that an earlier connection left behind.
 
 use super::exchange::Delivery;
 use super::queue::{Queue, Shared};
@@ -23,27 +23,27 @@ use core::num::NonZeroU32;
 use core::time::Duration;
 use smallvec::SmallVec;
 
-/// Packet identifiers there are: 1 to 65,535.
+/// The number of packet identifiers: 1 to 65,535.
 const IDS: u16 = u16::MAX;
 
-/// See the module's page.
+/// The messages in flight or queued to the client.
 #[derive(Debug)]
 pub(super) struct Outbound {
     pub(super) in_flight: VecDeque<InFlight>,
     pub(super) queue: Queue,
     /// Narrows the send window.
     pub(super) window_max: u16,
-    /// Operators have been told that the connection was too congested for QoS 0.
+    /// A QoS 0 drop due to congestion has been logged.
     pub(super) has_dropped_qos0: bool,
-    /// Identifiers given out begin here; those below belong to messages of a durable inbox.
+    /// The lowest identifier to allocate. Lower ones are reserved for messages of a durable inbox.
     first_id: u16,
     /// The identifier to use next.
     next_id: u16,
-    /// As many identifiers from `next_id` on are known to be free.
+    /// The number of identifiers from `next_id` on that are known to be free.
     free_ahead: u16,
     /// When to look for messages to resend.
     pub(super) resend_at: Option<Instant>,
-    /// The shared subscription a message came through last, so that its name is not copied for each.
+    /// Caches the last shared subscription, so that its name is not copied for each message.
     last_shared: Option<Rc<Shared>>,
 }
 
@@ -54,7 +54,7 @@ pub(super) enum Awaits {
     Acknowledgement,
     /// QoS 2: PUBREC.
     Receipt,
-    /// QoS 2, PUBREC has come: nothing, until the inbox has noted it and PUBREL can be sent.
+    /// QoS 2, PUBREC received: nothing, until the inbox has stored that and PUBREL can be sent.
     Nothing,
     /// QoS 2, PUBREL sent: PUBCOMP.
     Completion,
@@ -69,7 +69,7 @@ pub(super) struct InFlight {
     pub(super) kept: Option<Box<Kept>>,
 }
 
-/// What is kept of a message in flight, where it may be needed again.
+/// The content of a message in flight, kept only if it may be needed again.
 #[derive(Debug)]
 pub(super) struct Kept {
     pub(super) message: Arc<Message>,
@@ -98,7 +98,7 @@ impl Kept {
     }
 }
 
-/// How 3.x clients get messages again that they do not acknowledge.
+/// When unacknowledged messages are resent to 3.x clients.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ResendRule {
     pub(super) after: Duration,
@@ -127,30 +127,31 @@ impl Outbound {
         self.in_flight.len() < usize::from(window.min(self.window_max))
     }
 
-    /// Nothing waits.
+    /// Whether the queue is empty.
     pub(super) fn is_clear(&self) -> bool {
         self.queue.is_empty()
     }
 
-    /// Bytes of messages that wait.
+    /// Bytes of queued messages.
     pub(super) const fn queued_bytes(&self) -> usize {
         self.queue.bytes()
     }
 
-    /// Continues an earlier connection's messages: identifiers begin at `first`, so that one which only the client
-    /// remembers is unlikely to be met.
+    /// Starts the identifiers of a resumed session at `first`, to make a collision unlikely with one that only the
+    /// client remembers.
     pub(super) const fn start_ids_at(&mut self, first: u16) {
         self.next_id = if first < self.first_id { self.first_id } else { first };
         self.free_ahead = 0;
     }
 
-    /// Gives out only identifiers above [`InboxSeq::PACKET_IDS`].
+    /// Allocates only identifiers above [`InboxSeq::PACKET_IDS`].
     pub(super) const fn reserve_ids(&mut self) {
         self.first_id = InboxSeq::PACKET_IDS + 1;
         self.start_ids_at(self.first_id);
     }
 
-    /// The next identifier without putting it to use. There must be room in a window, and nothing resumed in the queue.
+    /// The next identifier, without allocating it. The window must have room, and the queue must hold no resumed
+    /// message.
     pub(super) fn peek_id(&mut self) -> PacketId {
         if self.free_ahead == 0 {
             self.survey();
@@ -187,7 +188,7 @@ impl Outbound {
         self.free_ahead = beyond - free;
     }
 
-    /// The place of a message in flight. Acknowledgements come in order as a rule, so the search ends early.
+    /// The index of a message in flight. Acknowledgements usually arrive in order, so the search ends early.
     pub(super) fn find(&self, packet_id: PacketId) -> Option<usize> {
         self.in_flight.iter().position(|message| message.packet_id == packet_id)
     }
@@ -206,8 +207,8 @@ impl Outbound {
         Some(shared)
     }
 
-    /// Sends again what a 3.x client has not acknowledged in time; returns how many PUBLISHes. Only on a live connection of
-    /// 3.x, where [MQTT-4.4.0-1] permits it.
+    /// Sends again what a 3.x client has not acknowledged in time; returns how many PUBLISHes. Only on a live
+    /// connection of 3.x, where [MQTT-4.4.0-1] permits it.
     pub(super) fn resend(&mut self, now: Instant, rule: ResendRule, version: Version, wire: &mut Wire) -> u32 {
         let mut publishes = 0;
         let mut next: Option<Instant> = None;
@@ -237,8 +238,8 @@ impl Outbound {
         publishes
     }
 
-    /// PUBREC has arrived: PUBREL is what would have to be sent again now, if anything is, by this connection (`resends`) or
-    /// by the next one of a session whose inbox does not have the message (`persistent`).
+    /// Moves a message to the PUBCOMP stage. Its content is kept only if this connection `resends`, or if the session
+    /// is `persistent` and its inbox does not have the message.
     pub(super) fn await_pubcomp(&mut self, at: usize, now: Instant, resends: bool, persistent: bool) {
         let Some(message) = self.in_flight.get_mut(at) else { return };
         message.awaits = Awaits::Completion;
@@ -253,14 +254,14 @@ impl Outbound {
         }
     }
 
-    /// Bytes on the heap, queued messages apart.
+    /// Bytes on the heap, excluding queued messages.
     pub(super) fn memory_bytes(&self) -> usize {
         let kept = self.in_flight.iter().filter(|message| message.kept.is_some()).count() * size_of::<Kept>();
         size_of::<Self>() + self.in_flight.capacity() * size_of::<InFlight>() + kept + self.queue.memory_bytes()
     }
 
     /// # Panics
-    /// If an invariant of the module's page does not hold.
+    /// If an invariant in the module documentation does not hold.
     pub(super) fn validate(&self, window: u16) {
         let publishes = self.in_flight.iter().filter(|message| message.awaits != Awaits::Completion).count();
         assert!(publishes <= usize::from(window), "no more in flight than the client's Receive Maximum");

@@ -1,15 +1,16 @@
 //! PUBLISH from the client: what is checked before a message is routed, and how it is acknowledged afterwards.
 //!
-//! What breaks the protocol ends the session, once the publishes before it are acknowledged. What is well-formed but not
-//! allowed is acknowledged with an error where MQTT 5 has an acknowledgement, and dropped where there is none. 3.x clients
-//! get the success that the standard permits for publishes without permission [MQTT-3.3.5-2], also for what is too large:
-//! they would repeat it for ever. What failed on our side ends their connection, since they repeat it on the next one only.
+//! A protocol violation ends the session, after the earlier publishes are acknowledged. A well-formed but forbidden
+//! publish gets an error code in MQTT 5, or is dropped at QoS 0. 3.x clients get a positive acknowledgement for an
+//! unauthorised publish [MQTT-3.3.5-2], and also for an oversize one, which they would otherwise resend for ever. A
+//! server-side failure closes their connection, because they resend only after reconnecting.
 //!
-//! Many clients take no notice of Receive Maximum and send all they have at once, again after each disconnection. So they
-//! are read no further while too much is unanswered, unless the tenant's `disconnect_on_excess` has it as MQTT 5 does.
+//! Many clients ignore Receive Maximum and send their whole backlog after every reconnect. So reading pauses while too
+//! many publishes are unacknowledged. With the tenant's `disconnect_on_excess`, they are disconnected as MQTT 5
+//! specifies.
 //!
-//! A client above its publish rate is disconnected (MQTT 5: 0x96): whoever is slowed down instead cannot tell a limit from
-//! a slow server, and 3.x has no way to refuse a single message. A tenant above its bytes per second has its QoS 0
+//! A client above its publish rate is disconnected (MQTT 5: 0x96): a throttled client could not distinguish a limit
+//! from a slow server, and 3.x has no way to refuse a single message. A tenant above its bytes per second has its QoS 0
 //! dropped and the rest refused, since the single client may not be the one at fault.
 
 use super::ack_order::{Answer, Known, Ready, Release};
@@ -44,16 +45,16 @@ enum Denial {
     TenantRate,
     /// The topic is too long or has too many levels.
     Topic,
-    /// The payload has so many bytes, which are too many.
+    /// The payload is too large. Holds its size in bytes.
     Payload(usize),
-    /// The whole packet has.
+    /// The whole packet is too large. Holds its size in bytes.
     Packet(usize),
 }
 
-/// Characters that are logged of a topic that is too long.
+/// An overlong topic is truncated to this many characters in the log.
 const SHOWN_TOPIC_CHARS: usize = 100;
 
-/// What may stand in a PUBLISH or a will as the topic to answer to [MQTT5-3.3.2-14].
+/// Whether `topic` is a valid Response Topic [MQTT5-3.3.2-14].
 pub(super) fn is_response_topic(topic: &str) -> bool {
     !topic.is_empty() && !topic.contains(['+', '#'])
 }
@@ -78,17 +79,17 @@ impl Session {
         }
     }
 
-    /// The client is held to what it was told at CONNECT; 3.x clients are told nothing.
+    /// Whether exceeding the limits in CONNACK ends the session. 3.x announces no limits.
     pub(super) fn is_held_to_limits(&self) -> bool {
         self.flags.ends_at_excess && self.version == Version::V5
     }
 
-    /// Whether a PUBLISH that is larger than Maximum Packet Size is refused by [`Session::handle_oversize`], and not the client with it.
+    /// Whether a PUBLISH above Maximum Packet Size goes to [`Session::handle_oversize`] instead of ending the session.
     pub const fn passes_over_excess(&self) -> bool {
         self.is_connected() && !self.flags.ends_at_excess
     }
 
-    /// The beginning of a PUBLISH that is too large. The driver passes over the rest of it.
+    /// Refuses an oversize PUBLISH, given its header. The driver skips the rest of the packet.
     pub fn handle_oversize(&mut self, cx: &Cx<'_>, publish: &OversizePublish<'_>, out: &mut Outbox<'_>) {
         self.last_packet_at = cx.now;
         let &OversizePublish { dup, qos, topic, packet_id, packet_bytes } = publish;
@@ -103,7 +104,7 @@ impl Session {
     }
 
     /// # Errors
-    /// What ends the session.
+    /// A violation that ends the session.
     #[inline]
     fn accept_publish<'p>(
         &mut self,
@@ -163,14 +164,14 @@ impl Session {
     }
 
     /// # Errors
-    /// What the client was told at CONNECT that it must not use.
+    /// The PUBLISH uses a disabled feature or an invalid property.
     #[inline]
     fn check_features(&self, cx: &Cx<'_>, publish: &Publish<'_>) -> Result<(), Violation> {
         let settings = &cx.tenant.settings;
         if publish.qos as u8 > settings.maximum_qos {
             return Err(Violation::QosNotSupported); // [MQTT5-3.2.2-11]
         }
-        // 3.x clients cannot be told that nothing is retained here, so their messages are routed and not kept.
+        // 3.x has no Retain Available, so such messages are routed but not retained.
         if publish.retain && !settings.retain_enabled && self.version == Version::V5 {
             return Err(Violation::RetainNotSupported); // [MQTT5-3.2.2-14]
         }
@@ -205,12 +206,12 @@ impl Session {
         Ok(TopicName::Packet(publish.topic))
     }
 
-    /// Enters a QoS 1 or 2 PUBLISH in the books. None if it is a repetition, which is not routed again; what is to be
-    /// said to it is in the books too.
+    /// Registers a QoS 1 or 2 PUBLISH. Returns `None` for a duplicate, which is not routed again; any reply to it is
+    /// queued.
     ///
     /// # Errors
-    /// More in flight than Receive Maximum, if the client is held to that. Else no more are unanswered, since nothing more is read, and of
-    /// those with QoS 2 that wait for PUBREL only the identifier is kept.
+    /// Receive Maximum is exceeded, and is enforced for this client. For other clients memory is still bounded: reading
+    /// pauses, and a QoS 2 publish that waits for PUBREL costs only its identifier.
     fn admit(&mut self, packet_id: PacketId, qos: QoS, dup: bool) -> Result<Option<PublishToken>, Violation> {
         let is_v5 = self.version == Version::V5;
         let (is_held, limit, unanswered_max) =
@@ -223,7 +224,8 @@ impl Session {
         }
         match known {
             Known::New => {
-                // What was left unanswered comes first on the next connection [MQTT-4.4.0-1] [MQTT5-4.4.0-1], but not from all clients with DUP.
+                // Unacknowledged publishes are resent first on a new connection [MQTT-4.4.0-1] [MQTT5-4.4.0-1], but not
+                // all clients set DUP.
                 let goes_on = self.inbox.as_deref().is_some_and(|inbox| inbox.present);
                 let dup = dup || (goes_on && inbound.may_repeat(unanswered_max));
                 return Ok(Some(inbound.begin(packet_id, qos, dup)));
@@ -234,14 +236,15 @@ impl Session {
                 inbound.reopen(packet_id);
                 inbound.answer_in_turn(packet_id, qos, Reason::SUCCESS);
             }
-            // [MQTT5-2.2.1-3]; the older versions have no word for it, and one answer is on its way.
+            // [MQTT5-2.2.1-3]; 3.x has no code for this, and the first PUBLISH gets an answer.
             Known::OtherQos if is_v5 => inbound.answer_in_turn(packet_id, qos, Reason::PACKET_IDENTIFIER_IN_USE),
             Known::OtherQos => {}
         }
         Ok(None)
     }
 
-    /// Publishes unanswered at which the driver stops reading. Whoever keeps to Receive Maximum never gets there, so that its acknowledgements are always read.
+    /// The number of unacknowledged publishes at which the driver stops reading. A client that respects Receive Maximum
+    /// never reaches it, so its acknowledgements are always read.
     pub(super) fn pending_publishes_max(&self) -> usize {
         let receive_maximum = usize::from(self.receive_maximum);
         if self.version == Version::V5 { 2 * receive_maximum } else { receive_maximum }
@@ -283,7 +286,7 @@ impl Session {
     }
 
     /// # Errors
-    /// There is no other way to tell the client.
+    /// The denial can only be reported by ending the session.
     fn deny(
         &mut self,
         cx: &Cx<'_>,
@@ -322,7 +325,8 @@ impl Session {
         let Some(token) = token else { return Ok(()) };
         let answer = if self.version == Version::V5 { answer } else { v3_answer };
         if answer == Answer::Nothing {
-            // The client repeats it on its next connection only. It is not answered, so this one lasts until the driver ends it.
+            // The client resends only after reconnecting. The publish stays unanswered, so the connection lasts until
+            // the driver closes it.
             self.last_word = Some(Violation::TenantRate);
             out.effects.push(Effect::Refuse(token));
         } else {
@@ -361,13 +365,13 @@ impl Session {
         self.flush_acknowledgements(cx, out);
     }
 
-    /// Sends every acknowledgement whose turn it is [MQTT-4.6.0-2] [MQTT-4.6.0-3].
+    /// Sends the acknowledgements that are ready, in order [MQTT-4.6.0-2] [MQTT-4.6.0-3].
     fn flush_acknowledgements(&mut self, cx: &Cx<'_>, out: &mut Outbox<'_>) {
         while let Some(ready) = self.inbound.as_deref_mut().and_then(|inbound| inbound.next_ready()) {
             match ready.answer {
                 Answer::Nothing => continue,
                 Answer::TooLarge => self.refuse_as_too_large(cx, &ready, out),
-                // No longer than the CONNACK that the client has taken.
+                // No size check: this is no longer than the CONNACK, which fitted.
                 Answer::Send(Reason::SUCCESS) => {
                     let kind = if ready.qos2 { AckKind::PubRec } else { AckKind::PubAck };
                     encode_ack(kind, ready.packet_id, &mut out.wire.bytes);
@@ -387,14 +391,15 @@ impl Session {
         }
     }
 
-    /// PUBACK or PUBREC [MQTT-4.3.2-2] [MQTT-4.3.3-2] [MQTT5-4.3.2-4] [MQTT5-4.3.3-8]. False if the client has no room for it.
+    /// PUBACK or PUBREC [MQTT-4.3.2-2] [MQTT-4.3.3-2] [MQTT5-4.3.2-4] [MQTT5-4.3.3-8]. Returns false if it exceeds the
+    /// client's Maximum Packet Size.
     fn acknowledge_publish(&self, ready: &Ready, reason: Reason, properties: &[u8], out: &mut Outbox<'_>) -> bool {
         let ack = Ack { packet_id: ready.packet_id, reason, properties: Properties::new(properties) };
         self.send(&if ready.qos2 { Packet::PubRec(ack) } else { Packet::PubAck(ack) }, out)
     }
 
-    /// No acknowledgement has the code for packets that are too large, so a sentence says it, if the client wants any [MQTT5-3.1.2-29] and has room for it
-    /// [MQTT5-3.4.2-2] [MQTT5-3.5.2-2].
+    /// Acknowledgements have no code for an oversize packet. A reason string explains it, if the client wants one
+    /// [MQTT5-3.1.2-29] and it fits [MQTT5-3.4.2-2] [MQTT5-3.5.2-2].
     fn refuse_as_too_large(&self, cx: &Cx<'_>, ready: &Ready, out: &mut Outbox<'_>) {
         let mut block = Vec::new();
         if !self.flags.no_problem_information {
@@ -407,12 +412,12 @@ impl Session {
         }
     }
 
-    /// PUBREL: the client has let go of a QoS 2 message.
+    /// PUBREL: the client has released a QoS 2 message.
     pub(super) fn handle_pubrel(&mut self, _cx: &Cx<'_>, ack: &Ack<'_>, out: &mut Outbox<'_>) {
         let packet_id = ack.packet_id;
         let durable = self.has_durable_inbox();
         let known = match self.inbound.as_deref_mut() {
-            // Once PUBCOMP is out the client may use the identifier for another message, so nobody may remember it then.
+            // After PUBCOMP the client may reuse the identifier, so the inbox must delete it first.
             Some(inbound) if durable => match inbound.begin_release(packet_id) {
                 Release::Begun => return out.effects.push(Effect::Release { packet_id }),
                 Release::UnderWay => return,
@@ -442,14 +447,14 @@ impl Session {
         self.send(&Packet::PubComp(Ack { packet_id, reason, properties: Properties::default() }), out);
     }
 
-    /// Packet identifier of a QoS 2 publish whose [`PublishRequest`] has not been answered, and whether its client says that it may have sent it
-    /// before (DUP).
+    /// Packet identifier of a QoS 2 publish whose [`PublishRequest`] has not been answered, and whether its client says
+    /// that it may have sent it before (DUP).
     pub fn qos2_publish(&self, token: PublishToken) -> Option<(PacketId, bool)> {
         self.inbound.as_deref()?.qos2_publish(token)
     }
 }
 
-/// What operators read about a publish that was refused.
+/// The log text for a refused publish.
 fn detail(cx: &Cx<'_>, denial: Denial, topic: &str) -> String {
     let settings = &cx.tenant.settings;
     let too_large = |what: &str, bytes: usize| {
@@ -472,7 +477,7 @@ fn detail(cx: &Cx<'_>, denial: Denial, topic: &str) -> String {
     }
 }
 
-/// The limit that a topic or filter is beyond.
+/// The limit that a topic or filter exceeds.
 pub(super) fn topic_limit(cx: &Cx<'_>, topic: &str) -> Option<&'static Setting> {
     let settings = &cx.tenant.settings;
     if topic.len() > settings.topic_bytes_max as usize {

@@ -2,13 +2,14 @@
 //!
 //! # Contract
 //! The driver owns the socket, the timers and the ports. It calls one `handle_*` or command at a time with a monotonic
-//! `now`, then carries out [`Outbox::effects`] in order and sends [`Outbox::wire`]. After [`Effect::Close`] the machine is
-//! dead: it ignores everything, and the driver closes the socket once the wire is flushed.
+//! `now`, then carries out [`Outbox::effects`] in order and sends [`Outbox::wire`]. After [`Effect::Close`] the machine
+//! is dead: it ignores everything, and the driver closes the socket once the wire is flushed.
 //!
-//! - Packets are fed only while [`Session::wants_packets`] says so; what has been received meanwhile waits with the driver.
-//! - [`Session::handle_closed`] and [`Session::close`] end a session at once, unless its inbox is just being attached: then
-//!   `Close` follows the answer, so that the inbox can be left in order.
-//! - While [`Session::wants_writable`] says so, the driver calls [`Session::handle_writable`] when the wire has drained.
+//! - Packets are fed only while [`Session::wants_packets`] is true. Meanwhile the driver buffers them.
+//! - [`Session::handle_closed`] and [`Session::close`] end a session at once, unless its inbox is just being attached:
+//!   then `Close` follows the answer, so that the inbox can be detached cleanly.
+//! - While [`Session::wants_writable`] is true, the driver calls [`Session::handle_writable`] when the wire has
+//!   drained.
 //!
 //! # States
 //! ```text
@@ -17,9 +18,9 @@
 //! ```
 //!
 //! # Invariants
-//! [`Session::validate`] asserts them: QoS 1 and 2 in flight never exceed the client's Receive Maximum; acknowledgements
-//! leave in the order of receipt; nothing waits in the queue that could be sent; rare state is boxed, so that an idle
-//! session is small.
+//! [`Session::validate`] asserts them: QoS 1 and 2 in flight never exceed the client's Receive Maximum;
+//! acknowledgements are sent in the order of receipt; nothing waits in the queue that could be sent; rare state is
+//! boxed, so that an idle session is small.
 
 mod ack_order;
 mod alias;
@@ -74,7 +75,7 @@ use subscriptions::Subscriptions;
 use violation::Violation;
 use will::Will;
 
-/// The machine.
+/// The session state machine of one connection.
 #[derive(Debug)]
 pub struct Session {
     stage: Stage,
@@ -108,41 +109,41 @@ pub struct Session {
     keep_alive_s: u16,
     version: Version,
     flags: Flags,
-    /// Nothing more is read, and the connection ends with this once all publishes before are answered.
+    /// A deferred violation. Reading has stopped, and the session fails once the earlier publishes are answered.
     last_word: Option<Violation>,
 }
 
-/// Facts that take a bit each.
+/// The session's boolean state.
 #[derive(Clone, Copy, Debug, Default)]
 struct Flags {
     /// A mosquitto bridge: it gets retain flags as published and never its own messages back.
     bridge: bool,
     /// The client asked for a session that outlives its connection.
     asked_to_persist: bool,
-    /// One of the tenant's connections is ours, to be released at the end.
+    /// The session holds one unit of the tenant's connection quota.
     holds_connection: bool,
-    /// `Register` has been asked for.
+    /// `Register` has been emitted.
     registered: bool,
-    /// CONNACK has said success.
+    /// A successful CONNACK was sent.
     started: bool,
-    /// Messages may wait that were accepted under permissions which have changed since: each delivery is asked about.
+    /// Check every delivery, because queued messages may predate a permission change.
     checks_all: bool,
     /// The client wants no reason strings [MQTT5-3.1.2-29].
     no_problem_information: bool,
-    /// Whoever exceeds what was announced is disconnected.
+    /// A client that exceeds the announced limits is disconnected.
     ends_at_excess: bool,
 }
 
-/// Where the session stands.
+/// The session's lifecycle stage.
 #[derive(Debug)]
 enum Stage {
     /// Nothing has arrived yet.
     Fresh(Box<Origin>),
-    /// CONNECT has arrived, CONNACK has not left.
+    /// CONNECT has arrived, CONNACK has not been sent.
     Connecting(Box<Connecting>),
-    /// CONNACK has left; with what re-authentication needs, if the client chose a method.
+    /// CONNACK was sent. Holds the re-authentication state, if the client chose a method.
     Connected(Option<Box<ReAuth>>),
-    /// `Close` has left.
+    /// `Close` was emitted.
     Closed,
 }
 
@@ -152,9 +153,9 @@ struct InboxHandle {
     place: (RangeIdx, Slot),
     epoch: u64,
     durable: bool,
-    /// The session goes on.
+    /// An earlier session was resumed.
     present: bool,
-    /// One beyond the last message that it pushed; before that, the place of the first that it may push.
+    /// One past the last pushed message. Initially the first sequence number that the inbox may push.
     next: InboxSeq,
 }
 
@@ -190,7 +191,7 @@ impl Session {
         }
     }
 
-    /// Takes a packet. Returns what is to be routed, if it was a PUBLISH that may be.
+    /// Handles a packet. Returns a routing request if it is an accepted PUBLISH.
     #[inline]
     pub fn handle_packet<'p>(
         &mut self,
@@ -242,7 +243,7 @@ impl Session {
         None
     }
 
-    /// The bytes received are no packet [MQTT-4.8.0-1] [MQTT5-4.13.1-1], or one that is too large.
+    /// Handles a malformed [MQTT-4.8.0-1] [MQTT5-4.13.1-1] or oversize packet.
     pub fn handle_malformed(&mut self, cx: &Cx<'_>, error: DecodeError, out: &mut Outbox<'_>) {
         if error == DecodeError::PacketTooLarge && self.is_connected() {
             self.fail_once_answered(cx, Violation::PacketTooLarge, out);
@@ -251,7 +252,7 @@ impl Session {
         }
     }
 
-    /// A part of a packet that is not complete yet has come. Whoever sends is alive, however long the packet takes.
+    /// Part of a packet has arrived. This resets Keep Alive, so a slow transfer does not time out.
     pub fn handle_part(&mut self, now: Instant) {
         if self.is_connected() {
             self.last_packet_at = now;
@@ -267,8 +268,9 @@ impl Session {
         DecodeOptions { version, packet_bytes_max: self.packet_bytes_max }
     }
 
-    /// Whether the driver is to go on reading and feeding packets. False while CONNECT is being worked on, so that a
-    /// client may send ahead of CONNACK and a refused one is not served [MQTT5-3.1.4-6], and while too much that the client has asked for is unanswered.
+    /// Whether the driver should keep reading packets. False while CONNECT is in progress, so that packets sent ahead
+    /// of CONNACK wait and a refused client is not served [MQTT5-3.1.4-6]. Also false while too many requests are
+    /// unanswered.
     pub fn wants_packets(&self) -> bool {
         match &self.stage {
             Stage::Fresh(_) => true,
@@ -282,7 +284,7 @@ impl Session {
         }
     }
 
-    /// The client, once authentication has told.
+    /// The client, once it is authenticated.
     pub const fn client(&self) -> Option<&Client> {
         self.client.as_ref()
     }
@@ -292,12 +294,12 @@ impl Session {
         self.tenant
     }
 
-    /// Tells this publisher from others; valid once identified.
+    /// The key that identifies this publisher; valid once identified.
     pub const fn publisher_key(&self) -> PublisherKey {
         self.publisher
     }
 
-    /// It is told from others by this key instead.
+    /// Overrides the publisher key.
     pub const fn set_publisher_key(&mut self, key: PublisherKey) {
         self.publisher = key;
     }
@@ -307,7 +309,7 @@ impl Session {
         self.version
     }
 
-    /// CONNACK has left, and the session has not ended.
+    /// CONNACK was sent, and the session has not ended.
     pub const fn is_connected(&self) -> bool {
         matches!(self.stage, Stage::Connected(_))
     }
@@ -322,17 +324,17 @@ impl Session {
         self.inbox.is_some()
     }
 
-    /// Place and epoch of the session's inbox, if it has one.
+    /// Location and epoch of the session's inbox, if it has one.
     pub fn inbox(&self) -> Option<((RangeIdx, Slot), u64)> {
         self.inbox.as_deref().map(|inbox| (inbox.place, inbox.epoch))
     }
 
-    /// The session's inbox outlives the process: it is told of each step of a QoS 2 exchange before the client is.
+    /// Whether the inbox outlives the process. It then stores each QoS 2 step before the client sees it.
     pub fn has_durable_inbox(&self) -> bool {
         self.inbox.as_deref().is_some_and(|inbox| inbox.durable)
     }
 
-    /// A member of a shared group that would get a message on its way at once.
+    /// Whether a new message would be sent without queueing. Used to choose a member of a shared group.
     pub fn has_credit(&self) -> bool {
         self.is_connected()
             && self
@@ -341,17 +343,17 @@ impl Session {
                 .is_none_or(|outbound| outbound.has_room(self.send_window) && outbound.is_clear())
     }
 
-    /// What waits for the client of a transient session, as far as it counts against the limits of its queue.
+    /// The queued messages that count against a transient session's limits.
     pub fn backlog(&self) -> Backlog {
         self.outbound.as_deref().map(|outbound| outbound.queue.backlog()).unwrap_or_default()
     }
 
-    /// Whether the client is to acknowledge something: then it has to be heard.
+    /// Whether messages are in flight, so that the client's acknowledgements must be read.
     pub fn awaits_acknowledgement(&self) -> bool {
         self.outbound.as_deref().is_some_and(|outbound| !outbound.in_flight.is_empty())
     }
 
-    /// The handshakes before MQTT have told who is there. Ignored once CONNECT has arrived.
+    /// Sets the peer details from the PROXY, TLS and WebSocket handshakes. Ignored once CONNECT has arrived.
     pub fn set_peer(&mut self, peer: Option<SocketAddr>, elsewhere: Option<Box<str>>, certificate: Option<&[u8]>) {
         if let Stage::Fresh(origin) = &mut self.stage {
             origin.peer = peer;
@@ -360,12 +362,12 @@ impl Session {
         }
     }
 
-    /// Bytes of messages that wait for their turn.
+    /// Bytes of queued messages.
     pub fn queued_bytes(&self) -> usize {
         self.outbound.as_deref().map_or(0, Outbound::queued_bytes)
     }
 
-    /// Bytes this session takes, roughly, queued messages apart.
+    /// Bytes this session takes, roughly, excluding queued messages.
     pub fn memory_bytes(&self) -> usize {
         size_of::<Self>()
             + self.inbox.as_ref().map_or(0, |_| size_of::<InboxHandle>())
@@ -378,7 +380,7 @@ impl Session {
             + self.permissions.as_deref().map_or(0, PermissionCache::memory_bytes)
     }
 
-    /// The next token, unique until four thousand million more have been given out.
+    /// The next token. Tokens wrap after 2^32.
     const fn take_token(&mut self) -> Token {
         let token = Token(self.next_token);
         self.next_token = self.next_token.wrapping_add(1);
@@ -397,7 +399,7 @@ impl Session {
         fits
     }
 
-    /// Tells operators about this session.
+    /// Emits an event about this session.
     fn event(&self, kind: EventKind, detail: &str, out: &mut Outbox<'_>) {
         out.event(self.event_of(kind, detail));
     }
@@ -411,7 +413,7 @@ impl Session {
         self.sign(Event::of(kind, None, detail))
     }
 
-    /// Says in `event` whom it concerns.
+    /// Adds the client or connection to `event`.
     fn sign(&self, event: Event) -> Event {
         let stranger = match &self.stage {
             _ if self.client.is_some() => return Event { client: self.client.clone(), ..event },

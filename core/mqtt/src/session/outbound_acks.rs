@@ -9,7 +9,7 @@ use bifro_core::client::Version;
 use bifro_core::event::EventKind;
 
 impl Session {
-    /// PUBACK: a QoS 1 message is done with [MQTT-4.3.2-1] [MQTT5-4.3.2-3], whatever its reason [MQTT5-4.4.0-2].
+    /// PUBACK: a QoS 1 message is complete [MQTT-4.3.2-1] [MQTT5-4.3.2-3], whatever its reason [MQTT5-4.4.0-2].
     pub(super) fn handle_puback(&mut self, cx: &Cx<'_>, ack: &Ack<'_>, out: &mut Outbox<'_>) {
         match self.awaited(ack.packet_id) {
             Some((at, Awaits::Acknowledgement)) => self.finish_delivery(cx, at, out),
@@ -18,7 +18,7 @@ impl Session {
         }
     }
 
-    /// PUBREC: a QoS 2 message has arrived; it is released, or done with if the client refuses it.
+    /// PUBREC: releases a QoS 2 message, or ends its delivery if the client refuses it.
     pub(super) fn handle_pubrec(&mut self, cx: &Cx<'_>, ack: &Ack<'_>, out: &mut Outbox<'_>) {
         match self.awaited(ack.packet_id) {
             Some((at, Awaits::Receipt)) if ack.reason.is_error() => self.finish_delivery(cx, at, out), // [MQTT5-4.4.0-2]
@@ -26,7 +26,7 @@ impl Session {
             Some((_, Awaits::Nothing)) => {}
             Some((at, Awaits::Receipt | Awaits::Completion)) => self.release_delivery(cx, at, ack.packet_id, out),
             Some((_, Awaits::Acknowledgement)) => self.handle_wrong_acknowledgement(cx, out),
-            // Nothing is known of it, so it is released; MQTT 5 hears that this is not how it should be.
+            // An unknown identifier is released unless the client refused it. MQTT 5 clients also get an error code.
             None if ack.reason.is_error() => {}
             None => {
                 let is_v5 = self.version == Version::V5;
@@ -36,8 +36,8 @@ impl Session {
         }
     }
 
-    /// Whether the inbox has to note a PUBREC before PUBREL is sent: after a crash nobody else could know that the client has the
-    /// message, and sending it again would be a second delivery [MQTT-4.3.3-1] [MQTT5-4.3.3-4].
+    /// Whether the inbox must store a PUBREC before PUBREL is sent. Otherwise the message would be delivered again
+    /// after a crash [MQTT-4.3.3-1] [MQTT5-4.3.3-4].
     fn is_held_first(&self, at: usize) -> bool {
         let seq = self.outbound.as_deref().and_then(|outbound| outbound.in_flight.get(at)?.seq);
         self.has_durable_inbox() && seq.is_some()
@@ -51,7 +51,7 @@ impl Session {
         }
     }
 
-    /// Answer to [`Effect::Hold`]: the inbox has noted that the client has the message.
+    /// Answer to [`Effect::Hold`]: the inbox has stored that the client has the message.
     pub fn handle_held(&mut self, cx: &Cx<'_>, packet_id: PacketId, out: &mut Outbox<'_>) {
         if self.is_connected()
             && let Some((at, Awaits::Nothing)) = self.awaited(packet_id)
@@ -70,7 +70,7 @@ impl Session {
         self.send(&pubrel(packet_id, Reason::SUCCESS), out); // [MQTT-4.3.3-1] [MQTT5-4.3.3-4]
     }
 
-    /// PUBCOMP: a QoS 2 message is done with [MQTT-4.3.3-1] [MQTT5-4.3.3-5].
+    /// PUBCOMP: a QoS 2 message is complete [MQTT-4.3.3-1] [MQTT5-4.3.3-5].
     pub(super) fn handle_pubcomp(&mut self, cx: &Cx<'_>, ack: &Ack<'_>, out: &mut Outbox<'_>) {
         match self.awaited(ack.packet_id) {
             Some((at, Awaits::Completion)) => self.finish_delivery(cx, at, out),
@@ -96,7 +96,7 @@ impl Session {
         self.drain(cx, out); // [MQTT5-4.9.0-2]: a place in the window is free again
     }
 
-    /// MQTT 5 calls it a protocol error; older clients confuse identifiers, and are better served by waiting.
+    /// A protocol error in MQTT 5. Ignored for older clients, which sometimes confuse identifiers.
     fn handle_wrong_acknowledgement(&mut self, cx: &Cx<'_>, out: &mut Outbox<'_>) {
         if self.version == Version::V5 {
             self.fail(cx, Violation::WrongAcknowledgement, out);

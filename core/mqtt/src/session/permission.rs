@@ -1,5 +1,5 @@
-//! Answers of the authorizer that the session remembers. The authorizer is pure between two reloads, so an answer holds
-//! until [`Session::handle_reloaded`](super::Session::handle_reloaded) or a re-authentication clears the cache.
+//! The session's cache of permission checks. The authorizer is pure between two reloads, so an answer holds until
+//! [`Session::handle_reloaded`](super::Session::handle_reloaded) or a re-authentication clears the cache.
 
 use super::{Cx, Session};
 use alloc::boxed::Box;
@@ -56,7 +56,7 @@ impl Session {
     }
 
     fn may(&mut self, cx: &Cx<'_>, action: Action, topic: &str) -> bool {
-        // Nobody is permitted anything before authentication has said who it is.
+        // An unauthenticated client has no permissions.
         let Some(client) = self.client.as_deref() else { return false };
         let cache = self.permissions.get_or_insert_default();
         if let Some(verdicts) = cache.get_mut(topic) {

@@ -1,10 +1,12 @@
-//! Messages that wait for their turn: because the send window is full, the connection congested, or others wait already.
+//! The queue of messages that cannot be sent yet: the send window is full, the connection is congested, or earlier
+//! messages are queued.
 //!
-//! Messages keep their order, but that QoS 0, which needs no place in the window, passes QoS 1 and 2 while there is none: order is promised for each
-//! topic and QoS [MQTT-4.6.0-6] [MQTT5-4.6.0-6], and a client that acknowledges nothing still gets it.
+//! Messages keep their order, except that QoS 0 overtakes QoS 1 and 2 while the window is full. Order is only
+//! guaranteed per topic and QoS [MQTT-4.6.0-6] [MQTT5-4.6.0-6], and a client that acknowledges nothing still receives
+//! QoS 0.
 //!
-//! A transient session's queue obeys the limits of an inbox. What an inbox has pushed and what a retained lookup has found
-//! is exempt, since it is bounded where it comes from.
+//! A transient session's queue has the same limits as an inbox. Inbox messages and retained messages are exempt,
+//! because their sources bound them.
 
 use super::exchange::Delivery;
 use crate::packet::PacketId;
@@ -21,7 +23,7 @@ use bifro_core::settings::TenantSettings;
 use core::num::NonZeroU32;
 use smallvec::SmallVec;
 
-/// A queue that has run empty gives its allocation back beyond this many places.
+/// An empty queue frees its allocation if its capacity is above this.
 const CAPACITY_KEPT: usize = 64;
 
 /// The shared subscription through which a message came.
@@ -33,7 +35,7 @@ pub(super) struct Shared {
     pub(super) group: GroupName,
 }
 
-/// A message that waits.
+/// A queued message.
 #[derive(Debug)]
 pub(super) struct Queued {
     pub(super) message: Arc<Message>,
@@ -69,23 +71,23 @@ impl Queued {
     }
 }
 
-/// See the module's page.
+/// A FIFO queue with a separate lane for QoS 0.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
-    /// QoS 1 and 2, each with its place among all.
+    /// QoS 1 and 2, each with its sequence number across both lanes.
     acknowledged: VecDeque<(u64, Queued)>,
     /// QoS 0.
     unacknowledged: VecDeque<(u64, Queued)>,
-    /// The next place.
+    /// The next sequence number.
     next: u64,
-    /// Of all messages.
+    /// Bytes of all messages.
     bytes: usize,
     /// Messages that are not exempt.
     counted: usize,
     counted_bytes: usize,
     /// Messages of QoS 0 that are not exempt.
     counted_qos0: usize,
-    /// Messages were dropped since it is full.
+    /// Set while the queue is overflowing.
     overflow: Option<Box<Overflow>>,
 }
 
@@ -94,17 +96,18 @@ impl Queue {
         self.acknowledged.is_empty() && self.unacknowledged.is_empty()
     }
 
-    /// Whether QoS 0 waits, so that more of it has to wait behind.
+    /// Whether QoS 0 messages are queued, so that new ones must queue too.
     pub(super) fn has_qos0(&self) -> bool {
         !self.unacknowledged.is_empty()
     }
 
-    /// Everything; QoS 1 and 2 in order.
+    /// All messages, with QoS 1 and 2 in order.
     pub(super) fn into_items(self) -> impl Iterator<Item = Queued> {
         self.acknowledged.into_iter().chain(self.unacknowledged).map(|(_, queued)| queued)
     }
 
-    /// The lane of the message that is to be sent next, if any may be. Without room in the send window QoS 0 passes the others.
+    /// The lane of the message that is to be sent next, if any may be. Without room in the send window QoS 0 passes the
+    /// others.
     fn next_lane(&mut self, has_room: bool) -> Option<&mut VecDeque<(u64, Queued)>> {
         let Self { acknowledged, unacknowledged, .. } = self;
         let place = |lane: &VecDeque<(u64, Queued)>| lane.front().map(|(place, _)| *place);
@@ -132,27 +135,27 @@ impl Queue {
         Backlog { messages: self.counted, bytes: self.counted_bytes as u64, taken: self.next - waiting }
     }
 
-    /// Everything; QoS 1 and 2 in order.
+    /// All messages, with QoS 1 and 2 in order.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Queued> {
         self.acknowledged.iter().chain(&self.unacknowledged).map(|(_, queued)| queued)
     }
 
-    /// The tenant's limit that keeps one more message of so many bytes out; none if there is room.
+    /// The tenant's limit that prevents adding a message of `bytes`, or `None` if there is room.
     pub(super) const fn limit(&self, settings: &TenantSettings, bytes: usize) -> Option<QueueLimit> {
         QueueLimit::reached(settings, self.counted, self.counted_bytes as u64, bytes as u64)
     }
 
-    /// A message is dropped since the queue is full. What operators are to hear.
+    /// Counts a drop. Returns a log message for the first one.
     pub(super) fn overflow(&mut self, limit: QueueLimit) -> Option<Box<str>> {
         Overflow::drop_one(&mut self.overflow, self.counted, limit)
     }
 
-    /// What operators are to hear if the queue was full and is not any more, or ends.
+    /// Returns a log message if an overflow is over, because the queue has recovered or the session `ends`.
     pub(super) fn end_overflow(&mut self, ends: bool) -> Option<Box<str>> {
         Overflow::end(&mut self.overflow, if ends { 0 } else { self.counted })
     }
 
-    /// Puts a message last.
+    /// Appends a message.
     #[inline(always)]
     pub(super) fn push(&mut self, queued: Queued) {
         let bytes = queued.message.footprint_bytes();
@@ -180,7 +183,7 @@ impl Queue {
         Some(queued)
     }
 
-    /// Takes the oldest QoS 0 message that counts, to make room.
+    /// Takes the oldest QoS 0 message that is not exempt, to make room.
     pub(super) fn take_oldest_qos0(&mut self) -> Option<Queued> {
         if self.counted_qos0 == 0 {
             return None;
@@ -201,7 +204,7 @@ impl Queue {
         }
     }
 
-    /// Bytes of the queue itself, messages apart.
+    /// Bytes of the queue itself, excluding messages.
     pub(super) fn memory_bytes(&self) -> usize {
         (self.acknowledged.capacity() + self.unacknowledged.capacity()) * size_of::<(u64, Queued)>()
     }

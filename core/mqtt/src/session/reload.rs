@@ -1,7 +1,8 @@
 //! Permissions and settings change under a live session.
 //!
-//! A subscription outlives its permission: what the client may not have is left out, and comes again with the permission. MQTT has no packet that would tell the
-//! client to subscribe anew. Only a member of a shared group leaves it meanwhile, or it would take messages from the others.
+//! A subscription survives the loss of its permission, because MQTT cannot ask a client to subscribe again. Forbidden
+//! messages are skipped until the permission returns. A member of a shared group does leave the group meanwhile, or it
+//! would take messages from the other members.
 
 use super::subscriptions::{Subscription, take_apart};
 use super::{Cx, Effect, Outbox, Session, Violation};
@@ -9,10 +10,11 @@ use bifro_core::event::EventKind;
 use bifro_core::plugin::Verdict;
 
 impl Session {
-    /// Permissions or settings have been reloaded: asks anew for every subscription. The answers to what it asks for are ignored.
+    /// Rechecks every subscription after a reload of permissions or settings. The completions of the resulting effects
+    /// are ignored.
     pub fn handle_reloaded(&mut self, cx: &Cx<'_>, out: &mut Outbox<'_>) {
         self.permissions = None;
-        // What waits was accepted under the old permissions; so was what an inbox holds.
+        // Queued and stored messages were accepted under the old permissions.
         let waits = self.outbound.as_deref().is_some_and(|outbound| outbound.queued_bytes() > 0);
         self.flags.checks_all |= waits || self.inbox.is_some();
         if self.is_connected() && !self.redirect(cx, out) {
@@ -20,7 +22,7 @@ impl Session {
         }
     }
 
-    /// A reload has taken the user away, or given them another password.
+    /// Ends the session because a reload has deleted the user or changed the password.
     pub fn dismiss(&mut self, cx: &Cx<'_>, out: &mut Outbox<'_>) {
         self.fail(cx, Violation::Dismissed, out);
     }
@@ -38,7 +40,7 @@ impl Session {
             if leaves {
                 let (token, full, filter) = (self.take_token(), full.clone(), filter.into());
                 out.effects.push(Effect::Unsubscribe { token, full, filter, group });
-            // A member of a group that was checked may have left it.
+            // A checked group member may have left its group at an earlier reload.
             } else if was_checked != options.check_deliveries || (was_checked && group.is_some()) {
                 let (token, full, filter, options) = (self.take_token(), full.clone(), filter.into(), *options);
                 out.effects.push(Effect::Subscribe { token, full, filter, group, options, replaces: true });
@@ -50,7 +52,8 @@ impl Session {
         self.subscriptions = Some(table);
     }
 
-    /// The session outlives this connection, and so do the groups that it has left for want of permission: the next connection asks again.
+    /// Before detaching, rejoins the groups that were left for lack of permission, so that the stored session keeps
+    /// them. The next connection rechecks them.
     pub(super) fn rejoin_groups(&mut self, cx: &Cx<'_>, out: &mut Outbox<'_>) {
         let Some(table) = self.subscriptions.take() else { return };
         for Subscription { full, options, .. } in table.iter().filter(|one| one.options.check_deliveries) {

@@ -16,16 +16,16 @@ use bifro_core::settings::Resource;
 
 use super::subscriptions::take_apart;
 
-/// SUBSCRIBEs and UNSUBSCRIBEs unanswered at which the driver stops reading.
+/// The driver stops reading at this many unanswered SUBSCRIBEs and UNSUBSCRIBEs.
 const PENDING_MAX: usize = 8;
 
-/// See the module's page.
+/// A session's pending requests and lookups.
 #[derive(Debug, Default)]
 pub(super) struct Requests {
     waiting: VecDeque<Request>,
     /// Filters whose retained messages are being looked up.
     lookups: BTreeMap<Token, Box<str>>,
-    /// Lookups that are to go on when what was found has gone out.
+    /// Lookups that continue after their current page is sent.
     unfinished: VecDeque<Unfinished>,
 }
 
@@ -34,11 +34,11 @@ pub(super) struct Requests {
 pub(super) struct Request {
     pub(super) packet_id: PacketId,
     pub(super) unsubscribes: bool,
-    /// One per filter of the packet, as MQTT 5 has them.
+    /// One MQTT 5 reason code per filter.
     pub(super) codes: Vec<u8>,
     /// First token.
     pub(super) first: Token,
-    /// Tokens given out.
+    /// Tokens issued.
     pub(super) issued: u32,
     /// Tokens not answered yet.
     pub(super) unanswered: u32,
@@ -50,10 +50,10 @@ pub(super) struct Request {
 #[derive(Debug)]
 pub(super) struct PendingFilter {
     pub(super) full: Box<str>,
-    /// Place in the packet.
+    /// Index in the packet.
     pub(super) code_at: usize,
     pub(super) options: SubOptions,
-    /// What to go back to if it fails.
+    /// The options to restore on failure.
     pub(super) previous: Option<SubOptions>,
     /// Retained messages are wanted.
     pub(super) wants_retained: bool,
@@ -76,7 +76,7 @@ impl Request {
 }
 
 impl Requests {
-    /// So much is unanswered that the driver is to stop reading.
+    /// Whether so many requests are unanswered that the driver must stop reading.
     pub(super) fn is_full(&self) -> bool {
         self.waiting.len() >= PENDING_MAX
     }
@@ -90,7 +90,7 @@ impl Requests {
         self.waiting.push_back(request);
     }
 
-    /// The request to which a token belongs, and the token's place in it.
+    /// The request to which a token belongs, and the token's index in it.
     pub(super) fn find(&mut self, token: Token) -> Option<(&mut Request, usize)> {
         self.waiting.iter_mut().find_map(|request| request.holds(token).map(|place| (request, place)))
     }
@@ -99,12 +99,12 @@ impl Requests {
         self.waiting.pop_front_if(|request| request.unanswered == 0)
     }
 
-    /// A lookup is answered: the filter it was for.
+    /// Removes a completed lookup, and returns its filter.
     pub(super) fn take_lookup(&mut self, token: Token) -> Option<Box<str>> {
         self.lookups.remove(&token)
     }
 
-    /// There are more retained messages than were found.
+    /// Queues a lookup that has more pages.
     pub(super) fn put_unfinished(&mut self, lookup: Unfinished) {
         self.unfinished.push_back(lookup);
     }
@@ -131,7 +131,7 @@ impl Requests {
 }
 
 impl Session {
-    /// Answers every request whose turn it is, then looks up the retained messages it asked for.
+    /// Answers the completed requests in order, and starts their retained lookups.
     pub(super) fn flush_requests(&mut self, cx: &Cx<'_>, out: &mut Outbox<'_>) {
         while let Some(request) = self.requests.as_deref_mut().and_then(Requests::pop_answered) {
             self.acknowledge(&request, out);

@@ -1,5 +1,5 @@
-//! The moment of CONNACK: what an earlier connection left behind is taken over, and what was in flight is sent again, in
-//! order [MQTT-4.4.0-1] [MQTT5-4.4.0-1]. And its opposite: what this connection leaves behind.
+//! Session state across connections. At CONNACK the stored state is restored, and messages in flight are resent in
+//! order [MQTT-4.4.0-1] [MQTT5-4.4.0-1]. At close the state is handed back to the inbox.
 
 use super::connect::Connecting;
 use super::in_flight::{Awaits, InFlight, Kept, pubrel};
@@ -15,7 +15,8 @@ use bifro_core::message::QoS;
 use bifro_core::ports::{self, Attached, DetachState, InHand, InboxMessage, Left};
 
 impl Session {
-    /// The inbox, if any, is ours: the session is connected. Or it is left at once, if it has ended meanwhile.
+    /// Completes the connect after the inbox, if any, is attached. Detaches immediately if the session has ended
+    /// meanwhile.
     pub(super) fn take_over(
         &mut self,
         cx: &Cx<'_>,
@@ -62,7 +63,7 @@ impl Session {
             && !outbound.in_flight.is_empty()
             && self.version != Version::V5
         {
-            // All of them are of QoS 2.
+            // Only QoS 2 messages are in flight at this point.
             outbound.window_max = cx.tenant.settings.mqtt_3_qos2_send_maximum;
         }
         self.resend_released(out);
@@ -95,7 +96,7 @@ impl Session {
         }
     }
 
-    /// PUBREL again for what was released [MQTT-4.4.0-1] [MQTT5-4.4.0-1].
+    /// Resends PUBREL for released messages [MQTT-4.4.0-1] [MQTT5-4.4.0-1].
     fn resend_released(&self, out: &mut Outbox<'_>) {
         let Some(outbound) = self.outbound.as_deref() else { return };
         for message in &outbound.in_flight {
@@ -103,7 +104,7 @@ impl Session {
         }
     }
 
-    /// Another leads the inbox from now on.
+    /// The inbox has a new leader.
     pub fn handle_inbox_moved(&self, out: &mut Outbox<'_>) {
         if self.is_connected() && self.inbox.is_some() {
             out.effects.push(Effect::Reattach(self.in_hand()));
@@ -118,7 +119,7 @@ impl Session {
         InHand { seqs: in_flight.chain(waiting).collect(), next }
     }
 
-    /// What the next connection of this session has to know. Returns the QoS 2 publishes whose fate is not known yet.
+    /// Fills `state` for the session's next connection. Returns the QoS 2 publishes that are still being routed.
     pub(super) fn leave_in_flight(&mut self, state: &mut DetachState) -> Vec<(PublishToken, PacketId)> {
         state.in_hand = self.in_hand();
         let inbound = self.inbound.take();
@@ -145,7 +146,7 @@ impl Session {
     }
 }
 
-/// What the inbox has to store of a message in flight that it does not have.
+/// Converts an in-flight message that is not in the inbox, so that the inbox can store it.
 fn unstored(kept: Kept, awaits: Awaits) -> InboxMessage {
     let qos = if awaits == Awaits::Acknowledgement { QoS::AtLeastOnce } else { QoS::ExactlyOnce };
     let Kept { message, retain, subscription_ids, .. } = kept;

@@ -1,5 +1,5 @@
-//! Retained messages for a new subscription [MQTT-3.3.1-6] [MQTT5-3.3.1-9]. There may be millions: they come in parts, the next one when
-//! the client has taken the one before, so that neither memory nor a turn is filled with them.
+//! Retained messages for a new subscription [MQTT-3.3.1-6] [MQTT5-3.3.1-9]. There may be millions, so they are fetched
+//! one page at a time, as the client consumes them. This bounds memory and the work per turn.
 
 use super::queue::Queued;
 use super::requests::Unfinished;
@@ -14,8 +14,9 @@ use bifro_core::ports::{RetainedMessage, RetainedRest, SubOptions};
 use smallvec::SmallVec;
 
 impl Session {
-    /// Answer to [`Effect::FindRetained`](super::Effect::FindRetained). The messages go through the queue, exempt from its
-    /// limits, so that as many as the lookup's own limits allow reach even a slow client. `rest`: there are more.
+    /// Answer to [`Effect::FindRetained`](super::Effect::FindRetained). The messages go through the queue, exempt from
+    /// its limits, so that as many as the lookup's own limits allow reach even a slow client. `rest` is the cursor of
+    /// the next page.
     pub fn handle_retained(
         &mut self,
         cx: &Cx<'_>,
@@ -54,7 +55,7 @@ impl Session {
         if options.no_local && self.client.as_ref().is_some_and(is_own) {
             return; // [MQTT5-3.8.3-3]
         }
-        // Whoever may not publish to the topic any more is not heard through what was retained before.
+        // Skip the message if its publisher has since lost permission for the topic.
         if cx.authorizer.check(&publisher, Action::Publish, view.topic) != Verdict::Allowed {
             out.tally.dropped(DropReason::NoSubPermission);
             return;

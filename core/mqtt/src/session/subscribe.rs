@@ -1,4 +1,4 @@
-//! SUBSCRIBE: each filter is judged on its own and gets a code of its own; the packet is answered when all filters are.
+//! SUBSCRIBE: each filter is checked separately and gets its own code. SUBACK is sent when all are complete.
 
 use super::requests::{PendingFilter, Request};
 use super::subscriptions::group_of;
@@ -17,7 +17,7 @@ use bifro_core::ports::{PortError, SubOptions};
 use bifro_core::settings::Resource;
 use core::num::NonZeroU32;
 
-/// The quotas that a session asks before it subscribes.
+/// The quotas that a session checks before it subscribes.
 const QUOTAS: [Resource; 4] = [
     Resource::TotalTransientSubscriptions,
     Resource::TotalSharedSubscriptions,
@@ -103,7 +103,7 @@ impl Session {
         let check_deliveries = match self.subscribe_verdict(cx, parsed.filter) {
             Verdict::Allowed => false,
             Verdict::Partly => true,
-            // A member of a group would take messages from the others which it may not have.
+            // Not for groups: the member would be assigned messages that it may not receive.
             Verdict::Beyond if settings.partial_subscription_enabled && parsed.group.is_none() => true,
             Verdict::Beyond | Verdict::Denied => return Err((Reason::NOT_AUTHORIZED, EventKind::SubActionDisallow)),
         };
@@ -159,7 +159,7 @@ impl Session {
         cx.tenant.quota.spend(resource, 1, cx.now)
     }
 
-    /// Enters the subscription in the table and asks for it.
+    /// Adds the subscription to the table, and emits its effect.
     fn issue(
         &mut self,
         filter: &SubscribeFilter<'_>,
@@ -230,7 +230,7 @@ impl Session {
         self.flush_requests(cx, out);
     }
 
-    /// A subscription was refused: what was there before holds again, unless the client has changed it meanwhile.
+    /// Rolls back a refused subscription, unless the client has changed it meanwhile.
     fn undo_subscription(&mut self, cx: &Cx<'_>, token: Token, full: &str, previous: Option<SubOptions>) {
         let Some(table) = self.subscriptions.as_deref_mut() else { return };
         if table.find(full).is_none_or(|subscription| subscription.token != Some(token)) {

@@ -1,5 +1,5 @@
-//! The session's subscriptions: full filter to options, in one allocation that grows with them. Most sessions have few, which
-//! are looked through; of many, each is found by hash, so that none costs more for the others.
+//! The session's subscriptions: a vector of full filters and their options. Small tables, the common case, are scanned.
+//! Large ones get a hash index, so that lookups take constant time.
 
 use super::{Cx, Session, Token};
 use crate::topic::arena::{IdTable, fold};
@@ -15,11 +15,11 @@ use hashbrown::DefaultHashBuilder;
 /// Longest filter there can be, in bytes: its length has two bytes.
 const FILTER_BYTES_MAX: usize = 65_535;
 
-/// What was within the limits once is within these.
+/// Limits that every previously accepted filter satisfies.
 const HARD_LIMITS: TopicLimits =
     TopicLimits { bytes_max: FILTER_BYTES_MAX, levels_max: TOPIC_LEVELS_HARD_MAX, level_bytes_max: FILTER_BYTES_MAX };
 
-/// More subscriptions than these are found by hash.
+/// Larger tables get a hash index.
 const SCANNED_MAX: usize = 16;
 
 /// One subscription.
@@ -28,21 +28,21 @@ pub(super) struct Subscription {
     /// Filter as the client wrote it.
     pub(super) full: Box<str>,
     pub(super) options: SubOptions,
-    /// Of the request that last set it; none if it was restored.
+    /// The token of the request that last set it; none if it was restored.
     pub(super) token: Option<Token>,
 }
 
-/// The table. Its order is decided by what was subscribed and unsubscribed alone.
+/// The table. Its order depends only on the sequence of subscribes and unsubscribes.
 #[derive(Debug, Default)]
 pub(super) struct Subscriptions {
     entries: Vec<Subscription>,
-    /// Where the entries are, if there are more than [`SCANNED_MAX`].
+    /// The hash index, built when there are more than [`SCANNED_MAX`] entries.
     places: Option<Box<Places>>,
     /// Bytes of all filters.
     filter_bytes: usize,
 }
 
-/// Places by the hash of the filter.
+/// Maps a filter's hash to its position in the table.
 #[derive(Debug, Default)]
 struct Places {
     hasher: DefaultHashBuilder,
@@ -139,7 +139,7 @@ impl Subscriptions {
     }
 
     /// # Panics
-    /// If a subscription is not found where it is, or is there twice.
+    /// If the index is inconsistent, or a filter occurs twice.
     pub(super) fn validate(&self) {
         let mut filter_bytes = 0;
         for (at, entry) in self.entries.iter().enumerate() {
@@ -151,11 +151,11 @@ impl Subscriptions {
     }
 }
 
-/// A full filter taken apart: filter without prefix, and group.
+/// Splits a full filter into the filter without prefix, and the group.
 pub(super) fn take_apart(full: &str) -> (&str, Option<GroupName>) {
     match ParsedFilter::parse(full, &HARD_LIMITS) {
         Ok(parsed) => (parsed.filter, group_of(&parsed)),
-        // Cannot be: it was parsed when it was subscribed. As a plain filter it is at worst ended as one.
+        // Unreachable, because the filter was parsed at SUBSCRIBE. Treating it as a plain filter is harmless.
         Err(_) => (full, None),
     }
 }
@@ -171,13 +171,13 @@ fn is_shared(full: &str) -> bool {
 }
 
 impl Session {
-    /// The subscriptions of the session: full filter as the client wrote it, and options. They can still be read when the
-    /// session has ended, so that the driver may take down the routes of a transient session.
+    /// The subscriptions of the session: full filter as the client wrote it, and options. They can still be read when
+    /// the session has ended, so that the driver may take down the routes of a transient session.
     pub fn subscriptions(&self) -> impl Iterator<Item = (&str, &SubOptions)> {
         self.subscriptions.as_deref().into_iter().flat_map(Subscriptions::iter).map(|s| (&*s.full, &s.options))
     }
 
-    /// Takes a transient session's share of the tenant's subscriptions; the inbox counts those of persistent ones.
+    /// Acquires quota for a transient subscription. The inbox accounts for persistent ones.
     pub(super) fn acquire_subscription(&self, cx: &Cx<'_>, shared: bool) -> bool {
         let quota = &cx.tenant.quota;
         if self.is_persistent() {
@@ -204,7 +204,7 @@ impl Session {
         }
     }
 
-    /// Gives back the shares of all subscriptions at the end of the session.
+    /// Releases the quota of all subscriptions at the end of the session.
     pub(super) fn release_subscriptions(&self, cx: &Cx<'_>) {
         for subscription in self.subscriptions.as_deref().into_iter().flat_map(Subscriptions::iter) {
             self.release_subscription(cx, &subscription.full);

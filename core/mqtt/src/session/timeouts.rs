@@ -1,4 +1,4 @@
-//! What happens without a packet: Keep Alive runs out, credentials expire, a 3.x client has to be reminded.
+//! The session's timers: Keep Alive, credential expiry, and resends to 3.x clients.
 
 use super::deliver::resend_rule;
 use super::{Cx, Outbox, Session, Violation};
@@ -10,8 +10,8 @@ use bifro_core::time::{Instant, earlier};
 use core::time::Duration;
 
 impl Session {
-    /// When [`Session::handle_timeout`] wants to be called next. The driver may be late by a tick of its wheel, and need not
-    /// ask again before it has fired unless a call returned a nearer time.
+    /// When [`Session::handle_timeout`] should be called next. The driver may be late by a tick of its wheel, and need
+    /// not ask again before it has fired unless a call returned a nearer time.
     pub fn next_timeout(&self) -> Option<Instant> {
         if !self.is_connected() {
             return None;
@@ -41,7 +41,7 @@ impl Session {
         (self.keep_alive_s > 0).then(|| self.last_packet_at + keep_alive + keep_alive / 2)
     }
 
-    /// The wall clock was set, so that the date at which the credentials expire comes at another moment: `reckon` knows when. False if they do not.
+    /// Recomputes the credentials' expiry with `reckon` after a wall-clock step. Returns false if they do not expire.
     pub fn reckon_credentials(&mut self, reckon: impl FnOnce(Instant) -> Instant) -> bool {
         let Some(client) = &mut self.client else { return false };
         let Some(before) = client.expires_at else { return false };

@@ -1,4 +1,5 @@
-//! UNSUBSCRIBE: subscriptions end one by one; the packet is answered when all have ended [MQTT-3.10.4-4] [MQTT5-3.10.4-4].
+//! UNSUBSCRIBE: subscriptions end one by one; the packet is answered when all have ended [MQTT-3.10.4-4]
+//! [MQTT5-3.10.4-4].
 
 use super::requests::Request;
 use super::subscriptions::take_apart;
@@ -25,7 +26,8 @@ impl Session {
             filters: Vec::new(),
         };
         let is_v5 = self.version == Version::V5;
-        // UNSUBACK of 3.x knows no failure, so its limits are not enforced there: only what exists costs anything.
+        // A 3.x UNSUBACK cannot report failure, so limits apply only to MQTT 5. The work is bounded by the existing
+        // subscriptions.
         if is_v5 && count > cx.tenant.settings.filters_per_packet_max as usize {
             let setting = &Setting::Tenant("filters_per_packet_max");
             self.limit_event(EventKind::TooLargeUnsubscription, "too many filters in UNSUBSCRIBE", setting, out);
@@ -64,7 +66,7 @@ impl Session {
         }
     }
 
-    /// Ends a subscription, if there is such a one [MQTT-3.10.4-2] [MQTT5-3.10.4-2].
+    /// Ends a subscription, if it exists [MQTT-3.10.4-2] [MQTT5-3.10.4-2].
     pub(super) fn end_subscription(&mut self, cx: &Cx<'_>, full: &str, out: &mut Outbox<'_>) -> bool {
         let Some(subscription) = self.drop_subscription(cx, full) else { return false };
         let token = self.take_token();

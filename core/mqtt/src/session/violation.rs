@@ -1,4 +1,4 @@
-//! Every way a client can be refused or put out: one variant each, with what the client is told and what operators see.
+//! Every reason to refuse or disconnect a client, with its reason code and its event.
 
 use crate::reason::Reason;
 use bifro_core::client::Version;
@@ -11,13 +11,13 @@ macro_rules! violations {
         pub(super) enum Violation { $($(#[$doc])* $name),* }
 
         impl Violation {
-            /// The reason code an MQTT 5 client is told.
+            /// The reason code sent to an MQTT 5 client.
             pub(super) const fn reason(self) -> Reason { match self { $(Self::$name => Reason::$reason),* } }
 
             /// The event operators see.
             pub(super) const fn event(self) -> EventKind { match self { $(Self::$name => EventKind::$event),* } }
 
-            /// The sentence for people.
+            /// A human-readable description.
             pub(super) const fn detail(self) -> &'static str { match self { $(Self::$name => $detail),* } }
         }
     };
@@ -72,9 +72,9 @@ violations! {
     AuthUnexpected: PROTOCOL_ERROR, ProtocolViolation, "AUTH out of turn";
     /// [MQTT5-4.12.1-2]
     ReAuthRefused: NOT_AUTHORIZED, ReAuthFailed, "re-authentication failed";
-    /// The credentials were good for a time, and the time is over.
+    /// The credentials have reached their expiry time.
     CredentialsExpired: NOT_AUTHORIZED, ReAuthFailed, "the credentials have expired";
-    /// A reload has taken the user away, or given them other credentials.
+    /// A reload has deleted the user or changed the credentials.
     Dismissed: NOT_AUTHORIZED, NotAuthorizedClient, "the user was deleted, or has another password";
     /// The tenant's CONNECTs per second are used up.
     ConnectRate: CONNECTION_RATE_EXCEEDED, ResourceThrottled, "too many CONNECTs per second";
@@ -98,7 +98,7 @@ violations! {
     SubscriptionIdFromClient: PROTOCOL_ERROR, ProtocolViolation, "PUBLISH with a subscription identifier";
     /// [MQTT5-3.3.2-8] [MQTT5-3.3.2-9]
     AliasInvalid: TOPIC_ALIAS_INVALID, ProtocolViolation, "the topic alias is 0 or above Topic Alias Maximum";
-    /// No topic, and an alias that stands for none on this connection (section 3.3.2.3.4).
+    /// No topic, and an alias that is not set on this connection (section 3.3.2.3.4).
     AliasUnknown: PROTOCOL_ERROR, ProtocolViolation, "the topic alias stands for nothing";
     /// Neither topic nor alias.
     TopicMissing: PROTOCOL_ERROR, ProtocolViolation, "PUBLISH with neither topic nor alias";
@@ -112,11 +112,11 @@ violations! {
     PayloadTooLarge: PACKET_TOO_LARGE, BadPacket, "the payload is too large";
     /// [MQTT5-3.2.2-15]
     PacketTooLarge: PACKET_TOO_LARGE, BadPacket, "the packet is larger than Maximum Packet Size";
-    /// The payload is not UTF-8 although its format indicator says so, and there is no acknowledgement to say it in.
+    /// The payload is not UTF-8 although its format indicator says so, and QoS 0 has no acknowledgement to report that.
     PayloadFormat: PAYLOAD_FORMAT_INVALID, ProtocolViolation, "the payload is not UTF-8";
     /// [MQTT5-3.3.4-7]
     ReceiveMaximum: RECEIVE_MAXIMUM_EXCEEDED, ExceedReceivingLimit, "more publishes in flight than Receive Maximum";
-    /// The tenant's bytes per second are used up, and the client has no other way to hear it.
+    /// The tenant's bytes per second are used up, and only a disconnect can signal that.
     TenantRate: QUOTA_EXCEEDED, OutOfTenantResource, "the tenant's bytes per second are used up";
     /// More publishes per second than allowed.
     PublishRate: MESSAGE_RATE_TOO_HIGH, ExceedPubRate, "too many publishes per second";
@@ -133,7 +133,7 @@ violations! {
 }
 
 impl Violation {
-    /// The key of the configuration that has decided.
+    /// The configuration key that caused the violation.
     pub(super) const fn setting(self, version: Version) -> Option<&'static Setting> {
         Some(match self {
             Self::OverBudget => &Setting::Node("node.memory_budget_mib"),

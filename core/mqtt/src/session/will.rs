@@ -1,5 +1,5 @@
 //! The will: checked at CONNECT, kept while the session is connected, published if the connection ends without a
-//! DISCONNECT that takes it back [MQTT-3.1.2-8] [MQTT5-3.1.2-8].
+//! DISCONNECT that discards it [MQTT-3.1.2-8] [MQTT5-3.1.2-8].
 
 use super::inbound::is_response_topic;
 use super::{Cx, Effect, Outbox, Session, Violation};
@@ -15,7 +15,7 @@ use bifro_core::ports::FutureWill;
 use bifro_core::time::Instant;
 use core::time::Duration;
 
-/// A will, as CONNECT brought it.
+/// A will, as received in CONNECT.
 #[derive(Debug)]
 pub(super) struct Will {
     pub(super) topic: Box<str>,
@@ -33,7 +33,7 @@ pub(super) struct Will {
 
 impl Will {
     /// # Errors
-    /// The response topic is not one.
+    /// The response topic is invalid.
     pub(super) fn parse(will: &packet::Will<'_>) -> Result<Self, Violation> {
         let properties = &will.properties;
         if properties.response_topic().is_some_and(|topic| !is_response_topic(topic)) {
@@ -77,7 +77,7 @@ impl Will {
 
 impl Session {
     /// # Errors
-    /// The first thing the tenant does not allow about `will`.
+    /// The first of the tenant's rules that `will` breaks.
     pub(super) fn check_will(&self, cx: &Cx<'_>, will: &Will) -> Result<(), Violation> {
         let settings = &cx.tenant.settings;
         check_name(&will.topic, &TopicLimits::of(settings)).map_err(|error| {
@@ -107,7 +107,7 @@ impl Session {
             .is_some_and(|client| cx.authorizer.check(client, Action::Publish, &will.topic) == Verdict::Allowed)
     }
 
-    /// The will, should the process end before the connection does.
+    /// The will to publish if the process ends before the connection.
     pub fn future_will(&self) -> Option<FutureWill> {
         let will = self.will.as_deref()?;
         let expiry = will.expiry_s.map(|s| Duration::from_secs(s.into()));
@@ -116,8 +116,8 @@ impl Session {
         Some(FutureWill { delay, expiry, message })
     }
 
-    /// The connection ends, and the will is due: publishes it, or returns it for the inbox if its delay lets it wait.
-    /// `outlives` is how long the session goes on, in seconds; 0 if it ends now.
+    /// Publishes the will of a closing connection, or returns it for the inbox if it is delayed. `outlives_s` is the
+    /// session's remaining lifetime in seconds; 0 if it ends now.
     pub(super) fn release_will(
         &mut self,
         cx: &Cx<'_>,

@@ -1,15 +1,16 @@
 //! Storage by 32-bit id: half the memory of pointers, one allocation for all, and dropping it takes no recursion.
 //!
-//! [`Arena`] holds the things, [`IdTable`] finds their ids by hash. Ids are reused; who holds one knows that its thing lives.
+//! [`Arena`] holds the items, and [`IdTable`] finds their ids by hash. Ids are reused, so an id must not outlive its
+//! item.
 
 use alloc::vec::Vec;
 use core::ops::{Index, IndexMut};
 use hashbrown::HashTable;
 
-/// The id of nothing.
+/// The null id.
 pub(super) const NONE: u32 = u32::MAX;
 
-/// Things with ids below [`NONE`], in slots that are reused last freed first.
+/// Items with ids below [`NONE`]. The most recently freed slot is reused first.
 #[derive(Clone, Debug)]
 pub(super) struct Arena<T> {
     slots: Vec<Slot<T>>,
@@ -33,10 +34,10 @@ impl<T> Arena<T> {
         self.len
     }
 
-    /// Stores `thing` and gives its id.
+    /// Stores `item` and returns its id.
     ///
     /// # Panics
-    /// At 2^32 - 1 things, far beyond the memory of a machine.
+    /// At 2^32 - 1 items, far beyond the memory of a machine.
     pub(super) fn insert(&mut self, thing: T) -> u32 {
         self.len += 1;
         if self.free == NONE {
@@ -52,7 +53,7 @@ impl<T> Arena<T> {
         id
     }
 
-    /// Takes the thing out; its id may be given again.
+    /// Removes an item. Its id may be reused.
     pub(super) fn remove(&mut self, id: u32) -> T {
         let slot = core::mem::replace(&mut self.slots[id as usize], Slot::Free { next: self.free });
         let Slot::Used(thing) = slot else { unreachable!("slot {id} is freed twice") };
@@ -61,7 +62,7 @@ impl<T> Arena<T> {
         thing
     }
 
-    /// Ids and things, by id.
+    /// Ids and items, by id.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u32, &T)> {
         // The cast is exact: `insert` has given the id as a u32.
         self.slots.iter().enumerate().filter_map(|(id, slot)| match slot {
@@ -91,7 +92,7 @@ impl<T> IndexMut<u32> for Arena<T> {
     }
 }
 
-/// Ids by hash. The hash is kept beside the id, so that growing the table touches none of the things.
+/// Ids by hash. The hash is kept beside the id, so that growing the table touches none of the items.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct IdTable {
     table: HashTable<HashedId>,
@@ -103,7 +104,7 @@ struct HashedId {
     id: u32,
 }
 
-/// The table wants 64 bits with good ends; an odd multiplier carries the 32 bits there.
+/// The table needs entropy in the high and low bits of 64. An odd multiplier spreads the 32 bits.
 const fn spread(hash: u32) -> u64 {
     (hash as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }

@@ -8,7 +8,7 @@ const SHARE_PREFIX: &str = "$share/";
 /// Prefix of an ordered shared filter.
 const ORDERED_SHARE_PREFIX: &str = "$oshare/";
 
-/// A filter as a client wrote it, taken apart and checked.
+/// A parsed and validated filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ParsedFilter<'a> {
     /// Share name, and whether the group is ordered (`$oshare`); none if the filter is not shared.
@@ -20,8 +20,8 @@ pub struct ParsedFilter<'a> {
 }
 
 impl<'a> ParsedFilter<'a> {
-    /// Takes `full` apart and checks it. The limits hold for the filter without prefix, and a share name is as long as a
-    /// level at most. `$share` without a separator is an ordinary filter, as the standard has it.
+    /// Parses and validates `full`. The limits apply to the filter without prefix, and a share name has the length
+    /// limit of one level. Per the standard, `$share` without a separator is an ordinary filter.
     ///
     /// # Errors
     /// The first rule broken, or the first limit exceeded if no rule is.

@@ -1,13 +1,13 @@
-//! Filters → values, asked with a topic name: who subscribes to what is being published?
+//! A map from filters to values, queried by topic name: finds the subscribers of a publish.
 //!
-//! Filters without wildcards, the most by far, live in one hash map: they cost a publish one lookup however many there are.
-//! Filters with wildcards live in a trie over levels (`filter_trie.rs`).
+//! Filters without wildcards, the vast majority, live in one hash map: they cost a publish one lookup however many
+//! there are. Filters with wildcards live in a trie over levels (`filter_trie.rs`).
 //!
-//! **Cost of a match.** One hash lookup for the exact filters, plus a walk over the trie level by level. Every trie node has
-//! one parent, hence is visited at most once, and only if its path matches the topic's beginning. So the cost is
-//! O(bytes of the topic + nodes visited), and the nodes visited are at most those stored: `+/+/…` filters of all 2^k shapes
-//! cost 2^k only to somebody who has stored 2^k filters. [`FilterIndex::for_each_match_within`] bounds it further.
-//! Nothing recurses: neither matching nor dropping uses stack per level. The order in which values are found is determined by
+//! **Cost of a match.** One hash lookup for the exact filters, plus a walk over the trie level by level. Every trie
+//! node has one parent, hence is visited at most once, and only if its path matches the topic's beginning. So the cost
+//! is O(bytes of the topic + nodes visited), and the nodes visited are at most those stored: `+/+/…` filters of all 2^k
+//! shapes cost 2^k only if 2^k filters are stored. [`FilterIndex::for_each_match_within`] bounds it further. Nothing
+//! recurses: neither matching nor dropping uses stack per level. The order in which values are found is determined by
 //! the sequence of operations alone, not by hash seeds.
 //!
 //! Filters come without share prefix and should have passed [`check_filter`](super::check_filter).
@@ -105,8 +105,8 @@ impl<V> FilterIndex<V> {
         self.exact[id].values.push(value);
     }
 
-    /// Removes the first value under the filter that `is_it` picks; the filter goes with its last value. Linear in the
-    /// filter's values, whose order changes.
+    /// Removes the first value under the filter that `is_it` picks; the filter is removed with its last value. Linear
+    /// in the filter's values, whose order changes.
     pub fn remove(&mut self, filter: &str, is_it: impl FnMut(&V) -> bool) -> Option<V> {
         let removed =
             if has_wildcard(filter) { self.trie.remove(filter, is_it) } else { self.remove_exact(filter, is_it) };
@@ -114,7 +114,7 @@ impl<V> FilterIndex<V> {
         removed
     }
 
-    /// The values under this very filter, none if it is not there.
+    /// The values stored under exactly this filter; empty if it is absent.
     pub fn get(&self, filter: &str) -> &[V] {
         if has_wildcard(filter) {
             return self.trie.values(filter);
@@ -122,7 +122,7 @@ impl<V> FilterIndex<V> {
         self.find_exact(filter, self.hash(filter)).map_or(&[], |id| &self.exact[id].values)
     }
 
-    /// The values under this very filter, to change in place.
+    /// The values under exactly this filter, to change in place.
     pub fn get_mut(&mut self, filter: &str) -> &mut [V] {
         if has_wildcard(filter) {
             return self.trie.values_mut(filter);
@@ -133,7 +133,7 @@ impl<V> FilterIndex<V> {
         }
     }
 
-    /// Hands every value whose filter matches `topic` to `found`. Gives the number of trie nodes visited.
+    /// Passes every value whose filter matches `topic` to `found`. Returns the number of trie nodes visited.
     pub fn for_each_match(&self, topic: &str, found: impl FnMut(&V)) -> usize {
         match self.for_each_match_within(topic, usize::MAX, found) {
             Ok(visited) | Err(BudgetSpent { visited }) => visited,
@@ -143,8 +143,8 @@ impl<V> FilterIndex<V> {
     /// As [`FilterIndex::for_each_match`], but visits `nodes_max` trie nodes at most, for work that must fit a turn.
     ///
     /// # Errors
-    /// When the budget is spent. The values handed out until then do match, but others may be missing: whoever asked must
-    /// not acknowledge the message as delivered, but refuse it or ask again with a larger budget.
+    /// The budget is spent. The values found so far match, but others may be missing. The caller must not acknowledge
+    /// the message, but refuse it or retry with a larger budget.
     pub fn for_each_match_within(
         &self,
         topic: &str,
@@ -160,7 +160,7 @@ impl<V> FilterIndex<V> {
         self.trie.for_each_match(topic, nodes_max, found)
     }
 
-    /// Every filter with its values. Filters with wildcards are written out anew, so this is not for the data path.
+    /// Every filter with its values. Filters with wildcards are rebuilt as strings, so this is not for the data path.
     pub fn iter(&self) -> impl Iterator<Item = (Cow<'_, str>, &[V])> {
         let exact = self.exact.iter().map(|(_, exact)| (Cow::Borrowed(&*exact.filter), &exact.values[..]));
         exact.chain(self.trie.iter().map(|(filter, values)| (Cow::Owned(filter), values)))

@@ -1,11 +1,11 @@
 //! The trie of the filters that have wildcards: one node per distinct prefix, one step per level.
 //!
-//! Nodes lie in an arena and name each other by id; literal edges of all nodes share one hash table keyed by (parent,
-//! symbol of the level), so that a node costs the same 28 bytes whether it has one child or a million. The `+` child and the
-//! values of `prefix/#` hang on the node of the prefix itself.
+//! Nodes are stored in an arena and refer to each other by id; literal edges of all nodes share one hash table keyed by
+//! (parent, symbol of the level), so that a node costs the same 28 bytes whether it has one child or a million. The `+`
+//! child and the values of `prefix/#` are stored in the node of the prefix itself.
 //!
-//! Invariants: every node but the root has a value or a child; every non-root literal node is in the edge table; a filter's
-//! values are in exactly one entry, which is never empty.
+//! Invariants: every node but the root has a value or a child; every non-root literal node is in the edge table; a
+//! filter's values are in exactly one entry, which is never empty.
 
 use super::arena::{Arena, IdTable, NONE, fold};
 use super::filter_index::BudgetSpent;
@@ -19,7 +19,7 @@ use smallvec::SmallVec;
 
 const ROOT: u32 = 0;
 
-/// Nodes of one depth while matching; more than ordinary filters reach at once, and what does not fit goes to the heap.
+/// The nodes at one depth during a match. The inline capacity is enough for ordinary filters.
 type Frontier = SmallVec<[u32; 32]>;
 
 /// The values of one filter; mostly there is one.
@@ -129,7 +129,7 @@ impl<V> FilterTrie<V> {
         self.entries[*slot].values.push(value);
     }
 
-    /// Removes the first of the filter's values that `is_it` picks, and with the last value all nodes only it needed.
+    /// Removes the first of the filter's values that `is_it` picks, and prunes the nodes that become unused.
     pub(super) fn remove(&mut self, filter: &str, is_it: impl FnMut(&V) -> bool) -> Option<V> {
         let id = self.entry(filter)?;
         let entry = &mut self.entries[id];

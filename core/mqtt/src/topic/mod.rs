@@ -2,14 +2,15 @@
 //!
 //! - [`name`]: what a well-formed topic name is, and the tenant's limits on it.
 //! - [`filter`]: what a well-formed filter is, and the `$share` and `$oshare` prefixes.
-//! - [`relation`]: does a filter match a name, cover or overlap another filter. The definition the indexes are tested against.
-//! - [`filter_index`]: filters → values, asked with a topic name. For routes and subscriptions.
-//! - [`topic_tree`]: topic names → values, asked with a filter. For retained messages and match caches.
+//! - [`relation`]: does a filter match a name, cover or overlap another filter. The definition the indexes are tested
+//!   against.
+//! - [`filter_index`]: filters → values, queried by topic name. For routes and subscriptions.
+//! - [`topic_tree`]: topic names → values, queried by filter. For retained messages and match caches.
 //!
-//! **What is a level.** Both kinds of string are split at every `/`; empty levels are levels, comparison is byte by byte,
-//! nothing is normalised [MQTT-4.7.3-4] [MQTT5-4.7.3-4]. `+` is a wildcard only as a whole level, `#` only as the whole last
-//! level; anywhere else they are ordinary characters to [`relation`] and to the indexes, which are therefore total
-//! functions and agree on every input, well-formed or not. Refusing the malformed is [`name`]'s and [`filter`]'s task.
+//! **Levels.** Both kinds of string are split at every `/`; empty levels are levels, comparison is byte by byte,
+//! nothing is normalised [MQTT-4.7.3-4] [MQTT5-4.7.3-4]. `+` is a wildcard only as a whole level, `#` only as the whole
+//! last level; anywhere else they are ordinary characters to [`relation`] and to the indexes, which are therefore total
+//! functions and agree on every input, well-formed or not. [`name`] and [`filter`] reject malformed input.
 
 pub(crate) mod arena;
 pub mod filter;

@@ -1,6 +1,6 @@
 //! Topic names: syntax, the tenant's limits, and the one error type of names and filters.
 //!
-//! A string that is both malformed and over a limit is reported as malformed, because that is the graver fault of a client.
+//! A string that is both malformed and over a limit is reported as malformed, because that is the more serious error.
 
 use bifro_core::limits::TOPIC_LEVELS_HARD_MAX;
 use bifro_core::settings::TenantSettings;
@@ -47,7 +47,8 @@ impl TopicLimits {
     }
 }
 
-/// Why a topic name or filter is refused. [`TopicError::is_limit`] tells the tenant's limits from the standard's rules.
+/// Why a topic name or filter is refused. [`TopicError::is_limit`] distinguishes the tenant's limits from the
+/// standard's rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TopicError {
     /// No character at all [MQTT-4.7.3-1] [MQTT5-4.7.3-1].
@@ -116,7 +117,7 @@ impl fmt::Display for TopicError {
 
 impl core::error::Error for TopicError {}
 
-/// What the limits are about.
+/// The measurements that the limits apply to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Shape {
     /// Number of levels.
@@ -133,8 +134,8 @@ impl Shape {
     }
 }
 
-/// Checks a topic name as it stands in a PUBLISH, a will or a response topic. Names that begin with `$` are well-formed;
-/// who may publish to them is a question of permission.
+/// Checks a topic name from a PUBLISH, a will or a response topic. Names that begin with `$` are well-formed; who may
+/// publish to them is a question of permission.
 ///
 /// # Errors
 /// The first rule broken, or the first limit exceeded if no rule is.

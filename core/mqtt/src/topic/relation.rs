@@ -1,8 +1,9 @@
-//! How filters relate to topic names and to each other. This is the definition; the indexes are fast ways to ask it often.
+//! How filters relate to topic names and to each other. This is the definition; the indexes are optimised
+//! implementations.
 //!
-//! One pass over the levels of both strings, no allocation. Filters come without share prefix. `#` stands for any number of
-//! levels, none included (`a/#` matches `a`). Since no topic name is empty, `#` says the same as `+/#`, and `/#` the same as
-//! `/+/#`; [`filter_covers`] and [`filters_overlap`] treat them so.
+//! One pass over the levels of both strings, no allocation. Filters come without share prefix. `#` stands for any
+//! number of levels, none included (`a/#` matches `a`). Since no topic name is empty, `#` is equivalent to `+/#`, and
+//! `/#` to `/+/#`; [`filter_covers`] and [`filters_overlap`] treat them so.
 
 use super::{HASH, PLUS, split_level, starts_with_wildcard};
 
@@ -21,7 +22,7 @@ pub fn filter_matches(filter: &str, topic: &str) -> bool {
         }
         let Some(rest) = topic_rest else { return false };
         let (level, topic_after) = split_level(rest);
-        // Character by character, case and all [MQTT-4.7.3-4] [MQTT5-4.7.3-4].
+        // Compared exactly, including case [MQTT-4.7.3-4] [MQTT5-4.7.3-4].
         if wanted != PLUS && wanted != level {
             return false;
         }
@@ -33,7 +34,7 @@ pub fn filter_matches(filter: &str, topic: &str) -> bool {
 pub fn filter_covers(a: &str, b: &str) -> bool {
     compare(a, b, |a, b| match (a, b) {
         (Level::Hash, _) => Verdict::Yes,
-        // b reaches below where a ends, or ends where a wants one more level.
+        // `b` matches deeper topics than `a`, or ends where `a` needs another level.
         (_, Level::Hash) | (Level::End, _) | (_, Level::End) => Verdict::No,
         (Level::Plus, Level::Plus) => Verdict::Next,
         (Level::Plus, Level::Text { dollar_topic, .. }) => Verdict::next_if(!dollar_topic),
@@ -45,7 +46,7 @@ pub fn filter_covers(a: &str, b: &str) -> bool {
 /// Is there a topic that both filters match?
 pub fn filters_overlap(a: &str, b: &str) -> bool {
     compare(a, b, |a, b| match (a, b) {
-        // Whatever the other still wants can be chosen so.
+        // `#` matches whatever the other filter still requires.
         (Level::Hash, _) | (_, Level::Hash) => Verdict::Yes,
         (Level::End, _) | (_, Level::End) => Verdict::No,
         (Level::Plus, Level::Plus) => Verdict::Next,
@@ -70,7 +71,7 @@ enum Level<'a> {
     },
 }
 
-/// What one pair of levels says.
+/// The result of comparing one pair of levels.
 enum Verdict {
     Yes,
     No,
@@ -98,7 +99,8 @@ fn compare(a: &str, b: &str, decide: impl Fn(Level<'_>, Level<'_>) -> Verdict) -
     true
 }
 
-/// The filter, or an equal one that does not match the empty string, which no topic is [MQTT-4.7.3-1] [MQTT5-4.7.3-1].
+/// An equivalent filter that does not match the empty string, which is not a valid topic [MQTT-4.7.3-1]
+/// [MQTT5-4.7.3-1].
 fn without_the_empty_topic(filter: &str) -> &str {
     match filter {
         "#" => "+/#",

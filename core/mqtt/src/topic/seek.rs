@@ -1,29 +1,28 @@
 //! How to find the topics that match a filter in a set of topics sorted by bytes, without looking at all of them.
 //!
-//! [`step`] looks at one topic of the set and says that it matches, or names a string that is larger than the topic and not
-//! larger than any later match, to continue from, or says that no match can follow. Whoever walks the set so touches each
-//! topic at most once and skips subtrees that cannot match in one search.
+//! [`step`] examines one topic. It reports a match, or that no match can follow, or a target to seek to. The target is
+//! larger than the topic, and not larger than any later match. So a walk visits each topic at most once, and skips a
+//! subtree that cannot match with one search.
 //!
-//! Why it is right: let the first levels of the topic match, and call the part of the topic before the level in question
-//! the stem. All topics under one stem are neighbours in byte order. Later matches under the same stem begin with the stem
-//! and the filter's literal levels from here on; if that string lies behind, they can only be under another stem, and a
-//! stem differs from another only where the filter has `+`: so the next candidate lies behind all topics that share the
-//! stem up to the last `+`. These begin with that prefix and `/`; the first string behind them has `0`, the byte after
-//! `/`, in its place. One trap: `a` and `a/b` are not neighbours, `a!` and `a!/b` lie between them, because `!` comes before
-//! `/`. To a literal level that makes no difference, but where the topic ends in a level that `+` took, the walk must not
-//! jump over them.
+//! Correctness: suppose that the first levels of the topic match, and call them the *stem*. All topics under one stem
+//! are adjacent in byte order. Later matches under this stem start with the stem and the filter's next literal levels.
+//! If the walk is already past that string, they can only be under another stem, and stems differ only where the filter
+//! has `+`. So the next candidate comes after all topics that share the stem up to the last `+`. These start with that
+//! prefix and `/`, so the target is the prefix and `0`, the byte after `/`. One exception: `a` and `a/b` are not
+//! adjacent, because `a!` and `a!/b` sort between them. That does not matter for a literal level, but if the topic ends
+//! in a level matched by `+`, the walk must not skip them.
 
 use super::{HASH, PLUS, split_level, starts_with_wildcard};
 use alloc::string::String;
 
-/// What [`step`] says about a topic.
+/// The result of [`step`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// It matches.
     Match,
-    /// It does not; all matches behind it are at or behind the target.
+    /// No match. All later matches are at or after the target.
     Seek,
-    /// It does not, and nothing behind it does.
+    /// No match, and none can follow.
     End,
 }
 
@@ -33,7 +32,7 @@ pub(super) fn first_candidate(filter: &str, target: &mut String) {
     push_literals(target, filter);
 }
 
-/// Judges `topic`; after [`Step::Seek`], `target` is larger than `topic`.
+/// Examines `topic`; after [`Step::Seek`], `target` is larger than `topic`.
 pub(super) fn step(filter: &str, topic: &str, target: &mut String) -> Step {
     if topic.starts_with('$') && starts_with_wildcard(filter) {
         target.clear();
@@ -80,7 +79,7 @@ fn seek_under_stem(rest: &str, topic: &str, start: usize, plus_end: Option<usize
         return Step::Seek;
     }
     if parent_matches {
-        // `a/#` matches `a` and `a/…`, but `a!` lies between them.
+        // `a/#` matches `a` and `a/…`, but `a!` sorts between them.
         target.push('/');
         if target.as_str() > topic {
             return Step::Seek;
@@ -89,7 +88,7 @@ fn seek_under_stem(rest: &str, topic: &str, start: usize, plus_end: Option<usize
     seek_behind(topic, plus_end, target)
 }
 
-/// Nothing is left under the last level that `+` took.
+/// Skips the rest of the subtree under the last level matched by `+`.
 fn seek_behind(topic: &str, plus_end: Option<usize>, target: &mut String) -> Step {
     let Some(end) = plus_end else { return Step::End };
     target.clear();

@@ -19,7 +19,7 @@ pub(super) struct Symbols {
 struct Symbol {
     text: Box<str>,
     hash: u32,
-    /// Trie nodes with this level; below the number of nodes, hence of ids.
+    /// The number of trie nodes with this level. It cannot overflow, because node ids are 32 bits too.
     uses: u32,
 }
 
@@ -45,7 +45,7 @@ impl Symbols {
         id
     }
 
-    /// Takes one use away, and the symbol with the last one.
+    /// Decrements the use count, and removes the symbol at zero.
     pub(super) fn release(&mut self, id: u32) {
         let symbol = &mut self.symbols[id];
         symbol.uses -= 1;

@@ -1,13 +1,14 @@
-//! Topic names → values, asked with a filter: which retained messages, which cached topics does a subscription concern?
+//! A map from topic names to values, queried by filter: finds a subscription's retained messages and cached topics.
 //!
-//! The tree is implicit: topics lie in one ordered map, sorted by bytes, where every subtree is a run of neighbours, and
-//! a filter is answered by stepping from candidate to candidate (`seek.rs`). This takes no memory for inner nodes, leaves
-//! nothing behind on removal, and makes each topic's name its own bookmark: a walk can stop anywhere and go on later
-//! although topics came and went in between.
+//! The tree is implicit: topics are stored in one ordered map, sorted by bytes, where every subtree is contiguous, and
+//! a filter is answered by stepping from candidate to candidate (`seek.rs`). This takes no memory for inner nodes,
+//! leaves nothing behind on removal, and makes each topic's name its own bookmark: a walk can stop anywhere and resume
+//! later, even if topics were added or removed in between.
 //!
-//! **Cost of a match.** Each step looks at one stored topic that was not looked at before, at O(bytes of the topic) plus one
-//! search in the map. Steps are matches plus subtrees passed by: `a/#` takes one per match, `+/a` three per distinct first
-//! level at most, whatever lies below. [`TopicTree::scan`] bounds them. Nothing recurses over levels.
+//! **Cost of a match.** Each step looks at one stored topic that was not looked at before, at O(bytes of the topic)
+//! plus one search in the map. Steps are matches plus subtrees skipped: `a/#` takes one per match, `+/a` three per
+//! distinct first level at most, regardless of the deeper levels. [`TopicTree::scan`] bounds them. Nothing recurses
+//! over levels.
 
 use super::seek::{Step, first_candidate, step};
 use alloc::boxed::Box;
@@ -38,7 +39,7 @@ impl<V> TopicTree<V> {
         self.topics.is_empty()
     }
 
-    /// Sets the value of a topic and gives the one it had.
+    /// Sets the value of a topic and returns the previous one.
     pub fn insert(&mut self, topic: &str, value: V) -> Option<V> {
         if let Some(current) = self.topics.get_mut(topic) {
             return Some(core::mem::replace(current, value));
@@ -56,7 +57,7 @@ impl<V> TopicTree<V> {
         self.topics.get_mut(topic)
     }
 
-    /// Removes a topic and gives its value.
+    /// Removes a topic and returns its value.
     pub fn remove(&mut self, topic: &str) -> Option<V> {
         self.topics.remove(topic)
     }
@@ -71,14 +72,14 @@ impl<V> TopicTree<V> {
         self.topics.iter().map(|(topic, value)| (&**topic, value))
     }
 
-    /// Hands every topic that `filter` matches to `found`, by topic, until it breaks.
+    /// Calls `found` for each topic that `filter` matches, in sorted order, until it breaks.
     pub fn for_each_match(&self, filter: &str, found: impl FnMut(&str, &V) -> ControlFlow<()>) {
         self.scan(filter, "", usize::MAX, found);
     }
 
-    /// As [`TopicTree::for_each_match`], for one page of at most `steps_max` stored topics looked at: begins at the bookmark
-    /// `from` (the empty string is the beginning) and gives the bookmark to go on from, or none if the filter is done.
-    /// A topic that is there all the time is handed out exactly once over all pages, whatever else changes in between.
+    /// As [`TopicTree::for_each_match`], but visits at most `steps_max` topics. Starts at the bookmark `from` (empty
+    /// for the beginning), and returns the next bookmark, or `None` at the end. A topic that exists throughout is
+    /// reported exactly once across all pages, despite other changes.
     pub fn scan(
         &self,
         filter: &str,

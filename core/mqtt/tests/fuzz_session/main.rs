@@ -1,8 +1,8 @@
-//! Random packets, completions, deliveries and timeouts against the session machine, over a model driver that answers late,
-//! out of order or not at all. After every step the machine's invariants hold, and so do the model's: the client's Receive
-//! Maximum is never exceeded, acknowledgements keep their order, there is exactly one `Close` and it comes last, and in
-//! the end every quota is back where it was. `BIFRO_FUZZ_SECONDS` (default 1) is how long it runs, `BIFRO_FUZZ_SEED`
-//! (default 1) what it begins with.
+//! Random packets, completions, deliveries and timeouts against the session machine, over a model driver that answers
+//! late, out of order or not at all. After every step the machine's invariants hold, and so do the model's: the
+//! client's Receive Maximum is never exceeded, acknowledgements keep their order, there is exactly one `Close` and it
+//! comes last, and in the end every quota is back where it was. `BIFRO_FUZZ_SECONDS` (default 1) is how long it runs,
+//! `BIFRO_FUZZ_SEED` (default 1) what it begins with.
 
 mod model;
 

@@ -140,7 +140,8 @@ fn a_client_that_sends_too_much_is_read_from_later() {
     }
 }
 
-/// What a client sends after a reconnection without a look at Receive Maximum. Reading no further would wait for PUBRELs that are not read.
+/// What a client sends after a reconnection without a look at Receive Maximum. Reading no further would wait for
+/// PUBRELs that are not read.
 #[test]
 fn more_qos2_publishes_are_taken_on_than_receive_maximum_says() {
     let mut rig = Rig::connected(V5, TenantSettings { receive_maximum: 2, ..TenantSettings::default() });
@@ -322,7 +323,8 @@ fn expiry_becomes_a_time_and_the_other_properties_go_on() {
     assert_eq!(lines, ["route a x q0 expires=30s ContentType=Str(\"text\") UserProperty=Pair(\"k\", \"v\")"]);
 }
 
-/// A client that is closed for it repeats it for ever. PUBACK and PUBREC have no code 0x95. [MQTT5-3.4.2-1] [MQTT5-3.5.2-1]
+/// A client that is closed for it repeats it for ever. PUBACK and PUBREC have no code 0x95. [MQTT5-3.4.2-1]
+/// [MQTT5-3.5.2-1]
 #[test]
 fn a_payload_above_the_limit_is_refused_alone_or_ends_the_session() {
     let settings = TenantSettings { payload_bytes_max: 3, ..TenantSettings::default() };

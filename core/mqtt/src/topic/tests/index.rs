@@ -39,9 +39,9 @@ fn values_are_found_changed_and_removed_under_their_filter() {
     index.validate();
 }
 
-/// Every filter of up to three levels against every topic of up to four: hidden dollar topics [MQTT-4.7.2-1] [MQTT5-4.7.2-1],
-/// parents under `#` [MQTT-4.7.1-2] [MQTT5-4.7.1-1], empty levels [MQTT-4.7.1-3] [MQTT5-4.7.1-2] and nothing normalised
-/// [MQTT-4.7.3-4] [MQTT5-4.7.3-4].
+/// Every filter of up to three levels against every topic of up to four: hidden dollar topics [MQTT-4.7.2-1]
+/// [MQTT5-4.7.2-1], parents under `#` [MQTT-4.7.1-2] [MQTT5-4.7.1-1], empty levels [MQTT-4.7.1-3] [MQTT5-4.7.1-2] and
+/// nothing normalised [MQTT-4.7.3-4] [MQTT5-4.7.3-4].
 #[test]
 fn all_small_filters_match_all_small_topics_as_defined() {
     let filters: BTreeSet<String> = filters(LEVELS, 3).into_iter().collect();

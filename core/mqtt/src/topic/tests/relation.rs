@@ -6,7 +6,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use proptest::prelude::*;
 
-/// The examples of the standards' sections 4.7.1.2 and 4.7.1.3 [MQTT-4.7.1-2] [MQTT-4.7.1-3] [MQTT5-4.7.1-1] [MQTT5-4.7.1-2].
+/// The examples of the standards' sections 4.7.1.2 and 4.7.1.3 [MQTT-4.7.1-2] [MQTT-4.7.1-3] [MQTT5-4.7.1-1]
+/// [MQTT5-4.7.1-2].
 #[test]
 fn the_examples_of_the_standard_hold() {
     let player = "sport/tennis/player1/#";
@@ -98,7 +99,8 @@ fn covers_and_overlaps_by_example() {
     }
 }
 
-/// Every pair of filters of up to three levels, held against every topic of up to four, among them levels no filter names.
+/// Every pair of filters of up to three levels, held against every topic of up to four, among them levels no filter
+/// names.
 #[test]
 fn covers_and_overlaps_say_what_the_matched_topics_say() {
     let filters = filters(&["a", "", "$"], 3);

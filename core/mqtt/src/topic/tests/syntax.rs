@@ -41,8 +41,8 @@ fn names_and_filters_have_no_null_character() {
     assert_eq!(parse("$share/g/a\0"), Err(TopicError::Nul));
 }
 
-/// [MQTT-4.7.1-1] [MQTT5-4.7.0-1] [MQTT-3.3.2-2] [MQTT5-3.3.2-2]; the same check serves response topics [MQTT5-3.3.2-14];
-/// hostile inputs 7 and 20.
+/// [MQTT-4.7.1-1] [MQTT5-4.7.0-1] [MQTT-3.3.2-2] [MQTT5-3.3.2-2]; the same check serves response topics
+/// [MQTT5-3.3.2-14]; hostile inputs 7 and 20.
 #[test]
 fn names_have_no_wildcards() {
     for bad in ["+", "#", "a/+", "a/#", "a+", "#a", "a/b+c/d", "+/a"] {

@@ -53,8 +53,8 @@ fn topics_are_set_changed_and_removed() {
 }
 
 /// Every filter of up to three levels against the set of all topics of up to four: hidden dollar topics [MQTT-4.7.2-1]
-/// [MQTT5-4.7.2-1], parents under `#` [MQTT-4.7.1-2] [MQTT5-4.7.1-1], empty levels [MQTT-4.7.1-3] [MQTT5-4.7.1-2] and nothing
-/// normalised [MQTT-4.7.3-4] [MQTT5-4.7.3-4].
+/// [MQTT5-4.7.2-1], parents under `#` [MQTT-4.7.1-2] [MQTT5-4.7.1-1], empty levels [MQTT-4.7.1-3] [MQTT5-4.7.1-2] and
+/// nothing normalised [MQTT-4.7.3-4] [MQTT5-4.7.3-4].
 #[test]
 fn all_small_filters_find_all_small_topics_as_defined_and_sorted() {
     let mut topics = topics(LEVELS, 4);
