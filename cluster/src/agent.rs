@@ -1,7 +1,7 @@
 //! The membership thread: drives SWIM, publishes the cluster view, and persists the state needed after a restart.
 
-use crate::commands::{Asker, Commands, Done};
-use crate::entrance::Standpoint;
+use crate::commands::{Commands, Done, Requester};
+use crate::entrance::LocalNode;
 use crate::error::{ClaimError, EXPELLED};
 use crate::hello::Standing;
 use crate::identity::{Identity, Known};
@@ -36,7 +36,7 @@ const BATCH: usize = 1_024;
 /// How often the node checks its health.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest time this node spends announcing that it leaves.
-const FAREWELL: Duration = Duration::from_secs(2);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the last messages get to arrive before connections are closed.
 const LINGER: Duration = Duration::from_millis(200);
 
@@ -192,8 +192,8 @@ impl std::fmt::Debug for Underlay {
 pub(crate) struct Inputs {
     messages: mpsc::Receiver<Message>,
     asked: mpsc::Receiver<Request>,
-    kept: mpsc::Receiver<(bool, Asker)>,
-    answered: mpsc::Receiver<(RangeAnswer, Asker)>,
+    persisted: mpsc::Receiver<(bool, Requester)>,
+    answered: mpsc::Receiver<(RangeAnswer, Requester)>,
     leave_requested: oneshot::Receiver<()>,
 }
 
@@ -204,11 +204,11 @@ pub(crate) struct Agent {
     links: Links,
     view: ViewCell,
     metrics: Arc<UnderlayMetrics>,
-    keeper: Keeper,
+    persister: Persister,
     commands: Commands,
     load: Box<dyn Fn() -> Load + Send>,
     ranges: Box<dyn Fn(RangeCommand, RangesDone) + Send>,
-    range_answers: mpsc::Sender<(RangeAnswer, Asker)>,
+    range_answers: mpsc::Sender<(RangeAnswer, Requester)>,
     end: Box<dyn Fn() + Send>,
     is_ending: bool,
     health: Box<dyn Fn() -> Health + Send>,
@@ -221,7 +221,7 @@ pub(crate) struct Agent {
 impl Agent {
     /// Returns the agent, its inputs, its handle, and the sender that makes it leave.
     pub(crate) fn new(
-        place: &Standpoint,
+        place: &LocalNode,
         links: Links,
         messages: mpsc::Receiver<Message>,
         settings: Settings,
@@ -237,7 +237,7 @@ impl Agent {
         };
         links.enter(settings.cluster.map_or(Standing::Any, Standing::Of));
         let (requests, asked) = mpsc::channel(REQUESTS);
-        let (keeps, kept) = mpsc::channel(REQUESTS);
+        let (on_persisted, persisted) = mpsc::channel(REQUESTS);
         let (range_answers, answered) = mpsc::channel(RANGE_ANSWERS);
         let view = ViewCell::new(View {
             cluster: settings.cluster,
@@ -251,8 +251,8 @@ impl Agent {
         let clock = Clock::start();
         let known = settings.identity.known().clone();
         let mut swim = Swim::new(settings.swim, me, known.peers, Prng::new(place.nonce), clock.now());
-        swim.recall_expelled(&known.expelled, clock.now());
-        swim.recall_records(known.records);
+        swim.restore_expelled(&known.expelled, clock.now());
+        swim.restore_records(known.records);
         swim.put_record(Key::Node(place.id), settings.place);
         let agent = Self {
             swim,
@@ -260,7 +260,7 @@ impl Agent {
             links,
             view,
             metrics: place.metrics.clone(),
-            keeper: Keeper::new(settings.identity, keeps),
+            persister: Persister::new(settings.identity, on_persisted),
             commands: Commands::new(place.nonce),
             load: settings.load,
             ranges: settings.ranges,
@@ -272,20 +272,20 @@ impl Agent {
             fatal: settings.fatal,
             repeats: Repeats::default(),
         };
-        (agent, Inputs { messages, asked, kept, answered, leave_requested }, handle, leave)
+        (agent, Inputs { messages, asked, persisted, answered, leave_requested }, handle, leave)
     }
 
     pub(crate) async fn run(&mut self, seeds: Vec<String>, inputs: Inputs) {
-        let Inputs { mut messages, mut asked, mut kept, mut answered, mut leave_requested } = inputs;
+        let Inputs { mut messages, mut asked, mut persisted, mut answered, mut leave_requested } = inputs;
         let (resolved, mut addresses) = mpsc::channel(1);
         tokio::spawn(look_up(seeds, resolved));
-        let mut look = interval(HEALTH_INTERVAL);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut health_check = interval(HEALTH_INTERVAL);
+        health_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut leaving: Option<Instant> = None;
         loop {
             let due = earlier(self.swim.next_timeout(), self.commands.next_timeout());
             let due = due.map(|due| due.since(self.clock.now()));
-            let mut looked = false;
+            let mut is_tick = false;
             tokio::select! {
                 biased;
                 requested = &mut leave_requested, if leaving.is_none() => {
@@ -293,20 +293,20 @@ impl Agent {
                         return;
                     }
                     self.swim.leave();
-                    leaving = Some(self.clock.now() + FAREWELL);
+                    leaving = Some(self.clock.now() + LEAVE_TIMEOUT);
                 }
                 Some(request) = asked.recv() => self.handle_request(request),
-                Some((is_draining, asker)) = kept.recv() => {
+                Some((is_draining, requester)) = persisted.recv() => {
                     self.swim.set_draining(is_draining);
-                    self.answer(asker, RangeAnswer::default());
+                    self.answer(requester, RangeAnswer::default());
                 }
-                Some((ranges, asker)) = answered.recv() => self.answer(asker, ranges),
+                Some((ranges, requester)) = answered.recv() => self.answer(requester, ranges),
                 Some(message) = messages.recv() => self.swim.handle_message(message, self.clock.now()),
                 Some(seeds) = addresses.recv() => {
                     self.swim.set_seeds(seeds.into_iter().flatten().collect(), self.clock.now());
                 }
-                _ = look.tick() => {
-                    looked = true;
+                _ = health_check.tick() => {
+                    is_tick = true;
                     self.swim.set_health((self.health)());
                 }
                 () = sleep(due.unwrap_or(HEALTH_INTERVAL)), if due.is_some() => {}
@@ -325,7 +325,7 @@ impl Agent {
                     self.commands.cancel(seq);
                 }
             }
-            self.carry_out(looked);
+            self.execute_effects(is_tick);
             if leaving.is_some_and(|deadline| self.swim.has_announced_leave() || now >= deadline) {
                 sleep(LINGER).await;
                 self.links.close().await;
@@ -342,45 +342,47 @@ impl Agent {
             }
             Request::Record { key, text, done } => drop(done.send(self.swim.put_record(key, text))),
             Request::AdminCommand { node, command, done } if node == self.swim.me().id => {
-                self.execute(command, Asker::Here(done))
+                self.execute(command, Requester::Local(done))
             }
             Request::AdminCommand { node, command, done } => self.commands.add(node, command, done, self.clock.now()),
         }
     }
 
     /// Executes an admin command on this node.
-    fn execute(&mut self, command: AdminCommand, asker: Asker) {
+    fn execute(&mut self, command: AdminCommand, requester: Requester) {
         let is_draining = self.swim.me().duties.is_draining;
         match command {
-            AdminCommand::Drain(wanted) if wanted != is_draining => return self.keeper.keep_draining(wanted, asker),
+            AdminCommand::Drain(wanted) if wanted != is_draining => {
+                return self.persister.persist_draining(wanted, requester);
+            }
             AdminCommand::Leave if is_draining && !std::mem::replace(&mut self.is_ending, true) => (self.end)(),
             AdminCommand::Ranges(command) => {
                 let answers = self.range_answers.clone();
                 // If the queue is full the answer is dropped. A remote sender retries.
-                return (self.ranges)(command, Box::new(move |answer| drop(answers.try_send((answer, asker)))));
+                return (self.ranges)(command, Box::new(move |answer| drop(answers.try_send((answer, requester)))));
             }
             AdminCommand::Drain(_) | AdminCommand::Leave | AdminCommand::ReportLoad => {}
         }
-        self.answer(asker, RangeAnswer::default());
+        self.answer(requester, RangeAnswer::default());
     }
 
-    fn answer(&mut self, asker: Asker, ranges: RangeAnswer) {
+    fn answer(&mut self, requester: Requester, ranges: RangeAnswer) {
         let load = Load { is_draining: self.swim.me().duties.is_draining, ..(self.load)() };
-        match asker {
+        match requester {
             // The caller may have given up.
-            Asker::Here(done) => drop(done.send(Answer { load, ranges })),
-            Asker::There { node, address, seq } => self.swim.answer(node, address, seq, Answer { load, ranges }),
+            Requester::Local(done) => drop(done.send(Answer { load, ranges })),
+            Requester::Remote { node, address, seq } => self.swim.answer(node, address, seq, Answer { load, ranges }),
         }
     }
 
     /// Executes SWIM's effects. `is_tick` is set once a second, to also publish changes that raise no event.
-    fn carry_out(&mut self, looked: bool) {
+    fn execute_effects(&mut self, is_tick: bool) {
         let mut happened = false;
         while let Some(effect) = self.swim.poll_effect() {
             match effect {
                 Effect::Send { address, message } => self.links.send(address, &message),
                 Effect::Execute { from, address, seq, command } => {
-                    self.execute(command, Asker::There { node: from, address, seq });
+                    self.execute(command, Requester::Remote { node: from, address, seq });
                 }
                 Effect::Answered { from, seq, answer } => self.commands.answered(from, seq, answer),
                 Effect::Event(event) => {
@@ -392,11 +394,11 @@ impl Agent {
         self.metrics.addresses_lost.set(self.swim.lost() as u64);
         self.metrics.local_health.set(self.swim.local_health().into());
         let is_new = happened || self.view.get().me != *self.swim.me();
-        self.keeper.changed |= is_new;
-        if is_new || looked {
-            self.show();
+        self.persister.changed |= is_new;
+        if is_new || is_tick {
+            self.publish_view();
         }
-        self.keeper.keep(self.swim.me().incarnation.start, || Known {
+        self.persister.persist(self.swim.me().incarnation.start, || Known {
             peers: self.swim.peers(),
             expelled: self.swim.expelled(),
             records: self.swim.records(),
@@ -404,7 +406,7 @@ impl Agent {
     }
 
     /// Publishes the cluster view to the rest of the process.
-    fn show(&mut self) {
+    fn publish_view(&mut self) {
         let members: Vec<Member> = self.swim.members().cloned().collect();
         let count = |status| members.iter().filter(|member| member.status == status).count() as u64;
         self.metrics.members_present.set(self.swim.present() as u64);
@@ -472,33 +474,33 @@ impl Agent {
 }
 
 /// Persists membership state on another thread, so that a stalled disk does not make the node look dead.
-struct Keeper {
+struct Persister {
     identity: Arc<Mutex<Identity>>,
     writing: Arc<AtomicBool>,
     changed: bool,
-    keeps: mpsc::Sender<(bool, Asker)>,
+    on_persisted: mpsc::Sender<(bool, Requester)>,
 }
 
-impl Keeper {
-    fn new(identity: Identity, keeps: mpsc::Sender<(bool, Asker)>) -> Self {
-        Self { identity: Arc::new(Mutex::new(identity)), writing: Arc::default(), changed: false, keeps }
+impl Persister {
+    fn new(identity: Identity, on_persisted: mpsc::Sender<(bool, Requester)>) -> Self {
+        Self { identity: Arc::new(Mutex::new(identity)), writing: Arc::default(), changed: false, on_persisted }
     }
 
     /// Persists the drain state, then has it announced. It is announced even if the write fails, because a failing disk
     /// may be the reason for the drain.
-    fn keep_draining(&self, is_draining: bool, asker: Asker) {
-        let (identity, keeps) = (self.identity.clone(), self.keeps.clone());
+    fn persist_draining(&self, is_draining: bool, requester: Requester) {
+        let (identity, on_persisted) = (self.identity.clone(), self.on_persisted.clone());
         tokio::task::spawn_blocking(move || {
             let saved = identity.lock().unwrap_or_else(PoisonError::into_inner).set_draining(is_draining);
             if let Err(error) = saved {
                 tracing::error!(%error, is_draining, "a restart of this node will forget whether it is to go");
             }
             // Fails only if the underlay has stopped.
-            let _ = keeps.blocking_send((is_draining, asker));
+            let _ = on_persisted.blocking_send((is_draining, requester));
         });
     }
 
-    fn keep(&mut self, starts: u32, known: impl FnOnce() -> Known) {
+    fn persist(&mut self, starts: u32, known: impl FnOnce() -> Known) {
         if !self.changed || self.writing.swap(true, Ordering::Acquire) {
             return;
         }

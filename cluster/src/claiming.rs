@@ -6,20 +6,20 @@ use crate::hello::{Hello, Relation, Standing};
 use crate::links::{BULK_BYTES, Links};
 use bifro_core::ids::{ClusterId, NodeId};
 use bifro_net::clock::Clock;
-use bifro_swim::{Body, Claim, Message, Peer, Report, Rumour, Verdict, Word, wire};
+use bifro_swim::{Body, Claim, Message, Peer, Report, Response, Rumour, Verdict, wire};
 use std::net::{Ipv6Addr, SocketAddr};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// The timeout for connecting, and again for the reply.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval between queries to one address.
 const PAUSE: Duration = Duration::from_millis(200);
 /// The total timeout for resolving the seeds.
 const LOOK_UP: Duration = Duration::from_secs(1);
 /// An arbitrary sleep time for when no timeout is pending.
-const LONG: Duration = Duration::from_secs(60);
+const IDLE_SLEEP: Duration = Duration::from_secs(60);
 
 /// What a former member needs to claim its identity again.
 pub(crate) struct Claimant {
@@ -40,33 +40,33 @@ impl Claimant {
     ///
     /// # Errors
     /// The reason why it may not.
-    pub(crate) async fn settle(self, links: Links) -> Result<(), ClaimError> {
+    pub(crate) async fn run(self, links: Links) -> Result<(), ClaimError> {
         let clock = Clock::start();
-        let places = self.places().await;
-        let mut claim = Claim::new(self.start, places, PAUSE, self.detection, clock.now());
-        let (told, mut words) = mpsc::channel(bifro_swim::limits::CLAIM_PLACES);
+        let addresses = self.addresses().await;
+        let mut claim = Claim::new(self.start, addresses, PAUSE, self.detection, clock.now());
+        let (sender, mut responses) = mpsc::channel(bifro_swim::limits::CLAIM_TARGETS);
         loop {
-            for address in claim.asks(clock.now()) {
-                let (links, told, question) = (links.clone(), told.clone(), self.question());
+            for address in claim.due_queries(clock.now()) {
+                let (links, sender, question) = (links.clone(), sender.clone(), self.question());
                 let (cluster, id) = (self.cluster, self.id);
                 tokio::spawn(async move {
-                    let word = ask(&links, address, cluster, id, &question).await;
+                    let response = ask(&links, address, cluster, id, &question).await;
                     // The receiver is dropped after the verdict.
-                    let _ = told.send((address, word)).await;
+                    let _ = sender.send((address, response)).await;
                 });
             }
             if let Some(verdict) = claim.verdict(clock.now()) {
-                return self.judge(verdict);
+                return self.to_result(verdict);
             }
-            let due = claim.next_timeout().map_or(LONG, |due| due.since(clock.now()));
+            let due = claim.next_timeout().map_or(IDLE_SLEEP, |due| due.since(clock.now()));
             tokio::select! {
-                Some((address, word)) = words.recv() => claim.hear(address, word, clock.now()),
+                Some((address, response)) = responses.recv() => claim.handle_response(address, response, clock.now()),
                 () = sleep(due) => {}
             }
         }
     }
 
-    fn judge(&self, verdict: Verdict) -> Result<(), ClaimError> {
+    fn to_result(&self, verdict: Verdict) -> Result<(), ClaimError> {
         let (me, ours) = (self.id, self.start);
         match verdict {
             Verdict::Free => Ok(()),
@@ -77,16 +77,16 @@ impl Claimant {
     }
 
     /// The addresses to query: stored peers and seeds.
-    async fn places(&self) -> Vec<SocketAddr> {
-        let mut places: Vec<SocketAddr> = self.peers.iter().map(|peer| peer.address).collect();
-        places.truncate(bifro_swim::limits::CLAIM_PLACES / 2);
+    async fn addresses(&self) -> Vec<SocketAddr> {
+        let mut addresses: Vec<SocketAddr> = self.peers.iter().map(|peer| peer.address).collect();
+        addresses.truncate(bifro_swim::limits::CLAIM_TARGETS / 2);
         let until = Instant::now() + LOOK_UP;
         for seed in &self.seeds {
             if let Ok(Ok(found)) = timeout_at(until, tokio::net::lookup_host(seed)).await {
-                places.extend(found);
+                addresses.extend(found);
             }
         }
-        places
+        addresses
     }
 
     /// A request for the member table that does not announce this node. Its sender address is in the discard prefix
@@ -100,20 +100,20 @@ impl Claimant {
 }
 
 /// Queries the node at `address` about node `id`.
-async fn ask(links: &Links, address: SocketAddr, cluster: ClusterId, id: NodeId, question: &Message) -> Word {
+async fn ask(links: &Links, address: SocketAddr, cluster: ClusterId, id: NodeId, question: &Message) -> Response {
     let ours = Hello { standing: Standing::Of(cluster), address: question.address };
-    let Ok(Ok((connection, theirs))) = timeout(PATIENCE, links.connect(address, ours)).await else {
-        return Word::Silence;
+    let Ok(Ok((connection, theirs))) = timeout(TIMEOUT, links.connect(address, ours)).await else {
+        return Response::Unreachable;
     };
-    let word = match ours.standing.relation(theirs.standing) {
-        Relation::Members => timeout(PATIENCE, exchange(&connection, id, question)).await.ok().flatten(),
-        Relation::Question | Relation::Strangers(..) => Some(Word::Vacant),
+    let response = match ours.standing.relation(theirs.standing) {
+        Relation::Members => timeout(TIMEOUT, exchange(&connection, id, question)).await.ok().flatten(),
+        Relation::Question | Relation::Foreign(..) => Some(Response::NotMember),
     };
     connection.close(0_u32.into(), b"answered");
-    word.unwrap_or(Word::Silence)
+    response.unwrap_or(Response::Unreachable)
 }
 
-async fn exchange(connection: &quinn::Connection, id: NodeId, question: &Message) -> Option<Word> {
+async fn exchange(connection: &quinn::Connection, id: NodeId, question: &Message) -> Option<Response> {
     let version = Version::of(connection);
     let mut stream = connection.open_uni().await.ok()?;
     stream.write_all(&frame::wrap(version, Kind::Membership, &wire::encode(question))).await.ok()?;
@@ -125,20 +125,20 @@ async fn exchange(connection: &quinn::Connection, id: NodeId, question: &Message
         };
         let message =
             frame::unwrap(version, Kind::Membership, &frame).and_then(|payload| wire::decode(payload).ok())?;
-        if let Some(word) = read(message, id) {
-            return Some(word);
+        if let Some(response) = read(message, id) {
+            return Some(response);
         }
     }
 }
 
 /// Extracts what a reply says about node `id`. Returns `None` for other messages.
-fn read(message: Message, id: NodeId) -> Option<Word> {
+fn read(message: Message, id: NodeId) -> Option<Response> {
     if message.from == id {
-        let is_word = |rumour: &Rumour| matches!(rumour, Rumour::Alive(said) if said.id == id);
-        return message.rumours.iter().any(is_word).then_some(Word::Itself);
+        let is_announcement = |rumour: &Rumour| matches!(rumour, Rumour::Alive(announced) if announced.id == id);
+        return message.rumours.iter().any(is_announcement).then_some(Response::SameIdentity);
     }
     let Body::Table { reports, .. } = message.body else { return None };
-    Some(Word::Member(reports.into_iter().find(|Report { announcement, .. }| announcement.id == id)))
+    Some(Response::Member(reports.into_iter().find(|Report { announcement, .. }| announcement.id == id)))
 }
 
 #[cfg(test)]
@@ -166,11 +166,11 @@ mod tests {
             Body::Table { reports, records: Vec::new(), answer: false }
         };
         let me = NodeId(1);
-        assert_eq!(read(message(2, table(&[2, 1]), vec![]), me), Some(Word::Member(Some(report(1)))));
-        assert_eq!(read(message(2, table(&[2]), vec![]), me), Some(Word::Member(None)));
-        let word = Rumour::Alive(report(1).announcement);
-        assert_eq!(read(message(2, Body::Gossip, vec![word.clone()]), me), None, "it is passed on");
-        assert_eq!(read(message(1, Body::Gossip, vec![word]), me), Some(Word::Itself));
+        assert_eq!(read(message(2, table(&[2, 1]), vec![]), me), Some(Response::Member(Some(report(1)))));
+        assert_eq!(read(message(2, table(&[2]), vec![]), me), Some(Response::Member(None)));
+        let response = Rumour::Alive(report(1).announcement);
+        assert_eq!(read(message(2, Body::Gossip, vec![response.clone()]), me), None, "it is passed on");
+        assert_eq!(read(message(1, Body::Gossip, vec![response]), me), Some(Response::SameIdentity));
         assert_eq!(read(message(1, Body::Gossip, vec![]), me), None);
     }
 }

@@ -13,11 +13,11 @@ use tokio::sync::oneshot;
 pub(crate) type Done = oneshot::Sender<Answer>;
 
 /// The sender of a command to this node.
-pub(crate) enum Asker {
+pub(crate) enum Requester {
     /// A caller in this process.
-    Here(Done),
+    Local(Done),
     /// Another node.
-    There { node: NodeId, address: SocketAddr, seq: u64 },
+    Remote { node: NodeId, address: SocketAddr, seq: u64 },
 }
 
 struct Open {

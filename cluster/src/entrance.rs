@@ -41,7 +41,7 @@ pub struct Place {
 }
 
 /// The part of a [`Place`] that is needed after the port is open.
-pub(crate) struct Standpoint {
+pub(crate) struct LocalNode {
     pub(crate) id: NodeId,
     pub(crate) nonce: u64,
     /// The address that peers use.
@@ -52,7 +52,7 @@ pub(crate) struct Standpoint {
     pub(crate) metrics: Arc<UnderlayMetrics>,
 }
 
-impl Standpoint {
+impl LocalNode {
     /// The identity claim to run, if the node has been a member before.
     fn claimant(&self, founding: &Founding) -> Option<Claimant> {
         let cluster = founding.ledger.decided.as_ref()?.cluster;
@@ -64,7 +64,7 @@ impl Standpoint {
 
 /// A node that listens, but has not joined yet. Dropping it closes the port.
 pub struct Entrance {
-    at: Standpoint,
+    at: LocalNode,
     links: Links,
     messages: mpsc::Receiver<Message>,
     known: Option<oneshot::Receiver<Result<ClusterGenesis, FoundingError>>>,
@@ -82,7 +82,7 @@ impl Entrance {
         let bound = place.socket.local_addr()?;
         let advertised = place.advertise.unwrap_or(bound);
         let (id, nonce, seeds, metrics) = (place.id, place.nonce, place.seeds, Arc::<UnderlayMetrics>::default());
-        let at = Standpoint { id, nonce, advertised, bound, seeds, metrics };
+        let at = LocalNode { id, nonce, advertised, bound, seeds, metrics };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (inbox, messages) = mpsc::channel(INBOX);
         let (questions, asked) = mpsc::channel(QUESTIONS);
@@ -92,13 +92,13 @@ impl Entrance {
             let certificates = place.certificates.as_ref();
             Links::start(id, place.socket, advertised, place.secret, certificates, ports, at.metrics.clone())?
         };
-        let (tell, known) = oneshot::channel();
+        let (known_sender, known) = oneshot::channel();
         let claimant = founding.as_ref().and_then(|founding| at.claimant(founding));
-        let (settle, claimed) = oneshot::channel();
+        let (claim_sender, claimed) = oneshot::channel();
         let claimed = claimant.is_some().then_some(claimed);
         let asking = links.clone();
         let (known, founder) = match founding {
-            Some(founding) => (Some(known), Some(Founder::new(&at, links.clone(), founding, tell))),
+            Some(founding) => (Some(known), Some(Founder::new(&at, links.clone(), founding, known_sender))),
             None => (None, None),
         };
         let (join, joining) = oneshot::channel::<(Agent, Inputs)>();
@@ -111,7 +111,7 @@ impl Entrance {
                 }
                 if let Some(claimant) = claimant {
                     // The receiver is dropped only when the process exits.
-                    tokio::spawn(async move { drop(settle.send(claimant.settle(asking).await)) });
+                    tokio::spawn(async move { drop(claim_sender.send(claimant.run(asking).await)) });
                 }
                 if let Ok((mut agent, inputs)) = joining.await {
                     agent.run(names, inputs).await;

@@ -1,6 +1,6 @@
 //! Drives [`bifro_genesis::Founding`]: sends requests to seeds, writes the ledger, and logs which seeds are missing.
 
-use crate::entrance::Standpoint;
+use crate::entrance::LocalNode;
 use crate::error::FoundingError;
 use crate::links::{Asked, Links};
 use crate::seeds::look_up;
@@ -16,14 +16,14 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant as TokioInstant, MissedTickBehavior, interval_at, sleep};
 
 /// The delay before missing seeds are first logged, and the interval after that.
-const FIRST_WORD: Duration = Duration::from_secs(2);
-const NEXT_WORD: Duration = Duration::from_secs(5);
+const FIRST_WARNING: Duration = Duration::from_secs(2);
+const WARNING_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval at which an unchanged warning is repeated.
-const SAME_WORD: Duration = Duration::from_secs(60);
+const WARNING_REPEAT: Duration = Duration::from_secs(60);
 /// Capacity of the queue of replies.
 const REPLIES: usize = 256;
 /// An arbitrary sleep time for when no timeout is pending.
-const LONG: Duration = Duration::from_secs(60);
+const IDLE_SLEEP: Duration = Duration::from_secs(60);
 
 /// Writes a ledger, and returns when it is durable.
 pub type Keep = Box<dyn FnMut(&Ledger) -> Result<(), String> + Send>;
@@ -47,7 +47,7 @@ pub struct Founding {
 }
 
 /// One of the seeds.
-struct Place {
+struct Seed {
     name: String,
     addresses: Vec<SocketAddr>,
     /// A [`Question::Ask`] to this seed is in flight.
@@ -56,7 +56,7 @@ struct Place {
     problem: Option<String>,
 }
 
-impl Place {
+impl Seed {
     fn why_missing(&self) -> String {
         let name = &self.name;
         match (&self.addresses[..], &self.problem) {
@@ -75,7 +75,7 @@ impl Place {
     }
 }
 
-type Told = Result<ClusterGenesis, FoundingError>;
+type Outcome = Result<ClusterGenesis, FoundingError>;
 
 /// The driver of the founding protocol.
 pub(crate) struct Founder {
@@ -84,25 +84,25 @@ pub(crate) struct Founder {
     me: NodeId,
     /// This node's advertised address and listen address.
     own: [SocketAddr; 2],
-    places: Vec<Place>,
+    seeds: Vec<Seed>,
     links: Links,
     keep: Keep,
     /// See [`Founding::is_newcomer`].
     is_newcomer: bool,
     /// Receives the outcome. `None` once it is sent.
-    tell: Option<oneshot::Sender<Told>>,
+    done: Option<oneshot::Sender<Outcome>>,
     askers: HashMap<u64, oneshot::Sender<Reply>>,
     asked: u64,
     /// The last warning about missing seeds, and its time.
-    said: Option<(String, TokioInstant)>,
+    last_warning: Option<(String, TokioInstant)>,
     /// The foreign cluster that was logged last.
-    stranger: Option<ClusterId>,
+    foreign_cluster: Option<ClusterId>,
     replied: mpsc::Sender<(usize, Result<Reply, String>)>,
     replies: mpsc::Receiver<(usize, Result<Reply, String>)>,
 }
 
 impl Founder {
-    pub(crate) fn new(at: &Standpoint, links: Links, founding: Founding, tell: oneshot::Sender<Told>) -> Self {
+    pub(crate) fn new(at: &LocalNode, links: Links, founding: Founding, done: oneshot::Sender<Outcome>) -> Self {
         let mut names: Vec<String> = Vec::new();
         for seed in &at.seeds {
             if !names.contains(seed) {
@@ -123,22 +123,22 @@ impl Founder {
             Prng::new(at.nonce).derive(at.id.0),
             clock.now(),
         );
-        let place = |name| Place { name, addresses: Vec::new(), is_asked: false, problem: None };
+        let place = |name| Seed { name, addresses: Vec::new(), is_asked: false, problem: None };
         let (replied, replies) = mpsc::channel(REPLIES);
         Self {
             machine,
             clock,
             me: at.id,
             own: [at.advertised, at.bound],
-            places: names.into_iter().map(place).collect(),
+            seeds: names.into_iter().map(place).collect(),
             links,
             keep: founding.keep,
             is_newcomer: founding.is_newcomer,
-            tell: Some(tell),
+            done: Some(done),
             askers: HashMap::new(),
             asked: 0,
-            said: None,
-            stranger: None,
+            last_warning: None,
+            foreign_cluster: None,
             replied,
             replies,
         }
@@ -147,11 +147,11 @@ impl Founder {
     /// Founds or discovers the cluster, then answers other nodes' requests until the thread stops.
     pub(crate) async fn run(mut self, mut questions: mpsc::Receiver<Asked>) {
         if let Err(error) = self.found(&mut questions).await {
-            return self.tell(Err(error));
+            return self.report(Err(error));
         }
         while let Some(asked) = questions.recv().await {
-            self.hear(asked);
-            if let Err(error) = self.carry_out() {
+            self.handle_question(asked);
+            if let Err(error) = self.execute_effects() {
                 tracing::error!(%error, "questions about the cluster's genesis are answered no more");
                 return;
             }
@@ -161,32 +161,32 @@ impl Founder {
     /// Runs until the cluster is known.
     async fn found(&mut self, questions: &mut mpsc::Receiver<Asked>) -> Result<(), FoundingError> {
         let (resolved, mut addresses) = mpsc::channel(1);
-        tokio::spawn(look_up(self.places.iter().map(|place| place.name.clone()).collect(), resolved));
-        let mut word = interval_at(TokioInstant::now() + FIRST_WORD, NEXT_WORD);
-        word.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        while self.tell.is_some() {
-            let due = self.machine.next_timeout().map_or(LONG, |due| due.since(self.clock.now()));
+        tokio::spawn(look_up(self.seeds.iter().map(|place| place.name.clone()).collect(), resolved));
+        let mut warning = interval_at(TokioInstant::now() + FIRST_WARNING, WARNING_INTERVAL);
+        warning.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        while self.done.is_some() {
+            let due = self.machine.next_timeout().map_or(IDLE_SLEEP, |due| due.since(self.clock.now()));
             tokio::select! {
                 biased;
-                Some(asked) = questions.recv() => self.hear(asked),
+                Some(asked) = questions.recv() => self.handle_question(asked),
                 Some((seat, reply)) = self.replies.recv() => self.handle_reply(seat, reply),
-                Some(found) = addresses.recv() => self.find(found),
-                _ = word.tick() => self.say_whom_it_waits_for(),
+                Some(found) = addresses.recv() => self.set_addresses(found),
+                _ = warning.tick() => self.log_missing_seeds(),
                 () = sleep(due) => self.machine.handle_timeout(self.clock.now()),
             }
-            self.carry_out()?;
+            self.execute_effects()?;
         }
         Ok(())
     }
 
-    fn hear(&mut self, Asked { question, answer }: Asked) {
+    fn handle_question(&mut self, Asked { question, answer }: Asked) {
         self.asked += 1;
         self.askers.insert(self.asked, answer);
         self.machine.handle_question(self.asked, question, self.clock.now());
     }
 
     fn handle_reply(&mut self, seat: usize, reply: Result<Reply, String>) {
-        let place = &mut self.places[seat];
+        let place = &mut self.seeds[seat];
         place.is_asked = false;
         match reply {
             Ok(reply) => {
@@ -198,7 +198,7 @@ impl Founder {
     }
 
     /// Updates the seeds' resolved addresses.
-    fn find(&mut self, found: Vec<Vec<SocketAddr>>) {
+    fn set_addresses(&mut self, found: Vec<Vec<SocketAddr>>) {
         let now = self.clock.now();
         for (seat, mut addresses) in found.into_iter().enumerate() {
             // An address of the other IP family usually leads to the same node.
@@ -213,17 +213,17 @@ impl Founder {
                 [_] => Seat::Elsewhere,
                 [..] => Seat::Shared,
             };
-            self.places[seat].addresses = addresses;
+            self.seeds[seat].addresses = addresses;
             self.machine.set_seat(seat, to, now);
         }
         self.machine.handle_timeout(now);
     }
 
     /// Executes effects in order, so a ledger is durable before any later message is sent.
-    fn carry_out(&mut self) -> Result<(), FoundingError> {
+    fn execute_effects(&mut self) -> Result<(), FoundingError> {
         while let Some(effect) = self.machine.poll_effect() {
             match effect {
-                Effect::Keep(ledger) => (self.keep)(&ledger).map_err(FoundingError::Keep)?,
+                Effect::Persist(ledger) => (self.keep)(&ledger).map_err(FoundingError::Keep)?,
                 Effect::Ask { seat, question } => self.ask(seat, question),
                 Effect::Reply { asker, reply } => {
                     if let Some(asker) = self.askers.remove(&asker) {
@@ -231,11 +231,11 @@ impl Founder {
                         let _ = asker.send(reply);
                     }
                 }
-                Effect::Settled(genesis) => {
+                Effect::Established(genesis) => {
                     let founders: Vec<_> = genesis.founders.iter().map(ToString::to_string).collect();
                     let founders = founders.join(" ");
                     tracing::info!(cluster = %genesis.cluster, founders, ranges = genesis.ranges, "the cluster is known");
-                    self.tell(Ok(genesis));
+                    self.report(Ok(genesis));
                 }
                 Effect::Conflict { seat, node, theirs } => self.refuse(seat, node, &theirs)?,
             }
@@ -243,15 +243,15 @@ impl Founder {
         Ok(())
     }
 
-    fn tell(&mut self, told: Told) {
-        if let Some(tell) = self.tell.take() {
+    fn report(&mut self, outcome: Outcome) {
+        if let Some(done) = self.done.take() {
             // The receiver is dropped only when the process exits.
-            let _ = tell.send(told);
+            let _ = done.send(outcome);
         }
     }
 
     fn ask(&mut self, seat: usize, question: Question) {
-        let place = &mut self.places[seat];
+        let place = &mut self.seeds[seat];
         // One query at a time is enough, because QUIC retransmits.
         if question == Question::Ask && std::mem::replace(&mut place.is_asked, true) {
             return;
@@ -271,11 +271,11 @@ impl Founder {
     fn refuse(&mut self, seat: usize, node: NodeId, theirs: &ClusterGenesis) -> Result<(), FoundingError> {
         let Some(ours) = self.machine.decided() else { return Ok(()) };
         if self.is_newcomer && ours.is_of_one(self.me) {
-            let place = self.places[seat].name.clone();
+            let place = self.seeds[seat].name.clone();
             let (me, ours, theirs) = (self.me, ours.cluster, theirs.cluster);
             return Err(FoundingError::Conflict { me, ours, other: node, place, theirs });
         }
-        if self.stranger.replace(theirs.cluster) != Some(theirs.cluster) {
+        if self.foreign_cluster.replace(theirs.cluster) != Some(theirs.cluster) {
             tracing::warn!(
                 %node, ours = %ours.cluster, theirs = %theirs.cluster,
                 "a node at the address of a seed is of another cluster, and is refused: if it is to be part of this one, start it with an empty \
@@ -285,29 +285,33 @@ impl Founder {
         Ok(())
     }
 
-    fn say_whom_it_waits_for(&mut self) {
+    fn log_missing_seeds(&mut self) {
         if self.machine.decided().is_some() {
             return;
         }
-        let Waiting { heard, seeds, is_seed, missing, without_vote } = self.machine.waiting(self.clock.now());
-        let missing = missing.iter().map(|&seat| self.places[seat].why_missing());
-        let without_vote = without_vote.iter().map(|&seat| self.places[seat].why_without_vote());
+        let Waiting { reachable, seeds, is_seed, missing, without_vote } = self.machine.waiting(self.clock.now());
+        let missing = missing.iter().map(|&seat| self.seeds[seat].why_missing());
+        let without_vote = without_vote.iter().map(|&seat| self.seeds[seat].why_without_vote());
         let missing = missing.chain(without_vote).collect::<Vec<_>>().join(", ");
         let needed = seeds / 2 + 1;
         let text = if is_seed {
             format!(
-                "waiting for a majority of the seeds to create the cluster: heard {heard} of {seeds}, {needed} are needed; not heard: {missing}; \
+                "waiting for a majority of the seeds to create the cluster: heard {reachable} of {seeds}, {needed} are needed; not heard: {missing}; \
                  start them, or see that UDP reaches them"
             )
         } else {
             format!(
-                "waiting for the seeds to create the cluster, which this node, being none of them, cannot: heard {heard} of {seeds}; \
+                "waiting for the seeds to create the cluster, which this node, being none of them, cannot: heard {reachable} of {seeds}; \
                  not heard: {missing}; start them, or see that UDP reaches them"
             )
         };
-        if self.said.as_ref().is_none_or(|(said, at)| *said != text || at.elapsed() >= SAME_WORD) {
+        if self
+            .last_warning
+            .as_ref()
+            .is_none_or(|(last_warning, at)| *last_warning != text || at.elapsed() >= WARNING_REPEAT)
+        {
             tracing::warn!("{text}");
-            self.said = Some((text, TokioInstant::now()));
+            self.last_warning = Some((text, TokioInstant::now()));
         }
     }
 }

@@ -27,14 +27,14 @@ pub(crate) enum Relation {
     /// At least one end is not a member.
     Question,
     /// Members of different clusters: the local one and the peer's.
-    Strangers(ClusterId, ClusterId),
+    Foreign(ClusterId, ClusterId),
 }
 
 impl Standing {
     pub(crate) fn relation(self, other: Self) -> Relation {
         match (self, other) {
             (Self::Asks, _) | (_, Self::Asks) => Relation::Question,
-            (Self::Of(ours), Self::Of(theirs)) if ours != theirs => Relation::Strangers(ours, theirs),
+            (Self::Of(ours), Self::Of(theirs)) if ours != theirs => Relation::Foreign(ours, theirs),
             _ => Relation::Members,
         }
     }
@@ -116,7 +116,7 @@ mod tests {
     #[test]
     fn members_of_two_clusters_are_strangers_and_who_keeps_nothing_is_not() {
         assert_eq!(ONE.relation(ONE), Relation::Members);
-        assert_eq!(ONE.relation(OTHER), Relation::Strangers(ClusterId(u64::MAX), ClusterId(2)));
+        assert_eq!(ONE.relation(OTHER), Relation::Foreign(ClusterId(u64::MAX), ClusterId(2)));
         assert_eq!(ONE.relation(Standing::Any), Relation::Members);
         assert_eq!(Standing::Any.relation(Standing::Any), Relation::Members);
         assert_eq!(Standing::Any.relation(OTHER), Relation::Members);

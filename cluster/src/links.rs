@@ -38,20 +38,20 @@ const QUESTION_DIAL: Duration = Duration::from_secs(1);
 /// The timeout for its reply. The peer may have to write to a slow disk first.
 const QUESTION: Duration = Duration::from_secs(10);
 /// Most foreign clusters that are logged, once each.
-const STRANGERS_TOLD: usize = 64;
+const FOREIGN_CLUSTERS_LOGGED: usize = 64;
 /// Largest genesis request or reply, in bytes.
 const QUESTION_BYTES: usize = bifro_genesis::limits::MESSAGE_BYTES + frame::HEADER_BYTES;
 /// Bytes of the greeting: a proof, a cluster and an address.
 const HELLO_BYTES: usize = 256;
 /// Most incoming connections that are not yet authenticated.
-const STRANGERS: usize = 256;
+const HANDSHAKES_MAX: usize = 256;
 /// Close code: the peer did not prove the secret.
 const REFUSED: u32 = 1;
 /// Close code: the peer belongs to another cluster.
-const STRANGER: u32 = 2;
+const FOREIGN_CLUSTER: u32 = 2;
 
 /// An encoded message to send.
-struct Parcel {
+struct Outgoing {
     message: Bytes,
     /// Send it on its own stream, not as a datagram.
     bulk: bool,
@@ -81,7 +81,7 @@ impl NoLink {
 }
 
 /// An authenticated incoming connection.
-enum Guest {
+enum Accepted {
     Member(SocketAddr, Connection),
     Asker(Connection),
 }
@@ -98,7 +98,7 @@ struct Link {
     open: Option<Connection>,
     /// A connection is being made.
     dialling: bool,
-    queue: Vec<Parcel>,
+    queue: Vec<Outgoing>,
 }
 
 /// The QUIC endpoint and its connections. Clones share their state.
@@ -113,8 +113,8 @@ struct Inner {
     advertised: SocketAddr,
     standing: Mutex<Standing>,
     links: Mutex<HashMap<SocketAddr, Link>>,
-    strangers: Arc<Semaphore>,
-    told: Mutex<HashSet<ClusterId>>,
+    handshakes: Arc<Semaphore>,
+    logged: Mutex<HashSet<ClusterId>>,
     /// Rate-limits warnings about failed handshakes, by peer and reason.
     refusals: Repeats<(IpAddr, String)>,
     ports: Ports,
@@ -157,8 +157,8 @@ impl Links {
             advertised,
             standing: Mutex::new(Standing::Asks),
             links: Mutex::default(),
-            strangers: Arc::new(Semaphore::new(STRANGERS)),
-            told: Mutex::default(),
+            handshakes: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
+            logged: Mutex::default(),
             refusals: Repeats::default(),
             ports,
             metrics,
@@ -240,15 +240,15 @@ impl Links {
 
     /// Sends a message, or drops it. The membership protocol tolerates loss.
     pub(crate) fn send(&self, address: SocketAddr, message: &Message) {
-        let parcel = Parcel { message: Bytes::from_owner(wire::encode(message)), bulk: message.is_bulk() };
+        let outgoing = Outgoing { message: Bytes::from_owner(wire::encode(message)), bulk: message.is_bulk() };
         let mut links = self.links();
         let link = links.entry(address).or_default();
         if let Some(connection) = link.open.as_ref().filter(|open| open.close_reason().is_none()) {
-            self.transmit(connection.clone(), parcel);
+            self.transmit(connection.clone(), outgoing);
             return;
         }
         if link.queue.len() < QUEUE {
-            link.queue.push(parcel);
+            link.queue.push(outgoing);
         } else {
             self.0.metrics.messages_dropped.add(1);
         }
@@ -277,12 +277,12 @@ impl Links {
         self.0.links.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn transmit(&self, connection: Connection, parcel: Parcel) {
+    fn transmit(&self, connection: Connection, outgoing: Outgoing) {
         let metrics = self.0.metrics.clone();
-        let frame = Bytes::from(frame::wrap(Version::of(&connection), Kind::Membership, &parcel.message));
+        let frame = Bytes::from(frame::wrap(Version::of(&connection), Kind::Membership, &outgoing.message));
         metrics.messages_sent.add(1);
         metrics.sent_bytes.add(frame.len() as u64);
-        if !parcel.bulk {
+        if !outgoing.bulk {
             if connection.send_datagram(frame).is_err() {
                 metrics.messages_dropped.add(1);
             }
@@ -312,8 +312,8 @@ impl Links {
                 let is_replaced = matches!(problem, NoLink::NoMember(_));
                 let is_certificate = matches!(problem, NoLink::Certificate(_));
                 let problem = problem.into_text();
-                let is_news = is_certificate.then(|| self.0.refusals.count((address.ip(), problem.clone()))).flatten();
-                if let Some(times) = is_news {
+                let to_log = is_certificate.then(|| self.0.refusals.count((address.ip(), problem.clone()))).flatten();
+                if let Some(times) = to_log {
                     tracing::warn!(%address, problem, times, "no connection to another node");
                 } else {
                     tracing::debug!(%address, problem, "no connection to another node");
@@ -342,8 +342,8 @@ impl Links {
                 connection.close(VarInt::from_u32(0), b"no member yet");
                 Err(NoLink::NoMember("it does not know its cluster yet"))
             }
-            Relation::Strangers(..) => {
-                connection.close(VarInt::from_u32(STRANGER), b"another cluster");
+            Relation::Foreign(..) => {
+                connection.close(VarInt::from_u32(FOREIGN_CLUSTER), b"another cluster");
                 Err(NoLink::NoMember("it is of another cluster"))
             }
         }
@@ -354,10 +354,10 @@ impl Links {
     fn meet(&self, peer: SocketAddr, ours: Standing, theirs: Standing) -> Relation {
         let relation = ours.relation(theirs);
         match relation {
-            Relation::Strangers(ours, theirs) => {
+            Relation::Foreign(ours, theirs) => {
                 self.0.metrics.handshakes_refused.add(1);
-                let mut told = self.0.told.lock().unwrap_or_else(PoisonError::into_inner);
-                if told.len() < STRANGERS_TOLD && told.insert(theirs) {
+                let mut logged = self.0.logged.lock().unwrap_or_else(PoisonError::into_inner);
+                if logged.len() < FOREIGN_CLUSTERS_LOGGED && logged.insert(theirs) {
                     tracing::warn!(
                         %peer, %ours, %theirs,
                         "a node of another cluster was refused: if it is to be part of this one, start it with an empty data_dir; \
@@ -414,20 +414,20 @@ impl Links {
 
     async fn accept(self) {
         while let Some(incoming) = self.0.endpoint.accept().await {
-            let Ok(stranger) = self.0.strangers.clone().try_acquire_owned() else {
+            let Ok(permit) = self.0.handshakes.clone().try_acquire_owned() else {
                 incoming.refuse();
                 continue;
             };
             let links = self.clone();
             tokio::spawn(async move {
-                let welcomed = timeout(HANDSHAKE, links.welcome(incoming)).await;
-                drop(stranger);
-                match welcomed {
-                    Ok(Some(Guest::Member(address, connection))) => {
+                let accepted = timeout(HANDSHAKE, links.authenticate(incoming)).await;
+                drop(permit);
+                match accepted {
+                    Ok(Some(Accepted::Member(address, connection))) => {
                         links.register(address, &connection);
                         links.receive(address, connection).await;
                     }
-                    Ok(Some(Guest::Asker(connection))) => links.answer(connection).await,
+                    Ok(Some(Accepted::Asker(connection))) => links.answer(connection).await,
                     Ok(None) | Err(_) => {}
                 }
             });
@@ -435,7 +435,7 @@ impl Links {
     }
 
     /// The server side of the greeting: verifies the peer's proof of the secret, and sends its own.
-    async fn welcome(&self, incoming: Incoming) -> Option<Guest> {
+    async fn authenticate(&self, incoming: Incoming) -> Option<Accepted> {
         let peer = incoming.remote_address();
         let connection = match incoming.await {
             Ok(connection) => connection,
@@ -465,9 +465,9 @@ impl Links {
         send.write_all(&self.hello(&connection, End::Acceptor, self.greeting(ours))?).await.ok()?;
         send.finish().ok()?;
         match self.meet(peer, ours, hello.standing) {
-            Relation::Members => Some(Guest::Member(hello.address, connection)),
-            Relation::Question => Some(Guest::Asker(connection)),
-            Relation::Strangers(..) => {
+            Relation::Members => Some(Accepted::Member(hello.address, connection)),
+            Relation::Question => Some(Accepted::Asker(connection)),
+            Relation::Foreign(..) => {
                 // The peer closes the connection after it has read the greeting.
                 connection.closed().await;
                 None
@@ -482,8 +482,8 @@ impl Links {
         let link = links.entry(address).or_default();
         link.open = Some(connection.clone());
         link.dialling = false;
-        for parcel in link.queue.drain(..) {
-            self.transmit(connection.clone(), parcel);
+        for outgoing in link.queue.drain(..) {
+            self.transmit(connection.clone(), outgoing);
         }
     }
 

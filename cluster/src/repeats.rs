@@ -17,7 +17,7 @@ pub(crate) struct Repeats<K>(Mutex<HashMap<K, Kind>>);
 
 #[derive(Debug)]
 struct Kind {
-    told: Instant,
+    logged: Instant,
     /// Occurrences since the last logged line.
     count: u64,
 }
@@ -36,22 +36,22 @@ impl<K: Eq + Hash> Repeats<K> {
 
     fn count_at(&self, kind: K, now: Instant) -> Option<u64> {
         let mut kinds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_over = |told: Instant| now.duration_since(told) >= PAUSE;
+        let is_over = |logged: Instant| now.duration_since(logged) >= PAUSE;
         if let Some(known) = kinds.get_mut(&kind) {
             known.count += 1;
-            if !is_over(known.told) {
+            if !is_over(known.logged) {
                 return None;
             }
-            known.told = now;
+            known.logged = now;
             return Some(std::mem::take(&mut known.count));
         }
         if kinds.len() >= KINDS {
-            kinds.retain(|_, known| !is_over(known.told));
+            kinds.retain(|_, known| !is_over(known.logged));
         }
         if kinds.len() >= KINDS {
             return None;
         }
-        kinds.insert(kind, Kind { told: now, count: 0 });
+        kinds.insert(kind, Kind { logged: now, count: 0 });
         Some(1)
     }
 }

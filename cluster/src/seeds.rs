@@ -9,9 +9,9 @@ use tokio::time::{sleep, timeout};
 /// How often the names are looked up.
 const INTERVAL: Duration = Duration::from_secs(30);
 /// The interval while a name does not resolve. Its host may just be starting.
-const INTERVAL_LACKING: Duration = Duration::from_secs(5);
+const INTERVAL_UNRESOLVED: Duration = Duration::from_secs(5);
 /// How long a look-up may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sends the seeds' addresses whenever they change, until the receiver is dropped.
 pub(crate) async fn look_up(seeds: Vec<String>, resolved: mpsc::Sender<Vec<Vec<SocketAddr>>>) {
@@ -19,7 +19,7 @@ pub(crate) async fn look_up(seeds: Vec<String>, resolved: mpsc::Sender<Vec<Vec<S
     while !resolved.is_closed() {
         let mut addresses = Vec::new();
         for seed in &seeds {
-            addresses.push(match timeout(PATIENCE, tokio::net::lookup_host(seed)).await {
+            addresses.push(match timeout(TIMEOUT, tokio::net::lookup_host(seed)).await {
                 Ok(Ok(found)) => found.collect(),
                 Ok(Err(error)) => {
                     if let Some(times) = repeats.count(seed) {
@@ -35,7 +35,7 @@ pub(crate) async fn look_up(seeds: Vec<String>, resolved: mpsc::Sender<Vec<Vec<S
                 }
             });
         }
-        let interval = if addresses.iter().any(Vec::is_empty) { INTERVAL_LACKING } else { INTERVAL };
+        let interval = if addresses.iter().any(Vec::is_empty) { INTERVAL_UNRESOLVED } else { INTERVAL };
         if before.as_ref() != Some(&addresses) {
             before = Some(addresses.clone());
             if resolved.send(addresses).await.is_err() {

@@ -15,7 +15,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 /// The eviction queue is compacted when its forgotten entries outnumber the live ones by more than this.
-const SPENT_MAX: usize = if cfg!(test) { 4 } else { 1_024 };
+const STALE_MAX: usize = if cfg!(test) { 4 } else { 1_024 };
 
 /// QoS 2 publishes from one connection that no longer need deduplication.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,7 +64,7 @@ impl Delivered {
         }
         self.origins.put(key, note, content);
         self.in_order.push_back((key, note));
-        if self.in_order.len() > 2 * self.origins.len() + SPENT_MAX {
+        if self.in_order.len() > 2 * self.origins.len() + STALE_MAX {
             let Self { origins, in_order, .. } = self;
             in_order.retain(|(key, note)| origins.note(*key) == Some(*note));
         }
@@ -154,6 +154,6 @@ mod tests {
             delivered.forget(NOW, &over(of(1, nth, 6)));
         }
         assert!(delivered.origins.len() <= DELIVERED_MAX, "{delivered:?}");
-        assert!(delivered.in_order.len() <= 2 * delivered.origins.len() + SPENT_MAX, "{delivered:?}");
+        assert!(delivered.in_order.len() <= 2 * delivered.origins.len() + STALE_MAX, "{delivered:?}");
     }
 }

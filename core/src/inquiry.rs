@@ -1,10 +1,12 @@
 //! Tracks, on the publisher's node, which shared groups already have a QoS 2 publish that is being retried.
 //!
 //! ```text
-//! Known ──offered to groups──► Unknown ──tried again──► Asking ──all have answered──► Known: the groups found have it, the others are offered it
-//!                                                       ▲    │
-//!                                                       └────┘ an answer was lost: asked once more
+//! Known ──offered to groups──► Unknown ──retried──► Asking ──all have answered──► Known
+//!                                                   ▲    │
+//!                                                   └────┘ an answer was lost
 //! ```
+//! The retry is offered only to the groups that the inquiry did not find.
+//!
 //! A dead node cannot answer. Its ranges' notes survive on other replicas. For its connections without an inbox, the
 //! publisher's inbox has recorded the intent to deliver ([`Given`]). Such a group counts as having the publish: the
 //! member may have received it, so no other member may [MQTT5-4.8.2-5].

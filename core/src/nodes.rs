@@ -149,10 +149,10 @@ impl Nodes {
     /// Where to redirect a client, or `None` if this node serves it. A client that `accepts_reference` belongs to the
     /// group that its id hashes to. Other clients could only retry at random, so they may stay on any node that serves
     /// their tenant.
-    pub fn elsewhere(&self, tenant: &str, client_id: &str, can_be_told: bool) -> Option<Elsewhere<'_>> {
+    pub fn elsewhere(&self, tenant: &str, client_id: &str, accepts_reference: bool) -> Option<Elsewhere<'_>> {
         let name = keyed_hash(0, &[tenant.as_bytes(), client_id.as_bytes()]);
         let group = self.group_for(Service::Mqtt, tenant, name)?;
-        let reference = self.reference(name, |node| self.traffic.is_of(node, group)).filter(|_| can_be_told);
+        let reference = self.reference(name, |node| self.traffic.is_of(node, group)).filter(|_| accepts_reference);
         let is_served_here = match reference {
             Some(_) => self.traffic.is_of(self.me, group),
             None => {
@@ -163,9 +163,9 @@ impl Nodes {
         (!is_served_here).then_some(Elsewhere { reference })
     }
 
-    /// The client address of a peer that satisfies `fit`. The choice is stable for each `name`.
-    pub fn reference(&self, name: u64, fit: impl Fn(NodeId) -> bool) -> Option<&str> {
-        let known = self.offering(Service::Mqtt).filter(|&node| node != self.me && fit(node));
+    /// The client address of a peer that satisfies `is_eligible`. The choice is stable for each `name`.
+    pub fn reference(&self, name: u64, is_eligible: impl Fn(NodeId) -> bool) -> Option<&str> {
+        let known = self.offering(Service::Mqtt).filter(|&node| node != self.me && is_eligible(node));
         let known = known.filter_map(|node| Some((node, self.traffic.reference(node)?)));
         known.max_by_key(|(node, _)| keyed_hash(name, &[&node.0.to_le_bytes()])).map(|(_, reference)| reference)
     }

@@ -72,7 +72,7 @@ impl Window {
     }
 
     /// Whether a receiver that was behind has caught up.
-    fn is_regained_by(&self, backlog: &Backlog) -> bool {
+    fn has_caught_up(&self, backlog: &Backlog) -> bool {
         self.patience.is_zero() || (backlog.messages <= self.messages / 2 && backlog.bytes <= self.bytes / 2)
     }
 }
@@ -168,7 +168,7 @@ impl<W> Pace<W> {
     /// Updates a receiver's backlog; `None` means that it has left. Returns the released waiters.
     pub fn look(&mut self, receiver: Slot, backlog: Option<Backlog>) -> VecDeque<W> {
         let Some(of) = self.receivers.get_mut(&receiver) else { return VecDeque::new() };
-        if let Some(backlog) = backlog.filter(|backlog| !of.window.is_regained_by(backlog)) {
+        if let Some(backlog) = backlog.filter(|backlog| !of.window.has_caught_up(backlog)) {
             let taken = usize::try_from(backlog.taken.wrapping_sub(of.backlog.taken)).unwrap_or(usize::MAX);
             of.backlog = backlog;
             if of.state == State::Stalled && backlog.taken.wrapping_sub(of.start) >= of.goal {
@@ -211,9 +211,9 @@ impl<W> Pace<W> {
             } else if taken >= of.goal || is_steady && of.window.is_half_full(&of.backlog) {
                 self.due.insert((of.begin(now), receiver));
             } else {
-                let (state, words) = if is_steady { (State::Slow, SLOW) } else { (State::Stalled, STALLED) };
+                let (state, detail) = if is_steady { (State::Slow, SLOW) } else { (State::Stalled, STALLED) };
                 (of.state, of.start, of.goal) = (state, of.backlog.taken, PROBATION * of.waiters.len() as u64);
-                stalled.push((receiver, words, core::mem::take(&mut of.waiters)));
+                stalled.push((receiver, detail, core::mem::take(&mut of.waiters)));
             }
         }
         stalled

@@ -36,10 +36,10 @@ impl Standing {
 
 /// After this many offers to other shards, a busy member is accepted too. Otherwise, in a large group where all are
 /// busy, each message would cost one request per member.
-const QUESTIONS_FOR_THE_BEST: u8 = 8;
+const REMOTE_OFFERS_FOR_READY: u8 = 8;
 
 /// After this many offers to other shards, the round ends early if an acceptable member has been seen.
-const QUESTIONS_MAX: u8 = 64;
+const REMOTE_OFFERS_MAX: u8 = 64;
 
 /// The state of the search for one message.
 #[derive(Clone, Debug)]
@@ -47,15 +47,17 @@ pub struct Round {
     /// The index of the current member.
     at: u32,
     /// Members not yet tried in this round, including the current one.
-    left: u32,
+    untried: u32,
     /// The threshold: the worst standing that is accepted in this round.
     worst: Standing,
+    /// The worst standing that any round accepts.
     limit: Standing,
-    questions: u8,
+    /// Offers to other shards so far, over all rounds.
+    remote_offers: u8,
     /// The standing and index of the best member that has declined in this round.
     best: (Standing, u32),
     /// The number of members tied for `best`. One of them is chosen by reservoir sampling.
-    equals: u32,
+    ties: u32,
     rng: Prng,
 }
 
@@ -68,8 +70,8 @@ impl Round {
     #[must_use]
     pub fn new(at: usize, members: usize, worst: Standing, limit: Standing, rng: Prng) -> Self {
         let count = |number| u32::try_from(number).expect("a group has fewer than 2^32 members");
-        let (at, left, best) = (count(at), count(members), (Standing::Gone, count(at)));
-        Self { at, left, worst: worst.min(limit), limit, questions: 0, best, equals: 0, rng }
+        let (at, untried, best) = (count(at), count(members), (Standing::Gone, count(at)));
+        Self { at, untried, worst: worst.min(limit), limit, remote_offers: 0, best, ties: 0, rng }
     }
 
     /// The index of the current member.
@@ -86,8 +88,8 @@ impl Round {
 
     /// Counts an offer to a member on another shard, and returns the threshold to send with it.
     pub fn question(&mut self) -> Standing {
-        self.questions = self.questions.saturating_add(1);
-        if self.questions > QUESTIONS_FOR_THE_BEST { self.worst.max(Standing::Busy) } else { self.worst }
+        self.remote_offers = self.remote_offers.saturating_add(1);
+        if self.remote_offers > REMOTE_OFFERS_FOR_READY { self.worst.max(Standing::Busy) } else { self.worst }
     }
 
     /// Records that the current member has declined, and advances to the next. Returns true if a new round begins.
@@ -97,13 +99,13 @@ impl Round {
     pub fn declined(&mut self, standing: Standing, members: usize) -> Result<bool, Standing> {
         // A decline always counts as worse than the threshold, so the search ends even if a peer misreports.
         let standing = standing.max(self.worst.worse());
-        self.equals = if standing < self.best.0 { 1 } else { self.equals + u32::from(standing == self.best.0) };
-        if standing <= self.best.0 && self.rng.below(self.equals.into()) == 0 {
+        self.ties = if standing < self.best.0 { 1 } else { self.ties + u32::from(standing == self.best.0) };
+        if standing <= self.best.0 && self.rng.below(self.ties.into()) == 0 {
             self.best = (standing, self.at);
         }
-        self.left -= 1;
-        let has_asked_enough = self.questions >= QUESTIONS_MAX && self.best.0 <= self.limit;
-        if self.left > 0 && !has_asked_enough {
+        self.untried -= 1;
+        let ends_early = self.remote_offers >= REMOTE_OFFERS_MAX && self.best.0 <= self.limit;
+        if self.untried > 0 && !ends_early {
             self.at = if self.at() + 1 == members { 0 } else { self.at + 1 };
             return Ok(false);
         }
@@ -111,8 +113,8 @@ impl Round {
         if standing > self.limit || standing == Standing::Gone {
             return Err(standing);
         }
-        let again = Self::new(at as usize, members, standing, self.limit, self.rng.clone());
-        *self = Self { questions: self.questions, ..again };
+        let next = Self::new(at as usize, members, standing, self.limit, self.rng.clone());
+        *self = Self { remote_offers: self.remote_offers, ..next };
         Ok(true)
     }
 }
@@ -193,7 +195,7 @@ mod tests {
     #[test]
     fn after_some_questions_room_is_enough() {
         let mut round = Round::new(0, 100, Ready, Full, Prng::new(7));
-        for _ in 0..QUESTIONS_FOR_THE_BEST {
+        for _ in 0..REMOTE_OFFERS_FOR_READY {
             assert_eq!(round.question(), Ready);
             assert_eq!(round.declined(Busy, 100), Ok(false));
         }
@@ -207,6 +209,6 @@ mod tests {
             asked += 1;
             round.declined(Full, 10_000).expect("a full queue will do in the end");
         }
-        assert_eq!(asked, QUESTIONS_MAX);
+        assert_eq!(asked, REMOTE_OFFERS_MAX);
     }
 }

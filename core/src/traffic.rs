@@ -85,8 +85,8 @@ impl FromStr for Service {
 
 /// Checks the name of a group of nodes.
 fn check_group(name: &str) -> Result<(), TrafficError> {
-    let is_fit = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    if (1..=GROUP_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_fit) {
+    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    if (1..=GROUP_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_valid) {
         return Ok(());
     }
     Err(TrafficError(format!(
@@ -160,11 +160,11 @@ impl Place {
     /// # Errors
     /// If the reference is empty, too long, or not printable ASCII without spaces.
     pub fn check_reference(&self) -> Result<(), TrafficError> {
-        let is_fit = |reference: &&str| {
+        let is_valid = |reference: &&str| {
             (1..=REFERENCE_BYTES_MAX).contains(&reference.len())
                 && reference.bytes().all(|byte| byte.is_ascii_graphic())
         };
-        let Some(reference) = self.reference.as_deref().filter(|reference| !is_fit(reference)) else { return Ok(()) };
+        let Some(reference) = self.reference.as_deref().filter(|reference| !is_valid(reference)) else { return Ok(()) };
         let problem = "is not where clients reach a node: host:port, without spaces, at most";
         Err(TrafficError(format!("{reference:?} {problem} {REFERENCE_BYTES_MAX} bytes")))
     }

@@ -14,9 +14,9 @@ pub struct Config {
     /// How long a proposer waits for promises beyond a majority. Every seed that promises becomes a founder.
     pub gather: Duration,
     /// The initial timeout of each proposal phase. The first few failures double it, because disks may be slow.
-    pub patience: Duration,
+    pub phase_timeout: Duration,
     /// How long a node refrains from proposing after it has seen another node's higher ballot.
-    pub courtesy: Duration,
+    pub yield_time: Duration,
     /// How long a node that knows its cluster waits for a seed to confirm it.
     pub confirm: Duration,
 }
@@ -28,8 +28,8 @@ impl Default for Config {
             freshness: Duration::from_secs(3),
             spread: Duration::from_millis(200),
             gather: Duration::from_secs(1),
-            patience: Duration::from_secs(2),
-            courtesy: Duration::from_secs(2),
+            phase_timeout: Duration::from_secs(2),
+            yield_time: Duration::from_secs(2),
             confirm: Duration::from_secs(1),
         }
     }

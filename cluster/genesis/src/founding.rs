@@ -33,7 +33,7 @@ pub struct Draft {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Write the ledger to disk. Later effects must wait until it is durable.
-    Keep(Ledger),
+    Persist(Ledger),
     /// Send a request to a seed. Requests and replies may be lost, delayed or duplicated.
     Ask {
         /// The index in the seed list.
@@ -49,7 +49,7 @@ pub enum Effect {
         reply: Reply,
     },
     /// The cluster is known, and startup can continue. Emitted once.
-    Settled(ClusterGenesis),
+    Established(ClusterGenesis),
     /// A seed belongs to a different cluster than this node.
     Conflict {
         /// Its index in the seed list.
@@ -67,7 +67,7 @@ enum Phase {
     Confirming {
         until: Instant,
     },
-    Settled,
+    Established,
     Asking {
         /// No proposal before this.
         not_before: Instant,
@@ -152,7 +152,7 @@ impl Founding {
     /// When [`Self::handle_timeout`] is due. `None` once the cluster is established.
     pub fn next_timeout(&self) -> Option<Instant> {
         let due = match &self.phase {
-            Phase::Settled => return None,
+            Phase::Established => return None,
             Phase::Confirming { until } | Phase::Accepting { until, .. } => *until,
             Phase::Asking { propose_at, not_before } => propose_at.map_or(self.ask_at, |at| at.max(*not_before)),
             Phase::Preparing { begun, until, promises, .. } => {
@@ -175,15 +175,15 @@ impl Founding {
 
     /// Resends requests and handles phase timeouts.
     pub fn handle_timeout(&mut self, now: Instant) {
-        if self.ask_at <= now && !matches!(self.phase, Phase::Settled) {
-            self.ask_again(now);
+        if self.ask_at <= now && !matches!(self.phase, Phase::Established) {
+            self.send_requests(now);
         }
         match &self.phase {
             Phase::Preparing { until, .. } | Phase::Accepting { until, .. } if *until <= now => {
                 self.back_off(now, Duration::ZERO);
             }
             Phase::Confirming { until } if *until <= now || Tally::new(&self.seats, self.me).is_complete() => {
-                self.settle()
+                self.establish()
             }
             _ => {}
         }
@@ -213,7 +213,7 @@ impl Founding {
                     self.promise(ballot, now);
                     if self.ledger.accepted.as_ref() != Some(&vote) {
                         self.ledger.accepted = Some(vote);
-                        self.keep();
+                        self.persist();
                     }
                     Answer::Accepted { ballot }
                 }
@@ -237,7 +237,7 @@ impl Founding {
             }
             return self.progress(now);
         }
-        self.seats.hear(seat, from, answer != Answer::NoVote, now);
+        self.seats.record_reply(seat, from, answer != Answer::NoVote, now);
         let may_vote = self.seats.at(seat) == Seat::Elsewhere;
         match (answer, &mut self.phase) {
             (Answer::Decided(value), _) => self.learn(seat, from, value),
@@ -257,18 +257,18 @@ impl Founding {
                 accepted.add(seat, from);
             }
             (Answer::Refused { promised }, Phase::Preparing { ballot, .. }) if promised > *ballot => {
-                self.lose_to(promised, now);
+                self.yield_to(promised, now);
             }
             (Answer::Refused { promised }, Phase::Accepting { vote, .. }) if promised > vote.ballot => {
-                self.lose_to(promised, now);
+                self.yield_to(promised, now);
             }
             _ => {}
         }
         self.progress(now);
     }
 
-    fn keep(&mut self) {
-        self.effects.push_back(Effect::Keep(self.ledger.clone()));
+    fn persist(&mut self) {
+        self.effects.push_back(Effect::Persist(self.ledger.clone()));
     }
 
     /// Promises to reject lower ballots. If the ballot is another node's, abandons the local proposal and backs off.
@@ -278,25 +278,25 @@ impl Founding {
         }
         debug_assert!(ballot > self.ledger.promised, "a promise is for ever");
         self.ledger.promised = ballot;
-        self.keep();
-        if ballot.node != self.me.0 && !matches!(self.phase, Phase::Confirming { .. } | Phase::Settled) {
-            self.back_off(now, self.config.courtesy);
+        self.persist();
+        if ballot.node != self.me.0 && !matches!(self.phase, Phase::Confirming { .. } | Phase::Established) {
+            self.back_off(now, self.config.yield_time);
         }
     }
 
-    fn lose_to(&mut self, promised: Ballot, now: Instant) {
+    fn yield_to(&mut self, promised: Ballot, now: Instant) {
         self.round = self.round.max(promised.round);
-        self.back_off(now, self.config.courtesy);
+        self.back_off(now, self.config.yield_time);
     }
 
     /// Abandons the local proposal, if any, and delays the next one.
-    fn back_off(&mut self, now: Instant, courtesy: Duration) {
+    fn back_off(&mut self, now: Instant, yield_time: Duration) {
         if !matches!(self.phase, Phase::Asking { .. }) {
             self.failures += 1;
             self.ask_at = now;
         }
         let spread = self.config.spread * (1 << self.failures.min(DOUBLINGS));
-        let not_before = now + courtesy + self.random(spread);
+        let not_before = now + yield_time + self.random(spread);
         self.phase = Phase::Asking { not_before, propose_at: None };
     }
 
@@ -305,7 +305,7 @@ impl Founding {
     }
 
     /// Sends the current phase's request to the seeds that have not answered it.
-    fn ask_again(&mut self, now: Instant) {
+    fn send_requests(&mut self, now: Instant) {
         self.ask_at = now + self.config.ask_interval;
         for seat in self.seats.others() {
             let question = match &self.phase {
@@ -314,7 +314,7 @@ impl Founding {
                 Phase::Preparing { ballot, .. } => Question::Prepare { ballot: *ballot },
                 Phase::Accepting { vote, .. } => Question::Accept { vote: vote.clone() },
                 Phase::Confirming { .. } | Phase::Asking { .. } => Question::Ask,
-                Phase::Settled => return,
+                Phase::Established => return,
             };
             self.effects.push_back(Effect::Ask { seat, question });
         }
@@ -322,7 +322,7 @@ impl Founding {
 
     /// Advances through the phases as far as possible.
     fn progress(&mut self, now: Instant) {
-        self.consider(now);
+        self.maybe_prepare(now);
         if let Phase::Preparing { ballot, begun, promises, highest, .. } = &self.phase
             && promises.is_majority()
             && (promises.is_complete() || now >= *begun + self.config.gather)
@@ -348,7 +348,7 @@ impl Founding {
     }
 
     /// Starts a proposal when a majority is reachable.
-    fn consider(&mut self, now: Instant) {
+    fn maybe_prepare(&mut self, now: Instant) {
         let Phase::Asking { not_before, propose_at } = self.phase else { return };
         let present = self.seats.present(self.me, now, self.config.freshness);
         if !self.seats.contains_me() || !present.is_majority() {
@@ -365,8 +365,8 @@ impl Founding {
         }
     }
 
-    fn patience(&self) -> Duration {
-        self.config.patience * (1 << self.failures.min(DOUBLINGS))
+    fn phase_timeout(&self) -> Duration {
+        self.config.phase_timeout * (1 << self.failures.min(DOUBLINGS))
     }
 
     fn prepare(&mut self, now: Instant) {
@@ -376,42 +376,42 @@ impl Founding {
         self.phase = Phase::Preparing {
             ballot,
             begun: now,
-            until: now + self.config.gather + self.patience(),
+            until: now + self.config.gather + self.phase_timeout(),
             promises: Tally::new(&self.seats, self.me),
             highest: self.ledger.accepted.clone(),
         };
-        self.ask_again(now);
+        self.send_requests(now);
     }
 
     fn propose(&mut self, vote: Vote, now: Instant) {
         assert_eq!(self.ledger.promised, vote.ballot, "a promise to another ends the own proposal");
         self.ledger.accepted = Some(vote.clone());
-        self.keep();
+        self.persist();
         let accepted = Tally::new(&self.seats, self.me);
-        self.phase = Phase::Accepting { vote, until: now + self.patience(), accepted };
-        self.ask_again(now);
+        self.phase = Phase::Accepting { vote, until: now + self.phase_timeout(), accepted };
+        self.send_requests(now);
     }
 
     /// Records a value that a majority has accepted.
     fn decide(&mut self, value: ClusterGenesis) {
         self.ledger.decided = Some(value);
-        self.keep();
-        self.settle();
+        self.persist();
+        self.establish();
     }
 
     /// Handles a decided value reported by another node.
     fn learn(&mut self, seat: usize, node: NodeId, value: ClusterGenesis) {
         match &self.ledger.decided {
             None => self.decide(value),
-            Some(ours) if *ours == value => self.settle(),
+            Some(ours) if *ours == value => self.establish(),
             Some(_) => self.effects.push_back(Effect::Conflict { seat, node, theirs: value }),
         }
     }
 
-    fn settle(&mut self) {
-        if let (false, Some(value)) = (matches!(self.phase, Phase::Settled), &self.ledger.decided) {
-            self.effects.push_back(Effect::Settled(value.clone()));
-            self.phase = Phase::Settled;
+    fn establish(&mut self) {
+        if let (false, Some(value)) = (matches!(self.phase, Phase::Established), &self.ledger.decided) {
+            self.effects.push_back(Effect::Established(value.clone()));
+            self.phase = Phase::Established;
         }
     }
 }

@@ -5,24 +5,21 @@
 //! create two clusters. A proposer may crash at any point: the next one finds any value that may have been decided.
 //!
 //! ```text
-//!             no majority heard ┌──────────┐ a majority of the seeds knows of no cluster, nor does this one
-//!                     ┌────────►│  Asking  ├──────────────┐
-//!                     │         └─────┬────┘              ▼
-//!                     │               │            ┌───────────┐ majority promised, and all  ┌───────────┐
-//!                     │               │            │ Preparing ├─── or waited long enough ──►│ Accepting │
-//!                     │               │            └─────┬─────┘                             └──┬─────┬──┘
-//!                     └── refused, another's turn, late ─┴──────────────────────────────────────┘     │ majority accepted
-//!                          somebody knows the cluster ▼                                               ▼
-//!   known at start ──► Confirming ── another says the same, or nobody anything ──────────────────► Settled
+//! Asking ── this node is a seed, and a majority is reachable and undecided ──► Preparing
+//! Preparing ── all have promised, or a majority has and `gather` is over ────► Accepting
+//! Accepting ── a majority has accepted ──────────────────────────────────────► Established
+//! Preparing, Accepting ── higher ballot, or timeout ─────────────────────────► Asking
+//! Asking, Preparing, Accepting ── a seed reports the decided value ──────────► Established
+//! Confirming (cluster known at startup) ── a seed agrees, or timeout ────────► Established
 //! ```
 //!
 //! # How a host drives it
 //! Report the resolved seeds ([`Founding::set_seat`]), pass in requests and replies, and call
 //! [`Founding::handle_timeout`] at [`Founding::next_timeout`]. Execute the effects from [`Founding::poll_effect`] **in
-//! order**: an [`Effect::Keep`] must be durable before any later message is sent. `now` must be monotonic. The machine
-//! keeps answering requests after the cluster is established.
+//! order**: an [`Effect::Persist`] must be durable before any later message is sent. `now` must be monotonic. The
+//! machine keeps answering requests after the cluster is established.
 //!
-//! # What it relies on
+//! # Assumptions
 //! - All founding nodes have the same seed list.
 //! - A node does not lose its ledger. If it restarts with an empty directory during founding, it counts as a new
 //!   acceptor and has forgotten its earlier promises.

@@ -24,7 +24,7 @@ pub enum Seat {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Waiting {
     /// The number of reachable voting seeds, including this node if it is one.
-    pub heard: usize,
+    pub reachable: usize,
     /// The number of seeds.
     pub seeds: usize,
     /// Whether this node is a seed. Otherwise it only queries, and never proposes.
@@ -37,7 +37,7 @@ pub struct Waiting {
 
 /// The last reply from a seed.
 #[derive(Clone, Copy, Debug)]
-struct Heard {
+struct LastReply {
     node: NodeId,
     at: Instant,
     has_vote: bool,
@@ -80,7 +80,7 @@ impl Tally {
 
 /// The seats, in the order of the seed list.
 #[derive(Clone, Debug)]
-pub(crate) struct Seats(Vec<(Seat, Option<Heard>)>);
+pub(crate) struct Seats(Vec<(Seat, Option<LastReply>)>);
 
 impl Seats {
     pub(crate) fn new(count: usize) -> Self {
@@ -105,19 +105,19 @@ impl Seats {
         places.filter(|(_, (seat, _))| matches!(seat, Seat::Elsewhere | Seat::Shared)).map(|(at, _)| at).collect()
     }
 
-    pub(crate) fn hear(&mut self, seat: usize, node: NodeId, has_vote: bool, now: Instant) {
-        self.0[seat].1 = Some(Heard { node, at: now, has_vote });
+    pub(crate) fn record_reply(&mut self, seat: usize, node: NodeId, has_vote: bool, now: Instant) {
+        self.0[seat].1 = Some(LastReply { node, at: now, has_vote });
     }
 
     /// The reachable voting seeds.
     pub(crate) fn present(&self, me: NodeId, now: Instant, freshness: Duration) -> Tally {
         let mut tally = Tally::new(self, me);
-        for (at, (seat, heard)) in self.0.iter().enumerate() {
-            if let (Seat::Elsewhere, Some(heard)) = (seat, heard)
-                && heard.has_vote
-                && now.since(heard.at) < freshness
+        for (at, (seat, reply)) in self.0.iter().enumerate() {
+            if let (Seat::Elsewhere, Some(reply)) = (seat, reply)
+                && reply.has_vote
+                && now.since(reply.at) < freshness
             {
-                tally.add(at, heard.node);
+                tally.add(at, reply.node);
             }
         }
         tally
@@ -126,17 +126,17 @@ impl Seats {
     pub(crate) fn waiting(&self, me: NodeId, now: Instant, freshness: Duration) -> Waiting {
         let present = self.present(me, now, freshness);
         let (mut missing, mut without_vote) = (Vec::new(), Vec::new());
-        for (at, (_, heard)) in self.0.iter().enumerate() {
+        for (at, (_, reply)) in self.0.iter().enumerate() {
             if present.has(at) {
                 continue;
             }
-            match heard.is_some_and(|heard| now.since(heard.at) < freshness) {
+            match reply.is_some_and(|reply| now.since(reply.at) < freshness) {
                 true => without_vote.push(at),
                 false => missing.push(at),
             }
         }
         Waiting {
-            heard: present.nodes().len(),
+            reachable: present.nodes().len(),
             seeds: self.0.len(),
             is_seed: self.contains_me(),
             missing,

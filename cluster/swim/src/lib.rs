@@ -18,14 +18,14 @@
 //! themselves anyway, the one that has been running and connected stays, and the other exits ([`Event::Superseded`]).
 //! An expelled node cannot refute its removal, and exits when it learns of it ([`Event::Expelled`]).
 //!
-//! # What spreads how
+//! # Dissemination
 //! Updates spread as [`Rumour`]s, piggybacked on probes and in dedicated gossip messages. Their retransmission count is
 //! logarithmic in the cluster size. Full table exchanges repair what gossip has missed. An exchange starts with a
 //! digest, so its cost is constant in a quiet cluster.
 //!
 //! Table exchanges also carry *records*: small versioned texts that are replicated to all nodes.
 //!
-//! # Healing never ends
+//! # Partition healing
 //! Dead members, and seeds that are not members, are retried indefinitely, with backoff up to
 //! [`Config::heal_interval_max`]. If two sides of a partition have declared each other dead, the first successful retry
 //! merges them: each node that learns of its own death refutes it.
@@ -55,7 +55,7 @@ mod tenure;
 mod tests;
 pub mod wire;
 
-pub use claim::{Claim, Verdict, Word};
+pub use claim::{Claim, Response, Verdict};
 pub use config::Config;
 pub use effect::{Effect, Event};
 pub use member::{AdminCommand, Announcement, Answer, Health, Incarnation, Load, Member, Status};

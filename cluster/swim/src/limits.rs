@@ -30,6 +30,6 @@ pub const RELAYED_PROBES: usize = 256;
 /// The maximum of Lifeguard's local health multiplier. Probe intervals are scaled by the multiplier plus one.
 pub const LOCAL_HEALTH: u32 = 8;
 /// How many times a process defends its identity against the same rival.
-pub const INSISTENCES: u32 = 4;
+pub const DEFENCES: u32 = 4;
 /// Most initial addresses of an identity claim.
-pub const CLAIM_PLACES: usize = 16;
+pub const CLAIM_TARGETS: usize = 16;

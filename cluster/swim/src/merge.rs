@@ -16,17 +16,17 @@ use bifro_core::time::Instant;
 
 impl Swim {
     /// Applies a rumour, and gossips it if it is new.
-    pub(crate) fn hear(&mut self, rumour: Rumour, now: Instant) {
+    pub(crate) fn apply(&mut self, rumour: Rumour, now: Instant) {
         if rumour.subject() == self.me.id {
-            self.hear_of_me(&rumour, now);
+            self.apply_to_self(&rumour, now);
             return;
         }
         match rumour {
-            Rumour::Alive(announcement) => self.hear_alive(announcement, now),
-            Rumour::Suspect { id, incarnation, from } => self.hear_suspect(id, incarnation, from, now),
-            Rumour::Dead { id, incarnation } => self.hear_end(id, incarnation, Status::Dead, now),
-            Rumour::Left { id, incarnation } => self.hear_end(id, incarnation, Status::Left, now),
-            Rumour::Removed { id, incarnation } => self.hear_end(id, incarnation, Status::Removed, now),
+            Rumour::Alive(announcement) => self.apply_alive(announcement, now),
+            Rumour::Suspect { id, incarnation, from } => self.apply_suspect(id, incarnation, from, now),
+            Rumour::Dead { id, incarnation } => self.apply_departure(id, incarnation, Status::Dead, now),
+            Rumour::Left { id, incarnation } => self.apply_departure(id, incarnation, Status::Left, now),
+            Rumour::Removed { id, incarnation } => self.apply_departure(id, incarnation, Status::Removed, now),
         }
     }
 
@@ -37,16 +37,16 @@ impl Swim {
         let known = self.members.get(&id).map(|member| (member.status, member.announcement.incarnation));
         match (status, known) {
             (Status::Alive | Status::Suspect, Some((Status::Dead, at))) if at == incarnation => self.challenge(id),
-            (Status::Alive, _) => self.hear(Rumour::Alive(announcement), now),
+            (Status::Alive, _) => self.apply(Rumour::Alive(announcement), now),
             (Status::Suspect, _) => {
-                self.hear(Rumour::Alive(announcement), now);
-                self.hear(Rumour::Suspect { id, incarnation, from }, now);
+                self.apply(Rumour::Alive(announcement), now);
+                self.apply(Rumour::Suspect { id, incarnation, from }, now);
             }
             (Status::Dead, Some((known, at))) if known.is_present() && at == incarnation => self.challenge(id),
-            (Status::Dead, _) if id == self.me.id => self.hear(Rumour::Dead { id, incarnation }, now),
-            (Status::Left, _) => self.hear(Rumour::Left { id, incarnation }, now),
+            (Status::Dead, _) if id == self.me.id => self.apply(Rumour::Dead { id, incarnation }, now),
+            (Status::Left, _) => self.apply(Rumour::Left { id, incarnation }, now),
             (Status::Removed, None) if id != self.me.id => self.note_removed(announcement, now),
-            (Status::Removed, _) => self.hear(Rumour::Removed { id, incarnation }, now),
+            (Status::Removed, _) => self.apply(Rumour::Removed { id, incarnation }, now),
             (Status::Dead, _) => {}
         }
     }
@@ -68,95 +68,95 @@ impl Swim {
         self.send_with(Some(id), address, Body::Gossip, Some(Rumour::Dead { id, incarnation }));
     }
 
-    fn hear_of_me(&mut self, rumour: &Rumour, now: Instant) {
+    fn apply_to_self(&mut self, rumour: &Rumour, now: Instant) {
         match rumour {
             Rumour::Alive(other) if other.nonce == self.me.nonce => {}
             Rumour::Alive(other) => {
                 if (other.incarnation.start, other.nonce) < (self.me.incarnation.start, self.me.nonce) {
                     self.refute(other.incarnation);
-                } else if self.phase == Phase::Taking && self.outlast(other, now) {
-                    self.tell(Event::Outlasted(other.address));
+                } else if self.phase == Phase::Running && self.defend_identity(other, now) {
+                    self.emit(Event::Outlasted(other.address));
                 } else {
-                    self.end_by(Event::Superseded);
+                    self.stop(Event::Superseded);
                 }
             }
             // The highest incarnation cannot be refuted.
-            Rumour::Removed { incarnation: Incarnation::LAST, .. } => self.end_by(Event::Expelled),
+            Rumour::Removed { incarnation: Incarnation::LAST, .. } => self.stop(Event::Expelled),
             Rumour::Suspect { incarnation, .. }
             | Rumour::Dead { incarnation, .. }
             | Rumour::Left { incarnation, .. }
             | Rumour::Removed { incarnation, .. } => {
-                if *incarnation < self.me.incarnation || self.phase != Phase::Taking {
+                if *incarnation < self.me.incarnation || self.phase != Phase::Running {
                     return;
                 }
                 if incarnation.start > self.me.incarnation.start && !self.has_tenure(now) {
-                    return self.end_by(Event::Outdated(incarnation.start));
+                    return self.stop(Event::Outdated(incarnation.start));
                 }
                 self.refute(*incarnation);
-                self.spoke_up = true;
-                self.feel_worse(1);
+                self.has_refuted = true;
+                self.degrade_health(1);
             }
         }
     }
 
     /// Stops the machine with a fatal event, unless it is already leaving or stopped.
-    fn end_by(&mut self, event: Event) {
-        if self.phase == Phase::Taking {
+    fn stop(&mut self, event: Event) {
+        if self.phase == Phase::Running {
             self.phase = Phase::Superseded;
-            self.tell(event);
+            self.emit(event);
         }
     }
 
     /// Announces an incarnation above `received`. That may have a higher start count, if it came from a copy of the
     /// data directory that is no longer running.
-    fn refute(&mut self, heard: Incarnation) {
-        if self.phase == Phase::Taking {
-            self.me.incarnation = self.me.incarnation.max(heard);
-            self.speak_up();
+    fn refute(&mut self, received: Incarnation) {
+        if self.phase == Phase::Running {
+            self.me.incarnation = self.me.incarnation.max(received);
+            self.announce();
         }
     }
 
-    pub(crate) fn speak_up(&mut self) {
+    pub(crate) fn announce(&mut self) {
         self.me.incarnation = self.me.incarnation.next();
         self.gossip.add(Rumour::Alive(self.me.clone()));
     }
 
-    fn hear_alive(&mut self, heard: Announcement, now: Instant) {
-        let (id, address) = (heard.id, heard.address);
+    fn apply_alive(&mut self, received: Announcement, now: Instant) {
+        let (id, address) = (received.id, received.address);
         let event = match self.members.get(&id) {
             None if self.members.len() >= limits::MEMBERS => return,
             None => Some(Event::Joined(id)),
-            Some(known) if heard.incarnation <= known.announcement.incarnation => return,
+            Some(known) if received.incarnation <= known.announcement.incarnation => return,
             Some(known) if !known.status.is_present() => Some(Event::Joined(id)),
             Some(known) => {
                 let before = known.announcement.address;
                 if self.addresses.get(&before) == Some(&id) {
                     self.addresses.remove(&before);
                 }
-                let same = Announcement { incarnation: heard.incarnation, ..known.announcement.clone() };
+                let same = Announcement { incarnation: received.incarnation, ..known.announcement.clone() };
                 let refuted = known.status == Status::Suspect;
-                (same != heard).then_some(Event::Changed(id)).or(refuted.then_some(Event::Refuted(id)))
+                (same != received).then_some(Event::Changed(id)).or(refuted.then_some(Event::Refuted(id)))
             }
         };
         self.suspicions.remove(&id);
-        self.gossip.add(Rumour::Alive(heard.clone()));
-        let member = Member { announcement: heard, status: Status::Alive, since: now, evicted: false };
+        self.gossip.add(Rumour::Alive(received.clone()));
+        let member = Member { announcement: received, status: Status::Alive, since: now, evicted: false };
         self.members.insert(id, member);
         self.healing_is_stale = true;
         if let Some(event) = event {
             if matches!(event, Event::Joined(_)) {
                 self.prober.add(id, &mut self.rng);
             }
-            self.tell(event);
+            self.emit(event);
         }
         let taken_from = self.addresses.insert(address, id).filter(|&other| other != id);
         if let Some(other) = taken_from {
-            self.tell(Event::AddressTaken(other, id));
+            self.emit(Event::AddressTaken(other, id));
             self.suspect(other, self.me.id, now);
         }
     }
 
-    fn hear_suspect(&mut self, id: NodeId, incarnation: Incarnation, from: NodeId, now: Instant) {
+    fn apply_suspect(&mut self, id: NodeId, incarnation: Incarnation, from: NodeId, now: Instant) {
         let Some(known) = self.members.get(&id).filter(|known| known.announcement.incarnation == incarnation) else {
             return;
         };
@@ -184,14 +184,14 @@ impl Swim {
                 let suspicion = Suspicion::new(from, others, self.config.suspicion_factor, span, now);
                 self.suspicions.insert(id, suspicion);
                 self.gossip.add(Rumour::Suspect { id, incarnation, from });
-                self.tell(Event::Suspected(id));
+                self.emit(Event::Suspected(id));
             }
-            Status::Suspect => self.hear_suspect(id, incarnation, from, now),
+            Status::Suspect => self.apply_suspect(id, incarnation, from, now),
             Status::Dead | Status::Left | Status::Removed => {}
         }
     }
 
-    fn hear_end(&mut self, id: NodeId, incarnation: Incarnation, end: Status, now: Instant) {
+    fn apply_departure(&mut self, id: NodeId, incarnation: Incarnation, end: Status, now: Instant) {
         if end == Status::Removed && incarnation == Incarnation::LAST && !self.members.contains_key(&id) {
             return self.note_expelled(id, now);
         }
@@ -219,6 +219,6 @@ impl Swim {
             _ => (Rumour::Dead { id, incarnation }, Event::Died(id)),
         };
         self.gossip.add(rumour);
-        self.tell(event);
+        self.emit(event);
     }
 }

@@ -62,7 +62,7 @@ impl Prober {
     }
 
     /// Cancels all probes in progress.
-    pub(crate) fn start_anew(&mut self, now: Instant) {
+    pub(crate) fn reset(&mut self, now: Instant) {
         self.current = None;
         self.relays.clear();
         self.next = now;
@@ -95,7 +95,7 @@ impl Swim {
         self.end_relays(now);
         match &mut self.prober.current {
             Some(probe) if probe.end <= now => self.fail_probe(now),
-            Some(probe) if probe.ask_at.is_some_and(|at| at <= now) => self.ask_others(),
+            Some(probe) if probe.ask_at.is_some_and(|at| at <= now) => self.probe_indirectly(),
             _ => {}
         }
         if self.prober.current.is_none() && self.prober.next <= now {
@@ -129,7 +129,7 @@ impl Swim {
     }
 
     /// Sends the indirect probes, and repeats the direct one.
-    fn ask_others(&mut self) {
+    fn probe_indirectly(&mut self) {
         let Some(probe) = &mut self.prober.current else { return };
         probe.ask_at = None;
         let (target, address, seq) = (probe.target, probe.address, probe.seq);
@@ -147,14 +147,14 @@ impl Swim {
         let Some(probe) = self.prober.current.take() else { return };
         // Missing nacks suggest that the problem is local.
         let silent = if probe.asked == 0 { 1 } else { probe.asked.saturating_sub(probe.nacks) };
-        self.feel_worse(silent);
+        self.degrade_health(silent);
         self.suspect(probe.target, self.me.id, now);
     }
 
     pub(crate) fn handle_ack(&mut self, seq: u64, now: Instant) {
         if self.prober.current.as_ref().is_some_and(|probe| probe.seq == seq) {
             self.prober.current = None;
-            self.feel_better();
+            self.improve_health();
             // Apply the improved local health to the current interval too.
             self.prober.next = self.prober.next.min(now + self.config.probe_interval * (self.local_health + 1));
         } else if let Some(relay) = self.prober.relays.remove(&seq) {

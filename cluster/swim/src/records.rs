@@ -111,13 +111,13 @@ impl Swim {
         let record = Record { key, version, text };
         let is_kept = self.records.merge(record.clone());
         if is_kept {
-            self.pass_on(Vec::from([record]));
+            self.forward(Vec::from([record]));
         }
         is_kept
     }
 
     /// Restores the records that an earlier process stored.
-    pub fn recall_records(&mut self, records: Vec<Record>) {
+    pub fn restore_records(&mut self, records: Vec<Record>) {
         records.into_iter().for_each(|record| _ = self.records.merge(record));
     }
 
@@ -127,22 +127,22 @@ impl Swim {
     }
 
     /// Merges received records, and forwards the new ones.
-    pub(crate) fn hear_records(&mut self, mut records: Vec<Record>) {
+    pub(crate) fn merge_records(&mut self, mut records: Vec<Record>) {
         let own = Key::Node(self.me.id);
-        let said = String::from(self.records.text(&own));
+        let own_text = String::from(self.records.text(&own));
         records.retain(|record| self.records.merge(record.clone()));
         if !records.is_empty() {
-            self.pass_on(records);
+            self.forward(records);
         }
-        self.put_record(own, said);
+        self.put_record(own, own_text);
     }
 
-    fn pass_on(&mut self, news: Vec<Record>) {
-        self.tell(Event::Recorded);
+    fn forward(&mut self, updates: Vec<Record>) {
+        self.emit(Event::Recorded);
         // A large batch means that this node has just joined, and the others already have these records.
-        if news.len() <= limits::RECORDS_PASSED_ON {
+        if updates.len() <= limits::RECORDS_PASSED_ON {
             for (id, address) in self.pick(limits::RECORD_FANOUT, &[]) {
-                self.send(Some(id), address, Body::Records { records: news.clone() });
+                self.send(Some(id), address, Body::Records { records: updates.clone() });
             }
         }
     }

@@ -38,11 +38,11 @@ impl Suspicion {
 
     /// Records a confirmation. Returns true if it shortens the timeout, and so should be gossiped.
     pub(crate) fn add_witness(&mut self, from: NodeId) -> bool {
-        let is_news = self.witnesses.len() <= self.expected && !self.witnesses.contains(&from);
-        if is_news {
+        let is_new = self.witnesses.len() <= self.expected && !self.witnesses.contains(&from);
+        if is_new {
             self.witnesses.push(from);
         }
-        is_news
+        is_new
     }
 
     /// When the suspect is declared dead.

@@ -49,7 +49,7 @@ pub struct Swim {
     /// The set of addresses to retry must be recomputed.
     pub(crate) healing_is_stale: bool,
     /// This node has refuted a rumour about itself since the flag was last cleared.
-    pub(crate) spoke_up: bool,
+    pub(crate) has_refuted: bool,
     healing: Healing,
     seeds: Vec<SocketAddr>,
     remembered: Vec<Peer>,
@@ -65,7 +65,7 @@ pub struct Swim {
 /// The lifecycle of this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    Taking,
+    Running,
     Leaving,
     /// The process must exit: its identity is taken, stale or expelled.
     Superseded,
@@ -87,7 +87,7 @@ impl Swim {
             local_health: 0,
             rng,
             healing_is_stale: true,
-            spoke_up: false,
+            has_refuted: false,
             healing: Healing::default(),
             seeds: Vec::new(),
             remembered,
@@ -97,7 +97,7 @@ impl Swim {
             effects: VecDeque::new(),
             records: Records::default(),
             tenure: Tenure::new(now),
-            phase: Phase::Taking,
+            phase: Phase::Running,
         }
     }
 
@@ -150,7 +150,7 @@ impl Swim {
     pub fn set_health(&mut self, health: Health) {
         if self.me.health != health {
             self.me.health = health;
-            self.speak_up();
+            self.announce();
         }
     }
 
@@ -158,7 +158,7 @@ impl Swim {
     pub fn set_draining(&mut self, is_draining: bool) {
         if self.me.duties.is_draining != is_draining {
             self.me.duties.is_draining = is_draining;
-            self.speak_up();
+            self.announce();
         }
     }
 
@@ -178,7 +178,7 @@ impl Swim {
 
     /// Announces that this node leaves. Keep driving the machine until [`Self::has_announced_leave`].
     pub fn leave(&mut self) {
-        if self.phase == Phase::Taking {
+        if self.phase == Phase::Running {
             self.phase = Phase::Leaving;
             self.me.incarnation = self.me.incarnation.next();
             self.gossip.add(Rumour::Left { id: self.me.id, incarnation: self.me.incarnation });
@@ -199,9 +199,9 @@ impl Swim {
             Some(member) if member.status.is_present() => return false,
             Some(member) => {
                 let incarnation = if is_expelled { Incarnation::LAST } else { member.announcement.incarnation };
-                self.hear(Rumour::Removed { id, incarnation }, now);
+                self.apply(Rumour::Removed { id, incarnation }, now);
             }
-            None if is_expelled => self.hear(Rumour::Removed { id, incarnation: Incarnation::LAST }, now),
+            None if is_expelled => self.apply(Rumour::Removed { id, incarnation: Incarnation::LAST }, now),
             None => return false,
         }
         self.refresh_healing(now);
@@ -225,14 +225,14 @@ impl Swim {
             let nowhere = SocketAddr::from(([0, 0, 0, 0], 0));
             let remembered = self.remembered.iter().find(|peer| peer.id == id);
             let peer = Peer { id, address: remembered.map_or(nowhere, |peer| peer.address) };
-            self.recall_expelled(&[peer], now);
+            self.restore_expelled(&[peer], now);
             self.gossip.add(Rumour::Removed { id, incarnation: Incarnation::LAST });
-            self.tell(Event::Removed(id));
+            self.emit(Event::Removed(id));
         }
     }
 
     /// Restores the expelled nodes that an earlier process stored.
-    pub fn recall_expelled(&mut self, expelled: &[Peer], now: Instant) {
+    pub fn restore_expelled(&mut self, expelled: &[Peer], now: Instant) {
         self.members.extend(expelled.iter().map(|peer| (peer.id, Member::expelled(*peer, now))));
         self.healing_is_stale = true;
     }
@@ -247,13 +247,13 @@ impl Swim {
         if self.phase == Phase::Superseded {
             return None;
         }
-        let next = self.next_duty();
+        let next = self.next_deadline();
         if self.gossip.is_empty() { next } else { earlier(next, Some(self.next_gossip)) }
     }
 
     /// The next deadline, excluding gossip. After a quiet period the gossip deadline is in the past, which must not be
     /// mistaken for a pause of this process.
-    pub(crate) fn next_duty(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let mut next = earlier(self.prober.next_timeout(), self.healing.next_due());
         let suspicion = self.suspicions.values().map(Suspicion::deadline).min();
         next = earlier(next, suspicion);
@@ -265,7 +265,7 @@ impl Swim {
         if self.phase == Phase::Superseded {
             return;
         }
-        let late = self.next_duty().map_or(Duration::ZERO, |due| now.since(due));
+        let late = self.next_deadline().map_or(Duration::ZERO, |due| now.since(due));
         if late > self.config.probe_interval {
             self.resume_after(late, now);
         }
@@ -277,11 +277,11 @@ impl Swim {
         }
         if self.next_sync <= now {
             self.next_sync = now + self.config.sync_interval / 2 + self.jitter(self.config.sync_interval);
-            self.compare_with_somebody();
+            self.send_digest();
         }
         if self.next_housekeeping <= now {
             self.next_housekeeping = now + HOUSEKEEPING;
-            self.keep_house(now);
+            self.expire_members(now);
         }
         self.refresh_healing(now);
         for address in self.healing.due(now, self.config.heal_interval_max, &mut self.rng) {
@@ -293,9 +293,9 @@ impl Swim {
     /// Compensates for a pause of this process, so that the pause does not count against other members.
     fn resume_after(&mut self, late: Duration, now: Instant) {
         self.suspicions.values_mut().for_each(|suspicion| suspicion.extend(late));
-        self.prober.start_anew(now);
-        self.note_standstill(late, now);
-        self.feel_worse(1);
+        self.prober.reset(now);
+        self.record_pause(late, now);
+        self.degrade_health(1);
     }
 
     fn end_suspicions(&mut self, now: Instant) {
@@ -303,7 +303,7 @@ impl Swim {
             self.suspicions.iter().filter(|(_, suspicion)| suspicion.deadline() <= now).map(|(&id, _)| id).collect();
         for id in over {
             let Some(member) = self.members.get(&id) else { continue };
-            self.hear(Rumour::Dead { id, incarnation: member.announcement.incarnation }, now);
+            self.apply(Rumour::Dead { id, incarnation: member.announcement.incarnation }, now);
         }
     }
 
@@ -314,14 +314,14 @@ impl Swim {
         }
     }
 
-    fn compare_with_somebody(&mut self) {
+    fn send_digest(&mut self) {
         for (id, address) in self.pick(1, &[]) {
             self.send(Some(id), address, Body::Digest { digest: self.digest() });
         }
     }
 
-    fn keep_house(&mut self, now: Instant) {
-        self.look_for_company(now);
+    fn expire_members(&mut self, now: Instant) {
+        self.check_majority(now);
         let (grace, memory) = (self.config.eviction_grace, self.config.departure_memory);
         let mut evicted = Vec::new();
         for member in self.members.values_mut() {
@@ -341,16 +341,17 @@ impl Swim {
         self.bound(Status::Dead, limits::LOST);
         self.bound(Status::Removed, limits::REMOVED);
         self.forget_records();
-        evicted.into_iter().for_each(|id| self.tell(Event::Evicted(id)));
+        evicted.into_iter().for_each(|id| self.emit(Event::Evicted(id)));
     }
 
     /// Keeps at most `most` members with `status`, by forgetting the oldest. Expelled members are exempt.
     fn bound(&mut self, status: Status, most: usize) {
-        let thus = self.members.values().filter(|member| member.status == status && !member.is_expelled());
-        let mut thus: Vec<(Instant, NodeId)> = thus.map(|member| (member.since, member.announcement.id)).collect();
-        if thus.len() > most {
-            thus.sort_unstable();
-            for (_, id) in &thus[..thus.len() - most] {
+        let matching = self.members.values().filter(|member| member.status == status && !member.is_expelled());
+        let mut matching: Vec<(Instant, NodeId)> =
+            matching.map(|member| (member.since, member.announcement.id)).collect();
+        if matching.len() > most {
+            matching.sort_unstable();
+            for (_, id) in &matching[..matching.len() - most] {
                 self.members.remove(id);
             }
             self.healing_is_stale = true;
@@ -380,15 +381,15 @@ impl Swim {
         }
         let Message { from, address, to, body, rumours } = message;
         for rumour in rumours {
-            self.hear(rumour, now);
+            self.apply(rumour, now);
         }
         let is_own = from == self.me.id;
         if is_own || to.is_some_and(|to| to != self.me.id) {
             // The message is for a previous owner of this address, or from a process with this node's identity. Reply
             // with this node's announcement.
             if !(is_own && address == self.me.address) && self.phase != Phase::Superseded {
-                let word = Rumour::Alive(self.me.clone());
-                self.send_with(Some(from), address, Body::Gossip, Some(word));
+                let alive = Rumour::Alive(self.me.clone());
+                self.send_with(Some(from), address, Body::Gossip, Some(alive));
             }
             return;
         }
@@ -406,10 +407,10 @@ impl Swim {
                     self.send(Some(from), address, table);
                 }
             }
-            Body::Records { records } => self.hear_records(records),
+            Body::Records { records } => self.merge_records(records),
             Body::Table { reports, records, answer } => {
                 self.handle_table((from, address), reports, answer, now);
-                self.hear_records(records);
+                self.merge_records(records);
             }
         }
         self.refresh_healing(now);
@@ -422,12 +423,12 @@ impl Swim {
         answer: bool,
         now: Instant,
     ) {
-        self.spoke_up = false;
+        self.has_refuted = false;
         for report in reports {
             self.merge(report, from, now);
         }
         // Send a refutation directly, because the peer may have no other way to receive it.
-        if answer || self.spoke_up {
+        if answer || self.has_refuted {
             let table = self.table(false);
             self.send(Some(from), address, table);
         }
@@ -452,11 +453,11 @@ impl Swim {
 
     /// A hash of the present members' ids and incarnations, and of the records. It ignores suspicions.
     fn digest(&self) -> u64 {
-        let me = core::iter::once(&self.me).filter(|_| self.phase == Phase::Taking);
+        let me = core::iter::once(&self.me).filter(|_| self.phase == Phase::Running);
         let present = self.members.values().filter(|member| member.status.is_present()).map(|m| &m.announcement);
         me.chain(present).fold(self.records_digest(), |digest, one| {
-            let word = u64::from(one.incarnation.start) << 32 | u64::from(one.incarnation.word);
-            digest ^ Prng::new(one.id.0).derive(word).next_u64()
+            let incarnation = u64::from(one.incarnation.start) << 32 | u64::from(one.incarnation.word);
+            digest ^ Prng::new(one.id.0).derive(incarnation).next_u64()
         })
     }
 
@@ -470,7 +471,7 @@ impl Swim {
         let most = self.config.transmissions(self.present());
         let mut message = Message { from: self.me.id, address: self.me.address, to, body, rumours: Vec::new() };
         if !message.is_bulk() {
-            message.rumours = self.gossip.tell(first, most, limits::RUMOURS_PER_MESSAGE);
+            message.rumours = self.gossip.select(first, most, limits::RUMOURS_PER_MESSAGE);
         }
         self.effects.push_back(Effect::Send { address, message });
     }
@@ -503,21 +504,21 @@ impl Swim {
         candidates
     }
 
-    pub(crate) fn tell(&mut self, event: Event) {
+    pub(crate) fn emit(&mut self, event: Event) {
         self.effects.push_back(Effect::Event(event));
     }
 
-    pub(crate) fn feel_worse(&mut self, by: u32) {
+    pub(crate) fn degrade_health(&mut self, by: u32) {
         self.local_health = (self.local_health + by).min(limits::LOCAL_HEALTH);
     }
 
-    pub(crate) fn feel_better(&mut self) {
+    pub(crate) fn improve_health(&mut self) {
         self.local_health = self.local_health.saturating_sub(1);
     }
 
     /// Empties the gossip queue.
     #[cfg(test)]
-    pub(crate) fn forget_news(&mut self) {
+    pub(crate) fn clear_gossip(&mut self) {
         self.gossip = Gossip::default();
     }
 

@@ -19,7 +19,7 @@ use core::time::Duration;
 const PROBES: u32 = 25;
 /// A pause of more probe intervals than this resets tenure, because peers may have admitted a successor. Shorter pauses
 /// are normal on a busy machine.
-const STILL: u32 = 4;
+const PAUSE_MAX: u32 = 4;
 
 /// Tracks whether this process has tenure.
 #[derive(Debug)]
@@ -41,23 +41,23 @@ impl Tenure {
     }
 
     /// Counts a defence against the process with `nonce`. Returns false if the limit is exceeded.
-    fn insist(&mut self, nonce: u64) -> bool {
+    fn defend(&mut self, nonce: u64) -> bool {
         let before = if self.against.0 == nonce { self.against.1 } else { 0 };
         self.against = (nonce, before + 1);
-        before < limits::INSISTENCES
+        before < limits::DEFENCES
     }
 }
 
 impl Swim {
     /// Records a pause of length `late` that has just ended.
-    pub(crate) fn note_standstill(&mut self, late: Duration, now: Instant) {
-        if late > self.config.probe_interval * STILL {
+    pub(crate) fn record_pause(&mut self, late: Duration, now: Instant) {
+        if late > self.config.probe_interval * PAUSE_MAX {
             self.tenure.since = self.tenure.since.map(|_| now);
         }
     }
 
     /// Checks whether a majority is present. Evicted members do not count.
-    pub(crate) fn look_for_company(&mut self, now: Instant) {
+    pub(crate) fn check_majority(&mut self, now: Instant) {
         let is_missed = |member: &&Member| member.status == Status::Dead && !member.evicted;
         let mut missed = self.members.values().filter(is_missed).count();
         if now.since(self.tenure.started) < self.config.eviction_grace {
@@ -70,18 +70,18 @@ impl Swim {
     /// Whether this process has run long enough, without a pause, with a majority present.
     pub(crate) fn has_tenure(&self, now: Instant) -> bool {
         // Messages are handled before timeouts, so a pause may not have been recorded yet.
-        let late = self.next_duty().map_or(Duration::ZERO, |due| now.since(due));
-        late <= self.config.probe_interval * STILL && self.tenure.lasts(now, self.config.probe_interval * PROBES)
+        let late = self.next_deadline().map_or(Duration::ZERO, |due| now.since(due));
+        late <= self.config.probe_interval * PAUSE_MAX && self.tenure.lasts(now, self.config.probe_interval * PROBES)
     }
 
     /// Overrides a later process with this node's identity. Returns false if this process must yield instead.
-    pub(crate) fn outlast(&mut self, other: &Announcement, now: Instant) -> bool {
+    pub(crate) fn defend_identity(&mut self, other: &Announcement, now: Instant) -> bool {
         let start = other.incarnation.start.saturating_add(1);
-        if start == Incarnation::LAST.start || !self.has_tenure(now) || !self.tenure.insist(other.nonce) {
+        if start == Incarnation::LAST.start || !self.has_tenure(now) || !self.tenure.defend(other.nonce) {
             return false;
         }
         self.me.incarnation = Incarnation { start, word: 0 };
-        self.speak_up();
+        self.announce();
         true
     }
 }

@@ -36,7 +36,7 @@ reasons! {
     NO_SUBSCRIPTION_EXISTED = 0x11;
     /// AUTH: the exchange continues.
     CONTINUE_AUTHENTICATION = 0x18;
-    /// AUTH: start anew on a live connection.
+    /// AUTH: authenticate again on a live connection.
     RE_AUTHENTICATE = 0x19;
     /// No better code.
     UNSPECIFIED_ERROR = 0x80;

@@ -50,13 +50,13 @@ fn a_promise_and_a_vote_are_kept_before_they_are_told() {
     let promised = Ledger { promised: ballot(4, 1), ..Ledger::default() };
     let answer = Answer::Promise { ballot: ballot(4, 1), accepted: None };
     let prepare = Question::Prepare { ballot: ballot(4, 1) };
-    assert_eq!(asked(&mut machine, prepare.clone()), [Effect::Keep(promised.clone()), reply(answer.clone())]);
+    assert_eq!(asked(&mut machine, prepare.clone()), [Effect::Persist(promised.clone()), reply(answer.clone())]);
     assert_eq!(asked(&mut machine, prepare), [reply(answer)], "a question that comes again finds the same answer");
     let vote = Vote { ballot: ballot(4, 1), value: value(1) };
     let accepted = Ledger { accepted: Some(vote.clone()), ..promised };
     let answer = Answer::Accepted { ballot: ballot(4, 1) };
     let question = Question::Accept { vote };
-    assert_eq!(asked(&mut machine, question), [Effect::Keep(accepted), reply(answer)]);
+    assert_eq!(asked(&mut machine, question), [Effect::Persist(accepted), reply(answer)]);
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn a_proposer_takes_the_value_accepted_under_the_highest_number() {
     machine.handle_reply(2, Reply { from: NodeId(2), answer: promise(None) }, START);
     let vote = Vote { ballot: ours, value: value(2) };
     let found = effects(&mut machine);
-    let Effect::Keep(ledger) = &found[0] else { panic!("{found:?}") };
+    let Effect::Persist(ledger) = &found[0] else { panic!("{found:?}") };
     assert_eq!(ledger.accepted.as_ref(), Some(&vote));
     let question = Question::Accept { vote };
     assert_eq!(found[1], Effect::Ask { seat: 1, question });

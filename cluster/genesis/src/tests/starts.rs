@@ -29,7 +29,7 @@ fn one_of_three_waits_two_make_the_cluster_and_the_third_joins_it() {
     world.run(60 * SECOND);
     assert!(world.settled().is_empty());
     let waiting = world.nodes[2].machine.as_ref().expect("it runs").waiting(world.now);
-    assert_eq!((waiting.heard, waiting.seeds, waiting.is_seed), (1, 3, true));
+    assert_eq!((waiting.reachable, waiting.seeds, waiting.is_seed), (1, 3, true));
     assert_eq!(waiting.missing, [0, 1]);
     assert!(world.nodes[2].disk.promised.round == 0, "nothing is proposed to nobody");
     world.start(0);

@@ -143,7 +143,7 @@ impl World {
             }
             self.trace.push((self.now, node, effect.clone()));
             match effect {
-                Effect::Keep(ledger) => {
+                Effect::Persist(ledger) => {
                     self.nodes[node].disk = ledger;
                     self.check(node);
                 }
@@ -156,7 +156,7 @@ impl World {
                     let (to, process, seat) = self.askers[asker as usize];
                     self.send(node, to, || Event::Reply { to, process, seat, reply: reply.clone() });
                 }
-                Effect::Settled(value) => {
+                Effect::Established(value) => {
                     assert_eq!(self.nodes[node].disk.decided.as_ref(), Some(&value), "settled before it was kept");
                     self.nodes[node].settled = Some(value);
                 }

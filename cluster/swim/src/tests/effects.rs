@@ -41,7 +41,7 @@ fn node_knowing(ids: &[u64]) -> Swim {
         at(0),
     );
     while !node.gossip.is_empty() {
-        node.gossip.tell(None, 1, 9);
+        node.gossip.select(None, 1, 9);
     }
     effects(&mut node);
     node
@@ -194,28 +194,28 @@ fn a_newer_word_wins_and_of_equal_ones_the_worse() {
     let mut node = node_knowing(&[2]);
     let mut word = announcement(2, 1, 2);
     let status = |node: &Swim| node.member(NodeId(2)).map(|member| member.status);
-    let hear = |node: &mut Swim, rumour: Rumour| {
+    let apply = |node: &mut Swim, rumour: Rumour| {
         node.handle_message(message(2, Body::Gossip, vec![rumour]), at(1));
         status(node)
     };
     let (id, incarnation) = (word.id, word.incarnation);
     let newer = crate::Incarnation { start: 1, word: 1 };
     let from = NodeId(5);
-    assert_eq!(hear(&mut node, Rumour::Suspect { id, incarnation: newer, from }), Some(Status::Alive), "not heard of");
-    assert_eq!(hear(&mut node, Rumour::Suspect { id, incarnation, from }), Some(Status::Suspect));
-    assert_eq!(hear(&mut node, Rumour::Alive(word.clone())), Some(Status::Suspect));
-    assert_eq!(hear(&mut node, Rumour::Dead { id, incarnation }), Some(Status::Dead));
-    assert_eq!(hear(&mut node, Rumour::Suspect { id, incarnation, from }), Some(Status::Dead));
+    assert_eq!(apply(&mut node, Rumour::Suspect { id, incarnation: newer, from }), Some(Status::Alive), "not heard of");
+    assert_eq!(apply(&mut node, Rumour::Suspect { id, incarnation, from }), Some(Status::Suspect));
+    assert_eq!(apply(&mut node, Rumour::Alive(word.clone())), Some(Status::Suspect));
+    assert_eq!(apply(&mut node, Rumour::Dead { id, incarnation }), Some(Status::Dead));
+    assert_eq!(apply(&mut node, Rumour::Suspect { id, incarnation, from }), Some(Status::Dead));
     word.incarnation = newer;
-    assert_eq!(hear(&mut node, Rumour::Alive(word.clone())), Some(Status::Alive));
-    assert_eq!(hear(&mut node, Rumour::Dead { id, incarnation }), Some(Status::Alive));
-    assert_eq!(hear(&mut node, Rumour::Left { id, incarnation: newer }), Some(Status::Left));
-    assert_eq!(hear(&mut node, Rumour::Removed { id, incarnation: newer }), Some(Status::Removed));
-    assert_eq!(hear(&mut node, Rumour::Left { id, incarnation: newer }), Some(Status::Removed));
-    assert_eq!(hear(&mut node, Rumour::Alive(word.clone())), Some(Status::Removed), "old news do not bring it back");
+    assert_eq!(apply(&mut node, Rumour::Alive(word.clone())), Some(Status::Alive));
+    assert_eq!(apply(&mut node, Rumour::Dead { id, incarnation }), Some(Status::Alive));
+    assert_eq!(apply(&mut node, Rumour::Left { id, incarnation: newer }), Some(Status::Left));
+    assert_eq!(apply(&mut node, Rumour::Removed { id, incarnation: newer }), Some(Status::Removed));
+    assert_eq!(apply(&mut node, Rumour::Left { id, incarnation: newer }), Some(Status::Removed));
+    assert_eq!(apply(&mut node, Rumour::Alive(word.clone())), Some(Status::Removed), "old news do not bring it back");
     word.incarnation.start = 2;
     word.incarnation.word = 0;
-    assert_eq!(hear(&mut node, Rumour::Alive(word)), Some(Status::Alive));
+    assert_eq!(apply(&mut node, Rumour::Alive(word)), Some(Status::Alive));
 }
 
 #[test]

@@ -135,7 +135,7 @@ fn who_is_expelled_is_told_so_whenever_it_comes_back_and_whomever_it_asks() {
     assert_eq!(expelled, [Peer { id: NodeId(3), address: address(3) }]);
     world.kill(address(1));
     world.start(announcement(1, 2, 11), &[address(2)]);
-    world.with(1, |node, now| node.recall_expelled(&expelled, now));
+    world.with(1, |node, now| node.restore_expelled(&expelled, now));
     assert!(knows(&world, 1), "nor has who was started again");
     assert!(world.with(2, |node, now| node.remove(NodeId(77), true, now)), "nobody has met it");
     assert!(!world.with(2, |node, now| node.remove(NodeId(78), false, now)));

@@ -81,7 +81,7 @@ fn too_much_is_refused_and_what_was_taken_back_makes_room() {
         let version = Version { count: n as u64 + 1, by: 1 };
         Record { key: shared(&alloc::format!("{n:09}")), version, text: "x".into() }
     };
-    node.recall_records((0..limits::RECORDS).map(record).collect::<Vec<_>>());
+    node.restore_records((0..limits::RECORDS).map(record).collect::<Vec<_>>());
     assert!(!node.put_record(shared("one more"), "x".into()));
     assert!(node.put_record(record(5).key, String::new()));
     assert!(node.put_record(shared("one more"), "x".into()));

@@ -135,7 +135,7 @@ impl World {
             let message = Message { from, address, to: Some(NodeId(id)), body, rumours: Vec::new() };
             world.with(id, |node, now| {
                 node.handle_message(message, now);
-                node.forget_news();
+                node.clear_gossip();
             });
             // So that they do not all probe at the same moment.
             let pause = Duration::from_micros(world.rng.below(1_000_000) / count);

@@ -46,14 +46,14 @@ pub(super) fn encode(subscribe: &Subscribe<'_>, version: Version, out: &mut Vec<
 }
 
 /// Decodes the body of an UNSUBSCRIBE.
-pub(super) fn decode_end(mut body: Reader<'_>, version: Version) -> Result<Unsubscribe<'_>, DecodeError> {
+pub(super) fn decode_unsubscribe(mut body: Reader<'_>, version: Version) -> Result<Unsubscribe<'_>, DecodeError> {
     let (packet_id, properties) = decode_header(&mut body, version, PropertyOwner::Unsubscribe)?;
     let filters = UnsubscribeFilters::decode(body)?;
     Ok(Unsubscribe { packet_id, properties, filters })
 }
 
 /// Appends an UNSUBSCRIBE.
-pub(super) fn encode_end(unsubscribe: &Unsubscribe<'_>, version: Version, out: &mut Vec<u8>) {
+pub(super) fn encode_unsubscribe(unsubscribe: &Unsubscribe<'_>, version: Version, out: &mut Vec<u8>) {
     put_packet(out, PacketType::Unsubscribe.first_byte(), |out| {
         put_header(out, version, unsubscribe.packet_id, unsubscribe.properties);
         out.extend_from_slice(unsubscribe.filters.raw);
@@ -92,7 +92,7 @@ pub(super) fn encode_ack(ack: &SubAck<'_>, version: Version, out: &mut Vec<u8>) 
 }
 
 /// Decodes the body of an UNSUBACK.
-pub(super) fn decode_end_ack(mut body: Reader<'_>, version: Version) -> Result<SubAck<'_>, DecodeError> {
+pub(super) fn decode_unsuback(mut body: Reader<'_>, version: Version) -> Result<SubAck<'_>, DecodeError> {
     let (packet_id, properties) = decode_header(&mut body, version, PropertyOwner::Ack)?;
     let codes = if version == Version::V5 {
         decode_codes(body.rest(), |code| code.is_allowed_in(PacketType::UnsubAck))?
@@ -104,7 +104,7 @@ pub(super) fn decode_end_ack(mut body: Reader<'_>, version: Version) -> Result<S
 }
 
 /// Appends an UNSUBACK; 3.x gets no codes.
-pub(super) fn encode_end_ack(ack: &SubAck<'_>, version: Version, out: &mut Vec<u8>) {
+pub(super) fn encode_unsuback(ack: &SubAck<'_>, version: Version, out: &mut Vec<u8>) {
     put_packet(out, PacketType::UnsubAck.first_byte(), |out| {
         put_header(out, version, ack.packet_id, ack.properties);
         if version == Version::V5 {

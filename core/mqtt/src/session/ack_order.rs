@@ -135,7 +135,7 @@ impl Inbound {
     }
 
     /// Undoes the last [`Self::begin`], because that PUBLISH ends the session.
-    pub(super) fn take_back(&mut self) {
+    pub(super) fn undo_begin(&mut self) {
         match self.pending.pop_back() {
             Some(pending) if pending.qos2 => self.open.truncate(self.open.len() - 1),
             Some(_) => self.qos1_unfinished -= 1,
@@ -144,7 +144,7 @@ impl Inbound {
     }
 
     /// Queues an answer that changes nothing: to a duplicate, or to an identifier in use.
-    pub(super) fn answer_in_turn(&mut self, packet_id: PacketId, qos: QoS, reason: Reason) {
+    pub(super) fn queue_answer(&mut self, packet_id: PacketId, qos: QoS, reason: Reason) {
         let qos2 = qos == QoS::ExactlyOnce;
         self.push(Pending { packet_id, qos2, dup: false, counts: false, answer: Some(Answer::Send(reason)) });
     }
@@ -162,7 +162,7 @@ impl Inbound {
     }
 
     /// Records the outcome of a PUBLISH. An unknown token is ignored.
-    pub(super) fn settle(&mut self, token: PublishToken, answer: Answer) {
+    pub(super) fn complete(&mut self, token: PublishToken, answer: Answer) {
         let place = token.0.wrapping_sub(self.front) as usize;
         if let Some(pending) = self.pending.get_mut(place) {
             pending.answer.get_or_insert(answer);
@@ -258,7 +258,7 @@ impl Inbound {
     }
 
     /// Whether any publish is unacknowledged.
-    pub(super) fn is_waited_for(&self) -> bool {
+    pub(super) fn has_pending(&self) -> bool {
         !self.pending.is_empty()
     }
 
@@ -302,10 +302,10 @@ mod tests {
     fn acknowledgements_leave_in_the_order_of_the_publishes_whatever_order_they_are_settled_in() {
         let mut inbound = Inbound::default();
         let tokens: Vec<_> = (1..=3).map(|n| inbound.begin(id(n), QoS::AtLeastOnce, false)).collect();
-        inbound.settle(tokens[2], Answer::Send(Reason::SUCCESS));
-        inbound.settle(tokens[1], Answer::Send(Reason::SUCCESS));
+        inbound.complete(tokens[2], Answer::Send(Reason::SUCCESS));
+        inbound.complete(tokens[1], Answer::Send(Reason::SUCCESS));
         assert_eq!(inbound.next_ready(), None);
-        inbound.settle(tokens[0], Answer::Send(Reason::SUCCESS));
+        inbound.complete(tokens[0], Answer::Send(Reason::SUCCESS));
         let order: Vec<_> = core::iter::from_fn(|| inbound.next_ready()).map(|ready| ready.packet_id.get()).collect();
         assert_eq!(order, [1, 2, 3]);
         assert_eq!(inbound.window_used(), 0);
@@ -315,11 +315,11 @@ mod tests {
     fn a_token_settled_twice_or_unknown_changes_nothing() {
         let mut inbound = Inbound::default();
         let token = inbound.begin(id(1), QoS::AtLeastOnce, false);
-        inbound.settle(PublishToken(77), Answer::Nothing);
-        inbound.settle(token, Answer::Send(Reason::SUCCESS));
-        inbound.settle(token, Answer::Nothing);
+        inbound.complete(PublishToken(77), Answer::Nothing);
+        inbound.complete(token, Answer::Send(Reason::SUCCESS));
+        inbound.complete(token, Answer::Nothing);
         assert_eq!(inbound.next_ready().map(|ready| ready.answer), Some(Answer::Send(Reason::SUCCESS)));
-        inbound.settle(token, Answer::Nothing);
+        inbound.complete(token, Answer::Nothing);
         assert_eq!(inbound.next_ready(), None);
     }
 
@@ -328,13 +328,13 @@ mod tests {
         let mut inbound = Inbound::default();
         let token = inbound.begin(id(9), QoS::ExactlyOnce, false);
         assert!(!inbound.release(id(9)), "PUBREL ahead of PUBREC releases nothing");
-        inbound.settle(token, Answer::Send(Reason::SUCCESS));
+        inbound.complete(token, Answer::Send(Reason::SUCCESS));
         assert!(inbound.next_ready().is_some());
         assert_eq!(inbound.known(id(9), QoS::ExactlyOnce), Known::Open);
         assert!(inbound.release(id(9)));
         assert_eq!(inbound.known(id(9), QoS::ExactlyOnce), Known::New);
         let token = inbound.begin(id(9), QoS::ExactlyOnce, false);
-        inbound.settle(token, Answer::Send(Reason::QUOTA_EXCEEDED));
+        inbound.complete(token, Answer::Send(Reason::QUOTA_EXCEEDED));
         assert!(inbound.next_ready().is_some());
         assert_eq!(inbound.window_used(), 0);
     }
@@ -345,7 +345,7 @@ mod tests {
         inbound.resume(alloc::vec![4]);
         inbound.begin(id(1), QoS::ExactlyOnce, false);
         let done = inbound.begin(id(2), QoS::ExactlyOnce, false);
-        inbound.settle(done, Answer::Send(Reason::SUCCESS));
+        inbound.complete(done, Answer::Send(Reason::SUCCESS));
         assert_eq!(inbound.received_qos2(), [4, 2]);
         assert_eq!(inbound.undecided_qos2(), [(PublishToken(0), id(1))], "its fate is the driver's to add");
     }

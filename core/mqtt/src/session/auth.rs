@@ -69,7 +69,8 @@ impl Session {
                 re_auth.step = ReAuthStep::AwaitingAuth(state);
                 self.send_auth(Reason::CONTINUE_AUTHENTICATION, &method, data.as_deref(), out);
             }
-            AuthOutcome::Refused(_, why) => self.fail_because(cx, Violation::ReAuthRefused, &why, out), // [MQTT5-4.12.1-2]
+            // [MQTT5-4.12.1-2]
+            AuthOutcome::Refused(_, why) => self.fail_because(cx, Violation::ReAuthRefused, &why, out),
         }
     }
 

@@ -41,15 +41,15 @@ impl Session {
 
     /// Disconnects the client at the driver's request, and sends the reason if the protocol allows it.
     pub fn put_out(&mut self, cx: &Cx<'_>, reason: Reason, event: Event, out: &mut Outbox<'_>) {
-        let (told, event) = (event.detail.clone(), self.sign(event));
-        self.fail_with(cx, reason, &told, event, false, out);
+        let (detail, event) = (event.detail.clone(), self.attribute(event));
+        self.fail_with(cx, reason, &detail, event, false, out);
     }
 
     /// As [`Session::fail`], but first acknowledges the earlier publishes. Otherwise the client would resend them and
     /// be disconnected again, and subscribers would receive them each time.
     pub(super) fn fail_once_answered(&mut self, cx: &Cx<'_>, violation: Violation, out: &mut Outbox<'_>) {
-        if self.inbound.as_deref().is_some_and(Inbound::is_waited_for) {
-            self.last_word = Some(violation);
+        if self.inbound.as_deref().is_some_and(Inbound::has_pending) {
+            self.deferred_violation = Some(violation);
         } else {
             self.fail(cx, violation, out);
         }
@@ -65,7 +65,7 @@ impl Session {
         &mut self,
         cx: &Cx<'_>,
         reason: Reason,
-        told: &str,
+        detail: &str,
         event: Event,
         peers_fault: bool,
         out: &mut Outbox<'_>,
@@ -73,11 +73,11 @@ impl Session {
         let closed = match self.stage {
             Stage::Closed => return,
             Stage::Fresh(_) | Stage::Connecting(_) => {
-                self.send_refusal(reason, told, None, out);
+                self.send_refusal(reason, detail, None, out);
                 Closed::Refused(reason)
             }
             Stage::Connected(_) => {
-                self.send_disconnect(reason, told, None, out);
+                self.send_disconnect(reason, detail, None, out);
                 if peers_fault { Closed::Violation(reason) } else { Closed::Server(reason) }
             }
         };
@@ -98,7 +98,7 @@ impl Session {
             _ => EventKind::ProtocolError,
         };
         if let Some(version) = error.connack_version() {
-            // [MQTT-3.1.2-2] [MQTT5-3.1.2-2]: the one thing a peer of an unknown version is told.
+            // [MQTT-3.1.2-2] [MQTT5-3.1.2-2]: the only reply to a peer with an unknown version.
             let properties = Properties::default();
             let connack = ConnAck { session_present: false, reason, properties };
             encode(&Packet::ConnAck(connack), version, &mut out.wire.bytes);
@@ -109,8 +109,8 @@ impl Session {
     }
 
     /// Closes without a reply, because the first bytes belong to another protocol. `detail` is logged.
-    pub fn handle_foreign(&mut self, cx: &Cx<'_>, told: &str, out: &mut Outbox<'_>) {
-        self.event(EventKind::ProtocolError, told, out);
+    pub fn handle_foreign(&mut self, cx: &Cx<'_>, detail: &str, out: &mut Outbox<'_>) {
+        self.event(EventKind::ProtocolError, detail, out);
         self.end(cx, Ending { closed: Closed::Violation(Reason::MALFORMED_PACKET), publishes_will: false }, out);
     }
 
@@ -127,7 +127,7 @@ impl Session {
             self.expiry_s = super::handshake::clamp_expiry(&cx.tenant.settings, expiry_s);
         }
         self.event(EventKind::ByClient, "DISCONNECT", out);
-        // [MQTT-3.14.4-3] [MQTT5-3.14.4-3]: the normal way takes the will back; 0x04 and every error publish it.
+        // [MQTT-3.14.4-3] [MQTT5-3.14.4-3]: reason 0x00 discards the will; 0x04 and every error publish it.
         let publishes_will = disconnect.reason != Reason::SUCCESS;
         self.end(cx, Ending { closed: Closed::ByClient, publishes_will }, out);
     }
@@ -157,7 +157,7 @@ impl Session {
             return;
         }
         if !self.is_ending() {
-            out.event(self.sign(event));
+            out.event(self.attribute(event));
         }
         self.end(cx, Ending { closed: Closed::Transport, publishes_will: true }, out);
     }
@@ -211,7 +211,7 @@ impl Session {
     /// DISCONNECT, which only MQTT 5 has in this direction; the reason is an error [MQTT5-3.14.0-1].
     fn send_disconnect(&self, reason: Reason, detail: &str, reference: Option<&str>, out: &mut Outbox<'_>) {
         if self.version == Version::V5 {
-            self.send_explained(farewell, reason, detail, reference, out);
+            self.send_explained(disconnect_packet, reason, detail, reference, out);
         }
     }
 
@@ -304,7 +304,7 @@ const fn refusal(reason: Reason, properties: Properties<'_>) -> Packet<'_> {
     Packet::ConnAck(ConnAck { session_present: false, reason, properties })
 }
 
-const fn farewell(reason: Reason, properties: Properties<'_>) -> Packet<'_> {
+const fn disconnect_packet(reason: Reason, properties: Properties<'_>) -> Packet<'_> {
     Packet::Disconnect(Disconnect { reason, properties })
 }
 

@@ -26,7 +26,7 @@ impl Session {
         self.write_capabilities(cx, connecting, &mut block);
         let required = block.len();
         write_extras(connecting, &mut block);
-        // [MQTT5-3.2.2-20]: what is only helpful is left out if the packet would not fit the client.
+        // [MQTT5-3.2.2-20]: optional properties are omitted if the packet would not fit the client.
         self.send_success(session_present, &block, out) || self.send_success(session_present, &block[..required], out)
     }
 

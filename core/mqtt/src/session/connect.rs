@@ -67,7 +67,7 @@ impl Session {
         let Stage::Fresh(origin) = &self.stage else { return };
         let properties = &connect.properties;
         self.version = connect.version;
-        // [MQTT5-3.1.2-24]: whatever is sent from here on has to fit.
+        // [MQTT5-3.1.2-24]: every packet from here on must fit.
         self.client_packet_bytes_max = properties.maximum_packet_size().unwrap_or(0);
         self.flags.no_problem_information = properties.request_problem_information() == Some(false);
         self.flags.bridge = connect.bridge;

@@ -118,7 +118,7 @@ impl Session {
             aliases.confirm(alias, message.view.topic);
         }
         match packet_id {
-            Some(packet_id) => self.fly(cx, message, delivery, packet_id, resumes.is_none()),
+            Some(packet_id) => self.track_in_flight(cx, message, delivery, packet_id, resumes.is_none()),
             None => out.commit(delivery.seq),
         }
         if cx.tenant.settings.debug_mode {
@@ -137,7 +137,7 @@ impl Session {
 
     /// Records a sent message as in flight.
     #[inline(never)]
-    fn fly(
+    fn track_in_flight(
         &mut self,
         cx: &Cx<'_>,
         message: &mut Fanout<'_>,
@@ -214,10 +214,10 @@ impl Session {
             let queue = &mut self.outbound.get_or_insert_default().queue;
             let memory = cx.over_budget.then_some(QueueLimit::Memory);
             let Some(limit) = memory.or_else(|| queue.limit(settings, bytes)) else { return true };
-            let told = queue.overflow(limit);
+            let detail = queue.overflow(limit);
             let oldest = if settings.qos0_drop_oldest { queue.take_oldest_qos0() } else { None };
-            if let Some(told) = told {
-                self.limit_event(EventKind::Overflowed, &told, limit.setting(), out);
+            if let Some(detail) = detail {
+                self.limit_event(EventKind::Overflowed, &detail, limit.setting(), out);
             }
             let Some(oldest) = oldest else { return false };
             self.discard(cx, DropReason::Overflow, oldest.message.topic(), &oldest.delivery(), out);
@@ -263,8 +263,8 @@ impl Session {
 
     /// Logs the number of dropped messages if the queue has recovered from an overflow, or the session `ends`.
     pub(super) fn end_overflow(&mut self, ends: bool, out: &mut Outbox<'_>) {
-        if let Some(told) = self.outbound.as_deref_mut().and_then(|outbound| outbound.queue.end_overflow(ends)) {
-            self.event(EventKind::Overflowed, &told, out);
+        if let Some(detail) = self.outbound.as_deref_mut().and_then(|outbound| outbound.queue.end_overflow(ends)) {
+            self.event(EventKind::Overflowed, &detail, out);
         }
     }
 

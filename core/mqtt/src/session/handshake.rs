@@ -35,7 +35,8 @@ impl Session {
                 connecting.step = Step::AwaitingAuth(state);
                 self.send_auth(Reason::CONTINUE_AUTHENTICATION, &method, data.as_deref(), out); // [MQTT5-4.12.0-2]
             }
-            AuthOutcome::Refused(refusal, why) => self.fail_because(cx, refused(refusal), &why, out), // [MQTT5-4.12.0-4]
+            // [MQTT5-4.12.0-4]
+            AuthOutcome::Refused(refusal, why) => self.fail_because(cx, refused(refusal), &why, out),
         }
     }
 
@@ -131,7 +132,7 @@ impl Session {
         self.send_window = connecting.receive_maximum.min(settings.send_maximum).max(1);
         self.receive_maximum = settings.receive_maximum.max(1);
         self.packet_bytes_max = settings.packet_bytes_max();
-        self.flags.ends_at_excess = settings.disconnect_on_excess;
+        self.flags.disconnects_on_excess = settings.disconnect_on_excess;
         if self.version == Version::V5 {
             self.alias_max = settings.topic_alias_max;
         }
@@ -144,7 +145,7 @@ impl Session {
             return;
         }
         connecting.step = Step::Attaching;
-        // [MQTT5-3.1.2-5]: MQTT 5 may resume a session with Clean Start 0 and end it with its connection, expiry being 0.
+        // [MQTT5-3.1.2-5]: with Clean Start 0 and expiry 0, a session is resumed and ends with this connection.
         let resumes = self.version == Version::V5 && !connecting.clean_start;
         let attaches = !cx.tenant.settings.force_transient && (self.expiry_s > 0 || resumes);
         out.effects.push(if attaches {

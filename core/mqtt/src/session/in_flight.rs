@@ -154,7 +154,7 @@ impl Outbound {
     /// message.
     pub(super) fn peek_id(&mut self) -> PacketId {
         if self.free_ahead == 0 {
-            self.survey();
+            self.find_free_ids();
         }
         PacketId::new(self.next_id).expect("identifiers count from 1")
     }
@@ -166,7 +166,7 @@ impl Outbound {
     }
 
     /// Finds the next gap between identifiers in flight.
-    fn survey(&mut self) {
+    fn find_free_ids(&mut self) {
         let (first, next) = (self.first_id, self.next_id);
         let ids = IDS - first + 1;
         let ahead = |id: u16| if id >= next { id - next } else { ids - (next - id) };
@@ -225,7 +225,7 @@ impl Outbound {
                     encode(&pubrel(packet_id, Reason::SUCCESS), version, &mut wire.bytes);
                 } else {
                     let mut fanout = Fanout::new(kept.message.view(), Some(kept.message.clone()), now);
-                    let spec = spec_again(version, packet_id, awaits, kept.retain, &kept.subscription_ids);
+                    let spec = resend_spec(version, packet_id, awaits, kept.retain, &kept.subscription_ids);
                     publishes += u32::from(fanout.append(&spec, wire));
                 }
             }
@@ -280,7 +280,7 @@ pub(super) fn pubrel(packet_id: PacketId, reason: Reason) -> Packet<'static> {
     Packet::PubRel(Ack { packet_id, reason, properties: Properties::default() })
 }
 
-fn spec_again<'a>(
+fn resend_spec<'a>(
     version: Version,
     packet_id: PacketId,
     awaits: Awaits,
@@ -304,7 +304,7 @@ fn spec_again<'a>(
 mod tests {
     use super::*;
 
-    fn fly(outbound: &mut Outbound) -> u16 {
+    fn track_in_flight(outbound: &mut Outbound) -> u16 {
         let packet_id = outbound.peek_id();
         outbound.use_id();
         outbound.in_flight.push_back(InFlight { packet_id, awaits: Awaits::Acknowledgement, seq: None, kept: None });
@@ -315,24 +315,24 @@ mod tests {
     #[test]
     fn identifiers_count_up_wrap_past_zero_and_skip_those_in_flight() {
         let mut outbound = Outbound::default();
-        assert_eq!(fly(&mut outbound), 1);
+        assert_eq!(track_in_flight(&mut outbound), 1);
         outbound.start_ids_at(IDS);
-        assert_eq!(fly(&mut outbound), IDS);
-        assert_eq!(fly(&mut outbound), 2, "0 is none and 1 is in flight");
+        assert_eq!(track_in_flight(&mut outbound), IDS);
+        assert_eq!(track_in_flight(&mut outbound), 2, "0 is none and 1 is in flight");
         outbound.in_flight.clear();
         outbound.start_ids_at(0);
-        assert_eq!(fly(&mut outbound), 1);
+        assert_eq!(track_in_flight(&mut outbound), 1);
     }
 
     #[test]
     fn the_last_free_identifier_of_all_is_found() {
         let mut outbound = Outbound::default();
         for _ in 0..IDS {
-            fly(&mut outbound);
+            track_in_flight(&mut outbound);
         }
         outbound.in_flight.remove(40_000);
         assert!(outbound.has_room(IDS));
-        assert_eq!(fly(&mut outbound), 40_001);
+        assert_eq!(track_in_flight(&mut outbound), 40_001);
         outbound.validate(IDS);
     }
 }

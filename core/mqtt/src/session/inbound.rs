@@ -80,13 +80,13 @@ impl Session {
     }
 
     /// Whether exceeding the limits in CONNACK ends the session. 3.x announces no limits.
-    pub(super) fn is_held_to_limits(&self) -> bool {
-        self.flags.ends_at_excess && self.version == Version::V5
+    pub(super) fn enforces_limits(&self) -> bool {
+        self.flags.disconnects_on_excess && self.version == Version::V5
     }
 
     /// Whether a PUBLISH above Maximum Packet Size goes to [`Session::handle_oversize`] instead of ending the session.
     pub const fn passes_over_excess(&self) -> bool {
-        self.is_connected() && !self.flags.ends_at_excess
+        self.is_connected() && !self.flags.disconnects_on_excess
     }
 
     /// Refuses an oversize PUBLISH, given its header. The driver skips the rest of the packet.
@@ -115,7 +115,7 @@ impl Session {
         let settings = &cx.tenant.settings;
         self.check_features(cx, publish)?;
         let topic = match self.resolve_topic(cx, publish) {
-            Err(Violation::TopicInvalid) if !self.flags.ends_at_excess => None,
+            Err(Violation::TopicInvalid) if !self.flags.disconnects_on_excess => None,
             topic => Some(topic?),
         };
         let token = match publish.packet_id {
@@ -133,10 +133,10 @@ impl Session {
             return Ok(None);
         };
         let is_too_large = publish.payload.len() > settings.payload_bytes_max as usize;
-        let ends_here = is_too_large && self.flags.ends_at_excess;
+        let ends_here = is_too_large && self.flags.disconnects_on_excess;
         if ends_here || !self.is_within_rate(cx) {
             if let (Some(_), Some(inbound)) = (token, self.inbound.as_deref_mut()) {
-                inbound.take_back();
+                inbound.undo_begin();
             }
             return Err(if ends_here { Violation::PayloadTooLarge } else { Violation::PublishRate });
         }
@@ -215,29 +215,29 @@ impl Session {
     fn admit(&mut self, packet_id: PacketId, qos: QoS, dup: bool) -> Result<Option<PublishToken>, Violation> {
         let is_v5 = self.version == Version::V5;
         let (is_held, limit, unanswered_max) =
-            (self.is_held_to_limits(), usize::from(self.receive_maximum), self.pending_publishes_max());
+            (self.enforces_limits(), usize::from(self.receive_maximum), self.pending_publishes_max());
         let inbound = self.inbound.get_or_insert_default();
         let known = inbound.known(packet_id, qos);
-        let takes_a_place = matches!(known, Known::New | Known::Resumed);
-        if is_held && takes_a_place && inbound.window_used() >= limit {
+        let uses_quota = matches!(known, Known::New | Known::Resumed);
+        if is_held && uses_quota && inbound.window_used() >= limit {
             return Err(Violation::ReceiveMaximum); // [MQTT5-3.3.4-7]
         }
         match known {
             Known::New => {
                 // Unacknowledged publishes are resent first on a new connection [MQTT-4.4.0-1] [MQTT5-4.4.0-1], but not
                 // all clients set DUP.
-                let goes_on = self.inbox.as_deref().is_some_and(|inbox| inbox.present);
-                let dup = dup || (goes_on && inbound.may_repeat(unanswered_max));
+                let is_resumed = self.inbox.as_deref().is_some_and(|inbox| inbox.present);
+                let dup = dup || (is_resumed && inbound.may_repeat(unanswered_max));
                 return Ok(Some(inbound.begin(packet_id, qos, dup)));
             }
             Known::InProgress => {}
-            Known::Open => inbound.answer_in_turn(packet_id, qos, Reason::SUCCESS), // [MQTT-4.3.3-2] [MQTT5-4.3.3-10]
+            Known::Open => inbound.queue_answer(packet_id, qos, Reason::SUCCESS), // [MQTT-4.3.3-2] [MQTT5-4.3.3-10]
             Known::Resumed => {
                 inbound.reopen(packet_id);
-                inbound.answer_in_turn(packet_id, qos, Reason::SUCCESS);
+                inbound.queue_answer(packet_id, qos, Reason::SUCCESS);
             }
             // [MQTT5-2.2.1-3]; 3.x has no code for this, and the first PUBLISH gets an answer.
-            Known::OtherQos if is_v5 => inbound.answer_in_turn(packet_id, qos, Reason::PACKET_IDENTIFIER_IN_USE),
+            Known::OtherQos if is_v5 => inbound.queue_answer(packet_id, qos, Reason::PACKET_IDENTIFIER_IN_USE),
             Known::OtherQos => {}
         }
         Ok(None)
@@ -295,7 +295,7 @@ impl Session {
         token: Option<PublishToken>,
         out: &mut Outbox<'_>,
     ) -> Result<(), Violation> {
-        // [MQTT-3.3.5-2]: a positive acknowledgement is what 3.x leaves, short of closing.
+        // [MQTT-3.3.5-2]: 3.x allows only a positive acknowledgement or closing.
         let swallowed = Answer::Send(Reason::SUCCESS);
         let (answer, v3_answer, kind) = match denial {
             Denial::PayloadFormat if token.is_none() => return Err(Violation::PayloadFormat),
@@ -327,10 +327,10 @@ impl Session {
         if answer == Answer::Nothing {
             // The client resends only after reconnecting. The publish stays unanswered, so the connection lasts until
             // the driver closes it.
-            self.last_word = Some(Violation::TenantRate);
+            self.deferred_violation = Some(Violation::TenantRate);
             out.effects.push(Effect::Refuse(token));
         } else {
-            self.settle(cx, token, answer, out);
+            self.complete(cx, token, answer, out);
         }
         Ok(())
     }
@@ -355,12 +355,12 @@ impl Session {
                 }
             }
         };
-        self.settle(cx, token, answer, out);
+        self.complete(cx, token, answer, out);
     }
 
-    fn settle(&mut self, cx: &Cx<'_>, token: PublishToken, answer: Answer, out: &mut Outbox<'_>) {
+    fn complete(&mut self, cx: &Cx<'_>, token: PublishToken, answer: Answer, out: &mut Outbox<'_>) {
         if let Some(inbound) = self.inbound.as_deref_mut() {
-            inbound.settle(token, answer);
+            inbound.complete(token, answer);
         }
         self.flush_acknowledgements(cx, out);
     }
@@ -384,8 +384,8 @@ impl Session {
                 self.event(if ready.qos2 { EventKind::PubReced } else { EventKind::PubAcked }, "", out);
             }
         }
-        if !self.inbound.as_deref().is_some_and(|inbound| inbound.is_waited_for())
-            && let Some(violation) = self.last_word.take()
+        if !self.inbound.as_deref().is_some_and(|inbound| inbound.has_pending())
+            && let Some(violation) = self.deferred_violation.take()
         {
             self.fail(cx, violation, out);
         }

@@ -13,8 +13,10 @@
 //!
 //! # States
 //! ```text
-//! Fresh ──CONNECT──► Connecting: Authenticating ⇄ AwaitingAuth ─► Identifying ─► Registering ─► Attaching ──CONNACK──► Connected
-//!   └──────────────────────┴── refusal, DISCONNECT, close ──────────────────────────────────────────────► Closed ◄──────┘
+//! Fresh ──CONNECT──► Connecting ──CONNACK──► Connected
+//!   └────────────────────┴───────────────────────┴── refusal, DISCONNECT, close ──► Closed
+//!
+//! Connecting: Authenticating ⇄ AwaitingAuth ─► Identifying ─► Registering ─► Attaching
 //! ```
 //!
 //! # Invariants
@@ -110,7 +112,7 @@ pub struct Session {
     version: Version,
     flags: Flags,
     /// A deferred violation. Reading has stopped, and the session fails once the earlier publishes are answered.
-    last_word: Option<Violation>,
+    deferred_violation: Option<Violation>,
 }
 
 /// The session's boolean state.
@@ -131,7 +133,7 @@ struct Flags {
     /// The client wants no reason strings [MQTT5-3.1.2-29].
     no_problem_information: bool,
     /// A client that exceeds the announced limits is disconnected.
-    ends_at_excess: bool,
+    disconnects_on_excess: bool,
 }
 
 /// The session's lifecycle stage.
@@ -187,7 +189,7 @@ impl Session {
             keep_alive_s: 0,
             version: Version::V311,
             flags: Flags::default(),
-            last_word: None,
+            deferred_violation: None,
         }
     }
 
@@ -276,7 +278,7 @@ impl Session {
             Stage::Fresh(_) => true,
             Stage::Connecting(connecting) => connecting.awaits_client(),
             Stage::Connected(_) => {
-                self.last_word.is_none()
+                self.deferred_violation.is_none()
                     && !self.requests.as_ref().is_some_and(|requests| requests.is_full())
                     && !self.inbound.as_ref().is_some_and(|inbound| inbound.is_full(self.pending_publishes_max()))
             }
@@ -410,11 +412,11 @@ impl Session {
     }
 
     fn event_of(&self, kind: EventKind, detail: &str) -> Event {
-        self.sign(Event::of(kind, None, detail))
+        self.attribute(Event::of(kind, None, detail))
     }
 
     /// Adds the client or connection to `event`.
-    fn sign(&self, event: Event) -> Event {
+    fn attribute(&self, event: Event) -> Event {
         let stranger = match &self.stage {
             _ if self.client.is_some() => return Event { client: self.client.clone(), ..event },
             Stage::Fresh(origin) => Stranger { peer: origin.peer, listener: origin.listener, ..Stranger::default() },

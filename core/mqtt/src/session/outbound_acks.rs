@@ -21,7 +21,8 @@ impl Session {
     /// PUBREC: releases a QoS 2 message, or ends its delivery if the client refuses it.
     pub(super) fn handle_pubrec(&mut self, cx: &Cx<'_>, ack: &Ack<'_>, out: &mut Outbox<'_>) {
         match self.awaited(ack.packet_id) {
-            Some((at, Awaits::Receipt)) if ack.reason.is_error() => self.finish_delivery(cx, at, out), // [MQTT5-4.4.0-2]
+            // [MQTT5-4.4.0-2]
+            Some((at, Awaits::Receipt)) if ack.reason.is_error() => self.finish_delivery(cx, at, out),
             Some((at, Awaits::Receipt)) if self.is_held_first(at) => self.hold_delivery(at, out),
             Some((_, Awaits::Nothing)) => {}
             Some((at, Awaits::Receipt | Awaits::Completion)) => self.release_delivery(cx, at, ack.packet_id, out),

@@ -4,7 +4,7 @@
 //! messages are skipped until the permission returns. A member of a shared group does leave the group meanwhile, or it
 //! would take messages from the other members.
 
-use super::subscriptions::{Subscription, take_apart};
+use super::subscriptions::{Subscription, split_filter};
 use super::{Cx, Effect, Outbox, Session, Violation};
 use bifro_core::event::EventKind;
 use bifro_core::plugin::Verdict;
@@ -31,7 +31,7 @@ impl Session {
     pub(super) fn recheck_subscriptions(&mut self, cx: &Cx<'_>, out: &mut Outbox<'_>) {
         let Some(mut table) = self.subscriptions.take() else { return };
         for subscription in table.iter_mut() {
-            let (filter, group) = take_apart(&subscription.full);
+            let (filter, group) = split_filter(&subscription.full);
             let verdict = self.subscribe_verdict(cx, filter);
             let was_checked = subscription.options.check_deliveries;
             subscription.options.check_deliveries = verdict != Verdict::Allowed;
@@ -57,7 +57,7 @@ impl Session {
     pub(super) fn rejoin_groups(&mut self, cx: &Cx<'_>, out: &mut Outbox<'_>) {
         let Some(table) = self.subscriptions.take() else { return };
         for Subscription { full, options, .. } in table.iter().filter(|one| one.options.check_deliveries) {
-            let (filter, group) = take_apart(full);
+            let (filter, group) = split_filter(full);
             if group.is_some() && self.subscribe_verdict(cx, filter) != Verdict::Partly {
                 let (token, full, filter, options) = (self.take_token(), full.clone(), filter.into(), *options);
                 out.effects.push(Effect::Subscribe { token, full, filter, group, options, replaces: true });

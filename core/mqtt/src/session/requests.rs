@@ -14,7 +14,7 @@ use bifro_core::event::EventKind;
 use bifro_core::ports::{RetainedRest, SubOptions};
 use bifro_core::settings::Resource;
 
-use super::subscriptions::take_apart;
+use super::subscriptions::split_filter;
 
 /// The driver stops reading at this many unanswered SUBSCRIBEs and UNSUBSCRIBEs.
 const PENDING_MAX: usize = 8;
@@ -154,7 +154,7 @@ impl Session {
         let is_v5 = self.version == Version::V5;
         let mut codes = request.codes.clone();
         if !is_v5 {
-            // [MQTT-3.9.3-2]: 3.1.1 knows one failure. 3.1 knows none, but no success would be true.
+            // [MQTT-3.9.3-2]: 3.1.1 has one failure code. 3.1 has none, but a success code would be wrong.
             codes.iter_mut().filter(|code| **code >= 0x80).for_each(|code| *code = 0x80);
         }
         let codes: &[u8] = if request.unsubscribes && !is_v5 { &[] } else { &codes };
@@ -174,7 +174,7 @@ impl Session {
         }
         let Some(requests) = self.requests.as_deref_mut() else { return };
         let Some(Unfinished { token, full, rest }) = requests.unfinished.pop_front() else { return };
-        out.effects.push(Effect::FindRetained { token, filter: take_apart(&full).0.into(), rest: Some(rest) });
+        out.effects.push(Effect::FindRetained { token, filter: split_filter(&full).0.into(), rest: Some(rest) });
         requests.lookups.insert(token, full);
     }
 
@@ -195,7 +195,7 @@ impl Session {
             return out.event(event.on(&filter.full).because_of(rate.setting()));
         }
         let token = self.take_token();
-        out.effects.push(Effect::FindRetained { token, filter: take_apart(&filter.full).0.into(), rest: None });
+        out.effects.push(Effect::FindRetained { token, filter: split_filter(&filter.full).0.into(), rest: None });
         self.requests.get_or_insert_default().lookups.insert(token, filter.full);
     }
 }

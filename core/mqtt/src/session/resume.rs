@@ -43,8 +43,9 @@ impl Session {
         {
             self.aliases.get_or_insert_default().outbound = Some(outbound);
         }
-        let told = self.send_connack(cx, &connecting, present, out); // [MQTT-3.2.2-1] [MQTT-3.2.2-2] [MQTT-3.2.2-3] [MQTT5-3.2.2-2]
-        if !told {
+        // [MQTT-3.2.2-1] [MQTT-3.2.2-2] [MQTT-3.2.2-3] [MQTT5-3.2.2-2]
+        let is_sent = self.send_connack(cx, &connecting, present, out);
+        if !is_sent {
             self.will = None; // as above
             return self.fail(cx, Violation::ConnAckTooLarge, out);
         }

@@ -152,7 +152,7 @@ impl Subscriptions {
 }
 
 /// Splits a full filter into the filter without prefix, and the group.
-pub(super) fn take_apart(full: &str) -> (&str, Option<GroupName>) {
+pub(super) fn split_filter(full: &str) -> (&str, Option<GroupName>) {
     match ParsedFilter::parse(full, &HARD_LIMITS) {
         Ok(parsed) => (parsed.filter, group_of(&parsed)),
         // Unreachable, because the filter was parsed at SUBSCRIBE. Treating it as a plain filter is harmless.

@@ -41,11 +41,11 @@ impl Session {
         (self.keep_alive_s > 0).then(|| self.last_packet_at + keep_alive + keep_alive / 2)
     }
 
-    /// Recomputes the credentials' expiry with `reckon` after a wall-clock step. Returns false if they do not expire.
-    pub fn reckon_credentials(&mut self, reckon: impl FnOnce(Instant) -> Instant) -> bool {
+    /// Recomputes the credentials' expiry with `convert` after a wall-clock step. Returns false if they do not expire.
+    pub fn reckon_credentials(&mut self, convert: impl FnOnce(Instant) -> Instant) -> bool {
         let Some(client) = &mut self.client else { return false };
         let Some(before) = client.expires_at else { return false };
-        *client = Arc::new(ClientInfo { expires_at: Some(reckon(before)), ..ClientInfo::clone(client) });
+        *client = Arc::new(ClientInfo { expires_at: Some(convert(before)), ..ClientInfo::clone(client) });
         true
     }
 
@@ -64,7 +64,7 @@ impl Session {
             return;
         };
         if out.congested {
-            outbound.resend_at = Some(cx.now + rule.after); // what is on its way need not be sent twice
+            outbound.resend_at = Some(cx.now + rule.after); // the first copy may still be unsent
             return;
         }
         let sent = outbound.resend(cx.now, rule, self.version, out.wire);

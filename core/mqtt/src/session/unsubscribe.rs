@@ -2,7 +2,7 @@
 //! [MQTT5-3.10.4-4].
 
 use super::requests::Request;
-use super::subscriptions::take_apart;
+use super::subscriptions::split_filter;
 use super::{Cx, Effect, Outbox, Session, Token};
 use crate::packet::Unsubscribe;
 use crate::reason::Reason;
@@ -70,7 +70,7 @@ impl Session {
     pub(super) fn end_subscription(&mut self, cx: &Cx<'_>, full: &str, out: &mut Outbox<'_>) -> bool {
         let Some(subscription) = self.drop_subscription(cx, full) else { return false };
         let token = self.take_token();
-        let (filter, group) = take_apart(full);
+        let (filter, group) = split_filter(full);
         let filter: Box<str> = filter.into();
         out.effects.push(Effect::Unsubscribe { token, full: subscription.full, filter, group });
         true

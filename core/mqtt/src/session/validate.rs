@@ -14,7 +14,7 @@ impl Session {
             inbound.validate();
             let limit = usize::from(self.receive_maximum);
             assert!(
-                !self.is_held_to_limits() || inbound.window_used() <= limit,
+                !self.enforces_limits() || inbound.window_used() <= limit,
                 "no more is taken on than Receive Maximum"
             );
         }
@@ -30,8 +30,11 @@ impl Session {
         match self.stage {
             Stage::Connected(_) => {
                 assert!(self.client.is_some(), "a connected session knows its client");
-                let is_answering = self.inbound.as_deref().is_some_and(Inbound::is_waited_for);
-                assert!(self.last_word.is_none() || is_answering, "a session ends when its publishes are answered");
+                let is_answering = self.inbound.as_deref().is_some_and(Inbound::has_pending);
+                assert!(
+                    self.deferred_violation.is_none() || is_answering,
+                    "a session ends when its publishes are answered"
+                );
             }
             Stage::Closed => {
                 assert!(!self.flags.holds_connection, "a closed session holds no connection of its tenant");

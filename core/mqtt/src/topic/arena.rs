@@ -38,35 +38,35 @@ impl<T> Arena<T> {
     ///
     /// # Panics
     /// At 2^32 - 1 items, far beyond the memory of a machine.
-    pub(super) fn insert(&mut self, thing: T) -> u32 {
+    pub(super) fn insert(&mut self, item: T) -> u32 {
         self.len += 1;
         if self.free == NONE {
             let id = u32::try_from(self.slots.len()).ok().filter(|&id| id != NONE);
-            self.slots.push(Slot::Used(thing));
+            self.slots.push(Slot::Used(item));
             return id.expect("an arena holds fewer than 2^32 - 1 things");
         }
         let id = self.free;
         let slot = &mut self.slots[id as usize];
         let Slot::Free { next } = *slot else { unreachable!("slot {id} is on the free list and used") };
         self.free = next;
-        *slot = Slot::Used(thing);
+        *slot = Slot::Used(item);
         id
     }
 
     /// Removes an item. Its id may be reused.
     pub(super) fn remove(&mut self, id: u32) -> T {
         let slot = core::mem::replace(&mut self.slots[id as usize], Slot::Free { next: self.free });
-        let Slot::Used(thing) = slot else { unreachable!("slot {id} is freed twice") };
+        let Slot::Used(item) = slot else { unreachable!("slot {id} is freed twice") };
         self.free = id;
         self.len -= 1;
-        thing
+        item
     }
 
     /// Ids and items, by id.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u32, &T)> {
         // The cast is exact: `insert` has given the id as a u32.
         self.slots.iter().enumerate().filter_map(|(id, slot)| match slot {
-            Slot::Used(thing) => Some((id as u32, thing)),
+            Slot::Used(item) => Some((id as u32, item)),
             Slot::Free { .. } => None,
         })
     }
@@ -77,7 +77,7 @@ impl<T> Index<u32> for Arena<T> {
 
     fn index(&self, id: u32) -> &T {
         match &self.slots[id as usize] {
-            Slot::Used(thing) => thing,
+            Slot::Used(item) => item,
             Slot::Free { .. } => unreachable!("slot {id} is free"),
         }
     }
@@ -86,7 +86,7 @@ impl<T> Index<u32> for Arena<T> {
 impl<T> IndexMut<u32> for Arena<T> {
     fn index_mut(&mut self, id: u32) -> &mut T {
         match &mut self.slots[id as usize] {
-            Slot::Used(thing) => thing,
+            Slot::Used(item) => item,
             Slot::Free { .. } => unreachable!("slot {id} is free"),
         }
     }

@@ -36,7 +36,7 @@ pub(super) fn first_candidate(filter: &str, target: &mut String) {
 pub(super) fn step(filter: &str, topic: &str, target: &mut String) -> Step {
     if topic.starts_with('$') && starts_with_wildcard(filter) {
         target.clear();
-        target.push('%'); // the byte after $: behind all topics hidden from wildcards [MQTT-4.7.2-1] [MQTT5-4.7.2-1]
+        target.push('%'); // the byte after $: skips the hidden topics [MQTT-4.7.2-1] [MQTT5-4.7.2-1]
         return Step::Seek;
     }
     let (mut start, mut rest, mut plus_end) = (0, filter, None);
@@ -58,7 +58,7 @@ pub(super) fn step(filter: &str, topic: &str, target: &mut String) -> Step {
                 target.clear();
                 target.push_str(topic);
                 if plus_end == Some(end) {
-                    target.push('\0'); // between `a` and `a/…` lies `a!/…`, which `+` takes as well
+                    target.push('\0'); // `a!/…` sorts between `a` and `a/…`, and `+` matches it too
                 } else {
                     target.push('/');
                     push_literals(target, after);

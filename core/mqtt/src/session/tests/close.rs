@@ -158,8 +158,9 @@ fn a_client_that_leaves_during_authentication_never_had_a_session() {
     let mut rig = Rig::new(V5);
     rig.shows_events = true;
     rig.feed(&Packet::Connect(connect(V5)));
-    let farewell = Packet::Disconnect(Disconnect { reason: Reason::SUCCESS, properties: Properties::default() });
-    assert_eq!(rig.feed(&farewell), ["event enhanced_auth_abort_by_client", "close ByClient"]);
+    let disconnect_packet =
+        Packet::Disconnect(Disconnect { reason: Reason::SUCCESS, properties: Properties::default() });
+    assert_eq!(rig.feed(&disconnect_packet), ["event enhanced_auth_abort_by_client", "close ByClient"]);
 }
 
 #[test]
