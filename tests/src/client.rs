@@ -258,6 +258,8 @@ impl Client {
                         return None;
                     }
                 }
+                // A read with a timeout is not restarted after a signal, such as the SIGCHLD of another test's child.
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(_) => return Some(None),
             }
         }
