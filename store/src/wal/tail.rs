@@ -42,7 +42,11 @@ pub(super) fn mend(dir: &Path, each_record: bool, note: &Note) -> Result<(), Ope
         let synced = if each_record { Synced::EachRecord } else { Synced::Bytes(0) };
         mend_file(path, *number, synced).map_err(failed)??;
     }
-    if let Some((number, path)) = files(dir, ".rewrite").map_err(failed)?.last_key_value() {
+    let rewritten = files(dir, ".rewrite").map_err(failed)?;
+    if let Some(gap) = last_gap(&rewritten) {
+        report_missing(".rewrite", gap);
+    }
+    if let Some((number, path)) = rewritten.last_key_value() {
         let synced = Synced::Bytes(note.known().synced_of(*number));
         let length = mend_file(path, *number, synced).map_err(failed)??;
         // A process that was killed may have written more than it has synced, and the engine relies on all of it from here on.
@@ -61,20 +65,28 @@ fn files(dir: &Path, ending: &str) -> io::Result<BTreeMap<u64, PathBuf>> {
 /// The engine reads no files from before a gap. There are such after a crash, since it deletes newer ones while it keeps older ones to use them
 /// again: those go. If others are missing, somebody must know.
 fn leave_out(appended: &BTreeMap<u64, PathBuf>, known: &Known) -> io::Result<()> {
-    let numbers = || appended.keys().copied();
-    let Some((before, after)) = numbers().zip(numbers().skip(1)).rfind(|(one, next)| one + 1 < *next) else {
-        return Ok(());
-    };
+    let Some((before, after)) = last_gap(appended) else { return Ok(()) };
     if known.is_deleted(after - 1) {
         return appended.range(..=before).try_for_each(|(_, path)| std::fs::remove_file(path));
     }
+    report_missing(".raftlog", (before, after));
+    Ok(())
+}
+
+/// The numbers of the files on either side of the last gap.
+fn last_gap(files: &BTreeMap<u64, PathBuf>) -> Option<(u64, u64)> {
+    let numbers = || files.keys().copied();
+    numbers().zip(numbers().skip(1)).rfind(|(one, next)| one + 1 < *next)
+}
+
+fn report_missing(extension: &str, (before, after): (u64, u64)) {
     tracing::error!(
+        extension,
         from = before + 1,
         to = after - 1,
-        "files of the log are missing, and what older ones hold is left out: if this node lacks anything now, restore them, or remove its data and \
-            let its peers repair it"
+        "files of the log are missing, and what older ones hold is left out: if this node lacks anything now, \
+            restore them, or remove its data and let its peers repair it"
     );
-    Ok(())
 }
 
 /// The length of the file when it is as it should be. The outer error is the system's.
