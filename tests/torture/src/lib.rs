@@ -18,6 +18,7 @@ pub mod links;
 pub mod model;
 pub mod payload;
 pub mod plan;
+pub mod scenario;
 pub mod seat;
 pub mod served;
 pub mod step;

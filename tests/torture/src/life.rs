@@ -1,6 +1,6 @@
 //! The life of a directory, seen from outside: one process after the other, each judged by how it ends.
 
-use crate::disk::{self, Fault};
+use crate::disk::{self, Fault, Faults, Target};
 use crate::plan::{Life, Options};
 use crate::step::{REFUSED, WRONG};
 use bifro_store::fatal;
@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 
 /// After this a process that does not end is killed, and wrong.
 const STEP_MAX: Duration = Duration::from_secs(120);
+/// The limit for a scenario, which bounds its own waits and takes longer on a busy machine.
+const SCENARIO_MAX: Duration = Duration::from_secs(600);
 
 /// What happened in some lives.
 #[derive(Clone, Copy, Debug, Default)]
@@ -74,9 +76,9 @@ impl fmt::Display for Violation {
 }
 
 /// Waits for the end; kills what does not come to one.
-fn wait(child: &mut Child) -> std::io::Result<Option<ExitStatus>> {
+fn wait(child: &mut Child, timeout: Duration) -> std::io::Result<Option<ExitStatus>> {
     let begun = Instant::now();
-    while begun.elapsed() < STEP_MAX {
+    while begun.elapsed() < timeout {
         if let Some(status) = child.try_wait()? {
             return Ok(Some(status));
         }
@@ -88,9 +90,12 @@ fn wait(child: &mut Child) -> std::io::Result<Option<ExitStatus>> {
 }
 
 /// Whether a process with this fault may end so.
-fn is_right(fault: Fault, status: ExitStatus, said: &str) -> bool {
+fn is_right(Faults { fault, target, .. }: Faults, status: ExitStatus, said: &str) -> bool {
     match (fault, status.code()) {
         (_, Some(0 | disk::EXIT_CODE)) => true,
+        // fjall itself reports only that it is poisoned.
+        (Fault::Broken(_), Some(fatal::EXIT_CODE)) if target == Target::Worker => said.contains("Input/output error"),
+        (Fault::Flaky(libc::EIO), Some(fatal::EXIT_CODE)) => true,
         (Fault::Broken(_), Some(fatal::EXIT_CODE | REFUSED)) => true,
         // It may meet the full disk before it has started.
         (Fault::Full(..), Some(REFUSED)) => true,
@@ -116,6 +121,7 @@ pub fn live(
 ) -> Result<(), Box<Violation>> {
     let life = Life::new(seed, options);
     tally.lives += 1;
+    let timeout = if life.scenario.is_some() { SCENARIO_MAX } else { STEP_MAX };
     let mut before = None;
     for number in 0..life.steps {
         if Instant::now() >= until {
@@ -128,8 +134,9 @@ pub fn live(
         command.args(options.arguments());
         let mut child =
             command.stderr(File::create(&said).expect("a file for what it says")).spawn().expect("a process");
-        let status = wait(&mut child).expect("a child can be waited for");
-        let fault = life.step(number).faults.fault;
+        let status = wait(&mut child, timeout).expect("a child can be waited for");
+        let faults = life.step(number).faults;
+        let fault = faults.fault;
         tally.starts += 1;
         match (fault, status.and_then(|status| status.code())) {
             (_, Some(0)) => tally.orderly += 1,
@@ -137,9 +144,9 @@ pub fn live(
             (Fault::PowerCut, _) => tally.power_cuts += 1,
             _ => {}
         }
-        tally.troubles += u64::from(matches!(fault, Fault::Full(..) | Fault::Broken(_)));
+        tally.troubles += u64::from(matches!(fault, Fault::Full(..) | Fault::Broken(_) | Fault::Flaky(_)));
         let said = String::from_utf8_lossy(&std::fs::read(&said).unwrap_or_default()).trim().to_owned();
-        if !status.is_some_and(|status| is_right(fault, status, &said)) {
+        if !status.is_some_and(|status| is_right(faults, status, &said)) {
             let how = match status {
                 None => "it does not end".to_owned(),
                 Some(status) if status.code() == Some(WRONG) => "wrong".to_owned(),

@@ -2,11 +2,12 @@
 
 use crate::disk::{Directories, Fault, Faults, Target};
 use crate::payload::Kind;
+use crate::scenario::Scenario;
 use bifro_core::rng::Prng;
 use bifro_store::host::{Replication, StoreConfig};
 use bifro_store::kv::{FjallConfig, SpaceLimits};
 use bifro_store::wal::{Durability, WalConfig};
-use clap::Args;
+use clap::{Args, ValueEnum};
 use std::time::Duration;
 
 /// What a seed does not decide.
@@ -22,6 +23,9 @@ pub struct Options {
     /// Every fault meets one of the first syncs of these files, and processes are short: rare moments come often
     #[arg(long)]
     pub aim: Option<Target>,
+    /// Run only this scenario
+    #[arg(long, conflicts_with_all = ["aim", "nodes"])]
+    pub scenario: Option<Scenario>,
 }
 
 impl Options {
@@ -29,7 +33,11 @@ impl Options {
     pub fn arguments(&self) -> Vec<String> {
         let aim = self.aim.map(|aim| format!("--aim={aim:?}").to_lowercase());
         let strict = self.strict.then(|| "--strict".to_owned());
-        [Some(format!("--nodes={}", self.nodes)), strict, aim].into_iter().flatten().collect()
+        let workload = match self.scenario.and_then(|scenario| scenario.to_possible_value()) {
+            Some(scenario) => format!("--scenario={}", scenario.get_name()),
+            None => format!("--nodes={}", self.nodes),
+        };
+        [Some(workload), strict, aim].into_iter().flatten().collect()
     }
 }
 
@@ -42,6 +50,8 @@ pub struct Life {
     pub nodes: usize,
     /// See [`Options::aim`].
     pub aim: Option<Target>,
+    /// Replaces the random work and its faults.
+    pub scenario: Option<Scenario>,
     /// Ranges that are stored.
     pub ranges: usize,
     /// Clients that use the ranges through the services; if there are none, batches go straight to the hosts.
@@ -79,7 +89,7 @@ pub struct Step {
     pub seed: u64,
 }
 
-fn pick<T: Copy>(rng: &mut Prng, of: &[T]) -> T {
+pub(crate) fn pick<T: Copy>(rng: &mut Prng, of: &[T]) -> T {
     of[rng.below(of.len() as u64) as usize]
 }
 
@@ -89,8 +99,9 @@ impl Life {
         let mut rng = Prng::new(seed).derive(1);
         let second = if options.strict { Directories::Strict } else { Directories::Journal };
         let log_file_bytes = pick(&mut rng, &[32 << 10, 128 << 10, 512 << 10, 2 << 20, 8 << 20]);
-        Self {
+        let life = Self {
             seed,
+            scenario: options.scenario,
             nodes: options.nodes,
             aim: options.aim,
             ranges: 2 + rng.below(9) as usize,
@@ -103,6 +114,10 @@ impl Life {
             overlay_bytes: pick(&mut rng, &[8 << 10, 64 << 10, 512 << 10, 4 << 20]),
             memtable_bytes: pick(&mut rng, &[64 << 10, 1 << 20, 16 << 20]),
             clients: if options.nodes == 1 && seed.is_multiple_of(3) { 3 + rng.below(40) as usize } else { 0 },
+        };
+        match options.scenario {
+            Some(scenario) => scenario.adapt(life),
+            None => life,
         }
     }
 
@@ -162,11 +177,14 @@ impl Life {
         let at_sync = rng.below(3) > 0;
         let calls_max = match target {
             Target::Any | Target::Append => batches,
-            Target::Rewrite | Target::Journal | Target::Tables => 40,
+            Target::Rewrite | Target::Journal | Target::Tables | Target::Worker => 40,
         };
         let after = 1 + rng.below(if at_sync { calls_max } else { 4 * calls_max });
         let faults = Faults { target, at_sync, after, fault };
         let (shards, seed) = (1 + rng.below(3) as usize, rng.next_u64());
+        if let Some(scenario) = self.scenario {
+            return Step { shards: 1, rounds: 1, batches, faults: scenario.faults(&mut rng), seed };
+        }
         if let Some(target) = self.aim {
             let syncs = if matches!(target, Target::Any | Target::Append) { 60 } else { 6 };
             let faults = Faults { target, at_sync: true, after: 1 + rng.below(syncs), fault };

@@ -53,7 +53,9 @@ struct Owned {
 /// The thread's state.
 pub struct Seat<'a> {
     shared: &'a Shared,
-    host: Host,
+    pub(crate) host: Host,
+    /// How far the host's clock is ahead of real time.
+    pub(crate) skipped: Duration,
     links: Option<Links>,
     ranges: BTreeMap<RangeId, Owned>,
     rng: Prng,
@@ -90,7 +92,7 @@ impl<'a> Seat<'a> {
             (id_of(number), Owned { number, model: shared.empty(number), loaded, is_led: false, held })
         };
         let ranges = ranges.iter().map(owned).collect();
-        Self { shared, host, links, ranges, rng, began, busy: (Vec::new(), 0) }
+        Self { shared, host, skipped: Duration::ZERO, links, ranges, rng, began, busy: (Vec::new(), 0) }
     }
 
     /// Works until it is over.
@@ -100,30 +102,42 @@ impl<'a> Seat<'a> {
     pub fn run(&mut self, node: &Node) -> Result<(), String> {
         self.host.recover(node, time(self.began));
         while !self.shared.is_over.load(Ordering::Relaxed) {
-            let now = time(self.began);
-            for (from, frame) in self.links.iter().flat_map(Links::arrived) {
-                self.host.receive(now, from, &frame).map_err(|error| error.to_string())?;
-            }
-            self.host.poll(now);
-            self.release();
-            self.hear()?;
-            let worked = self.work();
-            self.move_about(now);
-            self.host.end_turn(now);
-            self.release();
-            if let Some(links) = &self.links {
-                self.host.take_frames().for_each(|(to, frame)| links.send(to, frame));
-            }
-            if !worked && self.host.is_quiet() {
+            if !self.turn(true)? && self.host.is_quiet() {
                 std::thread::park_timeout(Duration::from_millis(2));
             }
         }
         Ok(())
     }
 
-    fn hear(&mut self) -> Result<(), String> {
+    /// One turn of the host, with new batches if it `writes`. Returns whether there were any.
+    pub(crate) fn turn(&mut self, writes: bool) -> Result<bool, String> {
+        let now = time(self.began) + self.skipped;
+        for (from, frame) in self.links.iter().flat_map(Links::arrived) {
+            self.host.receive(now, from, &frame).map_err(|error| error.to_string())?;
+        }
+        self.host.poll(now);
+        self.release();
+        self.handle_changes()?;
+        let worked = writes && self.work();
+        self.move_about(now);
+        self.host.end_turn(now);
+        self.release();
+        if let Some(links) = &self.links {
+            self.host.take_frames().for_each(|(to, frame)| links.send(to, frame));
+        }
+        Ok(worked)
+    }
+
+    /// Whether every batch written so far is acknowledged.
+    pub(crate) fn is_acknowledged(&self) -> bool {
+        self.ranges.values().all(|owned| owned.held.is_empty())
+    }
+
+    fn handle_changes(&mut self) -> Result<(), String> {
         for change in self.host.take_changes() {
             match change {
+                // A scenario's spare range has no model.
+                Change::Leads { range, .. } | Change::Follows { range, .. } if !self.ranges.contains_key(&range) => {}
                 Change::Leads { range, .. } => {
                     let owned = self.ranges.get_mut(&range).expect("one of these");
                     owned.loaded.clear();

@@ -1,6 +1,6 @@
 //! One process: it opens the directory that the one before has left, compares all of it, works, and ends as its seed wants it.
 
-use crate::disk::{self, Fault, Setting};
+use crate::disk::{self, Fault, Faults, Setting};
 use crate::ledger::Ledger;
 use crate::links::Links;
 use crate::plan::{Life, Step};
@@ -10,7 +10,7 @@ use bifro_core::ids::NodeId;
 use bifro_core::rng::Prng;
 use bifro_raft::Membership;
 use bifro_store::fatal::{self, Fatal, Wake};
-use bifro_store::host::{Host, HostError, Node, NodeDir};
+use bifro_store::host::{Host, HostError, Node, NodeDir, StoreConfig};
 use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
@@ -45,10 +45,19 @@ fn chain(error: &dyn Error) -> String {
     said
 }
 
-fn open(dir: &Path, life: &Life, fatal: Fatal) -> Result<Node, HostError> {
+/// The hook through which the storage ends the process.
+pub(crate) fn exit_on_failure() -> Fatal {
+    Arc::new(|reason| {
+        // A debug assertion of raft-engine 0.4.2 that a release does not have, and nothing comes of: as good as a kill.
+        let code = if reason.contains("recycled_len <= remains_capacity") { disk::EXIT_CODE } else { fatal::EXIT_CODE };
+        end(code, &format!("the storage ends the process: {reason}"))
+    })
+}
+
+pub(crate) fn open(dir: &Path, life: &Life, config: StoreConfig, fatal: Fatal) -> Result<Node, HostError> {
     let dir = NodeDir::open(dir)?;
     let cluster = dir.alone(life.ranges as u16)?;
-    Node::open(dir, cluster, life.config(), fatal)
+    Node::open(dir, cluster, config, fatal)
 }
 
 /// Runs the step in `dir`, and returns if nothing has ended it.
@@ -63,9 +72,13 @@ pub fn run(dir: &Path, life: Life, number: u64, is_quiet: bool) {
         std::fs::create_dir_all(dir).expect("a directory that can be written to");
     }
     let ledger = Ledger::open(&dir.join("ledger"), life.writers()).expect("a directory that can be written to");
-    let (directories, faults, seed) = (life.directories, step.faults, step.seed);
+    let (directories, seed) = (life.directories, step.seed);
+    let faults = if life.scenario.is_some() { Faults::NONE } else { step.faults };
     disk::insert(Setting { root: root.clone(), aside, directories, faults, seed });
     let shared = Shared { life, ledger, compared: AtomicU64::new(0), is_over: AtomicBool::new(false) };
+    if let Some(scenario) = shared.life.scenario {
+        return scenario.run(dir, &shared, &step).unwrap_or_else(|violation| end(WRONG, &chain(&*violation)));
+    }
     for round in 1..=step.rounds {
         shared.compared.store(0, Ordering::Relaxed);
         shared.is_over.store(false, Ordering::Relaxed);
@@ -84,14 +97,11 @@ fn open_and_work(root: &Path, shared: &Shared, step: &Step, round: u64) {
             end(WRONG, "it has not started in 15 s");
         }
     });
-    let fatal: Fatal = Arc::new(|reason| {
-        // A debug assertion of raft-engine 0.4.2 that a release does not have, and nothing comes of: as good as a kill.
-        let code = if reason.contains("recycled_len <= remains_capacity") { disk::EXIT_CODE } else { fatal::EXIT_CODE };
-        end(code, &format!("the storage ends the process: {reason}"))
-    });
+    let fatal = exit_on_failure();
     let open = |number: usize| {
         let dir = root.join(number.to_string());
-        open(&dir, &shared.life, fatal.clone()).unwrap_or_else(|error| end(REFUSED, &chain(&error)))
+        open(&dir, &shared.life, shared.life.config(), fatal.clone())
+            .unwrap_or_else(|error| end(REFUSED, &chain(&error)))
     };
     let nodes: Vec<Node> = (0..shared.life.nodes).map(open).collect();
     std::thread::scope(|scope| {
@@ -138,7 +148,7 @@ fn parts<'a>(nodes: &'a [Node], life: &Life, shards: usize) -> Vec<Part<'a>> {
 }
 
 /// Wakes the calling thread.
-fn wake() -> Wake {
+pub(crate) fn wake() -> Wake {
     let thread = std::thread::current();
     Arc::new(move || thread.unpark())
 }

@@ -1,19 +1,30 @@
 //! A few lives of a few seconds, with the program itself: what `cargo test` runs of the torture.
 
+use bifro_torture::scenario::Scenario;
+use clap::ValueEnum;
 use std::process::Command;
+
+fn assert_clean(arguments: &[&str]) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_bifro-torture"));
+    command.args(arguments).args(["--minutes", "0.1", "--lives", "1", "--dir"]).arg(dir.path());
+    let run = command.output().expect("the program runs");
+    assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stdout));
+}
 
 /// Whatever ends a process, the next one has all that was acknowledged.
 #[test]
 fn nothing_acknowledged_is_lost_whatever_ends_the_process() {
-    let dir = tempfile::tempdir().expect("a directory");
     // The second goes through the services.
     for seed in ["2", "3"] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_bifro-torture"));
-        let run = command
-            .args(["--minutes", "0.1", "--seed", seed, "--lives", "1", "--dir"])
-            .arg(dir.path())
-            .output()
-            .expect("the program runs");
-        assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stdout));
+        assert_clean(&["--seed", seed]);
+    }
+}
+
+/// With this seed the backlog is spread over 16 ranges, each of which holds little.
+#[test]
+fn every_scenario_passes() {
+    for scenario in Scenario::value_variants().iter().filter_map(Scenario::to_possible_value) {
+        assert_clean(&["--seed", "1", "--scenario", scenario.get_name()]);
     }
 }

@@ -16,6 +16,8 @@ pub enum Target {
     Journal,
     /// Everything else of the base.
     Tables,
+    /// Any file that the base's background thread writes in a flush or compaction.
+    Worker,
 }
 
 impl Target {
@@ -31,7 +33,7 @@ impl Target {
         Self::Tables,
     ];
 
-    fn is(self, path: &Path) -> bool {
+    pub(super) fn is(self, path: &Path) -> bool {
         let suffix = path.extension().and_then(|suffix| suffix.to_str()).unwrap_or_default();
         match self {
             Self::Any => true,
@@ -39,6 +41,7 @@ impl Target {
             Self::Rewrite => suffix == "rewrite",
             Self::Journal => suffix == "jnl",
             Self::Tables => !["raftlog", "rewrite", "jnl"].contains(&suffix),
+            Self::Worker => std::thread::current().name() == Some("fjall:worker"),
         }
     }
 }
@@ -56,6 +59,9 @@ pub enum Fault {
     Broken(i32),
     /// For a while whatever needs room fails with this error.
     Full(i32, Duration),
+    /// One call on the target fails with this error, and the count starts over. Syncs are spared. Calls that need no
+    /// new blocks are not, as on a full copy-on-write file system.
+    Flaky(i32),
 }
 
 /// One fault and its moment.
@@ -69,6 +75,11 @@ pub struct Faults {
     pub after: u64,
     /// What.
     pub fault: Fault,
+}
+
+impl Faults {
+    /// A healthy disk.
+    pub const NONE: Self = Self { target: Target::Any, at_sync: false, after: 0, fault: Fault::None };
 }
 
 /// What a call is to do.
@@ -113,12 +124,20 @@ impl Fate {
             Fault::PowerCut => Verdict::PowerCut,
             Fault::Kill => Verdict::Kill,
             Fault::Broken(errno) if target.is(path) && (!at_sync || call == Call::Sync) => Verdict::Refuse(errno),
-            Fault::Broken(_) => Verdict::Go,
+            Fault::Flaky(errno) if target.is(path) && call != Call::Sync => {
+                self.calls = 0;
+                Verdict::Refuse(errno)
+            }
+            Fault::Broken(_) | Fault::Flaky(_) => Verdict::Go,
             Fault::Full(errno, time) => {
                 let until = *self.full_until.get_or_insert_with(|| Instant::now() + time);
                 if call == Call::Grow && Instant::now() < until { Verdict::Refuse(errno) } else { Verdict::Go }
             }
         }
+    }
+
+    pub(super) const fn is_due(&self) -> bool {
+        self.calls >= self.faults.after
     }
 
     pub(super) const fn hurry(&mut self) {

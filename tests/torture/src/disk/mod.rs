@@ -13,10 +13,12 @@ mod pages;
 mod raw;
 #[cfg(test)]
 mod tests;
+mod usage;
 
 pub use faults::{Fault, Faults, Target};
 pub use names::Directories;
 pub use raw::Answer;
+pub use usage::{free_bytes, set_capacity, used_bytes};
 
 use bifro_core::rng::Prng;
 use faults::{Call, Fate, Verdict};
@@ -57,6 +59,7 @@ struct Disk {
     /// By inode.
     unsynced: HashMap<u64, Unsynced>,
     names: Names,
+    capacity: Option<u64>,
 }
 
 static DISK: Mutex<Option<Disk>> = Mutex::new(None);
@@ -70,7 +73,7 @@ thread_local! {
 pub fn insert(setting: Setting) {
     let Setting { root, aside, directories, faults, seed } = setting;
     let (open, unsynced, names) = (HashMap::new(), HashMap::new(), Names::new(aside, directories));
-    let disk = Disk { root, fate: Fate::new(faults), rng: Prng::new(seed), open, unsynced, names };
+    let disk = Disk { root, fate: Fate::new(faults), rng: Prng::new(seed), open, unsynced, names, capacity: None };
     *DISK.lock().unwrap_or_else(PoisonError::into_inner) = Some(disk);
 }
 
@@ -302,6 +305,16 @@ pub fn make_dir(path: &CStr, mode: u32) -> Answer {
 /// Whether `statvfs` is to say that nothing is free.
 pub fn is_full() -> bool {
     on_disk(|disk| Some(disk.fate.is_seen_to_be_full())).unwrap_or(false)
+}
+
+/// Replaces the fault. Calls are counted from now on.
+pub fn schedule(faults: Faults) {
+    on_disk(|disk| Some(std::mem::replace(&mut disk.fate, Fate::new(faults))));
+}
+
+/// Whether the call that the fault waits for has been made.
+pub fn is_fault_due() -> bool {
+    on_disk(|disk| Some(disk.fate.is_due())).unwrap_or(false)
 }
 
 /// The fault need not be waited for: it comes with the next call.

@@ -54,18 +54,23 @@ fn message(topic: &str, payload: &[u8]) -> Arc<Message> {
     MessageView { topic, properties: &[], payload, qos, retain: false, expiry_at: None, publisher }.to_message()
 }
 
+/// The identity of a client.
+pub(crate) fn client(number: usize) -> Client {
+    Arc::new(ClientInfo {
+        tenant: "t".into(),
+        user: "".into(),
+        client_id: format!("device-{number}").into(),
+        version: Version::V5,
+        transport: Transport::Tcp,
+        peer: None,
+        rules: [].into(),
+        expires_at: None,
+    })
+}
+
 impl<'a> Device<'a> {
     pub(super) fn new(number: usize, shards: &'a RefCell<Shards>, shared: &'a Shared) -> Self {
-        let client = Arc::new(ClientInfo {
-            tenant: "t".into(),
-            user: "".into(),
-            client_id: format!("device-{number}").into(),
-            version: Version::V5,
-            transport: Transport::Tcp,
-            peer: None,
-            rules: [].into(),
-            expires_at: None,
-        });
+        let client = client(number);
         let shard = ShardId((number % shards.borrow().count()) as u16);
         let conn = ConnRef { node: NodeIdx::HERE, shard, slot: Slot { index: number as u32, generation: 0 } };
         let history = History::new(Prng::new(shared.life.seed).derive(4).derive(number as u64), shared.life.kind);

@@ -8,7 +8,9 @@ mod shards;
 
 use crate::seat::Shared;
 use device::Device;
+pub(crate) use device::client;
 pub use shards::Shards;
+pub(crate) use shards::tenant;
 use std::cell::RefCell;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};

@@ -24,14 +24,19 @@ pub struct Shards {
     pub(super) pushed: HashMap<ConnRef, VecDeque<InboxMessage>>,
 }
 
+/// The tenant of all clients, with an unused quota.
+pub(crate) fn tenant() -> Arc<TenantCtx> {
+    let (settings, quota) = (TenantSettings::default(), Arc::new(Quota::new(&QuotaLimits::default())));
+    Arc::new(TenantCtx { idx: TenantIdx(0), name: "t".into(), settings, quota })
+}
+
 impl Shards {
     /// Loads what the node's storage holds.
     ///
     /// # Errors
     /// The storage is refused.
     pub fn open(node: &Node, shards: u16, wake: &Wake, fatal: &Fatal) -> Result<Self, HostError> {
-        let (settings, quota) = (TenantSettings::default(), Arc::new(Quota::new(&QuotaLimits::default())));
-        let tenant = Arc::new(TenantCtx { idx: TenantIdx(0), name: "t".into(), settings, quota });
+        let tenant = tenant();
         let (cells, began) = (LeaseCells::new(shards), std::time::Instant::now());
         let open = |shard| {
             let placement = Placement { shard: ShardId(shard), shards, metrics: Arc::default(), cells: cells.clone() };

@@ -6,6 +6,7 @@ mod symbols;
 
 use bifro_torture::life::{Tally, live};
 use bifro_torture::plan::{Life, Options};
+use bifro_torture::scenario::Scenario;
 use bifro_torture::step;
 use clap::{Args, Parser, Subcommand};
 use std::path::PathBuf;
@@ -72,6 +73,16 @@ fn main() -> ExitCode {
     }
 }
 
+/// The lives to run. Unless the command asks for particular ones, a scenario precedes the random work of each seed.
+fn lives(arguments: &Arguments, first: u64) -> impl Iterator<Item = (u64, Options)> {
+    let Arguments { options, lives, .. } = *arguments;
+    let is_mixed = lives.is_none() && options.scenario.is_none() && options.aim.is_none() && options.nodes == 1;
+    (first..first.saturating_add(lives.unwrap_or(u64::MAX))).flat_map(move |seed| {
+        let scenario = is_mixed.then(|| Options { scenario: Some(Scenario::of_seed(seed)), ..options });
+        scenario.into_iter().chain([options]).map(move |options| (seed, options))
+    })
+}
+
 fn torture(arguments: &Arguments) -> ExitCode {
     let clock = || SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |time| time.as_secs());
     let first = arguments.seed.unwrap_or_else(clock);
@@ -79,13 +90,14 @@ fn torture(arguments: &Arguments) -> ExitCode {
     let program = std::env::current_exe().expect("the program has a path");
     println!("seeds from {first}");
     let (mut tally, mut violations) = (Tally::default(), 0);
-    for seed in first..first.saturating_add(arguments.lives.unwrap_or(u64::MAX)) {
+    for (seed, options) in lives(arguments, first) {
         if Instant::now() >= until {
             break;
         }
-        let dir = arguments.dir.join(format!("bifro-torture-{}-{seed}", std::process::id()));
+        let suffix = if options.scenario.is_some() { "-scenario" } else { "" };
+        let dir = arguments.dir.join(format!("bifro-torture-{}-{seed}{suffix}", std::process::id()));
         std::fs::create_dir_all(&dir).expect("a directory that can be written to");
-        if let Err(violation) = live(&program, &dir, (seed, arguments.options), until, &mut tally) {
+        if let Err(violation) = live(&program, &dir, (seed, options), until, &mut tally) {
             violations += 1;
             println!("{violation}");
             if !arguments.go_on {

@@ -70,7 +70,7 @@ define!(trusting [statvfs statvfs64] (path: *const c_char, figures: *mut Figures
         return -1;
     }
     let found = found.assume_init();
-    let free = if disk::is_full() { 0 } else { found.f_bavail };
+    let free = disk::free_bytes().map_or(found.f_bavail, |bytes| bytes / found.f_bsize as u64);
     figures.write_bytes(0, 1);
     (*figures).f_bsize = found.f_bsize as u64;
     (*figures).f_frsize = found.f_bsize as u64;
