@@ -1,11 +1,12 @@
-//! What fjall says when it fails. Its worker ends without telling anybody why but through the `log` facade, which nothing else here uses.
+//! Captures the cause of a fjall failure. Its worker reports the cause only through the `log` facade, which nothing
+//! else here uses.
 
 use super::error::KvError;
 use log::{Level, LevelFilter, Log, Metadata, Record};
 use std::io::ErrorKind;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Remembers the last complaint: a worker that ends repeats the reason.
+/// Keeps the last error logged: a worker logs the cause as it exits.
 struct Complaints(Mutex<Option<String>>);
 
 static COMPLAINTS: Complaints = Complaints(Mutex::new(None));
@@ -24,14 +25,14 @@ impl Log for Complaints {
     fn flush(&self) {}
 }
 
-/// Begins to listen. If the process has a logger of its own, reasons are there.
+/// Installs the logger. If the process already has one, the causes go there.
 pub(super) fn listen() {
     if log::set_logger(&COMPLAINTS).is_ok() {
         log::set_max_level(LevelFilter::Error);
     }
 }
 
-/// fjall has failed, and takes no more writes: with its reason, if it has given one.
+/// Converts an error after which fjall accepts no more writes. Adds the logged cause, if any.
 pub(super) fn failed(error: fjall::Error) -> KvError {
     let said = COMPLAINTS.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
     let reason = match (&error, said) {

@@ -13,7 +13,7 @@ pub type Changes<'a> = &'a [(&'a str, Option<&'a str>)];
 /// Commits changes to a space.
 ///
 /// # Errors
-/// What the base says.
+/// An error of the base.
 pub fn commit(base: &dyn KvBase, space: SpaceId, changes: Changes<'_>, applied: u64) -> Result<(), KvError> {
     let changes = Box::new(changes.iter().map(|(key, value)| (key.as_bytes(), value.map(str::as_bytes))));
     base.commit(space, Commit { changes, bytes: 0, applied, meta: &applied.to_le_bytes(), rests: false })
@@ -22,7 +22,7 @@ pub fn commit(base: &dyn KvBase, space: SpaceId, changes: Changes<'_>, applied: 
 /// Every pair of a space, read in pages of `limit`.
 ///
 /// # Errors
-/// What the base says.
+/// An error of the base.
 pub fn everything(base: &dyn KvBase, space: SpaceId, limit: usize) -> Result<BTreeMap<String, String>, KvError> {
     let mut all = BTreeMap::new();
     let mut scan = Scan { from: Vec::new(), to: None, limit, bytes_max: usize::MAX };
@@ -44,7 +44,7 @@ fn map(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
     pairs.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())).collect()
 }
 
-/// All of it. `reopen` gives the base as the next process finds it.
+/// Runs all checks. `reopen` returns the base as the next process would find it.
 ///
 /// # Panics
 /// If the base does not keep a promise.

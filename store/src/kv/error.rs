@@ -1,24 +1,24 @@
-//! What can go wrong under the key-value engine.
+//! Errors of the key-value engine.
 
 use super::SpaceId;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Why the base did not do something.
+/// Why an operation of the base failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum KvError {
-    /// A stored record is not what was written: the replica is to be repaired from its peers, and what was read not to be used.
+    /// A stored record is corrupt. Its value must not be used, and the replica must be repaired from its peers.
     #[error("{space} is damaged at key {key:02x?}: {what}")]
     Corrupt {
         /// The space.
         space: SpaceId,
         /// The record's key; empty if it is not known, or the space's own record.
         key: Vec<u8>,
-        /// What did not fit.
+        /// The check that failed.
         what: &'static str,
     },
-    /// A journal of the base holds something else than what was synced.
+    /// A synced part of a journal is corrupt.
     #[error(
         "the journal {path} is damaged at byte {offset}, in what had reached the disk: the disk or a copy of it is bad"
     )]
@@ -36,25 +36,26 @@ pub enum KvError {
     NoSpace {
         /// What the checkpoint would write, with room for the LSM's own work.
         needed_bytes: u64,
-        /// What the file system offered.
+        /// Free bytes of the file system.
         free_bytes: u64,
     },
-    /// The base has met a full disk or quota in the middle of its work, and takes no more writes: the process should end.
+    /// The base has met a full disk or quota in the middle of its work, and takes no more writes: the process should
+    /// end.
     #[error("the key-value base found the disk or a quota full: {reason}")]
     Full {
-        /// In the base's words.
+        /// The base's error message.
         reason: String,
     },
     /// The base failed and takes no more writes: the process should end.
     #[error("the key-value base failed: {reason}")]
     Base {
-        /// In the base's words.
+        /// The base's error message.
         reason: String,
-        /// What the call that met it was told.
+        /// The error that the failed call returned.
         #[source]
         source: Arc<fjall::Error>,
     },
-    /// The system said no.
+    /// An I/O error.
     #[error("the key-value base cannot be used: {0}")]
     Io(#[source] Arc<io::Error>),
     /// A job of the engine panicked.
@@ -63,13 +64,13 @@ pub enum KvError {
 }
 
 impl KvError {
-    /// What whoever runs the node can do.
+    /// The remedy, for the operator.
     pub const fn advice(&self) -> &'static str {
         match self {
             Self::Full { .. } | Self::NoSpace { .. } => "make room, or raise the quota, and start the node again",
             Self::Base { .. } | Self::Io(_) | Self::Panicked(_) => {
-                "start the node again; if it ends again, its disk or its data are damaged: restore the data directory, or let the node's peers \
-                 repair it"
+                "start the node again; if it ends again, its disk or its data are damaged: restore the data \
+                 directory, or let the node's peers repair it"
             }
             Self::Corrupt { .. } | Self::Journal { .. } | Self::NoSuchSpace(_) => {
                 "restore the data directory, or let the node's peers repair it"

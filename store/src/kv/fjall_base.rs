@@ -1,12 +1,13 @@
-//! The base on disk: one fjall database per node, one keyspace per space, and a catalog that says which keyspace is whose.
+//! The base on disk: one fjall database per node, one keyspace per space, and a catalog that says which keyspace is
+//! whose.
 //!
 //! ```text
 //! keyspace "catalog"                 space id (8, big-endian) ─► state record with the generation
 //! keyspace "s<space>.<generation>"   key ─► value with checksum
 //! ```
-//! A checkpoint is one fjall batch over both keyspaces, so data and applied index cannot part, and is the only thing that is synced.
-//! An installed snapshot fills a keyspace of the next generation and then changes the catalog. What the catalog does not name is
-//! left over from a crash and dropped at the next start.
+//! A checkpoint is one fjall batch over both keyspaces, so data and applied index cannot part, and is the only thing
+//! that is synced. An installed snapshot fills a keyspace of the next generation and then changes the catalog. What the
+//! catalog does not name is left over from a crash and dropped at the next start.
 
 use super::base::{Commit, KvBase, KvInstall, KvView, Page, Pair, Scan, SpaceId, SpaceState};
 use super::error::KvError;
@@ -35,7 +36,7 @@ pub struct FjallConfig {
     pub memtable_bytes: u64,
     /// Files of tables that are kept open at most; at least 10.
     pub files_max: usize,
-    /// Free bytes that a checkpoint must leave, after room for itself and for its way through the LSM.
+    /// Free bytes that must remain after a checkpoint, its flush and its compaction.
     pub reserve_bytes: u64,
 }
 
@@ -51,23 +52,24 @@ impl Default for FjallConfig {
     }
 }
 
-/// Threads for flushes and compaction. With more than one, fjall (3.1) keeps the first for flushes: it puts a compaction that it finds back into the queue, finds it again, and
-/// so on at full speed for as long as the others compact. Half of a machine of two cores went there while messages were stored.
+/// Threads for flushes and compaction. With more than one, fjall (3.1) reserves the first for flushes. That thread
+/// requeues every compaction it receives, and so spins on a whole core while the others compact.
 const WORKERS: usize = 1;
 
-/// Tables of a space that are merged into its first level at once. What is stored for many sessions lies all over the keys, so that each time the whole level is written
-/// anew: with fjall's 4, a quarter of what was stored while ten million messages were queued went there. Spaces differ in it, or all would be merged at the same time.
+/// Level-0 tables that trigger a compaction. Writes for many sessions span all keys, so each compaction rewrites the
+/// whole next level: with fjall's default of 4, that is a quarter of the work of queueing ten million messages. The
+/// number varies by space, so that spaces do not all compact at once.
 const TABLES_MERGED: [u8; 7] = [7, 8, 9, 10, 11, 12, 13];
 
-/// Bytes of a table that are read at a time. Queues are read in a row, and a start reads everything.
+/// The block size of tables. Queues are read sequentially, and a start reads everything.
 const BLOCK_BYTES: u32 = 16 << 10;
 
-/// Files of tables that fjall keeps open at most, where the process may have `descriptors` open: its own default, and less where they are scarce.
+/// How many table files fjall may keep open, given the process's limit of `descriptors`. At most fjall's default.
 pub fn files_cached(descriptors: u64) -> usize {
     usize::try_from(descriptors / 8).unwrap_or(usize::MAX).clamp(16, 900)
 }
 
-/// The part of the reserve that a space at rest need not leave: what it gives back is more.
+/// Divides the reserve for the checkpoint of an idle space, which frees more than it writes.
 const RESTING_RESERVE: u64 = 4;
 
 /// Where a space's data is.
@@ -76,10 +78,10 @@ pub(super) struct Place {
     generation: u64,
     pub(super) data: Keyspace,
     pub(super) state: SpaceState,
-    /// Nothing has been written since the space came to rest.
+    /// Nothing has been written since the space's last idle checkpoint.
     pub(super) rests: bool,
-    /// What had been written when much of it was found to be left.
-    pub(super) looked_at: Arc<AtomicUsize>,
+    /// The keyspace's length when a scan last found too much live data to reclaim it.
+    pub(super) scanned_len: Arc<AtomicUsize>,
 }
 
 pub(super) struct Inner {
@@ -91,7 +93,7 @@ pub(super) struct Inner {
     pub(super) journaled: AtomicU64,
     pub(super) places: RwLock<HashMap<SpaceId, Place>>,
     next_generation: AtomicU64,
-    /// Of keyspaces that are deleted, and may have files open.
+    /// Trees of deleted keyspaces that may still have files open.
     pub(super) deleted: Mutex<Vec<AnyTree>>,
 }
 
@@ -101,8 +103,8 @@ pub struct FjallBase {
     pub(super) inner: Arc<Inner>,
 }
 
-/// Sorts fjall's errors: damage is the space's, anything else the whole base's.
-pub(super) fn sorted(space: SpaceId, key: &[u8], error: fjall::Error) -> KvError {
+/// Classifies fjall's errors: corruption affects one space, anything else the whole base.
+pub(super) fn classify(space: SpaceId, key: &[u8], error: fjall::Error) -> KvError {
     let corrupt = |what| KvError::Corrupt { space, key: key.to_vec(), what };
     match error {
         fjall::Error::Storage(LsmError::ChecksumMismatch { .. }) => corrupt("block checksum mismatch"),
@@ -113,8 +115,7 @@ pub(super) fn sorted(space: SpaceId, key: &[u8], error: fjall::Error) -> KvError
     }
 }
 
-/// Makes an empty database under another name, then gives it its own: what a process that is killed meanwhile leaves cannot be opened, and is
-/// not opened.
+/// Creates an empty database under a temporary name, then renames it. fjall cannot open a half-created one.
 fn make_empty(data: &DataDir, path: &Path) -> Result<(), KvError> {
     let failed = |error: io::Error| complaint::failed(error.into());
     let unfinished = data.path().join("kv.new");
@@ -149,7 +150,7 @@ impl FjallBase {
         if !path.exists() {
             make_empty(data, &path)?;
         }
-        journal::mend(&path)?;
+        journal::repair(&path)?;
         let next_number = keyspaces::next_number(&path)?;
         keyspaces::limit_jobs(&path)?;
         let builder = Database::builder(&path).cache_size(config.cache_bytes).worker_threads(WORKERS);
@@ -177,7 +178,7 @@ impl FjallBase {
 
 impl Place {
     fn new(generation: u64, data: Keyspace, state: SpaceState) -> Self {
-        Self { generation, data, state, rests: true, looked_at: Arc::default() }
+        Self { generation, data, state, rests: true, scanned_len: Arc::default() }
     }
 }
 
@@ -186,7 +187,7 @@ impl Inner {
     fn recover(&self) -> Result<(), KvError> {
         let (mut places, mut named) = (HashMap::new(), HashSet::new());
         for guard in self.catalog.iter() {
-            let (key, sealed) = guard.into_inner().map_err(|error| sorted(SpaceId(0), b"catalog", error))?;
+            let (key, sealed) = guard.into_inner().map_err(|error| classify(SpaceId(0), b"catalog", error))?;
             let id = <[u8; 8]>::try_from(&*key).map_err(|_| KvError::Corrupt {
                 space: SpaceId(0),
                 key: key.to_vec(),
@@ -232,7 +233,7 @@ impl Inner {
     fn fresh_place(&self, space: SpaceId) -> Result<Place, KvError> {
         let generation = self.next_generation.fetch_add(1, Ordering::Relaxed);
         let data = self.keyspace(&keyspace_name(space, generation))?;
-        // Before the catalog names it.
+        // The keyspace must be durable before the catalog refers to it.
         keyspaces::sync(&self.path)?;
         Ok(Place::new(generation, data, SpaceState::default()))
     }
@@ -242,8 +243,8 @@ impl Inner {
         room::check(&self.path, bytes as u64, reserve_bytes)
     }
 
-    /// Makes `place` the space's, together with what is in the batch, durably. That the catalog's record is the last in its batch, and the
-    /// batch synced before anything else is written, is what [`journal`] tells a torn write from damage by.
+    /// Commits the batch and points the catalog at `place`, durably. The catalog record comes last in its batch, and
+    /// the batch is synced before any other write. [`journal`] relies on both to distinguish a torn write from damage.
     fn commit_place(&self, space: SpaceId, place: Place, mut batch: fjall::OwnedWriteBatch) -> Result<(), KvError> {
         let sealed = record::seal_state(space, place.generation, &place.state);
         batch.insert(&self.catalog, space.0.to_be_bytes(), sealed);
@@ -262,7 +263,7 @@ impl Inner {
 fn page(space: SpaceId, scan: &Scan, pairs: fjall::Iter) -> Result<Page, KvError> {
     let (mut page, mut bytes) = (Page::default(), 0);
     for guard in pairs {
-        let (key, sealed) = guard.into_inner().map_err(|error| sorted(space, &scan.from, error))?;
+        let (key, sealed) = guard.into_inner().map_err(|error| classify(space, &scan.from, error))?;
         if page.pairs.len() >= scan.limit.max(1) || bytes >= scan.bytes_max && !page.pairs.is_empty() {
             page.next = Some(key.to_vec());
             break;
@@ -312,7 +313,7 @@ impl KvBase for FjallBase {
 
     fn get(&self, space: SpaceId, key: &[u8]) -> Result<Option<Box<[u8]>>, KvError> {
         let Some(place) = self.inner.place(space) else { return Ok(None) };
-        let Some(sealed) = place.data.get(key).map_err(|error| sorted(space, key, error))? else { return Ok(None) };
+        let Some(sealed) = place.data.get(key).map_err(|error| classify(space, key, error))? else { return Ok(None) };
         Ok(Some(Box::from(record::open(space, key, &sealed)?)))
     }
 
@@ -348,7 +349,7 @@ impl KvBase for FjallBase {
         place.rests = commit.rests;
         self.inner.commit_place(space, place, batch)?;
         self.inner.note_journaled(bytes)?;
-        if commit.rests { self.give_back(space) } else { Ok(()) }
+        if commit.rests { self.reclaim(space) } else { Ok(()) }
     }
 
     fn check(&self) -> Result<(), KvError> {
@@ -359,9 +360,9 @@ impl KvBase for FjallBase {
     fn view(&self, space: SpaceId) -> Result<Box<dyn KvView>, KvError> {
         let snapshot = self.inner.database.snapshot();
         let found = snapshot.get(&self.inner.catalog, space.0.to_be_bytes());
-        let sealed = found.map_err(|error| sorted(space, b"", error))?.ok_or(KvError::NoSuchSpace(space))?;
+        let sealed = found.map_err(|error| classify(space, b"", error))?.ok_or(KvError::NoSuchSpace(space))?;
         let (generation, state) = record::open_state(space, &sealed)?;
-        // The snapshot and the place may straddle an install; then the snapshot is of data that is going.
+        // An install may have finished since the snapshot, which then shows data that is being deleted.
         let place = self.inner.place(space).filter(|place| place.generation == generation);
         let data = place.ok_or(KvError::NoSuchSpace(space))?.data;
         Ok(Box::new(FjallView { space, snapshot, data, state }))
@@ -385,7 +386,7 @@ impl KvBase for FjallBase {
 struct FjallInstall {
     inner: Arc<Inner>,
     space: SpaceId,
-    /// Taken by the end.
+    /// `None` once the install is finished or dropped.
     place: Option<Place>,
 }
 

@@ -1,7 +1,8 @@
-//! Keeps fjall's journals and memtables small, however many spaces there are: a start reads the journals into memory again.
+//! Keeps fjall's journals and memtables small, however many spaces there are: a start reads the journals into memory
+//! again.
 //!
-//! fjall (3.1) begins a new journal, and looks at the size of the old ones, only when it flushes a memtable. Hundreds of spaces that fill
-//! evenly have gigabytes in memory before the first one is full. So all are flushed whenever
+//! fjall (3.1) begins a new journal, and looks at the size of the old ones, only when it flushes a memtable. Hundreds
+//! of spaces that fill evenly have gigabytes in memory before the first one is full. So all are flushed whenever
 //! [`journal_bytes`](super::FjallConfig::journal_bytes) have been written.
 
 use super::complaint;
@@ -12,16 +13,17 @@ use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Flushes that wait for fjall's worker. Its queue has 1,000 places, also for the compactions that follow, and it waits for a free one itself.
+/// Limit on queued flushes. The worker's queue has 1,000 slots, shared with compactions, and the worker itself blocks
+/// when it is full.
 const WAITING_MAX: usize = 320;
-/// Between two looks whether fewer wait.
+/// How often a full flush queue is polled.
 const POLL: Duration = Duration::from_millis(5);
 
 /// What a change takes in the journal beside its key and value.
 pub(super) const CHANGE_BYTES: usize = 25;
 
 impl Inner {
-    /// So many bytes have gone into the journal.
+    /// Counts bytes written to the journal, and flushes all spaces at the limit.
     pub(super) fn note_journaled(&self, bytes: usize) -> Result<(), KvError> {
         if self.journaled.fetch_add(bytes as u64, Ordering::Relaxed) + (bytes as u64) < self.config.journal_bytes {
             return Ok(());
@@ -30,7 +32,7 @@ impl Inner {
         self.flush(|_| true, 0)
     }
 
-    /// Has the memtables of the chosen spaces and of the catalog flushed, those of more than so many bytes.
+    /// Schedules a flush of the chosen spaces and of the catalog, for memtables larger than `above_bytes`.
     pub(super) fn flush(&self, is_chosen: fn(&Place) -> bool, above_bytes: u64) -> Result<(), KvError> {
         let places = self.places.read().unwrap_or_else(PoisonError::into_inner);
         let chosen: Vec<_> = places.values().filter(|place| is_chosen(place)).map(|place| place.data.clone()).collect();

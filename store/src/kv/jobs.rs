@@ -1,7 +1,7 @@
-//! The blocking side of the engine: jobs for the base, and who runs them.
+//! The blocking side of the engine: jobs for the base, and their runner.
 //!
-//! With threads, reads, commits and transfers have a thread each, so that no read waits for a checkpoint. In the simulator jobs wait until it
-//! says [`JobRunner::step`].
+//! Reads, commits and transfers each have a thread, so no read waits for a checkpoint. In the simulator, jobs wait for
+//! [`JobRunner::step`].
 
 use super::base::{Commit, KvBase, KvInstall, KvView, Page, Scan, SpaceId};
 use super::error::KvError;
@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Where a shard finds what is done. Bounded by what its spaces may have outstanding.
+/// A shard's queue of finished jobs. Bounded by the jobs its spaces may have outstanding.
 pub(super) struct Lane {
     pub(super) done: SegQueue<KvDone>,
     pub(super) wake: Wake,
@@ -38,14 +38,14 @@ pub(super) enum Work {
 pub(super) struct Job {
     pub(super) space: SpaceId,
     pub(super) work: Work,
-    /// Commits of the space that are finished; the answer to a read says how many it saw at least.
+    /// The space's finished commits. A read reports how many of them it is sure to have seen.
     pub(super) commits: Arc<AtomicU64>,
     pub(super) lane: Arc<Lane>,
 }
 
 /// A finished job, to be given to [`super::KvSpace::complete`] of its space.
 pub struct KvDone {
-    /// Whose it is. If that space was dropped meanwhile, so is this.
+    /// The job's space. If that was dropped meanwhile, discard the result.
     pub space: SpaceId,
     /// Commits that were finished before it began; for a commit, itself included.
     pub(super) commits: u64,
@@ -53,7 +53,7 @@ pub struct KvDone {
 }
 
 impl KvDone {
-    /// If it ends a [`super::KvShard::drop_space`]: how.
+    /// The result, if this job was a [`super::KvShard::drop_space`].
     pub fn dropped(&self) -> Option<Result<(), KvError>> {
         match &self.answer {
             Answer::Dropped { result } => Some(result.clone()),
@@ -74,17 +74,17 @@ pub(super) enum Answer {
 }
 
 impl Job {
-    fn bench<'a>(&self, benches: &'a Benches) -> &'a Bench {
+    fn queue<'a>(&self, queues: &'a Queues) -> &'a Queue {
         match self.work {
-            Work::Get { .. } | Work::Scan { .. } => &benches.reads,
-            Work::Commit { .. } | Work::Drop => &benches.commits,
-            Work::ReadSnapshot { .. } | Work::Install { .. } | Work::Abandon { .. } => &benches.transfers,
+            Work::Get { .. } | Work::Scan { .. } => &queues.reads,
+            Work::Commit { .. } | Work::Drop => &queues.commits,
+            Work::ReadSnapshot { .. } | Work::Install { .. } | Work::Abandon { .. } => &queues.transfers,
         }
     }
 
     fn run(self, base: &dyn KvBase) {
         let Self { space, work, commits, lane } = self;
-        // Before the look at the base: what the answer shows is at least this new.
+        // Loaded before the read, so the result is at least this new.
         let mut seen = commits.load(Ordering::Acquire);
         let answer = match work {
             Work::Get { request, key } => Answer::Got { request, result: guarded(|| base.get(space, &key)) },
@@ -116,7 +116,7 @@ impl Job {
     }
 }
 
-/// A base that panics has failed; the waiting shard must hear of it.
+/// Turns a panic of the base into an error for the waiting shard.
 fn guarded<T>(run: impl FnOnce() -> Result<T, KvError>) -> Result<T, KvError> {
     catch_unwind(AssertUnwindSafe(run))
         .unwrap_or_else(|panic| Err(KvError::Panicked(panic_message(&*panic).to_owned())))
@@ -124,43 +124,44 @@ fn guarded<T>(run: impl FnOnce() -> Result<T, KvError>) -> Result<T, KvError> {
 
 /// How often the base is asked whether it still works.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
-/// A job of the committer that takes so long is spoken of, and again each time it has taken twice as long.
+/// A commit that takes this long is logged, and again whenever its duration has doubled.
 const LONG: Duration = Duration::from_secs(30);
 
-/// A base whose own threads have ended may let a commit wait for ever, and without commits nobody would ask it.
-fn watch(benches: &Benches, base: &dyn KvBase, fatal: &Fatal) {
+/// Polls the base for failure. Once its worker has died, a commit may block forever, and an idle node would not notice.
+fn watch(queues: &Queues, base: &dyn KvBase, fatal: &Fatal) {
     let (mut job, mut since, mut patience) = (0, Instant::now(), LONG);
-    while !benches.stopping.load(Ordering::Acquire) {
+    while !queues.stopping.load(Ordering::Acquire) {
         if let Err(error) = base.check() {
             return fatal(&format!("{error}; {}", error.advice()));
         }
-        let current = benches.committing.load(Ordering::Relaxed);
+        let current = queues.committing.load(Ordering::Relaxed);
         if current != job {
             (job, since, patience) = (current, Instant::now(), LONG);
         } else if current % 2 == 1 && since.elapsed() >= patience {
             patience *= 2;
             tracing::warn!(
                 seconds = since.elapsed().as_secs(),
-                "a checkpoint is being written for long, and the log and memory grow meanwhile: the disk is slow or does not answer"
+                "a checkpoint is being written for long, and the log and memory grow meanwhile: \
+                 the disk is slow or does not answer"
             );
         }
-        benches.watch.sleep(WATCH_INTERVAL, || benches.stopping.load(Ordering::Acquire));
+        queues.watch.sleep(WATCH_INTERVAL, || queues.stopping.load(Ordering::Acquire));
     }
 }
 
 /// A queue of jobs with one runner.
 #[derive(Default)]
-struct Bench {
+struct Queue {
     jobs: SegQueue<Job>,
     parker: Parker,
 }
 
 /// What runner and engine share.
 #[derive(Default)]
-struct Benches {
-    reads: Bench,
-    commits: Bench,
-    transfers: Bench,
+struct Queues {
+    reads: Queue,
+    commits: Queue,
+    transfers: Queue,
     /// Counts the beginnings and the ends of the committer's jobs: odd while it is at one.
     committing: AtomicU64,
     watch: Parker,
@@ -169,7 +170,7 @@ struct Benches {
 
 /// Runs jobs, on threads of its own or step by step. Dropping it finishes what is queued.
 pub struct JobRunner {
-    benches: Arc<Benches>,
+    queues: Arc<Queues>,
     base: Arc<dyn KvBase>,
     threads: Vec<JoinHandle<()>>,
 }
@@ -177,40 +178,40 @@ pub struct JobRunner {
 impl JobRunner {
     /// Without threads: [`Self::step`] runs the jobs.
     pub(super) fn stepped(base: Arc<dyn KvBase>) -> Self {
-        Self { benches: Arc::default(), base, threads: Vec::new() }
+        Self { queues: Arc::default(), base, threads: Vec::new() }
     }
 
-    /// With a thread for reads, one for commits, one for transfers, and one that looks after the base and the commits.
+    /// Starts a thread each for reads, commits and transfers, and a watchdog.
     ///
     /// # Errors
-    /// If the system gives no threads.
+    /// If a thread cannot be spawned.
     pub(super) fn threads(base: Arc<dyn KvBase>, fatal: Fatal) -> std::io::Result<Self> {
         let mut runner = Self::stepped(base);
-        runner.start("kv-reader", |benches| &benches.reads)?;
-        runner.start("kv-committer", |benches| &benches.commits)?;
-        runner.start("kv-transfer", |benches| &benches.transfers)?;
-        let (benches, base) = (runner.benches.clone(), runner.base.clone());
-        let watch = move || watch(&benches, &*base, &fatal);
+        runner.start("kv-reader", |queues| &queues.reads)?;
+        runner.start("kv-committer", |queues| &queues.commits)?;
+        runner.start("kv-transfer", |queues| &queues.transfers)?;
+        let (queues, base) = (runner.queues.clone(), runner.base.clone());
+        let watch = move || watch(&queues, &*base, &fatal);
         runner.threads.push(std::thread::Builder::new().name("kv-watch".to_owned()).spawn(watch)?);
         Ok(runner)
     }
 
-    fn start(&mut self, name: &str, bench: fn(&Benches) -> &Bench) -> std::io::Result<()> {
-        let (benches, base) = (self.benches.clone(), self.base.clone());
+    fn start(&mut self, name: &str, queue: fn(&Queues) -> &Queue) -> std::io::Result<()> {
+        let (queues, base) = (self.queues.clone(), self.base.clone());
         let run = move || {
-            let bench = bench(&benches);
+            let queue = queue(&queues);
             loop {
-                while let Some(job) = bench.jobs.pop() {
-                    let commits = u64::from(std::ptr::eq(bench, &benches.commits));
-                    benches.committing.fetch_add(commits, Ordering::Relaxed);
+                while let Some(job) = queue.jobs.pop() {
+                    let commits = u64::from(std::ptr::eq(queue, &queues.commits));
+                    queues.committing.fetch_add(commits, Ordering::Relaxed);
                     job.run(&*base);
-                    benches.committing.fetch_add(commits, Ordering::Relaxed);
+                    queues.committing.fetch_add(commits, Ordering::Relaxed);
                 }
-                if benches.stopping.load(Ordering::Acquire) {
+                if queues.stopping.load(Ordering::Acquire) {
                     return;
                 }
-                let has_work = || !bench.jobs.is_empty() || benches.stopping.load(Ordering::Acquire);
-                bench.parker.sleep(Duration::from_secs(60), has_work);
+                let has_work = || !queue.jobs.is_empty() || queues.stopping.load(Ordering::Acquire);
+                queue.parker.sleep(Duration::from_secs(60), has_work);
             }
         };
         self.threads.push(std::thread::Builder::new().name(name.to_owned()).spawn(run)?);
@@ -219,13 +220,14 @@ impl JobRunner {
 
     /// Where spaces put their jobs.
     pub(super) fn queue(&self) -> JobQueue {
-        JobQueue { benches: self.benches.clone() }
+        JobQueue { queues: self.queues.clone() }
     }
 
-    /// Runs the oldest waiting job, reads first, transfers last. False if there is none. With threads there mostly is none.
+    /// Runs the oldest waiting job, reads first, transfers last. False if there is none. With threads there mostly is
+    /// none.
     pub fn step(&self) -> bool {
-        let Benches { reads, commits, transfers, .. } = &*self.benches;
-        let job = [reads, commits, transfers].into_iter().find_map(|bench| bench.jobs.pop());
+        let Queues { reads, commits, transfers, .. } = &*self.queues;
+        let job = [reads, commits, transfers].into_iter().find_map(|queue| queue.jobs.pop());
         let found = job.is_some();
         if let Some(job) = job {
             job.run(&*self.base);
@@ -236,13 +238,13 @@ impl JobRunner {
     /// Whether a job waits.
     #[cfg(feature = "simulation")]
     pub fn has_jobs(&self) -> bool {
-        let Benches { reads, commits, transfers, .. } = &*self.benches;
-        [reads, commits, transfers].into_iter().any(|bench| !bench.jobs.is_empty())
+        let Queues { reads, commits, transfers, .. } = &*self.queues;
+        [reads, commits, transfers].into_iter().any(|queue| !queue.jobs.is_empty())
     }
 
     /// Runs the oldest waiting commit or drop, past reads that wait. False if there is none.
     pub fn step_commit(&self) -> bool {
-        let job = self.benches.commits.jobs.pop();
+        let job = self.queues.commits.jobs.pop();
         let found = job.is_some();
         if let Some(job) = job {
             job.run(&*self.base);
@@ -253,28 +255,28 @@ impl JobRunner {
 
 impl Drop for JobRunner {
     fn drop(&mut self) {
-        self.benches.stopping.store(true, Ordering::Release);
-        self.benches.reads.parker.ring();
-        self.benches.commits.parker.ring();
-        self.benches.transfers.parker.ring();
-        self.benches.watch.ring();
+        self.queues.stopping.store(true, Ordering::Release);
+        self.queues.reads.parker.ring();
+        self.queues.commits.parker.ring();
+        self.queues.transfers.parker.ring();
+        self.queues.watch.ring();
         for thread in self.threads.drain(..) {
-            // Jobs catch their panics; there is nobody left to tell of another.
+            // Jobs catch their own panics, and no caller is left to report another to.
             let _ended = thread.join();
         }
     }
 }
 
-/// The way in. Cheap to clone, one per space.
+/// Submits jobs. Cheap to clone, one per space.
 #[derive(Clone)]
 pub(super) struct JobQueue {
-    benches: Arc<Benches>,
+    queues: Arc<Queues>,
 }
 
 impl JobQueue {
     pub(super) fn push(&self, job: Job) {
-        let bench = job.bench(&self.benches);
-        bench.jobs.push(job);
-        bench.parker.ring();
+        let queue = job.queue(&self.queues);
+        queue.jobs.push(job);
+        queue.parker.ring();
     }
 }

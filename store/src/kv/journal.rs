@@ -1,22 +1,22 @@
-//! Looks at fjall's journals before fjall does, to tell what a power cut has left of a checkpoint from damage.
+//! Checks fjall's journals before fjall opens them, to distinguish a checkpoint torn by a power cut from damage.
 //!
-//! fjall (3.1) cuts off a batch without its end, refuses for ever one whose end is there and whose middle is not, and drops whatever
-//! follows a mark that it does not know, synced or not. Here instead: what cannot have been synced is cut off, the Raft log has it all;
-//! anything else that is damaged refuses to start, and nothing is changed.
+//! fjall (3.1) truncates a batch without an end, refuses to open if a batch has its end but not its middle, and drops
+//! everything after an unknown mark, synced or not. This module truncates only what cannot have been synced, which the
+//! Raft log still has. Any other damage refuses the start and changes nothing.
 //!
-//! What was synced:
-//! - every journal but the newest, which is begun only after a sync of the one before;
-//! - of the newest, what stands before the end of a checkpoint that more was written behind. A checkpoint, as any change of the catalog,
-//!   is synced before anything else is written; the pieces of a snapshot that comes in are not.
+//! Known to be synced:
+//! - every journal but the newest, because a journal is synced before the next is created;
+//! - the newest up to the end of any checkpoint that is followed by more data. Every change of the catalog is synced
+//!   before the next write. Chunks of an incoming snapshot are not.
 //!
-//! A flip in the very last checkpoint cannot be told from a torn write, nor one in the few bytes that say where the checkpoint before it ends. If the
-//! log was compacted behind what is cut off, the range does not start and says so.
+//! A bit flip in the last checkpoint, or in the end mark of the one before, looks like a torn write. If the log was
+//! compacted past the truncated data, the range refuses to start with an error.
 //!
 //! The format, from fjall 3.1.13 (`journal/entry.rs`), integers little-endian:
 //! ```text
 //! N.jnl    batch... | zeros: 64 MiB are allocated ahead
 //! batch    1 | marks u32 | sequence number u64 | mark... | 3 | XXH3 of the marks u64 | "FJL" 3
-//! mark     2 | kind | compression | keyspace u64 | key's length u16 | value's u32 | value's as stored u32 | key | value
+//! mark     2 | kind | compression | keyspace u64 | key bytes u16 | value bytes u32 | as stored u32 | key | value
 //!          4 | keyspace u64                                                             (all of it is cleared)
 //! ```
 
@@ -39,7 +39,7 @@ const END_BYTES: usize = 1 + 8 + END_MAGIC.len();
 
 /// Bytes of an item before its key.
 const ITEM_HEADER_BYTES: usize = 1 + 1 + 1 + 8 + 2 + 4 + 4;
-/// Where in an item the keyspace and the length of the key stand.
+/// Offset of the keyspace and the key length in an item.
 const ITEM_KEYSPACE: usize = 3;
 /// Bytes of a key in the catalog: a space's number.
 const CATALOG_KEY_BYTES: usize = 8;
@@ -59,8 +59,8 @@ const _: () = assert!(
 /// Checks the journals in `dir` and cuts what was never synced off the newest.
 ///
 /// # Errors
-/// [`KvError::Journal`] with nothing changed, or what the system says.
-pub(super) fn mend(dir: &Path) -> Result<(), KvError> {
+/// [`KvError::Journal`] with nothing changed, or an I/O error.
+pub(super) fn repair(dir: &Path) -> Result<(), KvError> {
     let journals = journals(dir)?;
     let mut torn = None;
     for (at, path) in journals.iter().enumerate() {
@@ -76,13 +76,14 @@ pub(super) fn mend(dir: &Path) -> Result<(), KvError> {
         file.sync_all()?;
         tracing::warn!(
             journal = %path.display(), offset = whole,
-            "the last process ended while it wrote a checkpoint: what had not reached the disk is cut off, and taken from the log again"
+            "the last process ended while it wrote a checkpoint: what had not reached the disk is cut off, \
+             and taken from the log again"
         );
     }
     Ok(())
 }
 
-/// Makes one journal of all, which have been mended. A crash in the middle leaves some batches twice, which is as good as once.
+/// Concatenates the repaired journals. A crash midway duplicates some batches, which is harmless.
 pub(super) fn join(dir: &Path) -> io::Result<()> {
     let journals = journals(dir)?;
     let Some((newest, older)) = journals.split_last().filter(|(_, older)| !older.is_empty()) else { return Ok(()) };
@@ -116,16 +117,16 @@ fn journals(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(found.into_iter().map(|(_, path)| path).collect())
 }
 
-/// What a journal is like.
+/// The condition of a journal.
 #[derive(Debug, PartialEq, Eq)]
 enum Found {
     /// Nothing but whole batches is written in it.
     Whole,
     /// Something else follows its whole batches.
     Broken {
-        /// Bytes of these.
+        /// Length of the intact batches.
         whole: u64,
-        /// Whether that must have been synced, in a newest journal.
+        /// Whether the broken part must have been synced, even in the newest journal.
         is_synced: bool,
     },
 }
@@ -186,7 +187,7 @@ impl<R: Read> Batches<R> {
         Ok(is_whole.then_some(number))
     }
 
-    /// The rest of an item. False if it is none.
+    /// Reads an item after its mark. False if it is malformed.
     fn item(&mut self, hasher: &mut Xxh3) -> io::Result<bool> {
         let header = self.bytes::<{ ITEM_HEADER_BYTES - 1 }>()?;
         let key = u16::from_le_bytes([header[10], header[11]]);
@@ -204,7 +205,7 @@ impl<R: Read> Batches<R> {
             self.source.consume(taken);
             (self.at, left) = (self.at + taken as u64, left - taken as u64);
         }
-        // fjall takes a length that contradicts the other for its own mistake, and panics.
+        // fjall panics if the two lengths of an uncompressed value differ.
         Ok(header[1] != 0 || header[12..16] == header[16..20])
     }
 
@@ -216,7 +217,7 @@ impl<R: Read> Batches<R> {
     }
 }
 
-/// What stands from `whole` on, where no whole batch begins; `last` is the sequence number of the one before.
+/// Classifies the bytes after the intact batches, which end at `whole` with sequence number `last`.
 fn remains(file: &File, whole: u64, last: u64) -> io::Result<Found> {
     let (zeros, mut window) = (vec![0; WINDOW_BYTES], vec![0; WINDOW_BYTES]);
     let (mut at, mut is_blank) = (whole, true);
@@ -259,7 +260,7 @@ fn is_left_behind(bytes: &[u8], last: u64) -> bool {
     }
     let Some((_, rest)) = rest.split_at_checked(CATALOG_KEY_BYTES + stored) else { return false };
     let Some((end, next)) = rest.split_at_checked(END_BYTES) else { return false };
-    // What clients have sent may look like all that, but does not know the count of what was written.
+    // A client's payload may imitate all of this, but the client does not know the sequence number.
     let is_later = next.first() == Some(&BATCH)
         && next.get(5..13).is_some_and(|number| u64::from_le_bytes(number.try_into().expect("eight bytes")) > last);
     end[0] == END && end.ends_with(END_MAGIC) && is_later

@@ -1,14 +1,14 @@
-//! What fjall (3.1) does not see to when keyspaces come and go.
+//! Workarounds for how fjall (3.1) creates, deletes and opens keyspaces.
 //!
-//! It keeps their names in a tree of its own, `keyspaces/0`, by their numbers, and each name and each removal there has a sequence number. When it
-//! opens, it goes on behind the highest one that it finds in keyspaces and journals, but does not look at that tree; and the number of a keyspace
-//! that was removed, and never written to, is given again. The new name is then older than the removal of the one before: the next start takes
-//! the new keyspace for a removed one, and deletes it with all that was stored in it.
+//! fjall records each keyspace's name and deletion, with a sequence number, in the tree `keyspaces/0`. On opening, it
+//! resumes after the highest sequence number in keyspaces and journals, but ignores that tree. It also reuses the id of
+//! a deleted keyspace that was never written. The new name is then older than the deletion, and the next start deletes
+//! the new keyspace with its data.
 //!
-//! And it syncs the folder of a new keyspace, but not the one that this stands in.
+//! fjall syncs the directory of a new keyspace, but not its parent.
 //!
-//! When it opens, it queues a job for each keyspace that has changes in an older journal or tables in level 0, before there is a worker to take
-//! them. With more jobs than the queue has places it waits for ever.
+//! On opening, fjall queues a job for each keyspace with changes in an older journal or tables in level 0, before it
+//! starts a worker. It blocks forever if these jobs overflow the queue.
 
 use super::base::SpaceId;
 use super::error::KvError;
@@ -18,16 +18,17 @@ use lsm_tree::{AnyTree, SequenceNumberCounter};
 use std::fs::File;
 use std::path::Path;
 
-/// The folder of all keyspaces, in the base's.
+/// The base's subdirectory that holds all keyspaces.
 const ALL: &str = "keyspaces";
 /// The keyspace that knows the others' names.
 const NAMES: &str = "0";
-/// What fjall knows a keyspace by: without it, it would begin an empty one, and delete all those whose names that does not know.
+/// The file by which fjall recognises a keyspace. If the name tree lacks it, fjall starts an empty one and deletes all
+/// other keyspaces.
 const CURRENT: &str = "current";
 
 /// Jobs that fjall may find when it opens; its queue has 1,000 places.
 const JOBS_MAX: usize = 960;
-/// Bytes of a table, as fjall has them.
+/// fjall's target size of a table.
 const TABLE_BYTES: u64 = 64 << 20;
 
 fn open_tree(path: &Path) -> Result<AnyTree, KvError> {
@@ -35,10 +36,10 @@ fn open_tree(path: &Path) -> Result<AnyTree, KvError> {
     lsm_tree::Config::new(path, counter(), counter()).open().map_err(|error| complaint::failed(error.into()))
 }
 
-/// Does the jobs that fjall would have no place for. Before it opens the base in `path`.
+/// Runs the jobs that would overflow fjall's queue. Call it before fjall opens `path`.
 ///
 /// # Errors
-/// What the system or a tree says.
+/// An I/O error, or an error of a tree.
 pub(super) fn limit_jobs(path: &Path) -> Result<(), KvError> {
     let folders = std::fs::read_dir(path.join(ALL))?.map(|entry| Ok(entry?.path()));
     let folders = folders.collect::<std::io::Result<Vec<_>>>()?;
@@ -48,7 +49,7 @@ pub(super) fn limit_jobs(path: &Path) -> Result<(), KvError> {
     journal::join(path)?;
     let mut jobs = 0;
     for folder in folders.iter().filter(|folder| !folder.ends_with(NAMES) && folder.join(CURRENT).exists()) {
-        // It may be half removed, which is for fjall to find out.
+        // fjall deals with a half-deleted keyspace itself.
         let Some(tree) = open_tree(folder).ok().filter(|tree| tree.l0_run_count() > 0) else { continue };
         jobs += 1;
         if jobs > JOBS_MAX {
@@ -58,10 +59,10 @@ pub(super) fn limit_jobs(path: &Path) -> Result<(), KvError> {
     Ok(())
 }
 
-/// The first sequence number behind all that names and removals have. To be asked before fjall opens the base in `path`.
+/// The sequence number after all those in the name tree. Call it before fjall opens `path`.
 ///
 /// # Errors
-/// [`KvError::Corrupt`] if the names are gone, or what the tree says.
+/// [`KvError::Corrupt`] if the names are gone, or an error of the tree.
 pub(super) fn next_number(path: &Path) -> Result<u64, KvError> {
     let names = path.join(ALL).join(NAMES);
     if !names.join(CURRENT).try_exists()? {
@@ -71,10 +72,10 @@ pub(super) fn next_number(path: &Path) -> Result<u64, KvError> {
     Ok(open_tree(&names)?.get_highest_seqno().map_or(0, |highest| highest + 1))
 }
 
-/// Makes the names of all folders last.
+/// Makes the directory entries of all keyspaces durable.
 ///
 /// # Errors
-/// What the system says.
+/// An I/O error.
 pub(super) fn sync(path: &Path) -> Result<(), KvError> {
     let synced = File::open(path.join(ALL)).and_then(|all| all.sync_all());
     synced.map_err(|error| complaint::failed(error.into()))

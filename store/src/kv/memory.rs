@@ -37,7 +37,7 @@ impl MemoryBase {
         self.lock().is_full = is_full;
     }
 
-    /// Everything as it is now, apart from this base: what a disk taken out at this moment holds.
+    /// An independent copy of the current contents.
     pub fn copy(&self) -> Self {
         let spaces = self.lock();
         let copied = Spaces { live: spaces.live.clone(), is_full: spaces.is_full };

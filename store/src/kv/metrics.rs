@@ -1,4 +1,4 @@
-//! Figures of the key-value engine, per shard: written by the shard that owns the spaces.
+//! Metrics of the key-value engine, per shard: written by the shard that owns the spaces.
 
 bifro_core::metric_cells! {
     /// The cells of one shard's spaces.

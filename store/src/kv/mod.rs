@@ -1,10 +1,11 @@
 //! The key-value engine under ranges: per range a write-back overlay in memory above a base that blocks.
 //!
-//! - The Raft log is the overlay's log: nothing is synced here but checkpoints, and after a crash the log is replayed from
-//!   [`KvSpace::applied`] on.
-//! - A checkpoint freezes the overlay and commits it with its applied index as one atomic, synced batch on another thread; only
-//!   [`Outcome::Checkpointed`] lets the log be compacted.
-//! - A key that comes and goes between two checkpoints ([`KvSpace::put_new`], then [`KvSpace::delete`]) never reaches the base.
+//! - The Raft log is the overlay's log: nothing is synced here but checkpoints, and after a crash the log is replayed
+//!   from [`KvSpace::applied`] on.
+//! - A checkpoint freezes the overlay and commits it with its applied index as one atomic, synced batch on another
+//!   thread; only [`Outcome::Checkpointed`] lets the log be compacted.
+//! - A key that comes and goes between two checkpoints ([`KvSpace::put_new`], then [`KvSpace::delete`]) never reaches
+//!   the base.
 //! - The shard asks memory ([`KvSpace::lookup`]); what memory does not know is asked of a thread and answered later.
 //! - Every record has a checksum over its key and value, verified at every read: [`KvError::Corrupt`].
 //!
@@ -50,17 +51,17 @@ use crossbeam_queue::SegQueue;
 use jobs::{JobQueue, Lane};
 use std::sync::Arc;
 
-/// The engine of a node: a base and who runs its jobs. Dropped after the shards; finishes what is queued.
+/// The engine of a node: a base and its job runner. Dropped after the shards; finishes queued jobs first.
 pub struct KvEngine {
     base: Arc<dyn KvBase>,
     runner: JobRunner,
 }
 
 impl KvEngine {
-    /// With threads for the jobs. `fatal` is called if the base ends by itself.
+    /// Runs jobs on threads. `fatal` is called if the base fails in the background.
     ///
     /// # Errors
-    /// If the system gives no threads.
+    /// If a thread cannot be spawned.
     pub fn new(base: Arc<dyn KvBase>, fatal: Fatal) -> std::io::Result<Self> {
         Ok(Self { runner: JobRunner::threads(base.clone(), fatal)?, base })
     }
@@ -70,7 +71,7 @@ impl KvEngine {
         Self { runner: JobRunner::stepped(base.clone()), base }
     }
 
-    /// Who runs the jobs.
+    /// The job runner.
     pub fn runner(&self) -> &JobRunner {
         &self.runner
     }
@@ -78,22 +79,22 @@ impl KvEngine {
     /// All spaces with the states of their last checkpoints. From memory.
     ///
     /// # Errors
-    /// What the base says.
+    /// An error of the base.
     pub fn spaces(&self) -> Result<Vec<(SpaceId, SpaceState)>, KvError> {
         self.base.spaces()
     }
 
     /// Begins to replace a space by a snapshot from a peer. Blocking, so on the transfer's own thread. Before
-    /// [`KvInstall::finish`] the owner sees to it that no checkpoint of the space is running and applies nothing; afterwards it drops
-    /// its [`KvSpace`] and opens the space again.
+    /// [`KvInstall::finish`] the owner ensures that no checkpoint of the space is running and applies nothing;
+    /// afterwards it drops its [`KvSpace`] and opens the space again.
     ///
     /// # Errors
-    /// What the base says.
+    /// An error of the base.
     pub fn install(&self, space: SpaceId) -> Result<Box<dyn KvInstall>, KvError> {
         self.base.install(space)
     }
 
-    /// A shard's end. `wake` is called whenever [`KvShard::poll`] has something new.
+    /// Creates a shard's handle. `wake` is called whenever [`KvShard::poll`] has something new.
     pub fn shard(&self, wake: Wake, limits: SpaceLimits) -> KvShard {
         let lane = Arc::new(Lane { done: SegQueue::new(), wake });
         let (base, queue) = (self.base.clone(), self.runner.queue());
@@ -101,7 +102,7 @@ impl KvEngine {
     }
 }
 
-/// A shard's end of the engine.
+/// A shard's handle to the engine.
 pub struct KvShard {
     base: Arc<dyn KvBase>,
     queue: JobQueue,
@@ -111,10 +112,11 @@ pub struct KvShard {
 }
 
 impl KvShard {
-    /// Opens a space, which begins empty and at applied index 0 if the base does not know it. From memory: does not block.
+    /// Opens a space, which begins empty and at applied index 0 if the base does not know it. From memory: does not
+    /// block.
     ///
     /// # Errors
-    /// What the base says.
+    /// An error of the base.
     pub fn open(&self, id: SpaceId) -> Result<KvSpace, KvError> {
         let state = self.base.state(id)?;
         let (queue, lane, metrics) = (self.queue.clone(), self.lane.clone(), self.metrics.clone());
@@ -124,13 +126,13 @@ impl KvShard {
     /// A page of a space, read on this thread: for the start, at which all shards read side by side.
     ///
     /// # Errors
-    /// What the base says.
+    /// An error of the base.
     pub fn scan_now(&self, space: &KvSpace, scan: &Scan) -> Result<Page, KvError> {
         Ok(merge::merge(space.layers(), self.base.scan(space.id(), scan)?, scan))
     }
 
-    /// Removes a space from the base, after what it has queued. Answers for it that come later are for nobody; an id is not to be
-    /// opened again before a [`KvDone`] with [`KvDone::dropped`] has come for it.
+    /// Removes a space from the base, after its queued jobs. Discard their results. Do not reopen the id before
+    /// [`KvDone::dropped`] has confirmed the removal.
     pub fn drop_space(&self, space: KvSpace) {
         space.push_drop();
     }
@@ -140,17 +142,17 @@ impl KvShard {
         out.extend(std::iter::from_fn(|| self.lane.done.pop()));
     }
 
-    /// Whether [`Self::poll`] would find nothing. To be asked after announcing a park and before parking.
+    /// Whether [`Self::poll`] would find nothing. Call it after announcing a park and before parking.
     pub fn is_quiet(&self) -> bool {
         self.lane.done.is_empty()
     }
 
-    /// Those of each space.
+    /// The limits of each space.
     pub const fn limits(&self) -> &SpaceLimits {
         &self.limits
     }
 
-    /// Its figures.
+    /// This shard's metrics.
     pub fn metrics(&self) -> Arc<KvMetrics> {
         self.metrics.clone()
     }

@@ -1,18 +1,19 @@
-//! One layer of a range's changes in memory: an ordered map in which a put and its delete annihilate if nothing lies below.
+//! One layer of a range's changes in memory: an ordered map in which a put and its delete annihilate if nothing lies
+//! below.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// What a layer says of a key.
+/// The state of a key in a layer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Slot {
     /// It has this value.
     Put {
         value: Box<[u8]>,
-        /// A layer below may have the key too, so that a delete must leave a mark.
+        /// A lower layer may have the key too, so a delete must leave a tombstone.
         covers: bool,
     },
-    /// It is gone, whatever is below.
+    /// A tombstone.
     Gone,
 }
 
@@ -44,7 +45,7 @@ impl Overlay {
         match self.slots.get_mut(key) {
             Some(slot) => {
                 self.bytes -= cost(key, slot);
-                // What a mark or an earlier put covered is covered still.
+                // The new value still shadows whatever the old slot did.
                 let covers = !matches!(slot, Slot::Put { covers: false, .. });
                 *slot = Slot::Put { value, covers };
                 self.bytes += cost(key, slot);
@@ -85,7 +86,7 @@ impl Overlay {
         self.slots.get(key).map(Slot::value)
     }
 
-    /// What it says of the keys from `from` on and before `to`.
+    /// The changes of the keys in `from..to`.
     pub(super) fn range<'a>(
         &'a self,
         from: &[u8],
@@ -97,12 +98,12 @@ impl Overlay {
         range.into_iter().flatten().map(|(key, slot)| (&**key, slot.value()))
     }
 
-    /// About what it occupies.
+    /// Approximate memory use.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Keys it knows.
+    /// The number of keys, tombstones included.
     pub(super) fn len(&self) -> usize {
         self.slots.len()
     }

@@ -1,32 +1,33 @@
-//! Gives back what a space at rest holds and does not need.
+//! Reclaims the disk space and memory of idle spaces.
 //!
-//! What is deleted stays in fjall's tables until more is written to the same space; its journals stay until every space that wrote to them
-//! has been flushed, which it is when its memtable is full. So an emptied node would keep all that it ever held. Of a space at rest of which
-//! little is left, that little moves to a keyspace of the next generation, as an installed snapshot does, and the old one goes as a whole;
-//! and the memtables of all spaces at rest are flushed once a journal waits for them.
+//! Deleted data stays in fjall's tables until more is written to the same space. A journal stays until every space that
+//! wrote to it has filled and flushed its memtable. So an emptied node would keep all it ever held. If an idle space
+//! has little live data, that data is copied to a keyspace of the next generation, like an installed snapshot, and the
+//! old keyspace is deleted. Memtables of idle spaces are flushed when they pin an old journal.
 
 use super::base::{KvBase, Scan, SpaceId};
 use super::error::KvError;
-use super::fjall_base::{FjallBase, Inner, Place, sorted};
+use super::fjall_base::{FjallBase, Inner, Place, classify};
 use fjall::{AbstractTree, Keyspace};
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
-/// Bytes in tables and memtables below which nothing is moved.
+/// Bytes in tables and memtables below which nothing is moved. Every move makes fjall (3.1) rewrite its tree of
+/// keyspace names and keep the old copy while it runs: over half a megabyte with 256 ranges.
 const HELD_BYTES_MIN: u64 = 4 << 20;
-/// What is left is moved if it is less than one in so many of the bytes held.
+/// Live data is moved if the space holds at least this many times as much.
 const LEFT_SHARE: u64 = 4;
-/// And no more than this: checkpoints of other spaces wait meanwhile.
+/// Limit on the live data moved, because checkpoints of other spaces wait meanwhile.
 const MOVED_BYTES_MAX: u64 = 64 << 20;
 /// Bytes moved at a time.
 const PIECE_BYTES: usize = 1 << 20;
-/// A memtable of a space at rest that is larger is flushed in any case: it is memory.
+/// A larger memtable of an idle space is always flushed, to free its memory.
 const MEMTABLE_BYTES_MAX: u64 = 1 << 20;
 
-/// What a memtable that waits for its flush is taken for.
+/// The assumed size of a memtable that waits for its flush.
 const SEALED_BYTES: u64 = 16 << 20;
 
-/// Bytes of a keyspace's tables and memtables, about.
+/// Bytes of a keyspace's tables and memtables, approximately.
 pub(super) fn held_bytes(data: &Keyspace) -> u64 {
     data.tree.disk_space() + data.tree.active_memtable().size() + data.sealed_memtable_count() as u64 * SEALED_BYTES
 }
@@ -38,7 +39,8 @@ impl Inner {
         self.database.delete_keyspace(keyspace).map_err(super::complaint::failed)
     }
 
-    /// Closes the files of removed folders. fjall leaves them in its cache of open files, where they keep their room on the disk.
+    /// Closes the files of removed folders. fjall leaves them in its cache of open files, where they keep their room on
+    /// the disk.
     pub(super) fn close_deleted(&self) {
         let mut deleted = self.deleted.lock().unwrap_or_else(PoisonError::into_inner);
         for tree in deleted.extract_if(.., |tree| !tree.tree_config().path.exists()) {
@@ -51,16 +53,16 @@ impl Inner {
 }
 
 impl FjallBase {
-    /// After a checkpoint of the space, which is at rest, on the thread that commits.
-    pub(super) fn give_back(&self, space: SpaceId) -> Result<(), KvError> {
-        match self.move_rest(space) {
-            // The checkpoint is made: what cannot be moved stays where it is. Who reads the damaged record hears of it.
+    /// Runs on the committer thread, after the checkpoint of an idle space.
+    pub(super) fn reclaim(&self, space: SpaceId) -> Result<(), KvError> {
+        match self.move_live_data(space) {
+            // The checkpoint is durable, so the data can stay where it is. A later read reports any corruption.
             Err(KvError::Corrupt { .. } | KvError::NoSpace { .. }) | Ok(()) => self.flush_resting(),
             Err(error) => Err(error),
         }
     }
 
-    fn move_rest(&self, space: SpaceId) -> Result<(), KvError> {
+    fn move_live_data(&self, space: SpaceId) -> Result<(), KvError> {
         let Some(place) = self.inner.place(space) else { return Ok(()) };
         let held = held_bytes(&place.data);
         if held < HELD_BYTES_MIN || !self.is_little_left(space, &place, (held / LEFT_SHARE).min(MOVED_BYTES_MAX))? {
@@ -81,26 +83,26 @@ impl FjallBase {
         Ok(())
     }
 
-    /// Whether less than so many bytes are left in the space. That takes reading all that is gone from it, so a space of which that was not so is
-    /// looked at again only after an eighth more was written to it.
+    /// Whether the live data is at most `bytes_max`. The scan also reads all deleted data, so after a negative result
+    /// it is repeated only when the keyspace's length has changed by an eighth.
     fn is_little_left(&self, space: SpaceId, place: &Place, bytes_max: u64) -> Result<bool, KvError> {
-        let (written, looked_at) = (place.data.approximate_len(), place.looked_at.load(Ordering::Relaxed));
-        if looked_at > 0 && written.abs_diff(looked_at) <= looked_at / 8 {
+        let (written, scanned_len) = (place.data.approximate_len(), place.scanned_len.load(Ordering::Relaxed));
+        if scanned_len > 0 && written.abs_diff(scanned_len) <= scanned_len / 8 {
             return Ok(false);
         }
         let mut left = 0;
         for guard in place.data.iter() {
-            let (key, value) = guard.into_inner().map_err(|error| sorted(space, b"", error))?;
+            let (key, value) = guard.into_inner().map_err(|error| classify(space, b"", error))?;
             left += (key.len() + value.len()) as u64;
             if left > bytes_max {
-                place.looked_at.store(written, Ordering::Relaxed);
+                place.scanned_len.store(written, Ordering::Relaxed);
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    /// Flushes what is in the way of old journals, if there are any, and large memtables.
+    /// Flushes idle memtables that are large or may pin an old journal.
     fn flush_resting(&self) -> Result<(), KvError> {
         let has_old_journals = self.inner.database.journal_count() > 1;
         self.inner.flush(|place| place.rests, if has_old_journals { 0 } else { MEMTABLE_BYTES_MAX })

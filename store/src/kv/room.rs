@@ -1,4 +1,5 @@
-//! Whether there is room for a checkpoint. fjall takes no more writes once it has met a full disk, so it must not meet one.
+//! Whether there is room for a checkpoint. fjall takes no more writes once it has met a full disk, so it must not meet
+//! one.
 
 use super::error::KvError;
 use crate::wal::free_bytes;
@@ -8,13 +9,13 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-/// How often a checkpoint's bytes are written before they rest: journal, table, and a compaction that holds old and new.
+/// Copies of a checkpoint's bytes on disk at once: the journal, a table, and the input and output of a compaction.
 const SPACE_FACTOR: u64 = 4;
 
 /// Looks for room for `bytes` beside a reserve.
 ///
 /// # Errors
-/// [`KvError::NoSpace`], or what the system says.
+/// [`KvError::NoSpace`], or an I/O error.
 pub(super) fn check(dir: &Path, bytes: u64, reserve_bytes: u64) -> Result<(), KvError> {
     let (written, free_bytes) = (bytes * SPACE_FACTOR, free_bytes(dir)?);
     let needed_bytes = written + reserve_bytes;
@@ -22,7 +23,7 @@ pub(super) fn check(dir: &Path, bytes: u64, reserve_bytes: u64) -> Result<(), Kv
         return Err(KvError::NoSpace { needed_bytes, free_bytes });
     }
     match take(dir, written) {
-        // What is free is not this user's: a quota.
+        // The disk has room, but the user's quota does not.
         Err(error) if is_full(&error) => Err(KvError::NoSpace { needed_bytes, free_bytes: 0 }),
         result => Ok(result?),
     }
@@ -33,7 +34,7 @@ fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Takes the room with a file without a name, and gives it back. File systems that cannot promise any are believed.
+/// Allocates and frees `bytes` in an unnamed file. Succeeds on file systems that cannot preallocate.
 fn take(dir: &Path, bytes: u64) -> io::Result<()> {
     if bytes == 0 {
         return Ok(());

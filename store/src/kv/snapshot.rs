@@ -1,4 +1,5 @@
-//! A space as of one checkpoint, read in chunks for a transfer. Blocking: for a transfer's own thread, never for a shard.
+//! A space as of one checkpoint, read in chunks for a transfer. Blocking: for a transfer's own thread, never for a
+//! shard.
 
 use super::base::{KvView, Pair, Scan};
 use super::error::KvError;
@@ -41,7 +42,8 @@ impl KvSnapshot {
     /// The next pairs in the order of keys, about `bytes_max` of them; `None` at the end.
     ///
     /// # Errors
-    /// [`KvError::Corrupt`]: damage must not be spread to a peer; or what the base says. The chunk may be asked for again.
+    /// [`KvError::Corrupt`]: damage must not be spread to a peer; or an error of the base. The chunk may be asked for
+    /// again.
     pub fn next_chunk(&mut self, bytes_max: usize) -> Result<Option<Vec<Pair>>, KvError> {
         let Some(from) = self.next.clone() else { return Ok(None) };
         let page = self.view.scan(&Scan { from, to: None, limit: CHUNK_PAIRS, bytes_max })?;

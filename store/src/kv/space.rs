@@ -1,4 +1,5 @@
-//! A range's key-value space as its shard sees it: two layers in memory over the base, which is read and written elsewhere.
+//! A range's key-value space as its shard sees it: two layers in memory over the base, which is read and written
+//! elsewhere.
 //!
 //! ```text
 //!   put, delete ─► active overlay          lookup, get, scan: active, then frozen, then base
@@ -9,8 +10,9 @@
 //!                      ▼
 //!                    (gone)
 //! ```
-//! Invariant: what a reader sees is the state after the last `put` or `delete` before its answer was completed. A base read that began
-//! before the commit whose frozen layer has been dropped by now would miss that layer: it is asked again.
+//! Invariant: what a reader sees is the state after the last `put` or `delete` before its answer was completed. A base
+//! read that began before the commit whose frozen layer has been dropped by now would miss that layer: it is asked
+//! again.
 
 use super::base::{Page, Scan, SpaceId, SpaceState};
 use super::error::KvError;
@@ -26,10 +28,10 @@ use std::sync::atomic::AtomicU64;
 /// Limits of a space.
 #[derive(Clone, Debug)]
 pub struct SpaceLimits {
-    /// Bytes of the active overlay at which [`KvSpace::wants_checkpoint`] asks for a checkpoint. What comes after is still taken: the
-    /// log has it already. The owner holds proposals back at twice this.
+    /// Size of the active overlay at which [`KvSpace::wants_checkpoint`] is true. Later writes are still accepted,
+    /// since the log already has them. The owner holds proposals back at twice this size.
     pub overlay_bytes: usize,
-    /// Reads of the base that may be outstanding; at it further ones are refused.
+    /// Reads of the base that may be outstanding; at the limit further ones are refused.
     pub reads_max: usize,
 }
 
@@ -39,7 +41,7 @@ impl Default for SpaceLimits {
     }
 }
 
-/// What memory knows of a key.
+/// The result of looking a key up in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hot<'a> {
     /// Its value.
@@ -50,18 +52,18 @@ pub enum Hot<'a> {
     Cold,
 }
 
-/// What came of a finished job.
+/// The result of a finished job.
 pub enum Outcome {
     /// Answers [`KvSpace::get`].
     Got {
-        /// As given.
+        /// The caller's request id.
         request: u64,
         /// The value at this moment.
         value: Option<Box<[u8]>>,
     },
     /// Answers [`KvSpace::scan`].
     Scanned {
-        /// As given.
+        /// The caller's request id.
         request: u64,
         /// The pairs at this moment.
         page: Page,
@@ -73,14 +75,15 @@ pub enum Outcome {
         /// If it was asked for by [`KvSpace::snapshot`]: the request and the view.
         snapshot: Option<(u64, KvSnapshot)>,
     },
-    /// The base had changed under a read; it was asked again.
+    /// The base changed during a read, which is being retried.
     Again,
     /// A read (then with its request) or a checkpoint failed. After a failed checkpoint the frozen layer is kept, and
-    /// [`KvSpace::checkpoint`] tries it again. After anything but [`KvError::NoSpace`] and [`KvError::Corrupt`] the process should end.
+    /// [`KvSpace::checkpoint`] tries it again. After anything but [`KvError::NoSpace`] and [`KvError::Corrupt`] the
+    /// process should end.
     Failed {
         /// The read's request.
         request: Option<u64>,
-        /// Why.
+        /// The cause.
         error: KvError,
     },
 }
@@ -91,7 +94,7 @@ struct Frozen {
     applied: u64,
     meta: Arc<[u8]>,
     is_running: bool,
-    /// The base gives back what it can, after the checkpoint that is running.
+    /// The base reclaims storage after this checkpoint.
     rests: bool,
 }
 
@@ -109,7 +112,7 @@ pub struct KvSpace {
     applied: u64,
     frozen: Option<Frozen>,
     base: SpaceState,
-    /// The base has nothing to give back since its last checkpoint.
+    /// The base has had nothing to reclaim since its last checkpoint.
     is_rested: bool,
     /// Shared with the jobs.
     commits: Arc<AtomicU64>,
@@ -185,8 +188,8 @@ impl KvSpace {
         self.metrics.kv_writes.add(1);
     }
 
-    /// Sets a key that the caller knows to be absent (a fresh sequence number, say): if it is deleted before the next checkpoint, the
-    /// base never hears of it. A wrong claim brings an old value back when the key is deleted.
+    /// Sets a key that the caller knows to be absent (a fresh sequence number, say): if it is deleted before the next
+    /// checkpoint, the base never sees it. A wrong claim brings an old value back when the key is deleted.
     pub fn put_new(&mut self, key: &[u8], value: &[u8]) {
         debug_assert!(!matches!(self.lookup(key), Hot::Found(_)), "the key is there");
         self.active.put(key, value, false);
@@ -216,17 +219,17 @@ impl KvSpace {
         self.active.bytes() + self.frozen.as_ref().map_or(0, |frozen| frozen.overlay.bytes())
     }
 
-    /// Whether the active layer has reached its limit and no checkpoint is on its way.
+    /// Whether the active layer has reached its limit and no checkpoint is running.
     pub fn wants_checkpoint(&self) -> bool {
         self.active.bytes() >= self.limits.overlay_bytes && !self.is_checkpointing()
     }
 
-    /// Whether the last checkpoint was one of [`Self::rest`], so that another has nothing more to give back.
+    /// Whether the last checkpoint came from [`Self::rest`], so that another would reclaim nothing.
     pub const fn is_rested(&self) -> bool {
         self.is_rested
     }
 
-    /// Whether a checkpoint is on its way.
+    /// Whether a checkpoint is running.
     pub fn is_checkpointing(&self) -> bool {
         self.frozen.as_ref().is_some_and(|frozen| frozen.is_running)
     }
@@ -236,7 +239,7 @@ impl KvSpace {
         self.reads.is_empty() && !self.is_checkpointing()
     }
 
-    /// What memory knows of a key.
+    /// The result of looking a key up in memory.
     pub fn lookup(&self, key: &[u8]) -> Hot<'_> {
         let in_frozen = || self.frozen.as_ref().and_then(|frozen| frozen.overlay.find(key));
         match self.active.find(key).or_else(in_frozen) {
@@ -247,13 +250,13 @@ impl KvSpace {
         }
     }
 
-    /// What memory has of a range: the whole truth if the base has nothing there, which the caller may know (keys above all that were
-    /// ever checkpointed), or which holds for every range while nothing was checkpointed.
+    /// Scans memory only. The result is complete if the base has no keys in the range: before the first checkpoint, or
+    /// above all checkpointed keys.
     pub fn scan_overlay(&self, scan: &Scan) -> Page {
         merge(self.layers(), Page::default(), scan)
     }
 
-    /// Whether the base holds nothing, so that [`Self::scan_overlay`] is the whole truth.
+    /// Whether the base is empty, so that [`Self::scan_overlay`] is complete.
     pub fn is_all_hot(&self) -> bool {
         !self.base.is_inhabited
     }
@@ -262,12 +265,14 @@ impl KvSpace {
         [Some(&self.active), self.frozen.as_ref().map(|frozen| &*frozen.overlay)]
     }
 
-    /// Asks for a key's value; [`Outcome::Got`] answers. False if too many reads are outstanding, or the request's number is.
+    /// Asks for a key's value; [`Outcome::Got`] answers. False if too many reads are outstanding, or the request's
+    /// number is.
     pub fn get(&mut self, request: u64, key: Vec<u8>) -> bool {
         self.ask(request, Read::Get(key))
     }
 
-    /// Asks for a page; [`Outcome::Scanned`] answers. False if too many reads are outstanding, or the request's number is.
+    /// Asks for a page; [`Outcome::Scanned`] answers. False if too many reads are outstanding, or the request's number
+    /// is.
     pub fn scan(&mut self, request: u64, scan: Scan) -> bool {
         self.ask(request, Read::Scan(scan))
     }
@@ -294,15 +299,15 @@ impl KvSpace {
         self.queue.push(Job { space: self.id, work, commits: self.commits.clone(), lane: self.lane.clone() });
     }
 
-    /// Begins a checkpoint of everything applied so far, with a small record of the owner's. [`Outcome::Checkpointed`] answers, or
-    /// [`Outcome::Failed`]. False if one is running. After a failed one, what was frozen then is tried again, with its own index and
-    /// record.
+    /// Begins a checkpoint of everything applied so far, with a small record of the owner's. [`Outcome::Checkpointed`]
+    /// answers, or [`Outcome::Failed`]. False if one is running. After a failed one, what was frozen then is tried
+    /// again, with its own index and record.
     pub fn checkpoint(&mut self, meta: &[u8]) -> bool {
         self.begin(meta, false, None)
     }
 
-    /// As [`Self::checkpoint`], for a space that little is done to: the base then gives back what it holds of the space and does not need,
-    /// which takes longer.
+    /// As [`Self::checkpoint`], for an idle space. The base then reclaims the storage of deleted data, which takes
+    /// longer.
     pub fn rest(&mut self, meta: &[u8]) -> bool {
         self.begin(meta, true, None)
     }
@@ -327,7 +332,7 @@ impl KvSpace {
         true
     }
 
-    /// Takes in a finished job of this space.
+    /// Handles a finished job of this space.
     ///
     /// # Panics
     /// If it belongs to another space, or is the end of a drop or of a step of a transfer.
@@ -390,7 +395,8 @@ impl KvSpace {
     fn complete_commit(&mut self, result: Result<Option<RequestedView>, KvError>, commits: u64) -> Outcome {
         let frozen = self.frozen.as_mut().expect("a commit is of a frozen layer");
         frozen.is_running = false;
-        // A commit may have succeeded and the view after it failed; then the layer is in the base, too, and stays until the next.
+        // A commit may have succeeded and the view after it failed; then the layer is in the base, too, and stays until
+        // the next.
         let view = match result {
             Ok(view) => view,
             Err(error) => {

@@ -1,5 +1,5 @@
-//! Snapshots on their way between nodes: the jobs that read a piece of one, or put a piece of one in place, on a thread of their own, so that
-//! neither reads nor checkpoints wait for them.
+//! Jobs that read or install one chunk of a snapshot. They have their own thread, so reads and checkpoints do not wait
+//! for them.
 
 use super::KvShard;
 use super::base::{KvBase, KvInstall, Pair, SpaceId};
@@ -8,7 +8,7 @@ use super::jobs::{Answer, Job, KvDone, Work};
 use super::snapshot::KvSnapshot;
 use std::sync::Arc;
 
-/// The next thing to do for a snapshot that comes in.
+/// One step of installing a snapshot.
 pub struct InstallStep {
     /// What earlier steps have gathered; absent for the first.
     pub install: Option<Box<dyn KvInstall>>,
@@ -18,20 +18,20 @@ pub struct InstallStep {
     pub finish: Option<(u64, Vec<u8>)>,
 }
 
-/// What came of a step of a transfer.
+/// The result of a transfer step.
 pub enum Transfer {
     /// Answers [`KvShard::read_snapshot`].
     Read {
-        /// As given.
+        /// The caller's request id.
         request: u64,
-        /// As given; it stands behind what was read.
+        /// The caller's snapshot, positioned after the pairs read.
         snapshot: KvSnapshot,
         /// The pairs.
         result: Result<Vec<Pair>, KvError>,
     },
     /// Answers [`KvShard::install`].
     Installed {
-        /// As given.
+        /// The caller's request id.
         request: u64,
         /// For the next step; absent if this was the last, and the snapshot is in place.
         result: Result<Option<Box<dyn KvInstall>>, KvError>,
@@ -44,9 +44,9 @@ impl KvShard {
         self.push_transfer(space, Work::ReadSnapshot { request, snapshot, from, bytes_max });
     }
 
-    /// Does a step of replacing a space by a snapshot; the old data stays until the last one is done. [`KvDone::into_transfer`] answers.
-    /// Before the last step the owner sees to it that the space has no job outstanding, and applies nothing until it is answered; then
-    /// it drops its [`super::KvSpace`] and opens the space again.
+    /// Does a step of replacing a space by a snapshot; the old data stays until the last one is done.
+    /// [`KvDone::into_transfer`] answers. Before the last step the owner ensures that the space has no job outstanding,
+    /// and applies nothing until it is answered; then it drops its [`super::KvSpace`] and opens the space again.
     pub fn install(&self, space: SpaceId, request: u64, step: InstallStep) {
         self.push_transfer(space, Work::Install { request, step });
     }
@@ -62,10 +62,10 @@ impl KvShard {
 }
 
 impl KvDone {
-    /// What came of a step of a transfer, which no [`super::KvSpace`] wants to hear of; anything else as it is.
+    /// Extracts the result of a transfer step, which must not go to a [`super::KvSpace`].
     ///
     /// # Errors
-    /// What is not the end of such a step.
+    /// Returns any other job unchanged.
     pub fn into_transfer(self) -> Result<Transfer, Self> {
         match self.answer {
             Answer::Transfer(transfer) => Ok(transfer),

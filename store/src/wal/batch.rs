@@ -77,9 +77,9 @@ pub(super) enum Step {
     Append { group: GroupId, entries: Vec<BytesValue>, bytes: usize },
     /// A record is set.
     Put { group: GroupId, record: Record, value: Vec<u8> },
-    /// Entries below `first_kept` go.
+    /// Drops the entries below `first_kept`.
     Compact { group: GroupId, first_kept: u64 },
-    /// Entries and records go.
+    /// Drops all entries and records.
     Delete { group: GroupId },
 }
 
@@ -123,7 +123,7 @@ impl WalBatch {
         self.steps.push(Step::Compact { group, first_kept });
     }
 
-    /// Drops entries and records; the group may begin anew, in the same batch even.
+    /// Drops entries and records; the group may begin again, in the same batch even.
     pub fn delete_group(&mut self, group: GroupId) {
         self.bytes += STEP_BYTES;
         self.steps.push(Step::Delete { group });
@@ -134,7 +134,7 @@ impl WalBatch {
         self.steps.is_empty()
     }
 
-    /// About what it occupies in memory and will on disk.
+    /// Approximate size in memory and on disk.
     pub fn bytes(&self) -> usize {
         self.bytes
     }

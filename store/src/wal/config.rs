@@ -1,4 +1,4 @@
-//! Settings and limits of the log, each with what happens at it.
+//! Settings and limits of the log.
 
 use std::io;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ pub enum Durability {
     Os,
 }
 
-/// Stands before each fsync of a log file; an error is taken for the device's. For tests.
+/// Runs before each fsync of a log file. Its error counts as a device error. For tests.
 pub type SyncProbe = Arc<dyn Fn() -> io::Result<()> + Send + Sync>;
 
 /// Free bytes of the log's file system, instead of asking the system. For tests.
@@ -25,22 +25,23 @@ pub type SpaceProbe = Arc<dyn Fn() -> io::Result<u64> + Send + Sync>;
 pub struct WalConfig {
     /// `[store] durability`.
     pub durability: Durability,
-    /// Batches a shard may have queued; at it [`super::WalPort::submit`] gives the batch back.
+    /// Batches a shard may have queued; at the limit [`super::WalPort::submit`] gives the batch back.
     pub queue_batches: usize,
-    /// Bytes a shard may have queued; at it likewise, except that a single batch is always taken.
+    /// Bytes a shard may have queued. At the limit the batch is returned too, unless the queue is empty.
     pub queue_bytes: usize,
-    /// Reads of old entries a shard may have outstanding; at it [`super::WalPort::read`] refuses.
+    /// Reads of old entries a shard may have outstanding; at the limit [`super::WalPort::read`] refuses.
     pub reads_max: usize,
     /// Bytes merged into one write, after which what is left waits for the next.
     pub turn_bytes: usize,
     /// Size at which a log file is closed and the next begun.
     pub file_bytes: u64,
-    /// Size of the log above which old files are cleared: small groups are rewritten, large ones reported as pinning.
+    /// Size of the log above which old files are purged: small groups are rewritten, large ones reported as pinning.
     pub purge_bytes: u64,
-    /// How often that is looked at.
+    /// How often the log's size is checked.
     pub purge_interval: Duration,
-    /// Free bytes below which [`super::Space::Short`] is announced, and new proposals are to be refused. Below half of it appends
-    /// themselves are refused; the rest is kept for hard states, compaction, checkpoints and the LSM's own work.
+    /// Free bytes below which [`super::Space::Short`] is announced, and new proposals are to be refused. Below half of
+    /// it appends themselves are refused; the rest is kept for hard states, compaction, checkpoints and the LSM's own
+    /// work.
     pub reserve_bytes: u64,
     /// Bytes of entries that a start reads ahead; the rest is read group by group, which is slower.
     pub replay_bytes: u64,
@@ -70,8 +71,8 @@ impl Default for WalConfig {
 }
 
 impl WalConfig {
-    /// The engine's own settings. Compression is off: it costs a core at the rates a log sees, and makes every read of one entry
-    /// unpack its whole batch. Files are recycled: overwriting allocated blocks makes fdatasync cheaper.
+    /// The engine's own settings. Compression is off: it costs a core at the rates a log sees, and makes every read of
+    /// one entry unpack its whole batch. Files are recycled: overwriting allocated blocks makes fdatasync cheaper.
     pub(super) fn engine(&self, dir: String) -> raft_engine::Config {
         raft_engine::Config {
             dir,

@@ -1,17 +1,17 @@
-//! What can go wrong with the log, as told to shards and at start. A failed fsync is not among these: it ends the process.
+//! Errors of the log, for shards and for the start. A failed fsync is not among them: it ends the process.
 
 use std::io;
 use std::path::PathBuf;
 
-/// Why the log did not do something. Cloneable, since one cause may be told to several shards.
+/// Why an operation of the log failed. Cloneable, since several shards may receive the same error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WalError {
     /// The disk is full, or would be beyond the reserve. The log is as it was.
     #[error("no space for new log entries: {free_bytes} bytes are free, {reserve_bytes} are kept in reserve")]
     NoSpace {
-        /// What the file system offered.
+        /// Free bytes of the file system.
         free_bytes: u64,
-        /// What is not given to new entries.
+        /// Bytes that new entries may not use.
         reserve_bytes: u64,
     },
     /// An append begins beyond the end of the group's log, usually because an earlier one was refused.
@@ -32,13 +32,13 @@ pub enum WalError {
     /// What was read is not what was written.
     #[error("the log is damaged: {0}")]
     Corrupt(String),
-    /// The system refused.
+    /// An I/O error.
     #[error("the log cannot be used: {0}")]
     Io(String),
 }
 
 impl WalError {
-    /// Sorts the engine's errors. `space` is asked only for a full disk.
+    /// Classifies the engine's errors. `space` is called only for a full disk.
     pub(super) fn from_engine(error: &raft_engine::Error, space: impl FnOnce() -> (u64, u64)) -> Self {
         if is_no_space(error) {
             let (free_bytes, reserve_bytes) = space();
@@ -55,12 +55,13 @@ impl WalError {
     }
 }
 
-/// Whether the system has no room for more: the disk is full, or what this user may have of it.
+/// Whether the error means a full disk or an exhausted quota.
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Whether the engine met a full disk. It reports one as an I/O error, or as "try again" after it had rotated to a new file.
+/// Whether the engine met a full disk. It reports one as an I/O error, or as "try again" after it had rotated to a new
+/// file.
 pub(super) fn is_no_space(error: &raft_engine::Error) -> bool {
     match error {
         raft_engine::Error::Io(error) => is_full(error),
@@ -74,7 +75,8 @@ pub(super) fn is_no_space(error: &raft_engine::Error) -> bool {
 pub enum OpenError {
     /// A record in the middle of the log does not match its checksum.
     #[error(
-        "the log file {path} is damaged at byte {offset}, which was on the disk before: restore it, or remove this node's data and let its peers repair it"
+        "the log file {path} is damaged at byte {offset}, which was on the disk before: restore it, \
+         or remove this node's data and let its peers repair it"
     )]
     Damaged {
         /// The file.
@@ -87,16 +89,16 @@ pub enum OpenError {
     Engine {
         /// The directory.
         path: PathBuf,
-        /// Its reason.
+        /// The cause.
         #[source]
         source: Box<raft_engine::Error>,
     },
-    /// The system said no.
+    /// An I/O error.
     #[error("cannot open the log in {path}")]
     Io {
         /// The directory.
         path: PathBuf,
-        /// The answer.
+        /// The cause.
         #[source]
         source: io::Error,
     },

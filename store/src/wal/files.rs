@@ -1,9 +1,9 @@
-//! The engine's view of its files: the operating system's, with what the engine does not see to itself:
-//! - a place before each fsync where tests can let the device fail;
-//! - a used-up quota is a full disk: the engine knows only the latter;
-//! - rewritten files (`note.rs`) are written by the purger alone, and what it cannot write the engine forgets, deleted groups among it,
-//!   which would be back after the next start. So on a full disk the purger waits for space, and any other failure ends the process, as it does
-//!   for appended files.
+//! The engine's file system: the operating system's, with three additions.
+//! - Tests can inject a failure before each fsync.
+//! - An exhausted quota is reported as a full disk, the only case the engine handles.
+//! - A write to a rewrite file (`note.rs`) waits for space on a full disk, and any other failure ends the process. The
+//!   engine would drop the tombstones in a failed write, and deleted groups would be back after the next start. Only
+//!   the purger writes these files.
 
 use super::error::is_full;
 use super::note::{Note, Rewritten, number_of};
@@ -73,7 +73,7 @@ impl Handle for LogFile {
                 self.shared.die(&format!("write-ahead log: closing a file failed: {error}"));
                 Ok(())
             }
-            // So it would after a start or a write that has failed, and a second panic aborts the process without a word.
+            // It would also panic after a failed start or write, and a second panic aborts the process silently.
             Err(error) if !self.shared.is_open() || std::thread::panicking() => {
                 self.shared.die(&format!("write-ahead log: syncing a file failed: {error}"));
                 Ok(())
@@ -90,7 +90,7 @@ pub(super) struct LogWriter {
 }
 
 impl LogWriter {
-    /// The writer is there now.
+    /// Records the writer's offset.
     fn at(&self, offset: u64) -> u64 {
         if let Some(rewritten) = &self.file.rewritten {
             rewritten.set_written(offset);
@@ -131,7 +131,7 @@ impl WriteExt for LogWriter {
     }
 }
 
-/// Writes, or says that the disk is full in the engine's own words. While the purger is at work on a rewritten file, it waits instead.
+/// Runs `write`, and reports a full disk in the form the engine recognises. The purger waits for space instead.
 fn write_or_wait<T>(shared: &Shared, is_rewritten: bool, mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     let is_purging = is_rewritten && shared.is_open();
     let mut waits = false;
@@ -139,7 +139,8 @@ fn write_or_wait<T>(shared: &Shared, is_rewritten: bool, mut write: impl FnMut()
         match write() {
             Err(error) if is_full(&error) && is_purging && !shared.is_stopping() && !shared.is_dead() => {
                 if !waits {
-                    tracing::warn!(%error, "the disk is full, so that old files of the log cannot be cleared; it is tried until there is space");
+                    tracing::warn!(%error, "the disk is full, so that old files of the log cannot be cleared; \
+                        it is tried until there is space");
                     shared.metrics.wal_purge_failures.add(1);
                 }
                 waits = true;

@@ -1,8 +1,8 @@
-//! Figures of the log. Each cell has one writer: the thread its comment names.
+//! Metrics of the log. Each cell has one writer: the thread its comment names.
 
 bifro_core::metric_cells! {
-    /// The cells of a node's log: `wal_write*`, `wal_sync*`, `wal_append*`, `wal_refused*`, `wal_space*` belong to the writer thread,
-    /// `wal_read*` to the reader, `wal_purge*` to the purger.
+    /// The cells of a node's log: `wal_write*`, `wal_sync*`, `wal_append*`, `wal_refused*`, `wal_space*` belong to the
+    /// writer thread, `wal_read*` to the reader, `wal_purge*` to the purger.
     WalMetrics {
         wal_writes: Counter, "Merged batches written to the log.";
         wal_write_batches: Counter, "Batches of shards merged into those writes.";

@@ -1,4 +1,5 @@
-//! The write-ahead log of a node: the entries and records of every Raft group, in one raft-engine instance behind a writer thread.
+//! The write-ahead log of a node: the entries and records of every Raft group, in one raft-engine instance behind a
+//! writer thread.
 //!
 //! ```text
 //! shard ─ submit(batch) ─► bounded queue ─┐                      ┌─► one write ─► one fdatasync
@@ -10,11 +11,13 @@
 //! Invariants:
 //! - batches of a port are written in order, each wholly or (its refused appends aside) not at all;
 //! - [`WalEvent::Durable`] leaves only after fdatasync, unless [`Durability::Os`] was asked for;
-//! - a failed fsync ends the process through the [`Fatal`] hook: what the kernel has of the file is unknown from then on;
-//! - a full disk refuses appends with [`WalError::NoSpace`] and nothing else (`space.rs` has the thresholds): the engine itself would,
-//!   on ENOSPC, cut the half-written record off, begin a new file and try once more, so a failed write leaves nothing behind;
-//! - what is read was verified: the engine checks the CRC-32 of the block an entry is in at every read, this module the index, and
-//!   `tail.rs` checks the newest file at start before the engine may cut it.
+//! - a failed fsync ends the process through the [`Fatal`] hook: what the kernel has of the file is unknown from then
+//!   on;
+//! - a full disk refuses appends with [`WalError::NoSpace`] and nothing else (`space.rs` has the thresholds): the
+//!   engine itself would, on ENOSPC, cut the half-written record off, begin a new file and try once more, so a failed
+//!   write leaves nothing behind;
+//! - what is read was verified: the engine checks the CRC-32 of the block an entry is in at every read, this module the
+//!   index, and `tail.rs` checks the newest file at start before the engine may cut it.
 //!
 //! `cargo run --release -p bifro-store --example storage` measures it.
 
@@ -80,24 +83,25 @@ impl RecoveredGroup {
 pub struct Wal {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
-    /// The engine, so that it ends after the threads.
+    /// The engine, held here so that it is dropped after the threads exit.
     log: Option<Arc<Log>>,
-    /// What happens in the place of threads.
+    /// The simulator's replacement for the threads.
     #[cfg(feature = "simulation")]
     steps: Option<stepped::Steps>,
 }
 
 impl Wal {
-    /// Opens the log in `data/wal`, creates it if need be, and starts its threads. Blocks while old files are read (about 1 GB/s).
+    /// Opens the log in `data/wal`, creates it if necessary, and starts its threads. Blocks while old files are read
+    /// (about 1 GB/s).
     ///
     /// # Errors
-    /// [`OpenError`]: damage that a torn write cannot explain, or what the system says.
+    /// [`OpenError`]: damage that a torn write cannot explain, or an I/O error.
     pub fn open(data: &DataDir, config: WalConfig, fatal: Fatal) -> Result<(Self, Vec<RecoveredGroup>), OpenError> {
         let dir = data.path().join("wal");
         let failed = |source| OpenError::Io { path: dir.clone(), source };
         std::fs::create_dir_all(&dir).map_err(failed)?;
         let note = note::Note::open(&dir).map_err(failed)?;
-        tail::mend(&dir, config.durability == Durability::Fsync, &note)?;
+        tail::repair(&dir, config.durability == Durability::Fsync, &note)?;
         let gauge = space::SpaceGauge::new(&dir, &config).map_err(failed)?;
         let shared = Arc::new(Shared::new(config, fatal));
         let log = Arc::new(open_engine(&dir, &shared, note)?);
@@ -139,7 +143,7 @@ impl Wal {
         Ok(())
     }
 
-    /// A shard's end. `wake` is called from the log's threads whenever [`WalPort::poll`] has something new.
+    /// Creates a shard's port. The log's threads call `wake` whenever [`WalPort::poll`] has something new.
     pub fn port(&self, wake: Wake) -> WalPort {
         WalPort::new(self.shared.clone(), wake)
     }
@@ -170,13 +174,14 @@ impl Wal {
         }
     }
 
-    /// The first entries of `groups`, all of them as a rule: far faster than group by group. For the start, on a thread that has read no other log.
+    /// Reads the leading entries of `groups`, usually all, far faster than group by group. Call it at the start, on a
+    /// thread that has read no other log.
     pub fn replay(&self, data: &DataDir, groups: &[RecoveredGroup]) -> HashMap<GroupId, Vec<WalEntry>> {
         let read = |log| replay::read(&data.path().join("wal"), &self.shared, log, groups);
         self.log.as_deref().map(read).unwrap_or_default()
     }
 
-    /// Its figures.
+    /// The log's metrics.
     pub fn metrics(&self) -> Arc<WalMetrics> {
         self.shared.metrics.clone()
     }
@@ -186,7 +191,7 @@ impl Drop for Wal {
     fn drop(&mut self) {
         self.shared.stop();
         for thread in self.threads.drain(..) {
-            // A panic there was reported by the hook; there is nobody left to tell.
+            // The panic hook has already reported any panic.
             let _ended = thread.join();
         }
         self.shared.set_closing();

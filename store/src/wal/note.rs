@@ -1,15 +1,16 @@
-//! What is known of the log's files beside what they say themselves: `wal/NOTE`, read at the start.
+//! `wal/NOTE`: facts about the log's files that recovery cannot learn from the files themselves.
 //! ```text
-//! number of the newest rewritten file u64 | bytes of it on the disk u64 | last appended file deleted u64 | crc32 of these u32     little-endian
+//! newest rewrite file u64 | its synced bytes u64 | last deleted append file u64 | crc32 u32     little-endian
 //! ```
-//! While the engine clears old log files it moves what is still needed of them to a rewritten file (`.rewrite`), many records before one sync,
-//! and only then deletes. So after a power cut any record behind the last sync may be torn, with whole ones after it, and nothing is lost by
-//! cutting all of them off: the files that they come from are still there. A bad record before the last sync is damage.
+//! A purge copies live data from old files to a rewrite file (`.rewrite`), many records per sync, and deletes the old
+//! files afterwards. After a power cut, any record past the last sync may be torn and followed by intact ones.
+//! Truncating them all loses nothing, because their source files still exist. A bad record before the last sync is
+//! damage.
 //!
-//! An appended file (`.raftlog`) that is not there was deleted on purpose, or it is missing.
+//! The note also shows whether an absent append file (`.raftlog`) was purged or is missing.
 //!
-//! Whoever does not find the note, or one that is old because another version has run meanwhile, knows of less: then more is taken for torn,
-//! and a warning is unfounded.
+//! The note may be absent, or stale because another version ran meanwhile. Recovery then treats more as torn, and may
+//! warn without cause.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -29,12 +30,12 @@ pub(super) struct Known {
 }
 
 impl Known {
-    /// Bytes of a rewritten file that are known to be on the disk.
+    /// Bytes of a rewrite file that are known to be on the disk.
     pub(super) fn synced_of(&self, rewritten: u64) -> u64 {
         if self.rewritten == rewritten { self.synced } else { 0 }
     }
 
-    /// Whether an appended file was deleted on purpose, if it is not there.
+    /// Whether an append file was deleted on purpose, if it is not there.
     pub(super) fn is_deleted(&self, appended: u64) -> bool {
         appended <= self.deleted
     }
@@ -60,7 +61,7 @@ pub(super) struct Note {
 }
 
 impl Note {
-    /// Creates it if need be.
+    /// Creates it if necessary.
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
         let path = dir.join(NAME);
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path)?;
@@ -72,12 +73,12 @@ impl Note {
         *self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes how far a rewritten file is on the disk, before anything is done that relies on it.
+    /// Notes how far a rewrite file is on the disk, before anything is done that relies on it.
     pub(super) fn set_synced(&self, rewritten: u64, synced: u64) {
         self.change(|known| (known.rewritten, known.synced) = (rewritten, synced));
     }
 
-    /// Notes that an appended file goes, before it does.
+    /// Call this before an append file is deleted.
     pub(super) fn set_deleted(&self, appended: u64) {
         self.change(|known| known.deleted = known.deleted.max(appended));
     }
@@ -87,7 +88,7 @@ impl Note {
         let before = *known;
         change(&mut known);
         if *known != before {
-            // One that is behind does no harm.
+            // A stale note is harmless.
             let _noted = self.file.write_all_at(&known.bytes(), 0).and_then(|()| self.file.sync_data());
         }
     }
@@ -98,16 +99,16 @@ pub(super) fn number_of(path: &Path, ending: &str) -> Option<u64> {
     path.file_name()?.to_str()?.strip_suffix(ending)?.parse().ok()
 }
 
-/// A rewritten file in use.
+/// A rewrite file in use.
 pub(super) struct Rewritten {
     note: Arc<Note>,
     number: u64,
-    /// Where its writer is.
+    /// The writer's offset.
     written: AtomicU64,
 }
 
 impl Rewritten {
-    /// If the file is one.
+    /// `None` unless `path` is a rewrite file.
     pub(super) fn new(note: &Arc<Note>, path: &Path) -> Option<Self> {
         number_of(path, ".rewrite").map(|number| Self { note: note.clone(), number, written: 0.into() })
     }

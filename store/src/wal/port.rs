@@ -1,4 +1,4 @@
-//! A shard's end of the log. Owned by one shard; no call blocks.
+//! A shard's handle to the log. Owned by one shard; no call blocks.
 
 use super::batch::{GroupId, WalBatch, WalEntry};
 use super::error::WalError;
@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Token(pub u64);
 
-/// What the log tells a shard.
+/// An event from the log to a shard.
 #[derive(Clone, Debug, PartialEq)]
 pub enum WalEvent {
     /// All batches of this port up to the token are durable, except for what [`WalEvent::Refused`] said before.
@@ -23,8 +23,8 @@ pub enum WalEvent {
         /// The last of them.
         token: Token,
     },
-    /// An append was not written; the log of the group is as it was before. Everything else in its batch was written. Appends of
-    /// the group that would leave a hole are refused likewise, until one begins at `from` or below.
+    /// An append was not written; the log of the group is as it was before. Everything else in its batch was written.
+    /// Appends of the group that would leave a hole are refused likewise, until one begins at `from` or below.
     Refused {
         /// The batch.
         token: Token,
@@ -32,25 +32,24 @@ pub enum WalEvent {
         group: GroupId,
         /// First index of the append.
         from: u64,
-        /// Why.
+        /// The cause.
         error: WalError,
     },
     /// Answers [`WalPort::read`].
     Entries {
-        /// As given.
+        /// The caller's request id.
         request: u64,
-        /// As given.
+        /// The group that was read.
         group: GroupId,
         /// The beginning of the range asked for: at least one entry, and as many as fit the byte limit.
         result: Result<Vec<WalEntry>, WalError>,
     },
-    /// The group's old entries keep log files from being cleared: checkpoint it and compact. Every port is told, and told again at
-    /// the next round.
+    /// The group's old entries block the purge: checkpoint and compact it. Sent to every port in every purge round.
     Pinned {
         /// The group.
         group: GroupId,
     },
-    /// Whether new proposals are welcome has changed.
+    /// The log has started or stopped accepting new proposals.
     SpaceChanged(Space),
 }
 
@@ -58,14 +57,14 @@ pub enum WalEvent {
 pub(super) struct Lane {
     /// Towards the writer.
     pub(super) submitted: ArrayQueue<(Token, WalBatch)>,
-    /// Bytes in there.
+    /// Bytes in `submitted`.
     pub(super) submitted_bytes: AtomicUsize,
     /// The last durable token. Stored after the refusals it covers are in `events`.
     pub(super) durable: AtomicU64,
     /// The last durable token the shard was woken for; the writer's own.
     pub(super) announced: AtomicU64,
-    /// Towards the shard. Bounded by what the shard itself has outstanding (refusals by its queue, entries by its reads), by the
-    /// number of groups per purge round, and by the changes of space, ten a second at most.
+    /// Towards the shard. Bounded by what the shard itself has outstanding (refusals by its queue, entries by its
+    /// reads), by the number of groups per purge round, and by the changes of space, ten a second at most.
     pub(super) events: SegQueue<WalEvent>,
     pub(super) wake: Wake,
     /// The port is gone.
@@ -85,8 +84,8 @@ impl Lane {
         }
     }
 
-    /// Tells the shard something and wakes it.
-    pub(super) fn tell(&self, event: WalEvent) {
+    /// Sends the shard an event and wakes it.
+    pub(super) fn notify(&self, event: WalEvent) {
         if !self.closed.load(Ordering::Relaxed) {
             self.events.push(event);
             (self.wake)();
@@ -113,8 +112,8 @@ impl WalPort {
     /// Hands over a batch. Batches of a port are written in order.
     ///
     /// # Errors
-    /// The batch itself, if the queue's limit of batches or bytes is reached or the log has failed: keep it, stop proposing, and
-    /// try again after the next [`WalEvent::Durable`].
+    /// The batch itself, if the queue's limit of batches or bytes is reached or the log has failed: keep it, stop
+    /// proposing, and try again after the next [`WalEvent::Durable`].
     pub fn submit(&mut self, batch: WalBatch) -> Result<Token, WalBatch> {
         let queued = self.lane.submitted_bytes.load(Ordering::Relaxed);
         let over = queued > 0 && queued + batch.bytes() > self.shared.config.queue_bytes;
@@ -133,8 +132,8 @@ impl WalPort {
         Ok(token)
     }
 
-    /// Asks for entries `range` of a group, as many as fit `bytes_max` but at least one. False if too many reads are outstanding.
-    /// What is still queued for writing is not found; the owner has it in memory.
+    /// Asks for entries `range` of a group, as many as fit `bytes_max` but at least one. False if too many reads are
+    /// outstanding. What is still queued for writing is not found; the owner has it in memory.
     pub fn read(&mut self, request: u64, group: GroupId, range: Range<u64>, bytes_max: usize) -> bool {
         if self.reads >= self.shared.config.reads_max || self.shared.is_dead() {
             return false;
@@ -161,12 +160,12 @@ impl WalPort {
         }
     }
 
-    /// Whether [`Self::poll`] would find nothing. To be asked after announcing a park and before parking.
+    /// Whether [`Self::poll`] would find nothing. Call it after announcing a park and before parking.
     pub fn is_quiet(&self) -> bool {
         self.lane.events.is_empty() && self.lane.durable.load(Ordering::Acquire) == self.durable.0
     }
 
-    /// Whether new proposals are welcome. A load.
+    /// Whether new proposals are accepted. Costs one atomic load.
     pub fn space(&self) -> Space {
         self.shared.space()
     }

@@ -1,4 +1,4 @@
-//! The purger thread: clears old log files every few seconds and tells which groups keep it from doing so.
+//! The purger thread: purges old log files every few seconds, and reports the groups that pin them.
 
 use super::batch::GroupId;
 use super::port::WalEvent;
@@ -6,7 +6,7 @@ use super::shared::{Log, Shared};
 use crate::fatal::panic_message;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-/// Rounds left out at most after several that failed.
+/// The longest backoff after failed rounds, in purge intervals.
 const PAUSE_MAX: u32 = 16;
 
 /// The thread.
@@ -21,10 +21,11 @@ pub(super) fn run(shared: &Shared, log: &Log) {
     }
 }
 
-/// Has the engine clear old files, and returns the groups that pin some.
+/// Purges old files, and returns the groups that pin some.
 ///
-/// raft-engine 0.4.2 moves a group's entries in several writes, and fails an assertion if a new leader's entries have replaced them in between. It has
-/// changed nothing for that write and deleted no file by then, as after an entry that cannot be read: the next round begins again.
+/// raft-engine 0.4.2 moves a group's entries in several writes, and fails an assertion if a new leader's entries have
+/// replaced them in between. It has changed nothing for that write and deleted no file by then, as after an entry that
+/// cannot be read: the next round begins again.
 pub(super) fn purge_files(log: &Log) -> raft_engine::Result<Vec<u64>> {
     catch_unwind(AssertUnwindSafe(|| log.purge_expired_files())).unwrap_or_else(|panic| {
         if !panic_message(&*panic).contains("self.entry_indexes[pos - 1]") {
@@ -35,28 +36,29 @@ pub(super) fn purge_files(log: &Log) -> raft_engine::Result<Vec<u64>> {
     })
 }
 
-/// False if it failed; `is_news` if the round before did not.
-fn purge(shared: &Shared, log: &Log, is_news: bool) -> bool {
+/// Returns false on failure, which is logged only if the previous round succeeded.
+fn purge(shared: &Shared, log: &Log, logs_failure: bool) -> bool {
     let Some(result) = shared.guarded(log, "syncing a rewritten file", purge_files) else { return false };
     shared.metrics.wal_purges.add(1);
-    let tell = |groups: Vec<u64>| {
-        groups.into_iter().for_each(|group| shared.tell_all(&WalEvent::Pinned { group: GroupId(group) }));
+    let report_pinned = |groups: Vec<u64>| {
+        groups.into_iter().for_each(|group| shared.notify_all(&WalEvent::Pinned { group: GroupId(group) }));
     };
     match result {
         Ok(pinning) => {
             shared.metrics.wal_purge_pinned.add(pinning.len() as u64);
-            tell(pinning);
+            report_pinned(pinning);
             true
         }
         Err(_) if shared.is_stopping() || shared.is_dead() => false,
-        // An entry cannot be read that was to be moved. The engine does not say which, and tries no others; who compacts it does without it.
+        // A live entry is unreadable. The engine stops there and does not name the group, so all must compact.
         Err(error) => {
             shared.metrics.wal_purge_failures.add(1);
-            if is_news {
-                tracing::error!(%error, "an old entry of the log is damaged, so that old log files cannot be cleared; every range is asked for a \
-                    checkpoint, after which it is not needed: look after the disk");
+            if logs_failure {
+                tracing::error!(%error, "an old entry of the log is damaged, so that old log files cannot be \
+                    cleared; every range is asked for a checkpoint, after which it is not needed: \
+                    look after the disk");
             }
-            tell(log.raft_groups());
+            report_pinned(log.raft_groups());
             false
         }
     }

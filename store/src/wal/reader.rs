@@ -1,4 +1,5 @@
-//! The reader thread: old entries for lagging followers and for recovery. Apart from the writer, since a read may wait for the disk.
+//! The reader thread: old entries for lagging followers and for recovery. Apart from the writer, since a read may wait
+//! for the disk.
 
 use super::batch::{GroupId, WalEntry};
 use super::error::WalError;
@@ -8,7 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// One question of a port.
+/// A read requested by a port.
 pub(super) struct ReadRequest {
     pub(super) lane: Arc<Lane>,
     pub(super) request: u64,
@@ -20,7 +21,7 @@ pub(super) struct ReadRequest {
 /// Entries of one answer at most, whatever their size.
 const ENTRIES_MAX: u64 = 16_384;
 
-/// Attempts at a read that the purger moves away from under.
+/// Attempts at a read that races with the purger.
 const ATTEMPTS: usize = 4;
 
 /// The thread.
@@ -28,7 +29,7 @@ pub(super) fn run(shared: &Shared, log: &Log) {
     loop {
         while let Some(ask) = shared.reads.pop() {
             let result = read(shared, log, ask.group, ask.range, ask.bytes_max);
-            ask.lane.tell(WalEvent::Entries { request: ask.request, group: ask.group, result });
+            ask.lane.notify(WalEvent::Entries { request: ask.request, group: ask.group, result });
         }
         if shared.is_stopping() {
             return;
@@ -89,11 +90,12 @@ fn attempt(
     let mut stored = Vec::new();
     let mut fetch =
         |log: &Log| log.fetch_entries_to::<Framing>(group.0, range.start, end, Some(bytes_max), &mut stored);
-    // The engine verifies the checksum of every block it reads, and panics on an entry with a foreign index inside an intact one.
+    // The engine verifies the checksum of every block it reads, and panics on an entry with a foreign index inside an
+    // intact one.
     let fetched = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| fetch(log)));
     match fetched {
         Ok(Ok(_)) => checked(stored, range.start).map_err(WalError::Corrupt),
-        // Compacted since the look above.
+        // Compacted since the check above.
         Ok(Err(raft_engine::Error::EntryCompacted)) => {
             Err(WalError::Compacted { first: log.first_index(group.0).unwrap_or(last + 1) })
         }

@@ -1,12 +1,13 @@
-//! Files and records as raft-engine 0.4.2 writes them (`log_batch.rs`, `file_pipe_log/format.rs`), as far as the start has to know. Integers are
-//! big-endian unless noted:
+//! Files and records as raft-engine 0.4.2 writes them (`log_batch.rs`, `file_pipe_log/format.rs`), as far as the start
+//! has to know. Integers are big-endian unless noted:
 //! ```text
 //! file    magic 53 bytes | version u64 = 2 | alignment u64 = 0 | record...
 //! file    magic 53 bytes | version u64 = 1 | record...
-//! record  length u56, compression u8 | footer offset u64 | entries, crc32 (little-endian) | footer, crc32 (little-endian) xor signature
+//! record  length u56, compression u8 | footer offset u64 | entries, crc32 (little-endian)
+//!         | footer, crc32 (little-endian) xor signature
 //! ```
-//! The signature is the file's number, so that what is left of a file that was used before does not pass; version 1 has none. The engine
-//! writes a file of version 1 in the place of one that it finds empty.
+//! The signature is the file's number, so that what is left of a file that was used before does not pass; version 1 has
+//! none. The engine writes a file of version 1 in the place of one that it finds empty.
 
 use super::sums::Sums;
 
@@ -14,7 +15,7 @@ const MAGIC: &[u8] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5";
 const RECORD_HEADER_BYTES: usize = 16;
 const CHECKSUM_BYTES: usize = 4;
 
-/// What stands before the records of a file.
+/// The header of a log file.
 pub(super) struct Header {
     /// Its length.
     pub(super) bytes: usize,
@@ -23,7 +24,7 @@ pub(super) struct Header {
 }
 
 impl Header {
-    /// That of file `number`, if it is whole.
+    /// Parses the header of file `number`, if it is complete.
     pub(super) fn read(file: &[u8], number: u64) -> Option<Self> {
         let (version, rest) = file.strip_prefix(MAGIC)?.split_first_chunk::<8>()?;
         let bytes = MAGIC.len() + 8;
@@ -34,7 +35,7 @@ impl Header {
         }
     }
 
-    /// That of a new file.
+    /// The header of a new file.
     pub(super) fn fresh() -> Vec<u8> {
         [MAGIC, &2_u64.to_be_bytes(), &0_u64.to_be_bytes()].concat()
     }
@@ -65,8 +66,8 @@ pub(super) fn intact(bytes: &[u8], signature: u32) -> Option<usize> {
     Some(length)
 }
 
-/// Whether an intact record begins at `from` or anywhere behind it. The work is in proportion to the bytes, whatever they are: most of what
-/// clients send could be the beginning of a record at some place or other, and a long one.
+/// Whether an intact record begins at or after `from`. Takes linear time, even though client payloads often look like
+/// the headers of long records.
 pub(super) fn any_intact(sums: &Sums<'_>, bytes: &[u8], from: usize, signature: u32) -> bool {
     let passes = |begin: usize, end: usize, signature| {
         let content = end - CHECKSUM_BYTES;

@@ -1,8 +1,8 @@
-//! Reads the entries of all groups at the start, in the order of the files.
+//! Reads the entries of all groups at the start, in file order.
 //!
-//! A block of the log has entries of many groups, and the engine reads and verifies all of it for any one of them; it keeps the last block. Group
-//! by group, 124 MB of 256 busy ranges take 20 GB of reads. The files decide the order alone: what is read comes from the engine, and what is not
-//! read here is read later, where its errors are told.
+//! A block holds entries of many groups. The engine reads and verifies the whole block for any entry, and caches only
+//! the last block. Group by group, 124 MB of 256 busy ranges take 20 GB of reads. The files determine only the order;
+//! the data comes from the engine. Entries skipped here are read later, and errors are reported then.
 
 use super::shared::{Log, Shared};
 use super::{GroupId, RecoveredGroup, WalEntry, reader};
@@ -12,7 +12,7 @@ use std::path::Path;
 /// Marks an item of a batch as one that lists entries.
 const ENTRIES: u64 = 1;
 
-/// The first entries of each group; all of them as a rule.
+/// The leading entries of each group, usually all.
 pub(super) fn read(
     dir: &Path,
     shared: &Shared,
@@ -37,7 +37,8 @@ pub(super) fn read(
     read
 }
 
-/// The group of an item that lists entries, and the index behind the last of them. The engine does not export the item's type, so this reads its form on disk.
+/// The group of an item that lists entries, and the index behind the last of them. The engine does not export the
+/// item's type, so this reads its form on disk.
 fn listed(item: &[u8]) -> Option<(GroupId, u64)> {
     let mut numbers = protobuf::CodedInputStream::from_bytes(item);
     let mut next = || numbers.read_raw_varint64().ok();

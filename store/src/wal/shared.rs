@@ -40,7 +40,7 @@ pub(super) struct Shared {
     pub(super) purger: Parker,
     /// Bounded by the ports' own limits.
     pub(super) reads: SegQueue<ReadRequest>,
-    /// Locked when a port comes, and by the writer once per turn; never by a shard at work.
+    /// Locked when a port is added, and by the writer once per turn; never on a shard's data path.
     lanes: Mutex<Vec<Arc<Lane>>>,
     short: AtomicBool,
     open: AtomicBool,
@@ -73,7 +73,7 @@ impl Shared {
         self.lanes.lock().unwrap_or_else(PoisonError::into_inner).push(lane);
     }
 
-    /// The lanes as of now; those of closed ports go once they are empty.
+    /// Copies the current lanes to `out`. Removes those of closed ports once they are empty.
     pub(super) fn lanes(&self, out: &mut Vec<Arc<Lane>>) {
         let mut lanes = self.lanes.lock().unwrap_or_else(PoisonError::into_inner);
         lanes.retain(|lane| !lane.closed.load(Ordering::Acquire) || !lane.submitted.is_empty());
@@ -81,26 +81,26 @@ impl Shared {
         out.extend(lanes.iter().cloned());
     }
 
-    /// Tells every port.
-    pub(super) fn tell_all(&self, event: &WalEvent) {
+    /// Sends an event to every port.
+    pub(super) fn notify_all(&self, event: &WalEvent) {
         let mut lanes = Vec::new();
         self.lanes(&mut lanes);
-        lanes.iter().for_each(|lane| lane.tell(event.clone()));
+        lanes.iter().for_each(|lane| lane.notify(event.clone()));
     }
 
     pub(super) fn space(&self) -> Space {
         if self.short.load(Ordering::Relaxed) { Space::Short } else { Space::Ample }
     }
 
-    /// Tells the ports if it is news.
+    /// Notifies the ports if the state has changed.
     pub(super) fn set_space(&self, space: Space) {
         let short = space == Space::Short;
         if self.short.swap(short, Ordering::Relaxed) != short {
-            self.tell_all(&WalEvent::SpaceChanged(space));
+            self.notify_all(&WalEvent::SpaceChanged(space));
         }
     }
 
-    /// The engine is open: from here on its appended files are the writer's, and the rewritten ones the purger's.
+    /// Marks the engine as open. From now on the writer owns the append files, and the purger the rewrite files.
     pub(super) fn set_open(&self) {
         self.open.store(true, Ordering::Release);
     }
@@ -120,7 +120,7 @@ impl Shared {
     /// Asks the threads to finish what is queued and end.
     pub(super) fn stop(&self) {
         self.stopping.store(true, Ordering::Release);
-        // Rung even if they are about to sleep: they look at the flag before.
+        // A thread that is about to sleep checks the flag first, so none misses it.
         [&self.writer, &self.reader, &self.purger].into_iter().for_each(Parker::ring);
     }
 
@@ -145,7 +145,7 @@ impl Shared {
         self.dead.store(true, Ordering::Release);
     }
 
-    /// Runs engine code that panics when the device fails. `None` if it did; the process is then as good as dead.
+    /// Runs engine code that panics when the device fails. After a panic, calls the fatal hook and returns `None`.
     pub(super) fn guarded<T>(&self, log: &Log, doing: &str, run: impl FnOnce(&Log) -> T) -> Option<T> {
         match catch_unwind(AssertUnwindSafe(|| run(log))) {
             Ok(value) => Some(value),

@@ -1,11 +1,13 @@
-//! Free space of the log's file system, asked ahead of writes so that the engine does not meet a full disk in the middle of one.
+//! Free space of the log's file system, asked ahead of writes so that the engine does not meet a full disk in the
+//! middle of one.
 //!
 //! ```text
 //! free ≥ reserve          Ample: everything goes
 //! reserve > free ≥ half   Short: shards refuse new proposals, what is on its way is still appended
 //! half > free             appends are refused too; records, compactions and deletes are written
 //! ```
-//! Ample again only 3 % above the reserve, lest the state flap. More might never be reached: an emptied log keeps its files.
+//! Ample again only 3 % above the reserve, so that the state does not flap. More might never be reached: an emptied log
+//! keeps its files.
 
 use super::config::{SpaceProbe, WalConfig};
 use super::error::WalError;
@@ -15,10 +17,10 @@ use std::mem::MaybeUninit;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-/// Whether new proposals are welcome.
+/// Whether new proposals are accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Space {
-    /// They are.
+    /// Accept them.
     Ample,
     /// Refuse them; consumption, which frees space in the end, goes on.
     Short,
@@ -27,7 +29,7 @@ pub enum Space {
 /// Bytes an unprivileged process could still write to the file system of `dir`.
 ///
 /// # Errors
-/// The system's.
+/// An I/O error.
 pub fn free_bytes(dir: &Path) -> io::Result<u64> {
     figures(dir).map(|figures| figures.f_bavail.saturating_mul(figures.f_frsize))
 }
@@ -35,7 +37,7 @@ pub fn free_bytes(dir: &Path) -> io::Result<u64> {
 /// Bytes that the file system of `dir` has altogether.
 ///
 /// # Errors
-/// The system's.
+/// An I/O error.
 pub fn disk_bytes(dir: &Path) -> io::Result<u64> {
     figures(dir).map(|figures| figures.f_blocks.saturating_mul(figures.f_frsize))
 }
@@ -51,46 +53,46 @@ fn figures(dir: &Path) -> io::Result<libc::statvfs> {
     Ok(unsafe { figures.assume_init() })
 }
 
-/// The writer's idea of free space, refreshed now and then and reduced by what it writes in between.
+/// The writer's estimate of free space: refreshed periodically, and reduced by its writes in between.
 pub(super) struct SpaceGauge {
     probe: SpaceProbe,
     reserve: u64,
     free: u64,
     state: Space,
-    /// Bytes written since the last look.
-    since_look: u64,
+    /// Bytes written since the last refresh.
+    since_refresh: u64,
 }
 
-/// Bytes written after which the gauge looks again, whatever the time.
-const LOOK_BYTES: u64 = 4 << 20;
+/// Bytes written that force a refresh.
+const REFRESH_BYTES: u64 = 4 << 20;
 
 impl SpaceGauge {
     pub(super) fn new(dir: &Path, config: &WalConfig) -> io::Result<Self> {
         let dir = dir.to_owned();
         let probe = config.space_probe.clone().unwrap_or_else(|| std::sync::Arc::new(move || free_bytes(&dir)));
         let free = probe()?;
-        let mut gauge = Self { probe, reserve: config.reserve_bytes, free, state: Space::Ample, since_look: 0 };
-        gauge.judge();
+        let mut gauge = Self { probe, reserve: config.reserve_bytes, free, state: Space::Ample, since_refresh: 0 };
+        gauge.update_state();
         Ok(gauge)
     }
 
-    /// Asks the system. A system that does not answer changes nothing.
-    pub(super) fn look(&mut self) -> Space {
+    /// Queries the file system. Keeps the estimate if that fails.
+    pub(super) fn refresh(&mut self) -> Space {
         if let Ok(free) = (self.probe)() {
             self.free = free;
-            self.since_look = 0;
+            self.since_refresh = 0;
         }
-        self.judge()
+        self.update_state()
     }
 
-    /// Counts a write; looks if enough has been written.
+    /// Counts a write, and refreshes if enough has been written.
     pub(super) fn wrote(&mut self, bytes: u64) -> Space {
-        self.since_look += bytes;
+        self.since_refresh += bytes;
         self.free = self.free.saturating_sub(bytes);
-        if self.since_look >= LOOK_BYTES { self.look() } else { self.judge() }
+        if self.since_refresh >= REFRESH_BYTES { self.refresh() } else { self.update_state() }
     }
 
-    fn judge(&mut self) -> Space {
+    fn update_state(&mut self) -> Space {
         let limit = match self.state {
             Space::Ample => self.reserve,
             Space::Short => self.reserve + self.reserve / 32,
@@ -105,7 +107,7 @@ impl SpaceGauge {
         if self.free < needed { Err(self.refusal()) } else { Ok(()) }
     }
 
-    /// What a refused shard is told.
+    /// The error for a refused append.
     pub(super) fn refusal(&self) -> WalError {
         WalError::NoSpace { free_bytes: self.free, reserve_bytes: self.reserve }
     }
@@ -113,7 +115,7 @@ impl SpaceGauge {
     /// A write met a full disk: nothing is free, whatever the system said.
     pub(super) fn exhausted(&mut self) {
         self.free = 0;
-        self.judge();
+        self.update_state();
     }
 
     pub(super) fn state(&self) -> Space {

@@ -23,7 +23,7 @@ pub(super) enum Verdict {
     Hole,
 }
 
-/// The spans, with an undo list for the write in work.
+/// The spans, with an undo list for the write in progress.
 #[derive(Debug, Default)]
 pub(super) struct Spans {
     groups: HashMap<GroupId, Span>,
@@ -63,7 +63,7 @@ impl Spans {
     pub(super) fn compact(&mut self, group: GroupId, first_kept: u64) {
         let span = self.change(group);
         span.first = span.first.max(first_kept.min(span.end));
-        // A log that is compacted beyond a refused append begins anew, after an installed snapshot.
+        // A log that is compacted beyond a refused append begins again, after an installed snapshot.
         span.refused = span.refused.filter(|refused| *refused >= first_kept);
     }
 
@@ -80,7 +80,7 @@ impl Spans {
         }
     }
 
-    /// The write failed, or is built anew.
+    /// The write failed, or is built again.
     pub(super) fn roll_back(&mut self) {
         for (group, before) in self.before.drain() {
             match before {

@@ -1,7 +1,7 @@
-//! The log without files and threads, for the simulator: memory in the place of a disk, and steps in the place of threads.
+//! The log for the simulator: memory replaces the disk, and explicit steps replace the threads.
 //!
-//! A write is begun with what has been queued by then and is durable when it is finished. A process that ends in between has lost all of it, or
-//! the simulator says how many of its batches have reached the disk: the first ones, each as a whole, since a record of the log is there or is not.
+//! A write takes all queued batches, and is durable when it finishes. A crash in between loses them all, or keeps a
+//! prefix that the simulator chooses. Each batch is atomic, like a record of the real log.
 
 use super::batch::{GroupId, Record, Step, WalBatch, WalEntry, index_of};
 use super::config::WalConfig;
@@ -33,7 +33,7 @@ struct Taken {
     batch: WalBatch,
 }
 
-/// What happens in the place of the threads.
+/// The simulator's replacement for the threads.
 pub(super) struct Steps {
     disk: MemoryLog,
     under_way: Mutex<Vec<Taken>>,
@@ -101,7 +101,7 @@ impl Group {
 }
 
 impl Wal {
-    /// A log on such a disk, of which nothing happens but what the next methods say.
+    /// Opens a log on `disk` that advances only through the methods below.
     pub fn stepped(disk: &MemoryLog, config: WalConfig, fatal: Fatal) -> (Self, Vec<RecoveredGroup>) {
         let mut wal = Self::without_threads(Arc::new(Shared::new(config, fatal)));
         wal.steps = Some(Steps { disk: disk.clone(), under_way: Mutex::default() });
@@ -129,7 +129,7 @@ impl Wal {
         !under_way.is_empty()
     }
 
-    /// The write under way is on the disk, and those who wait are told.
+    /// Makes the current write durable, and notifies its ports.
     pub fn finish_write(&self) {
         self.cut_write(usize::MAX);
         for Taken { lane, token, batch } in
@@ -141,7 +141,7 @@ impl Wal {
         }
     }
 
-    /// This many batches of the write under way reach the disk, and nobody hears of it: the process is about to end.
+    /// Persists the first `kept` batches of the current write without notifying any port, as before a crash.
     pub fn cut_write(&self, kept: usize) {
         if let Some(steps) = &self.steps {
             locked(&steps.under_way).iter().take(kept).for_each(|taken| steps.disk.write(&taken.batch));
@@ -159,7 +159,7 @@ impl Wal {
         let mut found = false;
         while let Some(ask) = self.shared.reads.pop() {
             let result = steps.disk.read(ask.group, &ask.range, ask.bytes_max);
-            ask.lane.tell(WalEvent::Entries { request: ask.request, group: ask.group, result });
+            ask.lane.notify(WalEvent::Entries { request: ask.request, group: ask.group, result });
             found = true;
         }
         found

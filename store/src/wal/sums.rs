@@ -1,20 +1,20 @@
-//! CRC-32 of any part of some bytes, in a time that does not depend on how long the part is: after one pass over all of them, each question
-//! costs less than 32 bytes to hash and a few multiplications.
+//! CRC-32 of any slice of a buffer in constant time. After one pass over the buffer, a query hashes fewer than 32 bytes
+//! and does a few multiplications.
 //!
-//! The checksum of a whole is that of its first part, moved on by the length of the second, exclusive or that of the second (as in zlib's
-//! `crc32_combine`). So a part has the checksum of everything up to its end, exclusive or that of everything up to its beginning, moved on.
-//! To move on by a byte is to multiply by x^8 in the polynomials over two elements, modulo that of the checksum; the highest bit stands for x^0.
+//! The checksum of `a` followed by `b` is that of `a`, shifted by the length of `b`, XOR that of `b` (as in zlib's
+//! `crc32_combine`). So a slice's checksum follows from those of the two prefixes that end at its bounds. A shift by
+//! one byte multiplies by x^8 over GF(2), modulo the CRC polynomial. The highest bit stands for x^0.
 
 use std::cell::Cell;
 use std::ops::Range;
 
-/// A sum is kept for every so many bytes.
+/// Bytes between two stored prefix checksums.
 const STEP: usize = 16;
 
 /// The polynomial of CRC-32, without x^32.
 const POLYNOMIAL: u32 = 0xedb8_8320;
 
-/// `POWERS[place][digit]` moves on by `digit` times 256^`place` bytes.
+/// `POWERS[place][digit]` shifts by `digit` times 256^`place` bytes.
 static POWERS: [[u32; 256]; 4] = powers();
 
 const fn powers() -> [[u32; 256]; 4] {
@@ -49,7 +49,7 @@ const fn product(mut a: u32, mut b: u32) -> u32 {
 /// The sums of some bytes.
 pub(super) struct Sums<'a> {
     bytes: &'a [u8],
-    /// Of everything before each step.
+    /// The checksum of the prefix before each step.
     before: Vec<u32>,
     /// Bytes that were hashed, for all that was asked.
     hashed: Cell<u64>,

@@ -1,15 +1,14 @@
-//! Looks at the end of the log before the engine does, to tell a torn write from damage.
+//! Checks the tail of the log before the engine opens it, to distinguish a torn write from damage.
 //!
-//! The engine cuts the newest file at the first record it cannot read, and does not look at the entries of a record at all until
-//! somebody reads them. Both would drop acknowledged entries silently if a bit has flipped, and the second would serve a write that
-//! was only half done when the power went. So what a write can have left behind is cut off here, and a bad record that was on the disk
-//! once is damage: then the node must not start by itself.
+//! The engine truncates the newest file at the first unreadable record, and verifies entries only when they are read.
+//! After a bit flip it would silently drop acknowledged entries, and after a power cut it would serve a partial write.
+//! This module truncates torn writes, and refuses the start if a synced record is bad.
 //!
-//! What a write can have left behind:
-//! - of the appended files: the very last record, since a write begins only after the one before it was synced. If an intact record
-//!   follows a bad one, the bad one is damaged. A flip in the very last record cannot be told from a torn write by anybody; peers hold the copy;
-//! - of the rewritten files: whatever comes behind the last sync (`note.rs`);
-//! - of a file that was just created: nothing, or a part of its header. It gets a whole one, since the engine would give it another format.
+//! What may be torn:
+//! - In append files, the last record, since each write is synced before the next. A bad record followed by an intact
+//!   one is damage. A flip in the last record looks like a torn write; peers hold a copy.
+//! - In rewrite files, everything after the last sync (`note.rs`).
+//! - In a new file, the header. It is completed here, since the engine would write an older format.
 
 use super::error::OpenError;
 use super::note::{Known, Note, number_of};
@@ -21,26 +20,26 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-/// What of a file was on the disk once.
+/// The part of a file that is known to have been synced.
 #[derive(Clone, Copy)]
 enum Synced {
     /// Each record before the next was begun.
     EachRecord,
-    /// So many bytes, and perhaps more.
+    /// At least this many bytes.
     Bytes(u64),
 }
 
-/// Checks the newest file of both queues and cuts off what was torn. `each_record` says that each record of an appended file was synced before
-/// the next was begun; without, several may be torn and nothing is called damage.
+/// Checks the newest file of both queues and cuts off what was torn. `each_record` says that each record of an append
+/// file was synced before the next was begun; without, several may be torn and nothing is called damage.
 ///
 /// # Errors
-/// [`OpenError::Damaged`] with nothing changed, or what the system says.
-pub(super) fn mend(dir: &Path, each_record: bool, note: &Note) -> Result<(), OpenError> {
+/// [`OpenError::Damaged`] with nothing changed, or an I/O error.
+pub(super) fn repair(dir: &Path, each_record: bool, note: &Note) -> Result<(), OpenError> {
     let failed = |source| OpenError::Io { path: dir.to_owned(), source };
     let appended = files(dir, ".raftlog").map_err(failed)?;
     if let Some((number, path)) = appended.last_key_value() {
         let synced = if each_record { Synced::EachRecord } else { Synced::Bytes(0) };
-        mend_file(path, *number, synced).map_err(failed)??;
+        repair_file(path, *number, synced).map_err(failed)??;
     }
     let rewritten = files(dir, ".rewrite").map_err(failed)?;
     if let Some(gap) = last_gap(&rewritten) {
@@ -48,12 +47,13 @@ pub(super) fn mend(dir: &Path, each_record: bool, note: &Note) -> Result<(), Ope
     }
     if let Some((number, path)) = rewritten.last_key_value() {
         let synced = Synced::Bytes(note.known().synced_of(*number));
-        let length = mend_file(path, *number, synced).map_err(failed)??;
-        // A process that was killed may have written more than it has synced, and the engine relies on all of it from here on.
+        let length = repair_file(path, *number, synced).map_err(failed)??;
+        // A process that was killed may have written more than it has synced, and the engine relies on all of it from
+        // here on.
         std::fs::File::open(path).and_then(|file| file.sync_all()).map_err(failed)?;
         note.set_synced(*number, length);
     }
-    leave_out(&appended, &note.known()).map_err(failed)
+    handle_gap(&appended, &note.known()).map_err(failed)
 }
 
 /// The log's files with this ending, by number.
@@ -62,9 +62,9 @@ fn files(dir: &Path, ending: &str) -> io::Result<BTreeMap<u64, PathBuf>> {
     paths.filter_map(|path| path.map(|path| Some((number_of(&path, ending)?, path))).transpose()).collect()
 }
 
-/// The engine reads no files from before a gap. There are such after a crash, since it deletes newer ones while it keeps older ones to use them
-/// again: those go. If others are missing, somebody must know.
-fn leave_out(appended: &BTreeMap<u64, PathBuf>, known: &Known) -> io::Result<()> {
+/// The engine ignores all files before a gap. A crash can leave a harmless gap, because the engine keeps older files
+/// for reuse while it deletes newer ones. Those older files are removed here. Any other gap is logged.
+fn handle_gap(appended: &BTreeMap<u64, PathBuf>, known: &Known) -> io::Result<()> {
     let Some((before, after)) = last_gap(appended) else { return Ok(()) };
     if known.is_deleted(after - 1) {
         return appended.range(..=before).try_for_each(|(_, path)| std::fs::remove_file(path));
@@ -89,8 +89,8 @@ fn report_missing(extension: &str, (before, after): (u64, u64)) {
     );
 }
 
-/// The length of the file when it is as it should be. The outer error is the system's.
-fn mend_file(path: &Path, number: u64, synced: Synced) -> io::Result<Result<u64, OpenError>> {
+/// Repairs a file and returns its new length. The outer error is an I/O error.
+fn repair_file(path: &Path, number: u64, synced: Synced) -> io::Result<Result<u64, OpenError>> {
     let bytes = std::fs::read(path)?;
     let header = Header::read(&bytes, number);
     let signature = header.as_ref().map_or(number as u32, |header| header.signature);
@@ -124,7 +124,7 @@ fn mend_file(path: &Path, number: u64, synced: Synced) -> io::Result<Result<u64,
 
 /// Whether an intact record begins anywhere after the bad one at the beginning.
 fn another_follows(bytes: &[u8], signature: u32) -> bool {
-    // Past the bad record if its length can be believed: what clients wrote into it must not be taken for a record.
+    // Skip the bad record if its length is plausible, so that a payload in it is not mistaken for a record.
     let from = super::records::lengths(bytes).map_or(1, |(length, _)| length);
     from < bytes.len() && any_intact(&Sums::new(bytes), bytes, from, signature)
 }

@@ -1,7 +1,8 @@
-//! The writer thread: merges what all shards have queued into one write and one fdatasync, and tells each what is durable.
+//! The writer thread: merges what all shards have queued into one write and one fdatasync, and reports to each what is
+//! durable.
 //!
-//! It knows the span of every group's log, since the engine would panic on a hole: a batch is checked against the spans as it is
-//! merged, and spans that a failed write had changed are put back.
+//! It knows the span of every group's log, since the engine would panic on a hole: a batch is checked against the spans
+//! as it is merged, and spans that a failed write had changed are put back.
 
 use super::batch::{GroupId, Step, WalBatch};
 use super::config::Durability;
@@ -15,10 +16,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// How long an idle writer sleeps before it looks at free space again, while there is enough of it and while there is not.
-const LOOK_INTERVALS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_millis(100));
+/// How often the writer refreshes the free space: while it is ample, and while it is short.
+const REFRESH_INTERVALS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_millis(100));
 
-/// A batch in work.
+/// A batch being written.
 struct Taken {
     lane: Arc<Lane>,
     token: Token,
@@ -30,7 +31,7 @@ pub(super) struct Writer {
     shared: Arc<Shared>,
     log: Arc<Log>,
     gauge: SpaceGauge,
-    looked: Instant,
+    refreshed_at: Instant,
     spans: Spans,
     lanes: Vec<Arc<Lane>>,
     taken: Vec<Taken>,
@@ -55,7 +56,17 @@ enum Written {
 impl Writer {
     pub(super) fn new(shared: Arc<Shared>, log: Arc<Log>, gauge: SpaceGauge, spans: Spans) -> Self {
         let (lanes, taken, refused) = Default::default();
-        Self { shared, log, gauge, looked: Instant::now(), spans, lanes, taken, refused, merged: LogBatch::default() }
+        Self {
+            shared,
+            log,
+            gauge,
+            refreshed_at: Instant::now(),
+            spans,
+            lanes,
+            taken,
+            refused,
+            merged: LogBatch::default(),
+        }
     }
 
     /// The thread. Ends when asked to and nothing is queued, or when the log is dead.
@@ -94,18 +105,18 @@ impl Writer {
     }
 
     fn rest(&mut self) {
-        let interval = if self.shared.space() == Space::Short { LOOK_INTERVALS.1 } else { LOOK_INTERVALS.0 };
+        let interval = if self.shared.space() == Space::Short { REFRESH_INTERVALS.1 } else { REFRESH_INTERVALS.0 };
         let Self { shared, lanes, .. } = self;
         let has_work = || shared.is_stopping() || lanes.iter().any(|lane| !lane.submitted.is_empty());
         shared.writer.sleep(interval, has_work);
-        self.look_if_due();
+        self.refresh_if_due();
     }
 
-    fn look_if_due(&mut self) {
-        let due = if self.shared.space() == Space::Short { LOOK_INTERVALS.1 } else { LOOK_INTERVALS.0 };
-        if self.looked.elapsed() >= due {
-            self.looked = Instant::now();
-            self.gauge.look();
+    fn refresh_if_due(&mut self) {
+        let due = if self.shared.space() == Space::Short { REFRESH_INTERVALS.1 } else { REFRESH_INTERVALS.0 };
+        if self.refreshed_at.elapsed() >= due {
+            self.refreshed_at = Instant::now();
+            self.gauge.refresh();
             self.publish_space();
         }
     }
@@ -119,13 +130,13 @@ impl Writer {
 
     /// Writes what was taken, syncs, reports.
     fn turn(&mut self) {
-        self.look_if_due();
+        self.refresh_if_due();
         let counted = self.merge(true);
         let started = Instant::now();
         let mut written = self.write();
         if matches!(written, Written::NoSpace) {
-            // The reserve was used up by others. Appends are refused, the rest must go through, however long that takes: a vote or
-            // a compaction must not be forgotten.
+            // The reserve was used up by others. Appends are refused, the rest must go through, however long that
+            // takes: a vote or a compaction must not be forgotten.
             self.gauge.exhausted();
             self.publish_space();
             self.merge(false);
@@ -191,17 +202,17 @@ impl Writer {
         loop {
             match self.write() {
                 Written::NoSpace if self.shared.is_stopping() => {
-                    // Nobody was told that these records are durable, so the next start does without them, as after a kill.
+                    // These records were never reported durable, so the next start does without them, as after a kill.
                     tracing::warn!(
                         "the disk is full: the node stops without its last records; nothing acknowledged is lost"
                     );
                     self.shared.abandon();
                     return Written::Dead;
                 }
-                Written::NoSpace => std::thread::park_timeout(LOOK_INTERVALS.1),
+                Written::NoSpace => std::thread::park_timeout(REFRESH_INTERVALS.1),
                 done_or_dead => return done_or_dead,
             }
-            // The engine keeps a batch it could not write as it was; build it anew rather than rely on that.
+            // The engine keeps a batch it could not write as it was; build it again rather than rely on that.
             self.merge(false);
         }
     }

@@ -40,8 +40,8 @@ impl Drop for StoppedThread {
     }
 }
 
-/// Should it be told that the publish failed, and not hear it, its repetition would come twice. Before, another message under the identifier was lost:
-/// ranges took it for a repetition of the one that had failed. [MQTT5-4.3.3-10]
+/// A client that missed a refusal would resend, and the message would arrive twice. Ranges must also not mistake the
+/// next message with that identifier for a retransmission. [MQTT5-4.3.3-10]
 #[test]
 fn a_publish_that_somebody_may_have_is_not_refused_at_its_deadline_and_leaves_its_identifier_free() {
     let broker = Broker::start(1, "[limits]\npublish_deadline_ms = 200\n");

@@ -146,7 +146,8 @@ fn retained_value(broker: &Broker) -> Option<u32> {
     }
 }
 
-/// The first start makes directories and files one after the other; whatever is there when it is killed, the next one goes on from.
+/// The first start makes directories and files one after the other; whatever is there when it is killed, the next one
+/// goes on from.
 #[test]
 fn a_first_start_that_is_killed_at_any_moment_leaves_a_directory_that_starts() {
     let mut rng = Prng::new(7);

@@ -1,4 +1,5 @@
-//! What the broker has acknowledged survives `kill -9`, at whatever moment. Every test drives a real broker with its default storage.
+//! What the broker has acknowledged survives `kill -9`, at whatever moment. Every test drives a real broker with its
+//! default storage.
 
 mod damage;
 mod deadline;

@@ -1,9 +1,9 @@
 //! The machine loses its power: whatever was not synced when the broker is killed is gone.
 //!
-//! The data directory is an ext4 file system on a loop device. At the kill the device's image is copied: what it holds is what
-//! fdatasync has put there, while the page cache above it, with everything that was only written, is left behind. The next process gets the
-//! copy, whose journal the kernel replays as after any power cut. Periodic write-back is kept out by `commit=600` and by runs shorter
-//! than the kernel's expiry of dirty pages (30 s).
+//! The data directory is an ext4 file system on a loop device. At the kill the device's image is copied: what it holds
+//! is what fdatasync has put there, while the page cache above it, with everything that was only written, is left
+//! behind. The next process gets the copy, whose journal the kernel replays as after any power cut. Periodic write-back
+//! is kept out by `commit=600` and by runs shorter than the kernel's expiry of dirty pages (30 s).
 
 use crate::kill_loop::{WIDE, survive};
 use bifro_tests::Broker;

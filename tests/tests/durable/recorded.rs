@@ -1,10 +1,10 @@
-//! Data directories that version 0.1 has left, in `tests/fixtures/v0.1`: this version starts on copies and has all that is in them.
+//! This version opens copies of the data directories of version 0.1, in `tests/fixtures/v0.1`, with all their data.
 //!
 //! ```sh
-//! BIFRO_RECORD=1 cargo test -p bifro-tests --test durable recorded    # has the released broker leave the archives anew
+//! BIFRO_RECORD=1 cargo test -p bifro-tests --test durable recorded    # records them with the released broker
 //! ```
-//! If this version cannot read it, and that is on purpose, `FORMAT` in store/src/data_dir.rs has to change first: then an older version refuses
-//! what a newer one has written, in words. And whoever updates needs a way from the old one to the new.
+//! To break compatibility on purpose, first change `FORMAT` in store/src/data_dir.rs, so that an older version refuses
+//! the new format with a clear error. Users then need a migration.
 
 use crate::payload;
 use bifro_core::client::Version::{V5, V311};

@@ -1,4 +1,5 @@
-//! What was begun and what was acknowledged, per range or client, in a file that is not on the disk under test: it outlives every crash.
+//! What was begun and what was acknowledged, per range or client, in a file that is not on the disk under test: it
+//! outlives every crash.
 
 use std::fs::File;
 use std::io;
@@ -9,9 +10,9 @@ use std::sync::{Mutex, PoisonError};
 /// Batches of one range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Handed to the storage: what it holds is no more than this.
+    /// Submitted to the storage: an upper bound on what it holds.
     pub begun: u64,
-    /// Acknowledged, or seen by somebody: it holds all of these.
+    /// Acknowledged or read back: a lower bound on what it holds.
     pub acknowledged: u64,
 }
 
@@ -28,7 +29,7 @@ impl Ledger {
     /// Opens or creates it.
     ///
     /// # Errors
-    /// The system's.
+    /// An I/O error.
     pub fn open(path: &Path, ranges: usize) -> io::Result<Self> {
         let file = File::options().read(true).write(true).create(true).truncate(false).open(path)?;
         let mut bytes = vec![0; ranges * BYTES];
@@ -39,7 +40,7 @@ impl Ledger {
         Ok(Self { file, counts: Mutex::new(counts.collect()) })
     }
 
-    /// Those of a range.
+    /// The counts of a range.
     pub fn counts(&self, range: usize) -> Counts {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)[range]
     }

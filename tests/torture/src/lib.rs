@@ -1,15 +1,16 @@
-//! The real storage under torture: seeded work on hosts, log and key-value base in a directory, whose processes end in order, are killed, lose their power or
-//! find a full or broken disk. Each next one must hold everything that was acknowledged, and goes on from there.
+//! Seeded work on the real hosts, log and key-value base. Processes exit cleanly, are killed, lose power, or meet a
+//! full or broken disk. The next process must find everything that was acknowledged, and continues from there.
 //!
 //! ```text
-//! life ── spawns one process after the other in one directory, and judges how each ends
-//!   └─ step ── a process: disk inserted, storage opened, a thread per shard
-//!        ├─ seat ── compares what its ranges hold with the model, records batches, acknowledges
-//!        ├─ served ── in its place, for every third seed: clients of the services, with sessions and retained messages
-//!        └─ disk ── under raft-engine and fjall, by the C library's names
+//! life ── spawns one process after another in one directory, and checks how each exits
+//!   └─ step ── one process: inserts the disk, opens the storage, runs a thread per shard
+//!        ├─ seat ── compares its ranges with the model, writes batches, acknowledges them
+//!        ├─ served ── instead, for every third seed: clients with sessions and retained messages
+//!        ├─ scenario ── instead: a workload and a check for one kind of fault
+//!        └─ disk ── intercepts the file calls of raft-engine and fjall
 //! ```
-//! A seed decides the settings, the batches of each range, and what befalls each process (`plan.rs`). How the threads take turns is the machine's business, so
-//! that a seed runs a little differently each time; the batches of a range are always the same.
+//! A seed determines the settings, each range's batches and each process's fault (`plan.rs`). It does not control
+//! thread scheduling, so runs of one seed differ slightly.
 
 pub mod disk;
 pub mod ledger;

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
 use std::time::{Duration, Instant};
 
-/// After this a process that does not end is killed, and wrong.
+/// A process that runs longer is killed, and counts as a violation.
 const STEP_MAX: Duration = Duration::from_secs(120);
 /// The limit for a scenario, which bounds its own waits and takes longer on a busy machine.
 const SCENARIO_MAX: Duration = Duration::from_secs(600);
@@ -37,36 +37,37 @@ impl fmt::Display for Tally {
         let Self { lives, starts, orderly, kills, power_cuts, troubles } = self;
         write!(
             f,
-            "{lives} directories, {starts} starts; ends: {orderly} orderly, {kills} killed, {power_cuts} power cuts, {troubles} with a full or broken disk"
+            "{lives} directories, {starts} starts; ends: {orderly} orderly, {kills} killed, \
+             {power_cuts} power cuts, {troubles} with a full or broken disk"
         )
     }
 }
 
-/// Something that must not be.
+/// A failed check.
 #[derive(Debug)]
 pub struct Violation {
-    /// The life's.
+    /// The seed of the life.
     pub seed: u64,
-    /// What was asked for besides.
+    /// The command-line options.
     pub options: Options,
     /// Which of its processes.
     pub step: u64,
     /// How the one before it ended.
     pub before: Option<Fault>,
-    /// What was to befall this one.
-    pub meant: Fault,
-    /// What was said last.
-    pub said: String,
+    /// The fault planned for this process.
+    pub planned: Fault,
+    /// The process's error output.
+    pub output: String,
     /// The directory, as it was left.
     pub dir: PathBuf,
 }
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { seed, options, step, before, meant, said, dir } = self;
+        let Self { seed, options, step, before, planned, output, dir } = self;
         let options = options.arguments().join(" ");
         let dir = dir.display();
-        writeln!(f, "VIOLATION seed {seed}, start {step}, after {before:?}, with {meant:?}: {said}")?;
+        writeln!(f, "VIOLATION seed {seed}, start {step}, after {before:?}, with {planned:?}: {output}")?;
         writeln!(f, "  again:              bifro-torture --seed {seed} {options} --lives 1")?;
         write!(
             f,
@@ -75,7 +76,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Waits for the end; kills what does not come to one.
+/// Waits for the child to exit, and kills it at the timeout.
 fn wait(child: &mut Child, timeout: Duration) -> std::io::Result<Option<ExitStatus>> {
     let begun = Instant::now();
     while begun.elapsed() < timeout {
@@ -89,23 +90,23 @@ fn wait(child: &mut Child, timeout: Duration) -> std::io::Result<Option<ExitStat
     Ok(None)
 }
 
-/// Whether a process with this fault may end so.
-fn is_right(Faults { fault, target, .. }: Faults, status: ExitStatus, said: &str) -> bool {
+/// Whether this exit is allowed under the fault.
+fn is_right(Faults { fault, target, .. }: Faults, status: ExitStatus, output: &str) -> bool {
     match (fault, status.code()) {
         (_, Some(0 | disk::EXIT_CODE)) => true,
         // fjall itself reports only that it is poisoned.
-        (Fault::Broken(_), Some(fatal::EXIT_CODE)) if target == Target::Worker => said.contains("Input/output error"),
+        (Fault::Broken(_), Some(fatal::EXIT_CODE)) if target == Target::Worker => output.contains("Input/output error"),
         (Fault::Flaky(libc::EIO), Some(fatal::EXIT_CODE)) => true,
         (Fault::Broken(_), Some(fatal::EXIT_CODE | REFUSED)) => true,
         // It may meet the full disk before it has started.
         (Fault::Full(..), Some(REFUSED)) => true,
         // fjall takes no more writes after one has failed. The log goes on.
-        (Fault::Full(..), Some(fatal::EXIT_CODE)) => said.contains("key-value base"),
+        (Fault::Full(..), Some(fatal::EXIT_CODE)) => output.contains("key-value base"),
         _ => false,
     }
 }
 
-/// Lives the life of a seed in the empty `dir`. `program` is this one's path. Ends early at `until`.
+/// Runs all processes of a seed in the empty `dir`, or as many as start before `until`. `program` is this executable.
 ///
 /// # Errors
 /// The first violation.
@@ -127,13 +128,13 @@ pub fn live(
         if Instant::now() >= until {
             break;
         }
-        let said = dir.join("said");
+        let output = dir.join("output");
         let mut command = Command::new(program);
         command.arg("step").arg("--dir").arg(dir);
         command.args(["--seed", &seed.to_string(), "--number", &number.to_string()]);
         command.args(options.arguments());
         let mut child =
-            command.stderr(File::create(&said).expect("a file for what it says")).spawn().expect("a process");
+            command.stderr(File::create(&output).expect("a file for what it says")).spawn().expect("a process");
         let status = wait(&mut child, timeout).expect("a child can be waited for");
         let faults = life.step(number).faults;
         let fault = faults.fault;
@@ -145,16 +146,16 @@ pub fn live(
             _ => {}
         }
         tally.troubles += u64::from(matches!(fault, Fault::Full(..) | Fault::Broken(_) | Fault::Flaky(_)));
-        let said = String::from_utf8_lossy(&std::fs::read(&said).unwrap_or_default()).trim().to_owned();
-        if !status.is_some_and(|status| is_right(faults, status, &said)) {
+        let output = String::from_utf8_lossy(&std::fs::read(&output).unwrap_or_default()).trim().to_owned();
+        if !status.is_some_and(|status| is_right(faults, status, &output)) {
             let how = match status {
                 None => "it does not end".to_owned(),
                 Some(status) if status.code() == Some(WRONG) => "wrong".to_owned(),
                 Some(status) if status.code() == Some(REFUSED) => "the storage does not open".to_owned(),
                 Some(status) => format!("it ended with {status}"),
             };
-            let (said, dir) = (format!("{how}: {said}"), dir.to_owned());
-            return Err(Box::new(Violation { seed, options, step: number, before, meant: fault, said, dir }));
+            let (output, dir) = (format!("{how}: {output}"), dir.to_owned());
+            return Err(Box::new(Violation { seed, options, step: number, before, planned: fault, output, dir }));
         }
         before = Some(fault);
     }

@@ -1,4 +1,4 @@
-//! What the nodes of one process say to each other. All of them lose their power at once.
+//! Links between the nodes of one process. All of them lose power at once.
 
 use bifro_core::ids::NodeId;
 use std::sync::mpsc::{Receiver, Sender, channel};

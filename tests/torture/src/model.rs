@@ -1,12 +1,12 @@
-//! What a range must hold after its n-th batch of changes: batches follow from the seed, the range and those before, so that whoever knows how many
-//! there were knows everything, also after a crash.
+//! The expected contents of a range after its n-th batch. Batches follow from the seed, so their count is enough to
+//! rebuild the model after a crash.
 
 use crate::payload::{Kind, Payload};
 use bifro_core::rng::Prng;
 use bifro_range::changes::Changes;
 use std::collections::BTreeMap;
 
-/// What a record is of, and its number: in the order of these the range has its keys.
+/// A record's kind and number. Sorts like the stored key.
 pub type Key = (u8, u64);
 
 /// The record that counts the batches.
@@ -20,8 +20,8 @@ const RETAINED: u8 = 3;
 
 /// How the clients of a range behave.
 #[derive(Clone, Copy, Debug)]
-pub struct Habits {
-    /// Messages that are queued before somebody comes and takes them.
+pub struct Workload {
+    /// The queue length at which a client consumes messages.
     pub queued_max: u64,
     /// The largest payload.
     pub bytes_max: u64,
@@ -29,8 +29,8 @@ pub struct Habits {
     pub kind: Option<Kind>,
 }
 
-impl Habits {
-    /// Those of a range.
+impl Workload {
+    /// Draws the behaviour of one range.
     pub fn of(rng: &mut Prng, kind: Option<Kind>) -> Self {
         let queued_max = [0, 3, 40, 400][rng.below(4) as usize];
         let bytes_max = [64, 1_000, 8_000, 60_000][rng.below(4) as usize];
@@ -42,14 +42,14 @@ impl Habits {
 #[derive(Clone, Debug)]
 pub struct Model {
     rng: Prng,
-    habits: Habits,
+    workload: Workload,
     batches: u64,
     /// Numbers of the messages that wait.
     queue: std::ops::Range<u64>,
     records: BTreeMap<Key, Payload>,
 }
 
-/// As the range has it.
+/// The stored form of a key.
 pub fn key_bytes((kind, number): Key) -> [u8; 9] {
     let mut bytes = [kind; 9];
     bytes[1..].copy_from_slice(&number.to_be_bytes());
@@ -59,8 +59,8 @@ pub fn key_bytes((kind, number): Key) -> [u8; 9] {
 impl Model {
     /// A range that is empty. Equal generators make equal ranges.
     pub fn new(mut rng: Prng, kind: Option<Kind>) -> Self {
-        let habits = Habits::of(&mut rng, kind);
-        Self { rng, habits, batches: 0, queue: 0..0, records: BTreeMap::new() }
+        let workload = Workload::of(&mut rng, kind);
+        Self { rng, workload, batches: 0, queue: 0..0, records: BTreeMap::new() }
     }
 
     /// How many batches there were.
@@ -69,7 +69,7 @@ impl Model {
     }
 
     fn put(&mut self, key: Key, changes: Option<&mut Changes>) {
-        let payload = Payload::any(&mut self.rng, self.habits.kind, self.habits.bytes_max);
+        let payload = Payload::any(&mut self.rng, self.workload.kind, self.workload.bytes_max);
         if let Some(changes) = changes {
             changes.put(&key_bytes(key), key.0 == MESSAGE, |out| payload.write(out));
         }
@@ -108,7 +108,7 @@ impl Model {
                     let topic = (RETAINED, self.rng.below(50));
                     self.delete(topic, changes);
                 }
-                _ if self.queue.end - self.queue.start > self.habits.queued_max => self.take_queue(changes),
+                _ if self.queue.end - self.queue.start > self.workload.queued_max => self.take_queue(changes),
                 _ => {
                     self.put((MESSAGE, self.queue.end), changes);
                     self.queue.end += 1;
@@ -117,9 +117,9 @@ impl Model {
         }
     }
 
-    /// Somebody comes and takes what waits, or much of it.
+    /// Consumes all or most of the queue.
     fn take_queue(&mut self, mut changes: Option<&mut Changes>) {
-        let left = self.rng.below(self.habits.queued_max / 2 + 1);
+        let left = self.rng.below(self.workload.queued_max / 2 + 1);
         while self.queue.end - self.queue.start > left {
             self.delete((MESSAGE, self.queue.start), changes.as_deref_mut());
             self.queue.start += 1;
@@ -146,7 +146,7 @@ impl Model {
         expected.next().map(|(&wanted, _)| format!("{:02x?} is gone", key_bytes(wanted)))
     }
 
-    /// How many batches the records of a range speak of.
+    /// The batch count stored in a range's records.
     pub fn count<'a>(mut records: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> u64 {
         let first = records.next().filter(|(key, _)| **key == key_bytes(COUNT));
         first.and_then(|(_, value)| value.try_into().ok()).map_or(0, u64::from_be_bytes)

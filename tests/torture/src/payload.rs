@@ -1,4 +1,4 @@
-//! Payloads as clients send them, from a few numbers: what is stored is not kept to be compared, but made again.
+//! Payloads generated from a few numbers, so that the model need not keep their bytes.
 
 use bifro_core::rng::Prng;
 
@@ -9,7 +9,7 @@ pub enum Kind {
     Text,
     /// Nothing but zeros.
     Zeros,
-    /// Numbers of 64 bits, big-endian, a counter and a small reading in turn: trackers' frames. To a reader that looks for lengths, much of it looks like one.
+    /// A GPS tracker's frames: 64-bit big-endian counters and small readings. Much of it looks like record lengths.
     Counters,
     /// Compressed or encrypted: any bytes.
     Noise,
@@ -18,11 +18,11 @@ pub enum Kind {
 /// A value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Payload {
-    /// Of what.
+    /// The kind of content.
     pub kind: Kind,
-    /// How much of it.
+    /// The length.
     pub bytes: u32,
-    /// Which.
+    /// Determines the content.
     pub seed: u64,
 }
 

@@ -13,8 +13,8 @@ use std::time::Duration;
 /// What a seed does not decide.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct Options {
-    /// Half of the directories are on a file system that may forget the name of a synced file whose directory was not synced: POSIX allows it, ext4
-    /// and XFS do not do it
+    /// Half of the directories are on a file system that may forget the name of a synced file whose directory was not
+    /// synced: POSIX allows it, ext4 and XFS do not do it
     #[arg(long)]
     pub strict: bool,
     /// Nodes with replicas of each range, all in one process; with more than three the members change now and then
@@ -29,7 +29,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// As they are typed.
+    /// The options as command-line arguments.
     pub fn arguments(&self) -> Vec<String> {
         let aim = self.aim.map(|aim| format!("--aim={aim:?}").to_lowercase());
         let strict = self.strict.then(|| "--strict".to_owned());
@@ -44,7 +44,7 @@ impl Options {
 /// The life of a data directory, from one start to the next.
 #[derive(Clone, Debug)]
 pub struct Life {
-    /// What everything follows from.
+    /// Determines all other settings.
     pub seed: u64,
     /// Nodes with replicas of them, each with a directory of its own; all in one process.
     pub nodes: usize,
@@ -60,13 +60,13 @@ pub struct Life {
     pub steps: u64,
     /// What all payloads are made of; any if absent.
     pub kind: Option<Kind>,
-    /// What a sync makes last.
+    /// Which directory entries a sync makes durable.
     pub directories: Directories,
     /// Bytes of a log file.
     pub log_file_bytes: u64,
-    /// Bytes of the log above which old files are cleared.
+    /// Bytes of the log above which old files are purged.
     pub purge_bytes: u64,
-    /// How often that is looked at.
+    /// How often the log's size is checked.
     pub purge_interval: Duration,
     /// Changes of a range that are gathered before a checkpoint.
     pub overlay_bytes: usize,
@@ -83,7 +83,7 @@ pub struct Step {
     pub rounds: u64,
     /// Batches that are to be acknowledged in each round, if nothing ends it before.
     pub batches: u64,
-    /// What befalls its disk.
+    /// The fault to inject.
     pub faults: Faults,
     /// Decides the rest.
     pub seed: u64,

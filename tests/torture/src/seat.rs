@@ -20,7 +20,7 @@ const HELD_MAX: usize = 32;
 
 /// What all threads of the process see.
 pub struct Shared {
-    /// Whose life it is.
+    /// The settings.
     pub life: Life,
     /// What was acknowledged.
     pub ledger: Ledger,
@@ -60,7 +60,7 @@ pub struct Seat<'a> {
     ranges: BTreeMap<RangeId, Owned>,
     rng: Prng,
     began: std::time::Instant,
-    /// Ranges that somebody uses at present, and for how many batches more.
+    /// The ranges being written, and for how many more batches.
     busy: (Vec<RangeId>, u64),
 }
 
@@ -119,7 +119,7 @@ impl<'a> Seat<'a> {
         self.release();
         self.handle_changes()?;
         let worked = writes && self.work();
-        self.move_about(now);
+        self.reconfigure(now);
         self.host.end_turn(now);
         self.release();
         if let Some(links) = &self.links {
@@ -161,7 +161,7 @@ impl<'a> Seat<'a> {
         Ok(())
     }
 
-    /// Acknowledges what has opened its gate.
+    /// Acknowledges the batches that have been applied.
     fn release(&mut self) {
         for (id, owned) in &mut self.ranges {
             let applied = self.host.applied(*id);
@@ -175,14 +175,14 @@ impl<'a> Seat<'a> {
         }
     }
 
-    /// Now and then a replica goes, or another node leads.
-    fn move_about(&mut self, now: Instant) {
+    /// Occasionally removes a replica or transfers leadership.
+    fn reconfigure(&mut self, now: Instant) {
         let Some(links) = self.links.as_ref().filter(|_| self.rng.below(300) == 0) else { return };
         let led: Vec<RangeId> = self.ranges.iter().filter(|(_, owned)| owned.is_led).map(|(id, _)| *id).collect();
         let Some(&range) = led.get(self.rng.below(led.len() as u64) as usize) else { return };
         let mut nodes = links.nodes();
         let other = nodes.remove(self.rng.below(nodes.len() as u64) as usize);
-        // Another change may be under way, or somebody lack too much.
+        // Another change may be in progress, or a replica may lag too far.
         if self.rng.below(2) == 0 {
             let _may_be_refused = self.host.transfer_leadership(now, range, other);
         } else {
@@ -238,7 +238,7 @@ impl Owned {
         if let Some(difference) = self.model.difference(records(&loaded)) {
             return Err(format!("after {found} batches {difference}"));
         }
-        // Who has seen them goes by them.
+        // Batches that were read back must not be lost later.
         shared.ledger.acknowledge(self.number, found);
         self.is_led = true;
         shared.compared.fetch_or(1 << self.number, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! One process: it opens the directory that the one before has left, compares all of it, works, and ends as its seed wants it.
+//! One process: opens the directory, verifies all data, works, and ends as the seed dictates.
 
 use crate::disk::{self, Fault, Faults, Setting};
 use crate::ledger::Ledger;
@@ -17,38 +17,38 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// How a process ends that finds something wrong.
+/// The exit code for a failed check.
 pub const WRONG: i32 = 3;
-/// How it ends if the storage does not open.
+/// The exit code if the storage does not open.
 pub const REFUSED: i32 = 4;
-/// How long it works for its fault to come.
+/// How long a process works before its fault is forced.
 const PATIENCE: Duration = Duration::from_secs(4);
 /// How long a start may take, with all that is compared.
 const START: Duration = Duration::from_secs(15);
 /// How long nothing may be acknowledged.
 const STALL: Duration = Duration::from_secs(20);
 
-/// Says why and ends at once, whatever the other threads are doing.
-fn end(code: i32, said: &str) -> ! {
-    eprintln!("{said}");
-    // SAFETY: it does not return, and nothing is to be put in order.
+/// Prints the reason and exits at once, whatever the other threads are doing.
+fn end(code: i32, output: &str) -> ! {
+    eprintln!("{output}");
+    // SAFETY: `_exit` has no preconditions.
     unsafe { libc::_exit(code) }
 }
 
 fn chain(error: &dyn Error) -> String {
-    let mut said = error.to_string();
+    let mut output = error.to_string();
     let mut source = error.source();
     while let Some(error) = source {
-        said = format!("{said}: {error}");
+        output = format!("{output}: {error}");
         source = error.source();
     }
-    said
+    output
 }
 
 /// The hook through which the storage ends the process.
 pub(crate) fn exit_on_failure() -> Fatal {
     Arc::new(|reason| {
-        // A debug assertion of raft-engine 0.4.2 that a release does not have, and nothing comes of: as good as a kill.
+        // A harmless debug assertion of raft-engine 0.4.2, absent from release builds. It counts as a kill.
         let code = if reason.contains("recycled_len <= remains_capacity") { disk::EXIT_CODE } else { fatal::EXIT_CODE };
         end(code, &format!("the storage ends the process: {reason}"))
     })
@@ -110,7 +110,7 @@ fn open_and_work(root: &Path, shared: &Shared, step: &Step, round: u64) {
         } else {
             for (number, part) in parts(&nodes, &shared.life, step.shards).into_iter().enumerate() {
                 let (fatal, rng) = (fatal.clone(), Prng::new(step.seed).derive(round).derive(number as u64));
-                let work = move || sit(part, shared, fatal, rng, began);
+                let work = move || run_shard(part, shared, fatal, rng, began);
                 let name = format!("shard {number}");
                 std::thread::Builder::new().name(name).spawn_scoped(scope, work).expect("a thread");
             }
@@ -128,7 +128,8 @@ struct Part<'a> {
     founders: Membership,
 }
 
-/// The ranges of a node that is alone are shared among its threads; of several nodes each has a thread, and may have a replica of each.
+/// The ranges of a node that is alone are shared among its threads; of several nodes each has a thread, and may have a
+/// replica of each.
 fn parts<'a>(nodes: &'a [Node], life: &Life, shards: usize) -> Vec<Part<'a>> {
     let ids: Vec<NodeId> = nodes.iter().map(|node| node.genesis().node).collect();
     let founders = Membership::new(ids.iter().copied().take(3), []);
@@ -160,7 +161,7 @@ fn serve(node: &Node, shards: u16, shared: &Shared, fatal: &Fatal) {
     }
 }
 
-fn sit(part: Part<'_>, shared: &Shared, fatal: Fatal, rng: Prng, began: Instant) {
+fn run_shard(part: Part<'_>, shared: &Shared, fatal: Fatal, rng: Prng, began: Instant) {
     let Part { node, links, ranges, founders } = part;
     let founded = ranges.iter().map(|number| (id_of(*number), founders.clone()));
     let host =
@@ -171,7 +172,7 @@ fn sit(part: Part<'_>, shared: &Shared, fatal: Fatal, rng: Prng, began: Instant)
     }
 }
 
-/// Waits until there is enough, or until the fault has ended the process.
+/// Waits until enough batches are acknowledged, or the fault ends the process.
 fn watch(shared: &Shared, step: &Step, round: u64, began: Instant, is_started: &AtomicBool) {
     let before = shared.ledger.acknowledged();
     let (mut last, mut since) = (before, Instant::now());
@@ -194,7 +195,7 @@ fn watch(shared: &Shared, step: &Step, round: u64, began: Instant, is_started: &
                 disk::fail_now();
             }
         } else if is_enough && !disk::is_full() {
-            // What was refused for want of room has gone on when there was some.
+            // Writes that a full disk refused have resumed.
             return;
         }
     }

@@ -9,8 +9,8 @@ fn tables(dir: &Path, found: &mut Vec<std::path::PathBuf>) {
     }
 }
 
-/// Whatever byte of whatever file of the base is flipped: the base refuses to open, or says so at the read, or the byte was of no
-/// consequence; but it never answers with a wrong value.
+/// Whatever byte of whatever file of the base is flipped: the base refuses to open, or says so at the read, or the byte
+/// was of no consequence; but it never answers with a wrong value.
 #[test]
 fn no_flipped_byte_on_disk_becomes_a_wrong_value() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -45,7 +45,8 @@ fn reads_right(dir: &Path, keys: impl Iterator<Item = String>) -> bool {
     let data = DataDir::open(dir).expect("the marker is intact");
     let opened = std::panic::catch_unwind(|| FjallBase::open(&data, FjallConfig::default()));
     let Ok(Ok(base)) = opened else { return false };
-    // A torn journal is cut at its damage, as after a crash: what it held is in the Raft log, and the applied index goes back with it.
+    // A torn journal is cut at its damage, as after a crash: what it held is in the Raft log, and the applied index
+    // goes back with it.
     let applied = base.state(SpaceId(1)).expect("from memory").applied;
     for key in keys {
         match base.get(SpaceId(1), key.as_bytes()) {

@@ -1,4 +1,5 @@
-//! What a power cut leaves of fjall's journal: the base opens with whatever had been synced; and it does not open if that is damaged.
+//! What a power cut leaves of fjall's journal: the base opens with whatever had been synced; and it does not open if
+//! that is damaged.
 
 use super::damage::copy_dir;
 use super::*;
@@ -8,7 +9,8 @@ const A: SpaceId = SpaceId(1);
 const B: SpaceId = SpaceId(2);
 const PAGE: usize = 4096;
 
-/// A directory with two checkpoints that were synced, and behind them pieces of a snapshot and a third checkpoint that were not.
+/// A directory with two checkpoints that were synced, and behind them pieces of a snapshot and a third checkpoint that
+/// were not.
 struct Cut {
     dir: tempfile::TempDir,
     journal: Vec<u8>,
@@ -75,7 +77,7 @@ impl Cut {
         let dir = tempfile::tempdir().expect("a directory");
         let journal = dir.path().join("0.jnl");
         fs::write(&journal, bytes).expect("written");
-        let mended = super::super::journal::mend(dir.path());
+        let mended = super::super::journal::repair(dir.path());
         let left = fs::read(&journal).expect("it is there");
         assert!(bytes.starts_with(&left), "it is only ever cut");
         assert!(mended.is_ok() || left.len() == bytes.len(), "what is refused is left alone");
@@ -148,7 +150,7 @@ fn every_journal_but_the_newest_was_synced() {
     let torn = &cut.journal[..cut.journal.len() - 100];
     fs::write(dir.path().join("9.jnl"), torn).expect("written");
     fs::write(dir.path().join("10.jnl"), b"").expect("written");
-    assert!(matches!(super::super::journal::mend(dir.path()), Err(KvError::Journal { .. })));
+    assert!(matches!(super::super::journal::repair(dir.path()), Err(KvError::Journal { .. })));
     fs::remove_file(dir.path().join("10.jnl")).expect("removed");
-    super::super::journal::mend(dir.path()).expect("the newest may be torn");
+    super::super::journal::repair(dir.path()).expect("the newest may be torn");
 }

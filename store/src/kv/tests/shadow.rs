@@ -1,5 +1,5 @@
-//! Random operations on a space beside a plain map; the process dies at any moment, and the log is replayed from the index the base
-//! says.
+//! Random operations on a space beside a plain map; the process dies at any moment, and the log is replayed from the
+//! index the base says.
 
 use super::*;
 use bifro_core::rng::Prng;

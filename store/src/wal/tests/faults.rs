@@ -147,7 +147,8 @@ impl Drop for SmallDisk {
     }
 }
 
-/// There is no reserve to speak of, so that the engine itself meets the full disk: in the middle of a write, and when it begins a file.
+/// There is no reserve to speak of, so that the engine itself meets the full disk: in the middle of a write, and when
+/// it begins a file.
 #[test]
 fn a_disk_that_really_is_full_refuses_appends_keeps_records_and_recovers() {
     let Some(disk) = SmallDisk::mount(2 << 20) else {

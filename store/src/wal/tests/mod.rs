@@ -59,7 +59,8 @@ pub(super) fn open(dir: &Path, config: WalConfig) -> Bench {
     loop {
         match try_open(dir, config.clone(), fatal.clone()) {
             Ok(bench) => return bench,
-            // Another test starts a process, which has everything open that this one has, locks too, until it is another program.
+            // Another test starts a process, which has everything open that this one has, locks too, until it is
+            // another program.
             Err(error)
                 if start.elapsed() < Duration::from_secs(5) && format!("{error:?}").contains("Failed to lock file") => {
             }

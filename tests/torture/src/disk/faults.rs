@@ -1,16 +1,16 @@
-//! What befalls the disk, and when: one fault in the life of a process, at a write or sync that the seed has picked.
+//! Fault injection: one fault per process, at a write or sync that the seed picks.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Whose write or sync is waited for.
+/// The files whose calls trigger the fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Target {
-    /// Anything's.
+    /// All files.
     Any,
     /// The log's files.
     Append,
-    /// Those files of the log in which it keeps what it moves out of old ones.
+    /// The files to which the log's purge moves live data.
     Rewrite,
     /// The journal of the key-value base, which holds its checkpoints.
     Journal,
@@ -21,7 +21,7 @@ pub enum Target {
 }
 
 impl Target {
-    /// All, the narrower ones more often: they are seldom written.
+    /// The targets of random faults. Rarely written files are listed twice.
     pub const ALL: [Self; 8] = [
         Self::Any,
         Self::Append,
@@ -46,14 +46,14 @@ impl Target {
     }
 }
 
-/// What happens then.
+/// The kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// Nothing.
     None,
-    /// The process is gone, and of what was not synced anything may be.
+    /// The process dies, and any unsynced data may be lost.
     PowerCut,
-    /// The process is gone.
+    /// The process dies.
     Kill,
     /// The call fails with this error, and so do all on the target from then on.
     Broken(i32),
@@ -67,13 +67,13 @@ pub enum Fault {
 /// One fault and its moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Faults {
-    /// On whose files.
+    /// The files whose calls count.
     pub target: Target,
     /// Whether syncs alone count.
     pub at_sync: bool,
     /// After how many calls.
     pub after: u64,
-    /// What.
+    /// The kind of fault.
     pub fault: Fault,
 }
 
@@ -100,13 +100,13 @@ pub(super) enum Call {
     Sync,
 }
 
-pub(super) struct Fate {
+pub(super) struct Injector {
     faults: Faults,
     calls: u64,
     full_until: Option<Instant>,
 }
 
-impl Fate {
+impl Injector {
     pub(super) const fn new(faults: Faults) -> Self {
         Self { faults, calls: 0, full_until: None }
     }
@@ -140,11 +140,11 @@ impl Fate {
         self.calls >= self.faults.after
     }
 
-    pub(super) const fn hurry(&mut self) {
+    pub(super) const fn trigger(&mut self) {
         self.calls = self.faults.after;
     }
 
-    /// Whether the system says that there is no room: a quota says nothing.
+    /// Whether `statvfs` shows a full disk. It does not show an exhausted quota.
     pub(super) fn is_seen_to_be_full(&self) -> bool {
         let is_full = self.full_until.is_some_and(|until| Instant::now() < until);
         is_full && matches!(self.faults.fault, Fault::Full(libc::ENOSPC, _))

@@ -1,11 +1,12 @@
-//! A disk between the storage and the kernel, on which the power can fail: of what was written and not synced, and of names that were given and
-//! taken in directories that were not synced, a cut leaves any part; what was synced stays.
+//! A simulated disk between the storage and the kernel. A power cut keeps all that was synced, and an arbitrary part of
+//! the unsynced writes and directory changes.
 //!
-//! Neither raft-engine nor fjall knows. The program defines the C library's functions that change files (`bin/bifro-torture/symbols.rs`), so that whatever
-//! is linked into it calls the ones here; they write to real files at once and keep what these held before. Syncs cost nothing: a process that is
-//! killed leaves the kernel with all it has written.
+//! The program overrides the C library's file functions (`bin/bifro-torture/symbols.rs`), so raft-engine and fjall run
+//! unmodified. Writes reach the real files at once, and the old contents are kept for a power cut. Syncs are free,
+//! since the kernel keeps the writes of a killed process.
 //!
-//! Not seen are calls past the C library: `tempfile` renames so, and with it fjall its pointer to a version of its tables. Such a name stays.
+//! Direct system calls are not intercepted. `tempfile` renames that way, and so fjall's pointer to its current tables
+//! always survives.
 
 mod faults;
 mod names;
@@ -21,7 +22,7 @@ pub use raw::Answer;
 pub use usage::{free_bytes, set_capacity, used_bytes};
 
 use bifro_core::rng::Prng;
-use faults::{Call, Fate, Verdict};
+use faults::{Call, Injector, Verdict};
 use names::{Names, c_string};
 use pages::{Left, Unsynced};
 use std::cell::Cell;
@@ -35,14 +36,14 @@ use std::sync::{Mutex, PoisonError};
 /// Exit code of a process that has lost its power or was killed: a shell's for SIGKILL.
 pub const EXIT_CODE: i32 = 137;
 
-/// Where the disk is and what befalls it.
+/// The disk's location and its fault.
 #[derive(Clone, Debug)]
 pub struct Setting {
     /// Everything under it is on the disk.
     pub root: PathBuf,
     /// An empty directory beside it, on the same file system.
     pub aside: PathBuf,
-    /// What a sync makes last.
+    /// Which directory entries a sync makes durable.
     pub directories: Directories,
     /// The fault.
     pub faults: Faults,
@@ -52,7 +53,7 @@ pub struct Setting {
 
 struct Disk {
     root: PathBuf,
-    fate: Fate,
+    injector: Injector,
     rng: Prng,
     /// Open files and directories that are on the disk.
     open: HashMap<RawFd, u64>,
@@ -65,19 +66,20 @@ struct Disk {
 static DISK: Mutex<Option<Disk>> = Mutex::new(None);
 
 thread_local! {
-    /// The disk's own calls are the kernel's business.
+    /// Set inside the disk's own calls, which go straight to the kernel.
     static IS_INSIDE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// From now on there is a disk.
+/// Starts intercepting file calls.
 pub fn insert(setting: Setting) {
     let Setting { root, aside, directories, faults, seed } = setting;
     let (open, unsynced, names) = (HashMap::new(), HashMap::new(), Names::new(aside, directories));
-    let disk = Disk { root, fate: Fate::new(faults), rng: Prng::new(seed), open, unsynced, names, capacity: None };
+    let disk =
+        Disk { root, injector: Injector::new(faults), rng: Prng::new(seed), open, unsynced, names, capacity: None };
     *DISK.lock().unwrap_or_else(PoisonError::into_inner) = Some(disk);
 }
 
-/// Runs it on the disk, if there is one and it is not the disk that asks.
+/// Calls `run`, unless there is no disk or the disk itself is the caller.
 fn on_disk<R>(run: impl FnOnce(&mut Disk) -> Option<R>) -> Option<R> {
     if IS_INSIDE.replace(true) {
         return None;
@@ -109,7 +111,7 @@ fn absolute(at: RawFd, path: &CStr) -> PathBuf {
 impl Disk {
     /// What the call is to do; does not return if the process ends here.
     fn judge(&mut self, path: &Path, call: Call) -> Result<(), Answer> {
-        match self.fate.judge(path, call) {
+        match self.injector.judge(path, call) {
             Verdict::Go => Ok(()),
             Verdict::Refuse(errno) => Err(raw::refuse(errno)),
             Verdict::Kill => raw::exit(EXIT_CODE),
@@ -117,11 +119,11 @@ impl Disk {
         }
     }
 
-    /// The power is gone. Every other thread waits for the disk, or will.
+    /// Cuts the power. The disk's lock blocks every other thread.
     fn cut(&mut self, at: &Path) -> ! {
         let files = self.lose();
-        let said = format!("power cut at {}, {files} files were not synced\n", at.display());
-        raw::write(libc::STDERR_FILENO, said.as_bytes(), None);
+        let output = format!("power cut at {}, {files} files were not synced\n", at.display());
+        raw::write(libc::STDERR_FILENO, output.as_bytes(), None);
         raw::exit(EXIT_CODE)
     }
 
@@ -216,7 +218,7 @@ impl Disk {
         Some(0)
     }
 
-    /// A name is given or taken.
+    /// Creates, renames or removes a directory entry.
     fn rename_on(
         &mut self,
         path: PathBuf,
@@ -235,7 +237,7 @@ pub fn open(at: RawFd, path: &CStr, flags: i32, mode: u32) -> RawFd {
     let on_it = on_disk(|disk| disk.open(at, path, flags, mode));
     on_it.unwrap_or_else(|| {
         let fd = raw::open(at, path, flags, mode);
-        // `closedir` closes past these functions: the number may have been that of a directory on the disk.
+        // `closedir` bypasses `close`, so the number may still be listed for a directory on the disk.
         on_disk(|disk| disk.open.remove(&fd));
         fd
     })
@@ -262,7 +264,7 @@ pub fn allocate(fd: RawFd, mode: i32, at: i64, bytes: i64) -> Answer {
     on_disk(|disk| disk.allocate(fd, mode, at, bytes)).unwrap_or_else(|| raw::allocate(fd, mode, at, bytes))
 }
 
-/// `fsync` and `fdatasync`. What is not on the disk is not synced either: nobody cares for it after a power cut.
+/// `fsync` and `fdatasync`. Files outside the simulated disk need no sync.
 pub fn sync(fd: RawFd) -> Answer {
     on_disk(|disk| disk.sync(fd)).unwrap_or(0)
 }
@@ -304,23 +306,23 @@ pub fn make_dir(path: &CStr, mode: u32) -> Answer {
 
 /// Whether `statvfs` is to say that nothing is free.
 pub fn is_full() -> bool {
-    on_disk(|disk| Some(disk.fate.is_seen_to_be_full())).unwrap_or(false)
+    on_disk(|disk| Some(disk.injector.is_seen_to_be_full())).unwrap_or(false)
 }
 
 /// Replaces the fault. Calls are counted from now on.
 pub fn schedule(faults: Faults) {
-    on_disk(|disk| Some(std::mem::replace(&mut disk.fate, Fate::new(faults))));
+    on_disk(|disk| Some(std::mem::replace(&mut disk.injector, Injector::new(faults))));
 }
 
 /// Whether the call that the fault waits for has been made.
 pub fn is_fault_due() -> bool {
-    on_disk(|disk| Some(disk.fate.is_due())).unwrap_or(false)
+    on_disk(|disk| Some(disk.injector.is_due())).unwrap_or(false)
 }
 
-/// The fault need not be waited for: it comes with the next call.
+/// Triggers the fault at the next call.
 pub fn fail_now() {
     on_disk(|disk| {
-        disk.fate.hurry();
+        disk.injector.trigger();
         Some(())
     });
 }

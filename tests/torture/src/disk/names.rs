@@ -1,6 +1,4 @@
-//! Names that were given and taken while their directory was not synced: a power cut undoes the latest of them.
-//!
-//! What is removed is kept aside until then.
+//! Unsynced directory changes. A power cut undoes the latest of them, so removed files are kept aside.
 
 use super::raw;
 use bifro_core::rng::Prng;
@@ -12,22 +10,22 @@ use std::path::{Path, PathBuf};
 /// What was done to a directory.
 #[derive(Debug)]
 enum Step {
-    /// A name came into being, for a file or a directory.
+    /// A file or directory was created.
     Made(PathBuf),
-    /// A file's name went; the file is kept here.
+    /// A file was removed, and is kept at the second path.
     Removed(PathBuf, PathBuf),
-    /// A directory went, which was empty.
+    /// An empty directory was removed.
     RemovedDir(PathBuf),
-    /// A name was changed; the file that had the new one is kept here.
+    /// A rename. The file it replaced is kept at the third path.
     Renamed(PathBuf, PathBuf, Option<PathBuf>),
 }
 
-/// Which names a sync makes last.
+/// Which directory entries a sync makes durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Directories {
     /// Those of the directory that is synced, as POSIX has it: a synced file may lose its name.
     Strict,
-    /// All that were given and taken up to the last one of the file or directory, as a journal does (ext4, XFS).
+    /// All changes up to the last one of the synced file or directory, as with a journal (ext4, XFS).
     Journal,
 }
 
@@ -65,7 +63,7 @@ impl Step {
         }
     }
 
-    /// What was kept of it, if it is to last.
+    /// The file kept aside to undo this step.
     fn kept(&self) -> Option<&Path> {
         match self {
             Self::Removed(_, kept) | Self::Renamed(_, _, Some(kept)) => Some(kept),
@@ -73,7 +71,7 @@ impl Step {
         }
     }
 
-    /// Nothing is said of steps that cannot be undone: what they were about is gone with a directory.
+    /// Ignores errors: the file may have gone with its directory.
     fn undo(&self) {
         match self {
             Self::Made(path) if path.is_dir() => drop(std::fs::remove_dir_all(path)),
@@ -139,7 +137,7 @@ impl Names {
         answer
     }
 
-    /// What lies in a directory that has another name by now is found there.
+    /// Updates the paths below a renamed directory.
     fn follow(&mut self, from: &Path, to: &Path) {
         for path in self.steps.iter_mut().flat_map(Step::names_mut) {
             if let Ok(rest) = path.strip_prefix(from)

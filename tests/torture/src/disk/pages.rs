@@ -1,4 +1,4 @@
-//! What a file was when it was last synced, kept page by page as it is written over: a power cut gives some of that back.
+//! The synced contents of overwritten pages. A power cut restores some of them.
 
 use super::raw;
 use bifro_core::rng::Prng;
@@ -55,7 +55,7 @@ fn bytes_of(fd: RawFd) -> u64 {
 }
 
 impl Unsynced {
-    /// Of an open file, before it is changed.
+    /// Starts tracking an open file, before its first change.
     pub(super) fn new(of: RawFd) -> Self {
         let path = CString::new(format!("/proc/self/fd/{of}")).expect("no zero in it");
         let fd = raw::open(libc::AT_FDCWD, &path, libc::O_RDWR | libc::O_CLOEXEC, 0);
@@ -142,7 +142,7 @@ fn content(fd: RawFd, number: u64, end: u64) -> Option<Box<[u8]>> {
     bytes.iter().any(|byte| *byte != 0).then(|| bytes.into())
 }
 
-/// Gives a page back what it held, but for the sectors that were written: a bit of `written` each.
+/// Restores a page, except the sectors whose bit is set in `written`.
 fn put_back(fd: RawFd, number: u64, page: &Page, written: u64, end: u64) {
     const ZEROS: [u8; PAGE as usize] = [0; PAGE as usize];
     let before = page.before.as_deref().unwrap_or(&ZEROS);

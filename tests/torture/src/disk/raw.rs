@@ -1,4 +1,4 @@
-//! The kernel's calls themselves, past the C library's names, which the program has taken for itself.
+//! Direct system calls, which bypass the overridden C library functions.
 
 use std::ffi::CStr;
 use std::os::fd::RawFd;
@@ -8,7 +8,8 @@ pub type Answer = isize;
 
 macro_rules! call {
     ($number:ident, $($argument:expr),*) => {
-        // SAFETY: each wrapper below passes what the kernel expects of this call, from references that live until it returns.
+        // SAFETY: each wrapper below passes what the kernel expects of this call, from references that live until it
+        // returns.
         unsafe { libc::syscall(libc::$number, $($argument),*) as Answer }
     };
 }

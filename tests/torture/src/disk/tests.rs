@@ -18,7 +18,8 @@ impl Rig {
         [&root, &aside].into_iter().for_each(|path| std::fs::create_dir(path).expect("a directory"));
         let faults = Faults { target: Target::Any, at_sync: false, after: 0, fault: Fault::None };
         let (open, unsynced, names) = (HashMap::new(), HashMap::new(), Names::new(aside, directories));
-        let disk = Disk { root, fate: Fate::new(faults), rng: Prng::new(seed), open, unsynced, names, capacity: None };
+        let disk =
+            Disk { root, injector: Injector::new(faults), rng: Prng::new(seed), open, unsynced, names, capacity: None };
         Self { dir, disk, rng: Prng::new(seed).derive(1) }
     }
 

@@ -46,7 +46,7 @@ pub fn set_capacity(bytes: u64) {
 /// What `statvfs` reports as free. `None` leaves the answer to the real file system.
 pub fn free_bytes() -> Option<u64> {
     on_disk(|disk| {
-        if disk.fate.is_seen_to_be_full() {
+        if disk.injector.is_seen_to_be_full() {
             return Some(0);
         }
         Some(disk.capacity?.saturating_sub(disk.used_bytes(Target::Any)))

@@ -1,4 +1,5 @@
-//! A client: after a start it repeats the operation that was not acknowledged, compares all that is its own, and goes on.
+//! A client: after a start it repeats the operation that was not acknowledged, compares all that is its own, and goes
+//! on.
 
 use super::Shards;
 use super::history::{History, Numbered, Operation, RETAINED_TOPICS};
@@ -151,7 +152,7 @@ impl<'a> Device<'a> {
         Ok(())
     }
 
-    /// Those of the client's topic: its session, if it must have one.
+    /// Matches the client's topic. The only receiver must be its session, if it has one.
     async fn receivers(&self) -> Result<Rc<Matches>, String> {
         let expected = usize::from(self.history.queue.is_some());
         match self.ask(|s, now, req, tenant| s.request_matches(now, req, tenant.idx, &self.client.client_id)).await? {
@@ -160,7 +161,8 @@ impl<'a> Device<'a> {
         }
     }
 
-    /// Compares the whole queue. If it `takes`, messages before the first that must stay are acknowledged; otherwise there must be none.
+    /// Compares the whole queue. If it `takes`, messages before the first that must stay are acknowledged; otherwise
+    /// there must be none.
     async fn read_queue(&mut self, takes: bool) -> Result<(), String> {
         let attached = self.attach().await?;
         if !attached.present {

@@ -1,4 +1,5 @@
-//! What a client does, one operation after the other, and what the broker must hold for it then. All of it follows from the seed.
+//! What a client does, one operation after the other, and what the broker must hold for it then. All of it follows from
+//! the seed.
 
 use crate::payload::{Kind, Payload};
 use bifro_core::rng::Prng;
@@ -7,7 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 /// Topics on which a client retains messages.
 pub(super) const RETAINED_TOPICS: u64 = 6;
 
-/// An operation. Each may be repeated if nobody knows whether it was done: a message is then queued twice in a row, as QoS 1 allows.
+/// An operation. Each may be repeated if nobody knows whether it was done: a message is then queued twice in a row, as
+/// QoS 1 allows.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Operation {
     /// Makes the session.

@@ -1,6 +1,8 @@
-//! A life in which the ranges are used as the broker uses them: through the services, by clients with sessions and retained messages.
+//! A life in which the ranges are used as the broker uses them: through the services, by clients with sessions and
+//! retained messages.
 //!
-//! One thread steps all shards and all clients. A client has one request under way, so it is written as an `async fn` that is polled in every turn.
+//! One thread steps all shards and all clients. A client has one request under way, so it is written as an `async fn`
+//! that is polled in every turn.
 
 mod device;
 mod history;

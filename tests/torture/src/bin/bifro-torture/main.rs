@@ -1,5 +1,5 @@
-//! `bifro-torture --minutes M [--seed S]` tortures the storage with seeds S, S+1, … and ends with 1 at the first violation, which it tells with the command that
-//! shows it again.
+//! `bifro-torture --minutes M [--seed S]` runs seeds S, S+1, … At the first violation it prints a command that
+//! reproduces it, and exits with 1.
 #![expect(clippy::print_stdout, reason = "a report on standard output is what the program is for")]
 
 mod symbols;
@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime};
 
-/// Tortures the real storage: work, crashes, power cuts, full and broken disks, and after each start a look whether everything is there.
+/// Tests the real storage under crashes, power cuts, and full or broken disks, and verifies all data after each start.
 #[derive(Debug, Parser)]
 #[command(version, args_conflicts_with_subcommands = true)]
 struct Arguments {
@@ -25,7 +25,7 @@ struct Arguments {
     /// The first seed; by the clock if absent
     #[arg(long)]
     seed: Option<u64>,
-    /// Seeds at most, each a directory with 10 to 40 starts; as many as there is time for if absent
+    /// The maximum number of seeds, each with a directory of its own. Leaves out the scenarios, unless one is named
     #[arg(long)]
     lives: Option<u64>,
     /// Where directories are made; several hundred MB are needed. Memory (/dev/shm) will do: power cuts are simulated
@@ -40,13 +40,13 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// One process of a life, in the directory as it is: to look closer at a violation
+    /// Run one process in an existing directory, to examine a violation
     Step(Step),
 }
 
 #[derive(Debug, Args)]
 struct Step {
-    /// The life's
+    /// The seed of the life
     #[arg(long)]
     seed: u64,
     /// Which process
@@ -57,7 +57,7 @@ struct Step {
     dir: PathBuf,
     #[command(flatten)]
     options: Options,
-    /// Nothing befalls its disk
+    /// Inject no fault
     #[arg(long)]
     quiet: bool,
 }

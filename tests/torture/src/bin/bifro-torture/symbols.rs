@@ -1,5 +1,5 @@
-//! The C library's functions that change files, defined anew: the linker takes these for everything in the program, the standard library, raft-engine
-//! and fjall included.
+//! Overrides the C library's functions that change files. The linker uses these for the whole program, including the
+//! standard library, raft-engine and fjall.
 #![allow(clippy::missing_safety_doc, reason = "the contracts are those of the C library")]
 
 use bifro_torture::disk;
@@ -8,19 +8,19 @@ use std::ffi::CStr;
 use std::mem::MaybeUninit;
 
 /// # Safety
-/// It is a C string.
+/// `path` must point to a C string.
 unsafe fn text<'a>(path: *const c_char) -> &'a CStr {
-    // SAFETY: as the caller says.
+    // SAFETY: guaranteed by the caller.
     unsafe { CStr::from_ptr(path) }
 }
 
 /// # Safety
-/// There are so many bytes.
+/// `from` must point to `count` readable bytes.
 unsafe fn bytes<'a>(from: *const c_void, count: size_t) -> &'a [u8] {
     if count == 0 {
         return &[];
     }
-    // SAFETY: as the caller says.
+    // SAFETY: guaranteed by the caller.
     unsafe { std::slice::from_raw_parts(from.cast(), count) }
 }
 
@@ -30,7 +30,7 @@ macro_rules! define {
         $(
             #[unsafe(no_mangle)]
             unsafe extern "C" fn $name $arguments -> $answer {
-                // SAFETY: whoever calls keeps to the contract of the C library's function, which says what the arguments are.
+                // SAFETY: the caller keeps the contract of the C library's function.
                 unsafe { $body }
             }
         )+
@@ -43,10 +43,16 @@ macro_rules! define {
     };
 }
 
-define!(trusting [open open64] (path: *const c_char, flags: c_int, mode: mode_t) -> c_int { disk::open(libc::AT_FDCWD, text(path), flags, mode) });
-define!(trusting [openat openat64] (at: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_int { disk::open(at, text(path), flags, mode) });
+define!(trusting [open open64] (path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
+    disk::open(libc::AT_FDCWD, text(path), flags, mode)
+});
+define!(trusting [openat openat64] (at: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
+    disk::open(at, text(path), flags, mode)
+});
 define!([close] (fd: c_int) -> c_int { disk::close(fd) as c_int });
-define!(trusting [write] (fd: c_int, from: *const c_void, count: size_t) -> ssize_t { disk::write(fd, bytes(from, count), None) });
+define!(trusting [write] (fd: c_int, from: *const c_void, count: size_t) -> ssize_t {
+    disk::write(fd, bytes(from, count), None)
+});
 define!(trusting [pwrite pwrite64] (fd: c_int, from: *const c_void, count: size_t, at: off_t) -> ssize_t {
     disk::write(fd, bytes(from, count), Some(at as u64))
 });
@@ -57,11 +63,19 @@ define!(trusting [writev] (fd: c_int, parts: *const iovec, count: c_int) -> ssiz
 });
 define!([fsync fdatasync] (fd: c_int) -> c_int { disk::sync(fd) as c_int });
 define!([ftruncate ftruncate64] (fd: c_int, length: off_t) -> c_int { disk::truncate(fd, length as u64) as c_int });
-define!([fallocate fallocate64] (fd: c_int, mode: c_int, at: off_t, length: off_t) -> c_int { disk::allocate(fd, mode, at, length) as c_int });
-define!(trusting [rename] (from: *const c_char, to: *const c_char) -> c_int { disk::rename(text(from), text(to)) as c_int });
+define!([fallocate fallocate64] (fd: c_int, mode: c_int, at: off_t, length: off_t) -> c_int {
+    disk::allocate(fd, mode, at, length) as c_int
+});
+define!(trusting [rename] (from: *const c_char, to: *const c_char) -> c_int {
+    disk::rename(text(from), text(to)) as c_int
+});
 define!(trusting [unlink] (path: *const c_char) -> c_int { disk::unlink(libc::AT_FDCWD, text(path), 0) as c_int });
-define!(trusting [unlinkat] (at: c_int, path: *const c_char, flags: c_int) -> c_int { disk::unlink(at, text(path), flags) as c_int });
-define!(trusting [rmdir] (path: *const c_char) -> c_int { disk::unlink(libc::AT_FDCWD, text(path), libc::AT_REMOVEDIR) as c_int });
+define!(trusting [unlinkat] (at: c_int, path: *const c_char, flags: c_int) -> c_int {
+    disk::unlink(at, text(path), flags) as c_int
+});
+define!(trusting [rmdir] (path: *const c_char) -> c_int {
+    disk::unlink(libc::AT_FDCWD, text(path), libc::AT_REMOVEDIR) as c_int
+});
 define!(trusting [mkdir] (path: *const c_char, mode: mode_t) -> c_int { disk::make_dir(text(path), mode) as c_int });
 
 define!(trusting [statvfs statvfs64] (path: *const c_char, figures: *mut Figures) -> c_int {
