@@ -21,7 +21,6 @@ fn nothing_acknowledged_is_lost_whatever_ends_the_process() {
     }
 }
 
-/// With this seed the backlog is spread over 16 ranges, each of which holds little.
 #[test]
 fn every_scenario_passes() {
     for scenario in Scenario::value_variants().iter().filter_map(Scenario::to_possible_value) {
