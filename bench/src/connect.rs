@@ -80,8 +80,8 @@ async fn socket(target: SocketAddr, number: u64) -> io::Result<TcpStream> {
         Err(error) if error.raw_os_error() == Some(libc::EINPROGRESS) => true,
         Err(error) => return Err(error),
     };
-    // io_uring needs blocking sockets, since it does the waiting itself.
-    socket.set_nonblocking(false)?;
+    // io_uring needs blocking sockets, because it waits for them itself. epoll needs the opposite.
+    socket.set_nonblocking(!monoio::utils::detect_uring())?;
     let stream = TcpStream::from_std(socket.into())?;
     if is_pending {
         stream.writable(true).await?;

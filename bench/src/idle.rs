@@ -45,7 +45,7 @@ pub fn plan(options: &ConnOptions) -> Plan {
 /// If the io_uring runtime cannot be created.
 pub fn run(index: usize, options: &ConnOptions, progress: &Arc<Progress>) -> std::io::Result<CoreResult> {
     let mut runtime =
-        monoio::RuntimeBuilder::<monoio::IoUringDriver>::new().with_entries(4096).enable_timer().build()?;
+        monoio::RuntimeBuilder::<monoio::FusionDriver>::new().with_entries(4096).enable_timer().build()?;
     let transport = Transport::new(&options.load)?;
     let latency = RefCell::new(latency_histogram());
     let idle = Rc::new(Idle { index, options: options.clone(), transport, progress: progress.clone(), latency });

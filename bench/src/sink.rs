@@ -59,7 +59,7 @@ pub fn serve(options: &SinkOptions, listening: impl FnOnce(SocketAddr)) -> io::R
     if let Some(cpu) = options.cpu {
         crate::proc::pin_thread(cpu);
     }
-    let mut runtime = monoio::RuntimeBuilder::<monoio::IoUringDriver>::new().with_entries(4096).build()?;
+    let mut runtime = monoio::RuntimeBuilder::<monoio::FusionDriver>::new().with_entries(4096).build()?;
     runtime.block_on(async {
         let listener = TcpListener::bind_with_config(options.bind, &ListenerOpts::new().backlog(4096))?;
         listening(listener.local_addr()?);

@@ -25,7 +25,7 @@ fn on_this_thread(options: &LoadOptions, stages: impl Future<Output = Outcome>) 
     let own_before = proc::usage(std::process::id()).unwrap_or_default();
     let begin = Instant::now();
     let mut runtime =
-        monoio::RuntimeBuilder::<monoio::IoUringDriver>::new().with_entries(1024).enable_timer().build()?;
+        monoio::RuntimeBuilder::<monoio::FusionDriver>::new().with_entries(1024).enable_timer().build()?;
     let mut report = runtime.block_on(stages)?;
     let elapsed_s = begin.elapsed().as_secs_f64();
     report.measured_s = elapsed_s;

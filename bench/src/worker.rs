@@ -91,7 +91,7 @@ struct Core {
 /// If the io_uring runtime cannot be created.
 pub fn run(index: usize, plan: &Plan, options: &LoadOptions, progress: &Arc<Progress>) -> std::io::Result<CoreResult> {
     let mut runtime =
-        monoio::RuntimeBuilder::<monoio::IoUringDriver>::new().with_entries(4096).enable_timer().build()?;
+        monoio::RuntimeBuilder::<monoio::FusionDriver>::new().with_entries(4096).enable_timer().build()?;
     let core = Rc::new(Core {
         index,
         version: options.version(),
@@ -214,7 +214,7 @@ async fn keep_time(core: &Core, links: &[(Rc<Link>, Schedule)]) -> std::io::Resu
             spec.it_value.tv_nsec = (wait_ns % 1_000_000_000) as libc::c_long;
             libc::timerfd_settime(timer, 0, &raw const spec, std::ptr::null_mut());
         }
-        waiter.readable(true).await?;
+        waiter.readable(false).await?;
         let mut expirations = [0_u8; 8];
         // SAFETY: as above.
         unsafe { libc::read(timer, expirations.as_mut_ptr().cast(), expirations.len()) };

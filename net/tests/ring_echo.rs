@@ -5,7 +5,7 @@ mod echo;
 
 use bifro_net::cores::{ExecutorsConfig, SHARD_PANIC_EXIT_CODE, spawn_executors};
 use bifro_net::mesh::{Inlet, InletSender, inlet, mesh};
-use bifro_net::ring::{Backend, Counters, Ring, RingConfig, listener_tcp};
+use bifro_net::ring::{Backend, Counters, Ring, RingConfig, listener_tcp, probe};
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
@@ -165,7 +165,8 @@ fn a_panic_on_a_shard_ends_the_process_with_its_reason() {
         }
         _ => {}
     }
-    for place in ["work", "thread", "background"] {
+    let on_glommio: &[&str] = if probe().is_ok() { &["work", "background"] } else { &[] };
+    for place in ["thread"].iter().chain(on_glommio) {
         let output = std::process::Command::new(std::env::current_exe().expect("this binary"))
             .args(["--exact", "a_panic_on_a_shard_ends_the_process_with_its_reason", "--nocapture"])
             .env(PANIC_IN, place)
@@ -195,6 +196,9 @@ fn panic_on_a_shard<T>(backend: Backend, panics: impl Fn() -> T + Send + Sync + 
 /// glommio's reactor, in which no shard should sleep, is the only thing to do for one without work.
 #[test]
 fn a_shard_asleep_in_the_reactor_can_be_woken() {
+    if let Err(refusal) = probe() {
+        return eprintln!("SKIPPED: {refusal}");
+    }
     let config = ExecutorsConfig { backend: Backend::IoUring, shards: 1, pin: None, name: "idle".into() };
     let executors = spawn_executors(&config, |_| std::future::pending::<()>()).expect("executors");
     let shard = executors.shards()[0].clone();

@@ -1,6 +1,5 @@
 //! A broker as a child process with a directory of its own, on ports the system chose.
 
-use crate::seccomp;
 use std::fmt::Write as _;
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
@@ -70,15 +69,7 @@ pub fn binaries() -> PathBuf {
 
 /// The command that starts the broker under test.
 pub fn broker_command() -> Command {
-    let mut command = Command::new(binaries().join("bifro-uring"));
-    filter_if_requested(&mut command);
-    command
-}
-
-fn filter_if_requested(command: &mut Command) {
-    if seccomp::is_requested() {
-        seccomp::refuse(command, &seccomp::IO_URING, seccomp::Action::Errno(libc::EPERM));
-    }
+    Command::new(binaries().join("bifro-uring"))
 }
 
 /// A fresh temporary directory. The caller must remove it.
@@ -220,7 +211,6 @@ impl Broker {
         let mut tool = tool.iter().map(|part| part.replace("{dir}", &dir.to_string_lossy()));
         let mut command = Command::new(tool.next().expect("a tool"));
         command.args(tool).arg(binaries().join("bifro-uring"));
-        filter_if_requested(&mut command);
         Self::launch(command, cores, dir).until_ready()
     }
 

@@ -23,6 +23,10 @@ use std::time::{Duration, Instant};
 /// # Panics
 /// If it cannot be unpacked.
 pub fn released() -> Option<PathBuf> {
+    if crate::seccomp::is_io_uring_refused() {
+        eprintln!("SKIPPED: the earlier release needs io_uring");
+        return None;
+    }
     let named = std::env::var_os("BIFRO_RELEASED").map(PathBuf::from);
     let beside = || {
         let above = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().map(|dir| dir.join("shared/released"));

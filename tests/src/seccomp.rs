@@ -16,9 +16,11 @@ pub enum Action {
     Kill,
 }
 
-/// Whether `BIFRO_REFUSE_IO_URING` asks to start the tests' brokers under a filter.
-pub fn is_requested() -> bool {
-    std::env::var_os("BIFRO_REFUSE_IO_URING").is_some()
+/// Whether io_uring is refused to this process, and so to the brokers that it starts.
+pub fn is_io_uring_refused() -> bool {
+    // SAFETY: with a null pointer for its parameters, the call fails with EFAULT wherever it is allowed.
+    unsafe { libc::syscall(libc::SYS_io_uring_setup, 1_usize, 0_usize) };
+    std::io::Error::last_os_error().raw_os_error() != Some(libc::EFAULT)
 }
 
 /// Makes `command` and its children meet `action` at each of `calls`.

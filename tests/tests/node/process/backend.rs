@@ -31,7 +31,7 @@ fn assert_runs_on(broker: Broker, backend: &str) -> Vec<String> {
 
 #[test]
 fn auto_prefers_io_uring() {
-    let (backend, warnings) = if seccomp::is_requested() { ("epoll", 1) } else { ("io_uring", 0) };
+    let (backend, warnings) = if seccomp::is_io_uring_refused() { ("epoll", 1) } else { ("io_uring", 0) };
     assert_eq!(assert_runs_on(launch(process::broker_command(), "auto"), backend).len(), warnings);
 }
 
