@@ -1,20 +1,17 @@
 #!/usr/bin/env bash
-# Everything a change must pass, on a bare Debian with rustup's toolchain. Installs what it needs: packages by apt-get (root or
-# sudo, only those that are missing), Python and JavaScript clients into the checkout (.venv, tests/js/node_modules), those of
-# tests/clients and their linters into the user's cache.
+# Everything a change must pass, on a bare Debian with rustup's toolchain. It installs what is missing: packages with
+# apt-get (root or sudo), Python and JavaScript clients into the checkout, other clients and linters into ~/.cache.
 #
 #   scripts/ci.sh             everything
-#   scripts/ci.sh quick       format, clippy and the tests that start no broker
-#   scripts/ci.sh STEP...     only these steps: see the list at the end; tools are installed first
+#   scripts/ci.sh quick       format, clippy, unit tests, style and the conformance table
+#   scripts/ci.sh STEP...     only these steps: see run_step
 #
-# BIFRO_FUZZ_SECONDS (default 60) is how long each fuzzer runs, BIFRO_SOAK_MINUTES how long brokers are restarted under load.
+#   CARGO_TARGET_DIR      where it builds (default: target). Keep it between runs: dependencies seldom change.
+#   BIFRO_FUZZ_SECONDS    how long each fuzzer runs (default: 60)
+#   BIFRO_SOAK_MINUTES    how long brokers are restarted under load
+#   BIFRO_CI_SECONDS      the caller's time limit. A step that might exceed it is left out and named at the end.
 #
-# CARGO_TARGET_DIR (default: target) is where it builds. Half of the time goes into dependencies, which seldom change: a directory that outlives
-# the checkout saves it.
-#
-# BIFRO_CI_SECONDS: after how long whoever runs this ends it. A step that may take longer than what is left is not begun, and named at the end.
-#
-# Every step runs even if one before it failed; the exit code says whether all passed.
+# Every step runs even if an earlier one failed. The exit code says whether all passed.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
 
@@ -28,17 +25,19 @@ readonly PAHO_VERSION=2.2.0
 # If more tests fail, none is run again.
 readonly RETRIED_MAX=5
 
-failed=()
-left_out=()
-retried=()
-summary=()
+# Test programs that start brokers. Only their tests are run a second time.
+readonly PROCESS_TESTS='bench|cluster|conformance_suite|documents|durable|hostile|node|shards'
 
-# Whether a step would end in time on a slow machine. The tests and the quick clients run in any case.
+# Steps run in two processes, so their results meet in files.
+results=$(mktemp -d)
+trap 'rm -rf "$results"' EXIT
+
+# Whether a step would end in time on a slow machine. The tests run in any case.
 has_time_for() {
     local seconds
     case $1 in
-        test | clients-quick) return 0 ;;
-        instructions) seconds=2700 ;; # a release build
+        build | test) return 0 ;;
+        release) seconds=1800 ;;
         *) seconds=900 ;;
     esac
     [ -z "${BIFRO_CI_SECONDS:-}" ] || [ $((SECONDS + seconds)) -le "$BIFRO_CI_SECONDS" ]
@@ -49,15 +48,15 @@ step() {
     local name=$1 begin=$SECONDS outcome=ok
     shift
     if ! has_time_for "$name"; then
-        left_out+=("$name")
+        echo "$name: left out for lack of time" >>"$results/summary"
         return
     fi
     printf '\n=== %s: %s\n' "$name" "$*"
     if ! "$@"; then
         outcome=FAILED
-        failed+=("$name")
+        echo "$name" >>"$results/failed"
     fi
-    summary+=("$(printf '%-13s %-7s %4d s' "$name" "$outcome" $((SECONDS - begin)))")
+    printf '%-13s %-7s %4d s\n' "$name" "$outcome" $((SECONDS - begin)) >>"$results/summary"
 }
 
 as_root() {
@@ -107,9 +106,10 @@ install_tools() {
     install_packages && install_python_client && install_js_client
 }
 
-# The one build that all steps but `instructions` use.
+# The one build that all steps but `instructions` use. After it, neither steps nor tests wait for Cargo to build again.
 build() {
-    cargo build --quiet --locked --workspace --bins --tests --examples
+    [ -n "${BIFRO_BUILT:-}" ] && return 0
+    cargo build --quiet --locked --workspace --bins --tests --examples && export BIFRO_BUILT=1
 }
 
 document() {
@@ -124,8 +124,7 @@ licences() {
     fi
 }
 
-# The tests run for a second or so within `cargo test`; here the fuzzers take their time, two at once: most are one thread. The whole workspace, or
-# dependencies would be built anew with the features that one crate needs.
+# Within `cargo test` the fuzzers run for a second. Here they take their time, two at once.
 fuzz() {
     local targets=() target name running=() outcome=0
     # A fuzzer is tests/fuzz_NAME.rs or tests/fuzz_NAME/main.rs of some crate.
@@ -164,34 +163,37 @@ simulate() {
     wait "$three" && [ $others -eq 0 ]
 }
 
-# A minute with the real storage, with other seeds each time: they are printed, and so is the command that shows a violation again. The whole workspace,
-# so that what `test` has built is used.
+# A minute with the real storage and fresh seeds. A violation is printed with the command that repeats it.
 torture() {
-    cargo test --workspace --locked --quiet --test torture --no-run && "$CARGO_TARGET_DIR/debug/bifro-torture" --minutes 1
+    build && "$CARGO_TARGET_DIR/debug/bifro-torture" --minutes 1
 }
 
-# README's test command. Most tests of running brokers wait, so several run at once. They depend on time, and a CI
-# machine may stand still for seconds: a test that failed is run once more, alone, and named in the summary.
+# run_tests [ARGUMENT...]: README's test command. Most tests of running brokers wait, so several run at once. They
+# depend on time, and a CI machine may stall for seconds: one that fails is run once more, alone, and is reported.
 run_tests() {
-    local cores log programs
+    local cores log=$results/tests programs retried
     cores=$(nproc)
-    log=$(mktemp)
-    if RUST_TEST_THREADS=$((cores > 4 ? cores : 4)) cargo test --workspace --locked --no-fail-fast 2>&1 | tee "$log"; then
-        rm "$log"
+    RUST_TEST_THREADS=$((cores > 4 ? cores : 4)) cargo test --workspace --locked --no-fail-fast "$@" 2>&1 | tee "$log" &&
         return 0
-    fi
     # A test program ends with the names of its failed tests, indented, below the line "failures:".
     mapfile -t retried < <(awk '/^failures:$/ { on = 1; next } on && /^    [^ ]+$/ { print $1; next } { on = 0 }' "$log")
-    # Each program that failed must have named its tests: one that crashed has not, and doc tests are not retried.
-    programs=$(grep -c 'error: test failed, to rerun' "$log")
+    programs=$(grep -cE "^error: test failed, to rerun .*--test ($PROCESS_TESTS)\b" "$log")
+    # Each program that failed must start brokers, and must have named its tests, which one that crashed has not.
     if [ ${#retried[@]} -eq 0 ] || [ ${#retried[@]} -gt $RETRIED_MAX ] ||
-        [ "$programs" -ne "$(grep -c '^test result: FAILED' "$log")" ] ||
-        grep -q '^error: doctest failed' "$log"; then
-        retried=()
+        [ "$programs" -ne "$(grep -cE '^error: (doc)?test failed' "$log")" ] ||
+        [ "$programs" -ne "$(grep -c '^test result: FAILED' "$log")" ]; then
         return 1
     fi
-    printf '\n=== test: FAILED at the first attempt, see above; once more: %s\n' "${retried[*]}"
+    echo "${#retried[@]} tests were run a second time: ${retried[*]}" | tee -a "$results/summary"
     cargo test --workspace --locked --quiet --no-fail-fast --tests -- --test-threads 1 --exact "${retried[@]}"
+}
+
+# Conformance and durability once more, with io_uring refused by a seccomp filter.
+epoll() {
+    local host
+    build && host=$(rustc --print host-tuple | tr 'a-z-' 'A-Z_') || return 1
+    local -x "CARGO_TARGET_${host}_RUNNER=$CARGO_TARGET_DIR/debug/examples/without_io_uring"
+    run_tests --test conformance_suite --test durable
 }
 
 # The second run checks the code as it ships, without the planted mistakes.
@@ -215,10 +217,13 @@ clients() {
 
 run_step() {
     case $1 in
+        build) step build build ;;
         test) step test run_tests ;;
+        epoll) step epoll epoll ;;
+        release) step release cargo build --quiet --release --locked --bin bifro-uring ;;
         format) step format cargo fmt --all --check ;;
         clippy) step clippy clippy ;;
-        unit) step unit cargo test --workspace --locked --quiet --lib --test style --test documents --test conformance ;;
+        unit) step unit cargo test --workspace --locked --quiet --lib --test style --test conformance ;;
         doc) step doc document ;;
         licences) step licences licences ;;
         simulate) step simulate simulate ;;
@@ -236,22 +241,38 @@ run_step() {
     esac
 }
 
-steps=("$@")
-[ "$*" = quick ] && steps=(format clippy unit)
-# What is quick and often wrong comes first.
-[ ${#steps[@]} -eq 0 ] && steps=(format licences lint clippy doc test clients-quick torture soak clients fuzz simulate instructions)
+run_steps() {
+    local name
+    for name in "$@"; do
+        run_step "$name"
+    done
+}
+
+# Tests of running brokers mostly wait. Steps that only compute use that time, at the lowest priority.
+run_all() {
+    run_steps format licences lint build
+    (
+        renice -n 19 -p $BASHPID >/dev/null
+        run_steps release simulate clippy doc
+    ) >"$results/background" 2>&1 &
+    local background=$!
+    run_steps test epoll fuzz clients torture soak
+    wait $background
+    cat "$results/background"
+    run_steps instructions
+}
 
 step tools install_tools
-for name in "${steps[@]}"; do
-    run_step "$name"
-done
+case "$*" in
+    "") run_all ;;
+    quick) run_steps format clippy unit ;;
+    *) run_steps "$@" ;;
+esac
 
 printf '\n=== summary, %d s\n' "$SECONDS"
-printf '%s\n' "${summary[@]}"
-[ ${#retried[@]} -eq 0 ] || echo "${#retried[@]} tests were run a second time: ${retried[*]}"
-[ ${#left_out[@]} -eq 0 ] || echo "left out, for want of time: ${left_out[*]}"
-if [ ${#failed[@]} -gt 0 ]; then
-    echo "failed: ${failed[*]}"
+cat "$results/summary"
+if [ -e "$results/failed" ]; then
+    echo "failed: $(xargs <"$results/failed")"
     exit 1
 fi
 echo "all that ran passed"

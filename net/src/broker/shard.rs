@@ -223,12 +223,12 @@ impl<S: Services> Shard<S> {
         let worked = !self.events.is_empty() || !self.ended.is_empty();
         let worked = self.broker.poll_services() || worked;
         self.handle_ring_events();
-        let heard = self.handle_bulk() | self.handle_peers() | self.handle_commands() | self.handle_uplinks();
+        let handled = self.handle_bulk() | self.handle_peers() | self.handle_commands() | self.handle_uplinks();
         self.retry_accepts();
         self.open_when_recovered();
         let drained = self.broker.continue_drain();
         self.finish_turn();
-        let worked = worked || heard;
+        let worked = worked || handled;
         let metrics = &self.broker.metrics;
         metrics.turns.add(u64::from(worked));
         metrics.mesh_overflow.set(self.mesh.overflow_len() as u64);
@@ -247,8 +247,8 @@ impl<S: Services> Shard<S> {
         loop {
             let before = self.ring_events.len();
             self.ring.turn(&mut self.ring_events)?;
-            let told = &self.ring_events[before..];
-            let are_ends = told.len() > 1 && told.iter().all(|event| matches!(event, RingEvent::Closed { .. }));
+            let new = &self.ring_events[before..];
+            let are_ends = new.len() > 1 && new.iter().all(|event| matches!(event, RingEvent::Closed { .. }));
             if !are_ends || before >= ENDS_SKIPPED_MAX {
                 return Ok(());
             }
