@@ -215,6 +215,10 @@ clients() {
     BIFRO_BINARIES="$CARGO_TARGET_DIR/debug" scripts/clients.sh "$@"
 }
 
+packaging() {
+    build && scripts/package/check.sh
+}
+
 run_step() {
     case $1 in
         build) step build build ;;
@@ -231,6 +235,7 @@ run_step() {
         lint) step lint tests/clients/lint.sh ;;
         clients-quick) step clients-quick clients --quick ;;
         clients) step clients clients ;;
+        packaging) step packaging packaging ;;
         torture) step torture torture ;;
         fuzz) step fuzz fuzz ;;
         instructions) step instructions scripts/instructions.sh ;;
@@ -256,7 +261,7 @@ run_all() {
         run_steps release simulate clippy doc
     ) >"$results/background" 2>&1 &
     local background=$!
-    run_steps test epoll fuzz clients torture soak
+    run_steps test epoll fuzz packaging clients torture soak
     wait $background
     cat "$results/background"
     run_steps instructions

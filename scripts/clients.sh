@@ -8,7 +8,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 if [ -z "${BIFRO_BINARIES:-}" ]; then
-    cargo build --quiet --release --locked -p bifro-cmd --bins
+    cargo build --quiet --release --locked
     BIFRO_BINARIES=${CARGO_TARGET_DIR:-target}/release
 fi
 export BIFRO_BINARIES PYTHONPATH=tests/clients PATH=$PATH:/usr/sbin

@@ -23,5 +23,5 @@ install_mosquitto() {
 }
 
 [ -x /usr/sbin/mosquitto ] || install_mosquitto
-cargo build --release --locked --quiet -p bifro-cmd -p bifro-bench
+cargo build --release --locked --quiet -p bifro-uring -p bifro-bench
 target/release/bifro-bench compare "$@"

@@ -5,7 +5,7 @@
 # strace and mosquitto are used if they are installed.
 set -eu
 cd "$(dirname "$0")/.."
-cargo build --quiet --release --locked -p bifro-cmd -p bifro-bench --bins >&2
+cargo build --quiet --release --locked -p bifro-uring -p bifro-bench --bins >&2
 # What is measured is built; figures would build every test of the workspace otherwise.
 export BIFRO_BUILT=1
 exec cargo run --quiet --release --locked -p bifro-tests --example figures -- "$@"

@@ -5,7 +5,7 @@
 set -eu
 cd "$(dirname "$0")/.."
 target=${CARGO_TARGET_DIR:-target}
-cargo build --quiet --release --locked -p bifro-cmd --bin bifro-uring >&2
+cargo build --quiet --release --locked --bin bifro-uring >&2
 # Whoever counts need not be fast, and is there after `cargo test --workspace`.
 cargo build --quiet --locked --workspace --example instructions >&2
 export BIFRO_BINARIES="$target/release"

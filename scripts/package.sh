@@ -59,7 +59,7 @@ stage() {
     command -v cargo >/dev/null || fail "install Rust first: https://rustup.rs"
     need readelf binutils
     need python3
-    crates=(--package "$(cd cmd && cargo pkgid)" --package "$(cd bench && cargo pkgid)")
+    crates=(--package bifro-uring --package bifro-bench)
     [ -n "$binaries" ] || build
     for program in "${PROGRAMS[@]}"; do
         [ -x "$binaries/$program" ] || fail "$binaries has no $program: build it, or unset BIFRO_BINARIES"

@@ -7,7 +7,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 if [ -z "${BIFRO_BINARIES:-}" ]; then
-    cargo build --quiet --release --locked -p bifro-cmd --bins
+    cargo build --quiet --release --locked
     cargo build --quiet --release --locked -p bifro-tests --example soak
     BIFRO_BINARIES=${CARGO_TARGET_DIR:-target}/release
 fi

@@ -1,8 +1,7 @@
 //! The node's configuration as values: every section of `node.toml`, with its defaults.
 //!
-//! These structures say what a key is called, its unit and its default; `bifro-cmd` reads the file, checks the bounds
-//! and reports mistakes with file, line and key. Unknown keys are errors everywhere, so a key that is here does
-//! something.
+//! These structures say what a key is called, its unit and its default; `cmd` reads the file, checks the bounds and
+//! reports mistakes with file, line and key. Unknown keys are errors everywhere, so a key that is here does something.
 
 pub mod address;
 mod cidr;

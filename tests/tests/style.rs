@@ -36,7 +36,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("store/range", &["bifro-core", "bifro-mqtt"]),
     ("store", &["bifro-core", "bifro-genesis", "bifro-mqtt", "bifro-raft", "bifro-range", "bifro-net"]),
     (
-        "cmd",
+        ".",
         &[
             "bifro-core",
             "bifro-genesis",
@@ -52,7 +52,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ),
     ("cmd/manuals", &[]),
     ("bench", &["bifro-core", "bifro-manuals", "bifro-mqtt"]),
-    ("tests", &["bifro-core", "bifro-mqtt", "bifro-raft", "bifro-range", "bifro-net", "bifro-store", "bifro-cmd"]),
+    ("tests", &["bifro-core", "bifro-mqtt", "bifro-raft", "bifro-range", "bifro-net", "bifro-store"]),
     ("tests/torture", &["bifro-core", "bifro-raft", "bifro-range", "bifro-store"]),
     (
         "tests/sim",
