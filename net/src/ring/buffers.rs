@@ -30,10 +30,10 @@ const PAGE_BYTES: usize = 4096;
 const OFFER_MIN: u16 = 32;
 
 /// Length of the window over which demand is measured before the offer shrinks.
-const WATCH_TURNS: u16 = 256;
+const WINDOW_TURNS: u16 = 256;
 
 /// Length of that window when turns are infrequent.
-const WATCH_TIME: Duration = Duration::from_secs(1);
+const WINDOW_TIME: Duration = Duration::from_secs(1);
 
 /// A received buffer on loan from the ring. Give it back with `recycle`; dropping it loses the buffer for the life of
 /// the ring.
@@ -68,9 +68,9 @@ pub(super) struct Buffers {
     /// Maximum of `taken` in the current window.
     taken_peak: u16,
     /// Publishes left in the current window.
-    watch: u16,
-    /// When [`Self::rest`] last checked the demand.
-    judged_at: Option<Instant>,
+    window_left: u16,
+    /// When [`Self::shrink_idle`] last checked the demand.
+    checked_at: Option<Instant>,
 }
 
 impl Buffers {
@@ -114,8 +114,8 @@ impl Buffers {
             offer: OFFER_MIN.min(count),
             taken: 0,
             taken_peak: 0,
-            watch: WATCH_TURNS,
-            judged_at: None,
+            window_left: WINDOW_TURNS,
+            checked_at: None,
         })
     }
 
@@ -157,7 +157,7 @@ impl Buffers {
 
     /// Refills the descriptor ring up to the target and publishes its tail.
     pub(super) fn publish(&mut self) {
-        self.judge();
+        self.adjust_offer();
         while self.offered < self.offer
             && let Some(id) = self.spare.pop()
         {
@@ -206,34 +206,34 @@ impl Buffers {
     }
 
     /// Doubles the offer if a turn used more than half of it. Halves it if no turn in the window used an eighth.
-    fn judge(&mut self) {
+    fn adjust_offer(&mut self) {
         let taken = std::mem::take(&mut self.taken);
         self.taken_peak = self.taken_peak.max(taken);
         if taken > self.offer / 2 {
             self.note_shortage();
         }
-        self.watch -= 1;
-        if self.watch == 0 && self.offers_too_many() {
+        self.window_left -= 1;
+        if self.window_left == 0 && self.shrink_offer() {
             self.release_spare();
         }
     }
 
     /// Releases memory after a burst. Call only before the ring sleeps, with no completion pending. The kernel writes
     /// to buffers only inside `io_uring_enter` (`DEFER_TASKRUN`), so offered buffers can be released too.
-    pub(super) fn rest(&mut self, now: Instant) {
-        if self.offer <= OFFER_MIN || now - *self.judged_at.get_or_insert(now) < WATCH_TIME {
+    pub(super) fn shrink_idle(&mut self, now: Instant) {
+        if self.offer <= OFFER_MIN || now - *self.checked_at.get_or_insert(now) < WINDOW_TIME {
             return;
         }
-        self.judged_at = Some(now);
-        if self.offers_too_many() {
+        self.checked_at = Some(now);
+        if self.shrink_offer() {
             self.release_spare();
             self.release_offered();
         }
     }
 
     /// Starts a new window and halves the offer if demand was low. Returns true if the offer shrank.
-    fn offers_too_many(&mut self) -> bool {
-        self.watch = WATCH_TURNS;
+    fn shrink_offer(&mut self) -> bool {
+        self.window_left = WINDOW_TURNS;
         let peak = std::mem::take(&mut self.taken_peak);
         let too_many = peak < self.offer / 8 && self.offer > OFFER_MIN;
         if too_many {
@@ -351,7 +351,7 @@ mod tests {
         }
         assert_eq!(buffers.offer, 1024, "every buffer is offered while turns take them all");
         assert!(buffers.resident.iter().all(|&resident| resident));
-        for _ in 0..usize::from(WATCH_TURNS) * 6 + 1024 {
+        for _ in 0..usize::from(WINDOW_TURNS) * 6 + 1024 {
             turn(&mut buffers, &mut offered, 1);
         }
         assert_eq!(buffers.offer, OFFER_MIN);
@@ -370,7 +370,7 @@ mod tests {
         let start = Instant::now();
         for second in 0..8 {
             turn(&mut buffers, &mut offered, 1);
-            buffers.rest(start + Duration::from_secs(second));
+            buffers.shrink_idle(start + Duration::from_secs(second));
         }
         assert_eq!(buffers.offer, OFFER_MIN);
         let resident = buffers.resident.iter().filter(|&&resident| resident).count();

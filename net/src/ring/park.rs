@@ -39,7 +39,7 @@ pub(super) struct Sleeper {
     /// How long to poll for work before sleeping.
     spin: Duration,
     /// When the shard last yielded to other tasks.
-    rested_at: Instant,
+    yielded_at: Instant,
 }
 
 impl Sleeper {
@@ -51,15 +51,15 @@ impl Sleeper {
         }
         // SAFETY: the descriptor is new and has no other owner.
         let eventfd = Arc::new(unsafe { OwnedFd::from_raw_fd(raw) });
-        Ok(Self { waker: Waker { eventfd }, backend, spin, rested_at: Instant::now() })
+        Ok(Self { waker: Waker { eventfd }, backend, spin, yielded_at: Instant::now() })
     }
 
     /// Lets the executor's other tasks run until they wait. On epoll the shard is its thread's only task.
-    async fn rest(&mut self) {
+    async fn yield_now(&mut self) {
         if self.backend == Backend::IoUring {
             glommio::executor().yield_task_queue_now().await;
         }
-        self.rested_at = Instant::now();
+        self.yielded_at = Instant::now();
     }
 }
 
@@ -81,16 +81,16 @@ impl Ring {
     pub async fn park(&mut self, deadline: Option<Duration>) -> io::Result<()> {
         self.buffers.publish();
         if self.has_work() || deadline.is_some_and(|delay| delay.is_zero()) {
-            if self.sleeper.rested_at.elapsed() >= BUSY_SLICE {
-                self.sleeper.rest().await;
+            if self.sleeper.yielded_at.elapsed() >= BUSY_SLICE {
+                self.sleeper.yield_now().await;
             }
             return Ok(());
         }
-        self.sleeper.rest().await;
+        self.sleeper.yield_now().await;
         if self.spin_for_work(deadline)? {
             return Ok(());
         }
-        self.buffers.rest(self.sleeper.rested_at);
+        self.buffers.shrink_idle(self.sleeper.yielded_at);
         self.counters.sleeps += 1;
         self.kernel.wait(deadline)
     }
@@ -98,7 +98,7 @@ impl Ring {
     /// Polls for work for the configured time. Returns true if there is work.
     fn spin_for_work(&mut self, deadline: Option<Duration>) -> io::Result<bool> {
         let spin = deadline.map_or(self.sleeper.spin, |delay| delay.min(self.sleeper.spin));
-        let start = self.sleeper.rested_at;
+        let start = self.sleeper.yielded_at;
         loop {
             if self.has_work() {
                 return Ok(true);

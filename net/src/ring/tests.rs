@@ -13,7 +13,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 /// Only a failing test waits this long.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A small ring for each back end. The output of a failed test ends with the name of the back end.
 fn small_rings() -> impl Iterator<Item = RingConfig> {
@@ -96,7 +96,7 @@ impl Bench {
     fn until(&mut self, what: &str, mut done: impl FnMut(&mut Self) -> bool) {
         let start = Instant::now();
         while !done(self) {
-            assert!(start.elapsed() < PATIENCE, "waited in vain: {what}");
+            assert!(start.elapsed() < TIMEOUT, "waited in vain: {what}");
             self.turn();
             std::thread::yield_now();
         }
@@ -105,7 +105,7 @@ impl Bench {
     /// A client and its accepted side.
     fn connect(&mut self) -> (TcpStream, Slot) {
         let client = TcpStream::connect(self.addr).expect("connect");
-        client.set_read_timeout(Some(PATIENCE)).expect("option");
+        client.set_read_timeout(Some(TIMEOUT)).expect("option");
         let known = self.accepted.len();
         self.until("accepted", |bench| bench.accepted.len() > known);
         (client, self.accepted[known])

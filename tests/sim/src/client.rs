@@ -11,7 +11,7 @@ use bifro_core::rng::Prng;
 use std::time::Duration;
 
 /// How long a client waits for a response before it tries another node.
-const PATIENCE: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum random delay before a rejected attempt is retried.
 const BACK_OFF: Duration = Duration::from_millis(80);
@@ -94,7 +94,7 @@ impl Client {
         let delay = match result {
             Ok(()) => {
                 self.hint = Some(at);
-                PATIENCE
+                RESPONSE_TIMEOUT
             }
             Err(hint) => {
                 self.hint = hint;

@@ -4,7 +4,7 @@ use std::any::Any;
 use std::fmt;
 
 /// The options of a simulation.
-pub trait Asked: Clone {
+pub trait RunOptions: Clone {
     /// Nodes of the cluster.
     fn nodes(&self) -> usize;
 
@@ -25,7 +25,7 @@ pub struct Failure<O> {
     pub violation: String,
 }
 
-impl<O: Asked> Failure<O> {
+impl<O: RunOptions> Failure<O> {
     /// The command line that reproduces the violation.
     pub fn command(&self) -> String {
         self.options.command(self.seed)
@@ -50,7 +50,7 @@ impl<O: Asked> Failure<O> {
     }
 }
 
-impl<O: Asked> fmt::Display for Failure<O> {
+impl<O: RunOptions> fmt::Display for Failure<O> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { seed, options, at, violation } = self;
         write!(f, "seed {seed}, {} nodes, at {at}: {violation}\n  {}", options.nodes(), self.command())
@@ -58,7 +58,7 @@ impl<O: Asked> fmt::Display for Failure<O> {
 }
 
 /// The message of a panic.
-pub(crate) fn words(panic: &(dyn Any + Send)) -> String {
+pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic without words").to_owned()
 }

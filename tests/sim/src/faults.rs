@@ -27,8 +27,8 @@ impl Simulation {
             Kind::Cuts => self.cut(),
             Kind::Clogs => self.clog(),
             Kind::Crashes => self.bring_down(),
-            Kind::Disks => self.spoil_disk(),
-            Kind::Clocks => self.turn_clock(),
+            Kind::Disks => self.degrade_disk(),
+            Kind::Clocks => self.skew_clock(),
             _ => self.freeze(),
         }
     }
@@ -56,7 +56,7 @@ impl Simulation {
         self.world.report.cuts += 1;
         let until = self.fault_end(&[300, 1_500, 6_000]);
         let (node, other) = (self.victim(), self.world.rng.below(self.nodes.len() as u64) as usize);
-        let cut = Cut::drawn(&mut self.world.rng, node, other);
+        let cut = Cut::random(&mut self.world.rng, node, other);
         self.world.network.cut_all(cut, until);
     }
 
@@ -80,7 +80,7 @@ impl Simulation {
         }
     }
 
-    fn spoil_disk(&mut self) {
+    fn degrade_disk(&mut self) {
         self.world.report.disk_faults += 1;
         let until = self.fault_end(&[500, 2_000, 5_000]);
         let (node, full) = (self.victim(), self.world.rng.below(2) == 0);
@@ -94,7 +94,7 @@ impl Simulation {
 
     /// Makes a clock drift. With lease reads the drift stays within their bound. Otherwise it is large, and the clock
     /// may also jump.
-    fn turn_clock(&mut self) {
+    fn skew_clock(&mut self) {
         self.world.report.clock_faults += 1;
         let (node, now) = (self.victim(), self.world.queue.now());
         let leases = self.world.settings.config.lease_reads;

@@ -38,7 +38,7 @@ mod trace;
 mod underlay;
 mod world;
 
-pub use failure::Asked;
+pub use failure::RunOptions;
 pub use options::{Kind, Options};
 pub use report::Report;
 
@@ -77,7 +77,7 @@ fn guard(
         Err(panic) => {
             let minutes = simulation.now().0 / options::EPISODE.as_micros() as u64 + 1;
             let options = Options { minutes: minutes.min(options.minutes), ..options.clone() };
-            let violation = failure::words(&*panic);
+            let violation = failure::panic_message(&*panic);
             Err(Box::new(Failure { seed, options, at: simulation.now().to_string(), violation }))
         }
     }
@@ -88,7 +88,7 @@ pub fn minimise(failure: &Failure) -> Failure {
     failure.without(Kind::ALL, |options, (kind, _)| options.without.push(kind), simulate)
 }
 
-impl Asked for Options {
+impl RunOptions for Options {
     fn nodes(&self) -> usize {
         self.nodes
     }

@@ -29,7 +29,7 @@ pub(crate) struct Cut {
 
 impl Cut {
     /// Picks a random cut. `node` and `other` are used by the shapes that need them.
-    pub(crate) fn drawn(rng: &mut Prng, node: usize, other: usize) -> Self {
+    pub(crate) fn random(rng: &mut Prng, node: usize, other: usize) -> Self {
         Self { node, other, sides: rng.next_u64(), shape: rng.below(6) }
     }
 

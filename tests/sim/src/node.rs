@@ -169,7 +169,7 @@ impl Node {
         let now = self.clock.read(world.queue.now());
         let from = NodeId(from as u64);
         let released = is_released_by(&batch);
-        let heard: Vec<(RangeId, Term)> = heard_leaders(&batch).collect();
+        let leaders: Vec<(RangeId, Term)> = leader_terms(&batch).collect();
         self.running().replicas.values_mut().for_each(|replica| replica.promise.begin_turn(released));
         let mut refused = Vec::new();
         self.running().multi.handle_batch(now, from, batch, &mut refused);
@@ -188,19 +188,19 @@ impl Node {
                         let replica = self.running().replicas.get_mut(&range).expect("it is there now");
                         replica.promise.begin_turn(released);
                     }
-                    let again =
+                    let result =
                         self.running().multi.input(range).expect("it is there now").handle_message(now, from, message);
-                    again.unwrap_or_else(|violation| panic!("{} to {} in {range}: {violation}", from, self.id()));
+                    result.unwrap_or_else(|violation| panic!("{} to {} in {range}: {violation}", from, self.id()));
                 }
             }
         }
         let shard = self.running();
-        for (range, term) in heard {
+        for (range, term) in leaders {
             let (group, replica) = (shard.multi.group(range), shard.replicas.get_mut(&range));
             if let (Some(group), Some(replica)) = (group, replica)
                 && (group.leader(), group.term()) == (Some(from), term)
             {
-                replica.promise.note_heard(now);
+                replica.promise.note_leader_contact(now);
             }
         }
     }
@@ -305,8 +305,8 @@ impl Node {
 }
 
 /// The group and term of each message in a batch that comes from a leader.
-fn heard_leaders(batch: &Batch) -> impl Iterator<Item = (RangeId, Term)> {
-    let spoken = batch.messages.iter().filter(|(_, message)| message.body.is_from_leader());
+fn leader_terms(batch: &Batch) -> impl Iterator<Item = (RangeId, Term)> {
+    let from_leaders = batch.messages.iter().filter(|(_, message)| message.body.is_from_leader());
     let beats = batch.beats.iter().map(|beat| (beat.range, beat.term));
-    beats.chain(spoken.map(|(range, message)| (*range, message.term)))
+    beats.chain(from_leaders.map(|(range, message)| (*range, message.term)))
 }

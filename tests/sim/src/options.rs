@@ -12,7 +12,7 @@ pub const EPISODE: Duration = Duration::from_secs(60);
 pub const FAULTY: Duration = Duration::from_secs(45);
 
 /// How long after healing clients keep starting operations.
-pub const CLIENTS_GO_ON: Duration = Duration::from_secs(3);
+pub const CLIENTS_STOP_AFTER: Duration = Duration::from_secs(3);
 
 /// The liveness bound: this long after healing every group has one leader, every command and read is answered, and all
 /// members have equal states.
@@ -110,7 +110,7 @@ pub(crate) struct Settings {
 impl Settings {
     /// Draws random settings. Small limits make rare paths frequent, but must still let an empty replica catch up
     /// within [`HEALED_WITHIN`].
-    pub(crate) fn drawn(rng: &mut Prng) -> Self {
+    pub(crate) fn random(rng: &mut Prng) -> Self {
         let config = Config {
             quiesce_after: pick(rng, &[None, Some(Duration::from_millis(500)), Some(Duration::from_secs(3))]),
             lease_reads: rng.below(2) == 0,
@@ -179,7 +179,7 @@ impl Weather {
     }
 
     /// Draws an episode's weather.
-    pub(crate) fn drawn(rng: &mut Prng, options: &Options) -> Self {
+    pub(crate) fn random(rng: &mut Prng, options: &Options) -> Self {
         let mut kinds = Vec::new();
         for (kind, _) in Kind::ALL {
             if rng.below(100) < 60 && !options.without.contains(&kind) {

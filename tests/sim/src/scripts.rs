@@ -10,10 +10,10 @@ use bifro_raft::{Config, Role, Term};
 use std::time::Duration;
 
 /// Long enough to elect a stable leader.
-const SETTLED: Duration = Duration::from_secs(5);
+const STABILISATION: Duration = Duration::from_secs(5);
 
 /// Long enough to begin ten elections that cannot be won.
-const ALONE: Duration = Duration::from_secs(20);
+const ISOLATION: Duration = Duration::from_secs(20);
 
 /// Isolates a follower and reconnects it. The follower must not disrupt the leader that the others kept (dissertation,
 /// 9.6).
@@ -21,15 +21,15 @@ const ALONE: Duration = Duration::from_secs(20);
 /// # Errors
 /// If the leader or the term has changed afterwards.
 pub fn a_follower_comes_back(seed: u64, options: &Options) -> Result<(), String> {
-    let settings = Settings { groups: 1, ..Settings::drawn(&mut Prng::new(seed)) };
+    let settings = Settings { groups: 1, ..Settings::random(&mut Prng::new(seed)) };
     let mut simulation = Simulation::with_settings(seed, options.clone(), settings);
     simulation.world.weather = Weather::fair();
-    simulation.run_until(Moment(0) + SETTLED);
+    simulation.run_until(Moment(0) + STABILISATION);
     let before = leader(&simulation)?;
     let alone = (0..options.nodes).find(|node| *node != before.0).ok_or("there is nobody else")?;
-    let until = simulation.now() + ALONE;
+    let until = simulation.now() + ISOLATION;
     isolate(&mut simulation, alone, until);
-    simulation.run_until(until + SETTLED);
+    simulation.run_until(until + STABILISATION);
     let after = leader(&simulation)?;
     if before == after {
         Ok(())
@@ -44,16 +44,16 @@ pub fn a_follower_comes_back(seed: u64, options: &Options) -> Result<(), String>
 /// # Errors
 /// If an invariant is violated.
 pub fn leaders_are_cut_off(seed: u64, options: &Options) -> Result<(), String> {
-    let drawn = Settings::drawn(&mut Prng::new(seed));
+    let random = Settings::random(&mut Prng::new(seed));
     let config = Config { lease_reads: seed.is_multiple_of(2), quiesce_after: None, ..Config::DEFAULT };
-    let settings = Settings { config, groups: 1, think: Duration::from_millis(20), reads_percent: 50, ..drawn };
+    let settings = Settings { config, groups: 1, think: Duration::from_millis(20), reads_percent: 50, ..random };
     let mut simulation = Simulation::with_settings(seed, options.clone(), settings);
     simulation.world.weather = Weather::fair();
     guard(seed, options, simulation, |simulation| {
         for _ in 0..30 {
-            simulation.run_until(simulation.now() + SETTLED);
+            simulation.run_until(simulation.now() + STABILISATION);
             let Ok((deposed, _)) = leader(simulation) else { continue };
-            let until = simulation.now() + SETTLED;
+            let until = simulation.now() + STABILISATION;
             isolate(simulation, deposed, until);
             simulation.run_until(until);
         }

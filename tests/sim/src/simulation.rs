@@ -6,12 +6,14 @@ use crate::invariants::{Checks, liveness};
 use crate::machine::{CLIENTS, Machine};
 use crate::network::Network;
 use crate::node::{CrashPoint, Crashed, Node};
-use crate::options::{CLIENTS_GO_ON, EPISODE, FAULTY, HEALED_WITHIN, Kind, Options, Settings, Weather, around, pick};
+use crate::options::{
+    CLIENTS_STOP_AFTER, EPISODE, FAULTY, HEALED_WITHIN, Kind, Options, Settings, Weather, around, pick,
+};
 use crate::queue::{Moment, Queue};
 use crate::replica::Ticket;
 use crate::report::Report;
 use crate::trace::Trace;
-use crate::underlay::{LOOK, Underlay};
+use crate::underlay::{PROBE_INTERVAL, Underlay};
 use crate::world::{Event, Input, World};
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::rng::Prng;
@@ -38,7 +40,7 @@ pub(crate) struct Simulation {
 impl Simulation {
     /// A cluster whose every group is founded on the same nodes, all of which are about to start.
     pub(crate) fn new(seed: u64, options: Options) -> Self {
-        let settings = Settings::drawn(&mut Prng::new(seed).derive(1));
+        let settings = Settings::random(&mut Prng::new(seed).derive(1));
         Self::with_settings(seed, options, settings)
     }
 
@@ -91,7 +93,7 @@ impl Simulation {
 
     fn episode(&mut self) {
         let begin = self.world.queue.now();
-        let weather = Weather::drawn(&mut self.world.rng, &self.world.options);
+        let weather = Weather::random(&mut self.world.rng, &self.world.options);
         let (pace, operations) = (weather.pace, weather.operations);
         self.world.weather = weather;
         (self.faulty, self.clients_begin) = (true, true);
@@ -100,8 +102,8 @@ impl Simulation {
         self.world.queue.after(pace, Event::Fault);
         self.world.queue.after(operations, Event::Operate);
         self.world.queue.at(healed, Event::Heal);
-        self.world.queue.at(healed + CLIENTS_GO_ON, Event::Settle);
-        self.world.queue.at(healed + HEALED_WITHIN, Event::Judge);
+        self.world.queue.at(healed + CLIENTS_STOP_AFTER, Event::Quiesce);
+        self.world.queue.at(healed + HEALED_WITHIN, Event::CheckLiveness);
         self.run_until(begin + EPISODE);
     }
 
@@ -109,7 +111,7 @@ impl Simulation {
     pub(crate) fn run_until(&mut self, end: Moment) {
         while self.world.queue.now() < end {
             let event = self.world.queue.pop().expect("the underlay always looks again");
-            self.happen(event);
+            self.handle_event(event);
         }
     }
 
@@ -123,7 +125,7 @@ impl Simulation {
         self.world.queue.now()
     }
 
-    fn happen(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         self.world.report.events += 1;
         let now = self.world.queue.now();
         match event {
@@ -133,7 +135,7 @@ impl Simulation {
                 }
                 if self.nodes[to].shard.is_some() && !self.underlay.has_given_up(to, from) {
                     self.world.trace.note(&[now.0, 1, from as u64, to as u64, batch.len() as u64]);
-                    self.world.tell(|| format!("n{from} to n{to}: {batch:?}"));
+                    self.world.narrate(|| format!("n{from} to n{to}: {batch:?}"));
                     self.nodes[to].handle_batch(&mut self.world, from, batch);
                     self.end_turn(to);
                 }
@@ -143,10 +145,10 @@ impl Simulation {
             Event::Client(ticket) => self.act(ticket),
             Event::Fault => self.fault(),
             Event::Operate => self.operate(),
-            Event::Underlay => self.look(),
+            Event::Underlay => self.probe(),
             Event::Heal => self.heal(),
-            Event::Settle => self.clients_begin = false,
-            Event::Judge => {
+            Event::Quiesce => self.clients_begin = false,
+            Event::CheckLiveness => {
                 let waiting = self.clients.iter().filter_map(|client| client.operation).count();
                 liveness::check(&self.nodes, &self.world.checks, waiting);
                 self.world.report.episodes += 1;
@@ -170,7 +172,7 @@ impl Simulation {
             return self.world.queue.at(node.frozen_until, Event::Node { node: at, boot, input });
         }
         self.world.trace.note(&[self.world.queue.now().0, 2, at as u64]);
-        self.world.tell(|| format!("n{at}: {input:?}"));
+        self.world.narrate(|| format!("n{at}: {input:?}"));
         let aimed_after_report = matches!(input, Input::Synced) && node.crash_at == Some(CrashPoint::AfterReport);
         if let Input::SnapshotFetched { range, life, from, meta } = input {
             if node.lives(range, life) {
@@ -205,7 +207,7 @@ impl Simulation {
         self.observe(at);
         self.nodes[at].flush(&mut self.world);
         for (ticket, answer) in std::mem::take(&mut self.world.answers) {
-            self.world.tell(|| format!("answer: {ticket:?} {answer:?}"));
+            self.world.narrate(|| format!("answer: {ticket:?} {answer:?}"));
             self.world.trace.note(&[self.world.queue.now().0, 3, ticket.client as u64, ticket.attempt]);
             self.clients[ticket.client].handle_answer(&mut self.world, ticket, answer);
         }
@@ -237,7 +239,7 @@ impl Simulation {
         }
         self.world.report.crashes += 1;
         self.world.trace.note(&[self.world.queue.now().0, 4, at as u64]);
-        self.world.tell(|| format!("n{at}: crashes"));
+        self.world.narrate(|| format!("n{at}: crashes"));
         self.nodes[at].crash(&mut self.world);
         let down = Duration::from_millis(pick(&mut self.world.rng, &[10, 200, 800, 4_000]));
         let down = around(&mut self.world.rng, down);
@@ -251,7 +253,7 @@ impl Simulation {
 
     fn start(&mut self, at: usize) {
         if self.nodes[at].shard.is_none() && self.absent != Some(at) {
-            self.world.tell(|| format!("n{at}: starts"));
+            self.world.narrate(|| format!("n{at}: starts"));
             self.nodes[at].start(&mut self.world);
             self.end_turn(at);
         }
@@ -282,14 +284,14 @@ impl Simulation {
         } else {
             self.nodes[node].read(&mut self.world, operation.range, operation.key, ticket)
         };
-        self.world.tell(|| format!("{at}: {ticket:?} {operation:?}: {result:?}"));
+        self.world.narrate(|| format!("{at}: {ticket:?} {operation:?}: {result:?}"));
         self.clients[ticket.client].note_attempt(&mut self.world, at, result);
         self.end_turn(node);
     }
 
-    fn look(&mut self) {
-        self.world.queue.after(LOOK, Event::Underlay);
-        for (at, other) in self.underlay.look(&self.world, &self.nodes) {
+    fn probe(&mut self) {
+        self.world.queue.after(PROBE_INTERVAL, Event::Underlay);
+        for (at, other) in self.underlay.probe(&self.world, &self.nodes) {
             let now = self.nodes[at].clock.read(self.world.queue.now());
             if let Some(shard) = &mut self.nodes[at].shard {
                 shard.multi.handle_node_down(now, NodeId(other as u64));
@@ -300,7 +302,7 @@ impl Simulation {
 
     /// All faults end.
     fn heal(&mut self) {
-        self.world.tell(|| "all faults end".to_owned());
+        self.world.narrate(|| "all faults end".to_owned());
         self.faulty = false;
         let crashes = self.world.weather.has(Kind::Crashes);
         self.world.weather = Weather::fair();

@@ -6,7 +6,7 @@ use crate::world::World;
 use std::time::Duration;
 
 /// Interval between probes.
-pub(crate) const LOOK: Duration = Duration::from_millis(500);
+pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Consecutive failed probes after which a node is declared dead.
 const MISSES: u32 = 3;
@@ -29,7 +29,7 @@ impl Underlay {
     }
 
     /// Probes all pairs. Returns `(observer, peer)` for each peer newly declared dead.
-    pub(crate) fn look(&mut self, world: &World, nodes: &[Node]) -> Vec<(usize, usize)> {
+    pub(crate) fn probe(&mut self, world: &World, nodes: &[Node]) -> Vec<(usize, usize)> {
         let now = world.queue.now();
         let lives = |node: usize| nodes[node].shard.is_some() && nodes[node].frozen_until <= now;
         let mut declared = Vec::new();

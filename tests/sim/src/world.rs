@@ -32,9 +32,9 @@ pub(crate) enum Event {
     /// The episode's faults end.
     Heal,
     /// Clients stop starting operations.
-    Settle,
+    Quiesce,
     /// The cluster must have recovered by now.
-    Judge,
+    CheckLiveness,
 }
 
 /// A timer or the completion of an operation that a node started.
@@ -93,7 +93,7 @@ impl World {
     }
 
     /// Prints an event if narration is on.
-    pub(crate) fn tell(&self, what: impl FnOnce() -> String) {
+    pub(crate) fn narrate(&self, what: impl FnOnce() -> String) {
         let now = self.queue.now();
         if self.options.narrate_from.is_some_and(|from| now.0 >= from * 1_000_000) {
             eprintln!("{now}: {}", what());

@@ -28,8 +28,8 @@ async fn park_until(bench: &mut Bench, what: &str, done: impl Fn(&Bench) -> bool
     let start = Instant::now();
     bench.turn();
     while !done(bench) {
-        assert!(start.elapsed() < PATIENCE, "waited in vain: {what}");
-        bench.ring.park(Some(PATIENCE)).await.expect("park");
+        assert!(start.elapsed() < TIMEOUT, "waited in vain: {what}");
+        bench.ring.park(Some(TIMEOUT)).await.expect("park");
         bench.turn();
     }
 }
@@ -42,14 +42,14 @@ fn a_deadline_ends_the_sleep_whatever_an_earlier_sleep_was_given() {
             let mut events = Vec::new();
             // First a distant deadline, interrupted by a wake-up.
             ring.waker().wake();
-            ring.park(Some(PATIENCE)).await.expect("park");
+            ring.park(Some(TIMEOUT)).await.expect("park");
             for delay in [Duration::from_millis(30), Duration::from_millis(10)] {
                 let start = Instant::now();
                 while start.elapsed() < delay {
                     ring.park(Some(delay.saturating_sub(start.elapsed()))).await.expect("park");
                     ring.turn(&mut events).expect("turn");
                 }
-                assert!(start.elapsed() < PATIENCE / 2, "the far deadline must not count");
+                assert!(start.elapsed() < TIMEOUT / 2, "the far deadline must not count");
             }
             assert!(events.is_empty());
             assert!(ring.counters().sleeps >= 2);
@@ -92,7 +92,7 @@ fn connections_and_bytes_end_the_sleep_without_busy_turns() {
             let addr = bench.addr;
             let client = std::thread::spawn(move || {
                 let mut client = TcpStream::connect(addr).expect("connect");
-                client.set_read_timeout(Some(PATIENCE)).expect("option");
+                client.set_read_timeout(Some(TIMEOUT)).expect("option");
                 for _ in 0..100 {
                     client.write_all(b"ping").expect("write");
                     client.read_exact(&mut [0; 4]).expect("read");

@@ -115,7 +115,7 @@ fn run_raft(Raft { seeds, minutes, nodes, without }: Raft) -> ExitCode {
                 traces = traces.rotate_left(1) ^ passed.trace;
             }
             Err(failure) => {
-                tell(&*failure, options.narrate_from.is_none().then(|| minimise(&failure)));
+                print_failure(&*failure, options.narrate_from.is_none().then(|| minimise(&failure)));
                 return ExitCode::FAILURE;
             }
         }
@@ -152,7 +152,7 @@ fn run_services(arguments: Services) -> ExitCode {
                 println!("{failure}");
             }
             Err(failure) => {
-                tell(&*failure, options.narrate_from.is_none().then(|| services::minimise(&failure)));
+                print_failure(&*failure, options.narrate_from.is_none().then(|| services::minimise(&failure)));
                 return ExitCode::FAILURE;
             }
         }
@@ -166,7 +166,7 @@ fn run_services(arguments: Services) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn tell<F: Display>(failure: &F, least: Option<F>) {
+fn print_failure<F: Display>(failure: &F, least: Option<F>) {
     println!("{failure}");
     if let Some(least) = least {
         println!("leaving out what it does not need:\n{least}");

@@ -15,7 +15,7 @@ pub(crate) fn is_released_by(batch: &Batch) -> bool {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LeasePromise {
     /// Local time of the last contact with a leader, or of the replica's start.
-    heard: Instant,
+    last_contact: Instant,
     /// This turn handles a vote request for a leadership transfer.
     released: bool,
 }
@@ -23,12 +23,12 @@ pub(crate) struct LeasePromise {
 impl LeasePromise {
     /// A replica that starts now.
     pub(crate) fn new(now: Instant) -> Self {
-        Self { heard: now, released: false }
+        Self { last_contact: now, released: false }
     }
 
     /// Records that the replica accepted a message from its leader.
-    pub(crate) fn note_heard(&mut self, now: Instant) {
-        self.heard = now;
+    pub(crate) fn note_leader_contact(&mut self, now: Instant) {
+        self.last_contact = now;
     }
 
     /// Starts a turn. `released` is the result of [`is_released_by`] for its input.
@@ -38,7 +38,7 @@ impl LeasePromise {
 
     /// Checks a vote for another node.
     pub(crate) fn check_vote(&self, node: NodeId, candidate: NodeId, now: Instant, election_timeout: Duration) {
-        let since = now.since(self.heard);
+        let since = now.since(self.last_contact);
         let free = self.released || since >= election_timeout;
         assert!(free, "lease promise: {node} votes for {candidate} {since:?} after it heard from a leader or started");
     }

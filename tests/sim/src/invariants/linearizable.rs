@@ -7,13 +7,13 @@ use crate::machine::KEYS;
 /// The newest version of each key returned to any client.
 #[derive(Debug, Default)]
 pub(crate) struct Linearizable {
-    told: [u64; KEYS],
+    returned: [u64; KEYS],
 }
 
 impl Linearizable {
     /// The lower bound on the version for an operation that begins now.
     pub(crate) fn floor(&self, key: usize) -> u64 {
-        self.told[key]
+        self.returned[key]
     }
 
     /// Checks the result of a read that began at version `floor`.
@@ -22,7 +22,7 @@ impl Linearizable {
             version >= floor,
             "linearizable: a read of key {key} saw version {version}, {floor} was told before it began"
         );
-        self.told[key] = self.told[key].max(version);
+        self.returned[key] = self.returned[key].max(version);
     }
 
     /// Checks the result of a command that began at version `floor`.
@@ -31,6 +31,6 @@ impl Linearizable {
             version > floor,
             "linearizable: a command made version {version} of key {key}, {floor} was told before it began"
         );
-        self.told[key] = self.told[key].max(version);
+        self.returned[key] = self.returned[key].max(version);
     }
 }

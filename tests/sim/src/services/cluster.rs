@@ -8,7 +8,7 @@ use super::links::{Link, Place};
 use super::listener::Listener;
 use super::messages::{ConnId, MIXED, SESSIONS, ToClient, ToServer};
 use super::node::{self, Node};
-use super::options::{CLIENTS_GO_ON, EPISODE, FAULTY, Kind, Options, SHARDS_MAX, Settings, Weather};
+use super::options::{CLIENTS_STOP_AFTER, EPISODE, FAULTY, Kind, Options, SHARDS_MAX, Settings, Weather};
 use super::publisher::Publisher;
 use super::report::Report;
 use super::shard::{Outputs, Shard};
@@ -32,7 +32,7 @@ const EPOCH: Instant = Instant::from_micros(1_700_000_000_000_000);
 /// How far a clock may be ahead.
 const SKEW: Duration = Duration::from_secs(600);
 /// Interval between liveness checks after healing.
-const LOOK: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A scheduled event.
 #[derive(Debug)]
@@ -115,7 +115,7 @@ pub(crate) enum Event {
     /// Clients stop starting operations.
     Quiesce,
     /// Checks liveness.
-    Look {
+    CheckLiveness {
         healed: Moment,
     },
 }
@@ -134,7 +134,7 @@ pub(crate) struct World {
 
 impl World {
     /// Prints an event if narration is on.
-    pub(crate) fn tell(&self, what: impl FnOnce() -> String) {
+    pub(crate) fn narrate(&self, what: impl FnOnce() -> String) {
         let now = self.queue.now();
         if self.options.narrate_from.is_some_and(|from| now.0 >= from * 1_000_000) {
             eprintln!("{now}: {}", what());
@@ -165,7 +165,7 @@ pub(crate) struct Simulation {
 impl Simulation {
     pub(crate) fn new(seed: u64, options: Options) -> Self {
         let rng = Prng::new(seed).derive(options.nodes as u64).derive(7);
-        let settings = Settings::drawn(&mut rng.derive(1));
+        let settings = Settings::random(&mut rng.derive(1));
         let (mut draws, mut callers) = (rng.derive(2), rng.derive(5));
         let nodes = (0..options.nodes).map(|index| {
             let shards = 1 + draws.below(SHARDS_MAX) as u16;
@@ -198,7 +198,7 @@ impl Simulation {
             conns: BTreeMap::new(),
             checks: Checks::new(groups.len()),
             subscribers: groups.into_iter().enumerate().map(|(index, group)| Subscriber::new(index, group)).collect(),
-            publishers: (0..publishers).map(|index| Publisher::drawn(index, &mut callers)).collect(),
+            publishers: (0..publishers).map(|index| Publisher::random(index, &mut callers)).collect(),
             listeners: (0..listeners).map(|_| Listener::default()).collect(),
             boots: 0,
             faulty: false,
@@ -217,19 +217,19 @@ impl Simulation {
 
     fn episode(&mut self) {
         let begin = self.world.queue.now();
-        self.world.weather = Weather::drawn(&mut self.world.rng, &self.world.options);
+        self.world.weather = Weather::random(&mut self.world.rng, &self.world.options);
         (self.faulty, self.clients_begin, self.seen) = (true, true, Seen::default());
         let healed = begin + FAULTY;
         self.heals_at = healed;
         let (weather, pace) = (&self.world.weather, self.world.weather.pace);
-        self.world.tell(|| format!("{weather:?}"));
+        self.world.narrate(|| format!("{weather:?}"));
         self.world.queue.after(pace, Event::Fault);
         self.world.queue.at(healed, Event::Heal);
-        self.world.queue.at(healed + CLIENTS_GO_ON, Event::Quiesce);
-        self.world.queue.at(healed + LOOK, Event::Look { healed });
+        self.world.queue.at(healed + CLIENTS_STOP_AFTER, Event::Quiesce);
+        self.world.queue.at(healed + CHECK_INTERVAL, Event::CheckLiveness { healed });
         while self.world.queue.now() < begin + EPISODE && !self.seen.all {
             let event = self.world.queue.pop().expect("nodes always look again");
-            self.happen(event);
+            self.handle_event(event);
         }
         assert!(self.seen.all, "what had to be true was looked at");
         self.world.report.episodes += 1;
@@ -240,21 +240,21 @@ impl Simulation {
         self.world.queue.now()
     }
 
-    fn happen(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         self.world.report.events += 1;
         match event {
             Event::Turn(place) => self.turn(place),
             Event::Written { node, boot } => self.written(node, boot),
             Event::Job { node, boot } => self.do_job(node, boot),
-            Event::Membership { node, boot } => self.look_at_members(node, boot),
-            Event::Gossip { to, message } => self.hear_of_members(to, message),
+            Event::Membership { node, boot } => self.handle_swim_timeout(node, boot),
+            Event::Gossip { to, message } => self.handle_gossip(to, message),
             Event::Call { link, from, to, shard } => self.call_arrives(link, from, to, shard),
             Event::Parcel { link, way } => self.parcel_arrives(link, way),
             Event::Note { link, way, note } => self.note_arrives(link, way, note),
-            Event::ToServer { conn, what } => self.client_says(conn, what),
-            Event::ToClient { conn, what } => self.client_hears(conn, what),
+            Event::ToServer { conn, what } => self.deliver_to_server(conn, what),
+            Event::ToClient { conn, what } => self.deliver_to_client(conn, what),
             Event::Acknowledge { conn, packet_id, once } => {
-                self.tell_server(conn, ToServer::Acknowledge { packet_id, once })
+                self.send_to_server(conn, ToServer::Acknowledge { packet_id, once })
             }
             Event::Subscriber { index } => self.subscriber_acts(index),
             Event::Publisher { index } => self.publisher_acts(index),
@@ -265,10 +265,10 @@ impl Simulation {
             Event::End(node, boot) => self.end_left(node, boot),
             Event::Heal => self.heal(),
             Event::Quiesce => self.clients_begin = false,
-            Event::Look { healed } => {
-                self.look(healed);
+            Event::CheckLiveness { healed } => {
+                self.check_liveness(healed);
                 if !self.seen.all {
-                    self.world.queue.after(LOOK, Event::Look { healed });
+                    self.world.queue.after(CHECK_INTERVAL, Event::CheckLiveness { healed });
                 }
             }
         }
@@ -303,7 +303,7 @@ impl Simulation {
     fn turn(&mut self, place: Place) {
         let now = self.world.queue.now();
         let Place { node, boot, shard } = place;
-        let stands_until = self.nodes[node].stands_until(Some(shard));
+        let paused_until = self.nodes[node].paused_until(Some(shard));
         let clock = self.nodes[node].now(now);
         let Some(process) = self.nodes[node].process.as_mut().filter(|process| process.boot == boot) else { return };
         let index = usize::from(shard);
@@ -311,8 +311,8 @@ impl Simulation {
             return;
         }
         process.turns[index] = None;
-        if stands_until > now {
-            return self.turn_at(node, shard, stands_until);
+        if paused_until > now {
+            return self.turn_at(node, shard, paused_until);
         }
         let turning = &mut process.shards[index];
         let inquired = turning.metrics.publishes_inquired.read();
@@ -351,10 +351,10 @@ impl Simulation {
                 self.world.trace.note(&[run.len() as u64]);
             }
         }
-        self.carry(place, links);
+        self.handle_link_outputs(place, links);
         given_up.into_iter().for_each(|mark| self.checks.delivery.given_up(mark));
         for (conn, what) in clients {
-            self.tell_client(conn, what);
+            self.send_to_client(conn, what);
         }
     }
 
@@ -402,7 +402,7 @@ impl Simulation {
         self.boots += 1;
         let boot = self.boots;
         self.nodes[node].start(boot, &self.genesis, &self.world);
-        self.world.tell(|| format!("n{node} starts, as process {boot}"));
+        self.world.narrate(|| format!("n{node} starts, as process {boot}"));
         (0..self.nodes[node].shards).for_each(|shard| self.wake(node, shard));
         self.follow_membership(node);
     }
@@ -417,14 +417,14 @@ impl Simulation {
         drop(process);
         let stays = crate::options::pick(&mut self.world.rng, &[300, 2_000, 8_000, 60_000]);
         let down = around(&mut self.world.rng, Duration::from_millis(stays));
-        self.world.tell(|| format!("n{node} is killed, for {down:?}"));
+        self.world.narrate(|| format!("n{node} is killed, for {down:?}"));
         self.world.queue.after(down, Event::Start { node });
         self.close_all_of(boot);
     }
 
     fn heal(&mut self) {
         self.faulty = false;
-        self.world.tell(|| "everything heals".to_owned());
+        self.world.narrate(|| "everything heals".to_owned());
         self.world.network.heal();
         self.world.weather = Weather::fair();
         let now = self.world.queue.now();

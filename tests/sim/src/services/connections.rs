@@ -59,12 +59,12 @@ impl Simulation {
                 is_left: false,
             },
         );
-        self.world.tell(|| format!("{client:?} connects to shard {shard} of n{node}, as {id:?}"));
+        self.world.narrate(|| format!("{client:?} connects to shard {shard} of n{node}, as {id:?}"));
         Some(id)
     }
 
     /// Sends a packet from a client.
-    pub(super) fn tell_server(&mut self, id: ConnId, what: ToServer) {
+    pub(super) fn send_to_server(&mut self, id: ConnId, what: ToServer) {
         let (now, delay) = (self.world.queue.now(), within(&mut self.world.rng, self.world.weather.client));
         let Some(conn) = self.conns.get_mut(&id).filter(|conn| !conn.is_left) else { return };
         conn.is_left = matches!(what, ToServer::Disconnect | ToServer::Broken);
@@ -73,19 +73,19 @@ impl Simulation {
         self.world.queue.at(at, Event::ToServer { conn: id, what });
     }
 
-    pub(super) fn client_says(&mut self, id: ConnId, what: ToServer) {
+    pub(super) fn deliver_to_server(&mut self, id: ConnId, what: ToServer) {
         let Some(place) = self.conns.get(&id).map(|conn| conn.place) else { return };
-        self.world.tell(|| format!("{id:?} to shard {} of n{}: {what:?}", place.shard, place.node));
+        self.world.narrate(|| format!("{id:?} to shard {} of n{}: {what:?}", place.shard, place.node));
         match self.shard_mut(place) {
             Some(shard) => {
                 shard.inputs.clients.push_back((id, what));
                 self.wake(place.node, place.shard);
             }
-            None => self.tell_client(id, ToClient::Closed),
+            None => self.send_to_client(id, ToClient::Closed),
         }
     }
 
-    pub(super) fn tell_client(&mut self, id: ConnId, what: ToClient) {
+    pub(super) fn send_to_client(&mut self, id: ConnId, what: ToClient) {
         let (now, delay) = (self.world.queue.now(), within(&mut self.world.rng, self.world.weather.client));
         let Some(conn) = self.conns.get_mut(&id).filter(|conn| conn.is_open) else { return };
         assert!(!(conn.must_be_refused && matches!(what, ToClient::Accepted { .. })), "a drained node admits {id:?}");
@@ -95,17 +95,17 @@ impl Simulation {
         self.world.queue.at(at, Event::ToClient { conn: id, what });
     }
 
-    pub(super) fn client_hears(&mut self, id: ConnId, what: ToClient) {
+    pub(super) fn deliver_to_client(&mut self, id: ConnId, what: ToClient) {
         let Some(client) = self.conns.get(&id).filter(|conn| !conn.is_left).map(|conn| conn.client) else { return };
-        self.world.tell(|| format!("{id:?} of {client:?} hears {what:?}"));
+        self.world.narrate(|| format!("{id:?} of {client:?} hears {what:?}"));
         if let ToClient::Released { packet_id } = what {
-            self.tell_server(id, ToServer::Complete { packet_id });
+            self.send_to_server(id, ToServer::Complete { packet_id });
         }
         match client {
-            ClientKey::Reader(node) => self.reader_hears(node, &what),
-            ClientKey::Subscriber(index) => self.subscriber_hears(index, id, what),
-            ClientKey::Publisher(index) => self.publisher_hears(index, id, &what),
-            ClientKey::Listener(index) => self.listener_hears(index, id, &what),
+            ClientKey::Reader(node) => self.reader_receives(node, &what),
+            ClientKey::Subscriber(index) => self.subscriber_receives(index, id, what),
+            ClientKey::Publisher(index) => self.publisher_receives(index, id, &what),
+            ClientKey::Listener(index) => self.listener_receives(index, id, &what),
         }
     }
 
@@ -113,7 +113,7 @@ impl Simulation {
     pub(super) fn close_all_of(&mut self, boot: u64) {
         let open = self.conns.iter().filter(|(_, conn)| conn.is_open && conn.place.boot == boot);
         for conn in open.map(|(&id, _)| id).collect::<Vec<_>>() {
-            self.tell_client(conn, ToClient::Closed);
+            self.send_to_client(conn, ToClient::Closed);
         }
     }
 }

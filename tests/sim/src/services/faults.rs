@@ -11,7 +11,7 @@ use bifro_net::broker::Command;
 use std::time::Duration;
 
 /// How long a process keeps running after it has begun to leave.
-const FAREWELL: Duration = Duration::from_millis(500);
+const LEAVE_DELAY: Duration = Duration::from_millis(500);
 
 /// How long a process may take to close its connections and hand over its ranges.
 const STOP_WITHIN: Duration = Duration::from_secs(3);
@@ -53,8 +53,8 @@ impl Simulation {
         self.world.report.cuts += 1;
         let until = self.fault_end(lengths);
         let (node, other) = (self.victim(), self.victim());
-        let cut = Cut::drawn(&mut self.world.rng, node, other);
-        self.world.tell(|| format!("{cut:?} until {until}"));
+        let cut = Cut::random(&mut self.world.rng, node, other);
+        self.world.narrate(|| format!("{cut:?} until {until}"));
         self.world.network.cut_all(cut, until);
     }
 
@@ -87,7 +87,7 @@ impl Simulation {
     /// A process gets SIGTERM. It is killed if it takes too long.
     fn stop(&mut self, node: usize) {
         let deadline = self.world.queue.now() + STOP_WITHIN;
-        if deadline + FAREWELL >= self.heals_at {
+        if deadline + LEAVE_DELAY >= self.heals_at {
             return self.crash(node);
         }
         let Some(process) = self.nodes[node].process.as_mut().filter(|process| process.stop_by.is_none()) else {
@@ -97,8 +97,8 @@ impl Simulation {
         for shard in &mut process.shards {
             shard.inputs.commands.push_back(Command::Drain { within: STOP_WITHIN });
         }
-        self.world.tell(|| format!("n{node} stops"));
-        self.world.queue.at(deadline + FAREWELL, Event::End(node, process.boot));
+        self.world.narrate(|| format!("n{node} stops"));
+        self.world.queue.at(deadline + LEAVE_DELAY, Event::End(node, process.boot));
         (0..self.nodes[node].shards).for_each(|shard| self.wake(node, shard));
     }
 
@@ -117,15 +117,15 @@ impl Simulation {
 
     /// A process announces that it leaves the cluster, then exits.
     fn leave(&mut self, node: usize) {
-        if self.world.queue.now() + FAREWELL >= self.heals_at {
+        if self.world.queue.now() + LEAVE_DELAY >= self.heals_at {
             return self.crash(node);
         }
         let Some(process) = &mut self.nodes[node].process else { return };
         process.swim.leave();
         let boot = process.boot;
-        self.world.tell(|| format!("n{node} leaves"));
+        self.world.narrate(|| format!("n{node} leaves"));
         self.follow_membership(node);
-        self.world.queue.after(FAREWELL, Event::End(node, boot));
+        self.world.queue.after(LEAVE_DELAY, Event::End(node, boot));
     }
 
     pub(super) fn end_left(&mut self, node: usize, boot: u64) {
@@ -137,7 +137,7 @@ impl Simulation {
     fn freeze(&mut self) {
         self.world.report.freezes += 1;
         let (until, node) = (self.fault_end(&[1_000, 3_000, 10_000]), self.victim());
-        self.world.tell(|| format!("n{node} stands still until {until}"));
+        self.world.narrate(|| format!("n{node} stands still until {until}"));
         self.nodes[node].frozen_until = until;
     }
 
@@ -145,7 +145,7 @@ impl Simulation {
         self.world.report.stalls += 1;
         let (until, node) = (self.fault_end(&[1_000, 3_000, 9_000]), self.victim());
         let shard = self.world.rng.below(self.nodes[node].shards.into()) as usize;
-        self.world.tell(|| format!("shard {shard} of n{node} stands still until {until}"));
+        self.world.narrate(|| format!("shard {shard} of n{node} stands still until {until}"));
         self.nodes[node].stalled_until[shard] = until;
     }
 
@@ -167,7 +167,7 @@ impl Simulation {
             return;
         }
         self.conns.values_mut().filter(|conn| conn.place.node == node).for_each(|conn| conn.must_be_refused = false);
-        self.world.tell(|| format!("n{node} is to go: {is_draining}"));
+        self.world.narrate(|| format!("n{node} is to go: {is_draining}"));
         if let Some(process) = &mut of.process {
             process.swim.set_draining(is_draining);
         }

@@ -37,10 +37,10 @@ struct Pipe {
 
 impl Simulation {
     /// Handles the output of a shard's endpoint.
-    pub(super) fn carry(&mut self, from: Place, outputs: Vec<LinkOutput>) {
+    pub(super) fn handle_link_outputs(&mut self, from: Place, outputs: Vec<LinkOutput>) {
         for output in outputs {
             if let LinkOutput::Dial(..) | LinkOutput::Over(_) | LinkOutput::Note(_, Note::Close) = output {
-                self.world.tell(|| format!("shard {} of n{}: {output:?}", from.shard, from.node));
+                self.world.narrate(|| format!("shard {} of n{}: {output:?}", from.shard, from.node));
             }
             match output {
                 LinkOutput::Dial(link, address) => {
@@ -101,7 +101,7 @@ impl Simulation {
         if !waits {
             return;
         }
-        let stands = self.nodes[from.node].stands_until(Some(from.shard));
+        let paused_until = self.nodes[from.node].paused_until(Some(from.shard));
         let boot = self.nodes[to].process.as_ref().map(|process| process.boot);
         match boot {
             Some(boot) if self.is_open(from.node, to) => {
@@ -109,10 +109,10 @@ impl Simulation {
                 if let Some(found) = self.links.get_mut(&link) {
                     found.ends[1] = Some(place);
                 }
-                self.bring(place, LinkInput::Called(link));
+                self.deliver_link_input(place, LinkInput::Called(link));
             }
             _ => {
-                let at = (self.world.queue.now() + RETRANSMIT).max(stands);
+                let at = (self.world.queue.now() + RETRANSMIT).max(paused_until);
                 self.world.queue.at(at, Event::Call { link, from, to, shard });
             }
         }
@@ -126,13 +126,13 @@ impl Simulation {
             return;
         };
         if !self.is_open(from.node, to.node) {
-            let stands = self.nodes[from.node].stands_until(Some(from.shard));
-            let at = (self.world.queue.now() + RETRANSMIT).max(stands);
+            let paused_until = self.nodes[from.node].paused_until(Some(from.shard));
+            let at = (self.world.queue.now() + RETRANSMIT).max(paused_until);
             return self.world.queue.at(at, Event::Parcel { link, way });
         }
         let pipe = self.links.get_mut(&link).map(|found| &mut found.pipes[way]);
         if let Some(parcel) = pipe.and_then(|pipe| pipe.parcels.pop_front()) {
-            self.bring(to, LinkInput::Parcel(link, parcel));
+            self.deliver_link_input(to, LinkInput::Parcel(link, parcel));
         }
     }
 
@@ -140,16 +140,16 @@ impl Simulation {
     pub(super) fn note_arrives(&mut self, link: LinkId, way: usize, note: Note) {
         let Some(found) = self.links.get(&link) else { return };
         if let Some(to) = found.ends[1 - way] {
-            self.bring(to, LinkInput::Note(link, note));
+            self.deliver_link_input(to, LinkInput::Note(link, note));
         }
     }
 
-    fn bring(&mut self, to: Place, input: LinkInput) {
+    fn deliver_link_input(&mut self, to: Place, input: LinkInput) {
         if let LinkInput::Called(_)
         | LinkInput::Parcel(_, Parcel::Answer | Parcel::Greet(_))
         | LinkInput::Note(_, Note::Close) = input
         {
-            self.world.tell(|| format!("to shard {} of n{}: {input:?}", to.shard, to.node));
+            self.world.narrate(|| format!("to shard {} of n{}: {input:?}", to.shard, to.node));
         }
         if let Some(shard) = self.shard_mut(to) {
             shard.uplinks.transport_mut().inputs.push_back(input);

@@ -12,7 +12,7 @@ use std::time::Duration;
 /// Mean interval between a listener's steps.
 const PACE: Duration = Duration::from_millis(900);
 /// How long a listener waits for SUBACK.
-const PATIENCE: Duration = Duration::from_secs(8);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The state of a listener.
 #[derive(Clone, Copy, Debug, Default)]
@@ -48,7 +48,9 @@ impl Simulation {
         self.world.queue.after(delay, Event::Listener { index });
         match self.listeners[index] {
             Listener::Away => self.connect_listener(index),
-            Listener::Asking(conn, since, _) if now.since(since) > PATIENCE => self.listener_leaves(index, conn),
+            Listener::Asking(conn, since, _) if now.since(since) > RESPONSE_TIMEOUT => {
+                self.listener_leaves(index, conn)
+            }
             Listener::Listening(conn, _) if self.clients_begin && self.world.rng.below(30) == 0 => {
                 self.listener_leaves(index, conn);
             }
@@ -69,18 +71,18 @@ impl Simulation {
         };
         self.listeners[index] = Listener::Asking(conn, self.world.queue.now(), filter);
         let login = Login { client_id: format!("listener {index}"), ..Login::transient(conn) };
-        self.tell_server(conn, ToServer::Connect(login));
-        self.tell_server(conn, ToServer::Subscribe(filter));
+        self.send_to_server(conn, ToServer::Connect(login));
+        self.send_to_server(conn, ToServer::Subscribe(filter));
     }
 
     fn listener_leaves(&mut self, index: usize, conn: ConnId) {
-        self.tell_server(conn, ToServer::Broken);
+        self.send_to_server(conn, ToServer::Broken);
         self.checks.delivery.stops_listening(conn);
         self.listeners[index] = Listener::Away;
     }
 
     /// Handles a packet for a listener.
-    pub(super) fn listener_hears(&mut self, index: usize, conn: ConnId, what: &ToClient) {
+    pub(super) fn listener_receives(&mut self, index: usize, conn: ConnId, what: &ToClient) {
         if self.listeners[index].conn() != Some(conn) {
             return;
         }
@@ -94,8 +96,8 @@ impl Simulation {
             ToClient::Subscribed(_, false) => self.listener_leaves(index, conn),
             ToClient::Message { mark, packet_id } => {
                 self.acknowledges_later(conn, mark, packet_id);
-                self.world.report.heard += 1;
-                self.checks.delivery.heard(conn, mark);
+                self.world.report.received_transient += 1;
+                self.checks.delivery.listener_received(conn, mark);
                 if self.listeners[index].filter() == Some(MIXED) {
                     self.checks.delivery.groups.got(MIXED, mark, Member::Conn(conn));
                 }

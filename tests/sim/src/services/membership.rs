@@ -7,17 +7,17 @@ use bifro_swim::{Effect, Message as Membership};
 use std::time::Duration;
 
 impl Simulation {
-    pub(super) fn look_at_members(&mut self, node: usize, boot: u64) {
+    pub(super) fn handle_swim_timeout(&mut self, node: usize, boot: u64) {
         let now = self.world.queue.now();
-        let (stands_until, clock) = (self.nodes[node].stands_until(None), self.nodes[node].now(now));
+        let (paused_until, clock) = (self.nodes[node].paused_until(None), self.nodes[node].now(now));
         let Some(process) = self.nodes[node].process.as_mut().filter(|process| process.boot == boot) else { return };
         if process.swim_at != Some(now) {
             return;
         }
         process.swim_at = None;
-        if stands_until > now {
+        if paused_until > now {
             // After a pause, handle queued messages before timeouts, so that their senders are not suspected.
-            let at = stands_until + Duration::from_micros(1);
+            let at = paused_until + Duration::from_micros(1);
             process.swim_at = Some(at);
             return self.world.queue.at(at, Event::Membership { node, boot });
         }
@@ -25,11 +25,11 @@ impl Simulation {
         self.follow_membership(node);
     }
 
-    pub(super) fn hear_of_members(&mut self, to: usize, message: Box<Membership>) {
+    pub(super) fn handle_gossip(&mut self, to: usize, message: Box<Membership>) {
         let now = self.world.queue.now();
-        let stands_until = self.nodes[to].stands_until(None);
-        if stands_until > now {
-            return self.world.queue.at(stands_until, Event::Gossip { to, message });
+        let paused_until = self.nodes[to].paused_until(None);
+        if paused_until > now {
+            return self.world.queue.at(paused_until, Event::Gossip { to, message });
         }
         let clock = self.nodes[to].now(now);
         if let Some(process) = &mut self.nodes[to].process {
@@ -48,7 +48,7 @@ impl Simulation {
             match effect {
                 Effect::Send { address, message } => sent.push((node::at(address), message)),
                 Effect::Event(event) => {
-                    self.world.tell(|| format!("n{node} hears {event:?}"));
+                    self.world.narrate(|| format!("n{node} hears {event:?}"));
                     assert_ne!(event, bifro_swim::Event::Superseded, "no node has two processes at a time");
                 }
                 other => panic!("nobody sends admin commands: {other:?}"),

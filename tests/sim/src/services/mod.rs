@@ -32,7 +32,7 @@ mod subscriber;
 pub use options::{Kind, Options};
 pub use report::Report;
 
-use crate::failure::{self, Asked};
+use crate::failure::{self, RunOptions};
 use cluster::Simulation;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -65,7 +65,7 @@ pub fn simulate(seed: u64, options: &Options) -> Result<Passed, Box<Failure>> {
             seconds: simulation.now().0 / 1_000_000,
         }),
         Err(panic) => {
-            let violation = failure::words(&*panic);
+            let violation = failure::panic_message(&*panic);
             Err(Box::new(Failure { seed, options: options.clone(), at: simulation.now().to_string(), violation }))
         }
     }
@@ -76,7 +76,7 @@ pub fn minimise(failure: &Failure) -> Failure {
     failure.without(Kind::ALL, |options, (kind, _)| options.without.push(kind), simulate)
 }
 
-impl Asked for Options {
+impl RunOptions for Options {
     fn nodes(&self) -> usize {
         self.nodes
     }

@@ -75,13 +75,13 @@ impl Mqtt {
     }
 
     /// Encodes a client's packet. `None` if the client breaks the connection instead.
-    pub(super) fn encode(&mut self, said: &ToServer) -> Option<Vec<u8>> {
+    pub(super) fn encode(&mut self, request: &ToServer) -> Option<Vec<u8>> {
         let (packet_id, properties, mut scratch) = (self.next_id(), Properties::default(), Vec::new());
-        let packet = match *said {
+        let packet = match *request {
             ToServer::Connect(ref login) => connect(login),
             ToServer::Subscribe(filter) | ToServer::ReadRetained(filter) => {
                 self.filters.insert(packet_id, filter);
-                let wants_retained = matches!(said, ToServer::ReadRetained(_));
+                let wants_retained = matches!(request, ToServer::ReadRetained(_));
                 let (qos, retain_handling) = if wants_retained { (QoS::AtMostOnce, 0) } else { (QoS::ExactlyOnce, 2) };
                 let filter = FILTERS[filter];
                 let filter =

@@ -164,7 +164,7 @@ impl Node {
     }
 
     /// Until when the node, or the given shard, is paused.
-    pub(crate) fn stands_until(&self, shard: Option<u16>) -> Moment {
+    pub(crate) fn paused_until(&self, shard: Option<u16>) -> Moment {
         shard.map_or(self.frozen_until, |shard| self.frozen_until.max(self.stalled_until[usize::from(shard)]))
     }
 }

@@ -17,7 +17,7 @@ pub const MEMBERS_WITHIN: Duration = Duration::from_secs(20);
 pub const LED_WITHIN: Duration = Duration::from_secs(30);
 
 /// How long after healing clients keep starting operations.
-pub const CLIENTS_GO_ON: Duration = Duration::from_secs(32);
+pub const CLIENTS_STOP_AFTER: Duration = Duration::from_secs(32);
 
 /// Deadline after healing for all publishes to be answered, all messages delivered and all queues empty.
 pub const DRAINED_WITHIN: Duration = Duration::from_secs(45);
@@ -152,7 +152,7 @@ pub(crate) struct Settings {
 
 impl Settings {
     /// Draws random settings. Small limits make rare paths frequent.
-    pub(crate) fn drawn(rng: &mut Prng) -> Self {
+    pub(crate) fn random(rng: &mut Prng) -> Self {
         Self {
             ranges: 1 + rng.below(5) as u16,
             // With few subscribers, a missing route is not masked by other routes to the same node.
@@ -203,7 +203,7 @@ impl Weather {
     }
 
     /// Draws an episode's weather.
-    pub(crate) fn drawn(rng: &mut Prng, options: &Options) -> Self {
+    pub(crate) fn random(rng: &mut Prng, options: &Options) -> Self {
         let mut kinds = Vec::new();
         // Uses a separate generator, so that drains do not affect the other draws.
         let drains = rng.derive(1).below(100) < 40;

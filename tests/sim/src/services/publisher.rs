@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// How long a publisher waits for an acknowledgement.
-const PATIENCE: Duration = Duration::from_secs(15);
-const CONNECTING: Duration = Duration::from_secs(8);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
 /// Packet identifiers for QoS 2. There are few, so that reuse exposes stale state in a range.
 const PACKET_IDS: std::ops::RangeInclusive<u16> = 1..=4;
 
@@ -65,7 +65,7 @@ pub(crate) struct Publisher {
 }
 
 impl Publisher {
-    pub(crate) fn drawn(index: usize, rng: &mut Prng) -> Self {
+    pub(crate) fn random(index: usize, rng: &mut Prng) -> Self {
         let version = pick(rng, &[None, Some(Version::V311), Some(Version::V5)]);
         let session = version.map(|version| Login::persistent(format!("publisher with session {index}"), version));
         Self { session, sets_dup: rng.below(2) == 0, ..Self::default() }
@@ -81,9 +81,9 @@ impl Publisher {
         self.unacknowledged.is_empty() && self.releasing.is_empty()
     }
 
-    fn is_out_of_patience(&self, now: Moment) -> bool {
+    fn has_timed_out(&self, now: Moment) -> bool {
         let sent = self.unacknowledged.front().map(|sent| sent.at);
-        sent.into_iter().chain(self.releasing.values().copied()).any(|at| now.since(at) > PATIENCE)
+        sent.into_iter().chain(self.releasing.values().copied()).any(|at| now.since(at) > RESPONSE_TIMEOUT)
     }
 
     fn free_packet_id(&self) -> Option<u16> {
@@ -94,8 +94,8 @@ impl Publisher {
     }
 
     /// Removes the first matching message from the unacknowledged ones.
-    fn take(&mut self, is_it: impl Fn(&Sent) -> bool) -> Option<Mark> {
-        let at = self.unacknowledged.iter().position(is_it)?;
+    fn take(&mut self, matches: impl Fn(&Sent) -> bool) -> Option<Mark> {
+        let at = self.unacknowledged.iter().position(matches)?;
         self.unacknowledged.remove(at).map(|sent| sent.mark)
     }
 }
@@ -107,13 +107,13 @@ impl Simulation {
         self.world.queue.after(delay, Event::Publisher { index });
         let conn = match self.publishers[index].phase {
             Phase::Away => return self.connect_publisher(index),
-            Phase::Connecting(conn, since) if now.since(since) > CONNECTING => {
+            Phase::Connecting(conn, since) if now.since(since) > CONNECT_TIMEOUT => {
                 return self.publisher_leaves(index, conn);
             }
             Phase::Connecting(..) => return,
             Phase::Live(conn) => conn,
         };
-        if self.publishers[index].is_out_of_patience(now) {
+        if self.publishers[index].has_timed_out(now) {
             return self.publisher_leaves(index, conn);
         }
         if !self.clients_begin {
@@ -132,7 +132,7 @@ impl Simulation {
     }
 
     fn publisher_leaves(&mut self, index: usize, conn: ConnId) {
-        self.tell_server(conn, ToServer::Broken);
+        self.send_to_server(conn, ToServer::Broken);
         self.publishers[index].phase = Phase::Away;
     }
 
@@ -153,7 +153,7 @@ impl Simulation {
         self.world.report.published_once += u64::from(once);
         let packet = sent.packet(false);
         publisher.unacknowledged.push_back(sent);
-        self.tell_server(conn, packet);
+        self.send_to_server(conn, packet);
     }
 
     fn connect_publisher(&mut self, index: usize) {
@@ -161,11 +161,11 @@ impl Simulation {
         let now = self.world.queue.now();
         let login = self.publishers[index].session.clone().unwrap_or_else(|| Login::transient(conn));
         self.publishers[index].phase = Phase::Connecting(conn, now);
-        self.tell_server(conn, ToServer::Connect(login));
+        self.send_to_server(conn, ToServer::Connect(login));
     }
 
     /// Resends the unacknowledged packets after CONNACK.
-    fn publisher_goes_on(&mut self, index: usize, conn: ConnId) {
+    fn resume_publisher(&mut self, index: usize, conn: ConnId) {
         let (now, publisher) = (self.world.queue.now(), &mut self.publishers[index]);
         publisher.phase = Phase::Live(conn);
         publisher.unacknowledged.iter_mut().for_each(|sent| sent.at = now);
@@ -174,11 +174,11 @@ impl Simulation {
         let again = publisher.unacknowledged.iter().map(|sent| sent.packet(publisher.sets_dup));
         let packets: Vec<ToServer> = released.chain(again).collect();
         self.world.report.published_again += publisher.unacknowledged.len() as u64;
-        packets.into_iter().for_each(|packet| self.tell_server(conn, packet));
+        packets.into_iter().for_each(|packet| self.send_to_server(conn, packet));
     }
 
     /// Handles a packet for a publisher.
-    pub(super) fn publisher_hears(&mut self, index: usize, conn: ConnId, what: &ToClient) {
+    pub(super) fn publisher_receives(&mut self, index: usize, conn: ConnId, what: &ToClient) {
         let publisher = &mut self.publishers[index];
         let is_current = matches!(publisher.phase, Phase::Connecting(of, _) | Phase::Live(of) if of == conn);
         if !is_current {
@@ -189,7 +189,7 @@ impl Simulation {
             ToClient::Accepted { present, .. } => {
                 assert!(present || !publisher.was_accepted, "the session of publisher {index} is gone, on {conn:?}");
                 publisher.was_accepted = publisher.session.is_some();
-                self.publisher_goes_on(index, conn);
+                self.resume_publisher(index, conn);
             }
             ToClient::Published(mark, taken) => {
                 let waited = publisher.take(|sent| sent.mark == mark);
@@ -203,7 +203,7 @@ impl Simulation {
                 if taken {
                     let now = self.world.queue.now();
                     self.publishers[index].releasing.insert(packet_id, now);
-                    self.tell_server(conn, ToServer::Release { packet_id });
+                    self.send_to_server(conn, ToServer::Release { packet_id });
                 }
             }
             ToClient::Completed { packet_id } => {

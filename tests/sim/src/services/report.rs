@@ -20,7 +20,7 @@ counters! {
     /// Messages received by sessions.
     received: "messages received",
     /// Messages received by clients without a session.
-    heard: "messages heard without a session",
+    received_transient: "messages heard without a session",
     /// Messages received by members of shared groups.
     shared: "messages of groups",
     /// Inquiries about which groups already have a message.

@@ -98,8 +98,8 @@ impl Shard {
         for (slot, wire) in self.inputs.sent.drain(..) {
             self.broker.handle_sent(slot, wire, None);
         }
-        for (conn, said) in std::mem::take(&mut self.inputs.clients) {
-            self.read(now, conn, said);
+        for (conn, request) in std::mem::take(&mut self.inputs.clients) {
+            self.read(now, conn, request);
         }
         for (from, message) in self.inputs.mesh.drain(..) {
             self.broker.handle_peer(from, message);
@@ -143,19 +143,19 @@ impl Shard {
         self.sockets.iter().find(|(_, socket)| socket.conn == conn).map(|(slot, _)| *slot)
     }
 
-    fn read(&mut self, now: Instant, conn: ConnId, said: ToServer) {
-        if let ToServer::Connect(login) = &said {
+    fn read(&mut self, now: Instant, conn: ConnId, request: ToServer) {
+        if let ToServer::Connect(login) = &request {
             self.accept(now, conn, Mqtt::new(login.version));
         }
         let Some((&slot, socket)) = self.sockets.iter_mut().find(|(_, socket)| socket.conn == conn) else { return };
         if socket.is_paused {
-            return self.inputs.clients.push_back((conn, said));
+            return self.inputs.clients.push_back((conn, request));
         }
-        match socket.mqtt.encode(&said) {
+        match socket.mqtt.encode(&request) {
             Some(bytes) => self.broker.receive(slot, &bytes),
             None => self.broker.handle_broken(slot),
         }
-        let (mark, packet_id) = match said {
+        let (mark, packet_id) = match request {
             ToServer::Publish(mark) => (mark, None),
             ToServer::PublishOnce { mark, packet_id, .. } => (mark, Some(packet_id)),
             _ => return,
@@ -196,8 +196,8 @@ impl Shard {
         let Socket { conn, mqtt, .. } = self.sockets.get_mut(&slot).expect("the socket is open");
         while !bytes.is_empty() {
             let Some(mut packet) = mqtt.decode(&mut bytes) else { continue };
-            let mut answer = |is_it: &dyn Fn(&Unanswered) -> bool, is_taken: bool| {
-                let answered = self.unanswered.extract_if(.., |open| open.conn == *conn && is_it(open));
+            let mut answer = |matches: &dyn Fn(&Unanswered) -> bool, is_taken: bool| {
+                let answered = self.unanswered.extract_if(.., |open| open.conn == *conn && matches(open));
                 self.outputs.given_up.extend(answered.filter(|_| !is_taken).map(|open| open.mark));
             };
             match packet {

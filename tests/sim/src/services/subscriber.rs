@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How long a subscriber waits for a response.
-const PATIENCE: Duration = Duration::from_secs(8);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Maximum delay of a slow acknowledgement.
 const LAZY: Duration = Duration::from_secs(3);
 
@@ -58,10 +58,10 @@ impl Simulation {
         self.world.queue.after(delay, Event::Subscriber { index });
         match self.subscribers[index].phase {
             Phase::Away => self.connect_subscriber(index),
-            Phase::Connecting(conn, since) if now.since(since) > PATIENCE => self.abandon(index, conn),
+            Phase::Connecting(conn, since) if now.since(since) > RESPONSE_TIMEOUT => self.abandon(index, conn),
             Phase::Connecting(..) => {}
             Phase::Live(conn) => {
-                let waits = self.subscribers[index].asked.values().any(|since| now.since(*since) > PATIENCE);
+                let waits = self.subscribers[index].asked.values().any(|since| now.since(*since) > RESPONSE_TIMEOUT);
                 if waits {
                     return self.abandon(index, conn);
                 }
@@ -88,7 +88,7 @@ impl Simulation {
             // Leave the old connection open: the broker must close it.
             40..=43 => self.connect_subscriber(index),
             44..=47 => {
-                self.tell_server(conn, ToServer::Disconnect);
+                self.send_to_server(conn, ToServer::Disconnect);
                 self.leaves(index);
             }
             _ => {}
@@ -99,12 +99,12 @@ impl Simulation {
         let now = self.world.queue.now();
         self.subscribers[index].asked.insert(filter, now);
         self.world.report.subscriptions += 1;
-        self.tell_server(conn, what);
+        self.send_to_server(conn, what);
     }
 
     /// Drops the connection without DISCONNECT.
     fn abandon(&mut self, index: usize, conn: ConnId) {
-        self.tell_server(conn, ToServer::Broken);
+        self.send_to_server(conn, ToServer::Broken);
         self.leaves(index);
     }
 
@@ -120,11 +120,11 @@ impl Simulation {
         self.leaves(index);
         self.subscribers[index].phase = Phase::Connecting(conn, self.world.queue.now());
         self.world.report.connects += 1;
-        self.tell_server(conn, ToServer::Connect(client));
+        self.send_to_server(conn, ToServer::Connect(client));
     }
 
     /// Handles a packet on one of a subscriber's connections.
-    pub(super) fn subscriber_hears(&mut self, index: usize, conn: ConnId, what: ToClient) {
+    pub(super) fn subscriber_receives(&mut self, index: usize, conn: ConnId, what: ToClient) {
         let now = self.world.queue.now();
         let phase = self.subscribers[index].phase;
         let is_current = matches!(phase, Phase::Connecting(of, _) | Phase::Live(of) if of == conn);

@@ -49,7 +49,7 @@ impl Session {
 struct Listening {
     /// Its filter and the time of its SUBACK. Messages may arrive before the SUBACK.
     since: Option<(usize, Moment)>,
-    heard: BTreeSet<Mark>,
+    received: BTreeSet<Mark>,
 }
 
 /// Checks the delivery guarantees described in the module documentation.
@@ -138,7 +138,7 @@ impl Delivery {
     }
 
     fn listening(&mut self, conn: ConnId) -> &mut Listening {
-        self.listening.entry(conn).or_insert_with(|| Listening { since: None, heard: BTreeSet::new() })
+        self.listening.entry(conn).or_insert_with(|| Listening { since: None, received: BTreeSet::new() })
     }
 
     /// Records the SUBACK of a connection without a session.
@@ -152,21 +152,21 @@ impl Delivery {
     }
 
     /// Checks a delivery to a connection without a session.
-    pub(crate) fn heard(&mut self, conn: ConnId, mark: Mark) {
+    pub(crate) fn listener_received(&mut self, conn: ConnId, mark: Mark) {
         assert!(self.sent.contains_key(&mark), "{mark:?} was never published");
-        let is_new = self.listening(conn).heard.insert(mark);
+        let is_new = self.listening(conn).received.insert(mark);
         assert!(is_new || !mark.once, "{conn:?} without a session gets {mark:?} a second time");
     }
 
-    /// Finds an acknowledged message, published after `well`, that a subscribed listener did not receive.
-    pub(crate) fn missed_by_listener(&self, well: Moment) -> Option<(ConnId, Mark)> {
+    /// Finds an acknowledged message, published after `healthy_since`, that a subscribed listener did not receive.
+    pub(crate) fn missed_by_listener(&self, healthy_since: Moment) -> Option<(ConnId, Mark)> {
         self.listening.iter().find_map(|(&conn, listening)| {
             let (filter, since) = listening.since?;
             let is_missed = |(mark, sent): &(&Mark, &Sent)| {
                 sent.is_acknowledged
-                    && sent.at > since.max(well)
+                    && sent.at > since.max(healthy_since)
                     && is_for(mark.topic, filter)
-                    && !listening.heard.contains(mark)
+                    && !listening.received.contains(mark)
             };
             self.sent.iter().find(is_missed).map(|(&mark, _)| (conn, mark))
         })

@@ -26,7 +26,7 @@ pub(crate) struct Seen {
 
 impl Simulation {
     /// Checks the remaining conditions. Panics if one has missed its deadline.
-    pub(crate) fn look(&mut self, healed: Moment) {
+    pub(crate) fn check_liveness(&mut self, healed: Moment) {
         let since = self.world.queue.now().since(healed);
         let mut seen = self.seen;
         if !seen.members {
@@ -104,7 +104,7 @@ impl Simulation {
     fn describe_shards(&self) {
         for (at, process) in self.processes() {
             for (index, shard) in process.shards.iter().enumerate() {
-                self.world.tell(|| format!("shard {index} of n{at}: {}", shard.broker.services().describe()));
+                self.world.narrate(|| format!("shard {index} of n{at}: {}", shard.broker.services().describe()));
             }
         }
     }
