@@ -47,14 +47,11 @@ impl Reading {
             threads: field(20),
             start_s: booted_s.zip(field(22)).map(|(boot, ticks)| boot + ticks as f64 / TICKS_PER_S),
             virtual_bytes: field(23),
-            resident_bytes: field(24).map(|pages| pages * PAGE_BYTES),
+            resident_bytes: field(24).map(|pages| pages * bifro_net::cores::page_bytes() as u64),
             ..Self::default()
         }
     }
 }
-
-/// Page size that /proc/self/stat counts in.
-const PAGE_BYTES: u64 = 4_096;
 
 fn max_fds(limits: &str) -> Option<u64> {
     limits.lines().find_map(|line| line.strip_prefix("Max open files")?.split_whitespace().next()?.parse().ok())

@@ -35,6 +35,12 @@ pub fn pinning(shards: u16) -> Option<Vec<usize>> {
     own_cpus.then(|| cpus[..usize::from(shards)].to_vec())
 }
 
+/// The size of a memory page: 4 KiB on x86-64, up to 64 KiB on arm64.
+pub fn page_bytes() -> usize {
+    // SAFETY: takes no pointers.
+    usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).expect("Linux knows its page size")
+}
+
 fn shards_for(cpus: usize, quota_millicpus: Option<u64>) -> u16 {
     let cpus = u64::try_from(cpus).unwrap_or(u64::MAX);
     let affordable = quota_millicpus.map_or(cpus, |quota| quota.div_ceil(1000));

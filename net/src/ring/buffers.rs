@@ -14,6 +14,7 @@
 //! buffer would be resident and none cached. The pool therefore offers only as many as recent turns needed, most
 //! recently recycled first, and releases the extra memory after a burst.
 
+use crate::cores::page_bytes;
 use io_uring::{IoUring, types::BufRingEntry};
 use std::io;
 use std::ptr::NonNull;
@@ -22,9 +23,6 @@ use std::time::{Duration, Instant};
 
 /// Group under which the buffers are registered; a ring has one.
 pub(super) const BUFFER_GROUP: u16 = 0;
-
-/// Page size assumed for placing the buffers behind the descriptor ring; larger pages only waste the difference.
-const PAGE_BYTES: usize = 4096;
 
 /// Minimum number of buffers to offer, if the pool has that many.
 const OFFER_MIN: u16 = 32;
@@ -83,7 +81,7 @@ impl Buffers {
             let reason = "the number of buffers must be a power of two up to 32768 and their size not zero";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
         }
-        let pool_offset = (usize::from(count) * size_of::<BufRingEntry>()).next_multiple_of(PAGE_BYTES);
+        let pool_offset = (usize::from(count) * size_of::<BufRingEntry>()).next_multiple_of(page_bytes());
         let mapping_bytes = pool_offset + usize::from(count) * buffer_bytes as usize;
         // SAFETY: a fresh anonymous mapping, no address requested.
         let mapping = unsafe {
@@ -257,8 +255,9 @@ impl Buffers {
         }
     }
 
+    /// Frees only whole pages: `madvise` rounds the length up, which would zero the neighbouring buffers.
     fn release(&mut self, id: u16) {
-        if !(self.buffer_bytes as usize).is_multiple_of(PAGE_BYTES)
+        if !(self.buffer_bytes as usize).is_multiple_of(page_bytes())
             || !std::mem::take(&mut self.resident[usize::from(id)])
         {
             return;
@@ -332,7 +331,7 @@ mod tests {
 
     #[test]
     fn a_quiet_ring_touches_few_buffers_however_long_it_turns() {
-        let mut buffers = Buffers::new(1024, 4096).expect("mapped");
+        let mut buffers = Buffers::new(1024, page_bytes() as u32).expect("mapped");
         let mut offered = VecDeque::new();
         // The tail wraps several times.
         for _ in 0..200_000 {
@@ -344,7 +343,7 @@ mod tests {
 
     #[test]
     fn a_burst_is_offered_more_and_its_memory_is_given_back_afterwards() {
-        let mut buffers = Buffers::new(1024, 4096).expect("mapped");
+        let mut buffers = Buffers::new(1024, page_bytes() as u32).expect("mapped");
         let mut offered = VecDeque::new();
         for _ in 0..20 {
             turn(&mut buffers, &mut offered, 1024);
@@ -362,7 +361,7 @@ mod tests {
 
     #[test]
     fn a_ring_that_falls_idle_after_a_burst_gives_memory_back_though_it_hardly_turns() {
-        let mut buffers = Buffers::new(1024, 4096).expect("mapped");
+        let mut buffers = Buffers::new(1024, page_bytes() as u32).expect("mapped");
         let mut offered = VecDeque::new();
         for _ in 0..20 {
             turn(&mut buffers, &mut offered, 1024);
