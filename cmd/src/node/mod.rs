@@ -336,6 +336,7 @@ fn io_settings(loaded: &Loaded, shards: u16, backend: Backend) -> (ExecutorsConf
         backend,
         buffers: config.limits.ring_buffers,
         buffer_bytes: config.limits.ring_buffer_bytes,
+        turn_bytes: config.limits.turn_bytes as usize,
         spin: Duration::from_micros(config.node.spin_us.into()),
         ..RingConfig::default()
     };

@@ -18,7 +18,7 @@ where
     let ends: Mutex<Vec<Option<MeshEnd<M>>>> = Mutex::new(ends.into_iter().map(Some).collect());
     let backend = Backend::available()[0];
     let small =
-        RingConfig { backend, entries: 64, cq_entries: 128, buffers: 8, buffer_bytes: 256, spin: Duration::ZERO };
+        RingConfig { backend, entries: 64, cq_entries: 128, buffers: 8, buffer_bytes: 256, ..RingConfig::default() };
     let config = ExecutorsConfig { backend, shards, pin: None, name: "mesh-test".into() };
     let executors = spawn_executors(&config, move |shard| {
         let end = ends.lock().expect("not poisoned")[shard.index()].take().expect("one end per shard");

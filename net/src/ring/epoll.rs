@@ -37,7 +37,7 @@ struct Stream {
     readable: bool,
     /// One of [`INTERRUPTIONS`] was reported, so the socket is read until `EAGAIN`.
     interrupted: bool,
-    /// The stream is in [`Epoll::reads`].
+    /// The stream is in [`Epoll::reads`] or [`Epoll::unfinished`].
     queued: bool,
     /// A send waits for room in the socket.
     send_blocked: bool,
@@ -51,6 +51,10 @@ pub(super) struct Epoll {
     streams: Vec<Stream>,
     /// Streams to read, in the order in which they became readable.
     reads: VecDeque<Slot>,
+    /// Streams that had more than their share. In the next turn they come after all others.
+    unfinished: VecDeque<Slot>,
+    /// See [`super::RingConfig::turn_bytes`].
+    turn_bytes: usize,
     /// Sends to try.
     sends: VecDeque<Slot>,
     completions: Vec<Completion>,
@@ -64,7 +68,7 @@ pub(super) struct Epoll {
 }
 
 impl Epoll {
-    pub(super) fn new() -> io::Result<Self> {
+    pub(super) fn new(turn_bytes: usize) -> io::Result<Self> {
         // SAFETY: takes no pointers.
         let fd = unsafe { libc::epoll_create1(libc::EPOLL_CLOEXEC) };
         if fd < 0 {
@@ -75,6 +79,8 @@ impl Epoll {
             fd: unsafe { OwnedFd::from_raw_fd(fd) },
             streams: Vec::new(),
             reads: VecDeque::new(),
+            unfinished: VecDeque::new(),
+            turn_bytes,
             sends: VecDeque::new(),
             completions: Vec::new(),
             events: Vec::with_capacity(EVENTS_MAX),
@@ -119,7 +125,8 @@ impl Epoll {
 
     pub(super) fn has_work(&self) -> bool {
         let is_truncated = self.events.len() == EVENTS_MAX;
-        is_truncated || !self.sends.is_empty() || !self.reads.is_empty() || !self.completions.is_empty()
+        let has_io = !self.sends.is_empty() || !self.reads.is_empty() || !self.unfinished.is_empty();
+        is_truncated || has_io || !self.completions.is_empty() || self.failure.is_some()
     }
 
     pub(super) fn collect(
@@ -136,7 +143,7 @@ impl Epoll {
         }
         self.has_waited = false;
         let mut buffers_used = 0;
-        // A stream with more to read goes to the back, for the next turn.
+        self.reads.append(&mut self.unfinished);
         for _ in 0..self.reads.len() {
             let slot = self.reads.pop_front().expect("counted above");
             let Some(socket) = sockets.occupant(slot) else { continue };
@@ -144,6 +151,7 @@ impl Epoll {
             self.read(slot, socket.fd(), buffers, &mut buffers_used);
             self.queue_read(slot);
         }
+        std::mem::swap(&mut self.reads, &mut self.unfinished);
         out.append(&mut self.completions);
         self.failure.take().map_or(Ok(()), Err)
     }
@@ -184,10 +192,11 @@ impl Epoll {
         }
     }
 
-    /// Reads one vector of buffers. Unless the vector fills up, an end of stream behind the bytes is reported too.
+    /// Reads until the socket is drained, ends, or has exceeded its share of the turn.
     fn read(&mut self, slot: Slot, fd: RawFd, buffers: &mut Buffers, buffers_used: &mut u16) {
         let index = slot.index as usize;
-        while self.streams[index].receiving && self.streams[index].readable {
+        let mut total = 0;
+        while self.streams[index].receiving && self.streams[index].readable && total <= self.turn_bytes {
             let count = READ_BUFFERS_MAX.min(usize::from(buffers.available() - *buffers_used));
             if count == 0 {
                 return self.end_recv(slot, -libc::ENOBUFS);
@@ -214,11 +223,12 @@ impl Epoll {
                 self.completions.push(Completion { op: Op::Recv(slot), result, more: true, buffer: Some(buffer) });
                 *buffers_used += 1;
             }
-            if bytes == count * buffer_bytes {
-                return;
+            total += bytes;
+            // A short read has drained the socket, which saves the call that would return `EAGAIN` [epoll(7)]. On a
+            // Unix socket, a read also stops at control data.
+            if bytes < count * buffer_bytes && header.msg_flags & libc::MSG_CTRUNC == 0 {
+                self.streams[index].readable = self.streams[index].interrupted;
             }
-            // A short read has drained the socket, which saves the call that would return `EAGAIN` [epoll(7)].
-            self.streams[index].readable = self.streams[index].interrupted;
         }
     }
 

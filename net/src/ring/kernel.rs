@@ -49,7 +49,7 @@ impl Kernel {
     pub(super) fn new(config: &RingConfig, buffers: &mut Buffers) -> io::Result<Self> {
         Ok(match config.backend {
             Backend::IoUring => Self::Uring(Uring::new(config, buffers)?),
-            Backend::Epoll => Self::Epoll(Epoll::new()?),
+            Backend::Epoll => Self::Epoll(Epoll::new(config.turn_bytes)?),
         })
     }
 

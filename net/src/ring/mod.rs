@@ -99,6 +99,8 @@ pub struct RingConfig {
     pub buffers: u16,
     /// Size of one receive buffer, which is also the maximum that one event carries.
     pub buffer_bytes: u32,
+    /// A socket's share of a turn. epoll reads a little beyond it, so that the driver recognises a flood, then stops.
+    pub turn_bytes: usize,
     /// How long [`Ring::park`] polls for work before it sleeps. Zero saves power, about 100 µs saves wake-up latency.
     pub spin: Duration,
 }
@@ -111,6 +113,7 @@ impl Default for RingConfig {
             cq_entries: 16_384,
             buffers: 1024,
             buffer_bytes: 4096,
+            turn_bytes: 64 << 10,
             spin: Duration::ZERO,
         }
     }

@@ -35,11 +35,11 @@ impl From<Refusal> for io::Error {
 /// # Errors
 /// The first operation that is refused.
 pub fn probe() -> Result<(), Refusal> {
-    if has_seccomp_filter()
-        && let Some(&(operation, _)) = SYSTEM_CALLS.iter().find(|(_, number)| is_fatal(*number))
-    {
-        let error = io::Error::new(io::ErrorKind::PermissionDenied, "the caller is killed");
-        return Err(Refusal { operation, error });
+    if has_seccomp_filter() {
+        for (operation, number) in SYSTEM_CALLS {
+            try_in_child(number)
+                .map_err(|why| Refusal { operation, error: io::Error::new(io::ErrorKind::PermissionDenied, why) })?;
+        }
     }
     let config = RingConfig { entries: 4, cq_entries: 4, ..RingConfig::default() };
     let mut buffers = Buffers::new(1, 1).map_err(|error| Refusal { operation: "mmap", error })?;
@@ -94,8 +94,8 @@ fn has_seccomp_filter() -> bool {
     unsafe { libc::prctl(libc::PR_GET_SECCOMP) != 0 }
 }
 
-/// Whether a system call kills its caller, as systemd's `SystemCallFilter` does by default. A child process tries it.
-fn is_fatal(number: libc::c_long) -> bool {
+/// Fails unless a child process survives the system call. systemd's `SystemCallFilter` kills the caller by default.
+fn try_in_child(number: libc::c_long) -> Result<(), String> {
     // SAFETY: the child makes only system calls, so it needs no lock that another thread may hold. Descriptor or
     // size -1 and null pointers are invalid for all three calls, so they do nothing.
     unsafe {
@@ -107,7 +107,10 @@ fn is_fatal(number: libc::c_long) -> bool {
             libc::_exit(0);
         }
         let mut status = 0;
-        child > 0 && libc::waitpid(child, &raw mut status, 0) == child && libc::WIFSIGNALED(status)
+        if child < 0 || libc::waitpid(child, &raw mut status, 0) != child {
+            return Err(format!("no child process can try it: {}", io::Error::last_os_error()));
+        }
+        if libc::WIFSIGNALED(status) { Err("the caller is killed".into()) } else { Ok(()) }
     }
 }
 

@@ -19,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 fn small_rings() -> impl Iterator<Item = RingConfig> {
     Backend::available().iter().map(|&backend| {
         eprintln!("on {}", backend.name());
-        RingConfig { backend, entries: 64, cq_entries: 256, buffers: 16, buffer_bytes: 512, spin: Duration::ZERO }
+        RingConfig { backend, entries: 64, cq_entries: 256, buffers: 16, buffer_bytes: 512, ..RingConfig::default() }
     })
 }
 

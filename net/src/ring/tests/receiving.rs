@@ -259,3 +259,22 @@ fn an_end_during_a_pause_is_reported_after_the_last_bytes() {
         }
     }
 }
+
+#[test]
+fn on_epoll_a_flood_exceeds_its_share_of_a_turn_and_then_comes_last() {
+    let mut bench = Bench::new(RingConfig { turn_bytes: 5000, ..small_rings().last().expect("epoll") });
+    let mut add = || {
+        let (client, server) = std::os::unix::net::UnixStream::pair().expect("a pair");
+        let slot = bench.ring.add(server.into());
+        bench.ring.recv(slot);
+        (client, slot)
+    };
+    let ((mut flooder, flood), (mut other, quiet)) = (add(), add());
+    flooder.write_all(&pattern(50_000)).expect("write");
+    other.write_all(b"ping").expect("write");
+    bench.turn();
+    assert_eq!((bench.bytes_of(flood).len(), bench.bytes_of(quiet).len()), (16 * 512, 0), "it took every buffer");
+    bench.turn();
+    assert_eq!(bench.bytes_of(quiet), b"ping");
+    bench.until("the rest", |bench| bench.bytes_of(flood) == pattern(50_000));
+}
