@@ -99,8 +99,9 @@ fn forwarded_for(headers: &HeaderMap, peer: Option<SocketAddr>, config: &WsConfi
     if !is_trusted {
         return None;
     }
-    let lines: Vec<&str> =
-        headers.get_all("x-forwarded-for").into_iter().map_while(|line| line.to_str().ok()).collect();
+    // Invalid bytes from the client must not hide what the proxies append after them.
+    let lines: Vec<_> =
+        headers.get_all("x-forwarded-for").iter().map(|line| String::from_utf8_lossy(line.as_bytes())).collect();
     let mut client = None;
     for hop in lines.iter().rev().flat_map(|line| line.rsplit(',')) {
         let Some(address) = parse_hop(hop.trim()) else { break };

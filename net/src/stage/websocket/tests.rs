@@ -186,6 +186,9 @@ fn forwarded_for_is_believed_from_trusted_proxies_only_and_only_as_far_as_they_v
     assert_eq!(client(trust(&["10.0.0.0/8"]), proxy, &["[2001:db8::7]"]), peer("[2001:db8::7]:0"));
     assert_eq!(client(trust(&["10.0.0.0/8"]), proxy, &["1.2.3.4, unknown"]), None, "what follows is not known");
     assert_eq!(client(trust(&["10.0.0.0/8"]), proxy, &[]), None);
+    for not_ascii in [&["127.0.0.1", "é", "203.0.113.7"][..], &["127.0.0.1", "é, 203.0.113.7"]] {
+        assert_eq!(client(trust(&["10.0.0.0/8"]), proxy, not_ascii), peer("203.0.113.7:0"));
+    }
 }
 
 #[test]
