@@ -37,7 +37,9 @@ use bifro_cluster::Underlay;
 use bifro_core::ids::ShardId;
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::ports::Services;
-use bifro_net::broker::{BrokerSettings, Command, Shard, ShardMessage, ShardParts, TenantRegistry};
+use bifro_net::broker::{
+    BrokerParts, BrokerSettings, Command, EventSink, Shard, ShardMessage, ShardParts, TenantRegistry,
+};
 use bifro_net::clock::Clock;
 use bifro_net::cores::{self, Executors, ExecutorsConfig, spawn_executors};
 use bifro_net::limiter::Descriptors;
@@ -365,7 +367,8 @@ fn spawn_shards(
         });
         let (events, beat) = (events.clone(), seed.beat.clone());
         let authenticator = Box::new(auth.for_shard(shard, reply));
-        let (settings, acl, tenants, storage) = (settings.clone(), acl.clone(), tenants.clone(), storage.clone());
+        let (settings, authorizer, tenants, storage) =
+            (settings.clone(), acl.clone(), tenants.clone(), storage.clone());
         async move {
             let ShardSeed { mesh, inlet, listeners, metrics, links, .. } = seed;
             let (thread, bell) = (std::thread::current(), mesh.bell());
@@ -376,16 +379,10 @@ fn spawn_shards(
             });
             let Some(services) = storage.services(shard, metrics.clone(), wake, clock.now(), &tenants) else { return };
             let ring = Ring::new(ring).unwrap_or_else(|error| panic!("the network ring cannot be made: {error}"));
+            let events: EventSink = Arc::new(move |event| events.log_event(shard.index(), event));
             let shard = Shard::new(ShardParts {
-                shard,
-                settings,
-                metrics,
+                broker: BrokerParts { shard, settings, metrics, events, services, authenticator, authorizer, tenants },
                 beat: Box::new(move || beat.beat()),
-                events: Arc::new(move |event| events.log_event(shard.index(), event)),
-                services,
-                authenticator,
-                authorizer: acl,
-                tenants,
                 mesh,
                 inlet,
                 links,

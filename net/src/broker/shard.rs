@@ -7,7 +7,7 @@
 
 use super::clients::conn::{PauseReasons, RingOp};
 use super::uplinks::Uplinks;
-use super::{Broker, BrokerParts, BrokerSettings, Command, EventSink, ShardMessage, TenantRegistry};
+use super::{Broker, BrokerParts, Command, ShardMessage};
 use crate::clock::Clock;
 use crate::links::{Hello, Links};
 use crate::mesh::{Inlet, MeshEnd};
@@ -15,8 +15,6 @@ use crate::ring::{BufferId, Event as RingEvent, Ring};
 use crate::stage::proxy::ProxyError;
 use bifro_core::event::{Event, EventKind, Setting, Stranger};
 use bifro_core::ids::{ShardId, Slot};
-use bifro_core::metrics::ShardMetrics;
-use bifro_core::plugin::{Authenticator, Authorizer};
 use bifro_core::ports::Services;
 use bifro_core::time::{Instant, earlier};
 use std::collections::VecDeque;
@@ -60,24 +58,10 @@ const UPLINKS: u16 = 0;
 
 /// The inputs of [`Shard::new`].
 pub struct ShardParts<S: Services> {
-    /// The shard's id.
-    pub shard: ShardId,
-    /// Settings.
-    pub settings: Arc<BrokerSettings>,
-    /// Its metric cells.
-    pub metrics: Arc<ShardMetrics>,
-    /// Called in each turn to signal liveness.
+    /// The parts of its broker.
+    pub broker: BrokerParts<S>,
+    /// Called in each turn, to show that the shard is alive.
     pub beat: Box<dyn Fn()>,
-    /// Where events go.
-    pub events: EventSink,
-    /// Its end of the services.
-    pub services: S,
-    /// Its authentication chain.
-    pub authenticator: Box<dyn Authenticator>,
-    /// Answers permission questions.
-    pub authorizer: Arc<dyn Authorizer>,
-    /// All tenants.
-    pub tenants: Arc<TenantRegistry>,
     /// Its end of the mesh.
     pub mesh: MeshEnd<ShardMessage<S::Message>>,
     /// Commands from other threads.
@@ -147,16 +131,6 @@ impl<S: Services> Shard<S> {
     pub fn new(parts: ShardParts<S>) -> io::Result<Self> {
         let now = parts.clock.now();
         let mut ring = parts.ring;
-        let broker = BrokerParts {
-            shard: parts.shard,
-            settings: parts.settings,
-            metrics: parts.metrics,
-            events: parts.events,
-            services: parts.services,
-            authenticator: parts.authenticator,
-            authorizer: parts.authorizer,
-            tenants: parts.tenants,
-        };
         let uplinks = parts.links.map(|(links, me)| Uplinks::new(links, me));
         if let Some(uplinks) = &uplinks {
             ring.watch(uplinks.transport().as_fd(), UPLINKS)?;
@@ -164,7 +138,7 @@ impl<S: Services> Shard<S> {
         parts.mesh.set_waker(ring.waker());
         parts.inlet.attach(parts.mesh.bell());
         Ok(Self {
-            broker: Broker::new(broker, now),
+            broker: Broker::new(parts.broker, now),
             ring,
             mesh: parts.mesh,
             uplinks,
