@@ -278,7 +278,8 @@ impl Agent {
     pub(crate) async fn run(&mut self, seeds: Vec<String>, inputs: Inputs) {
         let Inputs { mut messages, mut asked, mut persisted, mut answered, mut leave_requested } = inputs;
         let (resolved, mut addresses) = mpsc::channel(1);
-        tokio::spawn(look_up(seeds, resolved));
+        let metrics = self.metrics.clone();
+        tokio::spawn(look_up(seeds, resolved, move || metrics.addresses_lost.read() > 0));
         let mut health_check = interval(HEALTH_INTERVAL);
         health_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut leaving: Option<Instant> = None;

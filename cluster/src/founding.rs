@@ -161,7 +161,7 @@ impl Founder {
     /// Runs until the cluster is known.
     async fn found(&mut self, questions: &mut mpsc::Receiver<Asked>) -> Result<(), FoundingError> {
         let (resolved, mut addresses) = mpsc::channel(1);
-        tokio::spawn(look_up(self.seeds.iter().map(|place| place.name.clone()).collect(), resolved));
+        tokio::spawn(look_up(self.seeds.iter().map(|place| place.name.clone()).collect(), resolved, || true));
         let mut warning = interval_at(TokioInstant::now() + FIRST_WARNING, WARNING_INTERVAL);
         warning.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while self.done.is_some() {
@@ -301,7 +301,7 @@ impl Founder {
             )
         } else {
             format!(
-                "waiting for the seeds to create the cluster, which this node, being none of them, cannot: heard {reachable} of {seeds}; \
+                "waiting for the seeds to create the cluster (no seed's address leads to this node so far): heard {reachable} of {seeds}; \
                  not heard: {missing}; start them, or see that UDP reaches them"
             )
         };

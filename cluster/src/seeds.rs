@@ -8,13 +8,17 @@ use tokio::time::{sleep, timeout};
 
 /// How often the names are looked up.
 const INTERVAL: Duration = Duration::from_secs(30);
-/// The interval while a name does not resolve. Its host may just be starting.
-const INTERVAL_UNRESOLVED: Duration = Duration::from_secs(5);
+/// The interval while a name does not resolve or a node does not answer. It may be starting, at a new address.
+const INTERVAL_MISSING: Duration = Duration::from_secs(2);
 /// How long a look-up may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sends the seeds' addresses whenever they change, until the receiver is dropped.
-pub(crate) async fn look_up(seeds: Vec<String>, resolved: mpsc::Sender<Vec<Vec<SocketAddr>>>) {
+pub(crate) async fn look_up(
+    seeds: Vec<String>,
+    resolved: mpsc::Sender<Vec<Vec<SocketAddr>>>,
+    is_node_missing: impl Fn() -> bool,
+) {
     let (mut before, repeats) = (None, Repeats::default());
     while !resolved.is_closed() {
         let mut addresses = Vec::new();
@@ -35,13 +39,18 @@ pub(crate) async fn look_up(seeds: Vec<String>, resolved: mpsc::Sender<Vec<Vec<S
                 }
             });
         }
-        let interval = if addresses.iter().any(Vec::is_empty) { INTERVAL_UNRESOLVED } else { INTERVAL };
+        let is_unresolved = addresses.iter().any(Vec::is_empty);
         if before.as_ref() != Some(&addresses) {
             before = Some(addresses.clone());
             if resolved.send(addresses).await.is_err() {
                 return;
             }
         }
-        sleep(interval).await;
+        for _ in 0..INTERVAL.as_secs() / INTERVAL_MISSING.as_secs() {
+            sleep(INTERVAL_MISSING).await;
+            if is_unresolved || is_node_missing() {
+                break;
+            }
+        }
     }
 }
