@@ -239,13 +239,18 @@ impl Inner {
     }
 
     /// Refuses before anything is written.
-    fn check_room(&self, bytes: usize, reserve_bytes: u64) -> Result<(), KvError> {
+    pub(super) fn check_room(&self, bytes: usize, reserve_bytes: u64) -> Result<(), KvError> {
         room::check(&self.path, bytes as u64, reserve_bytes)
     }
 
     /// Commits the batch and points the catalog at `place`, durably. The catalog record comes last in its batch, and
     /// the batch is synced before any other write. [`journal`] relies on both to distinguish a torn write from damage.
-    fn commit_place(&self, space: SpaceId, place: Place, mut batch: fjall::OwnedWriteBatch) -> Result<(), KvError> {
+    pub(super) fn commit_place(
+        &self,
+        space: SpaceId,
+        place: Place,
+        mut batch: fjall::OwnedWriteBatch,
+    ) -> Result<(), KvError> {
         let sealed = record::seal_state(space, place.generation, &place.state);
         batch.insert(&self.catalog, space.0.to_be_bytes(), sealed);
         batch.durability(Some(PersistMode::SyncAll)).commit().map_err(complaint::failed)?;

@@ -8,7 +8,7 @@
 use super::complaint;
 use super::error::KvError;
 use super::fjall_base::{Inner, Place};
-use fjall::{AbstractTree, PersistMode};
+use fjall::{AbstractTree, Keyspace, PersistMode};
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use std::time::Duration;
 /// Limit on queued flushes. The worker's queue has 1,000 slots, shared with compactions, and the worker itself blocks
 /// when it is full.
 const WAITING_MAX: usize = 320;
-/// How often a full flush queue is polled.
+/// How often the worker is polled.
 const POLL: Duration = Duration::from_millis(5);
 
 /// What a change takes in the journal beside its key and value.
@@ -41,12 +41,27 @@ impl Inner {
             if keyspace.tree.active_memtable().size() <= above_bytes {
                 continue;
             }
-            while self.database.outstanding_flushes() >= WAITING_MAX {
-                // Fails if the worker has ended.
-                self.database.persist(PersistMode::Buffer).map_err(complaint::failed)?;
-                std::thread::sleep(POLL);
-            }
-            keyspace.rotate_memtable().map_err(complaint::failed)?;
+            self.schedule_flush(keyspace)?;
+        }
+        Ok(())
+    }
+
+    /// Returns when all that was written to `keyspace` is in its tables.
+    pub(super) fn flush_and_wait(&self, keyspace: &Keyspace) -> Result<(), KvError> {
+        self.schedule_flush(keyspace)?;
+        self.wait_for_worker(|| keyspace.sealed_memtable_count() == 0)
+    }
+
+    fn schedule_flush(&self, keyspace: &Keyspace) -> Result<(), KvError> {
+        self.wait_for_worker(|| self.database.outstanding_flushes() < WAITING_MAX)?;
+        keyspace.rotate_memtable().map(drop).map_err(complaint::failed)
+    }
+
+    fn wait_for_worker(&self, is_done: impl Fn() -> bool) -> Result<(), KvError> {
+        while !is_done() {
+            // Fails if the worker has ended.
+            self.database.persist(PersistMode::Buffer).map_err(complaint::failed)?;
+            std::thread::sleep(POLL);
         }
         Ok(())
     }

@@ -2,25 +2,22 @@
 //!
 //! Deleted data stays in fjall's tables until more is written to the same space. A journal stays until every space that
 //! wrote to it has filled and flushed its memtable. So an emptied node would keep all it ever held. If an idle space
-//! has little live data, that data is copied to a keyspace of the next generation, like an installed snapshot, and the
-//! old keyspace is deleted. Memtables of idle spaces are flushed when they pin an old journal.
+//! has little live data, its tables are compacted. Memtables of idle spaces are flushed when they pin an old journal.
 
-use super::base::{KvBase, Scan, SpaceId};
+use super::base::SpaceId;
+use super::complaint;
 use super::error::KvError;
 use super::fjall_base::{FjallBase, Inner, Place, classify};
 use fjall::{AbstractTree, Keyspace};
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
-/// Bytes in tables and memtables below which nothing is moved. Every move makes fjall (3.1) rewrite its tree of
-/// keyspace names and keep the old copy while it runs: over half a megabyte with 256 ranges.
-const HELD_BYTES_MIN: u64 = 4 << 20;
-/// Live data is moved if the space holds at least this many times as much.
+/// Bytes in tables and memtables below which a compaction is not worth its syncs: 32 MiB in 256 ranges.
+const HELD_BYTES_MIN: u64 = 128 << 10;
+/// A space is compacted if it holds at least this many times its live data.
 const LEFT_SHARE: u64 = 4;
-/// Limit on the live data moved, because checkpoints of other spaces wait meanwhile.
-const MOVED_BYTES_MAX: u64 = 64 << 20;
-/// Bytes moved at a time.
-const PIECE_BYTES: usize = 1 << 20;
+/// Limit on the live data that is rewritten, because checkpoints of other spaces wait meanwhile.
+const LIVE_BYTES_MAX: u64 = 64 << 20;
 /// A larger memtable of an idle space is always flushed, to free its memory.
 const MEMTABLE_BYTES_MAX: u64 = 1 << 20;
 
@@ -36,7 +33,7 @@ impl Inner {
     /// Has a keyspace's folder removed as soon as nobody reads it.
     pub(super) fn delete(&self, keyspace: Keyspace) -> Result<(), KvError> {
         self.deleted.lock().unwrap_or_else(PoisonError::into_inner).push(keyspace.tree.clone());
-        self.database.delete_keyspace(keyspace).map_err(super::complaint::failed)
+        self.database.delete_keyspace(keyspace).map_err(complaint::failed)
     }
 
     /// Closes the files of removed folders. fjall leaves them in its cache of open files, where they keep their room on
@@ -55,40 +52,49 @@ impl Inner {
 impl FjallBase {
     /// Runs on the committer thread, after the checkpoint of an idle space.
     pub(super) fn reclaim(&self, space: SpaceId) -> Result<(), KvError> {
-        match self.move_live_data(space) {
+        match self.compact(space) {
             // The checkpoint is durable, so the data can stay where it is. A later read reports any corruption.
             Err(KvError::Corrupt { .. } | KvError::NoSpace { .. }) | Ok(()) => self.flush_resting(),
             Err(error) => Err(error),
         }
     }
 
-    fn move_live_data(&self, space: SpaceId) -> Result<(), KvError> {
+    fn compact(&self, space: SpaceId) -> Result<(), KvError> {
         let Some(place) = self.inner.place(space) else { return Ok(()) };
         let held = held_bytes(&place.data);
-        if held < HELD_BYTES_MIN || !self.is_little_left(space, &place, (held / LEFT_SHARE).min(MOVED_BYTES_MAX))? {
+        let live_max = (held / LEFT_SHARE).min(LIVE_BYTES_MAX);
+        if held < HELD_BYTES_MIN {
             return Ok(());
         }
-        let mut install = self.install(space)?;
-        let mut scan = Scan { from: Vec::new(), to: None, limit: usize::MAX, bytes_max: PIECE_BYTES };
-        loop {
-            let page = self.scan(space, &scan)?;
-            install.add(&page.pairs)?;
-            match page.next {
-                Some(next) => scan.from = next,
-                None => break,
-            }
-        }
-        install.finish(place.state.applied, &place.state.meta)?;
+        let Some(live) = self.live_bytes(space, &place, live_max)? else { return Ok(()) };
+        self.inner.check_room(live as usize, self.inner.config.reserve_bytes)?;
+        self.inner.flush_and_wait(&place.data)?;
+        place.data.major_compact().map_err(|error| classify(space, b"", error))?;
+        place.scanned_len.store(0, Ordering::Relaxed);
+        self.touch(space, &place)?;
         tracing::debug!(%space, held, "the base gives back what a space held");
         Ok(())
     }
 
-    /// Whether the live data is at most `bytes_max`. The scan also reads all deleted data, so after a negative result
+    /// Flushes a write that changes nothing. fjall (3.1) keeps a journal until the space's tables have an entry as new
+    /// as the journal's last, and a compaction may have dropped that entry. The flush also deletes replaced tables.
+    fn touch(&self, space: SpaceId, place: &Place) -> Result<(), KvError> {
+        const KEY: &[u8] = &[0];
+        let mut batch = self.inner.database.batch();
+        match place.data.get(KEY).map_err(|error| classify(space, KEY, error))? {
+            Some(sealed) => batch.insert(&place.data, KEY, sealed),
+            None => batch.remove(&place.data, KEY),
+        }
+        self.inner.commit_place(space, place.clone(), batch)?;
+        self.inner.flush_and_wait(&place.data)
+    }
+
+    /// The size of the live data, if it is at most `bytes_max`. The scan also reads all deleted data, so after `None`
     /// it is repeated only when the keyspace's length has changed by an eighth.
-    fn is_little_left(&self, space: SpaceId, place: &Place, bytes_max: u64) -> Result<bool, KvError> {
+    fn live_bytes(&self, space: SpaceId, place: &Place, bytes_max: u64) -> Result<Option<u64>, KvError> {
         let (written, scanned_len) = (place.data.approximate_len(), place.scanned_len.load(Ordering::Relaxed));
         if scanned_len > 0 && written.abs_diff(scanned_len) <= scanned_len / 8 {
-            return Ok(false);
+            return Ok(None);
         }
         let mut left = 0;
         for guard in place.data.iter() {
@@ -96,10 +102,10 @@ impl FjallBase {
             left += (key.len() + value.len()) as u64;
             if left > bytes_max {
                 place.scanned_len.store(written, Ordering::Relaxed);
-                return Ok(false);
+                return Ok(None);
             }
         }
-        Ok(true)
+        Ok(Some(left))
     }
 
     /// Flushes idle memtables that are large or may pin an old journal.

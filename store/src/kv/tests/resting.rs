@@ -68,6 +68,26 @@ fn an_emptied_space_gives_back_all_but_what_is_left() {
     assert_eq!(base.scan(SPACE, &all).expect("read").pairs, left);
 }
 
+#[test]
+fn a_small_space_is_compacted_in_place_and_pins_no_journal() {
+    use fjall::AbstractTree;
+    let dir = tempfile::tempdir().expect("a directory");
+    let base = fjall(dir.path());
+    commit(&base, 0..10, Some(&[7; 100_000]), 1, false);
+    assert!(held(&base) > 1_000_000);
+    commit(&base, 0..10, None, 2, false);
+    let data = base.inner.place(SPACE).expect("there").data;
+    let deletion = data.tree.get_highest_seqno();
+    commit(&base, 0..0, None, 2, true);
+    let tables = std::fs::read_dir(data.path().join("tables")).expect("the keyspace stays");
+    let on_disk: u64 = tables.filter_map(|table| table.ok()?.metadata().ok()).map(|table| table.len()).sum();
+    assert!(on_disk < 10_000, "{on_disk} bytes of tables");
+    assert!(data.tree.get_highest_persisted_seqno() >= deletion, "fjall would keep the journal");
+    drop((data, base));
+    let all = Scan { from: Vec::new(), to: None, limit: 10, bytes_max: usize::MAX };
+    assert_eq!(fjall(dir.path()).scan(SPACE, &all).expect("read").pairs, []);
+}
+
 fn flushing_at(dir: &std::path::Path, journal_bytes: u64) -> FjallBase {
     let data = crate::data_dir::DataDir::open(dir).expect("a data directory");
     FjallBase::open(&data, FjallConfig { journal_bytes, reserve_bytes: 0, ..FjallConfig::default() }).expect("it opens")

@@ -44,8 +44,7 @@ fn config(site: &Site<'_>) -> StoreConfig {
 
 impl<'a> Backlog<'a> {
     fn queue(site: &Site<'a>, rng: &mut Prng) -> Checked<Self> {
-        // The base does not reclaim a range that holds less than 4 MiB.
-        let ranges = 2 + rng.below(3) as usize;
+        let ranges = 2 << rng.below(5);
         let sessions: Vec<_> = (0..ranges).map(|_| noise(rng, 100)).collect();
         let mut rig = Rig::start(site, config(site), ranges)?;
         sessions.iter().enumerate().try_for_each(|(range, session)| rig.put(range, MESSAGES, session))?;
