@@ -9,6 +9,9 @@ use std::collections::BTreeMap;
 /// Lines of a file at most.
 const FILE_LINES_MAX: usize = 700;
 
+/// `max_width` of rustfmt.toml.
+const COLUMNS_MAX: usize = 120;
+
 /// Lines of a function at most.
 const FUNCTION_LINES_MAX: usize = 100;
 
@@ -115,6 +118,18 @@ fn files_stay_small() {
     };
     assert_none(&above(FILE_LINES_MAX), "files must be split");
     assert_ratchet(&above(FILE_LINES_TARGET), LONG_FILES, "files above the target");
+}
+
+/// rustfmt wraps only code.
+#[test]
+fn comments_fit_the_line() {
+    let mut found = Vec::new();
+    for source in rust_files() {
+        let is_long = |line: &str| line.trim_start().starts_with("//") && line.chars().count() > COLUMNS_MAX;
+        let long = source.text.lines().zip(1..).filter(|(line, _)| is_long(line));
+        found.extend(long.map(|(_, number)| format!("{}:{number}", source.path)));
+    }
+    assert_none(&found, "comments must be wrapped");
 }
 
 /// Name and length of every function, by the layout rustfmt gives them.

@@ -172,7 +172,8 @@ fn a_filter_beyond_the_permissions_delivers_what_is_permitted_or_is_refused() {
     assert_eq!(late.subscribe("#", QoS::AtLeastOnce), 0x87);
 }
 
-/// A 3.x client cannot be told; its message is acknowledged and dropped, its filter refused with 0x80 or, in 3.1, QoS 0.
+/// A 3.x client cannot be told; its message is acknowledged and dropped, its filter refused with 0x80 or, in 3.1, QoS
+/// 0.
 #[test]
 fn older_clients_are_denied_in_their_own_words() {
     let broker = broker();

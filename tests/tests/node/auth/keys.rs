@@ -1,4 +1,5 @@
-//! Signed tokens and the keys to check them with, made here with `ring`, not with the library the broker checks them with.
+//! Signed tokens and the keys to check them with, made here with `ring`, not with the library the broker checks them
+//! with.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

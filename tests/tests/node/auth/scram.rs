@@ -139,7 +139,8 @@ fn both_sides_prove_that_they_know_the_password() {
     client.disconnect();
 }
 
-/// [MQTT5-4.12.0-4] The unknown user gets as far as the known one with a wrong password, so that nobody learns who exists.
+/// [MQTT5-4.12.0-4] The unknown user gets as far as the known one with a wrong password, so that nobody learns who
+/// exists.
 #[test]
 fn wrong_passwords_and_unknown_users_fail_alike() {
     let broker = broker();

@@ -58,7 +58,8 @@ fn the_service_allows_denies_or_leaves_it_to_the_next() {
     assert_eq!(service.asked_about("allowed").len(), asked + 1, "other credentials are another question");
 }
 
-/// Fail closed: whatever is not a clear yes is a no, and never goes to the next provider, which would admit anybody here.
+/// Fail closed: whatever is not a clear yes is a no, and never goes to the next provider, which would admit anybody
+/// here.
 #[test]
 fn a_service_in_trouble_admits_nobody() {
     let service = Server::start();

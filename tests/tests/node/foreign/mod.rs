@@ -1,5 +1,5 @@
-//! Clients of other houses against one node that listens on everything it can: mosquitto's tools, paho-mqtt, MQTT.js and
-//! rumqttc, each with the protocol versions and transports it knows.
+//! Clients of other houses against one node that listens on everything it can: mosquitto's tools, paho-mqtt, MQTT.js
+//! and rumqttc, each with the protocol versions and transports it knows.
 //!
 //! | client | 3.1 | 3.1.1 | 5.0 | TCP | TLS | mTLS | WS | WSS | Unix |
 //! |---|---|---|---|---|---|---|---|---|---|

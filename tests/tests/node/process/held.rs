@@ -1,5 +1,5 @@
-//! A shard whose thread is not run for a while, as on a crowded host or in a paused container, goes on when it is let. Here the thread is
-//! held on purpose, at each of its system calls in turn.
+//! A shard whose thread is not run for a while, as on a crowded host or in a paused container, goes on when it is let.
+//! Here the thread is held on purpose, at each of its system calls in turn.
 
 use bifro_core::client::Version;
 use bifro_mqtt::packet::Packet;

@@ -42,7 +42,8 @@ fn a_limit_is_named_with_its_line() {
     assert!(decided_by.ends_with(&format!("node.toml:{at}: listener[0].connections_max")), "{decided_by}");
 }
 
-/// Enough to pass any limit of 1: clients of both kinds subscribe, before and after messages are published and retained.
+/// Enough to pass any limit of 1: clients of both kinds subscribe, before and after messages are published and
+/// retained.
 fn do_a_bit_of_everything(broker: &Broker) {
     let subscriber = |id: &str, clean, filter: &str| {
         let options = ConnectOptions { clean, ..ConnectOptions::new(Version::V311, id) };
@@ -102,7 +103,8 @@ fn a_message_that_is_not_retained_and_a_will_that_is_refused_name_what_has_decid
     assert!(line["decided_by"].as_str().is_some_and(|rule| rule.contains("acl:2")), "{line}");
 }
 
-/// The log of a node that stores messages has to open its next file, and whoever supervises it has to see that it lives.
+/// The log of a node that stores messages has to open its next file, and whoever supervises it has to see that it
+/// lives.
 #[test]
 fn without_descriptors_clients_wait_and_the_node_goes_on() {
     let limited = ["sh", "-c", "ulimit -n 400 && exec \"$0\" \"$@\""];

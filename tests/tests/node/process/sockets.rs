@@ -34,7 +34,8 @@ fn a_unix_socket_is_as_private_as_its_mode_and_replaced_after_a_crash() {
     for client in &mut clients {
         client.recv_publish();
     }
-    // A crash leaves the file behind; the next start replaces it, and gets the port as soon as the kernel lets go of it.
+    // A crash leaves the file behind; the next start replaces it, and gets the port as soon as the kernel lets go of
+    // it.
     let address = broker.tcp();
     broker.signal(libc::SIGKILL);
     broker.wait(bifro_tests::PATIENCE);

@@ -1,5 +1,5 @@
-//! Pairs of clients that publish to each other without a break, over TCP and TLS, in every version of the protocol. Each
-//! message is numbered and acknowledged, so that a lost one, one out of order and a dropped connection all show.
+//! Pairs of clients that publish to each other without a break, over TCP and TLS, in every version of the protocol.
+//! Each message is numbered and acknowledged, so that a lost one, one out of order and a dropped connection all show.
 
 use super::site::Site;
 use bifro_core::client::Version;

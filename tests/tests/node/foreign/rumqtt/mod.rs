@@ -180,7 +180,8 @@ fn rumqttc_over_websocket() {
     all_scenarios(&["ws", "wss"]);
 }
 
-/// Request and response, with everything an MQTT 5 message can carry. [MQTT5-3.3.2-15] [MQTT5-3.3.2-16] [MQTT5-3.3.2-18]
+/// Request and response, with everything an MQTT 5 message can carry. [MQTT5-3.3.2-15] [MQTT5-3.3.2-16]
+/// [MQTT5-3.3.2-18]
 #[test]
 fn rumqttc_requests_and_is_answered() {
     let stand = Stand::start();
