@@ -108,12 +108,12 @@ class StatefulSet:
         time.sleep(self.spec["minReadySeconds"])
         wait_for("all pods to be ready", lambda: all(pod.passes(spec, "readinessProbe") for pod in self.pods))
 
-    def reconcile(self):
+    def reconcile(self, stale_names=False):
         """Creates the missing pods, each with a new address, and deletes those beyond `replicas`."""
         replicas = self.spec["replicas"]
         missing = [pod for ordinal in range(replicas) if not (pod := Pod(self.state, ordinal)).address]
         surplus = [pod for pod in reversed(self.pods) if pod.ordinal >= replicas]
-        if not self.pods:
+        if not self.pods and not stale_names:
             self._publish_names()
         for action, pods in ((self._create, missing), (self.delete, surplus)):
             if self.spec["podManagementPolicy"] == "OrderedReady":

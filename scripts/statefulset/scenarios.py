@@ -31,6 +31,15 @@ def swap_two_addresses(release):
     release.reconcile()
 
 
+def move_all_behind_stale_names(release):
+    release.delete(release.pods, force=True)
+    begin = time.monotonic()
+    release.reconcile(stale_names=True)
+    wait_for("a whole cluster", lambda: all(is_whole(pod, len(release.pods)) for pod in release.pods))
+    if time.monotonic() - begin > 25:
+        raise RuntimeError("the pods waited for the regular look-up of their seeds")
+
+
 def lose_one_volume(release):
     pod = release.pods[0]
     release.delete([pod], force=True)
@@ -66,6 +75,7 @@ SCENARIOS = {
     "ordered": ("podManagementPolicy=OrderedReady", RESTARTS),
     "drain": ("replicas=4,shutdown.drain=true,shutdown.drainSeconds=15", RESTARTS),
     "accidents": ("config.cluster.eviction_grace_s=5", [swap_two_addresses, lose_one_volume, rolling_update]),
+    "dns": ("replicas=3", [move_all_behind_stale_names]),
     "scale": ("replicas=1,cluster.seeds=1", [scale_up_to_four, drain_one_and_scale_down, rolling_update]),
 }
 
