@@ -147,6 +147,11 @@ pub trait KvBase: Send + Sync {
         Ok(())
     }
 
+    /// Whether the last idle commit had to leave deleted data in place, so that another is needed.
+    fn is_reclaim_postponed(&self, _space: SpaceId) -> bool {
+        false
+    }
+
     /// Removes a space, durably. Removing what is not there is fine.
     ///
     /// # Errors

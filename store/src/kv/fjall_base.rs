@@ -22,7 +22,7 @@ use std::collections::{HashMap, HashSet};
 use std::io;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 /// Settings of the base.
@@ -70,7 +70,7 @@ pub fn files_cached(descriptors: u64) -> usize {
 }
 
 /// Divides the reserve for the checkpoint of an idle space, which frees more than it writes.
-const RESTING_RESERVE: u64 = 4;
+pub(super) const RESTING_RESERVE: u64 = 4;
 
 /// Where a space's data is.
 #[derive(Clone)]
@@ -82,6 +82,8 @@ pub(super) struct Place {
     pub(super) rests: bool,
     /// The keyspace's length when a scan last found too much live data to reclaim it.
     pub(super) scanned_len: Arc<AtomicUsize>,
+    /// An open view or a lack of room has prevented a compaction.
+    pub(super) is_reclaim_postponed: Arc<AtomicBool>,
 }
 
 pub(super) struct Inner {
@@ -95,6 +97,8 @@ pub(super) struct Inner {
     next_generation: AtomicU64,
     /// Trees of deleted keyspaces that may still have files open.
     pub(super) deleted: Mutex<Vec<AnyTree>>,
+    /// Each open view holds a clone.
+    pub(super) views: Arc<()>,
 }
 
 /// The base. Clones are the same base.
@@ -169,6 +173,7 @@ impl FjallBase {
             journaled,
             places: RwLock::default(),
             deleted: Mutex::default(),
+            views: Arc::default(),
             next_generation: AtomicU64::new(1),
         };
         inner.recover()?;
@@ -178,7 +183,7 @@ impl FjallBase {
 
 impl Place {
     fn new(generation: u64, data: Keyspace, state: SpaceState) -> Self {
-        Self { generation, data, state, rests: true, scanned_len: Arc::default() }
+        Self { generation, data, state, rests: true, scanned_len: Arc::default(), is_reclaim_postponed: Arc::default() }
     }
 }
 
@@ -287,6 +292,7 @@ fn bounds(scan: &Scan) -> (Bound<&[u8]>, Bound<&[u8]>) {
 struct FjallView {
     space: SpaceId,
     snapshot: Snapshot,
+    _open: Arc<()>,
     data: Keyspace,
     state: SpaceState,
 }
@@ -357,6 +363,10 @@ impl KvBase for FjallBase {
         if commit.rests { self.reclaim(space) } else { Ok(()) }
     }
 
+    fn is_reclaim_postponed(&self, space: SpaceId) -> bool {
+        self.inner.place(space).is_some_and(|place| place.is_reclaim_postponed.load(Ordering::Relaxed))
+    }
+
     fn check(&self) -> Result<(), KvError> {
         self.inner.close_deleted();
         self.inner.database.persist(PersistMode::Buffer).map_err(complaint::failed)
@@ -370,7 +380,7 @@ impl KvBase for FjallBase {
         // An install may have finished since the snapshot, which then shows data that is being deleted.
         let place = self.inner.place(space).filter(|place| place.generation == generation);
         let data = place.ok_or(KvError::NoSuchSpace(space))?.data;
-        Ok(Box::new(FjallView { space, snapshot, data, state }))
+        Ok(Box::new(FjallView { space, snapshot, _open: self.inner.views.clone(), data, state }))
     }
 
     fn install(&self, space: SpaceId) -> Result<Box<dyn KvInstall>, KvError> {

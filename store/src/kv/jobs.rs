@@ -68,7 +68,7 @@ pub(super) type RequestedView = (u64, Box<dyn KvView>);
 pub(super) enum Answer {
     Got { request: u64, result: Result<Option<Box<[u8]>>, KvError> },
     Scanned { request: u64, result: Result<Page, KvError> },
-    Committed { result: Result<Option<RequestedView>, KvError>, took: Duration },
+    Committed { result: Result<Option<RequestedView>, KvError>, took: Duration, is_rested: bool },
     Dropped { result: Result<(), KvError> },
     Transfer(Transfer),
 }
@@ -98,7 +98,8 @@ impl Job {
                     seen = commits.fetch_add(1, Ordering::AcqRel) + 1;
                 }
                 let view = |()| guarded(|| view.map(|request| Ok((request, base.view(space)?))).transpose());
-                Answer::Committed { result: result.and_then(view), took: started.elapsed() }
+                let is_rested = rests && !base.is_reclaim_postponed(space);
+                Answer::Committed { result: result.and_then(view), took: started.elapsed(), is_rested }
             }
             Work::Drop => Answer::Dropped { result: guarded(|| base.drop_space(space)) },
             Work::ReadSnapshot { request, mut snapshot, from, bytes_max } => {

@@ -7,10 +7,10 @@
 use super::base::SpaceId;
 use super::complaint;
 use super::error::KvError;
-use super::fjall_base::{FjallBase, Inner, Place, classify};
+use super::fjall_base::{FjallBase, Inner, Place, RESTING_RESERVE, classify};
 use fjall::{AbstractTree, Keyspace};
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
 
 /// Bytes in tables and memtables below which a compaction is not worth its syncs: 32 MiB in 256 ranges.
 const HELD_BYTES_MIN: u64 = 128 << 10;
@@ -54,20 +54,28 @@ impl FjallBase {
     pub(super) fn reclaim(&self, space: SpaceId) -> Result<(), KvError> {
         match self.compact(space) {
             // The checkpoint is durable, so the data can stay where it is. A later read reports any corruption.
-            Err(KvError::Corrupt { .. } | KvError::NoSpace { .. }) | Ok(()) => self.flush_resting(),
+            Err(KvError::Corrupt { .. }) | Ok(()) => self.flush_resting(),
             Err(error) => Err(error),
         }
     }
 
     fn compact(&self, space: SpaceId) -> Result<(), KvError> {
         let Some(place) = self.inner.place(space) else { return Ok(()) };
+        place.is_reclaim_postponed.store(false, Ordering::Relaxed);
         let held = held_bytes(&place.data);
         let live_max = (held / LEFT_SHARE).min(LIVE_BYTES_MAX);
         if held < HELD_BYTES_MIN {
             return Ok(());
         }
         let Some(live) = self.live_bytes(space, &place, live_max)? else { return Ok(()) };
-        self.inner.check_room(live as usize, self.inner.config.reserve_bytes)?;
+        // While a view of any space is open, a compaction would copy the deleted data instead of dropping it.
+        let has_views = Arc::strong_count(&self.inner.views) > 1;
+        let reserve = self.inner.config.reserve_bytes / RESTING_RESERVE;
+        let unflushed = place.data.tree.active_memtable().size();
+        if has_views || self.inner.check_room((live + unflushed) as usize, reserve).is_err() {
+            place.is_reclaim_postponed.store(true, Ordering::Relaxed);
+            return Ok(());
+        }
         self.inner.flush_and_wait(&place.data)?;
         place.data.major_compact().map_err(|error| classify(space, b"", error))?;
         place.scanned_len.store(0, Ordering::Relaxed);

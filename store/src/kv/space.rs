@@ -94,8 +94,6 @@ struct Frozen {
     applied: u64,
     meta: Arc<[u8]>,
     is_running: bool,
-    /// The base reclaims storage after this checkpoint.
-    rests: bool,
 }
 
 /// A read that waits for the base.
@@ -324,9 +322,9 @@ impl KvSpace {
         let (active, applied) = (&mut self.active, self.applied);
         let frozen = self.frozen.get_or_insert_with(|| {
             let overlay = Arc::new(std::mem::take(active));
-            Frozen { overlay, applied, meta: meta.into(), is_running: true, rests }
+            Frozen { overlay, applied, meta: meta.into(), is_running: true }
         });
-        (frozen.is_running, frozen.rests) = (true, rests);
+        frozen.is_running = true;
         let (overlay, applied, meta) = (frozen.overlay.clone(), frozen.applied, frozen.meta.clone());
         self.push(Work::Commit { overlay, applied, meta, rests, view });
         true
@@ -342,7 +340,8 @@ impl KvSpace {
         match done.answer {
             Answer::Got { request, result } => self.complete_get(request, result, is_stale),
             Answer::Scanned { request, result } => self.complete_scan(request, result, is_stale),
-            Answer::Committed { result, took } => {
+            Answer::Committed { result, took, is_rested } => {
+                self.is_rested = is_rested && result.is_ok();
                 self.metrics.kv_checkpoint_micros.add(took.as_micros() as u64);
                 self.complete_commit(result, done.commits)
             }
@@ -404,8 +403,7 @@ impl KvSpace {
                 return Outcome::Failed { request: None, error };
             }
         };
-        let Frozen { overlay, applied, meta, rests, .. } = self.frozen.take().expect("just seen");
-        self.is_rested = rests;
+        let Frozen { overlay, applied, meta, .. } = self.frozen.take().expect("just seen");
         self.commits_seen = commits;
         self.base.is_inhabited |= overlay.range(b"", None).any(|(_, value)| value.is_some());
         self.base.applied = applied;

@@ -50,10 +50,13 @@ fn an_emptied_space_gives_back_all_but_what_is_left() {
     commit(&base, 3..800, None, 8, false);
     assert!(held(&base) > 50 << 20, "fjall keeps what is deleted");
     commit(&base, 0..0, None, 8, true);
-    assert!(held(&base) < 1 << 20, "{} bytes are held", held(&base));
+    assert!(base.is_reclaim_postponed(SPACE), "a view is open");
     let all = Scan { from: Vec::new(), to: None, limit: 1000, bytes_max: usize::MAX };
     assert_eq!(view.scan(&all).expect("read").pairs.len(), 800, "views stay as they are");
     drop(view);
+    commit(&base, 0..0, None, 8, true);
+    assert!(!base.is_reclaim_postponed(SPACE));
+    assert!(held(&base) < 1 << 20, "{} bytes are held", held(&base));
     let patience = std::time::Instant::now() + std::time::Duration::from_secs(20);
     while has_deleted_files_open(dir.path()) {
         assert!(std::time::Instant::now() < patience, "deleted files keep their room");
