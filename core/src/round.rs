@@ -66,7 +66,7 @@ impl Round {
     /// standing worse than `limit`. `rng` breaks ties.
     ///
     /// # Panics
-    /// If a group has 2^32 members.
+    /// If `at` or `members` is 2^32 or more.
     #[must_use]
     pub fn new(at: usize, members: usize, worst: Standing, limit: Standing, rng: Prng) -> Self {
         let count = |number| u32::try_from(number).expect("a group has fewer than 2^32 members");

@@ -1,4 +1,7 @@
 //! Hands a message to its receivers: connections, inboxes, shared groups and other nodes.
+//!
+//! Receivers come from the match cache. On a miss, or behind a pending lookup of the same topic, the message waits, so
+//! that order is kept. A message from another node is never forwarded to a third.
 
 use super::exactly_once::Exchange;
 use super::pending::{Ack, Waiter};
@@ -52,6 +55,8 @@ pub(super) enum LocalConns {
 
 impl Router {
     /// Routes a message that was published on this shard.
+    ///
+    /// With `retain_for`, it is also retained for that client. `waiter` names the publish to acknowledge, if any.
     #[inline]
     pub(super) fn publish(
         &mut self,
@@ -99,7 +104,7 @@ impl Router {
         self.route(&mut publish, &scope, driver);
     }
 
-    /// Routes a message that no retry has to precede.
+    /// Routes a message now if its receivers are cached, or queues it. No earlier retry may be waiting ahead of it.
     pub(super) fn route(&mut self, publish: &mut Publish<'_>, scope: &Scope, driver: &mut impl Driver) {
         let is_cache_complete = match *scope {
             Scope::Cluster(local) if self.awaits_ownership(publish.ack, driver) => {
@@ -119,7 +124,7 @@ impl Router {
         }
     }
 
-    /// Hands a message to its receivers. That completes the first part of its publish.
+    /// Hands a message to its receivers. Routing counts as one of the answers that the publish waits for.
     #[inline]
     pub(super) fn route_to(
         &mut self,

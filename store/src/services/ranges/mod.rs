@@ -46,10 +46,11 @@ impl<M: Machine> Range<M> {
         RangeId::of(M::KIND, self.idx)
     }
 
-    /// Holds the effects back if they must wait. Otherwise they stay in `effects`.
+    /// Holds `effects` back while a change is not durable or earlier effects are held. Otherwise leaves them in place.
     pub(crate) fn gate(&mut self, host: &Host, effects: &mut Vec<M::Effect>) {
         let recorded = host.recorded(self.id());
         let has_changed = self.machine.changes().is_some_and(|changes| !changes.is_empty());
+        // Changes that the host does not have yet go into its next entry.
         let gate = if has_changed { Gate(recorded.0 + 1) } else { recorded };
         if gate > host.applied(self.id()) || !self.held.is_empty() {
             self.held.extend(effects.drain(..).map(|effect| (gate, effect)));
