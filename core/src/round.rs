@@ -48,8 +48,8 @@ pub struct Round {
     at: u32,
     /// Members not yet tried in this round, including the current one.
     untried: u32,
-    /// The threshold: the worst standing that is accepted in this round.
-    worst: Standing,
+    /// The worst standing that is accepted in this round.
+    threshold: Standing,
     /// The worst standing that any round accepts.
     limit: Standing,
     /// Offers to other shards so far, over all rounds.
@@ -62,16 +62,16 @@ pub struct Round {
 }
 
 impl Round {
-    /// Starts the first round at index `at` of a non-empty group, with the threshold `worst`. No round accepts a
+    /// Starts the first round at index `at` of a non-empty group, with this `threshold`. No round accepts a
     /// standing worse than `limit`. `rng` breaks ties.
     ///
     /// # Panics
     /// If `at` or `members` is 2^32 or more.
     #[must_use]
-    pub fn new(at: usize, members: usize, worst: Standing, limit: Standing, rng: Prng) -> Self {
+    pub fn new(at: usize, members: usize, threshold: Standing, limit: Standing, rng: Prng) -> Self {
         let count = |number| u32::try_from(number).expect("a group has fewer than 2^32 members");
         let (at, untried, best) = (count(at), count(members), (Standing::Gone, count(at)));
-        Self { at, untried, worst: worst.min(limit), limit, remote_offers: 0, best, ties: 0, rng }
+        Self { at, untried, threshold: threshold.min(limit), limit, remote_offers: 0, best, ties: 0, rng }
     }
 
     /// The index of the current member.
@@ -82,14 +82,14 @@ impl Round {
 
     /// The threshold for an offer to a member on this shard.
     #[must_use]
-    pub const fn worst(&self) -> Standing {
-        self.worst
+    pub const fn threshold(&self) -> Standing {
+        self.threshold
     }
 
     /// Counts an offer to a member on another shard, and returns the threshold to send with it.
-    pub fn question(&mut self) -> Standing {
+    pub fn offer_remotely(&mut self) -> Standing {
         self.remote_offers = self.remote_offers.saturating_add(1);
-        if self.remote_offers > REMOTE_OFFERS_FOR_READY { self.worst.max(Standing::Busy) } else { self.worst }
+        if self.remote_offers > REMOTE_OFFERS_FOR_READY { self.threshold.max(Standing::Busy) } else { self.threshold }
     }
 
     /// Records that the current member has declined, and advances to the next. Returns true if a new round begins.
@@ -98,7 +98,7 @@ impl Round {
     /// The best standing seen, if no member is within the limit.
     pub fn declined(&mut self, standing: Standing, members: usize) -> Result<bool, Standing> {
         // A decline always counts as worse than the threshold, so the search ends even if a peer misreports.
-        let standing = standing.max(self.worst.worse());
+        let standing = standing.max(self.threshold.worse());
         self.ties = if standing < self.best.0 { 1 } else { self.ties + u32::from(standing == self.best.0) };
         if standing <= self.best.0 && self.rng.below(self.ties.into()) == 0 {
             self.best = (standing, self.at);
@@ -127,21 +127,21 @@ mod tests {
 
     /// Returns the member that accepts, and the number of offers.
     fn offered(members: &[Standing], from: usize, limit: Standing) -> (Result<usize, Standing>, usize) {
-        let (mut round, mut asked) = (Round::new(from, members.len(), Ready, limit, Prng::new(7)), 0);
+        let (mut round, mut offers) = (Round::new(from, members.len(), Ready, limit, Prng::new(7)), 0);
         loop {
-            asked += 1;
+            offers += 1;
             let standing = members[round.at()];
-            if standing <= round.worst() {
-                return (Ok(round.at()), asked);
+            if standing <= round.threshold() {
+                return (Ok(round.at()), offers);
             }
             if let Err(best) = round.declined(standing, members.len()) {
-                return (Err(best), asked);
+                return (Err(best), offers);
             }
         }
     }
 
     #[test]
-    fn whoever_stands_best_gets_a_message_wherever_it_begins() {
+    fn the_best_member_is_chosen_from_any_start() {
         let groups: [(&[Standing], Result<usize, Standing>); 7] = [
             (&[Full, Away, Busy, Ready], Ok(3)),
             (&[Full, Away, Busy, Gone], Ok(2)),
@@ -153,20 +153,20 @@ mod tests {
         ];
         for (members, expected) in groups {
             for from in 0..members.len() {
-                let (taken, asked) = offered(members, from, Full);
+                let (taken, offers) = offered(members, from, Full);
                 assert_eq!(taken, expected, "{members:?} from {from}");
-                assert!(asked <= members.len() + 1, "{asked} questions to {members:?} from {from}");
+                assert!(offers <= members.len() + 1, "{offers} offers to {members:?} from {from}");
             }
         }
     }
 
     #[test]
-    fn one_is_drawn_of_those_who_stand_equally_well() {
+    fn ties_are_broken_at_random() {
         let mut taken = [0; 4];
         for seed in 0..400 {
             let members = [Busy, Away, Busy, Busy];
             let mut round = Round::new(0, 4, Ready, Full, Prng::new(seed));
-            while members[round.at()] > round.worst() {
+            while members[round.at()] > round.threshold() {
                 round.declined(members[round.at()], 4).expect("somebody takes it");
             }
             taken[round.at()] += 1;
@@ -175,40 +175,40 @@ mod tests {
     }
 
     #[test]
-    fn nobody_takes_a_message_who_stands_worse_than_the_limit() {
+    fn no_member_beyond_the_limit_is_chosen() {
         assert_eq!(offered(&[Full, Away, Gone], 0, Busy), (Err(Away), 3));
         assert_eq!(offered(&[Full, Busy, Gone], 0, Busy).0, Ok(1));
         assert_eq!(offered(&[Gone], 0, Busy).0, Err(Gone));
     }
 
     #[test]
-    fn it_ends_however_members_change_their_minds() {
+    fn the_search_ends_if_members_misreport() {
         let mut round = Round::new(0, 2, Ready, Full, Prng::new(7));
         let mut rounds = Vec::new();
         // Each member reports an acceptable standing, but declines every offer.
         while let Ok(is_new) = round.declined(Ready, 2) {
-            rounds.extend(is_new.then_some(round.worst()));
+            rounds.extend(is_new.then_some(round.threshold()));
         }
         assert_eq!(rounds, [Busy, Away, Full]);
     }
 
     #[test]
-    fn after_some_questions_room_is_enough() {
+    fn busy_members_are_accepted_after_some_remote_offers() {
         let mut round = Round::new(0, 100, Ready, Full, Prng::new(7));
         for _ in 0..REMOTE_OFFERS_FOR_READY {
-            assert_eq!(round.question(), Ready);
+            assert_eq!(round.offer_remotely(), Ready);
             assert_eq!(round.declined(Busy, 100), Ok(false));
         }
-        assert_eq!((round.question(), round.worst()), (Busy, Ready));
+        assert_eq!((round.offer_remotely(), round.threshold()), (Busy, Ready));
     }
 
     #[test]
-    fn a_large_group_whose_queues_are_full_is_not_asked_as_a_whole() {
-        let (mut round, mut asked) = (Round::new(0, 10_000, Ready, Full, Prng::new(7)), 0);
-        while round.question() < Full {
-            asked += 1;
+    fn offers_to_a_large_full_group_are_bounded() {
+        let (mut round, mut offers) = (Round::new(0, 10_000, Ready, Full, Prng::new(7)), 0);
+        while round.offer_remotely() < Full {
+            offers += 1;
             round.declined(Full, 10_000).expect("a full queue will do in the end");
         }
-        assert_eq!(asked, REMOTE_OFFERS_MAX);
+        assert_eq!(offers, REMOTE_OFFERS_MAX);
     }
 }

@@ -116,7 +116,7 @@ impl Router {
                 Scope::Node { .. } if is_ordered && has_leadership_changed && !matches.inboxes.is_empty() => {
                     self.refuse_forwarded(&mut publish.ack, Refusal::Port(PortError::Unavailable), driver);
                 }
-                _ => self.route_to(&mut publish, &scope, matches, driver),
+                _ => self.dispatch(&mut publish, &scope, matches, driver),
             }
         }
     }

@@ -109,7 +109,7 @@ impl Router {
 
     /// The message has been handed to all its receivers.
     #[inline]
-    pub(super) fn routed(&mut self, ack: Ack, matched: bool, driver: &mut impl Driver) {
+    pub(super) fn finish_routing(&mut self, ack: Ack, matched: bool, driver: &mut impl Driver) {
         match ack {
             Ack::None => {}
             Ack::Direct(Waiter::Session(conn, token)) => {

@@ -118,7 +118,7 @@ impl Router {
             && !self.is_matching(publish.tenant, publish.view.topic)
             && let Some(matches) = driver.cached_matches(publish.tenant, publish.view.topic)
         {
-            self.route_to(publish, scope, &matches, driver);
+            self.dispatch(publish, scope, &matches, driver);
         } else {
             self.await_matches(publish, scope, driver);
         }
@@ -126,7 +126,7 @@ impl Router {
 
     /// Hands a message to its receivers. Routing counts as one of the answers that the publish waits for.
     #[inline]
-    pub(super) fn route_to(
+    pub(super) fn dispatch(
         &mut self,
         publish: &mut Publish<'_>,
         scope: &Scope,
@@ -134,7 +134,7 @@ impl Router {
         driver: &mut impl Driver,
     ) {
         match *scope {
-            Scope::Cluster(local) => self.route_to_cluster(publish, matches, local, driver),
+            Scope::Cluster(local) => self.dispatch_to_cluster(publish, matches, local, driver),
             Scope::Node { groups } => {
                 self.deliver_to_shards(publish, matches, driver);
                 if !matches.inboxes.is_empty() {
@@ -146,11 +146,11 @@ impl Router {
             }
             Scope::Member(ref member) => self.offer_to_member(publish, member, matches, driver),
         }
-        self.routed(publish.ack, !matches.is_empty(), driver);
+        self.finish_routing(publish.ack, !matches.is_empty(), driver);
     }
 
     #[inline]
-    fn route_to_cluster(
+    fn dispatch_to_cluster(
         &mut self,
         publish: &mut Publish<'_>,
         matches: &Matches,

@@ -137,7 +137,7 @@ impl Router {
     /// Asks the member whose turn it is, and the next ones as long as they decline at once.
     pub(super) fn offer(&mut self, mut offer: Offer, driver: &mut impl Driver) {
         loop {
-            let (at, worst) = (offer.round.at(), offer.round.worst());
+            let (at, worst) = (offer.round.at(), offer.round.threshold());
             let standing = match offer.group.members[at] {
                 Receiver::Live { shard, .. } if shard != self.shard => return send(shard, Peer::Offer(offer), driver),
                 Receiver::Live { slot, .. } => match driver.standing(offer.tenant, slot, &offer.message.view()) {
@@ -150,7 +150,7 @@ impl Router {
                 }
                 Receiver::Remote { node, .. } => {
                     // Asking a node is slow, so any member that is connected and has room will do.
-                    let worst = offer.round.question().max(Standing::Busy);
+                    let worst = offer.round.offer_remotely().max(Standing::Busy);
                     if self.offer_to_node(node, &offer, worst, driver) {
                         return;
                     }
@@ -175,7 +175,7 @@ impl Router {
         }
         self.add_offer_holder(&offer, Holder::Range(member.0), driver);
         let (tenant, message, origin) = (offer.tenant, &offer.message.clone(), offer.origin.as_deref().copied());
-        let request = ServiceRequest::Offer { tenant, member, message, origin, worst: offer.round.question() };
+        let request = ServiceRequest::Offer { tenant, member, message, origin, worst: offer.round.offer_remotely() };
         self.ask(request, Awaited::Member(offer), driver);
     }
 

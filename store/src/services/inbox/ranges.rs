@@ -101,7 +101,7 @@ impl InboxService {
         let at = cx.layout.local(range);
         self.terms[at] = None;
         // Held effects include removals of routes that the table has already dropped. They would leak otherwise.
-        let mut effects: Vec<_> = self.ranges[at].drop_held().collect();
+        let mut effects: Vec<_> = self.ranges[at].take_held().collect();
         self.update_metrics(&cx.metrics);
         let table = self.replace_table(cx, range, InboxTable::new(range, cx.layout.seed));
         self.dropped_reported.0 -= table.totals().dropped_full;

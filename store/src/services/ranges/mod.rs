@@ -66,7 +66,7 @@ impl<M: Machine> Range<M> {
     }
 
     /// Removes and returns all held effects. They will never run, because the leadership has ended.
-    pub(crate) fn drop_held(&mut self) -> impl Iterator<Item = M::Effect> {
+    pub(crate) fn take_held(&mut self) -> impl Iterator<Item = M::Effect> {
         std::mem::take(&mut self.held).into_iter().map(|(_, effect)| effect)
     }
 
@@ -78,7 +78,7 @@ impl<M: Machine> Range<M> {
 
     /// How many effects wait.
     #[cfg(feature = "simulation")]
-    pub(crate) fn held(&self) -> usize {
+    pub(crate) fn held_count(&self) -> usize {
         self.held.len()
     }
 

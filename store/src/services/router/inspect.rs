@@ -44,7 +44,8 @@ impl RangeServices {
         let (links, dist) = (self.cx.links.describe(), self.dist.describe());
         let is_syncing = self.syncs.next_timeout().is_some();
         let ranges = self.inbox.ranges().all().iter();
-        let held: Vec<_> = ranges.map(|range| (range.idx, range.held(), range.machine.totals().messages)).collect();
+        let held: Vec<_> =
+            ranges.map(|range| (range.idx, range.held_count(), range.machine.totals().messages)).collect();
         format!("{leaderships}; {links}; syncing {is_syncing}; {dist}; held {held:?}")
     }
 }

@@ -170,7 +170,7 @@ impl Node {
 }
 
 impl Process {
-    /// The membership view for the shards, if it has changed. Mirrors bifro-cmd's `node/watcher.rs`.
+    /// The membership view for the shards, if it has changed. Mirrors `cmd/src/node/watcher.rs`.
     pub(crate) fn nodes(&mut self, now: Instant) -> Option<Arc<Nodes>> {
         let members: Vec<Member> = self.swim.members().cloned().collect();
         let present = members.iter().filter(|member| member.status.is_present());
