@@ -66,6 +66,8 @@ struct Subscriber {
 #[derive(Debug)]
 struct Link {
     wake: Wake,
+    /// Its reader or its writer has failed.
+    is_lost: Cell<bool>,
     out: RefCell<Vec<u8>>,
     publisher: Option<Publisher>,
     subscriber: RefCell<Subscriber>,
@@ -77,6 +79,8 @@ struct Core {
     index: usize,
     version: Version,
     qos: QoS,
+    /// Publishers send at fixed times, and nothing before they have their schedules.
+    is_open_loop: bool,
     transport: Transport,
     progress: Arc<Progress>,
     links: RefCell<Vec<Rc<Link>>>,
@@ -96,6 +100,7 @@ pub fn run(index: usize, plan: &Plan, options: &LoadOptions, progress: &Arc<Prog
         index,
         version: options.version(),
         qos: options.quality(),
+        is_open_loop: options.rate.is_some(),
         transport: Transport::new(options)?,
         progress: progress.clone(),
         links: RefCell::default(),
@@ -163,10 +168,12 @@ fn wake_publishers(core: &Core) {
 /// Assigns schedules to this core's publishers and starts their timer task.
 fn start_schedule(core: &Rc<Core>, rate: f64) {
     let publishers = core.progress.publishers.len() as u32;
+    // In the order of their times, which the timer task relies on.
     let links: Vec<(Rc<Link>, Schedule)> = core
-        .links
+        .by_publisher
         .borrow()
         .iter()
+        .flatten()
         .filter_map(|link| {
             let publisher = link.publisher.as_ref()?;
             let schedule = Schedule::new(core.progress.start_ns(), rate, publisher.index as u32, publishers);
@@ -256,6 +263,7 @@ async fn start_client(
     let subscriber = Subscriber { expects: client.expects, is_shared: client.is_shared, flows, strays: 0 };
     let link = Rc::new(Link {
         wake: Wake::default(),
+        is_lost: Cell::default(),
         out: RefCell::default(),
         publisher,
         subscriber: RefCell::new(subscriber),
@@ -322,7 +330,7 @@ impl Core {
     }
 
     fn lose(&self, link: &Link, reason: String) {
-        if self.progress.phase() < Phase::Stop {
+        if self.progress.phase() < Phase::Stop && !link.is_lost.replace(true) {
             let whose = if link.publisher.is_some() { "publisher" } else { "subscriber" };
             self.progress.fail(format!("{whose}: {reason}"));
             self.progress.cores[self.index].disconnects.fetch_add(1, Relaxed);
@@ -350,6 +358,7 @@ impl Core {
         let allowed = match &schedule {
             Some(schedule) if self.qos == QoS::AtMostOnce => schedule.due(now_ns),
             Some(schedule) => schedule.due(now_ns).min(publisher.acknowledged.get() + publisher.window),
+            None if self.is_open_loop => return,
             None => {
                 let allowed = self.done(publisher) + publisher.window;
                 // Refill a quarter of the window at a time, to avoid one send per completed message.
