@@ -301,7 +301,7 @@ impl Founder {
             )
         } else {
             format!(
-                "waiting for the seeds to create the cluster (no seed's address leads to this node so far): heard {reachable} of {seeds}; \
+                "waiting for the seeds to create the cluster, which this node, being none of them by the addresses known so far, cannot: heard {reachable} of {seeds}; \
                  not heard: {missing}; start them, or see that UDP reaches them"
             )
         };

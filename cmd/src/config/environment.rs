@@ -71,6 +71,8 @@ fn read<'t>(keys: &Keys, variable: &'t str, value: &'t OsStr) -> Result<Option<O
         }
         return match keys.closest(variable) {
             Some((0, name)) => Err(format!("levels are separated by two underscores: did you mean {name}?")),
+            // A table with its last level missing, such as BIFRO_AUTH_PASSWORD_FILE.
+            Some((_, name)) if is_nested_table_of(variable, &name) => Err(format!("unknown key: did you mean {name}?")),
             _ if !has_levels => Ok(None),
             Some((edits, name)) if edits <= variable.len() / 4 => Err(format!("unknown key: did you mean {name}?")),
             _ => Err("unknown key: remove the variable; `bifro-uring --print-config` then shows the keys".to_owned()),
@@ -84,6 +86,12 @@ fn read<'t>(keys: &Keys, variable: &'t str, value: &'t OsStr) -> Result<Option<O
     Ok(Some(Override { variable, steps, value: parse(variable, kind, text)? }))
 }
 
+/// Whether `variable` spells, with single underscores, the nested table that the variable `key` is in.
+fn is_nested_table_of(variable: &str, key: &str) -> bool {
+    let table = key.rsplit_once(SEPARATOR).map_or("", |(table, _)| table);
+    table.contains(SEPARATOR) && table.replace(SEPARATOR, "_") == variable
+}
+
 /// Kubernetes sets these for every Service in the namespace. Two dashes in a Service's name become two underscores.
 fn is_service_link(variable: &str) -> bool {
     let service = ["_SERVICE_HOST", "_PORT"].iter().find_map(|marker| variable.rsplit_once(marker));
@@ -94,6 +102,10 @@ fn is_service_link(variable: &str) -> bool {
 /// Errors do not repeat the value, which may contain a secret.
 fn parse<'t>(variable: &str, kind: Kind, text: &'t str) -> Result<DeValue<'t>, String> {
     let (expected, form) = match kind {
+        // `docker run --env-file` keeps quotes, and a quoted path would be a relative one.
+        Kind::Text if text.starts_with("\"/") || text.starts_with("'/") => {
+            return Err("remove the quotes: they would be part of the path".to_owned());
+        }
         Kind::Text => return Ok(DeValue::String(text.into())),
         Kind::TextFile => {
             let secret = read_text(Path::new(text), SECRET_BYTES_MAX).map_err(|fault| fault.to_string())?;

@@ -116,7 +116,10 @@ pub(super) fn ask(admin: &str, method: &str, path: &str) -> Result<String, CtlEr
     stream
         .write_all(request.as_bytes())
         .and_then(|()| stream.take(RESPONSE_BYTES_MAX).read_to_string(&mut answer))
-        .map_err(|error| refuse(format!("does not answer ({error})")))?;
+        .map_err(|error| match error.kind() {
+            std::io::ErrorKind::WouldBlock => refuse(format!("does not answer within {TIMEOUT:?}")),
+            _ => refuse(format!("does not answer ({error})")),
+        })?;
     let (head, body) = answer.split_once("\r\n\r\n").unwrap_or_default();
     match head.split(' ').nth(1) {
         Some("200") => Ok(body.to_owned()),

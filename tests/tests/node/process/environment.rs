@@ -110,6 +110,8 @@ fn a_mistake_names_the_variable_and_the_remedy() {
     for (name, value, expected) in [
         ("BIFRO_NODE_DATA_DIR", "x", "two underscores: did you mean BIFRO_NODE__DATA_DIR?"),
         ("BIFRO__NODE__DATA__DIR", "x", "did you mean BIFRO_NODE__DATA_DIR?"),
+        ("BIFRO_AUTH_PASSWORD_FILE", "x", "did you mean BIFRO_AUTH__PASSWORD_FILE__PATH?"),
+        ("BIFRO_NODE__DATA_DIR", "\"/x\"", "remove the quotes"),
         ("BIFRO_NODE__COERS", "1", "unknown key: did you mean BIFRO_NODE__CORES?"),
         ("BIFRO_LISTENER_1_BIND", "x", "did you mean BIFRO_LISTENER__1__BIND?"),
         ("BIFRO_LISTENER__BIND", "x", "did you mean BIFRO_LISTENER__0__BIND?"),
