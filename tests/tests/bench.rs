@@ -109,7 +109,7 @@ fn an_open_loop_keeps_its_rate() {
 #[test]
 fn an_open_loop_wakes_each_of_many_publishers_in_time() {
     // A publisher that misses its time waits for up to a whole round of one second.
-    let json = assert_good("pair --pairs 200 --rate 200 --qos 1 --seed 2");
+    let json = assert_good("pair --pairs 200 --rate 200 --qos 1 --seed 200");
     assert!(json["latency"]["count"].as_u64() > Some(50), "{json}");
     assert!(json["latency"]["p90_us"].as_f64().is_some_and(|micros| micros < 150_000.0), "{json}");
 }
