@@ -427,8 +427,10 @@ impl Session {
             None => false,
         };
         // [MQTT-4.3.3-2] [MQTT5-4.3.3-11]: answered whether it is known or not; only MQTT 5 can say which.
-        let reason =
-            if known || self.version != Version::V5 { Reason::SUCCESS } else { Reason::PACKET_IDENTIFIER_NOT_FOUND };
+        // In a resumed session the first PUBCOMP was probably lost, and clients would report 0x92 as a failed publish.
+        let is_resumed = self.inbox.as_deref().is_some_and(|inbox| inbox.present);
+        let is_error = !known && !is_resumed && self.version == Version::V5;
+        let reason = if is_error { Reason::PACKET_IDENTIFIER_NOT_FOUND } else { Reason::SUCCESS };
         self.send_pubcomp(packet_id, reason, out);
     }
 

@@ -31,6 +31,14 @@ fn what_was_in_flight_is_sent_again_in_order_right_after_connack() {
     assert_eq!(rig.closed()[0], detach);
 }
 
+#[test]
+fn a_pubrel_whose_pubcomp_may_be_lost_with_the_last_connection_is_no_error() {
+    for (present, expected) in [(true, "PUBCOMP 7 00"), (false, "PUBCOMP 7 92")] {
+        let (mut rig, _) = Rig::resumed(V5, TenantSettings::default(), Attached { present, ..self::present() });
+        assert_eq!(rig.ack(Packet::PubRel, 7), [expected]);
+    }
+}
+
 /// [MQTT5-3.3.4-9]
 #[test]
 fn a_smaller_window_lets_resumed_messages_wait_without_losing_their_identifiers() {
