@@ -88,6 +88,13 @@ impl Groups {
         }
     }
 
+    /// A response is missing, so an inquiry in progress says nothing.
+    pub fn abandon(&mut self) {
+        if matches!(self, Self::Asking { .. }) {
+            *self = Self::Unknown;
+        }
+    }
+
     /// Ends the inquiry after the last response. Returns false if none was in progress.
     pub fn finish(&mut self) -> bool {
         let Self::Asking { found, .. } = self else { return false };

@@ -108,6 +108,7 @@ impl Exchange {
     }
 
     pub(super) fn part_failed(&mut self, error: PortError) {
+        self.groups.abandon();
         self.is_in_doubt |= error == PortError::Unavailable && self.phase == Phase::Taking;
         self.will_be_repeated |= error == PortError::NotOwner;
     }

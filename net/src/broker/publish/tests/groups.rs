@@ -53,6 +53,21 @@ fn a_repetition_is_offered_only_to_a_group_that_cannot_have_it() {
 }
 
 #[test]
+fn a_failed_inquiry_does_not_end_with_a_retry_that_finds_no_group() {
+    let mut bench = Bench::new(group(&[INBOX]));
+    bench.driver.is_repeated = true;
+    bench.publish(7, QoS::ExactlyOnce);
+    bench.handle(Event::Found { req: ReqId(4), groups: &[], given: &[] });
+    bench.handle(Event::Found { req: ReqId(5), groups: &[], given: &[] });
+    bench.peer(Peer::Found { publish: ReqId(2), groups: Vec::new() });
+    bench.handle(Event::LinkDown(Via::To(NODE)));
+    bench.driver.cached = Some(Rc::new(on_node()));
+    assert_eq!(bench.wait(RETRY_INTERVAL), ["#7 node: forward m7 once"]);
+    bench.driver.cached = Some(Rc::new(group(&[INBOX])));
+    assert_eq!(bench.reply(7, NodeReply::Done(Ok(()))), ["#8 note packet 7"], "it is not offered to the new member");
+}
+
+#[test]
 fn an_inquiry_that_a_shard_does_not_answer_is_refused() {
     let mut bench = Bench::new(Matches::default());
     let inquiry = Inquiry { origin: origin(), content: 0 };
