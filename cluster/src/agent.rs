@@ -9,6 +9,7 @@ use crate::identity::{Identity, Known};
 use crate::links::Links;
 use crate::repeats::Repeats;
 use crate::seeds::look_up;
+use crate::tasks;
 use crate::view::{UnderlayMetrics, View, ViewCell};
 use bifro_core::ids::{ClusterId, NodeId};
 use bifro_core::ranges::{RangeAnswer, RangeCommand};
@@ -298,7 +299,7 @@ impl Agent {
         let Inputs { mut messages, mut asked, mut persisted, mut answered, mut leave_requested } = inputs;
         let (resolved, mut addresses) = mpsc::channel(1);
         let metrics = self.metrics.clone();
-        tokio::spawn(look_up(seeds, resolved, move || metrics.addresses_lost.read() > 0));
+        tasks::spawn(look_up(seeds, resolved, move || metrics.addresses_lost.read() > 0));
         let mut health_check = interval(HEALTH_INTERVAL);
         health_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut leaving: Option<Instant> = None;

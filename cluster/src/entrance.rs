@@ -3,9 +3,11 @@
 
 use crate::agent::{Agent, Inputs, Settings, Underlay};
 use crate::claiming::Claimant;
+use crate::discovery::Discovery;
 use crate::error::{ClaimError, FoundingError, UnderlayError};
 use crate::founding::{Founder, Founding};
 use crate::links::{Links, Ports};
+use crate::tasks;
 use crate::view::UnderlayMetrics;
 use bifro_core::ids::NodeId;
 use bifro_genesis::ClusterGenesis;
@@ -68,7 +70,7 @@ pub struct Entrance {
     links: Links,
     runtime: tokio::runtime::Handle,
     messages: mpsc::Receiver<Message>,
-    known: Option<oneshot::Receiver<Result<ClusterGenesis, FoundingError>>>,
+    known: Option<oneshot::Receiver<Result<Option<ClusterGenesis>, FoundingError>>>,
     claimed: Option<oneshot::Receiver<Result<(), ClaimError>>>,
     join: oneshot::Sender<(Agent, Inputs)>,
     thread: JoinHandle<()>,
@@ -98,21 +100,24 @@ impl Entrance {
         let (claim_sender, claimed) = oneshot::channel();
         let claimed = claimant.is_some().then_some(claimed);
         let asking = links.clone();
-        let (known, founder) = match founding {
-            Some(founding) => (Some(known), Some(Founder::new(&at, links.clone(), founding, known_sender))),
-            None => (None, None),
-        };
+        match founding {
+            Some(founding) => {
+                drop(runtime.spawn(tasks::task(Founder::new(&at, links.clone(), founding, known_sender).run(asked))))
+            }
+            None => {
+                drop(asked);
+                let discovery = Discovery::new(&at).run(links.clone());
+                // The receiver is dropped only when the process exits.
+                runtime.spawn(tasks::task(async move { drop(known_sender.send(Ok(discovery.await))) }));
+            }
+        }
         let (join, joining) = oneshot::channel::<(Agent, Inputs)>();
         let (names, handle) = (at.seeds.clone(), runtime.handle().clone());
         let thread = std::thread::Builder::new().name("cluster".to_owned()).spawn(move || {
             runtime.block_on(async move {
-                match founder {
-                    Some(founder) => drop(tokio::spawn(founder.run(asked))),
-                    None => drop(asked),
-                }
                 if let Some(claimant) = claimant {
                     // The receiver is dropped only when the process exits.
-                    tokio::spawn(async move { drop(claim_sender.send(claimant.run(asking).await)) });
+                    tasks::spawn(async move { drop(claim_sender.send(claimant.run(asking).await)) });
                 }
                 if let Ok((mut agent, inputs)) = joining.await {
                     agent.run(names, inputs).await;
@@ -120,7 +125,7 @@ impl Entrance {
             });
             runtime.shutdown_background();
         })?;
-        Ok(Self { at, links, runtime: handle, messages, known, claimed, join, thread })
+        Ok(Self { at, links, runtime: handle, messages, known: Some(known), claimed, join, thread })
     }
 
     /// The listen address.
@@ -128,13 +133,14 @@ impl Entrance {
         self.at.bound
     }
 
-    /// Waits, without a timeout, until the cluster is known. Returns `None` for a node without storage.
+    /// Waits, without a timeout, until the cluster is known. Returns `None` if neither this node nor its seeds
+    /// have storage.
     ///
     /// # Errors
     /// Founding has failed permanently.
     pub fn wait(&mut self) -> Result<Option<ClusterGenesis>, FoundingError> {
         let Some(known) = self.known.take() else { return Ok(None) };
-        known.blocking_recv().unwrap_or(Err(FoundingError::Ended)).map(Some)
+        known.blocking_recv().unwrap_or(Err(FoundingError::Ended))
     }
 
     /// Waits for confirmation that no other process has this node's identity, and that its data directory is not stale.

@@ -3,7 +3,8 @@
 use crate::entrance::LocalNode;
 use crate::error::FoundingError;
 use crate::links::{Asked, Links};
-use crate::seeds::look_up;
+use crate::seeds::{look_up, of_family};
+use crate::tasks;
 use bifro_core::ids::{ClusterId, NodeId};
 use bifro_core::rng::Prng;
 use bifro_genesis::{ClusterGenesis, Config, Draft, Effect, Ledger, Question, Reply, Seat, Waiting};
@@ -75,7 +76,7 @@ impl Seed {
     }
 }
 
-type Outcome = Result<ClusterGenesis, FoundingError>;
+type Outcome = Result<Option<ClusterGenesis>, FoundingError>;
 
 /// The driver of the founding protocol.
 pub(crate) struct Founder {
@@ -161,7 +162,7 @@ impl Founder {
     /// Runs until the cluster is known.
     async fn found(&mut self, questions: &mut mpsc::Receiver<Asked>) -> Result<(), FoundingError> {
         let (resolved, mut addresses) = mpsc::channel(1);
-        tokio::spawn(look_up(self.seeds.iter().map(|place| place.name.clone()).collect(), resolved, || true));
+        tasks::spawn(look_up(self.seeds.iter().map(|place| place.name.clone()).collect(), resolved, || true));
         let mut warning = interval_at(TokioInstant::now() + FIRST_WARNING, WARNING_INTERVAL);
         warning.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while self.done.is_some() {
@@ -200,13 +201,8 @@ impl Founder {
     /// Updates the seeds' resolved addresses.
     fn set_addresses(&mut self, found: Vec<Vec<SocketAddr>>) {
         let now = self.clock.now();
-        for (seat, mut addresses) in found.into_iter().enumerate() {
-            // An address of the other IP family usually leads to the same node.
-            if addresses.iter().any(|address| address.is_ipv4() == self.own[1].is_ipv4()) {
-                addresses.retain(|address| address.is_ipv4() == self.own[1].is_ipv4());
-            }
-            addresses.sort_unstable();
-            addresses.dedup();
+        for (seat, addresses) in found.into_iter().enumerate() {
+            let addresses = of_family(addresses, self.own[1]);
             let to = match addresses[..] {
                 [] => Seat::Unknown,
                 [address] if self.own.contains(&address) => Seat::Mine,
@@ -235,7 +231,7 @@ impl Founder {
                     let founders: Vec<_> = genesis.founders.iter().map(ToString::to_string).collect();
                     let founders = founders.join(" ");
                     tracing::info!(cluster = %genesis.cluster, founders, ranges = genesis.ranges, "the cluster is known");
-                    self.report(Ok(genesis));
+                    self.report(Ok(Some(genesis)));
                 }
                 Effect::Conflict { seat, node, theirs } => self.refuse(seat, node, &theirs)?,
             }
@@ -258,7 +254,7 @@ impl Founder {
         }
         for &address in &place.addresses {
             let (links, question, replied) = (self.links.clone(), question.clone(), self.replied.clone());
-            tokio::spawn(async move {
+            tasks::spawn(async move {
                 let reply = links.ask(address, &question).await;
                 // Replies are not needed once the cluster is known.
                 let _ = replied.send((seat, reply)).await;

@@ -72,6 +72,11 @@ pub(crate) fn unwrap(version: Version, kind: Kind, frame: &[u8]) -> Option<&[u8]
     (fits && length as usize == payload.len()).then_some(payload)
 }
 
+/// Whether `header` begins a frame of this kind.
+pub(crate) const fn is_of(kind: Kind, header: &[u8; HEADER_BYTES]) -> bool {
+    header[3] == kind as u8
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

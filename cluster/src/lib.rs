@@ -20,6 +20,7 @@ mod agent;
 mod calls;
 mod claiming;
 mod commands;
+mod discovery;
 mod entrance;
 mod error;
 mod founding;
@@ -32,6 +33,7 @@ mod links;
 mod recorded;
 mod repeats;
 mod seeds;
+pub mod tasks;
 mod view;
 
 pub use agent::{Handle, RangesDone, Settings, Underlay};

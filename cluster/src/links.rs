@@ -6,6 +6,7 @@ use crate::error::UnderlayError;
 use crate::frame::{self, Kind, Version};
 use crate::hello::{Hello, Relation, Standing};
 use crate::repeats::Repeats;
+use crate::tasks;
 use crate::view::UnderlayMetrics;
 use bifro_core::ids::{ClusterId, NodeId};
 use bifro_genesis::{Answer, Question, Reply};
@@ -175,7 +176,7 @@ impl Links {
             calls: Calls::default(),
             metrics,
         }));
-        tokio::spawn(links.clone().accept());
+        tasks::spawn(links.clone().accept());
         Ok(links)
     }
 
@@ -237,12 +238,16 @@ impl Links {
     async fn answer(&self, connection: Connection) {
         connection.set_max_concurrent_bi_streams(VarInt::from_u32(CALLS_MAX));
         while let Ok((send, receive)) = connection.accept_bi().await {
-            tokio::spawn(self.clone().answer_one(Version::of(&connection), send, receive));
+            tasks::spawn(self.clone().answer_one(Version::of(&connection), send, receive));
         }
     }
 
     async fn answer_one(self, version: Version, mut send: SendStream, mut receive: RecvStream) {
-        let Ok(frame) = receive.read_to_end(CALL_BYTES_MAX).await else { return };
+        let mut header = [0; frame::HEADER_BYTES];
+        let Ok(()) = receive.read_exact(&mut header).await else { return };
+        let bytes_max = if frame::is_of(Kind::Call, &header) { CALL_BYTES_MAX } else { QUESTION_BYTES };
+        let Ok(payload) = receive.read_to_end(bytes_max).await else { return };
+        let frame = [header.as_slice(), &payload].concat();
         if let Some(call) = frame::unwrap(version, Kind::Call, &frame) {
             return self.0.calls.serve(self.0.me, version, call, send).await;
         }
@@ -282,7 +287,7 @@ impl Links {
     fn start_to_dial(&self, address: SocketAddr, link: &mut Link) {
         if !link.dialling {
             link.dialling = true;
-            tokio::spawn(self.clone().dial(address));
+            tasks::spawn(self.clone().dial(address));
         }
     }
 
@@ -307,7 +312,7 @@ impl Links {
             }
             return;
         }
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             let sent = timeout(BULK, async {
                 let mut stream = connection.open_uni().await.ok()?;
                 stream.write_all(&frame).await.ok()?;
@@ -438,7 +443,7 @@ impl Links {
                 continue;
             };
             let links = self.clone();
-            tokio::spawn(async move {
+            tasks::spawn(async move {
                 let accepted = timeout(HANDSHAKE, links.authenticate(incoming)).await;
                 drop(permit);
                 match accepted {
@@ -518,7 +523,7 @@ impl Links {
                 stream = connection.accept_uni() => match stream {
                     Ok(mut stream) => {
                         let links = self.clone();
-                        tokio::spawn(async move {
+                        tasks::spawn(async move {
                             if let Ok(Ok(frame)) = timeout(BULK, stream.read_to_end(BULK_BYTES)).await {
                                 links.take(version, &frame);
                             }

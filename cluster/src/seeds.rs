@@ -54,3 +54,13 @@ pub(crate) async fn look_up(
         }
     }
 }
+
+/// A seed's distinct addresses. Prefers the IP family of `own`, because the other usually leads to the same node.
+pub(crate) fn of_family(mut addresses: Vec<SocketAddr>, own: SocketAddr) -> Vec<SocketAddr> {
+    if addresses.iter().any(|address| address.is_ipv4() == own.is_ipv4()) {
+        addresses.retain(|address| address.is_ipv4() == own.is_ipv4());
+    }
+    addresses.sort_unstable();
+    addresses.dedup();
+    addresses
+}

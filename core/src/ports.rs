@@ -76,6 +76,9 @@ pub enum Receiver {
         shard: ShardId,
         /// The number of the member, for a shared group. Otherwise 0.
         nth: u32,
+        /// The shard here that has imported the route. When a link moves, two shards have it for a while, and each
+        /// must remove only its own.
+        importer: ShardId,
     },
 }
 

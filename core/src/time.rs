@@ -53,13 +53,27 @@ impl Sub<Duration> for Instant {
 /// state machines when the offset changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Calendar {
+    /// The clock by which dates are written.
     ahead_us: i64,
+    /// The clock by which dates are read. It is never the later one.
+    read_ahead_us: i64,
 }
 
 impl Calendar {
     /// A wall clock that is `ahead_us` microseconds ahead of this process's instants, or behind if negative.
     pub const fn ahead_by(ahead_us: i64) -> Self {
-        Self { ahead_us }
+        Self::between(ahead_us, ahead_us)
+    }
+
+    /// Two wall clocks, of which either may be right. Dates are read by the earlier one and written by the later one,
+    /// so nothing expires too soon.
+    pub const fn between(earlier_us: i64, later_us: i64) -> Self {
+        Self { ahead_us: later_us, read_ahead_us: earlier_us }
+    }
+
+    /// The most that one of its clocks differs from the same of `other`, in microseconds.
+    pub fn distance_us(self, other: Self) -> u64 {
+        self.ahead_us.abs_diff(other.ahead_us).max(self.read_ahead_us.abs_diff(other.read_ahead_us))
     }
 
     /// See [`Self::ahead_by`].
@@ -77,7 +91,19 @@ impl Calendar {
     #[must_use]
     pub const fn moment(self, date: Instant) -> Instant {
         // `u64::MAX` means never, and is not shifted.
-        if date.0 == u64::MAX { date } else { Instant(date.0.saturating_add_signed(self.ahead_us.saturating_neg())) }
+        let behind_us = self.read_ahead_us.saturating_neg();
+        if date.0 == u64::MAX { date } else { Instant(date.0.saturating_add_signed(behind_us)) }
+    }
+
+    /// How much sooner it takes dates to come than `before` does. Zero if it takes them to come later.
+    pub fn gain_over(self, before: Self) -> Duration {
+        Duration::from_micros(self.read_ahead_us.saturating_sub(before.read_ahead_us).try_into().unwrap_or(0))
+    }
+
+    /// The instant of the date that `before` has read as `at`.
+    #[must_use]
+    pub const fn reread(self, before: Self, at: Instant) -> Instant {
+        self.moment(Self::ahead_by(before.read_ahead_us).date(at))
     }
 }
 
@@ -93,6 +119,15 @@ pub fn earlier(one: Option<Instant>, other: Option<Instant>) -> Option<Instant> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn between_two_clocks_nothing_expires_too_soon_whichever_is_right() {
+        let (at, doubtful) = (Instant(1_000), Calendar::between(-100, 200));
+        for right in [-100, 200].map(Calendar::ahead_by) {
+            assert!(right.moment(doubtful.date(at)) >= at && doubtful.moment(right.date(at)) >= at);
+            assert_eq!(right.reread(doubtful, doubtful.moment(right.date(at))), at);
+        }
+    }
 
     #[test]
     fn a_date_is_found_again_whichever_way_the_clock_was_set() {

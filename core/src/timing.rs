@@ -36,6 +36,9 @@ pub const REATTACH_WITHIN: Duration = Duration::from_secs(5);
 /// A node that has been synced for this long has surely registered the client ids of all its connections.
 pub const CLIENT_IDS_SYNCED_AFTER: Duration = Duration::from_secs(10);
 
+/// After its start, a node waits this long for the clocks of others before it deletes retained messages as expired.
+pub const CLOCK_DOUBTED_FOR: Duration = Duration::from_secs(600);
+
 /// How often a leader checks that the replicas of its ranges are where they belong.
 pub const PLACEMENT_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -5,9 +5,8 @@
 //! wall clock once a second and passes any step on to the users of dates.
 //!
 //! Stored dates must mean the same on all nodes, so each node requests the time over every link that supports it.
-//! Stored dates follow the median clock, or the later of two. (The earlier one may have started at 1970, and its dates
-//! would expire as soon as it is corrected.) Tokens are checked against the local clock, so that no other node
-//! influences who is admitted here.
+//! Stored dates follow the median clock. Of an even number, either middle one may be right: see [`Calendar::between`].
+//! Tokens are checked against the local clock, so that no other node influences who is admitted here.
 
 use super::{Broker, frames};
 use crate::links::LinkVersion;
@@ -17,10 +16,9 @@ use bifro_core::time::{Calendar, Instant};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How often the wall clock is read.
+/// How often the wall clock is read, and the time is requested from other nodes. After a step, leaders disagree about
+/// dates for about this long.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the time is requested from other nodes.
-const COMPARE_INTERVAL: Duration = Duration::from_secs(10);
 /// A slower reply is too imprecise to use.
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(500);
 /// A difference of this size means that a clock was stepped or is wrong. Less is harmless to dates in seconds.
@@ -34,7 +32,6 @@ pub(super) struct Clocks {
     /// The clock for stored dates.
     agreed: Calendar,
     read_at: Instant,
-    compare_at: Instant,
     /// Offset of each other node's clock in microseconds, positive if it is ahead.
     others: BTreeMap<NodeIdx, i64>,
     /// The current difference has been logged.
@@ -42,17 +39,19 @@ pub(super) struct Clocks {
 }
 
 impl Clocks {
-    /// The median offset of all clocks from the local one. With an even number, the later of the middle two.
-    fn correction(&self) -> i64 {
+    /// The median of all clocks.
+    fn median(&self) -> Calendar {
         let mut all: Vec<i64> = self.others.values().copied().chain([0]).collect();
         all.sort_unstable();
-        let middle = all[all.len() / 2];
-        if middle.unsigned_abs() < STEP_US { 0 } else { middle }
+        let [earlier, later] = [all[(all.len() - 1) / 2], all[all.len() / 2]]
+            .map(|offset| if offset.unsigned_abs() < STEP_US { 0 } else { offset })
+            .map(|offset| self.own.ahead_us().saturating_add(offset));
+        Calendar::between(earlier, later)
     }
 
     /// Makes a comparison due at once. A new link calls for one before any date is stored.
     pub(super) fn compare_now(&mut self) {
-        (self.read_at, self.compare_at) = Default::default();
+        self.read_at = Instant::default();
     }
 
     /// The instant at which the local wall clock reaches `date`.
@@ -119,10 +118,6 @@ impl<S: Services> Broker<S> {
     }
 
     fn compare_clocks(&mut self) {
-        if self.clocks.compare_at > self.now {
-            return;
-        }
-        self.clocks.compare_at = self.now + COMPARE_INTERVAL;
         let nodes = self.remotes.nodes();
         self.clocks.others.retain(|node, _| nodes.contains(node));
         self.report_difference();
@@ -147,7 +142,6 @@ impl<S: Services> Broker<S> {
     pub(super) fn receive_date(&mut self, node: NodeIdx, asked_at: Instant, date: Instant) {
         let took = self.now.since(asked_at);
         if asked_at > self.now || took > ROUND_TRIP_MAX {
-            self.clocks.compare_at = self.now;
             return;
         }
         let here = self.clocks.own.date(asked_at + took / 2);
@@ -176,10 +170,10 @@ impl<S: Services> Broker<S> {
 
     /// Notifies the services if the clock for stored dates has changed.
     fn agree_on_dates(&mut self) {
-        let agreed = self.clocks.own.ahead_us().saturating_add(self.clocks.correction());
-        if agreed.abs_diff(self.clocks.agreed.ahead_us()) >= STEP_US {
-            self.clocks.agreed = Calendar::ahead_by(agreed);
-            self.services.ask().set_calendar(self.clocks.agreed);
+        let agreed = self.clocks.median();
+        if agreed.distance_us(self.clocks.agreed) >= STEP_US {
+            self.clocks.agreed = agreed;
+            self.services.ask().set_calendar(agreed);
         }
     }
 }

@@ -28,6 +28,9 @@ pub const REMOVAL_PAUSE: Duration = Duration::from_millis(2);
 /// The pause between expiry scans of a full queue, per queued message. A few hundred times the cost of the scan.
 pub const EXPIRY_SEARCH_PAUSE: Duration = Duration::from_micros(10);
 
+/// In a cluster, a step of the clock up to this size shortens no session. At worst one lives that much longer.
+pub const CLOCK_STEP_FORGIVEN_MAX: Duration = Duration::from_secs(24 * 3600);
+
 /// Session records rewritten per timer call after a clock change. The rest follow in the next call, which is due at
 /// once.
 pub const SESSIONS_REDATED_PER_CALL_MAX: usize = if cfg!(test) { 4 } else { 1_000 };

@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// The metrics of the log and of all shards' spaces, and the set of leaderless ranges.
-#[derive(Debug)]
+/// The metrics of the log and of all shards' spaces, and the set of leaderless ranges. The default is for a
+/// node without storage.
+#[derive(Debug, Default)]
 pub struct StorageCells {
-    wal: Arc<WalMetrics>,
+    wal: Option<Arc<WalMetrics>>,
     kv: Mutex<Vec<Arc<KvMetrics>>>,
     /// Inbox ranges without a leader, as seen by one shard, and when they lost it.
     unled: Mutex<BTreeMap<RangeId, Instant>>,
@@ -19,12 +20,12 @@ pub struct StorageCells {
 
 impl StorageCells {
     pub(super) fn new(wal: Arc<WalMetrics>) -> Self {
-        Self { wal, kv: Mutex::default(), unled: Mutex::default() }
+        Self { wal: Some(wal), ..Self::default() }
     }
 
     /// Whether the log refuses new proposals because disk space is low.
     pub fn is_space_short(&self) -> bool {
-        self.wal.wal_space_short.read() > 0
+        self.wal.as_ref().is_some_and(|wal| wal.wal_space_short.read() > 0)
     }
 
     /// Inbox ranges without a known leader. They either lack a quorum or are about to get a leader.
@@ -57,12 +58,12 @@ impl StorageCells {
 
     /// Name and help of every histogram.
     pub fn histograms(&self) -> impl Iterator<Item = (&'static str, &'static str, &bifro_core::metrics::Histogram)> {
-        self.wal.histograms()
+        self.wal.iter().flat_map(|wal| wal.histograms())
     }
 
     /// Visits every metric with its name, kind, help text and value. Metrics of spaces are summed over the shards.
     pub fn each(&self, mut visit: impl FnMut(&'static str, Kind, &'static str, u64)) {
-        self.wal.each(&mut visit);
+        self.wal.iter().for_each(|wal| wal.each(&mut visit));
         // Every shard visits its cells in the same order, so each column is one metric.
         let mut columns: Vec<(&'static str, Kind, &'static str, u64)> = Vec::new();
         for shard in self.kv.lock().unwrap_or_else(PoisonError::into_inner).iter() {

@@ -32,6 +32,15 @@ pub enum HostError {
         /// The file.
         path: PathBuf,
     },
+    /// The node was started without a cluster, but shares a range with other nodes.
+    #[error(
+        "the data directory is of a cluster whose other nodes have a part in {range}: start this node with its [cluster] table again. \
+         To run a copy by itself, keep the table, with the copy's own address as its only seed, and add `--as-new-cluster NAME`"
+    )]
+    Member {
+        /// The first such range.
+        range: RangeId,
+    },
     /// The node's identity cannot be read or written.
     #[error("cannot use {path}: {source}")]
     NodeFile {

@@ -110,10 +110,12 @@ impl Host {
         self.multi.group(range).is_some_and(Group::is_transferring)
     }
 
-    /// How many entries `node` has not acknowledged. `None` unless this node leads and `node` is a member.
+    /// How many entries `node` has not acknowledged. `None` unless this node leads and `node` is a member that has
+    /// answered it: in a short log, a silent node would look nearly up to date.
     pub fn lag(&self, range: RangeId, node: NodeId) -> Option<u64> {
         let group = self.multi.group(range)?;
-        Some(group.last().index.0.saturating_sub(group.matched(node)?.0))
+        let matched = group.matched(node).filter(|matched| matched.0 > 0)?;
+        Some(group.last().index.0.saturating_sub(matched.0))
     }
 
     /// Starts a membership change to `target`. [`Host::membership`] shows its progress.

@@ -61,20 +61,20 @@ fn a_violation_is_seen_again_with_the_least_command() {
 /// The number of seeds within which a mutation of the services or the broker must be detected.
 const SERVICES_SEEDS: u64 = 120;
 
-/// A seed that is known to detect a mutation. It is tried first, which only saves time.
+/// A seed that is known to detect a mutation. It is tried first, which only saves time: minutes. A change of the
+/// messages between shards or nodes shifts these seeds, and `--nocapture` shows the new ones.
 fn known_seed(name: &str) -> u64 {
     match name {
-        "RetryNewestFirst" | "RouteUnled" => 1,
-        "SkipNoting" => 2,
-        "MatchNewestFirst" | "ForwardWithoutOrigin" | "AcknowledgeForDeadNodes" => 3,
-        "ConfirmLostInsertions" => 4,
-        "StoreWithoutNote" | "SubscribeAlone" => 5,
-        "OvertakeRetries" | "SkipInquiry" => 9,
-        "RouteUnsynced" => 18,
-        "DeliverRepetitions" => 41,
-        "AcknowledgeAtDeadline" | "AcknowledgeLostForwards" => 45,
-        "GiveWithoutNote" => 50,
-        "ConfirmStepsOfOthers" => 54,
+        "RetryNewestFirst" | "SkipNoting" => 2,
+        "RouteUnled" | "AcknowledgeInsteadOfRetry" | "ForwardWithoutOrigin" => 3,
+        "MatchNewestFirst" | "SubscribeAlone" => 4,
+        "AcknowledgeAtDeadline" | "SkipInquiry" => 9,
+        "AcknowledgeLostForwards" | "AcknowledgeForDeadNodes" => 12,
+        "OvertakeRetries" | "RouteUnsynced" => 18,
+        "DeliverRepetitions" => 19,
+        "ConfirmStepsOfOthers" => 21,
+        "GiveWithoutNote" => 42,
+        "ConfirmLostInsertions" => 54,
         _ => 0,
     }
 }

@@ -222,7 +222,7 @@ pub(crate) struct Conn {
     pub(crate) traffic: Traffic,
 }
 
-// Idle connections dominate a broker's memory, and jemalloc's next size class is 448 bytes.
+// Idle connections dominate a broker's memory, and the allocator's next size class is 448 bytes.
 const _: () = assert!(size_of::<Conn>() <= 384);
 
 impl Conn {

@@ -39,7 +39,7 @@ fn rendezvous(publisher: PublisherKey, members: &[Receiver]) -> usize {
         let (home, slot, salt) = match receiver {
             Receiver::Live { shard, slot } => (shard.0, *slot, 0),
             Receiver::Inbox { range, inbox, subscription } => (range.0, *inbox, u64::from(*subscription) + 1),
-            Receiver::Remote { node, shard, nth } => {
+            Receiver::Remote { node, shard, nth, .. } => {
                 (shard.0, Slot { index: *nth, generation: node.0.into() }, 1 << 40)
             }
         };

@@ -76,6 +76,15 @@ fn dates_at_rest_go_by_the_clock_that_most_nodes_have_and_of_two_by_the_later() 
 }
 
 #[test]
+fn of_two_clocks_the_earlier_decides_what_has_expired() {
+    let mut cluster = Cluster::new(2);
+    agreed(&mut cluster, &[0, 7200]);
+    for broker in cluster.nodes.iter().flat_map(|node| &node.brokers) {
+        assert_eq!(broker.clocks.agreed(), Calendar::between(0, 7_200_000_000));
+    }
+}
+
+#[test]
 fn a_node_that_is_not_upgraded_is_not_asked_what_it_does_not_know() {
     let mut cluster = Cluster::speaking(LinkVersion::FIRST, 3);
     assert_eq!(agreed(&mut cluster, &[0, 0, -300]), [vec![0], vec![0; 2], vec![-300; 3]]);

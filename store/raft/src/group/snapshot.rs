@@ -19,6 +19,10 @@ impl Group {
     pub fn offer_snapshot(&mut self, now: Instant, to: NodeId, meta: SnapshotMeta) {
         self.advance(now);
         assert!(meta.last.index <= self.log.committed(), "a snapshot contains what is committed");
+        if meta.membership.is_empty() {
+            // This node joined later, and has not yet applied an entry that names the members.
+            return self.want_snapshot_later(to, |phase| *phase == Phase::Preparing);
+        }
         let useless = meta.last.index < self.log.start().index;
         let Some(leader) = self.leader_state() else { return };
         let Some(peer) = leader.peers.get_mut(&to) else { return };

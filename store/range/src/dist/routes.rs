@@ -140,7 +140,8 @@ fn add_to(
         Err(_) => GroupMatch { group: name.clone(), filter: route.filter.clone(), members: vec![], away: vec![] },
     };
     let Err(vacancy) = group.members.binary_search(&receiver) else { return Ok(false) };
-    if group.members.len() >= members_max as usize {
+    // A member on another node has been admitted there.
+    if group.members.len() >= members_max as usize && !matches!(receiver, Receiver::Remote { .. }) {
         return Err(PortError::QuotaExceeded);
     }
     group.members.insert(vacancy, receiver);

@@ -8,7 +8,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
-use bifro_core::ids::{RangeIdx, ReqId, ShardId, Slot, TenantIdx};
+use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::ports::{Matches, PortError, Receiver};
 
 const TENANT: TenantIdx = TenantIdx(0);
@@ -177,6 +177,15 @@ fn a_group_is_known_by_filter_name_and_order_and_has_a_limit() {
     assert!(dist.partition.match_group(TENANT, &RouteFilter::parse("$share/none/a")).is_empty());
     dist.remove("$share/g/a", live(0, 1));
     assert_eq!(dist.add(7, "$share/g/a", live(0, 7)).len(), 1);
+}
+
+#[test]
+fn a_full_group_takes_the_members_of_other_nodes() {
+    let mut dist = Driven::default();
+    (0..2).for_each(|index| _ = dist.add(index, "$share/g/a", live(0, index)));
+    assert_eq!(dist.add(3, "$share/g/a", live(0, 3)), ["added 0 3 Err(QuotaExceeded)"]);
+    let remote = Receiver::Remote { node: NodeIdx(1), shard: ShardId(0), nth: 0, importer: ShardId(0) };
+    assert_eq!(dist.add(4, "$share/g/a", remote), ["added 0 4 Ok(())"]);
 }
 
 #[test]

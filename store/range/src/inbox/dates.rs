@@ -2,11 +2,12 @@
 //!
 //! A session's expiry is a monotonic deadline in memory, and a date in its record for later processes and leaders. When
 //! the clock is set, the deadline stays and the date is rewritten. If no client has connected since the record was
-//! loaded, the reverse applies: the date stays and the deadline moves.
+//! loaded, the reverse applies: the date stays and the deadline moves. The exception is a date that the wrong clock may
+//! have written, which a step forward would bring too near.
 
 use super::session::{Inbox, Presence};
 use super::table::InboxTable;
-use crate::limits::SESSIONS_REDATED_PER_CALL_MAX;
+use crate::limits::{CLOCK_STEP_FORGIVEN_MAX, SESSIONS_REDATED_PER_CALL_MAX};
 use alloc::vec::Vec;
 use bifro_core::ids::Slot;
 use bifro_core::time::{Calendar, Instant};
@@ -23,41 +24,68 @@ impl InboxTable {
         if before == calendar {
             return;
         }
-        let mut slots: Vec<Slot> = self.index.values().copied().collect();
-        slots.sort_unstable();
-        slots.retain(|&slot| {
-            let Some(inbox) = self.inboxes.occupant_mut(slot) else { return false };
-            let needs_rewrite = !inbox.has_loaded_dates && inbox.has_dates();
-            inbox.convert_dates(|at| calendar.moment(before.date(at)));
-            self.set_deadline(slot);
-            needs_rewrite
-        });
-        self.redated = slots;
+        let (slots, read_by) = (self.sorted_slots(), self.dates_read_by.take().unwrap_or(before));
+        let has = |slot: &Slot, is_loaded: bool| {
+            self.inboxes.occupant(*slot).is_some_and(|inbox| inbox.has_loaded_dates == is_loaded && inbox.has_dates())
+        };
+        let is_any_loaded = slots.iter().any(|slot| has(slot, true));
+        self.redated = slots.into_iter().filter(|slot| has(slot, false)).collect();
+        if calendar.gain_over(read_by).is_zero() {
+            // Deadlines move away, which cannot wait: some may seem due.
+            self.reread_dates(read_by, |_| false);
+        } else if is_any_loaded {
+            self.dates_read_by = Some(read_by);
+        }
     }
 
-    /// Rewrites the next batch of records that a clock change has outdated.
-    pub(super) fn redate(&mut self) {
+    /// Call it before loading, if the clock has been set forward from `before`: the previous leader may not have
+    /// rewritten its dates. Sessions are then treated as if they had been loaded before the step.
+    pub const fn expect_dates_of(&mut self, before: Calendar) {
+        self.dates_read_by = Some(before);
+    }
+
+    /// Moves the loaded deadlines after a step forward, and rewrites the next batch of outdated records.
+    pub(super) fn redate(&mut self, now: Instant) {
+        if let Some(before) = self.dates_read_by.take() {
+            let step = self.books.calendar.gain_over(before);
+            // The previous leader had the same clock, unless the whole cluster has started since.
+            let is_forgiven = self.is_replicated && step <= CLOCK_STEP_FORGIVEN_MAX;
+            // Otherwise a date is taken to be of the clock that it is nearer to.
+            self.reread_dates(before, |expires_at| is_forgiven || expires_at.since(now) < step / 2);
+        }
         let left = self.redated.len().saturating_sub(SESSIONS_REDATED_PER_CALL_MAX);
         for slot in self.redated.split_off(left) {
             self.put_detached(slot);
         }
+    }
+
+    /// Recomputes the deadlines that `before` has read from records, except where the session's expiry `stays`.
+    fn reread_dates(&mut self, before: Calendar, stays: impl Fn(Instant) -> bool) {
+        let calendar = self.books.calendar;
+        for slot in self.sorted_slots() {
+            let Some(inbox) = self.inboxes.occupant_mut(slot).filter(|inbox| inbox.has_loaded_dates) else { continue };
+            let Presence::Detached { expires_at, will } = &mut inbox.presence else { continue };
+            if expires_at.is_some_and(&stays) {
+                inbox.has_loaded_dates = false;
+                self.redated.push(slot);
+                continue;
+            }
+            for at in expires_at.iter_mut().chain(will.iter_mut().map(|(at, _)| at)) {
+                *at = calendar.reread(before, *at);
+            }
+            self.set_deadline(slot);
+        }
+    }
+
+    fn sorted_slots(&self) -> Vec<Slot> {
+        let mut slots: Vec<Slot> = self.index.values().copied().collect();
+        slots.sort_unstable();
+        slots
     }
 }
 
 impl Inbox {
     fn has_dates(&self) -> bool {
         matches!(&self.presence, Presence::Detached { expires_at, will } if expires_at.is_some() || will.is_some())
-    }
-
-    /// Recomputes the deadlines that were loaded from a record.
-    fn convert_dates(&mut self, convert: impl Fn(Instant) -> Instant) {
-        if let Presence::Detached { expires_at, will } = &mut self.presence
-            && self.has_loaded_dates
-        {
-            *expires_at = expires_at.map(&convert);
-            if let Some((at, _)) = will {
-                *at = convert(*at);
-            }
-        }
     }
 }

@@ -70,8 +70,10 @@ impl Loader {
         tenant: impl FnOnce(&str) -> Arc<TenantCtx>,
     ) -> Result<(), RecordError> {
         let (&kind, numbers) = key.split_first().ok_or(RecordError::Truncated)?;
-        let (mut key, mut value) = (Key(numbers), Reader::dated(value, self.table.books.calendar)?);
-        match Kind::of(kind)? {
+        let kind = Kind::of(kind)?;
+        let earlier = self.table.dates_read_by.filter(|_| matches!(kind, Kind::Session));
+        let (mut key, mut value) = (Key(numbers), Reader::dated(value, earlier.unwrap_or(self.table.books.calendar))?);
+        match kind {
             Kind::Counter => self.last_generation = value.u32()?,
             Kind::Message => {
                 let number = u64::from_be_bytes(key.take()?);
@@ -202,6 +204,7 @@ impl Loader {
     pub fn finish(self, now: Instant, first: Option<InboxSeq>, effects: &mut Vec<InboxEffect>) -> InboxTable {
         let Self { mut table, last_generation, messages, presences } = self;
         let range = table.range();
+        table.is_replicated = first.is_some();
         table.inboxes.restored(last_generation);
         table.books.last_shared = messages.keys().copied().max().unwrap_or(0);
         for (slot, presence) in presences {

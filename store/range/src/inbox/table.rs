@@ -21,7 +21,7 @@ use bifro_core::pace::Pace;
 use bifro_core::ports::{AttachTerms, Attached, DetachState, PortError, Receiver, SubOptions};
 use bifro_core::settings::{Resource, SessionOwner};
 use bifro_core::tenant::TenantCtx;
-use bifro_core::time::{Instant, earlier};
+use bifro_core::time::{Calendar, Instant, earlier};
 use core::time::Duration;
 use hashbrown::HashMap;
 
@@ -63,6 +63,10 @@ pub struct InboxTable {
     pub(super) books: Books,
     /// Sessions whose records must be rewritten after a clock change.
     pub(super) redated: Vec<Slot>,
+    /// The calendar of the loaded deadlines, from a step forward until the next timeout.
+    pub(super) dates_read_by: Option<Calendar>,
+    /// The table was loaded by the leader of a replicated range.
+    pub(super) is_replicated: bool,
     /// Publishers that wait for slow clients.
     pub(super) pace: Pace<ReplyTo>,
 }
@@ -79,6 +83,8 @@ impl InboxTable {
             last_epoch: 0,
             books: Books::default(),
             redated: Vec::new(),
+            dates_read_by: None,
+            is_replicated: false,
             pace: Pace::default(),
         }
     }
@@ -407,13 +413,13 @@ impl InboxTable {
     /// When [`InboxTable::handle_timeout`] must be called next.
     pub fn next_timeout(&self) -> Option<Instant> {
         let next = earlier(self.deadlines.next(), self.pace.next_timeout());
-        if self.redated.is_empty() { next } else { Some(Instant::default()) }
+        if self.redated.is_empty() && self.dates_read_by.is_none() { next } else { Some(Instant::default()) }
     }
 
     /// Publishes due wills and ends expired sessions: at most [`SESSIONS_EXPIRED_PER_CALL_MAX`], and fewer if they are
     /// large.
     pub fn handle_timeout(&mut self, now: Instant, effects: &mut Vec<InboxEffect>) {
-        self.redate();
+        self.redate(now);
         self.release_stalled(now, effects);
         let mut held = 0;
         for _ in 0..SESSIONS_EXPIRED_PER_CALL_MAX {

@@ -24,7 +24,7 @@ impl RetainTable {
             let of = self.tenants.get_mut(&key.tenant);
             let Some(entry) = of.and_then(|of| of.topics.get_mut(&key.name)) else { continue };
             if entry.has_loaded_dates {
-                entry.convert_expiry(|at| calendar.moment(before.date(at)));
+                entry.convert_expiry(|at| calendar.reread(before, at));
             } else {
                 self.redated.push(key.clone());
             }
@@ -32,6 +32,23 @@ impl RetainTable {
                 self.deadlines.set(at, key);
             }
         }
+    }
+
+    /// Until then, loaded messages that seem expired are hidden but kept. Other nodes may yet correct the clock, and a
+    /// tombstone would be final.
+    pub const fn doubt_clock(&mut self, until: Instant) {
+        self.doubted_until = until;
+    }
+
+    /// Moves the deadline of a due message to the end of the doubt. Returns false if there is no doubt about it.
+    pub(super) fn postpone_removal(&mut self, now: Instant, key: &TenantKey) -> bool {
+        let entry = self.tenants.get_mut(&key.tenant).and_then(|of| of.topics.get_mut(&key.name));
+        let Some(entry) = entry.filter(|entry| entry.has_loaded_dates && now < self.doubted_until) else {
+            return false;
+        };
+        entry.deadline = Some(self.doubted_until);
+        self.deadlines.set(self.doubted_until, key.clone());
+        true
     }
 
     /// Rewrites the next batch of records that a clock change has outdated.

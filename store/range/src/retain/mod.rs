@@ -105,6 +105,8 @@ pub struct RetainTable {
     calendar: Calendar,
     /// Topics whose records must be rewritten after a clock change.
     redated: Vec<TenantKey>,
+    /// See [`RetainTable::doubt_clock`].
+    doubted_until: Instant,
     messages: u64,
     bytes: u64,
 }
@@ -197,7 +199,9 @@ impl RetainTable {
         self.redate();
         for _ in 0..RETAINED_EXPIRED_PER_CALL_MAX {
             let Some(key) = self.deadlines.pop_due(now) else { break };
-            self.drop_expired(&key);
+            if !self.postpone_removal(now, &key) {
+                self.drop_expired(&key);
+            }
         }
         self.expire_tombstones(now, RETAINED_EXPIRED_PER_CALL_MAX);
         if let Some(find) = self.finds.pop_front() {

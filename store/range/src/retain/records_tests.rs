@@ -139,6 +139,21 @@ fn a_message_expires_when_it_should_whenever_the_clock_was_set() {
 }
 
 #[test]
+fn a_message_that_a_wrong_clock_takes_for_expired_is_kept_while_others_may_correct_that() {
+    let mut driven = Driven::new();
+    driven.set(1, "a", b"x", Some(3600));
+    for is_corrected in [true, false] {
+        let mut next = driven.recovered();
+        next.table.doubt_clock(at(7260));
+        assert_eq!((next.expire(7200), next.table.next_timeout()), (0, Some(at(7260))));
+        if is_corrected {
+            next.table.set_calendar(Calendar::ahead_by(-7_200_000_000));
+        }
+        assert_eq!((next.expire(7260), next.table.messages()), if is_corrected { (0, 1) } else { (1, 0) });
+    }
+}
+
+#[test]
 fn topics_too_long_for_a_key_are_told_apart_all_the_same() {
     let mut driven = Driven::new();
     let long = "l/".repeat(20_000);

@@ -29,6 +29,20 @@ fn is_gone(cluster: &Cluster, at: usize) -> bool {
     host.is_some_and(|host| host.membership(RANGE).is_none() && host.absent.contains_key(&RANGE))
 }
 
+/// Otherwise it would get a vote, and the range might lose its majority.
+#[test]
+fn a_learner_that_has_never_answered_has_no_lag_however_short_the_log() {
+    let mut cluster = Cluster::new(3, 1, |_| {});
+    cluster.stop(3);
+    change(&mut cluster, &[0, 1, 2], &[3]);
+    let (leader, id) = (cluster.await_leader(), cluster.ids[3]);
+    assert_eq!(cluster.host(leader).lag(RANGE, id), None);
+    cluster.start(3);
+    cluster.until("it has caught up", |cluster| {
+        cluster.seats[leader].as_ref().is_some_and(|seat| seat.host.lag(RANGE, id) == Some(0))
+    });
+}
+
 #[test]
 fn a_node_that_founded_nothing_has_a_replica_when_it_is_spoken_to() {
     for overlay_bytes in [usize::MAX, 4_096] {

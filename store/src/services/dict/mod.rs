@@ -15,7 +15,7 @@ use super::leases::SyncState;
 use super::links::Peer;
 use super::wire::Remote;
 use bifro_core::client::{Client, ClientInfo, Transport, UNKNOWN_USER, Version, split_id};
-use bifro_core::ids::{ConnRef, NodeIdx, ReqId, Slot, TenantIdx};
+use bifro_core::ids::{ConnRef, NodeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::ports::{Completion, Via};
 use bifro_core::settings::SessionOwner;
 use bifro_core::tenant::TenantCtx;
@@ -23,10 +23,11 @@ use bifro_core::time::Instant;
 use bifro_range::dict::{DictEffect, OwnerTable};
 use hashbrown::HashMap;
 use registrations::Registration;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// A message between the session dicts of two shards.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum DictMessage {
     /// Requests ownership of the client id for `conn`. Answered by `Registered`.
     ///
@@ -42,6 +43,9 @@ pub enum DictMessage {
     Registered { conn: ConnRef, req: ReqId },
     /// Requests that `conn` close, because another connection takes over its client id. Routed like `Registered`.
     Kick { conn: ConnRef },
+    /// A link from `peer` to the local shard `at` has come up or gone down. That shard broadcasts this before it
+    /// forwards a request from the link, so every request can be answered.
+    Link { peer: Peer, at: ShardId, is_up: bool },
 }
 
 /// One shard's part of the session dict.
@@ -50,11 +54,13 @@ pub(crate) struct DictService {
     owners: OwnerTable,
     /// The registration of each connection of this shard, kept so that it can be resent. Empty outside a cluster.
     registrations: HashMap<Slot, Registration>,
+    /// The local shards with a link from each peer. There are two while a direct link replaces a relayed one.
+    links: BTreeSet<(Peer, ShardId)>,
 }
 
 impl DictService {
     pub(crate) fn new() -> Self {
-        Self { owners: OwnerTable::new(), registrations: HashMap::new() }
+        Self { owners: OwnerTable::new(), registrations: HashMap::new(), links: BTreeSet::new() }
     }
 
     pub(crate) fn set_tenant(&mut self, tenant: &TenantCtx) {
@@ -88,8 +94,29 @@ impl DictService {
             DictMessage::Kick { conn } => {
                 cx.out.send_remote(Via::From(conn.node, conn.shard), None, &Remote::Kick { conn: conn.into() });
             }
+            DictMessage::Link { peer, at, is_up: true } => _ = self.links.insert((peer, at)),
+            DictMessage::Link { peer, at, is_up: false } => _ = self.links.remove(&(peer, at)),
         }
-        send_effects(cx, effects);
+        self.send_effects(cx, effects);
+    }
+
+    fn send_effects(&self, cx: &mut Context, effects: Vec<DictEffect>) {
+        for effect in effects {
+            let (conn, message) = match effect {
+                DictEffect::Registered { conn, req } => (conn, DictMessage::Registered { conn, req }),
+                DictEffect::Kick { conn } => (conn, DictMessage::Kick { conn }),
+            };
+            if conn.node == NodeIdx::HERE {
+                cx.out.send(conn.shard, message);
+                continue;
+            }
+            // Reply over the peer's link, because this node may not have an outgoing one yet. Of two links only the
+            // peer knows which it uses. If there is none, the peer registers again over the next.
+            let peer = Peer { node: conn.node, shard: conn.shard };
+            for &(_, at) in self.links.range((peer, ShardId(0))..=(peer, ShardId(u16::MAX))) {
+                cx.out.send(at, message.clone());
+            }
+        }
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Instant> {
@@ -99,14 +126,14 @@ impl DictService {
     pub(crate) fn handle_timeout(&mut self, cx: &mut Context, now: Instant) {
         let mut effects = Vec::new();
         self.owners.handle_timeout(now, &mut effects);
-        send_effects(cx, effects);
+        self.send_effects(cx, effects);
     }
 
     /// Releases the client ids of all connections of a node that has died or left.
     pub(crate) fn remove_node(&mut self, cx: &mut Context, now: Instant, node: NodeIdx) {
         let mut effects = Vec::new();
         self.owners.remove_node(now, node, &mut effects);
-        send_effects(cx, effects);
+        self.send_effects(cx, effects);
     }
 
     /// Records whether `node` is synced. An expired lease is ignored: the link is still up, so no registration was
@@ -154,16 +181,9 @@ pub(crate) fn receive_remote(cx: &mut Context, via: Via, tenant: Option<TenantId
     }
 }
 
-fn send_effects(cx: &mut Context, effects: Vec<DictEffect>) {
-    for effect in effects {
-        let (ConnRef { node, shard, .. }, message) = match effect {
-            DictEffect::Registered { conn, req } => (conn, DictMessage::Registered { conn, req }),
-            DictEffect::Kick { conn } => (conn, DictMessage::Kick { conn }),
-        };
-        // Reply over the link that carried the request. This node may not have an outgoing link to that node yet.
-        let to = if node == NodeIdx::HERE { shard } else { cx.links.arrives_at(Peer { node, shard }) };
-        cx.out.send(to, message);
-    }
+/// Tells all shards that this one has got or lost the link from `peer`.
+pub(crate) fn announce_link(cx: &mut Context, peer: Peer, is_up: bool) {
+    cx.out.broadcast(DictMessage::Link { peer, at: cx.layout.shard, is_up });
 }
 
 /// Sends `message` to the shard of `conn`. Returns false if that shard does not exist.

@@ -73,7 +73,7 @@ impl DistService {
     /// Adds a route that a peer has sent.
     pub(crate) fn import_route(&mut self, cx: &mut Context, peer: Peer, token: Option<u32>, key: RouteKey, nth: u32) {
         let generation = cx.links.generation(peer);
-        if let Some(route) = self.imports.add(peer, generation, key, nth) {
+        if let Some(route) = self.imports.add(cx, peer, key, nth) {
             self.add_route(cx, Requester::Peer { peer, generation, token }, route);
         }
     }

@@ -1,7 +1,8 @@
 //! The routes that shards of other nodes have sent to this shard.
 //!
 //! Routes outlive the link that delivered them. When the next link has finished its sync, the routes that it did not
-//! resend are removed.
+//! resend are removed. If the next link arrives at another shard, as a relayed one may, that shard imports the routes
+//! anew, and this one drops them.
 
 use super::{Route, RouteKey, sort_key};
 use crate::services::context::Context;
@@ -10,6 +11,8 @@ use crate::services::links::Peer;
 use crate::services::sort_for_replay;
 use crate::services::wire::Remote;
 use bifro_core::ports::Receiver;
+use bifro_core::time::Instant;
+use bifro_core::timing::ROUTE_LEASE_OVER;
 use hashbrown::HashMap;
 use std::collections::BTreeMap;
 
@@ -21,6 +24,8 @@ struct PeerRoutes {
     adding: usize,
     /// The peer has sent all its routes over the current link.
     is_complete: bool,
+    /// When to check whether another shard has the peer now. Set while there is no link.
+    check_at: Option<Instant>,
 }
 
 /// Imported routes, by peer.
@@ -32,21 +37,46 @@ impl Imports {
         let imported = self.0.entry(peer).or_default();
         imported.adding = 0;
         imported.is_complete = false;
+        imported.check_at = None;
     }
 
-    /// Records whether the peer has sent all its routes over its current link.
-    pub(crate) fn set_complete(&mut self, peer: Peer, is_complete: bool) {
+    pub(crate) fn peer_down(&mut self, now: Instant, peer: Peer) {
         if let Some(imported) = self.0.get_mut(&peer) {
-            imported.is_complete = is_complete;
+            imported.is_complete = false;
+            // A lease that another shard holds by then was granted after this link had ended, so its link is newer.
+            imported.check_at = Some(now + ROUTE_LEASE_OVER);
+        }
+    }
+
+    /// The peer has sent all its routes over its current link.
+    pub(crate) fn set_complete(&mut self, peer: Peer) {
+        if let Some(imported) = self.0.get_mut(&peer) {
+            imported.is_complete = true;
+        }
+    }
+
+    pub(crate) fn next_timeout(&self) -> Option<Instant> {
+        self.0.values().filter_map(|imported| imported.check_at).min()
+    }
+
+    /// Drops the routes of peers that have synced with another shard.
+    pub(crate) fn handle_timeout(&mut self, cx: &mut Context, now: Instant, leases: &Leases) {
+        for (&peer, imported) in self.0.iter_mut().filter(|(_, one)| one.check_at.is_some_and(|at| at <= now)) {
+            if leases.is_synced(&cx.links, peer) {
+                imported.check_at = None;
+                remove_all(cx, peer, std::mem::take(&mut imported.routes).into_keys().collect());
+            } else {
+                imported.check_at = Some(now + ROUTE_LEASE_OVER);
+            }
         }
     }
 
     /// Returns the route for the partitions; none if the peer is unknown.
-    pub(super) fn add(&mut self, peer: Peer, generation: u32, key: RouteKey, nth: u32) -> Option<Route> {
+    pub(super) fn add(&mut self, cx: &Context, peer: Peer, key: RouteKey, nth: u32) -> Option<Route> {
         let imported = self.0.get_mut(&peer)?;
-        imported.routes.insert((key.clone(), nth), generation);
+        imported.routes.insert((key.clone(), nth), cx.links.generation(peer));
         imported.adding += 1;
-        Some(route_of(peer, key, nth))
+        Some(route_of(cx, peer, key, nth))
     }
 
     /// Confirms a route that is now in all its partitions, unless the peer has reconnected since it sent the route.
@@ -68,7 +98,7 @@ impl Imports {
 
     pub(crate) fn remove(&mut self, cx: &mut Context, peer: Peer, key: RouteKey, nth: u32) {
         if self.0.get_mut(&peer).is_some_and(|imported| imported.routes.remove(&(key.clone(), nth)).is_some()) {
-            route_of(peer, key, nth).remove_here(cx);
+            route_of(cx, peer, key, nth).remove_here(cx);
         }
     }
 
@@ -99,10 +129,10 @@ impl Imports {
 fn remove_all(cx: &mut Context, peer: Peer, mut routes: Vec<(RouteKey, u32)>) {
     sort_for_replay(&mut routes, |(key, nth)| (sort_key(key), *nth));
     for (key, nth) in routes {
-        route_of(peer, key, nth).remove_here(cx);
+        route_of(cx, peer, key, nth).remove_here(cx);
     }
 }
 
-fn route_of(Peer { node, shard }: Peer, (tenant, filter): RouteKey, nth: u32) -> Route {
-    Route { tenant, filter, receiver: Receiver::Remote { node, shard, nth } }
+fn route_of(cx: &Context, Peer { node, shard }: Peer, (tenant, filter): RouteKey, nth: u32) -> Route {
+    Route { tenant, filter, receiver: Receiver::Remote { node, shard, nth, importer: cx.layout.shard } }
 }

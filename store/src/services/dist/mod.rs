@@ -120,6 +120,10 @@ impl DistService {
         &self.exports
     }
 
+    pub(crate) const fn imports(&self) -> &Imports {
+        &self.imports
+    }
+
     pub(crate) const fn imports_mut(&mut self) -> &mut Imports {
         &mut self.imports
     }

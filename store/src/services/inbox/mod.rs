@@ -32,7 +32,7 @@ use super::links::Peer;
 use super::ranges::RangeSet;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, Slot};
 use bifro_core::ports::{Completion, DetachState, InHand, InboxOwner};
-use bifro_core::time::Instant;
+use bifro_core::time::{Calendar, Instant};
 use bifro_range::inbox::{InboxEffect, InboxTable, OwnerRef};
 use client::InboxClient;
 use resumption::Resumptions;
@@ -42,6 +42,8 @@ pub(crate) struct InboxService {
     ranges: RangeSet<InboxTable, 6>,
     /// For each range here, the term in which this node serves it. Unused without replication.
     terms: Vec<Option<u64>>,
+    /// For each range, the calendar before a step forward, until this node next loads the range.
+    stepped_from: Vec<Option<Calendar>>,
     /// None without replication.
     client: Option<Box<InboxClient>>,
     resumptions: Resumptions,
@@ -60,6 +62,7 @@ impl InboxService {
         Self {
             ranges: RangeSet::new(tables, ranges::figures),
             terms: layout.local_ranges().map(|_| None).collect(),
+            stepped_from: layout.local_ranges().map(|_| None).collect(),
             client: None,
             resumptions: Resumptions::default(),
             commands: admin::Commands::default(),

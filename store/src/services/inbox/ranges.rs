@@ -130,7 +130,21 @@ impl InboxService {
         std::mem::replace(current, table)
     }
 
+    /// An empty table into which a new leader loads the range.
+    pub(crate) fn table_to_load(&mut self, cx: &Context, range: RangeIdx) -> InboxTable {
+        let mut table = InboxTable::durable(range, cx.layout.seed);
+        table.set_calendar(self.table(cx, range).calendar());
+        if let Some(before) = self.stepped_from[cx.layout.local(range)].take() {
+            table.expect_dates_of(before);
+        }
+        table
+    }
+
     pub(crate) fn set_calendar(&mut self, calendar: Calendar) {
+        for (local, from) in self.stepped_from.iter_mut().enumerate() {
+            let before = from.unwrap_or(self.ranges[local].machine.calendar());
+            *from = Some(before).filter(|&before| !calendar.gain_over(before).is_zero());
+        }
         self.ranges.change_all(|table| table.set_calendar(calendar));
     }
 

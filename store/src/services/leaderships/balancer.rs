@@ -77,7 +77,7 @@ impl Balancer {
             let wanted = wanted(id, &hosts);
             moving += u64::from(!is_placed(members, &wanted));
             degraded += u64::from(!members.voters.iter().all(|voter| lives(*voter)));
-            // A node that is not a member yet has the maximum lag.
+            // A node that is not a member yet, or has not answered, has the maximum lag.
             let lag = |node: NodeId| nodes.lives(node).then(|| host.lag(id, node).unwrap_or(u64::MAX));
             let mut step = next_step(nodes.me, members, &attainable(members, &wanted, &hosts, lives), lag, is_well);
             if step.is_none() && is_stable && !self.pinned.contains(&range) {

@@ -82,11 +82,10 @@ impl Lifecycle {
     }
 
     /// Starts to read a range, if it is waiting.
-    pub(super) fn begin_load(&mut self, cx: &mut Context, inbox: &InboxService, range: RangeIdx) {
+    pub(super) fn begin_load(&mut self, cx: &mut Context, inbox: &mut InboxService, range: RangeIdx) {
         let stage = &mut self.stages[cx.layout.local(range)];
         let Stage::Waiting { term } = *stage else { return };
-        let mut table = InboxTable::durable(range, cx.layout.seed);
-        table.set_calendar(inbox.table(cx, range).calendar());
+        let table = inbox.table_to_load(cx, range);
         *stage = Stage::Loading { term, loader: Box::new(Loader::new(table)), tenants: HashMap::new() };
         if let Some(host) = &mut cx.host {
             host.begin_load(inbox_id(range));

@@ -103,13 +103,20 @@ impl Leases {
     /// paused learns from its own links that time has passed, whatever the other shards know.
     pub(crate) fn refresh(&mut self, links: &Links) {
         self.cells.read(self.now);
-        let is_valid = |&(peer, at): &(Peer, ShardId)| {
-            self.cells.trusts(at) && self.reports.get(&(peer, at)) == Some(&SyncState::Synced)
-        };
+        let is_valid = |&(peer, at): &(Peer, ShardId)| self.is_synced_at(peer, at);
         let is_synced = |node: &Node| {
             links.arrivals_of(node.idx).filter(is_valid).count() >= usize::from(node.shards) && links.is_up(node.idx)
         };
         self.unsynced = links.nodes().others.iter().filter(|node| !is_synced(node)).map(|node| node.idx).collect();
+    }
+
+    /// Whether some shard of this node has all routes of a peer, and a valid lease.
+    pub(crate) fn is_synced(&self, links: &Links, peer: Peer) -> bool {
+        self.is_synced_at(peer, links.arrives_at(peer))
+    }
+
+    fn is_synced_at(&self, peer: Peer, at: ShardId) -> bool {
+        self.cells.trusts(at) && self.reports.get(&(peer, at)) == Some(&SyncState::Synced)
     }
 
     /// Checks the leases. Returns true if some have expired, in which case reports were sent.

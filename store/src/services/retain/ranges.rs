@@ -86,6 +86,10 @@ impl RetainService {
         host.for_each(RangeId::of(RangeKind::Retain, range), |_, record| table.load(record, find_tenant))
     }
 
+    pub(crate) fn doubt_clock(&mut self, until: Instant) {
+        self.ranges.change_all(|table| table.doubt_clock(until));
+    }
+
     pub(crate) fn set_calendar(&mut self, calendar: Calendar) {
         self.ranges.change_all(|table| table.set_calendar(calendar));
     }

@@ -77,6 +77,7 @@ impl RangeServices {
 
     pub(super) fn handle_peer_up(&mut self, now: Instant, peer: Peer) {
         self.cx.links.accept(peer);
+        dict::announce_link(&mut self.cx, peer, true);
         self.dist.imports_mut().peer_up(peer);
         self.leases.peer_up(&mut self.cx, now, peer);
         if let Some(leaderships) = &mut self.leaderships {
@@ -84,12 +85,13 @@ impl RangeServices {
         }
     }
 
-    pub(super) fn handle_peer_down(&mut self, peer: Peer) {
+    pub(super) fn handle_peer_down(&mut self, now: Instant, peer: Peer) {
         if let Some(leaderships) = &mut self.leaderships {
             leaderships.peer_down(&mut self.cx, peer);
         }
+        dict::announce_link(&mut self.cx, peer, false);
         self.retain.peer_down(peer);
-        self.dist.imports_mut().set_complete(peer, false);
+        self.dist.imports_mut().peer_down(now, peer);
         self.leases.peer_down(&mut self.cx, peer);
     }
 
@@ -134,7 +136,7 @@ impl RangeServices {
                 self.dist.imports_mut().remove(cx, peer, (tenant, Arc::new(route.into())), nth);
             }
             (None, Remote::RoutesSynced) => {
-                self.dist.imports_mut().set_complete(peer, true);
+                self.dist.imports_mut().set_complete(peer);
                 self.dist.imports_mut().try_finish_sync(cx, &mut self.leases, peer);
             }
             (None, Remote::LeaseGranted { at }) => {
@@ -168,6 +170,7 @@ impl RangeServices {
     pub(super) fn cluster_timeout(&self) -> Option<Instant> {
         let links = earlier(self.cx.links.next_timeout(), self.syncs.next_timeout());
         let leases = earlier(self.dist.grants().next_timeout(), self.leases.next_timeout());
+        let leases = earlier(leases, self.dist.imports().next_timeout());
         let requests = earlier(self.inbox.next_leader_timeout(), self.retain.next_lookup_timeout());
         let leaderships = self.leaderships.as_ref().and_then(|leaderships| leaderships.next_timeout());
         earlier(earlier(links, leases), earlier(requests, leaderships))
@@ -184,6 +187,7 @@ impl RangeServices {
             self.release_additions(self.dist.waiting_for(&expired), &expired);
         }
         self.leases.handle_timeout(&mut self.cx, now);
+        self.dist.imports_mut().handle_timeout(&mut self.cx, now, &self.leases);
         if let Some(leaderships) = &mut self.leaderships {
             leaderships.handle_timeout(&mut self.cx, now, &self.inbox, &mut self.dist);
         }

@@ -178,7 +178,7 @@ impl Services for RangeServices {
         }
         match via {
             Via::To(node) => self.handle_link_down(now, node),
-            Via::From(node, shard) => self.handle_peer_down(Peer { node, shard }),
+            Via::From(node, shard) => self.handle_peer_down(now, Peer { node, shard }),
         }
         self.run_local(now);
     }

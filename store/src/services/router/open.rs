@@ -2,7 +2,7 @@
 
 use super::Turn;
 use crate::fatal::{Fatal, Wake};
-use crate::host::{Host, HostError, Node};
+use crate::host::{Host, HostError, Node, StorageCells};
 use crate::services::context::{Context, Layout};
 use crate::services::dict::DictService;
 use crate::services::dist::DistService;
@@ -19,6 +19,8 @@ use bifro_core::nodes::{Member, Nodes};
 use bifro_core::roles::{Duties, Roles};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
+use bifro_core::timing::CLOCK_DOUBTED_FOR;
+use bifro_genesis::ClusterGenesis;
 use bifro_raft::Membership;
 use std::sync::Arc;
 
@@ -66,7 +68,12 @@ impl RangeServices {
         let genesis = node.genesis();
         let mut services = Self::new(placement, genesis.ranges, genesis.seed);
         let layout = services.cx.layout;
-        let mut host = open_host(&layout, node, wake, fatal, now, |_| Membership::single(genesis.node))?;
+        let mut host = open_host(&layout, node, wake, fatal, now)?;
+        let is_own = |range| host.membership(inbox_id(range)).is_some_and(|of| of.is_sole_voter(genesis.node));
+        if let Some(range) = layout.local_ranges().find(|&range| !is_own(range)) {
+            return Err(HostError::Member { range: inbox_id(range) });
+        }
+        host.recover(node, now);
         // This node leads all ranges now, for as long as the process lives.
         drop(host.take_changes());
         for range in layout.local_ranges() {
@@ -95,23 +102,54 @@ impl RangeServices {
         let genesis = node.genesis();
         let mut services = Self::new(placement, genesis.ranges, genesis.seed);
         let layout = services.cx.layout;
-        let host = open_host(&layout, node, wake, fatal.clone(), now, |range| founding(range, &genesis.founders))?;
+        let mut host = open_host(&layout, node, wake, fatal.clone(), now)?;
+        host.recover(node, now);
         for range in layout.local_ranges() {
             services.retain.load(&services.cx, &host, range, &*tenant)?;
         }
+        services.retain.doubt_clock(now + CLOCK_DOUBTED_FOR);
         services.cx.host = Some(host);
-        services.cx.metrics.ranges_unled.set(layout.ranges.into());
-        services.inbox.replicate(&layout);
-        let cells = (layout.shard.0 == 0).then(|| node.cells());
-        services.leaderships = Some(Box::new(Leaderships::new(&layout, tenant, fatal, cells)));
+        services.follow_leaders(tenant, fatal, node.cells());
         services.follow_host(now);
         Ok(services.join(genesis.node))
+    }
+
+    /// Services that store nothing, in a cluster whose other nodes store the sessions. Call [`Self::join`] next.
+    ///
+    /// # Panics
+    /// As [`Self::volatile`].
+    pub fn diskless(
+        placement: Placement,
+        genesis: &ClusterGenesis,
+        cells: Arc<StorageCells>,
+        fatal: Fatal,
+        tenant: FindTenant,
+    ) -> Self {
+        let mut services = Self::new(placement, genesis.ranges, genesis.seed);
+        services.follow_leaders(tenant, fatal, cells);
+        services
+    }
+
+    /// From now on, inbox ranges are wherever their announced leaders are.
+    pub(in crate::services) fn follow_leaders(&mut self, tenant: FindTenant, fatal: Fatal, cells: Arc<StorageCells>) {
+        let layout = self.cx.layout;
+        self.cx.metrics.ranges_unled.set(layout.ranges.into());
+        self.inbox.replicate(&layout);
+        let cells = (layout.shard.0 == 0).then_some(cells);
+        self.leaderships = Some(Box::new(Leaderships::new(&layout, tenant, fatal, cells)));
     }
 
     /// Takes part in a cluster as node `me`. Call it before the first request.
     #[must_use]
     pub fn join(mut self, me: NodeId) -> Self {
         self.cx.links.join(Nodes::alone(me));
+        self.retain.join(me);
+        self
+    }
+
+    /// Has a node without a cluster remember deleted retained messages, because it may meet other nodes again.
+    #[must_use]
+    pub fn with_tombstones(mut self, me: NodeId) -> Self {
         self.retain.join(me);
         self
     }
@@ -144,20 +182,12 @@ impl RangeServices {
     }
 }
 
-/// Opens and recovers the Raft groups of a shard. A retain range always has this node as its only member.
-fn open_host(
-    layout: &Layout,
-    node: &Node,
-    wake: Wake,
-    fatal: Fatal,
-    now: Instant,
-    inbox_founders: impl Fn(RangeId) -> Membership,
-) -> Result<Host, HostError> {
+/// Opens the Raft groups of a shard. A retain range always has this node as its only member.
+fn open_host(layout: &Layout, node: &Node, wake: Wake, fatal: Fatal, now: Instant) -> Result<Host, HostError> {
+    let genesis = node.genesis();
     let groups = layout.local_ranges().flat_map(|range| {
         let (inbox, retain) = (inbox_id(range), RangeId::of(RangeKind::Retain, range));
-        [(inbox, inbox_founders(inbox)), (retain, Membership::single(node.genesis().node))]
+        [(inbox, founding(inbox, &genesis.founders)), (retain, Membership::single(genesis.node))]
     });
-    let mut host = Host::open(node, groups, wake, fatal, now)?;
-    host.recover(node, now);
-    Ok(host)
+    Host::open(node, groups, wake, fatal, now)
 }

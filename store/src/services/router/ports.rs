@@ -112,7 +112,7 @@ impl Inbox for RangeServices {
         tenant: &TenantCtx,
         terms: AttachTerms,
     ) {
-        if !self.cx.links.any_has_role(Roles::INBOX) {
+        if self.leaderships.is_some() && !self.cx.links.any_has_role(Roles::INBOX) {
             return self.cx.out.complete(Completion::Attached { req, result: Err(PortError::Unavailable) });
         }
         let range = self.cx.layout.range_of(tenant, &client.client_id);

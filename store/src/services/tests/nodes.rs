@@ -1,5 +1,6 @@
 //! Invariants across several nodes, while links fail and nodes die.
 
+mod client_ids;
 mod lease;
 mod replicas;
 mod returning;
@@ -38,6 +39,8 @@ struct Cluster {
     impaired: Option<usize>,
     traffic: Arc<Traffic>,
     links: BTreeMap<Key, Link>,
+    /// Links arrive at another shard than the one dialled, as relayed ones may.
+    is_relayed: bool,
     rng: Prng,
 }
 
@@ -65,6 +68,7 @@ impl Cluster {
             impaired: None,
             traffic: Arc::default(),
             links: BTreeMap::new(),
+            is_relayed: false,
             rng: Prng::new(seed),
         };
         for from in 0..nodes {
@@ -108,8 +112,9 @@ impl Cluster {
                     }
                 }
                 Via::From(from, of) => {
+                    let is_here = self.lands_on(of.0, node) == shard;
                     let link = self.links.get_mut(&(index(from), of.0, node)).expect("all have links to all");
-                    if link.is_up {
+                    if link.is_up && is_here {
                         link.back.push_back(send);
                     }
                 }
@@ -119,7 +124,7 @@ impl Cluster {
 
     /// Where a shard's link to a node arrives.
     fn lands_on(&self, shard: u16, to: usize) -> ShardId {
-        ShardId(shard % self.nodes[to].shards.len() as u16)
+        ShardId((shard + u16::from(self.is_relayed)) % self.nodes[to].shards.len() as u16)
     }
 
     fn link(&mut self, (from, shard, to): Key) {
@@ -294,6 +299,13 @@ impl Cluster {
         self.call(node, ShardId(shard), |services, now, tenant| {
             services.remove_route(now, tenant.idx, filter, group, receiver);
         });
+    }
+
+    /// A client id for which a node other than the first is responsible.
+    fn id_managed_by(&self, node: usize) -> String {
+        let nodes = self.nodes[0].shards[0].cx.links.nodes();
+        let mut ids = (0..1_000).map(|n| format!("client-{n}"));
+        ids.find(|id| nodes.responsible(&[b"t", id.as_bytes()]) == idx(node)).expect("each node has some")
     }
 
     fn connect(&mut self, node: usize, shard: u16, at: u32, id: &str) -> ReqId {
@@ -497,7 +509,8 @@ fn a_group_has_its_members_of_all_nodes_on_each() {
         });
         matched.expect("an answer").groups.first().map_or_else(Vec::new, |group| group.members.clone())
     };
-    let of = |node, shard, nth| Receiver::Remote { node: idx(node), shard: ShardId(shard), nth };
+    let of =
+        |node, shard, nth| Receiver::Remote { node: idx(node), shard: ShardId(shard), nth, importer: ShardId(shard) };
     assert_eq!(members(&mut cluster), [of(0, 0, 0), of(2, 1, 0), of(2, 1, 1), of(2, 1, 2)]);
     cluster.unsubscribe(2, 1, "a/1", Some(&group), 0);
     cluster.run_until_idle();
@@ -507,93 +520,42 @@ fn a_group_has_its_members_of_all_nodes_on_each() {
     assert_eq!(members(&mut cluster), [of(0, 0, 0)]);
 }
 
-#[test]
-fn one_connection_owns_a_client_id_among_all_nodes() {
-    for seed in 0..40 {
-        let mut cluster = Cluster::new(seed, 3);
-        let first = cluster.connect(0, 0, 1, "c");
-        cluster.run_until_idle();
-        assert!(cluster.completed(0).iter().any(registered(first)));
-        let second = cluster.connect(2, 2, 2, "c");
-        cluster.run_until_idle();
-        assert_eq!(kicked(&cluster.completed(0)), [1]);
-        assert!(!cluster.completed(2).iter().any(registered(second)), "the old one is still there");
-        cluster.disconnect(0, 0, 1, "c");
-        cluster.run_until_idle();
-        assert!(cluster.completed(2).iter().any(registered(second)));
-        cluster.disconnect(2, 2, 2, "c");
-        cluster.run_until_idle();
-        assert!(cluster.nodes.iter().flat_map(|node| &node.shards).all(|services| services.dict.is_empty()));
-    }
-}
-
-#[test]
-fn a_dead_nodes_connections_own_nothing() {
-    for seed in 0..20 {
-        let mut cluster = Cluster::new(seed, 3);
-        cluster.connect(2, 0, 1, "c");
-        cluster.run_until_idle();
-        let second = cluster.connect(0, 0, 2, "c");
-        // The responsible node either dies with the owner or notices its death.
-        cluster.kill(2);
-        cluster.run_until_idle();
-        assert!(cluster.completed(0).iter().any(registered(second)), "seed {seed}");
-    }
-}
-
-#[test]
-fn a_request_that_a_link_has_lost_is_made_again_over_the_next() {
-    let mut cluster = Cluster::new(5, 2);
-    let remote = (0..).map(|n| format!("client-{n}"));
-    let id = remote
-        .into_iter()
-        .find(|id| cluster.nodes[0].shards[0].cx.links.nodes().responsible(&[b"t", id.as_bytes()]) == idx(1))
-        .expect("half are");
-    let key = (0, 0, 1);
-    let req = cluster.connect(0, 0, 1, &id);
-    cluster.cut(key);
-    cluster.notice(key);
+/// The one link of node 0 arrives at shard 0 of node 1, then at shard 1.
+fn move_link(cluster: &mut Cluster) {
+    cluster.is_relayed = true;
+    cluster.link((0, 0, 1));
     cluster.run_until_idle();
-    assert!(!cluster.completed(0).iter().any(registered(req)));
-    cluster.link(key);
+}
+
+#[test]
+fn a_shard_that_hears_late_of_a_death_leaves_the_routes_of_a_newer_link_alone() {
+    let mut cluster = Cluster::new(6, 2);
+    cluster.subscribe(0, 0, "a/1", None, 1);
     cluster.run_until_idle();
-    assert!(cluster.completed(0).iter().any(registered(req)));
+    cluster.notice((0, 0, 1));
+    move_link(&mut cluster);
+    let alone = Arc::new(Nodes::alone(NodeId(101)));
+    cluster.call(1, ShardId(0), |services, now, _| services.set_nodes(now, &alone));
+    cluster.run_until_idle();
+    assert_eq!(cluster.nodes[1].gauge(|metrics| metrics.routes.read()), 1);
 }
 
 #[test]
-fn an_answer_takes_the_link_of_the_question_for_there_may_be_no_other_yet() {
-    for seed in 0..20 {
-        let mut cluster = Cluster::new(seed, 3);
-        let keys: Vec<_> = cluster.links.keys().copied().filter(|(_, _, to)| *to == 2).collect();
-        keys.iter().for_each(|&key| cluster.cut(key));
-        // On its way to node 2 nothing goes over the others' links.
-        let req = cluster.connect(2, 1, 1, "c");
-        cluster.run_until_idle();
-        assert!(cluster.completed(2).iter().any(registered(req)), "seed {seed}");
-        let taken_over = cluster.connect(2, 2, 2, "c");
-        cluster.run_until_idle();
-        assert_eq!(kicked(&cluster.completed(2)), [1], "seed {seed}");
-        cluster.disconnect(2, 1, 1, "c");
-        cluster.run_until_idle();
-        assert!(cluster.completed(2).iter().any(registered(taken_over)), "seed {seed}");
+fn a_shard_drops_the_routes_of_a_link_that_has_moved() {
+    let mut cluster = Cluster::new(7, 2);
+    cluster.subscribe(0, 0, "a/1", None, 1);
+    cluster.subscribe(0, 0, "a/2", None, 2);
+    cluster.run_until_idle();
+    cluster.cut((0, 0, 1));
+    cluster.notice((0, 0, 1));
+    cluster.unsubscribe(0, 0, "a/2", None, 2);
+    let routes = |cluster: &Cluster| cluster.nodes[1].gauge(|metrics| metrics.routes.read());
+    cluster.advance_by(2 * ROUTE_LEASE_OVER);
+    assert_eq!(routes(&cluster), 2, "no other shard has the routes yet");
+    move_link(&mut cluster);
+    for _ in 0..5 {
+        cluster.advance_by(ROUTE_LEASE_OVER / 4);
     }
-}
-
-#[test]
-fn halves_that_come_together_keep_one_of_two_connections_with_one_client_id() {
-    for seed in 0..20 {
-        let mut cluster = Cluster::new(seed, 4);
-        cluster.set_views(|me, other| (me < 2) == (other < 2));
-        let (one, other) = (cluster.connect(0, 0, 1, "c"), cluster.connect(3, 0, 2, "c"));
-        cluster.run_until_idle();
-        assert!(cluster.completed(0).iter().any(registered(one)));
-        assert!(cluster.completed(3).iter().any(registered(other)));
-        cluster.announce_nodes();
-        for key in cluster.links.keys().copied().collect::<Vec<_>>() {
-            cluster.link(key);
-        }
-        cluster.run_until_idle();
-        let kicks = [kicked(&cluster.completed(0)), kicked(&cluster.completed(3))].concat();
-        assert_eq!(kicks.len(), 1, "seed {seed}: {kicks:?}");
-    }
+    assert_eq!(routes(&cluster), 1);
+    assert_eq!(cluster.reached_in_the_end(1, "a/1"), [0]);
 }

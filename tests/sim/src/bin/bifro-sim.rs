@@ -8,6 +8,7 @@ use clap::{Args, Parser, Subcommand};
 use std::fmt::Display;
 use std::process::ExitCode;
 use std::time::Instant;
+use tracing_subscriber::filter::LevelFilter;
 
 /// Simulates whole clusters in virtual time.
 #[derive(Debug, Parser)]
@@ -129,7 +130,7 @@ fn run_services(arguments: Services) -> ExitCode {
     let Services { seeds, episodes, nodes, without, go_on, .. } = arguments;
     if seeds.narrate_from.is_some() {
         // Interleave the services' log with the narration.
-        tracing_subscriber::fmt().with_env_filter("debug").without_time().with_writer(std::io::stderr).init();
+        tracing_subscriber::fmt().with_max_level(LevelFilter::DEBUG).without_time().with_writer(std::io::stderr).init();
     }
     let mut options = services::Options::new(nodes as usize, episodes);
     (options.without, options.narrate_from) = (without, seeds.narrate_from);

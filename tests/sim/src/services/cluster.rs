@@ -254,6 +254,9 @@ impl Simulation {
             Event::ToServer { conn, what } => self.deliver_to_server(conn, what),
             Event::ToClient { conn, what } => self.deliver_to_client(conn, what),
             Event::Acknowledge { conn, packet_id, once } => {
+                if !once {
+                    self.checks.resending.acknowledged(conn, packet_id);
+                }
                 self.send_to_server(conn, ToServer::Acknowledge { packet_id, once })
             }
             Event::Subscriber { index } => self.subscriber_acts(index),

@@ -110,3 +110,15 @@ fn entries_no_longer_in_memory_are_fetched_for_a_slow_peer() {
     );
     assert!(matches!(effects[1], Effect::Fetch { fetch: FetchId(2), first: Index(3), .. }), "and the next");
 }
+
+/// A node that joined later has the log from its start, but not the members that the group started with.
+#[test]
+fn a_snapshot_from_before_the_leader_knew_any_members_is_not_offered_and_another_is_made_later() {
+    let mut rig = compacted();
+    rig.group.offer_snapshot(rig.now, N3, SnapshotMeta { membership: Membership::default(), ..meta(1, 1) });
+    assert_eq!(rig.poll(), []);
+    rig.receive(N3, 1, Body::HeartbeatReply { round: Round(1) });
+    rig.time_out();
+    rig.now = rig.now + Duration::from_secs(1);
+    assert!(rig.poll().contains(&Effect::PrepareSnapshot { to: N3, at_least: Index(1) }));
+}

@@ -71,6 +71,40 @@ fn a_session_of_an_earlier_process_ends_at_its_date_though_the_clock_was_wrong_a
 }
 
 #[test]
+fn a_session_that_was_written_and_loaded_under_the_wrong_clock_keeps_its_time() {
+    let next_leader = Some(InboxSeq(1 << 40));
+    for (first, hours) in [(next_leader, 1), (next_leader, 24), (next_leader, 50 * 365 * 24), (None, 50 * 365 * 24)] {
+        let set = || {
+            let (mut kept, _) = left_for_two_hours([set_by(0); 2]).loaded(first);
+            kept.table.set_calendar(set_by(hours));
+            kept.pass(Duration::ZERO);
+            kept
+        };
+        assert_eq!((set().sessions_after(HOUR), set().sessions_after(3 * HOUR)), (1, 0), "{first:?} {hours}");
+        assert_eq!(set().restarted(set_by(hours)).sessions_after(HOUR), 1, "{first:?} {hours}: its date is rewritten");
+    }
+    // The whole cluster has started in 1970, but the date is of the right clock.
+    let (mut kept, _) = left_for_two_hours([set_by(50 * 365 * 24); 2]).loaded(next_leader);
+    kept.table.set_calendar(set_by(50 * 365 * 24));
+    assert_eq!(kept.sessions_after(3 * HOUR), 0);
+}
+
+#[test]
+fn a_leader_that_comes_after_the_step_finds_sessions_whether_or_not_their_dates_were_rewritten() {
+    let right = set_by(50 * 365 * 24);
+    for written in [set_by(0), right] {
+        for (time, sessions) in [(HOUR, 1), (3 * HOUR, 0)] {
+            let mut table = InboxTable::durable(RangeIdx(0), 1);
+            table.set_calendar(right);
+            table.expect_dates_of(set_by(0));
+            let (mut kept, _) = left_for_two_hours([written; 2]).loaded_into(table, Some(InboxSeq(1 << 40)));
+            kept.pass(Duration::ZERO);
+            assert_eq!(kept.sessions_after(time), sessions, "{written:?}");
+        }
+    }
+}
+
+#[test]
 fn records_are_written_anew_a_bounded_number_at_a_time() {
     const SESSIONS: u32 = crate::limits::SESSIONS_REDATED_PER_CALL_MAX as u32 + 1;
     let mut kept = Kept::new();

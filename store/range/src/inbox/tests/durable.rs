@@ -63,10 +63,14 @@ impl Kept {
     }
 
     /// The table as loaded by the next leader, whose sequence numbers start at `first`.
-    fn loaded(&self, first: Option<InboxSeq>) -> (Self, Vec<String>) {
+    pub(super) fn loaded(&self, first: Option<InboxSeq>) -> (Self, Vec<String>) {
+        self.loaded_into(InboxTable::durable(RangeIdx(0), SEED), first)
+    }
+
+    pub(super) fn loaded_into(&self, table: InboxTable, first: Option<InboxSeq>) -> (Self, Vec<String>) {
         let tenant = tenant(self.tenant.settings.inbox_messages_max);
         let mut kept = Self { records: self.records.clone(), now: self.now, tenant, ..Self::new() };
-        let mut loader = Loader::new(InboxTable::durable(RangeIdx(0), SEED));
+        let mut loader = Loader::new(table);
         for (key, value) in &self.records {
             loader.load(key, value, |_| kept.tenant.clone()).expect("written by the table");
         }

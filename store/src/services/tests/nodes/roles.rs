@@ -148,8 +148,12 @@ fn persistent_sessions_are_refused_while_no_node_may_have_them() {
             _ => None,
         })
     };
+    assert_eq!(attach(&mut cluster), Some(Ok(())), "where no range is replicated, each node has its own sessions");
+    let tenant = cluster.nodes[0].tenant.clone();
+    let fatal = Arc::new(|reason: &str| panic!("{reason}"));
+    cluster.nodes[0].shards[0].follow_leaders(Arc::new(move |_| tenant.clone()), fatal, Arc::default());
     assert_eq!(attach(&mut cluster), Some(Err(PortError::Unavailable)));
     cluster.duties[2] = Duties { is_draining: true, ..Duties::default() };
     cluster.announce_nodes();
-    assert_eq!(attach(&mut cluster), Some(Ok(())), "one that is to go has them until others come");
+    assert_eq!(attach(&mut cluster), None, "one that is to go has them until others come, so a leader is awaited");
 }
