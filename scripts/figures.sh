@@ -5,7 +5,6 @@
 # strace and mosquitto are used if they are installed.
 set -eu
 cd "$(dirname "$0")/.."
-cargo build --quiet --release --locked -p bifro-uring -p bifro-bench --bins >&2
-# What is measured is built; figures would build every test of the workspace otherwise.
-export BIFRO_BUILT=1
+cargo build --quiet --profile dist --locked -p bifro-uring -p bifro-bench --bins >&2
+export BIFRO_BINARIES="${CARGO_TARGET_DIR:-target}/dist"
 exec cargo run --quiet --release --locked -p bifro-tests --example figures -- "$@"

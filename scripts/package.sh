@@ -40,11 +40,8 @@ glibc_needed() {
 runs_on_glibc() { printf '%s\n' "$(glibc_needed)" "$1" | sort -V --check=quiet; }
 
 build() {
-    need make
     need cc build-essential
     use_python cargo-zigbuild==0.24.1 ziglang==0.15.2
-    # jemalloc fails on pages larger than those it was built for, and arm64 kernels use up to 64 KiB.
-    if [ "$ARCH" = aarch64 ]; then export JEMALLOC_SYS_WITH_LG_PAGE=16; fi
     local target_dir=${CARGO_TARGET_DIR:-target}
     # Not --workspace, which would turn on the simulator's features.
     cargo zigbuild --locked --profile dist --target "$TARGET.$GLIBC" --target-dir "$target_dir" "${crates[@]}"
@@ -75,6 +72,7 @@ stage() {
     install -Dm644 README.md CHANGELOG.md LICENSE -t "$share/doc/$NAME"
     # At their paths in the repository, so that the pages' links work.
     cp -r --parents --no-preserve=mode docs cmd/node.toml cmd/examples \
+        $SOURCES/{image/node.toml,chart/values.yaml,systemd/$NAME.service} \
         scripts/monitoring/{{alerts,prometheus,otel-collector}.yml,dashboard.json,telegraf.conf} "$share/doc/$NAME"
     python3 $SOURCES/notices.py "$TARGET" "${crates[@]}" >"$share/doc/$NAME/copyright"
 }

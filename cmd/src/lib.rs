@@ -1,4 +1,4 @@
-//! The binaries bifro-uring and bifroctl: wiring, configuration loading, plugins, admin.
+//! A node put together: configuration, authentication, access rules, management API.
 
 pub mod acl;
 pub mod admin;
@@ -6,8 +6,9 @@ mod api;
 pub mod auth;
 pub mod cli;
 pub mod config;
-pub mod ctl;
 pub mod logging;
 pub mod node;
 pub mod selfcheck;
 pub mod signals;
+
+pub use api::PREFIX as API_PREFIX;

@@ -12,7 +12,7 @@ mod repeats;
 
 pub use events::EventLog;
 pub(crate) use events::{shown, shown_claim};
-pub(crate) use printable::printable;
+pub use printable::printable;
 pub use reasons::Reasons;
 
 use bifro_core::config::{LogConfig, LogFormat, LogLevel};

@@ -1,7 +1,8 @@
 //! Turns signals into requests. A dedicated thread waits for them, so that no shard has to act on a signal.
 
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::{Handle, Signals};
+use signal_hook::low_level::signal_name;
 use std::io;
 use std::thread::JoinHandle;
 
@@ -39,12 +40,19 @@ pub struct SignalThread {
 /// # Errors
 /// The handlers cannot be installed or the thread cannot be started.
 pub fn start(mut act: impl FnMut(Request) + Send + 'static) -> io::Result<SignalThread> {
-    let mut signals = Signals::new([SIGHUP, SIGTERM, SIGINT])?;
+    // Scripts written for mosquitto send the last two, which would end the process.
+    let mut signals = Signals::new([SIGHUP, SIGTERM, SIGINT, SIGUSR1, SIGUSR2])?;
     let handle = signals.handle();
     let run = move || {
         let mut draining = false;
         for signal in signals.forever() {
-            let Some(request) = request(signal, draining) else { continue };
+            let Some(request) = request(signal, draining) else {
+                tracing::warn!(
+                    "{} is ignored; `bifroctl backup` saves the data",
+                    signal_name(signal).unwrap_or("a signal")
+                );
+                continue;
+            };
             draining |= request == Request::Drain;
             act(request);
         }

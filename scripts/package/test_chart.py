@@ -50,6 +50,8 @@ class Chart(unittest.TestCase):
             "listeners.tls.enabled=true": "tls.secret",
             "tls.secret=certificate": "listeners.tls.enabled",
             "listeners.tcp.enabled=false": "no listener",
+            "config.admin.bind=0.0.0.0:9000": "admin.bind",
+            "config.node.data_dir=/data": "node.data_dir",
             "serviceMonitor.enabled=true": "networkPolicy.adminFrom",
         }.items():
             result = helm("--set", value)

@@ -27,7 +27,7 @@ const FILE_LINES_TARGET: usize = 600;
 /// Files above the target.
 const LONG_FILES: usize = 0;
 
-/// Each crate with the workspace crates it may depend on. Nothing depends on tests, bench or cmd.
+/// Each crate with the workspace crates it may depend on. Nothing depends on tests, bench or the root.
 const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("core", &[]),
     ("core/mqtt", &["bifro-core"]),
@@ -38,8 +38,9 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("store/raft", &["bifro-core"]),
     ("store/range", &["bifro-core", "bifro-mqtt"]),
     ("store", &["bifro-core", "bifro-genesis", "bifro-mqtt", "bifro-raft", "bifro-range", "bifro-net"]),
+    (".", &["bifro-core", "bifro-manuals", "bifro-mqtt", "bifro-net", "bifro-node", "bifro-store"]),
     (
-        ".",
+        "cmd",
         &[
             "bifro-core",
             "bifro-genesis",
@@ -50,11 +51,13 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "bifro-store",
             "bifro-swim",
             "bifro-cluster",
-            "bifro-manuals",
+            "bifro-shard",
         ],
     ),
     ("cmd/manuals", &[]),
+    ("cmd/shard", &["bifro-net", "bifro-store"]),
     ("bench", &["bifro-core", "bifro-manuals", "bifro-mqtt"]),
+    ("bench/limit", &["bifro-core", "bifro-mqtt", "bifro-net"]),
     ("tests", &["bifro-core", "bifro-mqtt", "bifro-raft", "bifro-range", "bifro-net", "bifro-store"]),
     ("tests/torture", &["bifro-core", "bifro-raft", "bifro-range", "bifro-store"]),
     (

@@ -31,6 +31,11 @@ fn write(mut command: Command, dir: &Path) -> io::Result<()> {
     for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
         let mut script = Vec::new();
         clap_complete::generate(shell, &mut command, &name, &mut script);
+        if shell == Shell::Bash {
+            // clap_complete spells a name with a hyphen in two ways, and then completes nothing after a subcommand.
+            let (wrong, right) = (name.replace('-', "__subcmd__"), name.replace('-', "__"));
+            script = String::from_utf8_lossy(&script).replace(&wrong, &right).into_bytes();
+        }
         fs::write(completions.join(shell.file_name(&name)), script)?;
     }
     Ok(())

@@ -61,7 +61,8 @@ impl ClusterCell {
 }
 
 /// What `GET /cluster` answers.
-#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ClusterPage {
     /// The cluster id. `None` if this node is alone, or neither it nor any node it knows stores data.
     pub cluster: Option<String>,
@@ -72,7 +73,8 @@ pub struct ClusterPage {
 }
 
 /// One node.
-#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct NodePage {
     /// Its id.
     pub id: String,
@@ -97,7 +99,8 @@ pub struct NodePage {
 }
 
 /// The load of a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct LoadPage {
     /// Connections of clients.
     pub connections: u32,

@@ -44,7 +44,9 @@ pub use shards::ShardsCell;
 pub use traffic::{PlacePage, RulePage, TrafficPage};
 
 use crate::api::{self, Api};
+use crate::config::{Loaded, Source};
 use crate::logging::EventLog;
+use crate::node::Policies;
 use axum::Router;
 use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
@@ -55,6 +57,8 @@ use bifro_core::ids::RangeId;
 use bifro_core::metrics::{ShardMetrics, TenantTraffic};
 use bifro_core::settings::Quota;
 use bifro_core::tenant::TenantName;
+use bifro_net::broker::TenantRegistry;
+use bifro_net::clock::Clock;
 use bifro_net::ring::Backend;
 use bifro_store::host::StorageCells;
 use cluster::Reply;
@@ -164,11 +168,21 @@ struct Context {
     hosts: Vec<String>,
 }
 
-/// Binds the endpoint, if it is switched on, and starts the admin thread.
+/// Binds the endpoint, if it is switched on, and starts the admin thread. Its management API stores nothing.
 ///
 /// # Errors
-/// The address cannot be bound (the error names it), or the thread cannot be started.
-pub(crate) fn start(config: &AdminConfig, state: AdminState, api: Arc<Api>) -> io::Result<AdminHandle> {
+/// The address cannot be bound (the error names it), a file of `config` cannot be read, or the thread cannot start.
+pub fn start(config: &AdminConfig, state: AdminState) -> io::Result<AdminHandle> {
+    let mut loaded = Loaded::load(Source::Defaults).map_err(io::Error::other)?.volatile();
+    loaded.config.admin = config.clone();
+    let policies = Arc::new(Policies::of(&loaded));
+    let tenants = Arc::new(TenantRegistry::new(policies.clone()));
+    let api = Api::new(&loaded, state.clone(), tenants, policies, Clock::start()).map_err(io::Error::other)?;
+    start_with(config, state, api)
+}
+
+/// As [`start`], with the node's own management API.
+pub(crate) fn start_with(config: &AdminConfig, state: AdminState, api: Arc<Api>) -> io::Result<AdminHandle> {
     let listener = config.bind.map(bind).transpose()?;
     let address = listener.as_ref().map(std::net::TcpListener::local_addr).transpose()?;
     let context = Arc::new(Context {

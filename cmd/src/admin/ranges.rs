@@ -31,7 +31,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const BEHIND: u64 = 256;
 
 /// What `GET /ranges` answers.
-#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct RangesPage {
     /// All ranges of which some node that answered has a replica.
     pub ranges: Vec<RangePage>,
@@ -40,7 +41,8 @@ pub struct RangesPage {
 }
 
 /// One range.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct RangePage {
     /// Its name: `inbox:7`. A range of retained messages is there once for each node that has a copy.
     pub range: String,
@@ -71,7 +73,8 @@ pub struct RangePage {
 }
 
 /// One replica.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ReplicaPage {
     /// The node that holds it.
     pub node: String,
@@ -80,7 +83,7 @@ pub struct ReplicaPage {
     /// The newest term it has seen.
     pub term: u64,
     /// Term and index of the last entry of its log.
-    #[schema(value_type = Vec<u64>)]
+    #[cfg_attr(test, schema(value_type = Vec<u64>))]
     pub last: (u64, u64),
     /// Its commit index.
     pub committed: u64,

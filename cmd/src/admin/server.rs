@@ -2,6 +2,7 @@
 //! seconds apart and an idle connection would only occupy a slot.
 
 use axum::Router;
+use bifro_cluster::tasks;
 use hyper::body::Incoming;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -69,7 +70,7 @@ pub(super) async fn serve(listener: TcpListener, router: Router) {
                 let is_from_this_machine = peer.ip().to_canonical().is_loopback()
                     || stream.local_addr().is_ok_and(|own| own.ip() == peer.ip());
                 let (connection, router) = (Arc::new(Connection { peer, is_from_this_machine, lease }), router.clone());
-                tokio::spawn(async move {
+                tasks::spawn(async move {
                     // A failure or timeout affects only this client.
                     tokio::select! {
                         _ = serve_one(stream, router, connection.clone()) => {}

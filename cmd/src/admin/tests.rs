@@ -1,13 +1,9 @@
 //! The endpoint over real sockets: what it answers, and what it does to clients that misbehave (HOSTILE 22).
 
 use super::*;
-use crate::config::{Loaded, Source};
-use crate::node::Policies;
 use bifro_core::config::LogConfig;
 use bifro_core::event::{Event, EventKind};
 use bifro_core::settings::{QuotaLimits, Resource};
-use bifro_net::broker::TenantRegistry;
-use bifro_net::clock::Clock;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Instant;
@@ -45,15 +41,7 @@ fn config() -> AdminConfig {
 }
 
 fn endpoint(state: AdminState) -> AdminHandle {
-    start_with(&config(), state).expect("a free port on loopback")
-}
-
-fn start_with(config: &AdminConfig, state: AdminState) -> io::Result<AdminHandle> {
-    let loaded = Loaded::load(Source::Defaults).expect("the defaults").volatile();
-    let policies = Arc::new(Policies::of(&loaded));
-    let registry = Arc::new(TenantRegistry::new(policies.clone()));
-    let api = Api::new(&loaded, state.clone(), registry, policies, Clock::start()).expect("it reads no file");
-    start(config, state, api)
+    start(&config(), state).expect("a free port on loopback")
 }
 
 fn connect(admin: &AdminHandle) -> TcpStream {
@@ -174,7 +162,7 @@ fn health_names_the_shard_that_does_not_turn() {
     let beats = state.beats.clone();
     assert_eq!(get(&endpoint(state.clone()), "/healthz").0, "200");
     // A bound of zero makes any silence too long, so that the test need not wait.
-    let strict = start_with(&AdminConfig { stall_s: 0, ..config() }, state).expect("a free port on loopback");
+    let strict = start(&AdminConfig { stall_s: 0, ..config() }, state).expect("a free port on loopback");
     beats[1].beat();
     let (status, body) = get(&strict, "/healthz");
     assert_eq!(status, "503");
@@ -258,14 +246,14 @@ fn slow_clients_are_cut_off_while_others_are_served() {
 fn an_address_in_use_is_named() {
     let first = endpoint(state());
     let taken = AdminConfig { bind: first.address(), ..config() };
-    let error = start_with(&taken, state()).expect_err("the port is taken");
+    let error = start(&taken, state()).expect_err("the port is taken");
     assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
     assert!(error.to_string().starts_with("admin.bind = \"127.0.0.1:"), "{error}");
 }
 
 #[test]
 fn without_an_address_the_runtime_still_serves_plugins() {
-    let admin = start_with(&AdminConfig { bind: None, ..config() }, state()).expect("nothing to bind");
+    let admin = start(&AdminConfig { bind: None, ..config() }, state()).expect("nothing to bind");
     assert_eq!(admin.address(), None);
     let (told, heard) = std::sync::mpsc::channel();
     admin.runtime().spawn(async move { told.send(std::thread::current().name().map(str::to_owned)) });

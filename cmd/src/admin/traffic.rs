@@ -13,7 +13,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// What `GET /traffic` answers.
-#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct TrafficPage {
     /// In the order of services and prefixes.
     pub rules: Vec<RulePage>,
@@ -22,7 +23,8 @@ pub struct TrafficPage {
 }
 
 /// A rule.
-#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct RulePage {
     /// `mqtt` or `retain`.
     pub service: String,
@@ -33,7 +35,8 @@ pub struct RulePage {
 }
 
 /// A node's groups and server reference.
-#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct PlacePage {
     /// Its id.
     pub id: String,

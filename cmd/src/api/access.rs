@@ -25,7 +25,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
-use utoipa::ToSchema;
 
 /// Bytes of a request's body: the largest payload of a cluster as base64, and some room.
 const BODY_BYTES_MAX: usize = 24 << 20;
@@ -37,7 +36,8 @@ const SECRET_CHARACTERS_MIN: usize = 16;
 const FILE_KEY: &str = "key_file";
 
 /// What a key may do. Each role includes the ones before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Role {
     /// Reads, payloads included.
@@ -117,7 +117,8 @@ impl Keys {
 }
 
 /// Who makes a request.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct Principal {
     /// The id of the key; none if no key was needed.
     pub(super) id: Option<String>,

@@ -5,6 +5,7 @@ use super::shards::SHARD_TIMEOUT;
 use super::walk::RETRY_PAUSE;
 use super::{Api, lock};
 use crate::auth::http_client::{CallError, body};
+use bifro_cluster::tasks;
 use bifro_core::client::Client;
 use bifro_core::ids::{ShardId, Slot};
 use bifro_core::plugin::Action;
@@ -44,7 +45,7 @@ struct Turns {
 impl TopicService for Asker {
     fn ask(&self, shard: ShardId, slot: Slot, client: Client, question: Question) {
         let (api, turns) = (self.api.clone(), self.turns.clone());
-        self.runtime.spawn(async move {
+        self.runtime.spawn(tasks::task(async move {
             let asking = async {
                 let new = || Arc::new(Semaphore::new(TENANT_REQUESTS_MAX));
                 let own = lock(&turns.by_tenant).entry(client.tenant.clone()).or_insert_with(new).clone();
@@ -65,7 +66,7 @@ impl TopicService for Asker {
             while !api.tell(shard.index(), AdminCommand::Rulings(rulings.clone())) {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
-        });
+        }));
     }
 }
 

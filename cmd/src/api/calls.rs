@@ -1,18 +1,19 @@
 //! A [`Call`] is the part of a request that runs on one node. On this node it is a function call. To another one it
 //! travels as its name, a line break and JSON, so that releases can add calls and fields.
 
+use super::join::join_all;
 use super::{Api, Problem, dashboard, figures, refusals, routes, state, streams, sys, walk};
 use crate::admin::Phase;
+use bifro_cluster::tasks;
 use bifro_cluster::{CALL_BYTES_MAX, CallError, CallHandler};
 use bifro_core::ids::NodeId;
 use bifro_core::roles::Roles;
 use bifro_swim::{Announcement, Status};
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
-use utoipa::ToSchema;
 
 /// A request to one node.
 pub(super) trait Call: Serialize + DeserializeOwned + Clone + Send + Sync + 'static {
@@ -38,7 +39,8 @@ pub(super) struct Member {
 }
 
 /// A part of the cluster that is missing from an answer.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct Unanswered {
     /// The node; none if ranges have no leader.
     pub(super) node: Option<String>,
@@ -138,13 +140,13 @@ impl Api {
     pub(crate) fn call_handler(self: Arc<Self>, runtime: tokio::runtime::Handle) -> CallHandler {
         Box::new(move |request, answer| {
             let api = self.clone();
-            runtime.spawn(async move {
+            runtime.spawn(tasks::task(async move {
                 let answered = dispatch(&api, &request)
                     .await
                     .and_then(|json| if fits(&json) { Ok(json) } else { Err(too_large()) });
                 // The caller may have given up.
                 let _ = answer.send(answered.unwrap_or_else(|problem| to_json(&Err::<(), _>(problem))));
-            });
+            }));
         })
     }
 }

@@ -7,10 +7,10 @@ use bifro_core::settings::Resource;
 use bifro_core::tenant::TenantCtx;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
-use utoipa::ToSchema;
 
 /// What there is now, and what has gone through the live nodes since they started.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct Figures {
     /// Connected clients.
     pub(super) clients: u64,
@@ -59,7 +59,8 @@ impl Figures {
 }
 
 /// Figures that are not kept for each tenant.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct Totals {
     /// Nodes that have answered.
     pub(super) nodes: u64,

@@ -16,7 +16,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::sync::Arc;
 use std::time::Duration;
-use utoipa::ToSchema;
 
 /// Bytes of a payload that lists and streams show.
 pub(super) const PREVIEW_BYTES: usize = 4_096;
@@ -24,7 +23,8 @@ pub(super) const PREVIEW_BYTES: usize = 4_096;
 const PROPERTIES_BYTES_MAX: usize = 65_535;
 
 /// A user property.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct UserProperty {
     name: String,
@@ -32,7 +32,8 @@ pub(super) struct UserProperty {
 }
 
 /// The MQTT 5 properties that go with a message to its subscribers.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct MessageProperties {
     /// The Payload Format Indicator.
@@ -117,7 +118,8 @@ pub(super) fn qos(level: u8) -> Result<QoS, Problem> {
 }
 
 /// A message to send. It has at most one of the three payloads.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct NewMessage {
     /// The tenant. Default: the key's, or `default`.
@@ -128,12 +130,12 @@ pub(super) struct NewMessage {
     /// The payload as base64.
     payload_base64: Option<String>,
     /// The payload as JSON, sent exactly as it is written.
-    #[schema(value_type = Option<serde_json::Value>)]
+    #[cfg_attr(test, schema(value_type = Option<serde_json::Value>))]
     #[serde(default, deserialize_with = "even_null")]
     payload_json: Option<Box<RawValue>>,
     /// 0, 1 or 2.
     #[serde(default)]
-    #[schema(maximum = 2)]
+    #[cfg_attr(test, schema(maximum = 2))]
     qos: u8,
     #[serde(default)]
     pub(super) retain: bool,
@@ -213,8 +215,8 @@ pub(super) fn publisher(tenant: &str, user: &str, topic: &str) -> Client {
 }
 
 /// A message. It has `payload` if that is text, and otherwise `payload_base64`.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-#[schema(as = Message)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Message))]
 pub(super) struct ShownMessage {
     pub(super) topic: String,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -22,6 +22,7 @@ mod cursors;
 mod dashboard;
 mod extract;
 mod figures;
+mod join;
 mod message;
 mod pace;
 mod problem;
@@ -39,12 +40,14 @@ mod webhooks;
 pub(crate) use access::guard;
 pub(crate) use dashboard::files as dashboard_files;
 pub(crate) use problem::Problem;
-pub(crate) use routes::{PREFIX, router};
+pub use routes::PREFIX;
+pub(crate) use routes::router;
 
 use crate::admin::AdminState;
 use crate::auth::LoadError;
 use crate::config::Loaded;
 use crate::node::Policies;
+use bifro_cluster::tasks;
 use bifro_core::config::{AdminConfig, StoreDurability};
 use bifro_core::event::Event;
 use bifro_core::ids::NodeId;
@@ -173,13 +176,13 @@ impl Api {
         self.start_sys();
         self.start_streams().await;
         self.enforce_bans().await;
-        tokio::spawn(self.clone().follow_clock());
+        tasks::spawn(self.clone().follow_clock());
         // On its own task, because a merge must not be cancelled halfway.
-        let first = tokio::spawn(self.clone().catch_up());
+        let first = tasks::spawn(self.clone().catch_up());
         // Otherwise the node learns of changes with the next comparison.
         let _ = tokio::time::timeout(PATIENCE, first).await;
-        tokio::spawn(self.clone().record());
-        tokio::spawn(self.maintain_state());
+        tasks::spawn(self.clone().record());
+        tasks::spawn(self.maintain_state());
     }
 
     /// Gives streams and the webhook a moment to take the last events.

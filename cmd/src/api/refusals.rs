@@ -9,7 +9,6 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use utoipa::ToSchema;
 
 /// Clients of one generation. A node remembers at least as many, and at most twice that.
 const GENERATION: usize = 8_192;
@@ -17,7 +16,8 @@ const GENERATION: usize = 8_192;
 const QUIET: Duration = Duration::from_secs(1);
 
 /// What the broker has last refused a client, or why it has closed its connection.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct Refusal {
     pub(super) at: Timestamp,
     node: String,

@@ -11,14 +11,14 @@ use bifro_mqtt::topic::{ParsedFilter, TopicLimits, check_name, filter_matches};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use utoipa::{IntoParams, ToSchema};
 
 /// What MQTT itself allows. A tenant's limits may have been higher when a topic was first used.
 pub(super) const ANY_TOPIC: TopicLimits =
     TopicLimits { bytes_max: 65_535, levels_max: TOPIC_LEVELS_HARD_MAX, level_bytes_max: 65_535 };
 
 /// A version of MQTT.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) enum Protocol {
     #[serde(rename = "3.1")]
     V31,
@@ -53,9 +53,9 @@ pub(super) fn address_of(client: &ClientInfo) -> Option<String> {
 }
 
 /// Selects those for whom all given conditions hold.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, IntoParams)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
 pub(super) struct Selector {
     /// The tenant. Default: all that the key may see.
     pub(super) tenant: Option<String>,
@@ -66,12 +66,12 @@ pub(super) struct Selector {
     /// The beginning of the client id.
     pub(super) id_prefix: Option<String>,
     /// An address or a network, such as `10.0.0.0/8`.
-    #[param(value_type = Option<String>)]
+    #[cfg_attr(test, param(value_type = Option<String>))]
     pub(super) address: Option<Cidr>,
     /// The node of the connection, or the one that leads the persistent session.
     pub(super) node: Option<String>,
     /// The version of MQTT.
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     pub(super) protocol: Option<Protocol>,
     /// Subscribed to exactly this filter. In a URL, write `+` as `%2B` and `#` as `%23`.
     pub(super) filter: Option<String>,
@@ -131,9 +131,9 @@ impl Selection for Selector {
 }
 
 /// Names one client.
-#[derive(Debug, Deserialize, IntoParams)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
 pub(super) struct ClientQuery {
     /// The tenant. Default: the key's, or `default`.
     pub(super) tenant: Option<String>,

@@ -1,9 +1,9 @@
 //! Commands to the shards of this node.
 
+use super::join::join_all;
 use super::{Api, Problem};
 use bifro_core::admin::{Reply, Scan, Slice};
 use bifro_net::broker::{AdminCommand, ClientAction, ClientReport, Command};
-use futures_util::future::join_all;
 use std::time::Duration;
 use tokio::sync::oneshot;
 

@@ -7,6 +7,7 @@ use super::calls::Call;
 use super::figures::{Figures, Totals};
 use super::streams::{Kind, Spec, StreamEvent};
 use super::{Api, Problem, lock, message};
+use bifro_cluster::tasks;
 use bifro_core::admin::Reply;
 use bifro_core::event::{Event, EventKind};
 use bifro_core::tenant::DEFAULT_TENANT;
@@ -169,11 +170,11 @@ impl Api {
 
     pub(super) fn start_sys(self: &Arc<Self>) {
         if self.config.sys_interval_s > 0 {
-            tokio::spawn(self.clone().ask_for_statistics());
+            tasks::spawn(self.clone().ask_for_statistics());
         }
         if self.config.sys_client_events {
             let (api, (_, mut events)) = (self.clone(), self.tap_for_good(Spec::Presence { tenant: None }));
-            tokio::spawn(async move {
+            tasks::spawn(async move {
                 while let Some(stamped) = events.recv().await {
                     api.publish_presence(&stamped.event);
                 }

@@ -11,7 +11,6 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
-use utoipa::ToSchema;
 
 /// The last millisecond of the year 9999, which is the last that RFC 3339 can express.
 const LAST_MS: u64 = 253_402_300_799_999;
@@ -25,8 +24,8 @@ const STEP_US: u64 = 1_000_000;
 static CORRECTION_US: AtomicI64 = AtomicI64::new(0);
 
 /// A time in RFC 3339. Answers have UTC and milliseconds.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, ToSchema)]
-#[schema(value_type = String, format = DateTime)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(value_type = String, format = DateTime))]
 pub(super) struct Timestamp(pub(super) u64);
 
 impl Timestamp {

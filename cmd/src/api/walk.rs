@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use utoipa::ToSchema;
 
 /// After this time a page ends, however few items it has.
 pub(super) const PAGE_TIME: Duration = Duration::from_secs(3);
@@ -24,7 +23,8 @@ pub(super) const ELECTION: Duration = Duration::from_secs(2);
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// A page of a list.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct Page<T> {
     pub(super) items: Vec<T>,
     /// The cursor for the next page; none on the last. A page may be short, or empty, and still have one.

@@ -10,6 +10,7 @@ use crate::auth::LoadError;
 use crate::auth::http_client::{CallError, Caller, body as read_body, parse_url};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use bifro_cluster::tasks;
 use bifro_core::config::AdminConfig;
 use bifro_core::event::{Event, EventKind};
 use reqwest::{Method, Response, Url};
@@ -106,11 +107,11 @@ impl Api {
             let (tap, events) = self.tap_for_good(Spec::Presence { tenant: None });
             // A node starts once.
             let _ = self.webhooks.tap.set(tap);
-            tokio::spawn(self.clone().send_events(events));
+            tasks::spawn(self.clone().send_events(events));
         }
         if self.webhooks.tenants_url.is_some() {
             let (fetched, first) = tokio::sync::oneshot::channel();
-            tokio::spawn(self.clone().fetch_tenants(fetched));
+            tasks::spawn(self.clone().fetch_tenants(fetched));
             // Until the service answers, the file's settings apply.
             let _ = tokio::time::timeout(super::PATIENCE, first).await;
         }

@@ -28,7 +28,9 @@ impl Anonymous {
 
     fn answer(&self, call: &Call) -> Answer {
         let request = &call.request;
-        let sends_credentials = request.username.is_some() || request.password.is_some();
+        // Many clients send the empty fields of their settings.
+        let sends_credentials = request.username.as_deref().is_some_and(|name| !name.is_empty())
+            || request.password.as_deref().is_some_and(|password| !password.is_empty());
         if request.enhanced.is_some() || (sends_credentials && !self.ignore_credentials) {
             call.explain("the client sends credentials, and ignore_credentials is off");
             return Answer::NotMine;

@@ -12,6 +12,7 @@
 use super::client_id::ClientIdRule;
 use super::config::ProviderKind;
 use super::pool::{HashPool, Slot};
+use bifro_cluster::tasks;
 use bifro_core::ids::ReqId;
 use bifro_core::plugin::{AuthOutcome, AuthRequest, Grant, Refusal};
 use bifro_core::tenant::DEFAULT_TENANT;
@@ -233,10 +234,10 @@ impl Run {
                     let runtime = self.engines.runtime.clone();
                     // The task is not joined. Every provider has a timeout, and if the runtime drops the task, its
                     // guard replies.
-                    drop(runtime.spawn(async move {
+                    drop(runtime.spawn(tasks::task(async move {
                         let answer = work.await;
                         self.resume(answer);
-                    }));
+                    })));
                     return Progress::Moved;
                 }
             }

@@ -70,7 +70,8 @@ impl LoadError {
         }
     }
 
-    pub(crate) fn line(path: &Path, line: usize, problem: impl Into<String>) -> Self {
+    /// A problem in one line of a file.
+    pub fn line(path: &Path, line: usize, problem: impl Into<String>) -> Self {
         Self::Line { path: path.to_owned(), line, problem: problem.into() }
     }
 

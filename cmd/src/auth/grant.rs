@@ -11,7 +11,7 @@ pub(super) const PERMISSIONS_MAX: usize = 1_000;
 const PATTERN_BYTES_MAX: usize = 65_535;
 
 /// The limits of the matchers. A tenant's own limits apply to the topics that are checked.
-pub(crate) const PATTERN_LIMITS: TopicLimits =
+pub const PATTERN_LIMITS: TopicLimits =
     TopicLimits { bytes_max: PATTERN_BYTES_MAX, levels_max: TOPIC_LEVELS_HARD_MAX, level_bytes_max: PATTERN_BYTES_MAX };
 
 /// Adds a permission. EMQX's placeholders `${clientid}` and `${username}` mean what `%c` and `%u` do.

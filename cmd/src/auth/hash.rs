@@ -51,7 +51,7 @@ const ADVICE: &str = "set the password anew with `bifroctl passwd add`";
 
 /// A parsed password hash.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct PasswordHash {
+pub struct PasswordHash {
     cost: Cost,
     salt: Box<[u8]>,
     output: Output,
@@ -81,7 +81,7 @@ impl fmt::Debug for PasswordHash {
 ///
 /// # Errors
 /// [`LoadError::Random`] if there is no randomness for a salt.
-pub(crate) fn hash_password(password: &[u8]) -> Result<String, LoadError> {
+pub fn hash_password(password: &[u8]) -> Result<String, LoadError> {
     let hash: phc::PasswordHash = Argon2::default().hash_password(password).map_err(|_| LoadError::Random)?;
     Ok(hash.to_string())
 }
@@ -91,7 +91,7 @@ impl PasswordHash {
     ///
     /// # Errors
     /// A description of the problem. It never quotes `text`, which might be a password.
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, String> {
         let fields: Vec<&str> = text.split('$').collect();
         let (cost, decoded) = match fields[..] {
             ["", "argon2id", version, params, salt, output] => {
@@ -118,7 +118,7 @@ impl PasswordHash {
     }
 
     /// Whether `password` matches. The time this takes depends on the cost.
-    pub(crate) fn is_of(&self, password: &[u8]) -> bool {
+    pub fn is_of(&self, password: &[u8]) -> bool {
         let mut buffer = [0; Output::MAX_LENGTH];
         let computed = &mut buffer[..self.output.len()];
         // Outputs compare in constant time.

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// Why a call failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum CallError {
+pub enum CallError {
     /// No connection, or no complete answer.
     #[error("{}", cause(.0))]
     Transport(#[from] reqwest::Error),
@@ -38,7 +38,7 @@ pub(crate) enum CallError {
 }
 
 /// Describes the innermost error. The outer ones only say that a request failed.
-pub(crate) fn cause(error: &reqwest::Error) -> String {
+pub fn cause(error: &reqwest::Error) -> String {
     if error.is_timeout() {
         return "no answer in time".to_owned();
     }
@@ -57,7 +57,7 @@ fn innermost<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) 
 /// The HTTP client for one service. Connections are pooled. If the service closes one just as a request is sent, the
 /// request is retried once on a new connection.
 #[derive(Debug)]
-pub(crate) struct Caller {
+pub struct Caller {
     pooled: Client,
     fresh: Client,
 }
@@ -67,7 +67,7 @@ impl Caller {
     ///
     /// # Errors
     /// [`LoadError`] about the file, or about `key` if no client can be made.
-    pub(crate) fn new(key: &'static str, ca_file: Option<&Path>, timeout: Duration) -> Result<Self, LoadError> {
+    pub fn new(key: &'static str, ca_file: Option<&Path>, timeout: Duration) -> Result<Self, LoadError> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let tls = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -92,7 +92,7 @@ impl Caller {
     ///
     /// # Errors
     /// [`CallError::Transport`].
-    pub(crate) async fn send(&self, request: impl Fn(&Client) -> RequestBuilder) -> Result<Response, CallError> {
+    pub async fn send(&self, request: impl Fn(&Client) -> RequestBuilder) -> Result<Response, CallError> {
         match request(&self.pooled).send().await {
             Err(error) if was_closed(&error) => Ok(request(&self.fresh).send().await?),
             sent => Ok(sent?),

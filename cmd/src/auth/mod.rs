@@ -14,20 +14,21 @@ mod chain;
 mod client_id;
 pub mod config;
 pub(crate) mod error;
-pub(crate) mod grant;
-pub(crate) mod hash;
-pub(crate) mod http_client;
+pub mod grant;
+pub mod hash;
+pub mod http_client;
 mod jwt;
-pub(crate) mod name;
-pub(crate) mod password;
+pub mod name;
+pub mod password;
 mod permissions;
 mod pool;
-pub(crate) mod scram;
-pub(crate) mod source;
+pub mod scram;
+pub mod source;
 mod webhook;
 
-#[cfg(test)]
-pub(crate) mod testing;
+#[cfg(any(test, feature = "testing"))]
+#[allow(dead_code, missing_docs, reason = "the tests of bifroctl use only a part")]
+pub mod testing;
 #[cfg(test)]
 mod tests;
 

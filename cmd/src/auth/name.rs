@@ -11,7 +11,7 @@ const USER_BYTES_MAX: usize = 65_535;
 
 /// A parsed login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Login<'a> {
+pub struct Login<'a> {
     /// Tenant, if the login names one.
     pub(crate) tenant: Option<&'a str>,
     /// User.
@@ -22,7 +22,7 @@ pub(crate) struct Login<'a> {
 ///
 /// # Errors
 /// What is wrong with it, as a sentence.
-pub(crate) fn parse_login(login: &str) -> Result<Login<'_>, String> {
+pub fn parse_login(login: &str) -> Result<Login<'_>, String> {
     let (tenant, user) = match login.split_once('/') {
         Some((tenant, user)) => (Some(tenant), user),
         None => (None, login),
@@ -55,7 +55,7 @@ pub(crate) fn check_tenant(name: &str) -> Result<(), String> {
 ///
 /// # Errors
 /// What is wrong with it, as a sentence.
-pub(crate) fn check_user(name: &str) -> Result<(), String> {
+pub fn check_user(name: &str) -> Result<(), String> {
     if name.is_empty() || name.len() > USER_BYTES_MAX {
         return Err(format!("a user name has 1 to {USER_BYTES_MAX} bytes, this one has {}", name.len()));
     }

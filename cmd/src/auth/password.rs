@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Largest file: some 100,000 users.
-pub(crate) const FILE_BYTES_MAX: usize = 16 << 20;
+pub const FILE_BYTES_MAX: usize = 16 << 20;
 
 /// Maximum number of distinct costs among the decoys. A typical file has one or two.
 const COSTS_MAX: usize = 16;

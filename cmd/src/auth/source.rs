@@ -8,7 +8,7 @@ use std::path::Path;
 ///
 /// # Errors
 /// [`LoadError::File`].
-pub(crate) fn read(path: &Path, bytes_max: usize) -> Result<Vec<u8>, LoadError> {
+pub fn read(path: &Path, bytes_max: usize) -> Result<Vec<u8>, LoadError> {
     Ok(files::read_bytes(path, bytes_max)?)
 }
 
@@ -16,7 +16,7 @@ pub(crate) fn read(path: &Path, bytes_max: usize) -> Result<Vec<u8>, LoadError> 
 ///
 /// # Errors
 /// [`LoadError::File`].
-pub(crate) fn read_text(path: &Path, bytes_max: usize) -> Result<String, LoadError> {
+pub fn read_text(path: &Path, bytes_max: usize) -> Result<String, LoadError> {
     Ok(files::read_text(path, bytes_max)?)
 }
 
@@ -24,7 +24,7 @@ pub(crate) fn read_text(path: &Path, bytes_max: usize) -> Result<String, LoadErr
 ///
 /// # Errors
 /// [`LoadError::File`].
-pub(crate) fn read_pem(path: &Path, bytes_max: usize) -> Result<Vec<u8>, LoadError> {
+pub fn read_pem(path: &Path, bytes_max: usize) -> Result<Vec<u8>, LoadError> {
     Ok(files::read_pem(path, bytes_max)?)
 }
 
@@ -32,7 +32,7 @@ pub(crate) fn read_pem(path: &Path, bytes_max: usize) -> Result<Vec<u8>, LoadErr
 ///
 /// # Errors
 /// [`LoadError::File`].
-pub(crate) fn read_secret(path: &Path, bytes_max: usize) -> Result<Vec<u8>, LoadError> {
+pub fn read_secret(path: &Path, bytes_max: usize) -> Result<Vec<u8>, LoadError> {
     Ok(files::read_secret(path, bytes_max)?)
 }
 
@@ -40,7 +40,7 @@ pub(crate) fn read_secret(path: &Path, bytes_max: usize) -> Result<Vec<u8>, Load
 ///
 /// # Errors
 /// [`LoadError::File`].
-pub(crate) fn read_lines(path: &Path, bytes_max: usize) -> Result<Vec<(usize, String)>, LoadError> {
+pub fn read_lines(path: &Path, bytes_max: usize) -> Result<Vec<(usize, String)>, LoadError> {
     let text = read_text(path, bytes_max)?;
     let lines = text.lines().enumerate().map(|(index, line)| (index + 1, line.trim()));
     let entries = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));

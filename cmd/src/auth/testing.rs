@@ -22,12 +22,12 @@ pub(crate) const NOW: Instant = Instant::from_micros(2_000_000_000_000_000);
 
 /// A file that is gone after the test.
 #[derive(Debug)]
-pub(crate) struct TempFile {
+pub struct TempFile {
     path: PathBuf,
 }
 
 impl TempFile {
-    pub(crate) fn new(content: &str) -> Self {
+    pub fn new(content: &str) -> Self {
         Self::bytes(content.as_bytes())
     }
 
@@ -39,7 +39,7 @@ impl TempFile {
         Self { path }
     }
 
-    pub(crate) fn path(&self) -> &Path {
+    pub fn path(&self) -> &Path {
         &self.path
     }
 
@@ -71,7 +71,7 @@ pub(crate) fn plain_request() -> AuthRequest {
 }
 
 /// A CONNECT with user name and password.
-pub(crate) fn password_request(username: &str, password: &str) -> AuthRequest {
+pub fn password_request(username: &str, password: &str) -> AuthRequest {
     AuthRequest { username: Some(username.into()), password: Some(password.as_bytes().into()), ..plain_request() }
 }
 
@@ -134,7 +134,7 @@ impl Drop for Runtime {
 
 /// A plane, its runtime and one shard.
 #[derive(Debug)]
-pub(crate) struct Plane {
+pub struct Plane {
     pub(crate) plane: AuthPlane,
     pub(crate) shard: ShardAuthenticator,
     pub(crate) answers: Receiver<(ReqId, AuthOutcome)>,
@@ -144,7 +144,7 @@ pub(crate) struct Plane {
 
 impl Plane {
     /// One listener with the chain given.
-    pub(crate) fn new(config: &AuthConfig, chain: &[ProviderKind]) -> Self {
+    pub fn new(config: &AuthConfig, chain: &[ProviderKind]) -> Self {
         Self::on(Runtime::start(), config, chain)
     }
 
@@ -173,7 +173,7 @@ impl Plane {
         outcome.unwrap_or_else(|| self.wait_for(req))
     }
 
-    pub(crate) fn ask(&mut self, request: AuthRequest) -> AuthOutcome {
+    pub fn ask(&mut self, request: AuthRequest) -> AuthOutcome {
         self.ask_at(request, NOW)
     }
 
@@ -186,7 +186,7 @@ impl Plane {
 }
 
 /// The grant in an outcome.
-pub(crate) fn granted(outcome: AuthOutcome) -> Grant {
+pub fn granted(outcome: AuthOutcome) -> Grant {
     match outcome {
         AuthOutcome::Granted(grant) => *grant,
         other => panic!("expected a grant, got {other:?}"),

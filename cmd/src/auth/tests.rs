@@ -175,6 +175,7 @@ fn credentials_are_ignored_where_nobody_could_check_them_unless_the_operator_say
                 false => assert_eq!(refused(plane.ask(request)), Refusal::BadCredentials),
             }
         }
+        assert_eq!(&*granted(plane.ask(password_request("", ""))).user, "", "empty fields are no credentials");
     }
     let anonymous =
         AnonymousConfig { ignore_credentials: Some(true), loopback_only: false, tenant: Some("guests".to_owned()) };

@@ -44,7 +44,7 @@ pub(super) fn all() -> impl Iterator<Item = &'static (&'static str, i64, i64)> {
 }
 
 /// The range of a key, if it is a number that the configuration knows.
-pub(crate) fn bound(pattern: &str) -> Option<(i64, i64)> {
+pub fn bound(pattern: &str) -> Option<(i64, i64)> {
     let table = pattern.rsplit_once('.').map_or("", |(table, _)| table);
     let named = |name: &str| name == pattern || name.strip_suffix(".*") == Some(table);
     all().find(|(name, ..)| named(name)).map(|&(_, low, high)| (low, high))

@@ -99,12 +99,19 @@ fn is_service_link(variable: &str) -> bool {
     service.is_some_and(|(service, _)| !service.ends_with('_')) && !super::TABLES.iter().any(is_table)
 }
 
+fn is_path(variable: &str, text: &str) -> bool {
+    text.starts_with('/') || ["_DIR", "_FILE", "_PATH"].iter().any(|end| variable.ends_with(end))
+}
+
 /// Errors do not repeat the value, which may contain a secret.
 fn parse<'t>(variable: &str, kind: Kind, text: &'t str) -> Result<DeValue<'t>, String> {
     let (expected, form) = match kind {
         // `docker run --env-file` keeps quotes, and a quoted path would be a relative one.
-        Kind::Text if text.starts_with("\"/") || text.starts_with("'/") => {
+        Kind::Text if text.strip_prefix(['"', '\'']).is_some_and(|rest| is_path(variable, rest)) => {
             return Err("remove the quotes: they would be part of the path".to_owned());
+        }
+        Kind::Text | Kind::TextFile if text.ends_with('\r') => {
+            return Err("ends with a carriage return: save the file that sets it with Unix line endings".to_owned());
         }
         Kind::Text => return Ok(DeValue::String(text.into())),
         Kind::TextFile => {
@@ -112,13 +119,15 @@ fn parse<'t>(variable: &str, kind: Kind, text: &'t str) -> Result<DeValue<'t>, S
             return Ok(DeValue::String(secret.trim_end().to_owned().into()));
         }
         Kind::Boolean => ("boolean", "true or false".to_owned()),
-        Kind::Number => ("integer", "a whole number without a unit".to_owned()),
+        Kind::Number => ("integer", "a whole number without a unit or a leading 0; octal is written 0o660".to_owned()),
         Kind::List => {
             ("array", r#"a TOML list such as ["one", "two"]; in a shell, put it in single quotes"#.to_owned())
         }
-        Kind::Table => ("table", format!(r#"a TOML table such as {{ key = "value" }}; {variable}__KEY sets one key"#)),
+        Kind::Table => {
+            ("table", format!(r#"a TOML table such as {{ key = "value" }}; {variable}__<its key> sets one key"#))
+        }
         Kind::Tables => {
-            ("array", format!(r#"a TOML list such as [{{ key = "value" }}]; {variable}__0__KEY sets one key"#))
+            ("array", format!(r#"a TOML list such as [{{ key = "value" }}]; {variable}__0__<its key> sets one key"#))
         }
     };
     let value = DeValue::parse(text.trim()).ok().map(toml::Spanned::into_inner);

@@ -1,5 +1,6 @@
 //! The node's memory budget: the configured value, or 60 % of what the control group or the machine has.
 
+use crate::selfcheck::limits::address_space_bytes;
 use bifro_core::config::ProcessConfig;
 use std::fs;
 use std::path::Path;
@@ -21,9 +22,9 @@ pub fn budget_bytes(process: &ProcessConfig) -> u64 {
     }
 }
 
-/// Memory that the machine and the control group allow the process, in bytes.
+/// Memory that the machine, the control group and the limit of the address space allow the process, in bytes.
 pub fn limit_bytes() -> u64 {
-    available_bytes(Path::new("/"))
+    available_bytes(Path::new("/")).min(address_space_bytes())
 }
 
 /// The smallest of the machine's memory and the limits of the control groups the process is in. `root` is `/` except in

@@ -21,7 +21,7 @@ mod tenants;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use bounds::bound;
+pub use bounds::bound;
 pub(crate) use chains::NO_PROVIDER;
 pub use environment::Environment;
 pub use error::{ConfigError, ConfigErrors};

@@ -20,7 +20,7 @@ pub(super) fn apply(document: &Document<'_>, config: &mut NodeConfig) -> Vec<Con
     if !roles.inbox && config.store.durability == StoreDurability::Volatile {
         wrong.push(document.error(
             "roles.inbox",
-            "a node that keeps nothing has its clients' sessions to itself: store.durability = \"volatile\" needs inbox = true",
+            "a node that keeps nothing may have its clients' sessions to itself: store.durability = \"volatile\" needs inbox = true",
         ));
     }
     if !roles.mqtt {

@@ -38,7 +38,7 @@ pub(super) fn advertised(config: &ClusterConfig, bound: SocketAddr) -> Result<So
 }
 
 /// Resolves `name`, preferring the address family of `bound`.
-pub(crate) fn look_up(name: &str, bound: SocketAddr) -> io::Result<SocketAddr> {
+pub fn look_up(name: &str, bound: SocketAddr) -> io::Result<SocketAddr> {
     let failed = |problem: String| io::Error::other(format!("{name}: {problem}"));
     let found: Vec<SocketAddr> = name.to_socket_addrs().map_err(|error| failed(error.to_string()))?.collect();
     let fits = found.iter().find(|address| address.is_ipv4() == bound.is_ipv4());

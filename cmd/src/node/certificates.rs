@@ -3,6 +3,7 @@
 use super::error::StartError;
 use crate::admin::{CertificateCell, Terms, now_s};
 use crate::config::Loaded;
+use bifro_cluster::tasks;
 use bifro_net::broker::BrokerSettings;
 use bifro_net::links::Certificates;
 use std::time::Duration;
@@ -32,12 +33,12 @@ pub(super) fn watch(
     shown.show(listeners.chain(nodes).collect());
     let shown = shown.clone();
     // Not joined: it ends with the runtime.
-    drop(runtime.spawn(async move {
+    drop(runtime.spawn(tasks::task(async move {
         loop {
             tokio::time::sleep(DAY).await;
             warn(shown.remarks(now_s()));
         }
-    }));
+    })));
     Ok(())
 }
 

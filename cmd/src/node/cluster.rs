@@ -132,7 +132,7 @@ impl Member {
     }
 
     /// Waits without a timeout until the cluster is known, and checks that no other process has this node's identity.
-    /// `None` for a volatile node.
+    /// `None` if the node and its seeds are volatile.
     pub(super) fn found(&mut self) -> Result<Option<ClusterGenesis>, StartError> {
         let known = self.entrance.wait()?;
         self.entrance.claim()?;
@@ -170,12 +170,13 @@ impl Member {
         let listeners = u16::try_from(loaded.config.listener.len()).unwrap_or(u16::MAX);
         let grace = Duration::from_secs(config.eviction_grace_s.into());
         let mut watcher = Watcher::new(process.shards.to_vec(), grace);
+        let mut is_known = self.hello.cluster.is_some();
         let underlay = self.entrance.join(Settings {
             cluster: self.hello.cluster,
             identity: self.identity,
             swim: timings(config),
             shards: self.hello.shards,
-            roles: loaded.config.roles.roles(),
+            roles: process.storage.roles(),
             place: config.place().to_string(),
             load: Box::new(move || load(&metrics, listeners)),
             ranges: Box::new(move |command, done| ranges.ask(command, done)),
@@ -183,11 +184,17 @@ impl Member {
             end: Box::new(end_process),
             health: Box::new(move || {
                 let turns = beats.iter().all(|beat| beat.silence() < stall);
-                let has_space = !cells.as_ref().is_some_and(|cells| cells.is_space_short());
+                let has_space = !cells.is_space_short();
                 let is_stalled = stalls.iter().any(|metrics| metrics.store_stalled.read() > 0);
                 if turns && has_space && !is_stalled { Health::Well } else { Health::Impaired }
             }),
             watcher: Box::new(move |view| {
+                if view.cluster.is_some() && !std::mem::replace(&mut is_known, true) {
+                    tracing::error!(
+                        "this volatile node started among volatile seeds, and has now met nodes that store sessions. These may miss \
+                         what is published here: restart it, with only such nodes in cluster.seeds"
+                    );
+                }
                 if watcher.update(view) {
                     // The receiver is gone after startup.
                     let _ = joined.send(());

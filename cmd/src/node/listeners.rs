@@ -46,7 +46,7 @@ pub enum ListenerError {
 }
 
 /// What to do about an address that the system refuses.
-pub(crate) fn bind_remedy(refusal: &io::Error) -> &'static str {
+pub fn bind_remedy(refusal: &io::Error) -> &'static str {
     match refusal.kind() {
         io::ErrorKind::AddrNotAvailable => "no network card of this machine has the address",
         io::ErrorKind::PermissionDenied => {

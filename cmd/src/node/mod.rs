@@ -17,8 +17,8 @@ mod stalls;
 mod storage;
 mod watcher;
 
-pub(crate) use address::look_up;
-pub(crate) use listeners::bind_remedy;
+pub use address::look_up;
+pub use listeners::bind_remedy;
 pub(crate) use overrides::{Overrides, Policies, flatten};
 pub(crate) use watcher::traffic;
 
@@ -40,9 +40,7 @@ use bifro_cluster::Underlay;
 use bifro_core::ids::{NodeId, ShardId};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::ports::Services;
-use bifro_net::broker::{
-    BrokerParts, BrokerSettings, Command, EventSink, Shard, ShardMessage, ShardParts, TenantRegistry,
-};
+use bifro_net::broker::{BrokerParts, BrokerSettings, Command, EventSink, ShardMessage, ShardParts, TenantRegistry};
 use bifro_net::clock::Clock;
 use bifro_net::cores::{self, Executors, ExecutorsConfig, spawn_executors};
 use bifro_net::limiter::Descriptors;
@@ -116,6 +114,7 @@ struct ShardSeed {
 /// # Errors
 /// Why it could not start.
 pub fn run(loaded: Loaded) -> Result<(), StartError> {
+    selfcheck::limits::spare_address_space();
     let shards = shard_count(&loaded);
     let logging = Arc::new(Logging::start(&loaded.config.log, usize::from(shards))?);
     let data_dir = loaded.config.node.data_dir.clone();
@@ -139,10 +138,10 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     let AdminState { metrics, beats, readiness, .. } = &state;
     let api = Api::new(&loaded, state.clone(), tenants.clone(), policies.clone(), clock)?;
     // Start this before waiting for the cluster, so that liveness probes succeed meanwhile.
-    let admin = admin::start(&loaded.config.admin, state.clone(), api.clone())?;
+    let admin = admin::start_with(&loaded.config.admin, state.clone(), api.clone())?;
     let notifier = Notifier::start(metrics, beats)?;
     let (storage, mut member) = found(&loaded, shards, clock, &notifier)?;
-    let _once = storage.cells().map(|cells| state.storage.set(cells));
+    let _once = state.storage.set(storage.cells());
     readiness.enter(Phase::Starting);
     let nonce = member.as_ref().map_or_else(random, |member| Ok(member.nonce()))?;
     let node = member.as_ref().map_or(NodeId(0), cluster::Member::node);
@@ -220,7 +219,7 @@ fn admin_state(
     }
 }
 
-/// Waits until the cluster is founded, unless the node is standalone or volatile, and opens the storage.
+/// Waits until the cluster is known, unless the node is standalone, and opens the storage.
 fn found(
     loaded: &Loaded,
     shards: u16,
@@ -239,7 +238,7 @@ fn found(
     known.iter().for_each(|known| cluster::compare_ranges(loaded, known));
     notifier.starting("recovering stored data");
     let id = member.as_ref().map(cluster::Member::node);
-    Ok((Arc::new(Storage::open(loaded, dir.zip(known), id, shards)?), member))
+    Ok((Arc::new(Storage::open(loaded, dir, known, id, shards)?), member))
 }
 
 /// The signal handler during startup. It exits at once, because nothing has been acknowledged yet.
@@ -254,7 +253,8 @@ fn exit_during_startup(logging: Arc<Logging>) -> impl FnMut(Request) + Send {
     }
 }
 
-pub(crate) fn shard_count(loaded: &Loaded) -> u16 {
+/// The configured number of shards, or else the one that suits the machine.
+pub fn shard_count(loaded: &Loaded) -> u16 {
     match loaded.config.node.cores {
         0 => cores::recommended_shards(),
         cores => cores,
@@ -378,7 +378,7 @@ fn spawn_shards(
                 events.log_event(shard.index(), event);
                 api.note(event);
             });
-            let shard = Shard::new(ShardParts {
+            let parts = ShardParts {
                 broker: BrokerParts { shard, settings, metrics, events, services, authenticator, authorizer, tenants },
                 beat: Box::new(move || beat.beat()),
                 mesh,
@@ -388,11 +388,8 @@ fn spawn_shards(
                 listeners,
                 clock,
                 recovering: storage.recovering.clone(),
-            });
-            let shard = shard.unwrap_or_else(|error| panic!("the shard cannot watch its links: {error}"));
-            if let Err(error) = shard.run().await {
-                panic!("the network ring failed: {error}");
-            }
+            };
+            bifro_shard::run(parts).await;
         }
     };
     Ok(spawn_executors(&executors, start)?)

@@ -2,7 +2,7 @@
 //! thread's state, and woken. If it keeps sleeping for as long again, the process exits so that its supervisor restarts
 //! it: a node that has lost a shard must not look alive.
 //!
-//! The thread also flushes the log's summaries of repeated events.
+//! The thread also flushes the log's summaries of repeated events, and returns freed memory to the kernel.
 //!
 //! Time is counted in checks, one per second, so a pause of the whole process or machine is not taken for a stall.
 
@@ -133,6 +133,8 @@ pub(super) fn start(shards: Vec<Watched>, stall_s: u32, logging: Arc<Logging>) -
         loop {
             std::thread::sleep(CHECK_INTERVAL);
             logging.events().tell_repeated(std::time::Instant::now());
+            // The allocator does this only while it is in use, so an idle node would keep its peak.
+            mimalloc::collect(false);
             for (shard, (watched, watch)) in shards.iter().zip(&mut watches).enumerate() {
                 if !Path::new("/proc/self/task").join(watched.thread.id.to_string()).exists() {
                     continue;
@@ -235,6 +237,11 @@ mod tests {
         assert_eq!(text, "it sleeps in futex: it waits for another thread");
         drop(end);
         thread.join().expect("it ends");
-        assert_eq!(Activity::read(id), None);
+        // The kernel wakes the joining thread before it removes the other from /proc.
+        let is_gone = (0..5_000).any(|_| {
+            std::thread::sleep(Duration::from_millis(1));
+            Activity::read(id).is_none()
+        });
+        assert!(is_gone);
     }
 }

@@ -3,6 +3,7 @@
 use super::StartError;
 use crate::config::{Loaded, memory};
 use crate::selfcheck;
+use bifro_cluster::identity;
 use bifro_core::config::StoreDurability;
 use bifro_core::ids::{NodeId, ShardId};
 use bifro_core::metrics::ShardMetrics;
@@ -28,6 +29,11 @@ const CACHE_BYTES: (u64, u64) = (8 << 20, 64 << 20);
 /// The largest fraction of the memory budget for changes that await a checkpoint, and the minimum for one overlay.
 const CHANGES_SHARE: u64 = 4;
 const OVERLAY_BYTES_MIN: usize = 64 << 10;
+/// What the key-value engine holds in memory until it writes tables, as a fraction of the budget, and its bounds.
+const UNFLUSHED_SHARE: u64 = 16;
+const UNFLUSHED_BYTES: (u64, u64) = (8 << 20, 128 << 20);
+/// The fraction of the budget for applied log entries that all ranges together keep in memory, for peers that lag.
+const TAILS_SHARE: u64 = 16;
 /// The log size above which old files are purged, as a fraction of the disk, and its bounds. The log keeps half as much
 /// again for new files.
 const LOG_SHARE: u64 = 64;
@@ -40,6 +46,11 @@ const RECOVERY_POLL: Duration = Duration::from_millis(1);
 /// The storage of sessions and retained messages, durable or volatile.
 pub(super) struct Storage {
     node: Option<Arc<Node>>,
+    /// `None` if the node is volatile, and so is its whole cluster.
+    cluster: Option<ClusterGenesis>,
+    cells: Arc<StorageCells>,
+    /// The node has run with `[cluster]`.
+    was_member: bool,
     seed: u64,
     shards: u16,
     /// The node's id, if it is in a cluster.
@@ -89,27 +100,30 @@ impl Storage {
     /// Opens the storage, unless the node is volatile. `member` is the node's id if it is in a cluster.
     pub(super) fn open(
         loaded: &Loaded,
-        kept: Option<(NodeDir, ClusterGenesis)>,
+        dir: Option<NodeDir>,
+        cluster: Option<ClusterGenesis>,
         member: Option<NodeId>,
         shards: u16,
     ) -> Result<Self, StartError> {
-        let node = match kept {
+        let node = match dir.zip(cluster.clone()) {
             None => None,
             Some((dir, cluster)) => {
                 let config = store_config(loaded, cluster.ranges);
                 Some(Arc::new(Node::open(dir, cluster, config, exit_process())?))
             }
         };
-        let seed = match &node {
-            Some(node) => node.genesis().seed,
-            None => random()?,
-        };
+        let seed = cluster.as_ref().map_or_else(random, |cluster| Ok(cluster.seed))?;
+        // A volatile node can hold no replicas.
+        let unable = if node.is_some() { Roles::NONE } else { Roles::INBOX };
         Ok(Self {
+            cells: node.as_ref().map(|node| node.cells()).unwrap_or_default(),
+            was_member: Path::new(&loaded.config.node.data_dir).join(identity::FILE).exists(),
             node,
+            cluster,
             seed,
             shards,
             member,
-            roles: loaded.config.roles.roles(),
+            roles: loaded.config.roles.roles().without(unable),
             leases: LeaseCells::new(shards),
             recovering: Arc::new(AtomicUsize::new(usize::from(shards) + 1)),
             recovery: Recovery::new(shards),
@@ -121,8 +135,13 @@ impl Storage {
         self.seed
     }
 
-    pub(super) fn cells(&self) -> Option<Arc<StorageCells>> {
-        self.node.as_ref().map(|node| node.cells())
+    /// The configured roles that the node can fill.
+    pub(super) const fn roles(&self) -> Roles {
+        self.roles
+    }
+
+    pub(super) fn cells(&self) -> Arc<StorageCells> {
+        self.cells.clone()
     }
 
     /// Recovers a shard's services. Call it once on each shard's thread. `None` if any shard fails to recover; then the
@@ -136,21 +155,25 @@ impl Storage {
         tenants: &Arc<TenantRegistry>,
     ) -> Option<RangeServices> {
         let placement = Placement { shard, shards: self.shards, metrics, cells: self.leases.clone() };
-        let Some(node) = &self.node else {
-            let services = RangeServices::volatile(placement, self.seed);
-            return Some(match self.member {
-                Some(member) => services.join(member).with_roles(self.roles),
-                None => services,
-            });
-        };
         let tenants = tenants.clone();
         let tenant: FindTenant = Arc::new(move |name| {
             // A tenant beyond the limit is accounted to the default tenant; its clients are refused anyway.
             tenants.intern(&TenantName::from(name)).unwrap_or_else(|| tenants.all()[0].clone())
         });
+        let Some(node) = &self.node else {
+            let services = match &self.cluster {
+                Some(cluster) => RangeServices::diskless(placement, cluster, self.cells(), exit_process(), tenant),
+                None => RangeServices::volatile(placement, self.seed),
+            };
+            return Some(match self.member {
+                Some(member) => services.join(member).with_roles(self.roles),
+                None => services,
+            });
+        };
         let services = match self.member {
             Some(_) => RangeServices::clustered(placement, node, wake, exit_process(), now, tenant),
-            None => RangeServices::durable(placement, node, wake, exit_process(), now, &*tenant),
+            None => RangeServices::durable(placement, node, wake, exit_process(), now, &*tenant)
+                .map(|services| if self.was_member { services.with_tombstones(node.genesis().node) } else { services }),
         };
         self.recovery.finish(services).map(|services| services.with_roles(self.roles))
     }
@@ -215,6 +238,9 @@ fn store_config(loaded: &Loaded, ranges: u16) -> StoreConfig {
     let changes = (u64::from(store.checkpoint_mib) << 20).min(budget / CHANGES_SHARE);
     let disk = disk_bytes(Path::new(&loaded.config.node.data_dir)).unwrap_or(u64::MAX);
     let purge_bytes = (disk / LOG_SHARE).clamp(LOG_BYTES.0, LOG_BYTES.1);
+    let mut replication = Replication::default();
+    let tail_bytes = usize::try_from(budget / TAILS_SHARE / (2 * u64::from(ranges))).unwrap_or(usize::MAX);
+    replication.raft.tail_bytes_max = replication.raft.tail_bytes_max.min(tail_bytes);
     StoreConfig {
         wal: WalConfig {
             durability,
@@ -225,6 +251,7 @@ fn store_config(loaded: &Loaded, ranges: u16) -> StoreConfig {
         },
         kv: FjallConfig {
             cache_bytes: (budget / CACHE_SHARE).clamp(CACHE_BYTES.0, CACHE_BYTES.1),
+            journal_bytes: (budget / UNFLUSHED_SHARE).clamp(UNFLUSHED_BYTES.0, UNFLUSHED_BYTES.1),
             reserve_bytes: reserve_bytes / 4,
             files_max: files_cached(selfcheck::descriptors()),
             ..FjallConfig::default()
@@ -233,7 +260,7 @@ fn store_config(loaded: &Loaded, ranges: u16) -> StoreConfig {
             overlay_bytes: usize::try_from(changes / overlays).unwrap_or(usize::MAX).max(OVERLAY_BYTES_MIN),
             ..SpaceLimits::default()
         },
-        replication: Replication::default(),
+        replication,
     }
 }
 

@@ -96,7 +96,8 @@ impl Watcher {
         if self.newest.as_deref() != Some(&nodes) {
             self.newest = Some(Arc::new(nodes));
         }
-        self.warn_of_missing_roles();
+        // Nodes that have founded no cluster are all volatile, and each keeps its own sessions.
+        self.warn_of_missing_roles(if view.cluster.is_some() { Roles::NONE } else { Roles::INBOX });
         let Some(newest) = &self.newest else { return false };
         for (shard, reported) in self.shards.iter().zip(&mut self.reported) {
             // A mailbox that is full now is tried again within a second.
@@ -110,9 +111,9 @@ impl Watcher {
     }
 
     /// Warns once a role has been missing for a while.
-    fn warn_of_missing_roles(&mut self) {
+    fn warn_of_missing_roles(&mut self, needless: Roles) {
         let Some(nodes) = &self.newest else { return };
-        let has = |role: Roles| nodes.members.iter().any(|member| member.duties.roles.has(role));
+        let has = |role: Roles| needless.has(role) || nodes.members.iter().any(|member| member.duties.roles.has(role));
         let missing = NEEDED.iter().filter(|(role, _)| !has(*role)).fold(Roles::NONE, |all, (role, _)| all.with(*role));
         let (before, since, reported) = self.missing;
         if missing != before {

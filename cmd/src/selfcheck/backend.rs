@@ -14,7 +14,7 @@ const TOPOLOGY: &str = "/sys/devices/system/cpu";
 ///
 /// # Errors
 /// `mode` demands io_uring, and that is unavailable.
-pub(crate) fn choose(mode: IoMode, shards: u64) -> Result<(Backend, Option<String>), Lack> {
+pub fn choose(mode: IoMode, shards: u64) -> Result<(Backend, Option<String>), Lack> {
     if mode == IoMode::Epoll {
         return Ok((Backend::Epoll, None));
     }
@@ -34,12 +34,12 @@ pub(crate) fn choose(mode: IoMode, shards: u64) -> Result<(Backend, Option<Strin
 }
 
 /// Raises `RLIMIT_MEMLOCK` as far as allowed and returns it; `u64::MAX` is unlimited.
-pub(crate) fn lockable_bytes() -> u64 {
+pub fn lockable_bytes() -> u64 {
     raise_to_hard(libc::RLIMIT_MEMLOCK).unwrap_or(0)
 }
 
 /// Whether `have` bytes of lockable memory are enough for io_uring.
-pub(crate) fn check_memlock(have: u64, shards: u64) -> Result<(), String> {
+pub fn check_memlock(have: u64, shards: u64) -> Result<(), String> {
     let need = MEMLOCK_MIN.saturating_mul(shards.max(1));
     if have >= need {
         return Ok(());

@@ -10,13 +10,13 @@ use std::{fs, io};
 const WRITTEN: [&str; 3] = ["LOCK", "wal", "kv"];
 
 /// `dir` if it exists, otherwise the closest directory above it that does.
-pub(crate) fn nearest_existing(dir: &Path) -> PathBuf {
+pub fn nearest_existing(dir: &Path) -> PathBuf {
     let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
     dir.ancestors().find(|path| path.symlink_metadata().is_ok()).unwrap_or(&dir).to_owned()
 }
 
 /// The cause and the remedy, if `dir` cannot be created or written.
-pub(crate) fn obstacle(dir: &Path) -> Option<String> {
+pub fn obstacle(dir: &Path) -> Option<String> {
     let existing = nearest_existing(dir);
     let problem = if existing.is_dir() {
         let refused = access(&existing, libc::W_OK | libc::X_OK).err().map(|error| (existing, error));
@@ -67,7 +67,7 @@ fn explain(dir: &Path, path: &Path, error: &io::Error) -> String {
 }
 
 /// access(2): whether this process may use `path` in the ways that `mode` lists.
-pub(crate) fn access(path: &Path, mode: libc::c_int) -> io::Result<()> {
+pub fn access(path: &Path, mode: libc::c_int) -> io::Result<()> {
     let path = CString::new(path.as_os_str().as_bytes())?;
     // SAFETY: `path` is a C string that lives through the call.
     if unsafe { libc::access(path.as_ptr(), mode) } == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }

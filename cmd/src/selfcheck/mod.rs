@@ -1,7 +1,8 @@
 //! Checks of the machine, each with a remedy. A node runs them before it starts, and `bifroctl doctor` shows them.
 
-pub(crate) mod backend;
-pub(crate) mod directory;
+pub mod backend;
+pub mod directory;
+pub mod limits;
 
 use crate::config::memory;
 use bifro_core::config::{ListenerConfig, NodeConfig, ProcessConfig, Protocol};
@@ -34,7 +35,8 @@ pub struct Needs {
 }
 
 impl Needs {
-    pub(crate) fn of(config: &NodeConfig, shards: u16) -> Self {
+    /// What a node with these settings needs.
+    pub fn of(config: &NodeConfig, shards: u16) -> Self {
         // The default limit does not mean that the operator expects that many connections.
         let default = ListenerConfig::new(Protocol::Tcp).connections_max;
         let stated = config.listener.iter().map(|listener| listener.connections_max).filter(|max| *max != default);
@@ -107,36 +109,40 @@ pub fn run(config: &NodeConfig, shards: u16) -> Result<Findings, Vec<Lack>> {
     let needs = Needs::of(config, shards);
     match (connection_capacity(&needs), backend::choose(config.node.io, needs.shards)) {
         (Ok((connections_fit, shortage)), Ok((backend, fallback))) => {
-            let warnings =
-                [kernel_warning(&kernel_release()), fallback, shortage, memory_warning(&config.node), clock_warning()];
+            let (kernel, memory) = (kernel_warning(&kernel_release()), memory_warning(&config.node));
+            let warnings = [kernel, fallback, shortage, memory, limits::warning(needs.shards), clock_warning()];
             Ok(Findings { backend, connections_fit, warnings: warnings.into_iter().flatten().collect() })
         }
         (capacity, backend) => Err(capacity.err().into_iter().chain(backend.err()).collect()),
     }
 }
 
-pub(crate) fn kernel_release() -> String {
+/// The version of the running kernel.
+pub fn kernel_release() -> String {
     fs::read_to_string("/proc/sys/kernel/osrelease")
         .map_or_else(|_| "unknown".to_owned(), |text| text.trim().to_owned())
 }
 
 /// Only a warning, because sandboxes and vendor kernels can do more than their version says.
-pub(crate) fn kernel_warning(release: &str) -> Option<String> {
+pub fn kernel_warning(release: &str) -> Option<String> {
     let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map_while(|part| part.parse::<u32>().ok());
     let (major, minor) = KERNEL_MIN;
     ((numbers.next()?, numbers.next()?) < KERNEL_MIN)
         .then(|| format!("kernel {release} is too old to be supported; upgrade to Linux {major}.{minor} or newer"))
 }
 
+/// What the budget does not count: the program, the storage engines' buffers, and the journal that a start reads.
+const MEMORY_BESIDE_BUDGET_MIB: u64 = 200;
+
 /// Warns if the kernel would kill the node before its budget slows clients down.
-pub(crate) fn memory_warning(process: &ProcessConfig) -> Option<String> {
+pub fn memory_warning(process: &ProcessConfig) -> Option<String> {
     let (budget, limit) = (memory::budget_bytes(process) >> 20, memory::limit_bytes() >> 20);
-    let remedy = if budget >= limit {
-        format!("lower node.memory_budget_mib = {budget}, or set it to 0")
-    } else if budget < memory::BUDGET_MIB_MIN {
-        format!("give it at least {} MiB", 2 * memory::BUDGET_MIB_MIN)
-    } else {
+    let remedy = if budget + MEMORY_BESIDE_BUDGET_MIB <= limit {
         return None;
+    } else if process.memory_budget_mib > 0 {
+        format!("it needs {MEMORY_BESIDE_BUDGET_MIB} MiB beside node.memory_budget_mib = {budget}")
+    } else {
+        "give it at least 512 MiB".to_owned()
     };
     Some(format!(
         "the machine or control group has {limit} MiB of memory, so the node may be killed under load; {remedy}"
@@ -144,7 +150,7 @@ pub(crate) fn memory_warning(process: &ProcessConfig) -> Option<String> {
 }
 
 /// Warns of a clock that has not been set, as on a machine without a battery.
-pub(crate) fn clock_warning() -> Option<String> {
+pub fn clock_warning() -> Option<String> {
     let year = 1970 + UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() / YEAR_S;
     (year < YEAR_MIN).then(|| {
         format!(
@@ -155,7 +161,7 @@ pub(crate) fn clock_warning() -> Option<String> {
 }
 
 /// How many connections fit the descriptor limit, with a warning if those are too few.
-pub(crate) fn connection_capacity(needs: &Needs) -> Result<(u64, Option<String>), Lack> {
+pub fn connection_capacity(needs: &Needs) -> Result<(u64, Option<String>), Lack> {
     let have = raise_to_hard(libc::RLIMIT_NOFILE).map_err(Lack::Limits)?;
     let system_max = fs::read_to_string("/proc/sys/fs/nr_open").ok().and_then(|text| text.trim().parse().ok());
     check_descriptors(have, needs, system_max.unwrap_or(NR_OPEN_DEFAULT))

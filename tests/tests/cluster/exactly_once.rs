@@ -8,7 +8,7 @@ use bifro_mqtt::packet::{Packet, PacketId, Publish, PublishProperties};
 use bifro_tests::Broker;
 use bifro_tests::client::Client;
 use bifro_tests::cluster::cluster_on;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Says again what was published as `packet_id`, and goes through the rest of the exchange.
 fn repeat(publisher: &mut Client, dup: bool, packet_id: PacketId, topic: &str, payload: &[u8]) {
@@ -90,9 +90,11 @@ fn what_a_client_repeats_on_another_node_comes_to_one_member_of_a_group() {
     let publish =
         |text: &String| publisher.publish("t", text.as_bytes(), QoS::ExactlyOnce, false).expect("QoS 2 has one");
     let packet_ids: Vec<_> = texts.iter().map(publish).collect();
-    let early: Vec<String> =
-        members.iter_mut().flat_map(|member| payloads(member, Duration::from_millis(100))).collect();
-    assert!(!early.is_empty(), "some members are not on the node that stands still, nor their sessions");
+    let (mut early, since) = (Vec::new(), Instant::now());
+    while early.is_empty() {
+        assert!(since.elapsed() < Duration::from_secs(10), "some members are not on the node that stands still");
+        early.extend(members.iter_mut().flat_map(|member| payloads(member, Duration::from_millis(100))));
+    }
     drop(nodes.remove(0).crash());
     nodes[1].signal(libc::SIGCONT);
 
@@ -134,9 +136,14 @@ fn what_a_member_without_a_session_had_goes_to_nobody_else_when_it_dies_with_the
         publisher.publish("t", n.to_string().as_bytes(), QoS::ExactlyOnce, false).expect("QoS 2 has one")
     };
     let packet_ids: Vec<_> = publishers.into_iter().enumerate().map(publish).collect();
-    let early = members.iter_mut().map(|member| payloads(member, Duration::from_millis(100)));
-    let early: Vec<Vec<String>> = early.collect();
-    assert!(early[..2].iter().any(|had| !had.is_empty()), "some members are on the publishers' node");
+    // If the paused node leads all their sessions, nothing comes until another one does.
+    let (mut early, since) = (vec![Vec::new(); members.len()], Instant::now());
+    while early[..2].iter().all(Vec::is_empty) {
+        assert!(since.elapsed() < Duration::from_secs(10), "some members are on the publishers' node");
+        for (member, had) in members.iter_mut().zip(&mut early) {
+            had.extend(payloads(member, Duration::from_millis(100)));
+        }
+    }
     drop(nodes.remove(0).crash());
     nodes[1].signal(libc::SIGCONT);
 

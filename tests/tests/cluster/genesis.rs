@@ -1,15 +1,20 @@
 //! A cluster is founded once, by a majority of its seeds, in whatever order nodes start and stop.
 
+use super::recovery::publish_to_all;
+use super::replication::{leave_sessions, payload, resume};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
+use bifro_core::timing::PLACEMENT_INTERVAL;
 use bifro_mqtt::packet::Packet;
-use bifro_tests::Broker;
 use bifro_tests::client::Client;
 use bifro_tests::cluster::{SECRET, begin, cluster, cluster_id, free_address, id, node, page, table, wait_for};
 use bifro_tests::process::Crashed;
+use bifro_tests::{Broker, PATIENCE};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
+
+const VOLATILE: &str = "[store]\ndurability = \"volatile\"\n";
 
 fn three() -> [SocketAddr; 3] {
     [free_address(), free_address(), free_address()]
@@ -179,11 +184,94 @@ fn a_node_of_another_cluster_on_the_address_of_a_dead_one_is_refused_with_one_wo
 #[test]
 fn a_node_that_keeps_nothing_is_of_the_cluster_that_it_meets() {
     let nodes = cluster(2);
-    let volatile = "[store]\ndurability = \"volatile\"\n";
-    let guest = node(free_address(), &[nodes[0].address("cluster")], volatile, SECRET);
+    let guest = node(free_address(), &[nodes[0].address("cluster")], VOLATILE, SECRET);
     wait_for(&guest, &["alive", "alive", "alive"]);
     assert_eq!(cluster_id(&guest), cluster_id(&nodes[0]));
     guest.wait_for_metric("bifro_links", |up| up == 4.0);
-    let alone = node(free_address(), &[], volatile, SECRET);
+    let alone = node(free_address(), &[], VOLATILE, SECRET);
     assert!(page(&alone)["cluster"].is_null());
+}
+
+/// It would never answer as a voter, so a range with one other voter would have no majority.
+#[test]
+fn a_node_that_keeps_nothing_is_given_no_replica_and_finds_sessions_on_the_others() {
+    let host = cluster(1).remove(0);
+    let guest = node(free_address(), &[host.address("cluster")], VOLATILE, SECRET);
+    wait_for(&host, &["alive", "alive"]);
+    leave_sessions(&guest, 2);
+    publish_to_all(&guest, "p", "kept");
+    std::thread::sleep(3 * PLACEMENT_INTERVAL);
+    let ranges = bifro_tests::http::get(host.address("admin"), "/ranges").body;
+    assert!(ranges.contains(&id(&host)) && !ranges.contains(&id(&guest)), "{ranges}");
+    assert_eq!(host.metric("bifro_ranges_moving"), 0.0);
+    let guest = guest.crash().restart();
+    for (broker, session) in [(&guest, "s0"), (&host, "s1")] {
+        assert_eq!(payload(&mut resume(broker, session).0), "kept");
+    }
+}
+
+#[test]
+fn a_node_that_keeps_nothing_acknowledges_nothing_while_the_stored_sessions_are_away() {
+    let bind = free_address();
+    let host = node(bind, &[bind], "", SECRET);
+    leave_sessions(&host, 1);
+    let host = host.crash();
+    let own = free_address();
+    let guest = begin(own, &[bind, own], VOLATILE, SECRET);
+    guest.wait_for_log("why it waits", |line| line.contains("waiting for a seed to name its cluster"));
+    let (host, guest) = (host.restart(), guest.until_ready());
+    let mut publisher = Client::connect(guest.tcp(), Version::V5, "p");
+    let _host = host.crash();
+    wait_for(&guest, &["alive", "dead"]);
+    publisher.publish("t", b"for nobody", QoS::AtLeastOnce, false);
+    assert!(matches!(publisher.recv().packet(), Packet::PubAck(ack) if ack.reason.is_error()));
+    let deadline = std::time::Instant::now() + PATIENCE;
+    while bifro_tests::http::get(guest.address("admin"), "/readyz").status != 503 {
+        assert!(std::time::Instant::now() < deadline, "it is ready although it can serve nobody");
+        std::thread::sleep(PLACEMENT_INTERVAL);
+    }
+}
+
+#[test]
+fn a_retained_message_that_is_deleted_without_the_cluster_stays_deleted_when_it_is_back() {
+    let retain = |node: &Broker, payload: &[u8]| {
+        let mut publisher = Client::connect(node.tcp(), Version::V5, "p");
+        publisher.publish("state", payload, QoS::AtLeastOnce, true);
+        assert!(matches!(publisher.recv().packet(), Packet::PubAck(ack) if !ack.reason.is_error()));
+    };
+    let bind = free_address();
+    let store = node(bind, &[bind], "", SECRET);
+    let front = node(free_address(), &[bind], "[roles]\ninbox = false\n", SECRET);
+    wait_for(&store, &["alive", "alive"]);
+    retain(&store, b"old");
+    front.wait_for_metric("bifro_retained_messages", |messages| messages == 1.0);
+    let store = store.stop();
+    let whole = remove_cluster_table(&store);
+    let alone = store.restart();
+    retain(&alone, b"");
+    let store = alone.stop();
+    std::fs::write(store.dir.join("node.toml"), whole).expect("written");
+    let _store = store.restart();
+    front.wait_for_metric("bifro_retained_messages", |messages| messages == 0.0);
+}
+
+/// Takes `[cluster]` out of a node's file, and returns the file as it was.
+pub(super) fn remove_cluster_table(node: &Crashed) -> String {
+    let file = node.dir.join("node.toml");
+    let whole = std::fs::read_to_string(&file).expect("its configuration");
+    let tables: Vec<&str> = whole.split("\n[").filter(|table| !table.starts_with("cluster]")).collect();
+    std::fs::write(file, tables.join("\n[")).expect("written");
+    whole
+}
+
+#[test]
+fn nodes_that_all_keep_nothing_need_no_founding_and_have_their_own_sessions() {
+    let seeds = three();
+    let nodes = [seeds[0], seeds[2]].map(|bind| begin(bind, &seeds, VOLATILE, SECRET)).map(Broker::until_ready);
+    wait_for(&nodes[1], &["alive", "alive"]);
+    leave_sessions(&nodes[1], 1);
+    publish_to_all(&nodes[0], "p", "in memory");
+    assert_eq!(payload(&mut resume(&nodes[1], "s0").0), "in memory");
+    let _late = node(seeds[1], &[seeds[1]], "", SECRET);
+    nodes[0].wait_for_log("what to do", |line| line.contains("has now met nodes that store sessions"));
 }

@@ -1,5 +1,6 @@
 //! Node identity with copied or stale data directories and changed addresses.
 
+use super::genesis::remove_cluster_table;
 use super::ranges::range;
 use super::recovery::{UNUSABLE, publish_to_all, recover_all, remove_lost, seeds, until_equal};
 use super::replication::{leave_sessions, payload, resume, until_replicated};
@@ -122,6 +123,25 @@ fn one_copied_node_of_three_goes_on_alone_with_what_it_has() {
     assert_stored(&[copy]);
     assert!(range(&nodes[0], &["list"]).0);
     all_see(&nodes, &["alive"; 3]);
+}
+
+#[test]
+fn a_member_does_not_start_without_its_cluster_and_returns_unharmed() {
+    let (_, mut nodes) = seeds(3);
+    leave_sessions(&nodes[0], 16);
+    let stopped = nodes.pop().expect("three").stop();
+    let copy = stopped.copy();
+    remove_cluster_table(&copy);
+    let mut alone = copy.begin_again();
+    assert_eq!(alone.wait(PATIENCE).code(), Some(1));
+    let told = alone.log_lines().join("\n");
+    assert!(told.contains("start this node with its [cluster] table again"), "{told}");
+    std::fs::remove_dir_all(stopped.dir.join("data")).expect("it can be removed");
+    std::fs::rename(alone.dir.join("data"), stopped.dir.join("data")).expect("what it has left");
+    nodes.push(stopped.restart());
+    publish_to_all(&nodes[2], "p", "after");
+    until_equal(&nodes[0]);
+    assert_eq!(payload(&mut resume(&nodes[2], "s0").0), "after");
 }
 
 #[test]

@@ -6,7 +6,7 @@ name=$(basename "$0")
 case "$name $*" in
     "cargo build "*)
         package=$(sed -n 's/.* -p \([^ ]*\).*/\1/p' <<< "$*")
-        sources=$CHECKOUT/cmd/src/bin
+        sources=$CHECKOUT/cmd/programs/bin
         [ -z "$package" ] || sources=$(dirname "$(grep -l "^name = \"$package\"$" "$CHECKOUT"/*/Cargo.toml)")/src/bin
         mkdir -p target/release
         for source in "$sources"/*.rs; do ln -sf "$(realpath "$0")" "target/release/$(basename "$source" .rs)"; done

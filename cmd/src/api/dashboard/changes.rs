@@ -9,7 +9,6 @@ use axum::http::{Method, Uri};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use utoipa::ToSchema;
 
 /// Changes of each of the three kinds that a node keeps, so that a flood of one kind leaves the others.
 const KEPT: usize = 256;
@@ -21,16 +20,17 @@ const SUBJECTS: [&str; 8] = ["client_id", "value", "topic", "filter", "range", "
 const BODY_BYTES_MAX: usize = 64 << 10;
 
 /// Something that has changed.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(in crate::api) struct Change {
     pub(in crate::api) at: Timestamp,
     pub(in crate::api) what: What,
 }
 
 /// What has changed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = ChangeDetails))]
 #[serde(tag = "kind", rename_all = "snake_case")]
-#[schema(as = ChangeDetails)]
 pub(in crate::api) enum What {
     /// A node has another state: its status as in `/nodes`, or else `draining` or `impaired`.
     Node {

@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Mutex;
 use std::time::Duration;
-use utoipa::ToSchema;
 
 const SLOTS: usize = 4_096;
 /// A pause of this length ends a series of connections.
@@ -20,7 +19,8 @@ const PAUSE: Duration = Duration::from_secs(30);
 const NAMED_FROM: u64 = 3;
 
 /// A client with a series of connections, each within 30 s of the one before, that is still going on.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(in crate::api) struct Reconnecting {
     pub(in crate::api) tenant: String,
     /// Its first 256 bytes.

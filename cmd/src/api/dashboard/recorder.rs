@@ -7,6 +7,7 @@ use crate::api::refusals::is_refusal;
 use crate::api::shards::SHARD_TIMEOUT;
 use crate::api::timestamp::Timestamp;
 use crate::api::{Api, Problem, lock};
+use bifro_cluster::tasks;
 use bifro_core::admin::StoreCommand;
 use bifro_core::ids::{RangeId, RangeIdx, RangeKind};
 use bifro_net::broker::AdminCommand;
@@ -14,7 +15,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use utoipa::ToSchema;
 
 /// Time between two looks at the nodes.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -39,7 +39,8 @@ struct Reading {
 }
 
 /// The ten seconds before `at`.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(in crate::api) struct Sample {
     pub(in crate::api) at: Timestamp,
     clients: u64,
@@ -78,7 +79,8 @@ impl Sample {
 }
 
 /// How often clients were refused for one cause.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(in crate::api) struct RefusalCount {
     /// In the last 60 to 70 seconds.
     pub(in crate::api) last_minute: u64,
@@ -86,7 +88,8 @@ pub(in crate::api) struct RefusalCount {
 }
 
 /// Ranges of persistent sessions that have no leader.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(in crate::api) struct Leaderless {
     ranges: Vec<String>,
     /// The longest time that one of them has been without.
@@ -132,7 +135,7 @@ impl Api {
             if last_step.replace(step) != Some(step) {
                 self.take_reading(Timestamp(step * STEP_MS)).await;
                 // Apart, because it waits for others.
-                tokio::spawn(self.clone().survey_ranges(step));
+                tasks::spawn(self.clone().survey_ranges(step));
             }
             let (nodes, leaderless) = (cluster::page(&self.admin.cluster, false).await.0.nodes, self.leaderless());
             {

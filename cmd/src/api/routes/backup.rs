@@ -5,7 +5,7 @@
 //! fails, and can be asked for again.
 
 use super::entries::{Entry, FORMAT, Identity, Queued, Subscribed};
-use super::{Answer, Routes, Shared, bans, tenants};
+use super::{Answer, Shared, bans, routes, tenants};
 use crate::api::access::{ClusterAdmin, StoredKey};
 use crate::api::calls::{Call, OLDER};
 use crate::api::extract::Params;
@@ -23,16 +23,14 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::routes;
 
 /// Sessions, or messages, that are read from a shard at once.
 const READ_AT_ONCE: usize = 256;
 /// What an entry or a message counts towards the size of a page, besides its text.
 const OVERHEAD_BYTES: usize = 200;
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(read_backup))
+routes! {
+    GET "/backup" => read_backup,
 }
 
 /// Where a backup goes on.
@@ -286,21 +284,22 @@ impl Call for ExportRetained {
     }
 }
 
-#[derive(Debug, Deserialize, IntoParams)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
 struct BackupQuery {
     /// `next_cursor` of the page before.
     cursor: Option<String>,
 }
 
 /// A page of a backup.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct BackupPage {
     /// The format of the entries.
     format: u32,
     /// Objects with one field each: `session`, `messages`, `subscriptions`, `ended`, `retained` or `record`.
-    #[schema(value_type = Vec<serde_json::Value>)]
+    #[cfg_attr(test, schema(value_type = Vec<serde_json::Value>))]
     entries: Vec<Entry>,
     /// None on the last page.
     next_cursor: Option<String>,
@@ -309,7 +308,9 @@ struct BackupPage {
 /// Read a page of a backup.
 ///
 /// After status 503, ask for the same page again. Needs an admin of the whole cluster.
-#[utoipa::path(get, path = "/backup", params(BackupQuery), responses((status = 200, body = BackupPage)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/backup", params(BackupQuery), responses((status = 200, body = BackupPage))
+))]
 async fn read_backup(State(api): Shared, _: ClusterAdmin, Params(query): Params<BackupQuery>) -> Answer<BackupPage> {
     let (entries, next) =
         match api.position("backup", query.cursor.as_deref())?.unwrap_or(Position::Tenants(String::new())) {

@@ -1,9 +1,11 @@
 //! Bans of client ids, users and networks. They are records, and the shards get an index of them.
 
 use super::clients::{DISCONNECTED_PER_TURN, check_text};
-use super::{Answer, Changed, Routes, Shared};
+use super::{Answer, Changed, Shared, routes};
 use crate::api::access::{Operator, Principal, Viewer};
-use crate::api::extract::{Body, Paged, Paging, Params};
+#[cfg(test)]
+use crate::api::extract::Paging;
+use crate::api::extract::{Body, Paged, Params};
 use crate::api::state::{REMEMBERED_FOR, Record};
 use crate::api::timestamp::Timestamp;
 use crate::api::walk::Page;
@@ -20,8 +22,6 @@ use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::routes;
 
 /// The beginning of the records' keys. Tenant, kind and value follow.
 pub(in crate::api) const RECORDS: &str = "ban/";
@@ -30,12 +30,15 @@ const VALUE_BYTES_MAX: usize = 4_096;
 /// When a shard that has not taken the bans gets them again.
 const RETRY: Duration = Duration::from_secs(1);
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(list_bans, add_ban, remove_ban))
+routes! {
+    GET "/bans" => list_bans,
+    POST "/bans" => add_ban,
+    DELETE "/bans" => remove_ban,
 }
 
 /// What a ban applies to. `address` takes a network too.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 enum BanKind {
     ClientId,
@@ -44,7 +47,8 @@ enum BanKind {
 }
 
 /// A ban.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Ban {
     /// None: in all tenants.
     tenant: Option<String>,
@@ -180,16 +184,18 @@ impl Api {
     }
 }
 
-#[derive(Debug, Deserialize, IntoParams)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
 struct BansQuery {
     /// Only the bans of this tenant. Default: all that the key may see.
     tenant: Option<String>,
 }
 
 /// List the bans in force.
-#[utoipa::path(get, path = "/bans", params(BansQuery, Paging), responses((status = 200, body = Page<Ban>)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/bans", params(BansQuery, Paging), responses((status = 200, body = Page<Ban>))
+))]
 async fn list_bans(
     State(api): Shared,
     Viewer(who): Viewer,
@@ -211,7 +217,8 @@ async fn list_bans(
 }
 
 /// A ban to add. It replaces one of the same tenant, kind and value.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct NewBan {
     /// The tenant. Default: the key's, or all tenants.
@@ -229,7 +236,7 @@ struct NewBan {
 /// Ban clients. Connected ones are disconnected, without their wills.
 ///
 /// Nodes that have not answered get the ban later. Needs the role `operator`.
-#[utoipa::path(post, path = "/bans", request_body = NewBan, responses((status = 200, body = Changed)))]
+#[cfg_attr(test, utoipa::path(post, path = "/bans", request_body = NewBan, responses((status = 200, body = Changed))))]
 async fn add_ban(State(api): Shared, Operator(who): Operator, Body(new): Body<NewBan>) -> Answer<Changed> {
     let ((key, tenant, value), now) = (named(&who, new.tenant, new.kind, new.value)?, Timestamp::now());
     check_text("reason", new.reason.as_deref())?;
@@ -247,14 +254,14 @@ async fn add_ban(State(api): Shared, Operator(who): Operator, Body(new): Body<Ne
     Ok(Changed::of(1, api.write(vec![record]).await?))
 }
 
-#[derive(Debug, Deserialize, IntoParams)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
 struct BanQuery {
     /// The tenant of the ban. Default: the key's, or the ban of all tenants.
     tenant: Option<String>,
     /// What it applies to.
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     kind: BanKind,
     /// The client id, user, address or network.
     value: String,
@@ -263,7 +270,7 @@ struct BanQuery {
 /// Remove a ban.
 ///
 /// Needs the role `operator`.
-#[utoipa::path(delete, path = "/bans", params(BanQuery), responses((status = 200, body = Changed)))]
+#[cfg_attr(test, utoipa::path(delete, path = "/bans", params(BanQuery), responses((status = 200, body = Changed))))]
 async fn remove_ban(State(api): Shared, Operator(who): Operator, Params(query): Params<BanQuery>) -> Answer<Changed> {
     let (key, tenant, value) = named(&who, query.tenant, query.kind, query.value)?;
     if api.state.get::<Ban>(&key).is_none() {

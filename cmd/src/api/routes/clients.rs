@@ -1,10 +1,12 @@
 //! Connected clients: list, show, disconnect; and why others were refused.
 
 use super::sessions::{Session, ambiguous};
-use super::{Answer, Changed, Routes, Shared};
+use super::{Answer, Changed, Shared, routes};
 use crate::api::access::{Operator, Viewer};
 use crate::api::calls::{Call, Unanswered};
-use crate::api::extract::{Body, Paged, Paging, Params, check_limit};
+#[cfg(test)]
+use crate::api::extract::Paging;
+use crate::api::extract::{Body, Paged, Params, check_limit};
 use crate::api::refusals::{Recall, Refusal};
 use crate::api::selector::{ClientName, ClientQuery, Protocol, Selector, address_of};
 use crate::api::timestamp::Timestamp;
@@ -18,24 +20,22 @@ use bifro_net::broker::{AdminCommand, ClientAction, ClientReport, Disconnection}
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
-use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::routes;
 
 /// Clients that a shard disconnects in one turn.
 pub(in crate::api) const DISCONNECTED_PER_TURN: usize = 128;
 /// Bytes of a text that an operator gives as a reason.
 const TEXT_BYTES_MAX: usize = 1_024;
 
-pub(super) fn routes() -> Routes {
-    Routes::new()
-        .routes(routes!(list_clients))
-        .routes(routes!(show_client))
-        .routes(routes!(disconnect_clients))
-        .routes(routes!(list_refusals))
+routes! {
+    GET "/clients" => list_clients,
+    GET "/client" => show_client,
+    POST "/clients/disconnect" => disconnect_clients,
+    GET "/refusals" => list_refusals,
 }
 
 /// A connected client.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(in crate::api) struct Client {
     tenant: String,
     client_id: String,
@@ -140,7 +140,9 @@ impl Call for ListClients {
 }
 
 /// List connected clients.
-#[utoipa::path(get, path = "/clients", params(Selector, Paging), responses((status = 200, body = Page<Client>)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/clients", params(Selector, Paging), responses((status = 200, body = Page<Client>))
+))]
 async fn list_clients(
     State(api): Shared,
     Viewer(who): Viewer,
@@ -185,7 +187,8 @@ impl Api {
 }
 
 /// All that is known of a client.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct ClientDetails {
     /// None if it is not connected.
     connection: Option<Client>,
@@ -196,7 +199,9 @@ struct ClientDetails {
 }
 
 /// Show one client: its connection, its persistent session, and what it was last refused.
-#[utoipa::path(get, path = "/client", params(ClientQuery), responses((status = 200, body = ClientDetails)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/client", params(ClientQuery), responses((status = 200, body = ClientDetails))
+))]
 async fn show_client(
     State(api): Shared,
     Viewer(who): Viewer,
@@ -225,7 +230,8 @@ async fn show_client(
 }
 
 /// Whom to disconnect, and how. Give `client_id`, `user`, or `all`.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(in crate::api) struct Disconnect {
     /// The tenant. Default: the key's, or `default`.
@@ -292,7 +298,9 @@ pub(super) fn check_text(field: &str, text: Option<&str>) -> Result<(), Problem>
 /// Disconnect clients.
 ///
 /// Their persistent sessions stay, and they may connect again at once. Needs the role `operator`.
-#[utoipa::path(post, path = "/clients/disconnect", request_body = Disconnect, responses((status = 200, body = Changed)))]
+#[cfg_attr(test, utoipa::path(
+    post, path = "/clients/disconnect", request_body = Disconnect, responses((status = 200, body = Changed))
+))]
 async fn disconnect_clients(
     State(api): Shared,
     Operator(who): Operator,
@@ -316,21 +324,23 @@ async fn disconnect_clients(
     }
 }
 
-#[derive(Debug, Deserialize, IntoParams)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
 struct RefusalQuery {
     /// The tenant. Default: all that the key may see; for a key of the whole cluster, also unauthenticated clients.
     tenant: Option<String>,
     /// The client id.
     client_id: Option<String>,
     /// Most items.
-    #[param(minimum = 1, maximum = 1000, default = 100)]
+    #[cfg_attr(test, param(minimum = 1, maximum = 1000, default = 100))]
     limit: Option<usize>,
 }
 
 /// List the last refusal of recent clients, the newest first.
-#[utoipa::path(get, path = "/refusals", params(RefusalQuery), responses((status = 200, body = Page<Refusal>)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/refusals", params(RefusalQuery), responses((status = 200, body = Page<Refusal>))
+))]
 async fn list_refusals(
     State(api): Shared,
     Viewer(who): Viewer,

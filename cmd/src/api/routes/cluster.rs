@@ -1,6 +1,6 @@
 //! Nodes, ranges, traffic rules and listeners. The older routes of [`crate::admin`] do the work.
 
-use super::{Answer, Routes, Shared};
+use super::{Answer, Shared, routes};
 use crate::admin::cluster::{self, Reply};
 use crate::admin::{ClusterPage, RangesPage, TrafficPage, ranges, recovery, traffic};
 use crate::api::access::{ClusterAdmin, ClusterViewer};
@@ -13,24 +13,23 @@ use axum::extract::State;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use utoipa::ToSchema;
-use utoipa_axum::routes;
 
-pub(super) fn routes() -> Routes {
-    Routes::new()
-        .routes(routes!(list_nodes))
-        .routes(routes!(drain_node))
-        .routes(routes!(undrain_node))
-        .routes(routes!(remove_node))
-        .routes(routes!(list_ranges))
-        .routes(routes!(lead_range))
-        .routes(routes!(recover_range))
-        .routes(routes!(list_traffic, direct_traffic))
-        .routes(routes!(list_listeners))
+routes! {
+    GET "/nodes" => list_nodes,
+    POST "/nodes/drain" => drain_node,
+    POST "/nodes/undrain" => undrain_node,
+    POST "/nodes/remove" => remove_node,
+    GET "/ranges" => list_ranges,
+    POST "/ranges/lead" => lead_range,
+    POST "/ranges/recover" => recover_range,
+    GET "/traffic" => list_traffic,
+    PUT "/traffic" => direct_traffic,
+    GET "/listeners" => list_listeners,
 }
 
 /// The outcome of a command.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Done {
     /// What has happened, for people.
     detail: String,
@@ -42,12 +41,13 @@ fn done((status, text): Reply) -> Answer<Done> {
 }
 
 /// List the nodes with their roles and loads, as this node sees them. A node without a cluster lists none.
-#[utoipa::path(get, path = "/nodes", responses((status = 200, body = ClusterPage)))]
+#[cfg_attr(test, utoipa::path(get, path = "/nodes", responses((status = 200, body = ClusterPage))))]
 async fn list_nodes(State(api): Shared, _: ClusterViewer, _: Params<Nothing>) -> Json<ClusterPage> {
     cluster::page(&api.admin.cluster, true).await
 }
 
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct NodeName {
     /// The id of the node.
@@ -57,7 +57,9 @@ struct NodeName {
 /// Move the replicas and clients of a node to the others.
 ///
 /// Needs an admin of the whole cluster.
-#[utoipa::path(post, path = "/nodes/drain", request_body = NodeName, responses((status = 200, body = Done)))]
+#[cfg_attr(test, utoipa::path(
+    post, path = "/nodes/drain", request_body = NodeName, responses((status = 200, body = Done))
+))]
 async fn drain_node(State(api): Shared, _: ClusterAdmin, Body(NodeName { node }): Body<NodeName>) -> Answer<Done> {
     done(cluster::drain(&api.admin.cluster, &node, true).await)
 }
@@ -65,12 +67,15 @@ async fn drain_node(State(api): Shared, _: ClusterAdmin, Body(NodeName { node })
 /// Cancel the drain of a node.
 ///
 /// Needs an admin of the whole cluster.
-#[utoipa::path(post, path = "/nodes/undrain", request_body = NodeName, responses((status = 200, body = Done)))]
+#[cfg_attr(test, utoipa::path(
+    post, path = "/nodes/undrain", request_body = NodeName, responses((status = 200, body = Done))
+))]
 async fn undrain_node(State(api): Shared, _: ClusterAdmin, Body(NodeName { node }): Body<NodeName>) -> Answer<Done> {
     done(cluster::drain(&api.admin.cluster, &node, false).await)
 }
 
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct Removal {
     /// The id of the node.
@@ -83,18 +88,21 @@ struct Removal {
 /// Remove a dead or drained node.
 ///
 /// Needs an admin of the whole cluster.
-#[utoipa::path(post, path = "/nodes/remove", request_body = Removal, responses((status = 200, body = Done)))]
+#[cfg_attr(test, utoipa::path(
+    post, path = "/nodes/remove", request_body = Removal, responses((status = 200, body = Done))
+))]
 async fn remove_node(State(api): Shared, _: ClusterAdmin, Body(Removal { node, lost }): Body<Removal>) -> Answer<Done> {
     done(cluster::remove(&api.admin.cluster, &node, lost, || api.admin.unled()).await)
 }
 
 /// List the ranges with their replicas.
-#[utoipa::path(get, path = "/ranges", responses((status = 200, body = RangesPage)))]
+#[cfg_attr(test, utoipa::path(get, path = "/ranges", responses((status = 200, body = RangesPage))))]
 async fn list_ranges(State(api): Shared, _: ClusterViewer, _: Params<Nothing>) -> Json<RangesPage> {
     ranges::page(&api.admin).await
 }
 
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct Leadership {
     /// The range, such as `inbox:7`.
@@ -106,7 +114,9 @@ struct Leadership {
 /// Make a node the leader of a range.
 ///
 /// Needs an admin of the whole cluster.
-#[utoipa::path(post, path = "/ranges/lead", request_body = Leadership, responses((status = 200, body = Done)))]
+#[cfg_attr(test, utoipa::path(
+    post, path = "/ranges/lead", request_body = Leadership, responses((status = 200, body = Done))
+))]
 async fn lead_range(
     State(api): Shared,
     _: ClusterAdmin,
@@ -115,7 +125,8 @@ async fn lead_range(
     ranges::transfer_leadership(&api.admin, &range, &node).await.map_or_else(done, |detail| Ok(Json(Done { detail })))
 }
 
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct Recovery {
     /// The range, or `all`.
@@ -127,7 +138,9 @@ struct Recovery {
 /// Continue a range whose majority is lost for good.
 ///
 /// Needs an admin of the whole cluster.
-#[utoipa::path(post, path = "/ranges/recover", request_body = Recovery, responses((status = 200, body = Done)))]
+#[cfg_attr(test, utoipa::path(
+    post, path = "/ranges/recover", request_body = Recovery, responses((status = 200, body = Done))
+))]
 async fn recover_range(State(api): Shared, _: ClusterAdmin, Body(asked): Body<Recovery>) -> Answer<Done> {
     if !asked.accept_loss {
         return Err(Problem::invalid("accept_loss", "what only lost replicas had is lost then: this must be true"));
@@ -136,12 +149,13 @@ async fn recover_range(State(api): Shared, _: ClusterAdmin, Body(asked): Body<Re
 }
 
 /// List the traffic rules, and the groups of nodes.
-#[utoipa::path(get, path = "/traffic", responses((status = 200, body = TrafficPage)))]
+#[cfg_attr(test, utoipa::path(get, path = "/traffic", responses((status = 200, body = TrafficPage))))]
 async fn list_traffic(State(api): Shared, _: ClusterViewer, _: Params<Nothing>) -> Json<TrafficPage> {
     traffic::page(&api.admin)
 }
 
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct TrafficRule {
     /// `mqtt` or `retain`.
@@ -156,7 +170,9 @@ struct TrafficRule {
 /// Set or remove a traffic rule.
 ///
 /// Needs an admin of the whole cluster.
-#[utoipa::path(put, path = "/traffic", request_body = TrafficRule, responses((status = 200, body = Done)))]
+#[cfg_attr(test, utoipa::path(
+    put, path = "/traffic", request_body = TrafficRule, responses((status = 200, body = Done))
+))]
 async fn direct_traffic(State(api): Shared, _: ClusterAdmin, Body(rule): Body<TrafficRule>) -> Answer<Done> {
     if let Some(odd) = rule.groups.keys().find(|group| group.contains(|c: char| c == '=' || c.is_whitespace())) {
         return Err(Problem::invalid("groups", format!("{odd:?} is no name of a group")));
@@ -166,7 +182,8 @@ async fn direct_traffic(State(api): Shared, _: ClusterAdmin, Body(rule): Body<Tr
 }
 
 /// A socket on which a node accepts clients.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(in crate::api) struct Listener {
     node: String,
     /// `tcp`, `tls`, `ws`, `wss` or `unix`.
@@ -194,7 +211,7 @@ impl Call for ListListeners {
 }
 
 /// List the listeners of all nodes.
-#[utoipa::path(get, path = "/listeners", responses((status = 200, body = Page<Listener>)))]
+#[cfg_attr(test, utoipa::path(get, path = "/listeners", responses((status = 200, body = Page<Listener>))))]
 async fn list_listeners(State(api): Shared, _: ClusterViewer, _: Params<Nothing>) -> Json<Page<Listener>> {
     let (nodes, unanswered) = api.call_all(ListListeners {}).await.split();
     Json(Page { items: nodes.flatten().collect(), next_cursor: None, unanswered })

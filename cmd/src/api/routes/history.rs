@@ -1,6 +1,6 @@
 //! The recent past: traffic, and what has changed. Nodes keep it in memory, so a node's share ends with its process.
 
-use super::{Routes, Shared};
+use super::{Shared, routes};
 use crate::api::access::{ClusterViewer, Viewer};
 use crate::api::calls::Call;
 use crate::api::dashboard::changes::Change;
@@ -15,13 +15,13 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use utoipa_axum::routes;
 
 /// Changes in an answer.
 const CHANGES_MAX: usize = 1_000;
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(list_samples)).routes(routes!(list_changes))
+routes! {
+    GET "/history" => list_samples,
+    GET "/changes" => list_changes,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -37,7 +37,7 @@ impl Call for ListSamples {
 }
 
 /// List the traffic of the live nodes in the last hour, in steps of ten seconds, the oldest first.
-#[utoipa::path(get, path = "/history", responses((status = 200, body = Page<Sample>)))]
+#[cfg_attr(test, utoipa::path(get, path = "/history", responses((status = 200, body = Page<Sample>))))]
 async fn list_samples(State(api): Shared, _: ClusterViewer, _: Params<Nothing>) -> Json<Page<Sample>> {
     let (nodes, unanswered) = api.call_all(ListSamples {}).await.split();
     let nodes: Vec<_> = nodes.collect();
@@ -76,7 +76,7 @@ impl Call for ListChanges {
 /// List what has happened to nodes and ranges, and what operators have done, the newest first.
 ///
 /// The key of a tenant gets only what keys of that tenant have done.
-#[utoipa::path(get, path = "/changes", responses((status = 200, body = Page<Change>)))]
+#[cfg_attr(test, utoipa::path(get, path = "/changes", responses((status = 200, body = Page<Change>))))]
 async fn list_changes(State(api): Shared, Viewer(who): Viewer, _: Params<Nothing>) -> Json<Page<Change>> {
     let (nodes, unanswered) = api.call_all(ListChanges { tenant: who.tenant }).await.split();
     let mut nodes: Vec<_> = nodes.collect();

@@ -1,9 +1,11 @@
 //! API keys: list, add, revoke.
 
-use super::{Answer, Changed, Routes, Shared};
+use super::{Answer, Changed, Shared, routes};
 use crate::api::access::{Admin, Principal, Role, StoredKey, Viewer, hash};
 use crate::api::calls::{Call, Unanswered};
-use crate::api::extract::{Body, Nothing, Paged, Paging, Params};
+#[cfg(test)]
+use crate::api::extract::Paging;
+use crate::api::extract::{Body, Nothing, Paged, Params};
 use crate::api::state::Record;
 use crate::api::timestamp::Timestamp;
 use crate::api::walk::Page;
@@ -15,20 +17,22 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::routes;
 
 /// Bytes of a key's name.
 const NAME_BYTES_MAX: usize = 128;
 /// Keys of one tenant, so that it cannot use up the records of all.
 const TENANT_KEYS_MAX: usize = 1_000;
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(list_keys, add_key, revoke_key)).routes(routes!(whoami))
+routes! {
+    GET "/keys" => list_keys,
+    POST "/keys" => add_key,
+    DELETE "/keys" => revoke_key,
+    GET "/whoami" => whoami,
 }
 
 /// An API key, without its secret.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Key {
     id: String,
     name: String,
@@ -74,7 +78,7 @@ const fn is_cluster_admin(key: &StoredKey) -> bool {
 /// List keys.
 ///
 /// Needs the role `admin`.
-#[utoipa::path(get, path = "/keys", params(Paging), responses((status = 200, body = Page<Key>)))]
+#[cfg_attr(test, utoipa::path(get, path = "/keys", params(Paging), responses((status = 200, body = Page<Key>))))]
 async fn list_keys(
     State(api): Shared,
     Admin(who): Admin,
@@ -98,7 +102,8 @@ async fn list_keys(
 }
 
 /// A key to make.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct NewKey {
     /// For the audit log.
@@ -109,7 +114,8 @@ struct NewKey {
 }
 
 /// A new key.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct CreatedKey {
     id: String,
     /// The secret. It is shown only now.
@@ -121,7 +127,9 @@ struct CreatedKey {
 /// Make a key.
 ///
 /// From then on the API needs a key, so the first must be an admin of the whole cluster. Needs the role `admin`.
-#[utoipa::path(post, path = "/keys", request_body = NewKey, responses((status = 200, body = CreatedKey)))]
+#[cfg_attr(test, utoipa::path(
+    post, path = "/keys", request_body = NewKey, responses((status = 200, body = CreatedKey))
+))]
 async fn add_key(
     State(api): Shared,
     Admin(who): Admin,
@@ -157,9 +165,9 @@ async fn add_key(
     Ok(Json(CreatedKey { id: id.to_owned(), key, unanswered }))
 }
 
-#[derive(Debug, Deserialize, IntoParams)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
 struct KeyQuery {
     /// The id of the key.
     id: String,
@@ -168,7 +176,7 @@ struct KeyQuery {
 /// Revoke a key.
 ///
 /// Nodes that have not answered accept it until they are reached. Needs the role `admin`.
-#[utoipa::path(delete, path = "/keys", params(KeyQuery), responses((status = 200, body = Changed)))]
+#[cfg_attr(test, utoipa::path(delete, path = "/keys", params(KeyQuery), responses((status = 200, body = Changed))))]
 async fn revoke_key(
     State(api): Shared,
     Admin(who): Admin,
@@ -187,7 +195,7 @@ async fn revoke_key(
 }
 
 /// Show the key of this request.
-#[utoipa::path(get, path = "/whoami", responses((status = 200, body = Principal)))]
+#[cfg_attr(test, utoipa::path(get, path = "/whoami", responses((status = 200, body = Principal))))]
 async fn whoami(Viewer(who): Viewer, Params(Nothing {}): Params<Nothing>) -> Json<Principal> {
     Json(who)
 }

@@ -1,6 +1,6 @@
 //! Signs a browser in and out. [`cookie`] says how that is kept.
 
-use super::Routes;
+use super::routes;
 use crate::api::Problem;
 use crate::api::access::{Viewer, presented};
 use crate::api::dashboard::cookie::{self, LIFETIME};
@@ -14,15 +14,15 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::rand::{SystemRandom, generate};
 use serde::Serialize;
 use std::time::Duration;
-use utoipa::ToSchema;
-use utoipa_axum::routes;
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(sign_in, sign_out))
+routes! {
+    POST "/login" => sign_in,
+    DELETE "/login" => sign_out,
 }
 
 /// A sign-in.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Login {
     /// The cookie counts only with this in the header `X-Bifro-Token`. None after signing out.
     token: Option<String>,
@@ -40,7 +40,7 @@ fn set_cookie(pair: &str, lifetime: Duration, request: &HeaderMap) -> (HeaderNam
 /// Exchange the key in `Authorization` for a cookie and a token.
 ///
 /// Together they stand for the key on every node, for 12 hours or until it is revoked.
-#[utoipa::path(post, path = "/login", responses((status = 200, body = Login)))]
+#[cfg_attr(test, utoipa::path(post, path = "/login", responses((status = 200, body = Login))))]
 async fn sign_in(Viewer(who): Viewer, _: Params<Nothing>, headers: HeaderMap) -> Result<impl IntoResponse, Problem> {
     // A cookie must not renew itself.
     let (id, key) = who.id.zip(presented(&headers)).ok_or_else(|| Problem::forbidden("signing in takes a key"))?;
@@ -52,7 +52,7 @@ async fn sign_in(Viewer(who): Viewer, _: Params<Nothing>, headers: HeaderMap) ->
 }
 
 /// Make the browser drop its cookie.
-#[utoipa::path(delete, path = "/login", responses((status = 200, body = Login)))]
+#[cfg_attr(test, utoipa::path(delete, path = "/login", responses((status = 200, body = Login))))]
 async fn sign_out(_: Viewer, _: Params<Nothing>, headers: HeaderMap) -> impl IntoResponse {
     let cookie = cookie::emptied(&headers).map(|pair| set_cookie(&pair, Duration::ZERO, &headers));
     (AppendHeaders(cookie), Json(Login { token: None, expires_at: Timestamp::now() }))

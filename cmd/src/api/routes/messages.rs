@@ -1,6 +1,6 @@
 //! Publishes messages.
 
-use super::{Answer, Routes, Shared};
+use super::{Answer, Shared, routes};
 use crate::api::access::{Operator, Principal};
 use crate::api::calls::Call;
 use crate::api::extract::Body;
@@ -18,14 +18,13 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 /// Messages in a batch at most.
 const BATCH_MAX: usize = 1_000;
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(publish)).routes(routes!(publish_batch))
+routes! {
+    POST "/publish" => publish,
+    POST "/publish/batch" => publish_batch,
 }
 
 /// Counts the receivers that a node has for some pairs of tenant and topic.
@@ -52,7 +51,8 @@ impl Call for CountReceivers {
 }
 
 /// What has come of a message.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Receipt {
     /// Sessions and shared groups that subscribed to the topic just before. None if a node has not answered.
     receivers: Option<u64>,
@@ -105,20 +105,24 @@ impl Api {
 /// Publish a message.
 ///
 /// With QoS 1 or 2 the answer means what an acknowledgement means. Needs the role `operator`.
-#[utoipa::path(post, path = "/publish", request_body = NewMessage, responses((status = 200, body = Receipt)))]
+#[cfg_attr(test, utoipa::path(
+    post, path = "/publish", request_body = NewMessage, responses((status = 200, body = Receipt))
+))]
 async fn publish(State(api): Shared, Operator(who): Operator, Body(new): Body<NewMessage>) -> Answer<Receipt> {
     let mut receipt = api.publish(&[api.prepare(&who, new)?]).await.remove(0);
     receipt.problem.take().map_or(Ok(Json(receipt)), Err)
 }
 
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct Batch {
-    #[schema(max_items = 1000)]
+    #[cfg_attr(test, schema(max_items = 1000))]
     messages: Vec<NewMessage>,
 }
 
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Receipts {
     /// How many of them have a problem.
     failed: usize,
@@ -129,7 +133,9 @@ struct Receipts {
 /// Publish several messages. Those to one topic keep their order.
 ///
 /// If one is invalid, none is published. Needs the role `operator`.
-#[utoipa::path(post, path = "/publish/batch", request_body = Batch, responses((status = 200, body = Receipts)))]
+#[cfg_attr(test, utoipa::path(
+    post, path = "/publish/batch", request_body = Batch, responses((status = 200, body = Receipts))
+))]
 async fn publish_batch(State(api): Shared, Operator(who): Operator, Body(batch): Body<Batch>) -> Answer<Receipts> {
     if batch.messages.len() > BATCH_MAX {
         return Err(Problem::invalid("messages", format!("a batch has at most {BATCH_MAX} messages: send several")));

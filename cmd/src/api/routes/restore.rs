@@ -1,7 +1,7 @@
 //! Writes the pages of a backup into a running cluster. A page may be repeated until the next one is sent.
 
 use super::entries::{Entry, FORMAT, check_ids};
-use super::{Answer, Changed, Routes, Shared, bans, tenants};
+use super::{Answer, Changed, Shared, bans, routes, tenants};
 use crate::api::access::{ClusterAdmin, StoredKey};
 use crate::api::calls::Call;
 use crate::api::extract::Body;
@@ -17,14 +17,12 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 /// Commands that are sent to the shards at once. Their mailboxes hold several times as many.
 const SENT_AT_ONCE: usize = 2_048;
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(restore))
+routes! {
+    POST "/restore" => restore,
 }
 
 impl Api {
@@ -116,18 +114,21 @@ impl Call for Import {
 }
 
 /// A page of a backup.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct RestoredPage {
     format: u32,
-    #[schema(value_type = Vec<serde_json::Value>)]
+    #[cfg_attr(test, schema(value_type = Vec<serde_json::Value>))]
     entries: Vec<Entry>,
 }
 
 /// Restore a page of a backup. What it has replaces what has the same name.
 ///
 /// Send the pages in order. After status 503, send the same page again. Needs an admin of the whole cluster.
-#[utoipa::path(post, path = "/restore", request_body = RestoredPage, responses((status = 200, body = Changed)))]
+#[cfg_attr(test, utoipa::path(
+    post, path = "/restore", request_body = RestoredPage, responses((status = 200, body = Changed))
+))]
 async fn restore(State(api): Shared, _: ClusterAdmin, Body(page): Body<RestoredPage>) -> Answer<Changed> {
     if page.format != FORMAT {
         return Err(Problem::invalid(

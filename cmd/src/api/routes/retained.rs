@@ -1,9 +1,12 @@
 //! Retained messages: list, read, set and delete them. None of that is delivered to subscribers.
 
-use super::{Answer, Changed, Routes, Shared};
+use super::{Answer, Changed, Shared, routes};
 use crate::api::access::{Operator, Principal, Viewer};
 use crate::api::calls::{Call, Member};
-use crate::api::extract::{Body, Paged, Paging, Params, flag};
+#[cfg(test)]
+use crate::api::extract::Paging;
+use crate::api::extract::{Body, Paged, Params, flag};
+use crate::api::join::join_all;
 use crate::api::message::{self, NewMessage, PREVIEW_BYTES, ShownMessage};
 use crate::api::selector::ANY_TOPIC;
 use crate::api::shards::WRITE_TIMEOUT;
@@ -17,26 +20,24 @@ use bifro_core::message::Message;
 use bifro_core::ports::RetainedMessage;
 use bifro_mqtt::topic::{check_filter, check_name};
 use bifro_net::broker::AdminCommand;
-use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::routes;
 
 /// Messages that are deleted at once.
 const DELETED_AT_ONCE: usize = 1_000;
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(list_retained, delete_matching)).routes(routes!(
-        read_retained,
-        set_retained,
-        delete_retained
-    ))
+routes! {
+    GET "/retained" => list_retained,
+    DELETE "/retained" => delete_matching,
+    GET "/retained/message" => read_retained,
+    PUT "/retained/message" => set_retained,
+    DELETE "/retained/message" => delete_retained,
 }
 
 /// A retained message.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(in crate::api) struct Retained {
     message: ShownMessage,
     /// Who has set it; `$api` for an operator.
@@ -162,9 +163,9 @@ fn checked(filter: Option<String>) -> Result<Option<String>, Problem> {
     filter.as_deref().map_or(Ok(()), check).map(|()| filter)
 }
 
-#[derive(Debug, Deserialize, IntoParams)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
 struct FilterQuery {
     /// The tenant. Default: the key's, or `default`.
     tenant: Option<String>,
@@ -173,7 +174,9 @@ struct FilterQuery {
 }
 
 /// List retained messages in the order of their topics.
-#[utoipa::path(get, path = "/retained", params(FilterQuery, Paging), responses((status = 200, body = Page<Retained>)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/retained", params(FilterQuery, Paging), responses((status = 200, body = Page<Retained>))
+))]
 async fn list_retained(
     State(api): Shared,
     Viewer(who): Viewer,
@@ -190,16 +193,16 @@ async fn list_retained(
     Ok(Json(Page { items, next_cursor: next.map(|topic| api.cursor("retained", &topic)), unanswered: Vec::new() }))
 }
 
-#[derive(Debug, Deserialize, IntoParams)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
 struct DeleteQuery {
     /// The tenant. Default: the key's, or `default`.
     tenant: Option<String>,
     /// A topic filter.
     filter: String,
     /// Nothing is deleted unless this is false.
-    #[param(default = true)]
+    #[cfg_attr(test, param(default = true))]
     #[serde(default, deserialize_with = "flag")]
     dry_run: Option<bool>,
     /// `next_cursor` of the answer before.
@@ -207,7 +210,8 @@ struct DeleteQuery {
 }
 
 /// What a deletion by filter has done, or would do.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Deleted {
     dry_run: bool,
     /// Messages that match.
@@ -221,7 +225,9 @@ struct Deleted {
 /// Delete the retained messages that a filter matches. By default this only counts them.
 ///
 /// Needs the role `operator`.
-#[utoipa::path(delete, path = "/retained", params(DeleteQuery), responses((status = 200, body = Deleted)))]
+#[cfg_attr(test, utoipa::path(
+    delete, path = "/retained", params(DeleteQuery), responses((status = 200, body = Deleted))
+))]
 async fn delete_matching(
     State(api): Shared,
     Operator(who): Operator,
@@ -252,9 +258,9 @@ async fn delete_matching(
     Ok(Json(Deleted { dry_run, count, topics, next_cursor: next.map(|topic| api.cursor(list, &topic)) }))
 }
 
-#[derive(Debug, Deserialize, IntoParams)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
 struct TopicQuery {
     /// The tenant. Default: the key's, or `default`.
     tenant: Option<String>,
@@ -263,7 +269,9 @@ struct TopicQuery {
 }
 
 /// Read one retained message, with its whole payload.
-#[utoipa::path(get, path = "/retained/message", params(TopicQuery), responses((status = 200, body = Retained)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/retained/message", params(TopicQuery), responses((status = 200, body = Retained))
+))]
 async fn read_retained(State(api): Shared, Viewer(who): Viewer, Params(query): Params<TopicQuery>) -> Answer<Retained> {
     api.find_retained(&who.tenant(query.tenant)?, query.topic, usize::MAX).await.map(Json)
 }
@@ -271,7 +279,9 @@ async fn read_retained(State(api): Shared, Viewer(who): Viewer, Params(query): P
 /// Set a retained message without delivering it.
 ///
 /// Needs the role `operator`.
-#[utoipa::path(put, path = "/retained/message", request_body = NewMessage, responses((status = 200, body = Changed)))]
+#[cfg_attr(test, utoipa::path(
+    put, path = "/retained/message", request_body = NewMessage, responses((status = 200, body = Changed))
+))]
 async fn set_retained(State(api): Shared, Operator(who): Operator, Body(mut new): Body<NewMessage>) -> Answer<Changed> {
     new.retain = true;
     let (client, message) = api.prepare(&who, new)?;
@@ -284,7 +294,9 @@ async fn set_retained(State(api): Shared, Operator(who): Operator, Body(mut new)
 /// Delete one retained message.
 ///
 /// Needs the role `operator`.
-#[utoipa::path(delete, path = "/retained/message", params(TopicQuery), responses((status = 200, body = Changed)))]
+#[cfg_attr(test, utoipa::path(
+    delete, path = "/retained/message", params(TopicQuery), responses((status = 200, body = Changed))
+))]
 async fn delete_retained(
     State(api): Shared,
     Operator(who): Operator,

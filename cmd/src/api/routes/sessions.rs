@@ -1,10 +1,12 @@
 //! Persistent sessions: list, show, peek into the queue, clear it, end the session.
 
 use super::clients::Disconnect;
-use super::{Answer, Changed, Routes, Shared};
+use super::{Answer, Changed, Shared, routes};
 use crate::api::access::{Operator, Viewer};
 use crate::api::calls::Call;
-use crate::api::extract::{Paged, Paging, Params};
+#[cfg(test)]
+use crate::api::extract::Paging;
+use crate::api::extract::{Paged, Params};
 use crate::api::message::{PREVIEW_BYTES, ShownMessage, qos};
 use crate::api::selector::{ANY_TOPIC, ClientName, ClientQuery, Protocol, Selector, address_of};
 use crate::api::shards::WRITE_TIMEOUT;
@@ -26,18 +28,18 @@ use futures_util::stream::FuturesUnordered;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use utoipa::ToSchema;
-use utoipa_axum::routes;
 
-pub(super) fn routes() -> Routes {
-    Routes::new()
-        .routes(routes!(list_sessions))
-        .routes(routes!(show_session, end_session))
-        .routes(routes!(peek_queue, clear_queue))
+routes! {
+    GET "/sessions" => list_sessions,
+    GET "/session" => show_session,
+    DELETE "/session" => end_session,
+    GET "/session/queue" => peek_queue,
+    DELETE "/session/queue" => clear_queue,
 }
 
 /// A persistent session.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(in crate::api) struct Session {
     tenant: String,
     client_id: String,
@@ -268,7 +270,9 @@ impl Call for OnSession {
 const SESSION: &str = "persistent session";
 
 /// List persistent sessions, connected or not.
-#[utoipa::path(get, path = "/sessions", params(Selector, Paging), responses((status = 200, body = Page<Session>)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/sessions", params(Selector, Paging), responses((status = 200, body = Page<Session>))
+))]
 async fn list_sessions(
     State(api): Shared,
     Viewer(who): Viewer,
@@ -280,7 +284,7 @@ async fn list_sessions(
 }
 
 /// Show one persistent session.
-#[utoipa::path(get, path = "/session", params(ClientQuery), responses((status = 200, body = Session)))]
+#[cfg_attr(test, utoipa::path(get, path = "/session", params(ClientQuery), responses((status = 200, body = Session))))]
 async fn show_session(State(api): Shared, Viewer(who): Viewer, Params(query): Params<ClientQuery>) -> Answer<Session> {
     let name = query.resolve(&who)?;
     api.find_session(&name).await?.map(Json).ok_or_else(|| name.missing(SESSION))
@@ -289,7 +293,9 @@ async fn show_session(State(api): Shared, Viewer(who): Viewer, Params(query): Pa
 /// End a persistent session, with its queue and subscriptions.
 ///
 /// Its client is disconnected. Needs the role `operator`.
-#[utoipa::path(delete, path = "/session", params(ClientQuery), responses((status = 200, body = Changed)))]
+#[cfg_attr(test, utoipa::path(
+    delete, path = "/session", params(ClientQuery), responses((status = 200, body = Changed))
+))]
 async fn end_session(
     State(api): Shared,
     Operator(who): Operator,
@@ -307,7 +313,9 @@ async fn end_session(
 }
 
 /// Read the queue of a persistent session without consuming it, the oldest message first.
-#[utoipa::path(get, path = "/session/queue", params(ClientQuery, Paging), responses((status = 200, body = Page<ShownMessage>)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/session/queue", params(ClientQuery, Paging), responses((status = 200, body = Page<ShownMessage>))
+))]
 async fn peek_queue(
     State(api): Shared,
     Viewer(who): Viewer,
@@ -323,7 +331,9 @@ async fn peek_queue(
 /// Drop the waiting messages of a persistent session.
 ///
 /// Messages in flight stay. Needs the role `operator`.
-#[utoipa::path(delete, path = "/session/queue", params(ClientQuery), responses((status = 200, body = Changed)))]
+#[cfg_attr(test, utoipa::path(
+    delete, path = "/session/queue", params(ClientQuery), responses((status = 200, body = Changed))
+))]
 async fn clear_queue(
     State(api): Shared,
     Operator(who): Operator,

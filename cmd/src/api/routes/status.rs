@@ -1,7 +1,7 @@
 //! All that tells whether something is wrong, in one answer or as a stream. It costs one call to each node, and reads
 //! only counters: no shard is asked.
 
-use super::{Routes, Shared};
+use super::{Shared, routes};
 use crate::admin::{Connection, NodePage, cluster};
 use crate::api::access::{Principal, Viewer};
 use crate::api::calls::{Call, Unanswered};
@@ -24,8 +24,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
-use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 /// Time between two events of the stream.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -35,12 +33,14 @@ const RECONNECTING_MAX: usize = 20;
 /// Connections in a series, over all nodes, from which a client is listed.
 const RECONNECTS_MIN: u64 = 5;
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(show_status)).routes(routes!(stream_status))
+routes! {
+    GET "/status" => show_status,
+    GET "/streams/status" => stream_status,
 }
 
 /// The use of a quota on the node where it is highest. Quotas per second are left out.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct QuotaUse {
     tenant: String,
     /// Such as `quota.total_connections`.
@@ -64,7 +64,8 @@ fn keep_most_restless(clients: &mut Vec<Reconnecting>) {
 }
 
 /// The figures of one node. Rates follow from two of these.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct NodeFigures {
     node: String,
     at: Timestamp,
@@ -111,7 +112,8 @@ impl Call for Examine {
 }
 
 /// What only keys of the whole cluster see.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct ClusterStatus {
     /// Without their loads. Empty on a node without a cluster.
     nodes: Vec<NodePage>,
@@ -121,7 +123,8 @@ struct ClusterStatus {
 }
 
 /// The state of the cluster, or of the key's tenant.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Status {
     /// The node that answers.
     node: String,
@@ -196,7 +199,7 @@ impl Api {
 }
 
 /// Show what may need attention: nodes, leaderless ranges, full quotas, refusals, and clients that keep reconnecting.
-#[utoipa::path(get, path = "/status", responses((status = 200, body = Status)))]
+#[cfg_attr(test, utoipa::path(get, path = "/status", responses((status = 200, body = Status))))]
 async fn show_status(State(api): Shared, Viewer(who): Viewer, _: Params<Nothing>) -> Json<Status> {
     Json(api.status(&who).await)
 }
@@ -225,7 +228,9 @@ impl Drop for Watcher {
 }
 
 /// Follow the status: one event at once, and then one every two seconds.
-#[utoipa::path(get, path = "/streams/status", responses((status = 200, body = Status, content_type = "text/event-stream")))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/streams/status", responses((status = 200, body = Status, content_type = "text/event-stream"))
+))]
 async fn stream_status(
     State(api): Shared,
     Viewer(who): Viewer,

@@ -1,12 +1,14 @@
 //! Server-sent events: presence, the trace of a client, the tail of a filter.
 
-use super::{Routes, Shared};
+use super::{Shared, routes};
 use crate::admin::Connection;
 use crate::api::Problem;
 use crate::api::access::Viewer;
 use crate::api::extract::Params;
 use crate::api::selector::ANY_TOPIC;
-use crate::api::streams::{Spec, StreamEvent};
+use crate::api::streams::Spec;
+#[cfg(test)]
+use crate::api::streams::StreamEvent;
 use axum::Extension;
 use axum::extract::State;
 use axum::http::HeaderMap;
@@ -14,18 +16,18 @@ use axum::response::Response;
 use bifro_mqtt::topic::check_filter;
 use serde::Deserialize;
 use std::sync::Arc;
-use utoipa::IntoParams;
-use utoipa_axum::routes;
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(stream_presence)).routes(routes!(stream_trace)).routes(routes!(stream_tail))
+routes! {
+    GET "/streams/presence" => stream_presence,
+    GET "/streams/trace" => stream_trace,
+    GET "/streams/tail" => stream_tail,
 }
 
 type Peer = Extension<Arc<Connection>>;
 
-#[derive(Debug, Deserialize, IntoParams)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
 struct PresenceQuery {
     /// The tenant. Default: all that the key may see.
     tenant: Option<String>,
@@ -34,7 +36,10 @@ struct PresenceQuery {
 /// Follow clients that connect and disconnect.
 ///
 /// The header `Last-Event-ID` resumes any stream on the same node.
-#[utoipa::path(get, path = "/streams/presence", params(PresenceQuery), responses((status = 200, body = StreamEvent, content_type = "text/event-stream")))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/streams/presence", params(PresenceQuery),
+    responses((status = 200, body = StreamEvent, content_type = "text/event-stream"))
+))]
 async fn stream_presence(
     State(api): Shared,
     Viewer(who): Viewer,
@@ -45,9 +50,9 @@ async fn stream_presence(
     api.stream(Spec::Presence { tenant: who.scope(query.tenant)? }, who, connection, &headers).await
 }
 
-#[derive(Debug, Deserialize, IntoParams)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
 struct TraceQuery {
     /// The tenant. Default: all that the key may see.
     tenant: Option<String>,
@@ -58,7 +63,10 @@ struct TraceQuery {
 /// Follow the packets and events of a client, connected or not yet.
 ///
 /// Only a key for the whole cluster sees what happens before authentication.
-#[utoipa::path(get, path = "/streams/trace", params(TraceQuery), responses((status = 200, body = StreamEvent, content_type = "text/event-stream")))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/streams/trace", params(TraceQuery),
+    responses((status = 200, body = StreamEvent, content_type = "text/event-stream"))
+))]
 async fn stream_trace(
     State(api): Shared,
     Viewer(who): Viewer,
@@ -70,9 +78,9 @@ async fn stream_trace(
     api.stream(spec, who, connection, &headers).await
 }
 
-#[derive(Debug, Deserialize, IntoParams)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
 struct TailQuery {
     /// The tenant. Default: the key's, or `default`.
     tenant: Option<String>,
@@ -81,7 +89,10 @@ struct TailQuery {
 }
 
 /// Follow the messages that are published to a filter.
-#[utoipa::path(get, path = "/streams/tail", params(TailQuery), responses((status = 200, body = StreamEvent, content_type = "text/event-stream")))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/streams/tail", params(TailQuery),
+    responses((status = 200, body = StreamEvent, content_type = "text/event-stream"))
+))]
 async fn stream_tail(
     State(api): Shared,
     Viewer(who): Viewer,

@@ -1,10 +1,12 @@
 //! Subscriptions: list them, and subscribe or unsubscribe on behalf of a client.
 
 use super::sessions::{Op, Outcome, Session, ambiguous};
-use super::{Answer, Changed, Routes, Shared};
+use super::{Answer, Changed, Shared, routes};
 use crate::api::access::{Operator, Viewer};
 use crate::api::calls::Call;
-use crate::api::extract::{Body, Paged, Paging, Params};
+#[cfg(test)]
+use crate::api::extract::Paging;
+use crate::api::extract::{Body, Paged, Params};
 use crate::api::message::qos;
 use crate::api::selector::{ClientName, ClientQuery, Selector};
 use crate::api::shards::WRITE_TIMEOUT;
@@ -20,15 +22,16 @@ use bifro_net::broker::{AdminCommand, ClientAction, SubscriptionChange, TenantPo
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
-use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::routes;
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(list_subscriptions, subscribe, unsubscribe))
+routes! {
+    GET "/subscriptions" => list_subscriptions,
+    POST "/subscriptions" => subscribe,
+    DELETE "/subscriptions" => unsubscribe,
 }
 
 /// A subscription.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(in crate::api) struct Subscription {
     tenant: String,
     client_id: String,
@@ -103,7 +106,9 @@ impl Call for ListSubscriptions {
 }
 
 /// List subscriptions: of a client, to a filter, or all that a topic matches.
-#[utoipa::path(get, path = "/subscriptions", params(Selector, Paging), responses((status = 200, body = Page<Subscription>)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/subscriptions", params(Selector, Paging), responses((status = 200, body = Page<Subscription>))
+))]
 async fn list_subscriptions(
     State(api): Shared,
     Viewer(who): Viewer,
@@ -183,7 +188,8 @@ impl Api {
 }
 
 /// A subscription to make.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct NewSubscription {
     /// The tenant. Default: the key's, or `default`.
@@ -194,7 +200,7 @@ struct NewSubscription {
     filter: String,
     /// 0, 1 or 2.
     #[serde(default)]
-    #[schema(maximum = 2)]
+    #[cfg_attr(test, schema(maximum = 2))]
     qos: u8,
 }
 
@@ -202,7 +208,9 @@ struct NewSubscription {
 ///
 /// The client's permissions and limits apply. Only a connected client gets retained messages.
 /// Needs the role `operator`.
-#[utoipa::path(post, path = "/subscriptions", request_body = NewSubscription, responses((status = 200, body = Changed)))]
+#[cfg_attr(test, utoipa::path(
+    post, path = "/subscriptions", request_body = NewSubscription, responses((status = 200, body = Changed))
+))]
 async fn subscribe(State(api): Shared, Operator(who): Operator, Body(new): Body<NewSubscription>) -> Answer<Changed> {
     let NewSubscription { tenant, client_id, user, filter, qos: level } = new;
     let name = ClientQuery { tenant, client_id, user }.resolve(&who)?;
@@ -221,9 +229,9 @@ async fn subscribe(State(api): Shared, Operator(who): Operator, Body(new): Body<
     api.change_subscription(ChangeConnected { name, filter, qos }).await
 }
 
-#[derive(Debug, Deserialize, IntoParams)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
 struct SubscriptionQuery {
     /// The tenant. Default: the key's, or `default`.
     tenant: Option<String>,
@@ -238,7 +246,9 @@ struct SubscriptionQuery {
 /// Unsubscribe a connected client, or a persistent session.
 ///
 /// Needs the role `operator`.
-#[utoipa::path(delete, path = "/subscriptions", params(SubscriptionQuery), responses((status = 200, body = Changed)))]
+#[cfg_attr(test, utoipa::path(
+    delete, path = "/subscriptions", params(SubscriptionQuery), responses((status = 200, body = Changed))
+))]
 async fn unsubscribe(
     State(api): Shared,
     Operator(who): Operator,

@@ -1,9 +1,11 @@
 //! Tenants: their figures, their settings and quotas, and changes of these at run time.
 
-use super::{Answer, Changed, Routes, Shared};
+use super::{Answer, Changed, Shared, routes};
 use crate::api::access::{ClusterAdmin, Viewer};
 use crate::api::calls::{Call, Unanswered};
-use crate::api::extract::{Body, Nothing, Paged, Paging, Params};
+#[cfg(test)]
+use crate::api::extract::Paging;
+use crate::api::extract::{Body, Nothing, Paged, Params};
 use crate::api::figures::{Figures, Totals};
 use crate::api::selector::Selector;
 use crate::api::shards::SHARD_TIMEOUT;
@@ -22,14 +24,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
-use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::routes;
 
 /// The beginning of the records' keys. The tenant and the key of the setting follow.
 pub(super) const RECORDS: &str = "tenant/";
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(overview)).routes(routes!(list_tenants)).routes(routes!(show_tenant, set_tenant))
+routes! {
+    GET "/overview" => overview,
+    GET "/tenants" => list_tenants,
+    GET "/tenant" => show_tenant,
+    PATCH "/tenant" => set_tenant,
 }
 
 /// The tenant of a record, if it is a setting.
@@ -103,7 +106,8 @@ impl Api {
 }
 
 /// A tenant.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(in crate::api) struct Tenant {
     name: String,
     figures: Figures,
@@ -146,7 +150,7 @@ impl Call for ListTenants {
 }
 
 /// List the tenants that have settings, data or clients, in the order of their names.
-#[utoipa::path(get, path = "/tenants", params(Paging), responses((status = 200, body = Page<Tenant>)))]
+#[cfg_attr(test, utoipa::path(get, path = "/tenants", params(Paging), responses((status = 200, body = Page<Tenant>))))]
 async fn list_tenants(
     State(api): Shared,
     Viewer(who): Viewer,
@@ -164,16 +168,17 @@ async fn list_tenants(
     Ok(Json(Page { items, next_cursor: tenants.next().map(|next| api.cursor("tenants", &next.name)), unanswered }))
 }
 
-#[derive(Debug, Deserialize, IntoParams)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
 struct TenantQuery {
     /// The tenant. Default: the key's.
     tenant: Option<String>,
 }
 
 /// A setting or quota.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Setting {
     /// Its key in `[tenant.NAME]`, such as `maximum_qos` or `quota.total_connections`.
     key: String,
@@ -187,7 +192,8 @@ struct Setting {
 }
 
 /// A tenant with its settings.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct TenantDetails {
     name: String,
     figures: Figures,
@@ -196,7 +202,9 @@ struct TenantDetails {
 }
 
 /// Show the settings and quotas of a tenant. Any name is a tenant; without a name, `default` is shown.
-#[utoipa::path(get, path = "/tenant", params(TenantQuery), responses((status = 200, body = TenantDetails)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/tenant", params(TenantQuery), responses((status = 200, body = TenantDetails))
+))]
 async fn show_tenant(
     State(api): Shared,
     Viewer(who): Viewer,
@@ -218,19 +226,22 @@ async fn show_tenant(
 }
 
 /// Changes of a tenant's settings.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct TenantChange {
     tenant: String,
     /// Keys of `[tenant.NAME]`. Null takes back what the API has set. Other keys stay as they are.
-    #[schema(value_type = HashMap<String, Value>)]
+    #[cfg_attr(test, schema(value_type = HashMap<String, Value>))]
     settings: Map<String, Value>,
 }
 
 /// Change settings and quotas of a tenant, on all nodes and across restarts.
 ///
 /// Nodes that have not answered get them later. Needs an admin of the whole cluster.
-#[utoipa::path(patch, path = "/tenant", request_body = TenantChange, responses((status = 200, body = Changed)))]
+#[cfg_attr(test, utoipa::path(
+    patch, path = "/tenant", request_body = TenantChange, responses((status = 200, body = Changed))
+))]
 async fn set_tenant(
     State(api): Shared,
     ClusterAdmin(who): ClusterAdmin,
@@ -259,7 +270,8 @@ async fn set_tenant(
 }
 
 /// The figures of the cluster, or of one tenant.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Overview {
     /// The release of the node that answers.
     version: &'static str,
@@ -274,7 +286,9 @@ struct Overview {
 }
 
 /// Show the figures of the whole cluster, or of one tenant.
-#[utoipa::path(get, path = "/overview", params(TenantQuery), responses((status = 200, body = Overview)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/overview", params(TenantQuery), responses((status = 200, body = Overview))
+))]
 async fn overview(State(api): Shared, Viewer(who): Viewer, Params(query): Params<TenantQuery>) -> Answer<Overview> {
     let tenant = who.scope(query.tenant)?;
     let (counted, unanswered) = api.count(tenant.iter().cloned().collect()).await;

@@ -1,7 +1,7 @@
 //! The busiest and the slowest clients.
 
 use super::clients::Client;
-use super::{Answer, Routes, Shared};
+use super::{Answer, Shared, routes};
 use crate::api::access::Viewer;
 use crate::api::calls::Call;
 use crate::api::extract::{Params, check_limit};
@@ -16,20 +16,19 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::routes;
 
 /// Rankings that a node makes at a time. Further ones wait.
 pub(in crate::api) const RANKINGS_MAX: usize = 8;
 /// The time over which a rate is measured.
 const WINDOW: Duration = Duration::from_secs(1);
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(rank_clients))
+routes! {
+    GET "/clients/top" => rank_clients,
 }
 
 /// What clients are ranked by.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 enum Measure {
     /// Messages from the client, per second.
@@ -57,22 +56,23 @@ impl Measure {
     }
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
 pub(in crate::api) struct Rank {
     /// The tenant. Default: all that the key may see.
     tenant: Option<String>,
     /// What to rank by. `backlog` counts messages; the others are rates over the next second.
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     by: Option<Measure>,
     /// Most items.
-    #[param(minimum = 1, maximum = 1000, default = 100)]
+    #[cfg_attr(test, param(minimum = 1, maximum = 1000, default = 100))]
     limit: Option<usize>,
 }
 
 /// A client in a ranking.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(in crate::api) struct Ranked {
     /// What it is ranked by; above zero.
     value: u64,
@@ -116,7 +116,9 @@ impl Call for Rank {
 }
 
 /// List the clients that send most, receive most, or are furthest behind.
-#[utoipa::path(get, path = "/clients/top", params(Rank), responses((status = 200, body = Page<Ranked>)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/clients/top", params(Rank), responses((status = 200, body = Page<Ranked>))
+))]
 async fn rank_clients(State(api): Shared, Viewer(who): Viewer, Params(asked): Params<Rank>) -> Answer<Page<Ranked>> {
     let (tenant, limit) = (who.scope(asked.tenant)?, check_limit(asked.limit)?);
     let (nodes, unanswered) = api.call_all(Rank { tenant, ..asked }).await.split();

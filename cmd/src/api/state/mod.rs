@@ -237,7 +237,7 @@ impl Api {
     /// Fetches what the other nodes have.
     pub(super) async fn catch_up(self: Arc<Self>) {
         let others: Vec<_> = self.members().0.into_iter().filter(|member| member.remote.is_some()).collect();
-        futures_util::future::join_all(others.iter().map(|member| self.compare_with(member))).await;
+        super::join::join_all(others.iter().map(|member| self.compare_with(member)).collect()).await;
     }
 
     async fn compare_with(self: &Arc<Self>, member: &super::calls::Member) {

@@ -17,15 +17,14 @@ use bifro_mqtt::session::Closed;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::time::Duration;
-use utoipa::ToSchema;
 
 /// Filters or codes of one packet that a trace shows.
 const LISTED_MAX: usize = 32;
 
 /// What has happened. This is also the name of the server-sent event.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = StreamEventKind))]
 #[serde(rename_all = "snake_case")]
-#[schema(as = StreamEventKind)]
 pub(in crate::api) enum Kind {
     /// The stream has begun, or is resumed.
     #[default]
@@ -62,7 +61,8 @@ impl Kind {
 }
 
 /// An event. Fields that do not apply are absent.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(in crate::api) struct StreamEvent {
     pub(in crate::api) event: Kind,
     pub(in crate::api) at: Timestamp,
@@ -100,7 +100,7 @@ pub(in crate::api) struct StreamEvent {
     pub(super) decided_by: Option<String>,
     /// The decoded packet: its `type`, and its fields. Passwords and authentication data are left out.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<HashMap<String, Value>>)]
+    #[cfg_attr(test, schema(value_type = Option<HashMap<String, Value>>))]
     pub(super) packet: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) message: Option<Box<ShownMessage>>,

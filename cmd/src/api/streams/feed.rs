@@ -6,6 +6,7 @@ use super::{POLL_INTERVAL, Spec, Tap};
 use crate::api::calls::Call;
 use crate::api::walk::PAGE_BYTES;
 use crate::api::{Api, Problem, lock};
+use bifro_cluster::tasks;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -130,7 +131,7 @@ impl Api {
             lock(&self.streams.feeds).insert(PRESENCE, Feed::new(self, PRESENCE, FIRST_LEASE));
         }
         let (api, mut is_current) = (self.clone(), self.install_taps().await);
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             loop {
                 tokio::time::sleep(SWEEP_INTERVAL).await;
                 let ended = lock(&api.streams.feeds).extract_if(|_, feed| feed.ends_at <= Instant::now()).count();

@@ -11,6 +11,7 @@ use super::{POLL_INTERVAL, Spec};
 use crate::api::calls::{Member, Unanswered};
 use crate::api::{Api, Problem, lock};
 use axum::body::Bytes;
+use bifro_cluster::tasks;
 use bifro_core::ids::NodeId;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -276,7 +277,7 @@ impl Api {
                 unanswered: watch::Sender::new(None),
             });
             let (sources, waiting, ends, tracker) = Default::default();
-            tokio::spawn(
+            tasks::spawn(
                 Merger { api: self.clone(), spec: spec.clone(), began, sources, waiting, arrivals: 0, ends, tracker }
                     .run(hub.clone()),
             );

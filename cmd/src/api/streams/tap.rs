@@ -154,6 +154,6 @@ impl Api {
             self.ask(shard, SHARD_TIMEOUT, |reply| AdminCommand::Observe(observers, reply))
         };
         let asked: Vec<_> = self.shards().map(install).collect();
-        futures_util::future::join_all(asked).await.iter().all(Result::is_ok)
+        crate::api::join::join_all(asked).await.iter().all(Result::is_ok)
     }
 }

@@ -19,20 +19,20 @@ pub(crate) const FILE_BYTES_MAX: usize = 16 << 20;
 
 /// Iterations of new credentials. The client pays for them, at each connection, so they are fewer than a server would
 /// choose.
-pub(crate) const ITERATIONS_DEFAULT: u32 = 15_000;
+pub const ITERATIONS_DEFAULT: u32 = 15_000;
 
 /// Minimum iterations (RFC 7677 section 4).
-pub(crate) const ITERATIONS_MIN: u32 = 4_096;
+pub const ITERATIONS_MIN: u32 = 4_096;
 
 /// Maximum iterations, which take a client seconds.
-pub(crate) const ITERATIONS_MAX: u32 = 10_000_000;
+pub const ITERATIONS_MAX: u32 = 10_000_000;
 
 /// Bytes of the salt of new credentials and decoys.
 const SALT_BYTES: usize = 16;
 
 /// What the broker stores for a user instead of the password.
 #[derive(Clone)]
-pub(crate) struct Credential {
+pub struct Credential {
     pub(super) salt: Box<[u8]>,
     pub(super) iterations: u32,
     pub(super) stored_key: Key,
@@ -121,7 +121,7 @@ impl fmt::Debug for Credential {
 
 impl Credential {
     /// Derives the credential of a password.
-    pub(crate) fn derive(password: &[u8], salt: &[u8], iterations: NonZeroU32) -> Self {
+    pub fn derive(password: &[u8], salt: &[u8], iterations: NonZeroU32) -> Self {
         let mut salted = Key::default();
         pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, iterations, salt, password, &mut salted);
         Self {
@@ -134,13 +134,13 @@ impl Credential {
     }
 
     /// Whether `password` is the one it was derived from.
-    pub(crate) fn admits(&self, password: &[u8]) -> bool {
+    pub fn admits(&self, password: &[u8]) -> bool {
         NonZeroU32::new(self.iterations)
             .is_some_and(|iterations| Self::derive(password, &self.salt, iterations).stored_key == self.stored_key)
     }
 
     /// The part of its line that follows the login.
-    pub(crate) fn to_line(&self) -> String {
+    pub fn to_line(&self) -> String {
         let [salt, stored, server] = [&*self.salt, &self.stored_key, &self.server_key].map(exchange::encode);
         format!("{}:{salt}:{stored}:{server}", self.iterations)
     }
@@ -149,7 +149,7 @@ impl Credential {
     ///
     /// # Errors
     /// What is wrong with it, as a sentence.
-    pub(crate) fn parse(login: &str, rest: &str) -> Result<Self, String> {
+    pub fn parse(login: &str, rest: &str) -> Result<Self, String> {
         let name = parse_login(login)?;
         let advice = "write it with `bifroctl passwd add --scram`";
         let fields: Vec<&str> = rest.trim_end().split(':').collect();
@@ -184,7 +184,7 @@ impl Credential {
     ///
     /// # Errors
     /// [`LoadError::Random`].
-    pub(crate) fn fresh_salt() -> Result<[u8; SALT_BYTES], LoadError> {
+    pub fn fresh_salt() -> Result<[u8; SALT_BYTES], LoadError> {
         let mut salt = [0; SALT_BYTES];
         ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut salt).map_err(|_| LoadError::Random)?;
         Ok(salt)

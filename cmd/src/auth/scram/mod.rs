@@ -13,7 +13,7 @@
 //! `bifroctl passwd --scram` restricts them to printable ASCII, which SASLprep leaves unchanged.
 
 mod exchange;
-pub(crate) mod file;
+pub mod file;
 
 use self::exchange::{ClientFinal, ClientFirst, Opening, proof_is_valid, server_first, server_signature};
 use self::file::{Credential, ScramFile};

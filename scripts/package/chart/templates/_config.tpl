@@ -37,6 +37,9 @@
 {{- end -}}
 {{- if .Values.auth.anonymous }}{{ $_ := set $config.auth "anonymous" (dict "loopback_only" false) }}{{ end -}}
 {{- if .Values.auth.acl }}{{ $_ := set $config "acl" (dict "file" "/etc/bifro-uring/config/acl.conf") }}{{ end -}}
+{{- if or (dig "admin" "bind" "" .Values.config) (dig "cluster" "bind" "" .Values.config) (dig "node" "data_dir" "" .Values.config) -}}
+  {{- fail "the pod's ports and volume depend on admin.bind, cluster.bind and node.data_dir: remove them from config" -}}
+{{- end -}}
 {{- range $name, $table := mergeOverwrite $config (deepCopy .Values.config) }}
 [{{ $name }}]
 {{- include "bifro.table" $table }}

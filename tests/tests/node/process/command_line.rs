@@ -103,6 +103,10 @@ fn each_program_writes_its_man_pages_and_completions() {
         assert_eq!(write(dir.0.join("man1/bifro-uring.1")).expect("it runs").status.code(), Some(1));
     }
     assert!(dir.0.join("man1/bifroctl-node-drain.1").exists());
+    let typed = "source completions/bifro-bench.bash; COMP_WORDS=(bifro-bench pair --q); COMP_CWORD=2
+                 _bifro__bench bifro-bench --q pair; echo ${COMPREPLY[*]}";
+    let offered = Command::new("bash").args(["-c", typed]).current_dir(&dir.0).output().expect("it runs");
+    assert!(String::from_utf8_lossy(&offered.stdout).contains("--qos"), "{offered:?}");
 }
 
 /// HOSTILE 26.

@@ -4,6 +4,7 @@ use super::doctor::{assert_line, doctor};
 use super::environment::LISTENER;
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
+use bifro_mqtt::packet::Packet;
 use bifro_tests::{Broker, Client, PATIENCE, process};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -18,6 +19,21 @@ pub(super) fn under(tool: &[&str], program: &str) -> Command {
     let mut command = Command::new(tool[0]);
     command.args(&tool[1..]).arg(process::binaries().join(program));
     command
+}
+
+#[test]
+fn a_node_starts_in_a_small_address_space_and_survives_the_signals_of_other_brokers() {
+    for mib in [512_u64, 1_024, 1_536, 2_048] {
+        let command = under(&["prlimit", &format!("--as={}", mib << 20)], "bifro-uring");
+        let mut broker = Broker::launch(command, 1, Broker::directory(LISTENER, &[])).until_ready();
+        broker.wait_for_log("the limit", |line| line.contains(&format!("RLIMIT_DATA is {mib} MiB")));
+        Client::connect(broker.tcp(), Version::V311, "device").disconnect();
+        for (signal, name) in [(libc::SIGUSR1, "SIGUSR1"), (libc::SIGUSR2, "SIGUSR2")] {
+            broker.signal(signal);
+            broker.wait_for_log(name, |line| line.contains(name));
+        }
+        broker.assert_alive();
+    }
 }
 
 /// A tool that runs `script` in a mount namespace of its own.
@@ -81,7 +97,22 @@ fn limits_of_the_control_group_size_the_node() {
     let broker = Broker::start_under(&tool, 0, LISTENER);
     broker.wait_for_log("one shard", |line| line.contains("\"shards\":1,"));
     broker.wait_for_metric("bifro_memory_budget_bytes", |bytes| bytes == f64::from(120 << 20));
+    broker.wait_for_log("the warning", |line| line.contains("give it at least 512 MiB"));
     assert_delivers(&broker);
     let greedy = Broker::start_under(&tool, 1, &format!("{LISTENER}[node]\nmemory_budget_mib = 512"));
     greedy.wait_for_log("the warning", |line| line.contains("has 200 MiB") && line.contains("memory_budget_mib = 512"));
+}
+
+/// Each range keeps log entries and changes in memory, so the default number of ranges is the hard case.
+#[test]
+fn a_node_whose_budget_is_full_of_retained_messages_fits_into_a_small_container() {
+    let broker =
+        Broker::start_with(2, &format!("{LISTENER}[node]\nmemory_budget_mib = 307\n{}", process::DEFAULT_RANGES), &[]);
+    let (mut client, payload) = (Client::connect(broker.tcp(), Version::V5, "filler"), vec![7; 100_000]);
+    let is_full = (0..4_000).any(|topic| {
+        client.publish(&format!("t/{topic}"), &payload, QoS::AtLeastOnce, true);
+        matches!(client.recv().packet(), Packet::PubAck(ack) if ack.reason.is_error())
+    });
+    let resident_mib = broker.resident_bytes() >> 20;
+    assert!(is_full && resident_mib < 512, "{resident_mib} MiB");
 }

@@ -52,6 +52,8 @@ fn what_stops_a_node_fails_and_a_fallback_only_warns() {
     ] {
         assert_line(&doctor(command, &dir.0, 1), start, text);
     }
+    let small_files = under(&["prlimit", "--fsize=10000000"], "bifroctl");
+    assert_line(&doctor(small_files, &dir.0, 0), "warn  other limits", "LimitFSIZE=");
 }
 
 #[test]
@@ -71,4 +73,13 @@ fn a_running_node_holds_its_ports_and_directory_and_answers_as_a_seed() {
     let report = doctor(with(&format!("BIFRO_CLUSTER__SEEDS=['{live}', '{silent}']")), &dir.0, 0);
     assert_line(&report, "ok    seed", &format!("{live} answers"));
     assert_line(&report, "warn  seed", &format!("{silent} does not answer"));
+}
+
+#[test]
+fn a_limit_of_the_address_space_is_named_and_the_budget_follows() {
+    let dir = Dir(Broker::directory(LISTENER, &[]));
+    let report = doctor(under(&["prlimit", "--as=2097152000"], "bifroctl"), &dir.0, 0);
+    assert_line(&report, "warn  other limits", "RLIMIT_AS or RLIMIT_DATA is 2000 MiB");
+    assert_line(&report, "ok    memory", "a budget of 1200 MiB");
+    assert_line(&doctor(with("A=b"), &dir.0, 0), "ok    other limits", "");
 }

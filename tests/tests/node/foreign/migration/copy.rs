@@ -107,3 +107,18 @@ fn messages_that_the_target_drops_are_named() {
     let expected = ["\"t/0\": the target does not return it", "\"t/2\": the target refused it", "3 failed"];
     copy(&Site::new(&[]), old.tcp(), &new, "").assert(false, &expected);
 }
+
+#[test]
+fn a_payload_that_is_wrongly_marked_as_text_is_named_and_the_others_are_copied() {
+    if !has_mosquitto() {
+        return;
+    }
+    let [address] = free_addresses();
+    let site = open_site(address, "");
+    let (_mosquitto, node) = (site.start_mosquitto(), Broker::start(1, ""));
+    // Payload Format Indicator 1. Only the first of the three has QoS 0.
+    fill(address, Version::V5, 3, b"ok", &[1, 1]);
+    fill(address, Version::V5, 1, b"21 \xb0C", &[1, 1]);
+    copy(&site, address, &node, "")
+        .assert(false, &["\"t/0\": its payload is marked as UTF-8", "2 copied and verified"]);
+}

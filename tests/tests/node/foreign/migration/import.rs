@@ -142,3 +142,13 @@ fn nothing_is_overwritten() {
     assert_eq!(site.read("out/acl.conf"), "mine");
     assert_eq!(site.0.join("out").read_dir().expect("it exists").count(), 1);
 }
+
+#[test]
+fn options_above_the_first_listener_are_explained_and_comments_may_be_latin_1() {
+    let site = site("");
+    let conf = b"# Gr\xfc\xdfe\nper_listener_settings true\npassword_file ann\nlistener 1884 127.0.0.1\n";
+    std::fs::write(site.0.join("mosquitto.conf"), conf).expect("the site is writable");
+    let outcome = site.import();
+    outcome.assert(true, &["conf:3: password_file: stands before the first `listener`", "conf:4: listener left out"]);
+    assert!(!outcome.text.contains("listener locked"), "{}", outcome.text);
+}

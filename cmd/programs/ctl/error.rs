@@ -111,7 +111,7 @@ pub enum CtlError {
         source: io::Error,
     },
     /// TLS cannot be set up.
-    #[error("{server}: no TLS connection ({problem}); check --cafile, --cert and --key, and that the port speaks TLS")]
+    #[error("{server}: no TLS connection ({problem}); check the CA, certificate and key, and that the port speaks TLS")]
     Tls {
         /// Host and port.
         server: String,

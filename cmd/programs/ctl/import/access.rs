@@ -21,6 +21,8 @@ const SUBJECT: &str = "listener locked: the ACL names users by certificate subje
                        change the ACL, set use_identity_as_username and import again";
 const NOBODY: &str = "listener locked: it has no users and admits no anonymous clients; add users with `bifroctl \
                       passwd add`, or for the default of mosquitto 1.x add `allow_anonymous true` and import again";
+const ANY_NAME: &str = "listener locked: mosquitto takes any user name as the client id, and here names must be \
+                        verified; add a password_file, or remove use_username_as_clientid, and import again";
 const USER_AS_ID: &str = "clients keep their own id, so a user can connect more than once, and %c in patterns becomes \
                           %u; set auth.client_id = \"username\" to refuse other ids";
 const UNVERIFIED: &str = "without a password file mosquitto believes any user name, and here such clients are \
@@ -95,7 +97,7 @@ impl Access {
         if let Some(line) = security.take("password_file") {
             access.passwords = Some(passwords::read(&conf.resolve(line)?, report)?);
         } else if !access.anonymous {
-            report.note(at, NOBODY);
+            report.note(at, if anonymous { ANY_NAME } else { NOBODY });
         } else if let Some(line) = acl_file.filter(|_| names_users) {
             line.note(report, UNVERIFIED);
         }
@@ -141,6 +143,7 @@ pub(super) fn merge(listeners: &mut Vec<Listener<'_>>, report: &mut Report) -> A
             || differ(anonymous_acl.as_ref(), for_anonymous)
             || differ(user_acl.as_ref(), for_users)
         {
+            report.withdraw(at, NOBODY);
             report.note(at, CONFLICT);
             return false;
         }

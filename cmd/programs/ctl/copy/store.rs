@@ -77,6 +77,11 @@ impl<'a> Writer<'a> {
         }
         let limits = self.connection.limits();
         let qos = message.qos.min(limits.qos); // [MQTT5-3.2.2-11]
+        // At other levels the target says for itself whether it minds.
+        if message.is_mislabelled && qos == QoS::AtMostOnce && self.connection.version() == Version::V5 {
+            self.failures.insert(topic.clone(), "its payload is marked as UTF-8, but is not".to_owned());
+            return Ok(());
+        }
         let packet_id = (qos != QoS::AtMostOnce).then(|| self.connection.next_packet_id());
         let properties = PublishProperties { all: Properties::new(&properties), ..PublishProperties::default() };
         let publish = Publish { dup: false, qos, retain: true, topic, packet_id, properties, payload };

@@ -23,6 +23,8 @@ pub(super) struct Message {
     /// The encoded MQTT 5 properties, without the expiry interval.
     pub(super) properties: Vec<u8>,
     pub(super) expires_at: Option<Instant>,
+    /// The payload is marked as UTF-8, but is not. A broker may end the connection for that.
+    pub(super) is_mislabelled: bool,
 }
 
 impl Message {
@@ -34,6 +36,7 @@ impl Message {
             qos: publish.qos,
             properties: publish.properties.forward().into_owned(),
             expires_at: expiry.map(|seconds| Instant::now() + Duration::from_secs(seconds.into())),
+            is_mislabelled: publish.properties.payload_is_utf8 && str::from_utf8(publish.payload).is_err(),
         }
     }
 

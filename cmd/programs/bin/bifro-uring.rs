@@ -7,11 +7,6 @@ use std::error::Error;
 use std::io::Write;
 use std::process::ExitCode;
 
-/// A shard allocates and frees millions of small objects in any order. glibc's allocator spent half of a shard's time
-/// searching and merging free lists while ten million messages were queued.
-#[global_allocator]
-static HEAP: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
-
 fn main() -> ExitCode {
     match run(bifro_manuals::parse()) {
         Ok(()) => ExitCode::SUCCESS,

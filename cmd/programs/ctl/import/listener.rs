@@ -61,6 +61,12 @@ pub(super) fn translate<'c>(conf: &'c Conf, report: &mut Report) -> Result<Vec<L
         return Ok(vec![local_only(conf, report)?]);
     }
     let default = default.0.iter().find(|line| opens_default_listener(line)).map(|line| (line, default));
+    if let Some((line, _)) = default.filter(|(_, section)| section.take("port").is_none() && !conf.listeners.is_empty())
+    {
+        let advice = "stands before the first `listener`, so it opens port 1883, as in mosquitto; if it is meant for a \
+                      listener, move it below that and import again";
+        report.note(&line.at, format!("{}: {advice}", line.key));
+    }
     let mut listeners = Vec::new();
     for (first, section) in default.into_iter().chain(conf.listeners.iter().map(|section| (&section.0[0], section))) {
         listeners.extend(read(conf, section, &first.at, report)?);

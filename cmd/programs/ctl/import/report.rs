@@ -1,7 +1,9 @@
 //! Positions in input files, and the notes about them that the user has to review.
 
 use super::FILE_BYTES_MAX;
-use crate::auth::{LoadError, source};
+use crate::auth::LoadError;
+use bifro_core::text::{self, NotText};
+use bifro_net::files::read_bytes;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
@@ -28,10 +30,16 @@ impl fmt::Display for Location {
 
 /// The trimmed lines of a file, without comments and blank lines.
 pub(super) fn read_lines(path: &Path) -> Result<Vec<(Location, String)>, LoadError> {
-    let (file, text) = (Rc::<Path>::from(path), source::read_text(path, FILE_BYTES_MAX)?);
+    let file = Rc::<Path>::from(path);
+    let not_text = |NotText { line, problem }| LoadError::line(path, line, problem);
+    let bytes = text::plain(read_bytes(path, FILE_BYTES_MAX)?).map_err(not_text)?;
+    // Comments may be in any encoding.
+    let lines = bytes.split(|byte| *byte == b'\n');
+    let lines: Vec<_> = lines.map(|line| if line.trim_ascii().starts_with(b"#") { &[] } else { line }).collect();
+    let text = text::decode(lines.join(&b'\n')).map_err(not_text)?;
     // Only ASCII blanks are trimmed: to mosquitto, any other is part of a name or topic.
     let lines = text.lines().map(str::trim_ascii).zip(1..);
-    let lines = lines.filter(|(text, _)| !text.is_empty() && !text.starts_with('#'));
+    let lines = lines.filter(|(text, _)| !text.is_empty());
     Ok(lines.map(|(text, line)| (Location { file: Rc::clone(&file), line }, text.to_owned())).collect())
 }
 
@@ -42,6 +50,10 @@ pub(super) struct Report(BTreeSet<(Location, String)>);
 impl Report {
     pub(super) fn note(&mut self, at: &Location, text: impl Into<String>) {
         self.0.insert((at.clone(), text.into()));
+    }
+
+    pub(super) fn withdraw(&mut self, at: &Location, text: &str) {
+        self.0.remove(&(at.clone(), text.to_owned()));
     }
 
     pub(super) fn count(&self) -> usize {

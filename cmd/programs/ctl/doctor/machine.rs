@@ -2,7 +2,7 @@
 
 use super::{Report, Verdict};
 use crate::config::memory;
-use crate::selfcheck::{self, Needs, backend};
+use crate::selfcheck::{self, Needs, backend, limits};
 use bifro_core::config::{IoMode, NodeConfig, ProcessConfig};
 use bifro_net::cores;
 
@@ -15,6 +15,7 @@ pub(super) fn examine(config: &NodeConfig, shards: u16) -> Report {
         ("descriptors", descriptors(&needs)),
         ("cores", shard_count(shards)),
         ("memory", memory_budget(&config.node)),
+        ("other limits", limits::warning(needs.shards).map_or(Verdict::Ok("none in the way".into()), Verdict::Warn)),
         ("clock", selfcheck::clock_warning().map_or_else(clock_synchronization, Verdict::Warn)),
     ]
 }

@@ -287,7 +287,12 @@ impl Connection {
     fn lost(&self, doing: &'static str, source: std::io::Error) -> CtlError {
         let is_tls_fault = source.get_ref().is_some_and(|inner| inner.is::<rustls::Error>());
         if is_tls_fault {
-            return CtlError::Tls { server: self.server.clone(), problem: source.to_string() };
+            let mut problem = source.to_string();
+            if problem.contains("UnsupportedCertVersion") {
+                problem =
+                    "its certificate is X.509 version 1; reissue it as version 3, or use a port without TLS".into();
+            }
+            return CtlError::Tls { server: self.server.clone(), problem };
         }
         CtlError::Lost { server: self.server.clone(), doing, source }
     }

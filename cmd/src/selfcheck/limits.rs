@@ -1,0 +1,55 @@
+//! Limits of the process that few systems set, and that make a start fail in ways that do not name them.
+
+use super::raise_to_hard;
+
+/// The allocator reserves addresses a gibibyte at a time, so below this a node may run out with little memory in use.
+const ADDRESS_SPACE_MIB_MIN: u64 = 4 << 10;
+
+/// Far above the size at which the storage engines begin a new file.
+const FILE_MIB_MIN: u64 = 4 << 10;
+/// Threads of a node besides its shards, with room for those that come and go.
+const OTHER_THREADS: u64 = 32;
+
+/// The address space that the process may map, in bytes.
+pub(crate) fn address_space_bytes() -> u64 {
+    soft(libc::RLIMIT_AS).min(soft(libc::RLIMIT_DATA))
+}
+
+fn soft(resource: libc::__rlimit_resource_t) -> u64 {
+    let mut limit = libc::rlimit { rlim_cur: u64::MAX, rlim_max: u64::MAX };
+    // SAFETY: `limit` is a valid rlimit that lives through the call. If it fails, nothing is limited.
+    unsafe { libc::getrlimit(resource, &raw mut limit) };
+    limit.rlim_cur
+}
+
+/// Keeps glibc from reserving 64 MiB of addresses for each thread, where addresses are scarce. Its allocator serves
+/// only libc itself. Call it before threads are started.
+pub(crate) fn spare_address_space() {
+    if address_space_bytes() < u64::MAX {
+        // SAFETY: no pointers.
+        unsafe { libc::mallopt(libc::M_ARENA_MAX, 1) };
+    }
+}
+
+/// Warns of a small address space, too few threads, or a limit on the size of files.
+pub fn warning(shards: u64) -> Option<String> {
+    let (mib, threads) = (address_space_bytes() >> 20, raise_to_hard(libc::RLIMIT_NPROC).unwrap_or(u64::MAX));
+    let needed = shards + OTHER_THREADS;
+    if threads < needed {
+        return Some(format!(
+            "RLIMIT_NPROC is {threads}, and a node may need {needed} threads; raise it. Shell: `ulimit -u`. systemd: LimitNPROC="
+        ));
+    }
+    let file_mib = soft(libc::RLIMIT_FSIZE) >> 20;
+    if file_mib < FILE_MIB_MIN {
+        return Some(format!(
+            "RLIMIT_FSIZE is {file_mib} MiB, and a node is ended when a file reaches it; remove `ulimit -f`. systemd: LimitFSIZE="
+        ));
+    }
+    (mib < ADDRESS_SPACE_MIB_MIN).then(|| {
+        format!(
+            "RLIMIT_AS or RLIMIT_DATA is {mib} MiB, and a node reserves more addresses than it uses, so it may be aborted; \
+             remove `ulimit -v` and `-d`, and limit memory by a control group. systemd: MemoryMax="
+        )
+    })
+}
