@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Compares this broker with Debian's mosquitto, side by side on this machine (bench/compare.toml). Arguments go to
-# `bifro-bench compare`, for example: scripts/compare.sh --only pair-q0-w100 --json result.json
+# Compares this broker with Debian's mosquitto, with FlashMQ if that is in PATH, and with a loop that only copies, side
+# by side on this machine (bench/compare.toml). Arguments go to `bifro-bench compare`, for example:
+#   scripts/compare.sh --tls --only pair-q0-w100 --json result.json
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -23,5 +24,5 @@ install_mosquitto() {
 }
 
 [ -x /usr/sbin/mosquitto ] || install_mosquitto
-cargo build --release --locked --quiet -p bifro-uring -p bifro-bench
-target/release/bifro-bench compare "$@"
+cargo build --profile dist --locked --quiet -p bifro-uring -p bifro-bench -p bifro-limit
+"${CARGO_TARGET_DIR:-target}/dist/bifro-bench" compare "$@"

@@ -40,10 +40,14 @@ pub struct Config {
     /// Scenarios.
     #[serde(rename = "scenario")]
     pub scenarios: Vec<Scenario>,
+    /// The scenarios go through TLS.
+    #[serde(skip)]
+    pub tls: bool,
 }
 
-/// How to start a broker. In command and configuration `{port}`, `{dir}` (a fresh directory) and `{config}` (its
-/// configuration file) are replaced.
+/// How to start a broker. In command and configuration `{port}`, `{tls_port}`, `{dir}` (a fresh directory), `{config}`
+/// (its configuration file) and `{bin}` (the directory of this program) are replaced. The directory holds `cert.pem`
+/// and `key.pem`, a self-signed certificate for P-256.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Broker {
@@ -53,9 +57,31 @@ pub struct Broker {
     pub command: Vec<String>,
     /// Port it is to listen on.
     pub port: u16,
+    /// Port on which it is to take TLS.
+    pub tls_port: Option<u16>,
+    /// It is left out if its program is not installed.
+    #[serde(default)]
+    pub optional: bool,
     /// Content of its configuration file.
     #[serde(default)]
     pub config: String,
+}
+
+impl Broker {
+    /// Why it cannot take part.
+    fn obstacle(&self, tls: bool) -> Option<String> {
+        let program = self.command.first().map_or("", String::as_str);
+        // Joining an absolute path gives that path.
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        if self.optional && !std::env::split_paths(&path).any(|dir| dir.join(program).is_file()) {
+            return Some(format!("there is no `{program}` in PATH"));
+        }
+        (tls && self.tls_port.is_none()).then(|| "it has no tls_port".to_owned())
+    }
+
+    fn address(&self, tls: bool) -> SocketAddr {
+        ([127, 0, 0, 1], self.tls_port.filter(|_| tls).unwrap_or(self.port)).into()
+    }
 }
 
 /// What to run.
@@ -131,12 +157,15 @@ struct Running {
 }
 
 impl Running {
-    fn start(broker: &Broker, cpus: &[usize]) -> Result<Self, CompareError> {
+    fn start(broker: &Broker, cpus: &[usize], tls: bool) -> Result<Self, CompareError> {
         let dir = std::env::temp_dir().join(format!("bifro-compare-{}-{}", std::process::id(), broker.name));
         fs::create_dir_all(&dir).map_err(failed(format!("{}", dir.display())))?;
+        write_certificate(&dir).map_err(failed("the broker's certificate"))?;
         let config = dir.join("broker.conf");
+        let bin = std::env::current_exe().map_err(failed("this binary"))?.with_file_name("");
         let fill = |text: &str| {
-            let text = text.replace("{port}", &broker.port.to_string());
+            let text = text.replace("{port}", &broker.port.to_string()).replace("{bin}", &bin.to_string_lossy());
+            let text = text.replace("{tls_port}", &broker.address(true).port().to_string());
             text.replace("{dir}", &dir.to_string_lossy()).replace("{config}", &config.to_string_lossy())
         };
         fs::write(&config, fill(&broker.config)).map_err(failed(format!("{}", config.display())))?;
@@ -150,16 +179,16 @@ impl Running {
         unsafe { command.pre_exec(move || pin(&cpus)) };
         let child = command.spawn().map_err(failed(program))?;
         let mut running = Self { child, dir };
-        running.wait_until_listening(broker)?;
+        running.wait_until_listening(broker, broker.address(tls))?;
         Ok(running)
     }
 
-    fn wait_until_listening(&mut self, broker: &Broker) -> Result<(), CompareError> {
-        let (address, deadline) = (SocketAddr::from(([127, 0, 0, 1], broker.port)), Instant::now() + BROKER_WAIT);
+    fn wait_until_listening(&mut self, broker: &Broker, address: SocketAddr) -> Result<(), CompareError> {
+        let deadline = Instant::now() + BROKER_WAIT;
         while TcpStream::connect_timeout(&address, Duration::from_millis(100)).is_err() {
             let is_gone = self.child.try_wait().ok().flatten().is_some();
             if is_gone || Instant::now() > deadline {
-                return Err(CompareError::NotListening(broker.name.clone(), broker.port));
+                return Err(CompareError::NotListening(broker.name.clone(), address.port()));
             }
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -174,6 +203,12 @@ impl Drop for Running {
     }
 }
 
+fn write_certificate(dir: &Path) -> io::Result<()> {
+    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).map_err(io::Error::other)?;
+    fs::write(dir.join("cert.pem"), made.cert.pem())?;
+    fs::write(dir.join("key.pem"), made.signing_key.serialize_pem())
+}
+
 fn pin(cpus: &[usize]) -> io::Result<()> {
     // SAFETY: a cpu_set_t of zeros is an empty set; it outlives the call, and CPU_SET checks its bounds.
     let result = unsafe {
@@ -186,7 +221,7 @@ fn pin(cpus: &[usize]) -> io::Result<()> {
 
 /// Runs `scenario` against a fresh `broker`.
 fn run_once(config: &Config, broker: &Broker, scenario: &Scenario) -> Result<Report, CompareError> {
-    let mut running = Running::start(broker, &config.broker_cpus)?;
+    let mut running = Running::start(broker, &config.broker_cpus, config.tls)?;
     let report = drive(config, broker, scenario, &running);
     match running.child.try_wait() {
         Ok(Some(status)) => {
@@ -201,7 +236,7 @@ fn run_once(config: &Config, broker: &Broker, scenario: &Scenario) -> Result<Rep
 
 /// System calls of `broker` per message received in `scenario`: a run of its own, since tracing slows the broker down.
 fn count_system_calls(config: &Config, broker: &Broker, scenario: &Scenario) -> Result<f64, CompareError> {
-    let running = Running::start(broker, &config.broker_cpus)?;
+    let running = Running::start(broker, &config.broker_cpus, config.tls)?;
     let summary = running.dir.join("strace");
     let mut strace = Command::new("strace");
     strace.args(["-c", "-f", "-p", &running.child.id().to_string(), "-o"]).arg(&summary);
@@ -240,7 +275,10 @@ fn drive(config: &Config, broker: &Broker, scenario: &Scenario, running: &Runnin
     let exe = std::env::current_exe().map_err(failed("this binary"))?;
     let mut command = Command::new(exe);
     command.args(scenario.run.split_whitespace());
-    command.args(["--target", &format!("127.0.0.1:{}", broker.port)]);
+    command.args(["--target", &broker.address(config.tls).to_string()]);
+    if config.tls {
+        command.args(["--tls", "--insecure"]);
+    }
     command.args(["--target-pid", &running.child.id().to_string()]);
     command.args(["--cores", &cpus.len().to_string(), "--cpus", &cpus.join(",")]);
     command.args(["--duration", &scenario.duration_s.unwrap_or(config.duration_s).to_string()]);
@@ -291,9 +329,18 @@ struct Outcome<'a> {
 /// # Errors
 /// If the configuration is wrong, a broker does not start, or a run has no result.
 pub fn compare(options: &CompareOptions, on_progress: &dyn Fn(&str)) -> Result<String, CompareError> {
-    let config = read(&options.config, options)?;
+    let mut config = read(&options.config, options)?;
     let mut results = Results::new();
     let mut table = String::new();
+    config.brokers.retain(|broker| {
+        let Some(obstacle) = broker.obstacle(options.tls) else { return true };
+        let _ = writeln!(table, "{} is LEFT OUT: {obstacle}", broker.name);
+        false
+    });
+    table.lines().for_each(on_progress);
+    if config.scenarios.is_empty() || config.brokers.is_empty() {
+        return Err(CompareError::Nothing);
+    }
     for scenario in &config.scenarios {
         for round in 1..=config.rounds {
             for broker in &config.brokers {
@@ -330,7 +377,8 @@ fn read(path: &Path, options: &CompareOptions) -> Result<Config, CompareError> {
         config.duration_s = duration_s;
         config.scenarios.iter_mut().for_each(|scenario| scenario.duration_s = None);
     }
-    if config.scenarios.is_empty() || config.brokers.is_empty() { Err(CompareError::Nothing) } else { Ok(config) }
+    config.tls = options.tls;
+    Ok(config)
 }
 
 /// Appends the medians of a scenario, and the first broker's ratios to the others with their spread over the rounds.
@@ -393,7 +441,7 @@ mod tests {
         let config: Config = toml::from_str(include_str!("../compare.toml")).expect("valid");
         assert_eq!(
             config.brokers.iter().map(|broker| broker.name.as_str()).collect::<Vec<_>>(),
-            ["bifro-uring", "mosquitto"]
+            ["bifro-uring", "flashmq", "mosquitto", "limit"]
         );
         for scenario in &config.scenarios {
             let words = ["bifro-bench"].into_iter().chain(scenario.run.split_whitespace());

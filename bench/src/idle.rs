@@ -84,11 +84,13 @@ async fn supervise(idle: &Rc<Idle>) {
 }
 
 impl Idle {
-    /// Waits until this core's connections up to `number` are made or have failed.
+    /// Waits until this core's connections up to `number` are made or have failed, or the run stops.
     async fn until_ready(&self, number: u32, cores: u32) {
         let counters = &self.progress.cores[self.index];
         let wanted = u64::from(number / cores + 1);
-        while counters.ready.load(Relaxed) + counters.disconnects.load(Relaxed) < wanted {
+        while counters.ready.load(Relaxed) + counters.disconnects.load(Relaxed) < wanted
+            && self.progress.phase() != Phase::Stop
+        {
             monoio::time::sleep(Duration::from_millis(1)).await;
         }
     }

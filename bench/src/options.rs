@@ -129,6 +129,9 @@ pub struct LoadOptions {
     /// Name expected in the broker's certificate; defaults to its address.
     #[arg(long)]
     pub server_name: Option<String>,
+    /// Make a full TLS handshake for every connection, instead of resuming sessions.
+    #[arg(long)]
+    pub no_resumption: bool,
     /// Connect through WebSocket.
     #[arg(long)]
     pub ws: bool,
@@ -309,6 +312,9 @@ pub struct CompareOptions {
     /// Seconds to measure.
     #[arg(long)]
     pub duration: Option<f64>,
+    /// Runs the scenarios through TLS, with the brokers that have a `tls_port`.
+    #[arg(long)]
+    pub tls: bool,
     /// Also counts the brokers' system calls, in a run of its own under strace.
     #[arg(long)]
     pub syscalls: bool,

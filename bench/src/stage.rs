@@ -1,6 +1,7 @@
 //! TLS and WebSocket of one connection, without I/O: bytes of the network in, bytes of MQTT out, and the reverse.
 
 use crate::websocket::WebSocket;
+use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
@@ -39,6 +40,13 @@ impl TlsSettings {
         };
         let name = name.map(|name| ServerName::try_from(name).map_err(io::Error::other)).transpose()?;
         Ok(Self { config: Arc::new(builder.with_no_client_auth()), name })
+    }
+
+    /// These settings, but every connection makes a full handshake.
+    #[must_use]
+    pub fn without_resumption(mut self) -> Self {
+        Arc::make_mut(&mut self.config).resumption = Resumption::disabled();
+        self
     }
 
     /// A session with the broker at `address`.

@@ -28,8 +28,9 @@ impl Transport {
     pub fn new(options: &LoadOptions) -> io::Result<Self> {
         let tls =
             options.tls.then(|| TlsSettings::new(options.ca.as_deref(), options.insecure, options.server_name.clone()));
+        let tls = tls.transpose()?.map(|tls| if options.no_resumption { tls.without_resumption() } else { tls });
         let websocket_path = options.ws.then(|| options.ws_path.clone());
-        Ok(Self { tls: tls.transpose()?, websocket_path })
+        Ok(Self { tls, websocket_path })
     }
 
     /// Goes through the handshakes on a connected socket.

@@ -137,6 +137,12 @@ async fn supervise(core: &Rc<Core>, plan: &Plan, options: &LoadOptions) {
             })
             .collect();
         for task in tasks {
+            while !task.is_finished() {
+                if core.progress.phase() == Phase::Stop {
+                    return;
+                }
+                monoio::time::sleep(Duration::from_millis(1)).await;
+            }
             if let Err(error) = task.await {
                 core.progress.fail(error.to_string());
                 core.progress.cores[core.index].disconnects.fetch_add(1, Relaxed);

@@ -9,17 +9,21 @@ use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::codec::{AckKind, encode, encode_ack};
 use bifro_mqtt::packet::{Packet, PacketId, Publish, PublishProperties};
+use bifro_tests::process::fresh_dir;
+use bifro_tests::tls::{Authority, client_config, dial};
 use bifro_tests::{Broker, Client, ConnectOptions};
+use rustls::ClientConfig;
+use rustls::client::Resumption;
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A larger regression fails the check.
 const TOLERANCE: f64 = 0.10;
-/// Messages in flight at a time; the broker gets them in one write.
+/// Messages in flight at a time, unless a path names another number; the broker gets them in one write.
 const WINDOW: u16 = 100;
 const PAYLOAD_BYTES: usize = 256;
 const FANOUT: usize = 100;
@@ -43,15 +47,38 @@ struct Way {
     /// Messages delivered, stored or (for connections) accepted per window.
     per_window: usize,
     /// Sets up the clients and returns a closure that runs one window.
-    prepare: fn(SocketAddr) -> Box<dyn FnMut()>,
+    prepare: fn(&Target) -> Window,
+}
+
+type Window = Box<dyn FnMut()>;
+
+/// The broker, and the CA of its TLS listener.
+struct Target {
+    broker: Broker,
+    authority: Authority,
+}
+
+impl Target {
+    fn plain(&self, client_id: &str) -> Client {
+        Client::connect(self.broker.tcp(), Version::V311, client_id)
+    }
+
+    fn secure(&self, client_id: &str) -> Client {
+        connect_by_tls(self.broker.address("tls"), &client_config(&self.authority, None), client_id)
+    }
 }
 
 const WAYS: &[Way] = &[
-    Way { name: "pair_qos0", windows: 100, per_window: WINDOW as usize, prepare: |at| pair(at, QoS::AtMostOnce) },
-    Way { name: "pair_qos1", windows: 100, per_window: WINDOW as usize, prepare: |at| pair(at, QoS::AtLeastOnce) },
+    Way { name: "pair_qos0", windows: 100, per_window: WINDOW as usize, prepare: pair::<0, WINDOW> },
+    Way { name: "pair_qos1", windows: 100, per_window: WINDOW as usize, prepare: pair::<1, WINDOW> },
     Way { name: "fanout_qos0", windows: 10, per_window: WINDOW as usize * FANOUT, prepare: fanout },
     Way { name: "stored_qos1", windows: 50, per_window: WINDOW as usize, prepare: stored },
     Way { name: "connection", windows: 5, per_window: WINDOW as usize, prepare: connections },
+    Way { name: "pair_qos0_w10", windows: 300, per_window: 10, prepare: pair::<0, 10> },
+    Way { name: "pair_qos1_w10", windows: 300, per_window: 10, prepare: pair::<1, 10> },
+    Way { name: "pair_qos1_w1", windows: 300, per_window: 1, prepare: pair::<1, 1> },
+    Way { name: "tls_qos0", windows: 100, per_window: WINDOW as usize, prepare: secure_pair },
+    Way { name: "tls_handshake", windows: 50, per_window: 1, prepare: handshake },
 ];
 
 fn main() -> ExitCode {
@@ -76,7 +103,7 @@ fn main() -> ExitCode {
         let change = *now as f64 / before as f64 - 1.0;
         let verdict = if change > TOLERANCE { "WORSE" } else { "ok" };
         worse |= change > TOLERANCE;
-        eprintln!("{name:12} {before:>8} -> {now:>8} instructions each ({:+.1} %) {verdict}", change * 100.0);
+        eprintln!("{name:13} {before:>8} -> {now:>8} instructions each ({:+.1} %) {verdict}", change * 100.0);
     }
     if worse {
         eprintln!("if that is the price of something worth it, record it: scripts/instructions.sh --update");
@@ -88,7 +115,8 @@ fn main() -> ExitCode {
 fn write(record: &Path, counted: &[(&'static str, u64)]) {
     let mut text = String::from(
         "# Instructions in user space per message delivered (pair, fan-out), per message stored for an absent session, and per\n\
-         # connection that comes and goes: one shard, release build, 256 B, windows of 100. scripts/instructions.sh checks and updates.\n",
+         # connection that comes and goes: one shard, epoll, release build, 256 B, windows of 100 or as named. A handshake is\n\
+         # a full one of TLS 1.3 with P-256. scripts/instructions.sh checks and updates.\n",
     );
     for (name, instructions) in counted {
         text += &format!("{name} = {instructions}\n");
@@ -98,15 +126,16 @@ fn write(record: &Path, counted: &[(&'static str, u64)]) {
 
 /// Measures all paths in one broker under callgrind.
 fn count(keep: Option<&Path>) -> Vec<(&'static str, u64)> {
-    let broker = start();
+    let target = start();
+    let broker = &target.broker;
     let mut dumps = 0;
     let mut counted = Vec::new();
     for Way { name, windows, per_window, prepare } in WAYS {
-        let mut window = prepare(broker.tcp());
+        let mut window = prepare(&target);
         (0..WARM_UP).for_each(|_| window());
-        control(&broker, "--zero");
+        control(broker, "--zero");
         (0..*windows).for_each(|_| window());
-        control(&broker, "--dump");
+        control(broker, "--dump");
         dumps += 1;
         let dump = broker.dir.join(format!("out.{dumps}"));
         counted.push((*name, total(&dump) / (windows * per_window) as u64));
@@ -117,36 +146,23 @@ fn count(keep: Option<&Path>) -> Vec<(&'static str, u64)> {
     counted
 }
 
-/// Starts the broker under callgrind. valgrind lets no thread run while another one is inside `io_uring_enter`, asleep
-/// or not, so the shard has to be kept awake for the others to get ready. For the same reason nothing is kept on disk:
-/// the log's thread would wait for the shard, and the shard for it.
-fn start() -> Broker {
-    let port = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a free port").port();
-    let config = format!(
-        "[[listener]]\nprotocol = \"tcp\"\nbind = \"127.0.0.1:{port}\"\nauth = [\"anonymous\"]\n[store]\n\
+/// Starts the broker under callgrind. It uses epoll, because valgrind lets no thread run while another one is inside
+/// `io_uring_enter`. Nothing is kept on disk, so that the count does not depend on its speed.
+fn start() -> Target {
+    let config = "[node]\nio = \"epoll\"\n[[listener]]\nprotocol = \"tcp\"\nbind = \"127.0.0.1:0\"\nauth = [\"anonymous\"]\n[store]\n\
          durability = \"volatile\"\n[tenant_defaults]\ninbox_messages_max = 100000\nsend_maximum = 1000\nreceive_maximum = 1000\n[log.events]\n\
-         client_connected = \"off\"\nby_client = \"off\"\nchannel_error = \"off\"\n"
+         client_connected = \"off\"\nby_client = \"off\"\nchannel_error = \"off\"\n";
+    let (authority, dir) = (Authority::new("instructions"), fresh_dir("instructions"));
+    let identity = authority.issue("broker", &["localhost"], false);
+    let pem = dir.join("broker.pem");
+    std::fs::write(&pem, identity.certificate + &identity.key).expect("a file");
+    let tls = format!(
+        "[[listener]]\nprotocol = \"tls\"\nbind = \"127.0.0.1:0\"\nauth = [\"anonymous\"]\ntls = {{ certificate = '{0}', key = '{0}' }}\n",
+        pem.display()
     );
-    let ready = AtomicBool::new(false);
-    std::thread::scope(|scope| {
-        scope.spawn(|| {
-            while !ready.load(Ordering::Relaxed) {
-                drop(TcpStream::connect(("127.0.0.1", port)));
-                std::thread::sleep(Duration::from_millis(2));
-            }
-        });
-        let _done = SetOnDrop(&ready);
-        Broker::start_under(TOOL, 1, &config)
-    })
-}
-
-/// Stops waking the shard even if the start panics.
-struct SetOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for SetOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
+    let broker = Broker::start_under(TOOL, 1, &format!("{config}{tls}"));
+    std::fs::remove_dir_all(dir).expect("the broker has read it");
+    Target { broker, authority }
 }
 
 fn control(broker: &Broker, order: &str) {
@@ -162,10 +178,10 @@ fn total(dump: &PathBuf) -> u64 {
     total.and_then(|total| total.trim().parse().ok()).unwrap_or_else(|| panic!("no total in {}", dump.display()))
 }
 
-/// A window of messages in one buffer, with packet ids 1 to [`WINDOW`] above QoS 0.
-fn publishes(topic: &str, qos: QoS) -> Vec<u8> {
+/// A window of messages in one buffer, with packet ids from 1 above QoS 0.
+fn publishes(topic: &str, qos: QoS, window: u16) -> Vec<u8> {
     let mut bytes = Vec::new();
-    for id in 1..=WINDOW {
+    for id in 1..=window {
         let publish = Publish {
             dup: false,
             qos,
@@ -181,9 +197,9 @@ fn publishes(topic: &str, qos: QoS) -> Vec<u8> {
 }
 
 /// Receives a window of messages, then acknowledges them in one write.
-fn take_in(subscriber: &mut Client) {
+fn take_in(subscriber: &mut Client, window: u16) {
     let mut acks = Vec::new();
-    for _ in 0..WINDOW {
+    for _ in 0..window {
         let received = subscriber.recv();
         let Packet::Publish(publish) = received.packet() else { panic!("unexpected: {received:?}") };
         if let Some(packet_id) = publish.packet_id {
@@ -193,54 +209,66 @@ fn take_in(subscriber: &mut Client) {
     subscriber.send_bytes(&acks);
 }
 
-fn acknowledged(publisher: &mut Client, qos: QoS) {
-    for _ in 0..if qos == QoS::AtMostOnce { 0 } else { WINDOW } {
+fn acknowledged(publisher: &mut Client, qos: QoS, window: u16) {
+    for _ in 0..if qos == QoS::AtMostOnce { 0 } else { window } {
         publisher.recv();
     }
 }
 
-fn pair(broker: SocketAddr, qos: QoS) -> Box<dyn FnMut()> {
-    let topic = format!("pair/{}", qos as u8);
-    let mut subscriber = Client::connect(broker, Version::V311, &format!("{topic}/subscriber"));
-    subscriber.subscribe(&topic, qos);
-    let mut publisher = Client::connect(broker, Version::V311, &format!("{topic}/publisher"));
-    let bytes = publishes(&topic, qos);
+fn pair<const QOS: u8, const IN_FLIGHT: u16>(target: &Target) -> Window {
+    let qos = QoS::from_bits(QOS).expect("a quality of service");
+    exchange(|id| target.plain(id), &format!("pair/{QOS}"), qos, IN_FLIGHT)
+}
+
+fn secure_pair(target: &Target) -> Window {
+    exchange(|id| target.secure(id), "secure", QoS::AtMostOnce, WINDOW)
+}
+
+fn exchange(connect: impl Fn(&str) -> Client, topic: &str, qos: QoS, window: u16) -> Window {
+    let mut subscriber = connect(&format!("{topic}/subscriber"));
+    subscriber.subscribe(topic, qos);
+    let mut publisher = connect(&format!("{topic}/publisher"));
+    let bytes = publishes(topic, qos, window);
+    // With a small window the turns of the loop weigh most. Their number is fixed only if the broker sleeps in between.
+    let pause = Duration::from_millis(if window < WINDOW { 3 } else { 0 });
     Box::new(move || {
         publisher.send_bytes(&bytes);
-        take_in(&mut subscriber);
-        acknowledged(&mut publisher, qos);
+        std::thread::sleep(pause);
+        take_in(&mut subscriber, window);
+        acknowledged(&mut publisher, qos, window);
+        std::thread::sleep(pause);
     })
 }
 
-fn fanout(broker: SocketAddr) -> Box<dyn FnMut()> {
-    let mut subscribers: Vec<Client> =
-        (0..FANOUT).map(|number| Client::connect(broker, Version::V311, &format!("fanout/{number}"))).collect();
+fn fanout(target: &Target) -> Window {
+    let mut subscribers: Vec<Client> = (0..FANOUT).map(|number| target.plain(&format!("fanout/{number}"))).collect();
     for subscriber in &mut subscribers {
         subscriber.subscribe("fanout", QoS::AtMostOnce);
     }
-    let mut publisher = Client::connect(broker, Version::V311, "fanout/publisher");
-    let bytes = publishes("fanout", QoS::AtMostOnce);
+    let mut publisher = target.plain("fanout/publisher");
+    let bytes = publishes("fanout", QoS::AtMostOnce, WINDOW);
     Box::new(move || {
         publisher.send_bytes(&bytes);
-        subscribers.iter_mut().for_each(take_in);
+        subscribers.iter_mut().for_each(|subscriber| take_in(subscriber, WINDOW));
     })
 }
 
-fn stored(broker: SocketAddr) -> Box<dyn FnMut()> {
+fn stored(target: &Target) -> Window {
     let options = ConnectOptions { clean: false, ..ConnectOptions::new(Version::V311, "stored/subscriber") };
-    let (mut subscriber, _) = Client::connect_with(broker, &options);
+    let (mut subscriber, _) = Client::connect_with(target.broker.tcp(), &options);
     subscriber.subscribe("stored", QoS::AtLeastOnce);
     subscriber.disconnect();
-    let mut publisher = Client::connect(broker, Version::V311, "stored/publisher");
-    let bytes = publishes("stored", QoS::AtLeastOnce);
+    let mut publisher = target.plain("stored/publisher");
+    let bytes = publishes("stored", QoS::AtLeastOnce, WINDOW);
     Box::new(move || {
         publisher.send_bytes(&bytes);
-        acknowledged(&mut publisher, QoS::AtLeastOnce);
+        acknowledged(&mut publisher, QoS::AtLeastOnce, WINDOW);
     })
 }
 
 /// Connects a whole window at once, so that the number of turns per connection does not depend on timing.
-fn connections(broker: SocketAddr) -> Box<dyn FnMut()> {
+fn connections(target: &Target) -> Window {
+    let broker = target.broker.tcp();
     Box::new(move || {
         let connecting = (0..WINDOW).map(|number| {
             let mut client = Client::open(broker, Version::V311);
@@ -254,4 +282,16 @@ fn connections(broker: SocketAddr) -> Box<dyn FnMut()> {
         }
         clients.into_iter().for_each(Client::disconnect);
     })
+}
+
+fn handshake(target: &Target) -> Window {
+    let (broker, mut config) = (target.broker.address("tls"), client_config(&target.authority, None));
+    Arc::make_mut(&mut config).resumption = Resumption::disabled();
+    Box::new(move || connect_by_tls(broker, &config, "handshake").disconnect())
+}
+
+fn connect_by_tls(broker: SocketAddr, config: &Arc<ClientConfig>, client_id: &str) -> Client {
+    let mut client = Client::over(Box::new(dial(broker, config).expect("a handshake")), Version::V311);
+    client.login(&ConnectOptions::new(Version::V311, client_id)).expect("it is admitted");
+    client
 }

@@ -175,7 +175,31 @@ fn a_broker_that_is_not_there_is_a_failure_that_says_so() {
     assert!(run.text.contains("refused"), "{}", run.text);
 }
 
-/// The generator's own peer; ended when dropped.
+#[test]
+fn a_run_can_be_interrupted_while_a_broker_leaves_its_connections_unanswered() {
+    for load in ["conn --connections 300", "pair --pairs 150"] {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let target = silent.local_addr().expect("it is bound").to_string();
+        let mut command = Command::new(binaries().join("bifro-bench"));
+        let mut child = command
+            .args(load.split(' '))
+            .args(["--target", &target])
+            .stdout(Stdio::null())
+            .spawn()
+            .expect("the generator runs");
+        let _first = silent.accept().expect("it connects");
+        // SAFETY: no pointers; the child has not been waited for.
+        unsafe { libc::kill(child.id().cast_signed(), libc::SIGINT) };
+        let has_ended = (0..1_000).any(|_| {
+            std::thread::sleep(std::time::Duration::from_millis(10));
+            child.try_wait().expect("it is a child").is_some()
+        });
+        let _ = (child.kill(), child.wait());
+        assert!(has_ended, "{load}");
+    }
+}
+
+/// The generator's own peer, or the limit; ended when dropped.
 struct Sink {
     child: Child,
     address: SocketAddr,
@@ -183,8 +207,10 @@ struct Sink {
 
 impl Sink {
     fn start(binary: &Path, faults: &[&str]) -> Self {
-        let mut command = Command::new(binary);
-        command.args(["sink", "--bind", "127.0.0.1:0"]).args(faults);
+        Self::run(Command::new(binary).args(["sink", "--bind", "127.0.0.1:0"]).args(faults))
+    }
+
+    fn run(command: &mut Command) -> Self {
         let mut child = command.stdout(Stdio::piped()).spawn().expect("the sink starts");
         let mut line = String::new();
         BufReader::new(child.stdout.take().expect("stdout is piped"))
@@ -215,4 +241,47 @@ fn a_broker_that_loses_duplicates_or_reorders_is_found() {
     let sink = Sink::start(&binary, &[]);
     let run = bench(sink.address, "pair --pairs 2 --rate 1000 --qos 1");
     assert_eq!(run.code, Some(0), "without a fault:\n{}", run.text);
+}
+
+#[test]
+fn the_limit_passes_the_checks_of_the_loads_that_are_compared() {
+    let limit = Sink::run(Command::new(binaries().join("bifro-limit")).arg("127.0.0.1:0"));
+    let loads = [
+        "pair --pairs 4 --qos 0",
+        "pair --pairs 4 --qos 1 --payload 9000",
+        "fanout --subscribers 20",
+        "conn --churn --connections 4",
+    ];
+    for load in loads {
+        let run = bench(limit.address, load);
+        assert!(run.code == Some(0) && run.json["received_per_s"].as_f64() > Some(0.0), "{load}:\n{}", run.text);
+    }
+}
+
+#[test]
+fn a_comparison_by_tls_names_the_brokers_that_it_leaves_out() {
+    let dir = fresh_dir("compare");
+    let sockets = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").expect("a free port"));
+    let ports = sockets.map(|socket| socket.local_addr().expect("it is bound").port());
+    // SAFETY: it has no arguments.
+    let cpus = format!("[{}]", unsafe { libc::sched_getcpu() });
+    let config = include_str!("../../bench/compare.toml")
+        .replace("18831", &ports[0].to_string())
+        .replace("18841", &ports[1].to_string())
+        .replace("[0]", &cpus)
+        .replace("[1]", &cpus);
+    std::fs::write(dir.join("compare.toml"), config).expect("a file");
+    let output = Command::new(binaries().join("bifro-bench"))
+        .args("compare --config compare.toml --tls --only churn --rounds 1 --duration 0.5".split(' '))
+        .args(["--brokers", "bifro-uring,flashmq,limit", "--json", "result.json"])
+        .current_dir(&dir)
+        .env("PATH", &dir)
+        .output()
+        .expect("the generator runs");
+    let table = String::from_utf8_lossy(&output.stdout);
+    let left_out = "flashmq is LEFT OUT: there is no `flashmq` in PATH\nlimit is LEFT OUT: it has no tls_port\n";
+    assert!(table.starts_with(left_out), "{output:?}");
+    let json: Value = serde_json::from_slice(&std::fs::read(dir.join("result.json")).expect("a result")).expect("JSON");
+    assert!(json["results"]["churn"]["bifro-uring"][0]["received_per_s"].as_f64() > Some(0.0), "{json}");
+    let _ = std::fs::remove_dir_all(dir);
 }
