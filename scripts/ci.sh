@@ -52,7 +52,8 @@ step() {
         return
     fi
     printf '\n=== %s: %s\n' "$name" "$*"
-    if ! "$@"; then
+    # No pipeline, because a step may export variables.
+    if ! "$@" > >(tee "$results/$name.log") 2>&1; then
         outcome=FAILED
         echo "$name" >>"$results/failed"
     fi
@@ -73,7 +74,7 @@ as_root() {
 # Packages for the commands that are missing, in one go.
 install_packages() {
     local missing=()
-    { command -v cc && command -v make; } >/dev/null || missing+=(build-essential)
+    command -v cc >/dev/null || missing+=(build-essential)
     command -v mosquitto_pub >/dev/null || missing+=(mosquitto-clients)
     command -v mosquitto_passwd >/dev/null || missing+=(mosquitto)
     command -v openssl >/dev/null || missing+=(openssl)
@@ -281,10 +282,11 @@ run_all() {
     run_steps format licences lint build
     (
         renice -n 19 -p $BASHPID >/dev/null
-        run_steps release simulate clippy doc
+        run_steps release simulate clippy doc fuzz
     ) >"$results/background" 2>&1 &
     local background=$!
-    run_steps test epoll fuzz packaging openapi clients dashboard torture soak
+    # epoll needs the lock of the build directory, which clippy and doc hold at first.
+    run_steps test clients dashboard epoll packaging openapi torture soak
     wait $background
     cat "$results/background"
     run_steps instructions
@@ -297,6 +299,14 @@ case "$*" in
     *) run_steps "$@" ;;
 esac
 
+# The output is long, and some viewers show only its end.
+if [ -e "$results/failed" ]; then
+    sleep 1 # Nothing waits for the tee of the last step.
+    while read -r name; do
+        printf '\n=== the end of %s, which failed\n' "$name"
+        tail -n 40 "$results/$name.log"
+    done <"$results/failed"
+fi
 printf '\n=== summary, %d s\n' "$SECONDS"
 cat "$results/summary"
 if [ -e "$results/failed" ]; then

@@ -81,27 +81,29 @@ impl Curve {
     /// Describes a value that grew by half, and by more than noise, from the second third of the run to the last.
     /// `None` if no value did, or if there are too few lines.
     pub fn growth(&self) -> Option<String> {
-        /// A column: its name, its value and its noise threshold.
-        type Column = (&'static str, fn(&Line) -> f64, f64);
+        /// A column: its name, its value, its noise threshold, and the percentile that stands for a third of the run.
+        type Column = (&'static str, fn(&Line) -> f64, f64, usize);
+        // Resources pile up until a flush or compaction frees them, for up to a minute. Only a leak lifts their floor.
         let columns: [Column; 5] = [
-            ("memory in MiB", |line| line.memory_bytes as f64 / MIB, 128.0),
-            ("disk in MiB", |line| line.disk_bytes as f64 / MIB, 512.0),
-            ("open files", |line| line.files as f64, 64.0),
-            ("time to start in seconds", |line| line.start.as_secs_f64(), 2.0),
+            ("memory in MiB", |line| line.memory_bytes as f64 / MIB, 128.0, 0),
+            // Subscribers stay away for up to 30 s, which queues about a gigabyte.
+            ("disk in MiB", |line| line.disk_bytes as f64 / MIB, 1024.0, 0),
+            ("open files", |line| line.files as f64, 64.0, 0),
+            ("time to start in seconds", |line| line.start.as_secs_f64(), 2.0, 50),
             // The soak test itself stops nodes for up to 5.5 s.
-            ("longest pause in seconds", |line| line.pause.as_secs_f64(), 6.0),
+            ("longest pause in seconds", |line| line.pause.as_secs_f64(), 6.0, 50),
         ];
         if self.0.len() < LINES_MIN {
             return None;
         }
         let third = self.0.len() / 3;
-        columns.iter().find_map(|(name, value, slack)| {
-            let median = |lines: &[Line]| {
+        columns.iter().find_map(|(name, value, slack, percentile)| {
+            let level = |lines: &[Line]| {
                 let mut values: Vec<f64> = lines.iter().map(value).collect();
                 values.sort_unstable_by(f64::total_cmp);
-                values[values.len() / 2]
+                values[values.len() * percentile / 100]
             };
-            let (second, last) = (median(&self.0[third..2 * third]), median(&self.0[2 * third..]));
+            let (second, last) = (level(&self.0[third..2 * third]), level(&self.0[2 * third..]));
             let grows = last > 1.5 * second && last > second + slack;
             grows.then(|| format!("{name} grows: {second:.1} in the second third of the run, {last:.1} in the last"))
         })
@@ -136,6 +138,20 @@ mod tests {
         for (name, column) in COLUMNS {
             let levels = (0..30).map(|restart| if restart == 25 { 100 } else { restart.min(10) });
             assert_eq!(Curve(levels.map(column).collect()).growth(), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_disk_that_fills_and_is_compacted_passes_in_every_phase() {
+        // Two minutes of one node.
+        let mut mib = [
+            302, 443, 933, 571, 497, 588, 839, 732, 985, 1192, 1485, 1982, 1982, 1845, 1957, 685, 1114, 1287, 645, 997,
+            1233,
+        ];
+        for _ in 0..mib.len() {
+            mib.rotate_left(1);
+            let lines = mib.map(|mib: u64| Line { disk_bytes: mib << 20, ..Line::default() });
+            assert_eq!(Curve(lines.into()).growth(), None, "{mib:?}");
         }
     }
 }
