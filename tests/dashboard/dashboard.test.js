@@ -331,7 +331,8 @@ await step("a list of a million rows is read in bounded parts", async () => {
   await tab.button("Next clients").click();
   await tab.sees("row-20000", tab.rows("").first());
   assert.ok((await tab.rows("").count()) < 60);
-  await tab.go("bans");
+  // The list is still reading, with cursors that the node would refuse. Only a new document surely ends that.
+  await page.goto("about:blank");
   await page.unrouteAll({ behavior: "ignoreErrors" });
 });
 
