@@ -244,7 +244,7 @@ impl Default for LimitsConfig {
     fn default() -> Self {
         Self {
             ring_buffers: 1_024,
-            ring_buffer_bytes: 4_096,
+            ring_buffer_bytes: 16_384,
             mesh_capacity: 8_192,
             write_high_water_bytes: 1 << 20,
             slow_subscriber_s: 30,

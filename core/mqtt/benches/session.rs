@@ -70,7 +70,7 @@ impl Fixture {
             username: None,
             password: None,
         };
-        fixture.step(|session, cx, out| drop(session.handle_packet(cx, Packet::Connect(connect), out)));
+        fixture.step(|session, cx, out| drop(session.handle_packet(cx, &Packet::Connect(connect), out)));
         fixture.step(|session, cx, out| session.handle_auth(cx, AuthOutcome::Granted(Box::<Grant>::default()), out));
         fixture.step(|session, cx, out| session.handle_identified(cx, TenantIdx(0), PublisherKey(1), out));
         fixture.step(|session, cx, out| session.handle_registered(cx, out));
@@ -119,14 +119,14 @@ fn session(criterion: &mut Criterion) {
     group.bench_function("publish in, QoS 0", |b| {
         b.iter(|| {
             let routed =
-                fixture.step(|session, cx, out| session.handle_packet(cx, publish(QoS::AtMostOnce), out).is_some());
+                fixture.step(|session, cx, out| session.handle_packet(cx, &publish(QoS::AtMostOnce), out).is_some());
             assert!(black_box(routed));
         });
     });
     group.bench_function("publish in, QoS 1, acknowledged", |b| {
         b.iter(|| {
             let token = fixture.step(|session, cx, out| {
-                session.handle_packet(cx, publish(QoS::AtLeastOnce), out).and_then(|request| request.token)
+                session.handle_packet(cx, &publish(QoS::AtLeastOnce), out).and_then(|request| request.token)
             });
             let done = Published::Done { matched: true };
             let token = token.expect("QoS 1 is answered");
@@ -141,13 +141,13 @@ fn session(criterion: &mut Criterion) {
         let mut next = 1_u16;
         group.bench_function(name, |b| {
             b.iter(|| {
-                let mut fanout = Fanout::new(message.view(), Some(message.clone()), NOW);
+                let mut fanout = Fanout::of(&message, NOW);
                 black_box(fixture.step(|session, cx, out| session.deliver(cx, &mut fanout, &delivery, out)));
                 if qos == QoS::AtLeastOnce {
                     let packet_id = PacketId::new(next).expect("counts from 1");
                     next = next.checked_add(1).unwrap_or(1);
                     let ack = Ack { packet_id, reason: Reason::SUCCESS, properties: Properties::default() };
-                    fixture.step(|session, cx, out| drop(session.handle_packet(cx, Packet::PubAck(ack), out)));
+                    fixture.step(|session, cx, out| drop(session.handle_packet(cx, &Packet::PubAck(ack), out)));
                 }
             });
         });

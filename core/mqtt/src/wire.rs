@@ -27,8 +27,27 @@ struct Shared {
     bytes: usize,
 }
 
-/// A shared payload: offset into [`Wire::bytes`] before which it goes, and the message it belongs to.
-pub type Cut = (usize, Arc<Message>);
+/// Shared bytes, and the offset into [`Wire::bytes`] before which they go.
+pub type Cut = (usize, SharedBytes);
+
+/// Bytes that several wires refer to.
+#[derive(Clone, Debug)]
+pub enum SharedBytes {
+    /// The payload of this message.
+    Payload(Arc<Message>),
+    /// Whole packets.
+    Packets(Arc<[u8]>),
+}
+
+impl SharedBytes {
+    /// The bytes.
+    pub fn as_slice(&self) -> &[u8] {
+        match self {
+            Self::Payload(message) => message.payload(),
+            Self::Packets(packets) => packets,
+        }
+    }
+}
 
 impl From<Vec<u8>> for Wire {
     fn from(bytes: Vec<u8>) -> Self {
@@ -57,11 +76,11 @@ impl Wire {
         self.shared.as_ref().map_or(&[], |shared| &shared.cuts)
     }
 
-    /// Appends the payload of `message` by reference.
-    pub fn push_shared(&mut self, message: Arc<Message>) {
+    /// Appends `bytes` by reference.
+    pub fn push_shared(&mut self, bytes: SharedBytes) {
         let shared = self.shared.get_or_insert_default();
-        shared.bytes += message.payload().len();
-        shared.cuts.push((self.bytes.len(), message));
+        shared.bytes += bytes.as_slice().len();
+        shared.cuts.push((self.bytes.len(), bytes));
     }
 
     /// Empties the wire, but keeps the allocation of `bytes`.
@@ -77,7 +96,7 @@ impl Wire {
         let starts = core::iter::once(0).chain(cuts.iter().map(|cut| cut.0));
         cuts.iter()
             .zip(starts)
-            .flat_map(|((at, message), start)| [&self.bytes[start..*at], message.payload()])
+            .flat_map(|((at, shared), start)| [&self.bytes[start..*at], shared.as_slice()])
             .chain(core::iter::once(&self.bytes[tail..]))
             .filter(|piece| !piece.is_empty())
     }

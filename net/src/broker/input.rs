@@ -87,6 +87,18 @@ impl<S: Services> Broker<S> {
     /// Handles MQTT bytes that have passed all stages.
     pub(super) fn feed(&mut self, slot: Slot, bytes: &[u8]) {
         let Some(conn) = self.clients.conns.get_mut(slot) else { return };
+        // Only the end of a split packet is copied. The packets behind it are decoded in place.
+        if let Some((end, rest)) = conn.partial.missing_bytes().and_then(|missing| bytes.split_at_checked(missing))
+            && !rest.is_empty()
+        {
+            self.feed_whole(slot, end);
+            return self.feed_whole(slot, rest);
+        }
+        self.feed_whole(slot, bytes);
+    }
+
+    fn feed_whole(&mut self, slot: Slot, bytes: &[u8]) {
+        let Some(conn) = self.clients.conns.get_mut(slot) else { return };
         let Some(bytes) = conn.partial.skip_refused(bytes) else { return conn.session.handle_part(self.now) };
         if conn.partial.is_empty() {
             let consumed = self.decode_all(slot, bytes);
@@ -135,10 +147,11 @@ impl<S: Services> Broker<S> {
                 self.clients.pause(slot, if reads_on { PauseReasons::RULING } else { PauseReasons::SESSION });
                 return at;
             }
+            // A packet is large, so it is passed on by reference.
             match decode(&bytes[at..], &conn.session.decode_options()) {
-                Ok(Some((packet, length))) => {
+                Ok(Some((ref packet, length))) => {
                     let (tenant, key) = (conn.session.tenant(), conn.session.publisher_key());
-                    if self.admin.topic_service.is_some() && self.ask_about_packet(slot, &packet) {
+                    if self.admin.topic_service.is_some() && self.ask_about_packet(slot, packet) {
                         return at;
                     }
                     at += length;
@@ -189,16 +202,17 @@ impl<S: Services> Broker<S> {
         Some(passed)
     }
 
-    fn handle_packet(&mut self, slot: Slot, tenant: TenantIdx, key: PublisherKey, packet: Packet<'_>) {
+    fn handle_packet(&mut self, slot: Slot, tenant: TenantIdx, key: PublisherKey, packet: &Packet<'_>) {
         let is_publish = matches!(packet, Packet::Publish(_));
         let request = self.clients.handle_packet(slot, packet);
+        self.clients.queue_effects(slot);
         if is_publish {
             self.metrics.publishes_received.add(1);
             if self.clients.budget.is_starved() {
                 self.clients.pause_for_budget(slot);
             }
         }
-        if let Some(request) = request {
+        if let Some(request) = &request {
             let client = if request.retain { self.clients.identity(slot).map(|identity| identity.0) } else { None };
             let (view, waiter) = (&request.view(key), request.token.map(|token| (slot, token)));
             if self.clients.observers.messages.is_some() {

@@ -194,7 +194,7 @@ impl<S: Services> Broker<S> {
             return self.receive_forward(node, shard, &frames::Forward { message, ..*last }, Standing::Full);
         };
         let mut received = 1;
-        self.clients.deliver_run(tenant, &message, None, places, |clients| {
+        self.clients.deliver_run(tenant, &message, places, |clients| {
             let payload = if clients.work < work_max { frames::next_more(rest)? } else { return None };
             clients.work += 1;
             received += 1;

@@ -17,6 +17,7 @@ use bifro_core::event::{Event, EventKind, Setting, Stranger};
 use bifro_core::ids::{ShardId, Slot};
 use bifro_core::ports::Services;
 use bifro_core::time::{Instant, earlier};
+use bifro_mqtt::wire::Wire;
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
@@ -38,6 +39,8 @@ const BULK_WORK: usize = TURN_WORK / 4;
 const PEER_MESSAGES: usize = 128;
 /// Bytes received that count as much as one delivery.
 const BYTES_PER_WORK: usize = 8;
+/// Received bytes that are handled between two looks at the budget. Each small message may go to thousands.
+const SLICE_BYTES: u32 = 4 << 10;
 /// The cost of a new connection, in deliveries.
 const ACCEPT_WORK: usize = 64;
 /// Maximum number of closed connections handled in a turn, at about 20 µs each. When thousands close at once, the open
@@ -45,6 +48,8 @@ const ACCEPT_WORK: usize = 64;
 const ENDS_PER_TURN: usize = 256;
 /// Maximum number of close events that a turn collects to reach the events behind them.
 const ENDS_SKIPPED_MAX: usize = 4_096;
+/// The size of a PUBACK without properties.
+const ACK_BYTES: usize = 4;
 /// How long a listener that cannot accept waits.
 const ACCEPT_BACK_OFF: Duration = Duration::from_millis(200);
 /// A shard runs a turn at least this often, so that the admin thread sees that it is alive.
@@ -95,7 +100,11 @@ pub struct Shard<S: Services> {
     /// Closed connections not yet handled, and whether each closed with an error.
     ended: VecDeque<(Slot, bool)>,
     /// Received buffers of connections that have used up their share of a turn.
-    bulk: VecDeque<(Slot, BufferId, u32)>,
+    bulk: VecDeque<Input>,
+    /// The buffer in which the last turn used up its budget. It comes before `events`.
+    unfinished: Option<Input>,
+    /// Lone acknowledgements. They are sent last in a turn, so that the message reaches its subscriber sooner.
+    acks: Vec<(Slot, Wire)>,
     /// The bulk queue is waiting for another shard or node to catch up.
     bulk_waits: bool,
     peer_scratch: Vec<(ShardId, ShardMessage<S::Message>)>,
@@ -111,6 +120,14 @@ pub struct Shard<S: Services> {
     is_recovered: bool,
     /// All shards have recovered.
     is_open: bool,
+}
+
+/// A received buffer, and how much of it has been handled.
+struct Input {
+    slot: Slot,
+    buffer: BufferId,
+    len: u32,
+    handled: u32,
 }
 
 /// The outcome of a turn.
@@ -150,6 +167,8 @@ impl<S: Services> Shard<S> {
             events: VecDeque::new(),
             ended: VecDeque::new(),
             bulk: VecDeque::new(),
+            unfinished: None,
+            acks: Vec::new(),
             bulk_waits: false,
             peer_scratch: Vec::new(),
             from_peers: VecDeque::new(),
@@ -194,7 +213,7 @@ impl<S: Services> Shard<S> {
         }
         self.end_reset_newcomers();
         self.events.extend(self.ring_events.drain(..));
-        let worked = !self.events.is_empty() || !self.ended.is_empty();
+        let worked = !self.events.is_empty() || !self.ended.is_empty() || self.unfinished.is_some();
         let worked = self.broker.poll_services() || worked;
         self.handle_ring_events();
         let handled = self.handle_bulk() | self.handle_peers() | self.handle_commands() | self.handle_uplinks();
@@ -250,17 +269,26 @@ impl<S: Services> Shard<S> {
         self.send_to_peers();
         while let Some(op) = self.broker.next_ring_op() {
             match op {
+                RingOp::Send(slot, wire) if wire.len() == ACK_BYTES => self.acks.push((slot, wire)),
                 RingOp::Send(slot, wire) => self.ring.send(slot, wire),
                 RingOp::Pause(slot) => self.ring.pause_recv(slot),
                 RingOp::Resume(slot) => self.ring.resume_recv(slot),
-                RingOp::Close(slot) => self.ring.close(slot),
-                RingOp::Abort(slot) => self.ring.abort(slot),
+                RingOp::Close(slot) => self.send_acks().close(slot),
+                RingOp::Abort(slot) => self.send_acks().abort(slot),
                 RingOp::StopListening => {
                     self.listeners.clear();
                     self.ring.stop_listening();
                 }
             }
         }
+        self.send_acks();
+    }
+
+    fn send_acks(&mut self) -> &mut Ring {
+        for (slot, wire) in self.acks.drain(..) {
+            self.ring.send(slot, wire);
+        }
+        &mut self.ring
     }
 
     fn handle_ring_events(&mut self) {
@@ -274,13 +302,19 @@ impl<S: Services> Shard<S> {
                 ends += 1;
                 if is_broken { self.broker.handle_broken(slot) } else { self.broker.handle_peer_ended(slot) }
             }
+            if let Some(input) = self.unfinished.take() {
+                self.unfinished = self.serve(input, most);
+                continue;
+            }
             let Some(event) = self.events.pop_front() else { return };
             match event {
                 RingEvent::Accepted { listener, fd, peer } => self.accept(listener, fd, peer),
                 RingEvent::AcceptFailed { listener, error } => {
                     self.wait_to_accept(listener, format!("connections cannot be accepted ({error})"));
                 }
-                RingEvent::Received { slot, buffer, len } => self.received(slot, buffer, len),
+                RingEvent::Received { slot, buffer, len } => {
+                    self.received(Input { slot, buffer, len, handled: 0 }, most)
+                }
                 RingEvent::Closed { slot, error } => self.ended.push_back((slot, error.is_some())),
                 RingEvent::Readable { token: _ } => {
                     if let Some(uplinks) = &mut self.uplinks {
@@ -292,29 +326,41 @@ impl<S: Services> Shard<S> {
         }
     }
 
-    fn received(&mut self, slot: Slot, buffer: BufferId, len: u32) {
-        let (turn, share) = (self.turn, self.broker.settings.turn_bytes_per_conn);
+    fn received(&mut self, input: Input, work_max: usize) {
+        let (slot, turn, share) = (input.slot, self.turn, self.broker.settings.turn_bytes_per_conn);
         let Some(conn) = self.broker.clients.conns.get_mut(slot) else {
-            self.ring.recycle(buffer);
+            self.ring.recycle(input.buffer);
             return;
         };
         if conn.turn != turn {
             (conn.turn, conn.turn_bytes) = (turn, 0);
         }
-        conn.turn_bytes = conn.turn_bytes.saturating_add(len);
+        conn.turn_bytes = conn.turn_bytes.saturating_add(input.len);
         if conn.bulk > 0 || conn.turn_bytes as usize > share {
             conn.bulk += 1;
-            self.bulk.push_back((slot, buffer, len));
+            self.bulk.push_back(input);
             self.broker.clients.pause(slot, PauseReasons::TURN);
             return;
         }
-        self.serve(slot, buffer, len);
+        self.unfinished = self.serve(input, work_max);
     }
 
-    fn serve(&mut self, slot: Slot, buffer: BufferId, len: u32) {
-        self.broker.clients.work += len as usize / BYTES_PER_WORK + 1;
-        self.broker.receive(slot, self.ring.buffer(&buffer, len));
-        self.ring.recycle(buffer);
+    /// Passes a buffer to the broker. Returns it if the turn has done `work_max` work before its end.
+    fn serve(&mut self, mut input: Input, work_max: usize) -> Option<Input> {
+        loop {
+            let end = input.len.min(input.handled + SLICE_BYTES);
+            let slice = &self.ring.buffer(&input.buffer, end)[input.handled as usize..];
+            self.broker.clients.work += slice.len() / BYTES_PER_WORK + 1;
+            self.broker.receive(input.slot, slice);
+            input.handled = end;
+            if end == input.len {
+                self.ring.recycle(input.buffer);
+                return None;
+            }
+            if self.broker.clients.work >= work_max {
+                return Some(input);
+            }
+        }
     }
 
     /// Serves the bulk queue in order of arrival. The queue waits while another shard is behind, so that bulk traffic
@@ -327,9 +373,13 @@ impl<S: Services> Shard<S> {
         let most = TURN_WORK.min(self.broker.clients.work + BULK_WORK);
         let mut worked = false;
         while self.broker.clients.work < most {
-            let Some((slot, buffer, len)) = self.bulk.pop_front() else { break };
+            let Some(input) = self.bulk.pop_front() else { break };
+            let slot = input.slot;
             worked = true;
-            self.serve(slot, buffer, len);
+            if let Some(rest) = self.serve(input, most) {
+                self.bulk.push_front(rest);
+                break;
+            }
             let Some(conn) = self.broker.clients.conns.get_mut(slot) else { continue };
             conn.bulk -= 1;
             if conn.bulk == 0 {

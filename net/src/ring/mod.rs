@@ -112,7 +112,7 @@ impl Default for RingConfig {
             entries: 4096,
             cq_entries: 16_384,
             buffers: 1024,
-            buffer_bytes: 4096,
+            buffer_bytes: 16 << 10,
             turn_bytes: 64 << 10,
             spin: Duration::ZERO,
         }

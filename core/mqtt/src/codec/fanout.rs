@@ -12,7 +12,8 @@ use super::publish::first_byte;
 use super::writer::{VARINT_MAX, put_str, put_varint, varint_len};
 use crate::packet::PacketId;
 use crate::property::{PropertyId, PropertyWriter};
-use crate::wire::{SHARED_PAYLOAD_BYTES_MIN, Wire};
+use crate::wire::{SHARED_PAYLOAD_BYTES_MIN, SharedBytes, Wire};
+use alloc::borrow::Cow;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::client::Version;
@@ -136,28 +137,36 @@ struct Lengths {
 pub struct Fanout<'m> {
     /// The message. Replace it only through [`Fanout::follow`].
     pub view: MessageView<'m>,
-    owned: Option<Arc<Message>>,
+    owned: Option<Cow<'m, Arc<Message>>>,
     now: Instant,
     kinds: [Kind; KINDS],
     scratch: Scratch<'m>,
 }
 
 impl<'m> Fanout<'m> {
-    /// A fan-out of `view`. `owned` is the same message if the broker owns it already; `now` fixes the remaining
-    /// expiry.
-    pub const fn new(view: MessageView<'m>, owned: Option<Arc<Message>>, now: Instant) -> Self {
+    /// A fan-out of `view`. `now` fixes the remaining expiry.
+    #[inline]
+    pub const fn new(view: MessageView<'m>, now: Instant) -> Self {
         let scratch = Scratch::Own(FanoutScratch { bytes: Vec::new() });
-        Self { view, owned, now, kinds: [Kind::Unseen; KINDS], scratch }
+        Self { view, owned: None, now, kinds: [Kind::Unseen; KINDS], scratch }
     }
 
-    /// Like [`Self::new`], but reuses `scratch`.
+    /// A fan-out of a message that the broker owns already.
+    #[inline]
+    pub fn of(message: &'m Arc<Message>, now: Instant) -> Self {
+        Self { owned: Some(Cow::Borrowed(message)), ..Self::new(message.view(), now) }
+    }
+
+    /// Like [`Self::new`], but reuses `scratch`. `owned` is the same message if the broker owns it already.
+    #[inline]
     pub fn with_scratch(
         view: MessageView<'m>,
-        owned: Option<Arc<Message>>,
+        owned: Option<&'m Arc<Message>>,
         now: Instant,
         scratch: &'m mut FanoutScratch,
     ) -> Self {
         scratch.bytes.clear();
+        let owned = owned.map(Cow::Borrowed);
         Self { view, owned, now, kinds: [Kind::Unseen; KINDS], scratch: Scratch::Lent(scratch) }
     }
 
@@ -171,7 +180,7 @@ impl<'m> Fanout<'m> {
 
     /// The owned message, allocated on the first call.
     pub fn message(&mut self) -> &Arc<Message> {
-        self.owned.get_or_insert_with(|| self.view.to_message())
+        self.owned.get_or_insert_with(|| Cow::Owned(self.view.to_message()))
     }
 
     /// The message has expired.
@@ -238,7 +247,7 @@ impl<'m> Fanout<'m> {
             wire.bytes[packet_at + id_at..][..2].copy_from_slice(&id.get().to_be_bytes());
         }
         if self.is_shared() {
-            wire.push_shared(Arc::clone(self.message()));
+            wire.push_shared(SharedBytes::Payload(Arc::clone(self.message())));
         }
         true
     }
@@ -262,7 +271,7 @@ impl<'m> Fanout<'m> {
         if self.is_shared() {
             wire.bytes.reserve(lengths.packet - self.view.payload.len());
             self.put_head(spec, lengths, &mut wire.bytes);
-            wire.push_shared(Arc::clone(self.message()));
+            wire.push_shared(SharedBytes::Payload(Arc::clone(self.message())));
         } else {
             wire.bytes.reserve(lengths.packet);
             self.put_head(spec, lengths, &mut wire.bytes);

@@ -6,6 +6,7 @@
 //! PUBLISH for many subscribers.
 
 mod ack;
+mod burst;
 mod connect;
 mod error;
 mod fanout;
@@ -18,6 +19,7 @@ mod tests;
 pub(crate) mod writer;
 
 pub use ack::{AckKind, encode_ack, encode_ping_resp};
+pub use burst::Burst;
 pub use error::DecodeError;
 pub use fanout::{Fanout, FanoutScratch, PublishSpec};
 pub use header::{PacketType, packet_len};

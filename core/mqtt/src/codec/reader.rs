@@ -97,7 +97,8 @@ impl<'a> Reader<'a> {
     #[inline]
     pub(crate) fn string(&mut self) -> Result<&'a str, DecodeError> {
         let bytes = self.binary()?;
-        if bytes.contains(&0) {
+        // Without a branch for each byte, this is faster than a search in strings as short as topics.
+        if bytes.iter().fold(false, |has_nul, &byte| has_nul | (byte == 0)) {
             return Err(DecodeError::StringHasNul);
         }
         core::str::from_utf8(bytes).map_err(|_| DecodeError::StringNotUtf8)

@@ -9,7 +9,7 @@ use super::exchange::{Delivered, Delivery};
 use super::in_flight::{Awaits, InFlight, Kept, Outbound, ResendRule};
 use super::queue::Queued;
 use super::{Cx, Effect, Outbox, Session};
-use crate::codec::{Fanout, PublishSpec};
+use crate::codec::{Burst, Fanout, PublishSpec};
 use crate::packet::PacketId;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -20,6 +20,7 @@ use bifro_core::message::QoS;
 use bifro_core::overflow::QueueLimit;
 use bifro_core::ports::InboxMessage;
 use bifro_core::settings::TenantSettings;
+use bifro_core::time::Instant;
 use core::time::Duration;
 
 impl Session {
@@ -48,6 +49,28 @@ impl Session {
         self.transmit(cx, message, delivery, None, out)
     }
 
+    /// Delivers all messages of `burst` at once, for a subscription without identifier and checks. Returns false,
+    /// and does nothing, if [`Session::deliver`] might treat one of them differently.
+    #[inline]
+    pub fn deliver_burst(
+        &mut self,
+        settings: &TenantSettings,
+        now: Instant,
+        burst: &mut Burst,
+        out: &mut Outbox<'_>,
+    ) -> bool {
+        let is_clear = self.is_connected() && !out.congested && !self.wants_writable();
+        let fits = self.client_packet_bytes_max == 0 || burst.bytes() <= self.client_packet_bytes_max as usize;
+        if !is_clear || !fits || self.flags.checks_all || settings.debug_mode || self.aliases_out().is_some() {
+            return false;
+        }
+        burst.append(self.version, now, out.wire);
+        let count = u32::try_from(burst.messages().len()).expect("a burst is small");
+        out.tally.publishes_sent = out.tally.publishes_sent.wrapping_add(count);
+        self.publishes_sent += u64::from(count);
+        true
+    }
+
     /// Messages from the session's inbox.
     pub fn handle_inbox(&mut self, cx: &Cx<'_>, messages: Vec<InboxMessage>, out: &mut Outbox<'_>) {
         let last = messages.iter().rev().find_map(|message| message.seq);
@@ -55,7 +78,7 @@ impl Session {
             inbox.next = InboxSeq(last.0 + 1);
         }
         for InboxMessage { seq, message, qos, retain, subscription_ids, check_delivery } in &messages {
-            let mut fanout = Fanout::new(message.view(), Some(message.clone()), cx.now);
+            let mut fanout = Fanout::of(message, cx.now);
             let (subscription_ids, check) = (subscription_ids.as_slice(), *check_delivery);
             let (qos, retain, seq) = (*qos, *retain, *seq);
             self.deliver(cx, &mut fanout, &Delivery { qos, retain, subscription_ids, check, seq, shared: None }, out);
@@ -253,7 +276,7 @@ impl Session {
             let Some(outbound) = self.outbound.as_deref_mut() else { break };
             let has_room = outbound.has_room(self.send_window);
             let Some(queued) = outbound.queue.pop(has_room) else { break };
-            let mut fanout = Fanout::new(queued.message.view(), Some(queued.message.clone()), cx.now);
+            let mut fanout = Fanout::of(&queued.message, cx.now);
             self.transmit(cx, &mut fanout, &queued.delivery(), queued.resumes, out);
         }
         self.end_overflow(false, out);

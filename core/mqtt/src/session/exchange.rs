@@ -1,6 +1,6 @@
 //! The messages that pass through a session: publishes to route, and deliveries to send.
 
-use alloc::borrow::Cow;
+use alloc::boxed::Box;
 use alloc::rc::Rc;
 use bifro_core::event::DropReason;
 use bifro_core::ids::{InboxSeq, PublisherKey};
@@ -11,12 +11,16 @@ use core::num::NonZeroU32;
 
 /// A PUBLISH that passed all checks and should be routed. It is the only output that borrows from the packet, so the
 /// payload is copied only if it must be kept.
+///
+/// It has no `Cow` or other enum with data: those move through memory, which stalls the processor for every message.
 #[derive(Debug)]
 pub struct PublishRequest<'p> {
-    /// Topic name, resolved if the client sent an alias.
-    pub topic: TopicName<'p>,
-    /// See [`MessageView::properties`].
-    pub properties: Cow<'p, [u8]>,
+    pub(super) topic: &'p str,
+    /// Replaces `topic` if the client sent only an alias.
+    pub(super) aliased_topic: Option<Rc<str>>,
+    pub(super) properties: &'p [u8],
+    /// Replaces `properties` if those to forward were not adjacent.
+    pub(super) joined_properties: Option<Box<[u8]>>,
     /// Payload.
     pub payload: &'p [u8],
     /// QoS.
@@ -31,34 +35,16 @@ pub struct PublishRequest<'p> {
 
 impl PublishRequest<'_> {
     /// The message to route.
+    #[inline]
     pub fn view(&self, publisher: PublisherKey) -> MessageView<'_> {
         MessageView {
-            topic: self.topic.as_str(),
-            properties: &self.properties,
+            topic: self.aliased_topic.as_deref().unwrap_or(self.topic),
+            properties: self.joined_properties.as_deref().unwrap_or(self.properties),
             payload: self.payload,
             qos: self.qos,
             retain: self.retain,
             expiry_at: self.expiry_at,
             publisher,
-        }
-    }
-}
-
-/// A topic name from the packet, or from the alias table.
-#[derive(Clone, Debug)]
-pub enum TopicName<'p> {
-    /// Borrowed from the packet.
-    Packet(&'p str),
-    /// Resolved from an alias.
-    Alias(Rc<str>),
-}
-
-impl TopicName<'_> {
-    /// The name.
-    pub fn as_str(&self) -> &str {
-        match self {
-            Self::Packet(name) => name,
-            Self::Alias(name) => name,
         }
     }
 }

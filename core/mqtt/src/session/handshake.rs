@@ -13,7 +13,7 @@ use bifro_core::ids::{InboxSeq, PublisherKey, TenantIdx};
 use bifro_core::plugin::{AuthOutcome, Grant, Refusal};
 use bifro_core::ports::{AttachTerms, Attached, PortError};
 use bifro_core::settings::{Resource, TenantSettings};
-use bifro_core::tenant::{DEFAULT_TENANT, TenantName};
+use bifro_core::tenant::DEFAULT_TENANT;
 
 impl Session {
     /// Answer to [`Effect::Authenticate`].
@@ -25,7 +25,7 @@ impl Session {
             return;
         }
         match outcome {
-            AuthOutcome::Granted(grant) => self.identify(grant, out),
+            AuthOutcome::Granted(grant) => self.identify(cx, grant, out),
             AuthOutcome::Continue { data, state } => {
                 let Some(enhanced) = &connecting.request.enhanced else {
                     // [MQTT5-4.12.0-6]: a client without a method gets no AUTH. The provider is at fault: fail closed.
@@ -51,11 +51,14 @@ impl Session {
         self.send(&Packet::Auth(Auth { reason, properties: Properties::new(&block) }), out);
     }
 
-    fn identify(&mut self, mut grant: Box<Grant>, out: &mut Outbox<'_>) {
+    fn identify(&mut self, cx: &Cx<'_>, mut grant: Box<Grant>, out: &mut Outbox<'_>) {
         let Stage::Connecting(connecting) = &mut self.stage else { return };
         let request = &connecting.request;
+        // Until now the session has belonged to the default tenant. Sharing its name saves an allocation.
+        let default =
+            || if *cx.tenant.name == *DEFAULT_TENANT { cx.tenant.name.clone() } else { DEFAULT_TENANT.into() };
         let client = Arc::new(ClientInfo {
-            tenant: grant.tenant.clone().unwrap_or_else(|| TenantName::from(DEFAULT_TENANT)),
+            tenant: grant.tenant.clone().unwrap_or_else(default),
             user: core::mem::take(&mut grant.user),
             client_id: request.client_id.clone(),
             version: request.version,

@@ -224,7 +224,7 @@ impl Outbound {
                 if awaits == Awaits::Completion {
                     encode(&pubrel(packet_id, Reason::SUCCESS), version, &mut wire.bytes);
                 } else {
-                    let mut fanout = Fanout::new(kept.message.view(), Some(kept.message.clone()), now);
+                    let mut fanout = Fanout::of(&kept.message, now);
                     let spec = resend_spec(version, packet_id, awaits, kept.retain, &kept.subscription_ids);
                     publishes += u32::from(fanout.append(&spec, wire));
                 }

@@ -14,14 +14,16 @@
 //! dropped and the rest refused, since the single client may not be the one at fault.
 
 use super::ack_order::{Answer, Known, Ready, Release};
-use super::exchange::{PublishRequest, PublishToken, Published, TopicName};
+use super::exchange::{PublishRequest, PublishToken, Published};
 use super::{Cx, Effect, Outbox, Session, Violation};
 use crate::codec::{AckKind, OversizePublish, encode_ack};
 use crate::packet::{Ack, Packet, PacketId, Publish};
 use crate::property::{Properties, PropertyId, PropertyWriter};
 use crate::reason::Reason;
 use crate::topic::{TopicLimits, check_name};
+use alloc::borrow::Cow;
 use alloc::format;
+use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bifro_core::client::Version;
@@ -33,6 +35,14 @@ use core::time::Duration;
 
 /// A publish rate may be exceeded for as long as this, so that bursts of a second's worth pass.
 const RATE_BURST: Duration = Duration::from_secs(1);
+
+/// What becomes of a PUBLISH that does not end the session.
+enum Acceptance {
+    /// It is to be routed. QoS 0 has no token.
+    Route(Option<PublishToken>),
+    /// It is a duplicate or was denied.
+    Answered,
+}
 
 /// Why a well-formed PUBLISH is not routed.
 #[derive(Clone, Copy, Debug)]
@@ -67,16 +77,33 @@ impl Session {
         publish: &Publish<'p>,
         out: &mut Outbox<'_>,
     ) -> Option<PublishRequest<'p>> {
-        match self.accept_publish(cx, publish, out) {
-            Ok(request) => request,
+        let mut aliased_topic = None;
+        let token = match self.accept_publish(cx, publish, &mut aliased_topic, out) {
+            Ok(Acceptance::Route(token)) => token,
+            Ok(Acceptance::Answered) => return None,
             Err(violation) => {
                 if violation == Violation::PublishRate {
                     out.tally.publish_rate_exceeded += 1;
                 }
                 self.fail_once_answered(cx, violation, out);
-                None
+                return None;
             }
-        }
+        };
+        let (properties, joined_properties) = match publish.properties.forward() {
+            Cow::Borrowed(properties) => (properties, None),
+            Cow::Owned(joined) => (&[][..], Some(joined.into())),
+        };
+        Some(PublishRequest {
+            topic: publish.topic,
+            aliased_topic,
+            properties,
+            joined_properties,
+            payload: publish.payload,
+            qos: publish.qos,
+            retain: publish.retain && cx.tenant.settings.retain_enabled,
+            expiry_at: publish.properties.message_expiry.map(|s| cx.now + Duration::from_secs(s.into())),
+            token,
+        })
     }
 
     /// Whether exceeding the limits in CONNACK ends the session. 3.x announces no limits.
@@ -106,17 +133,21 @@ impl Session {
     /// # Errors
     /// A violation that ends the session.
     #[inline]
-    fn accept_publish<'p>(
+    fn accept_publish(
         &mut self,
         cx: &Cx<'_>,
-        publish: &Publish<'p>,
+        publish: &Publish<'_>,
+        aliased_topic: &mut Option<Rc<str>>,
         out: &mut Outbox<'_>,
-    ) -> Result<Option<PublishRequest<'p>>, Violation> {
+    ) -> Result<Acceptance, Violation> {
         let settings = &cx.tenant.settings;
         self.check_features(cx, publish)?;
         let topic = match self.resolve_topic(cx, publish) {
             Err(Violation::TopicInvalid) if !self.flags.disconnects_on_excess => None,
-            topic => Some(topic?),
+            resolved => {
+                *aliased_topic = resolved?;
+                Some(aliased_topic.as_deref().unwrap_or(publish.topic))
+            }
         };
         let token = match publish.packet_id {
             None => None,
@@ -124,13 +155,13 @@ impl Session {
                 Some(token) => Some(token),
                 None => {
                     self.flush_acknowledgements(cx, out);
-                    return Ok(None);
+                    return Ok(Acceptance::Answered);
                 }
             },
         };
         let Some(topic) = topic else {
             self.deny(cx, Denial::Topic, (publish.topic, publish.qos), token, out)?;
-            return Ok(None);
+            return Ok(Acceptance::Answered);
         };
         let is_too_large = publish.payload.len() > settings.payload_bytes_max as usize;
         let ends_here = is_too_large && self.flags.disconnects_on_excess;
@@ -142,25 +173,17 @@ impl Session {
         }
         let checked = match is_too_large {
             true => Err(Denial::Payload(publish.payload.len())),
-            false => self.check_denial(cx, publish, topic.as_str()),
+            false => self.check_denial(cx, publish, topic),
         };
         if let Err(denial) = checked {
-            self.deny(cx, denial, (topic.as_str(), publish.qos), token, out)?;
-            return Ok(None);
+            self.deny(cx, denial, (topic, publish.qos), token, out)?;
+            return Ok(Acceptance::Answered);
         }
         if publish.retain && !settings.retain_enabled {
             let event = self.event_of(EventKind::MsgRetainedError, "the message is delivered, but not retained");
-            out.event(event.on(topic.as_str()).because_of(&Setting::Tenant("retain_enabled")));
+            out.event(event.on(topic).because_of(&Setting::Tenant("retain_enabled")));
         }
-        Ok(Some(PublishRequest {
-            topic,
-            properties: publish.properties.forward(),
-            payload: publish.payload,
-            qos: publish.qos,
-            retain: publish.retain && settings.retain_enabled,
-            expiry_at: publish.properties.message_expiry.map(|s| cx.now + Duration::from_secs(s.into())),
-            token,
-        }))
+        Ok(Acceptance::Route(token))
     }
 
     /// # Errors
@@ -184,10 +207,12 @@ impl Session {
         Ok(())
     }
 
+    /// Checks the topic. Returns it only if the client sent an alias instead.
+    ///
     /// # Errors
     /// There is no valid topic.
     #[inline]
-    fn resolve_topic<'p>(&mut self, cx: &Cx<'_>, publish: &Publish<'p>) -> Result<TopicName<'p>, Violation> {
+    fn resolve_topic(&mut self, cx: &Cx<'_>, publish: &Publish<'_>) -> Result<Option<Rc<str>>, Violation> {
         let alias = publish.properties.topic_alias;
         if alias.is_some_and(|alias| alias == 0 || alias > self.alias_max) {
             return Err(Violation::AliasInvalid); // [MQTT5-3.3.2-8] [MQTT5-3.3.2-9]
@@ -195,7 +220,7 @@ impl Session {
         if publish.topic.is_empty() {
             let alias = alias.ok_or(Violation::TopicMissing)?; // [MQTT-4.7.3-1] [MQTT5-4.7.3-1]
             let topic = self.aliases.as_ref().and_then(|aliases| aliases.inbound.find(alias));
-            return topic.map(TopicName::Alias).ok_or(Violation::AliasUnknown);
+            return topic.map(Some).ok_or(Violation::AliasUnknown);
         }
         check_name(publish.topic, &TopicLimits::of(&cx.tenant.settings)).map_err(|error| {
             if error.is_limit() { Violation::TopicInvalid } else { Violation::TopicMalformed } // [MQTT-3.3.2-2]
@@ -203,7 +228,7 @@ impl Session {
         if let Some(alias) = alias {
             self.aliases.get_or_insert_default().inbound.set(alias, publish.topic); // [MQTT5-3.3.2-12]
         }
-        Ok(TopicName::Packet(publish.topic))
+        Ok(None)
     }
 
     /// Registers a QoS 1 or 2 PUBLISH. Returns `None` for a duplicate, which is not routed again; any reply to it is

@@ -59,7 +59,7 @@ mod tests;
 pub use admin::Status;
 pub use close::Expulsion;
 pub use effect::{Closed, Cx, Effect, Identity, Origin, Outbox, Tally, Token};
-pub use exchange::{Delivered, Delivery, PublishRequest, PublishToken, Published, TopicName};
+pub use exchange::{Delivered, Delivery, PublishRequest, PublishToken, Published};
 pub use rulings::Question;
 
 use crate::codec::{DecodeError, DecodeOptions, encode};
@@ -205,19 +205,19 @@ impl Session {
     pub fn handle_packet<'p>(
         &mut self,
         cx: &Cx<'_>,
-        packet: Packet<'p>,
+        packet: &Packet<'p>,
         out: &mut Outbox<'_>,
     ) -> Option<PublishRequest<'p>> {
         self.last_packet_at = cx.now;
         match self.stage {
             Stage::Connected(_) => return self.handle_connected_packet(cx, packet, out),
             Stage::Fresh(_) => match packet {
-                Packet::Connect(connect) => self.handle_connect(cx, &connect, out),
+                Packet::Connect(connect) => self.handle_connect(cx, connect, out),
                 _ => self.fail_silently(cx, Violation::FirstNotConnect, out), // [MQTT-3.1.0-1] [MQTT5-3.1.0-1]
             },
             Stage::Connecting(_) => match packet {
-                Packet::Auth(auth) => self.handle_auth_packet(cx, &auth, out),
-                Packet::Disconnect(disconnect) => self.handle_disconnect(cx, &disconnect, out),
+                Packet::Auth(auth) => self.handle_auth_packet(cx, auth, out),
+                Packet::Disconnect(disconnect) => self.handle_disconnect(cx, disconnect, out),
                 Packet::Connect(_) => self.fail(cx, Violation::SecondConnect, out), // [MQTT-3.1.0-2] [MQTT5-3.1.0-2]
                 _ => self.fail(cx, Violation::BeforeConnAck, out),                  // [MQTT5-3.1.2-30]
             },
@@ -230,20 +230,20 @@ impl Session {
     fn handle_connected_packet<'p>(
         &mut self,
         cx: &Cx<'_>,
-        packet: Packet<'p>,
+        packet: &Packet<'p>,
         out: &mut Outbox<'_>,
     ) -> Option<PublishRequest<'p>> {
         match packet {
-            Packet::Publish(publish) => return self.handle_publish(cx, &publish, out),
-            Packet::PubAck(ack) => self.handle_puback(cx, &ack, out),
-            Packet::PubRec(ack) => self.handle_pubrec(cx, &ack, out),
-            Packet::PubRel(ack) => self.handle_pubrel(cx, &ack, out),
-            Packet::PubComp(ack) => self.handle_pubcomp(cx, &ack, out),
-            Packet::Subscribe(subscribe) => self.handle_subscribe(cx, &subscribe, out),
-            Packet::Unsubscribe(unsubscribe) => self.handle_unsubscribe(cx, &unsubscribe, out),
+            Packet::Publish(publish) => return self.handle_publish(cx, publish, out),
+            Packet::PubAck(ack) => self.handle_puback(cx, ack, out),
+            Packet::PubRec(ack) => self.handle_pubrec(cx, ack, out),
+            Packet::PubRel(ack) => self.handle_pubrel(cx, ack, out),
+            Packet::PubComp(ack) => self.handle_pubcomp(cx, ack, out),
+            Packet::Subscribe(subscribe) => self.handle_subscribe(cx, subscribe, out),
+            Packet::Unsubscribe(unsubscribe) => self.handle_unsubscribe(cx, unsubscribe, out),
             Packet::PingReq => self.handle_pingreq(cx, out),
-            Packet::Disconnect(disconnect) => self.handle_disconnect(cx, &disconnect, out),
-            Packet::Auth(auth) => self.handle_auth_packet(cx, &auth, out),
+            Packet::Disconnect(disconnect) => self.handle_disconnect(cx, disconnect, out),
+            Packet::Auth(auth) => self.handle_auth_packet(cx, auth, out),
             Packet::Connect(_) => self.fail(cx, Violation::SecondConnect, out), // [MQTT-3.1.0-2] [MQTT5-3.1.0-2]
             Packet::ConnAck(_) | Packet::SubAck(_) | Packet::UnsubAck(_) | Packet::PingResp => {
                 self.fail(cx, Violation::ServerPacket, out);

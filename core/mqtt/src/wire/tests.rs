@@ -27,10 +27,10 @@ fn joined(wire: &Wire) -> Vec<u8> {
 fn pieces_come_in_the_order_in_which_they_were_put() {
     let mut wire = Wire::default();
     wire.bytes.extend_from_slice(b"ab");
-    wire.push_shared(message(b"ONE"));
-    wire.push_shared(message(b"TWO"));
+    wire.push_shared(SharedBytes::Payload(message(b"ONE")));
+    wire.push_shared(SharedBytes::Payload(message(b"TWO")));
     wire.bytes.extend_from_slice(b"cd");
-    wire.push_shared(message(b""));
+    wire.push_shared(SharedBytes::Payload(message(b"")));
     wire.bytes.extend_from_slice(b"ef");
     assert_eq!(joined(&wire), b"abONETWOcdef");
     assert_eq!(wire.shared_bytes(), 6);
@@ -40,7 +40,7 @@ fn pieces_come_in_the_order_in_which_they_were_put() {
 #[test]
 fn a_payload_may_be_first_and_last() {
     let mut wire = Wire::default();
-    wire.push_shared(message(b"ONE"));
+    wire.push_shared(SharedBytes::Payload(message(b"ONE")));
     assert_eq!(joined(&wire), b"ONE");
     assert!(!wire.is_empty());
 }
@@ -50,7 +50,7 @@ fn clearing_keeps_nothing_but_the_allocation() {
     let mut wire = Wire::default();
     assert!(wire.is_empty());
     wire.bytes.extend_from_slice(b"ab");
-    wire.push_shared(message(b"ONE"));
+    wire.push_shared(SharedBytes::Payload(message(b"ONE")));
     let capacity = wire.bytes.capacity();
     wire.clear();
     assert!(wire.is_empty() && wire.cuts().is_empty());

@@ -262,9 +262,9 @@ impl Model {
         let token = match decode(&bytes, &options) {
             Ok(Some((packet, _))) => {
                 let owed: Option<PublishToken> = self.step(|session, cx, out| {
-                    let request = session.handle_packet(cx, packet, out);
+                    let request = session.handle_packet(cx, &packet, out);
                     request.and_then(|request| {
-                        assert!(!request.topic.as_str().is_empty());
+                        assert!(!request.view(session.publisher_key()).topic.is_empty());
                         request.token
                     })
                 });
@@ -503,7 +503,7 @@ impl Model {
             shared: self.chance(3).then_some(("a", &group)),
         };
         let now = self.now;
-        let mut fanout = Fanout::new(message.view(), Some(message.clone()), now);
+        let mut fanout = Fanout::of(&message, now);
         self.step(|session, cx, out| session.deliver(cx, &mut fanout, &delivery, out));
     }
 

@@ -4,6 +4,7 @@ use crate::limiter::ConnPermit;
 use crate::stage::Pipeline;
 use bifro_core::ids::{ReqId, Slot};
 use bifro_core::time::{Instant, earlier};
+use bifro_mqtt::codec::packet_len;
 use bifro_mqtt::session::Session;
 use bifro_mqtt::wire::Wire;
 use smallvec::SmallVec;
@@ -125,6 +126,12 @@ impl Partial {
     /// Allocated bytes.
     pub(crate) fn capacity(&self) -> usize {
         self.0.as_ref().map_or(0, |received| received.bytes.capacity())
+    }
+
+    /// The bytes that the first packet lacks, if it is incomplete and its length is known.
+    pub(crate) fn missing_bytes(&self) -> Option<usize> {
+        let bytes = &self.0.as_ref()?.bytes;
+        packet_len(bytes, u32::MAX).ok()??.checked_sub(bytes.len()).filter(|&missing| missing > 0)
     }
 
     pub(crate) fn take(&mut self) -> Vec<u8> {
@@ -294,6 +301,7 @@ impl Conn {
     }
 
     /// Bytes that wait to reach the peer.
+    #[inline]
     pub(crate) fn outgoing_bytes(&self) -> usize {
         self.sending_bytes() + self.wire.len() + self.staged.as_ref().map_or(0, |staged| staged.net.len())
     }
@@ -368,10 +376,12 @@ impl ConnTable {
         self.live += 1;
     }
 
+    #[inline]
     pub(crate) fn get(&self, slot: Slot) -> Option<&Conn> {
         self.entries.get(slot.index as usize)?.as_deref().filter(|conn| conn.slot == slot)
     }
 
+    #[inline]
     pub(crate) fn get_mut(&mut self, slot: Slot) -> Option<&mut Conn> {
         self.entries.get_mut(slot.index as usize)?.as_deref_mut().filter(|conn| conn.slot == slot)
     }

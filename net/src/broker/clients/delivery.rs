@@ -1,6 +1,7 @@
 //! Delivers a message to the subscribers on this shard.
 
 use super::Clients;
+use super::fanout::Subscriber;
 use bifro_core::event::{DropReason, Event, EventKind};
 use bifro_core::ids::{Slot, TenantIdx};
 use bifro_core::message::{Message, MessageView, QoS};
@@ -23,8 +24,11 @@ impl Clients {
         owned: Option<&Arc<Message>>,
         places: &LivePlaces,
     ) -> Option<Slot> {
+        if self.join_burst(tenant, view, owned, places) {
+            return None;
+        }
         let before = self.work;
-        self.deliver_run(tenant, view, owned, places, |_| None);
+        self.deliver_singly(tenant, view, owned, places, |_| None);
         self.slow.pacemaker(self.work - before)
     }
 
@@ -33,18 +37,27 @@ impl Clients {
         &mut self,
         tenant: TenantIdx,
         view: &MessageView<'m>,
+        places: &LivePlaces,
+        mut next: impl FnMut(&mut Self) -> Option<&'m [u8]>,
+    ) {
+        let mut view = *view;
+        while self.join_burst(tenant, &view, None, places) {
+            let Some(payload) = next(self) else { return };
+            view.payload = payload;
+        }
+        self.deliver_singly(tenant, &view, None, places, next);
+    }
+
+    fn deliver_singly<'m>(
+        &mut self,
+        tenant: TenantIdx,
+        view: &MessageView<'m>,
         owned: Option<&Arc<Message>>,
         places: &LivePlaces,
         next: impl FnMut(&mut Self) -> Option<&'m [u8]>,
     ) {
         let mut scratch = std::mem::take(&mut self.scratch);
-        let now = self.now;
-        self.deliver_to_places(
-            tenant,
-            &mut Fanout::with_scratch(*view, owned.cloned(), now, &mut scratch),
-            places,
-            next,
-        );
+        self.deliver_to_places(tenant, &mut Fanout::with_scratch(*view, owned, self.now, &mut scratch), places, next);
         self.scratch = scratch;
     }
 
@@ -85,13 +98,7 @@ impl Clients {
         let subscribers = std::mem::take(&mut entry.subscribers);
         loop {
             if self.may_fan_out(tenant, &fanout.view, subscribers.len()) {
-                for subscriber in &subscribers {
-                    if subscriber.options.no_local && subscriber.key == fanout.view.publisher {
-                        continue;
-                    }
-                    let id = subscriber.options.subscription_id;
-                    self.deliver_one(tenant, fanout, subscriber.conn, subscriber.options, id.as_slice(), None);
-                }
+                self.deliver_to_each(tenant, fanout, &subscribers);
             }
             let Some(payload) = next(self) else { break };
             fanout.follow(payload);
@@ -102,7 +109,18 @@ impl Clients {
     }
 
     #[inline]
-    fn may_fan_out(&self, tenant: TenantIdx, view: &MessageView<'_>, subscribers: usize) -> bool {
+    pub(super) fn deliver_to_each(&mut self, tenant: TenantIdx, fanout: &mut Fanout<'_>, subscribers: &[Subscriber]) {
+        for subscriber in subscribers {
+            if subscriber.options.no_local && subscriber.key == fanout.view.publisher {
+                continue;
+            }
+            let id = subscriber.options.subscription_id;
+            self.deliver_one(tenant, fanout, subscriber.conn, subscriber.options, id.as_slice(), None);
+        }
+    }
+
+    #[inline]
+    pub(super) fn may_fan_out(&self, tenant: TenantIdx, view: &MessageView<'_>, subscribers: usize) -> bool {
         let bytes = ((view.topic.len() + view.payload.len()) * subscribers) as u64;
         let quota = &self.tenants.ctx(tenant).quota;
         let is_within = quota.spend(Resource::TotalTransientFanOutBytesPerSeconds, bytes, self.now);
@@ -141,11 +159,12 @@ impl Clients {
 
     /// Delivers to the group member at a place of the fan-out table. Returns its connection if it is slow.
     pub(crate) fn deliver_to_member(&mut self, tenant: TenantIdx, message: &Arc<Message>, place: Slot) -> Option<Slot> {
+        self.deliver_burst();
         let entry = self.fanout.entry(place)?;
         let (member, filter, group) = (*entry.subscribers.first()?, entry.filter.clone(), entry.group.clone());
         let shared = group.as_deref().map(|group| (&*filter, group));
         let mut scratch = std::mem::take(&mut self.scratch);
-        let fanout = &mut Fanout::with_scratch(message.view(), Some(message.clone()), self.now, &mut scratch);
+        let fanout = &mut Fanout::with_scratch(message.view(), Some(message), self.now, &mut scratch);
         let ids = member.options.subscription_id.as_slice();
         self.deliver_one(tenant, fanout, member.conn, member.options, ids, shared.as_ref());
         self.scratch = scratch;
@@ -186,8 +205,6 @@ impl Clients {
         }
         conn.mark_dirty(&mut self.dirty);
         let slot = conn.slot;
-        if !self.outboxes.effects.is_empty() {
-            self.queue_effects(slot);
-        }
+        self.queue_effects(slot);
     }
 }

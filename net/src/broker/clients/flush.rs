@@ -31,6 +31,7 @@ pub(crate) struct WirePool {
 
 impl WirePool {
     /// Gives `wire` a buffer if it has none.
+    #[inline]
     pub(crate) fn supply(&mut self, wire: &mut Wire) {
         if wire.bytes.capacity() == 0
             && wire.is_empty()
@@ -56,6 +57,7 @@ impl WirePool {
 impl Clients {
     /// Hands the bytes of all dirty connections to the ring.
     pub(crate) fn flush(&mut self) {
+        self.deliver_burst();
         // Flushing may end a session, which makes it dirty again.
         let mut index = 0;
         while let Some(&slot) = self.dirty.get(index) {

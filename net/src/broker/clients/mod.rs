@@ -5,6 +5,7 @@
 
 mod backpressure;
 mod budget;
+pub(super) mod burst;
 pub(super) mod conn;
 mod delivery;
 pub(super) mod fanout;
@@ -21,6 +22,7 @@ use crate::wheel::Wheel;
 use bifro_core::client::Client;
 use bifro_core::event::Event;
 use bifro_core::ids::{PublisherKey, Slot, TenantIdx};
+use bifro_core::message::QoS;
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::plugin::Authorizer;
 use bifro_core::rng::Prng;
@@ -67,6 +69,7 @@ pub(crate) struct Clients {
     /// Work done in this turn; see [`TURN_WORK`](super::shard::TURN_WORK).
     pub(super) work: usize,
     pub(super) slow: pace::SlowReceivers,
+    gathered: burst::Gathered,
     settings: Arc<BrokerSettings>,
     metrics: Arc<ShardMetrics>,
     events: EventSink,
@@ -76,6 +79,7 @@ pub(crate) struct Clients {
     // Buffers that are empty between calls.
     scratch: FanoutScratch,
     merged: Vec<fanout::Merged>,
+    others: Vec<fanout::Subscriber>,
 }
 
 impl Clients {
@@ -104,6 +108,7 @@ impl Clients {
             ring_ops: VecDeque::new(),
             work: 0,
             slow: pace::SlowReceivers::default(),
+            gathered: burst::Gathered::default(),
             observers: Observers::default(),
             settings,
             metrics,
@@ -111,6 +116,7 @@ impl Clients {
             rng,
             scratch: FanoutScratch::default(),
             merged: Vec::new(),
+            others: Vec::new(),
         }
     }
 
@@ -120,6 +126,7 @@ impl Clients {
         slot: Slot,
         call: impl FnOnce(&mut Session, &Cx<'_>, &mut Outbox<'_>) -> R,
     ) -> Option<R> {
+        self.deliver_burst();
         let conn = self.conns.get_mut(slot)?;
         let cx = Cx {
             now: self.now,
@@ -146,18 +153,21 @@ impl Clients {
                 observer.observe(Observed::Connected(client, slot));
             }
         }
-        if !self.outboxes.effects.is_empty() {
-            self.queue_effects(slot);
-        }
+        self.queue_effects(slot);
         Some(result)
     }
 
-    /// Passes a packet to its session and queues the effects. Returns the message to route, if there is one.
+    /// Passes a packet to its session. Returns the message to route, if there is one.
+    ///
+    /// Call [`Self::queue_effects`] next. If that were done here, the result would be copied, which is slow.
     #[inline(always)]
-    pub(crate) fn handle_packet<'p>(&mut self, slot: Slot, packet: Packet<'p>) -> Option<PublishRequest<'p>> {
+    pub(crate) fn handle_packet<'p>(&mut self, slot: Slot, packet: &Packet<'p>) -> Option<PublishRequest<'p>> {
+        if !matches!(packet, Packet::Publish(publish) if publish.qos == QoS::AtMostOnce) {
+            self.deliver_burst();
+        }
         let conn = self.conns.get_mut(slot)?;
         if let Some(observer) = &self.observers.packets {
-            observer.observe(Observed::Received(conn.session.client(), &packet));
+            observer.observe(Observed::Received(conn.session.client(), packet));
         }
         if matches!(packet, Packet::Publish(_)) && conn.admitted {
             conn.traffic.publishes_received += 1;
@@ -165,20 +175,16 @@ impl Clients {
         }
         // A stored session's memory is freed only if its client can return.
         let may_resume =
-            || matches!(&packet, Packet::Connect(connect) if !connect.clean_start) && self.budget.admits_returning();
+            || matches!(packet, Packet::Connect(connect) if !connect.clean_start) && self.budget.admits_returning();
         let cx = Cx {
             now: self.now,
             tenant: self.tenants.ctx(conn.session.tenant()),
             authorizer: &*self.authorizer,
             over_budget: self.budget.is_exhausted() && !may_resume(),
         };
-        let (session, mut out) = self.outboxes.lend(conn);
-        let request = session.handle_packet(&cx, packet, &mut out);
         conn.mark_dirty(&mut self.dirty);
-        if !self.outboxes.effects.is_empty() {
-            self.queue_effects(slot);
-        }
-        request
+        let (session, mut out) = self.outboxes.lend(conn);
+        session.handle_packet(&cx, packet, &mut out)
     }
 
     /// Assigns an authenticated session to its tenant. [`Self::with_session`] would still pass the default tenant.
@@ -197,8 +203,15 @@ impl Clients {
     }
 
     /// Moves a session's new effects from the scratch buffer to the queue.
+    #[inline]
+    pub(super) fn queue_effects(&mut self, slot: Slot) {
+        if !self.outboxes.effects.is_empty() {
+            self.move_effects(slot);
+        }
+    }
+
     #[inline(never)]
-    fn queue_effects(&mut self, slot: Slot) {
+    fn move_effects(&mut self, slot: Slot) {
         for effect in self.outboxes.effects.drain(..) {
             self.effects.push_back((slot, effect));
         }

@@ -1,6 +1,7 @@
 //! Drivers without rings: the shards of a node in one thread and in virtual time. The tests carry bytes, sends and the
 //! mesh's messages by hand, and play the kernel: a connection that the driver pauses keeps what its client sends.
 
+mod bursts;
 mod clocks;
 mod closing;
 mod conversations;

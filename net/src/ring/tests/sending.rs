@@ -3,6 +3,7 @@
 use super::*;
 use bifro_core::ids::PublisherKey;
 use bifro_core::message::{MessageView, QoS};
+use bifro_mqtt::wire::SharedBytes;
 
 /// A wire of `cuts` shared payloads of `payload` bytes between small headers, and the bytes it stands for.
 fn wire_with_cuts(cuts: usize, payload: usize) -> (Wire, Vec<u8>) {
@@ -20,7 +21,7 @@ fn wire_with_cuts(cuts: usize, payload: usize) -> (Wire, Vec<u8>) {
     let mut wire = Wire::default();
     for cut in 0..cuts {
         wire.bytes.extend_from_slice(&cut.to_le_bytes());
-        wire.push_shared(message.clone());
+        wire.push_shared(SharedBytes::Payload(message.clone()));
     }
     wire.bytes.extend_from_slice(b"end");
     let bytes = wire.pieces().collect::<Vec<_>>().concat();

@@ -12,9 +12,37 @@ use bifro_mqtt::topic::FilterIndex;
 /// The receivers of one filter. Never empty.
 #[derive(Debug, Default)]
 struct FilterRoutes {
-    direct: BTreeSet<Receiver>,
+    direct: Receivers,
     /// By name; no group is empty, members are sorted.
     groups: Vec<Arc<GroupMatch>>,
+}
+
+/// A set of receivers. Most filters have one, and a tree would allocate room for eleven.
+#[derive(Debug, Default)]
+struct Receivers {
+    one: Option<Receiver>,
+    others: BTreeSet<Receiver>,
+}
+
+impl Receivers {
+    fn insert(&mut self, receiver: Receiver) -> bool {
+        match self.one {
+            None if !self.others.contains(&receiver) => self.one.replace(receiver).is_none(),
+            one => one != Some(receiver) && self.others.insert(receiver),
+        }
+    }
+
+    fn remove(&mut self, receiver: Receiver) -> bool {
+        self.one.take_if(|one| *one == receiver).is_some() || self.others.remove(&receiver)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.one.is_none() && self.others.is_empty()
+    }
+
+    fn iter(&self) -> impl Iterator<Item = Receiver> {
+        self.one.iter().chain(&self.others).copied()
+    }
 }
 
 impl FilterRoutes {
@@ -59,7 +87,7 @@ impl RouteTable {
     pub(super) fn remove(&mut self, route: &RouteFilter, receiver: Receiver) -> bool {
         let Some(routes) = self.index.get_mut(&route.filter).first_mut() else { return false };
         let removed = match &route.group {
-            None => routes.direct.remove(&receiver),
+            None => routes.direct.remove(receiver),
             Some(name) => remove_member(routes, name, receiver),
         };
         if routes.direct.is_empty() && routes.groups.is_empty() {
@@ -90,10 +118,10 @@ impl RouteTable {
     pub(super) fn matches(&self, topic: &str) -> Matches {
         let (mut direct, mut groups) = (Vec::new(), Vec::new());
         self.index.for_each_match(topic, |routes| {
-            direct.extend(routes.direct.iter().copied());
+            direct.extend(routes.direct.iter());
             groups.extend(routes.groups.iter().cloned());
         });
-        // Runs that are sorted already, one per filter: the stable sort merges them.
+        // Long runs are sorted already: the stable sort merges them.
         direct.sort();
         direct.dedup();
         let (live, inboxes, nodes) = grouped(&direct);
@@ -113,7 +141,7 @@ impl RouteTable {
             let [routes] = entries else { panic!("{filter} has {} entries", entries.len()) };
             assert!(!routes.direct.is_empty() || !routes.groups.is_empty(), "{filter} has no receiver");
             assert!(routes.groups.is_sorted_by(|one, next| order(&one.group) < order(&next.group)));
-            len += routes.direct.len();
+            len += routes.direct.iter().count();
             for group in &routes.groups {
                 assert_eq!(*group.filter, *filter);
                 assert!(!group.members.is_empty(), "{filter} has an empty group");

@@ -2,14 +2,18 @@
 
 use crate::dist::RouteFilter;
 use crate::key::ReplyTo;
+use alloc::boxed::Box;
 use alloc::sync::Arc;
+use alloc::vec;
 use alloc::vec::Vec;
 use bifro_core::ports::{PortError, SubOptions};
 use hashbrown::HashMap;
-use smallvec::SmallVec;
+
+/// Up to this many subscriptions are searched one by one. Most sessions have few, and an index takes 200 bytes.
+const UNINDEXED_MAX: usize = 8;
 
 /// The subscribe requests that wait for a route, each with whether the subscription existed before it.
-pub(super) type Waiting = SmallVec<[(ReplyTo, bool); 1]>;
+pub(super) type Waiting = Vec<(ReplyTo, bool)>;
 
 #[derive(Debug)]
 pub(super) enum Route {
@@ -33,7 +37,9 @@ pub(super) struct Subscription {
 #[derive(Debug, Default)]
 pub(super) struct Subscriptions {
     ordered: Vec<(u32, Option<Subscription>)>,
-    places: HashMap<Arc<str>, u32>,
+    /// The place of each filter. Set once there have been more than [`UNINDEXED_MAX`].
+    places: Option<Box<HashMap<Arc<str>, u32>>>,
+    len: u32,
     next: u32,
 }
 
@@ -52,22 +58,19 @@ impl Subscriptions {
 
     /// The subscription to `full` with its place, if there is one.
     pub(super) fn find(&self, full: &str) -> Option<(u32, &Subscription)> {
-        let place = *self.places.get(full)?;
+        let place = self.place(full)?;
         Some((place, self.at(place)?))
     }
 
     /// Appends a loaded subscription, whose `place` must be the highest. Its route is pending.
     pub(super) fn restore(&mut self, place: u32, full: &str, target: Arc<RouteFilter>, options: SubOptions) {
-        let full: Arc<str> = full.into();
         self.next = place.saturating_add(1);
-        self.places.insert(full.clone(), place);
-        let route = Route::Pending(SmallVec::new());
-        self.ordered.push((place, Some(Subscription { full, target, options, route })));
+        self.push(place, Subscription { full: full.into(), target, options, route: Route::Pending(Vec::new()) });
     }
 
     /// The subscription to `full`, if there is one.
     pub(super) fn find_mut(&mut self, full: &str) -> Option<&mut Subscription> {
-        let place = *self.places.get(full)?;
+        let place = self.place(full)?;
         self.at_mut(place)
     }
 
@@ -84,24 +87,22 @@ impl Subscriptions {
     ) -> Result<u32, PortError> {
         let place = self.next;
         self.next = place.checked_add(1).ok_or(PortError::QuotaExceeded)?;
-        let full: Arc<str> = full.into();
-        let route = Route::Pending(SmallVec::from_iter([(to, false)]));
-        self.places.insert(full.clone(), place);
-        self.ordered.push((place, Some(Subscription { full, target, options, route })));
+        self.push(place, Subscription { full: full.into(), target, options, route: Route::Pending(vec![(to, false)]) });
         Ok(place)
     }
 
     pub(super) fn remove(&mut self, full: &str) -> Option<(u32, Subscription)> {
-        let place = self.places.remove(full)?;
+        let place = self.place(full)?;
         let removed = self.index(place).and_then(|index| self.ordered[index].1.take())?;
-        if self.ordered.len() > 2 * self.places.len() {
+        self.forget(&removed);
+        if self.ordered.len() > 2 * self.len() {
             self.ordered.retain(|(_, subscription)| subscription.is_some());
         }
         Some((place, removed))
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.places.len()
+    pub(super) const fn len(&self) -> usize {
+        self.len as usize
     }
 
     /// Removes up to `most` of the newest subscriptions.
@@ -109,9 +110,36 @@ impl Subscriptions {
         let last = self.ordered.drain(self.ordered.len().saturating_sub(most)..);
         let taken: Vec<_> = last.filter_map(|(place, subscription)| Some((place, subscription?))).collect();
         for (_, subscription) in &taken {
-            self.places.remove(&subscription.full);
+            self.forget(subscription);
         }
         taken
+    }
+
+    fn push(&mut self, place: u32, subscription: Subscription) {
+        self.len += 1;
+        if let Some(places) = &mut self.places {
+            places.insert(subscription.full.clone(), place);
+        } else {
+            self.ordered.reserve_exact(1);
+        }
+        self.ordered.push((place, Some(subscription)));
+        if self.places.is_none() && self.len() > UNINDEXED_MAX {
+            self.places = Some(Box::new(self.iter().map(|(place, one)| (one.full.clone(), place)).collect()));
+        }
+    }
+
+    fn forget(&mut self, removed: &Subscription) {
+        self.len -= 1;
+        if let Some(places) = &mut self.places {
+            places.remove(&removed.full);
+        }
+    }
+
+    fn place(&self, full: &str) -> Option<u32> {
+        match &self.places {
+            Some(places) => places.get(full).copied(),
+            None => self.iter().find(|(_, one)| *one.full == *full).map(|(place, _)| place),
+        }
     }
 
     fn index(&self, place: u32) -> Option<usize> {

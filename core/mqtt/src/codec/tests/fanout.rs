@@ -60,10 +60,10 @@ fn every_copy_is_what_its_subscriber_expects() {
     PropertyWriter::new(&mut properties).str(PropertyId::ContentType, "x").pair(PropertyId::UserProperty, "k", "v");
     let large = alloc::vec![3; SHARED_PAYLOAD_BYTES_MIN];
     let payloads = [&[][..], b"payload", &large[1..], &large];
-    let mut following = Fanout::new(view(&properties, &large), None, NOW);
+    let mut following = Fanout::new(view(&properties, &large), NOW);
     for (payload, follows) in payloads.into_iter().flat_map(|payload| [(payload, false), (payload, true)]) {
         following.follow(payload);
-        let mut new = Fanout::new(view(&properties, payload), None, NOW);
+        let mut new = Fanout::new(view(&properties, payload), NOW);
         let fanout = if follows { &mut following } else { &mut new };
         for round in 1..=4 {
             for version in VERSIONS {
@@ -91,7 +91,7 @@ fn every_copy_is_what_its_subscriber_expects() {
 fn copies_are_appended_behind_what_is_there() {
     let mut wire = Wire::default();
     wire.bytes.extend_from_slice(&[0xD0, 0]);
-    let mut fanout = Fanout::new(view(&[], b"p"), None, NOW);
+    let mut fanout = Fanout::new(view(&[], b"p"), NOW);
     for packet_id in 1..=4 {
         assert!(fanout.append(&spec(Version::V311, QoS::AtLeastOnce, packet_id), &mut wire));
     }
@@ -111,7 +111,7 @@ fn copies_are_appended_behind_what_is_there() {
 fn the_expiry_is_what_remains_in_whole_seconds() {
     for (micros, seconds) in [(0, 0), (1, 1), (1_000_000, 1), (1_000_001, 2), (u64::MAX - NOW.as_micros(), u32::MAX)] {
         let expiry_at = Some(NOW + Duration::from_micros(micros));
-        let mut fanout = Fanout::new(MessageView { expiry_at, ..view(&[], b"p") }, None, NOW);
+        let mut fanout = Fanout::new(MessageView { expiry_at, ..view(&[], b"p") }, NOW);
         assert_eq!(fanout.is_expired(), micros == 0);
         let (mut v5, mut v311) = (Wire::default(), Wire::default());
         assert!(fanout.append(&spec(Version::V5, QoS::AtMostOnce, 0), &mut v5));
@@ -119,7 +119,7 @@ fn the_expiry_is_what_remains_in_whole_seconds() {
         assert_eq!(publish_of(&sent(&v5), Version::V5).properties.message_expiry, Some(seconds));
         assert_eq!(publish_of(&sent(&v311), Version::V311).payload, b"p");
     }
-    assert!(!Fanout::new(view(&[], b"p"), None, NOW).is_expired());
+    assert!(!Fanout::new(view(&[], b"p"), NOW).is_expired());
 }
 
 /// [MQTT5-3.3.4-3] [MQTT5-3.3.4-4]
@@ -129,7 +129,7 @@ fn alias_and_subscription_ids_are_one_subscribers_own() {
     PropertyWriter::new(&mut forwarded).str(PropertyId::ContentType, "x");
     let ids = [1, 128, 268_435_455].map(|id| NonZeroU32::new(id).expect("above 0"));
     let expiry_at = Some(NOW + Duration::from_secs(7));
-    let mut fanout = Fanout::new(MessageView { expiry_at, ..view(&forwarded, b"p") }, None, NOW);
+    let mut fanout = Fanout::new(MessageView { expiry_at, ..view(&forwarded, b"p") }, NOW);
     let v5 = spec(Version::V5, QoS::AtLeastOnce, 9);
     for (alias, topic) in [(Some((3, true)), "a/topic"), (Some((3, false)), ""), (None, "a/topic")] {
         let mut wire = Wire::default();
@@ -153,7 +153,7 @@ fn alias_and_subscription_ids_are_one_subscribers_own() {
 fn a_copy_that_is_too_large_is_not_written() {
     let large = alloc::vec![3; SHARED_PAYLOAD_BYTES_MIN];
     for payload in [&b"payload"[..], &large] {
-        let mut fanout = Fanout::new(view(&[], payload), None, NOW);
+        let mut fanout = Fanout::new(view(&[], payload), NOW);
         let mut wire = Wire::default();
         assert!(fanout.append(&PLAIN, &mut wire));
         let packet_bytes = wire.len() as u32;
@@ -178,7 +178,7 @@ fn a_copy_that_is_too_large_is_not_written() {
 #[test]
 fn large_payloads_are_shared_and_owned_once() {
     let payload = alloc::vec![3; SHARED_PAYLOAD_BYTES_MIN];
-    let mut fanout = Fanout::new(view(&[], &payload), None, NOW);
+    let mut fanout = Fanout::new(view(&[], &payload), NOW);
     let mut wire = Wire::default();
     for packet_id in 1..=3 {
         assert!(fanout.append(&spec(Version::V311, QoS::AtLeastOnce, packet_id), &mut wire));
@@ -186,13 +186,13 @@ fn large_payloads_are_shared_and_owned_once() {
     assert_eq!((wire.cuts().len(), wire.shared_bytes()), (3, 3 * payload.len()));
     assert!(wire.bytes.len() < 64);
     let owner = Arc::clone(fanout.message());
-    assert!(wire.cuts().iter().all(|(_, message)| Arc::ptr_eq(message, &owner)));
+    assert!(wire.cuts().iter().all(|(_, shared)| core::ptr::eq(shared.as_slice(), owner.payload())));
 
-    let mut again = Fanout::new(owner.view(), Some(Arc::clone(&owner)), NOW);
+    let mut again = Fanout::of(&owner, NOW);
     assert!(Arc::ptr_eq(again.message(), &owner));
     wire.clear();
     assert!(again.append(&PLAIN, &mut wire));
-    assert!(Arc::ptr_eq(&wire.cuts()[0].1, &owner));
+    assert!(core::ptr::eq(wire.cuts()[0].1.as_slice(), owner.payload()));
 }
 
 #[test]
@@ -213,7 +213,7 @@ fn a_lent_scratch_forgets_the_message_before() {
 fn long_heads_are_not_kept() {
     let topic: alloc::string::String = core::iter::repeat_n('t', 65_535).collect();
     let long = MessageView { topic: &topic, ..view(&[], b"p") };
-    let mut fanout = Fanout::new(long, None, NOW);
+    let mut fanout = Fanout::new(long, NOW);
     for packet_id in 1..=4 {
         let mut wire = Wire::default();
         assert!(fanout.append(&spec(Version::V5, QoS::ExactlyOnce, packet_id), &mut wire));
@@ -227,5 +227,5 @@ fn long_heads_are_not_kept() {
 #[should_panic(expected = "if and only if its QoS is above 0")]
 fn qos_1_without_an_identifier_is_a_defect() {
     let spec = PublishSpec { qos: QoS::AtLeastOnce, ..PLAIN };
-    Fanout::new(view(&[], b"p"), None, NOW).append(&spec, &mut Wire::default());
+    Fanout::new(view(&[], b"p"), NOW).append(&spec, &mut Wire::default());
 }

@@ -30,7 +30,7 @@ fn disconnect_ends_the_session_and_nothing_follows() {
     assert_eq!(rig.closed(), [""; 0]);
     assert_eq!(rig.timeout(), [""; 0]);
     assert_eq!(rig.session.next_timeout(), None);
-    let (request, lines) = rig.step(|session, cx, out| session.handle_packet(cx, Packet::PingReq, out).is_some());
+    let (request, lines) = rig.step(|session, cx, out| session.handle_packet(cx, &Packet::PingReq, out).is_some());
     assert!(!request && lines.is_empty());
 }
 
@@ -166,6 +166,6 @@ fn a_client_that_leaves_during_authentication_never_had_a_session() {
 #[test]
 fn packets_only_servers_send_end_the_session() {
     let mut rig = v5();
-    let (_, lines) = rig.step(|session, cx, out| session.handle_packet(cx, Packet::PingResp, out).is_some());
+    let (_, lines) = rig.step(|session, cx, out| session.handle_packet(cx, &Packet::PingResp, out).is_some());
     assert!(lines[0].starts_with("DISCONNECT 82"), "{lines:?}");
 }

@@ -105,7 +105,7 @@ fn response_information_goes_to_those_who_asked_and_extras_are_left_out_if_they_
 #[test]
 fn whoever_does_not_begin_with_connect_is_cut_off_without_a_word() {
     let mut rig = Rig::new(V5);
-    let (_, lines) = rig.step(|session, cx, out| session.handle_packet(cx, Packet::PingReq, out));
+    let (_, lines) = rig.step(|session, cx, out| session.handle_packet(cx, &Packet::PingReq, out));
     assert_eq!(lines, ["close Violation(Reason(130))"]);
     assert_eq!(rig.closed(), [""; 0], "a dead session says nothing more");
 }

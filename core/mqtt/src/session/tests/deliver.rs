@@ -203,7 +203,7 @@ fn a_message_that_expires_while_it_waits_is_not_sent() {
     let view = MessageView { expiry_at: Some(rig.now + Duration::from_secs(9)), ..*message_view() };
     let owned = view.to_message();
     let now = rig.now;
-    let mut fanout = Fanout::new(owned.view(), Some(owned.clone()), now);
+    let mut fanout = Fanout::of(&owned, now);
     rig.step(|session, cx, out| session.deliver(cx, &mut fanout, &delivery(AtLeastOnce), out));
     rig.deliver(AtLeastOnce, "a", "3");
     rig.advance(Duration::from_secs(9));

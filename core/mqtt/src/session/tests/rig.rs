@@ -151,7 +151,7 @@ impl Rig {
         let options = self.session.decode_options();
         let (packet, len) = decode(bytes, &options).expect("well-formed").expect("complete");
         assert_eq!(len, bytes.len());
-        let (request, mut lines) = self.step(|session, cx, out| session.handle_packet(cx, packet, out));
+        let (request, mut lines) = self.step(|session, cx, out| session.handle_packet(cx, &packet, out));
         if let Some(request) = request {
             let view = request.view(PublisherKey(1));
             let token = request.token.map_or(String::new(), |token| format!(" token={}", token.0));
@@ -258,7 +258,7 @@ impl Rig {
     pub(super) fn deliver_as(&mut self, topic: &str, payload: &str, delivery: &Delivery<'_>) -> (Delivered, Lines) {
         let message = message(topic, payload, delivery.qos);
         let now = self.now;
-        let mut fanout = Fanout::new(message.view(), Some(message.clone()), now);
+        let mut fanout = Fanout::of(&message, now);
         self.step(|session, cx, out| session.deliver(cx, &mut fanout, delivery, out))
     }
 
