@@ -101,19 +101,23 @@ impl Authority {
         list.signed_by(&self.0).expect("a revocation list")
     }
 
+    pub(super) fn roots(&self) -> RootCertStore {
+        let mut roots = RootCertStore::empty();
+        roots.add(self.0.der().clone()).expect("an authority");
+        roots
+    }
+
     /// A client that trusts this authority.
     pub(super) fn client(
         &self,
         identity: Option<&Identity>,
         version: &'static SupportedProtocolVersion,
     ) -> ClientConfig {
-        let mut roots = RootCertStore::empty();
-        roots.add(self.0.der().clone()).expect("an authority");
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let builder = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[version])
             .expect("a version")
-            .with_root_certificates(roots);
+            .with_root_certificates(self.roots());
         match identity {
             None => builder.with_no_client_auth(),
             Some(identity) => {

@@ -72,8 +72,7 @@ pub enum StageError {
 pub struct Pipeline {
     peer: Option<SocketAddr>,
     proxy: Option<ProxyHeader>,
-    /// Boxed, because it is seven times as large as the rest and many WebSocket connections have no TLS.
-    tls: Option<Box<TlsSession>>,
+    tls: Option<TlsSession>,
     ws: Option<WebSocket>,
     /// No application bytes pass any more: failed, closed by us, or closed by the peer.
     closed: bool,
@@ -93,7 +92,7 @@ impl Pipeline {
         let pipeline = Self {
             peer: peer.map(canonical),
             proxy: stages.proxy.as_ref().and_then(|config| ProxyHeader::expect(config, peer.map(|peer| peer.ip()))),
-            tls: stages.tls.as_ref().map(|cell| Box::new(TlsSession::new(cell.current()))),
+            tls: stages.tls.as_deref().map(TlsSession::new),
             ws: stages.ws.as_ref().map(|config| WebSocket::new(Arc::clone(config))),
             closed: false,
             peer_closed: false,
@@ -145,7 +144,10 @@ impl Pipeline {
         }
         let pieces = std::iter::once(header.as_slice()).chain(wire.pieces());
         match &mut self.tls {
-            Some(tls) => tls.encrypt(pieces, net)?,
+            Some(tls) => {
+                tls.encrypt(pieces, net)?;
+                tls.take_over_records();
+            }
             None => {
                 net.reserve(header.len() + wire.len());
                 pieces.for_each(|piece| net.extend_from_slice(piece));
@@ -190,7 +192,8 @@ impl Pipeline {
         self.ws.as_mut().and_then(WebSocket::take_elsewhere)
     }
 
-    /// DER of the client's own certificate, verified, once the TLS handshake is over; `None` if there is none.
+    /// DER of the client's own certificate, verified; `None` if there is none. Ask between the handshakes and the
+    /// first [`Self::send`].
     pub fn client_certificate(&self) -> Option<&[u8]> {
         self.tls.as_ref().and_then(|tls| tls.client_certificate())
     }

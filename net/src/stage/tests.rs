@@ -155,7 +155,7 @@ fn shared_payloads_go_out_in_their_place() {
         publisher: PublisherKey(1),
     };
     let mut out = wire(b"\x30\xff");
-    out.push_shared(message.to_message());
+    out.push_shared(bifro_mqtt::wire::SharedBytes::Payload(message.to_message()));
     out.bytes.extend_from_slice(b"\xd0\0");
     let mut net = Vec::new();
     pipeline.send(&out, &mut net).expect("sent");

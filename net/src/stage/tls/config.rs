@@ -4,6 +4,7 @@
 use super::names::CertificatesByName;
 use super::pem::PemFile;
 use super::term::Term;
+use super::tickets::{TicketSecret, Tickets};
 use super::{chain, clients};
 use crate::files::FileFault;
 use rustls::crypto::{CryptoProvider, ring};
@@ -92,6 +93,8 @@ pub enum TlsConfigError {
 pub struct ListenerTls {
     /// The rustls configuration.
     pub config: Arc<ServerConfig>,
+    /// `None` if it gives out no tickets.
+    ticket_secret: Option<TicketSecret>,
     /// The validity periods of its certificates and revocation lists.
     pub terms: Arc<[Term]>,
     /// What makes some clients refuse a certificate, and what to do.
@@ -115,10 +118,13 @@ impl TlsCell {
         Self(RwLock::new(tls))
     }
 
-    /// The configuration for a connection accepted now.
-    pub fn current(&self) -> Arc<ServerConfig> {
+    /// The configuration for a connection accepted now, and its tickets if it gets any.
+    pub(super) fn for_handshake(&self) -> (Arc<ServerConfig>, Option<Arc<Tickets>>) {
         // The value is only ever replaced whole, so it is valid even if a holder panicked.
-        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner).config)
+        let tls = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let Some(secret) = tls.ticket_secret.clone() else { return (Arc::clone(&tls.config), None) };
+        let (config, tickets) = Tickets::install(&tls.config, secret);
+        (config, Some(tickets))
     }
 
     /// The validity periods of the files in use.
@@ -139,8 +145,9 @@ impl TlsCell {
 pub fn load(source: &TlsSource) -> Result<ListenerTls, TlsConfigError> {
     let provider = Arc::new(ring::default_provider());
     let (mut terms, mut doubts) = (Vec::new(), Vec::new());
-    let mut certificates = Vec::new();
+    let (mut certificates, mut private_keys) = (Vec::new(), Vec::new());
     for pair in &source.certificates {
+        private_keys.extend_from_slice(pair.key.private_key()?.secret_der());
         let (certificate, term, warning) = certified_key(pair, &provider)?;
         certificates.push(certificate);
         terms.push(term);
@@ -154,7 +161,8 @@ pub fn load(source: &TlsSource) -> Result<ListenerTls, TlsConfigError> {
     terms.extend(lists);
     let verifies_clients = verifier.offer_client_auth();
     let mut config = builder.with_client_cert_verifier(verifier).with_cert_resolver(Arc::new(certificates));
-    // Resumption state travels in tickets: nothing to keep per client, nothing shared between shards.
+    config.enable_secret_extraction = true;
+    // Resumption state travels in tickets, so nothing is kept per client.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     if verifies_clients {
         // A resumed session would not verify the client's certificate again: it may have expired since, or been
@@ -163,7 +171,8 @@ pub fn load(source: &TlsSource) -> Result<ListenerTls, TlsConfigError> {
     } else {
         config.ticketer = ring::Ticketer::new().map_err(TlsConfigError::Provider)?;
     }
-    Ok(ListenerTls { config: Arc::new(config), terms: terms.into(), doubts })
+    let ticket_secret = (!verifies_clients).then(|| TicketSecret::new(&private_keys));
+    Ok(ListenerTls { config: Arc::new(config), ticket_secret, terms: terms.into(), doubts })
 }
 
 static FROM_TLS12: [&SupportedProtocolVersion; 2] = [&version::TLS13, &version::TLS12];

@@ -1,4 +1,4 @@
-//! TLS 1.2 and 1.3, using the unbuffered API of rustls.
+//! TLS 1.2 and 1.3, using the unbuffered API of rustls. A session of TLS 1.3 moves to [`records`] with its first send.
 //!
 //! Between calls a session holds only the bytes of a record or handshake message that is not yet complete, so an idle
 //! one holds none. What it may hold is bounded by [`TLS_PENDING_BYTES_MAX`].
@@ -8,8 +8,10 @@ mod clients;
 mod config;
 mod names;
 mod pem;
+mod records;
 mod refusals;
 mod term;
+mod tickets;
 
 #[cfg(test)]
 mod tests;
@@ -22,11 +24,14 @@ pub use pem::{PEM_BYTES_MAX, PemFile};
 pub use term::Term;
 
 use crate::stage::StageError;
+use records::{RECORDS_WITHOUT_DATA_MAX, Received, Records};
 use rustls::server::{ServerConnectionData, UnbufferedServerConnection};
 use rustls::unbuffered::{ConnectionState, EncodeError, EncryptError, WriteTraffic};
+use rustls::{AlertDescription, ProtocolVersion};
 use std::fmt;
 use std::sync::Arc;
 use thiserror::Error;
+use tickets::Tickets;
 
 /// Bytes that may wait for the rest of their record or handshake message: rustls takes handshake messages of up to 64
 /// KiB and records of up to 16 KiB + 2 KiB of expansion + 5. A peer that exceeds it is disconnected.
@@ -52,6 +57,12 @@ pub enum TlsError {
         /// What is wrong with it.
         error: rustls::CertificateError,
     },
+    /// A record of an established session is damaged or out of place. The peer gets this alert.
+    #[error("the client has sent an invalid record ({0:?})")]
+    Record(AlertDescription),
+    /// Too many empty records, warnings or key updates in a row.
+    #[error("the client has sent more than {RECORDS_WITHOUT_DATA_MAX} records in a row without data")]
+    RecordsWithoutData,
     /// More than [`TLS_PENDING_BYTES_MAX`] without completing a message.
     #[error("incomplete message too long")]
     PendingTooLong,
@@ -75,10 +86,19 @@ impl From<rustls::Error> for TlsError {
     }
 }
 
+/// Who seals and opens the records.
+enum Layer {
+    Rustls(Box<UnbufferedServerConnection>),
+    Own(Box<Records>),
+    Unusable(Box<rustls::Error>),
+}
+
 /// One connection's TLS.
 pub(super) struct TlsSession {
-    connection: Result<UnbufferedServerConnection, rustls::Error>,
-    /// Input that rustls has not yet discarded.
+    layer: Layer,
+    /// Set until the handshake has chosen a version, if the listener gives out tickets.
+    tickets: Option<Arc<Tickets>>,
+    /// Input that is not yet consumed.
     pending: Vec<u8>,
     peer_closed: bool,
     /// A fatal alert or close_notify has been sent, so nothing more is sent.
@@ -100,14 +120,19 @@ impl fmt::Debug for TlsSession {
 enum Step {
     Continue,
     Idle,
+    PeerClosed,
     Failed(StageError),
 }
 
 impl TlsSession {
-    /// A server session under `config`, kept for its whole life.
-    pub(super) fn new(config: Arc<rustls::ServerConfig>) -> Self {
-        let connection = UnbufferedServerConnection::new(config);
-        Self { connection, pending: Vec::new(), peer_closed: false, ended: false }
+    /// A server session under the listener's current configuration, which it keeps for its whole life.
+    pub(super) fn new(listener: &TlsCell) -> Self {
+        let (config, tickets) = listener.for_handshake();
+        let layer = match UnbufferedServerConnection::new(config) {
+            Ok(connection) => Layer::Rustls(Box::new(connection)),
+            Err(error) => Layer::Unusable(Box::new(error)),
+        };
+        Self { layer, tickets, pending: Vec::new(), peer_closed: false, ended: false }
     }
 
     /// Takes `bytes` from the socket, hands plaintext to `sink`, appends handshake records and alerts to `net`.
@@ -117,44 +142,42 @@ impl TlsSession {
         net: &mut Vec<u8>,
         mut sink: impl FnMut(&[u8]) -> Result<(), StageError>,
     ) -> Result<(), StageError> {
-        let connection = match &mut self.connection {
-            Ok(connection) => connection,
-            Err(error) => return Err(TlsError::Unusable(error.clone()).into()),
-        };
         self.pending.extend_from_slice(bytes);
         let mut used = 0;
         let result = loop {
-            let status = connection.process_tls_records(&mut self.pending[used..]);
-            let mut discard = status.discard;
-            let step = match status.state {
-                Err(error) => Step::Failed(TlsError::from(error).into()),
-                Ok(ConnectionState::PeerClosed) => {
-                    self.peer_closed = true;
-                    Step::Continue
-                }
-                Ok(ConnectionState::ReadTraffic(mut traffic)) => {
-                    let mut step = Step::Continue;
-                    while let Some(record) = traffic.next_record() {
-                        let outcome = record.map_err(TlsError::from).map_err(StageError::from).and_then(|record| {
-                            discard += record.discard;
-                            sink(record.payload)
-                        });
-                        if let Err(error) = outcome {
-                            step = Step::Failed(error);
-                            break;
-                        }
+            let input = &mut self.pending[used..];
+            let (consumed, step) = match &mut self.layer {
+                Layer::Rustls(connection) => step(connection, input, net, &mut sink),
+                Layer::Own(records) => match records.receive(input, net) {
+                    Ok(None) => (0, Step::Idle),
+                    Ok(Some((Received::Data(data), length))) => {
+                        (length, sink(data).map_or_else(Step::Failed, |()| Step::Continue))
                     }
-                    step
-                }
-                Ok(state) => transmit(state, net),
+                    Ok(Some((Received::CloseNotify, length))) => (length, Step::PeerClosed),
+                    Err(error) => (0, Step::Failed(error)),
+                },
+                Layer::Unusable(error) => return Err(TlsError::Unusable((**error).clone()).into()),
             };
-            used += discard;
+            used += consumed;
             match step {
                 Step::Continue => {}
                 Step::Idle => break Ok(()),
+                Step::PeerClosed => {
+                    self.peer_closed = true;
+                    // What follows close_notify is ignored (RFC 8446, 6.1).
+                    used = self.pending.len();
+                    break Ok(());
+                }
                 Step::Failed(error) => break Err(error),
             }
         };
+        // Tickets follow the client's Finished, which cannot arrive in the same call as its hello.
+        if let Some(version) = self.rustls().and_then(|connection| connection.protocol_version())
+            && let Some(tickets) = self.tickets.take()
+            && version == ProtocolVersion::TLSv1_3
+        {
+            tickets.share();
+        }
         self.finish_receive(used, result, net)
     }
 
@@ -200,6 +223,9 @@ impl TlsSession {
         if pieces.peek().is_none() {
             return Ok(());
         }
+        if let (Layer::Own(records), false) = (&mut self.layer, self.ended) {
+            return records.send(pieces, net);
+        }
         self.with_traffic(net, |traffic, net| {
             let mut record = Vec::new();
             for mut piece in pieces {
@@ -220,6 +246,29 @@ impl TlsSession {
         })
     }
 
+    /// Frees rustls's connection if the session is of TLS 1.3. Call it right after [`Self::encrypt`] has sent
+    /// something, so that rustls owes the peer no KeyUpdate. The client's certificate is not available afterwards.
+    pub(super) fn take_over_records(&mut self) {
+        let is_ready = |connection: &UnbufferedServerConnection| {
+            connection.protocol_version() == Some(ProtocolVersion::TLSv1_3) && !connection.wants_write()
+        };
+        // rustls may have decrypted some of the pending bytes.
+        if !self.rustls().is_some_and(is_ready) || !self.pending.is_empty() {
+            return;
+        }
+        let vacant = Layer::Unusable(Box::new(rustls::Error::HandshakeNotComplete));
+        if let Layer::Rustls(connection) = std::mem::replace(&mut self.layer, vacant) {
+            self.layer = match Records::new(*connection) {
+                Ok(records) => Layer::Own(Box::new(records)),
+                Err(error) => Layer::Unusable(Box::new(error)),
+            };
+        }
+    }
+
+    fn rustls(&self) -> Option<&UnbufferedServerConnection> {
+        if let Layer::Rustls(connection) = &self.layer { Some(connection) } else { None }
+    }
+
     /// Encrypts `last` and closes the session, if it can still send.
     pub(super) fn close_after(&mut self, last: &[u8], net: &mut Vec<u8>) {
         if self.is_established() && self.encrypt(std::iter::once(last), net).is_ok() {
@@ -232,15 +281,20 @@ impl TlsSession {
         if self.ended || !self.is_established() {
             return;
         }
-        // If the session cannot send, the connection is dropped without close_notify.
-        let _unsendable = self
-            .with_traffic(net, |traffic, net| append(net, RECORD_EXTRA_BYTES, |room| traffic.queue_close_notify(room)));
+        if let Layer::Own(records) = &mut self.layer {
+            records.close(net);
+        } else {
+            // If the session cannot send, the connection is dropped without close_notify.
+            let _unsendable = self.with_traffic(net, |traffic, net| {
+                append(net, RECORD_EXTRA_BYTES, |room| traffic.queue_close_notify(room))
+            });
+        }
         self.ended = true;
     }
 
     /// The handshake is complete.
     pub(super) fn is_established(&self) -> bool {
-        self.connection.as_ref().is_ok_and(|connection| !connection.is_handshaking())
+        matches!(self.layer, Layer::Own(_)) || self.rustls().is_some_and(|connection| !connection.is_handshaking())
     }
 
     /// The peer has sent close_notify.
@@ -250,14 +304,14 @@ impl TlsSession {
 
     /// DER of the leaf certificate the client has proven to own.
     pub(super) fn client_certificate(&self) -> Option<&[u8]> {
-        let connection = self.connection.as_ref().ok().filter(|connection| !connection.is_handshaking())?;
+        let connection = self.rustls().filter(|connection| !connection.is_handshaking())?;
         connection.peer_certificates()?.first().map(AsRef::as_ref)
     }
 
     /// Sends what rustls has queued, in particular an alert. A failed session must not be driven further, or it would
     /// process the invalid bytes again.
     fn flush(&mut self, net: &mut Vec<u8>) {
-        let Ok(connection) = &mut self.connection else { return };
+        let Layer::Rustls(connection) = &mut self.layer else { return };
         while connection.wants_write() {
             match connection.process_tls_records(&mut self.pending).state {
                 Ok(state @ ConnectionState::EncodeTlsData(_)) => transmit(state, net),
@@ -272,10 +326,9 @@ impl TlsSession {
         net: &mut Vec<u8>,
         with: impl FnOnce(&mut WriteTraffic<'_, ServerConnectionData>, &mut Vec<u8>) -> Result<T, TlsError>,
     ) -> Result<T, TlsError> {
-        let connection = self.connection.as_mut().map_err(|error| TlsError::Unusable(error.clone()))?;
-        if self.ended {
+        let (Layer::Rustls(connection), false) = (&mut self.layer, self.ended) else {
             return Err(TlsError::NotWritable);
-        }
+        };
         loop {
             // `receive` has left nothing complete in `pending`, so there is nothing here to read or discard.
             let status = connection.process_tls_records(&mut self.pending);
@@ -290,6 +343,33 @@ impl TlsSession {
             }
         }
     }
+}
+
+/// Lets rustls take one step. Returns the bytes of `input` that it has consumed.
+fn step(
+    connection: &mut UnbufferedServerConnection,
+    input: &mut [u8],
+    net: &mut Vec<u8>,
+    sink: &mut impl FnMut(&[u8]) -> Result<(), StageError>,
+) -> (usize, Step) {
+    let status = connection.process_tls_records(input);
+    let mut discard = status.discard;
+    let step = match status.state {
+        Err(error) => Step::Failed(TlsError::from(error).into()),
+        Ok(ConnectionState::PeerClosed) => Step::PeerClosed,
+        Ok(ConnectionState::ReadTraffic(mut traffic)) => loop {
+            let Some(record) = traffic.next_record() else { break Step::Continue };
+            let outcome = record.map_err(TlsError::from).map_err(StageError::from).and_then(|record| {
+                discard += record.discard;
+                sink(record.payload)
+            });
+            if let Err(error) = outcome {
+                break Step::Failed(error);
+            }
+        },
+        Ok(state) => transmit(state, net),
+    };
+    (discard, step)
 }
 
 /// Handles the states in which rustls has something to send; any other has to wait for the peer.

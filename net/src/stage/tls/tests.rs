@@ -1,6 +1,7 @@
 //! TLS against a rustls client, in one piece and byte by byte; HOSTILE row 31.
 
 mod files;
+mod records;
 
 use super::*;
 use crate::stage::fixtures::*;
@@ -217,6 +218,28 @@ fn sessions_resume_by_ticket_unless_client_certificates_are_verified() {
                 .collect();
             assert_eq!(kinds[1] == rustls::HandshakeKind::Resumed, expected, "{version:?}");
         }
+    }
+}
+
+#[test]
+fn another_process_resumes_a_session_of_tls_1_3_if_it_has_the_same_keys() {
+    let authority = Authority::new();
+    let (identity, other) = (authority.issue("localhost"), authority.issue("localhost"));
+    let cases = [
+        (&TLS13, &[&identity][..], true),
+        (&TLS13, &[&other], false),
+        (&TLS13, &[&identity, &other], false),
+        // Its ticket holds the master secret, which the private key must not open.
+        (&TLS12, &[&identity], false),
+    ];
+    for (version, second, expected) in cases {
+        let config = authority.client(None, version);
+        let kinds = [&[&identity], second].map(|identities| {
+            let mut client = TlsClient::new(config.clone(), "localhost");
+            client.converse(&mut pipeline(&tls_stages(identities, ClientAuth::Off)), usize::MAX).expect("no error");
+            client.connection.handshake_kind().expect("done")
+        });
+        assert_eq!(kinds[1] == rustls::HandshakeKind::Resumed, expected, "{version:?}");
     }
 }
 
