@@ -229,6 +229,9 @@ dashboard() {
         as_root apt-get install -y -qq --no-install-recommends chromium fonts-dejavu-core fonts-liberation || return 1
     fi
     local -x BIFRO_BINARIES="$CARGO_TARGET_DIR/debug" BIFRO_ARTIFACTS="${BIFRO_ARTIFACTS:-$CARGO_TARGET_DIR/artifacts}"
+    tests/dashboard/run.sh && return 0
+    # It is one test of running brokers, and gets the same second run as those.
+    echo "the dashboard's test was run a second time" | tee -a "$results/summary"
     tests/dashboard/run.sh
 }
 

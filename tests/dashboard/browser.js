@@ -22,7 +22,16 @@ export function launch() {
 /** A browser profile of its own with one page. */
 export class Tab {
   /** Errors, alerts, and requests to other origins. @type {string[]} */
-  faults = [];
+  noted = [];
+  /** @type {RegExp[]} */
+  forgiven = [];
+
+  /** What was noted and is not forgiven. */
+  get faults() {
+    const isForgiven = (one) =>
+      one.startsWith("console: Failed to load resource") && this.forgiven.some((fault) => fault.test(one));
+    return this.noted.filter((one) => !isForgiven(one));
+  }
 
   /** @param {import("playwright-core").Browser} browser @param {string} origin @param {string} artifacts */
   static async open(browser, origin, artifacts) {
@@ -36,24 +45,28 @@ export class Tab {
     this.page = page;
     this.origin = origin;
     this.artifacts = artifacts;
-    page.on("pageerror", (error) => this.faults.push(`thrown: ${error.stack}`));
+    page.on("pageerror", (error) => this.noted.push(`thrown: ${error.stack}`));
     page.on(
       "console",
-      (line) => line.type() === "error" && this.faults.push(`console: ${line.text()} ${line.location().url}`),
+      (line) => line.type() === "error" && this.noted.push(`console: ${line.text()} ${line.location().url}`),
     );
     page.on(
       "request",
-      (request) => new URL(request.url()).origin !== origin && this.faults.push(`request: ${request.url()}`),
+      (request) => new URL(request.url()).origin !== origin && this.noted.push(`request: ${request.url()}`),
     );
     page.on("dialog", (dialog) => {
-      this.faults.push(`a script has run: ${dialog.message()}`);
+      this.noted.push(`a script has run: ${dialog.message()}`);
       dialog.dismiss();
     });
   }
 
-  /** Chromium logs every answer with an error status. This forgives those that a test has provoked. */
+  /** Chromium logs every answer with an error status, at times late. This forgives such until the next `forget`. */
   forgive(/** @type {RegExp} */ fault) {
-    this.faults = this.faults.filter((one) => !(one.startsWith("console: Failed to load resource") && fault.test(one)));
+    this.forgiven.push(fault);
+  }
+
+  forget() {
+    [this.noted, this.forgiven] = [[], []];
   }
 
   go(page = "", parameters = {}) {

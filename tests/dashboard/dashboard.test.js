@@ -38,6 +38,7 @@ function step(name, /** @type {(context: import("node:test").TestContext) => Pro
       })
       .finally(() => tab.faults.forEach((fault) => context.diagnostic(fault)));
     assert.deepEqual(tab.faults, []);
+    tab.forget();
     hasFailed = false;
   });
 }
