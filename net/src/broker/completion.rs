@@ -127,7 +127,6 @@ impl<S: Services> Broker<S> {
     /// Out of line: after most packets there is nothing to do.
     #[inline(never)]
     fn run_effects_once(&mut self) {
-        self.clients.deliver_burst();
         if std::mem::take(&mut self.services.asked) {
             self.services.services.drain(&mut self.services.out);
             let sends = self.services.out.sends.drain(..);

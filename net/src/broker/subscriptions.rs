@@ -33,21 +33,23 @@ impl<S: Services> Broker<S> {
         let tenant = conn.session.tenant();
         let Subscription { token, filter, group, options, .. } = subscription;
         let existing = match &group {
-            None => self.clients.fanout.find(tenant, &filter),
-            Some(group) => self.clients.fanout.find_member(slot, &filter, group),
+            None => self.clients.fanout().find(tenant, &filter),
+            Some(group) => self.clients.fanout().find_member(slot, &filter, group),
         };
         let subscriber = Subscriber::new(slot, options, conn.session.publisher_key());
         let place = match existing {
             Some(place) => {
-                if !self.clients.fanout.replace(&self.clients.conns, place, slot, options) {
-                    self.clients.fanout.subscribe(&mut self.clients.conns, place, subscriber);
-                }
+                self.clients.change_fanout(|fanout, conns| {
+                    if !fanout.replace(conns, place, slot, options) {
+                        fanout.subscribe(conns, place, subscriber);
+                    }
+                });
                 place
             }
             None => self.subscribe_first(tenant, &filter, group, subscriber),
         };
         self.count_subscriptions();
-        match self.clients.fanout.entry_mut(place).map(|entry| &mut entry.route) {
+        match self.clients.route_mut(place) {
             Some(Route::Adding(_, waiting)) => waiting.push((slot, token)),
             Some(Route::Added) => {
                 self.clients.with_session(slot, |session, cx, out| session.handle_subscribed(cx, token, Ok(()), out));
@@ -57,8 +59,8 @@ impl<S: Services> Broker<S> {
     }
 
     fn count_subscriptions(&self) {
-        self.metrics.subscriptions.set(self.clients.fanout.subscriptions() as u64);
-        self.metrics.subscription_bytes.set(self.clients.fanout.bytes() as u64);
+        self.metrics.subscriptions.set(self.clients.fanout().subscriptions() as u64);
+        self.metrics.subscription_bytes.set(self.clients.fanout().bytes() as u64);
     }
 
     /// Adds the first subscriber of a filter on this shard, and requests a route from dist.
@@ -70,15 +72,19 @@ impl<S: Services> Broker<S> {
         subscriber: Subscriber,
     ) -> Slot {
         let req = self.services.next_id();
-        let place = self.clients.fanout.create(Entry {
+        let entry = Entry {
             tenant,
             filter: Rc::from(filter),
             group: group.clone().map(Rc::new),
             subscribers: Vec::new(),
             route: Route::Adding(req, Vec::new()),
+        };
+        let place = self.clients.change_fanout(|fanout, conns| {
+            let place = fanout.create(entry);
+            fanout.subscribe(conns, place, subscriber);
+            place
         });
         self.services.requests.insert(req, Awaited::Route(place));
-        self.clients.fanout.subscribe(&mut self.clients.conns, place, subscriber);
         let receiver = Receiver::Live { shard: self.shard, slot: place };
         let tenant = self.clients.tenants.ctx(tenant).clone();
         self.services.ask().add_route(self.now, req, &tenant, filter, group.as_ref(), receiver);
@@ -87,17 +93,17 @@ impl<S: Services> Broker<S> {
 
     pub(super) fn handle_route_added(&mut self, req: ReqId, result: Result<(), PortError>) {
         let Some(Awaited::Route(place)) = self.services.requests.remove(&req) else { return };
-        let Some(entry) = self.clients.fanout.entry_mut(place) else { return };
-        let waiting = match std::mem::replace(&mut entry.route, Route::Added) {
+        let Some(route) = self.clients.route_mut(place) else { return };
+        let waiting = match std::mem::replace(route, Route::Added) {
             Route::Adding(expected, waiting) if expected == req => waiting,
             other => {
-                entry.route = other;
+                *route = other;
                 return;
             }
         };
         if result.is_err() {
             for &(conn, _) in &waiting {
-                self.clients.fanout.unsubscribe(&mut self.clients.conns, place, conn);
+                self.clients.change_fanout(|fanout, conns| fanout.unsubscribe(conns, place, conn));
             }
         }
         for (conn, token) in waiting {
@@ -120,11 +126,11 @@ impl<S: Services> Broker<S> {
             return;
         }
         let place = match group {
-            None => self.clients.fanout.find(conn.session.tenant(), filter),
-            Some(group) => self.clients.fanout.find_member(slot, filter, group),
+            None => self.clients.fanout().find(conn.session.tenant(), filter),
+            Some(group) => self.clients.fanout().find_member(slot, filter, group),
         };
         if let Some(place) = place {
-            let left = self.clients.fanout.unsubscribe(&mut self.clients.conns, place, slot);
+            let left = self.clients.change_fanout(|fanout, conns| fanout.unsubscribe(conns, place, slot));
             self.end_entry(place, left);
         }
         self.clients.with_session(slot, |session, cx, out| session.handle_unsubscribed(cx, token, out));
@@ -176,13 +182,13 @@ impl<S: Services> Broker<S> {
 
     /// The entry that a connection lists at `at`.
     fn listed(&self, slot: Slot, at: usize) -> Option<(Slot, &Entry)> {
-        let place = self.clients.fanout.place(self.clients.conns.get(slot)?.subs.get(at)?.entry)?;
-        Some((place, self.clients.fanout.entry(place)?))
+        let place = self.clients.fanout().place(self.clients.conns.get(slot)?.subs.get(at)?.entry)?;
+        Some((place, self.clients.fanout().entry(place)?))
     }
 
     fn leave_listed(&mut self, slot: Slot, at: usize) {
         let Some((place, _)) = self.listed(slot, at) else { return };
-        let left = self.clients.fanout.remove(&mut self.clients.conns, slot, at);
+        let left = self.clients.change_fanout(|fanout, conns| fanout.remove(conns, slot, at));
         self.end_entry(place, left);
     }
 }

@@ -70,7 +70,7 @@ impl<S: Services> Broker<S> {
     /// Each shard counts its own connections. The first also counts what all shards see.
     pub(in crate::broker) fn count_receivers(&self, matches: &Matches) -> Receivers {
         let own = matches.live.iter().filter(|(shard, _)| *shard == self.shard).flat_map(|(_, places)| places.iter());
-        let entries = own.filter_map(|&place| self.clients.fanout.entry(place));
+        let entries = own.filter_map(|&place| self.clients.fanout().entry(place));
         let connections = distinct(entries.flat_map(|entry| &entry.subscribers).map(|subscriber| subscriber.conn));
         if self.shard != ShardId(0) {
             return Receivers { sessions: connections, groups: Vec::new() };

@@ -56,7 +56,7 @@ impl Clients {
 
     /// Delivers the burst, if there is one.
     #[inline]
-    pub(crate) fn deliver_burst(&mut self) {
+    pub(super) fn deliver_burst(&mut self) {
         if let Some((tenant, place)) = self.gathered.target {
             self.deliver_gathered(tenant, place);
         }

@@ -51,7 +51,7 @@ pub(crate) struct Clients {
     pub(super) now: Instant,
     pub(super) conns: ConnTable,
     /// Subscriptions of the sessions without an inbox.
-    pub(super) fanout: FanoutTable,
+    fanout: FanoutTable,
     pub(super) tenants: TenantTable,
     pub(super) authorizer: Arc<dyn Authorizer>,
     pub(super) budget: Budget,
@@ -118,6 +118,21 @@ impl Clients {
             merged: Vec::new(),
             others: Vec::new(),
         }
+    }
+
+    pub(super) const fn fanout(&self) -> &FanoutTable {
+        &self.fanout
+    }
+
+    /// The only way to change subscriptions. A waiting burst first goes to those who subscribed when it was published.
+    pub(super) fn change_fanout<R>(&mut self, change: impl FnOnce(&mut FanoutTable, &mut ConnTable) -> R) -> R {
+        self.deliver_burst();
+        change(&mut self.fanout, &mut self.conns)
+    }
+
+    /// The state of an entry's route.
+    pub(super) fn route_mut(&mut self, place: Slot) -> Option<&mut fanout::Route> {
+        self.fanout.entry_mut(place).map(|entry| &mut entry.route)
     }
 
     /// Calls the session of a connection and queues its effects. Its output and timer follow at the end of the turn.

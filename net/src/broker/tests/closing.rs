@@ -11,7 +11,7 @@ fn leaves_nothing(node: &Node) {
     for broker in &node.brokers {
         assert_eq!(broker.clients.conns.len(), 0);
         assert!(broker.services.requests.is_empty(), "{:?}", broker.services.requests);
-        assert_eq!(broker.clients.fanout.subscriptions(), 0);
+        assert_eq!(broker.clients.fanout().subscriptions(), 0);
         assert_eq!(broker.metrics.sessions.read(), 0);
     }
     assert_eq!(node.limiter.open(), 0);

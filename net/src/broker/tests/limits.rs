@@ -182,7 +182,7 @@ fn a_client_with_many_subscriptions_leaves_in_steps() {
     // Two in each turn of a test.
     assert!((2_500..2_510).contains(&turns), "{turns} turns for 5,000 subscriptions");
     node.settle();
-    assert_eq!(node.brokers[0].clients.fanout.subscriptions(), 1);
+    assert_eq!(node.brokers[0].clients.fanout().subscriptions(), 1);
     node.publish(other, "a/7", b"x", None);
     node.settle();
     assert_eq!(node.hear(other).len(), 1, "who stays is found");

@@ -134,8 +134,10 @@ impl Records {
         net: &mut Vec<u8>,
     ) -> Result<Option<(Received<'r>, usize)>, StageError> {
         self.read(input).map_err(|error| {
-            if let TlsError::Record(alert) = error {
-                self.send_alert(FATAL, alert, net);
+            match error {
+                TlsError::Record(alert) => self.send_alert(FATAL, alert, net),
+                TlsError::RecordsWithoutData => self.send_alert(FATAL, AlertDescription::UnexpectedMessage, net),
+                _ => {}
             }
             error.into()
         })
