@@ -1,18 +1,20 @@
 //! The measured acceptance figures, as a Markdown table: `scripts/figures.sh` builds everything and runs this.
 //!
-//! `figures [idle] [syscalls] [isolation] [straggler] [throughput] [queued] [durable] [cluster] [replicated]
-//! [forwarding] [rolling] [upgrade] [api]`, all of them by default. `BIFRO_FIGURES_SHORT=1` measures in seconds what
-//! otherwise takes minutes. Broker and generator are separate processes; where it says "pinned", the broker has CPU 0
-//! and the generator CPU 1.
+//! `figures [idle] [syscalls] [isolation] [straggler] [throughput] [memory] [cores] [queued] [durable] [cluster]
+//! [replicated] [forwarding] [rolling] [upgrade] [api]`, all of them by default. `BIFRO_FIGURES_SHORT=1` measures in
+//! seconds what otherwise takes minutes. Broker and generator are separate processes; where it says "pinned", the
+//! broker has CPU 0 and the generator CPU 1.
 
 mod api;
 mod cluster;
+mod cores;
 mod durable;
 mod flow;
 mod forwarding;
 mod generator;
 mod idle;
 mod isolation;
+mod memory;
 mod replicated;
 mod rolling;
 mod straggler;
@@ -55,12 +57,14 @@ fn span() -> Duration {
 
 fn main() {
     let wanted: Vec<String> = std::env::args().skip(1).collect();
-    let all: [(&str, Measure); 13] = [
+    let all: [(&str, Measure); 15] = [
         ("throughput", throughput::measure),
         ("syscalls", syscalls::measure),
         ("isolation", isolation::measure),
         ("straggler", straggler::measure),
         ("idle", idle::measure),
+        ("memory", memory::measure),
+        ("cores", cores::measure),
         ("queued", durable::queued),
         ("durable", durable::measure),
         ("api", api::measure),
