@@ -94,6 +94,8 @@ pub struct Scenario {
     pub run: String,
     /// Seconds to measure, if not the file's.
     pub duration_s: Option<f64>,
+    /// Seconds of load before measuring, if not the file's.
+    pub warm_up_s: Option<f64>,
 }
 
 /// Why a comparison failed.
@@ -282,7 +284,7 @@ fn drive(config: &Config, broker: &Broker, scenario: &Scenario, running: &Runnin
     command.args(["--target-pid", &running.child.id().to_string()]);
     command.args(["--cores", &cpus.len().to_string(), "--cpus", &cpus.join(",")]);
     command.args(["--duration", &scenario.duration_s.unwrap_or(config.duration_s).to_string()]);
-    command.args(["--warm-up", &config.warm_up_s.to_string(), "--json"]).arg(&json);
+    command.args(["--warm-up", &scenario.warm_up_s.unwrap_or(config.warm_up_s).to_string(), "--json"]).arg(&json);
     let generator_cpus = config.generator_cpus.clone();
     // SAFETY: as for the broker. The coordinating thread is to stay off the broker's CPU too.
     unsafe { command.pre_exec(move || pin(&generator_cpus)) };
