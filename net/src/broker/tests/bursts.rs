@@ -76,13 +76,17 @@ fn what_was_published_before_reaches_who_leaves_and_not_who_comes_in_the_same_tu
 
 #[test]
 fn all_subscribers_may_leave_in_a_flood() {
-    let mut node = Node::new(Setup { shards: 2, ..Setup::default() });
+    let mut node = Node::new(Setup::default());
     let crowd = crowd(&mut node);
-    let publisher = publisher(&mut node, 1);
-    node.publish(publisher, "t/a", b"1", None);
-    node.turn(1);
+    let publisher = publisher(&mut node, 0);
+    for &who in &crowd {
+        node.brokers[0].handle_peer_ended(node.peers[who].slot);
+    }
     // The message arrives after the sessions have ended, and before their subscriptions are removed.
-    crowd.iter().for_each(|&who| node.end(who));
+    node.publish(publisher, "t/a", b"1", None);
+    node.pump(publisher);
+    // In tests a turn removes few subscriptions. A real one removes all of these.
+    crowd.iter().for_each(|_| node.brokers[0].continue_leaving());
     node.settle();
     assert!(crowd.iter().all(|&who| !node.is_open(who)));
     assert_eq!(node.brokers[0].clients.fanout().subscriptions(), 0);
