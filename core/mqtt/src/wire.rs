@@ -1,4 +1,4 @@
-//! A session's output buffer: bytes in order, with large payloads shared instead of copied.
+//! A session's output buffer: bytes in order, with large payloads and bursts shared instead of copied.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -9,8 +9,8 @@ use bifro_core::message::Message;
 /// more segment of a send.
 pub const SHARED_PAYLOAD_BYTES_MIN: usize = 16 << 10;
 
-/// Bytes to send on one connection. Small packets are copied into `bytes`. A large payload is a [`Cut`]: a reference
-/// that is spliced in at an offset.
+/// Bytes to send on one connection. Small packets are copied into `bytes`. A large payload or burst is a [`Cut`]: a
+/// reference that is spliced in at an offset.
 #[derive(Debug, Default)]
 pub struct Wire {
     /// Copied bytes.

@@ -8,7 +8,7 @@ use bifro_core::client::Version;
 use bifro_core::message::{Message, MessageView, QoS};
 use bifro_core::time::Instant;
 
-/// A burst is full at this size, so that it stays in the cache while it is copied.
+/// A burst is full at this size, so that it stays in the cache while it is sent.
 const BYTES_MAX: usize = 32 << 10;
 /// Larger payloads gain little from a burst.
 const PAYLOAD_BYTES_MAX: usize = 2 << 10;

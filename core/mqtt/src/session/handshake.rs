@@ -54,7 +54,7 @@ impl Session {
     fn identify(&mut self, cx: &Cx<'_>, mut grant: Box<Grant>, out: &mut Outbox<'_>) {
         let Stage::Connecting(connecting) = &mut self.stage else { return };
         let request = &connecting.request;
-        // Until now the session has belonged to the default tenant. Sharing its name saves an allocation.
+        // Before it is identified, a session has the default tenant. Sharing its name saves an allocation.
         let default =
             || if *cx.tenant.name == *DEFAULT_TENANT { cx.tenant.name.clone() } else { DEFAULT_TENANT.into() };
         let client = Arc::new(ClientInfo {

@@ -77,7 +77,7 @@ impl Clients {
                 self.deliver_to_each(tenant, fanout, &others);
             }
             self.scratch = scratch;
-            // No publisher of QoS 0 waits for a slow receiver.
+            // The publishes are over, so none waits for a slow receiver.
             self.slow.pacemaker(0);
         }
         burst.clear();
