@@ -91,7 +91,7 @@ pub struct ClientInfo {
 }
 
 // Every connection holds one, even when idle.
-const _: () = assert!(size_of::<ClientInfo>() <= 104);
+const _: () = assert!(size_of::<ClientInfo>() <= 96);
 
 /// Placeholder for the user when the client's node does not report one. Not a valid user name.
 pub const UNKNOWN_USER: &str = "\0";

@@ -92,7 +92,18 @@ impl Message {
     /// The topic name.
     pub fn topic(&self) -> &str {
         // The first `topic_len` bytes were copied from a `str` and are never changed.
-        core::str::from_utf8(&self.body[..self.topic_len as usize]).expect("copied from a str")
+        core::str::from_utf8(self.topic_bytes()).expect("copied from a str")
+    }
+
+    /// The topic name, without the cost of checking it again.
+    #[inline]
+    pub fn topic_bytes(&self) -> &[u8] {
+        &self.body[..self.topic_len as usize]
+    }
+
+    /// When the message expires, if it does.
+    pub const fn expiry_at(&self) -> Option<Instant> {
+        self.expiry_at
     }
 
     /// The payload.

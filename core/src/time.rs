@@ -1,33 +1,56 @@
 //! Time as data: machines are given `now`, they never ask for it.
 
+use core::fmt;
+use core::num::NonZeroU64;
 use core::ops::{Add, Sub};
 use core::time::Duration;
 
 /// Microseconds since the Unix epoch, read once at startup and then advanced by the monotonic clock. It never
 /// decreases, and wall-clock steps do not affect it. All timeouts use it. It is valid only within this process: stored
 /// and external times must be converted with [`Calendar`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
-pub struct Instant(u64);
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct Instant(
+    /// One more than the microseconds, so that an optional instant takes 8 bytes too.
+    NonZeroU64,
+);
 
 impl Instant {
+    /// The end of time: `u64::MAX` microseconds. Sums saturate at it.
+    pub const NEVER: Self = Self(NonZeroU64::MAX);
+
     /// From microseconds since the Unix epoch.
     pub const fn from_micros(micros: u64) -> Self {
-        Self(micros)
+        Self(NonZeroU64::MIN.saturating_add(micros))
     }
 
     /// Microseconds since the Unix epoch.
     pub const fn as_micros(self) -> u64 {
-        self.0
+        match self.0.get() {
+            u64::MAX => u64::MAX,
+            stored => stored - 1,
+        }
     }
 
     /// Whole seconds since the Unix epoch, as JWT `exp` counts them.
     pub const fn as_unix_secs(self) -> u64 {
-        self.0 / 1_000_000
+        self.as_micros() / 1_000_000
     }
 
     /// Time from `earlier` to `self`, zero if `earlier` is later.
     pub const fn since(self, earlier: Self) -> Duration {
-        Duration::from_micros(self.0.saturating_sub(earlier.0))
+        Duration::from_micros(self.as_micros().saturating_sub(earlier.as_micros()))
+    }
+}
+
+impl Default for Instant {
+    fn default() -> Self {
+        Self::from_micros(0)
+    }
+}
+
+impl fmt::Debug for Instant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Instant").field(&self.as_micros()).finish()
     }
 }
 
@@ -45,7 +68,7 @@ impl Sub<Duration> for Instant {
 
     fn sub(self, rhs: Duration) -> Self {
         let micros = u64::try_from(rhs.as_micros()).unwrap_or(u64::MAX);
-        Self(self.0.saturating_sub(micros))
+        Self::from_micros(self.as_micros().saturating_sub(micros))
     }
 }
 
@@ -84,15 +107,16 @@ impl Calendar {
     /// Converts an instant of this process to wall-clock time.
     #[must_use]
     pub const fn date(self, at: Instant) -> Instant {
-        Instant(at.0.saturating_add_signed(self.ahead_us))
+        Instant::from_micros(at.as_micros().saturating_add_signed(self.ahead_us))
     }
 
     /// Converts wall-clock time to an instant of this process.
     #[must_use]
     pub const fn moment(self, date: Instant) -> Instant {
-        // `u64::MAX` means never, and is not shifted.
-        let behind_us = self.read_ahead_us.saturating_neg();
-        if date.0 == u64::MAX { date } else { Instant(date.0.saturating_add_signed(behind_us)) }
+        match date.as_micros() {
+            u64::MAX => Instant::NEVER,
+            micros => Instant::from_micros(micros.saturating_add_signed(self.read_ahead_us.saturating_neg())),
+        }
     }
 
     /// How much sooner it takes dates to come than `before` does. Zero if it takes them to come later.
@@ -121,8 +145,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn an_instant_keeps_its_microseconds_and_their_order_up_to_both_ends() {
+        let all = [0, 1, 1_700_000_000_000_000, u64::MAX - 2, u64::MAX];
+        assert_eq!(all.map(|micros| Instant::from_micros(micros).as_micros()), all);
+        assert!(all.map(Instant::from_micros).is_sorted_by(|one, next| one < next));
+        assert_eq!(Instant::from_micros(5) - Duration::from_secs(1), Instant::default());
+        assert_eq!(Instant::from_micros(5) + Duration::MAX, Instant::NEVER);
+        assert_eq!(size_of::<Option<Instant>>(), 8);
+    }
+
+    #[test]
     fn between_two_clocks_nothing_expires_too_soon_whichever_is_right() {
-        let (at, doubtful) = (Instant(1_000), Calendar::between(-100, 200));
+        let (at, doubtful) = (Instant::from_micros(1_000), Calendar::between(-100, 200));
         for right in [-100, 200].map(Calendar::ahead_by) {
             assert!(right.moment(doubtful.date(at)) >= at && doubtful.moment(right.date(at)) >= at);
             assert_eq!(right.reread(doubtful, doubtful.moment(right.date(at))), at);

@@ -236,7 +236,7 @@ mod tests {
     fn the_end_of_time_is_a_valid_deadline() {
         let mut wheel: Wheel<u32> = Wheel::new(Instant::from_micros(0), Duration::from_micros(1));
         wheel.schedule(1, Instant::from_micros(u64::MAX));
-        assert_eq!(advance(&mut wheel, Instant::from_micros(u64::MAX - 1)), [0_u32; 0]);
+        assert_eq!(advance(&mut wheel, Instant::from_micros(u64::MAX - 2)), [0_u32; 0]);
         assert_eq!(advance(&mut wheel, Instant::from_micros(u64::MAX)), [1]);
     }
 

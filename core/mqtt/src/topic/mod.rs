@@ -28,7 +28,7 @@ pub use filter::{ParsedFilter, check_filter};
 pub use filter_index::{BudgetSpent, FilterIndex};
 pub use name::{TopicError, TopicLimits, check_name};
 pub use relation::{filter_covers, filter_matches, filters_overlap};
-pub use topic_tree::TopicTree;
+pub use topic_tree::{HasTopic, TopicTree};
 
 /// The beginning of the topics on which a broker reports about itself.
 pub const SYS_PREFIX: &str = "$SYS/";

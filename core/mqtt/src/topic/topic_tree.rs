@@ -14,13 +14,76 @@ use super::seek::{Step, first_candidate, step};
 use alloc::boxed::Box;
 use alloc::collections::btree_map::{BTreeMap, Range};
 use alloc::string::String;
+use alloc::sync::Arc;
+use bifro_core::message::Message;
+use core::borrow::Borrow;
+use core::cmp::Ordering;
 use core::ops::Bound::{Included, Unbounded};
 use core::ops::ControlFlow;
 
+/// What a [`TopicTree`] takes its topics from: a copy of the name, or a message that holds it anyway.
+pub trait HasTopic {
+    /// The topic name.
+    fn topic(&self) -> &str;
+
+    /// The same as bytes, for comparisons.
+    fn topic_bytes(&self) -> &[u8];
+}
+
+impl HasTopic for Box<str> {
+    fn topic(&self) -> &str {
+        self
+    }
+
+    fn topic_bytes(&self) -> &[u8] {
+        self.as_bytes()
+    }
+}
+
+impl HasTopic for Arc<Message> {
+    fn topic(&self) -> &str {
+        Message::topic(self)
+    }
+
+    fn topic_bytes(&self) -> &[u8] {
+        Message::topic_bytes(self)
+    }
+}
+
+/// Orders keys by their topics alone.
+#[derive(Clone, Debug)]
+struct ByTopic<K>(K);
+
+impl<K: HasTopic> Borrow<[u8]> for ByTopic<K> {
+    fn borrow(&self) -> &[u8] {
+        self.0.topic_bytes()
+    }
+}
+
+impl<K: HasTopic> Ord for ByTopic<K> {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.0.topic_bytes().cmp(other.0.topic_bytes())
+    }
+}
+
+impl<K: HasTopic> PartialOrd for ByTopic<K> {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl<K: HasTopic> PartialEq for ByTopic<K> {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl<K: HasTopic> Eq for ByTopic<K> {}
+
 /// A map from topic names to values that is searched by filters.
 #[derive(Clone, Debug)]
-pub struct TopicTree<V> {
-    topics: BTreeMap<Box<str>, V>,
+pub struct TopicTree<V, K = Box<str>> {
+    topics: BTreeMap<ByTopic<K>, V>,
 }
 
 impl<V> TopicTree<V> {
@@ -29,6 +92,42 @@ impl<V> TopicTree<V> {
         Self { topics: BTreeMap::new() }
     }
 
+    /// Sets the value of a topic and returns the previous one.
+    pub fn insert(&mut self, topic: &str, value: V) -> Option<V> {
+        if let Some(current) = self.get_mut(topic) {
+            return Some(core::mem::replace(current, value));
+        }
+        self.topics.insert(ByTopic(topic.into()), value)
+    }
+
+    /// Topics and values, by topic.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &V)> {
+        self.iter_from("")
+    }
+
+    /// As [`TopicTree::iter`], beginning at `from`.
+    pub fn iter_from(&self, from: &str) -> impl Iterator<Item = (&str, &V)> {
+        self.entries_from(from).map(|(topic, value)| (&**topic, value))
+    }
+
+    /// Calls `found` for each topic that `filter` matches, in sorted order, until it breaks.
+    pub fn for_each_match(&self, filter: &str, found: impl FnMut(&str, &V) -> ControlFlow<()>) {
+        self.scan(filter, "", usize::MAX, found);
+    }
+
+    /// [`TopicTree::scan_entries`] for a tree of plain names.
+    pub fn scan(
+        &self,
+        filter: &str,
+        from: &str,
+        steps_max: usize,
+        mut found: impl FnMut(&str, &V) -> ControlFlow<()>,
+    ) -> Option<String> {
+        self.scan_entries(filter, from, steps_max, |topic, value| found(topic, value))
+    }
+}
+
+impl<V, K: HasTopic> TopicTree<V, K> {
     /// Number of topics.
     pub fn len(&self) -> usize {
         self.topics.len()
@@ -39,27 +138,37 @@ impl<V> TopicTree<V> {
         self.topics.is_empty()
     }
 
-    /// Sets the value of a topic and returns the previous one.
-    pub fn insert(&mut self, topic: &str, value: V) -> Option<V> {
-        if let Some(current) = self.topics.get_mut(topic) {
-            return Some(core::mem::replace(current, value));
-        }
-        self.topics.insert(topic.into(), value)
+    /// Sets the key and value of a topic and returns the previous ones.
+    pub fn replace(&mut self, key: K, value: V) -> Option<(K, V)> {
+        // An insertion would keep the old key.
+        let previous = self.remove_entry(key.topic());
+        self.topics.insert(ByTopic(key), value);
+        previous
     }
 
     /// The value of a topic.
     pub fn get(&self, topic: &str) -> Option<&V> {
-        self.topics.get(topic)
+        self.topics.get(topic.as_bytes())
+    }
+
+    /// The key and value of a topic.
+    pub fn entry(&self, topic: &str) -> Option<(&K, &V)> {
+        self.topics.get_key_value(topic.as_bytes()).map(|(key, value)| (&key.0, value))
     }
 
     /// The value of a topic, to change in place.
     pub fn get_mut(&mut self, topic: &str) -> Option<&mut V> {
-        self.topics.get_mut(topic)
+        self.topics.get_mut(topic.as_bytes())
     }
 
     /// Removes a topic and returns its value.
     pub fn remove(&mut self, topic: &str) -> Option<V> {
-        self.topics.remove(topic)
+        self.topics.remove(topic.as_bytes())
+    }
+
+    /// Removes a topic and returns its key and value.
+    pub fn remove_entry(&mut self, topic: &str) -> Option<(K, V)> {
+        self.topics.remove_entry(topic.as_bytes()).map(|(key, value)| (key.0, value))
     }
 
     /// Removes all topics.
@@ -67,52 +176,46 @@ impl<V> TopicTree<V> {
         self.topics.clear();
     }
 
-    /// Topics and values, by topic.
-    pub fn iter(&self) -> impl Iterator<Item = (&str, &V)> {
-        self.topics.iter().map(|(topic, value)| (&**topic, value))
+    /// Keys and values by topic, beginning at `from`.
+    pub fn entries_from(&self, from: &str) -> impl Iterator<Item = (&K, &V)> {
+        self.range_from(from).map(|(key, value)| (&key.0, value))
     }
 
-    /// As [`TopicTree::iter`], beginning at `from`.
-    pub fn iter_from(&self, from: &str) -> impl Iterator<Item = (&str, &V)> {
-        self.topics.range::<str, _>((Included(from), Unbounded)).map(|(topic, value)| (&**topic, value))
-    }
-
-    /// Calls `found` for each topic that `filter` matches, in sorted order, until it breaks.
-    pub fn for_each_match(&self, filter: &str, found: impl FnMut(&str, &V) -> ControlFlow<()>) {
-        self.scan(filter, "", usize::MAX, found);
-    }
-
-    /// As [`TopicTree::for_each_match`], but visits at most `steps_max` topics. Starts at the bookmark `from` (empty
-    /// for the beginning), and returns the next bookmark, or `None` at the end. A topic that exists throughout is
-    /// reported exactly once across all pages, despite other changes.
-    pub fn scan(
+    /// Calls `found` for each topic that `filter` matches, in sorted order, until it breaks or `steps_max` topics are
+    /// visited. Starts at the bookmark `from` (empty for the beginning), and returns the next bookmark, or `None` at the
+    /// end. A topic that exists throughout is reported exactly once across all pages, despite other changes.
+    pub fn scan_entries(
         &self,
         filter: &str,
         from: &str,
         steps_max: usize,
-        mut found: impl FnMut(&str, &V) -> ControlFlow<()>,
+        mut found: impl FnMut(&K, &V) -> ControlFlow<()>,
     ) -> Option<String> {
-        let mut walk = Walk::new(&self.topics, filter, from);
+        let mut walk = Walk::new(self, filter, from);
         for _ in 0..steps_max {
             match walk.step() {
-                Look::Match(topic, value) if found(topic, value).is_break() => break,
+                Look::Match(key, value) if found(key, value).is_break() => break,
                 Look::Match(..) | Look::Other => {}
                 Look::End => return None,
             }
         }
-        walk.ahead.next().map(|(next, _)| String::from(&**next))
+        walk.ahead.next().map(|(next, _)| String::from(next.0.topic()))
+    }
+
+    fn range_from(&self, from: &str) -> Range<'_, ByTopic<K>, V> {
+        self.topics.range::<[u8], _>((Included(from.as_bytes()), Unbounded))
     }
 }
 
-impl<V> Default for TopicTree<V> {
+impl<V, K> Default for TopicTree<V, K> {
     fn default() -> Self {
-        Self::new()
+        Self { topics: BTreeMap::new() }
     }
 }
 
 /// What one step of a [`Walk`] saw.
-enum Look<'t, V> {
-    Match(&'t str, &'t V),
+enum Look<'t, V, K> {
+    Match(&'t K, &'t V),
     /// A topic that does not match.
     Other,
     /// No match is left.
@@ -120,33 +223,32 @@ enum Look<'t, V> {
 }
 
 /// A walk over the topics that match a filter.
-struct Walk<'t, 'f, V> {
-    topics: &'t BTreeMap<Box<str>, V>,
+struct Walk<'t, 'f, V, K> {
+    tree: &'t TopicTree<V, K>,
     filter: &'f str,
     /// The topics not looked at yet, without those that cannot match.
-    ahead: Range<'t, Box<str>, V>,
+    ahead: Range<'t, ByTopic<K>, V>,
     target: String,
 }
 
-impl<'t, 'f, V> Walk<'t, 'f, V> {
-    fn new(topics: &'t BTreeMap<Box<str>, V>, filter: &'f str, from: &str) -> Self {
+impl<'t, 'f, V, K: HasTopic> Walk<'t, 'f, V, K> {
+    fn new(tree: &'t TopicTree<V, K>, filter: &'f str, from: &str) -> Self {
         let mut target = String::new();
         first_candidate(filter, &mut target);
-        let begin = from.max(target.as_str());
-        Self { topics, filter, ahead: topics.range::<str, _>((Included(begin), Unbounded)), target }
+        Self { tree, filter, ahead: tree.range_from(from.max(target.as_str())), target }
     }
 
     /// Looks at one topic.
-    fn step(&mut self) -> Look<'t, V> {
-        let Some((topic, value)) = self.ahead.next() else { return Look::End };
-        match step(self.filter, topic, &mut self.target) {
-            Step::Match => return Look::Match(topic, value),
+    fn step(&mut self) -> Look<'t, V, K> {
+        let Some((ByTopic(key), value)) = self.ahead.next() else { return Look::End };
+        match step(self.filter, key.topic(), &mut self.target) {
+            Step::Match => return Look::Match(key, value),
             Step::End => return Look::End,
             Step::Seek => {}
         }
         // Often the next topic is the candidate, and no search is needed.
-        if self.ahead.clone().next().is_some_and(|(next, _)| **next < *self.target) {
-            self.ahead = self.topics.range::<str, _>((Included(self.target.as_str()), Unbounded));
+        if self.ahead.clone().next().is_some_and(|(next, _)| next.0.topic_bytes() < self.target.as_bytes()) {
+            self.ahead = self.tree.range_from(&self.target);
         }
         Look::Other
     }

@@ -10,9 +10,6 @@ use bifro_mqtt::wire::Wire;
 use smallvec::SmallVec;
 use std::num::NonZeroU64;
 
-/// Marks an alarm that is not set.
-const NEVER: Instant = Instant::from_micros(u64::MAX);
-
 /// An operation that the shard submits to the ring at the end of the turn.
 #[derive(Debug)]
 pub enum RingOp {
@@ -259,7 +256,7 @@ impl Conn {
             leaving: false,
             awaited: None,
             subs: SmallVec::new(),
-            alarms: [NEVER; 2],
+            alarms: [Instant::NEVER; 2],
             grace_until: Instant::default(),
             deadline,
             shaper: None,
@@ -341,7 +338,7 @@ impl Conn {
     pub(crate) fn take_alarm(&mut self, now: Instant) -> bool {
         let rang = self.alarms[0] <= now;
         while self.alarms[0] <= now {
-            self.alarms = [self.alarms[1], NEVER];
+            self.alarms = [self.alarms[1], Instant::NEVER];
         }
         rang
     }

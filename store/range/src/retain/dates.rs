@@ -4,7 +4,7 @@
 //! stays and the date is rewritten. For a message loaded from its record the reverse applies, as with
 //! [sessions](crate::inbox).
 
-use super::{Entry, RetainTable, records, round_up};
+use super::{RetainTable, records, round_up};
 use crate::key::TenantKey;
 use crate::limits::RETAINED_REDATED_PER_CALL_MAX;
 use alloc::vec::Vec;
@@ -21,16 +21,19 @@ impl RetainTable {
         self.redated = Vec::new();
         let expiring: Vec<TenantKey> = core::iter::from_fn(|| self.deadlines.pop_first()).collect();
         for key in expiring {
-            let of = self.tenants.get_mut(&key.tenant);
-            let Some(entry) = of.and_then(|of| of.topics.get_mut(&key.name)) else { continue };
+            let Some(topics) = self.tenants.get_mut(&key.tenant).map(|of| &mut of.topics) else { continue };
+            let Some((mut message, mut entry)) = topics.remove_entry(&key.name) else { continue };
             if entry.has_loaded_dates {
-                entry.convert_expiry(|at| calendar.reread(before, at));
+                let expiry_at = message.expiry_at().map(|at| calendar.reread(before, at));
+                entry.deadline = expiry_at.map(round_up);
+                message = MessageView { expiry_at, ..message.view() }.to_message();
             } else {
                 self.redated.push(key.clone());
             }
             if let Some(at) = entry.deadline {
                 self.deadlines.set(at, key);
             }
+            topics.replace(message, entry);
         }
     }
 
@@ -55,19 +58,10 @@ impl RetainTable {
     pub(super) fn redate(&mut self) {
         let left = self.redated.len().saturating_sub(RETAINED_REDATED_PER_CALL_MAX);
         for key in self.redated.split_off(left) {
-            let entry = self.tenants.get(&key.tenant).and_then(|of| of.topics.get(&key.name));
-            if let (Some(entry), Some(changes)) = (entry, &mut self.changes) {
-                records::put(changes, self.calendar, &entry.retained, entry.version);
+            let entry = self.tenants.get(&key.tenant).and_then(|of| of.topics.entry(&key.name));
+            if let (Some((message, entry)), Some(changes)) = (entry, &mut self.changes) {
+                records::put(changes, self.calendar, &entry.retained(message), entry.version);
             }
         }
-    }
-}
-
-impl Entry {
-    fn convert_expiry(&mut self, convert: impl FnOnce(Instant) -> Instant) {
-        let view = self.retained.message.view();
-        let expiry_at = view.expiry_at.map(convert);
-        self.deadline = expiry_at.map(round_up);
-        self.retained.message = MessageView { expiry_at, ..view }.to_message();
     }
 }

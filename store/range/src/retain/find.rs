@@ -8,6 +8,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::admin::{RetainedScan, Versioned};
 use bifro_core::ids::TenantIdx;
+use bifro_core::message::Message;
 use bifro_core::ports::RetainedMessage;
 use bifro_core::settings::TenantSettings;
 use bifro_core::time::Instant;
@@ -118,22 +119,22 @@ impl RetainTable {
     ) -> Option<Box<str>> {
         let (topics, end) = (&self.tenants.get(&scan.tenant)?.topics, found.len() + most);
         let mut next = None;
-        let mut visit = |topic: &str, entry: &Entry| {
+        let mut visit = |message: &Arc<Message>, entry: &Entry| {
             if found.len() == end {
-                next = Some(topic.into());
+                next = Some(message.topic().into());
                 return ControlFlow::Break(());
             }
-            if entry.retained.message.view().expiry_at.is_none_or(|at| at > now) {
-                found.push((entry.retained.clone(), (entry.version.at, entry.version.node.0)));
+            if message.expiry_at().is_none_or(|at| at > now) {
+                found.push((entry.retained(message), (entry.version.at, entry.version.node.0)));
             }
             ControlFlow::Continue(())
         };
         let bookmark = match &scan.filter {
-            Some(filter) => topics.scan(filter, &scan.from, steps, visit).map(Box::from),
+            Some(filter) => topics.scan_entries(filter, &scan.from, steps, visit).map(Box::from),
             None => {
-                let mut rest = topics.iter_from(&scan.from);
-                let _ = rest.by_ref().take(steps).try_for_each(|(topic, entry)| visit(topic, entry));
-                rest.next().map(|(topic, _)| topic.into())
+                let mut rest = topics.entries_from(&scan.from);
+                let _ = rest.by_ref().take(steps).try_for_each(|(message, entry)| visit(message, entry));
+                rest.next().map(|(message, _)| message.topic().into())
             }
         };
         next.or(bookmark)
@@ -144,18 +145,19 @@ impl RetainTable {
         let Search { find, messages, bytes, .. } = &mut search;
         let mut reached = Reached::End;
         let ahead = self.tenants.get(&find.tenant).and_then(|of| {
-            of.topics.scan(&find.filter, &find.from, RETAINED_FIND_STEPS_MAX, |topic, entry| {
+            of.topics.scan_entries(&find.filter, &find.from, RETAINED_FIND_STEPS_MAX, |message, entry| {
                 // An expired message is not sent [MQTT5-3.3.2-5]; the timer will remove it.
-                if entry.retained.message.view().expiry_at.is_some_and(|at| at <= now) {
+                if message.expiry_at().is_some_and(|at| at <= now) {
                     return ControlFlow::Continue(());
                 }
                 let is_part = messages.len() >= find.most || (*bytes >= RETAINED_PART_BYTES && !messages.is_empty());
-                if is_part || !find.limits.admit(&entry.retained) {
-                    reached = if is_part { Reached::Topic(topic.into()) } else { Reached::Limits };
+                let retained = entry.retained(message);
+                if is_part || !find.limits.admit(&retained) {
+                    reached = if is_part { Reached::Topic(message.topic().into()) } else { Reached::Limits };
                     return ControlFlow::Break(());
                 }
-                *bytes += entry.retained.message.footprint_bytes();
-                messages.push(entry.retained.clone());
+                *bytes += message.footprint_bytes();
+                messages.push(retained);
                 ControlFlow::Continue(())
             })
         });

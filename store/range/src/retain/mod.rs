@@ -1,6 +1,6 @@
 //! Retained messages of one partition: the last one per topic [MQTT-3.3.1-5] [MQTT5-3.3.1-5].
 //!
-//! Invariants: a topic has at most one retained message, stored under its own topic; a removed message releases exactly
+//! Invariants: a topic has at most one retained message; a removed message releases exactly
 //! the quota that it acquired. Expired messages are never returned, and the timer removes them.
 
 mod dates;
@@ -69,10 +69,10 @@ pub enum RetainEffect {
     },
 }
 
+/// What is known of a retained message. The message itself is the entry's key, so its topic is stored once.
 #[derive(Debug)]
 struct Entry {
-    retained: RetainedMessage,
-    bytes: u64,
+    publisher: Client,
     version: Version,
     /// When the expiry timer removes the message.
     deadline: Option<Instant>,
@@ -80,9 +80,18 @@ struct Entry {
     has_loaded_dates: bool,
 }
 
+// The tree's nodes are a third empty, which multiplies this.
+const _: () = assert!(size_of::<Entry>() <= 40);
+
+impl Entry {
+    fn retained(&self, message: &Arc<Message>) -> RetainedMessage {
+        RetainedMessage { message: message.clone(), publisher: self.publisher.clone() }
+    }
+}
+
 #[derive(Debug)]
 struct TenantRetained {
-    topics: TopicTree<Entry>,
+    topics: TopicTree<Entry, Arc<Message>>,
     quota: Arc<Quota>,
 }
 
@@ -168,7 +177,7 @@ impl RetainTable {
             return Err(PortError::QuotaExceeded);
         }
         let of = self.tenant_mut(tenant);
-        let old_bytes = of.topics.get(view.topic).map(|entry| entry.bytes);
+        let old_bytes = of.topics.entry(view.topic).map(|(old, _)| retained_bytes(old));
         if !take_space(&of.quota, old_bytes, bytes) {
             self.drop_if_idle(tenant.idx);
             return Err(PortError::QuotaExceeded);
@@ -176,7 +185,7 @@ impl RetainTable {
         if let Some(changes) = &mut self.changes {
             records::put(changes, self.calendar, &retained, version);
         }
-        self.put(tenant, retained, bytes, version);
+        self.put(tenant, retained, version, false);
         Ok(())
     }
 
@@ -211,24 +220,28 @@ impl RetainTable {
 
     fn tenant_mut(&mut self, tenant: &TenantCtx) -> &mut TenantRetained {
         (self.tenants.entry(tenant.idx))
-            .or_insert_with(|| TenantRetained { topics: TopicTree::new(), quota: tenant.quota.clone() })
+            .or_insert_with(|| TenantRetained { topics: TopicTree::default(), quota: tenant.quota.clone() })
     }
 
-    fn remove(&mut self, tenant: TenantIdx, topic: &str) -> Option<Entry> {
-        let of = self.tenants.get_mut(&tenant)?;
-        let entry = of.topics.remove(topic)?;
+    fn entry(&self, tenant: TenantIdx, topic: &str) -> Option<(&Arc<Message>, &Entry)> {
+        self.tenants.get(&tenant)?.topics.entry(topic)
+    }
+
+    fn remove(&mut self, tenant: TenantIdx, topic: &str) {
+        let Some(of) = self.tenants.get_mut(&tenant) else { return };
+        let Some((message, entry)) = of.topics.remove_entry(topic) else { return };
+        let bytes = retained_bytes(&message);
         if let Some(at) = entry.deadline {
             self.deadlines.clear(at, TenantKey { tenant, name: topic.into() });
         }
         of.quota.release(Resource::TotalRetainTopics, 1);
-        of.quota.release(Resource::TotalRetainMessageSpaceBytes, entry.bytes);
+        of.quota.release(Resource::TotalRetainMessageSpaceBytes, bytes);
         self.messages -= 1;
-        self.bytes -= entry.bytes;
+        self.bytes -= bytes;
         if let Some(changes) = &mut self.changes {
-            records::delete(changes, &entry.retained);
+            records::delete(changes, &RetainedMessage { message, publisher: entry.publisher });
         }
         self.drop_if_idle(tenant);
-        Some(entry)
     }
 
     fn drop_if_idle(&mut self, tenant: TenantIdx) {
@@ -245,17 +258,15 @@ impl RetainTable {
         let (mut messages, mut bytes) = (0, 0);
         for of in self.tenants.values() {
             assert!(!of.topics.is_empty());
-            for (topic, entry) in of.topics.iter() {
-                assert_eq!(entry.retained.message.topic(), topic);
-                assert!(!entry.retained.message.payload().is_empty());
+            for (message, _) in of.topics.entries_from("") {
+                assert!(!message.payload().is_empty());
                 messages += 1;
-                bytes += entry.bytes;
+                bytes += retained_bytes(message);
             }
         }
         assert_eq!((self.messages, self.bytes), (messages, bytes));
         for key in self.cleared.keys() {
-            let held = self.tenants.get(&key.tenant).and_then(|of| of.topics.get(&key.name));
-            assert!(held.is_none(), "{key:?} was cleared and has a message");
+            assert!(self.entry(key.tenant, &key.name).is_none(), "{key:?} was cleared and has a message");
         }
     }
 }

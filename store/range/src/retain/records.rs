@@ -65,31 +65,33 @@ impl RetainTable {
         }
         let bytes = retained_bytes(&retained.message);
         self.force_charge(&tenant, retained.message.topic(), bytes);
-        let topic = retained.message.clone();
-        self.put(&tenant, retained, bytes, version);
-        let entry = self.tenant_mut(&tenant).topics.get_mut(topic.topic());
-        entry.expect("just put").has_loaded_dates = true;
+        self.put(&tenant, retained, version, true);
         Ok(())
     }
 
     /// Stores a message that is already charged to the quota.
-    pub(super) fn put(&mut self, tenant: &TenantCtx, retained: RetainedMessage, bytes: u64, version: Version) {
-        let message = retained.message.clone();
-        let deadline = message.view().expiry_at.map(round_up);
-        let of = self.tenant_mut(tenant);
-        let old =
-            of.topics.insert(message.topic(), Entry { retained, bytes, version, deadline, has_loaded_dates: false });
+    pub(super) fn put(
+        &mut self,
+        tenant: &TenantCtx,
+        retained: RetainedMessage,
+        version: Version,
+        has_loaded_dates: bool,
+    ) {
+        let RetainedMessage { message, publisher } = retained;
+        let deadline = message.expiry_at().map(round_up);
+        let entry = Entry { publisher, version, deadline, has_loaded_dates };
+        let old = self.tenant_mut(tenant).topics.replace(message.clone(), entry);
         let key = || TenantKey { tenant: tenant.idx, name: message.topic().into() };
         if !self.cleared.is_empty() {
             self.take_tombstone(&key());
         }
-        if let Some(at) = old.as_ref().and_then(|old| old.deadline) {
+        if let Some(at) = old.as_ref().and_then(|(_, old)| old.deadline) {
             self.deadlines.clear(at, key());
         }
         if let Some(at) = deadline {
             self.deadlines.set(at, key());
         }
         self.messages += u64::from(old.is_none());
-        self.bytes = self.bytes - old.map_or(0, |old| old.bytes) + bytes;
+        self.bytes = self.bytes - old.map_or(0, |(old, _)| retained_bytes(&old)) + retained_bytes(&message);
     }
 }

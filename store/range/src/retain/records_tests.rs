@@ -85,8 +85,8 @@ impl Driven {
 
     /// Everything held, by topic.
     fn held(&self) -> Vec<(alloc::string::String, Vec<u8>, Option<Instant>)> {
-        let mut held: Vec<_> = (self.table.tenants.values().flat_map(|of| of.topics.iter()))
-            .map(|(topic, entry)| (topic, entry.retained.message.payload().to_vec(), entry.deadline))
+        let mut held: Vec<_> = (self.table.tenants.values().flat_map(|of| of.topics.entries_from("")))
+            .map(|(message, entry)| (message.topic(), message.payload().to_vec(), entry.deadline))
             .map(|(topic, payload, deadline)| (alloc::string::String::from(topic), payload, deadline))
             .collect();
         held.sort();

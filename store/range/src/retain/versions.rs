@@ -101,7 +101,7 @@ impl RetainTable {
 
     /// The version of a topic's message or tombstone, if it has one.
     pub fn version(&self, tenant: TenantIdx, topic: &str) -> Option<Version> {
-        let held = self.tenants.get(&tenant).and_then(|of| of.topics.get(topic)).map(|entry| entry.version);
+        let held = self.entry(tenant, topic).map(|(_, entry)| entry.version);
         held.or_else(|| self.cleared.get(&TenantKeyRef { tenant, name: topic }).map(|cleared| cleared.version))
     }
 
@@ -118,18 +118,17 @@ impl RetainTable {
 
     /// The versions of all messages and tombstones.
     pub fn versions(&self) -> impl Iterator<Item = (TenantIdx, &str, Version)> {
-        let held = self
-            .tenants
-            .iter()
-            .flat_map(|(&tenant, of)| of.topics.iter().map(move |(topic, entry)| (tenant, topic, entry.version)));
+        let held = self.tenants.iter().flat_map(|(&tenant, of)| {
+            of.topics.entries_from("").map(move |(message, entry)| (tenant, message.topic(), entry.version))
+        });
         let cleared = self.cleared.iter().map(|(key, cleared)| (key.tenant, &*key.name, cleared.version));
         held.chain(cleared)
     }
 
     /// A topic's message or tombstone, for another node.
     pub fn replica(&self, tenant: TenantIdx, topic: &str) -> Option<Replica> {
-        let held = self.tenants.get(&tenant).and_then(|of| of.topics.get(topic));
-        let held = held.map(|entry| Replica { retained: entry.retained.clone(), version: entry.version });
+        let held = self.entry(tenant, topic);
+        let held = held.map(|(message, entry)| Replica { retained: entry.retained(message), version: entry.version });
         held.or_else(|| {
             let cleared = self.cleared.get(&TenantKeyRef { tenant, name: topic })?;
             Some(Replica { retained: cleared.retained.clone(), version: cleared.version })
@@ -154,12 +153,12 @@ impl RetainTable {
         if let Some(changes) = &mut self.changes {
             records::put(changes, self.calendar, &retained, version);
         }
-        self.put(tenant, retained, bytes, version);
+        self.put(tenant, retained, version, false);
     }
 
     /// Charges a topic's message to the quotas, even beyond their limits.
     pub(super) fn force_charge(&self, tenant: &TenantCtx, topic: &str, bytes: u64) {
-        let held = self.tenants.get(&tenant.idx).and_then(|of| of.topics.get(topic)).map(|entry| entry.bytes);
+        let held = self.entry(tenant.idx, topic).map(|(held, _)| retained_bytes(held));
         tenant.quota.recount(Resource::TotalRetainTopics, u64::from(held.is_some()), 1);
         tenant.quota.recount(Resource::TotalRetainMessageSpaceBytes, held.unwrap_or(0), bytes);
     }
@@ -183,8 +182,8 @@ impl RetainTable {
 
     /// Clears an expired message. The tombstone keeps a returning node from restoring an older one.
     pub(super) fn drop_expired(&mut self, key: &TenantKey) {
-        let held = self.tenants.get(&key.tenant).and_then(|of| of.topics.get(&key.name));
-        if let Some((retained, version)) = held.map(|entry| (entry.retained.clone(), entry.version)) {
+        let held = self.entry(key.tenant, &key.name);
+        if let Some((retained, version)) = held.map(|(message, entry)| (entry.retained(message), entry.version)) {
             self.clear(key.tenant, retained, version);
         }
     }

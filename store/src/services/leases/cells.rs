@@ -9,7 +9,6 @@
 //! A reading is checked against the start of each turn, and that time is taken after the turn's input was read from
 //! the kernel. So a message published after a SUBACK is routed by leases that were valid after that SUBACK.
 
-use super::NEVER;
 use bifro_core::ids::ShardId;
 use bifro_core::time::Instant;
 use std::sync::Arc;
@@ -32,7 +31,7 @@ pub struct LeaseCells(Box<[Cell]>);
 impl LeaseCells {
     /// One cell for each shard.
     pub fn new(shards: u16) -> Arc<Self> {
-        let empty = |_| Cell { until: AtomicU64::new(NEVER.as_micros()), losses: AtomicU64::new(0) };
+        let empty = |_| Cell { until: AtomicU64::new(Instant::NEVER.as_micros()), losses: AtomicU64::new(0) };
         Arc::new(Self((0..shards).map(empty).collect()))
     }
 }
@@ -52,11 +51,11 @@ pub(super) struct CellView {
 impl CellView {
     pub(super) fn new(shard: ShardId, cells: Arc<LeaseCells>) -> Self {
         let shards = cells.0.len();
-        Self { shard, cells, losses: vec![0; shards], trusted: vec![true; shards], stale_at: NEVER }
+        Self { shard, cells, losses: vec![0; shards], trusted: vec![true; shards], stale_at: Instant::NEVER }
     }
 
     pub(super) fn read(&mut self, now: Instant) {
-        self.stale_at = NEVER;
+        self.stale_at = Instant::NEVER;
         for (at, cell) in self.cells.0.iter().enumerate() {
             let until = Instant::from_micros(cell.until.load(Ordering::Acquire));
             self.trusted[at] = until > now && cell.losses.load(Ordering::Acquire) == self.losses[at];

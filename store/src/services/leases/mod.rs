@@ -34,8 +34,6 @@ use cells::CellView;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-const NEVER: Instant = Instant::from_micros(u64::MAX);
-
 /// Whether this node has the routes of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SyncState {
@@ -85,7 +83,7 @@ impl Leases {
         Self {
             now: Instant::default(),
             held: BTreeMap::new(),
-            until: NEVER,
+            until: Instant::NEVER,
             renew_at: None,
             reports: BTreeMap::new(),
             cells: CellView::new(shard, cells),
@@ -169,7 +167,7 @@ impl Leases {
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Instant> {
-        earlier(self.renew_at, Some(self.until).filter(|until| *until < NEVER))
+        earlier(self.renew_at, Some(self.until).filter(|until| *until < Instant::NEVER))
     }
 
     /// Asks all peers for a renewal, if that is due.
@@ -244,7 +242,7 @@ impl Leases {
     }
 
     fn first_expiry(&self) -> Instant {
-        self.held.values().filter(|lease| lease.is_synced).map(|lease| lease.until).min().unwrap_or(NEVER)
+        self.held.values().filter(|lease| lease.is_synced).map(|lease| lease.until).min().unwrap_or(Instant::NEVER)
     }
 
     #[cfg(any(test, feature = "simulation"))]
