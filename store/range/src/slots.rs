@@ -72,6 +72,11 @@ impl<T> SlotTable<T> {
         self.places.get(index as usize)?.occupant.as_ref()
     }
 
+    /// The occupants, by slot.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
+        self.places.iter().filter_map(|place| place.occupant.as_ref())
+    }
+
     pub(crate) fn occupant(&self, slot: Slot) -> Option<&T> {
         let place = self.places.get(slot.index as usize)?;
         if place.generation == slot.generation { place.occupant.as_ref() } else { None }

@@ -1,6 +1,7 @@
 //! One tenant's routes in one partition.
 
 use super::RouteFilter;
+use crate::sparse::{Empty, Sparse};
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec;
@@ -9,45 +10,55 @@ use bifro_core::ids::{NodeIdx, RangeIdx, ShardId};
 use bifro_core::ports::{GroupMatch, GroupName, InboxPlaces, LivePlaces, Matches, PortError, Receiver};
 use bifro_mqtt::topic::FilterIndex;
 
-/// The receivers of one filter. Never empty.
+/// The receivers of one filter. Never empty. Most filters have one, which needs no allocation.
 #[derive(Debug, Default)]
 struct FilterRoutes {
-    direct: Receivers,
+    one: Option<Receiver>,
+    more: Sparse<More>,
+}
+
+const _: () = assert!(size_of::<FilterRoutes>() <= 24);
+
+/// See [`FilterRoutes`].
+#[derive(Debug, Default)]
+struct More {
+    others: BTreeSet<Receiver>,
     /// By name; no group is empty, members are sorted.
     groups: Vec<Arc<GroupMatch>>,
 }
 
-/// A set of receivers. Most filters have one, and a tree would allocate room for eleven.
-#[derive(Debug, Default)]
-struct Receivers {
-    one: Option<Receiver>,
-    others: BTreeSet<Receiver>,
-}
-
-impl Receivers {
-    fn insert(&mut self, receiver: Receiver) -> bool {
-        match self.one {
-            None if !self.others.contains(&receiver) => self.one.replace(receiver).is_none(),
-            one => one != Some(receiver) && self.others.insert(receiver),
-        }
-    }
-
-    fn remove(&mut self, receiver: Receiver) -> bool {
-        self.one.take_if(|one| *one == receiver).is_some() || self.others.remove(&receiver)
-    }
+impl Empty for More {
+    const EMPTY: &Self = &Self { others: BTreeSet::new(), groups: Vec::new() };
 
     fn is_empty(&self) -> bool {
-        self.one.is_none() && self.others.is_empty()
-    }
-
-    fn iter(&self) -> impl Iterator<Item = Receiver> {
-        self.one.iter().chain(&self.others).copied()
+        self.others.is_empty() && self.groups.is_empty()
     }
 }
 
 impl FilterRoutes {
+    /// Adds a receiver that is in no group. Returns false if it was there.
+    fn insert(&mut self, receiver: Receiver) -> bool {
+        match self.one {
+            None if !self.more.others.contains(&receiver) => self.one.replace(receiver).is_none(),
+            one => one != Some(receiver) && self.more.to_mut().others.insert(receiver),
+        }
+    }
+
+    fn remove(&mut self, receiver: Receiver) -> bool {
+        self.one.take_if(|one| *one == receiver).is_some() || self.more.to_mut().others.remove(&receiver)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.one.is_none() && self.more.is_empty()
+    }
+
+    /// The receivers that are in no group.
+    fn direct(&self) -> impl Iterator<Item = Receiver> {
+        self.one.iter().chain(&self.more.others).copied()
+    }
+
     fn group(&self, name: &GroupName) -> Result<usize, usize> {
-        self.groups.binary_search_by(|group| order(&group.group).cmp(&order(name)))
+        self.more.groups.binary_search_by(|group| order(&group.group).cmp(&order(name)))
     }
 }
 
@@ -87,10 +98,11 @@ impl RouteTable {
     pub(super) fn remove(&mut self, route: &RouteFilter, receiver: Receiver) -> bool {
         let Some(routes) = self.index.get_mut(&route.filter).first_mut() else { return false };
         let removed = match &route.group {
-            None => routes.direct.remove(receiver),
+            None => routes.remove(receiver),
             Some(name) => remove_member(routes, name, receiver),
         };
-        if routes.direct.is_empty() && routes.groups.is_empty() {
+        routes.more.trim();
+        if routes.is_empty() {
             self.index.remove(&route.filter, |_| true);
         }
         self.len -= u64::from(removed);
@@ -101,16 +113,16 @@ impl RouteTable {
     pub(super) fn mark(&mut self, route: &RouteFilter, member: Receiver, is_away: bool) -> bool {
         let Some(routes) = self.index.get_mut(&route.filter).first_mut() else { return false };
         let Some(Ok(place)) = route.group.as_ref().map(|name| routes.group(name)) else { return false };
-        let Ok(at) = routes.groups[place].members.binary_search(&member) else { return false };
-        if routes.groups[place].is_away(at) == is_away {
+        let Ok(at) = routes.more.groups[place].members.binary_search(&member) else { return false };
+        if routes.more.groups[place].is_away(at) == is_away {
             return false;
         }
-        let (mut group, at) = (clone_of(&routes.groups[place]), at as u32);
+        let (mut group, at) = (clone_of(&routes.more.groups[place]), at as u32);
         match group.away.binary_search(&at) {
             Ok(known) => drop(group.away.remove(known)),
             Err(vacancy) => group.away.insert(vacancy, at),
         }
-        routes.groups[place] = Arc::new(group);
+        routes.more.to_mut().groups[place] = Arc::new(group);
         true
     }
 
@@ -118,8 +130,8 @@ impl RouteTable {
     pub(super) fn matches(&self, topic: &str) -> Matches {
         let (mut direct, mut groups) = (Vec::new(), Vec::new());
         self.index.for_each_match(topic, |routes| {
-            direct.extend(routes.direct.iter());
-            groups.extend(routes.groups.iter().cloned());
+            direct.extend(routes.direct());
+            groups.extend(routes.more.groups.iter().cloned());
         });
         // Long runs are sorted already: the stable sort merges them.
         direct.sort();
@@ -132,17 +144,17 @@ impl RouteTable {
     pub(super) fn group(&self, route: &RouteFilter) -> Option<Arc<GroupMatch>> {
         let routes = self.index.get(&route.filter).first()?;
         let place = routes.group(route.group.as_ref()?).ok()?;
-        Some(routes.groups[place].clone())
+        Some(routes.more.groups[place].clone())
     }
 
     pub(super) fn validate(&self) {
         let mut len = 0;
         for (filter, entries) in self.index.iter() {
             let [routes] = entries else { panic!("{filter} has {} entries", entries.len()) };
-            assert!(!routes.direct.is_empty() || !routes.groups.is_empty(), "{filter} has no receiver");
-            assert!(routes.groups.is_sorted_by(|one, next| order(&one.group) < order(&next.group)));
-            len += routes.direct.iter().count();
-            for group in &routes.groups {
+            assert!(!routes.is_empty(), "{filter} has no receiver");
+            assert!(routes.more.groups.is_sorted_by(|one, next| order(&one.group) < order(&next.group)));
+            len += routes.direct().count();
+            for group in &routes.more.groups {
                 assert_eq!(*group.filter, *filter);
                 assert!(!group.members.is_empty(), "{filter} has an empty group");
                 assert!(group.members.is_sorted_by(|one, next| one < next));
@@ -161,10 +173,10 @@ fn add_to(
     receiver: Receiver,
     members_max: u32,
 ) -> Result<bool, PortError> {
-    let Some(name) = &route.group else { return Ok(routes.direct.insert(receiver)) };
+    let Some(name) = &route.group else { return Ok(routes.insert(receiver)) };
     let place = routes.group(name);
     let mut group = match place {
-        Ok(place) => clone_of(&routes.groups[place]),
+        Ok(place) => clone_of(&routes.more.groups[place]),
         Err(_) => GroupMatch { group: name.clone(), filter: route.filter.clone(), members: vec![], away: vec![] },
     };
     let Err(vacancy) = group.members.binary_search(&receiver) else { return Ok(false) };
@@ -176,23 +188,23 @@ fn add_to(
     group.away.iter_mut().filter(|away| **away as usize >= vacancy).for_each(|away| *away += 1);
     let group = Arc::new(group);
     match place {
-        Ok(place) => routes.groups[place] = group,
-        Err(place) => routes.groups.insert(place, group),
+        Ok(place) => routes.more.to_mut().groups[place] = group,
+        Err(place) => routes.more.to_mut().groups.insert(place, group),
     }
     Ok(true)
 }
 
 fn remove_member(routes: &mut FilterRoutes, name: &GroupName, receiver: Receiver) -> bool {
     let Ok(place) = routes.group(name) else { return false };
-    let Ok(member) = routes.groups[place].members.binary_search(&receiver) else { return false };
-    let mut group = clone_of(&routes.groups[place]);
+    let Ok(member) = routes.more.groups[place].members.binary_search(&receiver) else { return false };
+    let mut group = clone_of(&routes.more.groups[place]);
     group.members.remove(member);
     group.away.retain(|away| *away as usize != member);
     group.away.iter_mut().filter(|away| **away as usize > member).for_each(|away| *away -= 1);
     if group.members.is_empty() {
-        routes.groups.remove(place);
+        routes.more.to_mut().groups.remove(place);
     } else {
-        routes.groups[place] = Arc::new(group);
+        routes.more.to_mut().groups[place] = Arc::new(group);
     }
     true
 }

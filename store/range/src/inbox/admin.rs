@@ -6,7 +6,7 @@ use super::load::read_queued;
 use super::queue::{Queued, Stage};
 use super::session::{Inbox, Presence};
 use super::table::{InboxTable, OwnerRef};
-use crate::key::{ReplyTo, TenantKey, TenantKeyRef};
+use crate::key::ReplyTo;
 use crate::limits::REMOVED_PER_STEP_MAX;
 use crate::record::{Reader, RecordError};
 use alloc::boxed::Box;
@@ -37,17 +37,16 @@ impl InboxTable {
     /// # Errors
     /// There is none, or there are several.
     pub fn locate(&self, SessionKey { tenant, client_id, user }: &SessionKey) -> Result<Slot, SessionOutcome> {
-        let counted = |slot: &Slot| self.inboxes.occupant(*slot).filter(|inbox| inbox.is_counted());
         let Some(user) = user else {
-            // The index cannot find other users' sessions by their client id. A range has a few thousand keys.
-            let is_named = |key: &TenantKey| key.tenant == tenant.idx && key.name.split('\0').next() == Some(client_id);
-            let mut all = self.index.iter().filter(|(key, _)| is_named(key)).filter_map(|(_, slot)| counted(slot));
+            // The index cannot find other users' sessions by their client id. A range has a few thousand.
+            let is_named = |inbox: &Inbox| inbox.tenant == tenant.idx && inbox.client.client_id == *client_id;
+            let mut all = self.inboxes.iter().filter(|inbox| is_named(inbox) && inbox.is_counted());
             let first = all.next().ok_or(SessionOutcome::Missing)?;
             return all.next().map_or(Ok(first.slot), |_| Err(SessionOutcome::Ambiguous));
         };
-        let named = |name: &str| {
-            counted(self.index.get(&TenantKeyRef { tenant: tenant.idx, name })?)
-                .filter(|inbox| inbox.client.user == *user)
+        let named = |id: &str| {
+            let found = self.index.find(&self.inboxes, tenant.idx, id);
+            found.filter(|inbox| inbox.is_counted() && inbox.client.user == *user)
         };
         named(&[&**client_id, user].join("\0"))
             .or_else(|| named(client_id))

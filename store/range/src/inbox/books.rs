@@ -147,8 +147,8 @@ impl Books {
             }
             writer.u64(inbox.epoch);
             write_presence(&mut writer, presence);
-            writer.count(inbox.in_flight.len());
-            for &(packet_id, _, seq) in &inbox.in_flight {
+            writer.count(inbox.activity.in_flight.len());
+            for &(packet_id, _, seq) in &inbox.activity.in_flight {
                 writer.u16(packet_id.get());
                 writer.u64(seq.0);
             }

@@ -8,7 +8,6 @@
 use super::session::{Inbox, Presence};
 use super::table::InboxTable;
 use crate::limits::{CLOCK_STEP_FORGIVEN_MAX, SESSIONS_REDATED_PER_CALL_MAX};
-use alloc::vec::Vec;
 use bifro_core::ids::Slot;
 use bifro_core::time::{Calendar, Instant};
 
@@ -24,7 +23,7 @@ impl InboxTable {
         if before == calendar {
             return;
         }
-        let (slots, read_by) = (self.sorted_slots(), self.dates_read_by.take().unwrap_or(before));
+        let (slots, read_by) = (self.slots(), self.dates_read_by.take().unwrap_or(before));
         let has = |slot: &Slot, is_loaded: bool| {
             self.inboxes.occupant(*slot).is_some_and(|inbox| inbox.has_loaded_dates == is_loaded && inbox.has_dates())
         };
@@ -62,7 +61,7 @@ impl InboxTable {
     /// Recomputes the deadlines that `before` has read from records, except where the session's expiry `stays`.
     fn reread_dates(&mut self, before: Calendar, stays: impl Fn(Instant) -> bool) {
         let calendar = self.books.calendar;
-        for slot in self.sorted_slots() {
+        for slot in self.slots() {
             let Some(inbox) = self.inboxes.occupant_mut(slot).filter(|inbox| inbox.has_loaded_dates) else { continue };
             let Presence::Detached { expires_at, will } = &mut inbox.presence else { continue };
             if expires_at.is_some_and(&stays) {
@@ -75,12 +74,6 @@ impl InboxTable {
             }
             self.set_deadline(slot);
         }
-    }
-
-    fn sorted_slots(&self) -> Vec<Slot> {
-        let mut slots: Vec<Slot> = self.index.values().copied().collect();
-        slots.sort_unstable();
-        slots
     }
 }
 

@@ -8,7 +8,6 @@ use super::effect::InboxEffect;
 use super::queue::{Queued, Resident, Stage};
 use super::session::{Inbox, Presence};
 use super::table::InboxTable;
-use crate::key::{TenantKey, TenantKeyRef};
 use crate::limits::{REMOVAL_PAUSE, REMOVED_PER_STEP_MAX};
 use alloc::format;
 use alloc::sync::Arc;
@@ -28,7 +27,7 @@ impl InboxTable {
     pub(super) fn end(&mut self, now: Instant, slot: Slot, effects: &mut Vec<InboxEffect>) {
         let range = self.range();
         let Some(inbox) = self.inboxes.occupant_mut(slot) else { return };
-        self.index.remove(&TenantKeyRef { tenant: inbox.tenant, name: &inbox.id() });
+        self.index.remove(inbox);
         if let Presence::Detached { will: Some((_, will)), .. } = &inbox.presence {
             // The will is published when the session ends, if not before [MQTT5-3.1.2-8] [MQTT5-3.1.3-9].
             effects.push(InboxEffect::WillDue { client: inbox.client.clone(), will: will.clone() });
@@ -58,7 +57,7 @@ impl InboxTable {
         Arc::make_mut(&mut inbox.client).user = format!("{REMAINS}{}", slot.index).into();
         (inbox.is_apart, inbox.epoch) = (true, epoch);
         inbox.presence = Presence::Detached { expires_at: Some(until), will: None };
-        self.index.insert(TenantKey { tenant: inbox.tenant, name: inbox.id().into() }, slot);
+        self.index.insert(inbox);
         self.set_deadline(slot);
         self.put_detached(slot);
     }
@@ -89,10 +88,10 @@ impl Inbox {
             self.drop_subscription(receiver, subscription, Some(PortError::NotOwner), effects);
         }
         self.end_overflow(true, effects);
-        for packet_id in self.received_qos2.drain(..) {
+        for packet_id in self.activity.to_mut().received_qos2.drain(..) {
             books.delete_received(self.slot, packet_id);
         }
-        for (packet_id, given) in self.given.drain(..) {
+        for (packet_id, given) in self.activity.to_mut().given.drain(..) {
             books.delete_given(self.slot, packet_id, given.group);
         }
         // Messages sent to the client are at the front, and are all removed in the first step.

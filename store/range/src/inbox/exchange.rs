@@ -26,8 +26,8 @@ impl InboxTable {
     /// Records a QoS 2 publish of the session's client as received, so that duplicates are recognised.
     pub fn receive(&mut self, to: ReplyTo, origin: Origin, effects: &mut Vec<InboxEffect>) {
         let result = self.step(owner_of(&origin), |inbox, books| {
-            if !inbox.received_qos2.contains(&origin.packet_id) {
-                inbox.received_qos2.push(origin.packet_id);
+            if !inbox.activity.received_qos2.contains(&origin.packet_id) {
+                inbox.activity.to_mut().received_qos2.push(origin.packet_id);
                 books.put_received(inbox.slot, origin.packet_id);
             }
             inbox.forget_given(origin.packet_id, books);
@@ -41,8 +41,8 @@ impl InboxTable {
         let result = match self.books.origins.seen(&origin, |_, ()| true) {
             Seen::Never => self.step(owner_of(&origin), |inbox, books| {
                 let (packet_id, given) = (origin.packet_id, Given { group: origin.group, nonce });
-                inbox.given.retain(|(of, before)| (*of, before.group) != (packet_id, given.group));
-                inbox.given.push((packet_id, given));
+                inbox.activity.to_mut().given.retain(|(of, before)| (*of, before.group) != (packet_id, given.group));
+                inbox.activity.to_mut().given.push((packet_id, given));
                 books.put_given(inbox.slot, packet_id, given);
             }),
             Seen::Before | Seen::Late => Err(PortError::NotOwner),
@@ -53,8 +53,8 @@ impl InboxTable {
     /// PUBREL: the packet identifier is free again.
     pub fn release(&mut self, to: ReplyTo, origin: Origin, effects: &mut Vec<InboxEffect>) {
         let result = self.step(owner_of(&origin), |inbox, books| {
-            if let Some(at) = inbox.received_qos2.iter().position(|&id| id == origin.packet_id) {
-                inbox.received_qos2.remove(at);
+            if let Some(at) = inbox.activity.received_qos2.iter().position(|&id| id == origin.packet_id) {
+                inbox.activity.to_mut().received_qos2.remove(at);
                 books.delete_received(inbox.slot, origin.packet_id);
             }
         });
@@ -93,7 +93,7 @@ impl InboxTable {
     pub fn inquire(&mut self, now: Instant, to: ReplyTo, origin: Origin, effects: &mut Vec<InboxEffect>) {
         let groups = self.books.inquire(now, &origin);
         let publisher = self.inboxes.occupant(origin.inbox.1).filter(|_| origin.inbox.0 == self.range());
-        let given = publisher.into_iter().flat_map(|inbox| &inbox.given);
+        let given = publisher.into_iter().flat_map(|inbox| &inbox.activity.given);
         let given = given.filter(|(packet_id, _)| *packet_id == origin.packet_id).map(|(_, given)| *given).collect();
         effects.push(InboxEffect::Found { to, groups, given });
     }
@@ -109,9 +109,9 @@ impl InboxTable {
 impl Inbox {
     /// Deletes the records of a publish's deliveries to members without an inbox.
     fn forget_given(&mut self, packet_id: u16, books: &mut Books) {
-        let Self { given, slot, .. } = self;
-        for (_, given) in given.extract_if(.., |(of, _)| *of == packet_id) {
-            books.delete_given(*slot, packet_id, given.group);
+        let Some(activity) = self.activity.get_mut() else { return };
+        for (_, given) in activity.given.extract_if(.., |(of, _)| *of == packet_id) {
+            books.delete_given(self.slot, packet_id, given.group);
         }
     }
 }

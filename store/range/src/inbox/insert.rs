@@ -163,8 +163,8 @@ impl Inbox {
             // Each matching subscription adds its identifier, equal ones repeated [MQTT5-3.3.4-3] [MQTT5-3.3.4-4].
             delivery.subscription_ids.extend(options.subscription_id);
             delivery.check &= options.check_deliveries;
-            if subscription.target.group.is_some() {
-                delivery.shared.push(subscription.target.clone());
+            if subscription.is_shared() {
+                delivery.shared.push(subscription.target());
             }
         }
         if let Some(delivery) = &mut merged {
@@ -185,7 +185,7 @@ impl Inbox {
         books: &mut Books,
         effects: &mut Vec<InboxEffect>,
     ) {
-        if message.view().expiry_at.is_some_and(|at| at <= now) {
+        if message.expiry_at().is_some_and(|at| at <= now) {
             books.totals.dropped_expired += 1;
             return;
         }
@@ -280,7 +280,7 @@ impl Inbox {
         effects: &mut Vec<InboxEffect>,
     ) {
         books.totals.dropped_full += 1;
-        let report = Overflow::drop_one(&mut self.overflow, self.queue.len(), limit);
+        let report = Overflow::drop_one(&mut self.activity.to_mut().overflow, self.queue.len(), limit);
         let Some(detail) = report.or_else(|| settings.debug_mode.then(|| "its queue is full".into())) else { return };
         let mut event = Event::of(EventKind::Overflowed, Some(&self.client), detail).on(dropped.message.topic());
         event.setting = Some(limit.setting());

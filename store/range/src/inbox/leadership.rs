@@ -24,8 +24,7 @@ impl InboxTable {
         may_reattach: bool,
         effects: &mut Vec<InboxEffect>,
     ) {
-        let slots: Vec<_> = self.index.values().copied().collect();
-        for slot in slots {
+        for slot in self.slots() {
             let Some(inbox) = self.inboxes.occupant_mut(slot) else { continue };
             let Presence::Attached(conn, announcement, terms) = &mut inbox.presence else { continue };
             let (conn, announcement) = (*conn, *announcement);
@@ -49,8 +48,7 @@ impl InboxTable {
 
     /// Starts the grace period in which owners must reattach to a new leader.
     pub fn expect_owners(&mut self, now: Instant) {
-        let slots: Vec<_> = self.index.values().copied().collect();
-        for slot in slots {
+        for slot in self.slots() {
             let Some(inbox) = self.inboxes.occupant_mut(slot) else { continue };
             if let Presence::Expected { until: until @ None, .. } = &mut inbox.presence {
                 *until = Some(now + REATTACH_WITHIN);
@@ -97,14 +95,14 @@ impl InboxTable {
     /// Consumes the table when its leadership ends. Releases its tenants' quotas and emits the removal of its routes.
     pub fn retire(mut self, effects: &mut Vec<InboxEffect>) {
         release_waiters(self.pace.end(), effects);
-        let (range, slots) = (self.range(), core::mem::take(&mut self.index).into_values());
-        for slot in slots {
+        let range = self.range();
+        for slot in self.slots() {
             let Some(mut inbox) = self.inboxes.remove(slot) else { continue };
             let tenant = inbox.tenant;
             for (subscription, entry) in inbox.subscriptions.take_last(usize::MAX) {
-                inbox.release_subscription(entry.target.group.is_some());
+                inbox.release_subscription(entry.is_shared());
                 let receiver = Receiver::Inbox { range, inbox: slot, subscription };
-                effects.push(InboxEffect::RemoveRoute { tenant, route: entry.target, receiver });
+                effects.push(InboxEffect::RemoveRoute { tenant, route: entry.target(), receiver });
             }
             drop(core::mem::take(&mut inbox.queue));
             inbox.update_books(&mut self.books);

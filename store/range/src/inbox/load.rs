@@ -6,7 +6,6 @@ use super::queue::{Queued, Resident, SharedSources, Stage, Stored};
 use super::session::{Inbox, Presence};
 use super::table::InboxTable;
 use crate::dist::RouteFilter;
-use crate::key::TenantKey;
 use crate::record::{Reader, RecordError, read_client, read_message};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -90,7 +89,7 @@ impl Loader {
             }
             Kind::Received => {
                 let (slot, packet_id) = (key.slot()?, u16::from_be_bytes(key.take()?));
-                self.inbox(slot)?.received_qos2.push(packet_id);
+                self.inbox(slot)?.activity.to_mut().received_qos2.push(packet_id);
             }
             Kind::Held => {
                 let (slot, seq) = (key.slot()?, key.seq()?);
@@ -107,7 +106,7 @@ impl Loader {
             Kind::Given => {
                 let (slot, packet_id) = (key.slot()?, u16::from_be_bytes(key.take()?));
                 let given = Given { group: u64::from_be_bytes(key.take()?), nonce: value.u64()? };
-                self.inbox(slot)?.given.push((packet_id, given));
+                self.inbox(slot)?.activity.to_mut().given.push((packet_id, given));
             }
         }
         if !key.0.is_empty() {
@@ -137,7 +136,7 @@ impl Loader {
         let tenant = tenant(&client.tenant);
         let table = &mut self.table;
         let publisher = publisher_key(table.seed(), &tenant.name, &client.client_id);
-        let key = TenantKey { tenant: tenant.idx, name: (&*client.client_id).into() };
+        let is_known = table.index.find(&table.inboxes, tenant.idx, &client.client_id).is_some();
         let (client, is_apart) = match split_id(&client.client_id) {
             Some((client_id, _)) => (Arc::new(client.entered_as(client_id)), true),
             None => (client, false),
@@ -145,11 +144,15 @@ impl Loader {
         // A placeholder until `finish` sets the real presence.
         let detached = Presence::Detached { expires_at: None, will: None };
         let mut inbox = Inbox::new(slot, tenant.idx, client, publisher, tenant.quota.clone(), epoch, detached);
-        (inbox.in_flight, inbox.is_apart) = (in_flight, is_apart);
+        inbox.is_apart = is_apart;
+        if !in_flight.is_empty() {
+            inbox.activity.to_mut().in_flight = in_flight;
+        }
         // This also matches a session resumed with expiry 0, which differs by having subscriptions.
         inbox.keeps_only_a_will = matches!(&presence, PresenceRecord::Attached { expiry_s: 0, will: Some(_) });
         let is_counted = inbox.is_counted();
-        if table.index.insert(key, slot).is_some() || !table.inboxes.restore(slot, inbox) {
+        table.index.insert(&inbox);
+        if is_known || !table.inboxes.restore(slot, inbox) {
             return Err(RecordError::Value("place of a session"));
         }
         tenant.quota.recount(Resource::TotalPersistentSessions, 0, u64::from(is_counted));
@@ -187,9 +190,9 @@ impl Loader {
         let is_exactly_once = message.qos == QoS::ExactlyOnce;
         let inbox = self.inbox(slot)?;
         let is_early = inbox.queue.len() < INBOX_PUSH_WINDOW && (was_attached || is_exactly_once);
-        let may_be_in_flight = is_early || inbox.in_flight.iter().any(|(_, _, one)| *one == seq);
+        let may_be_in_flight = is_early || inbox.activity.in_flight.iter().any(|(_, _, one)| *one == seq);
         inbox.queue.put(seq, None, message, shared, stored);
-        inbox.queue.inherited = inbox.queue.end();
+        inbox.queue.inherit();
         if !may_be_in_flight {
             inbox.queue.page_out(seq);
         }
@@ -228,7 +231,7 @@ impl Loader {
             inbox.update_books(&mut table.books);
             for (subscription, entry) in inbox.subscriptions.iter() {
                 let receiver = Receiver::Inbox { range, inbox: slot, subscription };
-                effects.push(InboxEffect::AddRoute { tenant: inbox.tenant, route: entry.target.clone(), receiver });
+                effects.push(InboxEffect::AddRoute { tenant: inbox.tenant, route: entry.target(), receiver });
             }
             inbox.mark(range, effects);
             if was_attached && first.is_none() {
@@ -264,8 +267,8 @@ impl Inbox {
 
     /// Marks messages that may have reached the client to be resent with the same packet identifier [MQTT-4.4.0-1].
     pub(super) fn restore_in_flight(&mut self, history: PushHistory) {
-        self.in_flight.retain(|&(_, _, seq)| self.queue.entry(seq).is_some());
-        let known: Vec<InboxSeq> = self.in_flight.iter().map(|&(_, _, seq)| seq).collect();
+        self.activity.to_mut().in_flight.retain(|&(_, _, seq)| self.queue.entry(seq).is_some());
+        let known: Vec<InboxSeq> = self.activity.in_flight.iter().map(|&(_, _, seq)| seq).collect();
         let window = if history == PushHistory::Record { 0 } else { self.pushed_at_most() };
         let was_pushed = |queued: &Queued| history == PushHistory::Unknown || queued.stage != Stage::Waiting;
         let pushed = self.queue.iter().take(window).filter(|(_, queued)| was_pushed(queued));
@@ -274,9 +277,9 @@ impl Inbox {
         let more = pushed.chain(held).filter(|(seq, _)| !known.contains(seq));
         let more: Vec<_> = more.map(|(seq, queued)| (seq.packet_id(), queued.held, seq)).collect();
         if !more.is_empty() {
-            self.in_flight.extend(more);
+            self.activity.to_mut().in_flight.extend(more);
             // The send order is unknown, but messages of one topic were sent in sequence order.
-            self.in_flight.sort_by_key(|&(_, _, seq)| seq);
+            self.activity.to_mut().in_flight.sort_by_key(|&(_, _, seq)| seq);
         }
     }
 }

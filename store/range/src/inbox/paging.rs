@@ -40,7 +40,7 @@ impl InboxTable {
         effects: &mut Vec<InboxEffect>,
     ) -> Result<(), RecordError> {
         let Some(inbox) = self.inboxes.occupant_mut(inbox) else { return Ok(()) };
-        let Some(wanted) = inbox.fetching.take() else { return Ok(()) };
+        let Some(wanted) = inbox.activity.to_mut().fetching.take() else { return Ok(()) };
         if !inbox.has_owner() {
             return Ok(());
         }
@@ -69,12 +69,12 @@ impl Inbox {
 
     /// Prefetches paged-out messages so that the owner need not wait for them. The session must have an owner.
     pub(super) fn fetch(&mut self, effects: &mut Vec<InboxEffect>) {
-        if self.fetching.is_some() {
+        if self.activity.fetching.is_some() {
             return;
         }
         let is_full = self.queue.resident_bytes() > INBOX_RESIDENT_BYTES_MAX;
         let Some(first) = self.queue.next_paged_out(if is_full { 1 } else { INBOX_PUSH_WINDOW }) else { return };
-        self.fetching = Some(first);
+        self.activity.to_mut().fetching = Some(first);
         let place = |seq: u64| key(Kind::Queued, Some(self.slot), &seq.to_be_bytes()).to_vec();
         effects.push(InboxEffect::Fetch { inbox: self.slot, from: place(first.0), to: place(self.queue.end().0) });
     }

@@ -5,6 +5,7 @@
 use super::queued_bytes;
 use crate::dist::RouteFilter;
 use crate::limits::{EXPIRY_SEARCH_PAUSE, QUEUED_OVERHEAD_BYTES};
+use crate::sparse::{Empty, Sparse};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -15,8 +16,6 @@ use bifro_core::pace::Backlog;
 use bifro_core::ports::{InHand, InboxMessage};
 use bifro_core::time::{Instant, earlier};
 use smallvec::SmallVec;
-
-const NEVER: Instant = Instant::from_micros(u64::MAX);
 
 /// The shared groups through which a message came; empty for most.
 pub(super) type SharedSources = SmallVec<[Arc<RouteFilter>; 1]>;
@@ -56,8 +55,7 @@ pub(super) struct Queued {
     /// `None` while paged out.
     pub(super) resident: Option<Box<Resident>>,
     pub(super) stored: Stored,
-    /// [`NEVER`] if it does not expire. An `Option` would make every entry 8 bytes larger.
-    expiry_at: Instant,
+    expiry_at: Option<Instant>,
     /// When it was queued, in seconds of [`Instant`]; 0 if it was loaded.
     queued_s: u32,
     /// The size charged for the message.
@@ -91,16 +89,22 @@ impl PagedOut {
     }
 }
 
+/// The queue. Most absent sessions have an empty one, which keeps only its count.
+#[derive(Debug, Default)]
+pub(super) struct Queue {
+    next: u64,
+    pub(super) content: Sparse<Content>,
+}
+
 /// Invariants: no entry below `cursor` waits; `waiting`, `waiting_qos0`, `paged_out` and `bytes` count what `entries`
 /// holds.
 #[derive(Debug, Default)]
-pub(super) struct Queue {
+pub(super) struct Content {
     entries: BTreeMap<InboxSeq, Queued>,
     /// Where the search for the next message to push begins.
     cursor: u64,
-    next: u64,
     /// Messages below this sequence number were dated by an earlier process or leader.
-    pub(super) inherited: InboxSeq,
+    inherited: InboxSeq,
     waiting: usize,
     waiting_qos0: BTreeSet<InboxSeq>,
     paged_out: PagedOut,
@@ -109,12 +113,39 @@ pub(super) struct Queue {
     expiry_hint: Option<Instant>,
 }
 
+impl Empty for Content {
+    const EMPTY: &Self = &Self {
+        entries: BTreeMap::new(),
+        cursor: 0,
+        inherited: InboxSeq(0),
+        waiting: 0,
+        waiting_qos0: BTreeSet::new(),
+        paged_out: PagedOut { count: 0, bytes: 0, from: 0 },
+        bytes: 0,
+        expiry_hint: None,
+    };
+
+    fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+}
+
 impl Queue {
     /// The sequence number of the first waiting message, or else of the next one to be stored.
     pub(super) fn first_waiting(&self) -> InboxSeq {
-        let mut rest = self.entries.range(InboxSeq(self.cursor)..);
+        let mut rest = self.content.entries.range(InboxSeq(self.content.cursor)..);
         let first = rest.find(|(_, queued)| queued.stage == Stage::Waiting);
         first.map_or(InboxSeq(self.next), |(&seq, _)| seq)
+    }
+
+    /// Notes that the messages queued so far were dated by an earlier process or leader.
+    pub(super) fn inherit(&mut self) {
+        self.content.to_mut().inherited = self.end();
+    }
+
+    /// Frees the memory of an empty queue.
+    pub(super) fn trim(&mut self) {
+        self.content.trim();
     }
 
     /// Ensures that new sequence numbers are at least `first`.
@@ -123,57 +154,58 @@ impl Queue {
     }
 
     pub(super) fn len(&self) -> usize {
-        self.entries.len()
+        self.content.entries.len()
     }
 
-    pub(super) const fn bytes(&self) -> u64 {
-        self.bytes
+    pub(super) fn bytes(&self) -> u64 {
+        self.content.bytes
     }
 
     /// Bytes that are in memory.
-    pub(super) const fn resident_bytes(&self) -> u64 {
-        self.bytes - self.paged_out.bytes
+    pub(super) fn resident_bytes(&self) -> u64 {
+        self.content.bytes - self.content.paged_out.bytes
     }
 
     /// The client's backlog, including pushed messages.
     pub(super) fn backlog(&self) -> Backlog {
-        let messages = self.entries.len();
-        Backlog { messages, bytes: self.bytes, taken: self.next - messages as u64 }
+        let messages = self.content.entries.len();
+        Backlog { messages, bytes: self.content.bytes, taken: self.next - messages as u64 }
     }
 
     /// The number of messages that were pushed or sent, and are not committed.
     pub(super) fn outstanding(&self) -> usize {
-        self.entries.len() - self.waiting
+        self.content.entries.len() - self.content.waiting
     }
 
     /// Whether any message is waiting, so that a newer one must queue behind it.
-    pub(super) const fn has_backlog(&self) -> bool {
-        self.waiting > 0
+    pub(super) fn has_backlog(&self) -> bool {
+        self.content.waiting > 0
     }
 
     pub(super) fn entry(&self, seq: InboxSeq) -> Option<&Queued> {
-        self.entries.get(&seq)
+        self.content.entries.get(&seq)
     }
 
     /// Records PUBREC. Returns false if it was recorded already, or there is no such QoS 2 message.
     pub(super) fn hold(&mut self, seq: InboxSeq) -> bool {
-        let queued = self.entries.get_mut(&seq).filter(|queued| queued.qos == QoS::ExactlyOnce);
+        let queued = self.content.get_mut().and_then(|content| content.entries.get_mut(&seq));
+        let queued = queued.filter(|queued| queued.qos == QoS::ExactlyOnce);
         queued.is_some_and(|queued| !core::mem::replace(&mut queued.held, true))
     }
 
     /// All messages in sequence order.
     pub(super) fn iter(&self) -> impl Iterator<Item = (InboxSeq, &Queued)> {
-        self.entries.iter().map(|(&seq, queued)| (seq, queued))
+        self.content.entries.iter().map(|(&seq, queued)| (seq, queued))
     }
 
     /// As [`Self::iter`], beginning at `from`.
     pub(super) fn iter_from(&self, from: InboxSeq) -> impl Iterator<Item = (InboxSeq, &Queued)> {
-        self.entries.range(from..).map(|(&seq, queued)| (seq, queued))
+        self.content.entries.range(from..).map(|(&seq, queued)| (seq, queued))
     }
 
     /// Removes the oldest message.
     pub(super) fn pop_first(&mut self) -> Option<(InboxSeq, Queued)> {
-        let seq = *self.entries.first_key_value()?.0;
+        let seq = *self.content.entries.first_key_value()?.0;
         Some((seq, self.remove(seq)?))
     }
 
@@ -198,17 +230,21 @@ impl Queue {
         shared: SharedSources,
         stored: Stored,
     ) {
+        let content = self.content.to_mut();
         self.next = seq.0 + 1;
         message.seq = Some(seq);
-        let (qos, expiry_at, bytes) = (message.qos, message.message.view().expiry_at, queued_bytes(&message.message));
-        self.bytes += bytes;
-        self.expiry_hint = earlier(self.expiry_hint, expiry_at);
-        self.count_waiting(seq, qos);
+        let (qos, expiry_at, bytes) = (message.qos, message.message.expiry_at(), queued_bytes(&message.message));
+        content.bytes += bytes;
+        content.expiry_hint = earlier(content.expiry_hint, expiry_at);
+        content.waiting += 1;
+        if qos == QoS::AtMostOnce {
+            content.waiting_qos0.insert(seq);
+        }
         let resident = Some(Box::new(Resident { message, shared }));
         let bytes = u32::try_from(bytes).expect("a message has less than 4 GiB");
-        let (expiry_at, queued_s) = (expiry_at.unwrap_or(NEVER), at.map_or(0, |at| at.as_unix_secs() as u32));
+        let queued_s = at.map_or(0, |at| at.as_unix_secs() as u32);
         let queued = Queued { resident, stored, expiry_at, queued_s, bytes, qos, stage: Stage::Waiting, held: false };
-        self.entries.insert(seq, queued);
+        content.entries.insert(seq, queued);
     }
 
     /// Pushes waiting messages until `window` are outstanding. Moves expired ones to `expired` [MQTT5-3.3.2-5].
@@ -221,37 +257,39 @@ impl Queue {
         messages: &mut Vec<InboxMessage>,
         expired: &mut Vec<(InboxSeq, Queued)>,
     ) {
-        let oldest = self.entries.first_key_value().map_or(0, |(seq, _)| seq.0);
+        let oldest = self.content.entries.first_key_value().map_or(0, |(seq, _)| seq.0);
         // The sequence numbers of different leaders are far apart.
         let is_near = |seq: &InboxSeq| seq.0 - oldest < u64::from(InboxSeq::PACKET_IDS);
-        while self.waiting > 0 && self.outstanding() < window {
-            let mut rest = self.entries.range(InboxSeq(self.cursor)..);
+        while self.content.waiting > 0 && self.outstanding() < window {
+            let mut rest = self.content.entries.range(InboxSeq(self.content.cursor)..);
             let found = rest.find(|(_, queued)| queued.stage == Stage::Waiting).map(|(&seq, _)| seq);
             let Some(seq) = found.filter(|seq| is_near(seq) || self.has_own_packet_id(*seq)) else { break };
-            let Some(queued) = self.entries.get_mut(&seq) else { break };
+            let content = self.content.to_mut();
+            let Some(queued) = content.entries.get_mut(&seq) else { break };
             if is_expired(queued, now) {
-                self.cursor = seq.0 + 1;
+                content.cursor = seq.0 + 1;
                 expired.extend(self.remove(seq).map(|queued| (seq, queued)));
                 continue;
             }
             let Some(resident) = &queued.resident else { break };
-            self.cursor = seq.0 + 1;
+            content.cursor = seq.0 + 1;
             queued.stage = Stage::Pushed;
             messages.push(resident.message.clone());
-            self.waiting -= 1;
-            self.waiting_qos0.remove(&seq);
+            content.waiting -= 1;
+            content.waiting_qos0.remove(&seq);
         }
     }
 
     pub(super) fn remove(&mut self, seq: InboxSeq) -> Option<Queued> {
-        let queued = self.entries.remove(&seq)?;
-        self.bytes -= u64::from(queued.bytes);
+        let content = self.content.get_mut()?;
+        let queued = content.entries.remove(&seq)?;
+        content.bytes -= u64::from(queued.bytes);
         if queued.resident.is_none() {
-            self.paged_out.remove(&queued);
+            content.paged_out.remove(&queued);
         }
         if queued.stage == Stage::Waiting {
-            self.waiting -= 1;
-            self.waiting_qos0.remove(&seq);
+            content.waiting -= 1;
+            content.waiting_qos0.remove(&seq);
         }
         Some(queued)
     }
@@ -259,7 +297,7 @@ impl Queue {
     /// Drops the oldest waiting QoS 0 message. Pushed ones stay: dropping one would not recall it, and would allow
     /// unlimited further pushes.
     pub(super) fn evict_oldest_qos0(&mut self) -> Option<Queued> {
-        let seq = *self.waiting_qos0.first()?;
+        let seq = *self.content.waiting_qos0.first()?;
         self.remove(seq)
     }
 
@@ -271,96 +309,101 @@ impl Queue {
             expired.extend(self.remove(oldest).map(|queued| (oldest, queued)));
             oldest = self.first_waiting();
         }
-        if self.expiry_hint.is_none_or(|hint| hint > now) {
+        if self.content.expiry_hint.is_none_or(|hint| hint > now) {
             return;
         }
-        let due: Vec<InboxSeq> = (self.entries.iter())
+        let due: Vec<InboxSeq> = (self.content.entries.iter())
             .filter(|(_, queued)| queued.stage == Stage::Waiting && is_expired(queued, now))
             .map(|(&seq, _)| seq)
             .collect();
         for seq in due {
             expired.extend(self.remove(seq).map(|queued| (seq, queued)));
         }
-        let later = |queued: &Queued| queued.expiry().filter(|&at| at > now);
+        let later = |queued: &Queued| queued.expiry_at.filter(|&at| at > now);
         let not_before = now + EXPIRY_SEARCH_PAUSE * u32::try_from(self.len()).unwrap_or(u32::MAX);
-        self.expiry_hint = self.entries.values().filter_map(later).min().map(|first| first.max(not_before));
+        self.content.to_mut().expiry_hint =
+            self.content.entries.values().filter_map(later).min().map(|first| first.max(not_before));
     }
 
     /// Returns pushed messages to the waiting state after the owner has gone, except those `sent` to the client.
     pub(super) fn rewind(&mut self, sent: impl Iterator<Item = InboxSeq>) {
+        let Some(content) = self.content.get_mut() else { return };
         // The queue may be long, but outstanding messages are usually at its front.
-        let outstanding = self.outstanding();
-        let handed_out = self.entries.iter_mut().filter(|(_, queued)| queued.stage != Stage::Waiting);
+        let outstanding = content.entries.len() - content.waiting;
+        let handed_out = content.entries.iter_mut().filter(|(_, queued)| queued.stage != Stage::Waiting);
         for (&seq, queued) in handed_out.take(outstanding) {
             queued.stage = Stage::Waiting;
             if queued.qos == QoS::AtMostOnce {
-                self.waiting_qos0.insert(seq);
+                content.waiting_qos0.insert(seq);
             }
-            self.expiry_hint = earlier(self.expiry_hint, queued.expiry());
+            content.expiry_hint = earlier(content.expiry_hint, queued.expiry_at);
         }
-        self.waiting = self.entries.len();
-        self.cursor = self.entries.first_key_value().map_or(self.next, |(seq, _)| seq.0);
+        content.waiting = content.entries.len();
+        content.cursor = content.entries.first_key_value().map_or(self.next, |(seq, _)| seq.0);
         sent.for_each(|seq| self.hand_out(seq, Stage::Sent));
     }
 
     fn hand_out(&mut self, seq: InboxSeq, stage: Stage) {
-        if let Some(queued) = self.entries.get_mut(&seq).filter(|queued| queued.stage == Stage::Waiting) {
+        let Some(content) = self.content.get_mut() else { return };
+        if let Some(queued) = content.entries.get_mut(&seq).filter(|queued| queued.stage == Stage::Waiting) {
             queued.stage = stage;
-            self.waiting -= 1;
-            self.waiting_qos0.remove(&seq);
+            content.waiting -= 1;
+            content.waiting_qos0.remove(&seq);
         }
     }
 
     /// Messages that wait and are in memory.
-    pub(super) const fn resident_waiting(&self) -> usize {
-        self.waiting.saturating_sub(self.paged_out.count)
+    pub(super) fn resident_waiting(&self) -> usize {
+        self.content.waiting.saturating_sub(self.content.paged_out.count)
     }
 
     /// Pages out a waiting message, if it can be restored from its record.
     pub(super) fn page_out(&mut self, seq: InboxSeq) {
-        if let Some(queued) = self.entries.get_mut(&seq)
+        let Some(content) = self.content.get_mut() else { return };
+        if let Some(queued) = content.entries.get_mut(&seq)
             && queued.try_page_out()
         {
-            self.paged_out.add(seq, queued);
+            content.paged_out.add(seq, queued);
         }
     }
 
     /// Pages out all waiting messages that allow it.
     pub(super) fn page_out_all(&mut self) {
-        let resident = self.entries.len() - self.paged_out.count;
-        for (&seq, queued) in self.entries.iter_mut().filter(|(_, queued)| queued.resident.is_some()).take(resident) {
+        let Some(content) = self.content.get_mut() else { return };
+        let resident = content.entries.len() - content.paged_out.count;
+        for (&seq, queued) in content.entries.iter_mut().filter(|(_, queued)| queued.resident.is_some()).take(resident)
+        {
             if queued.try_page_out() {
-                self.paged_out.add(seq, queued);
+                content.paged_out.add(seq, queued);
             }
         }
     }
 
     /// Restores a paged-out message. Does nothing if it was removed meanwhile.
     pub(super) fn page_in(&mut self, seq: InboxSeq, mut resident: Resident) {
-        let Some(queued) = self.entries.get_mut(&seq).filter(|queued| queued.resident.is_none()) else { return };
+        let Some(content) = self.content.get_mut() else { return };
+        let Some(queued) = content.entries.get_mut(&seq).filter(|queued| queued.resident.is_none()) else { return };
         let view = resident.message.message.view();
-        if seq >= self.inherited && view.expiry_at != queued.expiry() {
+        if seq >= content.inherited && view.expiry_at != queued.expiry_at {
             // The clock was set after the record was written. The message keeps its remaining lifetime.
-            resident.message.message = MessageView { expiry_at: queued.expiry(), ..view }.to_message();
+            resident.message.message = MessageView { expiry_at: queued.expiry_at, ..view }.to_message();
         }
         queued.resident = Some(Box::new(resident));
-        self.paged_out.remove(queued);
+        content.paged_out.remove(queued);
     }
 
     /// Whether a message is paged out.
     pub(super) fn is_paged_out(&self, seq: InboxSeq) -> bool {
-        self.entries.get(&seq).is_some_and(|queued| queued.resident.is_none())
+        self.content.entries.get(&seq).is_some_and(|queued| queued.resident.is_none())
     }
 
     /// The first paged-out message, if fewer than `ahead` messages wait before it.
     pub(super) fn next_paged_out(&mut self, ahead: usize) -> Option<InboxSeq> {
-        if self.paged_out.count == 0 {
-            return None;
-        }
-        let mut rest = self.entries.range(InboxSeq(self.paged_out.from)..);
+        let content = self.content.get_mut().filter(|content| content.paged_out.count > 0)?;
+        let mut rest = content.entries.range(InboxSeq(content.paged_out.from)..);
         let seq = rest.find(|(_, queued)| queued.resident.is_none()).map(|(&seq, _)| seq)?;
-        self.paged_out.from = seq.0;
-        let before = self.entries.range(InboxSeq(self.cursor.min(seq.0))..seq);
+        content.paged_out.from = seq.0;
+        let before = content.entries.range(InboxSeq(content.cursor.min(seq.0))..seq);
         (before.filter(|(_, queued)| queued.stage == Stage::Waiting).take(ahead).count() < ahead).then_some(seq)
     }
 
@@ -373,7 +416,7 @@ impl Queue {
     /// are complete, and are removed and returned. The rest wait.
     pub(super) fn reclaim(&mut self, in_hand: &InHand) -> Vec<(InboxSeq, Queued)> {
         let held: BTreeSet<InboxSeq> = in_hand.seqs.iter().copied().collect();
-        let pushed = self.entries.range(..in_hand.next).map(|(&seq, _)| seq);
+        let pushed = self.content.entries.range(..in_hand.next).map(|(&seq, _)| seq);
         let done: Vec<InboxSeq> = pushed.filter(|seq| !held.contains(seq)).collect();
         let done = done.into_iter().filter_map(|seq| self.remove(seq).map(|queued| (seq, queued))).collect();
         self.rewind(core::iter::empty());
@@ -384,37 +427,29 @@ impl Queue {
     /// Whether no earlier message in the queue has the same packet identifier.
     fn has_own_packet_id(&self, seq: InboxSeq) -> bool {
         // Do not stop at the cursor: after a rewind it is before the messages in flight.
-        self.entries.range(..seq).all(|(other, _)| other.packet_id() != seq.packet_id())
-    }
-
-    fn count_waiting(&mut self, seq: InboxSeq, qos: QoS) {
-        self.waiting += 1;
-        if qos == QoS::AtMostOnce {
-            self.waiting_qos0.insert(seq);
-        }
+        self.content.entries.range(..seq).all(|(other, _)| other.packet_id() != seq.packet_id())
     }
 
     /// # Panics
     /// If an invariant does not hold.
     pub(super) fn validate(&self) {
         let waits = |queued: &Queued| queued.stage == Stage::Waiting;
-        assert_eq!(self.waiting, self.entries.values().filter(|queued| waits(queued)).count());
-        assert!(self.entries.range(..InboxSeq(self.cursor)).all(|(_, queued)| !waits(queued)));
-        assert_eq!(self.bytes, self.entries.values().map(|queued| u64::from(queued.bytes)).sum::<u64>());
-        let paged_out: Vec<_> = self.entries.iter().filter(|(_, queued)| queued.resident.is_none()).collect();
-        assert_eq!(self.paged_out.count, paged_out.len());
-        assert_eq!(self.paged_out.bytes, paged_out.iter().map(|(_, queued)| queued.saved_bytes()).sum::<u64>());
-        assert!(paged_out.iter().all(|(seq, queued)| waits(queued) && seq.0 >= self.paged_out.from));
-        let qos0 = self.entries.iter().filter(|(_, queued)| waits(queued) && queued.qos == QoS::AtMostOnce);
-        assert!(qos0.map(|(seq, _)| seq).eq(self.waiting_qos0.iter()));
+        assert_eq!(self.content.waiting, self.content.entries.values().filter(|queued| waits(queued)).count());
+        assert!(self.content.entries.range(..InboxSeq(self.content.cursor)).all(|(_, queued)| !waits(queued)));
+        assert_eq!(
+            self.content.bytes,
+            self.content.entries.values().map(|queued| u64::from(queued.bytes)).sum::<u64>()
+        );
+        let paged_out: Vec<_> = self.content.entries.iter().filter(|(_, queued)| queued.resident.is_none()).collect();
+        assert_eq!(self.content.paged_out.count, paged_out.len());
+        assert_eq!(self.content.paged_out.bytes, paged_out.iter().map(|(_, queued)| queued.saved_bytes()).sum::<u64>());
+        assert!(paged_out.iter().all(|(seq, queued)| waits(queued) && seq.0 >= self.content.paged_out.from));
+        let qos0 = self.content.entries.iter().filter(|(_, queued)| waits(queued) && queued.qos == QoS::AtMostOnce);
+        assert!(qos0.map(|(seq, _)| seq).eq(self.content.waiting_qos0.iter()));
     }
 }
 
 impl Queued {
-    fn expiry(&self) -> Option<Instant> {
-        Some(self.expiry_at).filter(|&at| at != NEVER)
-    }
-
     /// When it was queued, if this table did that.
     pub(super) fn queued_at(&self) -> Option<Instant> {
         (self.queued_s > 0).then(|| Instant::from_micros(u64::from(self.queued_s) * 1_000_000))
@@ -434,5 +469,5 @@ impl Queued {
 }
 
 fn is_expired(queued: &Queued, now: Instant) -> bool {
-    queued.expiry_at <= now
+    queued.expiry_at.is_some_and(|at| at <= now)
 }

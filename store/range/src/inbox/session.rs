@@ -5,6 +5,7 @@ use super::effect::InboxEffect;
 use super::queue::{Queue, Queued, SharedSources, Stored};
 use super::queued_bytes;
 use super::subscriptions::{Route, Subscription, Subscriptions};
+use crate::sparse::{Empty, Sparse};
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -68,17 +69,26 @@ pub(super) struct Inbox {
     pub(super) keeps_only_a_will: bool,
     pub(super) subscriptions: Subscriptions,
     pub(super) queue: Queue,
-    pub(super) received_qos2: Vec<u16>,
-    /// For the client's QoS 2 publishes that are not recorded as received: the packet identifier, and the process that
-    /// was about to deliver to a group member without an inbox.
-    pub(super) given: Vec<(u16, Given)>,
-    pub(super) in_flight: Vec<(NonZeroU16, bool, InboxSeq)>,
+    pub(super) activity: Sparse<Activity>,
     /// No client has connected since the record was loaded, so the record's dates are authoritative.
     pub(super) has_loaded_dates: bool,
     /// The deadline the table has set for this session.
     pub(super) deadline: Option<Instant>,
     /// The session's shared groups have it marked as disconnected.
     is_marked_away: bool,
+}
+
+// A node may hold millions.
+const _: () = assert!(size_of::<Inbox>() <= 152);
+
+/// What a session has only while messages are queued or exchanged.
+#[derive(Debug, Default)]
+pub(super) struct Activity {
+    pub(super) received_qos2: Vec<u16>,
+    /// For the client's QoS 2 publishes that are not recorded as received: the packet identifier, and the process that
+    /// was about to deliver to a group member without an inbox.
+    pub(super) given: Vec<(u16, Given)>,
+    pub(super) in_flight: Vec<(NonZeroU16, bool, InboxSeq)>,
     /// The first message of the fetch in progress.
     pub(super) fetching: Option<InboxSeq>,
     /// Set while the queue is full and drops messages.
@@ -87,6 +97,24 @@ pub(super) struct Inbox {
     charged: u64,
     /// This session's share of the totals.
     counted: Counted,
+}
+
+impl Empty for Activity {
+    const EMPTY: &Self = &Self {
+        received_qos2: Vec::new(),
+        given: Vec::new(),
+        in_flight: Vec::new(),
+        fetching: None,
+        overflow: None,
+        charged: 0,
+        counted: Counted { messages: 0, bytes: 0, resident_bytes: 0 },
+    };
+
+    fn is_empty(&self) -> bool {
+        let Self { received_qos2, given, in_flight, fetching, overflow, charged, counted } = self;
+        let has_exchanges = !received_qos2.is_empty() || !given.is_empty() || !in_flight.is_empty();
+        !has_exchanges && fetching.is_none() && overflow.is_none() && *charged == 0 && counted.messages == 0
+    }
 }
 
 impl Inbox {
@@ -111,16 +139,10 @@ impl Inbox {
             keeps_only_a_will: false,
             subscriptions: Subscriptions::default(),
             queue: Queue::default(),
-            received_qos2: Vec::new(),
-            given: Vec::new(),
-            in_flight: Vec::new(),
+            activity: Sparse::default(),
             has_loaded_dates: false,
             deadline: None,
             is_marked_away: false,
-            fetching: None,
-            overflow: None,
-            charged: 0,
-            counted: Counted::default(),
         }
     }
 
@@ -158,7 +180,7 @@ impl Inbox {
 
     /// The state that a resuming connection needs [MQTT-3.1.2-4] [MQTT5-3.1.2-5].
     pub(super) fn resumed(&self, range: RangeIdx, durable: bool) -> Box<Attached> {
-        let in_flight = self.in_flight.iter().filter_map(|&(packet_id, released, seq)| {
+        let in_flight = self.activity.in_flight.iter().filter_map(|&(packet_id, released, seq)| {
             let queued = self.queue.entry(seq)?;
             let message = queued.resident.as_ref()?.message.clone();
             Some(InFlight { packet_id, released: released || queued.held, message })
@@ -172,7 +194,7 @@ impl Inbox {
             subscriptions: (self.subscriptions.iter())
                 .map(|(_, subscription)| (Box::from(&*subscription.full), subscription.options))
                 .collect(),
-            received_qos2: self.received_qos2.clone(),
+            received_qos2: self.activity.received_qos2.clone(),
             in_flight: in_flight.collect(),
             next: self.queue.first_waiting(),
         })
@@ -186,14 +208,14 @@ impl Inbox {
         waiting: Vec<InboxMessage>,
         books: &mut Books,
     ) {
-        self.in_flight.clear();
+        self.activity.to_mut().in_flight.clear();
         for (packet_id, released, message) in left {
             let seq = match message {
                 Left::Stored(seq) => Some(seq),
                 Left::Unstored(message) => self.adopt(now, *message, books),
             };
             let Some(seq) = seq else { continue };
-            self.in_flight.push((packet_id, released, seq));
+            self.activity.to_mut().in_flight.push((packet_id, released, seq));
             if released {
                 self.hold(seq, books);
             }
@@ -259,7 +281,7 @@ impl Inbox {
 
     /// Returns pushed, uncommitted messages to the waiting state, except those in flight to the client.
     pub(super) fn rewind(&mut self) {
-        self.queue.rewind(self.in_flight.iter().map(|&(_, _, seq)| seq));
+        self.queue.rewind(self.activity.in_flight.iter().map(|&(_, _, seq)| seq));
     }
 
     /// Reconciles with a reattaching owner. Messages that it has received and does not list are deleted as complete.
@@ -267,7 +289,7 @@ impl Inbox {
         for (seq, queued) in self.queue.reclaim(in_hand) {
             books.delete_queued(self.slot, seq, &queued);
         }
-        self.in_flight.retain(|(_, _, seq)| in_hand.seqs.contains(seq));
+        self.activity.to_mut().in_flight.retain(|(_, _, seq)| in_hand.seqs.contains(seq));
     }
 
     /// Pushes as much as the window allows to the live owner.
@@ -293,7 +315,7 @@ impl Inbox {
     /// Reports how many messages were dropped, once an overflow is over or the session `ends`.
     pub(super) fn end_overflow(&mut self, ends: bool, effects: &mut Vec<InboxEffect>) {
         let left = if ends { 0 } else { self.queue.len() };
-        if let Some(report) = Overflow::end(&mut self.overflow, left) {
+        if let Some(report) = self.activity.get_mut().and_then(|activity| Overflow::end(&mut activity.overflow, left)) {
             effects.push(InboxEffect::Event(Event::of(EventKind::Overflowed, Some(&self.client), report)));
         }
     }
@@ -302,7 +324,7 @@ impl Inbox {
     pub(super) fn reserve(&mut self, bytes: u64) -> bool {
         let admitted = self.quota.acquire(Resource::TotalPersistentSessionSpaceBytes, bytes);
         if admitted {
-            self.charged += bytes;
+            self.activity.to_mut().charged += bytes;
         }
         admitted
     }
@@ -310,23 +332,29 @@ impl Inbox {
     /// Charges the loaded queue to the quota, even beyond its limit.
     pub(super) fn recount(&mut self) {
         let bytes = self.queue.bytes();
-        self.quota.recount(Resource::TotalPersistentSessionSpaceBytes, self.charged, bytes);
-        self.charged = bytes;
+        let before = core::mem::replace(&mut self.activity.to_mut().charged, bytes);
+        self.quota.recount(Resource::TotalPersistentSessionSpaceBytes, before, bytes);
     }
 
-    /// Releases reserved quota that the queue does not use, and updates the totals. Call it after every change of the
-    /// queue.
+    /// Releases reserved quota and memory that the queue does not use, and updates the totals. Call it after every
+    /// change of the queue.
     pub(super) fn update_books(&mut self, books: &mut Books) {
         let totals = &mut books.totals;
         let bytes = self.queue.bytes();
-        assert!(self.charged >= bytes, "nothing is stored that was not reserved");
-        self.quota.release(Resource::TotalPersistentSessionSpaceBytes, self.charged - bytes);
-        self.charged = bytes;
+        assert!(self.activity.charged >= bytes, "nothing is stored that was not reserved");
+        let Some(activity) = self.activity.get_mut() else { return };
+        self.quota.release(Resource::TotalPersistentSessionSpaceBytes, activity.charged - bytes);
+        activity.charged = bytes;
         let counted = Counted { messages: self.queue.len() as u64, bytes, resident_bytes: self.queue.resident_bytes() };
-        let before = core::mem::replace(&mut self.counted, counted);
+        let before = core::mem::replace(&mut activity.counted, counted);
         totals.messages = totals.messages - before.messages + counted.messages;
         totals.bytes = totals.bytes - before.bytes + counted.bytes;
         totals.resident_bytes = totals.resident_bytes - before.resident_bytes + counted.resident_bytes;
+        // A connected client's queue runs empty all the time.
+        if !self.has_owner() {
+            self.queue.trim();
+            self.activity.trim();
+        }
     }
 
     /// Acquires the tenant's quota for one subscription.
@@ -357,10 +385,10 @@ impl Inbox {
         refusal: Option<PortError>,
         effects: &mut Vec<InboxEffect>,
     ) {
-        self.release_subscription(subscription.target.group.is_some());
-        effects.push(InboxEffect::RemoveRoute { tenant: self.tenant, route: subscription.target, receiver });
+        self.release_subscription(subscription.is_shared());
+        effects.push(InboxEffect::RemoveRoute { tenant: self.tenant, route: subscription.target(), receiver });
         if let Route::Pending(waiting) = subscription.route {
-            for (to, existed) in waiting {
+            for (to, existed) in *waiting {
                 let result = refusal.map_or(Ok(existed), Err);
                 effects.push(InboxEffect::Subscribed { to, result });
             }
@@ -374,10 +402,10 @@ impl Inbox {
             return;
         }
         let (tenant, inbox) = (self.tenant, self.slot);
-        let shared = self.subscriptions.iter().filter(|(_, entry)| entry.target.group.is_some());
+        let shared = self.subscriptions.iter().filter(|(_, entry)| entry.is_shared());
         effects.extend(shared.map(|(subscription, entry)| {
             let member = Receiver::Inbox { range, inbox, subscription };
-            InboxEffect::Mark { tenant, route: entry.target.clone(), member, is_away }
+            InboxEffect::Mark { tenant, route: entry.target(), member, is_away }
         }));
     }
 

@@ -18,7 +18,7 @@ pub(super) type Waiting = Vec<(ReplyTo, bool)>;
 #[derive(Debug)]
 pub(super) enum Route {
     /// The route is being added, and these requests wait for it.
-    Pending(Waiting),
+    Pending(Box<Waiting>),
     /// In place: every publish finds it.
     Added,
 }
@@ -27,9 +27,27 @@ pub(super) enum Route {
 pub(super) struct Subscription {
     /// Filter as the client wrote it.
     pub(super) full: Arc<str>,
-    pub(super) target: Arc<RouteFilter>,
+    /// The parsed form of a shared filter. That of any other would be a mere copy.
+    shared: Option<Arc<RouteFilter>>,
     pub(super) options: SubOptions,
     pub(super) route: Route,
+}
+
+impl Subscription {
+    /// A subscription whose route is pending.
+    fn new(full: &str, target: Arc<RouteFilter>, options: SubOptions, waiting: Waiting) -> Self {
+        let shared = target.group.is_some().then_some(target);
+        Self { full: full.into(), shared, options, route: Route::Pending(Box::new(waiting)) }
+    }
+
+    pub(super) const fn is_shared(&self) -> bool {
+        self.shared.is_some()
+    }
+
+    /// What its route listens to.
+    pub(super) fn target(&self) -> Arc<RouteFilter> {
+        self.shared.clone().unwrap_or_else(|| Arc::new(RouteFilter::new(&self.full, None)))
+    }
 }
 
 /// A session's subscriptions, ordered by *place*, an increasing number that is never reused. A removal leaves a gap.
@@ -65,7 +83,7 @@ impl Subscriptions {
     /// Appends a loaded subscription, whose `place` must be the highest. Its route is pending.
     pub(super) fn restore(&mut self, place: u32, full: &str, target: Arc<RouteFilter>, options: SubOptions) {
         self.next = place.saturating_add(1);
-        self.push(place, Subscription { full: full.into(), target, options, route: Route::Pending(Vec::new()) });
+        self.push(place, Subscription::new(full, target, options, Vec::new()));
     }
 
     /// The subscription to `full`, if there is one.
@@ -87,7 +105,7 @@ impl Subscriptions {
     ) -> Result<u32, PortError> {
         let place = self.next;
         self.next = place.checked_add(1).ok_or(PortError::QuotaExceeded)?;
-        self.push(place, Subscription { full: full.into(), target, options, route: Route::Pending(vec![(to, false)]) });
+        self.push(place, Subscription::new(full, target, options, vec![(to, false)]));
         Ok(place)
     }
 

@@ -2,13 +2,14 @@
 
 use super::books::{Books, PresenceRecord};
 use super::effect::InboxEffect;
+use super::index::Index;
 use super::load::PushHistory;
 use super::session::{Inbox, Presence};
 use super::subscriptions::{Route, Waiting};
 use crate::changes::Changes;
 use crate::deadlines::Deadlines;
 use crate::dist::RouteFilter;
-use crate::key::{ReplyTo, TenantKey, TenantKeyRef};
+use crate::key::ReplyTo;
 use crate::limits::{REMOVED_PER_STEP_MAX, SESSIONS_EXPIRED_PER_CALL_MAX};
 use crate::slots::SlotTable;
 use alloc::boxed::Box;
@@ -23,7 +24,6 @@ use bifro_core::settings::{Resource, SessionOwner};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant, earlier};
 use core::time::Duration;
-use hashbrown::HashMap;
 
 /// A claim to own an inbox. It is valid while it matches the result of the latest attach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +57,7 @@ pub struct InboxTable {
     range: RangeIdx,
     seed: u64,
     pub(super) inboxes: SlotTable<Inbox>,
-    pub(super) index: HashMap<TenantKey, Slot>,
+    pub(super) index: Index,
     pub(super) deadlines: Deadlines<Slot>,
     pub(super) last_epoch: u64,
     pub(super) books: Books,
@@ -78,7 +78,7 @@ impl InboxTable {
             range,
             seed,
             inboxes: SlotTable::new(),
-            index: HashMap::new(),
+            index: Index::default(),
             deadlines: Deadlines::default(),
             last_epoch: 0,
             books: Books::default(),
@@ -154,14 +154,14 @@ impl InboxTable {
         presence: Presence,
     ) -> Slot {
         let (epoch, quota) = (self.take_epoch(), tenant.quota.clone());
-        let id: Arc<str> = if is_apart { client.id_of_user().into() } else { (&*client.client_id).into() };
-        let publisher = publisher_key(self.seed, &tenant.name, &id);
+        let id = is_apart.then(|| client.id_of_user());
+        let publisher = publisher_key(self.seed, &tenant.name, id.as_deref().unwrap_or(&client.client_id));
         let slot = self.inboxes.insert(|slot| {
             let mut inbox = Inbox::new(slot, tenant.idx, client.clone(), publisher, quota, epoch, presence);
             (inbox.keeps_only_a_will, inbox.is_apart) = (keeps_only_a_will, is_apart);
+            self.index.insert(&inbox);
             inbox
         });
-        self.index.insert(TenantKey { tenant: tenant.idx, name: id }, slot);
         self.books.totals.inboxes += u64::from(!keeps_only_a_will);
         self.books.put_counter(slot.generation);
         slot
@@ -170,7 +170,7 @@ impl InboxTable {
     /// Finds a client's session. Also returns whether its key is the per-user id, because another user has the client
     /// id.
     pub(super) fn find(&self, tenant: &TenantCtx, client: &ClientInfo) -> (Option<Slot>, bool) {
-        let entered = |name: &str| self.index.get(&TenantKeyRef { tenant: tenant.idx, name }).copied();
+        let entered = |id: &str| self.index.find(&self.inboxes, tenant.idx, id).map(|inbox| inbox.slot);
         let first = entered(&client.client_id);
         if tenant.settings.session_owner == SessionOwner::ClientId {
             return (first, false);
@@ -216,7 +216,7 @@ impl InboxTable {
         inbox.rewind();
         let attached = inbox.resumed(range, durable);
         // The last owner may have left before all ranges had deleted the origins of these publishes.
-        effects.push(if durable && !inbox.received_qos2.is_empty() {
+        effects.push(if durable && !inbox.activity.received_qos2.is_empty() {
             InboxEffect::Resume { to, attached }
         } else {
             InboxEffect::Attached { to, result: Ok(attached) }
@@ -272,7 +272,7 @@ impl InboxTable {
                 }
                 // A durable inbox has recorded each of them on receipt.
                 if !self.books.is_durable() {
-                    inbox.received_qos2 = state.received_qos2;
+                    inbox.activity.to_mut().received_qos2 = state.received_qos2;
                 }
                 inbox.take_over(now, state.in_flight, state.waiting, &mut self.books);
                 inbox.rewind();
@@ -356,7 +356,7 @@ impl InboxTable {
         match result {
             Ok(()) => {
                 if let Route::Pending(waiting) = core::mem::replace(&mut entry.route, Route::Added) {
-                    answer(waiting, effects);
+                    answer(*waiting, effects);
                 }
             }
             Err(refusal) => {
@@ -469,6 +469,11 @@ impl InboxTable {
         }
     }
 
+    /// The slots of all sessions, in order.
+    pub(super) fn slots(&self) -> Vec<Slot> {
+        self.inboxes.iter().map(|inbox| inbox.slot).collect()
+    }
+
     pub(super) const fn seed(&self) -> u64 {
         self.seed
     }
@@ -501,9 +506,9 @@ impl InboxTable {
     pub fn validate(&self) {
         assert_eq!(self.index.len(), self.inboxes.len());
         let (mut sessions, mut messages, mut bytes, mut resident) = (0, 0, 0, 0);
-        for (key, &slot) in &self.index {
-            let inbox = self.inboxes.occupant(slot).expect("the index names occupants");
-            assert_eq!(*key.name, *inbox.id());
+        for inbox in self.inboxes.iter() {
+            let found = self.index.find(&self.inboxes, inbox.tenant, &inbox.id());
+            assert_eq!(found.map(|found| found.slot), Some(inbox.slot));
             assert_eq!(inbox.deadline, inbox.next_deadline(), "a session's deadline is the one that was set");
             inbox.queue.validate();
             sessions += u64::from(inbox.is_counted());

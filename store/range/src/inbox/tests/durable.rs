@@ -208,9 +208,9 @@ impl Kept {
 
     /// All durable state, by client.
     fn dump(&self) -> Vec<String> {
-        let mut lines: Vec<String> = (self.table.index.iter())
-            .map(|(key, &slot)| {
-                let inbox = self.table.inboxes.occupant(slot).expect("indexed");
+        let mut lines: Vec<String> = (self.table.inboxes.iter())
+            .map(|inbox| {
+                let slot = inbox.slot;
                 let subscriptions: Vec<_> =
                     inbox.subscriptions.iter().map(|(place, entry)| (place, &*entry.full, entry.options)).collect();
                 let queue: Vec<_> = (inbox.queue.iter())
@@ -222,9 +222,9 @@ impl Kept {
                         (seq.0, message.qos, message.message.payload().to_vec(), queued.held, queued.stored, sources)
                     })
                     .collect();
-                let mut received = inbox.received_qos2.clone();
+                let mut received = inbox.activity.received_qos2.clone();
                 received.sort_unstable();
-                format!("{} {slot} {subscriptions:?} {queue:?} {received:?}", key.name)
+                format!("{} {slot} {subscriptions:?} {queue:?} {received:?}", inbox.id())
             })
             .collect();
         lines.sort();
@@ -388,7 +388,7 @@ fn what_a_connection_brought_from_elsewhere_keeps_its_identifier() {
     let state = DetachState { in_flight, expiry_s: 100, ..DetachState::default() };
     kept.run(|kept, effects| kept.table.detach(kept.now, TO, owner, &client("c1"), state, effects));
     let (kept, _) = kept.recovered();
-    let slot = kept.table.index.values().next().copied().expect("one session");
+    let slot = kept.table.slots()[0];
     let inbox = kept.table.inboxes.occupant(slot).expect("indexed");
     let resumed = inbox.resumed(RangeIdx(0), true);
     assert_eq!(resumed.in_flight.iter().map(|one| (one.packet_id, one.released)).collect::<Vec<_>>(), [(id, true)]);

@@ -82,3 +82,25 @@ fn a_record_that_is_missing_is_damage() {
     let Some(InboxEffect::Fetch { inbox, .. }) = effects.pop() else { panic!("a fetch") };
     assert!(kept.table.fetched(kept.now, inbox, core::iter::empty(), &mut effects).is_err());
 }
+
+#[test]
+fn an_absent_session_without_messages_keeps_no_queue_and_numbers_go_on() {
+    let is_small = |kept: &Kept| {
+        kept.table.inboxes.iter().all(|inbox| !inbox.queue.content.is_allocated() && !inbox.activity.is_allocated())
+    };
+    let mut kept = Kept::new();
+    kept.attach(1, false);
+    kept.subscribe(1, "a/#", QOS1);
+    kept.insert("one", QoS::AtLeastOnce, None);
+    let first = kept.pushed["c1"][0].seq;
+    kept.commit_first(1);
+    assert!(!is_small(&kept), "a connected client's next message allocates no queue");
+    kept.detach(1, 100);
+    assert!(is_small(&kept));
+    kept.insert("two", QoS::AtLeastOnce, None);
+    kept.attach(1, false);
+    assert!(kept.pushed["c1"][0].seq > first);
+    kept.commit_first(1);
+    kept.detach(1, 100);
+    assert!(is_small(&kept.recovered().0), "nor after a start");
+}

@@ -78,7 +78,7 @@ fn another_process_finds_the_sessions_of_both_users() {
     }
     let (mut kept, _) = kept.recovered();
     kept.table.validate();
-    let mut ids: Vec<_> = kept.table.index.keys().map(|key| String::from(&*key.name)).collect();
+    let mut ids: Vec<_> = kept.table.inboxes.iter().map(|inbox| String::from(inbox.id())).collect();
     ids.sort();
     assert_eq!(ids, ["c", "c\0bob"]);
     for (index, user) in [(3, "bob"), (4, "ann")] {

@@ -82,7 +82,7 @@ fn a_connection_that_has_lost_its_session_hears_so_of_its_exchanges_which_change
     assert_eq!(kept.run(|kept, effects| kept.table.receive(TO, of(8), effects)), refused);
     assert_eq!(kept.run(|kept, effects| kept.table.release(TO, of(7), effects)), refused);
     assert_eq!(kept.run(|kept, effects| kept.table.hold(TO, lost, InboxSeq(0), effects)), refused);
-    assert_eq!(kept.table.inboxes.occupant(lost.inbox).expect("it is there").received_qos2, [7]);
+    assert_eq!(kept.table.inboxes.occupant(lost.inbox).expect("it is there").activity.received_qos2, [7]);
 }
 
 /// Ranges may still hold origins from the last owner, whose packet identifiers may be reused soon.
