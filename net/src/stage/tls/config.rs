@@ -5,7 +5,7 @@ use super::names::CertificatesByName;
 use super::pem::PemFile;
 use super::term::Term;
 use super::tickets::{TicketSecret, Tickets};
-use super::{chain, clients};
+use super::{chain, clients, suites};
 use crate::files::FileFault;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::server::NoServerSessionStorage;
@@ -122,9 +122,8 @@ impl TlsCell {
     pub(super) fn for_handshake(&self) -> (Arc<ServerConfig>, Option<Arc<Tickets>>) {
         // The value is only ever replaced whole, so it is valid even if a holder panicked.
         let tls = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        let Some(secret) = tls.ticket_secret.clone() else { return (Arc::clone(&tls.config), None) };
-        let (config, tickets) = Tickets::install(&tls.config, secret);
-        (config, Some(tickets))
+        let tickets = tls.ticket_secret.clone().map(|secret| Tickets::new(secret, Arc::clone(&tls.config.ticketer)));
+        (Arc::clone(&tls.config), tickets)
     }
 
     /// The validity periods of the files in use.
@@ -143,7 +142,7 @@ impl TlsCell {
 /// # Errors
 /// When a file's content is unusable; the error names it.
 pub fn load(source: &TlsSource) -> Result<ListenerTls, TlsConfigError> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(suites::provider());
     let (mut terms, mut doubts) = (Vec::new(), Vec::new());
     let (mut certificates, mut private_keys) = (Vec::new(), Vec::new());
     for pair in &source.certificates {
@@ -169,6 +168,8 @@ pub fn load(source: &TlsSource) -> Result<ListenerTls, TlsConfigError> {
         // revoked.
         config.send_tls13_tickets = 0;
     } else {
+        // A client of MQTT has one connection at a time, and gets a new ticket with each.
+        config.send_tls13_tickets = 1;
         config.ticketer = ring::Ticketer::new().map_err(TlsConfigError::Provider)?;
     }
     let ticket_secret = (!verifies_clients).then(|| TicketSecret::new(&private_keys));

@@ -10,6 +10,7 @@ mod names;
 mod pem;
 mod records;
 mod refusals;
+mod suites;
 mod term;
 mod tickets;
 
@@ -27,7 +28,7 @@ use crate::stage::StageError;
 use records::{RECORDS_WITHOUT_DATA_MAX, Received, Records};
 use rustls::server::{ServerConnectionData, UnbufferedServerConnection};
 use rustls::unbuffered::{ConnectionState, EncodeError, EncryptError, WriteTraffic};
-use rustls::{AlertDescription, ProtocolVersion};
+use rustls::{AlertDescription, ProtocolVersion, ServerConfig};
 use std::fmt;
 use std::sync::Arc;
 use thiserror::Error;
@@ -88,9 +89,26 @@ impl From<rustls::Error> for TlsError {
 
 /// Who seals and opens the records.
 enum Layer {
+    /// Nothing has arrived yet.
+    Fresh(Arc<ServerConfig>),
     Rustls(Box<UnbufferedServerConnection>),
     Own(Box<Records>),
     Unusable(Box<rustls::Error>),
+}
+
+impl Layer {
+    /// Begins the handshake with a client whose first bytes are `hello`.
+    fn begin(listener: &ServerConfig, tickets: Option<Arc<Tickets>>, hello: &[u8]) -> Self {
+        let mut config = listener.clone();
+        config.ignore_client_order = suites::prefers_aes(hello);
+        if let Some(tickets) = tickets {
+            config.ticketer = tickets;
+        }
+        match UnbufferedServerConnection::new(Arc::new(config)) {
+            Ok(connection) => Self::Rustls(Box::new(connection)),
+            Err(error) => Self::Unusable(Box::new(error)),
+        }
+    }
 }
 
 /// One connection's TLS.
@@ -128,11 +146,7 @@ impl TlsSession {
     /// A server session under the listener's current configuration, which it keeps for its whole life.
     pub(super) fn new(listener: &TlsCell) -> Self {
         let (config, tickets) = listener.for_handshake();
-        let layer = match UnbufferedServerConnection::new(config) {
-            Ok(connection) => Layer::Rustls(Box::new(connection)),
-            Err(error) => Layer::Unusable(Box::new(error)),
-        };
-        Self { layer, tickets, pending: Vec::new(), peer_closed: false, ended: false }
+        Self { layer: Layer::Fresh(config), tickets, pending: Vec::new(), peer_closed: false, ended: false }
     }
 
     /// Takes `bytes` from the socket, hands plaintext to `sink`, appends handshake records and alerts to `net`.
@@ -147,6 +161,11 @@ impl TlsSession {
         let result = loop {
             let input = &mut self.pending[used..];
             let (consumed, step) = match &mut self.layer {
+                Layer::Fresh(_) if input.is_empty() => (0, Step::Idle),
+                Layer::Fresh(config) => {
+                    self.layer = Layer::begin(config, self.tickets.clone(), input);
+                    continue;
+                }
                 Layer::Rustls(connection) => step(connection, input, net, &mut sink),
                 Layer::Own(records) => match records.receive(input, net) {
                     Ok(None) => (0, Step::Idle),

@@ -2,6 +2,7 @@
 
 mod files;
 mod records;
+mod suites;
 
 use super::*;
 use crate::stage::fixtures::*;

@@ -7,7 +7,6 @@
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hkdf;
 use ring::rand::{SecureRandom, SystemRandom};
-use rustls::ServerConfig;
 use rustls::server::ProducesTickets;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -69,12 +68,8 @@ pub(super) struct Tickets {
 }
 
 impl Tickets {
-    /// A copy of `config` for one handshake, and its tickets.
-    pub(super) fn install(config: &ServerConfig, shared: TicketSecret) -> (Arc<ServerConfig>, Arc<Self>) {
-        let mut config = config.clone();
-        let tickets = Arc::new(Self { shared, local: config.ticketer, is_tls13: AtomicBool::new(false) });
-        config.ticketer = tickets.clone();
-        (Arc::new(config), tickets)
+    pub(super) fn new(shared: TicketSecret, local: Arc<dyn ProducesTickets>) -> Arc<Self> {
+        Arc::new(Self { shared, local, is_tls13: AtomicBool::new(false) })
     }
 
     /// The handshake has chosen TLS 1.3.
