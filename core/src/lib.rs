@@ -28,6 +28,7 @@ pub mod rng;
 pub mod roles;
 pub mod round;
 pub mod settings;
+pub mod sparse;
 pub mod tenant;
 pub mod text;
 pub mod time;

@@ -26,6 +26,5 @@ pub mod limits;
 pub mod record;
 pub mod retain;
 mod slots;
-mod sparse;
 
 pub use key::{ReplyTo, TenantKey, TenantKeyRef};

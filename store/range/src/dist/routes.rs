@@ -1,13 +1,13 @@
 //! One tenant's routes in one partition.
 
 use super::RouteFilter;
-use crate::sparse::{Empty, Sparse};
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
 use bifro_core::ids::{NodeIdx, RangeIdx, ShardId};
 use bifro_core::ports::{GroupMatch, GroupName, InboxPlaces, LivePlaces, Matches, PortError, Receiver};
+use bifro_core::sparse::{Empty, Sparse};
 use bifro_mqtt::topic::FilterIndex;
 
 /// The receivers of one filter. Never empty. Most filters have one, which needs no allocation.

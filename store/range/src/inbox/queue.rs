@@ -5,7 +5,6 @@
 use super::queued_bytes;
 use crate::dist::RouteFilter;
 use crate::limits::{EXPIRY_SEARCH_PAUSE, QUEUED_OVERHEAD_BYTES};
-use crate::sparse::{Empty, Sparse};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -14,6 +13,7 @@ use bifro_core::ids::InboxSeq;
 use bifro_core::message::{MessageView, QoS};
 use bifro_core::pace::Backlog;
 use bifro_core::ports::{InHand, InboxMessage};
+use bifro_core::sparse::{Empty, Sparse};
 use bifro_core::time::{Instant, earlier};
 use smallvec::SmallVec;
 

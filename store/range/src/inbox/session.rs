@@ -5,7 +5,6 @@ use super::effect::InboxEffect;
 use super::queue::{Queue, Queued, SharedSources, Stored};
 use super::queued_bytes;
 use super::subscriptions::{Route, Subscription, Subscriptions};
-use crate::sparse::{Empty, Sparse};
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -20,6 +19,7 @@ use bifro_core::ports::{
     Attached, FutureWill, Given, InFlight, InHand, InboxMessage, Left, PortError, Receiver, SubOptions,
 };
 use bifro_core::settings::{Quota, Resource};
+use bifro_core::sparse::{Empty, Sparse};
 use bifro_core::time::Instant;
 use core::num::NonZeroU16;
 

@@ -4,7 +4,7 @@ use alloc::boxed::Box;
 use core::ops::Deref;
 
 /// A type with a value that holds nothing.
-pub(crate) trait Empty: Default + 'static {
+pub trait Empty: Default + 'static {
     /// The default value.
     const EMPTY: &Self;
 
@@ -14,27 +14,29 @@ pub(crate) trait Empty: Default + 'static {
 
 /// A value that is allocated at its first change. Until then it reads as empty.
 #[derive(Debug, Default)]
-pub(crate) struct Sparse<T>(Option<Box<T>>);
+pub struct Sparse<T>(Option<Box<T>>);
 
 impl<T: Empty> Sparse<T> {
     /// The value, to change it.
-    pub(crate) fn to_mut(&mut self) -> &mut T {
+    #[inline]
+    pub fn to_mut(&mut self) -> &mut T {
         self.0.get_or_insert_default()
     }
 
     /// The value, for changes that would do nothing to an empty one.
-    pub(crate) fn get_mut(&mut self) -> Option<&mut T> {
+    #[inline]
+    pub fn get_mut(&mut self) -> Option<&mut T> {
         self.0.as_deref_mut()
     }
 
     /// Frees the value if it is empty.
-    pub(crate) fn trim(&mut self) {
+    #[inline]
+    pub fn trim(&mut self) {
         self.0.take_if(|value| value.is_empty());
     }
 
     /// Whether it takes memory.
-    #[cfg(test)]
-    pub(crate) const fn is_allocated(&self) -> bool {
+    pub const fn is_allocated(&self) -> bool {
         self.0.is_some()
     }
 }
@@ -42,6 +44,7 @@ impl<T: Empty> Sparse<T> {
 impl<T: Empty> Deref for Sparse<T> {
     type Target = T;
 
+    #[inline]
     fn deref(&self) -> &T {
         self.0.as_deref().unwrap_or(T::EMPTY)
     }
