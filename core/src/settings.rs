@@ -154,7 +154,7 @@ impl Default for TenantSettings {
             subscriptions_per_session_max: 100_000,
             publish_rate_max: 0,
             receive_maximum: 64,
-            send_maximum: 64,
+            send_maximum: 128,
             mqtt_3_qos2_send_maximum: 20,
             inbound_bytes_per_s_max: 0,
             outbound_bytes_per_s_max: 0,

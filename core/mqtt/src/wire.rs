@@ -1,5 +1,6 @@
 //! A session's output buffer: bytes in order, with large payloads and bursts shared instead of copied.
 
+use crate::codec::PacketType;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -56,17 +57,31 @@ impl From<Vec<u8>> for Wire {
 }
 
 impl Wire {
+    /// A wire without bytes or buffer.
+    pub const fn new() -> Self {
+        Self { bytes: Vec::new(), shared: None }
+    }
+
     /// Bytes to send in all.
+    #[inline]
     pub fn len(&self) -> usize {
         self.bytes.len() + self.shared_bytes()
     }
 
     /// Nothing to send.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
+    /// Whether the first packet acknowledges a publish. The wire must begin with a whole packet.
+    pub fn begins_with_ack(&self) -> bool {
+        let first = self.pieces().next().map(|piece| piece[0]);
+        [PacketType::PubAck, PacketType::PubRec].map(|ack| Some(ack.first_byte())).contains(&first)
+    }
+
     /// Bytes of all shared payloads.
+    #[inline]
     pub fn shared_bytes(&self) -> usize {
         self.shared.as_ref().map_or(0, |shared| shared.bytes)
     }

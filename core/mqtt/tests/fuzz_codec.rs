@@ -7,7 +7,7 @@
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_core::rng::Prng;
-use bifro_mqtt::codec::{DecodeOptions, decode, encode, packet_len};
+use bifro_mqtt::codec::{DecodeOptions, PLAIN_ACK_BYTES, decode, decode_publish, encode, packet_len, plain_pubacks};
 use bifro_mqtt::packet::{
     Ack, Auth, ConnAck, Connect, Disconnect, Packet, PacketId, Publish, PublishProperties, SubAck, Subscribe,
     SubscribeFilter, SubscribeFilters, Unsubscribe, UnsubscribeFilters, Will,
@@ -69,9 +69,22 @@ impl Drop for Witness<'_> {
     }
 }
 
+/// The decoders of single packet types agree with the general one.
+fn check_short_cuts(bytes: &[u8], options: &DecodeOptions) {
+    let general = decode(bytes, options).ok().flatten();
+    let publish = decode_publish(bytes, options).map(|(publish, len)| (Packet::Publish(publish), len));
+    assert_eq!(publish, general.filter(|(packet, _)| matches!(packet, Packet::Publish(_))));
+    let puback = match general {
+        Some((Packet::PubAck(ack), PLAIN_ACK_BYTES)) => Some(ack.packet_id),
+        _ => None,
+    };
+    assert_eq!(plain_pubacks(bytes).next().filter(|_| options.version.is_some()), puback);
+}
+
 /// Holds the decoder to its promises. True if it accepted the bytes.
 fn check(bytes: &[u8], version: Option<Version>) -> bool {
     let options = DecodeOptions { version, packet_bytes_max: 1 << 20 };
+    check_short_cuts(bytes, &options);
     let Ok(answer) = decode(bytes, &options) else { return false };
     let expected_len = packet_len(bytes, options.packet_bytes_max).expect("the decoder accepts the header");
     let Some((packet, len)) = answer else {

@@ -32,9 +32,21 @@ impl AckKind {
 }
 
 /// Appends a successful acknowledgement: four bytes, identical in all versions.
+#[inline]
 pub fn encode_ack(kind: AckKind, packet_id: PacketId, out: &mut Vec<u8>) {
     let [high, low] = packet_id.get().to_be_bytes();
     out.extend_from_slice(&[kind.first_byte(), 2, high, low]);
+}
+
+/// Bytes of an acknowledgement without reason code and properties.
+pub const PLAIN_ACK_BYTES: usize = 4;
+
+/// The identifiers of the PUBACKs of [`PLAIN_ACK_BYTES`] with which `bytes` begins.
+#[inline]
+pub fn plain_pubacks(bytes: &[u8]) -> impl Iterator<Item = PacketId> {
+    bytes.as_chunks::<PLAIN_ACK_BYTES>().0.iter().map_while(|&[first, length, high, low]| {
+        PacketId::new(u16::from_be_bytes([high, low])).filter(|_| [first, length] == [AckKind::PubAck.first_byte(), 2])
+    })
 }
 
 /// Appends a PINGRESP.

@@ -18,14 +18,14 @@ mod subscribe;
 mod tests;
 pub(crate) mod writer;
 
-pub use ack::{AckKind, encode_ack, encode_ping_resp};
+pub use ack::{AckKind, PLAIN_ACK_BYTES, encode_ack, encode_ping_resp, plain_pubacks};
 pub use burst::Burst;
 pub use error::DecodeError;
 pub use fanout::{Fanout, FanoutScratch, PublishSpec};
 pub use header::{PacketType, packet_len};
 pub use publish::OversizePublish;
 
-use crate::packet::Packet;
+use crate::packet::{Packet, Publish};
 use alloc::vec::Vec;
 use bifro_core::client::Version;
 use header::FirstByte;
@@ -46,7 +46,6 @@ pub struct DecodeOptions {
 ///
 /// # Errors
 /// The packet is invalid, and the connection must be closed.
-#[inline(always)] // With several callers it would not be, at a cost of 100 instructions for each packet.
 pub fn decode<'a>(bytes: &'a [u8], options: &DecodeOptions) -> Result<Option<(Packet<'a>, usize)>, DecodeError> {
     let Some((first, lengths)) = header::decode(bytes, options)? else { return Ok(None) };
     let Some(body) = bytes.get(lengths.header..lengths.packet) else { return Ok(None) };
@@ -57,6 +56,14 @@ pub fn decode<'a>(bytes: &'a [u8], options: &DecodeOptions) -> Result<Option<(Pa
         Some(version) => decode_body(first, body, version)?,
     };
     Ok(Some((packet, lengths.packet)))
+}
+
+/// [`decode`] for a whole and valid PUBLISH, which is much smaller than a [`Packet`]. `None` for anything else.
+#[inline(always)]
+pub fn decode_publish<'a>(bytes: &'a [u8], options: &DecodeOptions) -> Option<(Publish<'a>, usize)> {
+    let (first, lengths) = header::decode(bytes, options).ok()??;
+    let body = bytes.get(lengths.header..lengths.packet).filter(|_| first.packet_type == PacketType::Publish)?;
+    Some((publish::decode(first.flags, Reader::new(body), options.version?).ok()?, lengths.packet))
 }
 
 /// Decodes the start of a packet that [`decode`] has rejected as too large, so that a PUBLISH can be answered and its

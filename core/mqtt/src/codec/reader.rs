@@ -21,6 +21,16 @@ pub(crate) fn varint(bytes: &[u8]) -> Result<Option<(u32, usize)>, DecodeError> 
     if bytes.len() < VARINT_BYTES_MAX { Ok(None) } else { Err(DecodeError::VarIntTooLong) }
 }
 
+/// Whether any byte is a `wanted` one. It looks at 16 at a time, which `Iterator::any` does not.
+#[inline(always)]
+pub(crate) fn any_byte(bytes: &[u8], wanted: impl Fn(u8) -> bool) -> bool {
+    let within = |chunk: &[u8; 16]| chunk.iter().fold(false, |found, &byte| found | wanted(byte));
+    match bytes.last_chunk() {
+        Some(last) => within(last) || bytes.as_chunks().0.iter().any(within),
+        None => bytes.iter().any(|&byte| wanted(byte)),
+    }
+}
+
 /// What has not been read yet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reader<'a> {
@@ -97,8 +107,7 @@ impl<'a> Reader<'a> {
     #[inline]
     pub(crate) fn string(&mut self) -> Result<&'a str, DecodeError> {
         let bytes = self.binary()?;
-        // Without a branch for each byte, this is faster than a search in strings as short as topics.
-        if bytes.iter().fold(false, |has_nul, &byte| has_nul | (byte == 0)) {
+        if any_byte(bytes, |byte| byte == 0) {
             return Err(DecodeError::StringHasNul);
         }
         core::str::from_utf8(bytes).map_err(|_| DecodeError::StringNotUtf8)

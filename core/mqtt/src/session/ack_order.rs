@@ -12,6 +12,7 @@ use crate::reason::Reason;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bifro_core::message::QoS;
+use bifro_core::time::Instant;
 
 /// The client's unfinished QoS 1 and 2 publishes.
 #[derive(Debug, Default)]
@@ -27,6 +28,8 @@ pub(super) struct Inbound {
     resumed: Vec<u16>,
     /// Identifiers in `open` or `resumed` whose PUBREL has arrived, but which the inbox still stores.
     releasing: Vec<u16>,
+    /// Theoretical arrival time of the publish rate's bucket, for every QoS.
+    pub(super) rate_until: Instant,
 }
 
 /// A PUBLISH whose acknowledgement has not been sent.
@@ -88,7 +91,11 @@ pub(super) struct Ready {
 
 impl Inbound {
     /// What a PUBLISH with this identifier means. The search is linear: the tables are as long as Receive Maximum.
+    #[inline]
     pub(super) fn known(&self, packet_id: PacketId, qos: QoS) -> Known {
+        if self.pending.is_empty() && self.open.is_empty() && self.resumed.is_empty() {
+            return Known::New;
+        }
         let qos2 = qos == QoS::ExactlyOnce;
         let id = packet_id.get();
         match self.pending.iter().find(|pending| pending.packet_id == packet_id) {
@@ -123,6 +130,7 @@ impl Inbound {
     }
 
     /// Accepts a PUBLISH to be answered later.
+    #[inline]
     pub(super) fn begin(&mut self, packet_id: PacketId, qos: QoS, dup: bool) -> PublishToken {
         let qos2 = qos == QoS::ExactlyOnce;
         if qos2 {
@@ -162,6 +170,7 @@ impl Inbound {
     }
 
     /// Records the outcome of a PUBLISH. An unknown token is ignored.
+    #[inline]
     pub(super) fn complete(&mut self, token: PublishToken, answer: Answer) {
         let place = token.0.wrapping_sub(self.front) as usize;
         if let Some(pending) = self.pending.get_mut(place) {
@@ -170,6 +179,7 @@ impl Inbound {
     }
 
     /// Pops the oldest acknowledgement, if its outcome is known.
+    #[inline]
     pub(super) fn next_ready(&mut self) -> Option<Ready> {
         let Pending { packet_id, qos2, counts, answer, .. } = *self.pending.front()?;
         let answer = answer?;

@@ -2,6 +2,7 @@
 
 use super::ack_order::Inbound;
 use super::connect::Step;
+use super::flags::Flag;
 use super::{Closed, Cx, Effect, Outbox, Session, Stage, Violation};
 use crate::codec::{DecodeError, encode};
 use crate::packet::{ConnAck, Disconnect, Packet};
@@ -136,7 +137,7 @@ impl Session {
             return self.end(cx, Ending { closed: Closed::ByClient, publishes_will: false }, out);
         }
         if let Some(expiry_s) = disconnect.properties.session_expiry_interval() {
-            if expiry_s > 0 && !self.flags.asked_to_persist {
+            if expiry_s > 0 && !self.flags.has(Flag::AskedToPersist) {
                 return self.fail(cx, Violation::ExpiryAfterZero, out); // [MQTT5-3.14.2.2.2]
             }
             self.expiry_s = super::handshake::clamp_expiry(&cx.tenant.settings, expiry_s);
@@ -267,7 +268,7 @@ impl Session {
             if let Some(reference) = reference {
                 properties.str(PropertyId::ServerReference, reference);
             }
-            if !detail.is_empty() && !self.flags.no_problem_information {
+            if !detail.is_empty() && !self.flags.has(Flag::NoProblemInformation) {
                 properties.str(PropertyId::ReasonString, detail);
             }
         }
@@ -316,11 +317,11 @@ impl Session {
             self.give_back_shared(out); // [MQTT5-4.8.2-5]
         }
         self.release_quotas(cx);
-        if self.flags.registered {
-            self.flags.registered = false;
+        if self.flags.has(Flag::Registered) {
+            self.flags.set(Flag::Registered, false);
             out.effects.push(Effect::Unregister);
         }
-        if self.flags.started && outlives_s == 0 {
+        if self.flags.has(Flag::Started) && outlives_s == 0 {
             self.event(EventKind::MqttSessionStop, "", out);
         }
         self.stage = Stage::Closed;
@@ -328,8 +329,8 @@ impl Session {
     }
 
     fn release_quotas(&mut self, cx: &Cx<'_>) {
-        if self.flags.holds_connection {
-            self.flags.holds_connection = false;
+        if self.flags.has(Flag::HoldsConnection) {
+            self.flags.set(Flag::HoldsConnection, false);
             cx.tenant.quota.release(Resource::TotalConnections, 1);
         }
         self.release_subscriptions(cx);

@@ -1,5 +1,6 @@
 //! CONNECT up to authentication: the checks that do not depend on the tenant.
 
+use super::flags::Flag;
 use super::will::Will;
 use super::{Cx, Effect, Origin, Outbox, Session, Stage, Violation};
 use crate::packet::Connect;
@@ -69,13 +70,13 @@ impl Session {
         self.version = connect.version;
         // [MQTT5-3.1.2-24]: every packet from here on must fit.
         self.client_packet_bytes_max = properties.maximum_packet_size().unwrap_or(0);
-        self.flags.no_problem_information = properties.request_problem_information() == Some(false);
-        self.flags.bridge = connect.bridge;
+        self.flags.set(Flag::NoProblemInformation, properties.request_problem_information() == Some(false));
+        self.flags.set(Flag::Bridge, connect.bridge);
         let connecting = match connecting(cx, origin, connect) {
             Ok(connecting) => connecting,
             Err(violation) => return self.fail(cx, violation, out),
         };
-        self.flags.asked_to_persist = connecting.expiry_asked_s > 0;
+        self.flags.set(Flag::AskedToPersist, connecting.expiry_asked_s > 0);
         let request = first_step(origin, connect, &connecting);
         self.stage = Stage::Connecting(Box::new(connecting));
         out.effects.push(Effect::Authenticate(Box::new(request)));

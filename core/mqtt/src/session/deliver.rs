@@ -6,6 +6,7 @@
 
 use super::alias::AliasUse;
 use super::exchange::{Delivered, Delivery};
+use super::flags::Flag;
 use super::in_flight::{Awaits, InFlight, Kept, Outbound, ResendRule};
 use super::queue::Queued;
 use super::{Cx, Effect, Outbox, Session};
@@ -61,7 +62,8 @@ impl Session {
     ) -> bool {
         let is_clear = self.is_connected() && !out.congested && !self.wants_writable();
         let fits = self.client_packet_bytes_max == 0 || burst.bytes() <= self.client_packet_bytes_max as usize;
-        if !is_clear || !fits || self.flags.checks_all || settings.debug_mode || self.aliases_out().is_some() {
+        if !is_clear || !fits || self.flags.has(Flag::ChecksAll) || settings.debug_mode || self.aliases_out().is_some()
+        {
             return false;
         }
         burst.append(self.version, now, out.wire);
@@ -108,7 +110,7 @@ impl Session {
     ) -> Delivered {
         // A resent message is not checked again, because its identifier is already in use [MQTT5-4.4.0-1].
         if resumes.is_none() {
-            if (delivery.check || self.flags.checks_all) && !self.may_receive(cx, message.view.topic) {
+            if (delivery.check || self.flags.has(Flag::ChecksAll)) && !self.may_receive(cx, message.view.topic) {
                 return self.discard(cx, DropReason::NoSubPermission, message.view.topic, delivery, out);
             }
             if message.is_expired() {

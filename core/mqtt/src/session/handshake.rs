@@ -1,6 +1,7 @@
 //! From the authentication result to CONNACK: identity, quotas, ownership of the client id, inbox.
 
 use super::connect::{Connecting, Step};
+use super::flags::Flag;
 use super::{Cx, Effect, Identity, InboxHandle, Outbox, Session, Stage, Violation};
 use crate::packet::{Auth, Packet};
 use crate::property::{Properties, PropertyId, PropertyWriter};
@@ -94,7 +95,7 @@ impl Session {
             return self.fail(cx, violation, out);
         }
         self.adopt_settings(&cx.tenant.settings);
-        self.flags.registered = true;
+        self.flags.set(Flag::Registered, true);
         out.effects.push(Effect::Register);
     }
 
@@ -121,7 +122,7 @@ impl Session {
         if !quota.acquire(Resource::TotalConnections, 1) {
             return Err(Violation::ConnectionQuota);
         }
-        self.flags.holds_connection = true;
+        self.flags.set(Flag::HoldsConnection, true);
         Ok(())
     }
 
@@ -135,7 +136,7 @@ impl Session {
         self.send_window = connecting.receive_maximum.min(settings.send_maximum).max(1);
         self.receive_maximum = settings.receive_maximum.max(1);
         self.packet_bytes_max = settings.packet_bytes_max();
-        self.flags.disconnects_on_excess = settings.disconnect_on_excess;
+        self.flags.set(Flag::DisconnectsOnExcess, settings.disconnect_on_excess);
         if self.version == Version::V5 {
             self.alias_max = settings.topic_alias_max;
         }

@@ -15,6 +15,7 @@
 
 use super::ack_order::{Answer, Known, Ready, Release};
 use super::exchange::{PublishRequest, PublishToken, Published};
+use super::flags::Flag;
 use super::{Cx, Effect, Outbox, Session, Violation};
 use crate::codec::{AckKind, OversizePublish, encode_ack};
 use crate::packet::{Ack, Packet, PacketId, Publish};
@@ -70,7 +71,7 @@ pub(super) fn is_response_topic(topic: &str) -> bool {
 }
 
 impl Session {
-    #[inline]
+    #[inline(always)]
     pub(super) fn handle_publish<'p>(
         &mut self,
         cx: &Cx<'_>,
@@ -108,12 +109,12 @@ impl Session {
 
     /// Whether exceeding the limits in CONNACK ends the session. 3.x announces no limits.
     pub(super) fn enforces_limits(&self) -> bool {
-        self.flags.disconnects_on_excess && self.version == Version::V5
+        self.flags.has(Flag::DisconnectsOnExcess) && self.version == Version::V5
     }
 
     /// Whether a PUBLISH above Maximum Packet Size goes to [`Session::handle_oversize`] instead of ending the session.
     pub const fn passes_over_excess(&self) -> bool {
-        self.is_connected() && !self.flags.disconnects_on_excess
+        self.is_connected() && !self.flags.has(Flag::DisconnectsOnExcess)
     }
 
     /// Refuses an oversize PUBLISH, given its header. The driver skips the rest of the packet.
@@ -132,7 +133,7 @@ impl Session {
 
     /// # Errors
     /// A violation that ends the session.
-    #[inline]
+    #[inline(always)]
     fn accept_publish(
         &mut self,
         cx: &Cx<'_>,
@@ -143,7 +144,7 @@ impl Session {
         let settings = &cx.tenant.settings;
         self.check_features(cx, publish)?;
         let topic = match self.resolve_topic(cx, publish) {
-            Err(Violation::TopicInvalid) if !self.flags.disconnects_on_excess => None,
+            Err(Violation::TopicInvalid) if !self.flags.has(Flag::DisconnectsOnExcess) => None,
             resolved => {
                 *aliased_topic = resolved?;
                 Some(aliased_topic.as_deref().unwrap_or(publish.topic))
@@ -164,7 +165,7 @@ impl Session {
             return Ok(Acceptance::Answered);
         };
         let is_too_large = publish.payload.len() > settings.payload_bytes_max as usize;
-        let ends_here = is_too_large && self.flags.disconnects_on_excess;
+        let ends_here = is_too_large && self.flags.has(Flag::DisconnectsOnExcess);
         if ends_here || !self.is_within_rate(cx) {
             if let (Some(_), Some(inbound)) = (token, self.inbound.as_deref_mut()) {
                 inbound.undo_begin();
@@ -188,7 +189,7 @@ impl Session {
 
     /// # Errors
     /// The PUBLISH uses a disabled feature or an invalid property.
-    #[inline]
+    #[inline(always)]
     fn check_features(&self, cx: &Cx<'_>, publish: &Publish<'_>) -> Result<(), Violation> {
         let settings = &cx.tenant.settings;
         if publish.qos as u8 > settings.maximum_qos {
@@ -211,7 +212,7 @@ impl Session {
     ///
     /// # Errors
     /// There is no valid topic.
-    #[inline]
+    #[inline(always)]
     fn resolve_topic(&mut self, cx: &Cx<'_>, publish: &Publish<'_>) -> Result<Option<Rc<str>>, Violation> {
         let alias = publish.properties.topic_alias;
         if alias.is_some_and(|alias| alias == 0 || alias > self.alias_max) {
@@ -241,6 +242,7 @@ impl Session {
         let is_v5 = self.version == Version::V5;
         let (is_held, limit, unanswered_max) =
             (self.enforces_limits(), usize::from(self.receive_maximum), self.pending_publishes_max());
+        let is_resumed = self.is_resumed();
         let inbound = self.inbound.get_or_insert_default();
         let known = inbound.known(packet_id, qos);
         let uses_quota = matches!(known, Known::New | Known::Resumed);
@@ -251,7 +253,6 @@ impl Session {
             Known::New => {
                 // Unacknowledged publishes are resent first on a new connection [MQTT-4.4.0-1] [MQTT5-4.4.0-1], but not
                 // all clients set DUP.
-                let is_resumed = self.inbox.as_deref().is_some_and(|inbox| inbox.present);
                 let dup = dup || (is_resumed && inbound.may_repeat(unanswered_max));
                 return Ok(Some(inbound.begin(packet_id, qos, dup)));
             }
@@ -268,6 +269,11 @@ impl Session {
         Ok(None)
     }
 
+    /// Whether the connection continues an earlier session.
+    fn is_resumed(&self) -> bool {
+        self.inbox.as_deref().is_some_and(|inbox| inbox.present)
+    }
+
     /// The number of unacknowledged publishes at which the driver stops reading. A client that respects Receive Maximum
     /// never reaches it, so its acknowledgements are always read.
     pub(super) fn pending_publishes_max(&self) -> usize {
@@ -276,22 +282,23 @@ impl Session {
     }
 
     /// The generic cell rate algorithm: on average at most the tenant's rate, with bursts of one second's worth.
-    #[inline]
+    #[inline(always)]
     fn is_within_rate(&mut self, cx: &Cx<'_>) -> bool {
         let per_second = cx.tenant.settings.publish_rate_max;
         if per_second == 0 {
             return true;
         }
         let interval = Duration::from_secs(1) / per_second;
-        let until = self.rate_until.max(cx.now) + interval;
+        let inbound = self.inbound.get_or_insert_default();
+        let until = inbound.rate_until.max(cx.now) + interval;
         let admitted = until.since(cx.now) <= RATE_BURST;
         if admitted {
-            self.rate_until = until;
+            inbound.rate_until = until;
         }
         admitted
     }
 
-    #[inline]
+    #[inline(always)]
     fn check_denial(&mut self, cx: &Cx<'_>, publish: &Publish<'_>, topic: &str) -> Result<(), Denial> {
         let settings = &cx.tenant.settings;
         if publish.properties.payload_is_utf8
@@ -427,7 +434,7 @@ impl Session {
     /// [MQTT5-3.1.2-29] and it fits [MQTT5-3.4.2-2] [MQTT5-3.5.2-2].
     fn refuse_as_too_large(&self, cx: &Cx<'_>, ready: &Ready, out: &mut Outbox<'_>) {
         let mut block = Vec::new();
-        if !self.flags.no_problem_information {
+        if !self.flags.has(Flag::NoProblemInformation) {
             let limit = cx.tenant.settings.payload_bytes_max;
             let text = format!("the payload is larger than payload_bytes_max = {limit}");
             PropertyWriter::new(&mut block).str(PropertyId::ReasonString, &text);
@@ -453,8 +460,7 @@ impl Session {
         };
         // [MQTT-4.3.3-2] [MQTT5-4.3.3-11]: answered whether it is known or not; only MQTT 5 can say which.
         // In a resumed session the first PUBCOMP was probably lost, and clients would report 0x92 as a failed publish.
-        let is_resumed = self.inbox.as_deref().is_some_and(|inbox| inbox.present);
-        let is_error = !known && !is_resumed && self.version == Version::V5;
+        let is_error = !known && !self.is_resumed() && self.version == Version::V5;
         let reason = if is_error { Reason::PACKET_IDENTIFIER_NOT_FOUND } else { Reason::SUCCESS };
         self.send_pubcomp(packet_id, reason, out);
     }

@@ -34,6 +34,7 @@ mod connect;
 mod deliver;
 mod effect;
 mod exchange;
+mod flags;
 mod handshake;
 mod in_flight;
 mod inbound;
@@ -75,6 +76,7 @@ use bifro_core::pace::Backlog;
 use bifro_core::time::Instant;
 use connect::Connecting;
 use core::net::SocketAddr;
+use flags::Flags;
 use in_flight::Outbound;
 use permission::PermissionCache;
 use requests::Requests;
@@ -98,8 +100,6 @@ pub struct Session {
     publisher: PublisherKey,
     last_packet_at: Instant,
     publishes_sent: u64,
-    /// Theoretical arrival time of the publish rate's bucket.
-    rate_until: Instant,
     tenant: TenantIdx,
     /// Session Expiry Interval in force, in seconds.
     expiry_s: u32,
@@ -119,27 +119,6 @@ pub struct Session {
     flags: Flags,
     /// A deferred violation. Reading has stopped, and the session fails once the earlier publishes are answered.
     deferred_violation: Option<Violation>,
-}
-
-/// The session's boolean state.
-#[derive(Clone, Copy, Debug, Default)]
-struct Flags {
-    /// A mosquitto bridge: it gets retain flags as published and never its own messages back.
-    bridge: bool,
-    /// The client asked for a session that outlives its connection.
-    asked_to_persist: bool,
-    /// The session holds one unit of the tenant's connection quota.
-    holds_connection: bool,
-    /// `Register` has been emitted.
-    registered: bool,
-    /// A successful CONNACK was sent.
-    started: bool,
-    /// Check every delivery, because queued messages may predate a permission change.
-    checks_all: bool,
-    /// The client wants no reason strings [MQTT5-3.1.2-29].
-    no_problem_information: bool,
-    /// A client that exceeds the announced limits is disconnected.
-    disconnects_on_excess: bool,
 }
 
 /// The session's lifecycle stage.
@@ -185,7 +164,6 @@ impl Session {
             publisher: PublisherKey(0),
             last_packet_at: now,
             publishes_sent: 0,
-            rate_until: now,
             tenant: TenantIdx(0),
             expiry_s: 0,
             next_token: 0,
@@ -201,7 +179,7 @@ impl Session {
     }
 
     /// Handles a packet. Returns a routing request if it is an accepted PUBLISH.
-    #[inline]
+    #[inline(always)]
     pub fn handle_packet<'p>(
         &mut self,
         cx: &Cx<'_>,
@@ -226,7 +204,7 @@ impl Session {
         None
     }
 
-    #[inline]
+    #[inline(always)]
     fn handle_connected_packet<'p>(
         &mut self,
         cx: &Cx<'_>,

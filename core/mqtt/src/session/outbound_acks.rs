@@ -18,6 +18,26 @@ impl Session {
         }
     }
 
+    /// Handles PUBACKs for as long as each answers the oldest message in flight, as nearly all do. Returns how many.
+    /// Any other is for [`Session::handle_packet`].
+    pub fn handle_pubacks(&mut self, cx: &Cx<'_>, ids: impl Iterator<Item = PacketId>, out: &mut Outbox<'_>) -> usize {
+        let is_plain = self.is_connected() && !cx.tenant.settings.debug_mode;
+        let Some(outbound) = self.outbound.as_deref_mut().filter(|_| is_plain) else { return 0 };
+        let mut handled = 0;
+        for id in ids {
+            let is_answered =
+                |oldest: &mut InFlight| oldest.packet_id == id && oldest.awaits == Awaits::Acknowledgement;
+            let Some(message) = outbound.in_flight.pop_front_if(is_answered) else { break };
+            out.commit(message.seq);
+            handled += 1;
+        }
+        if handled > 0 {
+            self.last_packet_at = cx.now;
+            self.drain(cx, out); // [MQTT5-4.9.0-2]
+        }
+        handled
+    }
+
     /// PUBREC: releases a QoS 2 message, or ends its delivery if the client refuses it.
     pub(super) fn handle_pubrec(&mut self, cx: &Cx<'_>, ack: &Ack<'_>, out: &mut Outbox<'_>) {
         match self.awaited(ack.packet_id) {

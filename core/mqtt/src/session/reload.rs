@@ -4,6 +4,7 @@
 //! messages are skipped until the permission returns. A member of a shared group does leave the group meanwhile, or it
 //! would take messages from the other members.
 
+use super::flags::Flag;
 use super::subscriptions::{Subscription, split_filter};
 use super::{Cx, Effect, Outbox, Session, Violation};
 use bifro_core::event::EventKind;
@@ -16,7 +17,7 @@ impl Session {
         self.forget_permissions();
         // Queued and stored messages were accepted under the old permissions.
         let waits = self.outbound.as_deref().is_some_and(|outbound| outbound.queued_bytes() > 0);
-        self.flags.checks_all |= waits || self.inbox.is_some();
+        self.flags.set(Flag::ChecksAll, self.flags.has(Flag::ChecksAll) || waits || self.inbox.is_some());
         if self.is_connected() && !self.redirect(cx, out) {
             self.recheck_subscriptions(cx, out);
         }

@@ -2,6 +2,7 @@
 //! order [MQTT-4.4.0-1] [MQTT5-4.4.0-1]. At close the state is handed back to the inbox.
 
 use super::connect::Connecting;
+use super::flags::Flag;
 use super::in_flight::{Awaits, InFlight, Kept, pubrel};
 use super::queue::Queued;
 use super::{Cx, Effect, Outbox, PublishToken, Session, Violation};
@@ -50,7 +51,7 @@ impl Session {
             self.will = None; // as above
             return self.fail(cx, Violation::ConnAckTooLarge, out);
         }
-        self.flags.started = true;
+        self.flags.set(Flag::Started, true);
         self.event(EventKind::ClientConnected, if present { "session present" } else { "" }, out);
         if !present {
             self.event(EventKind::MqttSessionStart, "", out);
@@ -64,7 +65,7 @@ impl Session {
             self.subscriptions.get_or_insert_default().restore(filter, options);
         }
         // Permissions may have changed while the client was away.
-        self.flags.checks_all = present;
+        self.flags.set(Flag::ChecksAll, present);
         if let Some(outbound) = self.outbound.as_deref_mut()
             && !outbound.in_flight.is_empty()
             && self.version != Version::V5

@@ -55,7 +55,7 @@ impl Session {
     /// Whether the service has denied this.
     #[inline]
     pub(super) fn is_ruled_out(&self, action: Action, topic: &str) -> bool {
-        self.ruling(action, topic).is_some_and(|(is_allowed, _)| !is_allowed)
+        self.rulings().is_some() && self.ruling(action, topic).is_some_and(|(is_allowed, _)| !is_allowed)
     }
 
     /// What the service must be asked before `packet` is handled. If anything, the session takes no packet meanwhile.

@@ -1,5 +1,6 @@
 //! SUBSCRIBE: each filter is checked separately and gets its own code. SUBACK is sent when all are complete.
 
+use super::flags::Flag;
 use super::requests::{PendingFilter, Request};
 use super::subscriptions::group_of;
 use super::{Cx, Effect, Outbox, Session, Token, Violation};
@@ -126,8 +127,8 @@ impl Session {
         let granted = QoS::from_bits(settings.maximum_qos).unwrap_or(QoS::ExactlyOnce);
         let options = SubOptions {
             qos: filter.qos.min(granted), // [MQTT-3.8.4-6] [MQTT5-3.8.4-8]
-            no_local: filter.no_local || (self.flags.bridge && parsed.group.is_none()),
-            retain_as_published: filter.retain_as_published || self.flags.bridge,
+            no_local: filter.no_local || (self.flags.has(Flag::Bridge) && parsed.group.is_none()),
+            retain_as_published: filter.retain_as_published || self.flags.has(Flag::Bridge),
             subscription_id,
             check_deliveries,
         };

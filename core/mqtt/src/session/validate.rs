@@ -1,6 +1,7 @@
 //! The machine's invariants in one place, asserted after every step by tests, by the fuzzer and by the simulator.
 
 use super::ack_order::Inbound;
+use super::flags::Flag;
 use super::{Session, Stage};
 
 impl Session {
@@ -37,8 +38,8 @@ impl Session {
                 );
             }
             Stage::Closed => {
-                assert!(!self.flags.holds_connection, "a closed session holds no connection of its tenant");
-                assert!(!self.flags.registered, "a closed session has given up its client id");
+                assert!(!self.flags.has(Flag::HoldsConnection), "a closed session holds no connection of its tenant");
+                assert!(!self.flags.has(Flag::Registered), "a closed session has given up its client id");
                 assert!(self.will.is_none(), "a closed session has no will left");
             }
             Stage::Fresh(_) | Stage::Connecting(_) => assert!(self.inbox.is_none(), "the inbox comes with CONNACK"),

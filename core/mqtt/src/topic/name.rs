@@ -2,6 +2,7 @@
 //!
 //! A string that is both malformed and over a limit is reported as malformed, because that is the more serious error.
 
+use crate::codec::reader::any_byte;
 use bifro_core::limits::TOPIC_LEVELS_HARD_MAX;
 use bifro_core::settings::TenantSettings;
 use core::fmt;
@@ -22,6 +23,7 @@ pub struct TopicLimits {
 
 impl TopicLimits {
     /// The limits of a tenant, lowered to what the protocol and the matchers can take.
+    #[inline]
     pub fn of(settings: &TenantSettings) -> Self {
         let bytes = |value: u32| usize::try_from(value).map_or(TOPIC_BYTES_HARD_MAX, |v| v.min(TOPIC_BYTES_HARD_MAX));
         let levels = usize::try_from(settings.topic_levels_max).unwrap_or(TOPIC_LEVELS_HARD_MAX);
@@ -139,7 +141,18 @@ impl Shape {
 ///
 /// # Errors
 /// The first rule broken, or the first limit exceeded if no rule is.
+#[inline]
 pub fn check_name(name: &str, limits: &TopicLimits) -> Result<(), TopicError> {
+    // Most names are too short to exceed a limit, so their levels need no counting.
+    let is_short =
+        (1..limits.levels_max).contains(&name.len()) && name.len() <= limits.bytes_max.min(limits.level_bytes_max);
+    if is_short && !any_byte(name.as_bytes(), |byte| (byte == 0) | (byte == b'+') | (byte == b'#')) {
+        return Ok(());
+    }
+    check_levels(name, limits)
+}
+
+fn check_levels(name: &str, limits: &TopicLimits) -> Result<(), TopicError> {
     if name.is_empty() {
         return Err(TopicError::Empty); // [MQTT-4.7.3-1] [MQTT5-4.7.3-1]
     }

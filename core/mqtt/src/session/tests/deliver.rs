@@ -1,7 +1,7 @@
 //! PUBLISH to the client: window, queue, drops, aliases.
 
 use super::rig::{Rig, connect, delivery, inbox_message, present, props};
-use crate::codec::Fanout;
+use crate::codec::{Fanout, plain_pubacks};
 use crate::packet::Packet;
 use crate::property::{Properties, PropertyId as P};
 use crate::reason::Reason;
@@ -320,9 +320,26 @@ fn a_session_that_has_ended_takes_nothing() {
 #[test]
 fn a_client_of_mqtt_3_gets_no_more_of_qos_2_at_once_than_mosquittos_bridge_takes() {
     for (mut rig, qos, expected) in
-        [(v311(), ExactlyOnce, 20), (v311(), AtLeastOnce, 64), (window(100), ExactlyOnce, 64)]
+        [(v311(), ExactlyOnce, 20), (v311(), AtLeastOnce, 128), (window(200), ExactlyOnce, 128)]
     {
-        let sent: usize = (0..100).map(|_| rig.deliver(qos, "a", "x").1.len()).sum();
+        let sent: usize = (0..200).map(|_| rig.deliver(qos, "a", "x").1.len()).sum();
         assert_eq!(sent, expected, "{qos:?}");
     }
+}
+
+#[test]
+fn pubacks_are_taken_together_while_each_answers_the_oldest_message() {
+    let mut rig = window(4);
+    for (qos, payload) in
+        [AtLeastOnce, AtLeastOnce, ExactlyOnce, AtLeastOnce, AtLeastOnce].into_iter().zip(["1", "2", "3", "4", "5"])
+    {
+        rig.deliver(qos, "a", payload);
+    }
+    let mut pubacks = |ids: &[u8]| {
+        let bytes: std::vec::Vec<u8> = ids.iter().flat_map(|&id| [0x40, 2, 0, id]).collect();
+        rig.step(|session, cx, out| session.handle_pubacks(cx, plain_pubacks(&bytes), out))
+    };
+    assert_eq!(pubacks(&[2, 1]), (0, vec![]), "out of order");
+    assert_eq!(pubacks(&[0, 1]), (0, vec![]), "malformed");
+    assert_eq!(pubacks(&[1, 2, 3, 4]), (2, vec!["PUBLISH a 5 q1 #5".into()]), "QoS 2 awaits a PUBREC");
 }

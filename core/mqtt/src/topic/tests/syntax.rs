@@ -178,3 +178,18 @@ fn errors_read_as_sentences_for_logs() {
     assert_eq!(TopicError::WildcardInName.to_string(), "topic name contains a wildcard");
     assert_eq!(TopicError::TooLong { bytes: 9, max: 8 }.to_string(), "9 bytes, at most 8 are allowed");
 }
+
+#[test]
+fn a_forbidden_byte_is_found_at_every_place_of_every_length() {
+    let limits = TopicLimits { bytes_max: 100, levels_max: 100, level_bytes_max: 100 };
+    for length in 1..50 {
+        for at in 0..length {
+            let with = |byte| check_name(&["a".repeat(at), "a".repeat(length - at - 1)].join(byte), &limits);
+            assert_eq!(with("\0"), Err(TopicError::Nul));
+            assert_eq!([with("+"), with("#")], [Err(TopicError::WildcardInName); 2]);
+            assert_eq!(with("/"), Ok(()));
+        }
+    }
+    let slashes = |count| check_name(&"/".repeat(count), &limits).is_ok();
+    assert_eq!([slashes(99), slashes(100)], [true, false]);
+}
