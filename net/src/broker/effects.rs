@@ -166,7 +166,7 @@ impl<S: Services> Broker<S> {
         let Some((client, tenant)) = self.clients.identity(slot) else { return };
         let Some(conn) = self.clients.conns.get_mut(slot) else { return };
         let Some((inbox, epoch)) = conn.session.inbox() else { return };
-        conn.leaving = true;
+        conn.activity.to_mut().ending.leaving = true;
         let departure = Departure { conn: self.conn_ref(slot), client, tenant, inbox, epoch, state, undecided };
         self.route(Event::Departing(Box::new(departure)));
     }
@@ -174,7 +174,7 @@ impl<S: Services> Broker<S> {
     /// Releases the client id now, unless the session is detaching from an inbox. Then it is released after the detach.
     fn release_client_id(&mut self, slot: Slot) {
         let Some((client, tenant)) = self.clients.identity(slot) else { return };
-        if self.clients.conns.get(slot).is_some_and(|conn| !conn.leaving) && !self.forget_will(slot) {
+        if self.clients.conns.get(slot).is_some_and(|conn| !conn.activity.ending.leaving) && !self.forget_will(slot) {
             let conn = self.conn_ref(slot);
             self.unregister(conn, &client, tenant);
         }
@@ -187,7 +187,7 @@ impl<S: Services> Broker<S> {
             Closed::Violation(_) => self.metrics.protocol_violations.add(1),
             Closed::ByClient => {
                 if let Some(conn) = self.clients.conns.get_mut(slot) {
-                    conn.disconnect_received = conn.staged.is_none();
+                    conn.activity.to_mut().ending.disconnect_received = conn.staged.is_none();
                 }
             }
             Closed::Transport | Closed::Server(_) => {}

@@ -11,7 +11,7 @@ use crate::limiter::ConnRefusal;
 use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::{PublisherKey, Slot, TenantIdx};
 use bifro_core::ports::Services;
-use bifro_mqtt::codec::{DecodeError, decode, decode_oversize};
+use bifro_mqtt::codec::{DecodeError, PLAIN_ACK_BYTES, decode, decode_oversize, decode_publish, plain_pubacks};
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
 
@@ -31,7 +31,7 @@ impl<S: Services> Broker<S> {
             self.clients.outboxes.traffic.of(conn.session.tenant()).bytes_received.add(bytes.len() as u64);
         }
         let has_stages = conn.staged.is_some();
-        if let Some(shaper) = &mut conn.shaper
+        if let Some(shaper) = &mut conn.activity.to_mut().shaper
             && shaper.received(bytes.len(), self.now)
         {
             self.clients.pause(slot, PauseReasons::RATE);
@@ -88,7 +88,8 @@ impl<S: Services> Broker<S> {
     pub(super) fn feed(&mut self, slot: Slot, bytes: &[u8]) {
         let Some(conn) = self.clients.conns.get_mut(slot) else { return };
         // Only the end of a split packet is copied. The packets behind it are decoded in place.
-        if let Some((end, rest)) = conn.partial.missing_bytes().and_then(|missing| bytes.split_at_checked(missing))
+        if let Some((end, rest)) =
+            conn.activity.partial.missing_bytes().and_then(|missing| bytes.split_at_checked(missing))
             && !rest.is_empty()
         {
             self.feed_whole(slot, end);
@@ -99,17 +100,19 @@ impl<S: Services> Broker<S> {
 
     fn feed_whole(&mut self, slot: Slot, bytes: &[u8]) {
         let Some(conn) = self.clients.conns.get_mut(slot) else { return };
-        let Some(bytes) = conn.partial.skip_refused(bytes) else { return conn.session.handle_part(self.now) };
-        if conn.partial.is_empty() {
+        let Some(bytes) = conn.activity.to_mut().partial.skip_refused(bytes) else {
+            return conn.session.handle_part(self.now);
+        };
+        if conn.activity.partial.is_empty() {
             let consumed = self.decode_all(slot, bytes);
             let rest = &bytes[consumed..];
             if let Some(conn) = self.clients.conns.get_mut(slot).filter(|_| !rest.is_empty()) {
-                conn.partial.put(rest.to_vec());
+                conn.activity.to_mut().partial.put(rest.to_vec());
                 self.clients.recount(slot);
             }
             return;
         }
-        let mut partial = conn.partial.take();
+        let mut partial = conn.activity.to_mut().partial.take();
         partial.extend_from_slice(bytes);
         let consumed = self.decode_all(slot, &partial);
         if consumed == partial.len() {
@@ -122,7 +125,7 @@ impl<S: Services> Broker<S> {
             conn.session.handle_part(self.now);
         }
         let is_large = partial.len() > PARTIAL_SPARED_BYTES;
-        conn.partial.put(partial);
+        conn.activity.to_mut().partial.put(partial);
         self.clients.recount(slot);
         if is_large && self.clients.budget.is_overrun() {
             self.clients.close(slot, Reason::SERVER_BUSY);
@@ -147,39 +150,51 @@ impl<S: Services> Broker<S> {
                 self.clients.pause(slot, if reads_on { PauseReasons::RULING } else { PauseReasons::SESSION });
                 return at;
             }
+            let (options, tenant, key) =
+                (conn.session.decode_options(), conn.session.tenant(), conn.session.publisher_key());
+            let handled = match decode_publish(&bytes[at..], &options) {
+                Some((publish, length)) => {
+                    self.offer_packet(slot, tenant, key, &Packet::Publish(publish)).then_some(length)
+                }
+                None => self.handle_pubacks(slot, &bytes[at..]).or_else(|| self.decode_other(slot, &bytes[at..])),
+            };
+            let Some(length) = handled else { return at };
+            at += length;
+        }
+    }
+
+    /// Handles the first packet of `bytes`, or the error in it. Returns the bytes consumed, or `None` if it must wait.
+    #[inline(never)]
+    fn decode_other(&mut self, slot: Slot, bytes: &[u8]) -> Option<usize> {
+        let session = &self.clients.conns.get(slot)?.session;
+        let (options, tenant, key) = (session.decode_options(), session.tenant(), session.publisher_key());
+        match decode(bytes, &options) {
             // A packet is large, so it is passed on by reference.
-            match decode(&bytes[at..], &conn.session.decode_options()) {
-                Ok(Some((ref packet, length))) => {
-                    let (tenant, key) = (conn.session.tenant(), conn.session.publisher_key());
-                    if self.admin.topic_service.is_some() && self.ask_about_packet(slot, packet) {
-                        return at;
-                    }
-                    at += length;
-                    self.metrics.packets_received.add(1);
-                    self.handle_packet(slot, tenant, key, packet);
-                }
-                Ok(None) => return at,
-                Err(DecodeError::PacketTooLarge) if conn.session.passes_over_excess() => {
-                    match self.refuse_oversize(slot, &bytes[at..]) {
-                        Some(passed) => at += passed,
-                        None => return at,
-                    }
-                }
-                Err(error) => {
-                    let is_first = at == 0 && conn.session.decode_options().version.is_none();
-                    match greeting::recognise(bytes).filter(|_| is_first) {
-                        Some(advice) => {
-                            self.clients.with_session(slot, |session, cx, out| session.handle_foreign(cx, advice, out))
-                        }
-                        None => {
-                            self.clients.with_session(slot, |session, cx, out| session.handle_malformed(cx, error, out))
-                        }
-                    };
-                    self.run_effects();
-                    return bytes.len();
-                }
+            Ok(Some((ref packet, length))) => self.offer_packet(slot, tenant, key, packet).then_some(length),
+            Ok(None) => None,
+            Err(DecodeError::PacketTooLarge) if session.passes_over_excess() => self.refuse_oversize(slot, bytes),
+            Err(error) => {
+                let advice = greeting::recognise(bytes).filter(|_| options.version.is_none());
+                self.clients.with_session(slot, |session, cx, out| match advice {
+                    Some(advice) => session.handle_foreign(cx, advice, out),
+                    None => session.handle_malformed(cx, error, out),
+                });
+                self.run_effects();
+                Some(bytes.len())
             }
         }
+    }
+
+    /// Passes the PUBACKs at the start of `bytes` to their session in one call. Returns the bytes consumed, if any.
+    #[inline(never)]
+    fn handle_pubacks(&mut self, slot: Slot, bytes: &[u8]) -> Option<usize> {
+        // Whoever traces packets sees them one by one.
+        plain_pubacks(bytes).next().filter(|_| self.clients.observers.packets.is_none())?;
+        let ids = plain_pubacks(bytes);
+        let handled = self.clients.with_session(slot, |session, cx, out| session.handle_pubacks(cx, ids, out))?;
+        self.metrics.packets_received.add(handled as u64);
+        self.run_effects();
+        (handled > 0).then_some(handled * PLAIN_ACK_BYTES)
     }
 
     /// Refuses an oversized PUBLISH. Returns how many of `bytes` belong to it, or `None` if its header is incomplete.
@@ -194,7 +209,7 @@ impl<S: Services> Broker<S> {
             }
         };
         let passed = publish.packet_bytes.min(bytes.len());
-        conn.partial.refuse(publish.packet_bytes - passed);
+        conn.activity.to_mut().partial.refuse(publish.packet_bytes - passed);
         self.metrics.packets_received.add(1);
         self.metrics.publishes_received.add(1);
         self.clients.with_session(slot, |session, cx, out| session.handle_oversize(cx, &publish, out));
@@ -202,7 +217,13 @@ impl<S: Services> Broker<S> {
         Some(passed)
     }
 
-    fn handle_packet(&mut self, slot: Slot, tenant: TenantIdx, key: PublisherKey, packet: &Packet<'_>) {
+    /// Handles a packet. Returns false if it must wait for a ruling.
+    #[inline(always)]
+    fn offer_packet(&mut self, slot: Slot, tenant: TenantIdx, key: PublisherKey, packet: &Packet<'_>) -> bool {
+        if self.admin.topic_service.is_some() && self.ask_about_packet(slot, packet) {
+            return false;
+        }
+        self.metrics.packets_received.add(1);
         let is_publish = matches!(packet, Packet::Publish(_));
         let request = self.clients.handle_packet(slot, packet);
         self.clients.queue_effects(slot);
@@ -222,6 +243,7 @@ impl<S: Services> Broker<S> {
             self.route(publish::Event::Publish { tenant, view, retain_for: client.as_ref(), waiter });
         }
         self.run_effects();
+        true
     }
 
     /// Resumes connections whose session accepts packets again.

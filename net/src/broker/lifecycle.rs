@@ -35,13 +35,18 @@ impl<S: Services> Broker<S> {
     /// The peer has shut down its sending side. Input already received is still handled, and the peer may still read.
     pub fn handle_peer_ended(&mut self, slot: Slot) {
         let Some(conn) = self.clients.conns.get_mut(slot) else { return };
-        conn.ended = true;
+        conn.activity.to_mut().ending.ended = true;
         self.end_if_drained(slot);
     }
 
     /// Ends the session of a half-closed connection once all its input has been handled.
     pub(super) fn end_if_drained(&mut self, slot: Slot) {
-        if self.clients.conns.get(slot).is_some_and(|conn| conn.ended && !conn.closing && conn.is_drained()) {
+        if self
+            .clients
+            .conns
+            .get(slot)
+            .is_some_and(|conn| conn.activity.ending.ended && !conn.closing && conn.is_drained())
+        {
             self.clients.with_session(slot, |session, cx, out| session.handle_closed(cx, out));
             self.run_effects();
         }
@@ -52,7 +57,7 @@ impl<S: Services> Broker<S> {
         let Some(conn) = self.clients.conns.get_mut(slot) else { return };
         self.metrics.handshake_failures.add(1);
         // The stage has already written its closing message.
-        conn.stages_closed = true;
+        conn.activity.to_mut().ending.stages_closed = true;
         if let Some(staged) = &conn.staged {
             conn.session.set_peer(staged.pipeline.peer(), None, None);
         }
@@ -84,7 +89,7 @@ impl<S: Services> Broker<S> {
         if !conn.take_alarm(self.now) {
             return;
         }
-        if conn.deadline.at().is_some_and(|at| at <= self.now) {
+        if conn.activity.deadline.at().is_some_and(|at| at <= self.now) {
             self.clients.handle_deadline(slot);
             self.run_effects();
         }
@@ -95,6 +100,7 @@ impl<S: Services> Broker<S> {
         }
         self.run_effects();
         self.clients.schedule(slot);
+        self.clients.trim(slot);
     }
 
     /// Applies a reload to the next few sessions.

@@ -17,7 +17,6 @@ use bifro_core::event::{Event, EventKind, Setting, Stranger};
 use bifro_core::ids::{ShardId, Slot};
 use bifro_core::ports::Services;
 use bifro_core::time::{Instant, earlier};
-use bifro_mqtt::wire::Wire;
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
@@ -48,8 +47,6 @@ const ACCEPT_WORK: usize = 64;
 const ENDS_PER_TURN: usize = 256;
 /// Maximum number of close events that a turn collects to reach the events behind them.
 const ENDS_SKIPPED_MAX: usize = 4_096;
-/// The size of a PUBACK without properties.
-const ACK_BYTES: usize = 4;
 /// How long a listener that cannot accept waits.
 const ACCEPT_BACK_OFF: Duration = Duration::from_millis(200);
 /// A shard runs a turn at least this often, so that the admin thread sees that it is alive.
@@ -103,8 +100,6 @@ pub struct Shard<S: Services> {
     bulk: VecDeque<Input>,
     /// The buffer in which the last turn used up its budget. It comes before `events`.
     unfinished: Option<Input>,
-    /// Lone acknowledgements. They are sent last in a turn, so that the message reaches its subscriber sooner.
-    acks: Vec<(Slot, Wire)>,
     /// The bulk queue is waiting for another shard or node to catch up.
     bulk_waits: bool,
     peer_scratch: Vec<(ShardId, ShardMessage<S::Message>)>,
@@ -168,7 +163,6 @@ impl<S: Services> Shard<S> {
             ended: VecDeque::new(),
             bulk: VecDeque::new(),
             unfinished: None,
-            acks: Vec::new(),
             bulk_waits: false,
             peer_scratch: Vec::new(),
             from_peers: VecDeque::new(),
@@ -269,26 +263,17 @@ impl<S: Services> Shard<S> {
         self.send_to_peers();
         while let Some(op) = self.broker.next_ring_op() {
             match op {
-                RingOp::Send(slot, wire) if wire.len() == ACK_BYTES => self.acks.push((slot, wire)),
                 RingOp::Send(slot, wire) => self.ring.send(slot, wire),
                 RingOp::Pause(slot) => self.ring.pause_recv(slot),
                 RingOp::Resume(slot) => self.ring.resume_recv(slot),
-                RingOp::Close(slot) => self.send_acks().close(slot),
-                RingOp::Abort(slot) => self.send_acks().abort(slot),
+                RingOp::Close(slot) => self.ring.close(slot),
+                RingOp::Abort(slot) => self.ring.abort(slot),
                 RingOp::StopListening => {
                     self.listeners.clear();
                     self.ring.stop_listening();
                 }
             }
         }
-        self.send_acks();
-    }
-
-    fn send_acks(&mut self) -> &mut Ring {
-        for (slot, wire) in self.acks.drain(..) {
-            self.ring.send(slot, wire);
-        }
-        &mut self.ring
     }
 
     fn handle_ring_events(&mut self) {
@@ -332,12 +317,13 @@ impl<S: Services> Shard<S> {
             self.ring.recycle(input.buffer);
             return;
         };
-        if conn.turn != turn {
-            (conn.turn, conn.turn_bytes) = (turn, 0);
+        let activity = conn.activity.to_mut();
+        if activity.turn != turn {
+            (activity.turn, activity.turn_bytes) = (turn, 0);
         }
-        conn.turn_bytes = conn.turn_bytes.saturating_add(input.len);
-        if conn.bulk > 0 || conn.turn_bytes as usize > share {
-            conn.bulk += 1;
+        activity.turn_bytes = activity.turn_bytes.saturating_add(input.len);
+        if activity.bulk > 0 || activity.turn_bytes as usize > share {
+            activity.bulk += 1;
             self.bulk.push_back(input);
             self.broker.clients.pause(slot, PauseReasons::TURN);
             return;
@@ -381,8 +367,8 @@ impl<S: Services> Shard<S> {
                 break;
             }
             let Some(conn) = self.broker.clients.conns.get_mut(slot) else { continue };
-            conn.bulk -= 1;
-            if conn.bulk == 0 {
+            conn.activity.to_mut().bulk -= 1;
+            if conn.activity.bulk == 0 {
                 self.broker.clients.unpause(slot, PauseReasons::TURN);
                 self.broker.end_if_drained(slot);
             }

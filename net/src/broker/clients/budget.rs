@@ -71,8 +71,9 @@ impl Budget {
         self.held_bytes + self.moving_bytes + self.stored_bytes
     }
 
-    const fn transit_percent(&self) -> u64 {
-        (self.held_bytes + self.moving_bytes) * 100 / self.budget_bytes
+    /// Asked for every message, so it does not divide.
+    const fn is_transit_at(&self, percent: u64) -> bool {
+        (self.held_bytes + self.moving_bytes) * 100 >= self.budget_bytes.saturating_mul(percent)
     }
 
     /// The mark over which a connection gets no more QoS 0.
@@ -83,17 +84,17 @@ impl Budget {
 
     /// Whether publishers must be paused.
     pub(crate) const fn is_starved(&self) -> bool {
-        self.transit_percent() >= 75
+        self.is_transit_at(75)
     }
 
     /// Whether paused publishers may resume.
     pub(crate) const fn is_relieved(&self) -> bool {
-        self.transit_percent() < 60
+        !self.is_transit_at(60)
     }
 
     /// Whether connection queues and incomplete packets must stop growing.
     pub(crate) const fn is_overrun(&self) -> bool {
-        self.transit_percent() >= 100
+        self.is_transit_at(100)
     }
 
     /// Whether clients may still resume their sessions. This has a limit too, since they may create new sessions.

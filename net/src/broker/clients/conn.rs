@@ -1,10 +1,11 @@
 //! Connections: a table by ring slot, each entry small while idle.
 
+use super::activity::{Activity, Deadline};
 use crate::limiter::ConnPermit;
 use crate::stage::Pipeline;
 use bifro_core::ids::{ReqId, Slot};
+use bifro_core::sparse::Sparse;
 use bifro_core::time::{Instant, earlier};
-use bifro_mqtt::codec::packet_len;
 use bifro_mqtt::session::Session;
 use bifro_mqtt::wire::Wire;
 use smallvec::SmallVec;
@@ -65,28 +66,6 @@ impl PauseReasons {
     }
 }
 
-/// The deadline that applies to a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Deadline {
-    /// No deadline.
-    None,
-    /// The client must be admitted by then.
-    Connect(Instant),
-    /// The peer must resume reading by then.
-    Stall(Instant),
-    /// The peer must have read the remaining output by then.
-    Linger(Instant),
-}
-
-impl Deadline {
-    pub(crate) const fn at(self) -> Option<Instant> {
-        match self {
-            Self::None => None,
-            Self::Connect(at) | Self::Stall(at) | Self::Linger(at) => Some(at),
-        }
-    }
-}
-
 /// The location of a transient session's subscription in the fan-out table.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SubRef {
@@ -101,63 +80,6 @@ pub(crate) struct SubRef {
 pub(crate) struct Staged {
     pub(crate) pipeline: Box<Pipeline>,
     pub(crate) net: Vec<u8>,
-}
-
-/// Bytes of packets that are not complete, or that the session does not want yet. Most connections have none.
-#[derive(Debug, Default)]
-pub(crate) struct Partial(Option<Box<Received>>);
-
-/// See [`Partial`].
-#[derive(Debug, Default)]
-struct Received {
-    bytes: Vec<u8>,
-    /// Remaining bytes of a refused packet, which are discarded on arrival. While it is not zero, `bytes` is empty.
-    refused: usize,
-}
-
-impl Partial {
-    pub(crate) const fn is_empty(&self) -> bool {
-        self.0.is_none()
-    }
-
-    /// Allocated bytes.
-    pub(crate) fn capacity(&self) -> usize {
-        self.0.as_ref().map_or(0, |received| received.bytes.capacity())
-    }
-
-    /// The bytes that the first packet lacks, if it is incomplete and its length is known.
-    pub(crate) fn missing_bytes(&self) -> Option<usize> {
-        let bytes = &self.0.as_ref()?.bytes;
-        packet_len(bytes, u32::MAX).ok()??.checked_sub(bytes.len()).filter(|&missing| missing > 0)
-    }
-
-    pub(crate) fn take(&mut self) -> Vec<u8> {
-        self.0.take().map_or_else(Vec::new, |received| received.bytes)
-    }
-
-    /// Stores `bytes` unless it is empty. Nothing must be stored yet.
-    pub(crate) fn put(&mut self, bytes: Vec<u8>) {
-        if !bytes.is_empty() {
-            self.0 = Some(Box::new(Received { bytes, refused: 0 }));
-        }
-    }
-
-    /// Discards the next `bytes` of input, which belong to a refused packet.
-    pub(crate) fn refuse(&mut self, bytes: usize) {
-        self.0 = (bytes > 0).then(|| Box::new(Received { bytes: Vec::new(), refused: bytes }));
-    }
-
-    /// Strips the rest of a refused packet from `bytes`. Returns `None` if that packet has not ended yet.
-    pub(crate) fn skip_refused<'b>(&mut self, bytes: &'b [u8]) -> Option<&'b [u8]> {
-        let Some(received) = self.0.as_mut().filter(|received| received.refused > 0) else { return Some(bytes) };
-        let passed = received.refused.min(bytes.len());
-        received.refused -= passed;
-        if received.refused > 0 {
-            return None;
-        }
-        self.0 = None;
-        Some(&bytes[passed..])
-    }
 }
 
 /// What has gone over a connection. Its session counts the messages that it sends.
@@ -180,20 +102,8 @@ pub(crate) struct Conn {
     pub(crate) session: Session,
     /// PROXY, TLS, WebSocket; none for plain MQTT.
     pub(crate) staged: Option<Box<Staged>>,
-    pub(crate) partial: Partial,
-    /// Bytes to send next; without allocation while there are none.
-    pub(crate) wire: Wire,
-    /// Bytes counted against the tenant's quota of session memory.
-    pub(crate) quota_bytes: u64,
-    /// Bytes the ring is sending.
-    sending_bytes: u32,
-    /// Bytes charged to the budget for this connection. Saturates at 4 GiB.
-    pub(crate) accounted_bytes: u32,
-    /// Bytes received in the turn numbered `turn`.
-    pub(crate) turn_bytes: u32,
-    pub(crate) turn: u32,
-    /// Received buffers that wait in the bulk queue.
-    pub(crate) bulk: u32,
+    /// It is trimmed whenever the connection has been flushed, or its timer has fired.
+    pub(crate) activity: Sparse<Activity>,
     pub(crate) paused: PauseReasons,
     /// A pause has been queued for the ring.
     pub(crate) recv_paused: bool,
@@ -203,63 +113,33 @@ pub(crate) struct Conn {
     /// The session has ended. Pending output is sent, then the socket is closed.
     pub(crate) closing: bool,
     pub(crate) congested: bool,
-    /// The peer has shut down its sending side. It may still read.
-    pub(crate) ended: bool,
-    /// The client sent DISCONNECT on a connection without stages, so no unread bytes can be left in the socket.
-    pub(crate) disconnect_received: bool,
-    /// The socket can neither send nor receive.
-    pub(crate) broken: bool,
-    /// The stages have written their closing messages.
-    pub(crate) stages_closed: bool,
-    /// The session has asked to leave its inbox.
-    pub(crate) leaving: bool,
-    /// The one request the session's handshake waits for; requests are numbered from 1.
-    awaited: Option<NonZeroU64>,
     pub(crate) subs: SmallVec<[SubRef; 1]>,
-    /// The next two alarms scheduled in the timer wheel, earliest first.
-    alarms: [Instant; 2],
-    /// The session does not time out before this, so that bytes sent during a pause can be read first.
-    pub(crate) grace_until: Instant,
-    pub(crate) deadline: Deadline,
-    pub(crate) shaper: Option<Box<super::shaping::Shaper>>,
+    /// The next alarm that is scheduled in the timer wheel.
+    alarm: Option<Instant>,
     pub(crate) permit: Option<ConnPermit>,
     pub(crate) traffic: Traffic,
 }
 
-// Idle connections dominate a broker's memory, and the allocator's next size class is 448 bytes.
-const _: () = assert!(size_of::<Conn>() <= 384);
+// Idle connections dominate a broker's memory, and the allocator's next size class is 320 bytes.
+const _: () = assert!(size_of::<Conn>() <= 256);
 
 impl Conn {
     pub(crate) fn new(slot: Slot, session: Session, deadline: Deadline) -> Self {
+        let mut activity = Sparse::<Activity>::default();
+        activity.to_mut().deadline = deadline;
         Self {
             slot,
             session,
             staged: None,
-            partial: Partial::default(),
-            wire: Wire::default(),
-            quota_bytes: 0,
-            sending_bytes: 0,
-            accounted_bytes: 0,
-            turn_bytes: 0,
-            turn: 0,
-            bulk: 0,
+            activity,
             paused: PauseReasons::default(),
             recv_paused: false,
             dirty: false,
             admitted: false,
             closing: false,
             congested: false,
-            ended: false,
-            disconnect_received: false,
-            broken: false,
-            stages_closed: false,
-            leaving: false,
-            awaited: None,
             subs: SmallVec::new(),
-            alarms: [Instant::NEVER; 2],
-            grace_until: Instant::default(),
-            deadline,
-            shaper: None,
+            alarm: None,
             permit: None,
             traffic: Traffic::default(),
         }
@@ -275,18 +155,18 @@ impl Conn {
     }
 
     /// The session's handshake waits for the answer to `req`.
-    pub(crate) const fn await_answer(&mut self, req: ReqId) {
-        self.awaited = NonZeroU64::new(req.0);
+    pub(crate) fn await_answer(&mut self, req: ReqId) {
+        self.activity.to_mut().awaited = NonZeroU64::new(req.0);
     }
 
     /// Takes the request that the session's handshake was waiting for.
     pub(crate) fn take_awaited(&mut self) -> Option<ReqId> {
-        self.awaited.take().map(|req| ReqId(req.get()))
+        self.activity.get_mut()?.awaited.take().map(|req| ReqId(req.get()))
     }
 
     /// Bytes the ring is sending.
-    pub(crate) const fn sending_bytes(&self) -> usize {
-        self.sending_bytes as usize
+    pub(crate) fn sending_bytes(&self) -> usize {
+        self.activity.sending_bytes as usize
     }
 
     /// Records the size of the send in flight.
@@ -294,23 +174,24 @@ impl Conn {
     /// # Panics
     /// If that is 4 GiB or more; the high-water mark is far below.
     pub(crate) fn set_sending_bytes(&mut self, bytes: usize) {
-        self.sending_bytes = u32::try_from(bytes).expect("bounded by the high-water mark and the largest packet");
+        self.activity.to_mut().sending_bytes =
+            u32::try_from(bytes).expect("bounded by the high-water mark and the largest packet");
     }
 
     /// Bytes that wait to reach the peer.
     #[inline]
     pub(crate) fn outgoing_bytes(&self) -> usize {
-        self.sending_bytes() + self.wire.len() + self.staged.as_ref().map_or(0, |staged| staged.net.len())
+        self.sending_bytes() + self.activity.wire.len() + self.staged.as_ref().map_or(0, |staged| staged.net.len())
     }
 
     /// Bytes this connection holds on to at present.
     pub(crate) fn held_bytes(&self) -> u64 {
-        (self.outgoing_bytes() + self.partial.capacity() + self.session.queued_bytes()) as u64
+        (self.outgoing_bytes() + self.activity.partial.capacity() + self.session.queued_bytes()) as u64
     }
 
     /// Whether all received input that can be handled has been handled.
     pub(crate) fn is_drained(&self) -> bool {
-        self.bulk == 0 && !self.paused.has(PauseReasons::BLOCKED)
+        self.activity.bulk == 0 && !self.paused.has(PauseReasons::BLOCKED)
     }
 
     /// When the session's next timer is due. `None` while reading is paused, because a keep-alive may be among the
@@ -319,28 +200,33 @@ impl Conn {
         if self.closing || self.paused.any() {
             return None;
         }
-        self.session.next_timeout().map(|at| at.max(self.grace_until))
+        self.session.next_timeout().map(|at| self.activity.grace_until.map_or(at, |until| at.max(until)))
     }
 
     /// Returns the alarm to add to the timer wheel, unless one is already scheduled early enough.
     #[inline]
     pub(crate) fn next_alarm(&mut self) -> Option<Instant> {
-        let shaper = self.shaper.as_deref().and_then(|shaper| earlier(shaper.receive_at, shaper.send_at));
-        let next = earlier(earlier(self.session_due_at(), self.deadline.at()), shaper)?;
-        if self.alarms[0] <= next {
+        let shaper = self.activity.shaper.as_deref().and_then(|shaper| earlier(shaper.receive_at, shaper.send_at));
+        let next = earlier(earlier(self.session_due_at(), self.activity.deadline.at()), shaper)?;
+        if self.alarm.is_some_and(|alarm| alarm <= next) {
             return None;
         }
-        self.alarms = [next, self.alarms[0]];
+        if let Some(later) = self.alarm.replace(next) {
+            self.activity.to_mut().later_alarm = Some(later);
+        }
         Some(next)
     }
 
     /// Removes the alarms that are due. Returns false if there were none, which means that the timer was stale.
     pub(crate) fn take_alarm(&mut self, now: Instant) -> bool {
-        let rang = self.alarms[0] <= now;
-        while self.alarms[0] <= now {
-            self.alarms = [self.alarms[1], Instant::NEVER];
+        if self.alarm.take_if(|alarm| *alarm <= now).is_none() {
+            return false;
         }
-        rang
+        if let Some(activity) = self.activity.get_mut() {
+            self.alarm = activity.later_alarm.take().filter(|later| *later > now);
+            activity.grace_until.take_if(|until| *until <= now);
+        }
+        true
     }
 }
 

@@ -5,7 +5,8 @@
 //! because a close waits for the send in flight, which might never complete.
 
 use super::Clients;
-use super::conn::{Deadline, PauseReasons, RingOp};
+use super::activity::Deadline;
+use super::conn::{PauseReasons, RingOp};
 use super::observers::Observed;
 use bifro_core::ids::Slot;
 use bifro_mqtt::wire::Wire;
@@ -56,6 +57,9 @@ impl WirePool {
 
 impl Clients {
     /// Hands the bytes of all dirty connections to the ring.
+    ///
+    /// Acknowledgements go last. So a message reaches its subscriber sooner, and the subscriber tends to free its window
+    /// before the publisher sends more, which would have to be queued.
     pub(crate) fn flush(&mut self) {
         self.deliver_burst();
         // Flushing may end a session, which makes it dirty again.
@@ -65,26 +69,30 @@ impl Clients {
             if let Some(conn) = self.conns.get_mut(slot) {
                 conn.dirty = false;
                 self.flush_one(slot);
+                self.trim(slot);
             }
         }
         self.dirty.clear();
+        self.ring_ops.extend(self.acks.drain(..));
     }
 
     fn flush_one(&mut self, slot: Slot) {
         let Some(conn) = self.conns.get_mut(slot) else { return };
-        let held_back = conn.shaper.as_ref().is_some_and(|shaper| shaper.send_at.is_some_and(|at| at > self.now));
+        let held_back =
+            conn.activity.shaper.as_ref().is_some_and(|shaper| shaper.send_at.is_some_and(|at| at > self.now));
         let mut sendable = true;
-        if conn.sending_bytes() == 0 && !conn.broken && !held_back {
-            let mut wire = std::mem::take(&mut conn.wire);
+        if conn.sending_bytes() == 0 && !conn.activity.ending.broken && !held_back {
+            let mut wire = std::mem::take(&mut conn.activity.to_mut().wire);
             if let Some(observer) = &self.observers.packets
                 && let Some(client) = conn.session.client()
             {
                 observer.observe(Observed::Sent(client, &wire));
             }
+            let is_ack = wire.begins_with_ack();
             if let Some(staged) = &mut conn.staged {
                 sendable = wire.is_empty() || staged.pipeline.send(&wire, &mut staged.net).is_ok();
-                if conn.closing && !conn.stages_closed {
-                    conn.stages_closed = true;
+                if conn.closing && !conn.activity.ending.stages_closed {
+                    conn.activity.to_mut().ending.stages_closed = true;
                     staged.pipeline.close(&mut staged.net);
                 }
                 wire.clear();
@@ -94,10 +102,13 @@ impl Clients {
                 self.outboxes.wires.put(wire);
             } else {
                 conn.set_sending_bytes(wire.len());
-                if let Some(shaper) = &mut conn.shaper {
+                if let Some(shaper) = &mut conn.activity.to_mut().shaper {
                     shaper.sent(wire.len(), self.now);
                 }
-                self.ring_ops.push_back(RingOp::Send(slot, wire));
+                match is_ack {
+                    true => self.acks.push(RingOp::Send(slot, wire)),
+                    false => self.ring_ops.push_back(RingOp::Send(slot, wire)),
+                }
             }
         }
         // Once per turn is enough: anything that makes a timer earlier also marks the connection dirty.
@@ -124,15 +135,15 @@ impl Clients {
         if conn.admitted {
             self.outboxes.traffic.of(conn.session.tenant()).bytes_sent.add(sent as u64);
         }
-        let drained = conn.wire.len() <= self.budget.high_water_bytes() / 2;
+        let drained = conn.activity.wire.len() <= self.budget.high_water_bytes() / 2;
         if drained && conn.paused.has(PauseReasons::UNREAD) {
             self.unpause(slot, PauseReasons::UNREAD);
         }
         let Some(conn) = self.conns.get_mut(slot) else { return };
         if drained && (conn.congested || conn.session.wants_writable()) {
             conn.congested = false;
-            if matches!(conn.deadline, Deadline::Stall(_)) {
-                conn.deadline = Deadline::None;
+            if matches!(conn.activity.deadline, Deadline::Stall(_)) {
+                conn.activity.to_mut().deadline = Deadline::None;
             }
             self.with_session(slot, |session, cx, out| session.handle_writable(cx, out));
         } else {
@@ -156,14 +167,15 @@ impl Clients {
             // The connection is closed after its subscriptions have been removed.
         } else if conn.closing {
             // Abort where it is safe: a close first reads leftover input, which costs a system call.
-            if conn.broken || conn.disconnect_received && conn.outgoing_bytes() == 0 {
+            if conn.activity.ending.broken || conn.activity.ending.disconnect_received && conn.outgoing_bytes() == 0 {
                 self.ring_ops.push_back(RingOp::Abort(slot));
             } else if conn.outgoing_bytes() == 0 {
                 self.ring_ops.push_back(RingOp::Close(slot));
             }
-        } else if conn.congested && conn.deadline == Deadline::None && !self.settings.stall_deadline.is_zero() {
+        } else if conn.congested && conn.activity.deadline == Deadline::None && !self.settings.stall_deadline.is_zero()
+        {
             let reading = Duration::from_secs((conn.outgoing_bytes() / SLOWEST_BYTES_PER_S) as u64);
-            conn.deadline = Deadline::Stall(self.now + self.settings.stall_deadline + reading);
+            conn.activity.to_mut().deadline = Deadline::Stall(self.now + self.settings.stall_deadline + reading);
             self.schedule(slot);
         }
     }

@@ -1,7 +1,8 @@
 //! Opening and closing connections, and their deadlines.
 
 use super::Clients;
-use super::conn::{Conn, Deadline, PauseReasons, RingOp, Staged};
+use super::activity::Deadline;
+use super::conn::{Conn, PauseReasons, RingOp, Staged};
 use crate::limiter::ConnPermit;
 use crate::stage::Pipeline;
 use bifro_core::event::{Event, EventKind, Setting};
@@ -43,10 +44,10 @@ impl Clients {
     /// The connection is broken: nothing can be received or sent any more.
     pub(crate) fn handle_broken(&mut self, slot: Slot) {
         let Some(conn) = self.conns.get_mut(slot) else { return };
-        conn.broken = true;
+        conn.activity.to_mut().ending.broken = true;
         // A client that has sent its DISCONNECT and gone resets the connection at our next packet. That DISCONNECT may
         // still wait behind a ruling.
-        conn.ended |= conn.session.is_asking();
+        conn.activity.to_mut().ending.ended |= conn.session.is_asking();
         if !conn.closing && !conn.session.is_asking() {
             self.with_session(slot, |session, cx, out| session.handle_broken(cx, out));
         }
@@ -57,8 +58,8 @@ impl Clients {
     pub(crate) fn begin_closing(&mut self, slot: Slot) {
         let Some(conn) = self.conns.get_mut(slot) else { return };
         conn.closing = true;
-        conn.partial.take();
-        conn.deadline = Deadline::Linger(self.now + LINGER);
+        conn.activity.to_mut().partial.take();
+        conn.activity.to_mut().deadline = Deadline::Linger(self.now + LINGER);
         if std::mem::take(&mut conn.admitted) {
             self.metrics.sessions.sub(1);
             self.outboxes.traffic.of(conn.session.tenant()).sessions_connected.sub(conn.session.is_persistent().into());
@@ -73,11 +74,11 @@ impl Clients {
     /// Removes a connection that the ring is about to close.
     pub(crate) fn forget(&mut self, slot: Slot) {
         let Some(mut conn) = self.conns.remove(slot) else { return };
-        self.budget.recount(&mut conn.accounted_bytes, 0);
+        self.budget.recount(&mut conn.activity.to_mut().accounted_bytes, 0);
         let quota = &self.tenants.ctx(conn.session.tenant()).quota;
-        quota.recount(Resource::TotalSessionMemoryBytes, conn.quota_bytes, 0);
+        quota.recount(Resource::TotalSessionMemoryBytes, conn.activity.quota_bytes, 0);
         self.metrics.connections.sub(1);
-        self.outboxes.wires.put(std::mem::take(&mut conn.wire));
+        self.outboxes.wires.put(std::mem::take(&mut conn.activity.to_mut().wire));
     }
 
     /// Schedules the connection's next timer in the wheel.
@@ -90,9 +91,11 @@ impl Clients {
 
     pub(crate) fn handle_deadline(&mut self, slot: Slot) {
         let Some(conn) = self.conns.get_mut(slot) else { return };
-        match std::mem::replace(&mut conn.deadline, Deadline::None) {
+        match std::mem::replace(&mut conn.activity.to_mut().deadline, Deadline::None) {
             Deadline::None => {}
-            Deadline::Linger(_) if !conn.subs.is_empty() => conn.deadline = Deadline::Linger(self.now + LINGER),
+            Deadline::Linger(_) if !conn.subs.is_empty() => {
+                conn.activity.to_mut().deadline = Deadline::Linger(self.now + LINGER)
+            }
             Deadline::Linger(_) => self.ring_ops.push_back(RingOp::Abort(slot)),
             Deadline::Connect(_) => {
                 let event = Event::of(EventKind::ConnectTimeout, None, "no CONNECT was accepted in time");
@@ -112,7 +115,7 @@ impl Clients {
     pub(crate) fn handle_shaper(&mut self, slot: Slot) {
         let now = self.now;
         let Some(conn) = self.conns.get_mut(slot) else { return };
-        let Some(shaper) = &mut conn.shaper else { return };
+        let Some(shaper) = &mut conn.activity.to_mut().shaper else { return };
         let receive = shaper.receive_at.take_if(|at| *at <= now).is_some();
         if shaper.send_at.take_if(|at| *at <= now).is_some() {
             self.mark_dirty(slot);

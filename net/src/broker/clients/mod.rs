@@ -3,6 +3,7 @@
 //! [`Clients`] knows nothing of services, other shards or other nodes. A session's requests to them wait in
 //! [`Clients::effects`] for the [`Broker`](super::Broker).
 
+pub(super) mod activity;
 mod backpressure;
 mod budget;
 pub(super) mod burst;
@@ -19,6 +20,7 @@ mod shaping;
 use super::tenants::TenantTable;
 use super::{BrokerSettings, EventSink};
 use crate::wheel::Wheel;
+use activity::Deadline;
 use bifro_core::client::Client;
 use bifro_core::event::Event;
 use bifro_core::ids::{PublisherKey, Slot, TenantIdx};
@@ -34,7 +36,7 @@ use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::session::{Cx, Effect, Outbox, PublishRequest, Session};
 use budget::Budget;
-use conn::{ConnTable, Deadline, PauseReasons, RingOp};
+use conn::{ConnTable, PauseReasons, RingOp};
 use fanout::FanoutTable;
 use observers::{Observed, Observers};
 use outboxes::Outboxes;
@@ -80,6 +82,7 @@ pub(crate) struct Clients {
     scratch: FanoutScratch,
     merged: Vec<fanout::Merged>,
     others: Vec<fanout::Subscriber>,
+    acks: Vec<RingOp>,
 }
 
 impl Clients {
@@ -117,6 +120,7 @@ impl Clients {
             scratch: FanoutScratch::default(),
             merged: Vec::new(),
             others: Vec::new(),
+            acks: Vec::new(),
         }
     }
 
@@ -159,7 +163,7 @@ impl Clients {
         if !conn.admitted && conn.session.is_connected() {
             conn.admitted = true;
             // Cancel the CONNECT deadline.
-            conn.deadline = Deadline::None;
+            conn.activity.to_mut().deadline = Deadline::None;
             self.metrics.sessions.add(1);
             self.metrics.connects_accepted.add(1);
             self.outboxes.traffic.of(conn.session.tenant()).sessions_connected.add(conn.session.is_persistent().into());
@@ -205,7 +209,7 @@ impl Clients {
     /// Assigns an authenticated session to its tenant. [`Self::with_session`] would still pass the default tenant.
     pub(crate) fn identify(&mut self, slot: Slot, tenant: &Arc<TenantCtx>, key: PublisherKey) {
         let Some(conn) = self.conns.get_mut(slot) else { return };
-        conn.shaper = Shaper::new(&tenant.settings, self.now);
+        conn.activity.to_mut().shaper = Shaper::new(&tenant.settings, self.now);
         let cx = Cx { now: self.now, tenant, authorizer: &*self.authorizer, over_budget: self.budget.is_exhausted() };
         let (session, mut out) = self.outboxes.lend(conn);
         session.handle_identified(&cx, tenant.idx, key, &mut out);
@@ -258,12 +262,19 @@ impl Clients {
     pub(crate) fn recount(&mut self, slot: Slot) {
         let Some(conn) = self.conns.get_mut(slot) else { return };
         let held = conn.held_bytes();
-        self.budget.recount(&mut conn.accounted_bytes, held);
+        self.budget.recount(&mut conn.activity.to_mut().accounted_bytes, held);
         let quota = &self.tenants.ctx(conn.session.tenant()).quota;
         if conn.session.is_connected() && quota.limit(Resource::TotalSessionMemoryBytes) != 0 {
             let bytes = (conn.session.memory_bytes() + conn.session.queued_bytes()) as u64;
-            quota.recount(Resource::TotalSessionMemoryBytes, conn.quota_bytes, bytes);
-            conn.quota_bytes = bytes;
+            quota.recount(Resource::TotalSessionMemoryBytes, conn.activity.quota_bytes, bytes);
+            conn.activity.to_mut().quota_bytes = bytes;
+        }
+    }
+
+    /// Frees what a connection needs only while it is active, unless it is.
+    pub(crate) fn trim(&mut self, slot: Slot) {
+        if let Some(conn) = self.conns.get_mut(slot).filter(|conn| !conn.dirty) {
+            conn.activity.trim();
         }
     }
 
@@ -285,9 +296,9 @@ impl Clients {
         assert!(self.dirty.is_empty() && self.effects.is_empty() && self.outboxes.effects.is_empty());
         for conn in live() {
             assert_eq!(conn.recv_paused, conn.paused.any() && !conn.closing, "{:?}: {:?}", conn.slot, conn.paused);
-            assert_eq!(u64::from(conn.accounted_bytes), conn.held_bytes(), "{:?}", conn.slot);
+            assert_eq!(u64::from(conn.activity.accounted_bytes), conn.held_bytes(), "{:?}", conn.slot);
         }
-        self.budget.validate(live().map(|conn| u64::from(conn.accounted_bytes)).sum());
+        self.budget.validate(live().map(|conn| u64::from(conn.activity.accounted_bytes)).sum());
         self.fanout.validate(&self.conns);
     }
 }

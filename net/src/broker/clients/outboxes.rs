@@ -43,12 +43,13 @@ impl Outboxes {
     /// Returns a connection's session with an outbox for one call. The caller must queue the effects afterwards.
     #[inline(always)]
     pub(super) fn lend<'a>(&'a mut self, conn: &'a mut Conn) -> (&'a mut Session, Outbox<'a>) {
-        self.wires.supply(&mut conn.wire);
+        let wire = &mut conn.activity.to_mut().wire;
+        self.wires.supply(wire);
         if conn.session.tenant() != self.counting.0 {
             self.count_for(conn.session.tenant());
         }
         let out = Outbox {
-            wire: &mut conn.wire,
+            wire,
             effects: &mut self.effects,
             tally: &mut self.tally,
             congested: conn.congested,

@@ -147,3 +147,58 @@ fn dismissed_users_have_to_go_and_may_come_back_at_once() {
     assert!(heard[1].starts_with("CONNACK 0x00"), "{heard:?}");
     node.subscribed(back, "t", QoS::AtMostOnce);
 }
+
+#[test]
+fn a_connection_that_has_fallen_idle_keeps_no_activity() {
+    let mut node = Node::new(Setup::default());
+    let (publisher, subscriber) = (node.client(0, "p"), node.client_with(0, Version::V311, "s", &[], 600));
+    let active = |node: &Node| {
+        let conns = &node.brokers[0].clients.conns;
+        [publisher, subscriber].map(|who| conns.get(node.peers[who].slot).expect("open").activity.is_allocated())
+    };
+    assert_eq!(active(&node), [false; 2]);
+    node.subscribed(subscriber, "a", QoS::AtLeastOnce);
+    node.peers[subscriber].stalled = true;
+    node.publish(publisher, "a", b"one", Some(1));
+    node.settle();
+    assert_eq!(active(&node), [false, true], "a send is in flight");
+    node.peers[subscriber].stalled = false;
+    node.puback(subscriber, 1);
+    node.advance(Duration::from_secs(60));
+    assert_eq!(active(&node), [false; 2], "nor after its first timer");
+}
+
+#[test]
+fn a_message_is_sent_before_its_acknowledgement() {
+    let mut node = Node::new(Setup::default());
+    let (publisher, subscriber) = (node.client(0, "p"), node.client(0, "s"));
+    node.subscribed(subscriber, "a", QoS::AtLeastOnce);
+    // The topic's receivers are cached after this.
+    node.publish(publisher, "a", b"one", Some(1));
+    node.settle();
+    node.publish(publisher, "a", b"two", Some(2));
+    node.publish(publisher, "a", b"three", Some(3));
+    node.pump(publisher);
+    node.brokers[0].end_turn(0);
+    let sends = std::iter::from_fn(|| node.brokers[0].next_ring_op());
+    let slots: Vec<_> = sends.filter_map(|op| if let RingOp::Send(slot, _) = op { Some(slot) } else { None }).collect();
+    assert_eq!(slots, [subscriber, publisher].map(|who| node.peers[who].slot));
+}
+
+#[test]
+fn pubacks_in_one_read_count_in_any_order_and_what_follows_them_is_handled() {
+    let mut node = Node::new(Setup::default());
+    let client = node.client(0, "c");
+    node.subscribed(client, "a", QoS::AtLeastOnce);
+    (1..=4).for_each(|id| node.publish(client, "a", b"x", Some(id)));
+    node.settle();
+    node.hear(client);
+    let before = node.metrics(0).packets_received.read();
+    let pubacks = [1, 3, 2, 4].map(|id| [0x40, 2, 0, id]).concat();
+    node.peers[client].unread.push_back([&pubacks[..], &[0xC0, 0]].concat());
+    node.settle();
+    assert_eq!(node.hear(client), ["PINGRESP"]);
+    assert_eq!(node.metrics(0).packets_received.read() - before, 5);
+    let conn = node.brokers[0].clients.conns.get(node.peers[client].slot).expect("open");
+    assert!(!conn.session.awaits_acknowledgement());
+}

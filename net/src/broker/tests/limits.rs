@@ -203,7 +203,7 @@ fn bandwidth_limits_pause_a_connection_and_always_let_it_go_on() {
             .clients
             .conns
             .get(node.peers[client].slot)
-            .and_then(|conn| conn.shaper.as_ref()?.receive_at);
+            .and_then(|conn| conn.activity.shaper.as_ref()?.receive_at);
         if let Some(at) = due {
             node.now = at;
             node.brokers[0].set_now(at);
@@ -309,7 +309,14 @@ fn what_is_too_large_is_passed_over_as_it_comes_and_kept_nowhere() {
             for part in parts {
                 node.peers[client].unread.push_back(part.to_vec());
                 node.turn(0);
-                let held = node.brokers[0].clients.conns.get(node.peers[client].slot).expect("open").partial.capacity();
+                let held = node.brokers[0]
+                    .clients
+                    .conns
+                    .get(node.peers[client].slot)
+                    .expect("open")
+                    .activity
+                    .partial
+                    .capacity();
                 assert!(held <= 2 * 4_096, "{held} bytes are kept");
             }
             node.settle();
