@@ -13,6 +13,8 @@ mod refusals;
 mod suites;
 mod term;
 mod tickets;
+#[cfg(target_arch = "x86_64")]
+mod x25519;
 
 #[cfg(test)]
 mod tests;

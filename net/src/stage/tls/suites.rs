@@ -29,7 +29,14 @@ const CHACHA: [CipherSuite; 3] = [
 const HELLO_HEAD_BYTES: usize = 5 + 4 + 2 + 32;
 
 pub(super) fn provider() -> CryptoProvider {
-    CryptoProvider { cipher_suites: PREFERRED.to_vec(), ..ring::default_provider() }
+    let mut provider = ring::default_provider();
+    provider.cipher_suites = PREFERRED.to_vec();
+    #[cfg(target_arch = "x86_64")]
+    if let Some(faster) = super::x25519::group() {
+        provider.kx_groups.retain(|group| group.name() != faster.name());
+        provider.kx_groups.insert(0, faster);
+    }
+    provider
 }
 
 /// Whether the first suite that both sides know uses AES. `hello` is a connection's first bytes. They are not checked,
