@@ -7,5 +7,7 @@
 set -eu
 cd "$(dirname "$0")/.."
 cargo build --quiet --profile dist --locked -p bifro-uring -p bifro-bench --bins >&2
+# shellcheck disable=SC3045 # dash and bash have it
+ulimit -n "$(ulimit -Hn)"
 export BIFRO_BINARIES="${CARGO_TARGET_DIR:-target}/dist"
 exec cargo run --quiet --release --locked -p bifro-tests --example figures -- "$@"
