@@ -485,6 +485,9 @@ pub struct TlsConfig {
     /// Lowest protocol version.
     #[serde(default)]
     pub min_version: TlsVersion,
+    /// Give out no session tickets.
+    #[serde(default)]
+    pub no_tickets: bool,
     /// `[[listener.tls.sni]]`: more certificates, chosen by the server name the client asks for.
     #[serde(default)]
     pub sni: Vec<SniCertificate>,

@@ -82,6 +82,7 @@ fn everything() -> Loaded {
         crl: vec![String::new()],
         crl_strict: true,
         min_version: Default::default(),
+        no_tickets: true,
         sni: vec![SniCertificate { certificate: String::new(), key: String::new() }],
     };
     let unix = ListenerConfig::new(Protocol::Unix);

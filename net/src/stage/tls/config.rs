@@ -69,6 +69,8 @@ pub struct TlsSource {
     pub client_auth: ClientAuth,
     /// Revoked client certificates.
     pub revocation: Revocation,
+    /// Give out no session tickets.
+    pub no_tickets: bool,
 }
 
 /// Why a TLS configuration was not accepted.
@@ -158,21 +160,18 @@ pub fn load(source: &TlsSource) -> Result<ListenerTls, TlsConfigError> {
         .map_err(TlsConfigError::Provider)?;
     let (verifier, lists) = clients::verifier(&source.client_auth, &source.revocation, &provider)?;
     terms.extend(lists);
-    let verifies_clients = verifier.offer_client_auth();
+    // A resumed session would not verify the client's certificate again: it may have expired since, or been revoked.
+    let gives_tickets = !source.no_tickets && !verifier.offer_client_auth();
     let mut config = builder.with_client_cert_verifier(verifier).with_cert_resolver(Arc::new(certificates));
     config.enable_secret_extraction = true;
     // Resumption state travels in tickets, so nothing is kept per client.
     config.session_storage = Arc::new(NoServerSessionStorage {});
-    if verifies_clients {
-        // A resumed session would not verify the client's certificate again: it may have expired since, or been
-        // revoked.
-        config.send_tls13_tickets = 0;
-    } else {
-        // A client of MQTT has one connection at a time, and gets a new ticket with each.
-        config.send_tls13_tickets = 1;
+    // A client of MQTT has one connection at a time, and gets a new ticket with each.
+    config.send_tls13_tickets = gives_tickets.into();
+    if gives_tickets {
         config.ticketer = ring::Ticketer::new().map_err(TlsConfigError::Provider)?;
     }
-    let ticket_secret = (!verifies_clients).then(|| TicketSecret::new(&private_keys));
+    let ticket_secret = gives_tickets.then(|| TicketSecret::new(&private_keys));
     Ok(ListenerTls { config: Arc::new(config), ticket_secret, terms: terms.into(), doubts })
 }
 

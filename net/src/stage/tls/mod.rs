@@ -6,6 +6,7 @@
 mod chain;
 mod clients;
 mod config;
+mod hello;
 mod names;
 mod pem;
 mod records;
@@ -27,6 +28,7 @@ pub use pem::{PEM_BYTES_MAX, PemFile};
 pub use term::Term;
 
 use crate::stage::StageError;
+use hello::Hello;
 use records::{RECORDS_WITHOUT_DATA_MAX, Received, Records};
 use rustls::server::{ServerConnectionData, UnbufferedServerConnection};
 use rustls::unbuffered::{ConnectionState, EncodeError, EncryptError, WriteTraffic};
@@ -91,7 +93,7 @@ impl From<rustls::Error> for TlsError {
 
 /// Who seals and opens the records.
 enum Layer {
-    /// Nothing has arrived yet.
+    /// The first record has not arrived yet.
     Fresh(Arc<ServerConfig>),
     Rustls(Box<UnbufferedServerConnection>),
     Own(Box<Records>),
@@ -99,10 +101,10 @@ enum Layer {
 }
 
 impl Layer {
-    /// Begins the handshake with a client whose first bytes are `hello`.
-    fn begin(listener: &ServerConfig, tickets: Option<Arc<Tickets>>, hello: &[u8]) -> Self {
+    /// Begins the handshake.
+    fn begin(listener: &ServerConfig, tickets: Option<Arc<Tickets>>, hello: &Hello<'_>) -> Self {
         let mut config = listener.clone();
-        config.ignore_client_order = suites::prefers_aes(hello);
+        config.ignore_client_order = suites::overrules(hello);
         if let Some(tickets) = tickets {
             config.ticketer = tickets;
         }
@@ -163,9 +165,9 @@ impl TlsSession {
         let result = loop {
             let input = &mut self.pending[used..];
             let (consumed, step) = match &mut self.layer {
-                Layer::Fresh(_) if input.is_empty() => (0, Step::Idle),
                 Layer::Fresh(config) => {
-                    self.layer = Layer::begin(config, self.tickets.clone(), input);
+                    let Some(hello) = Hello::read(input) else { break Ok(()) };
+                    self.layer = Layer::begin(config, self.tickets.clone(), &hello);
                     continue;
                 }
                 Layer::Rustls(connection) => step(connection, input, net, &mut sink),

@@ -28,6 +28,9 @@ pub(super) fn explain(error: &Error) -> String {
             "the client does not take this listener's certificate ({alert:?}): does it trust the CA, and is the certificate for the name it \
              connects to?"
         ),
+        Error::AlertReceived(A::IllegalParameter) => {
+            format!("{error}; if the client uses wolfSSL, it may refuse the session ticket: set no_tickets = true")
+        }
         Error::InvalidCertificate(error) => format!("the client's certificate {}", refused(error)),
         other => other.to_string(),
     }

@@ -1,6 +1,7 @@
 //! Chooses the cipher suite: ChaCha20 for a client that prefers it, which tells that it lacks hardware for AES, and
 //! else AES-128. Most clients list AES-256 first, whose SHA-384 makes a handshake a seventh dearer.
 
+use super::hello::Hello;
 use rustls::crypto::ring::cipher_suite::*;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::{CipherSuite, SupportedCipherSuite};
@@ -25,8 +26,8 @@ const CHACHA: [CipherSuite; 3] = [
     CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
 ];
 
-/// Bytes before a ClientHello's session id: the headers of record and message, the version and the random.
-const HELLO_HEAD_BYTES: usize = 5 + 4 + 2 + 32;
+/// The length of a ticket's binder if its session had SHA-384.
+const SHA384_BYTES: usize = 48;
 
 pub(super) fn provider() -> CryptoProvider {
     let mut provider = ring::default_provider();
@@ -39,16 +40,12 @@ pub(super) fn provider() -> CryptoProvider {
     provider
 }
 
-/// Whether the first suite that both sides know uses AES. `hello` is a connection's first bytes. They are not checked,
-/// since the answer only selects an order: false leaves the choice to the client.
-pub(super) fn prefers_aes(hello: &[u8]) -> bool {
+/// Whether the broker's order applies instead of the client's.
+///
+/// A ticket from a session with SHA-384 needs the client's. Otherwise OpenSSL drops it at a HelloRetryRequest, which
+/// rustls takes for a fault.
+pub(super) fn overrules(hello: &Hello<'_>) -> bool {
     let is_known = |suite: &CipherSuite| PREFERRED.iter().any(|known| known.suite() == *suite);
-    offered(hello).and_then(|mut suites| suites.find(is_known)).is_some_and(|first| !CHACHA.contains(&first))
-}
-
-fn offered(hello: &[u8]) -> Option<impl Iterator<Item = CipherSuite>> {
-    let (&session_id_bytes, rest) = hello.get(HELLO_HEAD_BYTES..)?.split_first()?;
-    let (&list_bytes, list) = rest.get(session_id_bytes.into()..)?.split_first_chunk()?;
-    let suites = list.as_chunks().0.iter().take(usize::from(u16::from_be_bytes(list_bytes)) / 2);
-    Some(suites.map(|&code| u16::from_be_bytes(code).into()))
+    let prefers_aes = hello.suites().find(is_known).is_some_and(|first| !CHACHA.contains(&first));
+    prefers_aes && hello.binder().is_none_or(|binder| binder.len() != SHA384_BYTES)
 }

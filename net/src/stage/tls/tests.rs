@@ -203,11 +203,18 @@ fn a_reload_applies_to_new_connections_and_leaves_live_ones_alone() {
 }
 
 #[test]
-fn sessions_resume_by_ticket_unless_client_certificates_are_verified() {
+fn sessions_resume_by_ticket_unless_that_is_off_or_client_certificates_are_verified() {
     let authority = Authority::new();
     let identity = authority.issue("localhost");
-    for (client_auth, expected) in [(ClientAuth::Off, true), (ClientAuth::Optional(authority.pem()), false)] {
-        let stages = tls_stages(&[&identity], client_auth);
+    let optional = ClientAuth::Optional(authority.pem());
+    let cases = [(ClientAuth::Off, false, true), (ClientAuth::Off, true, false), (optional, false, false)];
+    for (client_auth, no_tickets, expected) in cases {
+        let stages = stages(&TlsSource {
+            certificates: vec![identity.source()],
+            client_auth,
+            no_tickets,
+            ..TlsSource::default()
+        });
         for version in VERSIONS {
             let config = authority.client(None, version);
             let kinds: Vec<_> = (0..2)

@@ -1,10 +1,11 @@
 //! Which cipher suite a client gets.
 
+use super::super::hello::Hello;
 use super::*;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::cipher_suite::*;
 use rustls::crypto::ring::default_provider;
-use rustls::{ClientConfig, SupportedCipherSuite};
+use rustls::{ClientConfig, HandshakeKind, NamedGroup, SupportedCipherSuite};
 
 /// The client sends `piece_bytes` at a time.
 fn chosen(offered: &[SupportedCipherSuite], piece_bytes: usize) -> SupportedCipherSuite {
@@ -30,7 +31,7 @@ fn a_client_gets_aes_128_unless_it_prefers_chacha_or_insists_on_aes_256() {
         assert_eq!(chosen(&[aes256, chacha, aes128], usize::MAX), aes128);
         assert_eq!(chosen(&[chacha, aes256, aes128], usize::MAX), chacha);
         assert_eq!(chosen(&[aes256, chacha], usize::MAX), aes256);
-        assert_eq!(chosen(&[aes256, aes128], 1), aes256, "a hello in pieces keeps the client's order");
+        assert_eq!(chosen(&[aes256, aes128], 1), aes128, "however the hello is split");
     }
 }
 
@@ -38,4 +39,43 @@ fn a_client_gets_aes_128_unless_it_prefers_chacha_or_insists_on_aes_256() {
 fn every_suite_of_the_provider_is_offered() {
     let (ours, all) = (super::super::suites::provider().cipher_suites, default_provider().cipher_suites);
     assert!(ours.len() == all.len() && all.iter().all(|suite| ours.contains(suite)));
+}
+
+/// As with a ticket of a broker that follows the client's order.
+#[test]
+fn a_client_with_a_ticket_for_aes_256_keeps_it() {
+    let authority = Authority::new();
+    let stages = tls_stages(&[&authority.issue("localhost")], ClientAuth::Off);
+    let config = authority.client(None, &TLS13);
+    let mut first = TlsClient::new(config.clone(), "localhost");
+    let mut server = pipeline(&stages);
+    let tls = server.tls.as_mut().expect("a TLS stage");
+    let Layer::Fresh(listener) = &tls.layer else { panic!("nothing has arrived") };
+    tls.layer = Layer::begin(listener, tls.tickets.clone(), &Hello::default());
+    first.converse(&mut server, usize::MAX).expect("no error");
+    let mut second = TlsClient::new(config, "localhost");
+    second.converse(&mut pipeline(&stages), 7).expect("no error");
+    assert_eq!(second.connection.handshake_kind(), Some(HandshakeKind::Resumed));
+    assert_eq!(second.connection.negotiated_cipher_suite(), Some(TLS13_AES_256_GCM_SHA384));
+}
+
+/// rustls 0.23.49 asks for P-384 instead, which costs a round trip and many times the CPU time.
+#[test]
+fn the_key_that_a_client_sends_first_is_used() {
+    let authority = Authority::new();
+    let mut server = pipeline(&tls_stages(&[&authority.issue("localhost")], ClientAuth::Off));
+    let mut client = TlsClient::new(authority.client(None, &TLS13), "localhost");
+    client.converse(&mut server, usize::MAX).expect("no error");
+    assert_eq!(client.connection.handshake_kind(), Some(HandshakeKind::Full));
+    assert_eq!(client.connection.negotiated_key_exchange_group().map(|group| group.name()), Some(NamedGroup::X25519));
+}
+
+proptest! {
+    #[test]
+    fn any_complete_record_can_be_looked_at(content in prop::collection::vec(prop_oneof![0..4_u8, Just(41), any::<u8>()], 0..255)) {
+        let record = [&[22, 3, 1, 0, content.len() as u8], &content[..]].concat();
+        let hello = Hello::read(&record).expect("complete");
+        prop_assert!(2 * hello.suites().count() + hello.binder().map_or(0, <[u8]>::len) <= content.len());
+        prop_assert!(Hello::read(&record[..record.len() - 1]).is_none());
+    }
 }
