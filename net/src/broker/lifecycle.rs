@@ -89,6 +89,10 @@ impl<S: Services> Broker<S> {
         if !conn.take_alarm(self.now) {
             return;
         }
+        if self.now < self.clients.excused_until {
+            let grace_until = &mut conn.activity.to_mut().grace_until;
+            *grace_until = Some(self.clients.excused_until).max(*grace_until);
+        }
         if conn.activity.deadline.at().is_some_and(|at| at <= self.now) {
             self.clients.handle_deadline(slot);
             self.run_effects();

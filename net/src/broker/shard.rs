@@ -52,6 +52,9 @@ const ACCEPT_BACK_OFF: Duration = Duration::from_millis(200);
 /// A shard runs a turn at least this often, so that the admin thread sees that it is alive.
 pub const HEARTBEAT: Duration = Duration::from_secs(1);
 
+/// A clock that is read this late shows that the shard has stood still. It is the least that a keep-alive may be late.
+const STANDSTILL: Duration = Duration::from_millis(500);
+
 /// How often a shard checks whether the others have recovered.
 const RECOVERY_POLL: Duration = Duration::from_millis(2);
 
@@ -89,6 +92,8 @@ pub struct Shard<S: Services> {
     inlet: Inlet<Command>,
     clock: Clock,
     beat: Box<dyn Fn()>,
+    /// When the clock was last read, or the last sleep was to end.
+    expected_at: Instant,
     /// Number of the turn.
     turn: u32,
     ring_events: Vec<RingEvent>,
@@ -157,6 +162,7 @@ impl<S: Services> Shard<S> {
             inlet: parts.inlet,
             clock: parts.clock,
             beat: parts.beat,
+            expected_at: now,
             turn: 0,
             ring_events: Vec::new(),
             events: VecDeque::new(),
@@ -198,7 +204,8 @@ impl<S: Services> Shard<S> {
         self.turn_ring()?;
         self.turn = self.turn.wrapping_add(1);
         // Read the clock after receiving, so that no input is handled at a time earlier than it was sent.
-        self.broker.begin_turn(self.clock.now());
+        let now = self.read_clock();
+        self.broker.begin_turn(now);
         if self.broker.is_clock_due() {
             self.broker.set_clock(self.clock.calendar());
         }
@@ -226,6 +233,15 @@ impl<S: Services> Shard<S> {
             (false, true) => Turn::Worked,
             (false, false) => Turn::Idle,
         })
+    }
+
+    /// The time. Clients are not to blame for what has passed while the shard stood still.
+    fn read_clock(&mut self) -> Instant {
+        let now = self.clock.now();
+        if now.since(std::mem::replace(&mut self.expected_at, now)) >= STANDSTILL {
+            self.broker.clients.excuse_silence(now);
+        }
+        now
     }
 
     /// Collects ring events. io_uring reports about 20 at a time. Close events can wait, so collecting continues while
@@ -391,7 +407,8 @@ impl<S: Services> Shard<S> {
                 }
                 self.from_peers.extend(self.peer_scratch.drain(..));
                 // Refresh the time: a message stamped later than `now` would outlive its expiry interval.
-                self.broker.set_now(self.clock.now());
+                let now = self.read_clock();
+                self.broker.set_now(now);
             }
             let Some((from, message)) = self.from_peers.pop_front() else { break };
             self.broker.handle_peer(from, message);
@@ -527,6 +544,7 @@ impl<S: Services> Shard<S> {
             let most = if self.is_open { HEARTBEAT } else { RECOVERY_POLL };
             let delay = next.map_or(most, |at| at.since(self.broker.now).min(most));
             self.broker.metrics.parks.add(1);
+            self.expected_at = self.broker.now + delay;
             self.ring.park(Some(delay)).await?;
         }
         self.mesh.unpark();

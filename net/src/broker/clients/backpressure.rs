@@ -6,6 +6,7 @@
 use super::Clients;
 use super::conn::{Conn, PauseReasons, RingOp};
 use bifro_core::ids::Slot;
+use bifro_core::time::Instant;
 use std::time::Duration;
 
 /// Time for unread bytes to arrive after a pause, before Keep Alive is checked again.
@@ -34,6 +35,11 @@ impl Clients {
         for slot in self.starved.extract_if(.., may_resume).collect::<Vec<_>>() {
             self.unpause(slot, PauseReasons::BUDGET);
         }
+    }
+
+    /// The shard has stood still, so any client's keep-alive may be among the unread bytes.
+    pub(crate) fn excuse_silence(&mut self, now: Instant) {
+        self.excused_until = now + RESUME_GRACE;
     }
 
     pub(crate) fn pause(&mut self, slot: Slot, reason: u8) {

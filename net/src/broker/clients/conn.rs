@@ -178,6 +178,20 @@ impl Conn {
             u32::try_from(bytes).expect("bounded by the high-water mark and the largest packet");
     }
 
+    /// Takes the bytes to send now, which may be none. `None` if the connection cannot send now.
+    pub(super) fn take_output(&mut self, now: Instant) -> Option<Wire> {
+        let activity = self.activity.to_mut();
+        if activity.sending_bytes > 0 || activity.ending.broken {
+            return None;
+        }
+        match &mut activity.shaper {
+            // The stages close with any output of a closing connection.
+            Some(shaper) if shaper.ahead.is_some() && !self.closing => shaper.ahead.take(),
+            Some(shaper) if shaper.holds_back(now) => None,
+            _ => Some(std::mem::take(&mut activity.wire)),
+        }
+    }
+
     /// Bytes that wait to reach the peer.
     #[inline]
     pub(crate) fn outgoing_bytes(&self) -> usize {

@@ -58,8 +58,8 @@ impl WirePool {
 impl Clients {
     /// Hands the bytes of all dirty connections to the ring.
     ///
-    /// Acknowledgements go last. So a message reaches its subscriber sooner, and the subscriber tends to free its window
-    /// before the publisher sends more, which would have to be queued.
+    /// Acknowledgements go last. So a message reaches its subscriber sooner, and the subscriber tends to free its
+    /// window before the publisher sends more, which would have to be queued.
     pub(crate) fn flush(&mut self) {
         self.deliver_burst();
         // Flushing may end a session, which makes it dirty again.
@@ -78,11 +78,8 @@ impl Clients {
 
     fn flush_one(&mut self, slot: Slot) {
         let Some(conn) = self.conns.get_mut(slot) else { return };
-        let held_back =
-            conn.activity.shaper.as_ref().is_some_and(|shaper| shaper.send_at.is_some_and(|at| at > self.now));
         let mut sendable = true;
-        if conn.sending_bytes() == 0 && !conn.activity.ending.broken && !held_back {
-            let mut wire = std::mem::take(&mut conn.activity.to_mut().wire);
+        if let Some(mut wire) = conn.take_output(self.now) {
             if let Some(observer) = &self.observers.packets
                 && let Some(client) = conn.session.client()
             {

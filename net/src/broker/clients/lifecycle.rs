@@ -115,7 +115,7 @@ impl Clients {
     pub(crate) fn handle_shaper(&mut self, slot: Slot) {
         let now = self.now;
         let Some(conn) = self.conns.get_mut(slot) else { return };
-        let Some(shaper) = &mut conn.activity.to_mut().shaper else { return };
+        let Some(shaper) = conn.activity.get_mut().and_then(|activity| activity.shaper.as_mut()) else { return };
         let receive = shaper.receive_at.take_if(|at| *at <= now).is_some();
         if shaper.send_at.take_if(|at| *at <= now).is_some() {
             self.mark_dirty(slot);

@@ -51,6 +51,8 @@ const TICK: Duration = Duration::from_millis(20);
 /// The clients of one shard.
 pub(crate) struct Clients {
     pub(super) now: Instant,
+    /// No session times out before this.
+    pub(super) excused_until: Instant,
     pub(super) conns: ConnTable,
     /// Subscriptions of the sessions without an inbox.
     fanout: FanoutTable,
@@ -97,6 +99,7 @@ impl Clients {
     ) -> Self {
         Self {
             now,
+            excused_until: now,
             conns: ConnTable::default(),
             fanout: FanoutTable::default(),
             outboxes: Outboxes::new(settings.turn_bytes_per_conn, tenants.traffic_table()),
@@ -184,10 +187,13 @@ impl Clients {
         if !matches!(packet, Packet::Publish(publish) if publish.qos == QoS::AtMostOnce) {
             self.deliver_burst();
         }
-        let conn = self.conns.get_mut(slot)?;
         if let Some(observer) = &self.observers.packets {
-            observer.observe(Observed::Received(conn.session.client(), packet));
+            observer.observe(Observed::Received(self.conns.get(slot)?.session.client(), packet));
         }
+        if matches!(packet, Packet::PingReq) && self.answer_ping_ahead(slot) {
+            return None;
+        }
+        let conn = self.conns.get_mut(slot)?;
         if matches!(packet, Packet::Publish(_)) && conn.admitted {
             conn.traffic.publishes_received += 1;
             self.outboxes.traffic.of(conn.session.tenant()).messages_received.add(1);

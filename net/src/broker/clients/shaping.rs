@@ -1,8 +1,12 @@
 //! Bandwidth limits of one connection (BifroMQ's InBoundBandWidth and OutBoundBandWidth) as two token buckets of one
 //! second.
 
+use super::Clients;
+use bifro_core::ids::Slot;
 use bifro_core::settings::TenantSettings;
 use bifro_core::time::Instant;
+use bifro_mqtt::packet::Packet;
+use bifro_mqtt::wire::Wire;
 use std::time::Duration;
 
 /// A token bucket that may go into debt. Bytes that have arrived cannot be refused, so the next ones wait.
@@ -47,6 +51,8 @@ pub(crate) struct Shaper {
     pub(crate) receive_at: Option<Instant>,
     /// Sending is paused until then.
     pub(crate) send_at: Option<Instant>,
+    /// A PINGRESP that does not wait for that.
+    pub(super) ahead: Option<Wire>,
 }
 
 impl Shaper {
@@ -55,7 +61,7 @@ impl Shaper {
         let (inbound, outbound) = (settings.inbound_bytes_per_s_max, settings.outbound_bytes_per_s_max);
         (inbound != 0 || outbound != 0).then(|| {
             let (inbound, outbound) = (Bucket::new(inbound, now), Bucket::new(outbound, now));
-            Box::new(Self { inbound, outbound, receive_at: None, send_at: None })
+            Box::new(Self { inbound, outbound, receive_at: None, send_at: None, ahead: None })
         })
     }
 
@@ -68,9 +74,35 @@ impl Shaper {
         self.receive_at.is_some()
     }
 
+    /// Whether output must wait.
+    pub(super) fn holds_back(&self, now: Instant) -> bool {
+        self.send_at.is_some_and(|at| at > now)
+    }
+
     /// Bytes are handed to the ring; the next ones wait until [`Shaper::send_at`], if that is set.
     pub(crate) fn sent(&mut self, bytes: usize, now: Instant) {
         self.send_at = self.outbound.spend(bytes, now).map(|wait| now + wait);
+    }
+}
+
+impl Clients {
+    /// Handles a PINGREQ so that its answer passes output that is held back, which may last longer than the client's
+    /// keep-alive. Returns false, and does nothing, if there is no need.
+    pub(super) fn answer_ping_ahead(&mut self, slot: Slot) -> bool {
+        let Some(activity) =
+            self.conns.get_mut(slot).filter(|conn| conn.admitted).and_then(|conn| conn.activity.get_mut())
+        else {
+            return false;
+        };
+        if !activity.shaper.as_ref().is_some_and(|shaper| shaper.holds_back(self.now) && shaper.ahead.is_none()) {
+            return false;
+        }
+        let held = std::mem::take(&mut activity.wire);
+        self.with_session(slot, |session, cx, out| session.handle_packet(cx, &Packet::PingReq, out));
+        let activity = self.conns.get_mut(slot).expect("only the ring removes it").activity.to_mut();
+        let answer = std::mem::replace(&mut activity.wire, held);
+        activity.shaper.as_mut().expect("seen above").ahead = Some(answer);
+        true
     }
 }
 

@@ -393,3 +393,22 @@ fn an_old_client_whose_tenant_has_used_up_its_bytes_is_closed_and_may_try_again(
     node.settle();
     assert_eq!(node.hear(again), ["PUBACK 2 0x00 SUCCESS"]);
 }
+
+#[test]
+fn a_ping_is_answered_while_output_waits_for_its_bandwidth() {
+    let tenant = TenantSettings { outbound_bytes_per_s_max: 1_000, ..TenantSettings::default() };
+    let mut node = Node::new(Setup { tenant, ..Setup::default() });
+    let client = node.client(0, "c");
+    node.subscribed(client, "t", QoS::AtMostOnce);
+    node.publish(client, "t", &[b'x'; 10_000], None);
+    node.settle();
+    assert_eq!(node.hear(client).len(), 1, "nine seconds of debt");
+    node.publish(client, "t", b"held", None);
+    for _ in 0..3 {
+        node.send(client, &Packet::PingReq);
+        node.advance(Duration::from_secs(2));
+        assert_eq!(node.hear(client), ["PINGRESP"]);
+    }
+    node.advance(Duration::from_secs(4));
+    assert_eq!(node.hear(client), ["PUBLISH q0 t=held"]);
+}

@@ -1,7 +1,9 @@
-//! Clients that connect again at once. The broker is stopped meanwhile, so that it finds everything at the same time.
+//! Clients that connect again at once, or ping. The broker is stopped meanwhile, so that it finds everything at once.
 
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
+use bifro_mqtt::packet::Packet;
+use bifro_mqtt::reason::Reason;
 use bifro_tests::{Broker, Client, ConnectOptions};
 
 #[test]
@@ -37,4 +39,23 @@ fn what_clients_have_sent_before_they_connect_again_is_read_first() {
     back.send_bytes(&ConnectOptions::new(Version::V5, "c99").encode());
     broker.signal(libc::SIGCONT);
     assert_eq!(reader.recv_publishes(100).len(), 100);
+}
+
+#[test]
+fn pings_that_wait_while_the_broker_stands_still_count() {
+    let broker = Broker::start(1, "");
+    let connect = |id: &str| {
+        Client::connect_with(broker.tcp(), &ConnectOptions { keep_alive: 3, ..ConnectOptions::new(Version::V5, id) }).0
+    };
+    // More than the ring reports in one turn.
+    let mut clients: Vec<_> = (0..200).map(|n| connect(&format!("c{n}"))).collect();
+    let mut silent = connect("silent");
+    broker.signal(libc::SIGSTOP);
+    std::thread::sleep(std::time::Duration::from_secs(5));
+    clients.iter_mut().for_each(|client| client.send(&Packet::PingReq));
+    broker.signal(libc::SIGCONT);
+    for client in &mut clients {
+        assert_eq!(client.recv().packet(), Packet::PingResp);
+    }
+    silent.expect_disconnect(Reason::KEEP_ALIVE_TIMEOUT);
 }
