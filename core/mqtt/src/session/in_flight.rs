@@ -144,10 +144,10 @@ impl Outbound {
         self.free_ahead = 0;
     }
 
-    /// Allocates only identifiers above [`InboxSeq::PACKET_IDS`].
+    /// Allocates only identifiers above [`InboxSeq::PACKET_IDS`]. A start chosen by [`Self::start_ids_at`] moves along.
     pub(super) const fn reserve_ids(&mut self) {
         self.first_id = InboxSeq::PACKET_IDS + 1;
-        self.start_ids_at(self.first_id);
+        self.start_ids_at(self.first_id + (self.next_id - 1) % (IDS - InboxSeq::PACKET_IDS));
     }
 
     /// The next identifier, without allocating it. The window must have room, and the queue must hold no resumed
@@ -322,6 +322,17 @@ mod tests {
         outbound.in_flight.clear();
         outbound.start_ids_at(0);
         assert_eq!(track_in_flight(&mut outbound), 1);
+    }
+
+    /// After a crash the client may still hold the identifiers of retained messages, which no inbox has recorded.
+    #[test]
+    fn reserving_identifiers_keeps_a_resumed_session_away_from_the_first_ones() {
+        for (start, expected) in [(1, 32_768), (500, 33_267), (32_768, IDS)] {
+            let mut outbound = Outbound::default();
+            outbound.start_ids_at(start);
+            outbound.reserve_ids();
+            assert_eq!(track_in_flight(&mut outbound), expected);
+        }
     }
 
     #[test]

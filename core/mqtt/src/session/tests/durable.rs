@@ -76,7 +76,8 @@ fn the_driver_learns_the_identifier_of_a_qos2_publish_that_is_being_routed() {
 #[test]
 fn messages_of_the_inbox_have_identifiers_of_their_place_and_others_those_above() {
     let mut rig = resumed(durable());
-    let first_free = InboxSeq::PACKET_IDS + 1;
+    // A resumed session starts at an offset from its nonce.
+    let first_free = InboxSeq::PACKET_IDS + 1 + 5;
     let last = u64::from(InboxSeq::PACKET_IDS) - 1;
     let messages = vec![inbox_message(last, AtLeastOnce, "a"), inbox_message(last + 1, AtLeastOnce, "b")];
     assert_eq!(rig.inbox(messages), ["PUBLISH t a q1 #32767", "PUBLISH t b q1 #1"]);
