@@ -25,7 +25,7 @@ pub(crate) fn measure() -> Vec<Row> {
     let row = |what, bytes: u64, target| Row::new(what, format!("{bytes} B"), target);
     vec![
         row("an idle connection", plain_connections(false), "≤ 512 B"),
-        row("… with one subscription", plain_connections(true), ""),
+        row("… that has subscribed to one topic and published to another", plain_connections(true), ""),
         row("an idle connection by TLS 1.3", secure_connections(), "≤ 2560 B"),
         row("an absent session with one subscription", sessions("in"), "≤ 600 B"),
         row("… if that has a wildcard", sessions("#"), ""),
@@ -33,12 +33,13 @@ pub(crate) fn measure() -> Vec<Row> {
     ]
 }
 
-fn plain_connections(subscribe: bool) -> u64 {
+fn plain_connections(is_used: bool) -> u64 {
     connections(&volatile(), |broker, n| {
         let mut client = Client::open(broker.tcp(), Version::V311);
         client.login(&device(n)).expect("it is admitted");
-        if subscribe {
+        if is_used {
             client.subscribe(&format!("devices/{n:07}/in"), QoS::AtLeastOnce);
+            client.publish_acked(&format!("devices/{n:07}/out"), b"x");
         }
         client
     })

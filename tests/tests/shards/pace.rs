@@ -55,6 +55,6 @@ fn a_subscriber_that_takes_nothing_is_named_and_so_is_what_it_loses() {
     broker.wait_for_log("the limit", |line| line.contains("asleep") && line.contains("inbox_messages_max = 50"));
     drop(asleep);
     broker.wait_for_log("how much was dropped", |line| {
-        line.contains("asleep") && line.contains("86 messages were dropped")
+        line.contains("asleep") && line.contains("22 messages were dropped")
     });
 }

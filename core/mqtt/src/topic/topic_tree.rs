@@ -182,8 +182,8 @@ impl<V, K: HasTopic> TopicTree<V, K> {
     }
 
     /// Calls `found` for each topic that `filter` matches, in sorted order, until it breaks or `steps_max` topics are
-    /// visited. Starts at the bookmark `from` (empty for the beginning), and returns the next bookmark, or `None` at the
-    /// end. A topic that exists throughout is reported exactly once across all pages, despite other changes.
+    /// visited. Starts at the bookmark `from` (empty for the beginning), and returns the next bookmark, or `None` at
+    /// the end. A topic that exists throughout is reported exactly once across all pages, despite other changes.
     pub fn scan_entries(
         &self,
         filter: &str,
