@@ -65,16 +65,19 @@ const SERVICES_SEEDS: u64 = 120;
 /// messages between shards or nodes shifts these seeds, and `--nocapture` shows the new ones.
 fn known_seed(name: &str) -> u64 {
     match name {
-        "RetryNewestFirst" | "SkipNoting" => 2,
-        "RouteUnled" | "AcknowledgeInsteadOfRetry" | "ForwardWithoutOrigin" => 3,
-        "MatchNewestFirst" | "SubscribeAlone" => 4,
-        "AcknowledgeAtDeadline" | "SkipInquiry" => 9,
-        "AcknowledgeLostForwards" | "AcknowledgeForDeadNodes" => 12,
-        "OvertakeRetries" | "RouteUnsynced" => 18,
-        "DeliverRepetitions" => 19,
+        "RetryNewestFirst" | "AcknowledgeInsteadOfRetry" | "SkipInquiry" => 1,
+        "ForwardWithoutOrigin" => 2,
+        "RouteUnled" => 3,
+        "MatchNewestFirst" => 4,
+        "AcknowledgeAtDeadline" => 8,
+        "AcknowledgeForDeadNodes" => 15,
+        "DeliverRepetitions" | "RouteUnsynced" => 18,
+        "SubscribeAlone" => 19,
+        "GiveWithoutNote" => 20,
         "ConfirmStepsOfOthers" => 21,
-        "GiveWithoutNote" => 42,
-        "ConfirmLostInsertions" => 54,
+        "OvertakeRetries" => 61,
+        "ConfirmLostInsertions" => 67,
+        "AcknowledgeLostForwards" => 75,
         _ => 0,
     }
 }
