@@ -12,6 +12,7 @@ pub mod client;
 pub mod config;
 pub mod delivered;
 pub mod event;
+pub mod id_table;
 pub mod ids;
 pub mod inquiry;
 pub mod limits;

@@ -2,10 +2,10 @@
 //! Large ones get a hash index, so that lookups take constant time.
 
 use super::{Cx, Session, Token};
-use crate::topic::arena::{IdTable, fold};
 use crate::topic::{ParsedFilter, TopicLimits};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use bifro_core::id_table::{IdTable, fold};
 use bifro_core::limits::TOPIC_LEVELS_HARD_MAX;
 use bifro_core::ports::{GroupName, SubOptions};
 use bifro_core::settings::Resource;

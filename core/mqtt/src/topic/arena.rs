@@ -1,11 +1,9 @@
 //! Storage by 32-bit id: half the memory of pointers, one allocation for all, and dropping it takes no recursion.
 //!
-//! [`Arena`] holds the items, and [`IdTable`] finds their ids by hash. Ids are reused, so an id must not outlive its
-//! item.
+//! Ids are reused, so an id must not outlive its item.
 
 use alloc::vec::Vec;
 use core::ops::{Index, IndexMut};
-use hashbrown::HashTable;
 
 /// The null id.
 pub(super) const NONE: u32 = u32::MAX;
@@ -89,50 +87,5 @@ impl<T> IndexMut<u32> for Arena<T> {
             Slot::Used(item) => item,
             Slot::Free { .. } => unreachable!("slot {id} is free"),
         }
-    }
-}
-
-/// Ids by hash. The hash is kept beside the id, so that growing the table touches none of the items.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct IdTable {
-    table: HashTable<HashedId>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct HashedId {
-    hash: u32,
-    id: u32,
-}
-
-/// The table needs entropy in the high and low bits of 64. An odd multiplier spreads the 32 bits.
-const fn spread(hash: u32) -> u64 {
-    (hash as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)
-}
-
-/// The 32 bits of a hash that are kept.
-pub(crate) const fn fold(hash: u64) -> u32 {
-    (hash ^ (hash >> 32)) as u32
-}
-
-impl IdTable {
-    /// The id with this hash that `is_it` confirms.
-    pub(crate) fn find(&self, hash: u32, mut is_it: impl FnMut(u32) -> bool) -> Option<u32> {
-        self.table.find(spread(hash), |entry| entry.hash == hash && is_it(entry.id)).map(|entry| entry.id)
-    }
-
-    /// Adds an id that is not there yet.
-    pub(crate) fn insert(&mut self, hash: u32, id: u32) {
-        self.table.insert_unique(spread(hash), HashedId { hash, id }, |entry| spread(entry.hash));
-    }
-
-    /// Removes an id that is there.
-    pub(crate) fn remove(&mut self, hash: u32, id: u32) {
-        let entry = self.table.find_entry(spread(hash), |entry| entry.id == id);
-        let Ok(entry) = entry else { unreachable!("id {id} is not under its hash") };
-        entry.remove();
-    }
-
-    pub(crate) fn len(&self) -> usize {
-        self.table.len()
     }
 }

@@ -12,10 +12,11 @@
 //!
 //! Filters come without share prefix and should have passed [`check_filter`](super::check_filter).
 
-use super::arena::{Arena, IdTable, fold};
+use super::arena::Arena;
 use super::filter_trie::{FilterTrie, Values};
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
+use bifro_core::id_table::{IdTable, fold};
 use core::fmt;
 use core::hash::BuildHasher;
 use hashbrown::DefaultHashBuilder;

@@ -7,12 +7,13 @@
 //! Invariants: every node but the root has a value or a child; every non-root literal node is in the edge table; a
 //! filter's values are in exactly one entry, which is never empty.
 
-use super::arena::{Arena, IdTable, NONE, fold};
+use super::arena::{Arena, NONE};
 use super::filter_index::BudgetSpent;
 use super::symbols::Symbols;
 use super::{HASH, PLUS, split_level};
 use alloc::string::String;
 use alloc::vec::Vec;
+use bifro_core::id_table::{IdTable, fold};
 use core::hash::BuildHasher;
 use hashbrown::DefaultHashBuilder;
 use smallvec::SmallVec;

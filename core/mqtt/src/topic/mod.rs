@@ -12,7 +12,7 @@
 //! last level; anywhere else they are ordinary characters to [`relation`] and to the indexes, which are therefore total
 //! functions and agree on every input, well-formed or not. [`name`] and [`filter`] reject malformed input.
 
-pub(crate) mod arena;
+mod arena;
 pub mod filter;
 pub mod filter_index;
 mod filter_trie;

@@ -2,8 +2,9 @@
 //!
 //! Hashing is seeded per instance, so that clients cannot choose levels that collide; nothing depends on its order.
 
-use super::arena::{Arena, IdTable, fold};
+use super::arena::Arena;
 use alloc::boxed::Box;
+use bifro_core::id_table::{IdTable, fold};
 use core::hash::BuildHasher;
 use hashbrown::DefaultHashBuilder;
 

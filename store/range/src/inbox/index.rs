@@ -1,56 +1,40 @@
-//! Finds sessions by tenant and id. The ids stay in the sessions, so an entry takes 8 bytes.
+//! Finds sessions by tenant and id.
 
 use super::session::Inbox;
 use crate::key::TenantKeyRef;
 use crate::slots::SlotTable;
+use bifro_core::id_table::{IdTable, fold};
 use bifro_core::ids::TenantIdx;
 use core::hash::BuildHasher;
-use hashbrown::{DefaultHashBuilder, HashTable};
+use hashbrown::DefaultHashBuilder;
 
-/// A session's index in its [`SlotTable`]. The hash is kept, so that growing the table touches no session.
-#[derive(Debug)]
-struct Entry {
-    hash: u32,
-    index: u32,
-}
-
-/// A session must be removed before its [`Inbox::id`] changes.
+/// Places in a [`SlotTable`]. A session must be removed before its [`Inbox::id`] changes.
 #[derive(Debug, Default)]
 pub(super) struct Index {
     hasher: DefaultHashBuilder,
-    entries: HashTable<Entry>,
-}
-
-/// The table looks at the highest and the lowest bits of 64.
-const fn widen(hash: u32) -> u64 {
-    (hash as u64) << 32 | hash as u64
+    places: IdTable,
 }
 
 impl Index {
     pub(super) fn len(&self) -> usize {
-        self.entries.len()
+        self.places.len()
     }
 
     pub(super) fn find<'t>(&self, inboxes: &'t SlotTable<Inbox>, tenant: TenantIdx, id: &str) -> Option<&'t Inbox> {
-        let hash = self.hash(tenant, id);
-        let candidates = self.entries.iter_hash(widen(hash)).filter(|entry| entry.hash == hash);
-        candidates.filter_map(|entry| inboxes.at(entry.index)).find(|inbox| inbox.tenant == tenant && inbox.id() == id)
+        let is_it = |place| inboxes.at(place).is_some_and(|inbox| inbox.tenant == tenant && inbox.id() == id);
+        inboxes.at(self.places.find(self.hash(tenant, id), is_it)?)
     }
 
     /// Adds a session whose id no other has.
     pub(super) fn insert(&mut self, inbox: &Inbox) {
-        let entry = Entry { hash: self.hash(inbox.tenant, &inbox.id()), index: inbox.slot.index };
-        self.entries.insert_unique(widen(entry.hash), entry, |entry| widen(entry.hash));
+        self.places.insert(self.hash(inbox.tenant, &inbox.id()), inbox.slot.index);
     }
 
     pub(super) fn remove(&mut self, inbox: &Inbox) {
-        let hash = widen(self.hash(inbox.tenant, &inbox.id()));
-        if let Ok(entry) = self.entries.find_entry(hash, |entry| entry.index == inbox.slot.index) {
-            entry.remove();
-        }
+        self.places.remove(self.hash(inbox.tenant, &inbox.id()), inbox.slot.index);
     }
 
     fn hash(&self, tenant: TenantIdx, name: &str) -> u32 {
-        (self.hasher.hash_one(TenantKeyRef { tenant, name }) >> 32) as u32
+        fold(self.hasher.hash_one(TenantKeyRef { tenant, name }))
     }
 }
