@@ -76,8 +76,16 @@ impl Wire {
 
     /// Whether the first packet acknowledges a publish. The wire must begin with a whole packet.
     pub fn begins_with_ack(&self) -> bool {
-        let first = self.pieces().next().map(|piece| piece[0]);
-        [PacketType::PubAck, PacketType::PubRec].map(|ack| Some(ack.first_byte())).contains(&first)
+        self.begins_with(PacketType::PubAck) || self.begins_with(PacketType::PubRec)
+    }
+
+    /// Whether the first packet is a PUBLISH. The wire must begin with a whole packet.
+    pub fn begins_with_publish(&self) -> bool {
+        self.begins_with(PacketType::Publish)
+    }
+
+    fn begins_with(&self, packet: PacketType) -> bool {
+        self.pieces().next().is_some_and(|piece| piece[0] >> 4 == packet as u8)
     }
 
     /// Bytes of all shared payloads.

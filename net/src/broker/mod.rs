@@ -102,8 +102,9 @@ pub struct BrokerParts<S: Services> {
 /// A turn is these calls, in this order. Time never goes back.
 /// 1. [`Self::begin_turn`], [`Self::set_clock`] if it is due, [`Self::poll_services`].
 /// 2. What has come in: [`Self::open`], [`Self::receive`], the `handle_*` methods, [`Uplinks::turn`].
-/// 3. [`Self::continue_drain`], [`Self::end_turn`].
-/// 4. What goes out: [`Uplinks::flush`], [`Self::drain_to_peers`], [`Self::next_ring_op`].
+/// 3. If latency matters: [`Self::flush_ahead`], [`Self::next_ring_op`].
+/// 4. [`Self::continue_drain`], [`Self::end_turn`].
+/// 5. What goes out: [`Uplinks::flush`], [`Self::drain_to_peers`], [`Self::next_ring_op`].
 ///
 /// The next turn is due at once if [`Self::has_more`], and otherwise at [`Self::next_deadline`].
 pub struct Broker<S: Services> {
@@ -201,6 +202,15 @@ impl<S: Services> Broker<S> {
         let worked = self.services.poll(self.now);
         self.run_effects();
         worked
+    }
+
+    /// Lets the deliveries of a quiet turn leave before its timers, bookkeeping and acknowledgements, which take
+    /// microseconds after a sleep, when caches are cold. Returns true if [`Self::next_ring_op`] has something.
+    pub fn flush_ahead(&mut self) -> bool {
+        // A send takes longer than that, and would hold up what waits for other shards and nodes.
+        let is_quiet = self.to_peers.is_empty() && !self.remotes.has_requests() && self.clients.flush_ahead();
+        self.run_effects();
+        is_quiet
     }
 
     /// Fires timers and prepares the output of this turn. `mesh_bytes` wait for room in the mesh.

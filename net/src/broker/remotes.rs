@@ -154,6 +154,11 @@ impl Remotes {
         outgoing.chain(incoming).sum::<usize>() as u64
     }
 
+    /// Whether anything waits to be sent over a link that this shard has opened.
+    pub(super) fn has_requests(&self) -> bool {
+        self.outgoing.values().any(|outgoing| outgoing.version.is_some() && !outgoing.batch.is_empty())
+    }
+
     /// Whether a node is slow to take what is sent to it.
     pub(super) fn is_node_behind(&self) -> bool {
         self.outgoing.values().any(|outgoing| outgoing.version.is_some() && outgoing.batch.queued() > NODE_BEHIND_BYTES)

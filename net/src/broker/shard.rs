@@ -218,11 +218,16 @@ impl<S: Services> Shard<S> {
         let worked = self.broker.poll_services() || worked;
         self.handle_ring_events();
         let handled = self.handle_bulk() | self.handle_peers() | self.handle_commands() | self.handle_uplinks();
+        let worked = worked || handled;
+        if worked && self.broker.flush_ahead() {
+            self.queue_ring_ops();
+            // The next turn handles what completes. It follows at once, because this one has worked.
+            self.ring.turn(&mut self.ring_events)?;
+        }
         self.retry_accepts();
         self.open_when_recovered();
         let drained = self.broker.continue_drain();
         self.finish_turn();
-        let worked = worked || handled;
         let metrics = &self.broker.metrics;
         metrics.turns.add(u64::from(worked));
         metrics.mesh_overflow.set(self.mesh.overflow_len() as u64);
@@ -277,6 +282,10 @@ impl<S: Services> Shard<S> {
             uplinks.flush(&mut self.broker);
         }
         self.send_to_peers();
+        self.queue_ring_ops();
+    }
+
+    fn queue_ring_ops(&mut self) {
         while let Some(op) = self.broker.next_ring_op() {
             match op {
                 RingOp::Send(slot, wire) => self.ring.send(slot, wire),

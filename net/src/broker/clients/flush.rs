@@ -15,6 +15,8 @@ use std::time::Duration;
 
 /// A peer that reads at this rate is slow but not stalled. It extends the deadline for large messages.
 const SLOWEST_BYTES_PER_S: usize = 64 << 10;
+/// With more connections than this to send to, the end of the turn is short beside their sends, and none goes ahead.
+const AHEAD_CONNS_MAX: usize = 4;
 /// Maximum number of pooled buffers.
 const POOLED_WIRES_MAX: usize = 8_192;
 /// A buffer larger than this is not kept.
@@ -76,7 +78,30 @@ impl Clients {
         self.ring_ops.extend(self.acks.drain(..));
     }
 
+    /// Hands the output that begins with a message to the ring, if few connections have any. Returns true if the ring
+    /// has something to do. The connections stay dirty: [`Self::flush`] does their bookkeeping.
+    pub(crate) fn flush_ahead(&mut self) -> bool {
+        self.deliver_burst();
+        if self.dirty.len() > AHEAD_CONNS_MAX {
+            return false;
+        }
+        for index in 0..self.dirty.len() {
+            let slot = self.dirty[index];
+            if self.conns.get(slot).is_some_and(|conn| conn.activity.wire.begins_with_publish()) {
+                self.write_out(slot);
+            }
+        }
+        !self.ring_ops.is_empty()
+    }
+
     fn flush_one(&mut self, slot: Slot) {
+        self.write_out(slot);
+        // Once per turn is enough: anything that makes a timer earlier also marks the connection dirty.
+        self.schedule(slot);
+        self.after_write(slot);
+    }
+
+    fn write_out(&mut self, slot: Slot) {
         let Some(conn) = self.conns.get_mut(slot) else { return };
         let mut sendable = true;
         if let Some(mut wire) = conn.take_output(self.now) {
@@ -108,9 +133,6 @@ impl Clients {
                 }
             }
         }
-        // Once per turn is enough: anything that makes a timer earlier also marks the connection dirty.
-        self.schedule(slot);
-        self.after_write(slot);
         if !sendable {
             // The stages accept no more output, for example because the TLS keys are exhausted.
             self.with_session(slot, |session, cx, out| session.handle_broken(cx, out));

@@ -180,9 +180,43 @@ fn a_message_is_sent_before_its_acknowledgement() {
     node.publish(publisher, "a", b"three", Some(3));
     node.pump(publisher);
     node.brokers[0].end_turn(0);
-    let sends = std::iter::from_fn(|| node.brokers[0].next_ring_op());
-    let slots: Vec<_> = sends.filter_map(|op| if let RingOp::Send(slot, _) = op { Some(slot) } else { None }).collect();
-    assert_eq!(slots, [subscriber, publisher].map(|who| node.peers[who].slot));
+    assert_eq!(sends(&mut node), [subscriber, publisher]);
+}
+
+/// Carries out the ring's operations of shard 0. Returns the clients that are sent to, in order.
+fn sends(node: &mut Node) -> Vec<Who> {
+    let mut sends = Vec::new();
+    while let Some(op) = node.brokers[0].next_ring_op() {
+        if let RingOp::Send(slot, _) = &op {
+            sends.extend(node.peers.iter().position(|peer| peer.shard == 0 && peer.slot == *slot));
+        }
+        node.carry_out(0, op);
+    }
+    sends
+}
+
+#[test]
+fn a_few_deliveries_leave_before_the_turn_ends_unless_another_shard_waits() {
+    for (shards, is_ahead) in [(&[0, 0, 0][..], true), (&[0, 0, 0, 0], false), (&[0, 1], false)] {
+        let mut node = Node::new(Setup { shards: 2, ..Setup::default() });
+        let publisher = node.client(0, "p");
+        let subscribers: Vec<Who> =
+            shards.iter().enumerate().map(|(index, &shard)| node.client(shard, &format!("s{index}"))).collect();
+        subscribers.iter().for_each(|&who| node.subscribed(who, "a", QoS::AtLeastOnce));
+        node.publish(publisher, "a", b"one", Some(1));
+        node.settle();
+        subscribers.iter().for_each(|&who| drop(node.hear(who)));
+        node.hear(publisher);
+
+        node.publish(publisher, "a", b"two", Some(2));
+        node.pump(publisher);
+        assert_eq!(node.brokers[0].flush_ahead(), is_ahead, "{shards:?}");
+        assert_eq!(sends(&mut node), if is_ahead { &subscribers[..] } else { &[] }, "{shards:?}");
+        node.settle();
+        for who in subscribers.into_iter().chain([publisher]) {
+            assert_eq!(node.hear(who).len(), 1, "{shards:?}: the message, or its acknowledgement");
+        }
+    }
 }
 
 #[test]

@@ -224,6 +224,7 @@ impl Node {
                 }
             }
         }
+        self.brokers[shard].flush_ahead();
         self.drained[shard] = self.brokers[shard].continue_drain();
         self.brokers[shard].end_turn(0);
         for (to, message) in std::mem::take(&mut self.brokers[shard].to_peers) {

@@ -109,6 +109,9 @@ impl Shard {
             self.uplinks.follow_nodes(&mut self.broker);
         }
         self.uplinks.turn(&mut self.broker);
+        if self.broker.flush_ahead() {
+            self.carry_out_ring_ops();
+        }
         if self.broker.services().is_recovered() {
             self.broker.publish_early();
         }
@@ -116,9 +119,7 @@ impl Shard {
         self.broker.end_turn(0);
         self.uplinks.flush(&mut self.broker);
         self.outputs.mesh.extend(self.broker.drain_to_peers());
-        while let Some(op) = self.broker.next_ring_op() {
-            self.carry_out(op);
-        }
+        self.carry_out_ring_ops();
         if self.metrics.publish_timeouts.read() > timeouts {
             self.give_up_overdue(now);
         }
@@ -127,6 +128,12 @@ impl Shard {
         self.broker.services().validate();
         assert_eq!(self.broker.services().overlooked(), None, "a turn has left work undone");
         std::mem::take(&mut self.outputs)
+    }
+
+    fn carry_out_ring_ops(&mut self) {
+        while let Some(op) = self.broker.next_ring_op() {
+            self.carry_out(op);
+        }
     }
 
     /// When the next turn is due without new input.
