@@ -112,13 +112,15 @@ impl Clients {
             }
             let is_ack = wire.begins_with_ack();
             if let Some(staged) = &mut conn.staged {
-                sendable = wire.is_empty() || staged.pipeline.send(&wire, &mut staged.net).is_ok();
+                let mut framed = Wire::from(std::mem::take(&mut staged.net));
+                self.outboxes.wires.supply(&mut framed);
+                sendable = wire.is_empty() || staged.pipeline.send(&wire, &mut framed.bytes).is_ok();
                 if conn.closing && !conn.activity.ending.stages_closed {
                     conn.activity.to_mut().ending.stages_closed = true;
-                    staged.pipeline.close(&mut staged.net);
+                    staged.pipeline.close(&mut framed.bytes);
                 }
-                wire.clear();
-                std::mem::swap(&mut wire.bytes, &mut staged.net);
+                // The next connection's records go into this buffer, while it is still cached.
+                self.outboxes.wires.put(std::mem::replace(&mut wire, framed));
             }
             if wire.is_empty() {
                 self.outboxes.wires.put(wire);

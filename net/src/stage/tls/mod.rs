@@ -38,6 +38,9 @@ use std::sync::Arc;
 use thiserror::Error;
 use tickets::Tickets;
 
+/// So much input at once suggests that the peer fills its records.
+const BULK_BYTES: usize = 4 << 10;
+
 /// Bytes that may wait for the rest of their record or handshake message: rustls takes handshake messages of up to 64
 /// KiB and records of up to 16 KiB + 2 KiB of expansion + 5. A peer that exceeds it is disconnected.
 pub const TLS_PENDING_BYTES_MAX: usize = 0xFFFF + RECORD_PLAIN_BYTES + 2_048 + 5;
@@ -160,6 +163,10 @@ impl TlsSession {
         net: &mut Vec<u8>,
         mut sink: impl FnMut(&[u8]) -> Result<(), StageError>,
     ) -> Result<(), StageError> {
+        if self.pending.len() + bytes.len() >= BULK_BYTES {
+            // A full record arrives in pieces. Growing with each would copy it twice more.
+            self.pending.reserve((RECORD_PLAIN_BYTES + 2 * BULK_BYTES).saturating_sub(self.pending.len()));
+        }
         self.pending.extend_from_slice(bytes);
         let mut used = 0;
         let result = loop {
