@@ -1,5 +1,5 @@
-//! `compare`: brokers side by side. Each run starts a fresh broker and a fresh generator on separate CPUs. Rounds
-//! alternate the brokers, so that background load affects all of them alike.
+//! `compare`: brokers side by side. Each round starts them afresh, and each run has a fresh generator on other CPUs.
+//! Runs alternate the brokers, so that background load affects all of them alike.
 
 use crate::options::CompareOptions;
 use crate::report::{Report, grouped};
@@ -17,15 +17,23 @@ use std::time::{Duration, Instant};
 /// Log lines shown when a broker exits unexpectedly.
 const LOG_LINES: usize = 20;
 
+/// From this many runs on, the table shows the middle half of the ratios instead of their range.
+const QUARTILES_FROM: usize = 12;
+
 /// How long a broker may take to listen, and to end.
 const BROKER_WAIT: Duration = Duration::from_secs(15);
+
+/// The name of the first broker's runs without TLS, in a comparison by TLS.
+const PLAIN: &str = "plain TCP";
 
 /// The configuration file.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// Rounds; each runs every broker once per scenario.
+    /// Rounds; each starts every broker once per scenario.
     pub rounds: u32,
+    /// Runs of each broker in a round. The shorter and the more they are, the less a machine's changes of speed count.
+    pub repeats: Option<u32>,
     /// Seconds to measure.
     pub duration_s: f64,
     /// Seconds of load before measuring.
@@ -43,6 +51,27 @@ pub struct Config {
     /// The scenarios go through TLS.
     #[serde(skip)]
     pub tls: bool,
+}
+
+impl Config {
+    fn repeats_of(&self, scenario: &Scenario) -> u32 {
+        scenario.repeats.or(self.repeats).unwrap_or(1).max(1)
+    }
+
+    fn check_ports(&self) -> Result<(), CompareError> {
+        if self.scenarios.iter().all(|scenario| self.repeats_of(scenario) == 1) {
+            return Ok(());
+        }
+        let mut users = BTreeMap::new();
+        for broker in &self.brokers {
+            for port in [broker.port].into_iter().chain(broker.tls_port.filter(|&port| port != broker.port)) {
+                if let Some(other) = users.insert(port, &broker.name) {
+                    return Err(CompareError::SamePort(other.clone(), broker.name.clone()));
+                }
+            }
+        }
+        Ok(())
+    }
 }
 
 /// How to start a broker. In command and configuration `{port}`, `{tls_port}`, `{dir}` (a fresh directory), `{config}`
@@ -65,6 +94,9 @@ pub struct Broker {
     /// Content of its configuration file.
     #[serde(default)]
     pub config: String,
+    /// It is driven without TLS in any case.
+    #[serde(skip)]
+    pub is_plain: bool,
 }
 
 impl Broker {
@@ -96,6 +128,11 @@ pub struct Scenario {
     pub duration_s: Option<f64>,
     /// Seconds of load before measuring, if not the file's.
     pub warm_up_s: Option<f64>,
+    /// Runs of each broker in a round, if not the file's.
+    pub repeats: Option<u32>,
+    /// Seconds between the start of the brokers and their first run.
+    #[serde(default)]
+    pub settle_s: f64,
 }
 
 /// Why a comparison failed.
@@ -142,6 +179,9 @@ pub enum CompareError {
         /// Why.
         reason: String,
     },
+    /// Two brokers that are to run at the same time have the same port.
+    #[error("{0} and {1} have the same port, but `repeats` keeps both running: give each its own")]
+    SamePort(String, String),
     /// Nothing to run.
     #[error("no such scenario or broker")]
     Nothing,
@@ -221,10 +261,42 @@ fn pin(cpus: &[usize]) -> io::Result<()> {
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Runs `scenario` against a fresh `broker`.
-fn run_once(config: &Config, broker: &Broker, scenario: &Scenario) -> Result<Report, CompareError> {
-    let mut running = Running::start(broker, &config.broker_cpus, config.tls)?;
-    let report = drive(config, broker, scenario, &running);
+/// Starts each broker, and runs `scenario` against them in turn as often as it is to be repeated.
+fn run_round(
+    config: &Config,
+    scenario: &Scenario,
+    mut on_report: impl FnMut(&Broker, Report),
+) -> Result<(), CompareError> {
+    let repeats = config.repeats_of(scenario);
+    // By port, so that the first broker's process also serves the runs without TLS.
+    let mut kept = BTreeMap::new();
+    for _ in 0..repeats {
+        for broker in &config.brokers {
+            let mut running = match kept.remove(&broker.port) {
+                Some(running) => running,
+                None => {
+                    let running = Running::start(broker, &config.broker_cpus, config.tls)?;
+                    std::thread::sleep(Duration::try_from_secs_f64(scenario.settle_s).unwrap_or_default());
+                    running
+                }
+            };
+            on_report(broker, run_once(config, broker, scenario, &mut running)?);
+            if repeats > 1 {
+                kept.insert(broker.port, running);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Runs `scenario` against a broker, which must survive it.
+fn run_once(
+    config: &Config,
+    broker: &Broker,
+    scenario: &Scenario,
+    running: &mut Running,
+) -> Result<Report, CompareError> {
+    let report = drive(config, broker, scenario, running);
     match running.child.try_wait() {
         Ok(Some(status)) => {
             let log = fs::read_to_string(running.dir.join("log")).unwrap_or_default();
@@ -277,8 +349,9 @@ fn drive(config: &Config, broker: &Broker, scenario: &Scenario, running: &Runnin
     let exe = std::env::current_exe().map_err(failed("this binary"))?;
     let mut command = Command::new(exe);
     command.args(scenario.run.split_whitespace());
-    command.args(["--target", &broker.address(config.tls).to_string()]);
-    if config.tls {
+    let tls = config.tls && !broker.is_plain;
+    command.args(["--target", &broker.address(tls).to_string()]);
+    if tls {
         command.args(["--tls", "--insecure"]);
     }
     command.args(["--target-pid", &running.child.id().to_string()]);
@@ -318,7 +391,16 @@ pub fn median(values: &[f64]) -> f64 {
     sorted.get(low).zip(sorted.get(high)).map_or(0.0, |(low, high)| f64::midpoint(*low, *high))
 }
 
-/// Results by scenario and broker, in the order of the rounds.
+/// The range of a few values, or the middle half of many, whose extremes say little.
+fn spread(values: &[f64]) -> (f64, f64) {
+    let mut sorted = values.to_vec();
+    sorted.sort_by(f64::total_cmp);
+    let cut = if sorted.len() < QUARTILES_FROM { 0 } else { sorted.len() / 4 };
+    let middle = &sorted[cut..sorted.len() - cut];
+    middle.first().zip(middle.last()).map_or((0.0, 0.0), |(low, high)| (*low, *high))
+}
+
+/// Results by scenario and broker, in the order of the runs.
 type Results = BTreeMap<String, BTreeMap<String, Vec<Report>>>;
 
 #[derive(Serialize)]
@@ -343,16 +425,19 @@ pub fn compare(options: &CompareOptions, on_progress: &dyn Fn(&str)) -> Result<S
     if config.scenarios.is_empty() || config.brokers.is_empty() {
         return Err(CompareError::Nothing);
     }
+    config.check_ports()?;
+    if config.tls {
+        config.brokers.push(Broker { name: PLAIN.to_owned(), is_plain: true, ..config.brokers[0].clone() });
+    }
     for scenario in &config.scenarios {
         for round in 1..=config.rounds {
-            for broker in &config.brokers {
-                let report = run_once(&config, broker, scenario)?;
+            run_round(&config, scenario, |broker, report| {
                 let failures = report.failures.join("; ");
                 let rate = grouped(report.received_per_s);
                 on_progress(&format!("{} round {round} {}: {rate} /s {failures}", scenario.name, broker.name));
                 let of_scenario = results.entry(scenario.name.clone()).or_default();
                 of_scenario.entry(broker.name.clone()).or_default().push(report);
-            }
+            })?;
         }
         put_scenario(&mut table, &config, scenario, &results[&scenario.name]);
         for broker in config.brokers.iter().filter(|_| options.syscalls) {
@@ -383,9 +468,12 @@ fn read(path: &Path, options: &CompareOptions) -> Result<Config, CompareError> {
     Ok(config)
 }
 
-/// Appends the medians of a scenario, and the first broker's ratios to the others with their spread over the rounds.
+/// Appends the medians of a scenario, and the first broker's ratios to the others with their spread over the runs.
 fn put_scenario(table: &mut String, config: &Config, scenario: &Scenario, results: &BTreeMap<String, Vec<Report>>) {
     let _ = writeln!(table, "\n{}: {}", scenario.name, scenario.run);
+    let runs = results.values().next().map_or(0, Vec::len);
+    let spread_is = if runs < QUARTILES_FROM { "range" } else { "middle half" };
+    let _ = writeln!(table, "runs of each: {runs}; medians, and the {spread_is} of the ratios");
     let _ = write!(table, "{:<24}", "");
     for (name, _) in METRICS {
         let _ = write!(table, "{name:>16}");
@@ -409,8 +497,7 @@ fn put_scenario(table: &mut String, config: &Config, scenario: &Scenario, result
         for (_, metric) in METRICS {
             let pairs = values(first, metric).into_iter().zip(values(other, metric));
             let ratios: Vec<f64> = pairs.filter(|(_, of)| *of > 0.0).map(|(ratio, of)| ratio / of).collect();
-            let (low, high) =
-                ratios.iter().fold((f64::MAX, 0.0_f64), |(low, high), one| (low.min(*one), high.max(*one)));
+            let (low, high) = spread(&ratios);
             let text =
                 if ratios.is_empty() { "-".into() } else { format!("{:.2} [{low:.2}-{high:.2}]", median(&ratios)) };
             let _ = write!(table, "{text:>17}");
@@ -428,6 +515,23 @@ mod tests {
         assert!((median(&[3.0, 1.0, 2.0]) - 2.0).abs() < f64::EPSILON);
         assert!((median(&[4.0, 1.0, 2.0, 3.0]) - 2.5).abs() < f64::EPSILON);
         assert!(median(&[]).abs() < f64::EPSILON);
+    }
+
+    #[test]
+    fn the_spread_of_many_values_is_their_middle_half() {
+        let values: Vec<f64> = (1..=12).rev().map(f64::from).collect();
+        assert_eq!([spread(&values), spread(&values[1..]), spread(&[])], [(4.0, 9.0), (1.0, 11.0), (0.0, 0.0)]);
+    }
+
+    #[test]
+    fn brokers_may_share_a_port_only_without_repeats() {
+        let mut config: Config = toml::from_str(include_str!("../compare.toml")).expect("valid");
+        assert!(config.check_ports().is_ok());
+        config.brokers[2].port = config.brokers[0].port;
+        let refusal = config.check_ports().expect_err("both run at once").to_string();
+        assert!(refusal.starts_with("bifro-uring and mosquitto have the same port"), "{refusal}");
+        config.scenarios.iter_mut().for_each(|scenario| scenario.repeats = Some(1));
+        assert!(config.check_ports().is_ok());
     }
 
     #[test]

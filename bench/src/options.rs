@@ -306,13 +306,13 @@ pub struct CompareOptions {
     /// Brokers to run, comma-separated; defaults to all.
     #[arg(long, value_delimiter = ',')]
     pub brokers: Vec<String>,
-    /// Rounds; each runs every broker once.
+    /// Rounds; each starts every broker once.
     #[arg(long)]
     pub rounds: Option<u32>,
     /// Seconds to measure.
     #[arg(long)]
     pub duration: Option<f64>,
-    /// Runs the scenarios through TLS, with the brokers that have a `tls_port`.
+    /// Runs the scenarios through TLS, with the brokers that have a `tls_port`, and the first also without.
     #[arg(long)]
     pub tls: bool,
     /// Also counts the brokers' system calls, in a run of its own under strace.

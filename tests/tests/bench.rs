@@ -259,7 +259,7 @@ fn the_limit_passes_the_checks_of_the_loads_that_are_compared() {
 }
 
 #[test]
-fn a_comparison_by_tls_names_the_brokers_that_it_leaves_out() {
+fn a_comparison_by_tls_repeats_its_runs_adds_plain_tcp_and_names_what_it_leaves_out() {
     let dir = fresh_dir("compare");
     let sockets = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").expect("a free port"));
     let ports = sockets.map(|socket| socket.local_addr().expect("it is bound").port());
@@ -268,6 +268,7 @@ fn a_comparison_by_tls_names_the_brokers_that_it_leaves_out() {
     let config = include_str!("../../bench/compare.toml")
         .replace("18831", &ports[0].to_string())
         .replace("18841", &ports[1].to_string())
+        .replace("repeats = 7", "repeats = 2")
         .replace("[0]", &cpus)
         .replace("[1]", &cpus);
     std::fs::write(dir.join("compare.toml"), config).expect("a file");
@@ -282,6 +283,9 @@ fn a_comparison_by_tls_names_the_brokers_that_it_leaves_out() {
     let left_out = "flashmq is LEFT OUT: there is no `flashmq` in PATH\nlimit is LEFT OUT: it has no tls_port\n";
     assert!(table.starts_with(left_out), "{output:?}");
     let json: Value = serde_json::from_slice(&std::fs::read(dir.join("result.json")).expect("a result")).expect("JSON");
-    assert!(json["results"]["churn"]["bifro-uring"][0]["received_per_s"].as_f64() > Some(0.0), "{json}");
+    for name in ["bifro-uring", "plain TCP"] {
+        let runs = json["results"]["churn"][name].as_array().expect("its runs");
+        assert!(runs.len() == 2 && runs.iter().all(|run| run["received_per_s"].as_f64() > Some(0.0)), "{json}");
+    }
     let _ = std::fs::remove_dir_all(dir);
 }
