@@ -21,13 +21,19 @@ pub(crate) fn varint(bytes: &[u8]) -> Result<Option<(u32, usize)>, DecodeError> 
     if bytes.len() < VARINT_BYTES_MAX { Ok(None) } else { Err(DecodeError::VarIntTooLong) }
 }
 
-/// Whether any byte is a `wanted` one. It looks at 16 at a time, which `Iterator::any` does not.
+/// Whether any byte is one of `wanted`. It looks at eight at a time, since topics are too short for vectors to pay.
 #[inline(always)]
-pub(crate) fn any_byte(bytes: &[u8], wanted: impl Fn(u8) -> bool) -> bool {
-    let within = |chunk: &[u8; 16]| chunk.iter().fold(false, |found, &byte| found | wanted(byte));
+pub(crate) fn any_byte<const N: usize>(bytes: &[u8], wanted: [u8; N]) -> bool {
+    const ONES: u64 = u64::from_ne_bytes([1; 8]);
+    // Subtracting one sets a high bit that was clear only if some byte is zero.
+    let zeros = |word: u64| word.wrapping_sub(ONES) & !word & (ONES << 7);
+    let within = |chunk: &[u8; 8]| {
+        let word = u64::from_ne_bytes(*chunk);
+        wanted.iter().fold(0, |found, &byte| found | zeros(word ^ (ONES * u64::from(byte)))) != 0
+    };
     match bytes.last_chunk() {
         Some(last) => within(last) || bytes.as_chunks().0.iter().any(within),
-        None => bytes.iter().any(|&byte| wanted(byte)),
+        None => bytes.iter().any(|byte| wanted.contains(byte)),
     }
 }
 
@@ -107,7 +113,7 @@ impl<'a> Reader<'a> {
     #[inline]
     pub(crate) fn string(&mut self) -> Result<&'a str, DecodeError> {
         let bytes = self.binary()?;
-        if any_byte(bytes, |byte| byte == 0) {
+        if any_byte(bytes, [0]) {
             return Err(DecodeError::StringHasNul);
         }
         core::str::from_utf8(bytes).map_err(|_| DecodeError::StringNotUtf8)
@@ -131,5 +137,21 @@ impl<'a> Reader<'a> {
     pub(crate) fn properties(&mut self, owner: PropertyOwner) -> Result<Properties<'a>, DecodeError> {
         let block = self.block()?;
         validate(block, owner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::any_byte;
+
+    #[test]
+    fn any_byte_finds_exactly_the_wanted_ones_at_every_place() {
+        for (length, filler) in (1..=25).flat_map(|length| [1, b'"', b',', 0x80, 0xFF].map(|filler| (length, filler))) {
+            for (at, byte) in (0..length).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
+                let mut bytes = alloc::vec![filler; length];
+                bytes[at] = byte;
+                assert_eq!(any_byte(&bytes, *b"\0+#"), matches!(byte, 0 | b'+' | b'#'), "{bytes:?}");
+            }
+        }
     }
 }

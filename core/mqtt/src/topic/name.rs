@@ -146,7 +146,7 @@ pub fn check_name(name: &str, limits: &TopicLimits) -> Result<(), TopicError> {
     // Most names are too short to exceed a limit, so their levels need no counting.
     let is_short =
         (1..limits.levels_max).contains(&name.len()) && name.len() <= limits.bytes_max.min(limits.level_bytes_max);
-    if is_short && !any_byte(name.as_bytes(), |byte| (byte == 0) | (byte == b'+') | (byte == b'#')) {
+    if is_short && !any_byte(name.as_bytes(), *b"\0+#") {
         return Ok(());
     }
     check_levels(name, limits)
