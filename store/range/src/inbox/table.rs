@@ -171,15 +171,14 @@ impl InboxTable {
     /// id.
     pub(super) fn find(&self, tenant: &TenantCtx, client: &ClientInfo) -> (Option<Slot>, bool) {
         let entered = |id: &str| self.index.find(&self.inboxes, tenant.idx, id).map(|inbox| inbox.slot);
-        let first = entered(&client.client_id);
-        if tenant.settings.session_owner == SessionOwner::ClientId {
-            return (first, false);
-        }
+        // Whatever the setting is now: else a user could take a second session under the same name.
         if let Some(own) = entered(&client.id_of_user()) {
             return (Some(own), true);
         }
+        let first = entered(&client.client_id);
         let has_other_user = |slot| self.inboxes.occupant(slot).is_some_and(|inbox| inbox.client.user != client.user);
-        if first.is_some_and(has_other_user) { (None, true) } else { (first, false) }
+        let is_taken = tenant.settings.session_owner == SessionOwner::User && first.is_some_and(has_other_user);
+        if is_taken { (None, true) } else { (first, false) }
     }
 
     /// Resumes a session [MQTT-3.1.2-4] [MQTT5-3.1.2-5]. Its will is not published: a new connection was made in time

@@ -61,6 +61,20 @@ fn a_session_that_belongs_to_its_client_id_goes_to_whoever_connects_with_it() {
     assert!(!inbox.attached.is_apart);
 }
 
+#[test]
+fn a_user_keeps_a_session_from_before_they_belonged_to_client_ids() {
+    let mut inbox = Driven::new();
+    for (conn, user) in [(1, "ann"), (2, "bob")] {
+        inbox.attach(conn, &by_user(user), false);
+        inbox.subscribe(&format!("of/{user}"), QOS1);
+        inbox.detach(&by_user(user), for_s(100));
+    }
+    let settings = TenantSettings { session_owner: SessionOwner::ClientId, ..TenantSettings::default() };
+    inbox.tenant = Driven::with(settings, &QuotaLimits::default()).tenant;
+    assert_eq!(subscriptions(&mut inbox, 3, "bob", false), Some(vec!["of/bob".to_owned()]));
+    assert_eq!(subscriptions(&mut inbox, 4, "carol", false), Some(vec!["of/ann".to_owned()]));
+}
+
 /// The first user's record has the plain client id. The other has an id that no client can use, even in the previous
 /// release.
 #[test]
