@@ -195,10 +195,18 @@ impl Clients {
             }
         } else if conn.congested && conn.activity.deadline == Deadline::None && !self.settings.stall_deadline.is_zero()
         {
-            let reading = Duration::from_secs((conn.outgoing_bytes() / SLOWEST_BYTES_PER_S) as u64);
-            conn.activity.to_mut().deadline = Deadline::Stall(self.now + self.settings.stall_deadline + reading);
-            self.schedule(slot);
+            self.expect_reading(slot);
         }
+    }
+
+    /// Sets the time by which a congested peer must have read its output, counted from when that may be sent.
+    pub(super) fn expect_reading(&mut self, slot: Slot) {
+        let Some(conn) = self.conns.get_mut(slot) else { return };
+        let from =
+            conn.activity.shaper.as_ref().and_then(|shaper| shaper.send_at).map_or(self.now, |at| at.max(self.now));
+        let reading = Duration::from_secs((conn.outgoing_bytes() / SLOWEST_BYTES_PER_S) as u64);
+        conn.activity.to_mut().deadline = Deadline::Stall(from + self.settings.stall_deadline + reading);
+        self.schedule(slot);
     }
 
     /// Returns the next operation for the ring. A connection is removed when its close or abort is returned.

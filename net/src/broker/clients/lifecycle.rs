@@ -102,6 +102,10 @@ impl Clients {
                 let event = event.because_of(&Setting::Listener("connect_deadline_s"));
                 self.with_session(slot, |session, cx, out| session.abandon(cx, event, out));
             }
+            // The peer cannot read what the bandwidth limit holds back.
+            Deadline::Stall(_) if conn.activity.shaper.as_ref().is_some_and(|shaper| shaper.send_at.is_some()) => {
+                self.expect_reading(slot);
+            }
             Deadline::Stall(_) => {
                 self.metrics.slow_disconnects.add(1);
                 let detail = format!("{} bytes unread for {:?}", conn.outgoing_bytes(), self.settings.stall_deadline);

@@ -412,3 +412,24 @@ fn a_ping_is_answered_while_output_waits_for_its_bandwidth() {
     node.advance(Duration::from_secs(4));
     assert_eq!(node.hear(client), ["PUBLISH q0 t=held"]);
 }
+
+#[test]
+fn output_that_waits_for_its_bandwidth_counts_as_unread_only_once_it_is_sent() {
+    for reads in [true, false] {
+        let tenant = TenantSettings { outbound_bytes_per_s_max: 10_000, ..TenantSettings::default() };
+        let mut node = Node::new(Setup { tenant, ..Setup::default() });
+        let (publisher, client) =
+            (node.client_with(0, Version::V5, "p", &[], 0), node.client_with(0, Version::V5, "c", &[], 0));
+        node.subscribed(client, "t", QoS::AtMostOnce);
+        let payload = vec![b'x'; 1_500_000];
+        for _ in 0..2 {
+            node.publish(publisher, "t", &payload, None);
+            node.settle();
+        }
+        assert_eq!(node.hear(client).len(), 1, "the second waits for 150 s");
+        node.peers[client].stalled = !reads;
+        (0..60).for_each(|_| node.advance(Duration::from_secs(10)));
+        assert_eq!((node.is_open(client), node.metrics(0).slow_disconnects.read()), (reads, u64::from(!reads)));
+        assert_eq!(node.hear(client).len(), usize::from(reads));
+    }
+}
