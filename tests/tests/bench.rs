@@ -258,9 +258,8 @@ fn the_limit_passes_the_checks_of_the_loads_that_are_compared() {
     }
 }
 
-#[test]
-fn a_comparison_by_tls_repeats_its_runs_adds_plain_tcp_and_names_what_it_leaves_out() {
-    let dir = fresh_dir("compare");
+/// A comparison by TLS of the connect scenario, in `dir`. Returns its command, and the port of the broker.
+fn comparison(dir: &Path, rounds: &str) -> (Command, u16) {
     let sockets = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").expect("a free port"));
     let ports = sockets.map(|socket| socket.local_addr().expect("it is bound").port());
     // SAFETY: it has no arguments.
@@ -272,13 +271,36 @@ fn a_comparison_by_tls_repeats_its_runs_adds_plain_tcp_and_names_what_it_leaves_
         .replace("[0]", &cpus)
         .replace("[1]", &cpus);
     std::fs::write(dir.join("compare.toml"), config).expect("a file");
-    let output = Command::new(binaries().join("bifro-bench"))
-        .args("compare --config compare.toml --tls --only churn --rounds 1 --duration 0.5".split(' '))
-        .args(["--brokers", "bifro-uring,flashmq,limit", "--json", "result.json"])
-        .current_dir(&dir)
-        .env("PATH", &dir)
-        .output()
-        .expect("the generator runs");
+    let mut command = Command::new(binaries().join("bifro-bench"));
+    command.args("compare --config compare.toml --tls --only churn --duration 0.5 --json result.json".split(' '));
+    command.args(["--rounds", rounds, "--brokers", "bifro-uring,flashmq,limit"]);
+    command.current_dir(dir).env("PATH", dir);
+    (command, ports[0])
+}
+
+#[test]
+fn a_comparison_loads_no_other_server_and_leaves_no_broker_behind() {
+    let dir = fresh_dir("compare-ends");
+    let (mut command, port) = comparison(&dir, "100");
+    let other = std::net::TcpListener::bind(("127.0.0.1", port)).expect("a free port");
+    let output = command.output().expect("the generator runs");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("is in use"), "{output:?}");
+    drop(other);
+
+    let mut child = command.stderr(Stdio::piped()).spawn().expect("the generator runs");
+    let mut lines = BufReader::new(child.stderr.take().expect("piped")).lines().map_while(Result::ok);
+    assert!(lines.any(|line| line.starts_with("churn round 1")));
+    // SAFETY: no pointers; the child has not been waited for.
+    unsafe { libc::kill(child.id().cast_signed(), libc::SIGTERM) };
+    assert_eq!(child.wait().expect("it ends").code(), Some(2));
+    assert!(std::net::TcpStream::connect(("127.0.0.1", port)).is_err());
+    let _ = std::fs::remove_dir_all(dir);
+}
+
+#[test]
+fn a_comparison_by_tls_repeats_its_runs_adds_plain_tcp_and_names_what_it_leaves_out() {
+    let dir = fresh_dir("compare");
+    let output = comparison(&dir, "1").0.output().expect("the generator runs");
     let table = String::from_utf8_lossy(&output.stdout);
     let left_out = "flashmq is LEFT OUT: there is no `flashmq` in PATH\nlimit is LEFT OUT: it has no tls_port\n";
     assert!(table.starts_with(left_out), "{output:?}");

@@ -43,9 +43,11 @@ fn execute(command: Command) -> Result<bool, Box<dyn Error>> {
             load("mix", plan::mix(&weights, options.publishers, &options.load), &options.load)
         }
         Command::Compare(options) => {
-            let table = compare::compare(&options, &|line| eprintln!("{line}"))?;
-            print!("{table}");
-            Ok(true)
+            let stop = stop_flag()?;
+            signal_hook::flag::register(signal_hook::consts::SIGTERM, stop.clone())?;
+            let comparison = compare::compare_until(&options, &stop, &|line| eprintln!("{line}"))?;
+            print!("{}", comparison.table);
+            Ok(comparison.is_good)
         }
         Command::Sink(options) => {
             sink::serve(&options, |address| println!("listening on {address}"))?;
