@@ -65,18 +65,17 @@ const SERVICES_SEEDS: u64 = 120;
 /// messages between shards or nodes shifts these seeds, and `--nocapture` shows the new ones.
 fn known_seed(name: &str) -> u64 {
     match name {
-        "RetryNewestFirst" | "AcknowledgeInsteadOfRetry" | "SkipInquiry" => 1,
+        "RetryNewestFirst" | "AcknowledgeInsteadOfRetry" | "AcknowledgeAtDeadline" | "SkipInquiry" => 1,
         "ForwardWithoutOrigin" => 2,
         "RouteUnled" => 3,
         "MatchNewestFirst" => 4,
-        "AcknowledgeAtDeadline" => 8,
+        "RouteUnsynced" => 9,
         "AcknowledgeForDeadNodes" => 15,
-        "DeliverRepetitions" | "RouteUnsynced" => 18,
-        "SubscribeAlone" => 19,
         "GiveWithoutNote" => 20,
         "ConfirmStepsOfOthers" => 21,
+        "ConfirmLostInsertions" | "DeliverRepetitions" => 24,
+        "SubscribeAlone" => 50,
         "OvertakeRetries" => 61,
-        "ConfirmLostInsertions" => 67,
         "AcknowledgeLostForwards" => 75,
         _ => 0,
     }
