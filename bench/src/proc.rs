@@ -1,6 +1,6 @@
 //! Process statistics and settings: CPU time, memory, the descriptor limit and CPU affinity.
 
-use std::fs;
+use std::{fs, io};
 
 /// CPU time and memory of a process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
@@ -72,12 +72,18 @@ pub fn raise_descriptor_limit() -> u64 {
 
 /// Pins the calling thread to `cpu`. Returns whether that succeeded.
 pub fn pin_thread(cpu: usize) -> bool {
+    pin(&[cpu]).is_ok()
+}
+
+/// Confines the calling thread to `cpus`. It does not allocate, so it may run between fork and exec.
+pub(crate) fn pin(cpus: &[usize]) -> io::Result<()> {
     // SAFETY: a cpu_set_t of zeros is an empty set; it outlives the call, and CPU_SET checks its bounds.
-    unsafe {
+    let result = unsafe {
         let mut set: libc::cpu_set_t = std::mem::zeroed();
-        libc::CPU_SET(cpu, &mut set);
-        libc::sched_setaffinity(0, size_of::<libc::cpu_set_t>(), &raw const set) == 0
-    }
+        cpus.iter().for_each(|cpu| libc::CPU_SET(*cpu, &mut set));
+        libc::sched_setaffinity(0, size_of::<libc::cpu_set_t>(), &raw const set)
+    };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Starts and ends the processes of a comparison: brokers, the generator and strace.
 
 use super::{Broker, CompareError, Config, Scenario, failed};
+use crate::proc::pin;
 use crate::report::Report;
 use std::fs;
 use std::io;
@@ -100,16 +101,6 @@ fn write_certificate(dir: &Path) -> io::Result<()> {
     let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).map_err(io::Error::other)?;
     fs::write(dir.join("cert.pem"), made.cert.pem())?;
     fs::write(dir.join("key.pem"), made.signing_key.serialize_pem())
-}
-
-fn pin(cpus: &[usize]) -> io::Result<()> {
-    // SAFETY: a cpu_set_t of zeros is an empty set; it outlives the call, and CPU_SET checks its bounds.
-    let result = unsafe {
-        let mut set: libc::cpu_set_t = std::mem::zeroed();
-        cpus.iter().for_each(|cpu| libc::CPU_SET(*cpu, &mut set));
-        libc::sched_setaffinity(0, size_of::<libc::cpu_set_t>(), &raw const set)
-    };
-    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// System calls of `broker` per message received in `scenario`: a run of its own, since tracing slows the broker down.
