@@ -24,6 +24,8 @@ struct PeerRoutes {
     adding: usize,
     /// The peer has sent all its routes over the current link.
     is_complete: bool,
+    /// Routes of earlier links may be left. They are searched for once for each link.
+    may_be_stale: bool,
     /// When to check whether another shard has the peer now. Set while there is no link.
     check_at: Option<Instant>,
 }
@@ -37,6 +39,7 @@ impl Imports {
         let imported = self.0.entry(peer).or_default();
         imported.adding = 0;
         imported.is_complete = false;
+        imported.may_be_stale = !imported.routes.is_empty();
         imported.check_at = None;
     }
 
@@ -106,9 +109,11 @@ impl Imports {
     pub(crate) fn try_finish_sync(&mut self, cx: &mut Context, leases: &mut Leases, peer: Peer) {
         let Some(imported) = self.0.get_mut(&peer) else { return };
         if imported.is_complete && imported.adding == 0 && leases.holds(peer) {
-            let current = cx.links.generation(peer);
-            let stale = imported.routes.extract_if(|_, generation| *generation != current);
-            remove_all(cx, peer, stale.map(|(route, _)| route).collect());
+            if std::mem::take(&mut imported.may_be_stale) {
+                let current = cx.links.generation(peer);
+                let stale = imported.routes.extract_if(|_, generation| *generation != current);
+                remove_all(cx, peer, stale.map(|(route, _)| route).collect());
+            }
             leases.set_synced(cx, peer);
         }
     }
