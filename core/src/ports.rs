@@ -298,6 +298,11 @@ pub enum Completion {
         /// Refusal of the whole insertion, if any: the publisher must not be told that it succeeded.
         result: Result<(), PortError>,
     },
+    /// These insertions wait behind others, which make progress. Repeated several times a second while that is so.
+    InboxProgress {
+        /// The requests.
+        reqs: Vec<ReqId>,
+    },
     /// Comes just before [`Completion::Inserted`] if a receiving client is behind. When the rest of the publish is
     /// done, the publisher must wait for [`Completion::InboxCaughtUp`].
     InboxBehind {

@@ -194,6 +194,7 @@ impl<S: Services> Broker<S> {
             }
             Completion::Inserted { req, result } => self.route(Event::Completed(req, result)),
             Completion::RetainSet { req, result } => self.handle_retain_set(req, result),
+            Completion::InboxProgress { reqs } => self.route(Event::InboxProgress(&reqs)),
             Completion::InboxBehind { req } => self.route(Event::InboxBehind(req)),
             Completion::InboxCaughtUp { reqs } => {
                 reqs.into_iter().for_each(|req| self.route(Event::InboxCaughtUp(req)))

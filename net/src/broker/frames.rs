@@ -35,6 +35,8 @@ const DATE: u8 = 15;
 /// Since [`LinkVersion::PACE`](crate::links::LinkVersion::PACE).
 const PACED: u8 = 16;
 const OFFER: u8 = 17;
+/// Since link version 11.
+const PROGRESS: u8 = 18;
 
 /// Maximum bytes of a service message per frame. Longer ones are split, because link messages are bounded.
 const SERVICE_PART_BYTES: usize = if cfg!(test) { 4 } else { 1 << 20 };
@@ -132,6 +134,8 @@ pub(super) enum Frame<'a> {
     Date { asked_at: Instant, date: Instant },
     /// With `is_behind`, precedes the reply: the publish must wait for a slow receiver. Without, that wait is over.
     Paced { publish: u64, is_behind: bool },
+    /// Precedes the reply: the fan-out of the publish makes progress.
+    Progress { publish: u64 },
     /// The publish was not taken over.
     Refused { publish: u64, refusal: Refusal },
 }
@@ -332,6 +336,11 @@ pub(super) fn put_paced(publish: u64, is_behind: bool, batch: &mut Blocks) {
     });
 }
 
+/// Appends a [`Frame::Progress`]. Needs link version 11.
+pub(super) fn put_progress(publish: u64, batch: &mut Blocks) {
+    frame(PROGRESS, size_of::<u64>(), batch, |block| block.put_u64_le(publish));
+}
+
 /// Appends a [`Frame::AskDate`]. Needs [`LinkVersion::CLOCKS`](crate::links::LinkVersion::CLOCKS).
 pub(super) fn put_ask_date(asked_at: Instant, batch: &mut Blocks) {
     frame(ASK_DATE, size_of::<u64>(), batch, |block| block.put_u64_le(asked_at.as_micros()));
@@ -485,6 +494,7 @@ pub(super) fn next<'a>(batch: &mut &'a [u8], now: Instant, last: &mut Last<'a>) 
             reader.0.is_empty().then_some(Frame::Date { asked_at, date })
         }
         PACED => Some(Frame::Paced { publish: reader.number()?, is_behind: reader.byte()? != 0 }),
+        PROGRESS => Some(Frame::Progress { publish: reader.number()? }),
         REFUSED => Some(Frame::Refused { publish: reader.number()?, refusal: Refusal::of(reader.byte()?) }),
         _ => None,
     }

@@ -123,6 +123,7 @@ impl<S: Services> Broker<S> {
             Frame::Found { publish, groups } => {
                 reply(publish, NodeReply::Found(&groups.iter().copied().map(u64::from_le_bytes).collect::<Vec<_>>()));
             }
+            Frame::Progress { publish } => reply(publish, NodeReply::Progress),
             Frame::Paced { publish, is_behind: true } => reply(publish, NodeReply::Behind),
             Frame::Paced { publish, is_behind: false } => reply(publish, NodeReply::CaughtUp),
             Frame::Date { asked_at, date } => self.receive_date(node, asked_at, date),

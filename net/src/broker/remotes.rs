@@ -128,6 +128,7 @@ impl Remotes {
             NodeReply::Done(Err(refusal)) => frames::put_refused(number, refusal, batch),
             NodeReply::Found(groups) => frames::put_found(number, groups, batch),
             NodeReply::Noted { live, ranges } => frames::put_noted(number, live, ranges, batch),
+            NodeReply::Progress => frames::put_progress(number, batch),
             NodeReply::Behind => frames::put_paced(number, true, batch),
             NodeReply::CaughtUp => frames::put_paced(number, false, batch),
         }

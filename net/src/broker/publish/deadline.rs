@@ -1,5 +1,8 @@
 //! Publishes that are not taken over in time.
 //!
+//! A fan-out that makes progress is not late, however long it takes. Else its publisher would repeat it, and add to
+//! the load that has delayed it.
+//!
 //! An MQTT 5 client gets an error. MQTT 3 has no such error, and its clients repeat a publish only on their next
 //! connection. So their connection is closed [MQTT-4.8.0-2].
 //!
@@ -7,9 +10,11 @@
 //! the rate `node.drain_per_s`. If a publish succeeds before its turn, the connection stays. A refused publish also
 //! waits for its deadline, or its client would be back with the same message at once.
 
+use super::event::Awaited;
 use super::pending::{Pending, Waiter};
-use super::{Driver, Effect, Router};
+use super::{Driver, Effect, NodeReply, Router};
 use crate::broker::Mutation;
+use crate::links::LinkVersion;
 use bifro_core::client::Version;
 use bifro_core::ids::{ReqId, Slot};
 use bifro_core::ports::PortError;
@@ -68,9 +73,11 @@ impl Router {
         while let Some((_, id)) =
             self.deadlines.queue.pop_front_if(|(at, id)| *at <= now || !self.pending.contains_key(id))
         {
-            let Some(Pending { waiter, exchange, .. }) = self.pending.get(&id) else { continue };
+            let Some(Pending { waiter, exchange, progress_at, .. }) = self.pending.get(&id) else { continue };
             let is_client_waiting = matches!(waiter, Waiter::Session(..)) && !waiter.has_left(driver);
-            if mqtt3_connection(*waiter, driver).is_some() {
+            if now.since(*progress_at) < self.settings.publish_deadline {
+                self.deadlines.queue.push_back((now + self.settings.publish_deadline, id));
+            } else if mqtt3_connection(*waiter, driver).is_some() {
                 self.deadlines.overdue.push_back(id);
             } else if is_client_waiting && exchange.as_ref().is_some_and(|exchange| exchange.must_not_fail()) {
                 self.deadlines.queue.push_back((now + self.settings.publish_deadline, id));
@@ -80,6 +87,27 @@ impl Router {
         }
         if !self.deadlines.overdue.is_empty() && self.deadlines.close_at <= now {
             self.close_overdue(driver);
+        }
+    }
+
+    /// These insertions wait behind others, which make progress.
+    pub(super) fn insertions_progress(&mut self, reqs: &[ReqId], driver: &mut impl Driver) {
+        for req in reqs {
+            if let Some(&Awaited::Part(id)) = self.requests.get(req) {
+                self.note_progress(id, driver);
+            }
+        }
+    }
+
+    /// The fan-out of a publish makes progress. The node that has forwarded it is told.
+    pub(super) fn note_progress(&mut self, id: ReqId, driver: &mut impl Driver) {
+        let now = driver.now();
+        let Some(pending) = self.pending.get_mut(&id).filter(|pending| pending.progress_at < now) else { return };
+        pending.progress_at = now;
+        if let Waiter::Node(caller) = pending.waiter
+            && driver.version_of(caller) > LinkVersion::PACE
+        {
+            driver.apply(Effect::Reply(caller, NodeReply::Progress));
         }
     }
 

@@ -48,6 +48,8 @@ pub(crate) enum Event<'a> {
     Found { req: ReqId, groups: &'a [u64], given: &'a [Given] },
     /// The services have completed any other request.
     Completed(ReqId, Result<(), PortError>),
+    /// These insertions wait behind others, which make progress.
+    InboxProgress(&'a [ReqId]),
     /// An insertion has met an inbox whose client is slow.
     InboxBehind(ReqId),
     /// That client has room again.
@@ -122,6 +124,7 @@ impl Router {
             Event::Matched(req, matches) => self.handle_matched(req, matches, driver),
             Event::Found { req, groups, given } => self.range_found(req, groups, given, driver),
             Event::Completed(req, result) => self.handle_completed(req, result, driver),
+            Event::InboxProgress(reqs) => self.insertions_progress(reqs, driver),
             Event::InboxBehind(req) => self.inbox_behind(req),
             Event::InboxCaughtUp(req) => self.inbox_caught_up(req, driver),
             Event::LeaderLost(NodeIdx::HERE) => self.fail_insertions(driver),

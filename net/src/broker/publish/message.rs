@@ -112,6 +112,8 @@ pub(crate) enum NodeReply<'a> {
     Found(&'a [u64]),
     /// Comes before `Done`: these ranges have noted the origin, and so have connections if `live` is set.
     Noted { live: bool, ranges: &'a [RangeIdx] },
+    /// Comes before `Done`, any number of times: the fan-out makes progress.
+    Progress,
     /// Comes before `Done`: the publisher must wait for a slow receiver.
     Behind,
     /// Comes after `Done`: the publisher may go on.

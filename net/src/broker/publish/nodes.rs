@@ -171,6 +171,10 @@ impl Router {
                     self.add_holder(publish, holder, driver);
                 }
             }
+            NodeReply::Progress => {
+                let Some(&Open::Forward(id)) = state.open.get(&number) else { return };
+                self.note_progress(id, driver);
+            }
             NodeReply::Behind => {
                 let Some(publish) = publish_of(state) else { return };
                 state.behind.insert(number, publish);

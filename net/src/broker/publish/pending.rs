@@ -54,6 +54,8 @@ impl Ack {
 pub(super) struct Pending {
     pub(super) waiter: Waiter,
     pub(super) since: Instant,
+    /// When its fan-out last made progress; at first `since`.
+    pub(super) progress_at: Instant,
     /// Answers still to come; at least one.
     pub(super) parts: u32,
     /// The topic has subscribers.
@@ -74,7 +76,7 @@ impl Router {
         let since = driver.now();
         self.pending.insert(
             id,
-            Pending { waiter, since, parts: 1, matched: false, failed: None, exchange, retry: None, behind: 0 },
+            Pending { waiter, since, progress_at: since, parts: 1, matched: false, failed: None, exchange, retry: None, behind: 0 },
         );
         self.deadlines.push(since + self.settings.publish_deadline, id, &self.pending);
         id

@@ -24,6 +24,8 @@ pub enum Envelope {
     Insert(Insertion),
     /// The message is stored, or refused.
     Inserted { req: ReqId, result: Result<(), PortError> },
+    /// These insertions wait in a queue that moves.
+    Progress { reqs: Vec<ReqId> },
     /// Comes just before `Inserted` if the publisher must wait for a slow subscriber.
     Behind { req: ReqId },
     /// These publishers need not wait any longer.

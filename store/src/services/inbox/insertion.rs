@@ -44,14 +44,45 @@ impl InboxService {
         }
     }
 
-    pub(super) fn store(
+    /// Stores a message now, or when the [fan-outs](super::fanout) before it have run.
+    pub(super) fn admit(
         &mut self,
         cx: &mut Context,
         now: Instant,
         dist: &mut DistService,
         to: ReplyTo,
-        insertion: &Insertion,
+        insertion: Insertion,
     ) {
+        if self.fanouts.holds_back(&insertion) && self.serves(cx, insertion.range) {
+            self.fanouts.push(to, insertion);
+            self.continue_fanouts(cx, now, dist);
+        } else {
+            self.store(cx, now, dist, to, &insertion);
+        }
+    }
+
+    /// Runs the waiting fan-outs for which there is room.
+    pub(super) fn continue_fanouts(&mut self, cx: &mut Context, now: Instant, dist: &mut DistService) {
+        if !self.fanouts.is_due() {
+            return;
+        }
+        self.fanouts.report_progress(cx, now);
+        while let Some((to, insertion)) = self.fanouts.pop_due() {
+            self.store(cx, now, dist, to, &insertion);
+        }
+    }
+
+    /// Makes room for the next fan-outs. Call it at the end of a turn.
+    pub(crate) fn settle_fanouts(&mut self, cx: &Context) {
+        self.fanouts.settle(cx.host.as_ref());
+    }
+
+    /// Whether fan-outs wait for their turn.
+    pub(crate) fn is_fanning_out(&self) -> bool {
+        self.fanouts.len() > 0
+    }
+
+    fn store(&mut self, cx: &mut Context, now: Instant, dist: &mut DistService, to: ReplyTo, insertion: &Insertion) {
         let Insertion { range, tenant, places, message, .. } = insertion;
         if !self.serves(cx, *range) {
             return refuse_unled(cx, to);
@@ -67,6 +98,10 @@ impl InboxService {
             Some(_) => refuse_for_space(to, message, effects),
             None => effects.push(InboxEffect::Inserted { to, result: Err(PortError::Unavailable) }),
         });
+        if places.len() > 1 {
+            let gate = cx.host.as_ref().map(|host| self.ranges[cx.layout.local(*range)].next_gate(host));
+            self.fanouts.count_written(*range, gate.unwrap_or_default(), places.len());
+        }
     }
 
     /// The standing of a group member that declines. None if it accepts, or if the message is not for a group.

@@ -15,6 +15,7 @@ mod admin;
 mod answer;
 mod client;
 mod envelope;
+mod fanout;
 mod insertion;
 mod ranges;
 mod request;
@@ -47,6 +48,7 @@ pub(crate) struct InboxService {
     /// None without replication.
     client: Option<Box<InboxClient>>,
     resumptions: Resumptions,
+    fanouts: fanout::Fanouts,
     commands: admin::Commands,
     /// The routes of sessions loaded at startup. They are added in the first turn, when all tenants are known.
     recovered: Vec<(RangeIdx, InboxEffect)>,
@@ -65,6 +67,7 @@ impl InboxService {
             stepped_from: layout.local_ranges().map(|_| None).collect(),
             client: None,
             resumptions: Resumptions::default(),
+            fanouts: fanout::Fanouts::default(),
             commands: admin::Commands::default(),
             recovered: Vec::new(),
             dropped_reported: (0, 0),
@@ -163,8 +166,9 @@ impl InboxService {
                 }
             }
             Envelope::FromLeader { caller, answer } => envelope::answer_remote(cx, now, caller, &answer),
-            Envelope::Insert(insertion) => self.store(cx, now, dist, sender.reply_to(insertion.req), &insertion),
+            Envelope::Insert(insertion) => self.admit(cx, now, dist, sender.reply_to(insertion.req), insertion),
             Envelope::Inserted { req, result } => cx.out.complete(Completion::Inserted { req, result }),
+            Envelope::Progress { reqs } => cx.out.complete(Completion::InboxProgress { reqs }),
             Envelope::Behind { req } => cx.out.complete(Completion::InboxBehind { req }),
             Envelope::CaughtUp { reqs } => cx.out.complete(Completion::InboxCaughtUp { reqs }),
         }
@@ -197,6 +201,7 @@ impl InboxService {
         assert!(self.effects.is_empty(), "all effects are carried out or held");
         assert!(!self.has_resumptions_to_start(), "a resumption starts within the call that causes it");
         self.ranges.validate(InboxTable::validate);
+        self.fanouts.validate();
         self.client.iter().for_each(|client| client.validate());
     }
 }

@@ -39,6 +39,7 @@ pub(super) const fn figures(table: &InboxTable) -> [u64; 6] {
 }
 
 impl InboxService {
+    #[cfg(feature = "simulation")]
     pub(crate) const fn ranges(&self) -> &RangeSet<InboxTable, 6> {
         &self.ranges
     }
@@ -120,6 +121,7 @@ impl InboxService {
                 _ => {}
             }
         }
+        self.fanouts.abandon(range).into_iter().for_each(|to| refuse_unled(cx, to));
         routes
     }
 
@@ -148,7 +150,13 @@ impl InboxService {
         self.ranges.change_all(|table| table.set_calendar(calendar));
     }
 
+    /// The first timeout of a range. Due at once if a fan-out can run.
+    pub(crate) fn next_timeout(&self) -> Option<Instant> {
+        if self.fanouts.is_due() { Some(Instant::default()) } else { self.ranges.next_timeout() }
+    }
+
     pub(crate) fn handle_timeout(&mut self, cx: &mut Context, now: Instant, dist: &mut DistService) {
+        self.continue_fanouts(cx, now, dist);
         for range in self.ranges.due(now) {
             self.call(cx, dist, range, |table, _, effects| table.handle_timeout(now, effects));
         }
@@ -208,6 +216,7 @@ impl InboxService {
     pub(crate) fn update_metrics(&mut self, metrics: &ShardMetrics) {
         let [inboxes, messages, bytes, resident_bytes, full, expired] = self.ranges.sums();
         metrics.inboxes.set(inboxes);
+        metrics.fanouts_waiting.set(self.fanouts.len() as u64);
         metrics.inbox_messages.set(messages);
         metrics.inbox_bytes.set(bytes);
         metrics.inbox_resident_bytes.set(resident_bytes);

@@ -46,12 +46,18 @@ impl<M: Machine> Range<M> {
         RangeId::of(M::KIND, self.idx)
     }
 
-    /// Holds `effects` back while a change is not durable or earlier effects are held. Otherwise leaves them in place.
-    pub(crate) fn gate(&mut self, host: &Host, effects: &mut Vec<M::Effect>) {
+    /// The gate that opens when all changes so far are durable.
+    #[inline]
+    pub(crate) fn next_gate(&mut self, host: &Host) -> Gate {
         let recorded = host.recorded(self.id());
         let has_changed = self.machine.changes().is_some_and(|changes| !changes.is_empty());
         // Changes that the host does not have yet go into its next entry.
-        let gate = if has_changed { Gate(recorded.0 + 1) } else { recorded };
+        if has_changed { Gate(recorded.0 + 1) } else { recorded }
+    }
+
+    /// Holds `effects` back while a change is not durable or earlier effects are held. Otherwise leaves them in place.
+    pub(crate) fn gate(&mut self, host: &Host, effects: &mut Vec<M::Effect>) {
+        let gate = self.next_gate(host);
         if gate > host.applied(self.id()) || !self.held.is_empty() {
             self.held.extend(effects.drain(..).map(|effect| (gate, effect)));
         }

@@ -104,6 +104,7 @@ impl Services for RangeServices {
             host.catch_up(now);
         }
         self.release_durable(now);
+        self.inbox.settle_fanouts(&self.cx);
         if let Some(host) = &mut self.cx.host {
             self.inbox.record(host);
             self.retain.record(host);
@@ -324,7 +325,7 @@ impl RangeServices {
     /// The first timeout of a range or of the host.
     fn ranges_timeout(&self) -> Option<Instant> {
         let host = self.cx.host.as_ref().and_then(Host::next_timeout);
-        earlier(host, earlier(self.inbox.ranges().next_timeout(), self.retain.ranges().next_timeout()))
+        earlier(host, earlier(self.inbox.next_timeout(), self.retain.ranges().next_timeout()))
     }
 
     fn update_metrics(&mut self) {

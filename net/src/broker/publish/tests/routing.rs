@@ -90,6 +90,24 @@ fn an_mqtt_3_client_is_closed_at_the_deadline_of_a_refused_publish() {
 }
 
 #[test]
+fn a_publish_does_not_expire_while_its_fan_out_makes_progress() {
+    let reports: [(Matches, fn() -> Event<'static>); 2] = [
+        (in_inbox(), || Event::InboxProgress(&[ReqId(2)])),
+        (on_node(), || Event::Reply(NODE, 2, NodeReply::Progress)),
+    ];
+    for ((receivers, progress), version) in reports.into_iter().zip([Version::V5, Version::V311]) {
+        let mut bench = Bench::new(receivers);
+        bench.driver.connected = Some(version);
+        bench.publish(1, AtLeastOnce);
+        for _ in 0..6 {
+            assert_eq!(bench.wait(DEADLINE / 2), NOTHING);
+            assert_eq!(bench.handle(progress()), NOTHING);
+        }
+        assert_eq!(bench.wait(DEADLINE).last().map(String::as_str), Some("refuse m1: Unavailable"), "no progress");
+    }
+}
+
+#[test]
 fn a_forwarded_message_goes_to_no_third_node() {
     let mut bench = Bench::new(Matches { nodes: vec![NODE], ..on_shard(0) });
     assert_eq!(bench.forwarded(None), ["deliver f", "reply Done(Ok(()))"]);

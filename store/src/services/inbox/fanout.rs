@@ -1,0 +1,225 @@
+//! Paces messages for many sessions, so that a broadcast neither holds up the shard nor floods the followers.
+//!
+//! An insertion into several sessions is a *fan-out*. It runs only while the shard's earlier fan-outs have left fewer
+//! than [`WINDOW_SESSIONS`] sessions not yet durable. So a turn stays short, and the work goes at the pace of the disk
+//! and of a majority. The others wait here in order, and their publishers are told that the queue moves.
+//!
+//! An insertion into one session goes ahead, unless its publisher has one waiting for the same range.
+
+use super::{Envelope, Insertion};
+use crate::host::{Gate, Host};
+use crate::services::context::Context;
+use crate::services::ranges::inbox_id;
+use bifro_core::ids::{PublisherKey, RangeIdx, ReqId, ShardId};
+use bifro_core::time::Instant;
+use bifro_range::ReplyTo;
+use bifro_range::inbox::queued_bytes;
+use hashbrown::HashMap;
+use hashbrown::hash_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+/// Sessions that fan-outs may have written to before these writes are durable: about 10 ms of work. At the limit, the
+/// next fan-out waits.
+const WINDOW_SESSIONS: usize = 8_192;
+
+/// Bytes of the fan-outs that wait. At the limit the oldest runs at once, beyond the window. That slows down publishers
+/// of QoS 0, who wait for no answer.
+const WAITING_BYTES_MAX: u64 = 64 << 20;
+
+/// How often publishers are told that the queue moves.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A fan-out that has run and is not durable yet.
+#[derive(Debug)]
+struct Written {
+    range: RangeIdx,
+    gate: Gate,
+    sessions: usize,
+}
+
+/// The fan-outs of one shard.
+#[derive(Debug, Default)]
+pub(super) struct Fanouts {
+    waiting: VecDeque<(ReplyTo, Insertion)>,
+    waiting_bytes: u64,
+    /// The number of waiting insertions of each publisher and range.
+    publishers: HashMap<(RangeIdx, PublisherKey), usize>,
+    written: Vec<Written>,
+    written_sessions: usize,
+    /// When publishers are next told of progress.
+    report_at: Instant,
+}
+
+impl Fanouts {
+    pub(super) fn len(&self) -> usize {
+        self.waiting.len()
+    }
+
+    /// Whether an insertion must queue.
+    ///
+    /// One with an origin never does: a range refuses a late copy only for a limited time, and the wait has no limit.
+    /// An offer to a member of a group never does, because its answer decides who is asked next.
+    #[inline]
+    pub(super) fn holds_back(&self, insertion: &Insertion) -> bool {
+        if self.waiting.is_empty() && self.has_room() || insertion.origin.is_some() || insertion.worst.is_some() {
+            return false;
+        }
+        insertion.places.len() > 1 || self.publishers.contains_key(&publisher_of(insertion))
+    }
+
+    pub(super) fn push(&mut self, to: ReplyTo, insertion: Insertion) {
+        self.waiting_bytes += queued_bytes(&insertion.message);
+        *self.publishers.entry(publisher_of(&insertion)).or_default() += 1;
+        self.waiting.push_back((to, insertion));
+    }
+
+    /// Whether [`Self::pop_due`] has an insertion.
+    pub(super) fn is_due(&self) -> bool {
+        !self.waiting.is_empty() && (self.has_room() || self.waiting_bytes > WAITING_BYTES_MAX)
+    }
+
+    /// Takes the oldest insertion, if it may run now.
+    pub(super) fn pop_due(&mut self) -> Option<(ReplyTo, Insertion)> {
+        let (to, insertion) = if self.is_due() { self.waiting.pop_front()? } else { return None };
+        self.uncount(&insertion);
+        Some((to, insertion))
+    }
+
+    /// Counts an insertion that has run. It is durable when its range has applied `gate`.
+    pub(super) fn count_written(&mut self, range: RangeIdx, gate: Gate, sessions: usize) {
+        self.written_sessions += sessions;
+        self.written.push(Written { range, gate, sessions });
+    }
+
+    /// Frees the window of what is durable by now. Without storage that is everything, so the window bounds one turn.
+    pub(super) fn settle(&mut self, host: Option<&Host>) {
+        self.forget_written(|written| host.is_none_or(|host| written.gate <= host.applied(inbox_id(written.range))));
+    }
+
+    /// Tells the shards of all waiting publishers that the queue moves, unless they were told a moment ago.
+    pub(super) fn report_progress(&mut self, cx: &mut Context, now: Instant) {
+        if self.report_at > now {
+            return;
+        }
+        self.report_at = now + PROGRESS_INTERVAL;
+        let mut by_shard: BTreeMap<ShardId, Vec<ReqId>> = BTreeMap::new();
+        for (to, _) in &self.waiting {
+            by_shard.entry(to.shard).or_default().push(to.req);
+        }
+        for (shard, reqs) in by_shard {
+            cx.out.send(shard, Envelope::Progress { reqs });
+        }
+    }
+
+    /// Forgets a range whose leadership has ended. Returns the requests that waited for it.
+    pub(super) fn abandon(&mut self, range: RangeIdx) -> Vec<ReplyTo> {
+        self.forget_written(|written| written.range == range);
+        let (lost, kept): (VecDeque<_>, _) = self.waiting.drain(..).partition(|(_, one)| one.range == range);
+        self.waiting = kept;
+        lost.iter().for_each(|(_, insertion)| self.uncount(insertion));
+        lost.into_iter().map(|(to, _)| to).collect()
+    }
+
+    const fn has_room(&self) -> bool {
+        self.written_sessions < WINDOW_SESSIONS
+    }
+
+    fn forget_written(&mut self, is_over: impl Fn(&Written) -> bool) {
+        let over = self.written.extract_if(.., |written| is_over(written));
+        self.written_sessions -= over.map(|written| written.sessions).sum::<usize>();
+    }
+
+    fn uncount(&mut self, insertion: &Insertion) {
+        self.waiting_bytes -= queued_bytes(&insertion.message);
+        if let Entry::Occupied(mut count) = self.publishers.entry(publisher_of(insertion)) {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
+    }
+
+    #[cfg(any(test, feature = "simulation"))]
+    pub(super) fn validate(&self) {
+        assert_eq!(self.waiting_bytes, self.waiting.iter().map(|(_, one)| queued_bytes(&one.message)).sum::<u64>());
+        assert_eq!(self.waiting.len(), self.publishers.values().sum::<usize>());
+        assert_eq!(self.written_sessions, self.written.iter().map(|written| written.sessions).sum::<usize>());
+    }
+}
+
+fn publisher_of(insertion: &Insertion) -> (RangeIdx, PublisherKey) {
+    (insertion.range, insertion.message.view().publisher)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bifro_core::ids::{NodeIdx, Slot, TenantIdx};
+    use bifro_core::message::{MessageView, QoS};
+    use bifro_core::ports::Origin;
+
+    const SLOT: Slot = Slot { index: 0, generation: 0 };
+
+    fn insertion(range: u16, publisher: u64, sessions: usize, payload: &[u8]) -> Insertion {
+        let (qos, publisher) = (QoS::AtLeastOnce, PublisherKey(publisher));
+        let view = MessageView { topic: "t", properties: &[], payload, qos, retain: false, expiry_at: None, publisher };
+        let (range, places, message) = (RangeIdx(range), vec![(SLOT, 0); sessions].into(), view.to_message());
+        Insertion { req: ReqId(0), range, tenant: TenantIdx(0), places, message, origin: None, worst: None }
+    }
+
+    const fn to(req: u64) -> ReplyTo {
+        ReplyTo { node: NodeIdx::HERE, shard: ShardId(0), announcement: 0, req: ReqId(req) }
+    }
+
+    /// Range 0 has filled the window.
+    fn full() -> Fanouts {
+        let mut fanouts = Fanouts::default();
+        fanouts.count_written(RangeIdx(0), Gate(1), WINDOW_SESSIONS - 1);
+        assert!(!fanouts.holds_back(&insertion(0, 1, 2, b"")));
+        fanouts.count_written(RangeIdx(0), Gate(1), 1);
+        fanouts
+    }
+
+    fn due(fanouts: &mut Fanouts) -> Vec<u64> {
+        let due = std::iter::from_fn(|| fanouts.pop_due()).map(|(to, _)| to.req.0).collect();
+        fanouts.validate();
+        due
+    }
+
+    #[test]
+    fn fan_outs_wait_in_order_until_the_window_is_durable() {
+        let mut fanouts = full();
+        assert!(fanouts.holds_back(&insertion(1, 1, 2, b"")));
+        (1..=2).for_each(|req| fanouts.push(to(req), insertion(1, 1, 2, b"")));
+        assert_eq!(due(&mut fanouts), [0; 0]);
+        fanouts.settle(None);
+        assert!(fanouts.holds_back(&insertion(1, 2, 2, b"")), "it does not overtake");
+        assert_eq!(due(&mut fanouts), [1, 2]);
+    }
+
+    #[test]
+    fn a_message_for_one_session_waits_only_behind_its_own_publisher() {
+        let mut fanouts = full();
+        fanouts.push(to(1), insertion(1, 1, 2, b""));
+        let waits = |range, publisher| fanouts.holds_back(&insertion(range, publisher, 1, b""));
+        assert_eq!([waits(1, 1), waits(1, 2), waits(2, 1)], [true, false, false]);
+        let origin = Some(Origin::new((RangeIdx(0), SLOT), 1, 1, 1));
+        assert!(!fanouts.holds_back(&Insertion { origin, ..insertion(1, 1, 2, b"") }));
+    }
+
+    #[test]
+    fn at_the_limit_of_bytes_the_oldest_runs_beyond_the_window() {
+        let (mut fanouts, payload) = (full(), vec![0; WAITING_BYTES_MAX as usize / 2]);
+        (1..=2).for_each(|req| fanouts.push(to(req), insertion(1, 1, 2, &payload)));
+        assert_eq!(due(&mut fanouts), [1]);
+    }
+
+    #[test]
+    fn the_end_of_a_leadership_fails_its_fan_outs_and_frees_its_part_of_the_window() {
+        let mut fanouts = full();
+        (1..=4).for_each(|req| fanouts.push(to(req), insertion(req as u16 % 2, 1, 2, b"")));
+        assert_eq!(fanouts.abandon(RangeIdx(0)), [to(2), to(4)]);
+        assert_eq!(due(&mut fanouts), [1, 3]);
+    }
+}
