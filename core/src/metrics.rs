@@ -127,6 +127,7 @@ metric_cells! {
         publishes_received: Counter, "PUBLISH packets received.";
         publishes_sent: Counter, "PUBLISH packets sent.";
         publishes_unmatched: Counter, "Messages published that nobody had subscribed to.";
+        publishes_unled: Counter, "QoS 0 messages published while some range had no leader. The sessions of that range did not get them.";
         fanouts_waiting: Gauge, "Messages for several sessions of a range that wait until earlier ones are stored. A broadcast counts once for each range.";
         publishes_held: Gauge, "QoS 1 and 2 publishes that all have taken over, and whose acknowledgement waits for a subscriber that is behind.";
         publish_timeouts: Counter, "QoS 1 and 2 publishes that were not taken over in time.";

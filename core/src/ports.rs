@@ -525,7 +525,7 @@ pub struct ClusterView<'a> {
 }
 
 impl ClusterView<'_> {
-    /// Whether a match finds every receiver. If not, [`Dist::request_matches`] is answered once it does.
+    /// Whether a match finds every receiver. If not, it finds those that are known.
     ///
     /// Messages that must not be lost wait for this. An unsynced node could find its own subscribers, but it leaves
     /// a shared group with members elsewhere to those members.

@@ -34,7 +34,7 @@ impl<S: Services> Broker<S> {
         self.metrics.wills_published.add(1);
         self.clients.report(Report::of(EventKind::WillDisted, Some(client), "will published").on(view.topic));
         self.clients.observe_message(tenant, Some(client), view);
-        self.route(Event::Publish { tenant, view, retain_for: view.retain.then_some(client), waiter: None });
+        self.route(Event::Will { tenant, view, client });
     }
 
     /// Releases the publishes whose slow receivers have made room in this turn.

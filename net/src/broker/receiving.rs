@@ -189,7 +189,7 @@ impl<S: Services> Broker<S> {
     ) {
         let Some(tenant) = self.find_tenant(last.tenant) else { return self.metrics.forwards_received.add(1) };
         let message = MessageView { payload, ..last.message };
-        let may_skip_router = message.qos == QoS::AtMostOnce && !self.router.is_matching(tenant, message.topic);
+        let may_skip_router = message.qos == QoS::AtMostOnce && !self.router.is_matching(tenant, message.topic, true);
         let matches = if may_skip_router { self.services.cached_matches(tenant, message.topic) } else { None };
         let Some(places) = matches.as_ref().and_then(|matches| only_live(matches, self.shard)) else {
             return self.receive_forward(node, shard, &frames::Forward { message, ..*last }, Standing::Full);

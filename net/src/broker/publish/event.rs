@@ -18,13 +18,15 @@ use std::sync::Arc;
 /// Something that has happened.
 #[derive(Debug)]
 pub(crate) enum Event<'a> {
-    /// A client publishes, or a will is due. `waiter` is set for QoS 1 and 2 of a client.
+    /// A client publishes. `waiter` is set for QoS 1 and 2.
     Publish {
         tenant: TenantIdx,
         view: &'a MessageView<'a>,
         retain_for: Option<&'a Client>,
         waiter: Option<(Slot, PublishToken)>,
     },
+    /// The will of a client is due.
+    Will { tenant: TenantIdx, view: &'a MessageView<'a>, client: &'a Client },
     /// An operator publishes, and waits for the answer whatever the QoS is.
     OperatorPublish { tenant: TenantIdx, view: &'a MessageView<'a>, retain_for: Option<&'a Client>, req: ReqId },
     /// A session has refused a publish of an MQTT 3 client.
@@ -106,6 +108,7 @@ impl Router {
                 };
                 self.publish(tenant, view, retain_for, ack, driver);
             }
+            Event::Will { tenant, view, client } => self.publish_will(tenant, view, client, driver),
             Event::OperatorPublish { tenant, view, retain_for, req } => {
                 self.publish(tenant, view, retain_for, Ack::Direct(Waiter::Operator(req)), driver);
             }
@@ -140,6 +143,7 @@ impl Router {
             Event::Draining => self.redeliveries.begin_drain(),
             Event::Timeout => {
                 self.expire_due(driver);
+                self.resume_stalled(driver);
                 self.route_retries(driver);
                 self.continue_redelivery(driver);
             }
@@ -158,7 +162,7 @@ impl Router {
 
     /// Whether a message waits to be matched or retained. A shard that stops waits for these: they may be wills.
     pub(crate) fn is_matching_or_retaining(&self) -> bool {
-        self.requests.values().any(|awaited| matches!(awaited, Awaited::Matches(_) | Awaited::Retain(_)))
+        self.has_stalled() || self.requests.values().any(|awaited| matches!(awaited, Awaited::Matches(_) | Awaited::Retain(_)))
     }
 
     fn handle_matched(&mut self, req: ReqId, matches: &Matches, driver: &mut impl Driver) {

@@ -1,4 +1,7 @@
 //! Messages whose receivers are being looked up. Later messages of the same topic queue behind the first.
+//!
+//! While a range has no leader or a node is unsynced, a lookup may miss receivers. QoS 0 goes to those that it finds.
+//! All other messages stay in their queue, which is *stalled* until all receivers are known.
 
 use super::event::Awaited;
 use super::pending::{Ack, Waiter};
@@ -13,6 +16,9 @@ use hashbrown::{Equivalent, HashMap};
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
+
+/// Stalled queues that are looked up again in one turn.
+const RESUMED_PER_TURN: usize = 1_024;
 
 /// A topic of a tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -37,10 +43,37 @@ struct Queued {
     leadership_version: u64,
 }
 
-/// One queue for each topic that is being looked up.
+impl Queued {
+    fn is_prompt(&self) -> bool {
+        self.scope.is_prompt(self.message.view().qos)
+    }
+}
+
+/// An open lookup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Lookup {
+    /// It began while some receivers were unknown.
+    Partial,
+    /// It began while all receivers were known.
+    Complete,
+}
+
+/// The messages of one topic.
+#[derive(Debug, Default)]
+struct Queue {
+    messages: VecDeque<Queued>,
+    /// Without a lookup the queue is stalled, and holds no prompt message.
+    lookup: Option<Lookup>,
+    /// It is in [`Unmatched::stalled`].
+    is_listed: bool,
+}
+
+/// One queue for each topic that is being looked up, or waits for that.
 #[derive(Debug, Default)]
 pub(super) struct Unmatched {
-    queues: HashMap<TopicKey, VecDeque<Queued>>,
+    queues: HashMap<TopicKey, Queue>,
+    /// Every stalled queue, oldest first. May also hold queues that were looked up since.
+    stalled: VecDeque<TopicKey>,
     bytes: u64,
 }
 
@@ -49,10 +82,10 @@ impl Unmatched {
         self.bytes
     }
 
-    /// Returns true if the message is the only one of its topic.
+    /// Returns true if the topic has no open lookup.
     fn push(&mut self, topic: TopicKey, queued: Queued) -> bool {
         self.bytes += queued.message.footprint_bytes() as u64;
-        let queue = self.queues.entry(topic).or_default();
+        let Queue { messages: queue, lookup, .. } = self.queues.entry(topic).or_default();
         // A retry goes before the later publishes of its client.
         let later = queued.ack.id().and_then(|id| {
             let publisher = queued.message.view().publisher;
@@ -60,21 +93,53 @@ impl Unmatched {
         });
         let at = if Mutation::MatchNewestFirst.is_planted() { 0 } else { later.unwrap_or(queue.len()) };
         queue.insert(at, queued);
-        queue.len() == 1
+        lookup.is_none()
+    }
+
+    /// Takes the messages that the answer to a lookup serves: all if it is complete, else the prompt ones.
+    fn take_served(&mut self, topic: &TopicKey, are_receivers_known: bool) -> VecDeque<Queued> {
+        let Some(mut queue) = self.queues.remove(topic) else { return VecDeque::new() };
+        if queue.lookup.take() == Some(Lookup::Complete) && are_receivers_known {
+            return queue.messages;
+        }
+        let served;
+        (served, queue.messages) = queue.messages.into_iter().partition(Queued::is_prompt);
+        if !queue.messages.is_empty() {
+            self.queues.insert(topic.clone(), queue);
+            self.stall(topic);
+        }
+        served
+    }
+
+    fn stall(&mut self, topic: &TopicKey) {
+        if self.queues.get_mut(topic).is_some_and(|queue| !std::mem::replace(&mut queue.is_listed, true)) {
+            self.stalled.push_back(topic.clone());
+        }
     }
 
     #[cfg(any(test, feature = "simulation"))]
     pub(super) fn validate(&self) {
-        let bytes = self.queues.values().flatten().map(|queued| queued.message.footprint_bytes() as u64);
-        assert_eq!(self.bytes, bytes.sum::<u64>());
+        let messages = self.queues.values().flat_map(|queue| &queue.messages);
+        assert_eq!(self.bytes, messages.map(|queued| queued.message.footprint_bytes() as u64).sum::<u64>());
+        for queue in self.queues.values().filter(|queue| queue.lookup.is_none()) {
+            assert!(queue.is_listed, "a stalled queue is looked up again");
+            assert!(!queue.messages.iter().any(Queued::is_prompt), "QoS 0 waits for no leader");
+        }
     }
 }
 
 impl Router {
-    /// Whether messages of this topic wait for their receivers. A new one must not overtake them.
+    /// Whether a new message must queue behind others of its topic. A prompt one passes a stalled queue.
     #[inline]
-    pub(crate) fn is_matching(&self, tenant: TenantIdx, topic: &str) -> bool {
-        !self.unmatched.queues.is_empty() && self.unmatched.queues.contains_key(&TopicKeyRef(tenant, topic))
+    pub(crate) fn is_matching(&self, tenant: TenantIdx, topic: &str, is_prompt: bool) -> bool {
+        let queues = &self.unmatched.queues;
+        let holds_back = |queue: &Queue| !is_prompt || queue.lookup.is_some();
+        !queues.is_empty() && queues.get(&TopicKeyRef(tenant, topic)).is_some_and(holds_back)
+    }
+
+    /// Whether messages wait until all receivers are known.
+    pub(crate) fn has_stalled(&self) -> bool {
+        !self.unmatched.stalled.is_empty()
     }
 
     pub(super) fn await_matches(&mut self, publish: &mut Publish<'_>, scope: &Scope, driver: &mut impl Driver) {
@@ -82,22 +147,38 @@ impl Router {
         let topic = TopicKey(publish.tenant, publish.view.topic.into());
         let leadership_version = driver.cluster().leadership_version;
         let queued = Queued { message: publish.message(), ack: publish.ack, scope: scope.clone(), leadership_version };
-        if self.unmatched.push(topic.clone(), queued) {
-            self.ask_for_matches(&topic, driver);
+        let may_ask = queued.is_prompt() || driver.cluster().are_receivers_known();
+        match self.unmatched.push(topic.clone(), queued) {
+            true if may_ask => self.ask_for_matches(&topic, driver),
+            true => self.unmatched.stall(&topic),
+            false => {}
+        }
+    }
+
+    /// Looks up stalled queues again, if all receivers are known.
+    pub(super) fn resume_stalled(&mut self, driver: &mut impl Driver) {
+        if !self.has_stalled() || !driver.cluster().are_receivers_known() {
+            return;
+        }
+        for _ in 0..RESUMED_PER_TURN {
+            let Some(topic) = self.unmatched.stalled.pop_front() else { return };
+            let Some(queue) = self.unmatched.queues.get_mut(&topic) else { continue };
+            queue.is_listed = false;
+            if queue.lookup.is_none() {
+                self.ask_for_matches(&topic, driver);
+            }
         }
     }
 
     fn ask_for_matches(&mut self, key: &TopicKey, driver: &mut impl Driver) {
+        let Some(queue) = self.unmatched.queues.get_mut(key) else { return };
+        queue.lookup = Some(if driver.cluster().are_receivers_known() { Lookup::Complete } else { Lookup::Partial });
         self.ask(ServiceRequest::Matches { tenant: key.0, topic: &key.1 }, Awaited::Matches(key.clone()), driver);
     }
 
     /// Routes the messages that waited for these receivers, in order.
     pub(super) fn route_matched(&mut self, topic: TopicKey, matches: &Matches, driver: &mut impl Driver) {
-        if !driver.cluster().are_receivers_known() {
-            // A range has lost its leader or a node has joined since we asked. The answer may lack their subscribers.
-            return self.ask_for_matches(&topic, driver);
-        }
-        for queued in self.unmatched.queues.remove(&topic).unwrap_or_default() {
+        for queued in self.unmatched.take_served(&topic, driver.cluster().are_receivers_known()) {
             let Queued { message, ack, scope, leadership_version } = queued;
             self.unmatched.bytes -= message.footprint_bytes() as u64;
             if self.drop_if_abandoned(ack, driver) {
@@ -127,7 +208,7 @@ impl Router {
             |waiter| matches!(waiter, Waiter::Node(caller) if (caller.node, caller.shard) == (node, shard));
         // An empty queue stays until its lookup is answered.
         for queue in self.unmatched.queues.values_mut() {
-            queue.retain(|queued| {
+            queue.messages.retain(|queued| {
                 let Some(id) = queued.ack.id() else { return true };
                 let is_dropped = self.pending.get(&id).is_some_and(|pending| came_over_it(pending.waiter));
                 if is_dropped {

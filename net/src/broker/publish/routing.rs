@@ -38,10 +38,21 @@ impl Publish<'_> {
 pub(super) enum Scope {
     /// It was published here: the receivers on all nodes.
     Cluster(LocalConns),
+    /// A will that is published here: the receivers on all nodes.
+    Will,
     /// It was forwarded: those of this node. With `groups`, also groups whose members are all here.
     Node { groups: bool },
     /// It was forwarded for one member of a group.
     Member(Rc<MemberOf>),
+}
+
+impl Scope {
+    /// Whether a message goes to the receivers that are known, and waits for no leader and no node. A will never does,
+    /// because the failure that makes it due often takes leaders away too.
+    #[inline]
+    pub(super) fn is_prompt(&self, qos: QoS) -> bool {
+        qos == QoS::AtMostOnce && !matches!(self, Self::Will)
+    }
 }
 
 /// Whether a message goes to this node's subscribers that have no inbox.
@@ -75,6 +86,21 @@ impl Router {
         self.route(&mut publish, &Scope::Cluster(LocalConns::Include), driver);
     }
 
+    /// Routes the will of a client, and retains it if it asks for that.
+    pub(super) fn publish_will(
+        &mut self,
+        tenant: TenantIdx,
+        view: &MessageView<'_>,
+        client: &Client,
+        driver: &mut impl Driver,
+    ) {
+        let mut publish = Publish { tenant, view, owned: None, ack: Ack::None };
+        if view.retain {
+            self.retain(&mut publish, client, driver);
+        }
+        self.route(&mut publish, &Scope::Will, driver);
+    }
+
     /// Routes a message of another node among this node's subscribers. It goes to no third node.
     pub(super) fn route_forwarded(&mut self, caller: Caller, forward: &Forward<'_>, driver: &mut impl Driver) {
         let waiter = Waiter::Node(caller);
@@ -100,16 +126,17 @@ impl Router {
 
     /// Routes a message now if its receivers are cached, or queues it. No earlier retry may be waiting ahead of it.
     pub(super) fn route(&mut self, publish: &mut Publish<'_>, scope: &Scope, driver: &mut impl Driver) {
-        let is_cache_complete = match *scope {
+        let is_prompt = scope.is_prompt(publish.view.qos);
+        let may_use_cache = match *scope {
             Scope::Cluster(local) if self.awaits_ownership(publish.ack, driver) => {
                 return self.queue_behind_retries(publish, local, driver);
             }
-            Scope::Cluster(_) if publish.view.qos == QoS::AtMostOnce => driver.cluster().are_ranges_led,
-            Scope::Cluster(_) => driver.cluster().are_receivers_known() || Mutation::RouteUnsynced.is_planted(),
+            Scope::Cluster(_) if is_prompt => true,
+            Scope::Cluster(_) | Scope::Will => driver.cluster().are_receivers_known() || Mutation::RouteUnsynced.is_planted(),
             Scope::Node { .. } | Scope::Member(_) => true,
         };
-        if is_cache_complete
-            && !self.is_matching(publish.tenant, publish.view.topic)
+        if may_use_cache
+            && !self.is_matching(publish.tenant, publish.view.topic, is_prompt)
             && let Some(matches) = driver.cached_matches(publish.tenant, publish.view.topic)
         {
             self.dispatch(publish, scope, &matches, driver);
@@ -129,6 +156,7 @@ impl Router {
     ) {
         match *scope {
             Scope::Cluster(local) => self.dispatch_to_cluster(publish, matches, local, driver),
+            Scope::Will => self.dispatch_to_cluster(publish, matches, LocalConns::Include, driver),
             Scope::Node { groups } => {
                 self.deliver_to_shards(publish, matches, driver);
                 if !matches.inboxes.is_empty() {
@@ -169,6 +197,9 @@ impl Router {
         }
         if !self.nodes.is_empty() {
             self.forward_to_nodes(publish, matches, driver);
+        }
+        if !driver.cluster().are_ranges_led {
+            self.metrics.publishes_unled.add(1);
         }
         self.metrics.publishes_unmatched.add(u64::from(matches.is_empty()));
         if publish.view.qos == QoS::AtLeastOnce && driver.cluster().is_replicated {

@@ -94,8 +94,6 @@ impl Route {
 pub(crate) struct DistService {
     partition: RoutePartition,
     cache: MatchCache,
-    /// Match requests that wait until all receivers are known.
-    deferred: Vec<(ReqId, TenantIdx, Box<str>)>,
     /// Routes that this shard is adding, by token.
     additions: Slab<Addition>,
     exports: Exports,
@@ -108,7 +106,6 @@ impl DistService {
         Self {
             partition: RoutePartition::new(),
             cache: MatchCache::new(MATCH_CACHE_BYTES_MAX),
-            deferred: Vec::new(),
             additions: Slab::new(),
             exports: Exports::default(),
             imports: Imports::default(),
@@ -155,21 +152,6 @@ impl DistService {
         let partition = cx.layout.partition_of(tenant, first_level(topic));
         if let Some(topic) = self.cache.ask(TenantKeyRef { tenant, name: topic }, partition, req) {
             cx.out.send(partition, DistMessage::MatchTopic { tenant, topic });
-        }
-    }
-
-    /// Keeps a request until [`Self::request_deferred`].
-    pub(crate) fn defer_matches(&mut self, req: ReqId, tenant: TenantIdx, topic: &str) {
-        self.deferred.push((req, tenant, topic.into()));
-    }
-
-    pub(crate) const fn has_deferred(&self) -> bool {
-        !self.deferred.is_empty()
-    }
-
-    pub(crate) fn request_deferred(&mut self, cx: &mut Context) {
-        for (req, tenant, topic) in std::mem::take(&mut self.deferred) {
-            self.request_matches(cx, req, tenant, &topic);
         }
     }
 

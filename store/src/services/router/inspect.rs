@@ -1,7 +1,6 @@
 //! Checks and descriptions of a shard's services, for tests and the simulator.
 
 use crate::services::RangeServices;
-use bifro_core::ports::Services;
 
 impl RangeServices {
     /// Checks the invariants of all services and their state machines, between two calls. The cost grows with the
@@ -18,7 +17,6 @@ impl RangeServices {
         self.dist.validate(cx);
         self.inbox.validate();
         self.retain.validate(cx);
-        assert!(self.cluster().is_replicated || !self.dist.has_deferred(), "only replication defers a match");
         if let Some(leaderships) = &self.leaderships {
             leaderships.validate(cx, &self.inbox);
         }

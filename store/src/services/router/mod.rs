@@ -242,13 +242,10 @@ impl RangeServices {
             while let Some(message) = self.cx.out.pop_local() {
                 self.dispatch(now, self.cx.layout.shard, message);
             }
-            if self.inbox.has_resumptions_to_start() {
-                self.inbox.start_resumption(&mut self.cx, now);
-            } else if self.dist.has_deferred() && self.cluster().are_receivers_known() {
-                self.dist.request_deferred(&mut self.cx);
-            } else {
+            if !self.inbox.has_resumptions_to_start() {
                 return;
             }
+            self.inbox.start_resumption(&mut self.cx, now);
         }
     }
 

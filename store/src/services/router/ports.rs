@@ -9,7 +9,7 @@ use bifro_core::ids::{ConnRef, InboxSeq, NodeIdx, RangeIdx, ReqId, ShardId, Slot
 use bifro_core::message::Message;
 use bifro_core::ports::{
     AttachTerms, Completion, DetachState, Dist, GroupName, InHand, Inbox, InboxOwner, InboxPlaces, Matches, Origin,
-    PortError, Receiver, Retain, RetainedRest, Services, SessionDict, SubOptions,
+    PortError, Receiver, Retain, RetainedRest, SessionDict, SubOptions,
 };
 use bifro_core::roles::Roles;
 use bifro_core::round::Standing;
@@ -64,11 +64,7 @@ impl Dist for RangeServices {
     }
 
     fn request_matches(&mut self, now: Instant, req: ReqId, tenant: TenantIdx, topic: &str) {
-        if self.cluster().are_receivers_known() {
-            self.dist.request_matches(&mut self.cx, req, tenant, topic);
-        } else {
-            self.dist.defer_matches(req, tenant, topic);
-        }
+        self.dist.request_matches(&mut self.cx, req, tenant, topic);
         self.run_local(now);
     }
 

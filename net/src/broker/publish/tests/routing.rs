@@ -2,6 +2,7 @@
 
 use super::*;
 use QoS::{AtLeastOnce, AtMostOnce};
+use bifro_core::client::{ClientInfo, Transport};
 
 #[test]
 fn a_publish_to_this_shard_is_answered_at_once_and_leaves_nothing() {
@@ -29,11 +30,46 @@ fn messages_wait_in_order_until_all_receivers_are_known() {
     let mut bench = Bench::new(on_shard(0));
     bench.driver.cluster.unsynced = &[NODE];
     assert_eq!(bench.publish(1, AtMostOnce), ["deliver m1", "#0 node: forward m1"], "QoS 0 need not wait");
-    assert_eq!(bench.publish(2, AtLeastOnce), ["#2 match t"]);
-    assert_eq!(bench.publish(3, AtMostOnce), NOTHING);
-    assert_eq!(bench.handle(Event::Matched(ReqId(2), &on_shard(0))), ["#3 match t"]);
+    assert_eq!(bench.publish(2, AtLeastOnce), NOTHING);
+    assert_eq!(bench.publish(3, AtMostOnce), ["deliver m3", "#0 node: forward m3"], "nor behind QoS 1");
+    assert_eq!(bench.wait(RETRY_INTERVAL), NOTHING);
     bench.driver.cluster.unsynced = &[];
-    assert_eq!(bench.handle(Event::Matched(ReqId(3), &on_shard(0))), ["deliver m2", "ack m2", "deliver m3"]);
+    assert_eq!(bench.wait(RETRY_INTERVAL), ["#2 match t"]);
+    assert_eq!(bench.publish(4, AtLeastOnce), NOTHING);
+    assert_eq!(bench.publish(5, AtMostOnce), NOTHING);
+    let delivered = ["deliver m2", "ack m2", "deliver m4", "ack m4", "deliver m5"];
+    assert_eq!(bench.handle(Event::Matched(ReqId(2), &on_shard(0))), delivered);
+}
+
+#[test]
+fn a_lookup_serves_only_qos_0_unless_all_ranges_are_led_at_its_start_and_its_end() {
+    for (at_start, at_end) in [(false, false), (false, true), (true, false)] {
+        let mut bench = Bench::new(Matches::default());
+        (bench.driver.cached, bench.driver.cluster.are_ranges_led) = (None, at_start);
+        assert_eq!(bench.publish(1, AtMostOnce), ["#1 match t"]);
+        assert_eq!([bench.publish(2, AtLeastOnce), bench.publish(3, AtMostOnce)], [NOTHING; 2]);
+        bench.driver.cluster.are_ranges_led = at_end;
+        assert_eq!(bench.handle(Event::Matched(ReqId(1), &on_shard(0))), ["deliver m1", "deliver m3"]);
+        assert_eq!(bench.router.metrics.publishes_unled.read(), if at_end { 0 } else { 2 });
+        bench.driver.cluster.are_ranges_led = true;
+        assert_eq!(bench.wait(RETRY_INTERVAL), ["#3 match t"]);
+        assert_eq!(bench.handle(Event::Matched(ReqId(3), &on_shard(0))), ["deliver m2", "ack m2"]);
+        assert!(bench.router.is_idle() && !bench.router.has_stalled());
+    }
+}
+
+#[test]
+fn a_will_of_qos_0_waits_until_all_ranges_are_led() {
+    let (tenant, user, client_id, rules) = ("t".into(), "".into(), "c".into(), [].into());
+    let (version, transport) = (Version::V5, Transport::Tcp);
+    let client = &Arc::new(ClientInfo { tenant, user, client_id, version, transport, peer: None, rules, expires_at: None });
+    let mut bench = Bench::new(in_inbox());
+    bench.driver.cluster.are_ranges_led = false;
+    assert_eq!(bench.handle(Event::Will { tenant: TENANT, view: &view("w", AtMostOnce), client }), NOTHING);
+    assert!(bench.router.is_matching_or_retaining(), "a shard that stops waits for it");
+    bench.driver.cluster.are_ranges_led = true;
+    assert_eq!(bench.wait(RETRY_INTERVAL), ["#1 match t"]);
+    assert_eq!(bench.handle(Event::Matched(ReqId(1), &in_inbox())), ["#2 insert w"]);
 }
 
 #[test]
