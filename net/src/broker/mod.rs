@@ -256,7 +256,8 @@ impl<S: Services> Broker<S> {
             || !self.leaving.is_empty()
             || !self.clients.resumable.is_empty()
             || !self.clients.dirty.is_empty()
-            || (self.router.can_redeliver() || self.router.has_stalled()) && self.services().cluster().are_receivers_known()
+            || (self.router.can_redeliver() || self.router.has_stalled())
+                && self.services().cluster().are_receivers_known()
     }
 
     /// When the next turn is due even if nothing arrives.

@@ -10,6 +10,9 @@ use bifro_core::ids::RangeId;
 /// The maximum number of pairs and bytes in a page.
 pub(super) const LOAD_PAGE: (usize, usize) = (4_096, 4 << 20);
 
+/// Ranges that are read at one time. The others wait, so that a node that has won many elections keeps its turns short.
+const LOADS_MAX: usize = 2;
+
 /// A load in progress.
 #[derive(Debug)]
 pub(super) struct Load {
@@ -34,7 +37,7 @@ impl Host {
 
     /// Whether a page can be fetched now.
     pub(super) fn has_load_due(&self) -> bool {
-        self.loading.iter().any(|id| {
+        self.loading.iter().take(LOADS_MAX).any(|id| {
             let load = self.ranges.get(id).and_then(|range| range.load.as_ref());
             load.is_none_or(|load| load.request.is_none() && !load.is_untaken)
         })
@@ -49,7 +52,7 @@ impl Host {
 
     /// Fetches the pages that are due.
     pub(super) fn drive_loads(&mut self) {
-        for id in self.loading.iter().copied().collect::<Vec<_>>() {
+        for id in self.loading.iter().take(LOADS_MAX).copied().collect::<Vec<_>>() {
             let Some(range) = self.ranges.get_mut(&id) else {
                 self.loading.remove(&id);
                 continue;

@@ -89,6 +89,11 @@ impl Host {
         }
     }
 
+    /// See [`Group::prefer_as_first_leader`].
+    pub fn prefer_as_first_leader(&mut self, now: Instant, range: RangeId) {
+        self.with_group(range, |group| group.prefer_as_first_leader(now));
+    }
+
     /// The known leader of a range.
     pub fn leader(&self, range: RangeId) -> Option<NodeId> {
         self.multi.group(range)?.leader()

@@ -162,7 +162,8 @@ impl Router {
 
     /// Whether a message waits to be matched or retained. A shard that stops waits for these: they may be wills.
     pub(crate) fn is_matching_or_retaining(&self) -> bool {
-        self.has_stalled() || self.requests.values().any(|awaited| matches!(awaited, Awaited::Matches(_) | Awaited::Retain(_)))
+        self.has_stalled()
+            || self.requests.values().any(|awaited| matches!(awaited, Awaited::Matches(_) | Awaited::Retain(_)))
     }
 
     fn handle_matched(&mut self, req: ReqId, matches: &Matches, driver: &mut impl Driver) {

@@ -76,7 +76,17 @@ impl Router {
         let since = driver.now();
         self.pending.insert(
             id,
-            Pending { waiter, since, progress_at: since, parts: 1, matched: false, failed: None, exchange, retry: None, behind: 0 },
+            Pending {
+                waiter,
+                since,
+                progress_at: since,
+                parts: 1,
+                matched: false,
+                failed: None,
+                exchange,
+                retry: None,
+                behind: 0,
+            },
         );
         self.deadlines.push(since + self.settings.publish_deadline, id, &self.pending);
         id

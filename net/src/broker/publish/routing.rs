@@ -132,7 +132,9 @@ impl Router {
                 return self.queue_behind_retries(publish, local, driver);
             }
             Scope::Cluster(_) if is_prompt => true,
-            Scope::Cluster(_) | Scope::Will => driver.cluster().are_receivers_known() || Mutation::RouteUnsynced.is_planted(),
+            Scope::Cluster(_) | Scope::Will => {
+                driver.cluster().are_receivers_known() || Mutation::RouteUnsynced.is_planted()
+            }
             Scope::Node { .. } | Scope::Member(_) => true,
         };
         if may_use_cache

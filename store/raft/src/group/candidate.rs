@@ -7,13 +7,27 @@ use crate::mutation::Mutation;
 use crate::types::Term;
 use alloc::collections::BTreeMap;
 use bifro_core::ids::NodeId;
+use bifro_core::time::Instant;
 use core::time::Duration;
 
 use super::timers::Timer;
 
 impl Group {
+    /// Makes this replica the likely winner of the group's first election. Until there is a term, it asks for pre-votes
+    /// so often that it is first when the voters begin to grant them. Later elections do not change.
+    pub fn prefer_as_first_leader(&mut self, now: Instant) {
+        self.advance(now);
+        self.is_first_choice = true;
+        if self.term() == Term(0) {
+            self.arm_election();
+        }
+    }
+
     /// Sets a new election deadline, at random between once and twice the election timeout.
     pub(super) fn arm_election(&mut self) {
+        if self.is_first_choice && self.term() == Term(0) {
+            return self.arm_election_in(self.config.heartbeat / 2);
+        }
         let timeout = self.config.election_timeout;
         let jitter = Duration::from_micros(self.rng.below(timeout.as_micros() as u64));
         self.arm_election_in(timeout + jitter);

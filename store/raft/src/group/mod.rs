@@ -92,6 +92,8 @@ pub struct Group {
     /// When the leader was last in contact. The replica votes for no other candidate for an election timeout after
     /// that. Startup counts as contact, because earlier promises are unknown.
     last_contact: Option<Instant>,
+    /// This replica should be the group's first leader.
+    is_first_choice: bool,
     /// The group is quiesced: the leader is assumed to be alive as long as its node is.
     quiet: bool,
     /// On a follower, the round of the heartbeat that quiesced it.
@@ -160,6 +162,7 @@ impl Group {
             state: State::Follower,
             leader: None,
             last_contact: Some(now),
+            is_first_choice: false,
             quiet: false,
             quiet_round: Round(0),
             timers: Timers::default(),

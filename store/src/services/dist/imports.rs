@@ -3,6 +3,9 @@
 //! Routes outlive the link that delivered them. When the next link has finished its sync, the routes that it did not
 //! resend are removed. If the next link arrives at another shard, as a relayed one may, that shard imports the routes
 //! anew, and this one drops them.
+//!
+//! Dropped routes leave the partitions in steps, because a dead node may have had millions. One that is still there
+//! costs a needless frame, or a retry for a shared group that has no other member.
 
 use super::{Route, RouteKey, sort_key};
 use crate::services::context::Context;
@@ -14,12 +17,18 @@ use bifro_core::ports::Receiver;
 use bifro_core::time::Instant;
 use bifro_core::timing::ROUTE_LEASE_OVER;
 use hashbrown::HashMap;
-use std::collections::BTreeMap;
+use hashbrown::hash_map::IntoKeys;
+use std::collections::{BTreeMap, VecDeque};
+
+/// Dropped routes that one turn removes from the partitions.
+const REMOVED_PER_TURN: usize = 2_048;
+
+/// For each filter and member number, the generation of the link that last delivered it.
+type Routes = HashMap<(RouteKey, u32), u32>;
 
 #[derive(Debug, Default)]
 struct PeerRoutes {
-    /// For each filter and member number, the generation of the link that last delivered it.
-    routes: HashMap<(RouteKey, u32), u32>,
+    routes: Routes,
     /// Routes of the current link that are not in all partitions yet.
     adding: usize,
     /// The peer has sent all its routes over the current link.
@@ -32,11 +41,15 @@ struct PeerRoutes {
 
 /// Imported routes, by peer.
 #[derive(Debug, Default)]
-pub(crate) struct Imports(BTreeMap<Peer, PeerRoutes>);
+pub(crate) struct Imports {
+    peers: BTreeMap<Peer, PeerRoutes>,
+    /// Routes that no longer count, and are still in the partitions.
+    dropped: VecDeque<(Peer, IntoKeys<(RouteKey, u32), u32>)>,
+}
 
 impl Imports {
     pub(crate) fn peer_up(&mut self, peer: Peer) {
-        let imported = self.0.entry(peer).or_default();
+        let imported = self.peers.entry(peer).or_default();
         imported.adding = 0;
         imported.is_complete = false;
         imported.may_be_stale = !imported.routes.is_empty();
@@ -44,7 +57,7 @@ impl Imports {
     }
 
     pub(crate) fn peer_down(&mut self, now: Instant, peer: Peer) {
-        if let Some(imported) = self.0.get_mut(&peer) {
+        if let Some(imported) = self.peers.get_mut(&peer) {
             imported.is_complete = false;
             // A lease that another shard holds by then was granted after this link had ended, so its link is newer.
             imported.check_at = Some(now + ROUTE_LEASE_OVER);
@@ -53,30 +66,46 @@ impl Imports {
 
     /// The peer has sent all its routes over its current link.
     pub(crate) fn set_complete(&mut self, peer: Peer) {
-        if let Some(imported) = self.0.get_mut(&peer) {
+        if let Some(imported) = self.peers.get_mut(&peer) {
             imported.is_complete = true;
         }
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Instant> {
-        self.0.values().filter_map(|imported| imported.check_at).min()
+        let checks = self.peers.values().filter_map(|imported| imported.check_at);
+        checks.chain(self.dropped.front().map(|_| Instant::default())).min()
     }
 
     /// Drops the routes of peers that have synced with another shard.
     pub(crate) fn handle_timeout(&mut self, cx: &mut Context, now: Instant, leases: &Leases) {
-        for (&peer, imported) in self.0.iter_mut().filter(|(_, one)| one.check_at.is_some_and(|at| at <= now)) {
+        for (&peer, imported) in self.peers.iter_mut().filter(|(_, one)| one.check_at.is_some_and(|at| at <= now)) {
             if leases.is_synced(&cx.links, peer) {
                 imported.check_at = None;
-                remove_all(cx, peer, std::mem::take(&mut imported.routes).into_keys().collect());
+                self.dropped.push_back((peer, std::mem::take(&mut imported.routes).into_keys()));
             } else {
                 imported.check_at = Some(now + ROUTE_LEASE_OVER);
             }
+        }
+        self.remove_dropped(cx);
+    }
+
+    /// Removes the next dropped routes from the partitions, but none that their peer has sent again since.
+    fn remove_dropped(&mut self, cx: &mut Context) {
+        let Some((peer, dropped)) = self.dropped.front_mut() else { return };
+        let is_gone = |route: &_| self.peers.get(peer).is_none_or(|imported| !imported.routes.contains_key(route));
+        let mut routes: Vec<_> = dropped.take(REMOVED_PER_TURN).filter(is_gone).collect();
+        sort_for_replay(&mut routes, |(key, nth)| (sort_key(key), *nth));
+        for (key, nth) in routes {
+            route_of(cx, *peer, key, nth).remove_here(cx);
+        }
+        if dropped.len() == 0 {
+            self.dropped.pop_front();
         }
     }
 
     /// Returns the route for the partitions; none if the peer is unknown.
     pub(super) fn add(&mut self, cx: &Context, peer: Peer, key: RouteKey, nth: u32) -> Option<Route> {
-        let imported = self.0.get_mut(&peer)?;
+        let imported = self.peers.get_mut(&peer)?;
         imported.routes.insert((key.clone(), nth), cx.links.generation(peer));
         imported.adding += 1;
         Some(route_of(cx, peer, key, nth))
@@ -91,7 +120,9 @@ impl Imports {
         generation: u32,
         token: Option<u32>,
     ) {
-        let Some(imported) = self.0.get_mut(&peer).filter(|_| cx.links.generation(peer) == generation) else { return };
+        let Some(imported) = self.peers.get_mut(&peer).filter(|_| cx.links.generation(peer) == generation) else {
+            return;
+        };
         imported.adding -= 1;
         if let Some(token) = token {
             cx.out.send_remote(peer.via(), None, &Remote::Added { token });
@@ -100,19 +131,20 @@ impl Imports {
     }
 
     pub(crate) fn remove(&mut self, cx: &mut Context, peer: Peer, key: RouteKey, nth: u32) {
-        if self.0.get_mut(&peer).is_some_and(|imported| imported.routes.remove(&(key.clone(), nth)).is_some()) {
+        if self.peers.get_mut(&peer).is_some_and(|imported| imported.routes.remove(&(key.clone(), nth)).is_some()) {
             route_of(cx, peer, key, nth).remove_here(cx);
         }
     }
 
     /// If all routes of a peer are in place and leased, removes the stale ones and reports the peer as synced.
     pub(crate) fn try_finish_sync(&mut self, cx: &mut Context, leases: &mut Leases, peer: Peer) {
-        let Some(imported) = self.0.get_mut(&peer) else { return };
+        let Some(imported) = self.peers.get_mut(&peer) else { return };
         if imported.is_complete && imported.adding == 0 && leases.holds(peer) {
             if std::mem::take(&mut imported.may_be_stale) {
                 let current = cx.links.generation(peer);
-                let stale = imported.routes.extract_if(|_, generation| *generation != current);
-                remove_all(cx, peer, stale.map(|(route, _)| route).collect());
+                let stale: Routes = imported.routes.extract_if(|_, generation| *generation != current).collect();
+                self.dropped.push_back((peer, stale.into_keys()));
+                self.remove_dropped(cx);
             }
             leases.set_synced(cx, peer);
         }
@@ -123,18 +155,12 @@ impl Imports {
     pub(crate) fn remove_peers(&mut self, cx: &mut Context, peers: &[(Peer, u32)]) {
         for &(peer, generation) in peers {
             if cx.links.remove_peer(peer, generation)
-                && let Some(imported) = self.0.remove(&peer)
+                && let Some(imported) = self.peers.remove(&peer)
             {
-                remove_all(cx, peer, imported.routes.into_keys().collect());
+                self.dropped.push_back((peer, imported.routes.into_keys()));
+                self.remove_dropped(cx);
             }
         }
-    }
-}
-
-fn remove_all(cx: &mut Context, peer: Peer, mut routes: Vec<(RouteKey, u32)>) {
-    sort_for_replay(&mut routes, |(key, nth)| (sort_key(key), *nth));
-    for (key, nth) in routes {
-        route_of(cx, peer, key, nth).remove_here(cx);
     }
 }
 

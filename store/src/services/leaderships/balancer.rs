@@ -3,6 +3,7 @@
 use super::placement::{Step, attainable, hosts, is_placed, next_step, preferred_leader, wanted};
 use crate::host::Host;
 use crate::services::context::Context;
+use crate::services::inbox::InboxService;
 use crate::services::ranges::inbox_id;
 use bifro_core::ids::{NodeId, RangeId, RangeIdx};
 use bifro_core::nodes::{Node, Nodes};
@@ -13,6 +14,32 @@ use std::collections::BTreeSet;
 /// One run transfers this fraction of the shard's leaderships, plus one. Clients must reattach after a transfer, so
 /// not all ranges move at once. But a node with many ranges should not need minutes.
 const TRANSFER_SHARE: usize = 16;
+
+/// One run transfers no further range once it has moved this many sessions. Publishers wait while the new leader loads
+/// them.
+const TRANSFERRED_SESSIONS_MAX: u64 = 1_024;
+
+/// What one run may still transfer.
+#[derive(Debug)]
+struct Allowance {
+    ranges: usize,
+    sessions: u64,
+}
+
+impl Allowance {
+    const fn of(ranges_led: usize) -> Self {
+        Self { ranges: 1 + ranges_led / TRANSFER_SHARE, sessions: TRANSFERRED_SESSIONS_MAX }
+    }
+
+    /// Returns whether a range with this many sessions may be transferred, and counts it then.
+    const fn take(&mut self, sessions: u64) -> bool {
+        let is_allowed = self.ranges > 0 && self.sessions > 0;
+        if is_allowed {
+            *self = Self { ranges: self.ranges - 1, sessions: self.sessions.saturating_sub(sessions) };
+        }
+        is_allowed
+    }
+}
 
 /// Decides when replicas and leaderships move.
 #[derive(Debug, Default)]
@@ -48,12 +75,14 @@ impl Balancer {
         self.run_at
     }
 
-    /// Takes at most one step for each range in `led`, if a run is due.
+    /// Takes at most one step for each range in `led`, if a run is due. `unled` counts the ranges without a leader.
     pub(super) fn handle_timeout(
         &mut self,
         cx: &mut Context,
         now: Instant,
-        led: impl Iterator<Item = RangeIdx> + Clone,
+        inbox: &InboxService,
+        unled: usize,
+        led: impl Iterator<Item = RangeIdx>,
     ) {
         if self.run_at > now {
             return;
@@ -63,14 +92,17 @@ impl Balancer {
             // The ranges are stuck or refuse messages, so all may move at once. A draining node would pass them on.
             hand_over(cx, now, |node| node.is_well && !node.duties.is_draining);
         }
+        let led: Vec<_> = led.map(|range| (range, inbox.table(cx, range).totals().inboxes)).collect();
         let Some(host) = &mut cx.host else { return };
         let nodes = cx.links.nodes();
         let lives = |node: NodeId| node == nodes.me || nodes.lives(node);
         let is_well = |node: NodeId| nodes.is_well(node);
-        let is_stable = now.since(self.nodes_changed_at) >= LEADERS_BALANCED_AFTER;
-        let mut transfers = 1 + led.clone().count() / TRANSFER_SHARE;
+        // A transfer would prolong the wait for another leader, or make a broadcast start again.
+        let is_calm = unled == 0 && !inbox.is_fanning_out();
+        let is_stable = is_calm && now.since(self.nodes_changed_at) >= LEADERS_BALANCED_AFTER;
+        let mut allowance = Allowance::of(led.len());
         let (mut moving, mut degraded) = (0, 0);
-        for range in led {
+        for (range, sessions) in led {
             let id = inbox_id(range);
             let Some(members) = host.membership(id) else { continue };
             let hosts = hosts(nodes, members);
@@ -83,8 +115,7 @@ impl Balancer {
             if step.is_none() && is_stable && !self.pinned.contains(&range) {
                 step = preferred_leader(nodes.me, members, &wanted, lag, is_well).map(Step::Transfer);
             }
-            if let Some(step) = step.filter(|step| transfers > 0 || !matches!(step, Step::Transfer(_))) {
-                transfers -= usize::from(matches!(step, Step::Transfer(_)));
+            if let Some(step) = step.filter(|step| !matches!(step, Step::Transfer(_)) || allowance.take(sessions)) {
                 execute(host, now, id, &step);
             }
         }
@@ -127,4 +158,18 @@ pub(crate) fn hand_over(cx: &mut Context, now: Instant, may_lead: impl Fn(&Node)
 /// Whether no leadership transfer is in progress.
 pub(crate) fn is_handed_over(cx: &Context) -> bool {
     cx.host.as_ref().is_none_or(|host| !cx.layout.local_ranges().any(|range| host.is_transferring(inbox_id(range))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_run_transfers_several_small_ranges_or_one_large() {
+        let transferred = |sessions| {
+            let mut allowance = Allowance::of(80);
+            (0..80).filter(|_| allowance.take(sessions)).count()
+        };
+        assert_eq!([0, 400, 4_000].map(transferred), [6, 3, 1]);
+    }
 }

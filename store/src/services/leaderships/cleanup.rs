@@ -94,8 +94,9 @@ impl Cleanup {
         inbox: &InboxService,
         dist: &mut DistService,
     ) {
-        let due = self.ended.extract_if(.., |ended| ended.unconfirmed == 0 && ended.not_before <= now);
-        for route in due.flat_map(|ended| ended.routes) {
+        // One range in a turn, because a node may have lost hundreds at once.
+        let due = self.ended.extract_if(.., |ended| ended.unconfirmed == 0 && ended.not_before <= now).next();
+        for route in due.into_iter().flat_map(|ended| ended.routes) {
             // This node may lead the range again, with the same subscription.
             if let Receiver::Inbox { range, inbox: slot, subscription } = route.receiver
                 && inbox.table(cx, range).has_subscription(slot, subscription)

@@ -7,6 +7,9 @@
 //! ```
 //! A new term leads back to `Following` from any stage. Each leadership builds a new table from the committed records.
 //! Nothing that an earlier one had in memory is used.
+//!
+//! Ranges open a few at a time. The routes of all at once would fill the turns and the links for longer than a
+//! heartbeat may wait, and the elections that follow would start the loads again.
 
 use crate::fatal::Fatal;
 use crate::kv::Pair;
@@ -20,7 +23,11 @@ use bifro_core::tenant::{TenantCtx, TenantName};
 use bifro_core::time::Instant;
 use bifro_range::inbox::{InboxEffect, InboxTable, Loader};
 use hashbrown::{HashMap, HashSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
+
+/// Unconfirmed routes of opening ranges. At the limit, the next loaded range waits.
+const OPENING_ROUTES_MAX: usize = if cfg!(test) { 2 } else { 8_192 };
 
 /// Finds a tenant by its name. May be called on any shard.
 pub type FindTenant = Arc<dyn Fn(&str) -> Arc<TenantCtx> + Send + Sync>;
@@ -55,8 +62,10 @@ impl Stage {
 /// The stage of each inbox range of this shard.
 pub(super) struct Lifecycle {
     stages: Vec<Stage>,
-    /// Some range may be [`Stage::Loaded`].
-    has_loaded: bool,
+    /// The ranges that are [`Stage::Loaded`].
+    loaded: BTreeSet<RangeIdx>,
+    /// The routes of all ranges that are [`Stage::Opening`].
+    opening_routes: usize,
     find_tenant: FindTenant,
     fatal: Fatal,
 }
@@ -64,10 +73,10 @@ pub(super) struct Lifecycle {
 impl Lifecycle {
     pub(super) fn new(layout: &Layout, find_tenant: FindTenant, fatal: Fatal) -> Self {
         let stages = layout.local_ranges().map(|_| Stage::Following).collect();
-        Self { stages, has_loaded: false, find_tenant, fatal }
+        Self { stages, loaded: BTreeSet::new(), opening_routes: 0, find_tenant, fatal }
     }
 
-    pub(super) fn ranges_led(&self, layout: Layout) -> impl Iterator<Item = RangeIdx> + Clone {
+    pub(super) fn ranges_led(&self, layout: Layout) -> impl Iterator<Item = RangeIdx> {
         let all = layout.local_ranges().zip(&self.stages);
         all.filter(|(_, stage)| matches!(stage, Stage::Leading { .. })).map(|(range, _)| range)
     }
@@ -110,7 +119,7 @@ impl Lifecycle {
         }
         if is_last && let Stage::Loading { term, loader, tenants } = std::mem::take(stage) {
             *stage = Stage::Loaded { term, loader };
-            self.has_loaded = true;
+            self.loaded.insert(range);
             let mut tenants: Vec<_> = tenants.into_values().collect();
             sort_for_replay(&mut tenants, |tenant| tenant.idx.0);
             for tenant in tenants {
@@ -124,26 +133,17 @@ impl Lifecycle {
         (self.fatal)(reason);
     }
 
-    pub(super) const fn has_loaded(&self) -> bool {
-        self.has_loaded
+    /// Whether a range is loaded, and there is room for its routes.
+    pub(super) fn can_open(&self) -> bool {
+        !self.loaded.is_empty() && self.opening_routes < OPENING_ROUTES_MAX
     }
 
-    pub(super) fn take_has_loaded(&mut self) -> bool {
-        std::mem::take(&mut self.has_loaded)
-    }
-
-    /// Builds the table of a range, if it is loaded. The effects add its routes.
-    pub(super) fn open(
-        &mut self,
-        cx: &Context,
-        now: Instant,
-        range: RangeIdx,
-    ) -> Option<(InboxTable, Vec<InboxEffect>)> {
+    /// Builds the table of the next range that can open. The effects add its routes.
+    pub(super) fn open_next(&mut self, cx: &Context, now: Instant) -> Option<(RangeIdx, InboxTable, Vec<InboxEffect>)> {
+        let range = if self.can_open() { self.loaded.pop_first()? } else { return None };
         let stage = &mut self.stages[cx.layout.local(range)];
-        let taken = std::mem::take(stage);
-        let Stage::Loaded { term, loader } = taken else {
-            *stage = taken;
-            return None;
+        let Stage::Loaded { term, loader } = std::mem::take(stage) else {
+            unreachable!("{range:?} is listed as loaded")
         };
         let mut effects = Vec::new();
         let table = loader.finish(now, Some(first_seq(term)), &mut effects);
@@ -153,13 +153,15 @@ impl Lifecycle {
             }
             _ => None,
         });
-        *stage = Stage::Opening { term, routes: routes.collect() };
-        Some((table, effects))
+        let routes: HashSet<_> = routes.collect();
+        self.opening_routes += routes.len();
+        *stage = Stage::Opening { term, routes };
+        Some((range, table, effects))
     }
 
     pub(super) fn route_added(&mut self, cx: &Context, range: RangeIdx, place: (Slot, u32)) {
         if let Stage::Opening { routes, .. } = &mut self.stages[cx.layout.local(range)] {
-            routes.remove(&place);
+            self.opening_routes -= usize::from(routes.remove(&place));
         }
     }
 
@@ -177,7 +179,12 @@ impl Lifecycle {
 
     /// Goes back to following. Returns the term if the range had a table.
     pub(super) fn step_down(&mut self, cx: &Context, range: RangeIdx) -> Option<u64> {
-        let term = std::mem::take(&mut self.stages[cx.layout.local(range)]).open_term()?;
+        let stage = std::mem::take(&mut self.stages[cx.layout.local(range)]);
+        self.loaded.remove(&range);
+        if let Stage::Opening { routes, .. } = &stage {
+            self.opening_routes -= routes.len();
+        }
+        let term = stage.open_term()?;
         tracing::info!(range = range.0, term, "does not lead any more");
         self.update_metrics(cx);
         Some(term)

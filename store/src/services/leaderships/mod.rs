@@ -39,7 +39,7 @@ pub(crate) use balancer::{hand_over, is_handed_over};
 pub(crate) use frames::route_frame;
 pub use lifecycle::FindTenant;
 pub(crate) use message::LeadershipMessage;
-pub(crate) use placement::founding;
+pub(crate) use placement::{first_leader, founding};
 
 use super::context::{Context, Layout};
 use super::dist::DistService;
@@ -140,12 +140,12 @@ impl Leaderships {
         }
     }
 
-    /// Whether a range may be waiting for [`Self::open_loaded`].
-    pub(crate) const fn has_loaded(&self) -> bool {
-        self.lifecycle.has_loaded()
+    /// Whether [`Self::open_loaded`] has work.
+    pub(crate) fn has_loaded(&self) -> bool {
+        self.lifecycle.can_open()
     }
 
-    /// Builds the tables of the ranges that have been read, and adds their routes.
+    /// Builds the tables of the ranges that have been read, and adds their routes, a few ranges at a time.
     pub(crate) fn open_loaded(
         &mut self,
         cx: &mut Context,
@@ -153,14 +153,9 @@ impl Leaderships {
         inbox: &mut InboxService,
         dist: &mut DistService,
     ) {
-        if !self.lifecycle.take_has_loaded() {
-            return;
-        }
-        for range in cx.layout.local_ranges() {
-            if let Some((table, effects)) = self.lifecycle.open(cx, now, range) {
-                inbox.install(cx, dist, range, table, effects);
-                self.try_announce(cx, inbox, range);
-            }
+        while let Some((range, table, effects)) = self.lifecycle.open_next(cx, now) {
+            inbox.install(cx, dist, range, table, effects);
+            self.try_announce(cx, inbox, range);
         }
     }
 
@@ -306,7 +301,7 @@ impl Leaderships {
         dist: &mut DistService,
     ) {
         self.cleanup.handle_timeout(cx, now, inbox, dist);
-        self.balancer.handle_timeout(cx, now, self.lifecycle.ranges_led(cx.layout));
+        self.balancer.handle_timeout(cx, now, inbox, self.table.unled(), self.lifecycle.ranges_led(cx.layout));
     }
 
     #[cfg(any(test, feature = "simulation"))]

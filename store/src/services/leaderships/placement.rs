@@ -79,6 +79,11 @@ pub(crate) fn founding(range: RangeId, founders: &[NodeId]) -> Membership {
     Membership::new(wanted(range, founders), [])
 }
 
+/// The founder that should lead a range first. The balancer prefers the same one, so it has nothing to move later.
+pub(crate) fn first_leader(range: RangeId, founders: &[NodeId]) -> Option<NodeId> {
+    wanted(range, founders).first().copied()
+}
+
 /// The next step of the leader `me`. None if all is in place, or a change is in progress. `wanted` comes from
 /// [`attainable`]. `lag` is the number of entries that a node lacks, or none if it is dead. A transfer goes to a
 /// healthy node.

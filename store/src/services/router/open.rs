@@ -7,7 +7,7 @@ use crate::services::context::{Context, Layout};
 use crate::services::dict::DictService;
 use crate::services::dist::DistService;
 use crate::services::inbox::InboxService;
-use crate::services::leaderships::{Leaderships, founding};
+use crate::services::leaderships::{Leaderships, first_leader, founding};
 use crate::services::leases::Leases;
 use crate::services::ranges::inbox_id;
 use crate::services::retain::RetainService;
@@ -103,6 +103,11 @@ impl RangeServices {
         let mut services = Self::new(placement, genesis.ranges, genesis.seed);
         let layout = services.cx.layout;
         let mut host = open_host(&layout, node, wake, fatal.clone(), now)?;
+        for id in layout.local_ranges().map(inbox_id) {
+            if first_leader(id, &genesis.founders) == Some(genesis.node) {
+                host.prefer_as_first_leader(now, id);
+            }
+        }
         host.recover(node, now);
         for range in layout.local_ranges() {
             services.retain.load(&services.cx, &host, range, &*tenant)?;

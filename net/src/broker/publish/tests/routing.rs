@@ -62,7 +62,8 @@ fn a_lookup_serves_only_qos_0_unless_all_ranges_are_led_at_its_start_and_its_end
 fn a_will_of_qos_0_waits_until_all_ranges_are_led() {
     let (tenant, user, client_id, rules) = ("t".into(), "".into(), "c".into(), [].into());
     let (version, transport) = (Version::V5, Transport::Tcp);
-    let client = &Arc::new(ClientInfo { tenant, user, client_id, version, transport, peer: None, rules, expires_at: None });
+    let client =
+        &Arc::new(ClientInfo { tenant, user, client_id, version, transport, peer: None, rules, expires_at: None });
     let mut bench = Bench::new(in_inbox());
     bench.driver.cluster.are_ranges_led = false;
     assert_eq!(bench.handle(Event::Will { tenant: TENANT, view: &view("w", AtMostOnce), client }), NOTHING);

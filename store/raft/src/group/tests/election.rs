@@ -10,6 +10,20 @@ fn pre_vote(last: LogId) -> Body {
 }
 
 #[test]
+fn the_first_choice_asks_early_and_often_but_only_for_the_first_term() {
+    let mut rig = Rig::with_voters(&[N1, N2, N3]);
+    rig.group.prefer_as_first_leader(rig.now);
+    let waits = |rig: &Rig| rig.group.next_timeout().expect("a voter waits for a leader").since(rig.now);
+    for _ in 0..3 {
+        assert_eq!(waits(&rig), Duration::from_millis(50));
+        assert!(rig.time_out().contains(&send(N2, 0, pre_vote(LogId::ZERO), 0)));
+    }
+    rig.receive(N3, 0, Body::PreVoteReply { asked_in: Term(0), granted: true });
+    assert_eq!(rig.group.role(), Role::Candidate);
+    assert!(waits(&rig) >= Duration::from_secs(1));
+}
+
+#[test]
 fn a_voter_asks_before_it_campaigns_and_votes_durably() {
     let mut rig = Rig::with_voters(&[N1, N2, N3]);
     assert_eq!(rig.poll(), [role(Role::Follower, 0, None)]);
