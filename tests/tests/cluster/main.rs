@@ -7,6 +7,7 @@ mod clocks;
 mod departures;
 mod exactly_once;
 mod faults;
+mod fleet;
 mod foreign;
 mod genesis;
 mod groups;

@@ -135,6 +135,7 @@ fn reread(mut bytes: &[u8]) -> Option<(String, Vec<u8>)> {
         Frame::Refused { publish, refusal } => put_refused(publish, refusal, &mut again),
         Frame::AskDate { asked_at } => put_ask_date(asked_at, &mut again),
         Frame::Date { asked_at, date } => put_date(asked_at, date, &mut again),
+        Frame::Progress { publish } => put_progress(publish, &mut again),
         Frame::Paced { publish, is_behind } => put_paced(publish, is_behind, &mut again),
     }
     Some((meaning, bytes_of(again)))

@@ -23,8 +23,11 @@ use std::collections::{BTreeMap, VecDeque};
 /// Dropped routes that one turn removes from the partitions.
 const REMOVED_PER_TURN: usize = 2_048;
 
-/// For each filter and member number, the generation of the link that last delivered it.
-type Routes = HashMap<(RouteKey, u32), u32>;
+/// A filter and a member number.
+type Import = (RouteKey, u32);
+
+/// For each route, the generation of the link that last delivered it.
+type Routes = HashMap<Import, u32>;
 
 #[derive(Debug, Default)]
 struct PeerRoutes {
@@ -44,7 +47,7 @@ struct PeerRoutes {
 pub(crate) struct Imports {
     peers: BTreeMap<Peer, PeerRoutes>,
     /// Routes that no longer count, and are still in the partitions.
-    dropped: VecDeque<(Peer, IntoKeys<(RouteKey, u32), u32>)>,
+    dropped: VecDeque<(Peer, IntoKeys<Import, u32>)>,
 }
 
 impl Imports {

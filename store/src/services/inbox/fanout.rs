@@ -28,7 +28,7 @@ const WINDOW_SESSIONS: usize = 8_192;
 const WAITING_BYTES_MAX: u64 = 64 << 20;
 
 /// How often publishers are told that the queue moves.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A fan-out that has run and is not durable yet.
 #[derive(Debug)]

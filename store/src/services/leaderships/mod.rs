@@ -3,8 +3,8 @@
 //! # Why no publish misses a range that changes its leader
 //! A leader *announces* "this node leads range r in term t" once all live nodes have confirmed the routes of the
 //! range. The announcement goes to all shards of its node. Each passes it on, back over the links that arrive there.
-//! It is valid as long as that link and that node. A shard routes publishes only while every range has an announced
-//! leader.
+//! It is valid as long as that link and that node. A shard routes publishes of QoS 1 and 2 only while every range has
+//! an announced leader.
 //!
 //! The end of a leadership takes the same path. The routes leave the node's own partitions only when all its shards
 //! have seen the end. So:
