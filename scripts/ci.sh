@@ -210,6 +210,11 @@ soak() {
     scripts/soak.sh --minutes "${BIFRO_SOAK_MINUTES:-2}" && scripts/soak.sh --cluster --minutes "${BIFRO_SOAK_MINUTES:-1}"
 }
 
+# A subscription in a cluster must not cost more CPU time beside many others than beside few.
+growth() {
+    build && BIFRO_BINARIES="$CARGO_TARGET_DIR/debug" scripts/growth.sh --cluster --short subscriptions
+}
+
 # Real client libraries, with the binaries of the test build. The suite installs them.
 clients() {
     build || return 1
@@ -257,6 +262,7 @@ run_step() {
         licences) step licences licences ;;
         simulate) step simulate simulate ;;
         soak) step soak soak ;;
+        growth) step growth growth ;;
         lint) step lint lint ;;
         clients-quick) step clients-quick clients --quick ;;
         clients) step clients clients ;;
@@ -292,7 +298,7 @@ run_all() {
     run_steps test clients dashboard epoll packaging openapi torture soak
     wait $background
     cat "$results/background"
-    run_steps instructions
+    run_steps growth instructions
 }
 
 step tools install_tools

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # What a subscription, topic, session, … costs at 1, 10 and 100 times the usual number: see tests/examples/growth/main.rs.
 #
-#   scripts/growth.sh [NAME…]
+#   scripts/growth.sh [--cluster] [--short] [NAME…]
 #
 # BIFRO_BINARIES names a directory with binaries that are built already.
 set -euo pipefail

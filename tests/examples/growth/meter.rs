@@ -1,5 +1,6 @@
-//! Measures what the broker spends on a piece of work, and how long a quiet client has to wait meanwhile.
+//! Measures what the brokers spend on a piece of work, and how long a quiet client has to wait meanwhile.
 
+use crate::site::Site;
 use bifro_core::client::Version;
 use bifro_mqtt::packet::Packet;
 use bifro_tests::{Broker, Client};
@@ -55,17 +56,18 @@ impl Drop for StopOnDrop<'_> {
 }
 
 /// Runs and measures `work`, which consists of `units` units.
-pub(crate) fn measure(broker: &Broker, what: &'static str, units: usize, work: impl FnOnce()) -> Step {
+pub(crate) fn measure(site: &Site, what: &'static str, units: usize, work: impl FnOnce()) -> Step {
     let is_over = AtomicBool::new(false);
-    let (cpu, bytes) = (cpu_of(broker, WORKERS), resident(broker));
+    let spent = || site.nodes.iter().map(|node| cpu_of(node, WORKERS)).sum::<Duration>();
+    let (cpu, bytes) = (spent(), resident(site));
     let pause = std::thread::scope(|scope| {
-        let quiet = scope.spawn(|| longest_pause(broker, &is_over));
+        let quiet = scope.spawn(|| longest_pause(&site.nodes[0], &is_over));
         let stop = StopOnDrop(&is_over);
         work();
         drop(stop);
         quiet.join().expect("the quiet client is answered")
     });
-    let cost = Cost { units, cpu: cpu_of(broker, WORKERS) - cpu, bytes: resident(broker) - bytes, pause };
+    let cost = Cost { units, cpu: spent() - cpu, bytes: resident(site) - bytes, pause };
     Step { what, cost }
 }
 
@@ -82,8 +84,8 @@ fn longest_pause(broker: &Broker, is_over: &AtomicBool) -> Duration {
     longest
 }
 
-fn resident(broker: &Broker) -> i64 {
-    i64::try_from(broker.resident_bytes()).expect("less than 8 EiB")
+fn resident(site: &Site) -> i64 {
+    i64::try_from(site.nodes.iter().map(Broker::resident_bytes).sum::<u64>()).expect("less than 8 EiB")
 }
 
 /// CPU time of the threads whose names start with one of `threads`.
