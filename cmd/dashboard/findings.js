@@ -77,8 +77,9 @@ function* ofRanges(status, ranges) {
   if (leaderless) {
     const { ranges: names, for_s, sessions } = leaderless;
     const subject = names.length === 1 ? `Range ${names[0]} has` : `${count(names.length, "range")} have`;
-    const whose = typeof sessions === "number" ? count(sessions, "session") : "their sessions";
-    yield { level: "bad", text: `${subject} no leader for ${duration(for_s)}: publishers to ${whose} wait`, ...way };
+    const whose = typeof sessions === "number" ? `about ${count(sessions, "session")}` : "their sessions";
+    const effect = `${whose} cannot be served, and publishers of QoS 1 and 2 wait`;
+    yield { level: "bad", text: `${subject} no leader for ${duration(for_s)}: ${effect}`, ...way };
   }
   const lags = new Map();
   for (const { node, behind } of ranges.flatMap((range) => range.replicas)) {

@@ -26,10 +26,21 @@ tests:
     input_series:
       - {series: 'bifro_ranges_unled{job="bifro", instance="good"}', values: 0x19 4 0x10}
       - {series: 'bifro_ranges_unled{job="bifro", instance="bad"}', values: 4x30}
+      - {series: 'bifro_sessions_unled{job="bifro", instance="bad"}', values: 1250000x30}
     promql_expr_test:
       - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{alertname="BifroRangesWithoutLeader", instance="bad"}', value: 1}]
+    alert_rule_test:
+      - alertname: BifroRangesWithoutLeader
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: bifro, instance: bad, severity: critical}
+            exp_annotations:
+              summary: bad sees ranges without a leader
+              description: >-
+                Ranges: 4. Sessions in them: about 1250000.
+                Publishers of QoS 1 and 2 wait. Start the missing nodes; `bifroctl range list` names the ranges.
 
   - interval: 1m
     input_series:

@@ -23,7 +23,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} sees ranges without a leader"
-          description: "Publishers wait. Start the missing nodes; `bifroctl range list` names the ranges."
+          description: >-
+            Ranges: {{ $value }}. Sessions in them:
+            {{ with printf "bifro_sessions_unled{job=%q, instance=%q}" $labels.job $labels.instance | query -}}
+            about {{ . | first | value | printf "%.0f" }}{{ else }}unknown{{ end }}.
+            Publishers of QoS 1 and 2 wait. Start the missing nodes; `bifroctl range list` names the ranges.
 
       - alert: BifroNodeUnheard
         expr: bifro_nodes_unheard > 0

@@ -448,7 +448,7 @@ await step("a node dies, and the overview names it, the restless client and the 
 
 await step("without a majority it says who waits", async () => {
   second.child.kill("SIGKILL");
-  await tab.sees(/16 ranges have no leader for \d+ s: publishers to (\d+|their) sessions wait/, tab.card("Health"));
+  await tab.sees(/16 ranges have no leader for \d+ s: about \d+ sessions? cannot be served/, tab.card("Health"));
   await tab.shoot("no-majority");
 });
 

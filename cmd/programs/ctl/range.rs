@@ -5,7 +5,7 @@ use super::cluster::print;
 use super::endpoint::Admin;
 use super::error::CtlError;
 use super::node::parse_node_id;
-use crate::admin::{RangePage, RangesPage};
+use crate::admin::{Leaderless, RangePage, RangesPage};
 use bifro_core::ids::{RangeId, RangeKind};
 use clap::{Args, Subcommand, ValueEnum};
 use reqwest::Method;
@@ -171,7 +171,13 @@ fn table(page: &RangesPage) -> String {
             &range.health,
         );
     }
-    text
+    text + &page.leaderless.as_ref().map(outage).unwrap_or_default()
+}
+
+/// Sums up the ranges without a leader, of the whole cluster.
+fn outage(Leaderless { ranges, for_s, sessions }: &Leaderless) -> String {
+    let sessions = sessions.map_or_else(|| "an unknown number of".to_owned(), |count| format!("about {count}"));
+    format!("without a leader for up to {for_s} s, with {sessions} sessions: {}\n", ranges.join(", "))
 }
 
 fn count(of: Option<u64>) -> String {

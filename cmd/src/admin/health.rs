@@ -1,7 +1,8 @@
 //! Liveness and readiness. A node is live while no shard has stalled. It is ready when it knows its cluster, its
-//! listeners are up, it is not draining and sessions have leaders. Shards and the main thread write these cells, and
-//! the admin thread reads them.
+//! listeners are up, it is not draining and it reaches enough of its cluster ([`super::reach`]). Shards and the main
+//! thread write these cells, and the admin thread reads them.
 
+use super::reach::Reach;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -59,17 +60,20 @@ pub enum Phase {
 
 /// The node's phase, shared by the main thread, which sets it, and the admin thread.
 #[derive(Debug, Default)]
-pub struct Readiness(AtomicU8);
+pub struct Readiness {
+    phase: AtomicU8,
+    pub(super) reach: Reach,
+}
 
 impl Readiness {
     /// Enters a phase.
     pub fn enter(&self, phase: Phase) {
-        self.0.store(phase as u8, Ordering::Release);
+        self.phase.store(phase as u8, Ordering::Release);
     }
 
     /// The phase the node is in.
     pub fn phase(&self) -> Phase {
-        match self.0.load(Ordering::Acquire) {
+        match self.phase.load(Ordering::Acquire) {
             0 => Phase::Founding,
             1 => Phase::Starting,
             2 => Phase::Ready,

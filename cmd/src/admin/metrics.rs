@@ -4,7 +4,7 @@
 
 use super::AdminState;
 use super::process::Reading;
-use crate::api::ApiMetrics;
+use crate::api::{Api, ApiMetrics};
 use bifro_cluster::UnderlayMetrics;
 use bifro_core::metrics::{BUCKETS_US, Histogram, Kind, ShardMetrics, TenantTraffic};
 use bifro_core::settings::{Quota, Resource};
@@ -31,7 +31,7 @@ const OTHER: &str = "other";
 /// Formatting failed, which only a bug in an encoder can cause.
 pub(super) fn encode(
     state: &AdminState,
-    api: &Arc<ApiMetrics>,
+    api: &Api,
     tenant_metrics_max: usize,
     per_shard: bool,
 ) -> Result<String, fmt::Error> {
@@ -44,10 +44,15 @@ pub(super) fn encode(
     if let Some(storage) = state.storage.get() {
         node.register_collector(Box::new(StorageCollector(storage.clone())));
     }
+    // An unknown number is left out, because zero would say that all is well.
+    if let Some(sessions) = api.sessions_of(&state.unled()) {
+        let help = "Persistent sessions in ranges without a leader, estimated from the last counts of leaders";
+        node.register("sessions_unled", help, ConstGauge::new(i64::try_from(sessions).unwrap_or(i64::MAX)));
+    }
     if let Some(metrics) = state.cluster.metrics() {
         node.sub_registry_with_prefix("cluster").register_collector(Box::new(ClusterCollector(metrics.clone())));
     }
-    node.sub_registry_with_prefix("api").register_collector(Box::new(ApiCollector(api.clone())));
+    node.sub_registry_with_prefix("api").register_collector(Box::new(ApiCollector(api.metrics.clone())));
     node.register_collector(Box::new(TrafficCollector::new(state, tenant_metrics_max)));
     node.register_collector(Box::new(EventCollector(state.clone())));
     node.register_collector(Box::new(state.certificates.clone()));

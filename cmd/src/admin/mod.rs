@@ -6,7 +6,7 @@
 //!   GET /metrics  for Prometheus; ?per=shard tells shards apart
 //!   GET /healthz  200 while the node lives, also while it starts; 503 if a shard has stopped turning, and which
 //!   GET /foundedz 200 once the node knows its cluster, else 503 and for whom it waits
-//!   GET /readyz   200 while clients are welcome and can be served, else 503 and why not
+//!   GET /readyz   200 while clients are welcome and this node can serve them, else 503 and why not: see reach.rs
 //!   GET /cluster  the nodes of the cluster, as JSON; ?loads adds their loads
 //!   GET /ranges   the ranges with their replicas, as JSON
 //!   POST /ranges/RANGE/...  admin commands to a range: see ranges.rs
@@ -28,6 +28,7 @@ mod health;
 mod metrics;
 mod process;
 pub(crate) mod ranges;
+mod reach;
 pub(crate) mod recovery;
 mod server;
 mod shards;
@@ -38,7 +39,7 @@ pub(crate) mod traffic;
 pub use certificates::{CertificateCell, Terms, now_s};
 pub use cluster::{ClusterCell, ClusterPage, LoadPage, NodePage};
 pub use health::{Phase, Readiness, ShardBeat};
-pub use ranges::{RangePage, RangesPage, ReplicaPage};
+pub use ranges::{Leaderless, RangePage, RangesPage, ReplicaPage};
 pub(crate) use server::{CONNECTION_DEADLINE, Connection};
 pub use shards::ShardsCell;
 pub use traffic::{PlacePage, RulePage, TrafficPage};
@@ -69,9 +70,6 @@ use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::oneshot;
-
-/// How long ranges may be without a leader before the node is not ready: an election takes less.
-const LEADERLESS: Duration = Duration::from_secs(5);
 
 /// Lists the tenants. Called for each scrape, on the admin thread.
 pub trait TenantSource: Send + Sync + std::fmt::Debug {
@@ -288,7 +286,7 @@ async fn metrics_page(
     Query(query): Query<MetricsQuery>,
 ) -> Response {
     let accept = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
-    match metrics::encode(&context.state, &context.api.metrics, context.tenant_metrics_max, query.per.is_some()) {
+    match metrics::encode(&context.state, &context.api, context.tenant_metrics_max, query.per.is_some()) {
         Ok(text) if exposition::prefers_openmetrics(accept) => {
             ([(header::CONTENT_TYPE, exposition::OPENMETRICS)], text).into_response()
         }
@@ -383,13 +381,9 @@ async fn readyz(State(context): State<Arc<Context>>) -> (StatusCode, String) {
         Phase::Founding => "waits for its cluster: /foundedz says more".to_owned(),
         Phase::Starting => "starting".to_owned(),
         Phase::Ready if context.state.cluster.is_draining() => "draining: clients are sent to other nodes".to_owned(),
-        Phase::Ready => match context.state.storage.get().and_then(|cells| cells.unled_for(LEADERLESS)) {
+        Phase::Ready => match context.state.why_out_of_reach() {
             None => return (StatusCode::OK, "ready\n".to_owned()),
-            Some((ranges, since)) => format!(
-                "{ranges} ranges of persistent sessions have no leader, one for {} s: a majority of their nodes is away, and \
-                 publishers wait; /ranges says more",
-                since.as_secs()
-            ),
+            Some(why) => why,
         },
         Phase::Draining => "draining".to_owned(),
     };

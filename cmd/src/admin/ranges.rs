@@ -8,6 +8,7 @@
 
 use super::cluster::{Reply, find, refused};
 use super::{AdminState, Context, recovery};
+use crate::api::Api;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::routing::{get, post};
@@ -38,6 +39,21 @@ pub struct RangesPage {
     pub ranges: Vec<RangePage>,
     /// Live nodes that did not answer in time.
     pub silent: Vec<String>,
+    /// The ranges for which this node knows no leader, including those of which no replica answered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leaderless: Option<Leaderless>,
+}
+
+/// Ranges of persistent sessions that have no leader.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct Leaderless {
+    /// Their names.
+    pub ranges: Vec<String>,
+    /// The longest time that one of them has been without.
+    pub for_s: u64,
+    /// Their sessions, estimated from the last counts of leaders; none if no range was ever counted.
+    pub sessions: Option<u64>,
 }
 
 /// One range.
@@ -107,16 +123,20 @@ pub(super) const COMMANDS: &str = "/ranges/RANGE/lead/ID, /ranges/RANGE/recover"
 
 pub(super) fn routes() -> Router<Arc<Context>> {
     Router::new()
-        .route("/ranges", get(|State(context): State<Arc<Context>>| async move { page(&context.state).await }))
+        .route("/ranges", get(list))
         .route("/ranges/{range}/lead/{node}", post(lead))
         .route("/ranges/{range}/recover", post(recover))
 }
 
+async fn list(State(context): State<Arc<Context>>) -> Json<RangesPage> {
+    page(&context.state, &context.api).await
+}
+
 /// All ranges.
-pub(crate) async fn page(state: &AdminState) -> Json<RangesPage> {
+pub(crate) async fn page(state: &AdminState, api: &Api) -> Json<RangesPage> {
     let Reports { replicas, silent } = gather(state).await;
     let silent = silent.iter().map(ToString::to_string).collect();
-    Json(RangesPage { ranges: pages(replicas), silent })
+    Json(RangesPage { ranges: pages(replicas), silent, leaderless: api.leaderless() })
 }
 
 /// Asks every node of the cluster, or this one alone.

@@ -5,6 +5,7 @@ use crate::wal::WalMetrics;
 use bifro_core::ids::RangeId;
 use bifro_core::metrics::Kind;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -16,6 +17,8 @@ pub struct StorageCells {
     kv: Mutex<Vec<Arc<KvMetrics>>>,
     /// Inbox ranges without a leader, as seen by one shard, and when they lost it.
     unled: Mutex<BTreeMap<RangeId, Instant>>,
+    /// The most ranges that were without a leader at once. That is all of them, because all start so.
+    ranges: AtomicUsize,
 }
 
 impl StorageCells {
@@ -26,6 +29,11 @@ impl StorageCells {
     /// Whether the log refuses new proposals because disk space is low.
     pub fn is_space_short(&self) -> bool {
         self.wal.as_ref().is_some_and(|wal| wal.wal_space_short.read() > 0)
+    }
+
+    /// The number of inbox ranges, with or without a leader. Zero if they are not replicated.
+    pub fn ranges(&self) -> usize {
+        self.ranges.load(Ordering::Relaxed)
     }
 
     /// Inbox ranges without a known leader. They either lack a quorum or are about to get a leader.
@@ -46,6 +54,7 @@ impl StorageCells {
         let mut unled = self.unled.lock().unwrap_or_else(PoisonError::into_inner);
         if is_unled {
             unled.entry(range).or_insert_with(Instant::now);
+            self.ranges.fetch_max(unled.len(), Ordering::Relaxed);
         } else {
             unled.remove(&range);
         }
@@ -100,5 +109,6 @@ mod tests {
         assert_eq!(cells.unled_for(Duration::from_secs(60)), None);
         cells.set_unled(range(1), false);
         assert_eq!(cells.unled(), [range(2)]);
+        assert_eq!(cells.ranges(), 2);
     }
 }

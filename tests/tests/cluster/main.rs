@@ -11,6 +11,7 @@ mod fleet;
 mod foreign;
 mod genesis;
 mod groups;
+mod health;
 mod identities;
 mod overlay;
 mod partitions;

@@ -1,6 +1,6 @@
 //! Records the last hour of this node, whether or not anybody watches: an operator opens the page after the event.
 
-use crate::admin::cluster;
+use crate::admin::{Leaderless, cluster};
 use crate::api::calls::Call;
 use crate::api::figures::Count;
 use crate::api::refusals::is_refusal;
@@ -87,17 +87,6 @@ pub(in crate::api) struct RefusalCount {
     pub(in crate::api) last_hour: u64,
 }
 
-/// Ranges of persistent sessions that have no leader.
-#[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(in crate::api) struct Leaderless {
-    ranges: Vec<String>,
-    /// The longest time that one of them has been without.
-    for_s: u64,
-    /// Their sessions when they were last counted; none if they never were.
-    sessions: Option<u64>,
-}
-
 #[derive(Debug, Default)]
 pub(in crate::api) struct Recording {
     readings: VecDeque<Reading>,
@@ -109,6 +98,17 @@ impl Recording {
     pub(in crate::api) fn samples(&self) -> Vec<Sample> {
         let pairs = self.readings.iter().zip(self.readings.iter().skip(1));
         pairs.map(|(before, now)| Sample::between(before, now)).collect()
+    }
+
+    /// The sessions of `ranges`. One that was never counted is taken as the mean of the others, because a hash spreads
+    /// sessions evenly. `None` if that is needed and no range was counted.
+    fn sessions_of(&self, ranges: &[RangeId]) -> Option<u64> {
+        let counts: Vec<u64> = ranges.iter().filter_map(|range| self.sessions.get(range).copied()).collect();
+        let estimate = match (ranges.len() - counts.len()) as u64 {
+            0 => 0,
+            uncounted => (uncounted * self.sessions.values().sum::<u64>()).checked_div(self.sessions.len() as u64)?,
+        };
+        Some(counts.iter().sum::<u64>() + estimate)
     }
 }
 
@@ -131,6 +131,7 @@ impl Api {
     pub(in crate::api) async fn record(self: Arc<Self>) {
         let mut last_step = None;
         loop {
+            self.admin.note_replaced_nodes();
             let step = Timestamp::now().0 / STEP_MS;
             if last_step.replace(step) != Some(step) {
                 self.take_reading(Timestamp(step * STEP_MS)).await;
@@ -175,14 +176,19 @@ impl Api {
         }
     }
 
-    pub(in crate::api) fn leaderless(&self) -> Option<Leaderless> {
+    pub(crate) fn leaderless(&self) -> Option<Leaderless> {
         let (_, longest) = self.admin.storage.get()?.unled_for(LEADERLESS)?;
-        let (unled, recording) = (self.admin.unled(), lock(&self.memory.recording));
+        let unled = self.admin.unled();
         Some(Leaderless {
             ranges: unled.iter().map(ToString::to_string).collect(),
             for_s: longest.as_secs(),
-            sessions: unled.iter().map(|range| recording.sessions.get(range)).sum(),
+            sessions: self.sessions_of(&unled),
         })
+    }
+
+    /// An estimate of the sessions in `ranges` that needs no leader.
+    pub(crate) fn sessions_of(&self, ranges: &[RangeId]) -> Option<u64> {
+        lock(&self.memory.recording).sessions_of(ranges)
     }
 
     fn refusal_counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
@@ -201,5 +207,20 @@ impl Api {
             (count.last_hour > 0).then(|| (kind.to_owned(), count))
         };
         self.refusal_counts().enumerate().filter_map(count).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_range_that_was_never_counted_is_taken_as_the_mean_of_the_others() {
+        let ranges = [0, 1, 2, 3].map(|nth| RangeId::of(RangeKind::Inbox, RangeIdx(nth)));
+        let mut recording = Recording::default();
+        assert_eq!((recording.sessions_of(&[]), recording.sessions_of(&ranges)), (Some(0), None));
+        recording.sessions.extend([(ranges[0], 10), (ranges[1], 21)]);
+        assert_eq!(recording.sessions_of(&ranges[..1]), Some(10));
+        assert_eq!(recording.sessions_of(&ranges[1..]), Some(21 + 31));
     }
 }

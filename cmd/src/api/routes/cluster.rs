@@ -98,7 +98,7 @@ async fn remove_node(State(api): Shared, _: ClusterAdmin, Body(Removal { node, l
 /// List the ranges with their replicas.
 #[cfg_attr(test, utoipa::path(get, path = "/ranges", responses((status = 200, body = RangesPage))))]
 async fn list_ranges(State(api): Shared, _: ClusterViewer, _: Params<Nothing>) -> Json<RangesPage> {
-    ranges::page(&api.admin).await
+    ranges::page(&api.admin, &api).await
 }
 
 #[derive(Debug, Deserialize)]

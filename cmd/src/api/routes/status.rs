@@ -2,11 +2,12 @@
 //! only counters: no shard is asked.
 
 use super::{Shared, routes};
+use crate::admin::Leaderless;
 use crate::admin::{Connection, NodePage, cluster};
 use crate::api::access::{Principal, Viewer};
 use crate::api::calls::{Call, Unanswered};
 use crate::api::dashboard::reconnects::Reconnecting;
-use crate::api::dashboard::recorder::{Leaderless, RefusalCount};
+use crate::api::dashboard::recorder::RefusalCount;
 use crate::api::extract::{Nothing, Params};
 use crate::api::figures::{Count, Figures};
 use crate::api::streams::EVENT_STREAM_HEADERS;
