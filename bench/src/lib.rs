@@ -8,6 +8,7 @@ pub mod check;
 pub mod client;
 pub mod compare;
 pub mod connect;
+pub mod fleet;
 pub mod frames;
 pub mod idle;
 pub mod options;

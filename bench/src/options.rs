@@ -1,5 +1,6 @@
 //! The command line.
 
+use crate::fleet::FleetOptions;
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use clap::{Args, Parser, Subcommand, ValueEnum};
@@ -38,6 +39,8 @@ pub enum Command {
     Takeover(TakeoverOptions),
     /// Several loads at once, weighted by a TOML file.
     Mix(MixOptions),
+    /// Many devices with persistent sessions: what they cost, and what clients notice when nodes fail.
+    Fleet(FleetOptions),
     /// Starts brokers in turn and compares them.
     Compare(CompareOptions),
     /// A peer that speaks just enough MQTT to show how fast the generator is.

@@ -5,7 +5,7 @@ use bifro_bench::options::{Cli, Command, LoadOptions};
 use bifro_bench::plan::{self, Plan};
 use bifro_bench::report::{Report, grouped};
 use bifro_bench::run::{Body, run};
-use bifro_bench::{compare, idle, page, sink, stages, worker};
+use bifro_bench::{compare, fleet, idle, page, sink, stages, worker};
 use std::error::Error;
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
@@ -41,6 +41,17 @@ fn execute(command: Command) -> Result<bool, Box<dyn Error>> {
         Command::Mix(options) => {
             let weights = toml::from_str(&std::fs::read_to_string(&options.weights)?)?;
             load("mix", plan::mix(&weights, options.publishers, &options.load), &options.load)
+        }
+        Command::Fleet(options) => {
+            let report = fleet::run(options.clone(), &|text| print!("{text}"))?;
+            print!("{}", report.checks());
+            if let Some(path) = &options.json {
+                std::fs::write(path, serde_json::to_vec(&report)?)?;
+            }
+            if let Some(path) = &options.html {
+                std::fs::write(path, report.page())?;
+            }
+            Ok(report.is_good())
         }
         Command::Compare(options) => {
             let stop = stop_flag()?;

@@ -1,0 +1,251 @@
+//! Every message of a run and what became of it. Loss, order, duplicates and silences are read from here.
+//!
+//! A *flow* is what one publisher sends to one topic. A message *waits* from the time it is due until it, or a later
+//! one of its flow, arrives. The longest wait is the *silence*: unlike the time between two arrivals, it does not
+//! depend on how seldom a device gets a message. Times count from the start of the run.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::time::Duration;
+
+/// Flows that are measured together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Group {
+    BystandersQos0,
+    BystandersQos1,
+    Commands,
+    Telemetry,
+}
+
+impl Group {
+    pub(super) const ALL: [Self; 4] = [Self::BystandersQos0, Self::BystandersQos1, Self::Commands, Self::Telemetry];
+
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::BystandersQos0 => "bystanders, QoS 0",
+            Self::BystandersQos1 => "bystanders, QoS 1",
+            Self::Commands => "commands",
+            Self::Telemetry => "telemetry",
+        }
+    }
+}
+
+/// What became of the messages of a group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
+pub(super) struct Tally {
+    pub(super) sent: u64,
+    pub(super) acknowledged: u64,
+    /// Duplicates are not included.
+    pub(super) received: u64,
+    /// Acknowledged, and not received.
+    pub(super) lost: u64,
+    pub(super) reordered: u64,
+    pub(super) duplicates: u64,
+}
+
+#[derive(Debug)]
+struct Message {
+    flow: usize,
+    due: Duration,
+    arrived: Option<Duration>,
+    waited_until: Option<Duration>,
+    is_acknowledged: bool,
+    is_overtaken: bool,
+    duplicates: u32,
+}
+
+#[derive(Debug)]
+struct Flow {
+    group: Group,
+    waiting: VecDeque<usize>,
+}
+
+/// Flows and messages, each numbered from zero.
+#[derive(Debug, Default)]
+pub(super) struct Ledger {
+    flows: Vec<Flow>,
+    messages: Vec<Message>,
+}
+
+impl Ledger {
+    pub(super) fn add_flow(&mut self, group: Group) -> usize {
+        self.flows.push(Flow { group, waiting: VecDeque::new() });
+        self.flows.len() - 1
+    }
+
+    pub(super) fn add_message(&mut self, flow: usize, due: Duration) -> usize {
+        let number = self.messages.len();
+        self.flows[flow].waiting.push_back(number);
+        self.messages.push(Message {
+            flow,
+            due,
+            arrived: None,
+            waited_until: None,
+            is_acknowledged: false,
+            is_overtaken: false,
+            duplicates: 0,
+        });
+        number
+    }
+
+    /// The flow of message `number` and when it was due, if there is such a message.
+    pub(super) fn origin(&self, number: usize) -> Option<(usize, Duration)> {
+        self.messages.get(number).map(|message| (message.flow, message.due))
+    }
+
+    pub(super) fn acknowledge(&mut self, number: usize) {
+        self.messages[number].is_acknowledged = true;
+    }
+
+    pub(super) fn arrive(&mut self, number: usize, now: Duration) {
+        let message = &mut self.messages[number];
+        if message.arrived.is_some() {
+            message.duplicates += 1;
+            return;
+        }
+        message.arrived = Some(now);
+        message.is_overtaken = message.waited_until.is_some();
+        let waiting = &mut self.flows[message.flow].waiting;
+        let ended = waiting.partition_point(|earlier| *earlier <= number);
+        for earlier in waiting.drain(..ended) {
+            self.messages[earlier].waited_until = Some(now);
+        }
+    }
+
+    /// Whether message `number` waits, and no later one could end that.
+    pub(super) fn is_last_waiting(&self, number: usize) -> bool {
+        self.flows[self.messages[number].flow].waiting.back() == Some(&number)
+    }
+
+    /// For how long the oldest waiting message of `flow` has been due.
+    pub(super) fn wait(&self, flow: usize, now: Duration) -> Duration {
+        self.flows[flow].waiting.front().map_or(Duration::ZERO, |oldest| now.saturating_sub(self.messages[*oldest].due))
+    }
+
+    /// The longest [`Self::wait`] in `group`.
+    pub(super) fn longest_wait(&self, group: Group, now: Duration) -> Duration {
+        let flows = (0..self.flows.len()).filter(|flow| self.flows[*flow].group == group);
+        flows.map(|flow| self.wait(flow, now)).max().unwrap_or_default()
+    }
+
+    /// The longest wait among the flows of `group` that are `chosen`, as far as it lies in `window`.
+    pub(super) fn silence(
+        &self,
+        group: Group,
+        window: &Range<Duration>,
+        chosen: impl Fn(usize) -> bool,
+    ) -> Option<Duration> {
+        let inside = |message: &Message| {
+            let end = message.waited_until.map_or(window.end, |until| until.min(window.end));
+            end.checked_sub(message.due.max(window.start))
+        };
+        self.of(group).filter(|message| chosen(message.flow)).filter_map(inside).max()
+    }
+
+    /// For each `step` until `end`: the messages of `group` that arrived in it, and the longest wait so far of those
+    /// that waited in it.
+    pub(super) fn series(&self, group: Group, step: Duration, end: Duration) -> Vec<(u32, Duration)> {
+        let index = |time: Duration| time.min(end).div_duration_f64(step) as usize;
+        let mut series = vec![(0, Duration::ZERO); index(end) + 1];
+        for message in self.of(group) {
+            if let Some(arrived) = message.arrived {
+                series[index(arrived)].0 += 1;
+            }
+            let until = message.waited_until.unwrap_or(end);
+            let first = index(message.due);
+            for ((_, longest), at) in series[first..=index(until)].iter_mut().zip(first as u32..) {
+                *longest = until.min(step * (at + 1)).saturating_sub(message.due).max(*longest);
+            }
+        }
+        series
+    }
+
+    pub(super) fn tally(&self, group: Group) -> Tally {
+        let mut tally = Tally::default();
+        for message in self.of(group) {
+            // A refused message may still arrive, at any time. A shared group has no order [MQTT5-4.6.0-6].
+            let has_order = match group {
+                Group::BystandersQos0 => true,
+                Group::BystandersQos1 | Group::Commands => message.is_acknowledged,
+                Group::Telemetry => false,
+            };
+            tally.sent += 1;
+            tally.acknowledged += u64::from(message.is_acknowledged);
+            tally.received += u64::from(message.arrived.is_some());
+            tally.lost += u64::from(message.is_acknowledged && message.arrived.is_none());
+            tally.reordered += u64::from(has_order && message.is_overtaken);
+            tally.duplicates += u64::from(message.duplicates);
+        }
+        tally
+    }
+
+    fn of(&self, group: Group) -> impl Iterator<Item = &Message> {
+        self.messages.iter().filter(move |message| self.flows[message.flow].group == group)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn s(seconds: u64) -> Duration {
+        Duration::from_secs(seconds)
+    }
+
+    /// One flow whose three messages are due at 0, 10 and 20 s. Arrivals are a number and a time.
+    fn ledger(group: Group, acknowledged: &[usize], arrivals: &[(usize, u64)]) -> Ledger {
+        let mut ledger = Ledger::default();
+        let flow = ledger.add_flow(group);
+        for due in [0, 10, 20] {
+            ledger.add_message(flow, s(due));
+        }
+        acknowledged.iter().for_each(|number| ledger.acknowledge(*number));
+        arrivals.iter().for_each(|(number, at)| ledger.arrive(*number, s(*at)));
+        ledger
+    }
+
+    /// Lost, reordered, duplicates.
+    fn faults(group: Group, acknowledged: &[usize], arrivals: &[usize]) -> (u64, u64, u64) {
+        let arrivals: Vec<_> = arrivals.iter().map(|number| (*number, 30)).collect();
+        let tally = ledger(group, acknowledged, &arrivals).tally(group);
+        (tally.lost, tally.reordered, tally.duplicates)
+    }
+
+    #[test]
+    fn an_acknowledged_message_that_does_not_arrive_is_lost_even_if_it_is_the_last() {
+        assert_eq!(faults(Group::Commands, &[0, 1, 2], &[0, 1, 2]), (0, 0, 0));
+        assert_eq!(faults(Group::Commands, &[0, 1, 2], &[0, 2]), (1, 0, 0));
+        assert_eq!(faults(Group::Telemetry, &[0, 1, 2], &[0, 1]), (1, 0, 0));
+        assert_eq!(faults(Group::Commands, &[0, 2], &[0, 2]), (0, 0, 0));
+    }
+
+    #[test]
+    fn a_swap_is_found_where_order_is_promised() {
+        assert_eq!(faults(Group::Commands, &[0, 1, 2], &[0, 2, 1]), (0, 1, 0));
+        assert_eq!(faults(Group::BystandersQos0, &[], &[1, 0]), (0, 1, 0));
+        assert_eq!(faults(Group::Commands, &[0, 2], &[0, 2, 1]), (0, 0, 0));
+        assert_eq!(faults(Group::Telemetry, &[0, 1, 2], &[0, 2, 1]), (0, 0, 0));
+    }
+
+    #[test]
+    fn a_duplicate_is_counted_and_is_no_swap() {
+        assert_eq!(faults(Group::Commands, &[0, 1, 2], &[0, 1, 0, 1, 2]), (0, 0, 2));
+    }
+
+    #[test]
+    fn silence_is_the_wait_for_a_message_and_not_the_time_between_two() {
+        let silence =
+            |arrivals, window| ledger(Group::Commands, &[], arrivals).silence(Group::Commands, &window, |_| true);
+        assert_eq!(silence(&[(0, 1), (1, 13), (2, 21)], s(0)..s(30)), Some(s(3)));
+        assert_eq!(silence(&[(0, 1), (2, 21)], s(0)..s(30)), Some(s(11)), "a later message ends the wait");
+        assert_eq!(silence(&[(0, 1)], s(15)..s(19)), Some(s(4)), "only the part in the window counts");
+        assert_eq!(silence(&[(0, 1)], s(2)..s(9)), None);
+    }
+
+    #[test]
+    fn a_series_shows_a_wait_as_it_grows() {
+        let series = ledger(Group::Commands, &[], &[(0, 1), (1, 17), (2, 21)]).series(Group::Commands, s(5), s(24));
+        assert_eq!(series, [(1, s(1)), (0, s(0)), (0, s(5)), (1, s(7)), (1, s(1))]);
+    }
+}

@@ -1,0 +1,114 @@
+//! The command line of `fleet`, and its events.
+
+use clap::{Args, value_parser};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::str::FromStr;
+
+/// `fleet`.
+#[derive(Args, Clone, Debug)]
+pub struct FleetOptions {
+    /// The nodes 1, 2 and so on. Bystanders and the fleet's backend use node 1.
+    #[arg(long = "target", default_value = "127.0.0.1:1883")]
+    pub targets: Vec<SocketAddr>,
+    /// The nodes' processes, for CPU time and memory.
+    #[arg(long = "target-pid")]
+    pub target_pids: Vec<u32>,
+    /// Devices, each with a persistent session and three subscriptions.
+    #[arg(long, default_value_t = 10_000, value_parser = value_parser!(u32).range(1..))]
+    pub devices: u32,
+    /// Devices that stay connected, at most.
+    #[arg(long, default_value_t = 5000, value_parser = value_parser!(u32).range(1..))]
+    pub connected: u32,
+    /// Messages a second of each group: commands, telemetry, and the bystanders of either QoS.
+    #[arg(long, default_value_t = 200, value_parser = value_parser!(u32).range(1..=100_000))]
+    pub rate: u32,
+    /// Seconds to watch before the first event, and after each.
+    #[arg(long, default_value_t = 10)]
+    pub watch: u32,
+    /// Further seconds to wait while messages are overdue, and for a session or connection at the start.
+    #[arg(long, default_value_t = 120)]
+    pub patience: u32,
+    /// Program that makes an event happen. For `kill:2,3` it is run with `kill 2 3`.
+    #[arg(long)]
+    pub driver: Option<PathBuf>,
+    /// Writes the result as JSON.
+    #[arg(long)]
+    pub json: Option<PathBuf>,
+    /// Writes the result as a self-contained page with plots.
+    #[arg(long)]
+    pub html: Option<PathBuf>,
+    /// kill, freeze, cut, stop, drain, start, thaw, heal or join, with nodes (`kill:2,3`); `balance`; `wait:SECONDS`.
+    pub events: Vec<Event>,
+}
+
+/// What an event means for the clients.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Effect {
+    /// These nodes, counted from 1, go out of service.
+    Down(Vec<usize>),
+    /// These nodes go into service.
+    Up(Vec<usize>),
+    /// Nothing happens for so many seconds.
+    Wait(u32),
+}
+
+/// Something that happens to the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Event {
+    /// As it was written.
+    pub name: String,
+    /// What it means for the clients.
+    pub effect: Effect,
+}
+
+/// Why a word is no event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum EventError {
+    /// No such event, or wrong numbers.
+    #[error("events look like kill:3, start:2,3, balance or wait:30")]
+    Malformed,
+    /// It harms node 1.
+    #[error("node 1 has the bystanders, and must stay in service")]
+    FirstNode,
+}
+
+impl FromStr for Event {
+    type Err = EventError;
+
+    fn from_str(name: &str) -> Result<Self, EventError> {
+        let (verb, numbers) = name.split_once(':').unwrap_or((name, ""));
+        let nodes = || -> Result<Vec<usize>, EventError> {
+            let node = |text: &str| text.parse().ok().filter(|node| *node > 0).ok_or(EventError::Malformed);
+            numbers.split(',').map(node).collect()
+        };
+        let effect = match verb {
+            "kill" | "freeze" | "cut" | "stop" | "drain" => Effect::Down(nodes()?),
+            "start" | "thaw" | "heal" | "join" => Effect::Up(nodes()?),
+            "balance" if verb == name => Effect::Up(Vec::new()),
+            "wait" => Effect::Wait(numbers.parse().map_err(|_| EventError::Malformed)?),
+            _ => return Err(EventError::Malformed),
+        };
+        if matches!(&effect, Effect::Down(nodes) if nodes.contains(&1)) {
+            return Err(EventError::FirstNode);
+        }
+        Ok(Self { name: name.to_owned(), effect })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn events_name_their_nodes_and_spare_the_first() {
+        let effect = |name: &str| name.parse::<Event>().map(|event| event.effect);
+        assert_eq!(effect("kill:4,5"), Ok(Effect::Down(vec![4, 5])));
+        assert_eq!(effect("thaw:2"), Ok(Effect::Up(vec![2])));
+        assert_eq!(effect("wait:1"), Ok(Effect::Wait(1)));
+        assert_eq!(effect("cut:2,1"), Err(EventError::FirstNode));
+        for name in ["kill", "kill:0", "kill:2,", "balance:2", "wait", "melt:2"] {
+            assert_eq!(effect(name), Err(EventError::Malformed), "{name}");
+        }
+    }
+}

@@ -1,0 +1,233 @@
+#!/usr/bin/env bash
+# Runs `bifro-bench fleet` against a cluster on this machine, and makes its events happen. Needs root: each node has a network
+# namespace. Build with `cargo build --release` first, or name the directory of the programs in BIFRO_BINARIES.
+#
+#   scripts/fleet.sh [--devices 10000] [--nodes 3] [--shards 1] [--minutes 60] [--out target/fleet] [EVENT...] [-- OPTION...]
+#
+#   kill:I    stop:I    start:I   SIGKILL; SIGTERM, until it has ended; start it again, until it is ready
+#   freeze:I  thaw:I              SIGSTOP; SIGCONT, until it is ready
+#   cut:I     heal:I              no other node reaches it, but clients do; undo that, until it is ready
+#   join:I    drain:I             start a new node, until it is ready; `bifroctl node drain`, until it is done
+#   balance   wait:SECONDS        wait until replicas and leaders have stopped moving; just wait
+#
+# I is a node other than 1, or several: kill:4,5. Without events all kinds are run, which takes about ten minutes.
+# OPTIONs go to `bifro-bench fleet`. The run is broken off after --minutes. The result and the nodes' logs stay in --out, where
+# the nodes also have their data while they run. BIFRO_BENCH names another generator. Other BIFRO_ variables configure the nodes.
+set -euo pipefail
+
+SELF=$(realpath "$0")
+ROOT=$(dirname "$(dirname "$SELF")")
+BINARIES=$(realpath -m "${BIFRO_BINARIES:-$ROOT/target/release}")
+readonly SELF ROOT BINARIES NETWORK=10.79.0
+# The longest wait for a node, a drain or the balancer.
+readonly WAIT_MAX_S=600
+# Leaders move when no node has come or gone for 30 s. They have stopped when no node's share has changed for STILL_S.
+readonly BALANCED_AFTER_S=35 STILL_S=5
+
+fail() { echo "fleet.sh: $*" >&2; exit 2; }
+usage() { sed -n '2,/^set/s/^# \{0,1\}//p' "$SELF"; exit 2; }
+# Namespace 0 has the bridge and the generator, so the machine's own network is not touched.
+space() { echo "$(basename "$FLEET_STATE")-$1"; }
+hub() { ip netns exec "$(space 0)" "$@"; }
+admin() { echo "$NETWORK.$1:9091"; }
+nodes() { find "$FLEET_STATE" -maxdepth 1 -name 'n[0-9]*' -printf '%f\n' | tr -d n | sort -n; }
+pid() { cat "$FLEET_STATE/n$1/pid" 2> /dev/null || fail "node $1 does not run"; }
+signal() { local pid; pid=$(pid "$2"); kill "-$1" "$pid"; }
+has_ended() { ! grep -qs '^State:.[^Z]' "/proc/$(pid "$1")/status"; }
+
+# await WHAT COMMAND...
+await() {
+    local what=$1 deadline=$((SECONDS + WAIT_MAX_S))
+    shift
+    until "$@"; do
+        ((SECONDS < deadline)) || fail "waited $WAIT_MAX_S s for $what"
+        sleep 0.2
+    done
+}
+
+is_ready() {
+    if has_ended "$1"; then fail "node $1 has ended: see its log"; fi
+    hub "$BINARIES/bifroctl" health --ready --admin "$(admin "$1")" > /dev/null 2>&1
+}
+
+make_hub() {
+    ip netns add "$(space 0)"
+    ip -n "$(space 0)" link add hub type bridge
+    ip -n "$(space 0)" addr add "$NETWORK.254/24" dev hub
+    ip -n "$(space 0)" link set hub up
+}
+
+# make_node I SEEDS
+make_node() {
+    local i=$1
+    mkdir "$FLEET_STATE/n$i"
+    ip netns add "$(space "$i")"
+    ip -n "$(space 0)" link add "node$i" type veth peer name eth0 netns "$(space "$i")"
+    ip -n "$(space 0)" link set "node$i" master hub up
+    ip -n "$(space "$i")" addr add "$NETWORK.$i/24" dev eth0
+    ip -n "$(space "$i")" link set eth0 up
+    ip -n "$(space "$i")" link set lo up
+    cat > "$FLEET_STATE/n$i/node.toml" <<END
+[node]
+data_dir = "data"
+# All nodes would choose the same CPUs.
+pin = false
+[admin]
+bind = "$(admin "$i")"
+[cluster]
+bind = "$NETWORK.$i:7946"
+seeds = [$2]
+secret_file = "$FLEET_STATE/secret"
+[auth.anonymous]
+loopback_only = false
+[[listener]]
+protocol = "tcp"
+bind = "$NETWORK.$i:1883"
+auth = ["anonymous"]
+END
+}
+
+launch() {
+    local dir=$FLEET_STATE/n$1
+    [[ -d $dir && ! -e $dir/pid ]] || fail "node $1 runs already, or has not joined"
+    # Each of these programs becomes the next one: the process id is the broker's.
+    (cd "$dir" && exec ip netns exec "$(space "$1")" setsid env -u BIFRO_BINARIES -u BIFRO_BENCH \
+        "$BINARIES/bifro-uring" --cores "$FLEET_SHARDS" --config node.toml >> "../../node-$1.log" 2>&1 < /dev/null) &
+    echo $! > "$dir/pid"
+    disown
+}
+
+# blackholes add|del I: between node I and every other node, in both directions.
+blackholes() {
+    local other
+    for other in $(nodes); do
+        if [ "$other" = "$2" ]; then continue; fi
+        blackhole "$1" "$2" "$other"
+        blackhole "$1" "$other" "$2"
+    done
+}
+
+blackhole() {
+    case $1 in
+        add) ip -n "$(space "$2")" route replace blackhole "$NETWORK.$3/32" ;;
+        del) ip -n "$(space "$2")" route flush type blackhole exact "$NETWORK.$3/32" ;;
+    esac
+}
+
+# The leaderships of each node that answers, and a line "moving" for each whose replicas are on their way.
+placement() {
+    local i
+    for i in $(nodes); do
+        if [ ! -e "$FLEET_STATE/n$i/pid" ]; then continue; fi
+        { hub curl -s --noproxy '*' -m 2 "http://$(admin "$i")/metrics" || true; } |
+            awk '/^bifro_ranges_led[ {]/ { print } /^bifro_ranges_moving[ {]/ && $NF > 0 { print "moving" }'
+    done
+}
+
+is_balanced() {
+    local before
+    (($(date +%s) - $(stat -c %Y "$FLEET_STATE/changed") >= BALANCED_AFTER_S)) || return 1
+    before=$(placement)
+    sleep "$STILL_S"
+    [[ $before != *moving* && $before == "$(placement)" ]]
+}
+
+# drive EVENT NODE...: the generator calls this. All nodes are hit first, and then waited for.
+drive() {
+    local event=$1 i
+    shift
+    if [ "$event" = balance ]; then await "the balancer" is_balanced; return; fi
+    for i; do
+        case $event in
+            kill) signal KILL "$i" ;;
+            stop) signal TERM "$i" ;;
+            freeze) signal STOP "$i" ;;
+            thaw) signal CONT "$i" ;;
+            start | join) launch "$i" ;;
+            cut) blackholes add "$i" ;;
+            heal) blackholes del "$i" ;;
+            drain) hub timeout --foreground "$WAIT_MAX_S" "$BINARIES/bifroctl" node drain --url "$(admin "$i")" > /dev/null ;;
+        esac
+    done
+    for i; do
+        case $event in
+            kill | stop) await "the end of node $i" has_ended "$i"; rm "$FLEET_STATE/n$i/pid" ;;
+            start | join | thaw | heal) await "node $i" is_ready "$i" ;;
+        esac
+    done
+    touch "$FLEET_STATE/changed"
+}
+
+clean_up() {
+    local i
+    trap '' INT TERM
+    # `timeout` passes the signal on to the generator and its driver.
+    if [ -n "$GENERATOR" ]; then kill "$GENERATOR" 2> /dev/null && wait "$GENERATOR" || true; fi
+    for i in $(nodes); do
+        if [ -e "$FLEET_STATE/n$i/pid" ] && ! has_ended "$i"; then drive kill "$i"; fi
+    done
+    for i in $(nodes) 0; do ip netns del "$(space "$i")" 2> /dev/null || true; done
+    rm -rf "$FLEET_STATE"
+}
+
+# found COUNT EVENT...: starts the first COUNT nodes, and prepares those that join later.
+found() {
+    local count=$1 seeds='' i joining
+    shift
+    head -c 32 /dev/urandom | base64 > "$FLEET_STATE/secret"
+    make_hub
+    for i in $(seq "$count"); do seeds+="${seeds:+, }\"$NETWORK.$i:7946\""; done
+    joining=$(printf '%s\n' "$@" | sed -n 's/^join:\([0-9,]*\)$/\1/p' | tr , ' ')
+    for i in $(seq "$count") $joining; do make_node "$i" "$seeds"; done
+    # shellcheck disable=SC2046 # One word for each node.
+    drive start $(seq "$count")
+}
+
+main() {
+    local devices=10000 count=3 minutes=60 out=$ROOT/target/fleet events=() targets=() status=0 i
+    local bench=${BIFRO_BENCH:-$BINARIES/bifro-bench}
+    export FLEET_SHARDS=1
+    while (($#)); do
+        case $1 in
+            --devices) devices=${2:?}; shift ;;
+            --nodes) count=${2:?}; shift ;;
+            --shards) FLEET_SHARDS=${2:?}; shift ;;
+            --minutes) minutes=${2:?}; shift ;;
+            --out) out=${2:?}; shift ;;
+            --) shift; break ;;
+            -*) usage ;;
+            *) events+=("$1") ;;
+        esac
+        shift
+    done
+    if ((${#events[@]} == 0)); then
+        ((count >= 3)) || fail "with fewer than three nodes, name the events"
+        # The victims take turns, since devices do not go back. After `balance` a victim leads ranges again.
+        events=(balance kill:3 start:3 balance freeze:2 thaw:2 balance cut:3 heal:3 balance stop:2 start:2 balance
+            "join:$((count + 1))" balance drain:3)
+    fi
+    [[ -x $BINARIES/bifro-uring && -x $BINARIES/bifroctl && -x $bench ]] || fail "build first: cargo build --release"
+    [ "$(id -u)" -eq 0 ] || fail "network namespaces need root"
+    hash ip curl || fail "install iproute2 and curl"
+    mkdir -p "$out"
+    out=$(realpath "$out")
+    rm -f "$out"/node-*.log "$out"/fleet.{json,html}
+    FLEET_STATE=$(mktemp -d "$out/fleet-XXXXXX")
+    export FLEET_STATE
+    GENERATOR=
+    trap clean_up EXIT
+    trap 'exit 130' INT TERM
+    found "$count" "${events[@]}"
+    for i in $(seq "$count"); do targets+=(--target "$NETWORK.$i:1883" --target-pid "$(pid "$i")"); done
+    # In the background, because the shell takes no signal while it waits for a command.
+    BIFRO_BINARIES=$BINARIES timeout "${minutes}m" ip netns exec "$(space 0)" "$bench" fleet --devices "$devices" "${targets[@]}" \
+        --driver "$SELF" --json "$out/fleet.json" --html "$out/fleet.html" "$@" "${events[@]}" &
+    GENERATOR=$!
+    wait "$GENERATOR" || status=$?
+    GENERATOR=
+    if ((status == 124)); then fail "broken off after $minutes minutes"; fi
+    if [ -e "$out/fleet.html" ]; then echo "plots: $out/fleet.html"; fi
+    return "$status"
+}
+
+if [ -n "${FLEET_STATE:-}" ]; then drive "$@"; else main "$@"; fi

@@ -1,0 +1,42 @@
+//! Runs `bifro-bench fleet` briefly against the real broker.
+
+use bifro_tests::process::{Broker, binaries};
+use serde_json::Value;
+use std::process::Command;
+
+/// Runs a small fleet with the words of `line`. The broker stands for two nodes. Returns exit code, result and page.
+fn fleet(line: &str) -> (Option<i32>, Value, String) {
+    let broker = Broker::start(2, "");
+    let target = broker.tcp();
+    let common = format!("fleet --devices 60 --connected 20 --watch 1 --target {target} --target {target}");
+    let output = Command::new(binaries().join("bifro-bench"))
+        .args(common.split(' ').chain(line.split(' ')))
+        .args(["--target-pid", &broker.pid().to_string(), "--json", "fleet.json", "--html", "fleet.html"])
+        .current_dir(&broker.dir)
+        .output()
+        .expect("the generator runs");
+    let read = |name| std::fs::read_to_string(broker.dir.join(name)).unwrap_or_else(|_| panic!("{output:?}"));
+    (output.status.code(), serde_json::from_str(&read("fleet.json")).expect("JSON"), read("fleet.html"))
+}
+
+#[test]
+fn every_group_is_checked_and_the_devices_of_a_failed_node_are_counted_apart() {
+    let (code, result, page) = fleet("--driver true freeze:2");
+    assert_eq!(code, Some(0), "{result}");
+    assert_eq!(result["cost"]["subscriptions"], 180);
+    for group in &result["groups"].as_array().expect("groups")[1..] {
+        assert!(group["acknowledged"].as_u64() > Some(0), "{group}");
+    }
+    let (calm, freeze) = (&result["events"][0], &result["events"][1]);
+    assert!(calm["commands_s"].is_f64() && calm["stranded_commands_s"].is_null(), "{calm}");
+    assert!(freeze["commands_s"].is_f64() && freeze["stranded_commands_s"].is_f64(), "{freeze}");
+    assert_eq!(page.matches(">freeze:2</text>").count(), 8, "two plots for each group have the mark");
+}
+
+#[test]
+fn an_event_that_does_not_happen_ends_the_run_as_a_failure() {
+    let (code, result, _) = fleet("--driver false kill:2 start:2");
+    assert_eq!(code, Some(1), "{result}");
+    assert_eq!(result["failure"], "kill:2: the driver failed: exit status: 1");
+    assert_eq!(result["events"].as_array().map(Vec::len), Some(2));
+}
