@@ -8,7 +8,7 @@ use crate::kv::Scan;
 use crate::services::context::Context;
 use crate::services::dist::{DistService, Requester, Route};
 use crate::services::mutation::Mutation;
-use crate::services::ranges::{Machine, RangeSet, inbox_id, inbox_range};
+use crate::services::ranges::{Machine, inbox_id, inbox_range};
 use bifro_core::ids::{RangeIdx, RangeKind, Slot};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::ports::{Completion, Receiver};
@@ -40,7 +40,7 @@ pub(super) const fn figures(table: &InboxTable) -> [u64; 6] {
 
 impl InboxService {
     #[cfg(feature = "simulation")]
-    pub(crate) const fn ranges(&self) -> &RangeSet<InboxTable, 6> {
+    pub(crate) const fn ranges(&self) -> &crate::services::ranges::RangeSet<InboxTable, 6> {
         &self.ranges
     }
 
