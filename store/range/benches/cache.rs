@@ -1,9 +1,8 @@
 //! Benchmarks the match cache, which every publish reads.
 
 use bifro_core::ids::{ReqId, ShardId, TenantIdx};
-use bifro_core::ports::Matches;
 use bifro_range::TenantKeyRef;
-use bifro_range::dist::MatchCache;
+use bifro_range::dist::{Answer, MatchCache, Spread};
 use criterion::{Criterion, Throughput};
 use std::hint::black_box;
 
@@ -16,8 +15,8 @@ fn topic(n: u32) -> String {
 
 fn remember(cache: &mut MatchCache, name: &str) {
     let key = TenantKeyRef { tenant: TENANT, name };
-    cache.ask(key, ShardId(0), ReqId(1));
-    cache.answered(key.to_key(), ShardId(0), Matches::default());
+    cache.ask(key, ReqId(1), Spread { partitions: 1, seed: 0 });
+    cache.answered(TENANT, ShardId(0), Answer::empty(name.into()));
 }
 
 fn cache(criterion: &mut Criterion) {
@@ -38,7 +37,7 @@ fn cache(criterion: &mut Criterion) {
     group.bench_function("forget a topic and remember it again", |b| {
         b.iter(|| {
             next = (next + 7919) % topics.len();
-            black_box(cache.forget(TENANT, ShardId(0), &topics[next]));
+            black_box(cache.forget(TENANT, &topics[next]));
             remember(&mut cache, &topics[next]);
         });
     });

@@ -81,14 +81,26 @@ const _: () = assert!(RETAINED_FIND_STEPS_MAX > 0, "a search must make progress"
 /// this one has been sent.
 pub const RETAINED_PART_BYTES: usize = if cfg!(test) { 4 << 20 } else { 256 << 10 };
 
-/// Topics that the match cache visits to invalidate a filter. Beyond this, it invalidates all of the tenant's topics in
-/// the partition.
+/// Topics that the match cache visits to invalidate a filter. Beyond this, it invalidates all of the tenant's topics.
 pub const CACHE_FORGET_STEPS_MAX: usize = if cfg!(test) { 8 } else { 4_096 };
 
 /// Invalidated topics that the match cache frees with each answer it stores.
 pub const CACHE_FREED_PER_ANSWER: usize = 4;
 
 const _: () = assert!(CACHE_FREED_PER_ANSWER > 1, "more must go than come");
+
+/// Levels at the start of a filter with wildcards that choose its partition. It bounds the questions of one lookup.
+pub const PREFIX_LEVELS_MAX: usize = 8;
+
+/// Bytes of the filters and receivers of one prefix that a partition copies to a match cache. With more, the cache asks
+/// that partition for every topic under the prefix.
+pub const SUMMARY_BYTES_MAX: usize = 16 << 10;
+
+/// Bytes of all summaries of prefixes in one match cache.
+pub const SUMMARIES_BYTES_MAX: usize = 512 << 10;
+
+/// Receivers of one filter from which on it is crowded: further persistent sessions stay on their own shards.
+pub const FILTER_RECEIVERS_CROWDED: usize = 64;
 
 /// Bytes of one encoded command or record. A packet is under 256 MiB, and its metadata (identity, topic, rules) is far
 /// smaller. Longer input is rejected unread.

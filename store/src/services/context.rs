@@ -10,6 +10,7 @@ use bifro_core::ids::{ConnRef, NodeIdx, RangeIdx, ShardId, Slot, TenantIdx, keye
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::ports::{Completion, Out, RemoteSend, Via};
 use bifro_core::tenant::TenantCtx;
+use bifro_range::dist::Spread;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -64,13 +65,9 @@ pub(crate) struct Layout {
 }
 
 impl Layout {
-    /// The shard that has the routes whose filters begin with `level`.
-    pub(crate) fn partition_of(&self, tenant: TenantIdx, level: &str) -> ShardId {
-        if self.shards == 1 {
-            return self.shard;
-        }
-        let hash = keyed_hash(self.seed, &[&tenant.0.to_le_bytes(), level.as_bytes()]);
-        ShardId((hash % u64::from(self.shards)) as u16)
+    /// How routes are spread over the shards.
+    pub(crate) const fn spread(&self) -> Spread {
+        Spread { partitions: self.shards, seed: self.seed }
     }
 
     /// The range of a client id or topic. It hashes the tenant's name, because its index differs in the next process.

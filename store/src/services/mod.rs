@@ -20,7 +20,7 @@
 //! | inbox | range hash(tenant, client id) | in the range's log and key-value space |
 //! | retained message | range hash(tenant, topic) | likewise |
 //! | owner of a client id | the shard of the client's range, on the responsible node | no: it ends with the process |
-//! | route | shard hash(tenant, first level); all shards for a wildcard | no: rebuilt from subscriptions |
+//! | route | shard hash(tenant, levels before a wildcard); see [`bifro_range::dist`] | no: rebuilt from subscriptions |
 //! | cached match | the publisher's shard | no |
 //!
 //! A shard sends a [`Message`] to itself as it does to any other shard, and handles it before the call returns. So

@@ -4,11 +4,15 @@
 //! evicted first. Topics that have the same receivers share one copy of them.
 //!
 //! The cost of a call does not grow with the size of the cache. If a filter covers more topics than one call may visit,
-//! all of the tenant's topics in that partition (an *area*) are invalidated at once. The area is marked so that lookups
-//! miss, and later calls free it incrementally.
+//! all of the tenant's topics (an *area*) are invalidated at once. The area is marked so that lookups miss, and later
+//! calls free it incrementally.
 
+use super::lookup::{Answer, Parts, Progress, Question, Questions, WaitingRequests, merge_matching};
+use super::spread::{Spread, prefix_of, prefixes};
+use super::summaries::{Summaries, Summary};
 use crate::key::{TenantKey, TenantKeyRef};
 use crate::limits::{CACHE_FORGET_STEPS_MAX, CACHE_FREED_PER_ANSWER};
+use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::rc::Rc;
 use alloc::sync::Arc;
@@ -17,12 +21,9 @@ use bifro_core::ids::{ReqId, ShardId, TenantIdx};
 use bifro_core::ports::{GroupMatch, Matches};
 use bifro_mqtt::topic::TopicTree;
 use core::hash::{BuildHasher, Hash, Hasher};
+use core::ops::ControlFlow;
 use hashbrown::{DefaultHashBuilder, HashMap, HashTable};
 use slab::Slab;
-use smallvec::SmallVec;
-
-/// Requests that one answer serves.
-pub type WaitingRequests = SmallVec<[ReqId; 1]>;
 
 /// The memory of a topic in the tables, excluding its name, which is stored twice.
 const TOPIC_BYTES: usize = 176;
@@ -57,11 +58,23 @@ struct Receivers {
     topics: usize,
 }
 
-/// The cached and requested topics of one tenant in one partition.
+/// An open lookup.
+#[derive(Debug)]
+struct Lookup {
+    waiting: WaitingRequests,
+    /// None as long as one answer is all that it needs.
+    parts: Option<Box<Parts>>,
+}
+
+/// The cached and requested topics of one tenant.
 #[derive(Debug, Default)]
 struct Area {
     topics: TopicTree<u32>,
     asked: usize,
+    /// The topics of the lookups that have parts and are not outdated.
+    merging: TopicTree<()>,
+    /// No other area has had this number, so the summaries that carry it end with the area.
+    epoch: u64,
     /// The area is invalidated, so lookups miss.
     is_forgotten: bool,
 }
@@ -69,7 +82,7 @@ struct Area {
 /// The match cache of one shard.
 ///
 /// Invariants: every topic is in its area's tree, in `by_name` and in the eviction list; `bytes` is the size of all
-/// topics and receivers; each tenant and partition has at most one valid area.
+/// topics and receivers; each tenant has at most one valid area.
 #[derive(Debug)]
 pub struct MatchCache {
     bytes_max: usize,
@@ -82,10 +95,12 @@ pub struct MatchCache {
     oldest: u32,
     newest: u32,
     areas: Slab<Area>,
-    current: HashMap<(TenantIdx, ShardId), u32>,
+    current: HashMap<TenantIdx, u32>,
     /// Invalidated areas that are not freed yet.
     forgotten: VecDeque<u32>,
-    asked: HashMap<TenantKey, WaitingRequests>,
+    asked: HashMap<TenantKey, Lookup>,
+    summaries: Summaries,
+    last_epoch: u64,
 }
 
 impl MatchCache {
@@ -104,6 +119,8 @@ impl MatchCache {
             current: HashMap::new(),
             forgotten: VecDeque::new(),
             asked: HashMap::new(),
+            summaries: Summaries::default(),
+            last_epoch: 0,
         }
     }
 
@@ -112,7 +129,7 @@ impl MatchCache {
         self.bytes_max = bytes_max;
     }
 
-    /// The estimated size in bytes.
+    /// The estimated size of the cached topics in bytes. Summaries have a small limit of their own.
     pub const fn bytes(&self) -> usize {
         self.bytes
     }
@@ -133,71 +150,134 @@ impl MatchCache {
         (!self.areas[found.area as usize].is_forgotten).then_some(&found.matches)
     }
 
-    /// Records that `req` waits for the receivers of a topic. Returns the topic if the caller must query `partition`,
-    /// or `None` if a query is already pending.
-    pub fn ask(&mut self, topic: TenantKeyRef<'_>, partition: ShardId, req: ReqId) -> Option<Arc<str>> {
-        if let Some(waiting) = self.asked.get_mut(&topic) {
-            waiting.push(req);
-            return None;
+    /// Records that `req` waits for the receivers of a topic. There are no questions if a lookup is open already.
+    pub fn ask(&mut self, topic: TenantKeyRef<'_>, req: ReqId, spread: Spread) -> Questions {
+        let id = self.area(topic.tenant);
+        let area = &mut self.areas[id];
+        if let Some(lookup) = self.asked.get_mut(&topic) {
+            match &mut lookup.parts {
+                Some(parts) if area.merging.get(topic.name).is_none() => parts.late.push(req),
+                _ => lookup.waiting.push(req),
+            }
+            return Questions::new();
         }
+        area.asked += 1;
         let key = topic.to_key();
-        let name = key.name.clone();
-        self.asked.insert(key, SmallVec::from_iter([req]));
-        let area = self.area(topic.tenant, partition);
-        self.areas[area as usize].asked += 1;
-        Some(name)
+        let mut questions = Questions::new();
+        questions.push((spread.partition_of(topic.tenant, topic.name), Question::new(&key.name)));
+        let has_parts = spread.partitions > 1 && prefixes(topic.name).next().is_some();
+        let parts = has_parts.then(|| self.ask_prefixes(&key, id, spread, &mut questions));
+        self.asked.insert(key, Lookup { waiting: WaitingRequests::from_buf([req]), parts });
+        questions
     }
 
-    /// Caches a partition's answer. Returns it with the requests that wait for it.
-    pub fn answered(&mut self, key: TenantKey, partition: ShardId, matches: Matches) -> (Rc<Matches>, WaitingRequests) {
-        let waiting = self.asked.remove(&key).unwrap_or_default();
+    /// Covers each prefix of a topic, with its summary or else with a question to its owner.
+    fn ask_prefixes(&mut self, key: &TenantKey, area: usize, spread: Spread, questions: &mut Questions) -> Box<Parts> {
+        let (area, mut known) = (&mut self.areas[area], Matches::default());
+        for prefix in prefixes(&key.name) {
+            let summary = self.summaries.find(TenantKeyRef { tenant: key.tenant, name: prefix }, area.epoch);
+            if let Some(Summary::Complete { filters, .. }) = summary {
+                merge_matching(&mut known, filters, &key.name);
+                continue;
+            }
+            let owner = spread.partition_of(key.tenant, prefix);
+            let at = questions.iter().position(|(asked, _)| *asked == owner).unwrap_or_else(|| {
+                questions.push((owner, Question::new(&key.name)));
+                questions.len() - 1
+            });
+            if summary.is_none() {
+                questions[at].1.prefixes.push(prefix.len());
+            }
+        }
+        area.merging.insert(&key.name, ());
+        Box::new(Parts::new(questions.iter().map(|(asked, _)| *asked), known))
+    }
+
+    /// Takes a partition's answer. The last answer of a lookup caches the topic, unless the lookup is outdated.
+    ///
+    /// # Panics
+    /// If this cache has not asked for it.
+    pub fn answered(&mut self, tenant: TenantIdx, partition: ShardId, answer: Answer) -> Progress {
+        let Answer { topic, matches, keepers, summaries } = answer;
+        let (id, key) = (self.area(tenant), TenantKey { tenant, name: topic });
+        let area = &mut self.areas[id];
+        for (length, summary) in summaries {
+            self.summaries.insert(TenantKey { tenant, name: key.name[..length].into() }, area.epoch, summary);
+        }
+        let Lookup { waiting, mut parts } = self.asked.remove(&key).expect("a lookup is open until its last answer");
+        if parts.is_none() && !keepers.is_empty() {
+            area.merging.insert(&key.name, ());
+            parts = Some(Box::new(Parts::new([partition].into_iter(), Matches::default())));
+        }
+        if let Some(open) = &mut parts {
+            let questions = open.add(&key.name, &matches, &keepers);
+            if !open.is_complete() {
+                self.asked.insert(key, Lookup { waiting, parts });
+                return Progress::Open(questions);
+            }
+        }
+        area.asked -= 1;
+        let (matches, late) = match parts {
+            None => (self.remember(key, id, matches), None),
+            Some(parts) if area.merging.remove(&key.name).is_some() => (self.remember(key, id, parts.merged), None),
+            Some(parts) => (Rc::new(parts.merged), Some((key.name, parts.late))),
+        };
+        Progress::Done { matches, waiting, late }
+    }
+
+    fn remember(&mut self, key: TenantKey, area: usize, matches: Matches) -> Rc<Matches> {
         let hash = self.hasher.hash_one(&key);
         if let Some(known) = self.find(TenantKeyRef { tenant: key.tenant, name: &key.name }, hash) {
             self.remove(known);
         }
-        let area = self.area(key.tenant, partition);
-        let (matches, matches_hash) = self.share(matches);
+        let ((matches, matches_hash), area) = (self.share(matches), place(area));
         self.add(Topic { key, hash, matches: matches.clone(), matches_hash, area, older: NONE, newer: NONE });
-        self.areas[area as usize].asked = self.areas[area as usize].asked.saturating_sub(1);
         self.free_invalidated(CACHE_FREED_PER_ANSWER);
         while self.bytes > self.bytes_max && self.oldest != self.newest {
             self.remove(self.oldest);
         }
-        (matches, waiting)
+        matches
     }
 
-    /// Invalidates the topics of a partition that `filter` matches, and possibly others. Returns whether the cache
-    /// still holds or awaits any of the tenant's topics in that partition.
-    pub fn forget(&mut self, tenant: TenantIdx, partition: ShardId, filter: &str) -> bool {
-        let Some(&id) = self.current.get(&(tenant, partition)) else { return false };
+    /// Invalidates all that depends on `filter`, and possibly more. Returns whether the cache still holds or awaits any
+    /// of the tenant's topics.
+    pub fn forget(&mut self, tenant: TenantIdx, filter: &str) -> bool {
+        let Some(&id) = self.current.get(&tenant) else { return false };
+        if !self.summaries.is_empty()
+            && let Some(prefix) = prefix_of(filter)
+        {
+            self.summaries.remove(TenantKeyRef { tenant, name: prefix });
+        }
+        let area = &mut self.areas[id as usize];
+        outdate(&mut area.merging, filter);
         let mut matching = Vec::new();
-        let ahead = self.areas[id as usize].topics.scan(filter, "", CACHE_FORGET_STEPS_MAX, |_, &topic| {
+        let ahead = area.topics.scan(filter, "", CACHE_FORGET_STEPS_MAX, |_, &topic| {
             matching.push(topic);
-            core::ops::ControlFlow::Continue(())
+            ControlFlow::Continue(())
         });
         if ahead.is_some() {
-            return self.forget_area(tenant, partition, id);
+            return self.forget_area(tenant, id);
         }
         matching.into_iter().for_each(|topic| self.remove(topic));
         let area = &self.areas[id as usize];
         let interested = area.asked > 0 || !area.topics.is_empty();
         if !interested {
             self.areas.remove(id as usize);
-            self.current.remove(&(tenant, partition));
+            self.current.remove(&tenant);
         }
         interested
     }
 
-    /// Invalidates all of a tenant's topics in a partition. Pending queries stay pending.
-    fn forget_area(&mut self, tenant: TenantIdx, partition: ShardId, id: u32) -> bool {
-        self.current.remove(&(tenant, partition));
+    /// Invalidates all of a tenant's topics. Open lookups stay open.
+    fn forget_area(&mut self, tenant: TenantIdx, id: u32) -> bool {
+        self.current.remove(&tenant);
         let area = &mut self.areas[id as usize];
         area.is_forgotten = true;
-        let asked = core::mem::take(&mut area.asked);
+        let (asked, merging) = (core::mem::take(&mut area.asked), core::mem::take(&mut area.merging));
         self.forgotten.push_back(id);
         if asked > 0 {
-            let area = self.area(tenant, partition);
-            self.areas[area as usize].asked = asked;
+            let id = self.area(tenant);
+            (self.areas[id].asked, self.areas[id].merging) = (asked, merging);
         }
         asked > 0
     }
@@ -216,8 +296,11 @@ impl MatchCache {
         }
     }
 
-    fn area(&mut self, tenant: TenantIdx, partition: ShardId) -> u32 {
-        *self.current.entry((tenant, partition)).or_insert_with(|| place(self.areas.insert(Area::default())))
+    fn area(&mut self, tenant: TenantIdx) -> usize {
+        *self.current.entry(tenant).or_insert_with(|| {
+            self.last_epoch += 1;
+            place(self.areas.insert(Area { epoch: self.last_epoch, ..Area::default() }))
+        }) as usize
     }
 
     #[inline(always)]
@@ -328,6 +411,28 @@ impl MatchCache {
         assert_eq!(self.current.len() + self.forgotten.len(), self.areas.len());
         let asked = self.current.values().map(|&area| self.areas[area as usize].asked).sum::<usize>();
         assert_eq!(asked, self.asked.len());
+        for (&tenant, &area) in &self.current {
+            let has_parts = |name| self.asked.get(&TenantKeyRef { tenant, name }).is_some_and(|it| it.parts.is_some());
+            assert!(self.areas[area as usize].merging.iter().all(|(name, ())| has_parts(name)));
+        }
+    }
+}
+
+/// Outdates the lookups whose topics `filter` matches, or all if that takes too many steps.
+fn outdate(merging: &mut TopicTree<()>, filter: &str) {
+    if merging.is_empty() {
+        return;
+    }
+    let mut matching: Vec<Box<str>> = Vec::new();
+    let ahead = merging.scan(filter, "", CACHE_FORGET_STEPS_MAX, |topic, ()| {
+        matching.push(topic.into());
+        ControlFlow::Continue(())
+    });
+    if ahead.is_some() {
+        return merging.clear();
+    }
+    for topic in matching {
+        merging.remove(&topic);
     }
 }
 

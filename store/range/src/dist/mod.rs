@@ -1,39 +1,64 @@
 //! Routes from topic filters to receivers, and the match caches that must never contradict them.
 //!
+//! # Where a route is
+//! - A filter without wildcards is *owned* by the partition of the whole filter.
+//! - A filter with wildcards is owned by the partition of its *prefix*, the levels before the first wildcard. If it
+//!   begins with a wildcard, every partition has it.
+//! - If a filter is *crowded* with receivers, its owner hands further persistent sessions back to the shards that add
+//!   them. The owner records these *keepers*, and names them in its answers.
+//!
+//! So a *lookup* asks the partitions of the topic and of its prefixes, then any keepers, and merges the answers. Many
+//! topics share a prefix such as `devices`, whose owner would take part in all their lookups. Therefore an owner also
+//! sends a *summary* of the prefix: its few filters with their receivers, most often none. The cache keeps the summary
+//! and uses it instead of asking again.
+//!
 //! # How a publish after SUBACK always matches
-//! There are three parties: the *partition* P that owns the routes of a topic, a *cache* C on each publishing shard,
-//! and the requester that adds a route. Each pair communicates over an ordered channel.
+//! There are three parties: a *partition* P, a *cache* C on each publishing shard, and the requester that adds a route.
+//! Each pair communicates over an ordered channel. Call an answer or a summary a *part*.
 //!
-//! 1. P handles one request at a time. It answers *match* from its current routes, and marks C as interested.
-//! 2. On *add*, P stores the route and asks every interested C to *forget* the topics that the filter matches. It
-//!    answers when all have acknowledged. A filter whose first level is a wildcard is added to every partition, and all
-//!    of them must answer.
-//! 3. C removes those topics and acknowledges, in one step.
+//! 1. P handles one request at a time. It makes parts from its current routes, and marks C as interested.
+//! 2. On *add*, P stores the route and asks every interested C to *forget* the filter. It answers when all have
+//!    acknowledged. If every partition needs the route, all of them must answer. If the filter is crowded, the owner
+//!    stores the keeper and the keeper stores the route. Both follow this step, and both must answer.
+//! 3. In one step, C removes the topics that the filter matches and the summary of its prefix, marks the open lookups
+//!    of those topics as *outdated*, and acknowledges.
+//! 4. The result of an outdated lookup is not cached. It serves only the requests that joined before it was outdated.
+//!    Later ones get the next lookup. So no request waits for more than two, however often the routes change.
 //!
-//! Suppose a client on C's shard publishes to a matching topic after the SUBACK, and so after any acknowledgement from
-//! C.
-//! - *C has a cached answer.* If P sent it after storing the route, it includes the route. If P sent it before, C was
-//!   marked as interested and received *forget* after that answer, because channels are ordered. So such an answer is
-//!   no longer cached.
-//! - *C is waiting for an answer* that an earlier publish requested. An answer sent before the route was stored would
-//!   have reached C before C acknowledged, as above. So the awaited answer is sent after the route was stored.
-//! - *C asks now.* P has stored the route already.
+//! Suppose a client on C's shard publishes to a matching topic after the SUBACK. Every lookup of that topic uses a part
+//! from the filter's owner, or from the topic's partition if all have the route. It also uses a part from the keeper,
+//! if the owner's part names one; a summary never stands for a prefix that has keepers. So the route is missed only
+//! through an *old* part, which P made before it stored the route or the keeper. But then C was marked as interested.
+//! It received *forget* after that part, because channels are ordered, and before the SUBACK, which waited for its
+//! acknowledgement. At that moment, the old part was in one of three places:
+//! - *In a cached topic.* The topic was removed.
+//! - *Among the summaries.* It was removed, so no later lookup uses it.
+//! - *In an open lookup* that awaited other parts. The lookup was outdated, so it serves no later publish and is not
+//!   cached. A lookup with a single part ends when that part arrives, so it never needs this mark.
 //!
 //! Interest ends only with an acknowledgement that says so, which C sends only if it neither caches nor awaits any of
-//! the tenant's topics in P. A later request reaches P after that acknowledgement and renews the interest. An earlier
-//! request would still be awaited, so C would not have ended its interest. Hence P never drops a C that it has answered
-//! since. The order of the channels makes version numbers unnecessary.
+//! the tenant's topics. It gives up the tenant's summaries in the same step. A later question reaches P after that
+//! acknowledgement and renews the interest. An earlier question would still be awaited, so C would not have ended its
+//! interest. Hence P never drops a C that has one of its parts. The order of the channels makes version numbers
+//! unnecessary.
 //!
-//! Removing a route invalidates caches in the same way, but without acknowledgements.
+//! Removing a route invalidates caches in the same way, but without acknowledgements. It follows its addition on the
+//! same channels: to the owner, and from there to the keeper. The owner counts the routes that it has handed to a
+//! keeper, less those that the keeper has released, and so never forgets a keeper that still has one.
 
 mod cache;
+mod lookup;
 mod partition;
 mod routes;
+mod spread;
+mod summaries;
 #[cfg(test)]
 mod tests;
 
-pub use cache::{MatchCache, WaitingRequests};
+pub use cache::MatchCache;
+pub use lookup::{Answer, Progress, Question, Questions, WaitingRequests};
 pub use partition::{DistEffect, RoutePartition};
+pub use spread::Spread;
 
 use alloc::boxed::Box;
 use bifro_core::limits::TOPIC_LEVELS_HARD_MAX;
@@ -67,15 +92,4 @@ impl RouteFilter {
     pub fn new(filter: &str, group: Option<&GroupName>) -> Self {
         Self { filter: filter.into(), group: group.cloned() }
     }
-}
-
-/// The first level, which determines the partition of a topic, and of a filter unless it [spans](spans_partitions) all
-/// of them.
-pub fn first_level(topic_or_filter: &str) -> &str {
-    topic_or_filter.split_once('/').map_or(topic_or_filter, |(first, _)| first)
-}
-
-/// Whether topics with different first levels match the filter, so that every partition needs it.
-pub fn spans_partitions(filter: &str) -> bool {
-    filter == "#" || first_level(filter) == "+"
 }

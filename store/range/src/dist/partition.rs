@@ -1,7 +1,7 @@
 //! The routes of one partition, and the caches that depend on them.
 
-use super::RouteFilter;
 use super::routes::RouteTable;
+use super::{Answer, Question, RouteFilter, Spread};
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
@@ -14,7 +14,7 @@ use slab::Slab;
 /// A message from a partition to a shard.
 #[derive(Debug)]
 pub enum DistEffect {
-    /// Invalidate all cached topics of this partition that the filter matches. If `ack` is set, answer with
+    /// Invalidate all that depends on the filter. If `ack` is set, answer with
     /// [`RoutePartition::forgotten`].
     Forget {
         /// The shard of the cache.
@@ -41,14 +41,12 @@ pub enum DistEffect {
         shard: ShardId,
         /// Tenant.
         tenant: TenantIdx,
-        /// Topic.
-        topic: Arc<str>,
-        /// The receivers.
-        matches: Box<Matches>,
+        /// What this partition knows of the topic.
+        answer: Box<Answer>,
     },
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct TenantPartition {
     routes: RouteTable,
     /// Shards that may cache or await a match of this tenant. Sorted, so that effects are deterministic.
@@ -72,8 +70,10 @@ struct Adding {
 }
 
 /// One partition of all tenants' routes.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct RoutePartition {
+    /// A partition that is alone is never asked for summaries.
+    has_summaries: bool,
     tenants: HashMap<TenantIdx, TenantPartition>,
     adding: Slab<Adding>,
     routes: u64,
@@ -81,8 +81,8 @@ pub struct RoutePartition {
 
 impl RoutePartition {
     /// A partition without routes.
-    pub fn new() -> Self {
-        Self::default()
+    pub fn new(spread: Spread) -> Self {
+        Self { has_summaries: spread.partitions > 1, tenants: HashMap::new(), adding: Slab::new(), routes: 0 }
     }
 
     /// Routes held.
@@ -107,13 +107,63 @@ impl RoutePartition {
         members_max: u32,
         effects: &mut Vec<DistEffect>,
     ) {
-        let partition = self.tenants.entry(tenant).or_default();
-        let before = partition.routes.len();
-        let result = partition.routes.add(route, receiver, members_max);
-        self.routes += partition.routes.len() - before;
-        // An existing route may still have invalidations in flight, so the caches are invalidated again.
-        if result.is_err() || partition.interested.is_empty() {
-            effects.push(DistEffect::Added { shard, token, result });
+        let routes = &mut self.tenant(tenant).routes;
+        let before = routes.len();
+        let result = routes.add(route, receiver, members_max);
+        self.routes += routes.len() - before;
+        match result {
+            // An existing route may still have invalidations in flight, so the caches are invalidated again.
+            Ok(()) => self.confirm(shard, token, tenant, route, effects),
+            Err(_) => effects.push(DistEffect::Added { shard, token, result }),
+        }
+    }
+
+    /// Like [`Self::add`], but records `shard` as the keeper of the route. Returns false, and does nothing, unless the
+    /// receiver is a persistent session of a crowded filter. Other receivers are few: one for each shard, or a group.
+    pub fn hand_over(
+        &mut self,
+        shard: ShardId,
+        token: u32,
+        tenant: TenantIdx,
+        route: &Arc<RouteFilter>,
+        receiver: Receiver,
+        effects: &mut Vec<DistEffect>,
+    ) -> bool {
+        let is_handed_over = route.group.is_none()
+            && matches!(receiver, Receiver::Inbox { .. })
+            && self.tenant(tenant).routes.hand_over(&route.filter, receiver, shard);
+        if is_handed_over {
+            self.confirm(shard, token, tenant, route, effects);
+        }
+        is_handed_over
+    }
+
+    /// Whether `shard` may keep receivers of this route's filter.
+    pub fn has_keeper(&self, shard: ShardId, tenant: TenantIdx, route: &RouteFilter) -> bool {
+        let has_keeper = |partition: &TenantPartition| partition.routes.has_keeper(&route.filter, shard);
+        route.group.is_none() && self.tenants.get(&tenant).is_some_and(has_keeper)
+    }
+
+    /// Records that `shard` has removed a route that it was handed, or was handed one that it had already.
+    pub fn released(&mut self, shard: ShardId, tenant: TenantIdx, route: &RouteFilter) {
+        if let Some(partition) = self.tenants.get_mut(&tenant) {
+            partition.routes.release(&route.filter, shard);
+            self.drop_if_idle(tenant);
+        }
+    }
+
+    /// Confirms an addition as soon as all interested caches have forgotten its filter.
+    fn confirm(
+        &mut self,
+        shard: ShardId,
+        token: u32,
+        tenant: TenantIdx,
+        route: &Arc<RouteFilter>,
+        effects: &mut Vec<DistEffect>,
+    ) {
+        let partition = &self.tenants[&tenant];
+        if partition.interested.is_empty() {
+            effects.push(DistEffect::Added { shard, token, result: Ok(()) });
             return;
         }
         let unacknowledged = partition.interested.len();
@@ -181,12 +231,21 @@ impl RoutePartition {
         }
     }
 
-    /// The receivers of a topic, for the cache of `shard`, which is interested from now on.
-    pub fn match_topic(&mut self, shard: ShardId, tenant: TenantIdx, topic: Arc<str>, effects: &mut Vec<DistEffect>) {
-        let partition = self.tenants.entry(tenant).or_default();
-        partition.interested.insert(shard);
-        let matches = Box::new(partition.routes.matches(&topic));
-        effects.push(DistEffect::Matched { shard, tenant, topic, matches });
+    /// Answers the cache of `shard`, which is interested from now on.
+    pub fn match_topic(
+        &mut self,
+        shard: ShardId,
+        tenant: TenantIdx,
+        question: Question,
+        effects: &mut Vec<DistEffect>,
+    ) {
+        let Question { topic, prefixes } = question;
+        let TenantPartition { routes, interested } = self.tenant(tenant);
+        interested.insert(shard);
+        let (matches, keepers) = routes.matches(&topic);
+        let summaries = prefixes.into_iter().map(|length| (length, routes.summary(&topic[..length]))).collect();
+        let answer = Box::new(Answer { topic, matches, keepers, summaries });
+        effects.push(DistEffect::Matched { shard, tenant, answer });
     }
 
     /// The members of one group. The result is not cached.
@@ -205,8 +264,13 @@ impl RoutePartition {
         assert!(self.adding.iter().all(|(_, adding)| adding.unacknowledged > 0), "an open addition waits for a cache");
     }
 
+    fn tenant(&mut self, tenant: TenantIdx) -> &mut TenantPartition {
+        let new = || TenantPartition { routes: RouteTable::new(self.has_summaries), interested: BTreeSet::new() };
+        self.tenants.entry(tenant).or_insert_with(new)
+    }
+
     fn drop_if_idle(&mut self, tenant: TenantIdx) {
-        let idle = |partition: &TenantPartition| partition.routes.len() == 0 && partition.interested.is_empty();
+        let idle = |partition: &TenantPartition| partition.routes.is_empty() && partition.interested.is_empty();
         if self.tenants.get(&tenant).is_some_and(idle) {
             self.tenants.remove(&tenant);
         }

@@ -1,7 +1,12 @@
 //! One tenant's routes in one partition.
 
 use super::RouteFilter;
-use alloc::collections::BTreeSet;
+use super::spread::prefix_of;
+use super::summaries::Summary;
+use crate::limits::{FILTER_RECEIVERS_CROWDED, SUMMARY_BYTES_MAX};
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -9,6 +14,12 @@ use bifro_core::ids::{NodeIdx, RangeIdx, ShardId};
 use bifro_core::ports::{GroupMatch, GroupName, InboxPlaces, LivePlaces, Matches, PortError, Receiver};
 use bifro_core::sparse::{Empty, Sparse};
 use bifro_mqtt::topic::FilterIndex;
+
+/// The memory of a filter in a summary, without its text and its receivers.
+const SUMMARY_FILTER_BYTES: usize = 160;
+
+/// The maximum memory of a receiver in a summary.
+const SUMMARY_RECEIVER_BYTES: usize = 32;
 
 /// The receivers of one filter. Never empty. Most filters have one, which needs no allocation.
 #[derive(Debug, Default)]
@@ -25,13 +36,15 @@ struct More {
     others: BTreeSet<Receiver>,
     /// By name; no group is empty, members are sorted.
     groups: Vec<Arc<GroupMatch>>,
+    /// For each keeper, the routes that it was handed and has not released. Never zero.
+    keepers: BTreeMap<ShardId, u64>,
 }
 
 impl Empty for More {
-    const EMPTY: &Self = &Self { others: BTreeSet::new(), groups: Vec::new() };
+    const EMPTY: &Self = &Self { others: BTreeSet::new(), groups: Vec::new(), keepers: BTreeMap::new() };
 
     fn is_empty(&self) -> bool {
-        self.others.is_empty() && self.groups.is_empty()
+        self.others.is_empty() && self.groups.is_empty() && self.keepers.is_empty()
     }
 }
 
@@ -57,6 +70,10 @@ impl FilterRoutes {
         self.one.iter().chain(&self.more.others).copied()
     }
 
+    fn direct_len(&self) -> usize {
+        usize::from(self.one.is_some()) + self.more.others.len()
+    }
+
     fn group(&self, name: &GroupName) -> Result<usize, usize> {
         self.more.groups.binary_search_by(|group| order(&group.group).cmp(&order(name)))
     }
@@ -67,13 +84,25 @@ fn order(group: &GroupName) -> (&str, bool) {
 }
 
 /// A set of routes. Adding and removing are idempotent.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct RouteTable {
     index: FilterIndex<FilterRoutes>,
+    /// The filters that have a prefix, each after the length of it, so that those of one prefix are adjacent. None if
+    /// nobody asks for summaries.
+    by_prefix: Option<BTreeSet<(usize, Box<str>)>>,
     len: u64,
 }
 
 impl RouteTable {
+    pub(super) fn new(has_summaries: bool) -> Self {
+        Self { index: FilterIndex::new(), by_prefix: has_summaries.then(BTreeSet::new), len: 0 }
+    }
+
+    /// Whether there is neither a route nor a keeper.
+    pub(super) const fn is_empty(&self) -> bool {
+        self.index.is_empty()
+    }
+
     /// Number of routes.
     pub(super) const fn len(&self) -> u64 {
         self.len
@@ -86,6 +115,11 @@ impl RouteTable {
             let mut routes = FilterRoutes::default();
             let added = add_to(&mut routes, route, receiver, members_max)?;
             self.index.insert(&route.filter, routes);
+            if let Some(by_prefix) = &mut self.by_prefix
+                && let Some(prefix) = prefix_of(&route.filter)
+            {
+                by_prefix.insert((prefix.len(), route.filter.clone()));
+            }
             self.len += u64::from(added);
             return Ok(());
         };
@@ -103,10 +137,50 @@ impl RouteTable {
         };
         routes.more.trim();
         if routes.is_empty() {
-            self.index.remove(&route.filter, |_| true);
+            self.remove_filter(&route.filter);
         }
         self.len -= u64::from(removed);
         removed
+    }
+
+    fn remove_filter(&mut self, filter: &str) {
+        self.index.remove(filter, |_| true);
+        if let Some(by_prefix) = &mut self.by_prefix
+            && let Some(prefix) = prefix_of(filter)
+        {
+            by_prefix.remove(&(prefix.len(), filter.into()));
+        }
+    }
+
+    /// Counts a receiver as handed to `keeper`, if its filter is crowded. Returns false if it belongs here.
+    pub(super) fn hand_over(&mut self, filter: &str, receiver: Receiver, keeper: ShardId) -> bool {
+        let Some(routes) = self.index.get_mut(filter).first_mut() else { return false };
+        // A keeper may have this receiver already, so it gets it even if the crowd here has left.
+        let is_crowded = routes.direct_len() >= FILTER_RECEIVERS_CROWDED || routes.more.keepers.contains_key(&keeper);
+        if !is_crowded || routes.one == Some(receiver) || routes.more.others.contains(&receiver) {
+            return false;
+        }
+        *routes.more.to_mut().keepers.entry(keeper).or_default() += 1;
+        true
+    }
+
+    /// Whether `keeper` may have receivers of a filter.
+    pub(super) fn has_keeper(&self, filter: &str, keeper: ShardId) -> bool {
+        self.index.get(filter).first().is_some_and(|routes| routes.more.keepers.contains_key(&keeper))
+    }
+
+    /// Undoes one [`Self::hand_over`].
+    pub(super) fn release(&mut self, filter: &str, keeper: ShardId) {
+        let Some(routes) = self.index.get_mut(filter).first_mut() else { return };
+        let keepers = &mut routes.more.to_mut().keepers;
+        match keepers.get_mut(&keeper) {
+            Some(handed) if *handed > 1 => *handed -= 1,
+            _ => drop(keepers.remove(&keeper)),
+        }
+        routes.more.trim();
+        if routes.is_empty() {
+            self.remove_filter(filter);
+        }
     }
 
     /// Records whether a group member is disconnected. Returns false if nothing changes or there is no such member.
@@ -126,18 +200,33 @@ impl RouteTable {
         true
     }
 
-    /// All receivers of `topic`.
-    pub(super) fn matches(&self, topic: &str) -> Matches {
-        let (mut direct, mut groups) = (Vec::new(), Vec::new());
+    /// All receivers of `topic` that are here, and the keepers of the others.
+    pub(super) fn matches(&self, topic: &str) -> (Matches, Vec<ShardId>) {
+        let (mut direct, mut groups, mut keepers) = (Vec::new(), Vec::new(), Vec::new());
         self.index.for_each_match(topic, |routes| {
             direct.extend(routes.direct());
             groups.extend(routes.more.groups.iter().cloned());
+            keepers.extend(routes.more.keepers.keys());
         });
-        // Long runs are sorted already: the stable sort merges them.
-        direct.sort();
-        direct.dedup();
-        let (live, inboxes, nodes) = grouped(&direct);
-        Matches { live, inboxes, nodes, groups }
+        (matches_of(direct, groups), keepers)
+    }
+
+    /// The filters that have this prefix.
+    pub(super) fn summary(&self, prefix: &str) -> Summary {
+        let Some(by_prefix) = &self.by_prefix else { return Summary::TooLarge };
+        let first = (prefix.len(), format!("{prefix}/").into_boxed_str());
+        let has_prefix = |(length, filter): &&(usize, Box<str>)| *length == first.0 && filter.starts_with(&*first.1);
+        let (mut filters, mut bytes) = (Vec::new(), 0);
+        for (_, filter) in by_prefix.range(&first..).take_while(has_prefix) {
+            let routes = &self.index.get(filter)[0];
+            let members: usize = routes.more.groups.iter().map(|group| group.members.len()).sum();
+            bytes += SUMMARY_FILTER_BYTES + filter.len() + (routes.direct_len() + members) * SUMMARY_RECEIVER_BYTES;
+            if bytes > SUMMARY_BYTES_MAX || !routes.more.keepers.is_empty() {
+                return Summary::TooLarge;
+            }
+            filters.push((filter.clone(), matches_of(routes.direct().collect(), routes.more.groups.clone())));
+        }
+        Summary::Complete { filters, bytes }
     }
 
     /// The members of one group.
@@ -164,7 +253,19 @@ impl RouteTable {
             }
         }
         assert_eq!(self.len, len as u64);
+        if let Some(by_prefix) = &self.by_prefix {
+            let entries = self.index.iter().filter_map(|(filter, _)| Some((prefix_of(&filter)?.len(), filter.into())));
+            assert_eq!(*by_prefix, entries.collect());
+        }
     }
+}
+
+fn matches_of(mut direct: Vec<Receiver>, groups: Vec<Arc<GroupMatch>>) -> Matches {
+    // Long runs are sorted already: the stable sort merges them.
+    direct.sort();
+    direct.dedup();
+    let (live, inboxes, nodes) = grouped(&direct);
+    Matches { live, inboxes, nodes, groups }
 }
 
 fn add_to(

@@ -1,5 +1,7 @@
 //! Exact effects of partition and cache; how they work together is tested over all shards in bifro-store.
 
+mod spreading;
+
 use super::*;
 use crate::key::TenantKeyRef;
 use crate::limits::{CACHE_FORGET_STEPS_MAX, CACHE_FREED_PER_ANSWER};
@@ -12,6 +14,7 @@ use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::ports::{Matches, PortError, Receiver};
 
 const TENANT: TenantIdx = TenantIdx(0);
+const ALONE: Spread = Spread { partitions: 1, seed: 0 };
 
 fn live(shard: u16, index: u32) -> Receiver {
     Receiver::Live { shard: ShardId(shard), slot: Slot { index, generation: 0 } }
@@ -25,7 +28,9 @@ fn line(effect: &DistEffect) -> String {
     match effect {
         DistEffect::Forget { shard, route, ack, .. } => format!("forget {} {} {ack:?}", shard.0, route.filter),
         DistEffect::Added { shard, token, result } => format!("added {} {token} {result:?}", shard.0),
-        DistEffect::Matched { shard, topic, matches, .. } => format!("matched {} {topic} {}", shard.0, shape(matches)),
+        DistEffect::Matched { shard, answer, .. } => {
+            format!("matched {} {} {}", shard.0, answer.topic, shape(&answer.matches))
+        }
     }
 }
 
@@ -47,9 +52,14 @@ fn shape(matches: &Matches) -> String {
     [live, inboxes, groups].concat().join(" ")
 }
 
-#[derive(Default)]
 struct Driven {
     partition: RoutePartition,
+}
+
+impl Default for Driven {
+    fn default() -> Self {
+        Self { partition: RoutePartition::new(ALONE) }
+    }
 }
 
 impl Driven {
@@ -71,7 +81,9 @@ impl Driven {
     }
 
     fn matched(&mut self, shard: u16, topic: &str) -> Vec<String> {
-        self.run(|partition, effects| partition.match_topic(ShardId(shard), TENANT, topic.into(), effects))
+        self.run(|partition, effects| {
+            partition.match_topic(ShardId(shard), TENANT, Question::new(&topic.into()), effects)
+        })
     }
 
     fn forgotten(&mut self, shard: u16, ack: u32, interested: bool) -> Vec<String> {
@@ -222,76 +234,77 @@ fn parsing_tells_shared_filters_from_plain_ones() {
     assert_eq!(&*RouteFilter::parse("$share/g").filter, "$share/g");
 }
 
-#[test]
-fn only_a_wildcard_as_first_level_spans_partitions() {
-    assert!(["#", "+", "+/a"].into_iter().all(spans_partitions));
-    assert!(!["a/#", "a", "/+", "+a/b", "$share"].into_iter().any(spans_partitions));
-    assert_eq!((first_level("a/b"), first_level("a"), first_level("/b")), ("a", "a", ""));
-}
-
 fn key(name: &str) -> TenantKeyRef<'_> {
     TenantKeyRef { tenant: TENANT, name }
 }
 
-fn answer(cache: &mut MatchCache, partition: u16, topic: &str) -> Vec<ReqId> {
-    let (_, waiting) = cache.answered(key(topic).to_key(), ShardId(partition), Matches::default());
+fn ask(cache: &mut MatchCache, topic: &str, req: u64) -> usize {
+    cache.ask(key(topic), ReqId(req), ALONE).len()
+}
+
+/// Answers the open lookup of a topic. Returns the requests that it serves.
+fn finish(cache: &mut MatchCache, answer: Answer) -> Vec<ReqId> {
+    let Progress::Done { waiting, .. } = cache.answered(TENANT, ShardId(0), answer) else { panic!("one is enough") };
     cache.validate();
     waiting.to_vec()
+}
+
+fn remember(cache: &mut MatchCache, topic: &str) {
+    ask(cache, topic, 0);
+    finish(cache, Answer::empty(topic.into()));
 }
 
 #[test]
 fn requests_for_one_topic_are_asked_once_and_answered_together() {
     let mut cache = MatchCache::new(usize::MAX);
-    assert_eq!(cache.ask(key("a"), ShardId(0), ReqId(1)).as_deref(), Some("a"));
-    assert_eq!(cache.ask(key("a"), ShardId(0), ReqId(2)), None);
+    assert_eq!(ask(&mut cache, "a", 1), 1);
+    assert_eq!(ask(&mut cache, "a", 2), 0);
     cache.validate();
     assert!(cache.matches(key("a")).is_none());
-    assert_eq!(answer(&mut cache, 0, "a"), [ReqId(1), ReqId(2)]);
+    assert_eq!(finish(&mut cache, Answer::empty("a".into())), [ReqId(1), ReqId(2)]);
     assert!(cache.matches(key("a")).is_some());
     assert!(cache.matches(TenantKeyRef { tenant: TenantIdx(1), name: "a" }).is_none());
 }
 
 #[test]
-fn forgetting_touches_the_topics_of_one_partition_that_the_filter_matches() {
+fn forgetting_touches_the_topics_of_one_tenant_that_the_filter_matches() {
     let mut cache = MatchCache::new(usize::MAX);
-    for (partition, topic) in [(0, "a/1"), (0, "a/2"), (0, "b"), (1, "c/1")] {
-        answer(&mut cache, partition, topic);
+    for topic in ["a/1", "a/2", "b"] {
+        remember(&mut cache, topic);
     }
-    assert!(cache.forget(TENANT, ShardId(0), "a/#"), "b is still there");
-    assert!(cache.forget(TENANT, ShardId(1), "a/#"));
+    assert!(!cache.forget(TenantIdx(7), "#"), "never asked");
+    assert!(cache.forget(TENANT, "a/#"), "b is still there");
     cache.validate();
-    assert_eq!(cache.len(), 2);
-    assert!(!cache.forget(TENANT, ShardId(0), "#"));
-    assert!(!cache.forget(TENANT, ShardId(7), "#"), "never asked");
-    assert!(cache.matches(key("c/1")).is_some());
+    assert_eq!(cache.len(), 1);
+    assert!(!cache.forget(TENANT, "#"));
 }
 
 #[test]
 fn a_cache_that_waits_for_an_answer_is_interested() {
     let mut cache = MatchCache::new(usize::MAX);
-    cache.ask(key("a"), ShardId(0), ReqId(1));
-    assert!(cache.forget(TENANT, ShardId(0), "#"));
-    answer(&mut cache, 0, "a");
-    assert!(!cache.forget(TENANT, ShardId(0), "#"));
+    ask(&mut cache, "a", 1);
+    assert!(cache.forget(TENANT, "#"));
+    remember(&mut cache, "a");
+    assert!(!cache.forget(TENANT, "#"));
     assert!(cache.is_empty());
 }
 
 #[test]
 fn beyond_its_bytes_the_least_recently_added_topics_go_first() {
     let mut cache = MatchCache::new(usize::MAX);
-    answer(&mut cache, 0, "a");
-    answer(&mut cache, 0, "b");
+    remember(&mut cache, "a");
+    remember(&mut cache, "b");
     cache.set_bytes_max(cache.bytes());
     for topic in ["a", "c"] {
-        answer(&mut cache, 0, topic);
+        remember(&mut cache, topic);
     }
     assert!(cache.matches(key("b")).is_none());
     assert!(cache.matches(key("a")).is_some(), "added again after b");
-    answer(&mut cache, 0, &"x".repeat(60_000));
+    remember(&mut cache, &"x".repeat(60_000));
     assert_eq!(cache.len(), 1, "what was added last stays, whatever it takes");
     for round in 0..100 {
-        answer(&mut cache, 0, &format!("t{round}"));
-        cache.forget(TENANT, ShardId(0), "#");
+        remember(&mut cache, &format!("t{round}"));
+        cache.forget(TENANT, "#");
         cache.validate();
     }
     assert_eq!((cache.len(), cache.bytes()), (0, 0));
@@ -308,15 +321,15 @@ fn topics_with_the_same_receivers_share_them() {
     let mut taken = Vec::new();
     for topic in ["fleet/1", "fleet/2", "fleet/3", "fleet/3/x", "other"] {
         let mut effects = Vec::new();
-        dist.partition.match_topic(ShardId(0), TENANT, topic.into(), &mut effects);
-        let Some(DistEffect::Matched { matches, .. }) = effects.pop() else { panic!("{topic} is answered") };
-        cache.answered(key(topic).to_key(), ShardId(0), *matches);
-        cache.validate();
+        dist.partition.match_topic(ShardId(0), TENANT, Question::new(&topic.into()), &mut effects);
+        let Some(DistEffect::Matched { answer, .. }) = effects.pop() else { panic!("{topic} is answered") };
+        ask(&mut cache, topic, 0);
+        finish(&mut cache, *answer);
         taken.push(cache.bytes());
     }
     assert!(taken[0] > 8_000 && taken[2] - taken[0] < 1_000, "{taken:?}");
     assert!(taken[3] - taken[2] > 8_000, "without the group they are others: {taken:?}");
-    cache.forget(TENANT, ShardId(0), "fleet/#");
+    cache.forget(TENANT, "fleet/#");
     cache.validate();
     assert!(cache.bytes() < 1_000);
 }
@@ -326,23 +339,21 @@ fn topics_with_the_same_receivers_share_them() {
 fn a_filter_with_more_to_look_at_than_a_call_may_has_all_forgotten_at_once() {
     let mut cache = MatchCache::new(usize::MAX);
     let topics: Vec<String> = (0..10 * CACHE_FORGET_STEPS_MAX).map(|n| format!("t/{n}")).collect();
-    topics.iter().for_each(|topic| drop(answer(&mut cache, 0, topic)));
-    answer(&mut cache, 1, "elsewhere");
-    cache.ask(key("t/asked"), ShardId(0), ReqId(7));
+    topics.iter().for_each(|topic| remember(&mut cache, topic));
+    ask(&mut cache, "t/asked", 7);
     let before = cache.bytes();
-    assert!(cache.forget(TENANT, ShardId(0), "+/+/nothing"), "an answer is waited for");
+    assert!(cache.forget(TENANT, "+/+/nothing"), "an answer is waited for");
     cache.validate();
     assert_eq!(cache.bytes(), before, "nothing was removed yet");
-    assert_eq!(cache.len(), 1);
+    assert!(cache.is_empty());
     assert!(topics.iter().all(|topic| cache.matches(key(topic)).is_none()));
-    assert!(cache.matches(key("elsewhere")).is_some());
-    assert_eq!(answer(&mut cache, 0, "t/asked"), [ReqId(7)]);
+    assert_eq!(finish(&mut cache, Answer::empty("t/asked".into())), [ReqId(7)]);
     for topic in topics.iter().take(topics.len() / (CACHE_FREED_PER_ANSWER - 1) + 1) {
-        answer(&mut cache, 0, topic);
+        remember(&mut cache, topic);
         assert!(cache.matches(key(topic)).is_some(), "remembered anew");
     }
     assert!(cache.bytes() < before / 2, "what was forgotten has gone meanwhile");
-    assert!(cache.forget(TENANT, ShardId(0), "t/asked"));
+    assert!(cache.forget(TENANT, "t/asked"));
 }
 
 #[test]

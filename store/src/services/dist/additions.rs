@@ -127,6 +127,13 @@ impl DistService {
         self.try_complete(cx, token)
     }
 
+    /// Lets an addition wait for its keeper too.
+    pub(super) fn await_keeper(&mut self, token: u32) {
+        if let Some(addition) = self.additions.get_mut(token as usize) {
+            addition.awaited_partitions += 1;
+        }
+    }
+
     pub(super) fn partition_answered(
         &mut self,
         cx: &mut Context,

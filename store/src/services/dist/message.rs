@@ -3,7 +3,7 @@
 use super::Route;
 use bifro_core::ids::{ReqId, TenantIdx};
 use bifro_core::ports::{Matches, PortError};
-use bifro_range::dist::RouteFilter;
+use bifro_range::dist::{Answer, Question, RouteFilter};
 use std::sync::Arc;
 
 /// A message between the dist services of two shards.
@@ -15,16 +15,22 @@ pub enum DistMessage {
     RouteAdded { token: u32, result: Result<(), PortError> },
     /// Removes a route from the receiver's partition.
     RemoveRoute(Route),
+    /// The filter is crowded, so the shard that adds the route keeps it. The owner's `RouteAdded` follows.
+    KeepRoute { token: u32, route: Route },
+    /// Passes a `RemoveRoute` back to the shard that may keep the route.
+    RemoveKept(Route),
+    /// Tells the owner that one `KeepRoute` no longer counts: its route is removed, or was there already.
+    Released { tenant: TenantIdx, route: Arc<RouteFilter> },
     /// The client of a group member has connected or disconnected.
     Mark { route: Route, is_away: bool },
-    /// Invalidates cached matches of the sender's partition. With `ack`, it is answered by `Forgotten`.
+    /// Invalidates the cached matches of a filter. With `ack`, it is answered by `Forgotten`.
     Forget { tenant: TenantIdx, route: Arc<RouteFilter>, ack: Option<u32> },
-    /// The cache is invalidated. It is `interested` if it has or awaits other topics of this tenant and partition.
+    /// The cache is invalidated. It is `interested` if it has or awaits other topics of this tenant.
     Forgotten { tenant: TenantIdx, ack: u32, interested: bool },
-    /// Requests the receivers of a topic. Answered by `TopicMatched`.
-    MatchTopic { tenant: TenantIdx, topic: Arc<str> },
-    /// The receivers of a topic.
-    TopicMatched { tenant: TenantIdx, topic: Arc<str>, matches: Box<Matches> },
+    /// Requests a partition's receivers of a topic. Answered by `TopicMatched`.
+    MatchTopic { tenant: TenantIdx, question: Question },
+    /// That partition's receivers.
+    TopicMatched { tenant: TenantIdx, answer: Box<Answer> },
     /// Asks for the members of a group. Answered by `GroupMatched`.
     MatchGroup { req: ReqId, tenant: TenantIdx, route: Arc<RouteFilter> },
     /// The group, or nothing if it has no members.

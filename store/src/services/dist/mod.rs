@@ -1,7 +1,7 @@
 //! Dist, the routing table from topic filters to subscribers.
 //!
 //! Each shard has one partition of the node's routes, and a cache of matches for its own publishers.
-//! [`bifro_range::dist`] explains why a cache never misses a subscription after its SUBACK.
+//! [`bifro_range::dist`] explains where a route is, and why a cache never misses a subscription after its SUBACK.
 //!
 //! # Why a publish after SUBACK matches on every node
 //! Each shard [`exports`] its routes to every live node, those of persistent sessions included. The other node
@@ -27,8 +27,8 @@ use bifro_core::ids::{ReqId, ShardId, TenantIdx};
 use bifro_core::limits::{MATCH_CACHE_BUDGET_PARTS, MATCH_CACHE_BYTES_MAX};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::ports::{Completion, GroupName, Matches, Receiver};
-use bifro_range::dist::{DistEffect, MatchCache, RouteFilter, RoutePartition, first_level, spans_partitions};
-use bifro_range::{TenantKey, TenantKeyRef};
+use bifro_range::TenantKeyRef;
+use bifro_range::dist::{Answer, DistEffect, MatchCache, Progress, Questions, RouteFilter, RoutePartition};
 use exports::Exports;
 use imports::Imports;
 use slab::Slab;
@@ -73,12 +73,10 @@ impl Route {
 
     /// The shards whose partitions need the route.
     fn partitions(&self, layout: &Layout) -> impl ExactSizeIterator<Item = ShardId> + use<> {
-        let filter = &self.filter.filter;
-        if spans_partitions(filter) {
-            return (0..layout.shards).map(ShardId);
+        match layout.spread().owner_of(self.tenant, &self.filter.filter) {
+            Some(ShardId(owner)) => (owner..owner + 1).map(ShardId),
+            None => (0..layout.shards).map(ShardId),
         }
-        let ShardId(shard) = layout.partition_of(self.tenant, first_level(filter));
-        (shard..shard + 1).map(ShardId)
     }
 
     fn key(&self) -> RouteKey {
@@ -102,9 +100,9 @@ pub(crate) struct DistService {
 }
 
 impl DistService {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(layout: &Layout) -> Self {
         Self {
-            partition: RoutePartition::new(),
+            partition: RoutePartition::new(layout.spread()),
             cache: MatchCache::new(MATCH_CACHE_BYTES_MAX),
             additions: Slab::new(),
             exports: Exports::default(),
@@ -147,35 +145,53 @@ impl DistService {
         found
     }
 
-    /// Asks the topic's partition, unless an earlier request for the topic is still open.
+    /// Asks the topic's partitions, unless an earlier request for the topic is still open.
     pub(crate) fn request_matches(&mut self, cx: &mut Context, req: ReqId, tenant: TenantIdx, topic: &str) {
-        let partition = cx.layout.partition_of(tenant, first_level(topic));
-        if let Some(topic) = self.cache.ask(TenantKeyRef { tenant, name: topic }, partition, req) {
-            cx.out.send(partition, DistMessage::MatchTopic { tenant, topic });
-        }
+        let questions = self.cache.ask(TenantKeyRef { tenant, name: topic }, req, cx.layout.spread());
+        send_questions(cx, tenant, questions);
     }
 
     /// Handles a message. Returns the addition that it completes, if any.
     #[must_use]
     pub(crate) fn handle(&mut self, cx: &mut Context, from: ShardId, message: DistMessage) -> Option<Added> {
-        let (mut effects, routes_before) = (Vec::new(), self.partition.routes());
+        let mut effects = Vec::new();
         match message {
             DistMessage::AddRoute { token, route } => {
-                let tenant = cx.tenants.get(route.tenant);
-                let members_max = tenant.map_or(0, |tenant| tenant.settings.shared_group_members_max);
-                self.partition.add(from, token, route.tenant, &route.filter, route.receiver, members_max, &mut effects);
-                cx.metrics.route_bytes.add(route.bytes() * (self.partition.routes() - routes_before));
+                let Route { tenant, filter, receiver } = &route;
+                let is_owned_for_another = from != cx.layout.shard && route.partitions(&cx.layout).len() == 1;
+                if is_owned_for_another
+                    && self.partition.hand_over(from, token, *tenant, filter, *receiver, &mut effects)
+                {
+                    cx.out.send(from, DistMessage::KeepRoute { token, route });
+                } else {
+                    self.add_to_partition(cx, from, token, &route, &mut effects);
+                }
+            }
+            DistMessage::KeepRoute { token, route } => {
+                self.await_keeper(token);
+                if !self.add_to_partition(cx, cx.layout.shard, token, &route, &mut effects) {
+                    cx.out.send(from, DistMessage::Released { tenant: route.tenant, route: route.filter });
+                }
             }
             DistMessage::RouteAdded { token, result } => return self.partition_answered(cx, token, result),
             DistMessage::RemoveRoute(route) => {
-                self.partition.remove(route.tenant, &route.filter, route.receiver, &mut effects);
-                cx.metrics.route_bytes.sub(route.bytes() * (routes_before - self.partition.routes()));
+                if !self.remove_from_partition(cx, &route, &mut effects)
+                    && self.partition.has_keeper(from, route.tenant, &route.filter)
+                {
+                    cx.out.send(from, DistMessage::RemoveKept(route));
+                }
             }
+            DistMessage::RemoveKept(route) => {
+                if self.remove_from_partition(cx, &route, &mut effects) {
+                    cx.out.send(from, DistMessage::Released { tenant: route.tenant, route: route.filter });
+                }
+            }
+            DistMessage::Released { tenant, route } => self.partition.released(from, tenant, &route),
             DistMessage::Mark { route, is_away } => {
                 self.partition.mark(route.tenant, &route.filter, route.receiver, is_away, &mut effects);
             }
             DistMessage::Forget { tenant, route, ack } => {
-                let interested = self.cache.forget(tenant, from, &route.filter);
+                let interested = self.cache.forget(tenant, &route.filter);
                 if let Some(ack) = ack {
                     cx.out.send(from, DistMessage::Forgotten { tenant, ack, interested });
                 }
@@ -183,13 +199,10 @@ impl DistService {
             DistMessage::Forgotten { tenant, ack, interested } => {
                 self.partition.forgotten(from, tenant, ack, interested, &mut effects);
             }
-            DistMessage::MatchTopic { tenant, topic } => self.partition.match_topic(from, tenant, topic, &mut effects),
-            DistMessage::TopicMatched { tenant, topic, matches } => {
-                let (matches, waiting) = self.cache.answered(TenantKey { tenant, name: topic }, from, *matches);
-                for req in waiting {
-                    cx.out.complete(Completion::Matched { req, matches: matches.clone() });
-                }
+            DistMessage::MatchTopic { tenant, question } => {
+                self.partition.match_topic(from, tenant, question, &mut effects);
             }
+            DistMessage::TopicMatched { tenant, answer } => self.take_answer(cx, from, tenant, *answer),
             DistMessage::MatchGroup { req, tenant, route } => {
                 let matches = Box::new(self.partition.match_group(tenant, &route));
                 cx.out.send(from, DistMessage::GroupMatched { req, matches });
@@ -200,6 +213,48 @@ impl DistService {
         }
         carry_out(cx, effects);
         None
+    }
+
+    /// Returns whether the route is new.
+    fn add_to_partition(
+        &mut self,
+        cx: &Context,
+        requester: ShardId,
+        token: u32,
+        route: &Route,
+        effects: &mut Vec<DistEffect>,
+    ) -> bool {
+        let members_max = cx.tenants.get(route.tenant).map_or(0, |tenant| tenant.settings.shared_group_members_max);
+        let before = self.partition.routes();
+        self.partition.add(requester, token, route.tenant, &route.filter, route.receiver, members_max, effects);
+        let added = self.partition.routes() - before;
+        cx.metrics.route_bytes.add(route.bytes() * added);
+        added > 0
+    }
+
+    /// Returns whether the route was there.
+    fn remove_from_partition(&mut self, cx: &Context, route: &Route, effects: &mut Vec<DistEffect>) -> bool {
+        let before = self.partition.routes();
+        self.partition.remove(route.tenant, &route.filter, route.receiver, effects);
+        let removed = before - self.partition.routes();
+        cx.metrics.route_bytes.sub(route.bytes() * removed);
+        removed > 0
+    }
+
+    fn take_answer(&mut self, cx: &mut Context, from: ShardId, tenant: TenantIdx, answer: Answer) {
+        match self.cache.answered(tenant, from, answer) {
+            Progress::Open(questions) => send_questions(cx, tenant, questions),
+            Progress::Done { matches, waiting, late } => {
+                for req in waiting {
+                    cx.out.complete(Completion::Matched { req, matches: matches.clone() });
+                }
+                if let Some((topic, requests)) = late {
+                    for req in requests {
+                        self.request_matches(cx, req, tenant, &topic);
+                    }
+                }
+            }
+        }
     }
 
     pub(crate) fn update_metrics(&self, metrics: &ShardMetrics) {
@@ -229,10 +284,15 @@ impl DistService {
 /// Asks a partition for the members of a shared group. The answer is not cached.
 pub(crate) fn request_group(cx: &mut Context, req: ReqId, tenant: TenantIdx, filter: &str, group: &GroupName) {
     // If all partitions have the filter, this shard's is as good as any.
-    let to =
-        if spans_partitions(filter) { cx.layout.shard } else { cx.layout.partition_of(tenant, first_level(filter)) };
+    let to = cx.layout.spread().owner_of(tenant, filter).unwrap_or(cx.layout.shard);
     let route = Arc::new(RouteFilter::new(filter, Some(group)));
     cx.out.send(to, DistMessage::MatchGroup { req, tenant, route });
+}
+
+fn send_questions(cx: &mut Context, tenant: TenantIdx, questions: Questions) {
+    for (partition, question) in questions {
+        cx.out.send(partition, DistMessage::MatchTopic { tenant, question });
+    }
 }
 
 fn carry_out(cx: &mut Context, effects: Vec<DistEffect>) {
@@ -240,9 +300,7 @@ fn carry_out(cx: &mut Context, effects: Vec<DistEffect>) {
         let (to, message) = match effect {
             DistEffect::Forget { shard, tenant, route, ack } => (shard, DistMessage::Forget { tenant, route, ack }),
             DistEffect::Added { shard, token, result } => (shard, DistMessage::RouteAdded { token, result }),
-            DistEffect::Matched { shard, tenant, topic, matches } => {
-                (shard, DistMessage::TopicMatched { tenant, topic, matches })
-            }
+            DistEffect::Matched { shard, tenant, answer } => (shard, DistMessage::TopicMatched { tenant, answer }),
         };
         cx.out.send(to, message);
     }

@@ -176,7 +176,7 @@ impl RangeServices {
         Self {
             cx: Context::new(layout, metrics),
             dict: DictService::new(),
-            dist: DistService::new(),
+            dist: DistService::new(&layout),
             inbox: InboxService::new(&layout),
             retain: RetainService::new(&layout),
             leases: Leases::new(shard, cells),
