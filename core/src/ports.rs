@@ -482,9 +482,8 @@ pub trait Services: SessionDict + Dist + Inbox + Retain {
     /// The membership has changed.
     fn set_nodes(&mut self, now: Instant, nodes: &Arc<Nodes>);
 
-    /// A link is up. Nothing that an earlier link carried is assumed to have arrived. `is_current` says that the other
-    /// end is known to run this release. Otherwise it may understand only the previous release's messages.
-    fn link_up(&mut self, now: Instant, via: Via, is_current: bool);
+    /// A link is up. Nothing that an earlier link carried is assumed to have arrived.
+    fn link_up(&mut self, now: Instant, via: Via, dialect: Dialect);
 
     /// A link has ended.
     fn link_down(&mut self, now: Instant, via: Via);
@@ -507,6 +506,17 @@ pub trait Services: SessionDict + Dist + Inbox + Retain {
 
     /// What routing has to know of the cluster.
     fn cluster(&self) -> ClusterView<'_>;
+}
+
+/// Which messages of the services a link may carry. Each dialect includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Dialect {
+    /// What every node understands. A relayed link has no more, whatever its ends could do.
+    First,
+    /// Client ids name their users.
+    Users,
+    /// Retained messages are compared by digests.
+    Digests,
 }
 
 /// The cluster as one shard sees it at this moment.

@@ -39,6 +39,15 @@ pub const CLIENT_IDS_SYNCED_AFTER: Duration = Duration::from_secs(10);
 /// After its start, a node waits this long for the clocks of others before it deletes retained messages as expired.
 pub const CLOCK_DOUBTED_FOR: Duration = Duration::from_secs(600);
 
+/// After its start, a node that knows no other keeper of retained messages lets searches wait this long for one.
+pub const KEEPERS_MET_WITHIN: Duration = Duration::from_secs(2);
+
+/// A node that is behind stops waiting for the retained messages of a live keeper that sends nothing for this long.
+pub const KEEPER_SILENCE_MAX: Duration = Duration::from_secs(10);
+
+/// A node that is not behind lets searches wait this long for the retained messages of a keeper that joins or returns.
+pub const RETURNING_KEEPER_WAIT: Duration = Duration::from_millis(100);
+
 /// How often a leader checks that the replicas of its ranges are where they belong.
 pub const PLACEMENT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -74,6 +83,7 @@ const _: () = {
     assert!(ROUTE_LEASE_RENEWAL.as_millis() * 3 < ROUTE_LEASE.as_millis(), "two renewals may be late");
     assert!(LINK_IDLE.as_millis() < REATTACH_WITHIN.as_millis(), "an owner notices the end of its link in time");
     assert!(LINK_LEASE.as_millis() < CLIENT_IDS_SYNCED_AFTER.as_millis(), "a broken sync is noticed by then");
+    assert!(LINK_LEASE.as_millis() < KEEPER_SILENCE_MAX.as_millis(), "a broken link is replaced by then");
     assert!(PLACEMENT_INTERVAL.as_millis() < LEADERS_BALANCED_AFTER.as_millis(), "replicas move before leaders");
     assert!(STORAGE_RETRY.as_millis() < LOG_STALLED_AFTER.as_millis(), "one retry is not a stall");
     assert!(REMOVAL_QUERY_INTERVAL.as_millis() * 3 <= REMOVAL_SILENCE.as_millis(), "two queries may be lost");

@@ -45,7 +45,7 @@ impl<S: Services> Broker<S> {
             Via::From(..) => self.route(Event::LinkDown(via)),
         }
         self.metrics.links.add(1);
-        self.services.ask().link_up(self.now, via, version >= LinkVersion::CLOCKS);
+        self.services.ask().link_up(self.now, via, version.dialect());
         self.run_effects();
     }
 

@@ -2,6 +2,7 @@
 //! of consecutive releases can share a cluster. Check the link's version before sending anything that older versions
 //! lack.
 
+use bifro_core::ports::Dialect;
 use quinn_proto::Connection;
 use quinn_proto::crypto::rustls::HandshakeData;
 
@@ -19,10 +20,23 @@ impl LinkVersion {
     pub const CLOCKS: Self = Self(9);
     /// Adds pacing by slow receivers, and offers to shared groups with a required standing.
     pub const PACE: Self = Self(10);
+    /// Adds the comparison of retained messages by digests, and reports that a fan-out makes progress.
+    pub const DIGESTS: Self = Self(11);
     /// The version between two nodes of this release.
-    pub const NEWEST: Self = Self::PACE;
+    pub const NEWEST: Self = Self::DIGESTS;
     /// All versions that this release supports, newest first.
-    pub const SPOKEN: &[Self] = &[Self::PACE, Self::CLOCKS, Self::FIRST];
+    pub const SPOKEN: &[Self] = &[Self::DIGESTS, Self::PACE, Self::CLOCKS, Self::FIRST];
+
+    /// What the services may send over a link of this version.
+    pub(crate) fn dialect(self) -> Dialect {
+        if self >= Self::DIGESTS {
+            Dialect::Digests
+        } else if self >= Self::CLOCKS {
+            Dialect::Users
+        } else {
+            Dialect::First
+        }
+    }
 
     /// Its ALPN name.
     pub(super) fn alpn(self) -> Vec<u8> {

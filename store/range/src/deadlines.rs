@@ -2,6 +2,7 @@
 
 use alloc::collections::BTreeSet;
 use bifro_core::time::Instant;
+use core::ops::Bound;
 
 /// A set of (time, key) pairs. The caller must remember a deadline's time in order to clear it.
 #[derive(Debug)]
@@ -22,6 +23,11 @@ impl<K: Ord> Deadlines<K> {
 
     pub(crate) fn clear(&mut self, at: Instant, key: K) {
         self.ordered.remove(&(at, key));
+    }
+
+    /// The deadlines in order, from `first` on, or all of them.
+    pub(crate) fn iter_from(&self, first: Option<(Instant, K)>) -> impl Iterator<Item = &(Instant, K)> {
+        self.ordered.range((first.map_or(Bound::Unbounded, Bound::Included), Bound::Unbounded))
     }
 
     /// The earliest deadline.

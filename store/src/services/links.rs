@@ -65,7 +65,7 @@ pub(crate) struct Links {
     generations: BTreeMap<Peer, u32>,
     /// For each synced peer, the shard here where its link arrives. All shards agree on it, a few messages later.
     arrivals: BTreeMap<Peer, ShardId>,
-    /// Nodes that are known to run this release.
+    /// Nodes that are known to tell users apart.
     current: BTreeSet<NodeIdx>,
 }
 
@@ -126,7 +126,7 @@ impl Links {
         self.arrivals.retain(|peer, _| peer.node != node);
     }
 
-    /// Whether a node is known to run this release. If not, it may understand only the previous release's messages.
+    /// Whether a node has had a link of at least [`Dialect::Users`](bifro_core::ports::Dialect::Users).
     pub(crate) fn is_current(&self, node: NodeIdx) -> bool {
         self.current.contains(&node)
     }

@@ -1,4 +1,4 @@
-//! The full sync over a link that has just come up: routes, then client ids and versions of retained messages.
+//! The full sync over a link that has just come up: routes, then client ids.
 //!
 //! The other node knows nothing of this shard, or what it knows may be wrong. The sync goes in small steps, so that
 //! turns stay short. It lists what existed when the link came up. Later changes are sent as they happen.
@@ -6,15 +6,14 @@
 use super::context::Context;
 use super::dict::DictService;
 use super::dist::{DistService, RouteKey};
-use super::retain::{RetainService, TopicVersion};
-use super::wire::{Offer, Remote};
-use bifro_core::ids::{NodeIdx, Slot, TenantIdx};
+use super::wire::Remote;
+use bifro_core::ids::{NodeIdx, Slot};
 use bifro_core::ports::Via;
 use bifro_core::time::Instant;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::vec::IntoIter;
 
-/// Routes, client ids and topics in one step. Few in tests, so that other events come between the steps.
+/// Routes and client ids in one step. Few in tests, so that other events come between the steps.
 const STEP: usize = if cfg!(test) { 2 } else { 1_000 };
 
 /// The state that has not been sent to one node yet.
@@ -25,7 +24,6 @@ struct Backlog {
     routes: Option<IntoIter<RouteKey>>,
     /// Connections whose client ids the node is responsible for.
     conns: IntoIter<Slot>,
-    topics: IntoIter<TopicVersion>,
 }
 
 impl Backlog {
@@ -41,14 +39,7 @@ impl Backlog {
             cx.out.send_remote(via, None, &Remote::RoutesSynced);
         }
         self.conns.by_ref().take(STEP).for_each(|conn| dict.resend(cx, self.node, conn));
-        let mut offers: BTreeMap<TenantIdx, Vec<Offer>> = BTreeMap::new();
-        for (tenant, topic, version) in self.topics.by_ref().take(STEP) {
-            offers.entry(tenant).or_default().push(Offer::new(&topic, version));
-        }
-        for (tenant, offers) in offers {
-            cx.out.send_remote(via, Some(tenant), &Remote::Offer { offers });
-        }
-        self.conns.len() + self.topics.len() > 0
+        self.conns.len() > 0
     }
 }
 
@@ -57,20 +48,12 @@ impl Backlog {
 pub(crate) struct Syncs(VecDeque<Backlog>);
 
 impl Syncs {
-    pub(crate) fn start(
-        &mut self,
-        cx: &mut Context,
-        node: NodeIdx,
-        dist: &DistService,
-        dict: &DictService,
-        retain: &RetainService,
-    ) {
+    pub(crate) fn start(&mut self, cx: &mut Context, node: NodeIdx, dist: &DistService, dict: &DictService) {
         self.cancel(node);
         self.0.push_back(Backlog {
             node,
             routes: Some(dist.exports().keys().into_iter()),
             conns: dict.registered_at(node).into_iter(),
-            topics: retain.versions_for(&cx.links, node).into_iter(),
         });
         self.step(cx, dist, dict);
     }

@@ -4,6 +4,7 @@
 //! the quota that it acquired. Expired messages are never returned, and the timer removes them.
 
 mod dates;
+mod digests;
 mod find;
 mod records;
 #[cfg(test)]
@@ -14,6 +15,7 @@ mod versions;
 #[cfg(test)]
 mod versions_tests;
 
+pub use digests::{BUCKETS, Bookmark, Digests, bucket_of};
 pub use find::{Find, FindLimits, Reached};
 pub use versions::{Replica, Version};
 
@@ -21,7 +23,7 @@ use crate::changes::Changes;
 use crate::deadlines::Deadlines;
 use crate::key::{ReplyTo, TenantKey};
 use crate::limits::{RETAINED_EXPIRED_PER_CALL_MAX, RETAINED_EXPIRY_GRAIN, RETAINED_OVERHEAD_BYTES};
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::client::Client;
@@ -98,7 +100,7 @@ struct TenantRetained {
 /// The retained messages of one partition.
 #[derive(Debug, Default)]
 pub struct RetainTable {
-    tenants: HashMap<TenantIdx, TenantRetained>,
+    tenants: BTreeMap<TenantIdx, TenantRetained>,
     deadlines: Deadlines<TenantKey>,
     /// Searches that did not fit one call, oldest first.
     finds: VecDeque<find::Search>,
@@ -108,6 +110,7 @@ pub struct RetainTable {
     cleared: HashMap<TenantKey, versions::Tombstone>,
     cleared_deadlines: Deadlines<TenantKey>,
     cleared_bytes: u64,
+    digests: Digests,
     /// The pending record changes. `None` if the table is not durable.
     changes: Option<Changes>,
     /// Converts between monotonic time and the dates in versions and records.
@@ -189,6 +192,11 @@ impl RetainTable {
         Ok(())
     }
 
+    /// Whether there are neither messages nor tombstones.
+    pub fn is_empty(&self) -> bool {
+        self.messages == 0 && self.cleared.is_empty()
+    }
+
     /// Whether there are messages of a tenant.
     pub fn has_any(&self, tenant: TenantIdx) -> bool {
         self.tenants.contains_key(&tenant)
@@ -236,6 +244,7 @@ impl RetainTable {
         }
         of.quota.release(Resource::TotalRetainTopics, 1);
         of.quota.release(Resource::TotalRetainMessageSpaceBytes, bytes);
+        self.digests.toggle(&entry.publisher, topic, entry.version);
         self.messages -= 1;
         self.bytes -= bytes;
         if let Some(changes) = &mut self.changes {
@@ -268,6 +277,7 @@ impl RetainTable {
         for key in self.cleared.keys() {
             assert!(self.entry(key.tenant, &key.name).is_none(), "{key:?} was cleared and has a message");
         }
+        self.validate_digests();
     }
 }
 

@@ -79,8 +79,12 @@ impl RetainTable {
     ) {
         let RetainedMessage { message, publisher } = retained;
         let deadline = message.expiry_at().map(round_up);
+        self.digests.toggle(&publisher, message.topic(), version);
         let entry = Entry { publisher, version, deadline, has_loaded_dates };
         let old = self.tenant_mut(tenant).topics.replace(message.clone(), entry);
+        if let Some((_, old)) = &old {
+            self.digests.toggle(&old.publisher, message.topic(), old.version);
+        }
         let key = || TenantKey { tenant: tenant.idx, name: message.topic().into() };
         if !self.cleared.is_empty() {
             self.take_tombstone(&key());

@@ -4,7 +4,7 @@
 //! breaks ties. A cleared or expired message leaves a tombstone for [`RETAINED_CLEARED_FOR`], so that a node which
 //! missed the change cannot bring back that message or an older one.
 //!
-//! Two tables converge by comparing versions ([`RetainTable::versions`], [`RetainTable::is_older`]) and exchanging
+//! Two tables converge by comparing versions ([`RetainTable::walk`], [`RetainTable::is_older`]) and exchanging
 //! newer entries ([`RetainTable::replica`], [`RetainTable::merge`]). Merges may be reordered and repeated.
 
 use super::{RetainTable, records, retained_bytes, round_up};
@@ -116,15 +116,6 @@ impl RetainTable {
         self.version(tenant, topic).is_none_or(|known| known < version)
     }
 
-    /// The versions of all messages and tombstones.
-    pub fn versions(&self) -> impl Iterator<Item = (TenantIdx, &str, Version)> {
-        let held = self.tenants.iter().flat_map(|(&tenant, of)| {
-            of.topics.entries_from("").map(move |(message, entry)| (tenant, message.topic(), entry.version))
-        });
-        let cleared = self.cleared.iter().map(|(key, cleared)| (key.tenant, &*key.name, cleared.version));
-        held.chain(cleared)
-    }
-
     /// A topic's message or tombstone, for another node.
     pub fn replica(&self, tenant: TenantIdx, topic: &str) -> Option<Replica> {
         let held = self.entry(tenant, topic);
@@ -195,6 +186,7 @@ impl RetainTable {
         self.take_tombstone(&key);
         self.cleared_deadlines.set(forget_at, key.clone());
         self.cleared_bytes += cleared_bytes(&retained);
+        self.digests.toggle(&retained.publisher, &key.name, version);
         self.cleared.insert(key, Tombstone { version, retained, forget_at });
         while (self.cleared.len() > RETAINED_CLEARED_MAX || self.cleared_bytes > RETAINED_CLEARED_BYTES_MAX)
             && let Some(oldest) = self.cleared_deadlines.pop_first()
@@ -207,6 +199,7 @@ impl RetainTable {
     pub(super) fn take_tombstone(&mut self, key: &TenantKey) -> Option<Tombstone> {
         let cleared = self.cleared.remove(key)?;
         self.cleared_bytes -= cleared_bytes(&cleared.retained);
+        self.digests.toggle(&cleared.retained.publisher, &key.name, cleared.version);
         self.cleared_deadlines.clear(cleared.forget_at, key.clone());
         Some(cleared)
     }

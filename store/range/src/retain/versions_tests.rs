@@ -9,6 +9,7 @@ use bifro_core::ids::PublisherKey;
 use bifro_core::message::{MessageView, QoS};
 use bifro_core::rng::Prng;
 use bifro_core::settings::{QuotaLimits, TenantSettings};
+use core::ops::ControlFlow;
 use core::time::Duration;
 
 const TOPICS: [&str; 4] = ["a", "b", "c/d", "e"];
@@ -70,14 +71,12 @@ impl Node {
     }
 
     fn known(&self) -> Vec<(&str, Version, Vec<u8>)> {
-        let mut known: Vec<_> = self
-            .table
-            .versions()
-            .map(|(tenant, topic, version)| {
-                let replica = self.table.replica(tenant, topic).expect("its version is known");
-                (topic, version, replica.retained.message.payload().to_vec())
-            })
-            .collect();
+        let mut known = Vec::new();
+        self.table.walk(&Bookmark::default(), |tenant, topic, version| {
+            let replica = self.table.replica(tenant, topic).expect("its version is known");
+            known.push((topic, version, replica.retained.message.payload().to_vec()));
+            ControlFlow::Continue(())
+        });
         known.sort_unstable();
         known
     }
@@ -112,6 +111,7 @@ fn nodes_that_have_heard_of_everything_have_the_same_whatever_the_order() {
             if round == 1 {
                 assert_eq!(nodes[0].known(), nodes[1].known(), "seed {seed}");
                 assert_eq!(nodes[0].known(), nodes[2].known(), "seed {seed}");
+                assert_eq!(nodes[0].table.digests(), nodes[1].table.digests(), "seed {seed}");
             }
         }
         for node in &nodes {
@@ -205,4 +205,59 @@ fn bytes_that_are_no_replica_are_refused() {
     for end in 0..bytes.len() {
         assert!(Replica::decode(&bytes[..end], at(0)).is_err(), "{end}");
     }
+}
+
+#[test]
+fn digests_differ_in_the_bucket_of_a_change_and_survive_a_restart() {
+    let (mut one, mut other) = (Node::new(1), Node::new(2));
+    for topic in TOPICS {
+        one.set(at(0), topic, "first");
+        one.send(at(0), topic, &mut other);
+    }
+    for (topic, payload) in [("a", "second"), ("b", ""), ("new", "first")] {
+        one.set(at(1), topic, payload);
+        assert_eq!(other.table.digests().differing(one.table.digests()), [bucket_of(topic)]);
+        one.send(at(1), topic, &mut other);
+    }
+    assert_eq!(one.restarted().table.digests(), other.table.digests());
+    assert_eq!(other.table.digests().differing(&Digests::default()), [], "an empty table has nothing to give");
+}
+
+/// Another hash would make nodes of two releases offer each other everything.
+#[test]
+fn digests_are_as_recorded() {
+    let mut node = Node::new(1);
+    node.set(at(0), "c/d", "x");
+    let bucket = bucket_of("c/d");
+    assert_eq!((bucket, node.table.digests().0[usize::from(bucket)]), (199, 10_049_083_431_263_310_293));
+}
+
+#[test]
+fn a_walk_in_parts_visits_all_tenants_and_tombstones_and_what_expires_meanwhile() {
+    let mut node = Node::new(1);
+    let second = TenantCtx {
+        idx: TenantIdx(5),
+        name: "u".into(),
+        settings: TenantSettings::default(),
+        quota: tenant().quota.clone(),
+    };
+    for (topic, payload) in [("m", "x"), ("n", "x"), ("cleared", ""), ("gone", "")] {
+        node.set(at(0), topic, payload);
+    }
+    for (topic, expiry_at) in [("a", None), ("expires", Some(at(1_000)))] {
+        node.table.set(at(0), &second, &tests::publisher(), &message(topic, "x", expiry_at)).expect("no quota");
+    }
+    let (mut visited, mut next) = (Vec::new(), Some(Bookmark::default()));
+    while let Some(from) = next {
+        let before = visited.len();
+        next = node.table.walk(&from, |tenant, topic, _| {
+            if visited.len() > before {
+                return ControlFlow::Break(());
+            }
+            visited.push(alloc::format!("{}:{topic}", tenant.0));
+            ControlFlow::Continue(())
+        });
+        node.table.handle_timeout(at(5_000), &mut Vec::new());
+    }
+    assert_eq!(visited, ["0:m", "0:n", "5:a", "0:cleared", "0:gone", "5:expires"]);
 }

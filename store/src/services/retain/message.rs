@@ -3,7 +3,20 @@
 use crate::services::links::Peer;
 use bifro_core::ids::{RangeIdx, ReqId, TenantIdx};
 use bifro_core::ports::{PortError, RetainedMessage};
-use bifro_range::retain::{Find, Reached, Replica, Version};
+use bifro_range::retain::{Digests, Find, Reached, Replica, Version};
+
+/// An event in a peer's [comparison](super::comparisons) with this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Progress {
+    /// A link has come up.
+    Begun,
+    /// A step has arrived. Answered by [`RetainMessage::Stepped`].
+    Step(u64),
+    /// All has arrived that can be waited for.
+    Finished,
+    /// The link has ended.
+    Lost,
+}
 
 /// A message between the retain services of two shards.
 #[derive(Debug)]
@@ -16,6 +29,14 @@ pub enum RetainMessage {
     Merge { req: Option<ReqId>, range: RangeIdx, tenant: TenantIdx, replica: Box<Replica> },
     /// The merge is durable.
     Merged { req: ReqId },
+    /// The digests of a peer's range `theirs`, from its link of this `generation`. `Differing` answers, if need be.
+    Compare { peer: Peer, generation: u32, range: RangeIdx, theirs: u16, digests: Digests },
+    /// The buckets whose versions the peer is to offer.
+    Differing { peer: Peer, generation: u32, theirs: u16, buckets: Vec<u8> },
+    /// How far the comparison with a peer has come, whose link arrives at the sender.
+    Progress { peer: Peer, progress: Progress },
+    /// The sender has handled all that came before this [`Progress::Step`].
+    Stepped { peer: Peer, step: u64 },
     /// The versions that a peer has of these topics. Answered by `Wanted` if some are newer.
     Offered { peer: Peer, range: RangeIdx, tenant: TenantIdx, offers: Vec<(String, Version)> },
     /// The topics to fetch from the peer.

@@ -3,7 +3,11 @@
 //! A topic's message is in one range, so a filter with wildcards [`searches`] all ranges. In a cluster, each node with
 //! the retain role is a *keeper*: it has all messages, and [`replication`] keeps the copies equal. A node without the
 //! role sends [`lookups`] to a keeper, which serves them as [`guests`].
+//!
+//! Keepers that meet make [`comparisons`], in [`steps`]. Meanwhile, searches may have to wait for [`freshness`].
 
+mod comparisons;
+mod freshness;
 mod guests;
 mod lookups;
 mod message;
@@ -11,7 +15,10 @@ mod ranges;
 mod remote;
 mod replication;
 mod searches;
+mod steps;
 
+#[cfg(test)]
+pub(super) use comparisons::{STEP_BYTES, STEP_TOPICS};
 pub(crate) use message::RetainMessage;
 
 use super::context::{Context, Layout};
@@ -25,16 +32,21 @@ use bifro_core::roles::Roles;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 use bifro_range::ReplyTo;
-use bifro_range::retain::{FindLimits, RetainEffect, RetainTable, Version};
+use bifro_range::retain::{FindLimits, RetainEffect, RetainTable};
+use comparisons::Comparison;
+use freshness::Freshness;
 use guests::{Guests, guest_of};
 use lookups::{Lookups, Operation};
+use message::Progress;
 use ranges::SearchBudget;
 use replication::Replication;
 use searches::Searches;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use steps::Steps;
 
-/// A topic, and the version of its message or deletion.
-pub(crate) type TopicVersion = (TenantIdx, Arc<str>, Version);
+/// Searches that have waited and are begun in one turn.
+pub(super) const RELEASED_PER_TURN: usize = if cfg!(test) { 2 } else { 64 };
 
 /// One shard's part of the retain service.
 pub(crate) struct RetainService {
@@ -44,6 +56,12 @@ pub(crate) struct RetainService {
     replication: Replication,
     lookups: Lookups,
     guests: Guests,
+    comparisons: BTreeMap<NodeIdx, Comparison>,
+    steps: Steps,
+    freshness: Freshness,
+    /// Searches that wait until the ranges are fresh, oldest first, and the shards that have sent them. They wait here
+    /// and not there, because only this shard knows whether it has merged all that was fetched.
+    held: VecDeque<(ShardId, RetainMessage)>,
     /// Scratch space, empty between calls.
     effects: Vec<RetainEffect>,
 }
@@ -57,6 +75,10 @@ impl RetainService {
             replication: Replication::default(),
             lookups: Lookups::default(),
             guests: Guests::default(),
+            comparisons: BTreeMap::new(),
+            steps: Steps::default(),
+            freshness: Freshness::default(),
+            held: VecDeque::new(),
             effects: Vec::new(),
         }
     }
@@ -98,6 +120,25 @@ impl RetainService {
     }
 
     pub(crate) fn handle(&mut self, cx: &mut Context, now: Instant, from: ShardId, message: RetainMessage) {
+        let is_search = matches!(message, RetainMessage::Find { .. } | RetainMessage::FindAll { .. });
+        if is_search && now < self.freshness.fresh_at() {
+            self.held.push_back((from, message));
+        } else {
+            self.execute(cx, now, from, message);
+        }
+    }
+
+    /// Begins some of the searches that have waited, if the ranges are fresh.
+    fn release_searches(&mut self, cx: &mut Context, now: Instant) {
+        if self.freshness.fresh_at() <= now {
+            for _ in 0..RELEASED_PER_TURN {
+                let Some((from, search)) = self.held.pop_front() else { return };
+                self.execute(cx, now, from, search);
+            }
+        }
+    }
+
+    fn execute(&mut self, cx: &mut Context, now: Instant, from: ShardId, message: RetainMessage) {
         let to = |req| ReplyTo { node: NodeIdx::HERE, shard: from, announcement: 0, req };
         match message {
             RetainMessage::Set { req, range, tenant, retained } => {
@@ -114,6 +155,25 @@ impl RetainService {
                 effects.extend(req.map(|req| RetainEffect::Merged { to: to(req) }));
             }),
             RetainMessage::Merged { req } => self.replication.handle_merged(cx, req),
+            RetainMessage::Compare { peer, generation, range, theirs, digests } => {
+                let buckets = self.table(cx, range).digests().differing(&digests);
+                if !buckets.is_empty() {
+                    cx.out.send(from, RetainMessage::Differing { peer, generation, theirs, buckets });
+                }
+            }
+            RetainMessage::Differing { peer, generation, theirs, buckets } => {
+                // The peer's next link may be of an older dialect.
+                if cx.links.generation(peer) == generation {
+                    cx.out.send_remote(peer.via(), None, &Remote::Differing { range: theirs, buckets });
+                }
+            }
+            RetainMessage::Progress { peer, progress } => {
+                self.freshness.note(&cx.links, now, (peer, from), progress);
+                if let Progress::Step(step) = progress {
+                    cx.out.send(from, RetainMessage::Stepped { peer, step });
+                }
+            }
+            RetainMessage::Stepped { peer, step } => self.steps.confirm(cx, peer, step),
             RetainMessage::Offered { peer, range, tenant, mut offers } => {
                 let table = self.table(cx, range);
                 offers.retain(|(topic, version)| table.is_older(tenant, topic, *version));
@@ -144,12 +204,15 @@ impl RetainService {
         self.searches.validate();
         self.replication.validate(&cx.links);
         self.lookups.validate(&cx.links);
+        assert!(self.comparisons.keys().all(|&node| cx.links.is_up(node)), "a comparison ends with its link");
     }
 
     /// Whether no operation is open.
     #[cfg(test)]
     pub(crate) fn is_idle(&self) -> bool {
-        self.searches.is_empty() && self.replication.is_empty() && self.lookups.is_empty() && self.guests.is_empty()
+        let is_compared = self.comparisons.is_empty() && self.steps.is_empty();
+        let is_answered = self.searches.is_empty() && self.lookups.is_empty() && self.guests.is_empty();
+        is_compared && is_answered && self.replication.is_empty()
     }
 }
 

@@ -1,20 +1,15 @@
 //! Handles messages from other nodes, link changes and membership changes for the retain service.
-//!
-//! When a link between two keepers comes up, the shard offers the versions of all its topics, and the other node
-//! fetches those that are newer than its own.
 
 use super::guests::GUEST_BYTES_MAX;
-use super::{RetainMessage, RetainService, TopicVersion, send_set};
+use super::steps::{compare_digests, compare_offers, report};
+use super::{Progress, RetainService, send_set};
 use crate::services::context::Context;
-use crate::services::links::{Links, Peer};
-use crate::services::sort_for_replay;
-use crate::services::wire::{Offer, Remote, is_filter};
-use bifro_core::ids::{NodeId, NodeIdx, TenantIdx};
-use bifro_core::ports::Via;
-use bifro_core::roles::Roles;
-use bifro_core::time::Instant;
+use crate::services::links::Peer;
+use crate::services::wire::{Remote, is_filter};
+use bifro_core::ids::{NodeId, NodeIdx, RangeIdx, TenantIdx};
+use bifro_core::ports::{Dialect, Via};
+use bifro_core::time::{Instant, earlier};
 use bifro_range::retain::{FindLimits, Replica};
-use std::collections::BTreeMap;
 
 impl RetainService {
     /// From now on, changes get versions with this node's id.
@@ -33,7 +28,11 @@ impl RetainService {
     ) -> bool {
         match (via, tenant, message) {
             (Via::To(node), None, Remote::Retained { token }) => self.replication.confirm(cx, token, &[node]),
-            (Via::To(node), Some(tenant), Remote::Want { topics }) => self.send_wanted(cx, now, node, tenant, &topics),
+            (Via::To(node), Some(tenant), Remote::Want { topics }) => self.send_wanted(cx, now, node, tenant, topics),
+            (Via::To(node), None, Remote::Differing { range, buckets }) => {
+                return self.list_buckets(cx, node, RangeIdx(range), &buckets);
+            }
+            (Via::To(node), None, Remote::StepAnswered) => self.send_step(cx, now, node),
             (Via::To(node), _, answer) => return self.lookups.receive_answer(cx, now, node, answer),
             (Via::From(node, shard), None, Remote::FindOn { guest }) => {
                 self.guests.send_more(cx, now, &mut self.searches, Peer { node, shard }, guest);
@@ -44,6 +43,13 @@ impl RetainService {
             }
             (Via::From(node, shard), Some(tenant), Remote::Offer { offers }) => {
                 compare_offers(cx, Peer { node, shard }, tenant, offers);
+            }
+            (Via::From(node, shard), None, Remote::Digests { range, digests }) => {
+                return compare_digests(cx, Peer { node, shard }, range, digests);
+            }
+            (Via::From(node, shard), None, Remote::StepSent) => self.steps.begin(cx, Peer { node, shard }),
+            (Via::From(node, shard), None, Remote::RetainedSynced) => {
+                report(cx, Peer { node, shard }, Progress::Finished);
             }
             (Via::From(node, shard), Some(tenant), request) => {
                 return self.serve_guest(cx, now, Peer { node, shard }, tenant, request);
@@ -70,33 +76,15 @@ impl RetainService {
         true
     }
 
-    /// The topic versions that this shard offers to a node. Empty unless both nodes are keepers.
-    pub(crate) fn versions_for(&self, links: &Links, node: NodeIdx) -> Vec<TopicVersion> {
-        if !links.has_role(Roles::RETAIN) || !links.node_has_role(node, Roles::RETAIN) {
-            return Vec::new();
-        }
-        let all = self.ranges.all().iter().flat_map(|range| range.machine.versions());
-        let mut topics: Vec<TopicVersion> =
-            all.map(|(tenant, topic, version)| (tenant, topic.into(), version)).collect();
-        sort_for_replay(&mut topics, |(tenant, topic, _)| (tenant.0, topic.clone()));
-        topics
-    }
-
-    fn send_wanted(&self, cx: &mut Context, now: Instant, node: NodeIdx, tenant: TenantIdx, topics: &[String]) {
-        let Some(tenant) = cx.tenants.get(tenant) else { return };
-        for topic in topics {
-            let range = cx.layout.range_of(tenant, topic);
-            if cx.layout.home(range) == cx.layout.shard
-                && let Some(replica) = self.table(cx, range).replica(tenant.idx, topic)
-            {
-                let message = Remote::Retain { token: None, replica: replica.encode(now) };
-                cx.out.send_remote(Via::To(node), Some(tenant.idx), &message);
-            }
-        }
+    /// Takes the nodes that have no valid lease. Call it before a search is handled, and after leases have changed.
+    #[inline]
+    pub(crate) fn follow_leases(&mut self, cx: &Context, now: Instant, unsynced: &[NodeIdx]) {
+        self.freshness.follow_leases(&cx.links, now, unsynced);
     }
 
     /// Nodes may have become impaired, or become keepers.
     pub(crate) fn nodes_changed(&mut self, cx: &mut Context, now: Instant) {
+        self.freshness.review(&cx.links, now);
         self.replication.stop_waiting(cx, &[]);
         self.lookups.send_waiting(cx, now);
     }
@@ -111,36 +99,38 @@ impl RetainService {
         self.replication.stop_waiting(cx, nodes);
     }
 
-    pub(crate) fn link_up(&mut self, cx: &mut Context, now: Instant) {
+    pub(crate) fn link_up(&mut self, cx: &mut Context, now: Instant, node: NodeIdx, dialect: Dialect) {
+        self.start_comparison(cx, now, node, dialect);
         self.lookups.send_waiting(cx, now);
     }
 
     pub(crate) fn link_down(&mut self, cx: &mut Context, now: Instant, node: NodeIdx) {
+        self.comparisons.remove(&node);
         self.lookups.fail_over(cx, now, node);
     }
 
-    pub(crate) fn peer_down(&mut self, peer: Peer) {
+    pub(crate) fn peer_up(&mut self, cx: &mut Context, peer: Peer, dialect: Dialect) {
+        self.steps.remove_peer(peer);
+        // An older dialect does not say when all is sent, so there is nothing to wait for.
+        report(cx, peer, if dialect >= Dialect::Digests { Progress::Begun } else { Progress::Finished });
+    }
+
+    pub(crate) fn peer_down(&mut self, cx: &mut Context, peer: Peer) {
         self.guests.remove_peer(peer);
+        self.steps.remove_peer(peer);
+        report(cx, peer, Progress::Lost);
     }
 
-    pub(crate) fn next_lookup_timeout(&self) -> Option<Instant> {
-        self.lookups.next_timeout()
+    pub(crate) fn next_cluster_timeout(&self) -> Option<Instant> {
+        let held = (!self.held.is_empty()).then(|| self.freshness.fresh_at());
+        earlier(earlier(self.lookups.next_timeout(), self.next_step_timeout()), held)
     }
 
-    pub(crate) fn handle_lookup_timeout(&mut self, cx: &mut Context, now: Instant) {
+    pub(crate) fn handle_cluster_timeout(&mut self, cx: &mut Context, now: Instant, unsynced: &[NodeIdx]) {
         self.lookups.handle_timeout(cx, now);
-    }
-}
-
-/// Passes a peer's offers to the ranges of their topics.
-fn compare_offers(cx: &mut Context, peer: Peer, tenant: TenantIdx, offers: Vec<Offer>) {
-    let Some(tenant) = cx.tenants.get(tenant).filter(|_| cx.links.has_role(Roles::RETAIN)) else { return };
-    let mut by_range: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for offer in offers {
-        let version = offer.version();
-        by_range.entry(cx.layout.range_of(tenant, &offer.topic)).or_default().push((offer.topic, version));
-    }
-    for (range, offers) in by_range {
-        cx.out.send_to_range(range, RetainMessage::Offered { peer, range, tenant: tenant.idx, offers });
+        self.send_unpaced_step(cx, now);
+        self.freshness.follow_leases(&cx.links, now, unsynced);
+        self.freshness.review(&cx.links, now);
+        self.release_searches(cx, now);
     }
 }

@@ -6,7 +6,7 @@ use crate::services::wire::{Recipient, Remote};
 use crate::services::{RangeServices, dict, inbox, leaderships};
 use bifro_core::ids::{NodeIdx, TenantIdx};
 use bifro_core::nodes::{Node, Nodes};
-use bifro_core::ports::Via;
+use bifro_core::ports::{Dialect, Via};
 use bifro_core::time::{Instant, earlier};
 use std::sync::Arc;
 
@@ -53,7 +53,7 @@ impl RangeServices {
         self.retain.link_down(&mut self.cx, now, node);
     }
 
-    pub(super) fn handle_link_up(&mut self, now: Instant, node: NodeIdx) {
+    pub(super) fn handle_link_up(&mut self, now: Instant, node: NodeIdx, dialect: Dialect) {
         if !self.cx.links.set_up(node) {
             return;
         }
@@ -61,8 +61,8 @@ impl RangeServices {
         let removed = self.dist.resend_additions(&mut self.cx, node);
         self.release_additions(removed, &[node]);
         self.retain.resend_changes(&mut self.cx, node);
-        self.syncs.start(&mut self.cx, node, &self.dist, &self.dict, &self.retain);
-        self.retain.link_up(&mut self.cx, now);
+        self.syncs.start(&mut self.cx, node, &self.dist, &self.dict);
+        self.retain.link_up(&mut self.cx, now, node, dialect);
     }
 
     pub(super) fn handle_link_down(&mut self, now: Instant, node: NodeIdx) {
@@ -75,8 +75,9 @@ impl RangeServices {
         self.retain.link_down(&mut self.cx, now, node);
     }
 
-    pub(super) fn handle_peer_up(&mut self, now: Instant, peer: Peer) {
+    pub(super) fn handle_peer_up(&mut self, now: Instant, peer: Peer, dialect: Dialect) {
         self.cx.links.accept(peer);
+        self.retain.peer_up(&mut self.cx, peer, dialect);
         dict::announce_link(&mut self.cx, peer, true);
         self.dist.imports_mut().peer_up(peer);
         self.leases.peer_up(&mut self.cx, now, peer);
@@ -90,7 +91,7 @@ impl RangeServices {
             leaderships.peer_down(&mut self.cx, peer);
         }
         dict::announce_link(&mut self.cx, peer, false);
-        self.retain.peer_down(peer);
+        self.retain.peer_down(&mut self.cx, peer);
         self.dist.imports_mut().peer_down(now, peer);
         self.leases.peer_down(&mut self.cx, peer);
     }
@@ -171,7 +172,7 @@ impl RangeServices {
         let links = earlier(self.cx.links.next_timeout(), self.syncs.next_timeout());
         let leases = earlier(self.dist.grants().next_timeout(), self.leases.next_timeout());
         let leases = earlier(leases, self.dist.imports().next_timeout());
-        let requests = earlier(self.inbox.next_leader_timeout(), self.retain.next_lookup_timeout());
+        let requests = earlier(self.inbox.next_leader_timeout(), self.retain.next_cluster_timeout());
         let leaderships = self.leaderships.as_ref().and_then(|leaderships| leaderships.next_timeout());
         earlier(earlier(links, leases), earlier(requests, leaderships))
     }
@@ -193,6 +194,6 @@ impl RangeServices {
         }
         self.inbox.handle_leader_timeout(&mut self.cx, now);
         self.syncs.step(&mut self.cx, &self.dist, &self.dict);
-        self.retain.handle_lookup_timeout(&mut self.cx, now);
+        self.retain.handle_cluster_timeout(&mut self.cx, now, self.leases.unsynced());
     }
 }

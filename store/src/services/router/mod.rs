@@ -22,7 +22,7 @@ use crate::host::Host;
 use bifro_core::admin::StoreCommand;
 use bifro_core::ids::{RangeId, RangeKind, ShardId, TenantIdx};
 use bifro_core::nodes::Nodes;
-use bifro_core::ports::{ClusterView, Completion, Out, Services, Via};
+use bifro_core::ports::{ClusterView, Completion, Dialect, Out, Services, Via};
 use bifro_core::ranges::{RangeAnswer, RangeCommand};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant, earlier};
@@ -158,17 +158,17 @@ impl Services for RangeServices {
         }
     }
 
-    fn link_up(&mut self, now: Instant, via: Via, is_current: bool) {
+    fn link_up(&mut self, now: Instant, via: Via, dialect: Dialect) {
         if !self.cx.links.is_clustered() {
             return;
         }
-        if is_current {
+        if dialect >= Dialect::Users {
             let (Via::To(node) | Via::From(node, _)) = via;
             self.cx.links.set_current(node, true);
         }
         match via {
-            Via::To(node) => self.handle_link_up(now, node),
-            Via::From(node, shard) => self.handle_peer_up(now, Peer { node, shard }),
+            Via::To(node) => self.handle_link_up(now, node, dialect),
+            Via::From(node, shard) => self.handle_peer_up(now, Peer { node, shard }, dialect),
         }
         self.run_local(now);
     }
@@ -243,7 +243,7 @@ impl RangeServices {
                 self.dispatch(now, self.cx.layout.shard, message);
             }
             if !self.inbox.has_resumptions_to_start() {
-                return;
+                return self.retain.follow_leases(&self.cx, now, self.leases.unsynced());
             }
             self.inbox.start_resumption(&mut self.cx, now);
         }
@@ -259,7 +259,10 @@ impl RangeServices {
                 }
             }
             Message::Inbox(envelope) => self.inbox.handle(cx, now, &mut self.dist, from, envelope),
-            Message::Retain(message) => self.retain.handle(cx, now, from, message),
+            Message::Retain(message) => {
+                self.retain.follow_leases(cx, now, self.leases.unsynced());
+                self.retain.handle(cx, now, from, message);
+            }
             Message::Leadership(message) => {
                 if let Some(leaderships) = &mut self.leaderships {
                     leaderships.handle(cx, now, &mut self.inbox, &mut self.dist, from, message);

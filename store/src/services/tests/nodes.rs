@@ -1,5 +1,6 @@
 //! Invariants across several nodes, while links fail and nodes die.
 
+mod catching_up;
 mod client_ids;
 mod lease;
 mod replicas;
@@ -10,7 +11,7 @@ mod users;
 use super::*;
 use bifro_core::ids::NodeId;
 use bifro_core::nodes::{Away, Member, Node, Nodes};
-use bifro_core::ports::{Dist, GroupName, Receiver, SessionDict};
+use bifro_core::ports::{Dialect, Dist, GroupName, Receiver, SessionDict};
 use bifro_core::roles::Duties;
 use bifro_core::timing::{LINK_LEASE, ROUTE_LEASE_OVER};
 use bifro_core::traffic::Traffic;
@@ -41,6 +42,8 @@ struct Cluster {
     links: BTreeMap<Key, Link>,
     /// Links arrive at another shard than the one dialled, as relayed ones may.
     is_relayed: bool,
+    /// Of the links that come up from now on.
+    dialect: Dialect,
     rng: Prng,
 }
 
@@ -69,6 +72,7 @@ impl Cluster {
             traffic: Arc::default(),
             links: BTreeMap::new(),
             is_relayed: false,
+            dialect: Dialect::Digests,
             rng: Prng::new(seed),
         };
         for from in 0..nodes {
@@ -129,9 +133,9 @@ impl Cluster {
 
     fn link(&mut self, (from, shard, to): Key) {
         self.links.insert((from, shard, to), Link { is_up: true, ..Link::default() });
-        let end = self.lands_on(shard, to);
-        self.call(to, end, |services, now, _| services.link_up(now, Via::From(idx(from), ShardId(shard)), true));
-        self.call(from, ShardId(shard), |services, now, _| services.link_up(now, Via::To(idx(to)), true));
+        let (end, dialect) = (self.lands_on(shard, to), self.dialect);
+        self.call(to, end, |services, now, _| services.link_up(now, Via::From(idx(from), ShardId(shard)), dialect));
+        self.call(from, ShardId(shard), |services, now, _| services.link_up(now, Via::To(idx(to)), dialect));
     }
 
     /// Cuts a link. Only the dialling side notices.

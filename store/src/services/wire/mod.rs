@@ -77,6 +77,17 @@ pub(crate) enum Remote {
     Unregister { conn: Conn, client_id: String },
     /// A request to an inbox, or an answer.
     Inbox(RemoteInbox),
+    /// The digests of a range of retained messages. This and all later messages need
+    /// [`Dialect::Digests`](bifro_core::ports::Dialect::Digests).
+    Digests { range: u16, digests: Vec<u64> },
+    /// Back: asks for offers of the topics in these buckets.
+    Differing { range: u16, buckets: Vec<u8> },
+    /// Ends one step of digests, offers and retained messages.
+    StepSent,
+    /// Back: every `Differing` and `Want` for that step has been sent.
+    StepAnswered,
+    /// The sender has sent all retained messages that the receiver lacked.
+    RetainedSynced,
 }
 
 /// The part of the services that handles a [`Remote`].
@@ -115,7 +126,12 @@ impl Remote {
             | Self::RetainedSet { .. }
             | Self::FindRetained { .. }
             | Self::FoundRetained { .. }
-            | Self::FindOn { .. } => Recipient::Retain,
+            | Self::FindOn { .. }
+            | Self::Digests { .. }
+            | Self::Differing { .. }
+            | Self::StepSent
+            | Self::StepAnswered
+            | Self::RetainedSynced => Recipient::Retain,
             Self::Leads { .. } | Self::Ends { .. } | Self::Ended { .. } | Self::Follows => Recipient::Leaderships,
             Self::Raft { .. } => Recipient::Host,
         }

@@ -1,0 +1,173 @@
+//! Gives another keeper what it lacks, over a link that has just come up.
+//!
+//! ```text
+//!   this shard                                   the other node
+//!       ├── Digests of a range ───────────────────────► │
+//!       │ ◄──────────────────────── Differing buckets ──┤
+//!       ├── Offer: the versions in those buckets ─────► │
+//!       │ ◄─────────────── Want: those that are newer ──┤
+//!       ├── Retain ───────────────────────────────────► │
+//!       ├── RetainedSynced ───────────────────────────► │
+//! ```
+//! It goes in steps of bounded size. Each ends with `StepSent`, and the next begins at `StepAnswered`, so neither a
+//! turn nor the link's queue grows with the number of topics. Later changes are [replicated](super::replication).
+//!
+//! Equal digests mean equal contents, whichever ranges they come from. So nodes that divide topics differently, as
+//! those without storage do, still converge: they offer everything.
+//!
+//! A link of an older [`Dialect`] knows only `Offer`, `Want` and `Retain`. It is offered everything, a step each turn.
+
+use super::RetainService;
+use crate::services::context::Context;
+use crate::services::wire::{Offer, Remote};
+use bifro_core::ids::{NodeIdx, RangeIdx, TenantIdx};
+use bifro_core::ports::{Dialect, Via};
+use bifro_core::roles::Roles;
+use bifro_core::time::Instant;
+use bifro_range::retain::{BUCKETS, Bookmark, bucket_of};
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::ControlFlow;
+
+/// Ranges whose digests are sent in one step. Few in tests, like the next two, so that other events come in between.
+const STEP_RANGES: usize = if cfg!(test) { 1 } else { 32 };
+/// Topics that one step looks at.
+pub(in crate::services) const STEP_TOPICS: usize = if cfg!(test) { 4 } else { 1_000 };
+/// A step ends when its messages and offered topics have this size.
+pub(in crate::services) const STEP_BYTES: usize = if cfg!(test) { 1 << 10 } else { 512 << 10 };
+
+/// Buckets of a range whose versions are to be offered.
+#[derive(Debug)]
+struct Listing {
+    range: RangeIdx,
+    is_listed: [bool; BUCKETS],
+    from: Bookmark,
+}
+
+/// What is still to be sent to one node.
+#[derive(Debug, Default)]
+pub(super) struct Comparison {
+    /// The node answers each step.
+    is_paced: bool,
+    /// Ranges whose digests have not been sent.
+    ranges: Vec<RangeIdx>,
+    listings: VecDeque<Listing>,
+    wanted: VecDeque<(TenantIdx, String)>,
+}
+
+impl RetainService {
+    pub(super) fn start_comparison(&mut self, cx: &mut Context, now: Instant, node: NodeIdx, dialect: Dialect) {
+        let are_keepers = cx.links.has_role(Roles::RETAIN) && cx.links.node_has_role(node, Roles::RETAIN);
+        let ranges = self.ranges.all().iter().filter(|range| are_keepers && !range.machine.is_empty());
+        let ranges = ranges.map(|range| range.idx);
+        let comparison = if dialect >= Dialect::Digests {
+            Comparison { is_paced: true, ranges: ranges.collect(), ..Comparison::default() }
+        } else {
+            let whole = |range| Listing { range, is_listed: [true; BUCKETS], from: Bookmark::default() };
+            Comparison { listings: ranges.map(whole).collect(), ..Comparison::default() }
+        };
+        self.comparisons.insert(node, comparison);
+        self.send_step(cx, now, node);
+    }
+
+    /// Returns false if this shard does not have the range.
+    pub(super) fn list_buckets(&mut self, cx: &Context, node: NodeIdx, range: RangeIdx, buckets: &[u8]) -> bool {
+        let is_here = range.0 < cx.layout.ranges && cx.layout.home(range) == cx.layout.shard;
+        if let Some(comparison) = self.comparisons.get_mut(&node).filter(|_| is_here) {
+            let mut is_listed = [false; BUCKETS];
+            buckets.iter().for_each(|&bucket| is_listed[usize::from(bucket)] = true);
+            comparison.listings.push_back(Listing { range, is_listed, from: Bookmark::default() });
+        }
+        is_here
+    }
+
+    pub(super) fn send_wanted(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        node: NodeIdx,
+        tenant: TenantIdx,
+        topics: Vec<String>,
+    ) {
+        match self.comparisons.get_mut(&node).filter(|comparison| comparison.is_paced) {
+            Some(comparison) => comparison.wanted.extend(topics.into_iter().map(|topic| (tenant, topic))),
+            None => topics.iter().for_each(|topic| _ = self.send_replica(cx, now, node, tenant, topic)),
+        }
+    }
+
+    /// Due immediately while a node that does not answer steps is being offered topics.
+    pub(super) fn next_step_timeout(&self) -> Option<Instant> {
+        self.comparisons.values().any(|comparison| !comparison.is_paced).then(Instant::default)
+    }
+
+    pub(super) fn send_unpaced_step(&mut self, cx: &mut Context, now: Instant) {
+        if let Some((&node, _)) = self.comparisons.iter().find(|(_, comparison)| !comparison.is_paced) {
+            self.send_step(cx, now, node);
+        }
+    }
+
+    pub(super) fn send_step(&mut self, cx: &mut Context, now: Instant, node: NodeIdx) {
+        let Some(mut comparison) = self.comparisons.remove(&node) else { return };
+        let via = Via::To(node);
+        let mut bytes = 0;
+        while bytes < STEP_BYTES
+            && let Some((tenant, topic)) = comparison.wanted.pop_front()
+        {
+            bytes += self.send_replica(cx, now, node, tenant, &topic);
+        }
+        if !comparison.listings.is_empty() {
+            self.send_offers(cx, via, &mut comparison.listings, bytes);
+        } else if !comparison.ranges.is_empty() {
+            for range in comparison.ranges.split_off(comparison.ranges.len().saturating_sub(STEP_RANGES)) {
+                let digests = self.table(cx, range).digests().0.to_vec();
+                cx.out.send_remote(via, None, &Remote::Digests { range: range.0, digests });
+            }
+        } else if comparison.wanted.is_empty() {
+            if comparison.is_paced {
+                cx.out.send_remote(via, None, &Remote::RetainedSynced);
+            }
+            return;
+        }
+        if comparison.is_paced {
+            cx.out.send_remote(via, None, &Remote::StepSent);
+        }
+        self.comparisons.insert(node, comparison);
+    }
+
+    /// Fills a step that has `bytes` already.
+    fn send_offers(&self, cx: &mut Context, via: Via, listings: &mut VecDeque<Listing>, mut bytes: usize) {
+        let mut offers: BTreeMap<TenantIdx, Vec<Offer>> = BTreeMap::new();
+        let mut visited = 0;
+        while let Some(listing) = listings.front_mut() {
+            let rest = self.table(cx, listing.range).walk(&listing.from, |tenant, topic, version| {
+                if visited == STEP_TOPICS || bytes >= STEP_BYTES {
+                    return ControlFlow::Break(());
+                }
+                visited += 1;
+                if listing.is_listed[usize::from(bucket_of(topic))] {
+                    bytes += topic.len();
+                    offers.entry(tenant).or_default().push(Offer::new(topic, version));
+                }
+                ControlFlow::Continue(())
+            });
+            if let Some(rest) = rest {
+                listing.from = rest;
+                break;
+            }
+            listings.pop_front();
+        }
+        for (tenant, offers) in offers {
+            cx.out.send_remote(via, Some(tenant), &Remote::Offer { offers });
+        }
+    }
+
+    /// Returns the bytes sent.
+    fn send_replica(&self, cx: &mut Context, now: Instant, node: NodeIdx, tenant: TenantIdx, topic: &str) -> usize {
+        let range = cx.tenants.get(tenant).map(|tenant| cx.layout.range_of(tenant, topic));
+        let range = range.filter(|&range| cx.layout.home(range) == cx.layout.shard);
+        let Some(replica) = range.and_then(|range| self.table(cx, range).replica(tenant, topic)) else { return 0 };
+        let replica = replica.encode(now);
+        let bytes = replica.len();
+        cx.out.send_remote(Via::To(node), Some(tenant), &Remote::Retain { token: None, replica });
+        bytes
+    }
+}
