@@ -226,6 +226,8 @@ pub enum Completion {
         req: ReqId,
         /// The answer.
         matches: Rc<Matches>,
+        /// A route has changed since the request. The answer holds only for what was published before the request.
+        is_outdated: bool,
     },
     /// [`Inbox::attach`] is done.
     Attached {

@@ -183,7 +183,12 @@ impl<S: Services> Broker<S> {
                 let _ = self.intern_tenant(&name);
             }
             Completion::RouteAdded { req, result } => self.handle_route_added(req, result),
-            Completion::Matched { req, matches } => self.handle_matched(req, &matches),
+            Completion::Matched { req, matches, is_outdated } => {
+                if is_outdated {
+                    self.route(Event::Outdated(req));
+                }
+                self.handle_matched(req, &matches);
+            }
             Completion::Attached { req, result } => self.handle_attached(req, result),
             Completion::Detached { req } => self.handle_detached(req),
             Completion::InboxSubscribed { req, result } => self.handle_inbox_subscribed(req, result.map(|_existed| ())),

@@ -46,6 +46,8 @@ pub(crate) enum Event<'a> {
 
     /// The services have found the receivers of a topic or the members of a group.
     Matched(ReqId, &'a Matches),
+    /// Comes just before [`Event::Matched`] if a route has changed during the lookup.
+    Outdated(ReqId),
     /// A range answers an inquiry.
     Found { req: ReqId, groups: &'a [u64], given: &'a [Given] },
     /// The services have completed any other request.
@@ -125,6 +127,11 @@ impl Router {
             Event::Blocked(conn) => self.release_all(conn, driver),
             Event::CaughtUp(publish) => self.caught_up(publish, driver),
             Event::Matched(req, matches) => self.handle_matched(req, matches, driver),
+            Event::Outdated(req) => {
+                if let Some(Awaited::Matches(topic)) = self.requests.get(&req) {
+                    self.unmatched.set_outdated(topic);
+                }
+            }
             Event::Found { req, groups, given } => self.range_found(req, groups, given, driver),
             Event::Completed(req, result) => self.handle_completed(req, result, driver),
             Event::InboxProgress(reqs) => self.insertions_progress(reqs, driver),

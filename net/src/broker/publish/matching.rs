@@ -2,6 +2,9 @@
 //!
 //! While a range has no leader or a node is unsynced, a lookup may miss receivers. QoS 0 goes to those that it finds.
 //! All other messages stay in their queue, which is *stalled* until all receivers are known.
+//!
+//! An *outdated* lookup may lack a subscription that was confirmed meanwhile. Messages that came after its start get
+//! the next lookup.
 
 use super::event::Awaited;
 use super::pending::{Ack, Waiter};
@@ -41,6 +44,8 @@ struct Queued {
     scope: Scope,
     /// [`ClusterView::leadership_version`](bifro_core::ports::ClusterView::leadership_version) when it arrived.
     leadership_version: u64,
+    /// It came after the latest lookup had started.
+    is_late: bool,
 }
 
 impl Queued {
@@ -64,6 +69,7 @@ struct Queue {
     messages: VecDeque<Queued>,
     /// Without a lookup the queue is stalled, and holds no prompt message.
     lookup: Option<Lookup>,
+    is_outdated: bool,
     /// It is in [`Unmatched::stalled`].
     is_listed: bool,
 }
@@ -96,17 +102,27 @@ impl Unmatched {
         lookup.is_none()
     }
 
-    /// Takes the messages that the answer to a lookup serves: all if it is complete, else the prompt ones.
+    pub(super) fn set_outdated(&mut self, topic: &TopicKey) {
+        if let Some(queue) = self.queues.get_mut(topic) {
+            queue.is_outdated = true;
+        }
+    }
+
+    /// Takes the messages that the answer to a lookup serves. The queue stays if it has others.
     fn take_served(&mut self, topic: &TopicKey, are_receivers_known: bool) -> VecDeque<Queued> {
         let Some(mut queue) = self.queues.remove(topic) else { return VecDeque::new() };
-        if queue.lookup.take() == Some(Lookup::Complete) && are_receivers_known {
-            return queue.messages;
+        let mut served = std::mem::take(&mut queue.messages);
+        if std::mem::take(&mut queue.is_outdated) {
+            queue.messages = served.split_off(served.iter().take_while(|queued| !queued.is_late).count());
         }
-        let served;
-        (served, queue.messages) = queue.messages.into_iter().partition(Queued::is_prompt);
+        if queue.lookup.take() != Some(Lookup::Complete) || !are_receivers_known {
+            let mut held;
+            (served, held) = served.into_iter().partition::<VecDeque<_>, _>(Queued::is_prompt);
+            held.append(&mut queue.messages);
+            queue.messages = held;
+        }
         if !queue.messages.is_empty() {
             self.queues.insert(topic.clone(), queue);
-            self.stall(topic);
         }
         served
     }
@@ -146,12 +162,20 @@ impl Router {
         self.make_pending(&mut publish.ack, driver);
         let topic = TopicKey(publish.tenant, publish.view.topic.into());
         let leadership_version = driver.cluster().leadership_version;
-        let queued = Queued { message: publish.message(), ack: publish.ack, scope: scope.clone(), leadership_version };
-        let may_ask = queued.is_prompt() || driver.cluster().are_receivers_known();
-        match self.unmatched.push(topic.clone(), queued) {
-            true if may_ask => self.ask_for_matches(&topic, driver),
-            true => self.unmatched.stall(&topic),
-            false => {}
+        let (message, ack, scope) = (publish.message(), publish.ack, scope.clone());
+        let queued = Queued { message, ack, scope, leadership_version, is_late: true };
+        let is_prompt = queued.is_prompt();
+        if self.unmatched.push(topic.clone(), queued) {
+            self.ask_or_stall(&topic, is_prompt, driver);
+        }
+    }
+
+    /// Starts a lookup for a queue that has none, unless no message could use its answer.
+    fn ask_or_stall(&mut self, topic: &TopicKey, has_prompt: bool, driver: &mut impl Driver) {
+        if has_prompt || driver.cluster().are_receivers_known() {
+            self.ask_for_matches(topic, driver);
+        } else {
+            self.unmatched.stall(topic);
         }
     }
 
@@ -172,6 +196,7 @@ impl Router {
 
     fn ask_for_matches(&mut self, key: &TopicKey, driver: &mut impl Driver) {
         let Some(queue) = self.unmatched.queues.get_mut(key) else { return };
+        queue.messages.iter_mut().for_each(|queued| queued.is_late = false);
         queue.lookup = Some(if driver.cluster().are_receivers_known() { Lookup::Complete } else { Lookup::Partial });
         self.ask(ServiceRequest::Matches { tenant: key.0, topic: &key.1 }, Awaited::Matches(key.clone()), driver);
     }
@@ -179,7 +204,7 @@ impl Router {
     /// Routes the messages that waited for these receivers, in order.
     pub(super) fn route_matched(&mut self, topic: TopicKey, matches: &Matches, driver: &mut impl Driver) {
         for queued in self.unmatched.take_served(&topic, driver.cluster().are_receivers_known()) {
-            let Queued { message, ack, scope, leadership_version } = queued;
+            let Queued { message, ack, scope, leadership_version, .. } = queued;
             self.unmatched.bytes -= message.footprint_bytes() as u64;
             if self.drop_if_abandoned(ack, driver) {
                 continue;
@@ -199,6 +224,9 @@ impl Router {
                 }
                 _ => self.dispatch(&mut publish, &scope, matches, driver),
             }
+        }
+        if let Some(left) = self.unmatched.queues.get(&topic) {
+            self.ask_or_stall(&topic, left.messages.iter().any(Queued::is_prompt), driver);
         }
     }
 

@@ -208,7 +208,7 @@ impl DistService {
                 cx.out.send(from, DistMessage::GroupMatched { req, matches });
             }
             DistMessage::GroupMatched { req, matches } => {
-                cx.out.complete(Completion::Matched { req, matches: Rc::new(*matches) });
+                cx.out.complete(Completion::Matched { req, matches: Rc::new(*matches), is_outdated: false });
             }
         }
         carry_out(cx, effects);
@@ -246,7 +246,7 @@ impl DistService {
             Progress::Open(questions) => send_questions(cx, tenant, questions),
             Progress::Done { matches, waiting, late } => {
                 for req in waiting {
-                    cx.out.complete(Completion::Matched { req, matches: matches.clone() });
+                    cx.out.complete(Completion::Matched { req, matches: matches.clone(), is_outdated: late.is_some() });
                 }
                 if let Some((topic, requests)) = late {
                     for req in requests {

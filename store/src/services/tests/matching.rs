@@ -143,7 +143,7 @@ impl World {
                         *state = State::Confirmed;
                     }
                 }
-                Completion::Matched { req, matches } => {
+                Completion::Matched { req, matches, .. } => {
                     let (topic, expected) = self.publishing.remove(&req).expect("asked for once");
                     check(&expected, &all(&matches), topic);
                 }

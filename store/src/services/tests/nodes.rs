@@ -508,7 +508,7 @@ fn a_group_has_its_members_of_all_nodes_on_each() {
         });
         cluster.run_until_idle();
         let matched = cluster.completed(1).into_iter().find_map(|completion| match completion {
-            Completion::Matched { req: of, matches } if of == req => Some(matches),
+            Completion::Matched { req: of, matches, .. } if of == req => Some(matches),
             _ => None,
         });
         matched.expect("an answer").groups.first().map_or_else(Vec::new, |group| group.members.clone())

@@ -192,7 +192,7 @@ impl World {
                     let index = self.asked.remove(&req).expect("asked");
                     self.devices[index].phase = Phase::Away;
                 }
-                Completion::Matched { req, matches } => {
+                Completion::Matched { req, matches, .. } => {
                     let (index, message) = self.publishing.remove(&req).expect("asked");
                     assert!(matches.is_empty() || matches.inboxes.len() == 1);
                     for (to, places) in &matches.inboxes {

@@ -49,13 +49,26 @@ fn a_lookup_serves_only_qos_0_unless_all_ranges_are_led_at_its_start_and_its_end
         assert_eq!(bench.publish(1, AtMostOnce), ["#1 match t"]);
         assert_eq!([bench.publish(2, AtLeastOnce), bench.publish(3, AtMostOnce)], [NOTHING; 2]);
         bench.driver.cluster.are_ranges_led = at_end;
-        assert_eq!(bench.handle(Event::Matched(ReqId(1), &on_shard(0))), ["deliver m1", "deliver m3"]);
+        let mut effects = bench.handle(Event::Matched(ReqId(1), &on_shard(0)));
         assert_eq!(bench.router.metrics.publishes_unled.read(), if at_end { 0 } else { 2 });
         bench.driver.cluster.are_ranges_led = true;
-        assert_eq!(bench.wait(RETRY_INTERVAL), ["#3 match t"]);
+        effects.extend(bench.wait(RETRY_INTERVAL));
+        assert_eq!(effects, ["deliver m1", "deliver m3", "#3 match t"]);
         assert_eq!(bench.handle(Event::Matched(ReqId(3), &on_shard(0))), ["deliver m2", "ack m2"]);
         assert!(bench.router.is_idle() && !bench.router.has_stalled());
     }
+}
+
+#[test]
+fn an_outdated_lookup_serves_no_message_that_came_after_its_start() {
+    let mut bench = Bench::new(Matches::default());
+    bench.driver.cached = None;
+    assert_eq!(bench.publish(1, AtLeastOnce), ["#2 match t"]);
+    assert_eq!([bench.publish(2, AtMostOnce), bench.publish(3, AtLeastOnce)], [NOTHING; 2]);
+    assert_eq!(bench.handle(Event::Outdated(ReqId(2))), NOTHING);
+    assert_eq!(bench.handle(Event::Matched(ReqId(2), &Matches::default())), ["ack m1", "#4 match t"]);
+    assert_eq!(bench.handle(Event::Outdated(ReqId(4))), NOTHING);
+    assert_eq!(bench.handle(Event::Matched(ReqId(4), &on_shard(0))), ["deliver m2", "deliver m3", "ack m3"]);
 }
 
 #[test]
