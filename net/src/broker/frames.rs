@@ -35,7 +35,7 @@ const DATE: u8 = 15;
 /// Since [`LinkVersion::PACE`](crate::links::LinkVersion::PACE).
 const PACED: u8 = 16;
 const OFFER: u8 = 17;
-/// Since link version 11.
+/// Since [`LinkVersion::DIGESTS`](crate::links::LinkVersion::DIGESTS).
 const PROGRESS: u8 = 18;
 
 /// Maximum bytes of a service message per frame. Longer ones are split, because link messages are bounded.
@@ -336,7 +336,7 @@ pub(super) fn put_paced(publish: u64, is_behind: bool, batch: &mut Blocks) {
     });
 }
 
-/// Appends a [`Frame::Progress`]. Needs link version 11.
+/// Appends a [`Frame::Progress`]. Needs [`LinkVersion::DIGESTS`](crate::links::LinkVersion::DIGESTS).
 pub(super) fn put_progress(publish: u64, batch: &mut Blocks) {
     frame(PROGRESS, size_of::<u64>(), batch, |block| block.put_u64_le(publish));
 }

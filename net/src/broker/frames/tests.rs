@@ -199,6 +199,14 @@ fn what_nodes_say_of_receivers_that_are_behind_is_as_others_read_it() {
 }
 
 #[test]
+fn the_progress_of_a_fan_out_is_as_others_read_it() {
+    let (mut batch, said) = (Blocks::default(), b"\x09\0\0\0\x12\x07\0\0\0\0\0\0\0");
+    put_progress(7, &mut batch);
+    assert_eq!(bytes_of(batch), said);
+    assert_eq!(reread(said).expect("well formed").1, said);
+}
+
+#[test]
 fn a_frame_of_a_message_is_no_longer_than_was_set_aside_for_it() {
     let group = Some(("", "", true));
     let empty = MessageView { topic: "", properties: &[], payload: &[], ..message(&[]) };

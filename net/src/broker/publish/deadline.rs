@@ -105,7 +105,7 @@ impl Router {
         let Some(pending) = self.pending.get_mut(&id).filter(|pending| pending.progress_at < now) else { return };
         pending.progress_at = now;
         if let Waiter::Node(caller) = pending.waiter
-            && driver.version_of(caller) > LinkVersion::PACE
+            && driver.version_of(caller) >= LinkVersion::DIGESTS
         {
             driver.apply(Effect::Reply(caller, NodeReply::Progress));
         }
