@@ -13,6 +13,7 @@
 //! because that node counts this one as unsynced. It waits for a dead node until its [lease](super::leases) is over.
 
 mod additions;
+mod answers;
 mod exports;
 mod imports;
 mod message;
@@ -23,6 +24,7 @@ pub(crate) use message::DistMessage;
 use super::context::{Context, Layout};
 use super::leases::Grants;
 use additions::Addition;
+use answers::Answers;
 use bifro_core::ids::{ReqId, ShardId, TenantIdx};
 use bifro_core::limits::{MATCH_CACHE_BUDGET_PARTS, MATCH_CACHE_BYTES_MAX};
 use bifro_core::metrics::ShardMetrics;
@@ -92,6 +94,7 @@ impl Route {
 pub(crate) struct DistService {
     partition: RoutePartition,
     cache: MatchCache,
+    answers: Answers,
     /// Routes that this shard is adding, by token.
     additions: Slab<Addition>,
     exports: Exports,
@@ -104,6 +107,7 @@ impl DistService {
         Self {
             partition: RoutePartition::new(layout.spread()),
             cache: MatchCache::new(MATCH_CACHE_BYTES_MAX),
+            answers: Answers::default(),
             additions: Slab::new(),
             exports: Exports::default(),
             imports: Imports::default(),
@@ -147,6 +151,7 @@ impl DistService {
 
     /// Asks the topic's partitions, unless an earlier request for the topic is still open.
     pub(crate) fn request_matches(&mut self, cx: &mut Context, req: ReqId, tenant: TenantIdx, topic: &str) {
+        self.answers.expect(req);
         let questions = self.cache.ask(TenantKeyRef { tenant, name: topic }, req, cx.layout.spread());
         send_questions(cx, tenant, questions);
     }
@@ -191,6 +196,7 @@ impl DistService {
                 self.partition.mark(route.tenant, &route.filter, route.receiver, is_away, &mut effects);
             }
             DistMessage::Forget { tenant, route, ack } => {
+                self.answers.count_invalidation();
                 let interested = self.cache.forget(tenant, &route.filter);
                 if let Some(ack) = ack {
                     cx.out.send(from, DistMessage::Forgotten { tenant, ack, interested });
@@ -246,7 +252,10 @@ impl DistService {
             Progress::Open(questions) => send_questions(cx, tenant, questions),
             Progress::Done { matches, waiting, late } => {
                 for req in waiting {
-                    cx.out.complete(Completion::Matched { req, matches: matches.clone(), is_outdated: late.is_some() });
+                    self.answers.finish(req, matches.clone(), late.is_some());
+                }
+                while let Some(completion) = self.answers.pop() {
+                    cx.out.complete(completion);
                 }
                 if let Some((topic, requests)) = late {
                     for req in requests {
