@@ -183,12 +183,7 @@ impl<S: Services> Broker<S> {
                 let _ = self.intern_tenant(&name);
             }
             Completion::RouteAdded { req, result } => self.handle_route_added(req, result),
-            Completion::Matched { req, matches, is_outdated } => {
-                if is_outdated {
-                    self.route(Event::Outdated(req));
-                }
-                self.handle_matched(req, &matches);
-            }
+            Completion::Matched { req, matches, is_outdated } => self.handle_matched(req, &matches, is_outdated),
             Completion::Attached { req, result } => self.handle_attached(req, result),
             Completion::Detached { req } => self.handle_detached(req),
             Completion::InboxSubscribed { req, result } => self.handle_inbox_subscribed(req, result.map(|_existed| ())),
@@ -227,7 +222,10 @@ impl<S: Services> Broker<S> {
         }
     }
 
-    fn handle_matched(&mut self, req: ReqId, matches: &Matches) {
+    fn handle_matched(&mut self, req: ReqId, matches: &Matches, is_outdated: bool) {
+        if is_outdated {
+            self.route(Event::Outdated(req));
+        }
         match self.services.requests.remove(&req) {
             Some(Awaited::OperatorMatches(reply)) => reply.send(self.count_receivers(matches)),
             _ => self.route(Event::Matched(req, matches)),
