@@ -65,18 +65,19 @@ const SERVICES_SEEDS: u64 = 120;
 /// messages between shards or nodes shifts these seeds, and `--nocapture` shows the new ones.
 fn known_seed(name: &str) -> u64 {
     match name {
-        "RetryNewestFirst" | "AcknowledgeInsteadOfRetry" | "AcknowledgeAtDeadline" | "SkipInquiry" => 1,
-        "ForwardWithoutOrigin" => 2,
-        "RouteUnled" => 3,
+        "SkipNoting" => 1,
+        "ForwardWithoutOrigin" | "RetryNewestFirst" => 2,
+        "RouteUnled" | "AcknowledgeInsteadOfRetry" | "AcknowledgeForDeadNodes" => 3,
         "MatchNewestFirst" => 4,
-        "RouteUnsynced" => 9,
-        "AcknowledgeForDeadNodes" => 15,
-        "GiveWithoutNote" => 20,
-        "ConfirmStepsOfOthers" => 21,
-        "ConfirmLostInsertions" | "DeliverRepetitions" => 24,
-        "SubscribeAlone" => 50,
-        "OvertakeRetries" => 61,
-        "AcknowledgeLostForwards" => 75,
+        "DeliverRepetitions" => 6,
+        "ConfirmLostInsertions" => 7,
+        "GiveWithoutNote" => 8,
+        "StopWithConnections" => 11,
+        "OvertakeRetries" | "AcknowledgeLostForwards" | "SkipInquiry" => 12,
+        "SubscribeAlone" => 18,
+        "AcknowledgeAtDeadline" => 23,
+        "RouteUnsynced" => 30,
+        "ConfirmStepsOfOthers" => 33,
         _ => 0,
     }
 }
