@@ -29,6 +29,7 @@ mod load;
 mod pace;
 mod paging;
 mod queue;
+mod routes;
 mod session;
 mod subscriptions;
 mod table;
@@ -37,6 +38,7 @@ mod tests;
 
 pub use effect::InboxEffect;
 pub use load::Loader;
+pub use routes::InboxRoute;
 pub use table::{InboxTable, OwnerRef, Totals};
 
 use bifro_core::message::Message;

@@ -44,6 +44,14 @@ impl Subscription {
         self.shared.is_some()
     }
 
+    /// The filter without its share prefix, and the group's name and order.
+    pub(super) fn filter_and_group(&self) -> (&str, Option<(&str, bool)>) {
+        match self.shared.as_deref() {
+            Some(RouteFilter { filter, group }) => (filter, group.as_ref().map(|group| (&*group.name, group.ordered))),
+            None => (&self.full, None),
+        }
+    }
+
     /// What its route listens to.
     pub(super) fn target(&self) -> Arc<RouteFilter> {
         self.shared.clone().unwrap_or_else(|| Arc::new(RouteFilter::new(&self.full, None)))

@@ -147,3 +147,22 @@ fn permission_is_asked_again_only_if_every_matching_subscription_is_partly_permi
     inbox.subscribe("a/b", QOS1);
     assert!(!inbox.pushed(&message("m", QoS::AtLeastOnce))[0].check_delivery);
 }
+
+#[test]
+fn a_table_lists_the_route_of_each_subscription() {
+    let mut inbox = attached();
+    for full in ["a/#", "gone", "$oshare/g/b"] {
+        inbox.subscribe(full, QOS1);
+    }
+    inbox.unsubscribe("gone");
+    let slot = inbox.owner().inbox;
+    let route = |filter, group, subscription, is_away| {
+        let receiver = Receiver::Inbox { range: RangeIdx(0), inbox: slot, subscription };
+        InboxRoute { tenant: TenantIdx(0), filter, group, receiver, is_away }
+    };
+    let expected = |is_away| [route("a/#", None, 0, is_away), route("b", Some(("g", true)), 2, is_away)];
+    assert_eq!(inbox.table.routes().collect::<Vec<_>>(), expected(false));
+    inbox.detach(&client("c"), for_s(10));
+    assert_eq!(inbox.table.routes().collect::<Vec<_>>(), expected(true));
+    assert_eq!(expected(true)[1].target(), crate::dist::RouteFilter::parse("$oshare/g/b"));
+}
