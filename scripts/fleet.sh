@@ -2,7 +2,8 @@
 # Runs `bifro-bench fleet` against a cluster on this machine, and makes its events happen. Needs root: each node has a network
 # namespace. Build with `cargo build --release` first, or name the directory of the programs in BIFRO_BINARIES.
 #
-#   scripts/fleet.sh [--devices 10000] [--nodes 3] [--shards 1] [--minutes 60] [--out target/fleet] [EVENT...] [-- OPTION...]
+#   scripts/fleet.sh [--devices 10000] [--nodes 3] [--shards 1] [--cpu PERCENT] [--minutes 60] [--out target/fleet]
+#                    [EVENT...] [-- OPTION...]
 #
 #   kill:I    stop:I    start:I   SIGKILL; SIGTERM, until it has ended; start it again, until it is ready
 #   freeze:I  thaw:I              SIGSTOP; SIGCONT, until it is ready
@@ -11,6 +12,7 @@
 #   balance   wait:SECONDS        wait until replicas and leaders have stopped moving; just wait
 #
 # I is a node other than 1, or several: kill:4,5. Without events all kinds are run, which takes about ten minutes.
+# --cpu 25 confines each node to a quarter of a core, by a cgroup of its own.
 # OPTIONs go to `bifro-bench fleet`. The run is broken off after --minutes. The result and the nodes' logs stay in --out, where
 # the nodes also have their data while they run. BIFRO_BENCH names another generator. Other BIFRO_ variables configure the nodes.
 set -euo pipefail
@@ -23,6 +25,8 @@ readonly SELF ROOT BINARIES NETWORK=10.79.0
 readonly WAIT_MAX_S=600
 # Leaders move when no node has come or gone for 30 s. They have stopped when no node's share has changed for STILL_S.
 readonly BALANCED_AFTER_S=35 STILL_S=5
+# A confined node gets its share of each such period, and stands still for the rest of it.
+readonly CPU_PERIOD_US=100000
 
 fail() { echo "fleet.sh: $*" >&2; exit 2; }
 usage() { sed -n '2,/^set/s/^# \{0,1\}//p' "$SELF"; exit 2; }
@@ -57,10 +61,42 @@ make_hub() {
     ip -n "$(space 0)" link set hub up
 }
 
+# Where cgroups with a limit on CPU time can be made: version 2, or else version 1.
+find_cgroups() {
+    local root
+    root=$(findmnt -fnt cgroup2 -o TARGET || true)
+    if [[ -z $root ]] || ! grep -qsw cpu "$root/cgroup.subtree_control"; then
+        root=$(findmnt -fnt cgroup -O cpu -o TARGET || true)
+    fi
+    [[ -n $root && -w $root ]] || fail "--cpu needs a writable cgroup file system with the controller cpu, and there is none"
+    echo "$root"
+}
+
+cgroup() { echo "$FLEET_CGROUPS/$(space "$1")"; }
+
+make_cgroup() {
+    local dir quota=$((FLEET_CPU * CPU_PERIOD_US / 100))
+    dir=$(cgroup "$1")
+    mkdir "$dir" || fail "--cpu: no cgroup can be made in $FLEET_CGROUPS"
+    if [ -e "$dir/cpu.max" ]; then
+        echo "$quota $CPU_PERIOD_US" > "$dir/cpu.max"
+    else
+        echo "$CPU_PERIOD_US" > "$dir/cpu.cfs_period_us" && echo "$quota" > "$dir/cpu.cfs_quota_us"
+    fi || fail "--cpu: the limit of $dir cannot be set"
+}
+
+remove_cgroup() { [ ! -d "$(cgroup "$1")" ] || rmdir "$(cgroup "$1")" 2> /dev/null; }
+
+# Moves the calling shell into the cgroup of node I, if nodes are confined.
+confine() {
+    if [ -n "$FLEET_CPU" ]; then echo "$BASHPID" > "$(cgroup "$1")/cgroup.procs"; fi
+}
+
 # make_node I SEEDS
 make_node() {
     local i=$1
     mkdir "$FLEET_STATE/n$i"
+    if [ -n "$FLEET_CPU" ]; then make_cgroup "$i"; fi
     ip netns add "$(space "$i")"
     ip -n "$(space 0)" link add "node$i" type veth peer name eth0 netns "$(space "$i")"
     ip -n "$(space 0)" link set "node$i" master hub up
@@ -91,7 +127,7 @@ launch() {
     local dir=$FLEET_STATE/n$1
     [[ -d $dir && ! -e $dir/pid ]] || fail "node $1 runs already, or has not joined"
     # Each of these programs becomes the next one: the process id is the broker's.
-    (cd "$dir" && exec ip netns exec "$(space "$1")" setsid env -u BIFRO_BINARIES -u BIFRO_BENCH \
+    (cd "$dir" && confine "$1" && exec ip netns exec "$(space "$1")" setsid env -u BIFRO_BINARIES -u BIFRO_BENCH \
         "$BINARIES/bifro-uring" --cores "$FLEET_SHARDS" --config node.toml >> "../../node-$1.log" 2>&1 < /dev/null) &
     echo $! > "$dir/pid"
     disown
@@ -132,11 +168,27 @@ is_balanced() {
     [[ $before != *moving* && $before == "$(placement)" ]]
 }
 
+# The term of each range of sessions, as far as the nodes answer.
+read_terms() {
+    hub "$BINARIES/bifroctl" range list --kind inbox --url "$(admin 1)" 2> /dev/null |
+        awk '/^inbox:/ { print $1, $3; found = 1 } END { exit !found }' > "$FLEET_STATE/terms.new"
+}
+
+# Prints the most elections that a range has had since the last call. Each election begins a term.
+count_elections() {
+    await "the list of ranges" read_terms
+    touch "$FLEET_STATE/terms"
+    awk '$1 in term && $2 - term[$1] > most { most = $2 - term[$1] } { term[$1] = $2 } END { print most + 0 }' \
+        "$FLEET_STATE/terms" "$FLEET_STATE/terms.new"
+    mv "$FLEET_STATE/terms.new" "$FLEET_STATE/terms"
+}
+
 # drive EVENT NODE...: the generator calls this. All nodes are hit first, and then waited for.
 drive() {
     local event=$1 i
     shift
     if [ "$event" = balance ]; then await "the balancer" is_balanced; return; fi
+    if [ "$event" = elections ]; then count_elections; return; fi
     for i; do
         case $event in
             kill) signal KILL "$i" ;;
@@ -162,11 +214,14 @@ clean_up() {
     local i
     trap '' INT TERM
     # `timeout` passes the signal on to the generator and its driver.
-    if [ -n "$GENERATOR" ]; then kill "$GENERATOR" 2> /dev/null && wait "$GENERATOR" || true; fi
+    if [ -n "$GENERATOR" ] && kill "$GENERATOR" 2> /dev/null; then wait "$GENERATOR" || true; fi
     for i in $(nodes); do
         if [ -e "$FLEET_STATE/n$i/pid" ] && ! has_ended "$i"; then drive kill "$i"; fi
     done
     for i in $(nodes) 0; do ip netns del "$(space "$i")" 2> /dev/null || true; done
+    if [ -n "$FLEET_CPU" ]; then
+        for i in $(nodes); do await "the last thread of node $i" remove_cgroup "$i"; done
+    fi
     rm -rf "$FLEET_STATE"
 }
 
@@ -186,12 +241,13 @@ found() {
 main() {
     local devices=10000 count=3 minutes=60 out=$ROOT/target/fleet events=() targets=() status=0 i
     local bench=${BIFRO_BENCH:-$BINARIES/bifro-bench}
-    export FLEET_SHARDS=1
+    export FLEET_SHARDS=1 FLEET_CPU='' FLEET_CGROUPS=''
     while (($#)); do
         case $1 in
             --devices) devices=${2:?}; shift ;;
             --nodes) count=${2:?}; shift ;;
             --shards) FLEET_SHARDS=${2:?}; shift ;;
+            --cpu) FLEET_CPU=${2:?}; shift ;;
             --minutes) minutes=${2:?}; shift ;;
             --out) out=${2:?}; shift ;;
             --) shift; break ;;
@@ -209,6 +265,11 @@ main() {
     [[ -x $BINARIES/bifro-uring && -x $BINARIES/bifroctl && -x $bench ]] || fail "build first: cargo build --release"
     [ "$(id -u)" -eq 0 ] || fail "network namespaces need root"
     hash ip curl || fail "install iproute2 and curl"
+    if [ -n "$FLEET_CPU" ]; then
+        [[ $FLEET_CPU =~ ^[1-9][0-9]*$ ]] || fail "--cpu takes a percentage of one core, such as 25"
+        # The driver runs under `ip netns exec`, which mounts another /sys. It finds the cgroups through this process.
+        FLEET_CGROUPS=/proc/$$/root$(find_cgroups)
+    fi
     mkdir -p "$out"
     out=$(realpath "$out")
     rm -f "$out"/node-*.log "$out"/fleet.{json,html}
@@ -221,7 +282,7 @@ main() {
     for i in $(seq "$count"); do targets+=(--target "$NETWORK.$i:1883" --target-pid "$(pid "$i")"); done
     # In the background, because the shell takes no signal while it waits for a command.
     BIFRO_BINARIES=$BINARIES timeout "${minutes}m" ip netns exec "$(space 0)" "$bench" fleet --devices "$devices" "${targets[@]}" \
-        --driver "$SELF" --json "$out/fleet.json" --html "$out/fleet.html" "$@" "${events[@]}" &
+        --driver "$SELF" --elections --json "$out/fleet.json" --html "$out/fleet.html" "$@" "${events[@]}" &
     GENERATOR=$!
     wait "$GENERATOR" || status=$?
     GENERATOR=

@@ -2,11 +2,17 @@
 
 use bifro_tests::process::{Broker, binaries};
 use serde_json::Value;
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 /// Runs a small fleet with the words of `line`. The broker stands for two nodes. Returns exit code, result and page.
 fn fleet(line: &str) -> (Option<i32>, Value, String) {
     let broker = Broker::start(2, "");
+    // A driver that answers with the number of its calls.
+    let driver = broker.dir.join("count");
+    std::fs::write(&driver, "#!/bin/sh\necho >> calls\nwc -l < calls\n").expect("it is written");
+    std::fs::set_permissions(&driver, Permissions::from_mode(0o755)).expect("it exists");
     let target = broker.tcp();
     let common = format!("fleet --devices 60 --connected 20 --watch 1 --target {target} --target {target}");
     let output = Command::new(binaries().join("bifro-bench"))
@@ -31,6 +37,13 @@ fn every_group_is_checked_and_the_devices_of_a_failed_node_are_counted_apart() {
     assert!(calm["commands_s"].is_f64() && calm["stranded_commands_s"].is_null(), "{calm}");
     assert!(freeze["commands_s"].is_f64() && freeze["stranded_commands_s"].is_f64(), "{freeze}");
     assert_eq!(page.matches(">freeze:2</text>").count(), 8, "two plots for each group have the mark");
+}
+
+#[test]
+fn the_driver_counts_the_elections_of_each_event() {
+    let (code, result, _) = fleet("--driver ./count --elections wait:0");
+    assert_eq!(code, Some(0), "{result}");
+    assert_eq!([&result["events"][0]["elections"], &result["events"][1]["elections"]], [2, 3]);
 }
 
 #[test]

@@ -17,7 +17,7 @@ use crate::connect::ConnectError;
 use ledger::Group;
 use report::{Course, HEADING, Row};
 use std::io;
-use std::process::{Command, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::rc::Rc;
 use std::time::Duration;
 use traffic::{MEMBERS, Traffic, member_session};
@@ -92,6 +92,7 @@ impl Run {
     async fn measure(&self, say: &dyn Fn(&str)) -> FleetReport {
         let mut report = FleetReport::default();
         say(HEADING);
+        self.count_elections().await;
         self.traffic.start();
         let calm = Event { name: "no event".to_owned(), effect: Effect::Wait(self.options.watch) };
         for event in std::iter::once(&calm).chain(&self.options.events) {
@@ -128,7 +129,9 @@ impl Run {
         let (begin, stranded) = (traffic.now(), traffic.stranded());
         let (outcome, seconds) = match event.effect {
             Effect::Wait(seconds) => (Ok(()), seconds),
-            Effect::Down(_) | Effect::Up(_) => (self.drive(event).await, self.options.watch),
+            Effect::Down(_) | Effect::Up(_) => {
+                (self.drive(&event.name, Stdio::inherit()).await.map(drop), self.options.watch)
+            }
         };
         let took = traffic.now() - begin;
         if let Effect::Up(nodes) = &event.effect {
@@ -137,6 +140,7 @@ impl Run {
         self.until(seconds, || false).await;
         let is_served = |group| traffic.ledger.borrow().longest_wait(group, traffic.now()) < OVERDUE;
         let has_recovered = self.until(self.options.patience, || Group::ALL.into_iter().all(is_served)).await;
+        let elections = self.count_elections().await;
         let (ledger, window) = (traffic.ledger.borrow(), begin..traffic.now());
         let silence = |group, is_stranded| {
             ledger.silence(group, &window, |flow| stranded[flow] == is_stranded).map(|time| time.as_secs_f64())
@@ -152,6 +156,7 @@ impl Run {
             stranded_commands_s: silence(Group::Commands, true),
             stranded_telemetry_s: silence(Group::Telemetry, true),
             disconnects: traffic.disconnects.get(),
+            elections,
             generator_lag_s: traffic.lag.get().as_secs_f64(),
             has_recovered,
         };
@@ -159,17 +164,26 @@ impl Run {
     }
 
     /// Runs the driver to its end. Only the driver knows how long an event may take, so it must bound its own time.
-    async fn drive(&self, event: &Event) -> Result<(), FleetError> {
+    async fn drive(&self, event: &str, stdout: Stdio) -> Result<Child, FleetError> {
         let mut command = Command::new(self.options.driver.as_ref().ok_or(FleetError::NoDriver)?);
-        command.args(event.name.split([':', ','])).stdin(Stdio::null());
+        command.args(event.split([':', ','])).stdin(Stdio::null()).stdout(stdout);
         let mut driver = command.spawn().map_err(FleetError::Driver)?;
         loop {
             match driver.try_wait().map_err(FleetError::Driver)? {
-                Some(status) if status.success() => return Ok(()),
+                Some(status) if status.success() => return Ok(driver),
                 Some(status) => return Err(FleetError::DriverFailed(status)),
                 None => self.pause().await,
             }
         }
+    }
+
+    /// The most elections that a range has had since the last call. None if that is not wanted, or the driver fails.
+    async fn count_elections(&self) -> Option<u64> {
+        if !self.options.elections {
+            return None;
+        }
+        let output = self.drive("elections", Stdio::piped()).await.ok()?.wait_with_output().ok()?;
+        str::from_utf8(&output.stdout).ok()?.trim().parse().ok()
     }
 
     /// Waits for at most `seconds`. Returns whether `is_done` became true.

@@ -32,6 +32,10 @@ pub struct FleetOptions {
     /// Program that makes an event happen. For `kill:2,3` it is run with `kill 2 3`.
     #[arg(long)]
     pub driver: Option<PathBuf>,
+    /// Runs the driver with `elections` before the first event and after each. It prints the most elections that a
+    /// range has had since it was last asked.
+    #[arg(long, requires = "driver")]
+    pub elections: bool,
     /// Writes the result as JSON.
     #[arg(long)]
     pub json: Option<PathBuf>,

@@ -36,7 +36,7 @@ impl Display for Cost {
 /// What stands above the rows.
 pub(super) const HEADING: &str = "
 longest silence, s       bystanders        devices that stay   devices of that node
-event          took    QoS 0    QoS 1   commands  telemetry   commands  telemetry  disconnects  own lag
+event          took    QoS 0    QoS 1   commands  telemetry   commands  telemetry  disconnects  elections  own lag
 ";
 
 /// What the clients noticed of one event. A silence is `None` if no such message was due.
@@ -53,6 +53,8 @@ pub(super) struct Row {
     pub(super) stranded_commands_s: Option<f64>,
     pub(super) stranded_telemetry_s: Option<f64>,
     pub(super) disconnects: u64,
+    /// The most that any range has had. `None` if they are not counted.
+    pub(super) elections: Option<u64>,
     pub(super) generator_lag_s: f64,
     /// Whether the silences had ended when the next event came.
     pub(super) has_recovered: bool,
@@ -69,7 +71,8 @@ impl Display for Row {
             write!(f, "{:>11}", shown(silence))?;
         }
         let remark = if self.has_recovered { "" } else { "  still silent" };
-        writeln!(f, "{:>13}{:>9.2}{remark}", self.disconnects, self.generator_lag_s)
+        let elections = self.elections.map_or("-".to_owned(), |count| count.to_string());
+        writeln!(f, "{:>13}{elections:>11}{:>9.2}{remark}", self.disconnects, self.generator_lag_s)
     }
 }
 
