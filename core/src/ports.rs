@@ -174,6 +174,8 @@ pub struct RemoteSend {
     pub tenant: Option<TenantIdx>,
     /// The encoded message.
     pub bytes: Vec<u8>,
+    /// It is dropped if the link speaks an older dialect.
+    pub needs: Dialect,
 }
 
 /// The effects of the services: messages to send, and completions.
@@ -519,6 +521,8 @@ pub enum Dialect {
     Users,
     /// Retained messages are compared by digests.
     Digests,
+    /// Shards report that they store broadcasts.
+    Load,
 }
 
 /// The cluster as one shard sees it at this moment.

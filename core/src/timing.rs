@@ -54,6 +54,12 @@ pub const PLACEMENT_INTERVAL: Duration = Duration::from_secs(1);
 /// Leaderships are balanced only when no node has come or gone for this long.
 pub const LEADERS_BALANCED_AFTER: Duration = Duration::from_secs(30);
 
+/// How often a shard tells the others that broadcasts wait to be stored there.
+pub const FANOUT_REPORT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Leaders stay where they are for this long after such a report.
+pub const FANOUT_REPORT_LASTS: Duration = Duration::from_secs(2);
+
 /// An append that found no space, or a checkpoint that failed, is retried after this time.
 pub const STORAGE_RETRY: Duration = Duration::from_millis(200);
 
@@ -85,6 +91,7 @@ const _: () = {
     assert!(LINK_LEASE.as_millis() < CLIENT_IDS_SYNCED_AFTER.as_millis(), "a broken sync is noticed by then");
     assert!(LINK_LEASE.as_millis() < KEEPER_SILENCE_MAX.as_millis(), "a broken link is replaced by then");
     assert!(PLACEMENT_INTERVAL.as_millis() < LEADERS_BALANCED_AFTER.as_millis(), "replicas move before leaders");
+    assert!(FANOUT_REPORT_INTERVAL.as_millis() * 3 < FANOUT_REPORT_LASTS.as_millis(), "two reports may be late");
     assert!(STORAGE_RETRY.as_millis() < LOG_STALLED_AFTER.as_millis(), "one retry is not a stall");
     assert!(REMOVAL_QUERY_INTERVAL.as_millis() * 3 <= REMOVAL_SILENCE.as_millis(), "two queries may be lost");
     assert!(ADMIN_COMMAND_RETRY.as_millis() * 3 <= ADMIN_SURVEY_TIMEOUT.as_millis(), "two datagrams may be lost");

@@ -134,8 +134,11 @@ impl Remotes {
         }
     }
 
-    /// Sends a message of the services. It is dropped if the link is down.
+    /// Sends a message of the services. It is dropped if the link is down, or too old for it.
     pub(super) fn send_service(&mut self, send: &RemoteSend, tenants: &TenantTable) {
+        if self.link_version(send.via).dialect() < send.needs {
+            return;
+        }
         if let Some(batch) = self.batch(send.via) {
             frames::put_service(send.tenant.map_or("", |tenant| &tenants.ctx(tenant).name), &send.bytes, batch);
         }

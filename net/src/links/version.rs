@@ -22,14 +22,18 @@ impl LinkVersion {
     pub const PACE: Self = Self(10);
     /// Adds the comparison of retained messages by digests, and reports that a fan-out makes progress.
     pub const DIGESTS: Self = Self(11);
+    /// Adds what keeps load from costing leaderships: reports of broadcasts.
+    pub const LOAD: Self = Self(12);
     /// The version between two nodes of this release.
-    pub const NEWEST: Self = Self::DIGESTS;
+    pub const NEWEST: Self = Self::LOAD;
     /// All versions that this release supports, newest first.
-    pub const SPOKEN: &[Self] = &[Self::DIGESTS, Self::PACE, Self::CLOCKS, Self::FIRST];
+    pub const SPOKEN: &[Self] = &[Self::LOAD, Self::DIGESTS, Self::PACE, Self::CLOCKS, Self::FIRST];
 
     /// What the services may send over a link of this version.
     pub(crate) fn dialect(self) -> Dialect {
-        if self >= Self::DIGESTS {
+        if self >= Self::LOAD {
+            Dialect::Load
+        } else if self >= Self::DIGESTS {
             Dialect::Digests
         } else if self >= Self::CLOCKS {
             Dialect::Users

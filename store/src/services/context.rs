@@ -149,7 +149,7 @@ impl Outbox {
     }
 
     pub(crate) fn send_remote(&mut self, via: Via, tenant: Option<TenantIdx>, message: &Remote) {
-        self.out.remote.push(RemoteSend { via, tenant, bytes: message.encode() });
+        self.out.remote.push(RemoteSend { via, tenant, bytes: message.encode(), needs: message.needs() });
     }
 
     /// Sends one message to several nodes. It is encoded once.
@@ -157,8 +157,8 @@ impl Outbox {
         if nodes.is_empty() {
             return;
         }
-        let (bytes, tenant) = (message.encode(), Some(tenant));
-        let send = |&node| RemoteSend { via: Via::To(node), tenant, bytes: bytes.clone() };
+        let (bytes, tenant, needs) = (message.encode(), Some(tenant), message.needs());
+        let send = |&node| RemoteSend { via: Via::To(node), tenant, bytes: bytes.clone(), needs };
         self.out.remote.extend(nodes.iter().map(send));
     }
 

@@ -1,14 +1,20 @@
 //! Moves replicas and leaderships of the ranges that this shard leads, as [`placement`](super::placement) plans it.
+//!
+//! A change of leader makes the broadcasts that wait on either node start again, in all ranges. So a shard on which
+//! broadcasts wait tells all shards of the cluster, and their leaders stay where they are.
 
+use super::LeadershipMessage;
 use super::placement::{Step, attainable, hosts, is_placed, next_step, preferred_leader, wanted};
 use crate::host::Host;
 use crate::services::context::Context;
 use crate::services::inbox::InboxService;
 use crate::services::ranges::inbox_id;
+use crate::services::wire::Remote;
 use bifro_core::ids::{NodeId, RangeId, RangeIdx};
 use bifro_core::nodes::{Node, Nodes};
+use bifro_core::ports::Via;
 use bifro_core::time::Instant;
-use bifro_core::timing::{LEADERS_BALANCED_AFTER, PLACEMENT_INTERVAL};
+use bifro_core::timing::{FANOUT_REPORT_INTERVAL, FANOUT_REPORT_LASTS, LEADERS_BALANCED_AFTER, PLACEMENT_INTERVAL};
 use std::collections::BTreeSet;
 
 /// One run transfers this fraction of the shard's leaderships, plus one. Clients must reattach after a transfer, so
@@ -27,6 +33,8 @@ struct Allowance {
 }
 
 impl Allowance {
+    const NONE: Self = Self { ranges: 0, sessions: 0 };
+
     const fn of(ranges_led: usize) -> Self {
         Self { ranges: 1 + ranges_led / TRANSFER_SHARE, sessions: TRANSFERRED_SESSIONS_MAX }
     }
@@ -46,6 +54,10 @@ impl Allowance {
 pub(crate) struct Balancer {
     run_at: Instant,
     nodes_changed_at: Instant,
+    /// When this shard may next report its broadcasts.
+    report_at: Instant,
+    /// When the last report of broadcasts, from any shard of the cluster, lapses.
+    fans_out_until: Instant,
     /// Ranges that an operator wants this node to lead, until a node joins, leaves or changes.
     pinned: BTreeSet<RangeIdx>,
 }
@@ -71,11 +83,33 @@ impl Balancer {
         self.run_at = Instant::default();
     }
 
+    /// Some shard of the cluster has reported broadcasts.
+    pub(super) fn handle_fanout(&mut self, now: Instant) {
+        self.fans_out_until = now + FANOUT_REPORT_LASTS;
+    }
+
+    /// Whether transfers wait for broadcasts. Those of a draining node do not, because the next pause may never come.
+    pub(crate) fn waits_for_fanouts(&self, now: Instant, nodes: &Nodes) -> bool {
+        now < self.fans_out_until && !nodes.my_duties().is_draining
+    }
+
+    fn report_fanout(&mut self, cx: &mut Context, now: Instant) {
+        self.report_at = now + FANOUT_REPORT_INTERVAL;
+        // This shard gets its own message only after the run that may follow.
+        self.handle_fanout(now);
+        cx.out.broadcast(LeadershipMessage::FansOut);
+        for node in cx.links.up() {
+            cx.out.send_remote(Via::To(node), None, &Remote::FansOut);
+        }
+    }
+
     pub(super) const fn next_timeout(&self) -> Instant {
         self.run_at
     }
 
     /// Takes at most one step for each range in `led`, if a run is due. `unled` counts the ranges without a leader.
+    ///
+    /// It also reports broadcasts. That needs no timer, because each of their steps is a timeout of the services.
     pub(super) fn handle_timeout(
         &mut self,
         cx: &mut Context,
@@ -84,6 +118,9 @@ impl Balancer {
         unled: usize,
         led: impl Iterator<Item = RangeIdx>,
     ) {
+        if self.report_at <= now && inbox.is_fanning_out() {
+            self.report_fanout(cx, now);
+        }
         if self.run_at > now {
             return;
         }
@@ -97,10 +134,9 @@ impl Balancer {
         let nodes = cx.links.nodes();
         let lives = |node: NodeId| node == nodes.me || nodes.lives(node);
         let is_well = |node: NodeId| nodes.is_well(node);
-        // A transfer would prolong the wait for another leader, or make a broadcast start again.
-        let is_calm = unled == 0 && !inbox.is_fanning_out();
-        let is_stable = is_calm && now.since(self.nodes_changed_at) >= LEADERS_BALANCED_AFTER;
-        let mut allowance = Allowance::of(led.len());
+        // A transfer would prolong the wait for another leader.
+        let is_stable = unled == 0 && now.since(self.nodes_changed_at) >= LEADERS_BALANCED_AFTER;
+        let mut allowance = if self.waits_for_fanouts(now, nodes) { Allowance::NONE } else { Allowance::of(led.len()) };
         let (mut moving, mut degraded) = (0, 0);
         for (range, sessions) in led {
             let id = inbox_id(range);

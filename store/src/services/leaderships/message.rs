@@ -19,6 +19,8 @@ pub enum LeadershipMessage {
     Forgotten { node: NodeIdx },
     /// The link from one shard of a node has ended. Without `shard`, the node has died.
     OwnersLost { node: NodeIdx, shard: Option<ShardId> },
+    /// To all shards: broadcasts wait to be stored on some shard of the cluster.
+    FansOut,
     /// Raft messages from another node, for the receiver's host.
     Frame { from: NodeId, bytes: Vec<u8> },
 }

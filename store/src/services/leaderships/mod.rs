@@ -226,6 +226,7 @@ impl Leaderships {
                     });
                 }
             }
+            LeadershipMessage::FansOut => self.balancer.handle_fanout(now),
             LeadershipMessage::Frame { from, bytes } => frames::receive_frame(cx, now, from, &bytes),
         }
     }
@@ -247,6 +248,7 @@ impl Leaderships {
                 self.table.remove(cx, now, inbox, RangeIdx(range), node, term);
             }
             (Via::From(node, shard), Remote::Follows) => self.announcer.handle_follows(Peer { node, shard }),
+            (Via::From(..), Remote::FansOut) => cx.out.broadcast(LeadershipMessage::FansOut),
             (Via::From(node, shard), &Remote::Ended { range, term }) => {
                 self.announcer.handle_ended(cx, Peer { node, shard }, RangeIdx(range), term);
             }
@@ -326,7 +328,7 @@ pub(crate) fn acknowledge(cx: &mut Context, via: Via, message: &Remote) -> bool 
     match (via, message) {
         (Via::To(_), Remote::Leads { .. }) => cx.out.send_remote(via, None, &Remote::Follows),
         (Via::To(_), &Remote::Ends { range, term }) => cx.out.send_remote(via, None, &Remote::Ended { range, term }),
-        (Via::From(..), Remote::Follows | Remote::Ended { .. }) => {}
+        (Via::From(..), Remote::Follows | Remote::Ended { .. } | Remote::FansOut) => {}
         _ => return false,
     }
     true

@@ -1,15 +1,20 @@
-//! The end of a leadership, on simulated storage.
+//! A leader and its broadcasts, on simulated storage.
 
 use super::*;
 use crate::fatal::Fatal;
 use crate::host::{Disk, Node, Replication, StoreConfig};
 use crate::kv::{FjallConfig, SpaceLimits};
+use crate::services::wire::Remote;
 use crate::wal::WalConfig;
 use bifro_core::ids::{ClusterId, NodeId};
-use bifro_core::ports::{Inbox, InboxOwner};
+use bifro_core::nodes::{Member, Node as Other, Nodes};
+use bifro_core::ports::{Dialect, Inbox, InboxOwner, Origin};
+use bifro_core::roles::Duties;
+use bifro_core::timing::{FANOUT_REPORT_INTERVAL, FANOUT_REPORT_LASTS};
 use bifro_genesis::ClusterGenesis;
 
 const ME: NodeId = NodeId(1);
+const OTHER: NodeIdx = NodeIdx(1);
 
 struct Alone {
     services: RangeServices,
@@ -57,6 +62,38 @@ impl Alone {
         }
         out.completions
     }
+
+    /// Leads its range, and has a link to a node that holds no replica yet.
+    fn linked() -> Self {
+        let mut alone = Self::new();
+        alone.run_until_idle();
+        let (address, duties) = (([127, 0, 0, 1], 1).into(), Duties::default());
+        let other = Other { idx: OTHER, id: NodeId(2), nonce: 1, address, shards: 1, duties, is_well: true };
+        alone.services.set_nodes(alone.now, &Arc::new(Nodes { others: vec![other], ..Nodes::alone(ME) }));
+        alone.services.link_up(alone.now, Via::To(OTHER), Dialect::Load);
+        alone
+    }
+
+    /// Hands over a message for so many sessions that the next one has to wait.
+    fn broadcast(&mut self, req: u64, origin: Option<Origin>) {
+        let (places, message) = (vec![(slot(0), 0); 10_000].into(), message("all", "x", QoS::AtLeastOnce));
+        self.services.insert(self.now, ReqId(req), TENANT, (RangeIdx(0), &places), &message, origin);
+    }
+
+    /// Lets time pass, and counts the reports of broadcasts that go to the other node.
+    fn reports_after(&mut self, time: Duration) -> usize {
+        self.now = self.now + time;
+        self.services.handle_timeout(self.now);
+        let mut out = Out::default();
+        self.services.drain(&mut out);
+        let is_report = |send: &&RemoteSend| Remote::decode(&send.bytes) == Some(Remote::FansOut);
+        out.remote.iter().filter(is_report).inspect(|send| assert_eq!(send.needs, Dialect::Load)).count()
+    }
+
+    fn keeps_leaders(&mut self, after: Duration, nodes: &Nodes) -> bool {
+        let leaderships = self.services.leaderships.as_mut().expect("it is clustered");
+        leaderships.balancer_mut().waits_for_fanouts(self.now + after, nodes)
+    }
 }
 
 #[test]
@@ -82,4 +119,28 @@ fn a_subscription_that_ends_with_the_leadership_leaves_no_route_behind() {
     leaderships.as_mut().expect("it is clustered").step_down(cx, alone.now, inbox, RangeIdx(0));
     alone.services.run_local(alone.now);
     assert_eq!(alone.services.dist.partition().routes(), 0);
+}
+
+#[test]
+fn other_nodes_are_told_again_and_again_while_broadcasts_wait() {
+    let mut alone = Alone::linked();
+    alone.broadcast(1, None);
+    assert_eq!(alone.reports_after(Duration::ZERO), 0, "it has not waited");
+    alone.broadcast(2, None);
+    let half = FANOUT_REPORT_INTERVAL / 2;
+    assert_eq!([Duration::ZERO, half, half].map(|time| alone.reports_after(time)), [1, 0, 1]);
+    assert!(alone.keeps_leaders(Duration::ZERO, &Nodes::alone(ME)));
+    alone.run_until_idle();
+    assert_eq!([Duration::ZERO, FANOUT_REPORT_INTERVAL].map(|time| alone.reports_after(time)), [0, 0]);
+}
+
+#[test]
+fn leaders_stay_for_a_while_after_another_node_reports_broadcasts_unless_this_one_drains() {
+    let (mut alone, nodes) = (Alone::linked(), Nodes::alone(ME));
+    assert!(!alone.keeps_leaders(Duration::ZERO, &nodes));
+    assert!(alone.services.receive_remote(alone.now, Via::From(OTHER, ShardId(0)), None, &Remote::FansOut.encode()));
+    let times = [FANOUT_REPORT_LASTS / 2, FANOUT_REPORT_LASTS];
+    assert_eq!(times.map(|after| alone.keeps_leaders(after, &nodes)), [true, false]);
+    let members = vec![Member { id: ME, duties: Duties { is_draining: true, ..Duties::default() } }];
+    assert!(!alone.keeps_leaders(Duration::ZERO, &Nodes { members, ..nodes }));
 }

@@ -8,7 +8,7 @@ pub(crate) use inbox::{Received, RemoteInbox};
 
 use bifro_core::ids::{ConnRef, NodeId, NodeIdx, ShardId, Slot};
 use bifro_core::limits::TOPIC_LEVELS_HARD_MAX;
-use bifro_core::ports::GroupName;
+use bifro_core::ports::{Dialect, GroupName};
 use bifro_mqtt::topic::{ParsedFilter, TopicLimits};
 use bifro_range::dist::RouteFilter;
 use bifro_range::retain::Version;
@@ -78,7 +78,7 @@ pub(crate) enum Remote {
     /// A request to an inbox, or an answer.
     Inbox(RemoteInbox),
     /// The digests of a range of retained messages. This and all later messages need
-    /// [`Dialect::Digests`](bifro_core::ports::Dialect::Digests).
+    /// [`Dialect::Digests`].
     Digests { range: u16, digests: Vec<u64> },
     /// Back: asks for offers of the topics in these buckets.
     Differing { range: u16, buckets: Vec<u8> },
@@ -88,6 +88,8 @@ pub(crate) enum Remote {
     StepAnswered,
     /// The sender has sent all retained messages that the receiver lacked.
     RetainedSynced,
+    /// Broadcasts wait to be stored on the sender's shard. It is repeated while they do.
+    FansOut,
 }
 
 /// The part of the services that handles a [`Remote`].
@@ -104,6 +106,12 @@ pub(crate) enum Recipient {
 impl Remote {
     pub(crate) fn encode(&self) -> Vec<u8> {
         rkyv::to_bytes::<Error>(self).expect("plain values can be archived").into_vec()
+    }
+
+    /// The dialect of a message that older nodes can do without. Other messages are newer than [`Dialect::First`] only
+    /// where their senders have checked the link.
+    pub(crate) const fn needs(&self) -> Dialect {
+        if matches!(self, Self::FansOut) { Dialect::Load } else { Dialect::First }
     }
 
     pub(crate) const fn recipient(&self) -> Recipient {
@@ -132,7 +140,9 @@ impl Remote {
             | Self::StepSent
             | Self::StepAnswered
             | Self::RetainedSynced => Recipient::Retain,
-            Self::Leads { .. } | Self::Ends { .. } | Self::Ended { .. } | Self::Follows => Recipient::Leaderships,
+            Self::Leads { .. } | Self::Ends { .. } | Self::Ended { .. } | Self::Follows | Self::FansOut => {
+                Recipient::Leaderships
+            }
             Self::Raft { .. } => Recipient::Host,
         }
     }
