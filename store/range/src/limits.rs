@@ -22,6 +22,9 @@ pub const SESSIONS_EXPIRED_PER_CALL_MAX: usize = 256;
 /// Subscriptions, and messages, that one step deletes from an ended session.
 pub const REMOVED_PER_STEP_MAX: usize = if cfg!(test) { 16 } else { 1_024 };
 
+/// Sessions, subscriptions and messages that one step frees of the table of a past leadership.
+pub const RETIRED_PER_STEP_MAX: usize = if cfg!(test) { 4 } else { 8_192 };
+
 /// The pause between deletion steps. Without it, many steps would wait for one disk write and be applied in one turn.
 pub const REMOVAL_PAUSE: Duration = Duration::from_millis(2);
 

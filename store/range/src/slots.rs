@@ -72,6 +72,15 @@ impl<T> SlotTable<T> {
         self.places.get(index as usize)?.occupant.as_ref()
     }
 
+    pub(crate) fn at_mut(&mut self, index: u32) -> Option<&mut T> {
+        self.places.get_mut(index as usize)?.occupant.as_mut()
+    }
+
+    /// Drops the place with the highest index. Only for taking the table apart: it may still be listed as free.
+    pub(crate) fn drop_last(&mut self) {
+        self.places.pop();
+    }
+
     /// The occupants, by slot.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
         self.places.iter().filter_map(|place| place.occupant.as_ref())

@@ -236,6 +236,7 @@ impl Host {
             Ok(space) => range.install(space, &meta),
             Err(error) => return (self.fatal)(&format!("{id}: the snapshot just installed cannot be opened: {error}")),
         }
+        self.restart_standby(id);
         tracing::info!(range = %id, last = %meta.last, pieces = chunks, "a snapshot was installed");
         self.with_group(id, |group| group.handle_snapshot_installed(now, &meta));
         match queued {

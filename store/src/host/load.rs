@@ -1,9 +1,11 @@
 //! Loads all records of a range for the owner, page by page, without blocking.
 //!
-//! The next page is fetched only when the previous one has been taken, so at most one is in memory.
+//! The next page is fetched only when the previous one has been taken, so at most one is in memory. The records
+//! of a warm [`Standby`] come from there, and all others from the space.
 
 use super::change::Change;
 use super::shard::Host;
+use super::standby::Standby;
 use crate::kv::{KvError, Outcome, Page, Scan};
 use bifro_core::ids::RangeId;
 
@@ -18,6 +20,8 @@ const LOADS_MAX: usize = 2;
 pub(super) struct Load {
     /// First key of the next page.
     from: Vec<u8>,
+    /// Where that page ends at the latest, because the records from there on have another source.
+    to: Option<Vec<u8>>,
     /// The pending read of that page from the base.
     request: Option<u64>,
     /// The owner has not taken the previous page yet.
@@ -31,16 +35,17 @@ impl Host {
     /// If the leadership ends, the load stops and only [`Change::Follows`] is reported. Does nothing on a follower.
     pub fn begin_load(&mut self, range: RangeId) {
         let Some(hosted) = self.ranges.get_mut(&range).filter(|hosted| hosted.is_known_to_lead()) else { return };
-        hosted.load = Some(Load { from: Vec::new(), request: None, is_untaken: false });
+        hosted.load = Some(Load { from: Vec::new(), to: None, request: None, is_untaken: false });
         self.loading.insert(range);
     }
 
-    /// Whether a page can be fetched now.
+    /// Whether a page can be fetched now, for a load or a standby.
     pub(super) fn has_load_due(&self) -> bool {
-        self.loading.iter().take(LOADS_MAX).any(|id| {
+        let is_due = |id| {
             let load = self.ranges.get(id).and_then(|range| range.load.as_ref());
             load.is_none_or(|load| load.request.is_none() && !load.is_untaken)
-        })
+        };
+        self.loading.iter().take(LOADS_MAX).any(is_due) || self.standby_due().is_some()
     }
 
     /// The owner has taken its pages.
@@ -52,6 +57,7 @@ impl Host {
 
     /// Fetches the pages that are due.
     pub(super) fn drive_loads(&mut self) {
+        self.drive_standbys();
         for id in self.loading.iter().take(LOADS_MAX).copied().collect::<Vec<_>>() {
             let Some(range) = self.ranges.get_mut(&id) else {
                 self.loading.remove(&id);
@@ -64,9 +70,16 @@ impl Host {
             if load.request.is_some() || load.is_untaken {
                 continue;
             }
+            let standby = range.standby.as_ref().filter(|standby| standby.is_warm());
+            let mut borders = standby.map(Standby::keys).into_iter().flat_map(|keys| [keys.start, keys.end]);
+            load.to = borders.find(|border| **border > *load.from).map(<[u8]>::to_vec);
             let (limit, bytes_max) = LOAD_PAGE;
-            let scan = Scan { from: load.from.clone(), to: None, limit, bytes_max };
-            if range.space.is_all_hot() {
+            let scan = Scan { from: load.from.clone(), to: load.to.clone(), limit, bytes_max };
+            if let Some(standby) = standby.filter(|standby| standby.keys().contains(&&*scan.from)) {
+                let page = standby.page(&scan.from);
+                self.kv.metrics().standby_records_loaded.add(page.pairs.len() as u64);
+                self.deliver_page(id, Ok(page));
+            } else if range.space.is_all_hot() {
                 let page = range.space.scan_overlay(&scan);
                 self.deliver_page(id, Ok(page));
             } else {
@@ -90,6 +103,8 @@ impl Host {
         let load = self.ranges.get_mut(&id).and_then(|range| range.load.as_mut());
         if load.is_some_and(|load| load.request == Some(answered)) {
             self.deliver_page(id, page);
+        } else {
+            self.handle_standby_read(id, answered, page);
         }
     }
 
@@ -101,8 +116,9 @@ impl Host {
                 Change::LoadFailed { range: id, error }
             }
             Ok(Page { pairs, next }) => {
+                let next = next.or_else(|| range.load.take()?.to);
                 let is_last = next.is_none();
-                range.load = next.map(|from| Load { from, request: None, is_untaken: true });
+                range.load = next.map(|from| Load { from, to: None, request: None, is_untaken: true });
                 Change::Loaded { range: id, pairs, is_last }
             }
         };

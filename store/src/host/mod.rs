@@ -22,6 +22,7 @@
 //! all committed state. The *owner* (the host's caller) then loads the space ([`Host::begin_load`]), builds the machine
 //! and records its changes. On [`Change::Follows`], the owner drops the machine and its held effects, and the host
 //! drops all changes that are recorded but not applied. The closed gates of a past leadership never open ([`Gate`]).
+//! Every replica can keep a part of its records in memory, which shortens the load ([`Host::keep_standby`]).
 //!
 //! # Peers
 //! Hosts exchange frames ([`frame`]), which the caller transports. A peer that needs compacted entries gets a snapshot
@@ -40,6 +41,7 @@ mod incoming;
 mod load;
 mod log;
 mod offers;
+mod packed;
 mod peers;
 mod range;
 mod reads;
@@ -49,6 +51,7 @@ mod restore;
 mod shard;
 #[cfg(feature = "simulation")]
 mod simulated;
+mod standby;
 #[cfg(test)]
 mod tests;
 
@@ -62,6 +65,7 @@ pub use reads::ReadDone;
 pub use shard::Host;
 #[cfg(feature = "simulation")]
 pub use simulated::Disk;
+pub use standby::StandbyKeys;
 
 use crate::fatal::Fatal;
 use crate::kv::{FjallBase, FjallConfig, KvEngine, SpaceLimits};

@@ -4,6 +4,7 @@ use super::entry::write_meta;
 use super::incoming::Incoming;
 use super::load::Load;
 use super::offers::Offers;
+use super::standby::Standby;
 use crate::kv::KvSpace;
 use bifro_core::time::Instant;
 use bifro_raft::{HardState, Index, LogId, Membership, SnapshotMeta, Term, WriteId};
@@ -72,6 +73,8 @@ pub(super) struct HostedRange {
     pub(super) is_unpinning: bool,
     /// The owner's load in progress.
     pub(super) load: Option<Load>,
+    /// The records that are kept in memory for the next load.
+    pub(super) standby: Option<Standby>,
     /// Snapshots for peers.
     pub(super) offers: Offers,
     /// The snapshot being received.
@@ -102,6 +105,7 @@ impl HostedRange {
             is_reclaim_due: false,
             is_unpinning: false,
             load: None,
+            standby: None,
             offers: Offers::default(),
             incoming: None,
         }
@@ -215,7 +219,11 @@ impl HostedRange {
     /// If the entry cannot be decoded. The range must not continue then.
     pub(super) fn apply(&mut self, id: LogId, data: &[u8]) -> Result<(), RecordError> {
         for change in Changes::read(data) {
-            match change? {
+            let change = change?;
+            if let Some(standby) = &mut self.standby {
+                standby.apply(change);
+            }
+            match change {
                 Change::Put { key, value, fresh: true } => self.space.put_new(key, value),
                 Change::Put { key, value, fresh: false } => self.space.put(key, value),
                 Change::Delete { key } => self.space.delete(key),

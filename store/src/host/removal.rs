@@ -214,6 +214,7 @@ impl Host {
         self.absent.remove(&id);
         self.multi.insert(group);
         self.ranges.insert(id, HostedRange::new(space, SnapshotMeta::default(), hard_state, leaderships_left));
+        self.restart_standby(id);
         true
     }
 

@@ -10,6 +10,7 @@ use super::range::{Gate, HostedRange, LEADERSHIPS_MAX};
 use super::reads::Reads;
 use super::removal::{Absent, Removal};
 use super::restore::{Found, Replica, restore};
+use super::standby::StandbyKeys;
 use super::{Genesis, Node, Replication};
 use crate::fatal::{Fatal, Wake};
 use crate::kv::{KvDone, KvShard, Scan, SpaceId};
@@ -86,6 +87,10 @@ pub struct Host {
     pub(super) log_space: Space,
     /// Ranges that are being loaded.
     pub(super) loading: BTreeSet<RangeId>,
+    /// The ranges whose replicas keep a standby.
+    pub(super) standby_keys: BTreeMap<RangeId, StandbyKeys>,
+    /// Ranges whose standby may have pages to read.
+    pub(super) warming: BTreeSet<RangeId>,
     /// Ranges with snapshots for peers.
     pub(super) offering: BTreeSet<RangeId>,
     /// Ranges that are receiving a snapshot.
@@ -179,6 +184,8 @@ impl Host {
             checkpoint_candidates: BTreeSet::new(),
             round: Round::new(now),
             loading: BTreeSet::new(),
+            standby_keys: BTreeMap::new(),
+            warming: BTreeSet::new(),
             offering: BTreeSet::new(),
             receiving: BTreeSet::new(),
             last_request: 0,

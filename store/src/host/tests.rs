@@ -8,6 +8,7 @@ mod members;
 mod random;
 mod reborn;
 mod snapshots;
+mod standby;
 
 use super::*;
 use crate::fatal::Wake;

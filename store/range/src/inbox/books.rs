@@ -30,6 +30,7 @@ use bifro_core::message::{Message, QoS};
 use bifro_core::origins::{OriginKey, Origins, note_of, origin_key};
 use bifro_core::ports::{FutureWill, Given, Origin, SubOptions};
 use bifro_core::time::{Calendar, Instant};
+use core::ops::Range;
 use core::time::Duration;
 use hashbrown::HashMap;
 use smallvec::SmallVec;
@@ -69,6 +70,9 @@ impl Kind {
         found.ok_or(RecordError::Value("kind of key"))
     }
 }
+
+/// The keys of sessions and subscriptions. They are most of a range's records, and unlike queues they rarely change.
+pub const SESSION_KEYS: Range<&[u8]> = &[Kind::Session as u8]..&[Kind::Queued as u8];
 
 pub(super) type Key = SmallVec<[u8; 24]>;
 

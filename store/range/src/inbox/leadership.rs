@@ -3,13 +3,13 @@
 use super::effect::InboxEffect;
 use super::load::PushHistory;
 use super::pace::release_waiters;
+use super::retired::Retired;
 use super::session::{Inbox, Presence};
 use super::table::{InboxTable, OwnerRef};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bifro_core::ids::{ConnRef, NodeIdx, Slot};
-use bifro_core::ports::{FutureWill, InHand, Receiver};
-use bifro_core::settings::Resource;
+use bifro_core::ports::{FutureWill, InHand};
 use bifro_core::time::Instant;
 use bifro_core::timing::REATTACH_WITHIN;
 use core::time::Duration;
@@ -92,24 +92,11 @@ impl InboxTable {
         self.inboxes.occupant(inbox).is_some_and(|inbox| inbox.subscriptions.at(subscription).is_some())
     }
 
-    /// Consumes the table when its leadership ends. Releases its tenants' quotas and emits the removal of its routes.
-    pub fn retire(mut self, effects: &mut Vec<InboxEffect>) {
+    /// Consumes the table when its leadership ends, and releases the publishers that wait. Its [routes](Self::routes)
+    /// are left to the caller.
+    pub fn retire(mut self, effects: &mut Vec<InboxEffect>) -> Retired {
         release_waiters(self.pace.end(), effects);
-        let range = self.range();
-        for slot in self.slots() {
-            let Some(mut inbox) = self.inboxes.remove(slot) else { continue };
-            let tenant = inbox.tenant;
-            for (subscription, entry) in inbox.subscriptions.take_last(usize::MAX) {
-                inbox.release_subscription(entry.is_shared());
-                let receiver = Receiver::Inbox { range, inbox: slot, subscription };
-                effects.push(InboxEffect::RemoveRoute { tenant, route: entry.target(), receiver });
-            }
-            drop(core::mem::take(&mut inbox.queue));
-            inbox.update_books(&mut self.books);
-            if inbox.is_counted() {
-                inbox.quota.release(Resource::TotalPersistentSessions, 1);
-            }
-        }
+        Retired(self)
     }
 }
 

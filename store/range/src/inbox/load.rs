@@ -3,6 +3,7 @@
 use super::books::{Kind, PresenceRecord};
 use super::effect::InboxEffect;
 use super::queue::{Queued, Resident, SharedSources, Stage, Stored};
+use super::retired::Retired;
 use super::session::{Inbox, Presence};
 use super::table::InboxTable;
 use crate::dist::RouteFilter;
@@ -113,6 +114,11 @@ impl Loader {
             return Err(RecordError::Trailing);
         }
         value.finish()
+    }
+
+    /// Gives up the load. The records so far have been charged to their tenants' quotas.
+    pub fn abandon(self) -> Retired {
+        Retired(self.table)
     }
 
     fn inbox(&mut self, slot: Slot) -> Result<&mut Inbox, RecordError> {

@@ -29,6 +29,7 @@ mod load;
 mod pace;
 mod paging;
 mod queue;
+mod retired;
 mod routes;
 mod session;
 mod subscriptions;
@@ -36,8 +37,10 @@ mod table;
 #[cfg(test)]
 mod tests;
 
+pub use books::SESSION_KEYS;
 pub use effect::InboxEffect;
 pub use load::Loader;
+pub use retired::Retired;
 pub use routes::InboxRoute;
 pub use table::{InboxTable, OwnerRef, Totals};
 

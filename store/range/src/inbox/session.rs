@@ -94,7 +94,7 @@ pub(super) struct Activity {
     /// Set while the queue is full and drops messages.
     pub(super) overflow: Option<Box<Overflow>>,
     /// Bytes charged to the tenant's quota. Between calls, this equals the size of the queue.
-    charged: u64,
+    pub(super) charged: u64,
     /// This session's share of the totals.
     counted: Counted,
 }

@@ -141,6 +141,13 @@ impl Subscriptions {
         taken
     }
 
+    /// Removes the newest subscription.
+    pub(super) fn pop(&mut self) -> Option<Subscription> {
+        let newest = core::iter::from_fn(|| self.ordered.pop()).find_map(|(_, subscription)| subscription)?;
+        self.forget(&newest);
+        Some(newest)
+    }
+
     fn push(&mut self, place: u32, subscription: Subscription) {
         self.len += 1;
         if let Some(places) = &mut self.places {

@@ -7,6 +7,7 @@
 
 use super::super::*;
 use super::Records;
+use super::standby::assert_standby_is_current;
 use crate::wal::Durability;
 use bifro_core::ids::NodeId;
 use bifro_core::rng::Prng;
@@ -16,6 +17,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 pub(super) const RANGE: RangeId = RangeId(7);
+/// The numbers from 20 to 79.
+pub(super) const STANDBY_KEYS: StandbyKeys = &20_u64.to_be_bytes()..&80_u64.to_be_bytes();
 const TICK: Duration = Duration::from_millis(2);
 
 pub(super) struct Seat {
@@ -83,6 +86,7 @@ impl Cluster {
         let node = Node::open(dir, cluster, self.settings.clone(), fatal.clone()).expect("a usable directory");
         let ranges = [(RANGE, self.founders.clone())];
         let mut host = Host::open(&node, ranges, super::wake(), fatal, self.now).expect("replicas as they were left");
+        host.keep_standby(RANGE, STANDBY_KEYS);
         host.recover(&node, self.now);
         let (loaded, expected, held, lost) = Default::default();
         self.seats[at] = Some(Seat { host, _node: node, is_ready: false, loaded, expected, held, lost });
@@ -207,14 +211,17 @@ impl Cluster {
 
     /// Everything that a replica has applied.
     pub(super) fn records(&mut self, at: usize) -> Records {
-        let mut records = Records::new();
-        let Seat { host, .. } = self.seats[at].as_mut().expect("it is up");
-        let took = host.for_each(RANGE, |key, value| {
-            records.insert(key.to_vec(), value.to_vec());
-            Ok(())
-        });
-        took.expect("readable");
-        records
+        self.seats[at].as_ref().expect("it is up").records()
+    }
+
+    /// Checks a replica's standby against its space, if it is warm.
+    pub(super) fn check_standby(&self, at: usize) {
+        let seat = self.seats[at].as_ref().expect("it is up");
+        // The last step of a snapshot changes the base before the host knows.
+        let Some(range) = seat.host.ranges.get(&RANGE).filter(|range| range.incoming.is_none()) else { return };
+        if range.standby.as_ref().expect("every replica has one").is_warm() {
+            assert_standby_is_current(&seat.host, RANGE);
+        }
     }
 
     /// Waits until these replicas have applied the same log to its end, and sees that they are equal and have all that
@@ -236,10 +243,25 @@ impl Cluster {
         for at in &seats[1..] {
             assert!(self.records(*at) == first, "seat {at} has applied something else");
         }
+        let is_warm = |seat: &Seat| seat.host.kv.metrics().standbys_cold.read() == 0;
+        self.until("standbys are warm", |cluster| {
+            seats.iter().all(|at| cluster.seats[*at].as_ref().is_some_and(is_warm))
+        });
+        seats.iter().for_each(|at| self.check_standby(*at));
     }
 }
 
 impl Seat {
+    fn records(&self) -> Records {
+        let mut records = Records::new();
+        let took = self.host.for_each(RANGE, |key, value| {
+            records.insert(key.to_vec(), value.to_vec());
+            Ok(())
+        });
+        took.expect("readable");
+        records
+    }
+
     /// Reacts to the host's changes as an owner does.
     fn handle_changes(&mut self, acknowledged: &Records) {
         for change in self.host.take_changes() {
@@ -263,6 +285,7 @@ impl Seat {
                     }
                     if is_last && self.host.leads(RANGE) {
                         self.is_ready = true;
+                        assert!(self.loaded == self.records(), "a load yields the space, also by way of the standby");
                         for (key, value) in &self.expected {
                             assert_eq!(self.loaded.get(key), Some(value), "a leader lacks what was acknowledged");
                         }

@@ -6,7 +6,7 @@ use bifro_raft::Membership;
 use std::time::Duration;
 
 /// One more fault, the end of one, or a change.
-fn disturb(cluster: &mut Cluster, rng: &mut Prng) {
+pub(super) fn disturb(cluster: &mut Cluster, rng: &mut Prng) {
     let at = rng.below(4) as usize;
     match rng.below(8) {
         0 => cluster.cut_off(at),
@@ -41,6 +41,19 @@ fn disturb(cluster: &mut Cluster, rng: &mut Prng) {
     }
 }
 
+/// Ends all faults, and waits until the members have stopped changing. Returns the leader.
+pub(super) fn settle(cluster: &mut Cluster) -> usize {
+    cluster.net.cut.clear();
+    (cluster.net.loss, cluster.net.repeat, cluster.net.delay_ms) = (0, 0, 0);
+    cluster.write(1_000_000..1_000_001, 10);
+    let is_idle = |cluster: &Cluster| {
+        let leads = cluster.leader().and_then(|at| cluster.group(at));
+        leads.is_some_and(|group| !group.membership().is_joint() && group.members_since() <= group.committed())
+    };
+    cluster.until("the members are settled", is_idle);
+    cluster.await_leader()
+}
+
 fn run(seed: u64) {
     let mut rng = Prng::new(seed);
     let mut cluster = Cluster::new(3, 1, |settings| {
@@ -60,15 +73,7 @@ fn run(seed: u64) {
             cluster.pass(Duration::from_millis(rng.below(60)));
         }
     }
-    cluster.net.cut.clear();
-    (cluster.net.loss, cluster.net.repeat, cluster.net.delay_ms) = (0, 0, 0);
-    cluster.write(1_000_000..1_000_001, 10);
-    let is_idle = |cluster: &Cluster| {
-        let leads = cluster.leader().and_then(|at| cluster.group(at));
-        leads.is_some_and(|group| !group.membership().is_joint() && group.members_since() <= group.committed())
-    };
-    cluster.until("the members are settled", is_idle);
-    let leader = cluster.await_leader();
+    let leader = settle(&mut cluster);
     let members = cluster.group(leader).expect("it leads").membership().clone();
     let (inside, outside): (Vec<usize>, Vec<usize>) = (0..4).partition(|at| members.contains(cluster.ids[*at]));
     cluster.await_agreement(&inside);

@@ -34,9 +34,10 @@ use super::ranges::RangeSet;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, Slot};
 use bifro_core::ports::{Completion, DetachState, InHand, InboxOwner};
 use bifro_core::time::{Calendar, Instant};
-use bifro_range::inbox::{InboxEffect, InboxTable, OwnerRef};
+use bifro_range::inbox::{InboxEffect, InboxTable, OwnerRef, Retired};
 use client::InboxClient;
 use resumption::Resumptions;
+use std::collections::VecDeque;
 
 /// One shard's part of the inbox service.
 pub(crate) struct InboxService {
@@ -52,6 +53,8 @@ pub(crate) struct InboxService {
     commands: admin::Commands,
     /// The routes of sessions loaded at startup. They are added in the first turn, when all tenants are known.
     recovered: Vec<(RangeIdx, InboxEffect)>,
+    /// The tables of past leaderships that are not freed yet. At most one for each range.
+    retired: VecDeque<(RangeIdx, Retired)>,
     /// Dropped messages that the metrics already count: from full queues, and expired.
     dropped_reported: (u64, u64),
     /// Scratch space, empty between calls.
@@ -70,6 +73,7 @@ impl InboxService {
             fanouts: fanout::Fanouts::default(),
             commands: admin::Commands::default(),
             recovered: Vec::new(),
+            retired: VecDeque::new(),
             dropped_reported: (0, 0),
             effects: Vec::new(),
         }

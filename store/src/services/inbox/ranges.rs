@@ -15,7 +15,7 @@ use bifro_core::ports::{Completion, Receiver};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant};
 use bifro_range::changes::Changes;
-use bifro_range::inbox::{InboxEffect, InboxTable, Loader, Totals};
+use bifro_range::inbox::{InboxEffect, InboxRoute, InboxTable, Loader, Retired, Totals};
 use bifro_range::limits::{INBOX_FETCH_BYTES_MAX, INBOX_FETCH_MESSAGES_MAX};
 use std::sync::Arc;
 
@@ -109,8 +109,10 @@ impl InboxService {
         let table = self.replace_table(cx, range, InboxTable::new(range, cx.layout.seed));
         self.dropped_reported.0 -= table.totals().dropped_full;
         self.dropped_reported.1 -= table.totals().dropped_expired;
-        table.retire(&mut effects);
-        let mut routes = Vec::new();
+        let owned =
+            |of: InboxRoute<'_>| Route { tenant: of.tenant, filter: Arc::new(of.target()), receiver: of.receiver };
+        let mut routes: Vec<_> = table.routes().map(owned).collect();
+        self.free_later(range, table.retire(&mut effects));
         for effect in effects {
             match effect {
                 InboxEffect::Inserted { to, .. } => refuse_unled(cx, to),
@@ -125,6 +127,11 @@ impl InboxService {
         routes
     }
 
+    /// Has the timer free a table, one step in a turn.
+    pub(crate) fn free_later(&mut self, range: RangeIdx, table: Retired) {
+        self.retired.push_back((range, table));
+    }
+
     /// The new table takes over the calendar. The clock may have been set while it was loaded.
     fn replace_table(&mut self, cx: &Context, range: RangeIdx, mut table: InboxTable) -> InboxTable {
         let current = &mut self.ranges[cx.layout.local(range)].machine;
@@ -134,6 +141,11 @@ impl InboxService {
 
     /// An empty table into which a new leader loads the range.
     pub(crate) fn table_to_load(&mut self, cx: &Context, range: RangeIdx) -> InboxTable {
+        // Otherwise the range's sessions would count twice against the quotas.
+        let earlier = self.retired.iter().position(|(of, _)| *of == range);
+        if let Some((_, mut earlier)) = earlier.and_then(|at| self.retired.remove(at)) {
+            while !earlier.free_some() {}
+        }
         let mut table = InboxTable::durable(range, cx.layout.seed);
         table.set_calendar(self.table(cx, range).calendar());
         if let Some(before) = self.stepped_from[cx.layout.local(range)].take() {
@@ -150,13 +162,18 @@ impl InboxService {
         self.ranges.change_all(|table| table.set_calendar(calendar));
     }
 
-    /// The first timeout of a range. Due at once if a fan-out can run.
+    /// The first timeout of a range. Due at once if a fan-out can run, or a table is to be freed.
     pub(crate) fn next_timeout(&self) -> Option<Instant> {
-        if self.fanouts.is_due() { Some(Instant::default()) } else { self.ranges.next_timeout() }
+        if self.fanouts.is_due() || !self.retired.is_empty() {
+            Some(Instant::default())
+        } else {
+            self.ranges.next_timeout()
+        }
     }
 
     pub(crate) fn handle_timeout(&mut self, cx: &mut Context, now: Instant, dist: &mut DistService) {
         self.continue_fanouts(cx, now, dist);
+        self.retired.pop_front_if(|(_, table)| table.free_some());
         for range in self.ranges.due(now) {
             self.call(cx, dist, range, |table, _, effects| table.handle_timeout(now, effects));
         }

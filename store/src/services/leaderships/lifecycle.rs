@@ -6,7 +6,8 @@
 //! Following ─────────► Waiting ──────────► Loading ─────────► Loaded ────────► Opening ────────────► Leading
 //! ```
 //! A new term leads back to `Following` from any stage. Each leadership builds a new table from the committed records.
-//! Nothing that an earlier one had in memory is used.
+//! Nothing that an earlier table held is used. The host has the records of sessions and subscriptions in memory, so
+//! only queues and unfinished exchanges are read from the disk.
 //!
 //! Ranges open a few at a time. The routes of all at once would fill the turns and the links for longer than a
 //! heartbeat may wait, and the elections that follow would start the loads again.
@@ -178,13 +179,17 @@ impl Lifecycle {
     }
 
     /// Goes back to following. Returns the term if the range had a table.
-    pub(super) fn step_down(&mut self, cx: &Context, range: RangeIdx) -> Option<u64> {
+    pub(super) fn step_down(&mut self, cx: &Context, inbox: &mut InboxService, range: RangeIdx) -> Option<u64> {
         let stage = std::mem::take(&mut self.stages[cx.layout.local(range)]);
         self.loaded.remove(&range);
         if let Stage::Opening { routes, .. } = &stage {
             self.opening_routes -= routes.len();
         }
-        let term = stage.open_term()?;
+        let term = stage.open_term();
+        if let Stage::Loading { loader, .. } | Stage::Loaded { loader, .. } = stage {
+            inbox.free_later(range, loader.abandon());
+        }
+        let term = term?;
         tracing::info!(range = range.0, term, "does not lead any more");
         self.update_metrics(cx);
         Some(term)

@@ -134,7 +134,7 @@ impl Leaderships {
 
     /// Ends this node's leadership of a range, if it has one.
     pub(crate) fn step_down(&mut self, cx: &mut Context, now: Instant, inbox: &mut InboxService, range: RangeIdx) {
-        if let Some(term) = self.lifecycle.step_down(cx, range) {
+        if let Some(term) = self.lifecycle.step_down(cx, inbox, range) {
             let routes = inbox.retire(cx, range);
             self.cleanup.end_leadership(cx, now, range, term, routes);
         }

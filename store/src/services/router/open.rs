@@ -22,6 +22,7 @@ use bifro_core::time::Instant;
 use bifro_core::timing::CLOCK_DOUBTED_FOR;
 use bifro_genesis::ClusterGenesis;
 use bifro_raft::Membership;
+use bifro_range::inbox::SESSION_KEYS;
 use std::sync::Arc;
 
 /// The place of a shard in its node.
@@ -104,6 +105,7 @@ impl RangeServices {
         let layout = services.cx.layout;
         let mut host = open_host(&layout, node, wake, fatal.clone(), now)?;
         for id in layout.local_ranges().map(inbox_id) {
+            host.keep_standby(id, SESSION_KEYS);
             if first_leader(id, &genesis.founders) == Some(genesis.node) {
                 host.prefer_as_first_leader(now, id);
             }

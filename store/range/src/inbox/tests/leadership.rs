@@ -2,6 +2,8 @@
 
 use super::super::queue::{Queue, Stored};
 use super::*;
+use crate::changes::{Change, Changes};
+use crate::limits::RETIRED_PER_STEP_MAX;
 use bifro_core::ports::{InHand, InboxPlaces, Left};
 use bifro_core::timing::REATTACH_WITHIN;
 use core::time::Duration;
@@ -86,15 +88,46 @@ fn the_nodes_own_connections_are_never_lost_without_a_word() {
 }
 
 #[test]
-fn a_leadership_that_ends_takes_its_routes_back_and_gives_the_tenants_quotas_back() {
-    let Led { table, tenant, owner } = Led::by(of_node(3));
-    assert!(table.has_subscription(owner.inbox, 0) && !table.has_subscription(owner.inbox, 1));
-    let mut effects = vec![];
-    table.retire(&mut effects);
-    assert_eq!(effects.iter().map(line).collect::<Vec<_>>(), ["remove route a/#"]);
-    for &resource in Resource::ALL.iter().filter(|resource| !resource.is_rate()) {
-        assert_eq!(tenant.quota.used(resource), 0, "{resource:?}");
+fn the_table_of_a_past_leadership_is_freed_in_steps_and_gives_the_quotas_back() {
+    let mut led = Driven::new();
+    for (index, id) in (0..).zip(["first", "gone", "large"]) {
+        led.attach(index, &client(id), false);
+        led.subscribe("$share/g/a/#", QOS1);
     }
+    for nth in 0..2 * RETIRED_PER_STEP_MAX {
+        led.subscribe(&format!("{nth}"), QOS1);
+        led.insert(&message("m", QoS::AtLeastOnce));
+    }
+    led.run(|led, effects| led.table.discard(led.now, TO, Some(&led.tenant), &client("gone"), effects));
+    let subscriptions = led.used(Resource::TotalPersistentSubscriptions);
+    let mut retired = core::mem::replace(&mut led.table, InboxTable::new(RangeIdx(0), SEED)).retire(&mut vec![]);
+    assert!(!retired.free_some());
+    assert_eq!(led.used(Resource::TotalPersistentSubscriptions), subscriptions - RETIRED_PER_STEP_MAX as u64);
+    while !retired.free_some() {}
+    led.assert_nothing_used();
+}
+
+#[test]
+fn a_load_that_is_given_up_gives_the_quotas_back() {
+    let mut led = Driven { table: InboxTable::durable(RangeIdx(0), SEED), ..Driven::new() };
+    led.attach(1, &client("c"), false);
+    led.subscribe("$share/g/a/#", QOS1);
+    led.detach(&client("c"), for_s(10));
+    led.insert(&message("m", QoS::AtLeastOnce));
+    let changes = led.table.changes().expect("durable").take();
+    let puts = Changes::read(&changes).filter_map(|change| match change.expect("just written") {
+        Change::Put { key, value, .. } => Some((key, value)),
+        Change::Delete { .. } => None,
+    });
+    let (next, mut loader) = (Driven::new(), Loader::new(InboxTable::durable(RangeIdx(0), SEED)));
+    let tenant = Arc::new(TenantCtx { quota: next.tenant.quota.clone(), ..Driven::new().tenant });
+    for (key, value) in puts.collect::<alloc::collections::BTreeMap<_, _>>() {
+        loader.load(key, value, |_| tenant.clone()).expect("written by the table");
+    }
+    assert_eq!(next.used(Resource::TotalSharedSubscriptions), 1);
+    let mut retired = loader.abandon();
+    while !retired.free_some() {}
+    next.assert_nothing_used();
 }
 
 fn push_lines(effects: &[InboxEffect]) -> Vec<String> {

@@ -111,7 +111,7 @@ fn nobody_waits_for_a_client_that_has_left_was_replaced_or_takes_nothing() {
     assert_eq!(stalled.table.next_timeout(), None);
     let mut ended = behind();
     let mut effects = vec![];
-    core::mem::replace(&mut ended.table, InboxTable::new(RangeIdx(0), SEED)).retire(&mut effects);
+    drop(core::mem::replace(&mut ended.table, InboxTable::new(RangeIdx(0), SEED)).retire(&mut effects));
     assert_eq!(line(&effects[0]), "2 go on");
 }
 
