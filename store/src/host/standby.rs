@@ -105,6 +105,11 @@ impl Host {
         self.restart_standby(range);
     }
 
+    /// Whether some standby is still being read.
+    pub fn is_warming(&self) -> bool {
+        !self.warming.is_empty()
+    }
+
     /// Starts with an empty standby, because the replica has a new space.
     pub(super) fn restart_standby(&mut self, id: RangeId) {
         let (Some(range), Some(keys)) = (self.ranges.get_mut(&id), self.standby_keys.get(&id)) else { return };

@@ -4,7 +4,8 @@
 //! broadcasts wait tells all shards of the cluster, and their leaders stay where they are.
 
 use super::LeadershipMessage;
-use super::placement::{Step, attainable, hosts, is_placed, next_step, preferred_leader, wanted};
+use super::placement::{LAG_MAX, Step, attainable, hosts, is_placed, next_step, preferred_leader, wanted};
+use super::warmth::{self, ColdNodes};
 use crate::host::Host;
 use crate::services::context::Context;
 use crate::services::inbox::InboxService;
@@ -58,6 +59,7 @@ pub(crate) struct Balancer {
     report_at: Instant,
     /// When the last report of broadcasts, from any shard of the cluster, lapses.
     fans_out_until: Instant,
+    pub(super) cold: ColdNodes,
     /// Ranges that an operator wants this node to lead, until a node joins, leaves or changes.
     pinned: BTreeSet<RangeIdx>,
 }
@@ -125,15 +127,16 @@ impl Balancer {
             return;
         }
         self.run_at = now + PLACEMENT_INTERVAL;
+        warmth::report(cx);
         if cx.host.as_ref().is_some_and(Host::is_impaired) {
             // The ranges are stuck or refuse messages, so all may move at once. A draining node would pass them on.
-            hand_over(cx, now, |node| node.is_well && !node.duties.is_draining);
+            self.hand_over(cx, now, |node| node.is_well && !node.duties.is_draining);
         }
         let led: Vec<_> = led.map(|range| (range, inbox.table(cx, range).totals().inboxes)).collect();
         let Some(host) = &mut cx.host else { return };
         let nodes = cx.links.nodes();
         let lives = |node: NodeId| node == nodes.me || nodes.lives(node);
-        let is_well = |node: NodeId| nodes.is_well(node);
+        let is_well = |node: NodeId| nodes.is_well(node) && !self.cold.contains(now, node);
         // A transfer would prolong the wait for another leader.
         let is_stable = unled == 0 && now.since(self.nodes_changed_at) >= LEADERS_BALANCED_AFTER;
         let mut allowance = if self.waits_for_fanouts(now, nodes) { Allowance::NONE } else { Allowance::of(led.len()) };
@@ -160,6 +163,27 @@ impl Balancer {
         let held = cx.layout.local_ranges().filter(|&range| host.has_replica(inbox_id(range)));
         cx.metrics.ranges_held.set(held.count() as u64);
     }
+
+    /// Transfers every leadership of this shard to a voter that `may_lead`. It prefers healthy nodes, then those that
+    /// are nearly up to date, then warm ones.
+    pub(crate) fn hand_over(&self, cx: &mut Context, now: Instant, may_lead: impl Fn(&Node) -> bool) {
+        let Some(host) = &mut cx.host else { return };
+        for id in cx.layout.local_ranges().map(inbox_id) {
+            let Some(members) = host.membership(id) else { continue };
+            let voters = cx.links.nodes().others.iter().filter(|node| members.is_voter(node.id) && may_lead(node));
+            // Only a leader knows lags, so a range that is led elsewhere has no candidates.
+            let candidates = voters.filter_map(|node| {
+                let lag = host.lag(id, node.id)?;
+                Some((!node.is_well, lag > LAG_MAX, self.cold.contains(now, node.id), lag, node.id))
+            });
+            // Without a candidate, the other voters hold an election once this node stops responding.
+            if let Some((.., to)) = candidates.min()
+                && let Err(error) = host.transfer_leadership(now, id, to)
+            {
+                tracing::debug!(range = %id, heir = %to, %error, "a range is not handed over");
+            }
+        }
+    }
 }
 
 fn execute(host: &mut Host, now: Instant, id: RangeId, step: &Step) {
@@ -171,23 +195,6 @@ fn execute(host: &mut Host, now: Instant, id: RangeId, step: &Step) {
         Ok(()) => tracing::info!(range = %id, ?step, "replicas move"),
         // The next run tries again.
         Err(error) => tracing::debug!(range = %id, ?step, error, "replicas cannot move yet"),
-    }
-}
-
-/// Transfers every leadership of this shard to a voter that `may_lead`. It prefers healthy nodes, then the least lag.
-pub(crate) fn hand_over(cx: &mut Context, now: Instant, may_lead: impl Fn(&Node) -> bool) {
-    let Some(host) = &mut cx.host else { return };
-    for id in cx.layout.local_ranges().map(inbox_id) {
-        let Some(members) = host.membership(id) else { continue };
-        let voters = cx.links.nodes().others.iter().filter(|node| members.is_voter(node.id) && may_lead(node));
-        // Only a leader knows lags, so a range that is led elsewhere has no candidates.
-        let candidates = voters.filter_map(|node| Some((!node.is_well, host.lag(id, node.id)?, node.id)));
-        // Without a candidate, the other voters hold an election once this node stops responding.
-        if let Some((_, _, to)) = candidates.min()
-            && let Err(error) = host.transfer_leadership(now, id, to)
-        {
-            tracing::debug!(range = %id, heir = %to, %error, "a range is not handed over");
-        }
     }
 }
 

@@ -21,6 +21,8 @@ pub enum LeadershipMessage {
     OwnersLost { node: NodeIdx, shard: Option<ShardId> },
     /// To all shards: broadcasts wait to be stored on some shard of the cluster.
     FansOut,
+    /// To all shards: another node is reading standbys.
+    Cold { node: NodeId },
     /// Raft messages from another node, for the receiver's host.
     Frame { from: NodeId, bytes: Vec<u8> },
 }

@@ -34,8 +34,9 @@ mod lifecycle;
 mod message;
 mod placement;
 mod table;
+mod warmth;
 
-pub(crate) use balancer::{hand_over, is_handed_over};
+pub(crate) use balancer::is_handed_over;
 pub(crate) use frames::route_frame;
 pub use lifecycle::FindTenant;
 pub(crate) use message::LeadershipMessage;
@@ -227,6 +228,7 @@ impl Leaderships {
                 }
             }
             LeadershipMessage::FansOut => self.balancer.handle_fanout(now),
+            LeadershipMessage::Cold { node } => self.balancer.cold.handle_report(now, node),
             LeadershipMessage::Frame { from, bytes } => frames::receive_frame(cx, now, from, &bytes),
         }
     }
@@ -249,6 +251,11 @@ impl Leaderships {
             }
             (Via::From(node, shard), Remote::Follows) => self.announcer.handle_follows(Peer { node, shard }),
             (Via::From(..), Remote::FansOut) => cx.out.broadcast(LeadershipMessage::FansOut),
+            (Via::From(node, _), Remote::Cold) => {
+                if let Some(node) = cx.links.nodes().get(node).map(|node| node.id) {
+                    cx.out.broadcast(LeadershipMessage::Cold { node });
+                }
+            }
             (Via::From(node, shard), &Remote::Ended { range, term }) => {
                 self.announcer.handle_ended(cx, Peer { node, shard }, RangeIdx(range), term);
             }
@@ -328,7 +335,7 @@ pub(crate) fn acknowledge(cx: &mut Context, via: Via, message: &Remote) -> bool 
     match (via, message) {
         (Via::To(_), Remote::Leads { .. }) => cx.out.send_remote(via, None, &Remote::Follows),
         (Via::To(_), &Remote::Ends { range, term }) => cx.out.send_remote(via, None, &Remote::Ended { range, term }),
-        (Via::From(..), Remote::Follows | Remote::Ended { .. } | Remote::FansOut) => {}
+        (Via::From(..), Remote::Follows | Remote::Ended { .. } | Remote::FansOut | Remote::Cold) => {}
         _ => return false,
     }
     true

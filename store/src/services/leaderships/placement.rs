@@ -8,7 +8,7 @@ use bifro_raft::Membership;
 pub(super) const VOTERS: usize = 3;
 
 /// The largest lag, in entries, at which a learner becomes a voter.
-const LAG_MAX: u64 = 256;
+pub(super) const LAG_MAX: u64 = 256;
 
 /// A leader's next step towards the desired placement of its range.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -193,7 +193,9 @@ impl Services for RangeServices {
     }
 
     fn hand_over(&mut self, now: Instant) {
-        leaderships::hand_over(&mut self.cx, now, |_| true);
+        if let Some(leaderships) = &mut self.leaderships {
+            leaderships.balancer_mut().hand_over(&mut self.cx, now, |_| true);
+        }
         self.run_local(now);
     }
 

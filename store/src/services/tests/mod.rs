@@ -8,6 +8,8 @@ mod nodes;
 mod retained;
 mod sessions;
 mod single;
+#[cfg(feature = "simulation")]
+mod succession;
 mod takeover;
 
 use super::*;

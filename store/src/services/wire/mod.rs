@@ -90,6 +90,8 @@ pub(crate) enum Remote {
     RetainedSynced,
     /// Broadcasts wait to be stored on the sender's shard. It is repeated while they do.
     FansOut,
+    /// The sender's shard is reading standbys. It is repeated while it does.
+    Cold,
 }
 
 /// The part of the services that handles a [`Remote`].
@@ -111,7 +113,7 @@ impl Remote {
     /// The dialect of a message that older nodes can do without. Other messages are newer than [`Dialect::First`] only
     /// where their senders have checked the link.
     pub(crate) const fn needs(&self) -> Dialect {
-        if matches!(self, Self::FansOut) { Dialect::Load } else { Dialect::First }
+        if matches!(self, Self::FansOut | Self::Cold) { Dialect::Load } else { Dialect::First }
     }
 
     pub(crate) const fn recipient(&self) -> Recipient {
@@ -140,9 +142,12 @@ impl Remote {
             | Self::StepSent
             | Self::StepAnswered
             | Self::RetainedSynced => Recipient::Retain,
-            Self::Leads { .. } | Self::Ends { .. } | Self::Ended { .. } | Self::Follows | Self::FansOut => {
-                Recipient::Leaderships
-            }
+            Self::Leads { .. }
+            | Self::Ends { .. }
+            | Self::Ended { .. }
+            | Self::Follows
+            | Self::FansOut
+            | Self::Cold => Recipient::Leaderships,
             Self::Raft { .. } => Recipient::Host,
         }
     }
