@@ -7,7 +7,8 @@ use core::time::Duration;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// After this long without a message from the leader, a replica may vote for another candidate. It campaigns itself
-    /// after one to two times this. A leader steps down after this long without contact with a quorum.
+    /// after one to two times this. A leader checks this often that a quorum has answered within this time, and
+    /// steps down if none does within three more heartbeats.
     pub election_timeout: Duration,
     /// The interval between a leader's heartbeats, unless the group is quiet.
     pub heartbeat: Duration,
@@ -61,6 +62,11 @@ impl Config {
     /// refuse other candidates, minus the clock drift.
     pub fn lease(&self) -> Duration {
         self.election_timeout * (100 - self.clock_drift_percent) / 100
+    }
+
+    /// How long a replica listens after it has noticed a silence, before it acts on it.
+    pub(crate) fn grace(&self) -> Duration {
+        self.heartbeat * 3
     }
 
     /// # Panics

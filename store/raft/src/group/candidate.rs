@@ -36,7 +36,8 @@ impl Group {
     /// Sets the election timer, or clears it on a leader, a quiet replica or a non-member.
     pub(super) fn arm_election_in(&mut self, delay: Duration) {
         if self.watches_leader() && !self.quiet && !matches!(self.state, State::Leader(_)) {
-            self.timers.set(Timer::Election, self.now + delay);
+            let grace = Some(self.config.grace()).filter(|grace| *grace < delay).unwrap_or_default();
+            self.timers.set_with_grace(Timer::Election, self.now + delay.saturating_sub(grace), grace);
         } else {
             self.timers.clear(Timer::Election);
         }
@@ -44,6 +45,9 @@ impl Group {
 
     pub(super) fn handle_election_timeout(&mut self) {
         if !self.watches_leader() || matches!(self.state, State::Leader(_)) {
+            return;
+        }
+        if self.timers.begin_grace(Timer::Election, self.now) {
             return;
         }
         self.leader = None;

@@ -77,7 +77,11 @@ impl Group {
 
     pub(super) fn arm_leader_timers(&mut self) {
         self.timers.set(Timer::Heartbeat, self.now + self.config.heartbeat);
-        self.timers.set(Timer::CheckQuorum, self.now + self.config.election_timeout);
+        self.arm_quorum_check();
+    }
+
+    fn arm_quorum_check(&mut self) {
+        self.timers.set_with_grace(Timer::CheckQuorum, self.now + self.config.election_timeout, self.config.grace());
     }
 
     pub(super) fn handle_heartbeat_timeout(&mut self) {
@@ -94,10 +98,10 @@ impl Group {
             if peer == node { now } else { leader.peers.get(&peer).map_or(Instant::default(), |p| p.last_contact) }
         };
         let since = self.counted_members().reached_by_quorum(last_contact);
-        if now.since(since) > self.config.election_timeout {
+        if now.since(since) <= self.config.election_timeout {
+            self.arm_quorum_check();
+        } else if !self.timers.begin_grace(Timer::CheckQuorum, now) {
             self.step_down();
-        } else {
-            self.timers.set(Timer::CheckQuorum, now + self.config.election_timeout);
         }
     }
 

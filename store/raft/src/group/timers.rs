@@ -1,6 +1,11 @@
 //! The deadlines of a group.
+//!
+//! A replica that was not running has not heard its peers, and they have not heard it. So the timers that end a
+//! leadership have a *grace*: a last part that starts only when the replica notices that the rest is over. However late
+//! that is, the host has that long to send and to read.
 
 use bifro_core::time::Instant;
+use core::time::Duration;
 
 /// What a deadline is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,27 +30,46 @@ impl Timer {
 
 /// At most one deadline per purpose.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Timers([Option<Instant>; Timer::ALL.len()]);
+pub(super) struct Timers {
+    deadlines: [Option<Instant>; Timer::ALL.len()],
+    /// The unused grace of [`Timer::Election`] or [`Timer::CheckQuorum`]. A replica never has both.
+    grace: Duration,
+}
 
 impl Timers {
     /// Sets or moves a deadline.
     pub(super) fn set(&mut self, timer: Timer, at: Instant) {
-        self.0[timer as usize] = Some(at);
+        self.deadlines[timer as usize] = Some(at);
+    }
+
+    /// Sets or moves a deadline that [`Self::begin_grace`] can extend once.
+    pub(super) fn set_with_grace(&mut self, timer: Timer, at: Instant, grace: Duration) {
+        self.set(timer, at);
+        self.grace = grace;
+    }
+
+    /// Sets a timer that was due again, for its grace. Returns false if it has none left.
+    pub(super) fn begin_grace(&mut self, timer: Timer, now: Instant) -> bool {
+        let grace = core::mem::take(&mut self.grace);
+        if !grace.is_zero() {
+            self.set(timer, now + grace);
+        }
+        !grace.is_zero()
     }
 
     /// Removes a deadline.
     pub(super) fn clear(&mut self, timer: Timer) {
-        self.0[timer as usize] = None;
+        self.deadlines[timer as usize] = None;
     }
 
     /// Whether there is such a deadline.
     pub(super) fn is_set(&self, timer: Timer) -> bool {
-        self.0[timer as usize].is_some()
+        self.deadlines[timer as usize].is_some()
     }
 
     /// Clears the timer if it is due, and returns whether it was.
     pub(super) fn take_due(&mut self, timer: Timer, now: Instant) -> bool {
-        let due = self.0[timer as usize].is_some_and(|at| at <= now);
+        let due = self.deadlines[timer as usize].is_some_and(|at| at <= now);
         if due {
             self.clear(timer);
         }
@@ -54,6 +78,6 @@ impl Timers {
 
     /// The earliest deadline.
     pub(super) fn next(&self) -> Option<Instant> {
-        self.0.iter().flatten().min().copied()
+        self.deadlines.iter().flatten().min().copied()
     }
 }

@@ -21,6 +21,12 @@ impl Group {
     pub(super) fn handle_pre_vote(&mut self, from: NodeId, term: Term, last: LogId) {
         let refused = term < self.term() || self.has_live_leader() || last < self.min_candidate_log();
         self.wake_for(from);
+        // Two replicas whose requests cross would both campaign, and split the vote. The slower the links, the likelier
+        // that is. So one gives way, but not in the first term, where the first choice asks all the time.
+        let gives_way = !refused && from > self.identity.node && term > Term(0);
+        if gives_way && matches!(self.state, State::PreCandidate { .. }) {
+            self.state = State::Follower;
+        }
         self.send(from, Body::PreVoteReply { asked_in: term, granted: !refused });
     }
 

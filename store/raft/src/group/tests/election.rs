@@ -20,20 +20,19 @@ fn the_first_choice_asks_early_and_often_but_only_for_the_first_term() {
     }
     rig.receive(N3, 0, Body::PreVoteReply { asked_in: Term(0), granted: true });
     assert_eq!(rig.group.role(), Role::Candidate);
-    assert!(waits(&rig) >= Duration::from_secs(1));
+    assert!(waits(&rig) + rig.group.config.grace() >= Duration::from_secs(1));
 }
 
 #[test]
 fn a_voter_asks_before_it_campaigns_and_votes_durably() {
     let mut rig = Rig::with_voters(&[N1, N2, N3]);
     assert_eq!(rig.poll(), [role(Role::Follower, 0, None)]);
-    let waited = rig.group.next_timeout().expect("a voter waits for a leader").since(rig.now);
-    assert!((Duration::from_secs(1)..Duration::from_secs(2)).contains(&waited));
-    let asked = pre_vote(LogId::ZERO);
+    let (start, asked) = (rig.now, pre_vote(LogId::ZERO));
     assert_eq!(
         rig.time_out(),
         [role(Role::PreCandidate, 0, None), send(N2, 0, asked.clone(), 0), send(N3, 0, asked, 0)]
     );
+    assert!((Duration::from_secs(1)..Duration::from_secs(2)).contains(&rig.now.since(start)));
     let request = Body::Vote { last: LogId::ZERO, transfer: false };
     assert_eq!(
         rig.receive(N3, 0, Body::PreVoteReply { asked_in: Term(0), granted: true }),
@@ -168,10 +167,10 @@ fn a_learner_neither_campaigns_nor_has_a_deadline() {
 #[test]
 fn a_leader_that_hears_no_quorum_gives_up() {
     let mut rig = Rig::established_leader();
-    let deadline = rig.now + Duration::from_millis(2_100);
+    let deadline = rig.now + Duration::from_millis(2_100) + rig.group.config.grace();
     while rig.group.role() == Role::Leader {
         rig.time_out();
-        assert!(rig.now <= deadline, "between one and two election timeouts");
+        assert!(rig.now <= deadline, "one to two election timeouts, and the grace");
     }
     assert_eq!(rig.group.leader(), None);
     assert!(!rig.poll().iter().any(|effect| matches!(effect, Effect::Persist { log: LogWrite::Append(_), .. })));

@@ -1,5 +1,6 @@
 //! Compares the exact effects of a replica in each situation.
 
+mod busy;
 mod election;
 mod follower;
 mod force;

@@ -72,9 +72,18 @@ impl Rig {
         assert_eq!(self.group.role(), Role::Leader);
     }
 
-    /// Goes to the next deadline and beyond.
+    /// Goes to the next deadline, and to the end of its grace if it is that of an election.
     pub(super) fn time_out(&mut self) -> Vec<Effect> {
         self.now = self.group.next_timeout().expect("there is a deadline");
+        self.group.handle_timeout(self.now);
+        let grace = self.group.config.grace();
+        let is_in_grace = self.group.role() != Role::Leader && self.group.next_timeout() == Some(self.now + grace);
+        if is_in_grace { self.wake_after(grace) } else { self.poll() }
+    }
+
+    /// The host does not run for so long, and then fires the timers.
+    pub(super) fn wake_after(&mut self, time: Duration) -> Vec<Effect> {
+        self.now = self.now + time;
         self.group.handle_timeout(self.now);
         self.poll()
     }
