@@ -176,6 +176,8 @@ pub struct RemoteSend {
     pub bytes: Vec<u8>,
     /// It is dropped if the link speaks an older dialect.
     pub needs: Dialect,
+    /// It is small, and a timer waits for it. It may overtake earlier messages of its link.
+    pub is_urgent: bool,
 }
 
 /// The effects of the services: messages to send, and completions.
@@ -183,7 +185,7 @@ pub struct RemoteSend {
 pub struct Out<M> {
     /// Messages for the same service on other shards, in order.
     pub sends: Vec<(ShardId, M)>,
-    /// Messages for other nodes, in order.
+    /// Messages for other nodes, in order unless they are urgent.
     pub remote: Vec<RemoteSend>,
     /// Answers and notifications for the local driver, in order.
     pub completions: Vec<Completion>,

@@ -161,6 +161,11 @@ pub(super) fn put_service(tenant: &str, mut bytes: &[u8], batch: &mut Blocks) {
         frame(SERVICE_PART, part.len(), batch, |block| block.put_slice(part));
         bytes = rest;
     }
+    put_whole_service(tenant, bytes, batch);
+}
+
+/// Appends a [`Frame::Service`], whatever its size.
+pub(super) fn put_whole_service(tenant: &str, bytes: &[u8], batch: &mut Blocks) {
     frame(SERVICE, TEXT_BYTES + tenant.len() + bytes.len(), batch, |block| {
         put_text(tenant, block);
         block.put_slice(bytes);

@@ -92,6 +92,22 @@ impl<S: Services> Broker<S> {
         Some(taken)
     }
 
+    /// Takes all frames of an urgent batch. They are whole messages of the services, and may come between the parts of
+    /// another one. Returns like [`Self::receive_batch`].
+    pub(super) fn receive_urgent(&mut self, via: Via, batch: &[u8]) -> Option<usize> {
+        let mut rest = batch;
+        while !rest.is_empty() {
+            self.clients.work += 1;
+            let Frame::Service { tenant, bytes } = frames::next(&mut rest, self.now, &mut Last::of(&[]))? else {
+                return None;
+            };
+            let is_understood = self.receive_whole_service(via, tenant, bytes);
+            self.run_effects();
+            is_understood.then_some(())?;
+        }
+        Some(batch.len())
+    }
+
     /// Returns false if the frame is not a request.
     fn receive_request(&mut self, node: NodeIdx, shard: ShardId, frame: &Frame<'_>) -> bool {
         let caller = |number: &u64| Caller { node, shard, number: *number };
@@ -143,7 +159,10 @@ impl<S: Services> Broker<S> {
         if !whole.is_empty() {
             whole.extend(bytes);
         }
-        let bytes = if whole.is_empty() { bytes } else { &whole };
+        self.receive_whole_service(via, tenant, if whole.is_empty() { bytes } else { &whole })
+    }
+
+    fn receive_whole_service(&mut self, via: Via, tenant: &str, bytes: &[u8]) -> bool {
         let tenant = match tenant {
             "" => None,
             name => match self.find_tenant(name) {

@@ -3,7 +3,7 @@
 use super::frames::{self, Sent};
 use super::publish::{Caller, Forward, LinkState, NodeReply, NodeRequest, Target};
 use super::tenants::TenantTable;
-use crate::links::{Blocks, LinkVersion};
+use crate::links::{Blocks, Lane, LinkVersion};
 use bifro_core::ids::{NodeIdx, ShardId};
 use bifro_core::nodes::Nodes;
 use bifro_core::ports::{RemoteSend, Via};
@@ -24,6 +24,8 @@ struct Outgoing {
     version: Option<LinkVersion>,
     /// Frames that wait for the end of the turn, for room in the link, or for a link.
     batch: Blocks,
+    /// Frames for [`Lane::Urgent`].
+    urgent: Blocks,
     /// See [`frames::put_forward`].
     last_head: Sent,
     /// The first parts of a long message from the node's services.
@@ -55,6 +57,7 @@ struct Incoming {
     /// Numbers of the requests that have succeeded in this turn. They go out in one frame.
     taken: Vec<u64>,
     batch: Blocks,
+    urgent: Blocks,
     /// See [`frames::Last`].
     last_head: Vec<u8>,
     /// As in [`Outgoing`].
@@ -136,11 +139,17 @@ impl Remotes {
 
     /// Sends a message of the services. It is dropped if the link is down, or too old for it.
     pub(super) fn send_service(&mut self, send: &RemoteSend, tenants: &TenantTable) {
-        if self.link_version(send.via).dialect() < send.needs {
+        let version = self.link_version(send.via);
+        if version.dialect() < send.needs {
             return;
         }
-        if let Some(batch) = self.batch(send.via) {
-            frames::put_service(send.tenant.map_or("", |tenant| &tenants.ctx(tenant).name), &send.bytes, batch);
+        let tenant = send.tenant.map_or("", |tenant| &tenants.ctx(tenant).name);
+        if send.is_urgent && version.has(Lane::Urgent) {
+            if let Some(urgent) = self.urgent(send.via) {
+                frames::put_whole_service(tenant, &send.bytes, urgent);
+            }
+        } else if let Some(batch) = self.batch(send.via) {
+            frames::put_service(tenant, &send.bytes, batch);
         }
     }
 
@@ -191,6 +200,13 @@ impl Remotes {
         }
     }
 
+    fn urgent(&mut self, via: Via) -> Option<&mut Blocks> {
+        match via {
+            Via::To(node) => self.outgoing.get_mut(&node).map(|to| &mut to.urgent),
+            Via::From(node, shard) => self.incoming.get_mut(&(node, shard)).map(|from| &mut from.urgent),
+        }
+    }
+
     /// The first parts of a long message from the other end's services.
     pub(super) fn partial(&mut self, via: Via) -> Option<&mut Vec<u8>> {
         match via {
@@ -207,17 +223,19 @@ impl Remotes {
         }
     }
 
-    /// Offers each link's batch to `send`, which returns whether the link has taken it.
-    pub(super) fn flush(&mut self, mut send: impl FnMut(Via, &Bytes) -> bool) {
+    /// Offers each link's batches to `send`, which returns whether the link has taken one.
+    pub(super) fn flush(&mut self, mut send: impl FnMut(Via, Lane, &Bytes) -> bool) {
         for (&(node, shard), from) in &mut self.incoming {
             if !from.taken.is_empty() {
                 frames::put_taken(&from.taken, &mut from.batch);
                 from.taken.clear();
             }
-            from.batch.hand_over(|block| send(Via::From(node, shard), block));
+            from.batch.hand_over(|block| send(Via::From(node, shard), Lane::Control, block));
+            from.urgent.hand_over(|block| send(Via::From(node, shard), Lane::Urgent, block));
         }
         for (&node, to) in self.outgoing.iter_mut().filter(|(_, to)| to.version.is_some()) {
-            to.batch.hand_over(|block| send(Via::To(node), block));
+            to.batch.hand_over(|block| send(Via::To(node), Lane::Control, block));
+            to.urgent.hand_over(|block| send(Via::To(node), Lane::Urgent, block));
         }
     }
 }

@@ -440,7 +440,12 @@ impl<S: Services> Shard<S> {
 
     /// Drives the links to other nodes. Returns true if there was work.
     fn handle_uplinks(&mut self) -> bool {
-        self.uplinks.as_mut().is_some_and(|uplinks| uplinks.turn(&mut self.broker))
+        let Some(uplinks) = &mut self.uplinks else { return false };
+        if !self.events.is_empty() {
+            // The event that says so may wait behind many turns of client input, and heartbeats must not.
+            uplinks.set_readable();
+        }
+        uplinks.turn(&mut self.broker)
     }
 
     fn send_to_peers(&mut self) {

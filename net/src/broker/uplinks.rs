@@ -2,6 +2,9 @@
 //! shard i of the other node, modulo the number of shards there.
 //!
 //! The broker sees *paths* ([`Via`]). A path runs over a direct link, or through a third node ([`relaying`]).
+//!
+//! What arrives waits in one queue for its share of a turn. Only [`Lane::Urgent`] is handled at once, so that
+//! heartbeats, votes and leases are on time however long that queue is.
 
 mod envelope;
 mod relaying;
@@ -175,12 +178,9 @@ impl<T: Transport> Uplinks<T> {
         self.is_readable = false;
         self.links.hold(self.arrived_bytes > ARRIVED_BYTES);
         self.links.read(broker.now, &mut self.events);
-        for event in self.events.drain(..) {
-            if let LinkEvent::Messages { run, .. } = &event {
-                self.arrived_bytes += run.len();
-            }
-            self.arrived.push_back(event);
-        }
+        let mut events = std::mem::take(&mut self.events);
+        events.drain(..).for_each(|event| self.admit(event, broker));
+        self.events = events;
         // Other nodes get half as much work as local clients had, and at least half a turn.
         let work_max = broker.clients.work + TURN_WORK.max(broker.clients.work) / 2;
         while broker.clients.work < work_max
@@ -196,11 +196,22 @@ impl<T: Transport> Uplinks<T> {
     /// Hands what this turn has for other nodes to the links.
     pub fn flush<S: Services>(&mut self, broker: &mut Broker<S>) {
         let now = broker.now;
-        broker.remotes.flush(|via, bytes| self.send(via, bytes));
+        broker.remotes.flush(|via, lane, bytes| self.send(via, lane, bytes));
         self.links.transmit(now);
         let counters = self.links.counters();
         broker.metrics.link_sent_bytes.set(counters.bytes_sent);
         broker.metrics.link_received_bytes.set(counters.bytes_received);
+    }
+
+    /// Queues an event, or handles it if it is urgent. Nothing overtakes the beginning of its own link.
+    fn admit<S: Services>(&mut self, event: LinkEvent, broker: &mut Broker<S>) {
+        if let LinkEvent::Messages { link, lane, run } = &event {
+            self.arrived_bytes += run.len();
+            if *lane == Lane::Urgent && self.paths.contains_key(link) {
+                return self.handle(event, broker, usize::MAX);
+            }
+        }
+        self.arrived.push_back(event);
     }
 
     fn handle<S: Services>(&mut self, event: LinkEvent, broker: &mut Broker<S>, work_max: usize) {
@@ -214,10 +225,12 @@ impl<T: Transport> Uplinks<T> {
             LinkEvent::Messages { link, lane, mut run } => {
                 self.arrived_bytes -= run.len();
                 let Some(&via) = self.paths.get(&link) else { return };
-                if lane == Lane::Bulk {
-                    return self.handle_envelope(link, via, run, broker, work_max);
-                }
-                let Some(taken) = broker.receive_batch(via, &run, work_max) else {
+                let taken = match lane {
+                    Lane::Bulk => return self.handle_envelope(link, via, run, broker, work_max),
+                    Lane::Control => broker.receive_batch(via, &run, work_max),
+                    Lane::Urgent => broker.receive_urgent(via, &run),
+                };
+                let Some(taken) = taken else {
                     tracing::error!(
                         ?via,
                         "another node sent what this one cannot read; closing the link: do their versions differ?"

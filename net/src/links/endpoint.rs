@@ -4,7 +4,7 @@
 //! - a link's index in `links` is its QUIC connection handle, so QUIC maps datagrams to links;
 //! - a touched link is polled before `read` returns, and a dirty one by the next `transmit` that is not blocked.
 
-use super::lane::{Lane, PREFIX_BYTES};
+use super::lane::{Blocks, Lane, PREFIX_BYTES};
 use super::limits::{
     BLOCKED, DATAGRAM_BYTES, INITIAL_RTT, SEND_BATCHES_PER_TURN, SEND_WINDOW_BYTES, STREAM_WINDOW_BYTES,
     UNPROVEN_WINDOW_BYTES, UNVALIDATED_LINKS,
@@ -126,14 +126,20 @@ impl Links {
         self.address
     }
 
-    fn queue(&mut self, link: LinkId, bytes: usize, push: impl FnOnce(&mut Link)) -> Result<(), SendError> {
+    fn queue(
+        &mut self,
+        link: LinkId,
+        lane: Lane,
+        bytes: usize,
+        push: impl FnOnce(&mut Blocks),
+    ) -> Result<(), SendError> {
         let most = self.config.limits.queued_bytes;
         let link = self.find(link).filter(|link| link.is_up()).ok_or(SendError::NotUp)?;
-        let queued = link.queued();
+        let queued = if lane == Lane::Urgent { link.outgoing(lane).queued() } else { link.queued() };
         if queued + bytes > most {
             return Err(SendError::QueueFull { queued, most });
         }
-        push(link);
+        push(link.outgoing(lane));
         let (index, dirty) = (link.id.index as usize, std::mem::replace(&mut link.dirty, true));
         if !dirty {
             self.dirty.push(index);
@@ -142,7 +148,7 @@ impl Links {
         Ok(())
     }
 
-    /// Bytes queued in both lanes, lengths included, that QUIC has not taken over yet. 0 for a link that is gone.
+    /// Bytes queued in all lanes, lengths included, that QUIC has not taken over yet. 0 for a link that is gone.
     pub fn queued_bytes(&self, link: LinkId) -> usize {
         let known = self.links.get(link.index as usize).and_then(Option::as_ref).filter(|known| known.id == link);
         known.map_or(0, Link::queued)
@@ -387,11 +393,11 @@ impl Transport for Links {
         if message.len() > most {
             return Err(SendError::TooLong { bytes: message.len(), most });
         }
-        self.queue(link, PREFIX_BYTES + message.len(), |link| link.outgoing(lane).push(message))
+        self.queue(link, lane, PREFIX_BYTES + message.len(), |blocks| blocks.push(message))
     }
 
     fn send_run(&mut self, link: LinkId, lane: Lane, run: &Bytes) -> Result<(), SendError> {
-        self.queue(link, run.len(), |link| link.outgoing(lane).push_run(run.clone()))
+        self.queue(link, lane, run.len(), |blocks| blocks.push_run(run.clone()))
     }
 
     fn close(&mut self, now: Instant, link: LinkId, reason: &str) {

@@ -1,7 +1,7 @@
-//! The two lanes of a link: send queues, and the framing of messages on a stream.
+//! The lanes of a link: send queues, and the framing of messages on a stream.
 //!
-//! A message is a little-endian u32 length followed by its bytes. A *run* is a sequence of whole messages. The Control
-//! stream has a higher priority than Bulk, so its data is always sent first.
+//! A message is a little-endian u32 length followed by its bytes. A *run* is a sequence of whole messages. Each lane is
+//! a stream with a priority, and data of a higher one is always sent first.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quinn_proto::{SendStream, WriteError};
@@ -15,15 +15,18 @@ const BLOCK_BYTES: usize = 64 << 10;
 /// A message stream within a link. Order is kept within a lane, but not between lanes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Lane {
-    /// Goes first: consensus, requests and their answers.
+    /// The greeting, and everything for the other end that keeps its order.
     Control,
-    /// Uses what Control leaves: snapshots, deliveries.
+    /// Uses what Control leaves: relayed traffic.
     Bulk,
+    /// Goes first, and is never held: small messages that a timer waits for. Needs
+    /// [`LinkVersion::LOAD`](super::LinkVersion::LOAD).
+    Urgent,
 }
 
 impl Lane {
-    /// Both, the more urgent first.
-    pub(super) const ALL: [Self; 2] = [Self::Control, Self::Bulk];
+    /// All, in the order of their streams.
+    pub(super) const ALL: [Self; 3] = [Self::Control, Self::Bulk, Self::Urgent];
 
     /// The lane's place in tables, and the index of its stream.
     pub(super) const fn index(self) -> usize {
@@ -33,6 +36,7 @@ impl Lane {
     /// The priority of its stream; the higher goes first.
     pub(super) const fn priority(self) -> i32 {
         match self {
+            Self::Urgent => 2,
             Self::Control => 1,
             Self::Bulk => 0,
         }

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-/// Maximum queued bytes of a link, over both lanes. Further messages are refused. QUIC holds up to
-/// [`SEND_WINDOW_BYTES`] of unacknowledged data in addition.
+/// Maximum queued bytes of a link, over all lanes. Further messages are refused; urgent ones only if their own lane has
+/// this many. QUIC holds up to [`SEND_WINDOW_BYTES`] of unacknowledged data in addition.
 pub const QUEUED_BYTES: usize = 64 << 20;
 /// Maximum size of a message, excluding its prefix. A longer one is not sent; a peer that announces one is
 /// disconnected.
 pub const MESSAGE_BYTES: usize = 16 << 20;
 /// Receive window of one lane: bytes in flight, or buffered behind a lost packet.
 pub const STREAM_WINDOW_BYTES: u32 = 4 << 20;
-/// Receive window of a link, large enough that one lane cannot starve the other.
-pub const LINK_WINDOW_BYTES: u32 = 2 * STREAM_WINDOW_BYTES;
+/// Receive window of a link, large enough that two lanes cannot starve the third.
+pub const LINK_WINDOW_BYTES: u32 = 3 * STREAM_WINDOW_BYTES;
 /// Maximum unacknowledged bytes that QUIC holds for a link. It exceeds the peer's windows, so Bulk is stopped by its
 /// own window before it can block Control.
 pub const SEND_WINDOW_BYTES: u64 = 2 * LINK_WINDOW_BYTES as u64;

@@ -26,6 +26,8 @@ use quinn_proto::{
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+const LANES: usize = Lane::ALL.len();
+
 /// Why this end closes a link.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refusal {
@@ -78,7 +80,7 @@ pub(super) struct Context<'a> {
     pub(super) events: &'a mut Vec<LinkEvent>,
     /// The last foreign cluster that was logged, to avoid repeating the warning.
     pub(super) logged_cluster: &'a mut Option<ClusterId>,
-    /// Leave incoming messages in QUIC's buffers for now.
+    /// Leave incoming messages in QUIC's buffers for now, unless they are urgent.
     pub(super) is_held: bool,
 }
 
@@ -101,9 +103,9 @@ pub(super) struct Link {
     received: (u64, Instant),
     /// The part of the peer's greeting received so far.
     greeting: Vec<u8>,
-    outgoing: [Blocks; 2],
-    incoming: [Incoming; 2],
-    readable: [bool; 2],
+    outgoing: [Blocks; LANES],
+    incoming: [Incoming; LANES],
+    readable: [bool; LANES],
 }
 
 impl Link {
@@ -123,7 +125,7 @@ impl Link {
             greeting: Vec::new(),
             outgoing: Default::default(),
             incoming: Default::default(),
-            readable: [false; 2],
+            readable: [false; LANES],
         }
     }
 
@@ -192,8 +194,10 @@ impl Link {
         while let Some(event) = self.connection.poll() {
             match event {
                 Event::Connected if self.end == End::Dialler => self.greet(context),
-                Event::Stream(StreamEvent::Opened { .. }) => self.readable = [true; 2],
-                Event::Stream(StreamEvent::Readable { id }) => self.readable[usize::from(id.index() > 0)] = true,
+                Event::Stream(StreamEvent::Opened { .. }) => self.readable = [true; LANES],
+                Event::Stream(StreamEvent::Readable { id }) => {
+                    self.readable[(id.index() as usize).min(LANES - 1)] = true
+                }
                 Event::ConnectionLost { reason } => lost = Some(reason),
                 _ => {}
             }
@@ -265,7 +269,10 @@ impl Link {
 
     /// Opens the streams and queues the greeting.
     fn greet(&mut self, context: &mut Context<'_>) {
-        for lane in Lane::ALL {
+        let Some(version) = LinkVersion::of(&self.connection, context.config.versions) else {
+            return self.fail(context, &Refusal::Foreign);
+        };
+        for lane in Lane::ALL.into_iter().filter(|lane| version.has(*lane)) {
             let opened = self.connection.streams().open(Dir::Uni);
             if opened != Some(stream(self.connection.side(), lane)) {
                 return self.fail(context, &Refusal::Foreign);
@@ -288,9 +295,10 @@ impl Link {
         if self.stage == Stage::Unproven && std::mem::take(&mut self.readable[Lane::Control.index()]) {
             self.receive_greeting(context)?;
         }
-        if self.stage == Stage::Up && !context.is_held {
+        if self.stage == Stage::Up {
             for lane in Lane::ALL {
-                if std::mem::take(&mut self.readable[lane.index()]) {
+                let is_held = context.is_held && lane != Lane::Urgent;
+                if !is_held && std::mem::take(&mut self.readable[lane.index()]) {
                     self.receive_messages(lane, context)?;
                 }
             }
@@ -335,7 +343,7 @@ impl Link {
         self.stage = Stage::Up;
         self.proven = true;
         self.greeting = Vec::new();
-        self.readable = [true; 2];
+        self.readable = [true; LANES];
         self.connection.set_receive_window(VarInt::from_u32(LINK_WINDOW_BYTES));
         context.events.push(LinkEvent::Up { link: self.id, peer, dialled: self.end == End::Dialler, version });
         Ok(())

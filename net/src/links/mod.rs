@@ -7,9 +7,12 @@
 //!     /* park until the socket is readable or next_timeout(), not at all if has_more() */
 //! }
 //! ```
-//! A link has two lanes, each a stream per direction: [`Lane::Control`] overtakes [`Lane::Bulk`]. Sending appends to a
-//! buffer, and `transmit` coalesces a turn's messages into few stream writes and datagrams. A sender with many messages
-//! can write them to [`Blocks`], which a link takes without copying. Received messages are slices of QUIC's buffers.
+//! A link has three lanes, each a stream per direction: [`Lane::Urgent`] overtakes [`Lane::Control`], which overtakes
+//! [`Lane::Bulk`].
+//!
+//! Sending appends to a buffer, and `transmit` coalesces a turn's messages into few stream writes and datagrams. A
+//! sender with many messages can write them to [`Blocks`], which a link takes without copying. Received messages are
+//! slices of QUIC's buffers.
 //!
 //! Each end proves the cluster's [`Secret`] over the TLS exporter in its greeting, its first frame, before anything
 //! else is accepted from it. With [`Certificates`], each end also needs a certificate from the cluster's CA. Without

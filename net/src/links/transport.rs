@@ -28,7 +28,7 @@ pub trait Transport {
 
     /// Pauses or resumes receiving messages, for an owner that is overloaded. Paused messages stay in QUIC, which
     /// blocks their senders once its windows are full ([`super::limits::LINK_WINDOW_BYTES`]). Everything else
-    /// continues.
+    /// continues, and so does [`Lane::Urgent`].
     fn hold(&mut self, held: bool);
 
     /// Reads a bounded amount of input, handles due timers, and appends the results to `events`. It costs at least one

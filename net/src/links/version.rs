@@ -2,6 +2,7 @@
 //! of consecutive releases can share a cluster. Check the link's version before sending anything that older versions
 //! lack.
 
+use super::Lane;
 use bifro_core::ports::Dialect;
 use quinn_proto::Connection;
 use quinn_proto::crypto::rustls::HandshakeData;
@@ -22,7 +23,7 @@ impl LinkVersion {
     pub const PACE: Self = Self(10);
     /// Adds the comparison of retained messages by digests, and reports that a fan-out makes progress.
     pub const DIGESTS: Self = Self(11);
-    /// Adds what keeps load from costing leaderships: reports of broadcasts.
+    /// Adds what keeps load from costing leaderships: reports of broadcasts, and [`Lane::Urgent`].
     pub const LOAD: Self = Self(12);
     /// The version between two nodes of this release.
     pub const NEWEST: Self = Self::LOAD;
@@ -40,6 +41,11 @@ impl LinkVersion {
         } else {
             Dialect::First
         }
+    }
+
+    /// Whether a link of this version has the lane.
+    pub(crate) fn has(self, lane: Lane) -> bool {
+        lane != Lane::Urgent || self >= Self::LOAD
     }
 
     /// Its ALPN name.

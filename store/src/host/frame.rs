@@ -82,6 +82,22 @@ mod kind {
     pub(super) const IS_MEMBER: u8 = 36;
 }
 
+impl Part {
+    /// Whether it is a heartbeat or belongs to an election. Such parts travel in frames of their own.
+    pub(super) const fn is_urgent(&self) -> bool {
+        is_urgent_kind(kind_of(self))
+    }
+}
+
+/// Whether a frame that a host has written should overtake bulk data.
+pub fn is_urgent(frame: &[u8]) -> bool {
+    frame.get(HEADER_BYTES + size_of::<RangeId>()).is_some_and(|&kind| is_urgent_kind(kind))
+}
+
+const fn is_urgent_kind(kind: u8) -> bool {
+    matches!(kind, kind::PRE_VOTE..=kind::VOTE_REPLY | kind::HEARTBEAT | kind::HEARTBEAT_REPLY | kind::TIMEOUT_NOW)
+}
+
 /// Builds the frames for one peer.
 #[derive(Debug, Default)]
 pub(super) struct FrameWriter {

@@ -44,11 +44,11 @@ impl Host {
     /// [`Host::poll`], [`Host::end_turn`] and [`Host::receive`].
     pub fn take_frames(&mut self) -> impl Iterator<Item = (NodeId, Vec<u8>)> + use<> {
         let outgoing = std::mem::take(&mut self.outgoing);
-        outgoing.into_iter().flat_map(|(to, frames)| frames.finish().into_iter().map(move |frame| (to, frame)))
+        outgoing.into_iter().flat_map(|((to, _), frames)| frames.finish().into_iter().map(move |frame| (to, frame)))
     }
 
     pub(super) fn send(&mut self, to: NodeId, range: RangeId, part: &Part) {
-        self.outgoing.entry(to).or_default().push(range, part);
+        self.outgoing.entry((to, part.is_urgent())).or_default().push(range, part);
     }
 
     /// Whether this host has a replica of the range that is not being removed.

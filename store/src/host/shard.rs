@@ -101,8 +101,8 @@ pub struct Host {
     pub(super) fetches: HashMap<u64, (RangeId, FetchId)>,
     pub(super) reading: HashMap<u64, Reading>,
     pub(super) reads: Reads,
-    /// Frames to send to peers.
-    pub(super) outgoing: BTreeMap<NodeId, FrameWriter>,
+    /// Frames to send, by peer and by whether they are urgent.
+    pub(super) outgoing: BTreeMap<(NodeId, bool), FrameWriter>,
     /// Changes to report to the owner.
     pub(super) changes: Vec<Change>,
     /// Ranges whose gates have advanced, to report to the owner.

@@ -149,7 +149,8 @@ impl Outbox {
     }
 
     pub(crate) fn send_remote(&mut self, via: Via, tenant: Option<TenantIdx>, message: &Remote) {
-        self.out.remote.push(RemoteSend { via, tenant, bytes: message.encode(), needs: message.needs() });
+        let (needs, is_urgent) = (message.needs(), message.is_urgent());
+        self.out.remote.push(RemoteSend { via, tenant, bytes: message.encode(), needs, is_urgent });
     }
 
     /// Sends one message to several nodes. It is encoded once.
@@ -158,7 +159,7 @@ impl Outbox {
             return;
         }
         let (bytes, tenant, needs) = (message.encode(), Some(tenant), message.needs());
-        let send = |&node| RemoteSend { via: Via::To(node), tenant, bytes: bytes.clone(), needs };
+        let send = |&node| RemoteSend { via: Via::To(node), tenant, bytes: bytes.clone(), needs, is_urgent: false };
         self.out.remote.extend(nodes.iter().map(send));
     }
 

@@ -11,6 +11,7 @@ mod nodes;
 mod overdue;
 mod pace;
 mod shards;
+mod urgent;
 
 use super::clients::conn::RingOp;
 use super::{Broker, BrokerParts, BrokerSettings, Command, ListenerSettings, Reload, ShardMessage};

@@ -18,7 +18,7 @@ pub(super) struct Cluster {
     under_way: VecDeque<(usize, ShardId, Via, Vec<u8>)>,
 }
 
-const fn idx(node: usize) -> NodeIdx {
+pub(super) const fn idx(node: usize) -> NodeIdx {
     NodeIdx(node as u16 + 1)
 }
 
@@ -102,7 +102,7 @@ impl Cluster {
     fn collect(&mut self) {
         for (node, of) in self.nodes.iter_mut().enumerate() {
             for (shard, broker) in of.brokers.iter_mut().enumerate() {
-                broker.remotes.flush(|via, batch| {
+                broker.remotes.flush(|via, _, batch| {
                     let (to, end, there) = match via {
                         Via::To(to) => {
                             let to = usize::from(to.0) - 1;

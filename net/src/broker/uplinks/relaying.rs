@@ -63,11 +63,11 @@ impl<T: Transport> Uplinks<T> {
         }
     }
 
-    /// Sends a batch. Returns false if the caller must keep it and try again later.
-    pub(super) fn send(&mut self, via: Via, batch: &Bytes) -> bool {
+    /// Sends a batch. Returns false if the caller must keep it and try again later. A relayed path has one lane.
+    pub(super) fn send(&mut self, via: Via, lane: Lane, batch: &Bytes) -> bool {
         match self.carriers.get(&via) {
             None => false,
-            Some(&Carrier::Link(link)) => self.links.send_run(link, Lane::Control, batch).is_ok(),
+            Some(&Carrier::Link(link)) => self.links.send_run(link, lane, batch).is_ok(),
             Some(&Carrier::Relay { over, session }) => self.send_envelope(over, via, Kind::Data, session, batch),
         }
     }

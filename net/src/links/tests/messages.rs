@@ -8,7 +8,7 @@ fn message(number: usize, bytes: usize) -> Vec<u8> {
 }
 
 #[test]
-fn messages_of_all_sizes_arrive_whole_and_in_order_on_both_lanes_both_ways() {
+fn messages_of_all_sizes_arrive_whole_and_in_order_on_all_lanes_both_ways() {
     let (mut pair, at_one, at_two) = Pair::linked(config(1, "secret"), config(2, "secret"));
     let sizes = [0, 1, 1 << 20, 0, 3, 1452, 65_536, 3 << 20, 1];
     let messages: Vec<Vec<u8>> = sizes.iter().enumerate().map(|(number, bytes)| message(number, *bytes)).collect();
@@ -27,7 +27,7 @@ fn messages_of_all_sizes_arrive_whole_and_in_order_on_both_lanes_both_ways() {
     }
     let counters = pair.one.links.counters();
     assert_eq!(counters.bytes_received, counters.bytes_sent);
-    assert_eq!(counters.bytes_sent, 2 * sizes.iter().map(|bytes| PREFIX_BYTES + bytes).sum::<usize>() as u64);
+    assert_eq!(counters.bytes_sent, 3 * sizes.iter().map(|bytes| PREFIX_BYTES + bytes).sum::<usize>() as u64);
 }
 
 #[test]
@@ -169,6 +169,22 @@ fn an_owner_that_holds_gets_no_messages_and_all_of_them_afterwards_while_its_pee
     assert!(pair.two.links.has_more(), "it must not wait for the socket");
     pair.until("all of them", |pair| pair.two.received(Lane::Control).len() == messages.len());
     assert!(pair.two.received(Lane::Control) == messages);
+}
+
+#[test]
+fn an_urgent_message_passes_full_queues_full_windows_and_an_owner_that_holds() {
+    let filler = message(0, 1 << 19);
+    let (mut pair, at_one, _) = Pair::linked(config(1, "secret"), config(2, "secret"));
+    pair.two.links.hold(true);
+    for lane in [Lane::Control, Lane::Bulk] {
+        (0..16).for_each(|_| pair.one.links.send(at_one, lane, &filler).expect("room"));
+    }
+    let left = pair.one.links.queued_bytes(at_one) - 2 * limits::STREAM_WINDOW_BYTES as usize;
+    pair.until("the windows are full", |pair| pair.one.links.queued_bytes(at_one) <= left + hello::FRAME_BYTES);
+    while pair.one.links.send(at_one, Lane::Control, &filler).is_ok() {}
+    pair.one.links.send(at_one, Lane::Urgent, &filler).expect("its own queue is empty");
+    pair.until("heard", |pair| !pair.two.received(Lane::Urgent).is_empty());
+    assert!(pair.two.received(Lane::Control).is_empty() && pair.two.received(Lane::Bulk).is_empty());
 }
 
 #[test]

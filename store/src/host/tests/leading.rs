@@ -1,7 +1,8 @@
 //! Leaders and their gates, under partitions and crashes.
 
+use super::super::frame::{self, Part};
 use super::cluster::{Cluster, RANGE};
-use bifro_raft::Membership;
+use bifro_raft::{Body, Membership};
 use std::time::Duration;
 
 #[test]
@@ -22,6 +23,24 @@ fn what_the_leader_records_is_applied_everywhere() {
     // Two replicas are enough to commit, so the third acknowledgement may still be in flight.
     cluster.pass(Duration::from_secs(1));
     assert_eq!(cluster.host(leader).lag(RANGE, other), Some(0));
+}
+
+#[test]
+fn heartbeats_and_entries_of_one_turn_travel_in_frames_of_their_own() {
+    let mut cluster = Cluster::new(2, 0, |_| {});
+    cluster.write(0..1, 10);
+    let leader = cluster.await_leader();
+    cluster.record(leader, b"k", b"v");
+    let now = cluster.now + cluster.settings.replication.raft.heartbeat;
+    let host = cluster.host(leader);
+    host.poll(now);
+    host.end_turn(now);
+    let is_heartbeat =
+        |(_, part): &(_, Part)| matches!(part, Part::Raft(it) if matches!(it.body, Body::Heartbeat { .. }));
+    let look = |(_, bytes): (_, Vec<u8>)| {
+        (frame::is_urgent(&bytes), frame::read(&bytes).expect("a frame").iter().any(is_heartbeat))
+    };
+    assert_eq!(host.take_frames().map(look).collect::<Vec<_>>(), [(false, false), (true, true)]);
 }
 
 #[test]

@@ -16,6 +16,9 @@
 //!
 //! Without a lease, B counts A as *unsynced*: any message may concern A. If A is out of reach, publishers wait for its
 //! answer or its death. Short pauses do no harm, because two renewals may be lost.
+//!
+//! Requests and grants overtake a link's backlog, routes included. A grant says only that r will go on waiting for B.
+//! It does not say that earlier routes have arrived: B confirms each, and their SUBACK waits for that.
 
 mod cells;
 mod grants;

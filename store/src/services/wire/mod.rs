@@ -6,6 +6,7 @@ pub(crate) mod parts;
 
 pub(crate) use inbox::{Received, RemoteInbox};
 
+use crate::host::frame;
 use bifro_core::ids::{ConnRef, NodeId, NodeIdx, ShardId, Slot};
 use bifro_core::limits::TOPIC_LEVELS_HARD_MAX;
 use bifro_core::ports::{Dialect, GroupName};
@@ -114,6 +115,15 @@ impl Remote {
     /// where their senders have checked the link.
     pub(crate) const fn needs(&self) -> Dialect {
         if matches!(self, Self::FansOut | Self::Cold) { Dialect::Load } else { Dialect::First }
+    }
+
+    /// Whether it may overtake earlier messages, so that a backlog does not look like a silence.
+    pub(crate) fn is_urgent(&self) -> bool {
+        match self {
+            Self::RenewLease { .. } | Self::LeaseGranted { .. } | Self::FansOut => true,
+            Self::Raft { frame } => frame::is_urgent(frame),
+            _ => false,
+        }
     }
 
     pub(crate) const fn recipient(&self) -> Recipient {

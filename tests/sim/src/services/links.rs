@@ -1,11 +1,11 @@
 //! The network between link endpoints. While both ends exist, parcels arrive in order, and a cut only delays them.
-//! Notes can be lost.
+//! Urgent ones overtake the messages of other lanes. Notes can be lost.
 
 use super::cluster::{Event, Simulation};
 use super::endpoint::{LinkInput, LinkOutput, Note, Parcel};
 use crate::options::within;
 use crate::queue::Moment;
-use bifro_net::links::LinkId;
+use bifro_net::links::{Lane, LinkId};
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -80,7 +80,10 @@ impl Simulation {
         let arrival = self.arrival();
         let Some((way, found)) = self.end_of(from, link) else { return };
         let pipe = &mut found.pipes[way];
-        pipe.parcels.push_back(parcel);
+        let is_urgent = matches!(parcel, Parcel::Run(Lane::Urgent, _));
+        let is_overtaken = |ahead: &&Parcel| is_urgent && matches!(ahead, Parcel::Run(Lane::Control | Lane::Bulk, _));
+        let overtaken = pipe.parcels.iter().rev().take_while(is_overtaken).count();
+        pipe.parcels.insert(pipe.parcels.len() - overtaken, parcel);
         pipe.busy_until = pipe.busy_until.max(arrival);
         let at = pipe.busy_until;
         self.world.queue.at(at, Event::Parcel { link, way });
