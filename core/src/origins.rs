@@ -4,7 +4,8 @@
 //!
 //! A *note* records an accepted publish until it is forgotten. After that the packet identifier may be reused, but old
 //! copies from a closed link can still arrive for up to [`ORIGINS_FENCED_FOR`]. Such a copy is rejected if it comes
-//! from an earlier connection than the request to forget, or if that request marked the publish as in doubt.
+//! from an earlier connection than the request to forget, or if that request marked the publish as in doubt. A
+//! copy that has arrived may wait for any time before it is checked, if it says so: see [`Origins::begin_wait`].
 //!
 //! Duplicates are detected by packet identifier alone, because some clients (rumqttc 0.25) do not set DUP.
 //!
@@ -16,6 +17,7 @@ use crate::ids::{Slot, keyed_hash};
 use crate::ports::{GroupName, Origin};
 use crate::time::Instant;
 use crate::timing::ORIGINS_FENCED_FOR;
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
@@ -86,12 +88,14 @@ pub struct Origins<T = ()> {
     /// Publishes that were forgotten in doubt or, under [`GROUPS`], inquired about, and when.
     doubtful: HashMap<OriginKey, (Note, Instant)>,
     sweep_at: Instant,
+    /// When the copies arrived that wait to be checked, oldest first.
+    waiting: VecDeque<Instant>,
 }
 
 impl<T> Default for Origins<T> {
     fn default() -> Self {
-        let (fences, doubtful, sweep_at) = Default::default();
-        Self { notes: HashMap::new(), groups: HashMap::new(), fences, doubtful, sweep_at }
+        let (fences, doubtful, sweep_at, waiting) = Default::default();
+        Self { notes: HashMap::new(), groups: HashMap::new(), fences, doubtful, sweep_at, waiting }
     }
 }
 
@@ -110,6 +114,16 @@ impl<T> Origins<T> {
             Some((before, kept)) if is_same(*before, kept) => Seen::Before,
             _ => Seen::Never,
         }
+    }
+
+    /// A copy has arrived, and is checked later. Until then, no fence ends that stands now or is set meanwhile.
+    pub fn begin_wait(&mut self, now: Instant) {
+        self.waiting.push_back(now);
+    }
+
+    /// The copy that has waited longest is checked now.
+    pub fn end_wait(&mut self) {
+        self.waiting.pop_front();
     }
 
     /// Records a publish.
@@ -198,8 +212,9 @@ impl<T> Origins<T> {
         }
         if self.sweep_at <= now {
             self.sweep_at = now + ORIGINS_FENCED_FOR;
-            self.fences.retain(|_, (_, at)| *at + ORIGINS_FENCED_FOR > now);
-            self.doubtful.retain(|_, (_, at)| *at + ORIGINS_FENCED_FOR > now);
+            let checked_until = self.waiting.front().copied().unwrap_or(now);
+            self.fences.retain(|_, (_, at)| *at + ORIGINS_FENCED_FOR > checked_until);
+            self.doubtful.retain(|_, (_, at)| *at + ORIGINS_FENCED_FOR > checked_until);
         }
     }
 }
@@ -257,6 +272,20 @@ mod tests {
         assert!(origins.forget(later, &other, false).is_empty());
         assert_eq!((seen(&origins, &origin(7, 10)), seen(&origins, &origin(8, 2))), (Seen::Never, Seen::Never));
         assert_eq!((origins.fences.len(), origins.doubtful.len()), (1, 0));
+    }
+
+    #[test]
+    fn a_copy_that_waits_stays_late_however_long_that_takes() {
+        let mut origins = Origins::default();
+        origins.begin_wait(NOW);
+        origins.forget(NOW, &origin(7, 10), true);
+        let other = Origin { inbox: (RangeIdx(1), Slot { index: 0, generation: 0 }), ..origin(1, 1) };
+        origins.forget(NOW + ORIGINS_FENCED_FOR, &other, false);
+        assert_eq!([origin(7, 10), origin(6, 1)].map(|copy| seen(&origins, &copy)), [Seen::Late; 2]);
+        origins.begin_wait(NOW + ORIGINS_FENCED_FOR);
+        origins.end_wait();
+        origins.forget(NOW + 2 * ORIGINS_FENCED_FOR, &other, false);
+        assert_eq!((origins.fences.len(), origins.doubtful.len()), (1, 0), "a later copy does not keep older fences");
     }
 
     #[test]

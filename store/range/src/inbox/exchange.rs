@@ -69,6 +69,16 @@ impl InboxTable {
         Ok(())
     }
 
+    /// An insertion with an origin is put off. See [`Origins::begin_wait`](bifro_core::origins::Origins::begin_wait).
+    pub fn begin_origin_wait(&mut self, now: Instant) {
+        self.books.origins.begin_wait(now);
+    }
+
+    /// The oldest of those insertions runs now.
+    pub fn end_origin_wait(&mut self) {
+        self.books.origins.end_wait();
+    }
+
     /// Deletes the origin of a publish that has failed, or whose duplicates the publisher's inbox now recognises. With
     /// `in_doubt`, a copy may still be in flight and will be refused.
     pub fn forget(

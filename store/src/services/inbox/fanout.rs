@@ -56,13 +56,11 @@ impl Fanouts {
         self.waiting.len()
     }
 
-    /// Whether an insertion must queue.
-    ///
-    /// One with an origin never does: a range refuses a late copy only for a limited time, and the wait has no limit.
-    /// An offer to a member of a group never does, because its answer decides who is asked next.
+    /// Whether an insertion must queue. An offer to a member of a group never does, because its answer decides who is
+    /// asked next.
     #[inline]
     pub(super) fn holds_back(&self, insertion: &Insertion) -> bool {
-        if self.waiting.is_empty() && self.has_room() || insertion.origin.is_some() || insertion.worst.is_some() {
+        if self.waiting.is_empty() && self.has_room() || insertion.worst.is_some() {
             return false;
         }
         insertion.places.len() > 1 || self.publishers.contains_key(&publisher_of(insertion))
@@ -157,7 +155,6 @@ mod tests {
     use super::*;
     use bifro_core::ids::{NodeIdx, Slot, TenantIdx};
     use bifro_core::message::{MessageView, QoS};
-    use bifro_core::ports::Origin;
 
     const SLOT: Slot = Slot { index: 0, generation: 0 };
 
@@ -204,8 +201,6 @@ mod tests {
         fanouts.push(to(1), insertion(1, 1, 2, b""));
         let waits = |range, publisher| fanouts.holds_back(&insertion(range, publisher, 1, b""));
         assert_eq!([waits(1, 1), waits(1, 2), waits(2, 1)], [true, false, false]);
-        let origin = Some(Origin::new((RangeIdx(0), SLOT), 1, 1, 1));
-        assert!(!fanouts.holds_back(&Insertion { origin, ..insertion(1, 1, 2, b"") }));
     }
 
     #[test]

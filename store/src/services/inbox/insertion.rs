@@ -54,6 +54,9 @@ impl InboxService {
         insertion: Insertion,
     ) {
         if self.fanouts.holds_back(&insertion) && self.serves(cx, insertion.range) {
+            if insertion.origin.is_some() {
+                self.ranges[cx.layout.local(insertion.range)].machine.begin_origin_wait(now);
+            }
             self.fanouts.push(to, insertion);
             self.continue_fanouts(cx, now, dist);
         } else {
@@ -68,6 +71,9 @@ impl InboxService {
         }
         self.fanouts.report_progress(cx, now);
         while let Some((to, insertion)) = self.fanouts.pop_due() {
+            if insertion.origin.is_some() {
+                self.ranges[cx.layout.local(insertion.range)].machine.end_origin_wait();
+            }
             self.store(cx, now, dist, to, &insertion);
         }
     }

@@ -8,9 +8,9 @@ use crate::services::wire::Remote;
 use crate::wal::WalConfig;
 use bifro_core::ids::{ClusterId, NodeId};
 use bifro_core::nodes::{Member, Node as Other, Nodes};
-use bifro_core::ports::{Dialect, Inbox, InboxOwner, Origin};
+use bifro_core::ports::{Dialect, Inbox, InboxOwner, Origin, PortError};
 use bifro_core::roles::Duties;
-use bifro_core::timing::{FANOUT_REPORT_INTERVAL, FANOUT_REPORT_LASTS};
+use bifro_core::timing::{FANOUT_REPORT_INTERVAL, FANOUT_REPORT_LASTS, ORIGINS_FENCED_FOR};
 use bifro_genesis::ClusterGenesis;
 
 const ME: NodeId = NodeId(1);
@@ -143,4 +143,25 @@ fn leaders_stay_for_a_while_after_another_node_reports_broadcasts_unless_this_on
     assert_eq!(times.map(|after| alone.keeps_leaders(after, &nodes)), [true, false]);
     let members = vec![Member { id: ME, duties: Duties { is_draining: true, ..Duties::default() } }];
     assert!(!alone.keeps_leaders(Duration::ZERO, &Nodes { members, ..nodes }));
+}
+
+#[test]
+fn a_broadcast_of_qos_2_waits_its_turn_and_is_refused_if_it_was_given_up_long_before() {
+    let mut alone = Alone::new();
+    alone.run_until_idle();
+    let origin = |inbox| Origin::new((RangeIdx(0), slot(inbox)), 1, 1, 1);
+    alone.broadcast(1, None);
+    alone.broadcast(2, Some(origin(1)));
+    alone.services.forget(alone.now, ReqId(3), RangeIdx(0), origin(1), true);
+    // Another publish is forgotten when that fence would be over.
+    alone.now = alone.now + ORIGINS_FENCED_FOR;
+    alone.services.forget(alone.now, ReqId(4), RangeIdx(0), origin(2), false);
+    let inserted = |completion| match completion {
+        Completion::Inserted { req, result } => Some((req.0, result)),
+        _ => None,
+    };
+    assert_eq!(alone.run_until_idle().into_iter().filter_map(inserted).collect::<Vec<_>>(), [(1, Ok(()))]);
+    alone.services.handle_timeout(alone.now);
+    let late = alone.run_until_idle().into_iter().find_map(inserted);
+    assert_eq!(late, Some((2, Err(PortError::NotOwner))));
 }
