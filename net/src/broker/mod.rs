@@ -279,6 +279,11 @@ impl<S: Services> Broker<S> {
         self.router.validate();
     }
 
+    /// What this turn has counted against its budget.
+    pub const fn work(&self) -> usize {
+        self.clients.work
+    }
+
     /// Whether no publish is under way.
     pub fn is_idle(&self) -> bool {
         self.router.is_idle()

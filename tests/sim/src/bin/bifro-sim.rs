@@ -52,7 +52,7 @@ struct Services {
     /// Nodes of the cluster, 1 to 16
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=16))]
     nodes: u64,
-    /// Kinds of fault to leave out: crashes, cuts, flaps, freezes, stalls, loss, disks, clocks, drains
+    /// Kinds of fault to leave out: crashes, cuts, flaps, freezes, stalls, loss, disks, clocks, drains, load
     #[arg(long, value_delimiter = ',', value_parser = services_kind)]
     without: Vec<services::Kind>,
     /// Go on after a violation, and count them

@@ -324,6 +324,8 @@ impl Simulation {
         self.world.report.inquired += turning.metrics.publishes_inquired.read() - inquired;
         let links = std::mem::take(&mut turning.uplinks.transport_mut().outputs);
         let (next, has_stopped) = (turning.next_turn(clock), turning.has_stopped);
+        // The output leaves at once. The cost delays the next turn, and whatever arrives meanwhile piles up.
+        self.nodes[node].stalled_until[index] = now + self.world.weather.work * outputs.work as u32;
         self.hand_over(place, outputs, links);
         self.begin_storing(node);
         if has_stopped {
@@ -335,7 +337,7 @@ impl Simulation {
     }
 
     fn hand_over(&mut self, place: Place, outputs: Outputs, links: Vec<LinkOutput>) {
-        let Outputs { clients, mesh, given_up } = outputs;
+        let Outputs { clients, mesh, given_up, work: _ } = outputs;
         let now = self.world.queue.now().0;
         let sent = [place.node, place.shard.into(), clients.len(), mesh.len(), links.len()].map(|word| word as u64);
         self.world.trace.note(&[now]);

@@ -104,11 +104,13 @@ pub enum Kind {
     Clocks,
     /// An operator starts and cancels drains.
     Drains,
+    /// Work takes so long that shards fall behind.
+    Load,
 }
 
 impl Kind {
     /// Every kind, with its name on the command line.
-    pub const ALL: [(Self, &'static str); 9] = [
+    pub const ALL: [(Self, &'static str); 10] = [
         (Self::Crashes, "crashes"),
         (Self::Cuts, "cuts"),
         (Self::Flaps, "flaps"),
@@ -118,6 +120,7 @@ impl Kind {
         (Self::Disks, "disks"),
         (Self::Clocks, "clocks"),
         (Self::Drains, "drains"),
+        (Self::Load, "load"),
     ];
 
     /// Its name on the command line.
@@ -184,6 +187,8 @@ pub(crate) struct Weather {
     pub(crate) job: Duration,
     /// Maximum delay from new input to a shard's turn.
     pub(crate) turn: Duration,
+    /// How long a shard is busy for each packet, frame and delivery of a turn.
+    pub(crate) work: Duration,
     /// Maximum latency between a client and a node.
     pub(crate) client: Duration,
 }
@@ -198,6 +203,7 @@ impl Weather {
             sync: Duration::from_micros(400),
             job: Duration::from_micros(500),
             turn: Duration::from_micros(100),
+            work: Duration::from_micros(1),
             client: Duration::from_micros(300),
         }
     }
@@ -205,10 +211,15 @@ impl Weather {
     /// Draws an episode's weather.
     pub(crate) fn random(rng: &mut Prng, options: &Options) -> Self {
         let mut kinds = Vec::new();
-        // Uses a separate generator, so that drains do not affect the other draws.
+        // Uses separate generators, so that drains and load do not affect the other draws.
         let drains = rng.derive(1).below(100) < 40;
+        let work = Duration::from_micros(pick(&mut rng.derive(2), &[0, 0, 0, 0, 200, 1_000, 5_000]));
         for (kind, _) in Kind::ALL {
-            let is_drawn = if kind == Kind::Drains { drains } else { rng.below(100) < 55 };
+            let is_drawn = match kind {
+                Kind::Drains => drains,
+                Kind::Load => !work.is_zero(),
+                _ => rng.below(100) < 55,
+            };
             if is_drawn && !options.without.contains(&kind) {
                 kinds.push(kind);
             }
@@ -230,6 +241,7 @@ impl Weather {
             sync: Duration::from_micros(pick(rng, &[500, 5_000, 30_000])),
             job: Duration::from_micros(pick(rng, &[500, 20_000, 200_000])),
             turn: Duration::from_micros(pick(rng, &[50, 1_000, 10_000])),
+            work: if kinds.contains(&Kind::Load) { work } else { Self::fair().work },
             client: Duration::from_micros(pick(rng, &[300, 5_000, 50_000])),
             kinds,
         }

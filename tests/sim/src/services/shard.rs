@@ -32,6 +32,8 @@ pub(crate) struct Outputs {
     pub(crate) mesh: Vec<(ShardId, ShardMessage<Message>)>,
     /// Publishes that may have failed, whether or not their client is notified.
     pub(crate) given_up: Vec<Mark>,
+    /// The packets, frames and deliveries that the turn has handled.
+    pub(crate) work: usize,
 }
 
 #[derive(Debug)]
@@ -123,6 +125,7 @@ impl Shard {
         if self.metrics.publish_timeouts.read() > timeouts {
             self.give_up_overdue(now);
         }
+        self.outputs.work += self.broker.work();
         self.broker.validate();
         self.uplinks.validate();
         self.broker.services().validate();
@@ -158,6 +161,7 @@ impl Shard {
         if socket.is_paused {
             return self.inputs.clients.push_back((conn, request));
         }
+        self.outputs.work += 1;
         match socket.mqtt.encode(&request) {
             Some(bytes) => self.broker.receive(slot, &bytes),
             None => self.broker.handle_broken(slot),
