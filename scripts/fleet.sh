@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs `bifro-bench fleet` against a cluster on this machine, and makes its events happen. Needs root: each node has a network
-# namespace. Build with `cargo build --release` first, or name the directory of the programs in BIFRO_BINARIES.
+# namespace. Run `cargo build --release -p bifro-uring -p bifro-bench` first, or name their directory in BIFRO_BINARIES.
 #
 #   scripts/fleet.sh [--devices 10000] [--nodes 3] [--shards 1] [--cpu PERCENT] [--minutes 60] [--out target/fleet]
 #                    [EVENT...] [-- OPTION...]
@@ -262,7 +262,7 @@ main() {
         events=(balance kill:3 start:3 balance freeze:2 thaw:2 balance cut:3 heal:3 balance stop:2 start:2 balance
             "join:$((count + 1))" balance drain:3)
     fi
-    [[ -x $BINARIES/bifro-uring && -x $BINARIES/bifroctl && -x $bench ]] || fail "build first: cargo build --release"
+    [[ -x $BINARIES/bifro-uring && -x $BINARIES/bifroctl && -x $bench ]] || fail "build first: cargo build --release -p bifro-uring -p bifro-bench"
     [ "$(id -u)" -eq 0 ] || fail "network namespaces need root"
     hash ip curl || fail "install iproute2 and curl"
     if [ -n "$FLEET_CPU" ]; then
