@@ -1,9 +1,9 @@
 //! The broker of the previous release, and clusters that run it.
 //!
 //! `BIFRO_RELEASED` names the older broker, as a binary or packed with xz; without it the tests look for
-//! `shared/released/*-bifro-uring.xz` beside the checkout. To make one:
+//! [`RELEASES`] in `shared/released` beside the checkout. To make one:
 //! ```sh
-//! git worktree add ../released 91fbade
+//! git worktree add ../released 4cb2353
 //! cargo build --release --manifest-path ../released/Cargo.toml --bin bifro-uring
 //! BIFRO_RELEASED=../released/target/release/bifro-uring cargo test -p bifro-tests --test cluster upgrade
 //! ```
@@ -18,34 +18,48 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+/// The packed brokers of earlier releases, newest first.
+const RELEASES: [&str; 2] = ["4cb2353/bifro-uring.xz", "91fbade-bifro-uring.xz"];
+
 /// The previous release's broker. If there is none, prints a notice and returns `None`.
 ///
 /// # Panics
 /// If it cannot be unpacked.
 pub fn released() -> Option<PathBuf> {
-    if crate::seccomp::is_io_uring_refused() {
-        skip("the earlier release needs io_uring");
-        return None;
-    }
-    let named = std::env::var_os("BIFRO_RELEASED").map(PathBuf::from);
+    earlier_releases().next()
+}
+
+/// The brokers of all earlier releases that are at hand, the previous one first. If there is none, prints a notice.
+///
+/// # Panics
+/// If one cannot be unpacked.
+pub fn earlier_releases() -> impl Iterator<Item = PathBuf> {
+    let named = std::env::var_os("BIFRO_RELEASED").map(|path| vec![PathBuf::from(path)]);
     let beside = || {
         let above = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().map(|dir| dir.join("shared/released"));
-        let found = above.filter_map(|dir| std::fs::read_dir(dir).ok()).flatten().filter_map(Result::ok);
-        found.map(|entry| entry.path()).find(|path| path.to_string_lossy().ends_with("-bifro-uring.xz"))
+        let named = above.flat_map(|dir| RELEASES.map(|release| dir.join(release)));
+        named.filter(|path| path.exists()).collect()
     };
-    let Some(path) = named.or_else(beside) else {
+    let mut found: Vec<PathBuf> = named.unwrap_or_else(beside);
+    if crate::seccomp::is_io_uring_refused() {
+        skip("the earlier release needs io_uring");
+        found.clear();
+    } else if found.is_empty() {
         skip("no broker of an earlier release; BIFRO_RELEASED names one, and tests/src/release.rs says how to make it");
-        return None;
-    };
+    }
+    found.into_iter().map(unpack)
+}
+
+fn unpack(path: PathBuf) -> PathBuf {
     if path.extension().is_none_or(|extension| extension != "xz") {
-        return Some(std::path::absolute(path).expect("a path"));
+        return std::path::absolute(path).expect("a path");
     }
     let program = fresh_dir("released").join("bifro-uring");
     let unpacked = File::create(&program).expect("a file");
     let status = Command::new("xz").arg("-dc").arg(&path).stdout(unpacked).status().expect("xz runs");
     assert!(status.success(), "{} cannot be unpacked", path.display());
     assert!(Command::new("chmod").arg("+x").arg(&program).status().expect("chmod runs").success());
-    Some(program)
+    program
 }
 
 /// A cluster of three nodes that run this program.

@@ -9,7 +9,7 @@ use bifro_mqtt::packet::{Packet, PacketId, Publish, PublishProperties};
 use bifro_tests::Broker;
 use bifro_tests::client::{AckKind, Client};
 use bifro_tests::process::binaries;
-use bifro_tests::release::{released, three, until_served};
+use bifro_tests::release::{earlier_releases, three, until_served};
 use bifro_tests::seccomp::{self, Action, IO_URING};
 use std::collections::{BTreeMap, HashSet};
 use std::net::TcpStream;
@@ -194,9 +194,12 @@ impl Drop for Alarm<'_> {
 
 #[test]
 fn nodes_are_upgraded_one_by_one_and_taken_back_and_nothing_is_lost() {
-    let Some(before) = released() else { return };
+    earlier_releases().for_each(|before| upgrade_and_go_back(&before));
+}
+
+fn upgrade_and_go_back(before: &Path) {
     let this = binaries().join("bifro-uring");
-    let mut nodes = three(&before);
+    let mut nodes = three(before);
     leave_things(&nodes[0]);
     resume(&nodes[0], "receives-once").0.subscribe("once", QoS::ExactlyOnce);
     let (addresses, course) = (addresses_of(&nodes), Course::default());
@@ -210,7 +213,7 @@ fn nodes_are_upgraded_one_by_one_and_taken_back_and_nothing_is_lost() {
             nodes.iter().for_each(|node| _ = node.wait_for_metric("bifro_links_older", |older| older == 0.0));
             find_things(&nodes);
             leave_things(&nodes[1]);
-            replace_all(&mut nodes, &addresses, &before);
+            replace_all(&mut nodes, &addresses, before);
             find_things(&nodes);
         });
         course.is_over.store(true, Ordering::Relaxed);
