@@ -251,7 +251,7 @@ impl Agent {
             address: place.advertised,
             shards: settings.shards,
             health: Health::Well,
-            duties: Duties { roles: settings.roles, is_draining: settings.identity.is_draining() },
+            duties: Duties::new(settings.roles, settings.identity.is_draining()),
         };
         links.enter(settings.cluster.map_or(Standing::Any, Standing::Of));
         let (requests, asked) = mpsc::channel(REQUESTS);

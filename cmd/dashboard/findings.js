@@ -78,7 +78,7 @@ function* ofRanges(status, ranges) {
     const { ranges: names, for_s, sessions } = leaderless;
     const subject = names.length === 1 ? `Range ${names[0]} has` : `${count(names.length, "range")} have`;
     const whose = typeof sessions === "number" ? `about ${count(sessions, "session")}` : "their sessions";
-    const effect = `${whose} cannot be served, and publishers of QoS 1 and 2 wait`;
+    const effect = `${whose} cannot be served, and messages of QoS 1 and 2 for them wait`;
     yield { level: "bad", text: `${subject} no leader for ${duration(for_s)}: ${effect}`, ...way };
   }
   const lags = new Map();

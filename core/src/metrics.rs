@@ -127,7 +127,7 @@ metric_cells! {
         publishes_received: Counter, "PUBLISH packets received.";
         publishes_sent: Counter, "PUBLISH packets sent.";
         publishes_unmatched: Counter, "Messages published that nobody had subscribed to.";
-        publishes_unled: Counter, "QoS 0 messages published while some range had no leader. The sessions of that range did not get them.";
+        publishes_unled: Counter, "QoS 0 messages that may have missed persistent sessions, because their range had no leader or its routes were not known.";
         fanouts_waiting: Gauge, "Messages for several sessions of a range that wait until earlier ones are stored. A broadcast counts once for each range.";
         publishes_held: Gauge, "QoS 1 and 2 publishes that all have taken over, and whose acknowledgement waits for a subscriber that is behind.";
         publish_timeouts: Counter, "QoS 1 and 2 publishes that were not taken over in time.";
@@ -163,6 +163,7 @@ metric_cells! {
         retained_cleared_bytes: Gauge, "Bytes in which it is remembered that retained messages were cleared.";
         routes: Gauge, "Routes held.";
         route_bytes: Gauge, "Bytes that they take, with the subscriptions of persistent sessions.";
+        routes_fetched: Counter, "Routes of persistent sessions that this node lacked, and has fetched from another.";
         wills_published: Counter, "Wills published.";
         takeovers: Counter, "Sessions kicked by another connection with their client id.";
         links: Gauge, "Links of this shard to other nodes.";
@@ -178,7 +179,8 @@ metric_cells! {
         ranges_held: Gauge, "Ranges of persistent sessions of which this node has a replica.";
         ranges_moving: Gauge, "Ranges led by this node that have not all their replicas, or not where they belong.";
         ranges_degraded: Gauge, "Ranges led by this node of which a voter does not live: if another one goes as well, they may stand still.";
-        ranges_unled: Gauge, "Ranges that nobody leads, as far as a shard knows: no publish is routed until all have leaders.";
+        ranges_unled: Gauge, "Ranges that nobody leads, as far as a shard knows: publishes for their sessions wait.";
+        routes_unknown: Gauge, "Shards that may lack routes of persistent sessions, because the node is starting or cut off: their publishers of QoS 1 and 2 wait.";
         nodes_unheard: Gauge, "Live nodes that have not told this one yet what they listen to: they are sent messages of QoS 0, and publishers of QoS 1 and 2 wait.";
         forwarded: Counter, "Messages handed to other nodes.";
         forwards_received: Counter, "Messages of other nodes taken in.";

@@ -23,6 +23,9 @@ impl Roles {
     /// All roles.
     pub const ALL: Self = Self(0b1_1111);
 
+    /// No role, but a mark that earlier releases do not set, and pass on unread: see [`Duties::has_range_routes`].
+    const RANGE_ROUTES: Self = Self(1 << 7);
+
     /// Each role with its name in the configuration.
     pub const NAMED: [(&'static str, Self); 5] = [
         ("mqtt", Self::MQTT),
@@ -73,11 +76,22 @@ pub struct Duties {
 impl Default for Duties {
     /// All roles, not draining.
     fn default() -> Self {
-        Self { roles: Roles::ALL, is_draining: false }
+        Self::new(Roles::ALL, false)
     }
 }
 
 impl Duties {
+    /// The duties of a node of this release.
+    pub const fn new(roles: Roles, is_draining: bool) -> Self {
+        Self { roles: roles.with(Roles::RANGE_ROUTES), is_draining }
+    }
+
+    /// Whether the node keeps the routes of persistent sessions by their range. The version of a link cannot tell,
+    /// because a relayed link always has the oldest.
+    pub const fn has_range_routes(self) -> bool {
+        self.roles.has(Roles::RANGE_ROUTES)
+    }
+
     /// Whether the node accepts new work for `role`.
     pub const fn takes_on(self, role: Roles) -> bool {
         self.roles.has(role) && !self.is_draining
@@ -96,6 +110,13 @@ mod tests {
         assert_eq!(both.without(Roles::API), one);
         assert_eq!(Roles::NAMED.iter().fold(Roles::NONE, |all, (_, role)| all.with(*role)), Roles::ALL);
         assert_eq!(format!("{both:?}"), "{\"mqtt\", \"api\"}");
+    }
+
+    #[test]
+    fn the_mark_of_this_release_is_no_role() {
+        let (earlier, this) = (Duties { roles: Roles::ALL, is_draining: false }, Duties::default());
+        assert!(this.has_range_routes() && !earlier.has_range_routes());
+        assert!(this.roles.names().eq(earlier.roles.names()));
     }
 
     #[test]

@@ -26,6 +26,13 @@ pub const ROUTE_LEASE_OVER: Duration = Duration::from_millis(1_000);
 /// How often a lease is renewed. Two of three renewals may be late.
 pub const ROUTE_LEASE_RENEWAL: Duration = Duration::from_millis(250);
 
+/// A leader grants leases on its range for this long after its voters have confirmed its term. A node whose last grant
+/// is this old asks the other nodes to vouch for its routes.
+pub const ROUTE_LEASE_STALE: Duration = Duration::from_millis(450);
+
+/// This long after its election, a leader knows that all leases of earlier leaders are over.
+pub const EARLIER_LEASES_OVER: Duration = Duration::from_millis(1_500);
+
 /// A connection waits this long for its inbox to get a leader. Then it is closed, so that its client can try elsewhere.
 pub const INBOX_ORPHANED_MAX: Duration = Duration::from_secs(10);
 
@@ -87,6 +94,12 @@ const _: () = {
     assert!(LINK_LEASE.as_millis() >= 2 * LINK_IDLE.as_millis(), "both ends know by then");
     assert!(ROUTE_LEASE.as_millis() * 11 <= ROUTE_LEASE_OVER.as_millis() * 10, "clocks may differ by a tenth");
     assert!(ROUTE_LEASE_RENEWAL.as_millis() * 3 < ROUTE_LEASE.as_millis(), "two renewals may be late");
+    assert!(ROUTE_LEASE_RENEWAL.as_millis() < ROUTE_LEASE_STALE.as_millis(), "a healthy range needs no vouches");
+    assert!(ROUTE_LEASE_STALE.as_millis() < 2 * ROUTE_LEASE_RENEWAL.as_millis(), "a lease outlasts two polls");
+    assert!(
+        (ROUTE_LEASE_STALE.as_millis() + ROUTE_LEASE.as_millis()) * 11 <= EARLIER_LEASES_OVER.as_millis() * 10,
+        "the last lease of a replaced leader is over by then"
+    );
     assert!(LINK_IDLE.as_millis() < REATTACH_WITHIN.as_millis(), "an owner notices the end of its link in time");
     assert!(LINK_LEASE.as_millis() < CLIENT_IDS_SYNCED_AFTER.as_millis(), "a broken sync is noticed by then");
     assert!(LINK_LEASE.as_millis() < KEEPER_SILENCE_MAX.as_millis(), "a broken link is replaced by then");

@@ -40,7 +40,16 @@ tests:
               summary: bad sees ranges without a leader
               description: >-
                 Ranges: 4. Sessions in them: about 1250000.
-                Publishers of QoS 1 and 2 wait. Start the missing nodes; `bifroctl range list` names the ranges.
+                Messages of QoS 1 and 2 for them wait. Start the missing nodes; `bifroctl range list` names the ranges.
+
+  - interval: 1m
+    input_series:
+      - {series: 'bifro_routes_unknown{job="bifro", instance="good"}', values: 0x19 1 0x10}
+      - {series: 'bifro_routes_unknown{job="bifro", instance="bad"}', values: 1x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroRoutesUnknown", instance="bad"}', value: 1}]
 
   - interval: 1m
     input_series:

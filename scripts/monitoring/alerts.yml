@@ -27,7 +27,7 @@ groups:
             Ranges: {{ $value }}. Sessions in them:
             {{ with printf "bifro_sessions_unled{job=%q, instance=%q}" $labels.job $labels.instance | query -}}
             about {{ . | first | value | printf "%.0f" }}{{ else }}unknown{{ end }}.
-            Publishers of QoS 1 and 2 wait. Start the missing nodes; `bifroctl range list` names the ranges.
+            Messages of QoS 1 and 2 for them wait. Start the missing nodes; `bifroctl range list` names the ranges.
 
       - alert: BifroNodeUnheard
         expr: bifro_nodes_unheard > 0
@@ -36,6 +36,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} lacks the subscriptions of a live node"
           description: "Publishers of QoS 1 and 2 wait. Open the UDP ports that follow cluster.bind."
+
+      - alert: BifroRoutesUnknown
+        expr: bifro_routes_unknown > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} may lack subscriptions of persistent sessions"
+          description: "Publishers of QoS 1 and 2 wait. Start the missing nodes, or repair the network."
 
       - alert: BifroMemberDead
         expr: bifro_cluster_members_dead > 0

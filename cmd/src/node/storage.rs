@@ -192,19 +192,25 @@ impl Storage {
         Ok(())
     }
 
-    /// Waits until every range of persistent sessions has a leader, so that the first clients need not wait. It times
-    /// out, because there may be too few nodes yet.
+    /// Waits until every range of persistent sessions has a leader, and this node has its routes, so that the first
+    /// clients need not wait. It times out once no more routes arrive, because there may be too few nodes yet.
     pub(super) fn wait_for_leaders(&self, metrics: &[Arc<ShardMetrics>]) {
-        let start = std::time::Instant::now();
         let unled = || metrics.iter().map(|metrics| metrics.ranges_unled.read()).max().unwrap_or_default();
-        while unled() > 0 && start.elapsed() < LEADERS_TIMEOUT {
+        let lacks_routes = || metrics.iter().any(|metrics| metrics.routes_unknown.read() > 0);
+        let (mut fetched, mut progress_at) = (0, std::time::Instant::now());
+        while (unled() > 0 || lacks_routes()) && progress_at.elapsed() < LEADERS_TIMEOUT {
             std::thread::sleep(RECOVERY_POLL);
+            let before = fetched;
+            fetched = metrics.iter().map(|metrics| metrics.routes_fetched.read()).sum::<u64>();
+            if fetched > before {
+                progress_at = std::time::Instant::now();
+            }
         }
         if unled() > 0 {
             let ranges = unled();
             tracing::warn!(
                 ranges,
-                "ranges of persistent sessions have no leader: a majority of their nodes is needed; publishes wait until then"
+                "ranges of persistent sessions have no leader: a majority of their nodes is needed; their sessions wait until then"
             );
         }
     }

@@ -190,9 +190,9 @@ pub trait Inbox {
     /// have moved to another node, and what is read from this connection may be old.
     fn owns_inbox(&self, conn: Slot) -> bool;
 
-    /// Whether a shard of another node knows which ranges this node leads. If not, its messages for inboxes here must
-    /// be refused: they could overtake an earlier one that fails.
-    fn is_followed_by(&self, node: NodeIdx, shard: ShardId) -> bool;
+    /// A shard of another node has acknowledged the leaderships that this node has announced up to this
+    /// [`leads_version`](super::ClusterView::leads_version). Its messages are not meant for later ones.
+    fn followed_by(&self, node: NodeIdx, shard: ShardId) -> u64;
 }
 
 /// The parameters of an attach request.

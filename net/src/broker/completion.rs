@@ -177,7 +177,7 @@ impl<S: Services> Broker<S> {
                 self.metrics.inboxes_lost.add(1);
                 self.clients.close(conn.slot, Reason::SERVER_BUSY);
             }
-            Completion::LeaderLost { node } => self.route(Event::LeaderLost(node)),
+            Completion::LeaderLost { node, range } => self.route(Event::LeaderLost(node, range)),
             Completion::TenantFound { name } => {
                 // A tenant beyond the limit falls back to the default tenant. Its clients are refused anyway.
                 let _ = self.intern_tenant(&name);

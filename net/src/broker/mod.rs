@@ -235,7 +235,9 @@ impl<S: Services> Broker<S> {
             }
         }
         self.route(publish::Event::EndOfTurn);
-        self.metrics.nodes_unheard.set(self.services().cluster().unsynced.len() as u64);
+        let cluster = self.services().cluster();
+        self.metrics.nodes_unheard.set(cluster.unsynced.len() as u64);
+        self.metrics.routes_unknown.set((!cluster.are_ranges_known).into());
         self.clients.count_tally();
     }
 
@@ -256,8 +258,7 @@ impl<S: Services> Broker<S> {
             || !self.leaving.is_empty()
             || !self.clients.resumable.is_empty()
             || !self.clients.dirty.is_empty()
-            || (self.router.can_redeliver() || self.router.has_stalled())
-                && self.services().cluster().are_receivers_known()
+            || self.router.can_resume(&self.services().cluster())
     }
 
     /// When the next turn is due even if nothing arrives.

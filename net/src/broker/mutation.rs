@@ -43,6 +43,8 @@ mutations! {
     GiveWithoutNote,
     /// Forwarding: a publish is routed although receivers are missing from the routes.
     RouteUnsynced,
+    /// Forwarding: a publish does not wait for a range that has no leader.
+    SkipUnledRanges,
     /// Forwarding: a QoS 2 publish goes to other nodes without its origin.
     ForwardWithoutOrigin,
     /// Forwarding: what was on a link when it ended counts as taken over.

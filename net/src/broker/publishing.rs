@@ -193,7 +193,7 @@ impl<S: Services> Driver for ShardDriver<'_, S> {
         self.remotes.link_version(Via::From(caller.node, caller.shard))
     }
 
-    fn is_followed_by(&self, caller: Caller) -> bool {
-        self.services.peek().is_followed_by(caller.node, caller.shard)
+    fn followed_by(&self, caller: Caller) -> u64 {
+        self.services.peek().followed_by(caller.node, caller.shard)
     }
 }

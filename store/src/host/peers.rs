@@ -99,6 +99,11 @@ impl Host {
         self.multi.group(range)?.leader()
     }
 
+    /// The latest term that this node's replica knows. `None` if there is no replica.
+    pub fn term(&self, range: RangeId) -> Option<u64> {
+        Some(self.multi.group(range)?.term().0)
+    }
+
     /// Whether this node leads a range and has applied all earlier entries, so that [`Change::Leads`] was queued.
     #[cfg(test)]
     pub(super) fn leads(&self, range: RangeId) -> bool {

@@ -173,6 +173,11 @@ impl Outbox {
         self.local.pop_front()
     }
 
+    #[inline]
+    pub(crate) fn has_local(&self) -> bool {
+        !self.local.is_empty()
+    }
+
     /// Whether there is nothing for the driver.
     pub(crate) fn is_empty(&self) -> bool {
         self.out.is_empty()

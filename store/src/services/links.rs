@@ -67,6 +67,7 @@ pub(crate) struct Links {
     arrivals: BTreeMap<Peer, ShardId>,
     /// Nodes that are known to tell users apart.
     current: BTreeSet<NodeIdx>,
+    has_earlier_release: bool,
 }
 
 impl Links {
@@ -79,6 +80,7 @@ impl Links {
             generations: BTreeMap::new(),
             arrivals: BTreeMap::new(),
             current: BTreeSet::new(),
+            has_earlier_release: false,
         }
     }
 
@@ -111,9 +113,15 @@ impl Links {
         !self.is_clustered || self.nodes.members.iter().any(|member| member.duties.roles.has(role))
     }
 
+    /// Whether a member, alive or not, knows only routes that belong to nodes.
+    pub(crate) const fn has_earlier_release(&self) -> bool {
+        self.has_earlier_release
+    }
+
     /// Replaces the nodes and returns the new ones. Call [`Self::remove_node`] for each that has gone.
     pub(crate) fn set_nodes(&mut self, now: Instant, nodes: &Arc<Nodes>) -> NodeList {
         self.nodes = nodes.clone();
+        self.has_earlier_release = nodes.members.iter().any(|member| !member.duties.has_range_routes());
         let all = nodes.others.iter().map(|node| node.idx);
         let new: NodeList = all.filter(|node| !self.outgoing.contains_key(node)).collect();
         self.outgoing.extend(new.iter().map(|&node| (node, Link::Down { lapses_at: now + LINK_LEASE })));

@@ -4,7 +4,7 @@
 //! settings, because every shard knows the tenants.
 
 use super::dict::DictMessage;
-use super::dist::DistMessage;
+use super::dist::{DistMessage, RangeMessage};
 use super::inbox::Envelope;
 use super::leaderships::LeadershipMessage;
 use super::leases::LeaseMessage;
@@ -17,6 +17,8 @@ pub enum Message {
     Dict(DictMessage),
     /// For dist.
     Dist(DistMessage),
+    /// For the routes of ranges.
+    Range(RangeMessage),
     /// For the inbox service.
     Inbox(Envelope),
     /// For the retain service.
@@ -40,6 +42,7 @@ macro_rules! wrap {
 wrap!(
     Dict(DictMessage),
     Dist(DistMessage),
+    Range(RangeMessage),
     Inbox(Envelope),
     Retain(RetainMessage),
     Leadership(LeadershipMessage),

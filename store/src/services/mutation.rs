@@ -5,11 +5,19 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "mutations"), expect(unreachable_pub, reason = "public and made with the feature only"))]
 pub enum Mutation {
-    /// Publishes are routed although some range has no leader.
-    RouteUnled,
+    /// Publishes are routed without a lease on the routes of each range.
+    RouteWithoutLease,
+    /// One node that vouches for the routes of a range is taken as enough.
+    VouchWithoutQuorum,
+    /// A leader grants leases without asking whether its term is current.
+    GrantWithoutVoters,
+    /// A leader confirms a subscription that no quorum has.
+    ConfirmWithoutQuorum,
+    /// A leader confirms a subscription before the other nodes have its route.
+    ConfirmOnLeader,
     /// Answers do not wait until their changes are committed and durable.
     AnswerAtOnce,
-    /// A subscriber does not wait until the other nodes have its route.
+    /// A subscriber without an inbox does not wait until the other nodes have its route.
     SubscribeAlone,
     /// An insertion is acknowledged although the leadership ended before it was stored.
     ConfirmLostInsertions,
@@ -22,8 +30,12 @@ pub enum Mutation {
 #[cfg(feature = "mutations")]
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Self; 6] = [
-        Self::RouteUnled,
+    pub const ALL: [Self; 10] = [
+        Self::RouteWithoutLease,
+        Self::VouchWithoutQuorum,
+        Self::GrantWithoutVoters,
+        Self::ConfirmWithoutQuorum,
+        Self::ConfirmOnLeader,
         Self::AnswerAtOnce,
         Self::SubscribeAlone,
         Self::ConfirmLostInsertions,

@@ -67,7 +67,7 @@ fn known_seed(name: &str) -> u64 {
     match name {
         "SkipNoting" => 1,
         "ForwardWithoutOrigin" | "RetryNewestFirst" => 2,
-        "RouteUnled" | "AcknowledgeInsteadOfRetry" | "AcknowledgeForDeadNodes" => 3,
+        "AcknowledgeInsteadOfRetry" | "AcknowledgeForDeadNodes" => 3,
         "MatchNewestFirst" => 4,
         "DeliverRepetitions" => 6,
         "ConfirmLostInsertions" => 7,
@@ -82,12 +82,26 @@ fn known_seed(name: &str) -> u64 {
     }
 }
 
+/// In a random run, a publish seldom matches one route alone. So mistakes in the routes of ranges need a script.
+fn script(name: &str) -> Option<services::Script> {
+    match name {
+        "RouteWithoutLease"
+        | "VouchWithoutQuorum"
+        | "GrantWithoutVoters"
+        | "ConfirmWithoutQuorum"
+        | "ConfirmOnLeader" => Some(services::Script::BeyondACut),
+        "SkipUnledRanges" => Some(services::Script::TwoOfFive),
+        _ => None,
+    }
+}
+
 /// The mutations that no seed detects.
 fn missed<M: Copy + Debug>(mutations: &[M], plant: impl Fn(&mut services::Options, M)) -> Vec<M> {
     let is_found = |mutation: M| {
-        let mut options = services::Options::new(3, 1);
+        let name = format!("{mutation:?}");
+        let mut options = services::Options { script: script(&name), ..services::Options::new(3, 1) };
         plant(&mut options, mutation);
-        let mut seeds = std::iter::once(known_seed(&format!("{mutation:?}"))).chain(0..SERVICES_SEEDS);
+        let mut seeds = std::iter::once(known_seed(&name)).chain(0..SERVICES_SEEDS);
         let failure = seeds.find_map(|seed| services::simulate(seed, &options).err());
         failure.inspect(|failure| eprintln!("{mutation:?}: {failure}")).is_some()
     };

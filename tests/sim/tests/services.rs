@@ -1,6 +1,6 @@
 //! Simulates the services with a few seeds, as part of every test run. `scripts/ci.sh` runs more.
 
-use bifro_sim::services::{Kind, Options, Report, simulate};
+use bifro_sim::services::{Kind, Options, Report, Script, simulate};
 
 /// Runs these seeds; all must pass.
 fn run(seeds: std::ops::Range<u64>, options: &Options) -> Report {
@@ -46,4 +46,14 @@ fn without_faults_everything_is_acknowledged_and_nothing_overtakes() {
     let report = run(0..1, &Options { without, ..Options::new(3, 1) });
     assert_eq!((report.crashes, report.cuts, report.freezes, report.refused), (0, 0, 0, 0));
     assert!(report.acknowledged > 0 && report.received > report.acknowledged);
+}
+
+#[test]
+fn publishes_go_on_wherever_their_ranges_have_leaders() {
+    assert!(run(0..2, &Options { script: Some(Script::TwoOfFive), ..Options::new(5, 1) }).acknowledged > 0);
+}
+
+#[test]
+fn no_side_of_a_cut_acknowledges_past_a_subscription_of_the_other() {
+    assert!(run(0..16, &Options { script: Some(Script::BeyondACut), ..Options::new(3, 1) }).acknowledged > 0);
 }

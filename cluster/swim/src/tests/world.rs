@@ -7,7 +7,7 @@ use alloc::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use alloc::vec::Vec;
 use bifro_core::ids::NodeId;
 use bifro_core::rng::Prng;
-use bifro_core::roles::Duties;
+use bifro_core::roles::{Duties, Roles};
 use bifro_core::time::Instant;
 use core::cmp::Reverse;
 use core::time::Duration;
@@ -30,7 +30,7 @@ pub(crate) fn announcement(id: u64, start: u32, nonce: u64) -> Announcement {
         address: address(id),
         shards: 2,
         health: Health::Well,
-        duties: Duties::default(),
+        duties: Duties { roles: Roles::ALL, is_draining: false },
     }
 }
 

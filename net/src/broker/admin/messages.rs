@@ -5,7 +5,7 @@ use crate::broker::completion::Awaited;
 use crate::broker::publish::Event;
 use bifro_core::admin::Reply;
 use bifro_core::client::Client;
-use bifro_core::ids::ShardId;
+use bifro_core::ids::{NodeIdx, ShardId};
 use bifro_core::message::Message;
 use bifro_core::origins::group_id;
 use bifro_core::ports::{Matches, PortError, Services};
@@ -75,7 +75,9 @@ impl<S: Services> Broker<S> {
         if self.shard != ShardId(0) {
             return Receivers { sessions: connections, groups: Vec::new() };
         }
-        let inboxes = matches.inboxes.iter().map(|(_, places)| distinct(places.iter().map(|(inbox, _)| *inbox)));
+        let cluster = self.services().cluster();
+        let led_here = matches.inboxes.iter().filter(|(range, _)| cluster.lead(*range).node == Some(NodeIdx::HERE));
+        let inboxes = led_here.map(|(_, places)| distinct(places.iter().map(|(inbox, _)| *inbox)));
         let groups = matches.groups.iter().map(|group| group_id(&group.filter, &group.group)).collect();
         Receivers { sessions: connections + inboxes.sum::<u64>(), groups }
     }

@@ -93,7 +93,7 @@ impl Router {
     /// These insertions wait behind others, which make progress.
     pub(super) fn insertions_progress(&mut self, reqs: &[ReqId], driver: &mut impl Driver) {
         for req in reqs {
-            if let Some(&Awaited::Part(id)) = self.requests.get(req) {
+            if let Some(&Awaited::Insertion(id, _)) = self.requests.get(req) {
                 self.note_progress(id, driver);
             }
         }

@@ -160,6 +160,6 @@ pub(crate) trait Driver {
     /// The version of the link that a request came over.
     fn version_of(&self, caller: Caller) -> LinkVersion;
 
-    /// See [`Inbox::is_followed_by`](bifro_core::ports::Inbox::is_followed_by).
-    fn is_followed_by(&self, caller: Caller) -> bool;
+    /// See [`Inbox::followed_by`](bifro_core::ports::Inbox::followed_by).
+    fn followed_by(&self, caller: Caller) -> u64;
 }

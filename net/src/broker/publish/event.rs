@@ -8,7 +8,7 @@ use super::{
     Caller, Departure, Driver, Effect, NodeReply, NodeRequest, PeerMessage, PublishRef, Router, ServiceRequest,
 };
 use bifro_core::client::Client;
-use bifro_core::ids::{NodeIdx, ReqId, ShardId, Slot, TenantIdx};
+use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::{Message, MessageView, QoS};
 use bifro_core::nodes::Nodes;
 use bifro_core::ports::{Attached, Given, GroupName, Matches, PortError, Via};
@@ -58,8 +58,8 @@ pub(crate) enum Event<'a> {
     InboxBehind(ReqId),
     /// That client has room again.
     InboxCaughtUp(ReqId),
-    /// A node has lost a leadership. Nobody knows whether it stores the messages that are on their way to it.
-    LeaderLost(NodeIdx),
+    /// A node has lost a range, or any. Nobody knows whether it stores the messages that are on their way there.
+    LeaderLost(NodeIdx, Option<RangeIdx>),
 
     /// A message from another shard.
     FromShard(ShardId, PeerMessage),
@@ -85,6 +85,8 @@ pub(crate) enum Event<'a> {
 pub(super) enum Awaited {
     /// One part of this publish.
     Part(ReqId),
+    /// One part of this publish: a range stores it.
+    Insertion(ReqId, RangeIdx),
     /// The receivers of a topic.
     Matches(TopicKey),
     /// The members of the group of a redelivery.
@@ -137,8 +139,8 @@ impl Router {
             Event::InboxProgress(reqs) => self.insertions_progress(reqs, driver),
             Event::InboxBehind(req) => self.inbox_behind(req),
             Event::InboxCaughtUp(req) => self.inbox_caught_up(req, driver),
-            Event::LeaderLost(NodeIdx::HERE) => self.fail_insertions(driver),
-            Event::LeaderLost(node) => self.fail_forwards(node, driver),
+            Event::LeaderLost(NodeIdx::HERE, range) => self.fail_insertions(range, driver),
+            Event::LeaderLost(node, range) => self.fail_forwards(node, range, driver),
             Event::FromShard(from, message) => self.handle_peer(from, message.0, driver),
             Event::Request(caller, NodeRequest::Forward(forward)) => self.route_forwarded(caller, forward, driver),
             Event::Request(caller, NodeRequest::Forget(over)) => self.forget_for_node(caller, over, driver),
@@ -183,7 +185,7 @@ impl Router {
 
     fn handle_completed(&mut self, req: ReqId, result: Result<(), PortError>, driver: &mut impl Driver) {
         match self.requests.remove(&req) {
-            Some(Awaited::Part(publish)) => self.part_done(publish, result, driver),
+            Some(Awaited::Part(publish) | Awaited::Insertion(publish, _)) => self.part_done(publish, result, driver),
             Some(Awaited::Member(offer)) => self.member_answered(offer, result, driver),
             Some(Awaited::Given(place, offer)) => self.give_noted(place, offer, result, driver),
             Some(Awaited::Retain(retaining)) => self.retained(&retaining, result, driver),

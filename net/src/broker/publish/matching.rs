@@ -1,27 +1,34 @@
 //! Messages whose receivers are being looked up. Later messages of the same topic queue behind the first.
 //!
-//! While a range has no leader or a node is unsynced, a lookup may miss receivers. QoS 0 goes to those that it finds.
-//! All other messages stay in their queue, which is *stalled* until all receivers are known.
+//! While this node lacks the routes of a range or of another node, a lookup may miss receivers. QoS 0 goes to those
+//! that it finds. All other messages stay in their queue, which is *stalled* until all receivers are known.
+//!
+//! If a lookup finds receivers in a range that has no leader, QoS 0 goes to the others. All other messages stay in
+//! their queue, which is *parked* until a leader changes. Other topics do not wait.
 //!
 //! An *outdated* lookup may lack a subscription that was confirmed meanwhile. Messages that came after its start get
 //! the next lookup.
 
 use super::event::Awaited;
 use super::pending::{Ack, Waiter};
-use super::routing::{Publish, Scope};
+use super::routing::{Publish, Scope, lacks_leader};
 use super::{Driver, Router, ServiceRequest};
 use crate::broker::Mutation;
-use crate::broker::frames::Refusal;
 use bifro_core::ids::{NodeIdx, ShardId, TenantIdx};
 use bifro_core::message::Message;
-use bifro_core::ports::{Matches, PortError};
+use bifro_core::ports::{ClusterView, Matches};
+use bifro_core::time::Instant;
 use hashbrown::{Equivalent, HashMap};
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Stalled queues that are looked up again in one turn.
 const RESUMED_PER_TURN: usize = 1_024;
+
+/// Parked queues are looked up again after this time, too. A group may have got a member that needs no leader.
+const PARKED_MAX: Duration = Duration::from_secs(1);
 
 /// A topic of a tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -42,8 +49,6 @@ struct Queued {
     message: Arc<Message>,
     ack: Ack,
     scope: Scope,
-    /// [`ClusterView::leadership_version`](bifro_core::ports::ClusterView::leadership_version) when it arrived.
-    leadership_version: u64,
     /// It came after the latest lookup had started.
     is_late: bool,
 }
@@ -67,11 +72,22 @@ enum Lookup {
 #[derive(Debug, Default)]
 struct Queue {
     messages: VecDeque<Queued>,
-    /// Without a lookup the queue is stalled, and holds no prompt message.
+    /// Without a lookup the queue is stalled or parked, and holds no prompt message.
     lookup: Option<Lookup>,
     is_outdated: bool,
     /// It is in [`Unmatched::stalled`].
     is_listed: bool,
+    is_parked: bool,
+}
+
+/// The queues that wait for a leader.
+#[derive(Debug)]
+struct Parked {
+    /// May also hold queues that were looked up since.
+    topics: Vec<TopicKey>,
+    /// [`ClusterView::leads_version`] when the first was parked.
+    leads_version: u64,
+    until: Instant,
 }
 
 /// One queue for each topic that is being looked up, or waits for that.
@@ -80,6 +96,7 @@ pub(super) struct Unmatched {
     queues: HashMap<TopicKey, Queue>,
     /// Every stalled queue, oldest first. May also hold queues that were looked up since.
     stalled: VecDeque<TopicKey>,
+    parked: Option<Parked>,
     bytes: u64,
 }
 
@@ -88,10 +105,15 @@ impl Unmatched {
         self.bytes
     }
 
-    /// Returns true if the topic has no open lookup.
+    pub(super) fn next_timeout(&self) -> Option<Instant> {
+        self.parked.as_ref().map(|parked| parked.until)
+    }
+
+    /// Returns true if the topic needs a lookup.
     fn push(&mut self, topic: TopicKey, queued: Queued) -> bool {
         self.bytes += queued.message.footprint_bytes() as u64;
-        let Queue { messages: queue, lookup, .. } = self.queues.entry(topic).or_default();
+        let is_prompt = queued.is_prompt();
+        let Queue { messages: queue, lookup, is_parked, .. } = self.queues.entry(topic).or_default();
         // A retry goes before the later publishes of its client.
         let later = queued.ack.id().and_then(|id| {
             let publisher = queued.message.view().publisher;
@@ -99,7 +121,7 @@ impl Unmatched {
         });
         let at = if Mutation::MatchNewestFirst.is_planted() { 0 } else { later.unwrap_or(queue.len()) };
         queue.insert(at, queued);
-        lookup.is_none()
+        lookup.is_none() && (is_prompt || !*is_parked)
     }
 
     pub(super) fn set_outdated(&mut self, topic: &TopicKey) {
@@ -109,13 +131,14 @@ impl Unmatched {
     }
 
     /// Takes the messages that the answer to a lookup serves. The queue stays if it has others.
-    fn take_served(&mut self, topic: &TopicKey, are_receivers_known: bool) -> VecDeque<Queued> {
+    fn take_served(&mut self, topic: &TopicKey, are_receivers_ready: bool) -> VecDeque<Queued> {
         let Some(mut queue) = self.queues.remove(topic) else { return VecDeque::new() };
         let mut served = std::mem::take(&mut queue.messages);
+        queue.is_parked = false;
         if std::mem::take(&mut queue.is_outdated) {
             queue.messages = served.split_off(served.iter().take_while(|queued| !queued.is_late).count());
         }
-        if queue.lookup.take() != Some(Lookup::Complete) || !are_receivers_known {
+        if queue.lookup.take() != Some(Lookup::Complete) || !are_receivers_ready {
             let mut held;
             (served, held) = served.into_iter().partition::<VecDeque<_>, _>(Queued::is_prompt);
             held.append(&mut queue.messages);
@@ -138,7 +161,7 @@ impl Unmatched {
         let messages = self.queues.values().flat_map(|queue| &queue.messages);
         assert_eq!(self.bytes, messages.map(|queued| queued.message.footprint_bytes() as u64).sum::<u64>());
         for queue in self.queues.values().filter(|queue| queue.lookup.is_none()) {
-            assert!(queue.is_listed, "a stalled queue is looked up again");
+            assert!(queue.is_listed || queue.is_parked && self.parked.is_some(), "a stalled queue is looked up again");
             assert!(!queue.messages.iter().any(Queued::is_prompt), "QoS 0 waits for no leader");
         }
     }
@@ -153,17 +176,23 @@ impl Router {
         !queues.is_empty() && queues.get(&TopicKeyRef(tenant, topic)).is_some_and(holds_back)
     }
 
-    /// Whether messages wait until all receivers are known.
-    pub(crate) fn has_stalled(&self) -> bool {
-        !self.unmatched.stalled.is_empty()
+    /// Whether messages wait until all receivers are known, or for a leader.
+    pub(super) fn has_stalled(&self) -> bool {
+        !self.unmatched.stalled.is_empty() || self.unmatched.parked.is_some()
+    }
+
+    /// Whether messages that have waited for the cluster can go on.
+    pub(crate) fn can_resume(&self, cluster: &ClusterView<'_>) -> bool {
+        let Unmatched { stalled, parked, .. } = &self.unmatched;
+        (!stalled.is_empty() || self.can_redeliver()) && cluster.are_receivers_known()
+            || parked.as_ref().is_some_and(|parked| parked.leads_version != cluster.leads_version)
     }
 
     pub(super) fn await_matches(&mut self, publish: &mut Publish<'_>, scope: &Scope, driver: &mut impl Driver) {
         self.make_pending(&mut publish.ack, driver);
         let topic = TopicKey(publish.tenant, publish.view.topic.into());
-        let leadership_version = driver.cluster().leadership_version;
         let (message, ack, scope) = (publish.message(), publish.ack, scope.clone());
-        let queued = Queued { message, ack, scope, leadership_version, is_late: true };
+        let queued = Queued { message, ack, scope, is_late: true };
         let is_prompt = queued.is_prompt();
         if self.unmatched.push(topic.clone(), queued) {
             self.ask_or_stall(&topic, is_prompt, driver);
@@ -179,9 +208,37 @@ impl Router {
         }
     }
 
-    /// Looks up stalled queues again, if all receivers are known.
+    /// Lets a queue wait for a leader. A range may have none for hours, so messages past their deadline are dropped.
+    fn park(&mut self, topic: TopicKey, driver: &impl Driver) {
+        let Unmatched { queues, parked, bytes, .. } = &mut self.unmatched;
+        let Some(queue) = queues.get_mut(&topic) else { return };
+        queue.messages.retain(|queued| {
+            let is_awaited = queued.ack.id().is_none_or(|id| self.pending.contains_key(&id));
+            *bytes -= if is_awaited { 0 } else { queued.message.footprint_bytes() as u64 };
+            is_awaited
+        });
+        if queue.messages.is_empty() {
+            queues.remove(&topic);
+            return;
+        }
+        queue.is_parked = true;
+        let (leads_version, until) = (driver.cluster().leads_version, driver.now() + PARKED_MAX);
+        parked.get_or_insert(Parked { topics: Vec::new(), leads_version, until }).topics.push(topic);
+    }
+
+    /// Looks up stalled queues again if all receivers are known, and parked ones if a leader has changed.
     pub(super) fn resume_stalled(&mut self, driver: &mut impl Driver) {
-        if !self.has_stalled() || !driver.cluster().are_receivers_known() {
+        if !self.has_stalled() {
+            return;
+        }
+        let (now, cluster) = (driver.now(), driver.cluster());
+        let is_due = |parked: &mut Parked| parked.leads_version != cluster.leads_version || parked.until <= now;
+        for topic in self.unmatched.parked.take_if(is_due).into_iter().flat_map(|parked| parked.topics) {
+            if self.unmatched.queues.get_mut(&topic).is_some_and(|queue| std::mem::take(&mut queue.is_parked)) {
+                self.unmatched.stall(&topic);
+            }
+        }
+        if !cluster.are_receivers_known() {
             return;
         }
         for _ in 0..RESUMED_PER_TURN {
@@ -203,30 +260,30 @@ impl Router {
 
     /// Routes the messages that waited for these receivers, in order.
     pub(super) fn route_matched(&mut self, topic: TopicKey, matches: &Matches, driver: &mut impl Driver) {
-        for queued in self.unmatched.take_served(&topic, driver.cluster().are_receivers_known()) {
-            let Queued { message, ack, scope, leadership_version, .. } = queued;
+        let lacks_leader = lacks_leader(matches, driver);
+        for queued in self.unmatched.take_served(&topic, driver.cluster().are_receivers_known() && !lacks_leader) {
+            let Queued { message, ack, scope, .. } = queued;
             self.unmatched.bytes -= message.footprint_bytes() as u64;
             if self.drop_if_abandoned(ack, driver) {
                 continue;
             }
             let mut publish = Publish { tenant: topic.0, view: &message.view(), owned: Some(message.clone()), ack };
             let is_ordered = self.is_ordered(&publish);
-            let has_leadership_changed = leadership_version != driver.cluster().leadership_version;
             match scope {
                 Scope::Cluster(local)
                     if self.awaits_ownership(ack, driver) || is_ordered && self.retries.blocks(&publish) =>
                 {
                     self.queue_behind_retries(&mut publish, local, driver);
                 }
-                // It arrived before this node led its inboxes, so it could overtake a message that is failing.
-                Scope::Node { .. } if is_ordered && has_leadership_changed && !matches.inboxes.is_empty() => {
-                    self.refuse_forwarded(&mut publish.ack, Refusal::Port(PortError::Unavailable), driver);
-                }
                 _ => self.dispatch(&mut publish, &scope, matches, driver),
             }
         }
-        if let Some(left) = self.unmatched.queues.get(&topic) {
-            self.ask_or_stall(&topic, left.messages.iter().any(Queued::is_prompt), driver);
+        let Some(left) = self.unmatched.queues.get(&topic) else { return };
+        let has_prompt = left.messages.iter().any(Queued::is_prompt);
+        if lacks_leader && !has_prompt {
+            self.park(topic, driver);
+        } else {
+            self.ask_or_stall(&topic, has_prompt, driver);
         }
     }
 

@@ -112,7 +112,8 @@ impl Router {
 
     /// When [`Event::Timeout`] is due.
     pub(super) fn next_timeout(&self) -> Option<Instant> {
-        earlier(self.deadlines.next_timeout(), earlier(self.retries.next_timeout(), self.redeliveries.next_timeout()))
+        let retries = earlier(self.retries.next_timeout(), self.redeliveries.next_timeout());
+        earlier(earlier(self.deadlines.next_timeout(), self.unmatched.next_timeout()), retries)
     }
 
     /// Bytes of the messages that wait here. They count against the memory budget.

@@ -13,11 +13,11 @@ use super::{Driver, Effect, Forward, NodeReply, NodeRequest, PublishRef, Router,
 use crate::broker::Mutation;
 use crate::broker::frames::Refusal;
 use bifro_core::delivered::Over;
-use bifro_core::ids::{NodeIdx, ReqId};
+use bifro_core::ids::{NodeIdx, RangeIdx, ReqId};
 use bifro_core::inquiry::Holder;
 use bifro_core::message::{MessageView, QoS};
 use bifro_core::nodes::Nodes;
-use bifro_core::ports::{Matches, PortError};
+use bifro_core::ports::{Matches, PortError, Receiver};
 use bifro_core::round::Standing;
 use bifro_core::time::Instant;
 use hashbrown::HashMap;
@@ -38,13 +38,29 @@ const _: () = assert!(
 
 const UNAVAILABLE: Refusal = Refusal::Port(PortError::Unavailable);
 
+type Ranges = SmallVec<[RangeIdx; 4]>;
+
 /// What a request to another node is for.
 #[derive(Debug)]
 pub(super) enum Open {
-    Forward(ReqId),
+    /// A publish, with the ranges of its sessions that the node leads.
+    Forward(ReqId, Ranges),
     Offer(Offer),
     Inquiry(ReqId),
     Forget(Option<ReqId>, Box<Over>),
+}
+
+impl Open {
+    /// Whether the request depends on who leads a range, or any range.
+    fn concerns(&self, range: Option<RangeIdx>) -> bool {
+        let is_in = |member: &Receiver| matches!(member, Receiver::Inbox { range: of, .. } if Some(*of) == range);
+        match (self, range) {
+            (Self::Forget(..), _) | (Self::Inquiry(_), Some(_)) => false,
+            (_, None) => true,
+            (Self::Forward(_, ranges), Some(range)) => ranges.contains(&range),
+            (Self::Offer(offer), Some(_)) => offer.group.members.iter().any(is_in),
+        }
+    }
 }
 
 /// What this shard waits for from one other node.
@@ -70,18 +86,24 @@ impl Router {
         self.nodes.keys().copied().collect()
     }
 
-    /// Forwards a message to the nodes with subscribers, and to those whose routes are not known.
+    /// Forwards a message to the nodes with subscribers, to the leaders of its sessions' ranges, and to the nodes whose
+    /// routes are not known.
     pub(super) fn forward_to_nodes(&mut self, publish: &mut Publish<'_>, matches: &Matches, driver: &mut impl Driver) {
-        let unsynced = SmallVec::<[NodeIdx; 4]>::from_slice(driver.cluster().unsynced);
-        for &node in matches.nodes.iter().filter(|node| !unsynced.contains(node)) {
-            self.forward(node, publish, false, driver);
+        let cluster = driver.cluster();
+        let mut nodes = SmallVec::<[NodeIdx; 8]>::from_slice(&matches.nodes);
+        let leaders = matches.inboxes.iter().filter_map(|(range, _)| cluster.lead(*range).node);
+        let unknown = self.nodes.keys().filter(|_| !cluster.are_ranges_known).chain(cluster.unsynced).copied();
+        for node in leaders.chain(unknown) {
+            if node != NodeIdx::HERE && !nodes.contains(&node) {
+                nodes.push(node);
+            }
         }
-        for &node in &unsynced {
-            self.forward(node, publish, true, driver);
+        for node in nodes {
+            self.forward(node, publish, matches, driver);
         }
     }
 
-    fn forward(&mut self, node: NodeIdx, publish: &mut Publish<'_>, unsynced: bool, driver: &mut impl Driver) {
+    fn forward(&mut self, node: NodeIdx, publish: &mut Publish<'_>, matches: &Matches, driver: &mut impl Driver) {
         let Some(link) = driver.link(node) else { return };
         let Publish { tenant, view, .. } = *publish;
         // Only a message whose publisher waits is queued for a link that is down.
@@ -92,6 +114,7 @@ impl Router {
             return self.fail_part(&mut publish.ack, error, driver);
         }
         self.metrics.forwarded.add(1);
+        let unsynced = driver.cluster().unsynced.contains(&node);
         let mut forward = Forward { tenant, view, target: Target::Subscribers { unsynced }, origin: None };
         let Some(id) = self.open_part(&mut publish.ack, driver) else {
             return driver.apply(Effect::ToNode(node, 0, NodeRequest::Forward(&forward)));
@@ -99,7 +122,10 @@ impl Router {
         if view.qos == QoS::ExactlyOnce && !Mutation::ForwardWithoutOrigin.is_planted() {
             forward.origin = self.exchange(id).map(|exchange| exchange.origin);
         }
-        self.ask_node(node, NodeRequest::Forward(&forward), Open::Forward(id), driver);
+        let cluster = driver.cluster();
+        let ranges = matches.inboxes.iter().map(|(range, _)| *range);
+        let ranges = ranges.filter(|range| cluster.lead(*range).node == Some(node)).collect();
+        self.ask_node(node, NodeRequest::Forward(&forward), Open::Forward(id, ranges), driver);
     }
 
     /// Offers a message to the group's members on another node. Returns false if it cannot be sent.
@@ -147,7 +173,7 @@ impl Router {
     pub(super) fn handle_reply(&mut self, node: NodeIdx, number: u64, reply: NodeReply<'_>, driver: &mut impl Driver) {
         let Some(state) = self.nodes.get_mut(&node) else { return };
         let publish_of = |state: &Node| match state.open.get(&number)? {
-            Open::Forward(id) => Some(PublishRef { shard: self.shard, id: *id }),
+            Open::Forward(id, _) => Some(PublishRef { shard: self.shard, id: *id }),
             Open::Offer(offer) => offer.publish,
             Open::Inquiry(_) | Open::Forget(..) => None,
         };
@@ -172,7 +198,7 @@ impl Router {
                 }
             }
             NodeReply::Progress => {
-                let Some(&Open::Forward(id)) = state.open.get(&number) else { return };
+                let Some(&Open::Forward(id, _)) = state.open.get(&number) else { return };
                 self.note_progress(id, driver);
             }
             NodeReply::Behind => {
@@ -189,13 +215,14 @@ impl Router {
 
     fn finish_request(&mut self, node: NodeIdx, open: Open, result: Result<(), Refusal>, driver: &mut impl Driver) {
         match (open, result) {
-            (Open::Forward(id), Ok(()) | Err(Refusal::NoMember)) => self.part_done(id, Ok(()), driver),
-            (Open::Forward(id), Err(Refusal::Port(error))) => self.part_done(id, Err(error), driver),
-            (Open::Offer(offer), result) => {
+            (Open::Forward(id, _), Ok(()) | Err(Refusal::NoMember)) => self.part_done(id, Ok(()), driver),
+            (Open::Forward(id, _), Err(Refusal::Port(error))) => self.part_done(id, Err(error), driver),
+            (Open::Offer(mut offer), result) => {
                 let result = result.map_err(|refusal| match refusal {
                     Refusal::NoMember => PortError::Declined(Standing::Gone),
                     Refusal::Port(error) => error,
                 });
+                offer.note_answer(node, result);
                 self.member_answered(offer, result, driver);
             }
             (Open::Inquiry(id), _) => self.part_done(id, Err(PortError::Unavailable), driver),
@@ -228,12 +255,12 @@ impl Router {
         self.abandon(node, state, refusal, driver);
     }
 
-    /// A node has lost a leadership, so messages on their way to it may miss sessions.
-    pub(super) fn fail_forwards(&mut self, node: NodeIdx, driver: &mut impl Driver) {
+    /// A node has lost a leadership, so messages on their way to it may miss the sessions of that range.
+    pub(super) fn fail_forwards(&mut self, node: NodeIdx, range: Option<RangeIdx>, driver: &mut impl Driver) {
         let Some(state) = self.nodes.get_mut(&node) else {
             return;
         };
-        let lost = state.open.extract_if(|_, open| !matches!(open, Open::Forget(..))).collect();
+        let lost = state.open.extract_if(|_, open| open.concerns(range)).collect();
         self.fail_requests(node, lost, UNAVAILABLE, driver);
     }
 

@@ -120,7 +120,7 @@ impl Router {
 
     pub(super) fn inbox_behind(&mut self, req: ReqId) {
         let publish = match self.requests.get(&req) {
-            Some(Awaited::Part(id)) => Some(self.own(*id)),
+            Some(Awaited::Insertion(id, _)) => Some(self.own(*id)),
             Some(Awaited::Member(offer)) => offer.publish,
             _ => None,
         };

@@ -5,12 +5,12 @@
 //! about to stop: they are in memory only.
 
 use super::event::Awaited;
+use super::shared::Terms;
 use super::{Driver, Router, ServiceRequest};
 use bifro_core::event::{Event as Report, EventKind};
 use bifro_core::ids::{ReqId, TenantIdx};
 use bifro_core::message::{Message, QoS};
 use bifro_core::ports::{GroupName, Matches, PortError};
-use bifro_core::round::Standing;
 use bifro_core::time::{Instant, earlier};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -105,6 +105,13 @@ impl Redeliveries {
         self.held_bytes -= self.held.remove(&id).map_or(0, |(_, bytes)| bytes);
     }
 
+    /// The group waits for a leader. That does not count as an attempt.
+    fn postpone(&mut self, id: ReqId, now: Instant) {
+        let Some((_, redelivery)) = self.offered.remove(&id) else { return };
+        self.offered_bytes -= redelivery.message.footprint_bytes();
+        self.retries.push_back((now + RETRY_INTERVAL, redelivery));
+    }
+
     /// A member has taken the message, or none has.
     pub(super) fn finish(&mut self, id: ReqId, result: Result<(), PortError>, driver: &mut impl Driver) {
         let Some((_, mut redelivery)) = self.offered.remove(&id) else { return };
@@ -149,7 +156,7 @@ impl Redeliveries {
 
 impl Router {
     /// Whether a message waits for redelivery and the window has room for it.
-    pub(crate) fn can_redeliver(&self) -> bool {
+    pub(super) fn can_redeliver(&self) -> bool {
         let Redeliveries { queue, offered, offered_bytes, held, held_bytes, is_draining, .. } = &self.redeliveries;
         let (held, held_bytes) = if *is_draining { (0, 0) } else { (held.len(), *held_bytes) };
         !queue.is_empty() && offered.len() + held < WINDOW_MESSAGES && offered_bytes + held_bytes < WINDOW_BYTES
@@ -177,9 +184,10 @@ impl Router {
     pub(super) fn redeliver_to(&mut self, id: ReqId, matches: &Matches, driver: &mut impl Driver) {
         let Some((_, redelivery)) = self.redeliveries.offered.get(&id) else { return };
         match matches.groups.first().filter(|group| !group.members.is_empty()) {
+            Some(group) if driver.cluster().lacks_leader_for(group) => self.redeliveries.postpone(id, driver.now()),
             Some(group) => {
                 let (tenant, message) = (redelivery.tenant, redelivery.message.clone());
-                self.begin_offer(tenant, message, group.clone(), Some(id), Some(Standing::Full), driver);
+                self.begin_offer(tenant, message, group.clone(), Some(id), Terms::REDELIVERY, driver);
             }
             None if driver.cluster().are_receivers_known() => {
                 let detail = "a message is dropped: its shared group has ended with the session of its last member";

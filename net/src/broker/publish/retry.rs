@@ -9,14 +9,14 @@
 //! topic are the *ordering key*. From the first failed part of a publish on, later ones with its key queue behind it.
 //!
 //! Later ones that were routed already cannot overtake it either. They fail with it, or the same leaders have taken
-//! them: a new leader accepts nothing that was sent before the sender knew of its leadership.
+//! them: a new leader stores nothing that was sent before the sender knew of its leadership.
 
 use super::event::Awaited;
 use super::pending::{Ack, Pending};
 use super::routing::{LocalConns, Publish, Scope};
 use super::{Driver, Router};
 use crate::broker::Mutation;
-use bifro_core::ids::{PublisherKey, ReqId, TenantIdx};
+use bifro_core::ids::{PublisherKey, RangeIdx, ReqId, TenantIdx};
 use bifro_core::message::{Message, MessageView, QoS};
 use bifro_core::ports::PortError;
 use bifro_core::time::Instant;
@@ -232,11 +232,14 @@ impl Router {
         is_abandoned
     }
 
-    /// This node has lost a leadership. Retries the publishes that wait for its inboxes.
-    pub(super) fn fail_insertions(&mut self, driver: &mut impl Driver) {
+    /// This node has lost a leadership. Retries the publishes that wait for this range, or for any.
+    pub(super) fn fail_insertions(&mut self, range: Option<RangeIdx>, driver: &mut impl Driver) {
         let mut lost = Vec::new();
         self.requests.retain(|_, awaited| match awaited {
-            Awaited::Part(id) if self.pending.get(id).is_some_and(|pending| pending.retry.is_some()) => {
+            Awaited::Insertion(id, of)
+                if range.is_none_or(|range| range == *of)
+                    && self.pending.get(id).is_some_and(|pending| pending.retry.is_some()) =>
+            {
                 lost.push(*id);
                 false
             }

@@ -8,11 +8,10 @@ use super::pending::{Ack, Waiter};
 use super::shared::MemberOf;
 use super::{Caller, Driver, Forward, Router, Target};
 use crate::broker::Mutation;
-use crate::broker::frames::Refusal;
 use bifro_core::client::Client;
-use bifro_core::ids::TenantIdx;
+use bifro_core::ids::{NodeIdx, TenantIdx};
 use bifro_core::message::{Message, MessageView, QoS};
-use bifro_core::ports::{GroupName, Matches, PortError};
+use bifro_core::ports::{GroupName, Lead, Matches};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -41,7 +40,9 @@ pub(super) enum Scope {
     /// A will that is published here: the receivers on all nodes.
     Will,
     /// It was forwarded: those of this node. With `groups`, also groups whose members are all here.
-    Node { groups: bool },
+    /// It is stored only in leaderships that the sender has `followed`. Else it might overtake a message that is
+    /// failing at the previous leader.
+    Node { groups: bool, followed: u64 },
     /// It was forwarded for one member of a group.
     Member(Rc<MemberOf>),
 }
@@ -53,6 +54,17 @@ impl Scope {
     pub(super) fn is_prompt(&self, qos: QoS) -> bool {
         qos == QoS::AtMostOnce && !matches!(self, Self::Will)
     }
+
+    #[inline]
+    pub(super) const fn is_forwarded(&self) -> bool {
+        matches!(self, Self::Node { .. } | Self::Member(_))
+    }
+}
+
+/// Whether messages that must not be lost have to wait, because a range of these receivers has no leader.
+#[inline]
+pub(super) fn lacks_leader(matches: &Matches, driver: &impl Driver) -> bool {
+    driver.cluster().lacks_leader(matches) && !Mutation::SkipUnledRanges.is_planted()
 }
 
 /// Whether a message goes to this node's subscribers that have no inbox.
@@ -111,11 +123,7 @@ impl Router {
         };
         let mut publish = Publish { tenant: forward.tenant, view: forward.view, owned: None, ack };
         let scope = match forward.target {
-            Target::Subscribers { .. } if self.is_ordered(&publish) && !driver.is_followed_by(caller) => {
-                // An earlier message may be failing at a former leader. The sender retries both, in order.
-                return self.refuse_forwarded(&mut publish.ack, Refusal::Port(PortError::Unavailable), driver);
-            }
-            Target::Subscribers { unsynced } => Scope::Node { groups: unsynced },
+            Target::Subscribers { unsynced } => Scope::Node { groups: unsynced, followed: driver.followed_by(caller) },
             Target::Member { filter, name, ordered, worst } => {
                 let group = GroupName { name: name.into(), ordered };
                 Scope::Member(Rc::new(MemberOf { filter: filter.into(), group, worst }))
@@ -135,11 +143,14 @@ impl Router {
             Scope::Cluster(_) | Scope::Will => {
                 driver.cluster().are_receivers_known() || Mutation::RouteUnsynced.is_planted()
             }
-            Scope::Node { .. } | Scope::Member(_) => true,
+            // This node may have been replaced as a leader without knowing it, and lack routes since.
+            Scope::Node { .. } => is_prompt || driver.cluster().are_ranges_known,
+            Scope::Member(_) => true,
         };
         if may_use_cache
             && !self.is_matching(publish.tenant, publish.view.topic, is_prompt)
             && let Some(matches) = driver.cached_matches(publish.tenant, publish.view.topic)
+            && (is_prompt || scope.is_forwarded() || !lacks_leader(&matches, driver))
         {
             self.dispatch(publish, scope, &matches, driver);
         } else {
@@ -159,10 +170,11 @@ impl Router {
         match *scope {
             Scope::Cluster(local) => self.dispatch_to_cluster(publish, matches, local, driver),
             Scope::Will => self.dispatch_to_cluster(publish, matches, LocalConns::Include, driver),
-            Scope::Node { groups } => {
+            Scope::Node { groups, followed } => {
                 self.deliver_to_shards(publish, matches, driver);
                 if !matches.inboxes.is_empty() {
-                    self.insert_into_inboxes(publish, matches, driver);
+                    let is_followed = |lead: Lead| lead.announced_here.is_some_and(|version| version <= followed);
+                    self.insert_into_inboxes(publish, matches, is_followed, driver);
                 }
                 if groups {
                     self.offer_to_groups(publish, matches, scope, driver);
@@ -189,7 +201,7 @@ impl Router {
             self.deliver_to_shards(publish, matches, driver);
         }
         if !matches.inboxes.is_empty() {
-            self.insert_into_inboxes(publish, matches, driver);
+            self.insert_into_inboxes(publish, matches, |lead| lead.node == Some(NodeIdx::HERE), driver);
         }
         if !matches.groups.is_empty() {
             self.offer_to_groups(publish, matches, &Scope::Cluster(local), driver);
@@ -200,7 +212,8 @@ impl Router {
         if !self.nodes.is_empty() {
             self.forward_to_nodes(publish, matches, driver);
         }
-        if !driver.cluster().are_ranges_led {
+        let cluster = driver.cluster();
+        if !cluster.are_ranges_known || cluster.lacks_leader(matches) {
             self.metrics.publishes_unled.add(1);
         }
         self.metrics.publishes_unmatched.add(u64::from(matches.is_empty()));

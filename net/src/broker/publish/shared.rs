@@ -15,10 +15,10 @@ use super::{Driver, Effect, PublishRef, Router, ServiceRequest};
 use crate::broker::Mutation;
 use crate::broker::frames::Refusal;
 use bifro_core::event::{Event as Report, EventKind, Setting};
-use bifro_core::ids::{RangeIdx, ReqId, Slot, TenantIdx};
+use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, Slot, TenantIdx};
 use bifro_core::inquiry::Holder;
 use bifro_core::message::{Message, QoS};
-use bifro_core::ports::{GroupMatch, GroupName, Matches, Origin, PortError, Receiver};
+use bifro_core::ports::{ClusterView, GroupMatch, GroupName, Matches, Origin, PortError, Receiver};
 use bifro_core::round::{Round, Standing};
 use std::sync::Arc;
 
@@ -40,33 +40,58 @@ pub(super) struct Offer {
     /// Set for an exchange.
     pub(super) origin: Option<Box<Origin>>,
     round: Round,
-    /// The sender has other members to ask, or asks again later.
-    may_be_declined: bool,
+    terms: Terms,
+    /// Other nodes that have declined in this round, for all their members.
+    declined: Vec<(NodeIdx, Standing)>,
+    /// Some member was on another node, or in a range without a leader.
+    has_met_others: bool,
+}
+
+/// How far an offer goes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Terms {
+    /// The group declines if every member's standing is worse. The sender then asks others, or again later.
+    limit: Option<Standing>,
+    /// The message has come from another node, and goes to no third.
+    is_forwarded: bool,
+}
+
+impl Terms {
+    pub(super) const REDELIVERY: Self = Self { limit: Some(Standing::Full), is_forwarded: false };
 }
 
 impl Offer {
-    /// Moves on to the next member. If another node has declined, all its members have.
+    /// Moves on to the next member.
     ///
     /// # Errors
     /// The best standing among the members, if none takes the message.
     fn pass_on(&mut self, standing: Standing) -> Result<(), Standing> {
-        let members = &self.group.members;
-        let node_of = |round: &Round| match members[round.at()] {
-            Receiver::Remote { node, .. } => Some(node),
-            Receiver::Live { .. } | Receiver::Inbox { .. } => None,
-        };
-        let node = node_of(&self.round);
-        loop {
-            let is_new_round = self.round.declined(standing, members.len())?;
-            if is_new_round || node.is_none() || node_of(&self.round) != node {
-                return Ok(());
-            }
+        if self.round.declined(standing, self.group.members.len())? {
+            self.declined.clear();
+        }
+        Ok(())
+    }
+
+    /// Records the answer of another node.
+    pub(super) fn note_answer(&mut self, node: NodeIdx, result: Result<(), PortError>) {
+        if let Err(PortError::Declined(standing)) = result {
+            self.declined.push((node, standing));
         }
     }
 }
 
-const fn is_local(member: &Receiver) -> bool {
-    !matches!(member, Receiver::Remote { .. })
+/// The members of a group that are on this node.
+fn members_here(group: &GroupMatch, cluster: &ClusterView<'_>) -> GroupMatch {
+    let (mut members, mut away) = (Vec::new(), Vec::new());
+    for (at, member) in group.members.iter().enumerate().filter(|(_, member)| is_here(member, cluster)) {
+        away.extend(group.is_away(at).then_some(members.len() as u32));
+        members.push(*member);
+    }
+    GroupMatch { group: group.group.clone(), filter: group.filter.clone(), members, away }
+}
+
+fn is_here(member: &Receiver, cluster: &ClusterView<'_>) -> bool {
+    cluster.node_of(member) == Some(NodeIdx::HERE)
 }
 
 impl Router {
@@ -87,12 +112,14 @@ impl Router {
             driver.report(publish.tenant, report.because_of(&Setting::Tenant("group_fanout_max")));
         }
         for group in matches.groups.iter().take(groups_max).filter(|group| !group.members.is_empty()) {
-            let is_ours = matches!(scope, Scope::Cluster(_)) || group.members.iter().all(is_local);
+            let (cluster, is_forwarded) = (driver.cluster(), scope.is_forwarded());
+            let is_ours = !is_forwarded || group.members.iter().all(|member| is_here(member, &cluster));
             let has_it = publish.view.qos == QoS::ExactlyOnce
                 && self.exchange_of(publish.ack).is_some_and(|exchange| exchange.groups.include(group));
             if is_ours && !has_it {
                 let part = self.open_part(&mut publish.ack, driver);
-                self.begin_offer(publish.tenant, publish.message(), group.clone(), part, None, driver);
+                let terms = Terms { limit: None, is_forwarded };
+                self.begin_offer(publish.tenant, publish.message(), group.clone(), part, terms, driver);
             }
         }
     }
@@ -106,61 +133,79 @@ impl Router {
         driver: &mut impl Driver,
     ) {
         let group = matches.groups.iter().find(|group| group.filter == member.filter && group.group == member.group);
-        let Some(group) = group.filter(|group| group.members.iter().any(is_local)) else {
+        let local = group.map(|group| members_here(group, &driver.cluster()));
+        let Some(local) = local.filter(|local| !local.members.is_empty()) else {
             return self.refuse_forwarded(&mut publish.ack, Refusal::NoMember, driver);
         };
-        let members = group.members.iter().copied().filter(is_local).collect();
-        let local =
-            GroupMatch { group: group.group.clone(), filter: group.filter.clone(), members, away: group.away.clone() };
+        let terms = Terms { limit: Some(member.worst), is_forwarded: true };
         let part = self.open_part(&mut publish.ack, driver);
-        self.begin_offer(publish.tenant, publish.message(), Arc::new(local), part, Some(member.worst), driver);
+        self.begin_offer(publish.tenant, publish.message(), Arc::new(local), part, terms, driver);
     }
 
-    /// Offers a message to a non-empty group. With a `limit`, the group declines if every member's standing is worse.
+    /// Offers a message to a non-empty group.
     pub(super) fn begin_offer(
         &mut self,
         tenant: TenantIdx,
         message: Arc<Message>,
         group: Arc<GroupMatch>,
         part: Option<ReqId>,
-        limit: Option<Standing>,
+        terms: Terms,
         driver: &mut impl Driver,
     ) {
         let view = message.view();
-        let round = first_round(&group, &view, limit.unwrap_or(Standing::Full), &mut self.rng);
+        let round = first_round(&group, &view, terms.limit.unwrap_or(Standing::Full), &mut self.rng);
         let exchange = part.filter(|_| view.qos == QoS::ExactlyOnce).and_then(|id| self.exchange(id));
         let origin = exchange.map(|exchange| Box::new(exchange.origin.for_group(&group)));
         let publish = part.map(|id| self.own(id));
-        self.offer(Offer { tenant, message, group, publish, origin, round, may_be_declined: limit.is_some() }, driver);
+        let (declined, has_met_others) = (Vec::new(), false);
+        self.offer(Offer { tenant, message, group, publish, origin, round, terms, declined, has_met_others }, driver);
     }
 
     /// Asks the member whose turn it is, and the next ones as long as they decline at once.
     pub(super) fn offer(&mut self, mut offer: Offer, driver: &mut impl Driver) {
         loop {
             let (at, worst) = (offer.round.at(), offer.round.threshold());
-            let standing = match offer.group.members[at] {
+            let member = offer.group.members[at];
+            // If a range has left this node since the message came, its inbox refuses it, and the sender retries.
+            let node = if offer.terms.is_forwarded { Some(NodeIdx::HERE) } else { driver.cluster().node_of(&member) };
+            let standing = match member {
                 Receiver::Live { shard, .. } if shard != self.shard => return send(shard, Peer::Offer(offer), driver),
                 Receiver::Live { slot, .. } => match driver.standing(offer.tenant, slot, &offer.message.view()) {
                     standing if standing <= worst => return self.give(slot, offer, driver),
                     standing => standing,
                 },
-                Receiver::Inbox { .. } if worst < Standing::Away && offer.group.is_away(at) => Standing::Away,
-                Receiver::Inbox { range, inbox, subscription } => {
-                    return self.offer_to_inbox((range, inbox, subscription), offer, driver);
-                }
-                Receiver::Remote { node, .. } => {
-                    // Asking a node is slow, so any member that is connected and has room will do.
-                    let worst = offer.round.offer_remotely().max(Standing::Busy);
-                    if self.offer_to_node(node, &offer, worst, driver) {
-                        return;
+                Receiver::Inbox { range, inbox, subscription } if node == Some(NodeIdx::HERE) => {
+                    if worst >= Standing::Away || !offer.group.is_away(at) {
+                        return self.offer_to_inbox((range, inbox, subscription), offer, driver);
                     }
-                    Standing::Gone
+                    Standing::Away
+                }
+                Receiver::Inbox { .. } | Receiver::Remote { .. } => {
+                    let Some(standing) = self.offer_elsewhere(node, &mut offer, driver) else { return };
+                    standing
                 }
             };
             if let Err(best) = offer.pass_on(standing) {
                 return self.all_declined(&offer, best, driver);
             }
         }
+    }
+
+    /// Asks another node. Returns the standing of its members if that is clear without asking.
+    fn offer_elsewhere(
+        &mut self,
+        node: Option<NodeIdx>,
+        offer: &mut Offer,
+        driver: &mut impl Driver,
+    ) -> Option<Standing> {
+        offer.has_met_others = true;
+        let Some(node) = node else { return Some(Standing::Gone) };
+        if let Some(&(_, standing)) = offer.declined.iter().find(|(declined, _)| *declined == node) {
+            return Some(standing);
+        }
+        // Asking a node is slow, so any member that is connected and has room will do.
+        let worst = offer.round.offer_remotely().max(Standing::Busy);
+        (!self.offer_to_node(node, offer, worst, driver)).then_some(Standing::Gone)
     }
 
     fn offer_to_inbox(&mut self, member: (RangeIdx, Slot, u32), mut offer: Offer, driver: &mut impl Driver) {
@@ -190,7 +235,7 @@ impl Router {
         match offer.pass_on(standing) {
             _ if Mutation::DropDeclinedOffers.is_planted() => self.complete(offer.publish, Ok(()), driver),
             Ok(()) => self.offer(offer, driver),
-            Err(best) if offer.may_be_declined || driver.cluster().is_replicated => {
+            Err(best) if offer.terms.limit.is_some() || driver.cluster().is_replicated => {
                 self.all_declined(&offer, best, driver)
             }
             // Without replicas no session moves, so the members have left.
@@ -199,9 +244,9 @@ impl Router {
     }
 
     fn all_declined(&mut self, offer: &Offer, best: Standing, driver: &mut impl Driver) {
-        let result = if offer.may_be_declined {
+        let result = if offer.terms.limit.is_some() {
             Err(PortError::Declined(best))
-        } else if offer.group.members.iter().all(is_local) {
+        } else if !offer.has_met_others {
             Ok(())
         } else if is_too_large(&offer.message.view()) {
             Err(PortError::QuotaExceeded)

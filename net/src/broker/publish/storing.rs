@@ -8,7 +8,7 @@ use bifro_core::event::{Event as Report, EventKind, Setting};
 use bifro_core::ids::{ReqId, TenantIdx};
 use bifro_core::inquiry::Holder;
 use bifro_core::message::Message;
-use bifro_core::ports::{Matches, PortError};
+use bifro_core::ports::{Lead, Matches, PortError};
 use bifro_core::settings::Resource;
 use std::sync::Arc;
 
@@ -32,25 +32,34 @@ pub(super) struct Retaining {
 }
 
 impl Router {
-    /// Sends the message to each range with inboxes for it.
+    /// Sends the message to each range that has inboxes for it and `is_here`.
     pub(super) fn insert_into_inboxes(
         &mut self,
         publish: &mut Publish<'_>,
         matches: &Matches,
+        is_here: impl Fn(Lead) -> bool,
         driver: &mut impl Driver,
     ) {
+        let cluster = driver.cluster();
+        let here = matches.inboxes.iter().filter(|(range, _)| is_here(cluster.lead(*range)));
+        let inboxes = here.map(|(_, places)| places.len() as u64).sum();
+        if inboxes == 0 {
+            return;
+        }
         let (tenant, message) = (publish.tenant, &publish.message());
-        let inboxes = matches.inboxes.iter().map(|(_, places)| places.len() as u64).sum();
         if let Err((kind, setting)) = admit_fanout(tenant, message, inboxes, driver) {
             let report = Report::of(kind, None, format!("a message for {inboxes} persistent sessions is refused"));
             driver.report(tenant, report.on(message.topic()).because_of(setting));
             return self.fail_part(&mut publish.ack, PortError::QuotaExceeded, driver);
         }
         for (range, places) in &matches.inboxes {
+            if !is_here(driver.cluster().lead(*range)) {
+                continue;
+            }
             let part = self.open_part(&mut publish.ack, driver);
             let (req, mut origin) = (driver.next_id(), None);
             if let Some(id) = part {
-                self.requests.insert(req, Awaited::Part(id));
+                self.requests.insert(req, Awaited::Insertion(id, *range));
                 origin = self.exchange(id).map(|exchange| exchange.add_holder(Holder::Range(*range)));
             }
             driver

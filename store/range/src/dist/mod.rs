@@ -48,6 +48,7 @@
 
 mod cache;
 mod lookup;
+mod packed;
 mod partition;
 mod routes;
 mod spread;
@@ -57,6 +58,7 @@ mod tests;
 
 pub use cache::MatchCache;
 pub use lookup::{Answer, Progress, Question, Questions, WaitingRequests};
+pub use packed::{BUCKETS, PackedRoute, RouteSet, difference, records};
 pub use partition::{DistEffect, RoutePartition};
 pub use spread::Spread;
 

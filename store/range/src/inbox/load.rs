@@ -210,6 +210,8 @@ impl Loader {
     /// `first` is the first sequence number for new messages. It must exceed those of all earlier leaders, so that an
     /// owner can report which messages it has. With `first`, sessions that had an owner wait for it to reattach,
     /// counted from [`InboxTable::expect_owners`]. Without it, they are treated as disconnected at `now`.
+    ///
+    /// With `first`, the caller takes the routes from [`InboxTable::routes`]. Without it, effects add them.
     pub fn finish(self, now: Instant, first: Option<InboxSeq>, effects: &mut Vec<InboxEffect>) -> InboxTable {
         let Self { mut table, last_generation, messages, presences } = self;
         let range = table.range();
@@ -235,9 +237,13 @@ impl Loader {
             }
             inbox.recount();
             inbox.update_books(&mut table.books);
-            for (subscription, entry) in inbox.subscriptions.iter() {
-                let receiver = Receiver::Inbox { range, inbox: slot, subscription };
-                effects.push(InboxEffect::AddRoute { tenant: inbox.tenant, route: entry.target(), receiver });
+            if first.is_some() {
+                inbox.subscriptions.set_all_added();
+            } else {
+                for (subscription, entry) in inbox.subscriptions.iter() {
+                    let receiver = Receiver::Inbox { range, inbox: slot, subscription };
+                    effects.push(InboxEffect::AddRoute { tenant: inbox.tenant, route: entry.target(), receiver });
+                }
             }
             inbox.mark(range, effects);
             if was_attached && first.is_none() {

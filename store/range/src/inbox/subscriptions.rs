@@ -94,6 +94,11 @@ impl Subscriptions {
         self.push(place, Subscription::new(full, target, options, Vec::new()));
     }
 
+    /// No route is pending any more.
+    pub(super) fn set_all_added(&mut self) {
+        self.ordered.iter_mut().filter_map(|(_, one)| one.as_mut()).for_each(|one| one.route = Route::Added);
+    }
+
     /// The subscription to `full`, if there is one.
     pub(super) fn find_mut(&mut self, full: &str) -> Option<&mut Subscription> {
         let place = self.place(full)?;

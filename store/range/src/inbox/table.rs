@@ -477,7 +477,8 @@ impl InboxTable {
         self.seed
     }
 
-    pub(super) const fn range(&self) -> RangeIdx {
+    /// The range whose sessions the table has.
+    pub const fn range(&self) -> RangeIdx {
         self.range
     }
 

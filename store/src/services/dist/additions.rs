@@ -7,7 +7,8 @@ use crate::services::mutation::Mutation;
 use crate::services::token_of;
 use crate::services::wire::Remote;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, Slot};
-use bifro_core::ports::{PortError, Via};
+use bifro_core::ports::{PortError, Receiver, Via};
+use slab::Slab;
 
 /// The party that waits for a route to be added.
 #[derive(Clone, Copy, Debug)]
@@ -18,6 +19,16 @@ pub(crate) enum Requester {
         range: RangeIdx,
         inbox: Slot,
         subscription: u32,
+    },
+    /// A step of the copy of a range's routes.
+    Copy {
+        range: RangeIdx,
+        step: u32,
+    },
+    /// A new leadership, which exports its routes before it is announced.
+    Opening {
+        range: RangeIdx,
+        term: u64,
     },
     /// A shard of another node, over its link of this generation.
     Peer {
@@ -51,46 +62,89 @@ impl Addition {
     }
 }
 
+/// The routes that a shard is adding, by token.
+#[derive(Debug, Default)]
+pub(super) struct Additions(Slab<Addition>);
+
+impl Additions {
+    /// Sends a route to its partitions.
+    pub(super) fn begin(&mut self, cx: &mut Context, requester: Requester, route: Route) -> &mut Addition {
+        let token = self.next_token();
+        let is_admitted = matches!(requester, Requester::Copy { .. } | Requester::Opening { .. });
+        let partitions = route.partitions(&cx.layout);
+        let awaited_partitions = partitions.len();
+        for partition in partitions {
+            cx.out.send(partition, DistMessage::AddRoute { token, route: route.clone(), is_admitted });
+        }
+        let addition =
+            Addition { requester, route, awaited_partitions, awaited_nodes: NodeList::new(), result: Ok(()) };
+        self.0.vacant_entry().insert(addition)
+    }
+
+    fn next_token(&self) -> u32 {
+        token_of(self.0.vacant_key())
+    }
+
+    #[cfg(feature = "simulation")]
+    pub(super) fn describe(&self) -> String {
+        format!("additions {}, first {:?}", self.0.len(), self.0.iter().take(4).collect::<Vec<_>>())
+    }
+}
+
 impl DistService {
-    /// Adds a route to the partitions here. A route of this node is also sent to the other nodes.
+    /// Adds a route of this node, here and on the other nodes.
     pub(crate) fn add_route(&mut self, cx: &mut Context, requester: Requester, route: Route) {
-        let token = token_of(self.additions.vacant_key());
+        self.change_range(cx, &route, true);
         let mut awaited_nodes = NodeList::new();
-        if cx.links.is_clustered() && !matches!(requester, Requester::Peer { .. }) {
-            self.exports.add(cx, token, &route);
+        if cx.links.is_clustered() && (self.exports_inboxes(cx) || !matches!(route.receiver, Receiver::Inbox { .. })) {
+            self.exports.add(cx, self.additions.next_token(), &route);
             if !cx.is_planted(Mutation::SubscribeAlone) {
                 awaited_nodes = self.lease_holders(cx);
             }
         }
-        let partitions = route.partitions(&cx.layout);
-        let awaited_partitions = partitions.len();
-        for partition in partitions {
-            cx.out.send(partition, DistMessage::AddRoute { token, route: route.clone() });
+        self.additions.begin(cx, requester, route).awaited_nodes = awaited_nodes;
+    }
+
+    /// Whether the routes of persistent sessions go to the other nodes as routes of this node.
+    pub(crate) const fn exports_inboxes(&self, cx: &Context) -> bool {
+        self.ranges.is_none() || cx.links.has_earlier_release()
+    }
+
+    /// Exports a route to the nodes that link from now on. The others have it by its range.
+    pub(crate) fn export_route(&mut self, route: &Route) {
+        self.exports.insert(route);
+    }
+
+    fn change_range(&mut self, cx: &mut Context, route: &Route, is_added: bool) {
+        if let Receiver::Inbox { range, .. } = route.receiver
+            && let Some(mut ranges) = self.ranges(cx)
+        {
+            ranges.change(range, route, is_added);
         }
-        self.additions.insert(Addition { requester, route, awaited_partitions, awaited_nodes, result: Ok(()) });
     }
 
     /// Adds a route that a peer has sent.
     pub(crate) fn import_route(&mut self, cx: &mut Context, peer: Peer, token: Option<u32>, key: RouteKey, nth: u32) {
         let generation = cx.links.generation(peer);
         if let Some(route) = self.imports.add(cx, peer, key, nth) {
-            self.add_route(cx, Requester::Peer { peer, generation, token }, route);
+            self.additions.begin(cx, Requester::Peer { peer, generation, token }, route);
         }
     }
 
     /// Removes a route of this node, here and on the other nodes.
     pub(crate) fn remove_route(&mut self, cx: &mut Context, route: &Route) {
         route.remove_here(cx);
+        self.change_range(cx, route, false);
         self.withdraw_route(cx, route);
     }
 
-    /// Removes a route of this node on the other nodes only.
+    /// Removes an exported route on the other nodes only.
     pub(crate) fn withdraw_route(&mut self, cx: &mut Context, route: &Route) {
         self.exports.remove(cx, route);
     }
 
     pub(crate) fn is_adding(&self) -> bool {
-        !self.additions.is_empty()
+        !self.additions.0.is_empty()
     }
 
     /// Nodes that may assume that they have all routes of this shard.
@@ -101,7 +155,7 @@ impl DistService {
     /// The tokens of the additions that wait for one of these nodes.
     pub(crate) fn waiting_for(&self, nodes: &[NodeIdx]) -> Vec<u32> {
         let waits = |addition: &Addition| addition.awaited_nodes.iter().any(|node| nodes.contains(node));
-        self.additions.iter().filter(|(_, addition)| waits(addition)).map(|(key, _)| token_of(key)).collect()
+        self.additions.0.iter().filter(|(_, addition)| waits(addition)).map(|(key, _)| token_of(key)).collect()
     }
 
     /// Resends the additions that a node has not confirmed, over its new link. Returns the tokens of routes that were
@@ -109,7 +163,7 @@ impl DistService {
     pub(crate) fn resend_additions(&self, cx: &mut Context, node: NodeIdx) -> Vec<u32> {
         let mut removed = Vec::new();
         for token in self.waiting_for(&[node]) {
-            let route = &self.additions[token as usize].route;
+            let route = &self.additions.0[token as usize].route;
             if self.exports.contains(&route.key()) {
                 let message = Remote::Add { token: Some(token), route: route.filter.as_ref().into(), nth: 0 };
                 cx.out.send_remote(Via::To(node), Some(route.tenant), &message);
@@ -123,13 +177,13 @@ impl DistService {
     /// Stops waiting for `nodes` to confirm an addition. Returns the addition if it is now complete.
     #[must_use]
     pub(crate) fn stop_waiting(&mut self, cx: &mut Context, token: u32, nodes: &[NodeIdx]) -> Option<Added> {
-        self.additions.get_mut(token as usize)?.awaited_nodes.retain(|node| !nodes.contains(node));
+        self.additions.0.get_mut(token as usize)?.awaited_nodes.retain(|node| !nodes.contains(node));
         self.try_complete(cx, token)
     }
 
     /// Lets an addition wait for its keeper too.
     pub(super) fn await_keeper(&mut self, token: u32) {
-        if let Some(addition) = self.additions.get_mut(token as usize) {
+        if let Some(addition) = self.additions.0.get_mut(token as usize) {
             addition.awaited_partitions += 1;
         }
     }
@@ -140,17 +194,17 @@ impl DistService {
         token: u32,
         result: Result<(), PortError>,
     ) -> Option<Added> {
-        let addition = self.additions.get_mut(token as usize)?;
+        let addition = self.additions.0.get_mut(token as usize)?;
         addition.awaited_partitions -= 1;
         addition.result = addition.result.and(result);
         self.try_complete(cx, token)
     }
 
     fn try_complete(&mut self, cx: &mut Context, token: u32) -> Option<Added> {
-        if !self.additions[token as usize].is_complete() {
+        if !self.additions.0[token as usize].is_complete() {
             return None;
         }
-        let Addition { requester, route, result, .. } = self.additions.remove(token as usize);
+        let Addition { requester, route, result, .. } = self.additions.0.remove(token as usize);
         if result.is_err() {
             // Other partitions or nodes may have accepted the route. The removal follows the addition on the same
             // channels.
@@ -161,7 +215,7 @@ impl DistService {
 
     #[cfg(any(test, feature = "simulation"))]
     pub(super) fn validate_additions(&self, cx: &Context) {
-        for (_, addition) in &self.additions {
+        for (_, addition) in &self.additions.0 {
             assert!(!addition.is_complete(), "{addition:?} waits for nothing");
             let holders = self.lease_holders(cx);
             let may_answer = |node| holders.contains(node);

@@ -9,8 +9,8 @@ use std::sync::Arc;
 /// A message between the dist services of two shards.
 #[derive(Debug)]
 pub enum DistMessage {
-    /// Adds a route to the receiver's partition. Answered by `RouteAdded`.
-    AddRoute { token: u32, route: Route },
+    /// Adds a route to the receiver's partition. Answered by `RouteAdded`. No limit applies to one that `is_admitted`.
+    AddRoute { token: u32, route: Route, is_admitted: bool },
     /// The partition has the route and no cache contradicts it, or the route is refused.
     RouteAdded { token: u32, result: Result<(), PortError> },
     /// Removes a route from the receiver's partition.

@@ -4,9 +4,9 @@
 //! [`bifro_range::dist`] explains where a route is, and why a cache never misses a subscription after its SUBACK.
 //!
 //! # Why a publish after SUBACK matches on every node
-//! Each shard [`exports`] its routes to every live node, those of persistent sessions included. The other node
-//! [`imports`] a route like one of its own clients, and confirms it when none of its caches contradicts it. Only then
-//! is SUBACK sent ([`additions`]).
+//! The routes of replicated sessions belong to their [`ranges`]. All others belong to their node: each shard
+//! [`exports`] them to every live node. The other node [`imports`] a route like one of its own clients, and confirms it
+//! when none of its caches contradicts it. Only then is SUBACK sent ([`additions`]).
 //!
 //! A link that ends may have lost routes. So a node is *unsynced* until each of its shards has sent all routes over
 //! its current link, and any message may concern it. A subscriber does not wait for a node whose link has lapsed,
@@ -17,23 +17,27 @@ mod answers;
 mod exports;
 mod imports;
 mod message;
+mod ranges;
 
 pub(crate) use additions::{Added, Requester};
 pub(crate) use message::DistMessage;
+pub(crate) use ranges::{Note, RangeEvent, RangeMessage, RangeRoutes, Reply, Request, route_requests};
 
 use super::context::{Context, Layout};
 use super::leases::Grants;
-use additions::Addition;
+use additions::Additions;
 use answers::Answers;
 use bifro_core::ids::{ReqId, ShardId, TenantIdx};
 use bifro_core::limits::{MATCH_CACHE_BUDGET_PARTS, MATCH_CACHE_BYTES_MAX};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::ports::{Completion, GroupName, Matches, Receiver};
+use bifro_core::time::Instant;
 use bifro_range::TenantKeyRef;
 use bifro_range::dist::{Answer, DistEffect, MatchCache, Progress, Questions, RouteFilter, RoutePartition};
+use bifro_range::inbox::InboxRoute;
 use exports::Exports;
 use imports::Imports;
-use slab::Slab;
+use ranges::Ranges;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -56,6 +60,12 @@ pub struct Route {
     pub(crate) tenant: TenantIdx,
     pub(crate) filter: Arc<RouteFilter>,
     pub(crate) receiver: Receiver,
+}
+
+impl From<InboxRoute<'_>> for Route {
+    fn from(route: InboxRoute<'_>) -> Self {
+        Self { tenant: route.tenant, filter: Arc::new(route.target()), receiver: route.receiver }
+    }
 }
 
 impl Route {
@@ -95,8 +105,9 @@ pub(crate) struct DistService {
     partition: RoutePartition,
     cache: MatchCache,
     answers: Answers,
-    /// Routes that this shard is adding, by token.
-    additions: Slab<Addition>,
+    additions: Additions,
+    /// None if inboxes are not replicated.
+    ranges: Option<Box<RangeRoutes>>,
     exports: Exports,
     imports: Imports,
     grants: Grants,
@@ -108,11 +119,31 @@ impl DistService {
             partition: RoutePartition::new(layout.spread()),
             cache: MatchCache::new(MATCH_CACHE_BYTES_MAX),
             answers: Answers::default(),
-            additions: Slab::new(),
+            additions: Additions::default(),
+            ranges: None,
             exports: Exports::default(),
             imports: Imports::default(),
             grants: Grants::default(),
         }
+    }
+
+    /// From now on, the routes of persistent sessions belong to their ranges.
+    pub(crate) fn replicate(&mut self, ranges: RangeRoutes) {
+        self.ranges = Some(Box::new(ranges));
+    }
+
+    /// None if inboxes are not replicated.
+    pub(crate) fn ranges<'a>(&'a mut self, cx: &'a mut Context) -> Option<Ranges<'a>> {
+        Some(self.ranges.as_mut()?.with(cx, &mut self.additions))
+    }
+
+    #[inline]
+    pub(crate) fn pop_range_event(&mut self) -> Option<RangeEvent> {
+        self.ranges.as_mut()?.pop_event()
+    }
+
+    pub(crate) fn next_range_timeout(&self) -> Option<Instant> {
+        self.ranges.as_ref()?.next_timeout()
     }
 
     pub(crate) const fn exports(&self) -> &Exports {
@@ -161,7 +192,7 @@ impl DistService {
     pub(crate) fn handle(&mut self, cx: &mut Context, from: ShardId, message: DistMessage) -> Option<Added> {
         let mut effects = Vec::new();
         match message {
-            DistMessage::AddRoute { token, route } => {
+            DistMessage::AddRoute { token, route, is_admitted } => {
                 let Route { tenant, filter, receiver } = &route;
                 let is_owned_for_another = from != cx.layout.shard && route.partitions(&cx.layout).len() == 1;
                 if is_owned_for_another
@@ -169,12 +200,12 @@ impl DistService {
                 {
                     cx.out.send(from, DistMessage::KeepRoute { token, route });
                 } else {
-                    self.add_to_partition(cx, from, token, &route, &mut effects);
+                    self.add_to_partition(cx, from, token, &route, is_admitted, &mut effects);
                 }
             }
             DistMessage::KeepRoute { token, route } => {
                 self.await_keeper(token);
-                if !self.add_to_partition(cx, cx.layout.shard, token, &route, &mut effects) {
+                if !self.add_to_partition(cx, cx.layout.shard, token, &route, true, &mut effects) {
                     cx.out.send(from, DistMessage::Released { tenant: route.tenant, route: route.filter });
                 }
             }
@@ -228,9 +259,11 @@ impl DistService {
         requester: ShardId,
         token: u32,
         route: &Route,
+        is_admitted: bool,
         effects: &mut Vec<DistEffect>,
     ) -> bool {
-        let members_max = cx.tenants.get(route.tenant).map_or(0, |tenant| tenant.settings.shared_group_members_max);
+        let limit = cx.tenants.get(route.tenant).map_or(0, |tenant| tenant.settings.shared_group_members_max);
+        let members_max = if is_admitted { u32::MAX } else { limit };
         let before = self.partition.routes();
         self.partition.add(requester, token, route.tenant, &route.filter, route.receiver, members_max, effects);
         let added = self.partition.routes() - before;
@@ -286,7 +319,8 @@ impl DistService {
 
     #[cfg(feature = "simulation")]
     pub(crate) fn describe(&self) -> String {
-        format!("additions {}, first {:?}", self.additions.len(), self.additions.iter().take(4).collect::<Vec<_>>())
+        let ranges = self.ranges.as_ref().map(|ranges| ranges.describe()).unwrap_or_default();
+        format!("{}; {ranges}", self.additions.describe())
     }
 }
 

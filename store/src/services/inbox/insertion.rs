@@ -39,7 +39,7 @@ impl InboxService {
         if self.client.as_ref().is_none_or(|client| client.leader(range).is_some_and(|it| it.node == NodeIdx::HERE)) {
             cx.out.send_to_range(range, Envelope::Insert(insertion));
         } else {
-            // The routes of a range exist before its leadership is announced, and after that has ended.
+            // This node knows of its successor, and has not told the sender yet.
             cx.out.complete(Completion::Inserted { req, result: Err(PortError::Unavailable) });
         }
     }

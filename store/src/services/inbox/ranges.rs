@@ -11,11 +11,12 @@ use crate::services::mutation::Mutation;
 use crate::services::ranges::{Machine, inbox_id, inbox_range};
 use bifro_core::ids::{RangeIdx, RangeKind, Slot};
 use bifro_core::metrics::ShardMetrics;
-use bifro_core::ports::{Completion, Receiver};
+use bifro_core::ports::{Completion, PortError, Receiver};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant};
+use bifro_range::ReplyTo;
 use bifro_range::changes::Changes;
-use bifro_range::inbox::{InboxEffect, InboxRoute, InboxTable, Loader, Retired, Totals};
+use bifro_range::inbox::{InboxEffect, InboxTable, Loader, Retired, Totals};
 use bifro_range::limits::{INBOX_FETCH_BYTES_MAX, INBOX_FETCH_MESSAGES_MAX};
 use std::sync::Arc;
 
@@ -98,8 +99,8 @@ impl InboxService {
         self.ranges[cx.layout.local(range)].machine.expect_owners(now);
     }
 
-    /// Drops the table of a leadership that has ended, and releases its publishers. Returns its routes.
-    pub(crate) fn retire(&mut self, cx: &mut Context, range: RangeIdx) -> Vec<Route> {
+    /// Drops the table of a leadership that has ended, and releases its publishers. Returns its exported routes.
+    pub(crate) fn retire(&mut self, cx: &mut Context, dist: &DistService, range: RangeIdx) -> Vec<Route> {
         let at = cx.layout.local(range);
         self.terms[at] = None;
         self.commands.abandon(range);
@@ -109,9 +110,9 @@ impl InboxService {
         let table = self.replace_table(cx, range, InboxTable::new(range, cx.layout.seed));
         self.dropped_reported.0 -= table.totals().dropped_full;
         self.dropped_reported.1 -= table.totals().dropped_expired;
-        let owned =
-            |of: InboxRoute<'_>| Route { tenant: of.tenant, filter: Arc::new(of.target()), receiver: of.receiver };
-        let mut routes: Vec<_> = table.routes().map(owned).collect();
+        let is_exported = dist.exports_inboxes(cx);
+        let needed = table.routes().filter(|route| is_exported || route.group.is_some());
+        let mut routes: Vec<_> = needed.map(Route::from).collect();
         self.free_later(range, table.retire(&mut effects));
         for effect in effects {
             match effect {
@@ -124,7 +125,9 @@ impl InboxService {
             }
         }
         self.fanouts.abandon(range).into_iter().for_each(|to| refuse_unled(cx, to));
-        routes
+        // Only the leader learns when a member of a group returns.
+        routes.iter().filter(|route| route.filter.group.is_some()).for_each(|route| route.mark(cx, false));
+        if is_exported { routes } else { Vec::new() }
     }
 
     /// Has the timer free a table, one step in a turn.
@@ -199,6 +202,11 @@ impl InboxService {
         self.carry_out(cx, dist, idx);
     }
 
+    /// Answers a subscribe request whose route no node can miss any more.
+    pub(crate) fn answer_subscribed(&mut self, cx: &mut Context, to: ReplyTo, result: Result<bool, PortError>) {
+        self.answer(cx, to, InboxAnswer::Subscribed { req: to.req, result });
+    }
+
     /// Hands the turn's changes to the host.
     pub(crate) fn record(&mut self, host: &mut Host) {
         self.ranges.record(host);
@@ -261,9 +269,10 @@ impl InboxService {
             InboxEffect::Attached { to, result } => self.answer(cx, to, InboxAnswer::Attached { req: to.req, result }),
             InboxEffect::Resume { to, attached } => self.resumptions.push(to, attached),
             InboxEffect::Detached { to } => self.answer(cx, to, InboxAnswer::Detached { req: to.req }),
-            InboxEffect::Subscribed { to, result } => {
-                self.answer(cx, to, InboxAnswer::Subscribed { req: to.req, result });
-            }
+            InboxEffect::Subscribed { to, result } => match dist.ranges(cx) {
+                Some(mut ranges) => ranges.confirm(range, (to, result)),
+                None => self.answer_subscribed(cx, to, result),
+            },
             InboxEffect::Unsubscribed { to, existed } => {
                 self.answer(cx, to, InboxAnswer::Unsubscribed { req: to.req, existed });
             }

@@ -6,20 +6,20 @@ use crate::services::context::Context;
 use crate::services::links::Peer;
 use crate::services::wire::Remote;
 use bifro_core::ids::RangeIdx;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// What the peers of this shard know about this node's leaderships.
 #[derive(Debug, Default)]
 pub(super) struct Announcer {
-    /// Each peer, with the number of announcements that it has not acknowledged.
-    peers: BTreeMap<Peer, usize>,
+    /// Each peer, with the versions of the announcements that it has not acknowledged, ascending.
+    peers: BTreeMap<Peer, VecDeque<u64>>,
     /// Ended leaderships by range and term, with the peers that have not acknowledged the end.
     ends: BTreeMap<(RangeIdx, u64), BTreeSet<Peer>>,
 }
 
 impl Announcer {
-    pub(super) fn is_followed_by(&self, peer: Peer) -> bool {
-        self.peers.get(&peer).is_none_or(|open| *open == 0) && !self.ends.values().any(|peers| peers.contains(&peer))
+    pub(super) fn first_unacknowledged(&self, peer: Peer) -> Option<u64> {
+        self.peers.get(&peer)?.front().copied()
     }
 
     pub(super) fn has_peer(&self, peer: Peer) -> bool {
@@ -27,11 +27,11 @@ impl Announcer {
     }
 
     /// Announces to a new peer everything that this node leads.
-    pub(super) fn add_peer(&mut self, cx: &mut Context, peer: Peer, led: impl Iterator<Item = (RangeIdx, u64)>) {
+    pub(super) fn add_peer(&mut self, cx: &mut Context, peer: Peer, led: Vec<(u64, RangeIdx, u64)>) {
         let open = self.peers.entry(peer).or_default();
-        for (range, term) in led {
+        for (version, range, term) in led {
             cx.out.send_remote(peer.via(), None, &Remote::Leads { range: range.0, term });
-            *open += 1;
+            open.push_back(version);
         }
     }
 
@@ -41,10 +41,10 @@ impl Announcer {
         self.confirm_ends(cx);
     }
 
-    pub(super) fn announce(&mut self, cx: &mut Context, range: RangeIdx, term: u64) {
+    pub(super) fn announce(&mut self, cx: &mut Context, version: u64, range: RangeIdx, term: u64) {
         for (peer, open) in &mut self.peers {
             cx.out.send_remote(peer.via(), None, &Remote::Leads { range: range.0, term });
-            *open += 1;
+            open.push_back(version);
         }
     }
 
@@ -58,7 +58,7 @@ impl Announcer {
 
     pub(super) fn handle_follows(&mut self, peer: Peer) {
         if let Some(open) = self.peers.get_mut(&peer) {
-            *open = open.saturating_sub(1);
+            open.pop_front();
         }
     }
 

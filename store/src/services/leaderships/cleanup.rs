@@ -1,9 +1,9 @@
-//! Removes the routes of past leaderships, but never while a shard may still use their announcement.
+//! Removes exported routes of past leaderships, but never while a shard may still use their announcement. Only nodes of
+//! an earlier release need those routes.
 //!
 //! | routes of | are removed | when |
 //! |---|---|---|
-//! | an ended leadership | here | all shards here have dropped the announcement |
-//! | an ended leadership | on other nodes | all linked peers have too, and [`LINK_LEASE`] has passed for the rest |
+//! | an ended leadership | on other nodes | linked peers have dropped the announcement, and [`LINK_LEASE`] has passed |
 //! | a dead node | here | all shards here have dropped its announcements |
 
 use super::LeadershipMessage;
@@ -60,18 +60,20 @@ impl Cleanup {
         cx.out.broadcast(LeadershipMessage::Ends { range, term });
     }
 
+    /// The last node that needs the exported routes of a leadership has gone.
+    pub(super) fn end_export(&mut self, now: Instant, range: RangeIdx, routes: Vec<Route>) {
+        self.ended.push(Ended { range, term: 0, routes, awaited: 0, unconfirmed: 0, not_before: now + LINK_LEASE });
+    }
+
     /// Whether some shard here has not yet seen the end of the range's previous leadership.
     pub(super) fn is_ending(&self, range: RangeIdx) -> bool {
         self.ended.iter().any(|ended| ended.range == range && ended.awaited > 0)
     }
 
     /// Returns true if this was the last shard. Then the next leadership may begin.
-    pub(super) fn handle_ended(&mut self, cx: &mut Context, range: RangeIdx, term: u64) -> bool {
+    pub(super) fn handle_ended(&mut self, range: RangeIdx, term: u64) -> bool {
         let Some(ended) = self.of_term(range, term).find(|ended| ended.awaited > 0) else { return false };
         ended.awaited -= 1;
-        if ended.awaited == 0 {
-            ended.routes.iter().for_each(|route| route.remove_here(cx));
-        }
         ended.awaited == 0
     }
 
@@ -99,6 +101,7 @@ impl Cleanup {
         for route in due.into_iter().flat_map(|ended| ended.routes) {
             // This node may lead the range again, with the same subscription.
             if let Receiver::Inbox { range, inbox: slot, subscription } = route.receiver
+                && dist.exports_inboxes(cx)
                 && inbox.table(cx, range).has_subscription(slot, subscription)
             {
                 continue;

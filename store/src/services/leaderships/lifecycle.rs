@@ -1,16 +1,17 @@
 //! The stages between winning an election and serving a range.
 //!
 //! ```text
-//!            elected,         previous end         all records        end of          all nodes have
-//!          log applied      seen by all shards        read           the turn           the routes
+//!            elected,         previous end         all records        end of          the partitions
+//!          log applied      seen by all shards        read           the turn         have the routes
 //! Following ─────────► Waiting ──────────► Loading ─────────► Loaded ────────► Opening ────────────► Leading
 //! ```
 //! A new term leads back to `Following` from any stage. Each leadership builds a new table from the committed records.
 //! Nothing that an earlier table held is used. The host has the records of sessions and subscriptions in memory, so
 //! only queues and unfinished exchanges are read from the disk.
 //!
-//! Ranges open a few at a time. The routes of all at once would fill the turns and the links for longer than a
-//! heartbeat may wait, and the elections that follow would start the loads again.
+//! A node that has followed the last leader has the routes already. One that has just started adds them all, so ranges
+//! open a few at a time. Else the turns would last longer than a heartbeat may wait, and the elections that follow
+//! would start the loads again.
 
 use crate::fatal::Fatal;
 use crate::kv::Pair;
@@ -18,12 +19,12 @@ use crate::services::context::{Context, Layout};
 use crate::services::inbox::InboxService;
 use crate::services::ranges::inbox_id;
 use crate::services::sort_for_replay;
-use bifro_core::ids::{InboxSeq, RangeIdx, Slot};
-use bifro_core::ports::{Completion, Receiver};
+use bifro_core::ids::{InboxSeq, RangeIdx};
+use bifro_core::ports::Completion;
 use bifro_core::tenant::{TenantCtx, TenantName};
 use bifro_core::time::Instant;
 use bifro_range::inbox::{InboxEffect, InboxTable, Loader};
-use hashbrown::{HashMap, HashSet};
+use hashbrown::HashMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -44,8 +45,8 @@ enum Stage {
     Loading { term: u64, loader: Box<Loader>, tenants: HashMap<TenantName, Arc<TenantCtx>> },
     /// The driver must pass the tenants to all shards before their routes are added.
     Loaded { term: u64, loader: Box<Loader> },
-    /// The table exists. The routes of these subscriptions are not confirmed yet.
-    Opening { term: u64, routes: HashSet<(Slot, u32)> },
+    /// The table exists. It adds `routes` routes, and waits for `awaited` confirmations.
+    Opening { term: u64, routes: usize, awaited: usize },
     /// The range is announced and served.
     Leading { term: u64 },
 }
@@ -139,8 +140,8 @@ impl Lifecycle {
         !self.loaded.is_empty() && self.opening_routes < OPENING_ROUTES_MAX
     }
 
-    /// Builds the table of the next range that can open. The effects add its routes.
-    pub(super) fn open_next(&mut self, cx: &Context, now: Instant) -> Option<(RangeIdx, InboxTable, Vec<InboxEffect>)> {
+    /// Returns the term and the table of the next range that can open. Call [`Self::await_routes`] next.
+    pub(super) fn open_next(&mut self, cx: &Context, now: Instant) -> Option<(u64, InboxTable, Vec<InboxEffect>)> {
         let range = if self.can_open() { self.loaded.pop_first()? } else { return None };
         let stage = &mut self.stages[cx.layout.local(range)];
         let Stage::Loaded { term, loader } = std::mem::take(stage) else {
@@ -148,34 +149,26 @@ impl Lifecycle {
         };
         let mut effects = Vec::new();
         let table = loader.finish(now, Some(first_seq(term)), &mut effects);
-        let routes = effects.iter().filter_map(|effect| match effect {
-            InboxEffect::AddRoute { receiver: Receiver::Inbox { inbox, subscription, .. }, .. } => {
-                Some((*inbox, *subscription))
-            }
-            _ => None,
-        });
-        let routes: HashSet<_> = routes.collect();
-        self.opening_routes += routes.len();
-        *stage = Stage::Opening { term, routes };
-        Some((range, table, effects))
+        Some((term, table, effects))
     }
 
-    pub(super) fn route_added(&mut self, cx: &Context, range: RangeIdx, place: (Slot, u32)) {
-        if let Stage::Opening { routes, .. } = &mut self.stages[cx.layout.local(range)] {
-            self.opening_routes -= usize::from(routes.remove(&place));
-        }
+    pub(super) fn await_routes(&mut self, cx: &Context, range: RangeIdx, term: u64, routes: usize, awaited: usize) {
+        self.opening_routes += routes;
+        self.stages[cx.layout.local(range)] = Stage::Opening { term, routes, awaited };
     }
 
-    /// Starts to lead a range if its last route has just been confirmed. Returns the term then.
-    pub(super) fn try_lead(&mut self, cx: &Context, range: RangeIdx) -> Option<u64> {
+    /// Counts a confirmation. Starts to lead the range if it was the last one, and returns true then.
+    pub(super) fn try_lead(&mut self, cx: &Context, range: RangeIdx, term: u64) -> bool {
         let stage = &mut self.stages[cx.layout.local(range)];
-        let term = match stage {
-            Stage::Opening { term, routes } if routes.is_empty() => *term,
-            _ => return None,
-        };
+        let Stage::Opening { term: opening, routes, awaited } = stage else { return false };
+        *awaited -= usize::from(*opening == term);
+        if *awaited > 0 {
+            return false;
+        }
+        self.opening_routes -= *routes;
         *stage = Stage::Leading { term };
         self.update_metrics(cx);
-        Some(term)
+        true
     }
 
     /// Goes back to following. Returns the term if the range had a table.
@@ -183,7 +176,7 @@ impl Lifecycle {
         let stage = std::mem::take(&mut self.stages[cx.layout.local(range)]);
         self.loaded.remove(&range);
         if let Stage::Opening { routes, .. } = &stage {
-            self.opening_routes -= routes.len();
+            self.opening_routes -= routes;
         }
         let term = stage.open_term();
         if let Stage::Loading { loader, .. } | Stage::Loaded { loader, .. } = stage {

@@ -5,7 +5,7 @@ use bifro_core::ids::{NodeId, NodeIdx, RangeIdx, ShardId};
 /// A message about leaderships between two shards of a node.
 #[derive(Clone, Debug)]
 pub enum LeadershipMessage {
-    /// To all shards: this node leads the range, and all live nodes have its routes.
+    /// To all shards: this node leads the range.
     Leads { range: RangeIdx, term: u64 },
     /// To all shards: that leadership is over. Answered by `Ended`, and later by `Confirmed`.
     Ends { range: RangeIdx, term: u64 },

@@ -1,18 +1,18 @@
 //! Tracks the leader of each inbox range and handles leader changes.
 //!
 //! # Why no publish misses a range that changes its leader
-//! A leader *announces* "this node leads range r in term t" once all live nodes have confirmed the routes of the
-//! range. The announcement goes to all shards of its node. Each passes it on, back over the links that arrive there.
-//! It is valid as long as that link and that node. A shard routes publishes of QoS 1 and 2 only while every range has
-//! an announced leader.
+//! A leader *announces* "this node leads range r in term t" once its partitions have the routes of the range. The
+//! announcement goes to all shards of its node. Each passes it on, back over the links that arrive there. It is valid
+//! as long as that link and that node. A publish that matches a route of r goes to the announced leader, or waits for
+//! one. That node matches it again, and stores it in the ranges that it has announced.
 //!
-//! The end of a leadership takes the same path. The routes leave the node's own partitions only when all its shards
-//! have seen the end. So:
+//! The end of a leadership takes the same path. So:
 //! - A publish that arrived earlier is stored by a leader, or refused by the range's shard, and then it fails.
 //! - For a publish that arrives later, the sender sees the end before the answer, because both use one link. It then
-//!   counts everything in flight to that node as failed (`Completion::LeaderLost`).
+//!   counts its messages for the range as failed (`Completion::LeaderLost`).
 //!
-//! A route is never removed before its announcement. See [`cleanup`].
+//! A leader that does not know yet that it is replaced might lack a route. But then it has no lease on the range
+//! either, and takes no publish over. See [`coverage`].
 //!
 //! # Why messages keep their order
 //! The driver retries a failed message, and later messages of its publisher wait for it. That is enough if nothing
@@ -20,15 +20,15 @@
 //! - A shard hands messages to a range only while it sees this node as the announced leader. The range stores them
 //!   only while it is served, not while its routes are still being added. All shards confirm the end of a leadership,
 //!   after everything they have handed over, before the next one begins.
-//! - A peer acknowledges each announcement and each end. Messages that it sent before the acknowledgement are refused
-//!   (`Inbox::is_followed_by`). So are messages that waited here for their matches during the change
-//!   (`ClusterView::leadership_version`).
-//! - When an announcement arrives, ends or is superseded, everything in flight to that node fails at once. This
-//!   includes what that node will refuse by the previous rule. Later messages go to the new leader, after the retries.
+//! - A peer acknowledges each announcement. Messages that it sent before are not stored in that leadership
+//!   (`Inbox::followed_by`). If they were for the range, they went to the previous leader too.
+//! - When an announcement ends or is superseded, all messages for the range that are in flight to that node fail at
+//!   once. Later messages go to the new leader, after the retries.
 
 mod announcer;
 mod balancer;
 mod cleanup;
+mod coverage;
 mod frames;
 mod lifecycle;
 mod message;
@@ -43,8 +43,9 @@ pub(crate) use message::LeadershipMessage;
 pub(crate) use placement::{first_leader, founding};
 
 use super::context::{Context, Layout};
-use super::dist::DistService;
+use super::dist::{DistService, Requester, Route};
 use super::inbox::InboxService;
+use super::leases::RangeCells;
 use super::links::Peer;
 use super::ranges::inbox_range;
 use super::wire::Remote;
@@ -52,11 +53,12 @@ use crate::fatal::Fatal;
 use crate::host::{Change, Host, StorageCells};
 use announcer::Announcer;
 use balancer::Balancer;
-use bifro_core::ids::{ConnRef, NodeIdx, RangeIdx, ShardId, Slot};
+use bifro_core::ids::{ConnRef, NodeIdx, RangeIdx, ShardId};
 use bifro_core::nodes::Nodes;
 use bifro_core::ports::Via;
 use bifro_core::time::{Instant, earlier};
 use cleanup::Cleanup;
+use coverage::Coverage;
 use lifecycle::Lifecycle;
 use std::sync::Arc;
 use table::LeaderTable;
@@ -64,6 +66,9 @@ use table::LeaderTable;
 /// One shard's part in the leaderships of replicated inbox ranges.
 pub(crate) struct Leaderships {
     table: LeaderTable,
+    /// [`LeaderTable::changes`] when it was last passed on.
+    passed_on: u64,
+    coverage: Coverage,
     announcer: Announcer,
     lifecycle: Lifecycle,
     cleanup: Cleanup,
@@ -77,9 +82,12 @@ impl Leaderships {
         find_tenant: FindTenant,
         fatal: Fatal,
         cells: Option<Arc<StorageCells>>,
+        leases: RangeCells,
     ) -> Self {
         Self {
             table: LeaderTable::new(layout.ranges, cells),
+            passed_on: 0,
+            coverage: Coverage::new(leases),
             announcer: Announcer::default(),
             lifecycle: Lifecycle::new(layout, find_tenant, fatal),
             cleanup: Cleanup::default(),
@@ -92,30 +100,76 @@ impl Leaderships {
         &self.table
     }
 
+    /// Whether this shard knows the routes of all ranges.
+    #[inline]
+    pub(crate) const fn are_ranges_known(&self) -> bool {
+        self.coverage.is_complete()
+    }
+
+    /// Passes new leaders on to the copies of the routes, and checks the leases. Call it at the start of a turn, and
+    /// after anything that may have changed either.
+    #[inline]
+    pub(crate) fn follow_table(&mut self, cx: &mut Context, now: Instant, dist: &mut DistService) {
+        let has_changed = std::mem::replace(&mut self.passed_on, self.table.changes()) != self.passed_on;
+        let local = cx.layout.local_ranges();
+        if has_changed && let Some(mut ranges) = dist.ranges(cx) {
+            local.for_each(|range| ranges.set_leader(range, self.table.leader(range)));
+        }
+        if has_changed || self.coverage.is_stale(now) {
+            self.coverage.read(now, &self.table, &cx.links);
+        }
+    }
+
+    /// The first node of an earlier release has come, or the last one has gone.
+    pub(crate) fn switch_exports(&mut self, cx: &Context, now: Instant, inbox: &InboxService, dist: &mut DistService) {
+        self.coverage.read(now, &self.table, &cx.links);
+        for range in self.lifecycle.ranges_with_table(cx.layout) {
+            let routes = inbox.table(cx, range).routes().map(Route::from);
+            if dist.exports_inboxes(cx) {
+                routes.for_each(|route| dist.export_route(&route));
+            } else {
+                self.cleanup.end_export(now, range, routes.collect());
+            }
+        }
+    }
+
     pub(crate) const fn balancer_mut(&mut self) -> &mut Balancer {
         &mut self.balancer
     }
 
-    /// Whether a peer has acknowledged every leadership change of this node.
-    pub(crate) fn is_followed_by(&self, peer: Peer) -> bool {
-        self.announcer.is_followed_by(peer)
+    /// See [`Inbox::followed_by`](bifro_core::ports::Inbox::followed_by).
+    pub(crate) fn followed_by(&self, peer: Peer) -> u64 {
+        self.announcer.first_unacknowledged(peer).map_or(self.table.changes(), |version| version - 1)
     }
 
     /// Handles the host's changes to the local replicas, and sends their frames.
-    pub(crate) fn follow_host(&mut self, cx: &mut Context, now: Instant, inbox: &mut InboxService) {
+    pub(crate) fn follow_host(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        inbox: &mut InboxService,
+        dist: &mut DistService,
+    ) {
         while let Some(changes) = cx.host.as_mut().map(Host::take_changes).filter(|changes| !changes.is_empty()) {
             for change in changes {
-                self.handle_change(cx, now, inbox, change);
+                self.handle_change(cx, now, inbox, dist, change);
             }
         }
         frames::send_frames(cx);
     }
 
-    fn handle_change(&mut self, cx: &mut Context, now: Instant, inbox: &mut InboxService, change: Change) {
+    fn handle_change(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        inbox: &mut InboxService,
+        dist: &mut DistService,
+        change: Change,
+    ) {
         match change {
             Change::Leads { range, term } => {
                 let Some(range) = inbox_range(range) else { return };
-                self.step_down(cx, now, inbox, range);
+                self.step_down(cx, now, inbox, dist, range);
                 self.lifecycle.elect(cx, range, term.0);
                 if !self.cleanup.is_ending(range) {
                     self.lifecycle.begin_load(cx, inbox, range);
@@ -123,7 +177,7 @@ impl Leaderships {
             }
             Change::Follows { range, .. } => {
                 let Some(range) = inbox_range(range) else { return };
-                self.step_down(cx, now, inbox, range);
+                self.step_down(cx, now, inbox, dist, range);
             }
             Change::Loaded { range, pairs, is_last } => {
                 let Some(range) = inbox_range(range) else { return };
@@ -134,9 +188,17 @@ impl Leaderships {
     }
 
     /// Ends this node's leadership of a range, if it has one.
-    pub(crate) fn step_down(&mut self, cx: &mut Context, now: Instant, inbox: &mut InboxService, range: RangeIdx) {
+    pub(crate) fn step_down(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        inbox: &mut InboxService,
+        dist: &mut DistService,
+        range: RangeIdx,
+    ) {
         if let Some(term) = self.lifecycle.step_down(cx, inbox, range) {
-            let routes = inbox.retire(cx, range);
+            let routes = inbox.retire(cx, dist, range);
+            dist.ranges(cx).expect("leaderships come with ranges").step_down(range);
             self.cleanup.end_leadership(cx, now, range, term, routes);
         }
     }
@@ -146,7 +208,7 @@ impl Leaderships {
         self.lifecycle.can_open()
     }
 
-    /// Builds the tables of the ranges that have been read, and adds their routes, a few ranges at a time.
+    /// Builds the table of the next range that has been read, and adds the routes that this node lacks.
     pub(crate) fn open_loaded(
         &mut self,
         cx: &mut Context,
@@ -154,26 +216,25 @@ impl Leaderships {
         inbox: &mut InboxService,
         dist: &mut DistService,
     ) {
-        while let Some((range, table, effects)) = self.lifecycle.open_next(cx, now) {
-            inbox.install(cx, dist, range, table, effects);
-            self.try_announce(cx, inbox, range);
+        let Some((term, table, effects)) = self.lifecycle.open_next(cx, now) else { return };
+        let range = table.range();
+        let lacked = dist.ranges(cx).expect("leaderships come with ranges").lead(term, &table);
+        let mut exported = 0;
+        if dist.exports_inboxes(cx) {
+            for route in table.routes() {
+                dist.add_route(cx, Requester::Opening { range, term }, route.into());
+                exported += 1;
+            }
         }
+        self.lifecycle.await_routes(cx, range, term, lacked + exported, exported + 1);
+        inbox.install(cx, dist, range, table, effects);
     }
 
-    /// Records that all live nodes have the route of a subscription.
-    pub(crate) fn route_added(
-        &mut self,
-        cx: &mut Context,
-        inbox: &mut InboxService,
-        range: RangeIdx,
-        place: (Slot, u32),
-    ) {
-        self.lifecycle.route_added(cx, range, place);
-        self.try_announce(cx, inbox, range);
-    }
-
-    fn try_announce(&mut self, cx: &mut Context, inbox: &mut InboxService, range: RangeIdx) {
-        let Some(term) = self.lifecycle.try_lead(cx, range) else { return };
+    /// The copy of a range's routes is in the partitions, or all live nodes have one of its exported routes.
+    pub(crate) fn routes_added(&mut self, cx: &mut Context, inbox: &mut InboxService, range: RangeIdx, term: u64) {
+        if !self.lifecycle.try_lead(cx, range, term) {
+            return;
+        }
         inbox.serve(cx, range, term);
         self.balancer.run_soon();
         tracing::info!(range = range.0, term, sessions = inbox.table(cx, range).totals().inboxes, "leads");
@@ -195,7 +256,7 @@ impl Leaderships {
                     inbox.expect_owners(cx, now, range);
                 }
                 self.table.add(cx, now, inbox, range, NodeIdx::HERE, term);
-                self.announcer.announce(cx, range, term);
+                self.announcer.announce(cx, self.table.changes(), range, term);
             }
             LeadershipMessage::Ends { range, term } => {
                 self.table.remove(cx, now, inbox, range, NodeIdx::HERE, term);
@@ -203,7 +264,7 @@ impl Leaderships {
                 self.announcer.announce_end(cx, range, term);
             }
             LeadershipMessage::Ended { range, term } => {
-                if self.cleanup.handle_ended(cx, range, term) {
+                if self.cleanup.handle_ended(range, term) {
                     self.lifecycle.begin_load(cx, inbox, range);
                 }
             }

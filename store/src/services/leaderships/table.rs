@@ -1,8 +1,8 @@
 //! The leader announcements that this shard has received, and which of them are valid.
 //!
 //! A node that was paused still announces its old leaderships, with their old routes. If its successor has just died,
-//! that is the only announcement, and publishes would miss everyone who has subscribed since. So an announcement
-//! counts only if no newer term was seen.
+//! that is the only announcement, and this node would drop the routes of everyone who has subscribed since. So an
+//! announcement counts only if no newer term was seen.
 //!
 //! Terms start over if all replicas restart and keep nothing on disk. So the rule applies only to processes that were
 //! known when the newer term was seen. A later process has learned that term from the others, or there are no others.
@@ -13,7 +13,7 @@ use crate::services::inbox::{InboxService, Leader};
 use crate::services::ranges::inbox_id;
 use bifro_core::ids::{NodeIdx, RangeIdx};
 use bifro_core::nodes::Nodes;
-use bifro_core::ports::Completion;
+use bifro_core::ports::{Completion, Lead};
 use bifro_core::time::Instant;
 use smallvec::SmallVec;
 use std::collections::BTreeSet;
@@ -43,11 +43,14 @@ impl Entry {
 pub(crate) struct LeaderTable {
     /// One entry for each range.
     entries: Vec<Entry>,
+    /// What the driver needs of each entry.
+    leads: Vec<Lead>,
+    /// Counts the changes of the entries.
+    changes: u64,
     latest_process: NodeIdx,
     /// Announcements received so far.
     announcements: u32,
     unled: usize,
-    version: u64,
     cells: Option<Arc<StorageCells>>,
 }
 
@@ -58,7 +61,23 @@ impl LeaderTable {
         }
         let entry = Entry { announced: SmallVec::new(), newest_term: 0, known_then: NodeIdx::HERE };
         let entries = vec![entry; ranges.into()];
-        Self { entries, latest_process: NodeIdx::HERE, announcements: 0, unled: ranges.into(), version: 0, cells }
+        let (leads, unled) = (vec![Lead::default(); ranges.into()], ranges.into());
+        Self { entries, leads, changes: 0, latest_process: NodeIdx::HERE, announcements: 0, unled, cells }
+    }
+
+    #[inline]
+    pub(crate) fn leads(&self) -> &[Lead] {
+        &self.leads
+    }
+
+    /// Changes whenever a range gains or loses an announcement.
+    #[inline]
+    pub(crate) const fn changes(&self) -> u64 {
+        self.changes
+    }
+
+    pub(super) fn leader(&self, range: RangeIdx) -> Option<Leader> {
+        self.entries.get(range.index())?.leader()
     }
 
     /// The number of ranges without a leader.
@@ -67,19 +86,18 @@ impl LeaderTable {
         self.unled
     }
 
-    /// Changes whenever this node gains or loses a leadership.
-    #[inline]
-    pub(crate) const fn version(&self) -> u64 {
-        self.version
-    }
-
     pub(crate) fn newest_term(&self, range: RangeIdx) -> u64 {
         self.entries[range.index()].newest_term
     }
 
-    /// The ranges that this node has announced, with their terms.
-    pub(super) fn led_here(&self) -> impl Iterator<Item = (RangeIdx, u64)> {
-        self.iter().filter_map(|(range, entry)| Some((range, entry.announced_by(NodeIdx::HERE)?.term)))
+    /// The leaderships that this node has announced, oldest first: the version, the range and the term of each.
+    pub(super) fn led_here(&self) -> Vec<(u64, RangeIdx, u64)> {
+        let one = |(range, entry): (RangeIdx, &Entry)| {
+            Some((self.leads[range.index()].announced_here?, range, entry.announced_by(NodeIdx::HERE)?.term))
+        };
+        let mut led: Vec<_> = self.iter().filter_map(one).collect();
+        led.sort_unstable();
+        led
     }
 
     pub(super) fn set_nodes(&mut self, nodes: &Nodes) {
@@ -144,12 +162,21 @@ impl LeaderTable {
             entry.known_then = self.latest_process;
         }
         let after = entry.leader();
-        self.version += u64::from(node == NodeIdx::HERE);
-        // Nothing is handed to a range here before it is announced, so a new leadership of this node fails nothing.
-        let changed = (old.is_some() || node != NodeIdx::HERE).then_some(node);
+        self.changes += 1;
+        let lead = &mut self.leads[range.index()];
+        lead.node = after.map(|leader| leader.node);
+        if node == NodeIdx::HERE {
+            lead.announced_here = new.map(|_| self.changes);
+        }
         let superseded = before.filter(|_| after != before).map(|leader| leader.node);
-        for node in changed.into_iter().chain(superseded).collect::<BTreeSet<_>>() {
-            cx.out.complete(Completion::LeaderLost { node });
+        if cx.links.has_earlier_release() {
+            // Routes of such a node name no range. It also refuses all that was sent before its announcement arrived.
+            let changed = (old.is_some() || node != NodeIdx::HERE).then_some(node);
+            for node in changed.into_iter().chain(superseded).collect::<BTreeSet<_>>() {
+                cx.out.complete(Completion::LeaderLost { node, range: None });
+            }
+        } else if let Some(node) = superseded {
+            cx.out.complete(Completion::LeaderLost { node, range: Some(range) });
         }
         if before.is_some() != after.is_some() {
             self.set_unled(range, after.is_none());

@@ -9,10 +9,10 @@
 //! A reading is checked against the start of each turn, and that time is taken after the turn's input was read from
 //! the kernel. So a message published after a SUBACK is routed by leases that were valid after that SUBACK.
 
-use bifro_core::ids::ShardId;
+use bifro_core::ids::{RangeIdx, ShardId};
 use bifro_core::time::Instant;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 /// One shard's lease state. Written by that shard, read by all.
 #[derive(Debug)]
@@ -26,13 +26,33 @@ struct Cell {
 
 /// Shared memory in which each shard of a node publishes when its route leases expire.
 #[derive(Debug)]
-pub struct LeaseCells(Box<[Cell]>);
+pub struct LeaseCells {
+    shards: Box<[Cell]>,
+    ranges: OnceLock<RangeCells>,
+}
 
 impl LeaseCells {
     /// One cell for each shard.
     pub fn new(shards: u16) -> Arc<Self> {
         let empty = |_| Cell { until: AtomicU64::new(Instant::NEVER.as_micros()), losses: AtomicU64::new(0) };
-        Arc::new(Self((0..shards).map(empty).collect()))
+        Arc::new(Self { shards: (0..shards).map(empty).collect(), ranges: OnceLock::new() })
+    }
+}
+
+/// For each range, when the node's lease on its routes ends. Written by the range's shard, read by all.
+///
+/// A later time is published only after the partitions and caches have all routes that the lease covers.
+#[derive(Clone, Debug)]
+pub(crate) struct RangeCells(Arc<[AtomicU64]>);
+
+impl RangeCells {
+    pub(crate) fn until(&self, range: RangeIdx) -> Instant {
+        Instant::from_micros(self.0[range.index()].load(Ordering::Acquire))
+    }
+
+    /// Returns when the lease would have ended otherwise.
+    pub(crate) fn extend(&self, range: RangeIdx, until: Instant) -> Instant {
+        Instant::from_micros(self.0[range.index()].fetch_max(until.as_micros(), Ordering::Release))
     }
 }
 
@@ -50,13 +70,18 @@ pub(super) struct CellView {
 
 impl CellView {
     pub(super) fn new(shard: ShardId, cells: Arc<LeaseCells>) -> Self {
-        let shards = cells.0.len();
+        let shards = cells.shards.len();
         Self { shard, cells, losses: vec![0; shards], trusted: vec![true; shards], stale_at: Instant::NEVER }
+    }
+
+    /// All shards must ask for the same number of ranges.
+    pub(super) fn of_ranges(&self, ranges: u16) -> RangeCells {
+        self.cells.ranges.get_or_init(|| RangeCells((0..ranges).map(|_| AtomicU64::new(0)).collect())).clone()
     }
 
     pub(super) fn read(&mut self, now: Instant) {
         self.stale_at = Instant::NEVER;
-        for (at, cell) in self.cells.0.iter().enumerate() {
+        for (at, cell) in self.cells.shards.iter().enumerate() {
             let until = Instant::from_micros(cell.until.load(Ordering::Acquire));
             self.trusted[at] = until > now && cell.losses.load(Ordering::Acquire) == self.losses[at];
             self.stale_at = self.stale_at.min(if self.trusted[at] { until } else { Instant::default() });
@@ -77,10 +102,10 @@ impl CellView {
     }
 
     pub(super) fn count_loss_sent(&self) {
-        self.cells.0[self.shard.index()].losses.fetch_add(1, Ordering::Release);
+        self.cells.shards[self.shard.index()].losses.fetch_add(1, Ordering::Release);
     }
 
     pub(super) fn publish(&self, until: Instant) {
-        self.cells.0[self.shard.index()].until.store(until.as_micros(), Ordering::Release);
+        self.cells.shards[self.shard.index()].until.store(until.as_micros(), Ordering::Release);
     }
 }

@@ -24,6 +24,7 @@ mod cells;
 mod grants;
 
 pub use cells::LeaseCells;
+pub(crate) use cells::RangeCells;
 pub(crate) use grants::Grants;
 
 use super::context::Context;
@@ -92,6 +93,11 @@ impl Leases {
             cells: CellView::new(shard, cells),
             unsynced: Vec::new(),
         }
+    }
+
+    /// The cells in which the shards of this node share their leases on ranges.
+    pub(crate) fn range_cells(&self, ranges: u16) -> RangeCells {
+        self.cells.of_ranges(ranges)
     }
 
     /// Live nodes whose routes may be incomplete here.

@@ -3,7 +3,7 @@
 use crate::services::leases::LeaseMessage;
 use crate::services::links::Peer;
 use crate::services::wire::{Recipient, Remote};
-use crate::services::{RangeServices, dict, inbox, leaderships};
+use crate::services::{RangeServices, dict, dist, inbox, leaderships};
 use bifro_core::ids::{NodeIdx, TenantIdx};
 use bifro_core::nodes::{Node, Nodes};
 use bifro_core::ports::{Dialect, Via};
@@ -13,10 +13,14 @@ use std::sync::Arc;
 impl RangeServices {
     pub(super) fn handle_nodes(&mut self, now: Instant, nodes: &Arc<Nodes>) {
         let before = self.cx.links.nodes().clone();
+        let had_earlier_release = self.cx.links.has_earlier_release();
         let new = self.cx.links.set_nodes(now, nodes);
         new.iter().for_each(|&node| self.dist.grants_mut().add_node(node));
         if let Some(leaderships) = &mut self.leaderships {
             leaderships.set_nodes(now, &before, nodes);
+            if self.cx.links.has_earlier_release() != had_earlier_release {
+                leaderships.switch_exports(&self.cx, now, &self.inbox, &mut self.dist);
+            }
         }
         for gone in before.others.iter().filter(|node| nodes.get(node.idx).is_none()) {
             self.remove_node(now, gone);
@@ -39,6 +43,9 @@ impl RangeServices {
         self.syncs.cancel(node);
         self.leases.remove_node(cx, node);
         self.dict.remove_node(cx, now, node);
+        if let Some(mut ranges) = self.dist.ranges(cx) {
+            ranges.remove_node(node);
+        }
         if let Some(host) = &mut cx.host {
             host.node_down(now, id);
         }
@@ -69,6 +76,9 @@ impl RangeServices {
         self.cx.links.set_down(now, node);
         self.leases.refresh(&self.cx.links);
         self.syncs.cancel(node);
+        if let Some(mut ranges) = self.dist.ranges(&mut self.cx) {
+            ranges.link_down(node);
+        }
         if let Some(leaderships) = &mut self.leaderships {
             leaderships.link_down(&mut self.cx, now, &mut self.inbox, node);
         }
@@ -111,6 +121,12 @@ impl RangeServices {
                 self.handle_exporter(now, Peer { node, shard }, tenant, message)
             }
             (Recipient::Dist, Via::To(node), None, message) => self.handle_importer(now, node, &message),
+            (Recipient::Ranges, Via::From(node, shard), None, Remote::RangeRequests { notes }) => {
+                self.leaderships.is_none() || dist::route_requests(cx, Peer { node, shard }, notes)
+            }
+            (Recipient::Ranges, Via::To(node), None, Remote::RangeReplies { notes }) => {
+                self.dist.ranges(cx).is_some_and(|mut ranges| ranges.receive_replies(node, notes))
+            }
             (Recipient::Inbox, .., Remote::Inbox(message)) => inbox::receive_remote(cx, now, via, tenant, message),
             (Recipient::Retain, .., message) => self.retain.receive_remote(cx, now, via, tenant, message),
             (Recipient::Leaderships, _, None, message) => {
@@ -171,7 +187,7 @@ impl RangeServices {
     pub(super) fn cluster_timeout(&self) -> Option<Instant> {
         let links = earlier(self.cx.links.next_timeout(), self.syncs.next_timeout());
         let leases = earlier(self.dist.grants().next_timeout(), self.leases.next_timeout());
-        let leases = earlier(leases, self.dist.imports().next_timeout());
+        let leases = earlier(leases, earlier(self.dist.imports().next_timeout(), self.dist.next_range_timeout()));
         let requests = earlier(self.inbox.next_leader_timeout(), self.retain.next_cluster_timeout());
         let leaderships = self.leaderships.as_ref().and_then(|leaderships| leaderships.next_timeout());
         earlier(earlier(links, leases), earlier(requests, leaderships))
@@ -188,6 +204,9 @@ impl RangeServices {
             self.release_additions(self.dist.waiting_for(&expired), &expired);
         }
         self.leases.handle_timeout(&mut self.cx, now);
+        if let Some(mut ranges) = self.dist.ranges(&mut self.cx) {
+            ranges.handle_timeout(now);
+        }
         self.dist.imports_mut().handle_timeout(&mut self.cx, now, &self.leases);
         if let Some(leaderships) = &mut self.leaderships {
             leaderships.handle_timeout(&mut self.cx, now, &self.inbox, &mut self.dist);

@@ -12,7 +12,7 @@ mod ports;
 
 pub use open::Placement;
 
-use super::dist::{Added, Requester};
+use super::dist::{Added, RangeEvent, Requester};
 use super::leases::LeaseMessage;
 use super::links::Peer;
 use super::mutation::Mutation;
@@ -20,7 +20,7 @@ use super::wire::Remote;
 use super::{Message, RangeServices, leaderships};
 use crate::host::Host;
 use bifro_core::admin::StoreCommand;
-use bifro_core::ids::{RangeId, RangeKind, ShardId, TenantIdx};
+use bifro_core::ids::{RangeId, RangeIdx, RangeKind, ShardId, TenantIdx};
 use bifro_core::nodes::Nodes;
 use bifro_core::ports::{ClusterView, Completion, Dialect, Out, Services, Via};
 use bifro_core::ranges::{RangeAnswer, RangeCommand};
@@ -50,10 +50,13 @@ impl Services for RangeServices {
         }
         self.dist.grants_mut().begin_turn(now);
         let have_expired = self.leases.begin_turn(&mut self.cx, now);
-        if have_expired {
+        let has_answered = self.dist.ranges(&mut self.cx).is_some_and(|mut ranges| ranges.begin_turn(now));
+        if have_expired || has_answered {
             self.run_local(now);
+        } else if let Some(leaderships) = &mut self.leaderships {
+            leaderships.follow_table(&mut self.cx, now, &mut self.dist);
         }
-        have_expired
+        have_expired || has_answered
     }
 
     fn receive(&mut self, now: Instant, from: ShardId, message: Message) {
@@ -118,6 +121,10 @@ impl Services for RangeServices {
         }
         self.follow_host(now);
         self.run_local(now);
+        if let Some(mut ranges) = self.dist.ranges(&mut self.cx) {
+            ranges.end_turn();
+            self.run_local(now);
+        }
         self.update_metrics();
         self.turn.is_touched = self.has_loaded();
         self.turn.ranges_due_at = self.ranges_timeout();
@@ -228,9 +235,11 @@ impl Services for RangeServices {
         let table = self.leaderships.as_ref().map(|leaderships| leaderships.table());
         ClusterView {
             is_replicated: table.is_some(),
-            are_ranges_led: table.is_none_or(|table| table.unled() == 0) || self.cx.is_planted(Mutation::RouteUnled),
+            are_ranges_led: table.is_none_or(|table| table.unled() == 0),
+            are_ranges_known: self.are_ranges_known() || self.cx.is_planted(Mutation::RouteWithoutLease),
+            leads: table.map_or(&[], |table| table.leads()),
+            leads_version: table.map_or(0, |table| table.changes()),
             unsynced: self.leases.unsynced(),
-            leadership_version: table.map_or(0, |table| table.version()),
             inbox_ranges: self.cx.layout.ranges,
         }
     }
@@ -244,11 +253,35 @@ impl RangeServices {
             while let Some(message) = self.cx.out.pop_local() {
                 self.dispatch(now, self.cx.layout.shard, message);
             }
-            if !self.inbox.has_resumptions_to_start() {
+            if let Some(leaderships) = &mut self.leaderships {
+                leaderships.follow_table(&mut self.cx, now, &mut self.dist);
+            }
+            if let Some(event) = self.dist.pop_range_event() {
+                self.dispatch_range_event(event);
+            } else if self.inbox.has_resumptions_to_start() {
+                self.inbox.start_resumption(&mut self.cx, now);
+            } else if !self.cx.out.has_local() {
                 return self.retain.follow_leases(&self.cx, now, self.leases.unsynced());
             }
-            self.inbox.start_resumption(&mut self.cx, now);
         }
+    }
+
+    fn dispatch_range_event(&mut self, event: RangeEvent) {
+        match event {
+            RangeEvent::Opened { range, term } => self.routes_added(range, term),
+            RangeEvent::Confirmed((to, result)) => self.inbox.answer_subscribed(&mut self.cx, to, result),
+        }
+    }
+
+    fn routes_added(&mut self, range: RangeIdx, term: u64) {
+        if let Some(leaderships) = &mut self.leaderships {
+            leaderships.routes_added(&mut self.cx, &mut self.inbox, range, term);
+        }
+    }
+
+    #[inline]
+    fn are_ranges_known(&self) -> bool {
+        self.leaderships.as_ref().is_none_or(|leaderships| leaderships.are_ranges_known())
     }
 
     fn dispatch(&mut self, now: Instant, from: ShardId, message: Message) {
@@ -258,6 +291,11 @@ impl RangeServices {
             Message::Dist(message) => {
                 if let Some(added) = self.dist.handle(cx, from, message) {
                     self.dispatch_added(added);
+                }
+            }
+            Message::Range(message) => {
+                if let Some(mut ranges) = self.dist.ranges(cx) {
+                    ranges.handle(message);
                 }
             }
             Message::Inbox(envelope) => self.inbox.handle(cx, now, &mut self.dist, from, envelope),
@@ -288,10 +326,11 @@ impl RangeServices {
                 self.inbox.call(cx, &mut self.dist, range, |table, _, effects| {
                     table.route_added(inbox, subscription, result, effects);
                 });
-                if let Some(leaderships) = &mut self.leaderships {
-                    leaderships.route_added(cx, &mut self.inbox, range, (inbox, subscription));
-                }
             }
+            Requester::Copy { range, step } => {
+                self.dist.ranges(cx).expect("a copy has added the route").route_added(range, step);
+            }
+            Requester::Opening { range, term } => self.routes_added(range, term),
             Requester::Peer { peer, generation, token } => {
                 self.dist.imports_mut().confirm(cx, &mut self.leases, peer, generation, token);
             }
@@ -316,7 +355,7 @@ impl RangeServices {
 
     fn follow_host(&mut self, now: Instant) {
         if let Some(leaderships) = &mut self.leaderships {
-            leaderships.follow_host(&mut self.cx, now, &mut self.inbox);
+            leaderships.follow_host(&mut self.cx, now, &mut self.inbox, &mut self.dist);
         }
     }
 

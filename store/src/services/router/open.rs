@@ -5,7 +5,7 @@ use crate::fatal::{Fatal, Wake};
 use crate::host::{Host, HostError, Node, StorageCells};
 use crate::services::context::{Context, Layout};
 use crate::services::dict::DictService;
-use crate::services::dist::DistService;
+use crate::services::dist::{DistService, RangeRoutes};
 use crate::services::inbox::InboxService;
 use crate::services::leaderships::{Leaderships, first_leader, founding};
 use crate::services::leases::Leases;
@@ -141,9 +141,12 @@ impl RangeServices {
     pub(in crate::services) fn follow_leaders(&mut self, tenant: FindTenant, fatal: Fatal, cells: Arc<StorageCells>) {
         let layout = self.cx.layout;
         self.cx.metrics.ranges_unled.set(layout.ranges.into());
+        self.cx.metrics.routes_unknown.set(1);
         self.inbox.replicate(&layout);
         let cells = (layout.shard.0 == 0).then_some(cells);
-        self.leaderships = Some(Box::new(Leaderships::new(&layout, tenant, fatal, cells)));
+        let leases = self.leases.range_cells(layout.ranges);
+        self.dist.replicate(RangeRoutes::new(&layout, tenant.clone(), leases.clone()));
+        self.leaderships = Some(Box::new(Leaderships::new(&layout, tenant, fatal, cells, leases)));
     }
 
     /// Takes part in a cluster as node `me`. Call it before the first request.
@@ -166,7 +169,7 @@ impl RangeServices {
     pub fn with_roles(mut self, roles: Roles) -> Self {
         if self.cx.links.is_clustered() {
             let me = self.cx.links.nodes().me;
-            let members = vec![Member { id: me, duties: Duties { roles, is_draining: false } }];
+            let members = vec![Member { id: me, duties: Duties::new(roles, false) }];
             self.cx.links.join(Nodes { members, ..Nodes::alone(me) });
         }
         self

@@ -201,7 +201,7 @@ impl Inbox for RangeServices {
         self.inbox.is_owner(conn)
     }
 
-    fn is_followed_by(&self, node: NodeIdx, shard: ShardId) -> bool {
-        self.leaderships.as_ref().is_none_or(|leaderships| leaderships.is_followed_by(Peer { node, shard }))
+    fn followed_by(&self, node: NodeIdx, shard: ShardId) -> u64 {
+        self.leaderships.as_ref().map_or(0, |leaderships| leaderships.followed_by(Peer { node, shard }))
     }
 }

@@ -9,8 +9,8 @@ use crate::wal::WalConfig;
 use bifro_core::ids::{ClusterId, NodeId};
 use bifro_core::nodes::{Member, Node as Other, Nodes};
 use bifro_core::ports::{Dialect, Inbox, InboxOwner, Origin, PortError};
-use bifro_core::roles::Duties;
-use bifro_core::timing::{FANOUT_REPORT_INTERVAL, FANOUT_REPORT_LASTS, ORIGINS_FENCED_FOR};
+use bifro_core::roles::{Duties, Roles};
+use bifro_core::timing::{FANOUT_REPORT_INTERVAL, FANOUT_REPORT_LASTS, LINK_LEASE, ORIGINS_FENCED_FOR};
 use bifro_genesis::ClusterGenesis;
 
 const ME: NodeId = NodeId(1);
@@ -96,8 +96,8 @@ impl Alone {
     }
 }
 
-#[test]
-fn a_subscription_that_ends_with_the_leadership_leaves_no_route_behind() {
+/// Subscribes a session, and waits for the answer.
+fn subscribed() -> Alone {
     let mut alone = Alone::new();
     alone.run_until_idle();
     let (client, conn) = (client("c"), conn(ShardId(0), 1));
@@ -111,14 +111,33 @@ fn a_subscription_that_ends_with_the_leadership_leaves_no_route_behind() {
     let inbox = attached.inbox.expect("it is attached");
     let owner = InboxOwner { conn, client: &client, tenant: TENANT, inbox, epoch: attached.epoch };
     alone.services.subscribe(alone.now, ReqId(2), owner, "a", QOS1);
-    alone.run_until_idle();
-    assert_eq!(alone.services.dist.partition().routes(), 1);
-    // The table forgets it at once. The route goes when that is durable, but the leadership ends first.
-    alone.services.unsubscribe(alone.now, ReqId(3), owner, "a");
-    let RangeServices { cx, inbox, leaderships, .. } = &mut alone.services;
-    leaderships.as_mut().expect("it is clustered").step_down(cx, alone.now, inbox, RangeIdx(0));
+    let is_answer = |completion: &_| matches!(completion, Completion::InboxSubscribed { result: Ok(false), .. });
+    assert!(alone.run_until_idle().iter().any(is_answer));
+    alone
+}
+
+#[test]
+fn a_route_outlives_the_leadership() {
+    let mut alone = subscribed();
+    let RangeServices { cx, inbox, dist, leaderships, .. } = &mut alone.services;
+    leaderships.as_mut().expect("it is clustered").step_down(cx, alone.now, inbox, dist, RangeIdx(0));
     alone.services.run_local(alone.now);
-    assert_eq!(alone.services.dist.partition().routes(), 0);
+    assert!(!alone.services.cluster().are_ranges_led);
+    assert_eq!(alone.services.dist.partition().routes(), 1);
+}
+
+#[test]
+fn routes_of_sessions_are_exported_only_while_a_member_has_an_earlier_release() {
+    let mut alone = subscribed();
+    let mut exported_with = |duties| {
+        let mut nodes = Nodes::alone(ME);
+        nodes.members.push(Member { id: NodeId(2), duties });
+        alone.services.set_nodes(alone.now, &Arc::new(nodes));
+        alone.reports_after(LINK_LEASE);
+        alone.services.dist.exports().keys().len()
+    };
+    let (this, earlier) = (Duties::default(), Duties { roles: Roles::ALL, is_draining: false });
+    assert_eq!([this, earlier, this, earlier].map(&mut exported_with), [0, 1, 0, 1]);
 }
 
 #[test]

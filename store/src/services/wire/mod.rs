@@ -6,6 +6,7 @@ pub(crate) mod parts;
 
 pub(crate) use inbox::{Received, RemoteInbox};
 
+use super::dist::{Note, Reply, Request};
 use crate::host::frame;
 use bifro_core::ids::{ConnRef, NodeId, NodeIdx, ShardId, Slot};
 use bifro_core::limits::TOPIC_LEVELS_HARD_MAX;
@@ -93,6 +94,11 @@ pub(crate) enum Remote {
     FansOut,
     /// The sender's shard is reading standbys. It is repeated while it does.
     Cold,
+    /// About the routes of ranges. Only for a node that [has them](bifro_core::roles::Duties::has_range_routes), over
+    /// a link of any dialect.
+    RangeRequests { notes: Vec<Note<Request>> },
+    /// Back: the same.
+    RangeReplies { notes: Vec<Note<Reply>> },
 }
 
 /// The part of the services that handles a [`Remote`].
@@ -100,6 +106,7 @@ pub(crate) enum Remote {
 pub(crate) enum Recipient {
     Dict,
     Dist,
+    Ranges,
     Inbox,
     Retain,
     Leaderships,
@@ -122,6 +129,8 @@ impl Remote {
         match self {
             Self::RenewLease { .. } | Self::LeaseGranted { .. } | Self::FansOut => true,
             Self::Raft { frame } => frame::is_urgent(frame),
+            Self::RangeRequests { notes } => notes.iter().all(|note| note.body.is_urgent()),
+            Self::RangeReplies { notes } => notes.iter().all(|note| note.body.is_urgent()),
             _ => false,
         }
     }
@@ -137,6 +146,7 @@ impl Remote {
             | Self::RoutesSynced
             | Self::RenewLease { .. }
             | Self::LeaseGranted { .. } => Recipient::Dist,
+            Self::RangeRequests { .. } | Self::RangeReplies { .. } => Recipient::Ranges,
             Self::Inbox(_) => Recipient::Inbox,
             Self::Retain { .. }
             | Self::Retained { .. }

@@ -55,6 +55,9 @@ struct Services {
     /// Kinds of fault to leave out: crashes, cuts, flaps, freezes, stalls, loss, disks, clocks, drains, load
     #[arg(long, value_delimiter = ',', value_parser = services_kind)]
     without: Vec<services::Kind>,
+    /// A scenario to run instead of random episodes: two-of-five, beyond-a-cut
+    #[arg(long, value_parser = script)]
+    script: Option<services::Script>,
     /// Go on after a violation, and count them
     #[arg(long)]
     go_on: bool,
@@ -96,6 +99,10 @@ fn services_kind(name: &str) -> Result<services::Kind, String> {
     kind(&services::Kind::ALL, name)
 }
 
+fn script(name: &str) -> Result<services::Script, String> {
+    kind(&services::Script::ALL, name)
+}
+
 fn main() -> ExitCode {
     let Arguments { what, raft } = Arguments::parse();
     // Silence panics: violations are printed below, and minimising a failure causes more of them.
@@ -127,13 +134,13 @@ fn run_raft(Raft { seeds, minutes, nodes, without }: Raft) -> ExitCode {
 }
 
 fn run_services(arguments: Services) -> ExitCode {
-    let Services { seeds, episodes, nodes, without, go_on, .. } = arguments;
+    let Services { seeds, episodes, nodes, without, script, go_on, .. } = arguments;
     if seeds.narrate_from.is_some() {
         // Interleave the services' log with the narration.
         tracing_subscriber::fmt().with_max_level(LevelFilter::DEBUG).without_time().with_writer(std::io::stderr).init();
     }
     let mut options = services::Options::new(nodes as usize, episodes);
-    (options.without, options.narrate_from) = (without, seeds.narrate_from);
+    (options.without, options.script, options.narrate_from) = (without, script, seeds.narrate_from);
     #[cfg(feature = "mutations")]
     if let Some(name) = arguments.plant.filter(|name| !options.plant(name)) {
         eprintln!("there is no such mistake: {name}");

@@ -152,6 +152,8 @@ pub(crate) struct Simulation {
     pub(crate) subscribers: Vec<Subscriber>,
     pub(crate) publishers: Vec<Publisher>,
     pub(crate) listeners: Vec<Listener>,
+    /// What the clients of a script have received, and when.
+    pub(super) heard: BTreeMap<ConnId, Vec<(Moment, ToClient)>>,
     pub(crate) checks: Checks,
     boots: u64,
     /// Faults are being injected.
@@ -162,10 +164,18 @@ pub(crate) struct Simulation {
     pub(crate) seen: Seen,
 }
 
+fn rng_of(seed: u64, options: &Options) -> Prng {
+    Prng::new(seed).derive(options.nodes as u64).derive(7)
+}
+
 impl Simulation {
     pub(crate) fn new(seed: u64, options: Options) -> Self {
-        let rng = Prng::new(seed).derive(options.nodes as u64).derive(7);
-        let settings = Settings::random(&mut rng.derive(1));
+        let settings = Settings::random(&mut rng_of(seed, &options).derive(1));
+        Self::with_settings(seed, options, settings)
+    }
+
+    pub(super) fn with_settings(seed: u64, options: Options, settings: Settings) -> Self {
+        let rng = rng_of(seed, &options);
         let (mut draws, mut callers) = (rng.derive(2), rng.derive(5));
         let nodes = (0..options.nodes).map(|index| {
             let shards = 1 + draws.below(SHARDS_MAX) as u16;
@@ -196,6 +206,7 @@ impl Simulation {
             nodes,
             links: BTreeMap::new(),
             conns: BTreeMap::new(),
+            heard: BTreeMap::new(),
             checks: Checks::new(groups.len()),
             subscribers: groups.into_iter().enumerate().map(|(index, group)| Subscriber::new(index, group)).collect(),
             publishers: (0..publishers).map(|index| Publisher::random(index, &mut callers)).collect(),
@@ -233,6 +244,15 @@ impl Simulation {
         }
         assert!(self.seen.all, "what had to be true was looked at");
         self.world.report.episodes += 1;
+    }
+
+    /// Runs for a time, with no faults but those of the caller.
+    pub(super) fn run_for(&mut self, time: Duration) {
+        let until = self.now() + time;
+        while self.now() < until {
+            let event = self.world.queue.pop().expect("nodes always look again");
+            self.handle_event(event);
+        }
     }
 
     /// The virtual time.
@@ -400,7 +420,7 @@ impl Simulation {
         self.begin_storing(node);
     }
 
-    fn start(&mut self, node: usize) {
+    pub(super) fn start(&mut self, node: usize) {
         if self.nodes[node].process.is_some() {
             return;
         }
@@ -414,16 +434,23 @@ impl Simulation {
 
     /// Kills a process and schedules the node's restart.
     pub(super) fn crash(&mut self, node: usize) {
+        if self.nodes[node].process.is_none() {
+            return;
+        }
+        self.kill(node);
+        let stays = crate::options::pick(&mut self.world.rng, &[300, 2_000, 8_000, 60_000]);
+        let down = around(&mut self.world.rng, Duration::from_millis(stays));
+        self.world.narrate(|| format!("n{node} is killed, for {down:?}"));
+        self.world.queue.after(down, Event::Start { node });
+    }
+
+    pub(super) fn kill(&mut self, node: usize) {
         let Some(process) = self.nodes[node].process.take() else { return };
         self.world.report.crashes += 1;
         let kept = self.world.rng.below(3) as usize;
         process.storage.cut_write(kept);
         let boot = process.boot;
         drop(process);
-        let stays = crate::options::pick(&mut self.world.rng, &[300, 2_000, 8_000, 60_000]);
-        let down = around(&mut self.world.rng, Duration::from_millis(stays));
-        self.world.narrate(|| format!("n{node} is killed, for {down:?}"));
-        self.world.queue.after(down, Event::Start { node });
         self.close_all_of(boot);
     }
 

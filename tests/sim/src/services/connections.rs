@@ -13,6 +13,8 @@ pub(crate) enum ClientKey {
     Publisher(usize),
     Listener(usize),
     Reader(usize),
+    /// See [`super::scripts`].
+    Script,
 }
 
 /// A client's connection.
@@ -102,6 +104,7 @@ impl Simulation {
             self.send_to_server(id, ToServer::Complete { packet_id });
         }
         match client {
+            ClientKey::Script => self.script_receives(id, what),
             ClientKey::Reader(node) => self.reader_receives(node, &what),
             ClientKey::Subscriber(index) => self.subscriber_receives(index, id, what),
             ClientKey::Publisher(index) => self.publisher_receives(index, id, &what),

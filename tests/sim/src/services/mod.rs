@@ -26,11 +26,13 @@ mod node;
 pub mod options;
 mod publisher;
 mod report;
+mod scripts;
 mod shard;
 mod subscriber;
 
 pub use options::{Kind, Options};
 pub use report::Report;
+pub use scripts::Script;
 
 use crate::failure::{self, RunOptions};
 use cluster::Simulation;
@@ -57,8 +59,15 @@ pub struct Passed {
 pub fn simulate(seed: u64, options: &Options) -> Result<Passed, Box<Failure>> {
     #[cfg(feature = "mutations")]
     bifro_net::broker::Mutation::plant(options.broker_mutation);
-    let mut simulation = Simulation::new(seed, options.clone());
-    match catch_unwind(AssertUnwindSafe(|| simulation.run())) {
+    let mut simulation = match options.script {
+        Some(script) => script.cluster(seed, options),
+        None => Simulation::new(seed, options.clone()),
+    };
+    let run = || match options.script {
+        Some(script) => script.run(seed, &mut simulation),
+        None => simulation.run(),
+    };
+    match catch_unwind(AssertUnwindSafe(run)) {
         Ok(()) => Ok(Passed {
             report: simulation.world.report.clone(),
             trace: simulation.world.trace.hash(),
@@ -66,14 +75,16 @@ pub fn simulate(seed: u64, options: &Options) -> Result<Passed, Box<Failure>> {
         }),
         Err(panic) => {
             let violation = failure::panic_message(&*panic);
-            Err(Box::new(Failure { seed, options: options.clone(), at: simulation.now().to_string(), violation }))
+            let (options, at) = (simulation.world.options.clone(), simulation.now().to_string());
+            Err(Box::new(Failure { seed, options, at, violation }))
         }
     }
 }
 
 /// Disables every kind of fault that is not needed to reproduce a failure.
 pub fn minimise(failure: &Failure) -> Failure {
-    failure.without(Kind::ALL, |options, (kind, _)| options.without.push(kind), simulate)
+    let kinds = Kind::ALL.into_iter().filter(|_| failure.options.script.is_none());
+    failure.without(kinds, |options, (kind, _)| options.without.push(kind), simulate)
 }
 
 impl RunOptions for Options {
@@ -82,7 +93,10 @@ impl RunOptions for Options {
     }
 
     fn command(&self, seed: u64) -> String {
-        let Self { nodes, episodes, without, .. } = self;
+        let Self { nodes, episodes, without, script, .. } = self;
+        if let Some(script) = script {
+            return format!("bifro-sim services --seed {seed} --script {}", script.name());
+        }
         let without = failure::without(without.iter().map(|kind| kind.name()));
         format!("bifro-sim services --seed {seed} --nodes {nodes} --episodes {episodes}{without}")
     }

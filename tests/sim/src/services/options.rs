@@ -1,6 +1,7 @@
 //! The options and the fault model for simulating the services. A run draws its settings once, and its *weather* (kinds
 //! and rates of faults) for each episode.
 
+use super::scripts::Script;
 use crate::options::pick;
 use bifro_core::rng::Prng;
 use bifro_store::services::RangeServices;
@@ -37,6 +38,8 @@ pub struct Options {
     pub episodes: u64,
     /// Kinds of fault that are left out.
     pub without: Vec<Kind>,
+    /// Runs instead of the episodes, and chooses the number of nodes itself.
+    pub script: Option<Script>,
     /// Print every event to standard error from this virtual second on.
     pub narrate_from: Option<u64>,
     /// A bug to inject into the services of every shard.
@@ -74,6 +77,7 @@ impl Options {
             nodes,
             episodes,
             without: Vec::new(),
+            script: None,
             narrate_from: None,
             #[cfg(feature = "mutations")]
             mutation: None,

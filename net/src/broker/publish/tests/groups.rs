@@ -5,14 +5,14 @@ use bifro_core::inquiry::Inquiry;
 use bifro_core::origins::group_id;
 use bifro_core::ports::{Given, GroupMatch, GroupName, Receiver};
 
-const LIVE: Receiver = Receiver::Live { shard: ShardId(0), slot: CONN };
-const INBOX: Receiver = Receiver::Inbox { range: RangeIdx(1), inbox: CONN, subscription: 0 };
+pub(super) const LIVE: Receiver = Receiver::Live { shard: ShardId(0), slot: CONN };
+pub(super) const INBOX: Receiver = Receiver::Inbox { range: RangeIdx(1), inbox: CONN, subscription: 0 };
 
 fn name() -> GroupName {
     GroupName { name: "g".into(), ordered: false }
 }
 
-fn group(members: &[Receiver]) -> Matches {
+pub(super) fn group(members: &[Receiver]) -> Matches {
     let group = GroupMatch { group: name(), filter: "t".into(), members: members.into(), away: Vec::new() };
     Matches { groups: vec![Arc::new(group)], ..Matches::default() }
 }

@@ -2,6 +2,7 @@
 
 mod exactly_once;
 mod groups;
+mod ranges;
 mod routing;
 
 use super::message::Peer;
@@ -41,7 +42,7 @@ struct Recorder {
     connected: Option<Version>,
     is_repeated: bool,
     owns_inbox: bool,
-    is_followed: bool,
+    followed: u64,
     standing: Standing,
     slow_receiver: Option<Slot>,
     link: LinkState,
@@ -147,8 +148,8 @@ impl Driver for Recorder {
         LinkVersion::NEWEST
     }
 
-    fn is_followed_by(&self, _: Caller) -> bool {
-        self.is_followed
+    fn followed_by(&self, _: Caller) -> u64 {
+        self.followed
     }
 }
 
@@ -183,15 +184,17 @@ impl Bench {
             cluster: ClusterView {
                 is_replicated: true,
                 are_ranges_led: true,
+                are_ranges_known: true,
+                leads: &[],
+                leads_version: 0,
                 unsynced: &[],
-                leadership_version: 0,
                 inbox_ranges: 2,
             },
             cached: Some(Rc::new(receivers)),
             connected: Some(Version::V5),
             is_repeated: false,
             owns_inbox: true,
-            is_followed: true,
+            followed: 0,
             standing: Standing::Ready,
             slow_receiver: None,
             link: LinkState { is_up: true, is_full: false },

@@ -42,16 +42,17 @@ fn messages_wait_in_order_until_all_receivers_are_known() {
 }
 
 #[test]
-fn a_lookup_serves_only_qos_0_unless_all_ranges_are_led_at_its_start_and_its_end() {
+fn a_lookup_serves_only_qos_0_unless_all_ranges_are_known_at_its_start_and_its_end() {
     for (at_start, at_end) in [(false, false), (false, true), (true, false)] {
         let mut bench = Bench::new(Matches::default());
-        (bench.driver.cached, bench.driver.cluster.are_ranges_led) = (None, at_start);
+        bench.router.nodes.clear();
+        (bench.driver.cached, bench.driver.cluster.are_ranges_known) = (None, at_start);
         assert_eq!(bench.publish(1, AtMostOnce), ["#1 match t"]);
         assert_eq!([bench.publish(2, AtLeastOnce), bench.publish(3, AtMostOnce)], [NOTHING; 2]);
-        bench.driver.cluster.are_ranges_led = at_end;
+        bench.driver.cluster.are_ranges_known = at_end;
         let mut effects = bench.handle(Event::Matched(ReqId(1), &on_shard(0)));
         assert_eq!(bench.router.metrics.publishes_unled.read(), if at_end { 0 } else { 2 });
-        bench.driver.cluster.are_ranges_led = true;
+        bench.driver.cluster.are_ranges_known = true;
         effects.extend(bench.wait(RETRY_INTERVAL));
         assert_eq!(effects, ["deliver m1", "deliver m3", "#3 match t"]);
         assert_eq!(bench.handle(Event::Matched(ReqId(3), &on_shard(0))), ["deliver m2", "ack m2"]);
@@ -72,23 +73,23 @@ fn an_outdated_lookup_serves_no_message_that_came_after_its_start() {
 }
 
 #[test]
-fn a_will_of_qos_0_waits_until_all_ranges_are_led() {
+fn a_will_of_qos_0_waits_until_all_ranges_are_known() {
     let (tenant, user, client_id, rules) = ("t".into(), "".into(), "c".into(), [].into());
     let (version, transport) = (Version::V5, Transport::Tcp);
     let client =
         &Arc::new(ClientInfo { tenant, user, client_id, version, transport, peer: None, rules, expires_at: None });
     let mut bench = Bench::new(in_inbox());
-    bench.driver.cluster.are_ranges_led = false;
+    bench.driver.cluster.are_ranges_known = false;
     assert_eq!(bench.handle(Event::Will { tenant: TENANT, view: &view("w", AtMostOnce), client }), NOTHING);
     assert!(bench.router.is_matching_or_retaining(), "a shard that stops waits for it");
-    bench.driver.cluster.are_ranges_led = true;
+    bench.driver.cluster.are_ranges_known = true;
     assert_eq!(bench.wait(RETRY_INTERVAL), ["#1 match t"]);
     assert_eq!(bench.handle(Event::Matched(ReqId(1), &in_inbox())), ["#2 insert w"]);
 }
 
 #[test]
 fn lost_forwards_are_retried_in_order_and_before_newer_publishes() {
-    for loss in [Event::LinkDown(Via::To(NODE)), Event::LeaderLost(NODE)] {
+    for loss in [Event::LinkDown(Via::To(NODE)), Event::LeaderLost(NODE, None)] {
         let mut bench = Bench::new(on_node());
         assert_eq!(bench.publish(1, AtLeastOnce), ["#2 node: forward m1"]);
         assert_eq!(bench.publish(2, AtLeastOnce), ["#4 node: forward m2"]);
@@ -104,7 +105,7 @@ fn lost_forwards_are_retried_in_order_and_before_newer_publishes() {
 fn a_retry_that_waits_for_another_part_holds_later_publishes_until_it_expires() {
     let mut bench = Bench::new(Matches { nodes: vec![NODE], ..in_inbox() });
     assert_eq!(bench.publish(1, AtLeastOnce), ["#2 insert m1", "#3 node: forward m1"]);
-    assert_eq!(bench.handle(Event::LeaderLost(NodeIdx::HERE)), NOTHING);
+    assert_eq!(bench.handle(Event::LeaderLost(NodeIdx::HERE, Some(RangeIdx(1)))), NOTHING);
     assert_eq!(bench.wait(DEADLINE / 2), NOTHING);
     assert_eq!(bench.publish(2, AtLeastOnce), NOTHING);
     assert_eq!(bench.wait(DEADLINE / 2), ["refuse m1: Unavailable", "#5 insert m2", "#6 node: forward m2"]);
@@ -161,17 +162,6 @@ fn a_publish_does_not_expire_while_its_fan_out_makes_progress() {
 fn a_forwarded_message_goes_to_no_third_node() {
     let mut bench = Bench::new(Matches { nodes: vec![NODE], ..on_shard(0) });
     assert_eq!(bench.forwarded(None), ["deliver f", "reply Done(Ok(()))"]);
-}
-
-#[test]
-fn a_forwarded_message_is_refused_if_it_was_sent_before_a_change_of_leader() {
-    let refused = ["reply Done(Err(Port(Unavailable)))"];
-    let mut bench = Bench::new(in_inbox());
-    bench.driver.cached = None;
-    assert_eq!(bench.forwarded(None), ["#2 match t"]);
-    (bench.driver.cluster.leadership_version, bench.driver.is_followed) = (1, false);
-    assert_eq!(bench.handle(Event::Matched(ReqId(2), &in_inbox())), refused);
-    assert_eq!(bench.forwarded(None), refused);
 }
 
 #[test]

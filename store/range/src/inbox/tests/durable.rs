@@ -77,6 +77,12 @@ impl Kept {
         let mut effects = vec![];
         kept.table = loader.finish(self.now, first, &mut effects);
         let lines = effects.iter().map(line).collect();
+        if first.is_some() {
+            kept.places.extend(kept.table.routes().filter_map(|route| match route.receiver {
+                Receiver::Inbox { inbox, subscription, .. } => Some((inbox, subscription)),
+                Receiver::Live { .. } | Receiver::Remote { .. } => None,
+            }));
+        }
         kept.carry_out(effects);
         (kept, lines)
     }

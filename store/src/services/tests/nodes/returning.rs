@@ -16,8 +16,8 @@ fn two_nodes(ranges: u16) -> Cluster {
         let (tenant, fatal) = (tenant.clone(), Arc::new(|reason: &str| panic!("{reason}")));
         let layout = context::Layout { ranges, ..services.cx.layout };
         services.inbox.replicate(&layout);
-        services.leaderships =
-            Some(Box::new(Leaderships::new(&layout, Arc::new(move |_| tenant.clone()), fatal, None)));
+        let (tenant, leases) = (Arc::new(move |_: &str| tenant.clone()), services.leases.range_cells(ranges));
+        services.leaderships = Some(Box::new(Leaderships::new(&layout, tenant, fatal, None, leases)));
     }
     cluster
 }
@@ -117,43 +117,33 @@ fn what_a_node_announcements_after_its_return_is_not_forgotten_with_what_it_anno
 }
 
 #[test]
-fn a_new_leadership_refuses_earlier_messages_and_fails_those_in_flight() {
-    let mut cluster = two_nodes(1);
+fn a_peer_follows_a_leadership_when_it_has_acknowledged_it_and_a_successor_fails_only_that_range() {
+    let mut cluster = two_nodes(2);
+    let lead = |cluster: &mut Cluster, range| {
+        let leads = Message::Leadership(LeadershipMessage::Leads { range: RangeIdx(range), term: 1 });
+        cluster.call(1, ShardId(0), |services, now, _| services.receive(now, ShardId(1), leads));
+    };
+    lead(&mut cluster, 1);
+    lead(&mut cluster, 0);
+    cluster.cut((0, 0, 1));
+    cluster.notice((0, 0, 1));
     cluster.link((0, 0, 1));
-    cluster.run_until_idle();
-    let peer = (idx(0), ShardId(0));
-    let leads = Message::Leadership(LeadershipMessage::Leads { range: RangeIdx(0), term: 1 });
-    cluster.call(1, ShardId(0), |services, now, _| services.receive(now, ShardId(1), leads));
-    let services = &cluster.nodes[1].shards[0];
-    assert!(services.cluster().are_ranges_led && !services.is_followed_by(peer.0, peer.1));
-    let follows = Remote::Follows.encode();
-    let via = Via::From(peer.0, peer.1);
-    cluster.call(1, ShardId(0), |services, now, _| services.receive_remote(now, via, None, &follows));
-    assert!(cluster.nodes[1].shards[0].is_followed_by(peer.0, peer.1));
-    // Another node leads in a later term, so messages in flight to inboxes on either node fail.
-    let seen = cluster.nodes[1].shards[0].cluster().leadership_version;
+    let (via, follows) = (Via::From(idx(0), ShardId(0)), Remote::Follows.encode());
+    for expected in [[false, false], [false, true], [true, true]] {
+        let services = &cluster.nodes[1].shards[0];
+        let followed = Some(services.followed_by(idx(0), ShardId(0)));
+        assert_eq!([0, 1].map(|range| services.cluster().lead(RangeIdx(range)).announced_here <= followed), expected);
+        cluster.call(1, ShardId(0), |services, now, _| services.receive_remote(now, via, None, &follows));
+    }
     let announcement = Remote::Leads { range: 0, term: 2 }.encode();
     cluster.call(1, ShardId(0), |services, now, _| services.receive_remote(now, Via::To(idx(0)), None, &announcement));
     let lost = cluster.completed(1).into_iter().filter_map(|completion| match completion {
-        Completion::LeaderLost { node } => Some(node),
+        Completion::LeaderLost { node, range } => Some((node, range)),
         _ => None,
     });
-    assert_eq!(lost.collect::<Vec<_>>(), [NodeIdx::HERE, idx(0)]);
-    assert_eq!(
-        cluster.nodes[1].shards[0].cluster().leadership_version,
-        seen,
-        "this node has not heard yet that its own leadership is over"
-    );
-    let ends = Message::Leadership(LeadershipMessage::Ends { range: RangeIdx(0), term: 1 });
-    cluster.call(1, ShardId(0), |services, now, _| services.receive(now, ShardId(1), ends));
-    let services = &cluster.nodes[1].shards[0];
-    assert!(
-        services.cluster().leadership_version != seen && !services.is_followed_by(peer.0, peer.1),
-        "nor has the sender"
-    );
-    let ended = Remote::Ended { range: 0, term: 1 }.encode();
-    cluster.call(1, ShardId(0), |services, now, _| services.receive_remote(now, via, None, &ended));
-    assert!(cluster.nodes[1].shards[0].is_followed_by(peer.0, peer.1));
+    assert_eq!(lost.collect::<Vec<_>>(), [(NodeIdx::HERE, Some(RangeIdx(0)))]);
+    let lead = cluster.nodes[1].shards[0].cluster().lead(RangeIdx(0));
+    assert!(lead.node == Some(idx(0)) && lead.announced_here.is_some(), "this node has not stepped down yet");
 }
 
 /// Otherwise a paused shard would publish what it reads from a connection whose client has moved elsewhere.

@@ -83,13 +83,14 @@ impl Simulation {
         let mut led = 0;
         for (at, process) in self.processes() {
             for (index, shard) in process.shards.iter().enumerate() {
-                if !shard.broker.services().cluster().are_ranges_led {
+                let cluster = shard.broker.services().cluster();
+                if !cluster.are_ranges_led || !cluster.are_ranges_known {
                     return Some(format!(
-                        "shard {index} of n{at} misses announcements: {}",
+                        "shard {index} of n{at} misses announcements or routes: {}",
                         shard.broker.services().describe()
                     ));
                 }
-                let unsynced = shard.broker.services().cluster().unsynced;
+                let unsynced = cluster.unsynced;
                 if !unsynced.is_empty() {
                     let standing = shard.broker.services().describe();
                     return Some(format!("shard {index} of n{at} is not synced with {unsynced:?}: {standing}"));

@@ -1,0 +1,162 @@
+//! Sessions in ranges that another node leads, or nobody.
+
+use super::groups::{INBOX, LIVE, group};
+use super::*;
+use QoS::{AtLeastOnce, AtMostOnce};
+use bifro_core::ports::{GroupMatch, GroupName, Lead, Receiver};
+
+const HERE: Lead = Lead { node: Some(NodeIdx::HERE), announced_here: Some(0) };
+const THERE: Lead = Lead { node: Some(NODE), announced_here: None };
+const NOBODY: Lead = Lead { node: None, announced_here: None };
+
+impl Bench {
+    fn set_leads(&mut self, leads: &'static [Lead; 2]) {
+        let cluster = &mut self.driver.cluster;
+        (cluster.leads, cluster.are_ranges_led) = (leads, leads.iter().all(|lead| lead.node.is_some()));
+        cluster.leads_version += 1;
+    }
+}
+
+fn in_both_ranges() -> Matches {
+    Matches { inboxes: [0, 1].map(|range| (RangeIdx(range), [(CONN, 0)].into())).into(), ..Matches::default() }
+}
+
+#[test]
+fn a_message_goes_once_to_the_leader_of_its_ranges() {
+    let mut bench = Bench::new(Matches { nodes: vec![NODE], ..in_both_ranges() });
+    bench.set_leads(&[THERE, THERE]);
+    assert_eq!(bench.publish(1, AtLeastOnce), ["#2 node: forward m1"]);
+    let mut bench = Bench::new(in_both_ranges());
+    bench.set_leads(&[HERE, THERE]);
+    assert_eq!(bench.publish(1, AtLeastOnce), ["#2 insert m1", "#3 node: forward m1"]);
+}
+
+#[test]
+fn a_publish_does_not_wait_for_a_range_that_it_does_not_match() {
+    let mut bench = Bench::new(in_inbox());
+    bench.set_leads(&[NOBODY, HERE]);
+    assert_eq!(bench.publish(1, AtLeastOnce), ["#2 insert m1"]);
+    assert_eq!(bench.router.metrics.publishes_unled.read(), 0);
+}
+
+#[test]
+fn only_qos_0_passes_a_range_without_a_leader() {
+    let mut bench = Bench::new(in_both_ranges());
+    bench.set_leads(&[HERE, NOBODY]);
+    assert_eq!(bench.publish(1, AtLeastOnce), ["#2 match t"]);
+    assert_eq!(bench.handle(Event::Matched(ReqId(2), &in_both_ranges())), NOTHING);
+    assert_eq!([bench.publish(2, AtLeastOnce), bench.wait(RETRY_INTERVAL)], [NOTHING; 2]);
+    assert_eq!(bench.publish(3, AtMostOnce), ["#4 insert m3"]);
+    assert_eq!(bench.router.metrics.publishes_unled.read(), 1);
+    assert!(!bench.router.can_resume(&bench.driver.cluster));
+    bench.set_leads(&[THERE, THERE]);
+    assert!(bench.router.can_resume(&bench.driver.cluster));
+    assert_eq!(bench.handle(Event::Timeout), ["#5 match t"]);
+    let forwarded = ["#6 node: forward m1", "#7 node: forward m2"];
+    assert_eq!(bench.handle(Event::Matched(ReqId(5), &in_both_ranges())), forwarded);
+}
+
+#[test]
+fn a_message_that_has_waited_for_a_leader_in_vain_is_not_kept() {
+    let mut bench = Bench::new(in_inbox());
+    bench.set_leads(&[HERE, NOBODY]);
+    bench.publish(1, AtLeastOnce);
+    bench.handle(Event::Matched(ReqId(2), &in_inbox()));
+    assert_eq!(bench.wait(DEADLINE), ["refuse m1: Unavailable", "#3 match t"]);
+    assert_eq!(bench.handle(Event::Matched(ReqId(3), &in_inbox())), NOTHING);
+    assert!(bench.router.is_idle() && bench.router.next_timeout().is_none());
+}
+
+#[test]
+fn qos_0_goes_to_all_nodes_while_the_routes_of_a_range_are_unknown() {
+    let mut bench = Bench::new(Matches::default());
+    bench.driver.cluster.are_ranges_known = false;
+    assert_eq!(bench.publish(1, AtMostOnce), ["#0 node: forward m1"]);
+}
+
+#[test]
+fn a_forwarded_message_is_stored_in_the_ranges_that_this_node_has_announced() {
+    const REPLACED: Lead = Lead { node: Some(NODE), announced_here: Some(0) };
+    for (leads, effects) in [(&[THERE, NOBODY], "reply Done(Ok(()))"), (&[THERE, REPLACED], "#2 insert f")] {
+        let mut bench = Bench::new(in_both_ranges());
+        bench.set_leads(leads);
+        assert_eq!(bench.forwarded(None), [effects]);
+    }
+}
+
+#[test]
+fn a_node_that_may_lack_routes_takes_no_forwarded_message_over() {
+    let mut bench = Bench::new(Matches::default());
+    bench.driver.cluster.are_ranges_known = false;
+    assert_eq!(bench.forwarded(None), NOTHING);
+}
+
+#[test]
+fn a_group_does_without_a_member_that_has_no_leader_unless_it_is_ordered_or_has_no_other() {
+    let ordered = |members: &[Receiver]| {
+        let group = GroupName { name: "g".into(), ordered: true };
+        let group = GroupMatch { group, filter: "t".into(), members: members.into(), away: Vec::new() };
+        Matches { groups: vec![Arc::new(group)], ..Matches::default() }
+    };
+    let (delivered, waits) = (&["deliver m1 to member", "ack m1"][..], &["#2 match t"][..]);
+    for (receivers, effects) in
+        [(group(&[LIVE, INBOX]), delivered), (group(&[INBOX]), waits), (ordered(&[LIVE, INBOX]), waits)]
+    {
+        let mut bench = Bench::new(receivers);
+        bench.set_leads(&[HERE, NOBODY]);
+        assert_eq!(bench.publish(1, AtLeastOnce), effects);
+    }
+}
+
+#[test]
+fn a_node_that_declines_is_not_asked_again_for_its_other_members() {
+    let other = Receiver::Inbox { range: RangeIdx(0), inbox: CONN, subscription: 0 };
+    let mut bench = Bench::new(group(&[other, INBOX]));
+    bench.set_leads(&[THERE, THERE]);
+    assert_eq!(bench.publish(1, AtLeastOnce), ["#2 node: forward m1"]);
+    assert_eq!(bench.reply(2, NodeReply::Done(Err(Refusal::NoMember))), NOTHING);
+    assert_eq!(bench.wait(RETRY_INTERVAL), ["#3 node: forward m1"], "the members may have moved");
+}
+
+#[test]
+fn a_redelivery_waits_for_the_leader_of_its_only_member_for_as_long_as_it_takes() {
+    let mut bench = Bench::new(Matches::default());
+    bench.set_leads(&[HERE, NOBODY]);
+    let (message, name) = (view("m", AtLeastOnce).to_message(), GroupName { name: "g".into(), ordered: false });
+    bench.handle(Event::HandedBack { tenant: TENANT, filter: "t".into(), group: name, message });
+    for id in 1..1_000 {
+        assert_eq!(bench.wait(Duration::from_secs(1)), [format!("#{id} find group g")]);
+        assert_eq!(bench.handle(Event::Matched(ReqId(id), &group(&[INBOX]))), NOTHING);
+    }
+}
+
+#[test]
+fn a_forwarded_message_is_not_stored_in_a_leadership_that_its_sender_did_not_know() {
+    const NEW: Lead = Lead { node: Some(NodeIdx::HERE), announced_here: Some(1) };
+    let mut bench = Bench::new(in_inbox());
+    bench.driver.cached = None;
+    assert_eq!(bench.forwarded(None), ["#2 match t"]);
+    bench.set_leads(&[THERE, NEW]);
+    bench.driver.followed = 1;
+    assert_eq!(bench.handle(Event::Matched(ReqId(2), &in_inbox())), ["reply Done(Ok(()))"]);
+    bench.driver.cached = Some(Rc::new(in_inbox()));
+    assert_eq!(bench.forwarded(None), ["#4 insert f"]);
+}
+
+#[test]
+fn a_lost_leadership_fails_only_the_messages_for_its_range() {
+    let cases = [
+        (in_inbox(), &[THERE, THERE], NODE, "#3 node: forward m1"),
+        (group(&[INBOX]), &[THERE, THERE], NODE, "#3 node: forward m1"),
+        (in_inbox(), &[HERE, HERE], NodeIdx::HERE, "#3 insert m1"),
+    ];
+    for (receivers, leads, node, retried) in cases {
+        let mut bench = Bench::new(receivers);
+        bench.set_leads(leads);
+        bench.publish(1, AtLeastOnce);
+        bench.handle(Event::LeaderLost(node, Some(RangeIdx(0))));
+        assert_eq!(bench.wait(RETRY_INTERVAL), NOTHING);
+        bench.handle(Event::LeaderLost(node, Some(RangeIdx(1))));
+        assert_eq!(bench.wait(RETRY_INTERVAL), [retried]);
+    }
+}

@@ -1,0 +1,106 @@
+//! Fetches the buckets in which a copy differs from that of another node.
+//!
+//! A node that starts has to fetch everything. So only a few fetches run at a time, and each asks for its next buckets
+//! when the last ones are in the partitions. That keeps turns short and links free.
+
+use super::copy::{Surplus, Then};
+use super::notes::Request;
+use super::post::Post;
+use super::vouching::Vouch;
+use super::{Env, Range};
+use bifro_core::ids::{NodeIdx, RangeIdx};
+use std::collections::VecDeque;
+
+/// Fetches of a shard that run at one time. The others wait.
+const RUNNING_MAX: usize = 2;
+
+/// Buckets in one request: a thirty-second of a range.
+const BUCKETS_PER_REQUEST: usize = 8;
+
+/// Why buckets are fetched.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Purpose {
+    /// The copy must become equal to the leader's.
+    Watch,
+    /// The copy must have all routes of a node that vouches.
+    Vouch(Vouch),
+}
+
+#[derive(Debug)]
+pub(super) struct Fetch {
+    number: u32,
+    pub(super) range: RangeIdx,
+    pub(super) node: NodeIdx,
+    pub(super) purpose: Purpose,
+    /// The buckets that are not in the partitions yet.
+    buckets: Vec<u8>,
+    is_asked: bool,
+}
+
+impl Fetch {
+    fn next_buckets(&self) -> &[u8] {
+        &self.buckets[..self.buckets.len().min(BUCKETS_PER_REQUEST)]
+    }
+}
+
+/// The fetches of a shard, oldest first.
+#[derive(Debug, Default)]
+pub(super) struct Fetches {
+    queue: VecDeque<Fetch>,
+    last_number: u32,
+}
+
+impl Fetches {
+    pub(super) fn push(&mut self, range: RangeIdx, node: NodeIdx, purpose: Purpose, buckets: Vec<u8>) {
+        self.last_number = self.last_number.wrapping_add(1);
+        self.queue.push_back(Fetch { number: self.last_number, range, node, purpose, buckets, is_asked: false });
+    }
+
+    pub(super) fn any(&self, is_meant: impl Fn(&Fetch) -> bool) -> bool {
+        self.queue.iter().any(is_meant)
+    }
+
+    pub(super) fn cancel(&mut self, is_meant: impl Fn(&Fetch) -> bool) {
+        self.queue.retain(|fetch| !is_meant(fetch));
+    }
+
+    pub(super) fn send_next(&mut self, post: &mut Post) {
+        for fetch in self.queue.iter_mut().take(RUNNING_MAX).filter(|fetch| !fetch.is_asked) {
+            fetch.is_asked = true;
+            let request = Request::Fetch { fetch: fetch.number, buckets: fetch.next_buckets().to_vec() };
+            post.request(fetch.node, fetch.range, request);
+        }
+    }
+
+    fn position(&self, range: RangeIdx, number: u32) -> Option<usize> {
+        self.queue.iter().take(RUNNING_MAX).position(|fetch| (fetch.range, fetch.number) == (range, number))
+    }
+}
+
+impl Range {
+    pub(super) fn handle_buckets(&mut self, env: &mut Env<'_>, number: u32, buckets: &[Vec<u8>]) {
+        let Some(at) = env.common.fetches.position(self.idx, number) else { return };
+        let fetch = &env.common.fetches.queue[at];
+        let surplus = if matches!(fetch.purpose, Purpose::Watch) { Surplus::Remove } else { Surplus::Keep };
+        for (bucket, records) in fetch.next_buckets().to_vec().into_iter().zip(buckets) {
+            self.copy.take_bucket(env, bucket, records, surplus);
+        }
+        let added = self.copy.end_step(Then::Fetched { fetch: number });
+        env.cx.metrics.routes_fetched.add(added as u64);
+    }
+
+    pub(super) fn fetch_installed(&mut self, env: &mut Env<'_>, number: u32) {
+        let fetches = &mut env.common.fetches;
+        let Some(at) = fetches.position(self.idx, number) else { return };
+        let fetch = &mut fetches.queue[at];
+        fetch.buckets.drain(..fetch.next_buckets().len());
+        fetch.is_asked = false;
+        if fetch.buckets.is_empty() {
+            match fetches.queue.remove(at).map(|fetch| fetch.purpose) {
+                Some(Purpose::Watch) => self.set_in_step(env),
+                Some(Purpose::Vouch(vouch)) => self.count_vouch(env, vouch),
+                None => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,260 @@
+//! The copy of a range that this node leads. It streams its changes, grants leases, and holds SUBACKs back.
+//!
+//! An idle Raft group sends no heartbeats, so a leader that was paused does not know that it is replaced. Therefore it
+//! asks its voters as often as leases are renewed. Without a recent answer of a majority, it begins no stream and
+//! grants no lease. That bounds the time for which its successor has to wait.
+
+use super::copy::{Surplus, Then};
+use super::notes::{Item, Reply, Report};
+use super::post::{Post, Sender};
+use super::quorum::{NodeIds, Replicas};
+use super::{Env, Range, RangeEvent, Role, Subscribed};
+use crate::services::context::Context;
+use crate::services::dist::Route;
+use crate::services::mutation::Mutation;
+use crate::services::ranges::inbox_id;
+use bifro_core::ids::{NodeId, NodeIdx, RangeIdx, TenantIdx};
+use bifro_core::ports::Receiver;
+use bifro_core::time::Instant;
+use bifro_core::timing::{EARLIER_LEASES_OVER, ROUTE_LEASE_OVER, ROUTE_LEASE_STALE};
+use bifro_raft::Membership;
+use bifro_range::dist::{PackedRoute, RouteSet};
+use bifro_range::inbox::InboxTable;
+use std::collections::VecDeque;
+
+/// Another node that watches the range.
+#[derive(Debug)]
+struct Watcher {
+    id: NodeId,
+    sender: Sender,
+    watch: u32,
+    since: Instant,
+    /// The digest of its copy, until its stream begins.
+    asks_with: Option<u64>,
+    /// Its request for a lease, until that is granted.
+    renews_at: Option<u64>,
+    /// The last change that is in its partitions.
+    installed: Option<u64>,
+    /// When the last question was asked to which it has answered that the term is current.
+    current_at: Option<Instant>,
+}
+
+impl Watcher {
+    fn send(&self, post: &mut Post, range: RangeIdx, item: Item) {
+        post.reply(self.sender, range, Reply::Stream { watch: self.watch, item });
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Leading {
+    term: u64,
+    since: Instant,
+    /// The number of the last change.
+    seq: u64,
+    /// The last change that a SUBACK has relied on.
+    confirmed: u64,
+    /// No later leader was elected before this time.
+    current_at: Option<Instant>,
+    watchers: Vec<Watcher>,
+    /// Answers to subscribe requests, each with the last change before it.
+    held: VecDeque<(u64, Subscribed)>,
+}
+
+impl Leading {
+    pub(super) fn remove_watcher(&mut self, node: NodeIdx) {
+        self.watchers.retain(|watcher| watcher.sender.peer.node != node);
+    }
+
+    /// This node, and the watchers that have a change and have begun to watch at least [`ROUTE_LEASE_OVER`] before
+    /// `watching_at`.
+    fn having(&self, me: NodeId, seq: u64, watching_at: Instant) -> NodeIds {
+        let has_it = |watcher: &&Watcher| watcher.installed >= Some(seq);
+        let watchers = self.watchers.iter().filter(has_it).filter(|it| it.since + ROUTE_LEASE_OVER <= watching_at);
+        watchers.map(|watcher| watcher.id).chain([me]).collect()
+    }
+}
+
+impl Range {
+    /// Makes the copy equal to the table. Returns the number of routes that it has lacked.
+    pub(super) fn lead(&mut self, env: &mut Env<'_>, term: u64, table: &InboxTable) -> usize {
+        self.end_watch(env);
+        env.common.fetches.cancel(|fetch| fetch.range == self.idx);
+        let (mut routes, mut record) = (RouteSet::new(env.cx.layout.seed), Vec::new());
+        for route in table.routes() {
+            pack(env.cx, route.tenant, route.filter, route.group, route.receiver, &mut record);
+            routes.push(&record);
+        }
+        // If a successor was elected during the load, the copy may have routes that only the successor knows.
+        let is_replaced = self.term > term || self.vouches.iter().any(|vouch| vouch.term > term);
+        self.copy.take_set(env, &routes, if is_replaced { Surplus::Keep } else { Surplus::Remove });
+        let lacked = self.copy.end_step(Then::Opened { term });
+        self.term = self.term.max(term);
+        let (since, watchers, held) = (env.common.now, Vec::new(), VecDeque::new());
+        self.role = Role::Leading(Leading { term, since, seq: 0, confirmed: 0, current_at: None, watchers, held });
+        self.ask_voters(env);
+        lacked
+    }
+
+    pub(super) fn change(&mut self, env: &mut Env<'_>, route: &Route, is_added: bool) {
+        let group = route.filter.group.as_ref().map(|group| (&*group.name, group.ordered));
+        let mut record = Vec::new();
+        pack(env.cx, route.tenant, &route.filter.filter, group, route.receiver, &mut record);
+        let routes = self.copy.routes_mut();
+        let has_changed = if is_added { routes.insert(&record) } else { routes.remove(&record) };
+        let (Role::Leading(leading), true) = (&mut self.role, has_changed) else { return };
+        leading.seq += 1;
+        for watcher in leading.watchers.iter().filter(|watcher| watcher.asks_with.is_none()) {
+            let item = Item::Changed { seq: leading.seq, is_added, record: record.clone() };
+            watcher.send(&mut env.common.post, self.idx, item);
+        }
+    }
+
+    pub(super) fn hold(&mut self, env: &mut Env<'_>, answer: Subscribed) {
+        if env.cx.is_planted(Mutation::ConfirmOnLeader) {
+            return env.common.events.push_back(RangeEvent::Confirmed(answer));
+        }
+        let Role::Leading(leading) = &mut self.role else { return };
+        leading.held.push_back((leading.seq, answer));
+        self.release(env);
+    }
+
+    pub(super) fn add_watcher(&mut self, env: &mut Env<'_>, sender: Sender, watch: u32, term: u64, digest: u64) {
+        let (Role::Leading(leading), Some(node)) = (&mut self.role, env.cx.links.nodes().get(sender.peer.node)) else {
+            return;
+        };
+        let is_known = |watcher: &Watcher| (watcher.sender, watcher.watch) == (sender, watch);
+        if leading.term != term || leading.watchers.iter().any(is_known) {
+            return;
+        }
+        let (id, since, asks_with) = (node.id, env.common.now, Some(digest));
+        let watcher =
+            Watcher { id, sender, watch, since, asks_with, renews_at: None, installed: None, current_at: None };
+        watcher.send(&mut env.common.post, self.idx, Item::IsTermCurrent { at: since.as_micros() });
+        leading.remove_watcher(node.idx);
+        leading.watchers.push(watcher);
+        self.serve_watchers(env);
+    }
+
+    pub(super) fn handle_report(&mut self, env: &mut Env<'_>, sender: Sender, watch: u32, report: Report) {
+        let is_it = |watcher: &&mut Watcher| (watcher.sender, watcher.watch) == (sender, watch);
+        let watcher = match &mut self.role {
+            Role::Leading(leading) => leading.watchers.iter_mut().find(is_it),
+            Role::Idle | Role::Watching(_) => None,
+        };
+        let Some(watcher) = watcher else {
+            return env.common.post.reply(sender, self.idx, Reply::Stream { watch, item: Item::Unknown });
+        };
+        match report {
+            Report::Installed { seq, holders } => {
+                watcher.installed = Some(seq);
+                holders.into_iter().for_each(|holder| self.holders.add(env.common.now, NodeId(holder)));
+                self.release(env);
+            }
+            Report::Renew { at } => {
+                watcher.renews_at = Some(at);
+                self.serve_watchers(env);
+            }
+            Report::TermIsCurrent { at } => {
+                watcher.current_at = Some(Instant::from_micros(at).min(env.common.now));
+                self.count_voters(env);
+            }
+        }
+    }
+
+    pub(super) fn ask_voters(&mut self, env: &mut Env<'_>) {
+        let (Role::Leading(leading), Some(members)) = (&self.role, membership(env.cx, self.idx)) else { return };
+        for watcher in leading.watchers.iter().filter(|watcher| members.is_voter(watcher.id)) {
+            watcher.send(&mut env.common.post, self.idx, Item::IsTermCurrent { at: env.common.now.as_micros() });
+        }
+        let replicas = members.into();
+        self.set_replicas(env, replicas);
+        self.count_voters(env);
+        self.release(env);
+    }
+
+    /// Extends the leader's own lease as far as a majority has confirmed its term.
+    fn count_voters(&mut self, env: &mut Env<'_>) {
+        let (Role::Leading(leading), Some(members)) = (&mut self.role, membership(env.cx, self.idx)) else { return };
+        let (me, now) = (env.cx.links.nodes().me, env.common.now);
+        // Voters of an earlier release are not asked.
+        let is_assumed = env.cx.links.has_earlier_release() || env.cx.is_planted(Mutation::GrantWithoutVoters);
+        let of_watcher = |id| leading.watchers.iter().filter(|it| it.id == id).filter_map(|it| it.current_at).max();
+        let current_at =
+            members.reached_by_quorum(|id| if id == me || is_assumed { Some(now) } else { of_watcher(id) });
+        if let Some(at) = current_at.filter(|_| current_at > leading.current_at) {
+            leading.current_at = current_at;
+            self.take_grant(at);
+            self.serve_watchers(env);
+        }
+    }
+
+    /// Begins the streams and grants the leases that were asked for, if the term was confirmed lately.
+    fn serve_watchers(&mut self, env: &mut Env<'_>) {
+        let (Role::Leading(leading), Some(members)) = (&mut self.role, membership(env.cx, self.idx)) else { return };
+        if leading.current_at.is_none_or(|at| at + ROUTE_LEASE_STALE <= env.common.now) {
+            return;
+        }
+        for watcher in &mut leading.watchers {
+            if let Some(digest) = watcher.asks_with.take() {
+                let item = Item::Digests { seq: leading.seq, digests: self.copy.digests_for(digest) };
+                watcher.send(&mut env.common.post, self.idx, item);
+            }
+            if let Some(at) = watcher.renews_at.take() {
+                self.holders.add(env.common.now, watcher.id);
+                let (confirmed, seq, digest) = (leading.confirmed, leading.seq, self.copy.routes().digest());
+                let item = Item::Granted { at, confirmed, seq, digest, replicas: Replicas::from(members) };
+                watcher.send(&mut env.common.post, self.idx, item);
+            }
+        }
+    }
+
+    /// Passes on the answers whose subscriptions no node can miss any more.
+    fn release(&mut self, env: &mut Env<'_>) {
+        while let Role::Leading(leading) = &self.role
+            && leading.held.front().is_some_and(|&(seq, _)| self.is_confirmed(env, leading, seq))
+            && let Role::Leading(leading) = &mut self.role
+            && let Some((seq, answer)) = leading.held.pop_front()
+        {
+            leading.confirmed = seq;
+            env.common.events.push_back(RangeEvent::Confirmed(answer));
+        }
+    }
+
+    /// The three rules of the [parent module](super).
+    fn is_confirmed(&self, env: &mut Env<'_>, leading: &Leading, seq: u64) -> bool {
+        let (nodes, now) = (env.cx.links.nodes(), env.common.now);
+        let having = leading.having(nodes.me, seq, Instant::NEVER);
+        if !self.holders.at(now).all(|holder| having.contains(&holder)) {
+            return false;
+        }
+        if env.cx.links.has_earlier_release() {
+            // The route was exported, and has waited for all nodes that way.
+            return true;
+        }
+        let counted = if nodes.members.iter().all(|member| having.contains(&member.id)) {
+            having
+        } else if leading.since + EARLIER_LEASES_OVER <= now {
+            leading.having(nodes.me, seq, now)
+        } else {
+            return false;
+        };
+        env.common.quorum.is_reached_by(&counted) || env.cx.is_planted(Mutation::ConfirmWithoutQuorum)
+    }
+}
+
+fn membership(cx: &Context, range: RangeIdx) -> Option<&Membership> {
+    cx.host.as_ref()?.membership(inbox_id(range))
+}
+
+fn pack(
+    cx: &Context,
+    tenant: TenantIdx,
+    filter: &str,
+    group: Option<(&str, bool)>,
+    receiver: Receiver,
+    record: &mut Vec<u8>,
+) {
+    let Receiver::Inbox { inbox, subscription, .. } = receiver else { unreachable!("{receiver:?} is in no range") };
+    let tenant = &cx.tenants.get(tenant).expect("every shard knows the tenants of a loaded range").name;
+    PackedRoute { tenant, filter, group, inbox, subscription }.write(record);
+}

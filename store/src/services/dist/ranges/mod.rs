@@ -1,0 +1,364 @@
+//! The routes of persistent sessions belong to their range, and outlive its leaders.
+//!
+//! Every node has a *copy* of the routes of every range, on the shard that is home to the range. The leader's copy
+//! follows its table ([`leading`]). The other nodes *watch* the leader ([`watching`]). They fetch the buckets in which
+//! their copies differ ([`fetching`]), and then get each change. So a change of leader costs one comparison of digests.
+//!
+//! # Why a publish after SUBACK matches on every node
+//! A node acknowledges publishes only while it holds a *lease* on every range. The lease says that the copy has every
+//! subscription that was confirmed. A lease has one of two sources:
+//! - The leader grants it to a copy that has all confirmed changes. It does so only if a majority of the voters has
+//!   just said that there is no later term.
+//! - If the leader grants nothing, a [quorum](quorum) of nodes *vouches* for the copy ([`vouching`]).
+//!
+//! SUBACK waits until these nodes have the route in their partitions:
+//! 1. Each node to which this leader has granted a lease that may still run.
+//! 2. A quorum. It shares a node with every quorum that vouches. If that node had the route when it vouched, it has
+//!    passed it on. If not, it names the holder of the lease when it confirms the route, and rule 1 includes that
+//!    holder.
+//! 3. All members, for as long as a lease may run that this leader cannot know of: one from an earlier leader, or one
+//!    that a node had vouched for before it restarted.
+//!
+//! # With nodes of an earlier release
+//! They know only routes that belong to nodes. While one of them is a member, leaders also [export](super::exports)
+//! their routes, nobody vouches, and every range needs a leader.
+
+mod copy;
+mod fetching;
+mod holders;
+mod leading;
+mod notes;
+mod post;
+mod quorum;
+mod vouching;
+mod watching;
+
+pub(crate) use notes::{Note, Reply, Request};
+pub(crate) use post::{RangeMessage, route_requests};
+
+use super::Route;
+use super::additions::Additions;
+use crate::services::FindTenant;
+use crate::services::context::{Context, Layout};
+use crate::services::inbox::Leader;
+use crate::services::leases::RangeCells;
+use bifro_core::ids::{NodeIdx, RangeIdx};
+use bifro_core::ports::PortError;
+use bifro_core::time::Instant;
+use bifro_core::timing::{ROUTE_LEASE, ROUTE_LEASE_RENEWAL, ROUTE_LEASE_STALE};
+use bifro_range::ReplyTo;
+use bifro_range::inbox::InboxTable;
+use copy::{Copy, Tenants, Then};
+use fetching::Fetches;
+use holders::Holders;
+use leading::Leading;
+use post::{Post, Sender};
+use quorum::Quorum;
+use std::collections::VecDeque;
+use vouching::Vouch;
+use watching::Watch;
+
+/// The answer to a subscribe request.
+pub(crate) type Subscribed = (ReplyTo, Result<bool, PortError>);
+
+/// What the caller must pass on.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum RangeEvent {
+    /// The routes of this node's new leadership are in its partitions.
+    Opened { range: RangeIdx, term: u64 },
+    /// No node can miss the subscription any more.
+    Confirmed(Subscribed),
+}
+
+#[derive(Debug, Default)]
+enum Role {
+    #[default]
+    Idle,
+    Watching(Watch),
+    Leading(Leading),
+}
+
+/// What this node knows of one range.
+#[derive(Debug)]
+struct Range {
+    idx: RangeIdx,
+    copy: Copy,
+    role: Role,
+    /// The announced leader, if it is another node.
+    leader: Option<Leader>,
+    /// The term of the last leader that the copy has followed.
+    term: u64,
+    /// The start of the last lease that a leader has granted.
+    granted_at: Option<Instant>,
+    /// The copy has had a lease, so it has all routes that this node has ever confirmed, also in an earlier process.
+    is_based: bool,
+    holders: Holders,
+    vouches: Vec<Vouch>,
+}
+
+/// What the ranges of a shard share.
+struct Common {
+    /// The start of the turn.
+    now: Instant,
+    post: Post,
+    quorum: Quorum,
+    fetches: Fetches,
+    tenants: Tenants,
+    cells: RangeCells,
+    /// A lease has come late, so other shards may be waiting for it.
+    must_wake: bool,
+    events: VecDeque<RangeEvent>,
+    last_watch: u32,
+}
+
+/// Everything that a [`Range`] uses.
+struct Env<'a> {
+    cx: &'a mut Context,
+    additions: &'a mut Additions,
+    common: &'a mut Common,
+}
+
+/// The copies of the ranges of one shard.
+pub(crate) struct RangeRoutes {
+    ranges: Vec<Range>,
+    common: Common,
+    /// Requests wait for the next turn. Only its time is surely later than theirs, and leases are counted from it.
+    requests: Vec<(Sender, Vec<Note<Request>>)>,
+    renew_at: Instant,
+}
+
+impl RangeRoutes {
+    pub(crate) fn new(layout: &Layout, find_tenant: FindTenant, cells: RangeCells) -> Self {
+        let range = |idx| Range {
+            idx,
+            copy: Copy::new(idx, layout.seed),
+            role: Role::Idle,
+            leader: None,
+            term: 0,
+            granted_at: None,
+            is_based: false,
+            holders: Holders::default(),
+            vouches: Vec::new(),
+        };
+        let common = Common {
+            now: Instant::default(),
+            post: Post::default(),
+            quorum: Quorum::new(layout.ranges),
+            fetches: Fetches::default(),
+            tenants: Tenants::new(find_tenant),
+            cells,
+            must_wake: false,
+            events: VecDeque::new(),
+            last_watch: 0,
+        };
+        let ranges = layout.local_ranges().map(range).collect();
+        Self { ranges, common, requests: Vec::new(), renew_at: Instant::default() }
+    }
+
+    pub(super) const fn with<'a>(&'a mut self, cx: &'a mut Context, additions: &'a mut Additions) -> Ranges<'a> {
+        let Self { ranges, common, requests, renew_at } = self;
+        Ranges { ranges, requests, renew_at, env: Env { cx, additions, common } }
+    }
+
+    pub(super) fn next_timeout(&self) -> Option<Instant> {
+        (!self.ranges.is_empty()).then(|| if self.requests.is_empty() { self.renew_at } else { Instant::default() })
+    }
+
+    pub(super) fn pop_event(&mut self) -> Option<RangeEvent> {
+        self.common.events.pop_front()
+    }
+
+    #[cfg(feature = "simulation")]
+    pub(super) fn describe(&self) -> String {
+        let one = |Range { idx, role, granted_at, is_based, holders, vouches, copy, .. }: &Range| {
+            let digest = copy.routes().digest();
+            format!("{idx:?} {role:?}, {digest:x} granted {granted_at:?}, based {is_based}, {holders:?}, {vouches:?}")
+        };
+        format!("{:?}, {:?}", self.ranges.iter().map(one).collect::<Vec<_>>(), self.common.fetches)
+    }
+}
+
+/// [`RangeRoutes`], with the rest of the shard at hand.
+pub(crate) struct Ranges<'a> {
+    ranges: &'a mut Vec<Range>,
+    requests: &'a mut Vec<(Sender, Vec<Note<Request>>)>,
+    renew_at: &'a mut Instant,
+    env: Env<'a>,
+}
+
+impl Ranges<'_> {
+    /// Calls a range, and then does what no longer waits for the partitions.
+    fn call<T>(&mut self, idx: RangeIdx, call: impl FnOnce(&mut Range, &mut Env<'_>) -> T) -> T {
+        let range = &mut self.ranges[self.env.cx.layout.local(idx)];
+        let result = call(range, &mut self.env);
+        range.advance(&mut self.env);
+        result
+    }
+
+    /// Answers the requests of the last turn. Returns false if there were none.
+    pub(crate) fn begin_turn(&mut self, now: Instant) -> bool {
+        self.env.common.now = self.env.common.now.max(now);
+        let has_requests = !self.requests.is_empty();
+        for (sender, notes) in std::mem::take(self.requests) {
+            for Note { range, body } in notes {
+                self.call(RangeIdx(range), |range, env| range.handle_request(env, sender, body));
+            }
+        }
+        has_requests
+    }
+
+    /// Renews the leases, if that is due.
+    pub(crate) fn handle_timeout(&mut self, now: Instant) {
+        if *self.renew_at > now {
+            return;
+        }
+        self.env.common.now = self.env.common.now.max(now);
+        *self.renew_at = now + ROUTE_LEASE_RENEWAL;
+        for idx in self.env.cx.layout.local_ranges() {
+            self.call(idx, Range::renew);
+        }
+    }
+
+    /// Sends what the turn has produced.
+    pub(crate) fn end_turn(&mut self) {
+        let Env { cx, common, .. } = &mut self.env;
+        common.fetches.send_next(&mut common.post);
+        common.post.flush(cx);
+        if std::mem::take(&mut common.must_wake) {
+            cx.out.broadcast(RangeMessage::Leased);
+        }
+    }
+
+    pub(crate) fn handle(&mut self, message: RangeMessage) {
+        match message {
+            RangeMessage::Requests { sender, notes } => self.requests.push((sender, notes)),
+            RangeMessage::Replies { peer, notes } => post::send_replies(self.env.cx, peer, notes),
+            RangeMessage::Replicas { range, replicas } => self.env.common.quorum.set(range, replicas),
+            RangeMessage::Leased => {}
+        }
+    }
+
+    /// Takes the replies of another node. Returns false if one is invalid.
+    pub(crate) fn receive_replies(&mut self, node: NodeIdx, notes: Vec<Note<Reply>>) -> bool {
+        let layout = self.env.cx.layout;
+        let is_here = |range| range < layout.ranges && layout.home(RangeIdx(range)) == layout.shard;
+        if !notes.iter().all(|note| is_here(note.range) && note.body.is_valid()) {
+            return false;
+        }
+        for Note { range, body } in notes {
+            self.call(RangeIdx(range), |range, env| range.handle_reply(env, node, body));
+        }
+        true
+    }
+
+    /// Sets the announced leader of a range.
+    pub(crate) fn set_leader(&mut self, range: RangeIdx, leader: Option<Leader>) {
+        self.call(range, |range, env| range.set_leader(env, leader.filter(|leader| leader.node != NodeIdx::HERE)));
+    }
+
+    /// This shard's link to a node has ended.
+    pub(crate) fn link_down(&mut self, node: NodeIdx) {
+        self.env.common.fetches.cancel(|fetch| fetch.node == node);
+    }
+
+    /// A node has died. Its leases still count until they are over.
+    pub(crate) fn remove_node(&mut self, node: NodeIdx) {
+        self.link_down(node);
+        for range in self.ranges.iter_mut() {
+            if let Role::Leading(leading) = &mut range.role {
+                leading.remove_watcher(node);
+            }
+        }
+    }
+
+    /// This node has loaded a range as its leader. [`RangeEvent::Opened`] follows. Returns the number of routes that
+    /// the copy has lacked.
+    pub(crate) fn lead(&mut self, term: u64, table: &InboxTable) -> usize {
+        self.call(table.range(), |range, env| range.lead(env, term, table))
+    }
+
+    /// This node's leadership is over. The routes stay.
+    pub(crate) fn step_down(&mut self, range: RangeIdx) {
+        self.call(range, |range, env| {
+            range.role = Role::Idle;
+            range.watch(env);
+        });
+    }
+
+    /// The table of a range has added or removed a route. The caller changes the partitions.
+    pub(super) fn change(&mut self, range: RangeIdx, route: &Route, is_added: bool) {
+        self.call(range, |range, env| range.change(env, route, is_added));
+    }
+
+    /// Holds the answer to a subscribe request back until [`RangeEvent::Confirmed`].
+    pub(crate) fn confirm(&mut self, range: RangeIdx, answer: Subscribed) {
+        self.call(range, |range, env| range.hold(env, answer));
+    }
+
+    /// A route of this step is in all its partitions.
+    pub(crate) fn route_added(&mut self, range: RangeIdx, step: u32) {
+        self.call(range, |range, _| range.copy.route_added(step));
+    }
+}
+
+impl Range {
+    fn handle_request(&mut self, env: &mut Env<'_>, sender: Sender, request: Request) {
+        match request {
+            Request::Watch { watch, term, digest } => self.add_watcher(env, sender, watch, term, digest),
+            Request::Watcher { watch, report } => self.handle_report(env, sender, watch, report),
+            Request::Fetch { fetch, buckets } => {
+                let buckets = buckets.into_iter().map(|number| self.copy.routes().bucket(number).to_vec()).collect();
+                env.common.post.reply(sender, self.idx, Reply::Buckets { fetch, buckets });
+            }
+            Request::Poll { at, digest } => self.vouch(env, sender, at, digest),
+        }
+    }
+
+    fn handle_reply(&mut self, env: &mut Env<'_>, node: NodeIdx, reply: Reply) {
+        match reply {
+            Reply::Stream { watch, item } => self.handle_item(env, watch, item),
+            Reply::Buckets { fetch, buckets } => self.handle_buckets(env, fetch, &buckets),
+            Reply::Vouched { at, term, digests } => self.handle_vouched(env, node, at, term, &digests),
+        }
+    }
+
+    fn renew(&mut self, env: &mut Env<'_>) {
+        self.is_based &= !env.cx.links.has_earlier_release();
+        self.holders.expire(env.common.now);
+        match self.role {
+            Role::Leading(_) => self.ask_voters(env),
+            Role::Idle | Role::Watching(_) => self.renew_watch(env),
+        }
+        self.poll(env);
+    }
+
+    fn advance(&mut self, env: &mut Env<'_>) {
+        while let Some(then) = self.copy.pop_step() {
+            match then {
+                Then::Opened { term } => env.common.events.push_back(RangeEvent::Opened { range: self.idx, term }),
+                Then::Changed { watch, seq } => self.change_installed(env, watch, seq),
+                Then::Fetched { fetch } => self.fetch_installed(env, fetch),
+                Then::Granted { at } => self.extend_lease(env, at),
+                Then::Vouched(vouch) => self.count_vouch(env, vouch),
+            }
+        }
+    }
+
+    /// A leader has granted the lease that was requested at `at`. It counts when the copy is in the partitions.
+    fn take_grant(&mut self, at: Instant) {
+        self.granted_at = self.granted_at.max(Some(at));
+        self.copy.end_step(Then::Granted { at });
+    }
+
+    /// Whether a leader has granted a lease lately.
+    fn is_granted(&self, now: Instant) -> bool {
+        self.granted_at.is_some_and(|at| now < at + ROUTE_LEASE_STALE)
+    }
+
+    fn extend_lease(&mut self, env: &mut Env<'_>, from: Instant) {
+        self.is_based = !env.cx.links.has_earlier_release();
+        let before = env.common.cells.extend(self.idx, from + ROUTE_LEASE);
+        // The turn of another shard may have begun later than this one.
+        env.common.must_wake |= before < env.common.now + ROUTE_LEASE_RENEWAL / 2;
+    }
+}

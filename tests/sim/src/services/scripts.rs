@@ -1,0 +1,230 @@
+//! Scripted scenarios for routing. Their clients do only what the script says, so no other route hides a missing one.
+
+use super::cluster::Simulation;
+use super::connections::ClientKey;
+use super::messages::{ConnId, FILTERS, Login, Mark, TOPICS, ToClient, ToServer};
+use super::options::{Options, Settings};
+use crate::options::within;
+use crate::queue::Moment;
+use bifro_core::client::Version;
+use bifro_core::rng::Prng;
+use std::time::Duration;
+
+/// Long enough for a healthy cluster to elect its leaders and to sync.
+const STABILISATION: Duration = Duration::from_secs(6);
+
+/// Time between two publishes of a client.
+const PACE: Duration = Duration::from_millis(50);
+
+/// How long a publish may wait for nodes that it does not need: until they are declared dead.
+const BYSTANDERS_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// A scenario.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Script {
+    /// Five nodes lose two. Publishes go on unless they are for a session that has lost its majority, and routes stay.
+    TwoOfFive,
+    /// Some nodes are cut off. A session subscribes on either side, and then clients publish on every node. The session
+    /// must get all that is acknowledged.
+    BeyondACut,
+}
+
+impl Script {
+    /// Every script, with its name on the command line.
+    pub const ALL: [(Self, &'static str); 2] = [(Self::TwoOfFive, "two-of-five"), (Self::BeyondACut, "beyond-a-cut")];
+
+    /// Its name on the command line.
+    pub fn name(self) -> &'static str {
+        Self::ALL.iter().find(|(script, _)| *script == self).expect("every script has a name").1
+    }
+
+    /// A cluster without clients.
+    pub(super) fn cluster(self, seed: u64, options: &Options) -> Simulation {
+        let (nodes, ranges) = match self {
+            Self::TwoOfFive => (5, 40),
+            // With one range, a node that is cut off may lead all there are.
+            Self::BeyondACut if seed.is_multiple_of(2) => (3, 1),
+            Self::BeyondACut => (5, 10),
+        };
+        let random = Settings::random(&mut Prng::new(seed));
+        let settings = Settings { ranges, subscribers: 0, publishers: 0, members: 0, listeners: 0, ..random };
+        Simulation::with_settings(seed, Options { nodes, ..options.clone() }, settings)
+    }
+
+    pub(super) fn run(self, seed: u64, simulation: &mut Simulation) {
+        simulation.run_for(STABILISATION);
+        match self {
+            Self::TwoOfFive => two_of_five_nodes_die(simulation),
+            Self::BeyondACut => a_session_subscribes_beyond_a_cut(simulation, persistent(seed)),
+        }
+    }
+}
+
+/// A topic, with the filter that matches it alone.
+#[derive(Clone, Copy)]
+struct Channel {
+    topic: u32,
+    filter: usize,
+}
+
+impl Channel {
+    fn of(name: &str) -> Self {
+        let position = |names: &[&str]| names.iter().position(|other| *other == name).expect("both lists have it");
+        Self { topic: position(&TOPICS) as u32, filter: position(&FILTERS) }
+    }
+}
+
+/// A client that publishes with QoS 1, and notes when.
+struct Sender {
+    conn: ConnId,
+    topic: u32,
+    sent: Vec<(Mark, Moment)>,
+}
+
+fn two_of_five_nodes_die(simulation: &mut Simulation) {
+    let first = simulation.world.rng.below(3) as usize;
+    let dying = [first, first + 1 + simulation.world.rng.below(3 - first as u64) as usize];
+    let (led, unled) = simulation.find_sessions_with_and_without_majority(dying);
+    let channels = ["a/1", "c", "b/x/y"].map(Channel::of);
+    let listeners = [persistent(led), persistent(unled), Login::transient(ConnId(0))];
+    let listeners = [0, 1, 2].map(|at| simulation.subscribe(4, listeners[at].clone(), channels[at]));
+    let node = (0..4).find(|node| !dying.contains(node)).expect("two of four are left");
+    let mut senders = channels.map(|channel| simulation.sender(node, channel));
+    simulation.run_for(Duration::from_secs(1));
+    let routes = simulation.routes_of(node);
+    dying.into_iter().for_each(|node| simulation.kill(node));
+    simulation.publish_for(&mut senders[2..], 2 * BYSTANDERS_WAIT_MAX);
+    simulation.publish_for(&mut senders, Duration::from_secs(1));
+    simulation.run_for(BYSTANDERS_WAIT_MAX);
+    assert_eq!(simulation.routes_of(node), routes, "routes outlive their leaders");
+    for at in [0, 2] {
+        for &(mark, sent_at) in &senders[at].sent {
+            let waited = simulation.acknowledged_at(senders[at].conn, mark).map(|at| at.since(sent_at));
+            assert!(waited.is_some_and(|waited| waited < BYSTANDERS_WAIT_MAX), "{mark:?} has waited {waited:?}");
+            assert!(simulation.has_received(listeners[at], mark), "{mark:?} has not arrived");
+            simulation.world.report.acknowledged += 1;
+        }
+    }
+    let is_acknowledged = |&(mark, _): &(Mark, Moment)| simulation.acknowledged_at(senders[1].conn, mark).is_some();
+    assert!(!senders[1].sent.iter().any(is_acknowledged), "a range without a majority has stored a message");
+    dying.into_iter().for_each(|node| simulation.start(node));
+    simulation.run_for(STABILISATION);
+    let again = simulation.log_in(4, persistent(unled));
+    simulation.run_for(Duration::from_secs(1));
+    for &(mark, _) in &senders[1].sent {
+        let has_it = simulation.has_received(listeners[1], mark) || simulation.has_received(again, mark);
+        assert!(has_it, "{mark:?} has waited for a leader in vain");
+    }
+}
+
+fn a_session_subscribes_beyond_a_cut(simulation: &mut Simulation, login: Login) {
+    let (channel, nodes) = (Channel::of("c"), simulation.nodes.len());
+    let mut senders: Vec<_> = (0..nodes).map(|node| simulation.sender(node, channel)).collect();
+    let [home, first] = [0; 2].map(|_| simulation.world.rng.below(nodes as u64) as usize);
+    let subscriber = simulation.log_in(home, login.clone());
+    simulation.run_for(STABILISATION);
+    let is_cut_off = |node: usize| (node + nodes - first) % nodes < nodes / 2;
+    let pairs = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
+    for (from, to) in pairs.filter(|&(from, to)| is_cut_off(from) != is_cut_off(to)) {
+        simulation.world.network.cut(from, to, Moment(u64::MAX));
+    }
+    let delay = within(&mut simulation.world.rng, Duration::from_secs(2));
+    simulation.run_for(delay);
+    simulation.send_to_server(subscriber, ToServer::Subscribe(channel.filter));
+    let is_subscribed = |packet: &ToClient| matches!(packet, ToClient::Subscribed(_, true));
+    let deadline = simulation.now() + STABILISATION;
+    while simulation.now() < deadline && simulation.heard_at(subscriber, is_subscribed).is_none() {
+        simulation.run_for(Duration::from_millis(1));
+    }
+    let has_suback = simulation.heard_at(subscriber, is_subscribed).is_some();
+    simulation.publish_for(&mut senders, Duration::from_secs(1));
+    simulation.world.network.heal();
+    simulation.run_for(super::options::LED_WITHIN);
+    let again = simulation.log_in(home, login);
+    simulation.run_for(Duration::from_secs(1));
+    for sender in senders.iter().filter(|_| has_suback) {
+        for &(mark, _) in &sender.sent {
+            if simulation.acknowledged_at(sender.conn, mark).is_none() {
+                continue;
+            }
+            let has_it = simulation.has_received(subscriber, mark) || simulation.has_received(again, mark);
+            assert!(has_it, "{mark:?} was published after the SUBACK and acknowledged, and never came");
+            simulation.world.report.acknowledged += 1;
+        }
+    }
+}
+
+fn persistent(number: u64) -> Login {
+    Login::persistent(format!("session {number}"), Version::V5)
+}
+
+impl Simulation {
+    /// Records a packet for a client of a script, and acknowledges a message.
+    pub(super) fn script_receives(&mut self, conn: ConnId, what: ToClient) {
+        if let ToClient::Message { packet_id, .. } = what {
+            self.send_to_server(conn, ToServer::Acknowledge { packet_id, once: false });
+        }
+        let now = self.now();
+        self.heard.entry(conn).or_default().push((now, what));
+    }
+
+    fn heard_at(&self, conn: ConnId, is_it: impl Fn(&ToClient) -> bool) -> Option<Moment> {
+        self.heard.get(&conn)?.iter().find(|(_, packet)| is_it(packet)).map(|(at, _)| *at)
+    }
+
+    fn acknowledged_at(&self, conn: ConnId, mark: Mark) -> Option<Moment> {
+        self.heard_at(conn, |packet| matches!(packet, ToClient::Published(of, true) if *of == mark))
+    }
+
+    fn has_received(&self, conn: ConnId, mark: Mark) -> bool {
+        self.heard_at(conn, |packet| matches!(packet, ToClient::Message { mark: of, .. } if *of == mark)).is_some()
+    }
+
+    fn log_in(&mut self, node: usize, login: Login) -> ConnId {
+        let conn = self.connect_to(node, ClientKey::Script).expect("the node runs");
+        self.send_to_server(conn, ToServer::Connect(login));
+        conn
+    }
+
+    fn subscribe(&mut self, node: usize, login: Login, channel: Channel) -> ConnId {
+        let conn = self.log_in(node, login);
+        self.send_to_server(conn, ToServer::Subscribe(channel.filter));
+        conn
+    }
+
+    fn sender(&mut self, node: usize, channel: Channel) -> Sender {
+        let login = Login { client_id: format!("sender {}", self.conns.len()), ..Login::transient(ConnId(0)) };
+        Sender { conn: self.log_in(node, login), topic: channel.topic, sent: Vec::new() }
+    }
+
+    fn publish_for(&mut self, senders: &mut [Sender], time: Duration) {
+        for _ in 0..time.as_millis() / PACE.as_millis() {
+            for Sender { conn, topic, sent } in senders.iter_mut() {
+                let mark = Mark { publisher: conn.0 as u32, topic: *topic, seq: sent.len() as u32, once: false };
+                sent.push((mark, self.now()));
+                self.send_to_server(*conn, ToServer::Publish(mark));
+            }
+            self.run_for(PACE);
+        }
+    }
+
+    fn routes_of(&self, node: usize) -> u64 {
+        let shards = self.nodes[node].process.iter().flat_map(|process| &process.shards);
+        shards.map(|shard| shard.metrics.routes.read()).sum()
+    }
+
+    /// The numbers of two sessions. Only the first can be served while these nodes are dead.
+    fn find_sessions_with_and_without_majority(&mut self, dying: [usize; 2]) -> (u64, u64) {
+        dying.into_iter().for_each(|node| self.kill(node));
+        self.run_for(STABILISATION);
+        let conns: Vec<_> = (0..48).map(|number| self.log_in(4, persistent(number))).collect();
+        self.run_for(Duration::from_secs(1));
+        let is_served = |conn| self.heard_at(conn, |packet| matches!(packet, ToClient::Accepted { .. })).is_some();
+        let find = |wanted| (0..).zip(&conns).find(|(_, conn)| is_served(**conn) == wanted).map(|(number, _)| number);
+        let found = find(true).zip(find(false)).expect("some ranges have a majority, and some have none");
+        conns.into_iter().for_each(|conn| self.send_to_server(conn, ToServer::Broken));
+        dying.into_iter().for_each(|node| self.start(node));
+        self.run_for(2 * STABILISATION);
+        found
+    }
+}
