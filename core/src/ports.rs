@@ -4,8 +4,10 @@
 //! Every shard owns one [`Services`] value, which does no I/O. It puts messages for other shards into [`Out::sends`].
 //! The driver carries them over the mesh, in order for each pair of shards.
 
+mod cluster;
 mod inbox;
 
+pub use cluster::{ClusterView, Lead};
 pub use inbox::{
     AttachTerms, Attached, DetachState, FutureWill, Given, InFlight, InHand, Inbox, InboxMessage, InboxOwner, Left,
     Origin,
@@ -526,73 +528,4 @@ pub enum Dialect {
     Digests,
     /// Shards report that they store broadcasts.
     Load,
-}
-
-/// The cluster as one shard sees it at this moment.
-#[derive(Clone, Copy, Debug)]
-pub struct ClusterView<'a> {
-    /// Whether sessions fail over to other nodes.
-    pub is_replicated: bool,
-    /// Every range has an announced leader.
-    pub are_ranges_led: bool,
-    /// This node has the routes of all ranges. If not, [`Dist::matches`] may lack persistent sessions.
-    pub are_ranges_known: bool,
-    /// One for each range. Empty without replication.
-    pub leads: &'a [Lead],
-    /// Changes whenever `leads` does.
-    pub leads_version: u64,
-    /// Live nodes whose routes have not all arrived. Any message may concern them.
-    pub unsynced: &'a [NodeIdx],
-    /// Number of ranges of persistent sessions.
-    pub inbox_ranges: u16,
-}
-
-/// Who leads a range, as one shard sees it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Lead {
-    /// The announced leader.
-    pub node: Option<NodeIdx>,
-    /// The [`ClusterView::leads_version`] with which this node has told the others that it leads, unless it has taken
-    /// that back. It may know of a successor already.
-    pub announced_here: Option<u64>,
-}
-
-impl ClusterView<'_> {
-    /// Who leads a range.
-    #[inline]
-    pub fn lead(&self, range: RangeIdx) -> Lead {
-        self.leads.get(range.index()).copied().unwrap_or(Lead { node: Some(NodeIdx::HERE), announced_here: Some(0) })
-    }
-
-    /// The node that has a receiver. None for a session whose range has no leader.
-    #[inline]
-    pub fn node_of(&self, receiver: &Receiver) -> Option<NodeIdx> {
-        match *receiver {
-            Receiver::Live { .. } => Some(NodeIdx::HERE),
-            Receiver::Inbox { range, .. } => self.lead(range).node,
-            Receiver::Remote { node, .. } => Some(node),
-        }
-    }
-
-    /// Whether a message cannot reach all these receivers, because a range has no leader.
-    #[inline]
-    pub fn lacks_leader(&self, matches: &Matches) -> bool {
-        !self.are_ranges_led
-            && (matches.inboxes.iter().any(|(range, _)| self.lead(*range).node.is_none())
-                || matches.groups.iter().any(|group| self.lacks_leader_for(group)))
-    }
-
-    /// Whether a group needs a range that has no leader. An ordered one needs all its members, any other just one.
-    pub fn lacks_leader_for(&self, group: &GroupMatch) -> bool {
-        let mut are_unled = group.members.iter().map(|member| self.node_of(member).is_none());
-        if group.group.ordered { are_unled.any(|is_unled| is_unled) } else { are_unled.all(|is_unled| is_unled) }
-    }
-
-    /// Whether a match finds every receiver. If not, it finds those that are known.
-    ///
-    /// Messages that must not be lost wait for this. An unsynced node could find its own subscribers, but it leaves
-    /// a shared group with members elsewhere to those members.
-    pub const fn are_receivers_known(&self) -> bool {
-        !self.is_replicated || self.are_ranges_known && self.unsynced.is_empty()
-    }
 }

@@ -37,6 +37,9 @@ const PACED: u8 = 16;
 const OFFER: u8 = 17;
 /// Since [`LinkVersion::DIGESTS`](crate::links::LinkVersion::DIGESTS).
 const PROGRESS: u8 = 18;
+/// Since [`LinkVersion::LOAD`](crate::links::LinkVersion::LOAD).
+const DELIVER_TO_RANGES: u8 = 19;
+const MISSED: u8 = 20;
 
 /// Maximum bytes of a service message per frame. Longer ones are split, because link messages are bounded.
 const SERVICE_PART_BYTES: usize = if cfg!(test) { 4 } else { 1 << 20 };
@@ -115,6 +118,8 @@ pub(super) enum Frame<'a> {
     /// A message for a group member whose standing is `worst` or better. If there is none, the message is refused so
     /// that the sender can try another node.
     Offer { forward: Forward<'a>, worst: Standing },
+    /// A message for the persistent sessions of these ranges (two bytes each) alone.
+    ForRanges { forward: Forward<'a>, ranges: &'a [[u8; 2]] },
     /// The payload of a message that otherwise equals [`Last::forward`].
     DeliverMore(&'a [u8]),
     /// These publishes of the receiver have been taken over.
@@ -136,6 +141,8 @@ pub(super) enum Frame<'a> {
     Paced { publish: u64, is_behind: bool },
     /// Precedes the reply: the fan-out of the publish makes progress.
     Progress { publish: u64 },
+    /// Precedes the reply: the sender has lost this range, which may not have the message.
+    Missed { publish: u64, range: RangeIdx },
     /// The publish was not taken over.
     Refused { publish: u64, refusal: Refusal },
 }
@@ -250,6 +257,16 @@ pub(super) fn put_offer(forward: &Forward<'_>, worst: Standing, now: Instant, ba
     });
 }
 
+/// Appends a [`Frame::ForRanges`]. The message has no group and no origin.
+pub(super) fn put_for_ranges(forward: &Forward<'_>, ranges: &[RangeIdx], now: Instant, batch: &mut Blocks) {
+    frame(DELIVER_TO_RANGES, size_of::<u16>() + size_of_val(ranges) + forward_bytes(forward), batch, |block| {
+        block.put_u16_le(u16::try_from(ranges.len()).expect("ranges are numbered with two bytes"));
+        ranges.iter().for_each(|range| block.put_u16_le(range.0));
+        put_head(forward, now, block);
+        block.put_slice(forward.message.payload);
+    });
+}
+
 /// Whether later messages can reuse this message's head: it has no request number and no expiry.
 const fn has_reusable_head(forward: &Forward<'_>) -> bool {
     forward.publish == 0 && forward.message.expiry_at.is_none()
@@ -344,6 +361,14 @@ pub(super) fn put_paced(publish: u64, is_behind: bool, batch: &mut Blocks) {
 /// Appends a [`Frame::Progress`]. Needs [`LinkVersion::DIGESTS`](crate::links::LinkVersion::DIGESTS).
 pub(super) fn put_progress(publish: u64, batch: &mut Blocks) {
     frame(PROGRESS, size_of::<u64>(), batch, |block| block.put_u64_le(publish));
+}
+
+/// Appends a [`Frame::Missed`].
+pub(super) fn put_missed(publish: u64, range: RangeIdx, batch: &mut Blocks) {
+    frame(MISSED, size_of::<u64>() + size_of_val(&range), batch, |block| {
+        block.put_u64_le(publish);
+        block.put_u16_le(range.0);
+    });
 }
 
 /// Appends a [`Frame::AskDate`]. Needs [`LinkVersion::CLOCKS`](crate::links::LinkVersion::CLOCKS).
@@ -467,6 +492,14 @@ pub(super) fn next<'a>(batch: &mut &'a [u8], now: Instant, last: &mut Last<'a>) 
             let worst = *STANDINGS.get(usize::from(reader.byte()?))?;
             let kind = reader.byte().filter(|kind| matches!(*kind, DELIVER_SHARED | DELIVER_SHARED_ONCE))?;
             forward(&mut reader, kind, now).map(|forward| Frame::Offer { forward, worst })
+        }
+        DELIVER_TO_RANGES => {
+            let count = usize::from(u16::from_le_bytes(reader.array()?));
+            let (ranges, _) = reader.take(2 * count)?.as_chunks();
+            forward(&mut reader, DELIVER, now).map(|forward| Frame::ForRanges { forward, ranges })
+        }
+        MISSED => {
+            Some(Frame::Missed { publish: reader.number()?, range: RangeIdx(u16::from_le_bytes(reader.array()?)) })
         }
         TAKEN => {
             let (publishes, rest) = body.as_chunks();

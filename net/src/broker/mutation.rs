@@ -25,6 +25,8 @@ mutations! {
     RetryNewestFirst,
     /// Retry: a publish with a lost part is acknowledged.
     AcknowledgeInsteadOfRetry,
+    /// Retry: of several ranges that have missed a publish, only one gets it again.
+    OweOneRange,
     /// Retry: a publish is acknowledged at its deadline.
     AcknowledgeAtDeadline,
     /// Exactly once: the publisher's inbox does not store the packet identifier.

@@ -23,6 +23,18 @@ fn only_live(matches: &Matches, shard: ShardId) -> Option<&LivePlaces> {
     }
 }
 
+/// Who gets a message. A member of a group takes it if its standing is `worst` or better.
+const fn target_of<'a>(frame: &frames::Forward<'a>, worst: Standing) -> Target<'a> {
+    match frame.group {
+        None => Target::Subscribers { unsynced: frame.unsynced },
+        Some((filter, name, ordered)) => Target::Member { filter, name, ordered, worst },
+    }
+}
+
+fn ranges_of(encoded: &[[u8; 2]]) -> SmallVec<[RangeIdx; 4]> {
+    encoded.iter().copied().map(u16::from_le_bytes).map(RangeIdx).collect()
+}
+
 impl<S: Services> Broker<S> {
     /// Nodes have come or gone.
     pub(super) fn set_nodes(&mut self, nodes: &Arc<Nodes>) {
@@ -112,8 +124,11 @@ impl<S: Services> Broker<S> {
     fn receive_request(&mut self, node: NodeIdx, shard: ShardId, frame: &Frame<'_>) -> bool {
         let caller = |number: &u64| Caller { node, shard, number: *number };
         match frame {
-            Frame::Deliver(forward) => self.receive_forward(node, shard, forward, Standing::Full),
-            Frame::Offer { forward, worst } => self.receive_forward(node, shard, forward, *worst),
+            Frame::Deliver(forward) => self.receive_forward(node, shard, forward, target_of(forward, Standing::Full)),
+            Frame::Offer { forward, worst } => self.receive_forward(node, shard, forward, target_of(forward, *worst)),
+            Frame::ForRanges { forward, ranges } => {
+                self.receive_forward(node, shard, forward, Target::Ranges(&ranges_of(ranges)));
+            }
             Frame::Forget { publish, over } => self.route(Event::Request(caller(publish), NodeRequest::Forget(over))),
             Frame::Inquire { publish, inquiry } => {
                 self.route(Event::Request(caller(publish), NodeRequest::Inquire(inquiry)));
@@ -133,12 +148,12 @@ impl<S: Services> Broker<S> {
             }
             Frame::Refused { publish, refusal } => reply(publish, NodeReply::Done(Err(refusal))),
             Frame::Noted { publish, live, ranges } => {
-                let ranges: SmallVec<[_; 4]> = ranges.iter().copied().map(u16::from_le_bytes).map(RangeIdx).collect();
-                reply(publish, NodeReply::Noted { live, ranges: &ranges });
+                reply(publish, NodeReply::Noted { live, ranges: &ranges_of(ranges) });
             }
             Frame::Found { publish, groups } => {
                 reply(publish, NodeReply::Found(&groups.iter().copied().map(u64::from_le_bytes).collect::<Vec<_>>()));
             }
+            Frame::Missed { publish, range } => reply(publish, NodeReply::Missed(range)),
             Frame::Progress { publish } => reply(publish, NodeReply::Progress),
             Frame::Paced { publish, is_behind: true } => reply(publish, NodeReply::Behind),
             Frame::Paced { publish, is_behind: false } => reply(publish, NodeReply::CaughtUp),
@@ -178,7 +193,7 @@ impl<S: Services> Broker<S> {
         self.clients.tenants.find(name).or_else(|| self.intern_tenant(&name.into()).map(|tenant| tenant.idx))
     }
 
-    fn receive_forward(&mut self, node: NodeIdx, shard: ShardId, frame: &frames::Forward<'_>, worst: Standing) {
+    fn receive_forward(&mut self, node: NodeIdx, shard: ShardId, frame: &frames::Forward<'_>, target: Target<'_>) {
         self.metrics.forwards_received.add(1);
         let caller = Caller { node, shard, number: frame.publish };
         let Some(tenant) = self.find_tenant(frame.tenant) else {
@@ -186,10 +201,6 @@ impl<S: Services> Broker<S> {
                 self.remotes.send_reply(caller, NodeReply::Done(Err(Refusal::Port(PortError::QuotaExceeded))));
             }
             return;
-        };
-        let target = match frame.group {
-            None => Target::Subscribers { unsynced: frame.unsynced },
-            Some((filter, name, ordered)) => Target::Member { filter, name, ordered, worst },
         };
         let forward = Forward { tenant, view: &frame.message, target, origin: frame.origin };
         self.route(Event::Request(caller, NodeRequest::Forward(&forward)));
@@ -211,7 +222,12 @@ impl<S: Services> Broker<S> {
         let may_skip_router = message.qos == QoS::AtMostOnce && !self.router.is_matching(tenant, message.topic, true);
         let matches = if may_skip_router { self.services.cached_matches(tenant, message.topic) } else { None };
         let Some(places) = matches.as_ref().and_then(|matches| only_live(matches, self.shard)) else {
-            return self.receive_forward(node, shard, &frames::Forward { message, ..*last }, Standing::Full);
+            return self.receive_forward(
+                node,
+                shard,
+                &frames::Forward { message, ..*last },
+                target_of(last, Standing::Full),
+            );
         };
         let mut received = 1;
         self.clients.deliver_run(tenant, &message, places, |clients| {

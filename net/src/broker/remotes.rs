@@ -38,6 +38,10 @@ impl Outgoing {
         let mut frame = frames::Forward { publish: number, tenant, unsynced: false, group: None, origin, message };
         match forward.target {
             Target::Subscribers { unsynced } => frame.unsynced = unsynced,
+            Target::Ranges(ranges) if self.version >= Some(LinkVersion::LOAD) => {
+                return frames::put_for_ranges(&frame, ranges, now, &mut self.batch);
+            }
+            Target::Ranges(_) => {}
             Target::Member { filter, name, ordered, worst } => {
                 frame.group = Some((filter, name, ordered));
                 // A node can decline only if it replies and its version supports offers.
@@ -131,6 +135,7 @@ impl Remotes {
             NodeReply::Done(Err(refusal)) => frames::put_refused(number, refusal, batch),
             NodeReply::Found(groups) => frames::put_found(number, groups, batch),
             NodeReply::Noted { live, ranges } => frames::put_noted(number, live, ranges, batch),
+            NodeReply::Missed(range) => frames::put_missed(number, range, batch),
             NodeReply::Progress => frames::put_progress(number, batch),
             NodeReply::Behind => frames::put_paced(number, true, batch),
             NodeReply::CaughtUp => frames::put_paced(number, false, batch),

@@ -23,7 +23,8 @@ impl LinkVersion {
     pub const PACE: Self = Self(10);
     /// Adds the comparison of retained messages by digests, and reports that a fan-out makes progress.
     pub const DIGESTS: Self = Self(11);
-    /// Adds what keeps load from costing leaderships: reports of broadcasts, and [`Lane::Urgent`].
+    /// Adds what keeps load from costing leaderships: reports of broadcasts, [`Lane::Urgent`], and retries for
+    /// single ranges.
     pub const LOAD: Self = Self(12);
     /// The version between two nodes of this release.
     pub const NEWEST: Self = Self::LOAD;

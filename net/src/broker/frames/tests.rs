@@ -135,6 +135,11 @@ fn reread(mut bytes: &[u8]) -> Option<(String, Vec<u8>)> {
         Frame::Refused { publish, refusal } => put_refused(publish, refusal, &mut again),
         Frame::AskDate { asked_at } => put_ask_date(asked_at, &mut again),
         Frame::Date { asked_at, date } => put_date(asked_at, date, &mut again),
+        Frame::Missed { publish, range } => put_missed(publish, range, &mut again),
+        Frame::ForRanges { forward, ranges } => {
+            let ranges: Vec<_> = ranges.iter().map(|range| RangeIdx(u16::from_le_bytes(*range))).collect();
+            put_for_ranges(&forward, &ranges, NOW, &mut again);
+        }
         Frame::Progress { publish } => put_progress(publish, &mut again),
         Frame::Paced { publish, is_behind } => put_paced(publish, is_behind, &mut again),
     }
@@ -204,6 +209,22 @@ fn the_progress_of_a_fan_out_is_as_others_read_it() {
     put_progress(7, &mut batch);
     assert_eq!(bytes_of(batch), said);
     assert_eq!(reread(said).expect("well formed").1, said);
+}
+
+#[test]
+fn a_missed_range_and_its_retry_are_as_others_read_them() {
+    let (mut batch, said) = (Blocks::default(), b"\x0b\0\0\0\x14\x07\0\0\0\0\0\0\0\x02\x01");
+    put_missed(7, RangeIdx(258), &mut batch);
+    assert_eq!(bytes_of(batch), said);
+    assert_eq!(reread(said).expect("well formed").1, said);
+    let forward =
+        Forward { publish: 9, tenant: "t", unsynced: false, group: None, origin: None, message: message(b"p") };
+    let (mut plain, mut named) = (Blocks::default(), Blocks::default());
+    put(&forward, &mut plain);
+    put_for_ranges(&forward, &[RangeIdx(1), RangeIdx(258)], NOW, &mut named);
+    let (plain, named) = (bytes_of(plain), bytes_of(named));
+    assert_eq!(named[PREFIX_BYTES..], [b"\x13\x02\0\x01\0\x02\x01", &plain[PREFIX_BYTES + 1..]].concat());
+    assert_eq!(reread(&named).expect("well formed").1, named);
 }
 
 #[test]

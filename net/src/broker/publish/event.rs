@@ -185,6 +185,9 @@ impl Router {
 
     fn handle_completed(&mut self, req: ReqId, result: Result<(), PortError>, driver: &mut impl Driver) {
         match self.requests.remove(&req) {
+            Some(Awaited::Insertion(publish, range)) if result == Err(PortError::Unavailable) => {
+                self.insertion_missed(publish, range, driver);
+            }
             Some(Awaited::Part(publish) | Awaited::Insertion(publish, _)) => self.part_done(publish, result, driver),
             Some(Awaited::Member(offer)) => self.member_answered(offer, result, driver),
             Some(Awaited::Given(place, offer)) => self.give_noted(place, offer, result, driver),

@@ -99,6 +99,8 @@ pub(crate) struct Forward<'a> {
 pub(crate) enum Target<'a> {
     /// All subscribers. If the sender lacks the node's routes, also the groups whose members are all on that node.
     Subscribers { unsynced: bool },
+    /// The persistent sessions of these ranges. Over an older link, all subscribers get it.
+    Ranges(&'a [RangeIdx]),
     /// One member of this group whose standing is `worst` or better.
     Member { filter: &'a str, name: &'a str, ordered: bool, worst: Standing },
 }
@@ -112,6 +114,8 @@ pub(crate) enum NodeReply<'a> {
     Found(&'a [u64]),
     /// Comes before `Done`: these ranges have noted the origin, and so have connections if `live` is set.
     Noted { live: bool, ranges: &'a [RangeIdx] },
+    /// Comes before `Done`, any number of times: the node has lost this range, which may not have the message.
+    Missed(RangeIdx),
     /// Comes before `Done`, any number of times: the fan-out makes progress.
     Progress,
     /// Comes before `Done`: the publisher must wait for a slow receiver.

@@ -8,7 +8,7 @@
 //! | [`storing`] | persistent sessions and retained messages |
 //! | [`shared`], [`choice`], [`redelivery`] | shared groups |
 //! | [`pending`] | counts the answers, then answers the publisher |
-//! | [`retry`], [`deadline`], [`pace`] | an answer is lost, late, or held back |
+//! | [`retry`], [`owed`], [`deadline`], [`pace`] | an answer is lost, late, or held back |
 //! | [`exactly_once`], [`delivered`], [`inquiry`], [`departure`] | QoS 2 across crashes |
 //!
 //! # Invariants
@@ -26,6 +26,7 @@ mod inquiry;
 mod matching;
 mod message;
 mod nodes;
+mod owed;
 mod pace;
 mod pending;
 mod redelivery;

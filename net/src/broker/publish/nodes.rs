@@ -38,13 +38,19 @@ const _: () = assert!(
 
 const UNAVAILABLE: Refusal = Refusal::Port(PortError::Unavailable);
 
-type Ranges = SmallVec<[RangeIdx; 4]>;
+/// For whom a message goes to a node.
+#[derive(Debug)]
+pub(super) struct Receivers {
+    /// The ranges of its sessions that the node leads.
+    ranges: SmallVec<[RangeIdx; 4]>,
+    /// The node has subscribers that are in no range.
+    has_others: bool,
+}
 
 /// What a request to another node is for.
 #[derive(Debug)]
 pub(super) enum Open {
-    /// A publish, with the ranges of its sessions that the node leads.
-    Forward(ReqId, Ranges),
+    Forward(ReqId, Receivers),
     Offer(Offer),
     Inquiry(ReqId),
     Forget(Option<ReqId>, Box<Over>),
@@ -57,7 +63,7 @@ impl Open {
         match (self, range) {
             (Self::Forget(..), _) | (Self::Inquiry(_), Some(_)) => false,
             (_, None) => true,
-            (Self::Forward(_, ranges), Some(range)) => ranges.contains(&range),
+            (Self::Forward(_, receivers), Some(range)) => receivers.ranges.contains(&range),
             (Self::Offer(offer), Some(_)) => offer.group.members.iter().any(is_in),
         }
     }
@@ -87,8 +93,14 @@ impl Router {
     }
 
     /// Forwards a message to the nodes with subscribers, to the leaders of its sessions' ranges, and to the nodes whose
-    /// routes are not known.
-    pub(super) fn forward_to_nodes(&mut self, publish: &mut Publish<'_>, matches: &Matches, driver: &mut impl Driver) {
+    /// routes are not known. If it `is_owed`, the nodes give it to these ranges alone.
+    pub(super) fn forward_to_nodes(
+        &mut self,
+        publish: &mut Publish<'_>,
+        matches: &Matches,
+        is_owed: bool,
+        driver: &mut impl Driver,
+    ) {
         let cluster = driver.cluster();
         let mut nodes = SmallVec::<[NodeIdx; 8]>::from_slice(&matches.nodes);
         let leaders = matches.inboxes.iter().filter_map(|(range, _)| cluster.lead(*range).node);
@@ -99,11 +111,18 @@ impl Router {
             }
         }
         for node in nodes {
-            self.forward(node, publish, matches, driver);
+            self.forward(node, publish, matches, is_owed, driver);
         }
     }
 
-    fn forward(&mut self, node: NodeIdx, publish: &mut Publish<'_>, matches: &Matches, driver: &mut impl Driver) {
+    fn forward(
+        &mut self,
+        node: NodeIdx,
+        publish: &mut Publish<'_>,
+        matches: &Matches,
+        is_owed: bool,
+        driver: &mut impl Driver,
+    ) {
         let Some(link) = driver.link(node) else { return };
         let Publish { tenant, view, .. } = *publish;
         // Only a message whose publisher waits is queued for a link that is down.
@@ -124,8 +143,12 @@ impl Router {
         }
         let cluster = driver.cluster();
         let ranges = matches.inboxes.iter().map(|(range, _)| *range);
-        let ranges = ranges.filter(|range| cluster.lead(*range).node == Some(node)).collect();
-        self.ask_node(node, NodeRequest::Forward(&forward), Open::Forward(id, ranges), driver);
+        let ranges: SmallVec<_> = ranges.filter(|range| cluster.lead(*range).node == Some(node)).collect();
+        let receivers = Receivers { ranges: ranges.clone(), has_others: matches.nodes.contains(&node) };
+        if is_owed {
+            forward.target = Target::Ranges(&ranges);
+        }
+        self.ask_node(node, NodeRequest::Forward(&forward), Open::Forward(id, receivers), driver);
     }
 
     /// Offers a message to the group's members on another node. Returns false if it cannot be sent.
@@ -197,6 +220,7 @@ impl Router {
                     self.add_holder(publish, holder, driver);
                 }
             }
+            NodeReply::Missed(range) => self.range_missed(node, number, range, driver),
             NodeReply::Progress => {
                 let Some(&Open::Forward(id, _)) = state.open.get(&number) else { return };
                 self.note_progress(id, driver);
@@ -216,6 +240,9 @@ impl Router {
     fn finish_request(&mut self, node: NodeIdx, open: Open, result: Result<(), Refusal>, driver: &mut impl Driver) {
         match (open, result) {
             (Open::Forward(id, _), Ok(()) | Err(Refusal::NoMember)) => self.part_done(id, Ok(()), driver),
+            (Open::Forward(id, Receivers { ranges, has_others: false }), Err(UNAVAILABLE)) if !ranges.is_empty() => {
+                self.part_missed(id, &ranges, driver);
+            }
             (Open::Forward(id, _), Err(Refusal::Port(error))) => self.part_done(id, Err(error), driver),
             (Open::Offer(mut offer), result) => {
                 let result = result.map_err(|refusal| match refusal {
@@ -260,8 +287,28 @@ impl Router {
         let Some(state) = self.nodes.get_mut(&node) else {
             return;
         };
-        let lost = state.open.extract_if(|_, open| open.concerns(range)).collect();
+        // A message that is for other receivers on that node too goes on for them.
+        let goes_on = |open: &Open| match open {
+            Open::Forward(_, receivers) => range.is_some() && (receivers.has_others || receivers.ranges.len() > 1),
+            _ => false,
+        };
+        let lost = state.open.extract_if(|_, open| open.concerns(range) && !goes_on(open)).collect();
+        let mut going_on: Vec<_> =
+            state.open.iter().filter(|(_, open)| open.concerns(range)).map(|(&it, _)| it).collect();
+        going_on.sort_unstable();
         self.fail_requests(node, lost, UNAVAILABLE, driver);
+        if let Some(range) = range {
+            going_on.into_iter().for_each(|number| self.range_missed(node, number, range, driver));
+        }
+    }
+
+    /// One range of an open request may not get the message from that node.
+    fn range_missed(&mut self, node: NodeIdx, number: u64, range: RangeIdx, driver: &mut impl Driver) {
+        let open = self.nodes.get_mut(&node).and_then(|state| state.open.get_mut(&number));
+        let Some(&mut Open::Forward(id, ref mut receivers)) = open else { return };
+        receivers.ranges.retain(|other| *other != range);
+        self.add_parts(id, 1);
+        self.part_missed(id, &[range], driver);
     }
 
     /// Stops waiting for a node.

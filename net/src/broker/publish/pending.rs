@@ -4,6 +4,7 @@
 //! handed out. A publish whose receivers are all on this shard is answered without ever entering the table.
 
 use super::exactly_once::Exchange;
+use super::owed::Owed;
 use super::retry::Retry;
 use super::{Caller, Driver, Effect, NodeReply, PublishRef, Router};
 use crate::broker::Mutation;
@@ -65,6 +66,7 @@ pub(super) struct Pending {
     pub(super) exchange: Option<Box<Exchange>>,
     /// Set if it can be retried.
     pub(super) retry: Option<Box<Retry>>,
+    pub(super) owed: Owed,
     /// Slow receivers that the publisher waits for after the last part.
     pub(super) behind: u32,
 }
@@ -85,6 +87,7 @@ impl Router {
                 failed: None,
                 exchange,
                 retry: None,
+                owed: Owed::default(),
                 behind: 0,
             },
         );
@@ -150,6 +153,16 @@ impl Router {
 
     /// One answer has come.
     pub(super) fn part_done(&mut self, id: ReqId, result: Result<(), PortError>, driver: &mut impl Driver) {
+        if result.is_err()
+            && let Some(pending) = self.pending.get_mut(&id)
+        {
+            pending.owed = Owed::All;
+        }
+        self.count_part(id, result, driver);
+    }
+
+    /// As [`Self::part_done`], for a caller that has recorded what is owed.
+    pub(super) fn count_part(&mut self, id: ReqId, result: Result<(), PortError>, driver: &mut impl Driver) {
         let Some(pending) = self.pending.get_mut(&id) else { return self.redeliveries.finish(id, result, driver) };
         pending.parts -= 1;
         let is_first_failure = pending.failed.is_none() && result.is_err();

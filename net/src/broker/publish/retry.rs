@@ -240,14 +240,14 @@ impl Router {
                 if range.is_none_or(|range| range == *of)
                     && self.pending.get(id).is_some_and(|pending| pending.retry.is_some()) =>
             {
-                lost.push(*id);
+                lost.push((*id, *of));
                 false
             }
             _ => true,
         });
         lost.sort_unstable();
-        for id in lost {
-            self.part_done(id, Err(PortError::Unavailable), driver);
+        for (id, range) in lost {
+            self.part_missed(id, &[range], driver);
         }
     }
 }

@@ -4,14 +4,15 @@
 //! that order is kept. A message from another node is never forwarded to a third.
 
 use super::exactly_once::Exchange;
+use super::owed::in_ranges;
 use super::pending::{Ack, Waiter};
 use super::shared::MemberOf;
 use super::{Caller, Driver, Forward, Router, Target};
 use crate::broker::Mutation;
 use bifro_core::client::Client;
-use bifro_core::ids::{NodeIdx, TenantIdx};
+use bifro_core::ids::{NodeIdx, RangeIdx, TenantIdx};
 use bifro_core::message::{Message, MessageView, QoS};
-use bifro_core::ports::{GroupName, Lead, Matches};
+use bifro_core::ports::{GroupName, Matches};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -43,6 +44,8 @@ pub(super) enum Scope {
     /// It is stored only in leaderships that the sender has `followed`. Else it might overtake a message that is
     /// failing at the previous leader.
     Node { groups: bool, followed: u64 },
+    /// It was forwarded again, for the persistent sessions of these ranges.
+    Ranges { ranges: Rc<[RangeIdx]>, followed: u64 },
     /// It was forwarded for one member of a group.
     Member(Rc<MemberOf>),
 }
@@ -57,7 +60,7 @@ impl Scope {
 
     #[inline]
     pub(super) const fn is_forwarded(&self) -> bool {
-        matches!(self, Self::Node { .. } | Self::Member(_))
+        matches!(self, Self::Node { .. } | Self::Ranges { .. } | Self::Member(_))
     }
 }
 
@@ -124,6 +127,7 @@ impl Router {
         let mut publish = Publish { tenant: forward.tenant, view: forward.view, owned: None, ack };
         let scope = match forward.target {
             Target::Subscribers { unsynced } => Scope::Node { groups: unsynced, followed: driver.followed_by(caller) },
+            Target::Ranges(ranges) => Scope::Ranges { ranges: ranges.into(), followed: driver.followed_by(caller) },
             Target::Member { filter, name, ordered, worst } => {
                 let group = GroupName { name: name.into(), ordered };
                 Scope::Member(Rc::new(MemberOf { filter: filter.into(), group, worst }))
@@ -144,7 +148,7 @@ impl Router {
                 driver.cluster().are_receivers_known() || Mutation::RouteUnsynced.is_planted()
             }
             // This node may have been replaced as a leader without knowing it, and lack routes since.
-            Scope::Node { .. } => is_prompt || driver.cluster().are_ranges_known,
+            Scope::Node { .. } | Scope::Ranges { .. } => is_prompt || driver.cluster().are_ranges_known,
             Scope::Member(_) => true,
         };
         if may_use_cache
@@ -173,12 +177,19 @@ impl Router {
             Scope::Node { groups, followed } => {
                 self.deliver_to_shards(publish, matches, driver);
                 if !matches.inboxes.is_empty() {
-                    let is_followed = |lead: Lead| lead.announced_here.is_some_and(|version| version <= followed);
-                    self.insert_into_inboxes(publish, matches, is_followed, driver);
+                    self.insert_into_inboxes(publish, matches, |lead| lead.is_followed(followed), driver);
                 }
                 if groups {
                     self.offer_to_groups(publish, matches, scope, driver);
                 }
+            }
+            Scope::Ranges { ref ranges, followed } => {
+                self.insert_into_inboxes(
+                    publish,
+                    &in_ranges(matches, ranges),
+                    |lead| lead.is_followed(followed),
+                    driver,
+                );
             }
             Scope::Member(ref member) => self.offer_to_member(publish, member, matches, driver),
         }
@@ -193,6 +204,9 @@ impl Router {
         local: LocalConns,
         driver: &mut impl Driver,
     ) {
+        if let Some(ranges) = self.take_owed(publish.ack, driver) {
+            return self.dispatch_owed(publish, &in_ranges(matches, &ranges), driver);
+        }
         let is_qos2 = publish.view.qos == QoS::ExactlyOnce;
         if is_qos2 && !self.prepare_exchange(publish, matches, local, driver) {
             return;
@@ -210,7 +224,7 @@ impl Router {
             exchange.hand_out(!matches.groups.is_empty());
         }
         if !self.nodes.is_empty() {
-            self.forward_to_nodes(publish, matches, driver);
+            self.forward_to_nodes(publish, matches, false, driver);
         }
         let cluster = driver.cluster();
         if !cluster.are_ranges_known || cluster.lacks_leader(matches) {

@@ -237,6 +237,7 @@ impl Services for RangeServices {
             is_replicated: table.is_some(),
             are_ranges_led: table.is_none_or(|table| table.unled() == 0),
             are_ranges_known: self.are_ranges_known() || self.cx.is_planted(Mutation::RouteWithoutLease),
+            has_earlier_release: self.cx.links.has_earlier_release(),
             leads: table.map_or(&[], |table| table.leads()),
             leads_version: table.map_or(0, |table| table.changes()),
             unsynced: self.leases.unsynced(),

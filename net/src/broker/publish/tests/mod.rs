@@ -79,6 +79,9 @@ fn describe(effect: Effect<'_>) -> String {
         Effect::ToShard(_, PeerMessage(Peer::Forget { .. })) => "shard: forget".into(),
         Effect::ToShard(_, PeerMessage(Peer::Inquire { .. })) => "shard: inquire".into(),
         Effect::ToShard(_, PeerMessage(other)) => format!("shard: {other:?}"),
+        Effect::ToNode(_, number, NodeRequest::Forward(&Forward { view, target: Target::Ranges(ranges), .. })) => {
+            format!("#{number} node: forward {} to {ranges:?}", text(view.payload))
+        }
         Effect::ToNode(_, number, NodeRequest::Forward(forward)) => {
             format!("#{number} node: forward {}{}", text(forward.view.payload), once(forward.origin))
         }
@@ -185,6 +188,7 @@ impl Bench {
                 is_replicated: true,
                 are_ranges_led: true,
                 are_ranges_known: true,
+                has_earlier_release: false,
                 leads: &[],
                 leads_version: 0,
                 unsynced: &[],

@@ -146,7 +146,7 @@ fn a_forwarded_message_is_not_stored_in_a_leadership_that_its_sender_did_not_kno
 #[test]
 fn a_lost_leadership_fails_only_the_messages_for_its_range() {
     let cases = [
-        (in_inbox(), &[THERE, THERE], NODE, "#3 node: forward m1"),
+        (in_inbox(), &[THERE, THERE], NODE, "#3 node: forward m1 to [RangeIdx(1)]"),
         (group(&[INBOX]), &[THERE, THERE], NODE, "#3 node: forward m1"),
         (in_inbox(), &[HERE, HERE], NodeIdx::HERE, "#3 insert m1"),
     ];
@@ -159,4 +159,42 @@ fn a_lost_leadership_fails_only_the_messages_for_its_range() {
         bench.handle(Event::LeaderLost(node, Some(RangeIdx(1))));
         assert_eq!(bench.wait(RETRY_INTERVAL), [retried]);
     }
+}
+
+#[test]
+fn only_the_ranges_that_have_missed_a_message_get_it_again() {
+    for loss in [Event::LeaderLost(NODE, Some(RangeIdx(1))), Event::Reply(NODE, 2, NodeReply::Missed(RangeIdx(1)))] {
+        let mut bench = Bench::new(Matches { live: on_shard(0).live, ..in_both_ranges() });
+        bench.set_leads(&[THERE, THERE]);
+        assert_eq!(bench.publish(1, AtLeastOnce), ["deliver m1", "#2 node: forward m1"]);
+        bench.handle(loss);
+        bench.set_leads(&[THERE, HERE]);
+        assert_eq!([bench.publish(2, AtLeastOnce), bench.wait(RETRY_INTERVAL)], [NOTHING; 2]);
+        assert_eq!(bench.reply(2, NodeReply::Done(Ok(()))), NOTHING);
+        let effects = ["#4 insert m1", "deliver m2", "#5 insert m2", "#6 node: forward m2"];
+        assert_eq!(bench.wait(RETRY_INTERVAL), effects);
+        assert_eq!(bench.complete(4, Ok(())), ["ack m1"]);
+    }
+}
+
+#[test]
+fn a_retry_goes_to_all_if_other_receivers_may_have_missed_it_or_routes_name_no_ranges() {
+    for (nodes, has_earlier_release) in [(vec![NODE], false), (Vec::new(), true)] {
+        let mut bench = Bench::new(Matches { nodes, ..in_both_ranges() });
+        bench.set_leads(&[HERE, THERE]);
+        bench.driver.cluster.has_earlier_release = has_earlier_release;
+        bench.publish(1, AtLeastOnce);
+        bench.complete(2, Ok(()));
+        bench.handle(Event::LinkDown(Via::To(NODE)));
+        assert_eq!(bench.wait(RETRY_INTERVAL), ["#4 insert m1", "#5 node: forward m1"]);
+    }
+}
+
+#[test]
+fn a_node_stores_a_retry_in_the_named_ranges_alone_and_names_those_that_it_has_lost() {
+    let mut bench = Bench::new(Matches { live: on_shard(0).live, ..in_both_ranges() });
+    let target = Target::Ranges(&[RangeIdx(1)]);
+    let forward = Forward { tenant: TENANT, view: &view("f", AtLeastOnce), target, origin: None };
+    assert_eq!(bench.handle(Event::Request(CALLER, NodeRequest::Forward(&forward))), ["#2 insert f"]);
+    assert_eq!(bench.complete(2, Err(PortError::Unavailable)), ["reply Missed(RangeIdx(1))", "reply Done(Ok(()))"]);
 }
