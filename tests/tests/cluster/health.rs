@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 /// More than the time without a leader that `/readyz` takes for an election.
 const LASTING_S: u64 = 6;
 /// Enough that every range has some.
-const SESSIONS: u32 = 128;
+pub(crate) const SESSIONS: u32 = 128;
 
 /// Waits until the node's report of ranges without a leader satisfies `wanted`.
 fn until_leaderless(node: &Broker, wanted: impl Fn(&Value) -> bool) {
@@ -33,7 +33,7 @@ fn readiness_in_outage(node: &Broker) -> (u16, String) {
 }
 
 /// Five nodes with sessions, of which two voters of `inbox:0` are killed and evicted. Returns the others.
-fn three_of_five() -> Vec<Broker> {
+pub(crate) fn three_of_five() -> Vec<Broker> {
     let nodes = cluster_with(5, "eviction_grace_s = 3\n");
     until_replicated(&nodes);
     leave_sessions(&nodes[0], SESSIONS);

@@ -21,6 +21,7 @@ mod ranges;
 mod recovery;
 mod replication;
 mod roles;
+mod routes;
 mod standstill;
 mod storm;
 mod traffic;

@@ -82,16 +82,13 @@ impl Offer {
 
 /// The members of a group that are on this node.
 fn members_here(group: &GroupMatch, cluster: &ClusterView<'_>) -> GroupMatch {
+    let is_here = |member: &Receiver| cluster.node_of(member) == Some(NodeIdx::HERE);
     let (mut members, mut away) = (Vec::new(), Vec::new());
-    for (at, member) in group.members.iter().enumerate().filter(|(_, member)| is_here(member, cluster)) {
+    for (at, member) in group.members.iter().enumerate().filter(|(_, member)| is_here(member)) {
         away.extend(group.is_away(at).then_some(members.len() as u32));
         members.push(*member);
     }
     GroupMatch { group: group.group.clone(), filter: group.filter.clone(), members, away }
-}
-
-fn is_here(member: &Receiver, cluster: &ClusterView<'_>) -> bool {
-    cluster.node_of(member) == Some(NodeIdx::HERE)
 }
 
 impl Router {
@@ -113,7 +110,9 @@ impl Router {
         }
         for group in matches.groups.iter().take(groups_max).filter(|group| !group.members.is_empty()) {
             let (cluster, is_forwarded) = (driver.cluster(), scope.is_forwarded());
-            let is_ours = !is_forwarded || group.members.iter().all(|member| is_here(member, &cluster));
+            let has_all = |node: &NodeIdx| group.members.iter().all(|member| cluster.node_of(member) == Some(*node));
+            // An unsynced node gets every message, and gives it to the groups whose members are all there.
+            let is_ours = if is_forwarded { has_all(&NodeIdx::HERE) } else { !cluster.unsynced.iter().any(has_all) };
             let has_it = publish.view.qos == QoS::ExactlyOnce
                 && self.exchange_of(publish.ack).is_some_and(|exchange| exchange.groups.include(group));
             if is_ours && !has_it {

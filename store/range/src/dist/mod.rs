@@ -58,7 +58,7 @@ mod tests;
 
 pub use cache::MatchCache;
 pub use lookup::{Answer, Progress, Question, Questions, WaitingRequests};
-pub use packed::{BUCKETS, PackedRoute, RouteSet, difference, records};
+pub use packed::{BUCKETS, PackedRoute, RouteSet, difference, digest_of, records};
 pub use partition::{DistEffect, RoutePartition};
 pub use spread::Spread;
 

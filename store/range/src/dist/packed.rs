@@ -103,6 +103,11 @@ pub fn difference<'a>(bucket: &'a [u8], other: &[u8]) -> Vec<&'a [u8]> {
     records(bucket).filter(|record| !other.contains(record)).collect()
 }
 
+/// The digest of a set whose buckets have these digests.
+pub fn digest_of(digests: &[u64]) -> u64 {
+    digests.iter().copied().fold(0, u64::wrapping_add)
+}
+
 #[derive(Clone, Debug, Default)]
 struct Bucket {
     records: Vec<u8>,
@@ -253,6 +258,7 @@ mod tests {
         (1_000..3_000).for_each(|nth| assert!(set.remove(&record(nth))));
         let same = set_of(0..1_000);
         assert_eq!((set.digest(), set.digests()), (same.digest(), same.digests()));
+        assert_eq!(digest_of(&set.digests()), set.digest());
     }
 
     #[test]

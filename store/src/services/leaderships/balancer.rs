@@ -1,7 +1,7 @@
 //! Moves replicas and leaderships of the ranges that this shard leads, as [`placement`](super::placement) plans it.
 //!
-//! A change of leader makes the broadcasts that wait on either node start again, in all ranges. So a shard on which
-//! broadcasts wait tells all shards of the cluster, and their leaders stay where they are.
+//! A range that changes its leader gets the broadcasts that wait for it again, and its sessions may get them twice. So
+//! a shard on which broadcasts wait tells all shards of the cluster, and their leaders stay where they are.
 
 use super::LeadershipMessage;
 use super::placement::{LAG_MAX, Step, attainable, hosts, is_placed, next_step, preferred_leader, wanted};

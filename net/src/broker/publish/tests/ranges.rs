@@ -198,3 +198,11 @@ fn a_node_stores_a_retry_in_the_named_ranges_alone_and_names_those_that_it_has_l
     assert_eq!(bench.handle(Event::Request(CALLER, NodeRequest::Forward(&forward))), ["#2 insert f"]);
     assert_eq!(bench.complete(2, Err(PortError::Unavailable)), ["reply Missed(RangeIdx(1))", "reply Done(Ok(()))"]);
 }
+
+#[test]
+fn a_group_that_is_all_on_an_unsynced_node_gets_a_message_once() {
+    let mut bench = Bench::new(group(&[INBOX]));
+    bench.set_leads(&[THERE, THERE]);
+    bench.driver.cluster.unsynced = &[NODE];
+    assert_eq!(bench.publish(1, AtMostOnce), ["#0 node: forward m1"]);
+}

@@ -12,7 +12,7 @@ use bifro_core::ids::{RangeIdx, TenantIdx};
 use bifro_core::ports::{Completion, Receiver};
 use bifro_core::tenant::TenantName;
 use bifro_core::time::Instant;
-use bifro_range::dist::{PackedRoute, RouteSet, difference};
+use bifro_range::dist::{PackedRoute, RouteSet, difference, digest_of};
 use hashbrown::HashMap;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -67,11 +67,13 @@ pub(super) struct Copy {
     first_step: u32,
     /// Routes added in the step that has not ended.
     added: usize,
+    /// The digest of another copy whose routes were all fetched, and are all still here.
+    includes: Option<u64>,
 }
 
 impl Copy {
     pub(super) fn new(range: RangeIdx, seed: u64) -> Self {
-        Self { range, routes: RouteSet::new(seed), steps: VecDeque::new(), first_step: 0, added: 0 }
+        Self { range, routes: RouteSet::new(seed), steps: VecDeque::new(), first_step: 0, added: 0, includes: None }
     }
 
     pub(super) const fn routes(&self) -> &RouteSet {
@@ -88,6 +90,17 @@ impl Copy {
         if digest == self.routes.digest() { Vec::new() } else { self.routes.digests() }
     }
 
+    /// The buckets in which a copy with these digests may have routes that this one lacks.
+    pub(super) fn lacking(&self, digests: &[u64]) -> Vec<u8> {
+        if self.includes == Some(digest_of(digests)) { Vec::new() } else { self.routes.differing(digests) }
+    }
+
+    /// Records that all routes of a copy with this digest are here. A copy with further routes never becomes equal to
+    /// it, and would fetch the same buckets for every lease.
+    pub(super) const fn set_includes(&mut self, digest: u64) {
+        self.includes = Some(digest);
+    }
+
     /// Adds a route. The caller must end the step before it returns.
     pub(super) fn add(&mut self, env: &mut Env<'_>, record: &[u8]) {
         if self.routes.insert(record) {
@@ -97,6 +110,7 @@ impl Copy {
 
     pub(super) fn remove(&mut self, env: &mut Env<'_>, record: &[u8]) {
         if self.routes.remove(record) {
+            self.includes = None;
             self.route_of(env, record).remove_here(env.cx);
         }
     }

@@ -22,8 +22,8 @@ const BUCKETS_PER_REQUEST: usize = 8;
 pub(super) enum Purpose {
     /// The copy must become equal to the leader's.
     Watch,
-    /// The copy must have all routes of a node that vouches.
-    Vouch(Vouch),
+    /// The copy must have all routes of a node that vouches, and whose copy has this digest.
+    Vouch(Vouch, u64),
 }
 
 #[derive(Debug)]
@@ -98,7 +98,10 @@ impl Range {
         if fetch.buckets.is_empty() {
             match fetches.queue.remove(at).map(|fetch| fetch.purpose) {
                 Some(Purpose::Watch) => self.set_in_step(env),
-                Some(Purpose::Vouch(vouch)) => self.count_vouch(env, vouch),
+                Some(Purpose::Vouch(vouch, digest)) => {
+                    self.copy.set_includes(digest);
+                    self.count_vouch(env, vouch);
+                }
                 None => {}
             }
         }

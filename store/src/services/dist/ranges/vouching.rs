@@ -17,6 +17,7 @@ use bifro_core::ids::{NodeId, NodeIdx};
 use bifro_core::roles::Roles;
 use bifro_core::time::Instant;
 use bifro_core::timing::ROUTE_LEASE;
+use bifro_range::dist::digest_of;
 
 /// A node's answer to a poll.
 #[derive(Clone, Copy, Debug)]
@@ -61,13 +62,13 @@ impl Range {
             // That leader is replaced. Its stream might remove routes that its successor has added.
             self.end_watch(env);
         }
-        let buckets = self.copy.routes().differing(digests);
+        let buckets = self.copy.lacking(digests);
         if buckets.is_empty() {
             self.copy.end_step(Then::Vouched(vouch));
         } else if !matches!(self.role, Role::Leading(_))
             && !env.common.fetches.any(|fetch| (fetch.range, fetch.node) == (self.idx, node))
         {
-            env.common.fetches.push(self.idx, node, Purpose::Vouch(vouch), buckets);
+            env.common.fetches.push(self.idx, node, Purpose::Vouch(vouch, digest_of(digests)), buckets);
         }
     }
 
