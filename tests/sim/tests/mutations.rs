@@ -65,24 +65,23 @@ const SERVICES_SEEDS: u64 = 120;
 /// messages between shards or nodes shifts these seeds, and `--nocapture` shows the new ones.
 fn known_seed(name: &str) -> u64 {
     match name {
-        "SkipNoting" => 1,
-        "ForwardWithoutOrigin" | "RetryNewestFirst" => 2,
-        "AcknowledgeInsteadOfRetry" | "AcknowledgeForDeadNodes" => 3,
-        "MatchNewestFirst" => 4,
-        "DeliverRepetitions" => 6,
-        "ConfirmLostInsertions" => 7,
-        "GiveWithoutNote" => 8,
-        "StopWithConnections" => 11,
-        "OvertakeRetries" | "AcknowledgeLostForwards" | "SkipInquiry" => 12,
-        "SubscribeAlone" => 18,
-        "AcknowledgeAtDeadline" => 23,
-        "RouteUnsynced" => 30,
-        "ConfirmStepsOfOthers" => 33,
+        "GrantWithoutVoters" | "AnswerAtOnce" | "RetryNewestFirst" | "ForwardWithoutOrigin" => 2,
+        "MatchNewestFirst" | "AcknowledgeInsteadOfRetry" => 3,
+        "SkipNoting" | "AdmitWhileDraining" | "StopWithConnections" => 4,
+        "ConfirmOnLeader" => 5,
+        "SkipInquiry" | "RouteUnsynced" | "AcknowledgeForDeadNodes" => 8,
+        "OvertakeRetries" | "OweOneRange" | "AcknowledgeLostForwards" => 12,
+        "AcknowledgeAtDeadline" => 14,
+        "ConfirmWithoutQuorum" => 17,
+        "DeliverRepetitions" => 18,
+        "ConfirmLostInsertions" => 23,
+        "GiveWithoutNote" => 43,
+        "ConfirmStepsOfOthers" => 81,
         _ => 0,
     }
 }
 
-/// In a random run, a publish seldom matches one route alone. So mistakes in the routes of ranges need a script.
+/// In a random run, a publish seldom matches one route alone. So mistakes in the routes need a script.
 fn script(name: &str) -> Option<services::Script> {
     match name {
         "RouteWithoutLease"
@@ -90,6 +89,7 @@ fn script(name: &str) -> Option<services::Script> {
         | "GrantWithoutVoters"
         | "ConfirmWithoutQuorum"
         | "ConfirmOnLeader" => Some(services::Script::BeyondACut),
+        "SubscribeAlone" => Some(services::Script::BeyondAHiccup),
         "SkipUnledRanges" => Some(services::Script::TwoOfFive),
         _ => None,
     }

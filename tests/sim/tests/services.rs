@@ -55,5 +55,7 @@ fn publishes_go_on_wherever_their_ranges_have_leaders() {
 
 #[test]
 fn no_side_of_a_cut_acknowledges_past_a_subscription_of_the_other() {
-    assert!(run(0..16, &Options { script: Some(Script::BeyondACut), ..Options::new(3, 1) }).acknowledged > 0);
+    for (script, seeds) in [(Script::BeyondACut, 0..18), (Script::BeyondAHiccup, 0..3)] {
+        assert!(run(seeds, &Options { script: Some(script), ..Options::new(3, 1) }).acknowledged > 0);
+    }
 }

@@ -55,7 +55,7 @@ struct Services {
     /// Kinds of fault to leave out: crashes, cuts, flaps, freezes, stalls, loss, disks, clocks, drains, load
     #[arg(long, value_delimiter = ',', value_parser = services_kind)]
     without: Vec<services::Kind>,
-    /// A scenario to run instead of random episodes: two-of-five, beyond-a-cut
+    /// A scenario to run instead of random episodes: two-of-five, beyond-a-cut, beyond-a-hiccup
     #[arg(long, value_parser = script)]
     script: Option<services::Script>,
     /// Go on after a violation, and count them

@@ -16,6 +16,9 @@ const STABILISATION: Duration = Duration::from_secs(6);
 /// Time between two publishes of a client.
 const PACE: Duration = Duration::from_millis(50);
 
+/// A cut that ends before any lease does.
+const HICCUP: Duration = Duration::from_millis(150);
+
 /// How long a publish may wait for nodes that it does not need: until they are declared dead.
 const BYSTANDERS_WAIT_MAX: Duration = Duration::from_secs(2);
 
@@ -27,11 +30,17 @@ pub enum Script {
     /// Some nodes are cut off. A session subscribes on either side, and then clients publish on every node. The session
     /// must get all that is acknowledged.
     BeyondACut,
+    /// As [`Self::BeyondACut`], but the client has no session, and the cut is too short for any node to seem dead.
+    BeyondAHiccup,
 }
 
 impl Script {
     /// Every script, with its name on the command line.
-    pub const ALL: [(Self, &'static str); 2] = [(Self::TwoOfFive, "two-of-five"), (Self::BeyondACut, "beyond-a-cut")];
+    pub const ALL: [(Self, &'static str); 3] = [
+        (Self::TwoOfFive, "two-of-five"),
+        (Self::BeyondACut, "beyond-a-cut"),
+        (Self::BeyondAHiccup, "beyond-a-hiccup"),
+    ];
 
     /// Its name on the command line.
     pub fn name(self) -> &'static str {
@@ -45,6 +54,7 @@ impl Script {
             // With one range, a node that is cut off may lead all there are.
             Self::BeyondACut if seed.is_multiple_of(2) => (3, 1),
             Self::BeyondACut => (5, 10),
+            Self::BeyondAHiccup => (3, 1),
         };
         let random = Settings::random(&mut Prng::new(seed));
         let settings = Settings { ranges, subscribers: 0, publishers: 0, members: 0, listeners: 0, ..random };
@@ -55,7 +65,8 @@ impl Script {
         simulation.run_for(STABILISATION);
         match self {
             Self::TwoOfFive => two_of_five_nodes_die(simulation),
-            Self::BeyondACut => a_session_subscribes_beyond_a_cut(simulation, persistent(seed)),
+            Self::BeyondACut => subscribe_beyond_a_cut(simulation, persistent(seed), 2 * STABILISATION),
+            Self::BeyondAHiccup => subscribe_beyond_a_cut(simulation, Login::transient(ConnId(0)), HICCUP),
         }
     }
 }
@@ -117,18 +128,19 @@ fn two_of_five_nodes_die(simulation: &mut Simulation) {
     }
 }
 
-fn a_session_subscribes_beyond_a_cut(simulation: &mut Simulation, login: Login) {
+fn subscribe_beyond_a_cut(simulation: &mut Simulation, login: Login, lasts: Duration) {
     let (channel, nodes) = (Channel::of("c"), simulation.nodes.len());
     let mut senders: Vec<_> = (0..nodes).map(|node| simulation.sender(node, channel)).collect();
     let [home, first] = [0; 2].map(|_| simulation.world.rng.below(nodes as u64) as usize);
     let subscriber = simulation.log_in(home, login.clone());
     simulation.run_for(STABILISATION);
     let is_cut_off = |node: usize| (node + nodes - first) % nodes < nodes / 2;
+    let until = simulation.now() + lasts;
     let pairs = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
     for (from, to) in pairs.filter(|&(from, to)| is_cut_off(from) != is_cut_off(to)) {
-        simulation.world.network.cut(from, to, Moment(u64::MAX));
+        simulation.world.network.cut(from, to, until);
     }
-    let delay = within(&mut simulation.world.rng, Duration::from_secs(2));
+    let delay = within(&mut simulation.world.rng, lasts / 6);
     simulation.run_for(delay);
     simulation.send_to_server(subscriber, ToServer::Subscribe(channel.filter));
     let is_subscribed = |packet: &ToClient| matches!(packet, ToClient::Subscribed(_, true));
