@@ -9,13 +9,17 @@ use super::post::Post;
 use super::vouching::Vouch;
 use super::{Env, Range};
 use bifro_core::ids::{NodeIdx, RangeIdx};
+use bifro_range::dist::BUCKETS;
 use std::collections::VecDeque;
 
 /// Fetches of a shard that run at one time. The others wait.
 const RUNNING_MAX: usize = 2;
 
-/// Buckets in one request: a thirty-second of a range.
-const BUCKETS_PER_REQUEST: usize = 8;
+/// A reply ends with the bucket that reaches this size: about a thousand routes.
+const REPLY_BYTES: usize = 64 << 10;
+
+/// Buckets in one request. Few in the simulator, so that other events come between the steps.
+const BUCKETS_PER_REQUEST: usize = if cfg!(feature = "simulation") { 8 } else { BUCKETS };
 
 /// Why buckets are fetched.
 #[derive(Clone, Copy, Debug)]
@@ -32,15 +36,9 @@ pub(super) struct Fetch {
     pub(super) range: RangeIdx,
     pub(super) node: NodeIdx,
     pub(super) purpose: Purpose,
-    /// The buckets that are not in the partitions yet.
+    /// The buckets that have not arrived yet.
     buckets: Vec<u8>,
     is_asked: bool,
-}
-
-impl Fetch {
-    fn next_buckets(&self) -> &[u8] {
-        &self.buckets[..self.buckets.len().min(BUCKETS_PER_REQUEST)]
-    }
 }
 
 /// The fetches of a shard, oldest first.
@@ -67,8 +65,8 @@ impl Fetches {
     pub(super) fn send_next(&mut self, post: &mut Post) {
         for fetch in self.queue.iter_mut().take(RUNNING_MAX).filter(|fetch| !fetch.is_asked) {
             fetch.is_asked = true;
-            let request = Request::Fetch { fetch: fetch.number, buckets: fetch.next_buckets().to_vec() };
-            post.request(fetch.node, fetch.range, request);
+            let buckets = fetch.buckets.iter().copied().take(BUCKETS_PER_REQUEST).collect();
+            post.request(fetch.node, fetch.range, Request::Fetch { fetch: fetch.number, buckets });
         }
     }
 
@@ -78,11 +76,26 @@ impl Fetches {
 }
 
 impl Range {
+    /// The first of these buckets, as many as fit into a reply.
+    pub(super) fn first_buckets(&self, numbers: &[u8]) -> Vec<Vec<u8>> {
+        let mut bytes = 0;
+        let buckets = numbers.iter().map(|&number| self.copy.routes().bucket(number));
+        buckets
+            .take_while(|bucket| {
+                let has_room = bytes < REPLY_BYTES;
+                bytes += bucket.len();
+                has_room
+            })
+            .map(<[u8]>::to_vec)
+            .collect()
+    }
+
     pub(super) fn handle_buckets(&mut self, env: &mut Env<'_>, number: u32, buckets: &[Vec<u8>]) {
         let Some(at) = env.common.fetches.position(self.idx, number) else { return };
-        let fetch = &env.common.fetches.queue[at];
+        let fetch = &mut env.common.fetches.queue[at];
         let surplus = if matches!(fetch.purpose, Purpose::Watch) { Surplus::Remove } else { Surplus::Keep };
-        for (bucket, records) in fetch.next_buckets().to_vec().into_iter().zip(buckets) {
+        let numbers: Vec<u8> = fetch.buckets.drain(..buckets.len().min(fetch.buckets.len())).collect();
+        for (bucket, records) in numbers.into_iter().zip(buckets) {
             self.copy.take_bucket(env, bucket, records, surplus);
         }
         let added = self.copy.end_step(Then::Fetched { fetch: number });
@@ -93,7 +106,6 @@ impl Range {
         let fetches = &mut env.common.fetches;
         let Some(at) = fetches.position(self.idx, number) else { return };
         let fetch = &mut fetches.queue[at];
-        fetch.buckets.drain(..fetch.next_buckets().len());
         fetch.is_asked = false;
         if fetch.buckets.is_empty() {
             match fetches.queue.remove(at).map(|fetch| fetch.purpose) {

@@ -307,7 +307,7 @@ impl Range {
             Request::Watch { watch, term, digest } => self.add_watcher(env, sender, watch, term, digest),
             Request::Watcher { watch, report } => self.handle_report(env, sender, watch, report),
             Request::Fetch { fetch, buckets } => {
-                let buckets = buckets.into_iter().map(|number| self.copy.routes().bucket(number).to_vec()).collect();
+                let buckets = self.first_buckets(&buckets);
                 env.common.post.reply(sender, self.idx, Reply::Buckets { fetch, buckets });
             }
             Request::Poll { at, digest } => self.vouch(env, sender, at, digest),

@@ -43,7 +43,7 @@ pub enum Report {
 pub enum Reply {
     /// From the leader.
     Stream { watch: u32, item: Item },
-    /// The buckets that were asked for, in that order.
+    /// The first of the buckets that were asked for, in that order.
     Buckets { fetch: u32, buckets: Vec<Vec<u8>> },
     /// The sender vouches for a copy that has all its routes. `digests` is empty if the two copies are equal.
     Vouched { at: u64, term: u64, digests: Vec<u64> },
