@@ -102,12 +102,46 @@ impl Reply {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bifro_core::ids::Slot;
+    use crate::services::wire::Remote;
+    use bifro_core::ids::{NodeId, Slot};
+    use bifro_raft::Membership;
+    use bifro_range::dist::RouteSet;
 
     fn record(filter: &str) -> Vec<u8> {
         let (inbox, mut record) = (Slot { index: 1, generation: 1 }, Vec::new());
         PackedRoute { tenant: "t", filter, group: None, inbox, subscription: 0 }.write(&mut record);
         record
+    }
+
+    #[test]
+    fn notes_are_as_recorded() {
+        let mut routes = RouteSet::new(7);
+        routes.insert(&record("a/+"));
+        let (watch, fetch, term, at, seq, digest) = (1, 2, 3, 4, 5, routes.digest());
+        let reports = [Report::Installed { seq, holders: vec![6] }, Report::Renew { at }, Report::TermIsCurrent { at }];
+        let requests = [
+            Request::Watch { watch, term, digest },
+            Request::Fetch { fetch, buckets: routes.differing(&[0; BUCKETS]) },
+            Request::Poll { at, digest },
+        ];
+        let replicas = (&Membership::new([1, 2, 3].map(NodeId), [NodeId(4)])).into();
+        let items = [
+            Item::Digests { seq, digests: vec![digest] },
+            Item::Changed { seq, is_added: true, record: record("a/+") },
+            Item::Granted { at, confirmed: 2, seq, digest, replicas },
+            Item::IsTermCurrent { at },
+            Item::Unknown,
+        ];
+        let replies =
+            [Reply::Buckets { fetch, buckets: vec![record("a")] }, Reply::Vouched { at, term, digests: vec![] }];
+        let requests = requests.into_iter().chain(reports.map(|report| Request::Watcher { watch, report }));
+        let replies = replies.into_iter().chain(items.map(|item| Reply::Stream { watch, item }));
+        let requests = requests.map(|body| Remote::RangeRequests { notes: vec![Note { range: 9, body }] });
+        let replies = replies.map(|body| Remote::RangeReplies { notes: vec![Note { range: 9, body }] });
+        let frames: Vec<_> = requests.chain(replies).map(|message| message.encode()).collect();
+        crate::recorded::check("range-routes", &frames, |bytes| {
+            Remote::decode(bytes).map(|message| (format!("{message:?}"), message.encode()))
+        });
     }
 
     #[test]
