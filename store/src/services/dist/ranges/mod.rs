@@ -9,7 +9,7 @@
 //! subscription that was confirmed. A lease has one of two sources:
 //! - The leader grants it to a copy that has all confirmed changes. It does so only if a majority of the voters has
 //!   just said that there is no later term.
-//! - If the leader grants nothing, a [quorum](quorum) of nodes *vouches* for the copy ([`vouching`]).
+//! - If the leader grants nothing, a [`quorum`] of nodes *vouches* for the copy ([`vouching`]).
 //!
 //! SUBACK waits until these nodes have the route in their partitions:
 //! 1. Each node to which this leader has granted a lease that may still run.
