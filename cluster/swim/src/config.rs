@@ -2,11 +2,12 @@
 
 use core::time::Duration;
 
-/// Timings and multipliers of [`crate::Swim`]. The defaults find a killed process in under 2 s in a cluster of three
-/// and in under 4 s in one of a hundred.
+/// Timings and multipliers of [`crate::Swim`]. The defaults find a killed process in about 1.1 s in a cluster of three
+/// and in about 2 s in one of a hundred.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Time from one probe to the next; SWIM's protocol period. A probe without an answer by its end has failed.
+    /// SWIM's protocol period: a probe that has no answer in this time has failed. After an answer, the next probe
+    /// begins in half this time.
     pub probe_interval: Duration,
     /// The timeout of a direct probe, after which indirect probes are sent.
     pub probe_timeout: Duration,

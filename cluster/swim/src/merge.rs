@@ -4,11 +4,14 @@
 //! always wins, and only the node itself can raise it. An expelled node is removed at the highest incarnation, so it
 //! cannot refute that. A suspicion or death at an unknown incarnation is ignored, because the announcement is still in
 //! flight.
+//!
+//! Only its own timer makes a node declare a member dead. The verdict of another node may be old: one that was cut off
+//! has declared everybody dead, and tells that when the cut ends. So a verdict counts as a confirmed suspicion.
 
 use crate::effect::Event;
 use crate::limits;
 use crate::member::{Announcement, Incarnation, Member, Status};
-use crate::message::{Body, Report, Rumour};
+use crate::message::{Report, Rumour};
 use crate::suspicion::Suspicion;
 use crate::swim::{Phase, Swim};
 use bifro_core::ids::NodeId;
@@ -24,7 +27,7 @@ impl Swim {
         match rumour {
             Rumour::Alive(announcement) => self.apply_alive(announcement, now),
             Rumour::Suspect { id, incarnation, from } => self.apply_suspect(id, incarnation, from, now),
-            Rumour::Dead { id, incarnation } => self.apply_departure(id, incarnation, Status::Dead, now),
+            Rumour::Dead { id, incarnation } => self.apply_verdict(id, incarnation, now),
             Rumour::Left { id, incarnation } => self.apply_departure(id, incarnation, Status::Left, now),
             Rumour::Removed { id, incarnation } => self.apply_departure(id, incarnation, Status::Removed, now),
         }
@@ -65,7 +68,7 @@ impl Swim {
     fn challenge(&mut self, id: NodeId) {
         let Some(member) = self.members.get(&id) else { return };
         let Announcement { incarnation, address, .. } = member.announcement;
-        self.send_with(Some(id), address, Body::Gossip, Some(Rumour::Dead { id, incarnation }));
+        self.tell(id, address, Rumour::Dead { id, incarnation });
     }
 
     fn apply_to_self(&mut self, rumour: &Rumour, now: Instant) {
@@ -164,11 +167,24 @@ impl Swim {
             Status::Alive => self.suspect(id, from, now),
             Status::Suspect => {
                 let suspicion = self.suspicions.get_mut(&id);
-                if suspicion.is_some_and(|suspicion| suspicion.add_witness(from)) {
+                if suspicion.is_some_and(|suspicion| suspicion.add_witness(from, now)) {
                     self.gossip.add(Rumour::Suspect { id, incarnation, from });
                 }
             }
             Status::Dead | Status::Left | Status::Removed => {}
+        }
+    }
+
+    /// Another node has declared a member dead. The member has the shortest timeout to refute that.
+    fn apply_verdict(&mut self, id: NodeId, incarnation: Incarnation, now: Instant) {
+        let Some(known) = self.members.get(&id).filter(|known| known.announcement.incarnation == incarnation) else {
+            return;
+        };
+        if known.status == Status::Alive {
+            self.suspect(id, self.me.id, now);
+        }
+        if let Some(suspicion) = self.suspicions.get_mut(&id) {
+            suspicion.confirm(now);
         }
     }
 
@@ -191,13 +207,12 @@ impl Swim {
         }
     }
 
-    fn apply_departure(&mut self, id: NodeId, incarnation: Incarnation, end: Status, now: Instant) {
+    pub(crate) fn apply_departure(&mut self, id: NodeId, incarnation: Incarnation, end: Status, now: Instant) {
         if end == Status::Removed && incarnation == Incarnation::LAST && !self.members.contains_key(&id) {
             return self.note_expelled(id, now);
         }
         let Some(member) = self.members.get_mut(&id) else { return };
-        if incarnation != member.announcement.incarnation && end == Status::Dead
-            || incarnation < member.announcement.incarnation
+        if incarnation < member.announcement.incarnation
             || member.status >= end && (incarnation != Incarnation::LAST || member.is_expelled())
         {
             return;

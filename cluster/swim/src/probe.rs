@@ -24,7 +24,7 @@ struct Probe {
     end: Instant,
     /// The number of indirect probes sent. Each should yield at least a nack.
     asked: u32,
-    nacks: u32,
+    has_nack: bool,
 }
 
 /// An indirect probe on behalf of another node.
@@ -79,7 +79,7 @@ impl Prober {
 
     pub(crate) fn handle_nack(&mut self, seq: u64) {
         if let Some(probe) = self.current.as_mut().filter(|probe| probe.seq == seq) {
-            probe.nacks += 1;
+            probe.has_nack = true;
         }
     }
 
@@ -104,7 +104,7 @@ impl Swim {
             self.prober.next = end;
             let Some((target, address)) = self.next_target() else { return };
             let (seq, ask_at) = (self.prober.next_seq(), Some(now + self.config.probe_timeout * slowness));
-            self.prober.current = Some(Probe { target, address, seq, ask_at, end, asked: 0, nacks: 0 });
+            self.prober.current = Some(Probe { target, address, seq, ask_at, end, asked: 0, has_nack: false });
             self.send(Some(target), address, Body::Ping { seq });
         }
     }
@@ -145,9 +145,10 @@ impl Swim {
 
     fn fail_probe(&mut self, now: Instant) {
         let Some(probe) = self.prober.current.take() else { return };
-        // Missing nacks suggest that the problem is local.
-        let silent = if probe.asked == 0 { 1 } else { probe.asked.saturating_sub(probe.nacks) };
-        self.degrade_health(silent);
+        // Without any nack, the problem may be local. If only some are missing, those helpers may be dead too.
+        if !probe.has_nack {
+            self.degrade_health(probe.asked.max(1));
+        }
         self.suspect(probe.target, self.me.id, now);
     }
 
@@ -155,8 +156,8 @@ impl Swim {
         if self.prober.current.as_ref().is_some_and(|probe| probe.seq == seq) {
             self.prober.current = None;
             self.improve_health();
-            // Apply the improved local health to the current interval too.
-            self.prober.next = self.prober.next.min(now + self.config.probe_interval * (self.local_health + 1));
+            // Publishers wait for a dead node until it is found, so the next probe does not wait for the interval.
+            self.prober.next = self.prober.next.min(now + self.config.probe_interval * (self.local_health + 1) / 2);
         } else if let Some(relay) = self.prober.relays.remove(&seq) {
             self.send(Some(relay.origin.0), relay.origin.1, Body::Ack { seq: relay.seq });
         }

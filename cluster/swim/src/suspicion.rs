@@ -19,6 +19,10 @@ pub(crate) struct Suspicion {
     since: Instant,
     shortest: Duration,
     longest: Duration,
+    /// When the timeout was last shortened. An earlier deadline would look like a pause of this process.
+    shortened_at: Instant,
+    /// When the suspect is next asked directly. Gossip may miss this node with the refutation.
+    pub(crate) ask_at: Instant,
 }
 
 impl Suspicion {
@@ -33,22 +37,32 @@ impl Suspicion {
         let wanted = (factor.saturating_sub(2) as usize).min(LEFT.len() - 1);
         // If too few members could confirm, use the minimum timeout.
         let expected = if others < wanted { 0 } else { wanted };
-        Self { witnesses: alloc::vec![from], expected, since: now, shortest, longest }
+        let (witnesses, ask_at) = (alloc::vec![from], now + shortest / 2);
+        Self { witnesses, expected, since: now, shortest, longest, shortened_at: now, ask_at }
     }
 
     /// Records a confirmation. Returns true if it shortens the timeout, and so should be gossiped.
-    pub(crate) fn add_witness(&mut self, from: NodeId) -> bool {
+    pub(crate) fn add_witness(&mut self, from: NodeId, now: Instant) -> bool {
         let is_new = self.witnesses.len() <= self.expected && !self.witnesses.contains(&from);
         if is_new {
             self.witnesses.push(from);
+            self.shortened_at = now;
         }
         is_new
+    }
+
+    /// Shortens the timeout to its minimum.
+    pub(crate) fn confirm(&mut self, now: Instant) {
+        if self.witnesses.len() <= self.expected {
+            (self.expected, self.shortened_at) = (0, now);
+        }
     }
 
     /// When the suspect is declared dead.
     pub(crate) fn deadline(&self) -> Instant {
         let left = LEFT[self.expected][(self.witnesses.len() - 1).min(self.expected)];
-        self.since + self.shortest + self.longest.saturating_sub(self.shortest) * left / 1_000
+        let timeout = self.shortest + self.longest.saturating_sub(self.shortest) * left / 1_000;
+        self.shortened_at.max(self.since + timeout)
     }
 
     /// Extends the timeout by the time that this process was paused, and could not receive a refutation.
@@ -70,14 +84,24 @@ mod tests {
         let span = (Duration::from_secs(1), Duration::from_secs(6));
         let mut suspicion = Suspicion::new(NodeId(1), 10, 4, span, at(0));
         assert_eq!(suspicion.deadline(), at(6_000));
-        assert!(!suspicion.add_witness(NodeId(1)));
-        assert!(suspicion.add_witness(NodeId(2)));
+        assert!(!suspicion.add_witness(NodeId(1), at(0)));
+        assert!(suspicion.add_witness(NodeId(2), at(0)));
         assert_eq!(suspicion.deadline(), at(2_845));
-        assert!(!suspicion.add_witness(NodeId(2)) && suspicion.add_witness(NodeId(3)));
+        assert!(!suspicion.add_witness(NodeId(2), at(0)) && suspicion.add_witness(NodeId(3), at(0)));
         assert_eq!(suspicion.deadline(), at(1_000));
-        assert!(!suspicion.add_witness(NodeId(4)), "nobody needs to hear of a fourth");
+        assert!(!suspicion.add_witness(NodeId(4), at(0)), "nobody needs to hear of a fourth");
         suspicion.extend(Duration::from_secs(5));
         assert_eq!(suspicion.deadline(), at(6_000));
+    }
+
+    #[test]
+    fn a_verdict_shortens_it_but_never_into_the_past() {
+        let span = (Duration::from_secs(1), Duration::from_secs(6));
+        for (heard, deadline) in [(500, 1_000), (3_000, 3_000)] {
+            let mut suspicion = Suspicion::new(NodeId(1), 10, 4, span, at(0));
+            suspicion.confirm(at(heard));
+            assert_eq!(suspicion.deadline(), at(deadline));
+        }
     }
 
     #[test]

@@ -255,7 +255,7 @@ impl Swim {
     /// mistaken for a pause of this process.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let mut next = earlier(self.prober.next_timeout(), self.healing.next_due());
-        let suspicion = self.suspicions.values().map(Suspicion::deadline).min();
+        let suspicion = self.suspicions.values().map(|suspicion| suspicion.deadline().min(suspicion.ask_at)).min();
         next = earlier(next, suspicion);
         earlier(next, Some(self.next_sync.min(self.next_housekeeping)))
     }
@@ -270,6 +270,7 @@ impl Swim {
             self.resume_after(late, now);
         }
         self.end_suspicions(now);
+        self.ask_suspects(now);
         self.probe(now);
         if self.next_gossip <= now && !self.gossip.is_empty() {
             self.spread();
@@ -303,7 +304,19 @@ impl Swim {
             self.suspicions.iter().filter(|(_, suspicion)| suspicion.deadline() <= now).map(|(&id, _)| id).collect();
         for id in over {
             let Some(member) = self.members.get(&id) else { continue };
-            self.apply(Rumour::Dead { id, incarnation: member.announcement.incarnation }, now);
+            self.apply_departure(id, member.announcement.incarnation, Status::Dead, now);
+        }
+    }
+
+    fn ask_suspects(&mut self, now: Instant) {
+        let mut due = Vec::new();
+        for (&id, suspicion) in self.suspicions.iter_mut().filter(|(_, suspicion)| suspicion.ask_at <= now) {
+            suspicion.ask_at = now + self.config.gossip_interval;
+            due.push(id);
+        }
+        for id in due {
+            let Announcement { incarnation, address, .. } = self.members[&id].announcement;
+            self.tell(id, address, Rumour::Suspect { id, incarnation, from: self.me.id });
         }
     }
 
@@ -380,6 +393,8 @@ impl Swim {
             return;
         }
         let Message { from, address, to, body, rumours } = message;
+        let is_accusation = |rumour: &Rumour| matches!(rumour, Rumour::Suspect { .. } | Rumour::Dead { .. });
+        let is_accused = rumours.iter().any(|rumour| rumour.subject() == self.me.id && is_accusation(rumour));
         for rumour in rumours {
             self.apply(rumour, now);
         }
@@ -398,6 +413,9 @@ impl Swim {
             Body::PingRequest { seq, target, address: at } => self.relay((from, address), seq, (target, at), now),
             Body::Ack { seq } => self.handle_ack(seq, now),
             Body::Nack { seq } => self.prober.handle_nack(seq),
+            Body::Gossip if is_accused && self.phase == Phase::Running => {
+                self.tell(from, address, Rumour::Alive(self.me.clone()));
+            }
             Body::Gossip => {}
             Body::Command { seq, command } => self.effects.push_back(Effect::Execute { from, address, seq, command }),
             Body::CommandReply { seq, answer } => self.effects.push_back(Effect::Answered { from, seq, answer }),
@@ -467,12 +485,19 @@ impl Swim {
         self.send_with(to, address, body, first);
     }
 
-    pub(crate) fn send_with(&mut self, to: Option<NodeId>, address: SocketAddr, body: Body, first: Option<Rumour>) {
+    fn send_with(&mut self, to: Option<NodeId>, address: SocketAddr, body: Body, first: Option<Rumour>) {
         let most = self.config.transmissions(self.present());
         let mut message = Message { from: self.me.id, address: self.me.address, to, body, rumours: Vec::new() };
         if !message.is_bulk() {
             message.rumours = self.gossip.select(first, most, limits::RUMOURS_PER_MESSAGE);
         }
+        self.effects.push_back(Effect::Send { address, message });
+    }
+
+    /// Sends one rumour and no others. They would be wasted on a receiver that may be dead.
+    pub(crate) fn tell(&mut self, to: NodeId, address: SocketAddr, rumour: Rumour) {
+        let (from, to, rumours) = (self.me.id, Some(to), alloc::vec![rumour]);
+        let message = Message { from, address: self.me.address, to, body: Body::Gossip, rumours };
         self.effects.push_back(Effect::Send { address, message });
     }
 

@@ -25,7 +25,7 @@ pub struct ClusterConfig {
     pub groups: Vec<String>,
     /// Where clients reach this node, `host:port`; sent to clients that other nodes redirect here.
     pub server_reference: Option<String>,
-    /// Time from one probe of another node to the next, in milliseconds.
+    /// How long a probe of another node may take, in milliseconds.
     pub probe_interval_ms: u32,
     /// How long a node is dead before others take its place, in seconds.
     pub eviction_grace_s: u32,

@@ -6,29 +6,38 @@ use alloc::vec::Vec;
 use bifro_core::ids::NodeId;
 use core::time::Duration;
 
-/// How long after a kill everybody has been told that the process is dead.
-fn detection(seed: u64, count: u64) -> Duration {
+/// How long after a kill everybody has been told that the processes are dead.
+fn detection(seed: u64, count: u64, victims: &[u64]) -> Duration {
     let mut world = World::cluster(seed, count);
     let pause = Duration::from_micros(world.rng.below(1_000_000));
     world.run(pause);
-    world.kill(address(2));
-    let died = |world: &World| world.count(|event| event == Event::Died(NodeId(2)));
-    world.run_until(Duration::from_secs(20), "everybody knows that node 2 is dead", |world| {
-        died(world) == world.nodes.len()
+    victims.iter().for_each(|&id| drop(world.kill(address(id))));
+    let died = |world: &World| world.count(|event| matches!(event, Event::Died(id) if victims.contains(&id.0)));
+    world.run_until(Duration::from_secs(20), "everybody knows who is dead", |world| {
+        died(world) == world.nodes.len() * victims.len()
     })
 }
 
+/// Publishers wait from the end of the dead node's lease, 0.65 to 0.9 s after the kill, until this time.
 #[test]
-fn a_killed_process_is_known_to_be_dead_within_two_seconds_among_three() {
-    let mut spans: Vec<Duration> = (0..50).map(|seed| detection(seed, 3)).collect();
+fn a_killed_process_is_known_to_be_dead_within_1300_ms_among_three() {
+    let mut spans: Vec<Duration> = (0..50).map(|seed| detection(seed, 3, &[2])).collect();
     spans.sort_unstable();
     std::eprintln!("3 nodes: median {:?}, worst {:?}", spans[25], spans[49]);
-    assert!(spans[49] < Duration::from_secs(2), "{spans:?}");
+    assert!(spans[49] <= Duration::from_millis(1_300), "{spans:?}");
+}
+
+#[test]
+fn two_killed_processes_of_five_are_known_to_be_dead_within_1500_ms() {
+    let mut spans: Vec<Duration> = (0..50).map(|seed| detection(seed, 5, &[2, 3])).collect();
+    spans.sort_unstable();
+    std::eprintln!("2 of 5 nodes: median {:?}, worst {:?}", spans[25], spans[49]);
+    assert!(spans[49] <= Duration::from_millis(1_500), "{spans:?}");
 }
 
 #[test]
 fn a_killed_process_is_known_to_be_dead_within_four_seconds_among_a_hundred() {
-    let mut spans: Vec<Duration> = (0..50).map(|seed| detection(seed, 100)).collect();
+    let mut spans: Vec<Duration> = (0..50).map(|seed| detection(seed, 100, &[2])).collect();
     spans.sort_unstable();
     std::eprintln!("100 nodes: median {:?}, worst {:?}", spans[25], spans[49]);
     assert!(spans[49] < Duration::from_secs(4), "{spans:?}");

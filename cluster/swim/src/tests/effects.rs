@@ -120,6 +120,28 @@ fn news_of_its_own_end_make_a_node_speak_up() {
     assert_eq!(node.me().incarnation.word, 1, "an old word needs no second answer");
 }
 
+#[test]
+fn a_suspect_is_asked_directly_and_repeats_its_refutation() {
+    let mut node = node_knowing(&[2]);
+    let old = node.me().incarnation;
+    node.announce();
+    node.clear_gossip();
+    let suspect = Rumour::Suspect { id: NodeId(1), incarnation: old, from: NodeId(2) };
+    node.handle_message(message(2, Body::Gossip, vec![suspect]), at(1));
+    assert_eq!(sent(&mut node), [(2, Body::Gossip, vec![Rumour::Alive(node.me().clone())])]);
+
+    let (id, incarnation) = (NodeId(2), announcement(2, 1, 2).incarnation);
+    node.handle_message(message(2, Body::Gossip, vec![Rumour::Suspect { id, incarnation, from: NodeId(3) }]), at(2));
+    node.clear_gossip();
+    let question = (2, Body::Gossip, vec![Rumour::Suspect { id, incarnation, from: NodeId(1) }]);
+    let mut asked_at = Vec::new();
+    while let Some(due) = node.next_timeout().filter(|due| *due < at(802)) {
+        node.handle_timeout(due);
+        asked_at.extend(sent(&mut node).contains(&question).then_some(due));
+    }
+    assert_eq!(asked_at, [402, 502, 602, 702].map(at));
+}
+
 /// Drives the node until then, with all others answering it.
 fn live(node: &mut Swim, until: Instant) {
     while let Some(due) = node.next_timeout().filter(|due| *due <= until) {
@@ -205,7 +227,10 @@ fn a_newer_word_wins_and_of_equal_ones_the_worse() {
     assert_eq!(apply(&mut node, Rumour::Suspect { id, incarnation: newer, from }), Some(Status::Alive), "not heard of");
     assert_eq!(apply(&mut node, Rumour::Suspect { id, incarnation, from }), Some(Status::Suspect));
     assert_eq!(apply(&mut node, Rumour::Alive(word.clone())), Some(Status::Suspect));
-    assert_eq!(apply(&mut node, Rumour::Dead { id, incarnation }), Some(Status::Dead));
+    assert_eq!(apply(&mut node, Rumour::Dead { id, incarnation }), Some(Status::Suspect), "it may still refute");
+    while status(&node) == Some(Status::Suspect) {
+        node.handle_timeout(node.next_timeout().expect("something is due"));
+    }
     assert_eq!(apply(&mut node, Rumour::Suspect { id, incarnation, from }), Some(Status::Dead));
     word.incarnation = newer;
     assert_eq!(apply(&mut node, Rumour::Alive(word.clone())), Some(Status::Alive));

@@ -23,6 +23,28 @@ fn halves_that_were_cut_for_minutes_or_weeks_become_one_cluster() {
     }
 }
 
+/// The smaller side still has its verdicts to tell, because nobody was left to hear them.
+#[test]
+fn the_end_of_a_cut_takes_nobody_for_dead_on_its_own_side() {
+    for (count, millis) in [3, 5, 9].into_iter().flat_map(|count| [1_500, 3_000, 13_000].map(|ms| (count, ms))) {
+        for seed in 0..20 {
+            let mut world = World::cluster(seed, count);
+            let all: Vec<u64> = (1..=count).collect();
+            let (small, large) = all.split_at(1 + (seed % (count / 2)) as usize);
+            world.cut(small, large);
+            world.run(Duration::from_millis(millis));
+            world.cuts.clear();
+            world.run(Duration::from_secs(30));
+            assert!(world.is_whole());
+            let is_small = |at: SocketAddr| small.iter().any(|&id| address(id) == at);
+            let wrong = world.events.iter().find(
+                |&&(_, at, event)| matches!(event, Event::Died(id) if is_small(at) == is_small(address(id.0))),
+            );
+            assert_eq!(wrong, None, "{count} nodes, cut for {millis} ms, seed {seed}");
+        }
+    }
+}
+
 #[test]
 fn fifty_and_fifty_meet_again() {
     let mut world = World::cluster(3, 100);
