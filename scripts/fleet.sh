@@ -9,9 +9,10 @@
 #   freeze:I  thaw:I              SIGSTOP; SIGCONT, until it is ready
 #   cut:I     heal:I              no other node reaches it, but clients do; undo that, until it is ready
 #   join:I    drain:I             start a new node, until it is ready; `bifroctl node drain`, until it is done
+#   front:I                       start a new front end, until it has all routes, and print its memory
 #   balance   wait:SECONDS        wait until replicas and leaders have stopped moving; just wait
 #
-# I is a node other than 1, or several: kill:4,5. Without events all kinds are run, which takes about ten minutes.
+# I is a node other than 1, or several: kill:4,5. Without events all kinds but `front` are run, which takes about ten minutes.
 # --cpu 25 confines each node to a quarter of a core, by a cgroup of its own.
 # OPTIONs go to `bifro-bench fleet`. The run is broken off after --minutes. The result and the nodes' logs stay in --out, where
 # the nodes also have their data while they run. BIFRO_BENCH names another generator. Other BIFRO_ variables configure the nodes.
@@ -183,6 +184,15 @@ count_elections() {
     mv "$FLEET_STATE/terms.new" "$FLEET_STATE/terms"
 }
 
+metric() { hub curl -s --noproxy '*' -m 2 "http://$(admin "$1")/metrics" | awk -v name="$2" '$1 == name { print $2 }'; }
+has_routes() { is_ready "$1" && [ "$(metric "$1" bifro_routes_unknown)" = 0 ]; }
+
+report_front_end() {
+    awk -v node="$1" -v routes="$(metric "$1" bifro_routes)" '/^VmRSS:/ {
+        printf "front end %d: %d MiB resident with %d routes, %d B for each\n", node, $2 / 1024, routes, $2 * 1024 / routes
+    }' "/proc/$(pid "$1")/status"
+}
+
 # drive EVENT NODE...: the generator calls this. All nodes are hit first, and then waited for.
 drive() {
     local event=$1 i
@@ -196,6 +206,7 @@ drive() {
             freeze) signal STOP "$i" ;;
             thaw) signal CONT "$i" ;;
             start | join) launch "$i" ;;
+            front) printf '[roles]\n%s = false\n%s = false\n%s = false\n' inbox retain session_dict >> "$FLEET_STATE/n$i/node.toml"; launch "$i" ;;
             cut) blackholes add "$i" ;;
             heal) blackholes del "$i" ;;
             drain) hub timeout --foreground "$WAIT_MAX_S" "$BINARIES/bifroctl" node drain --url "$(admin "$i")" > /dev/null ;;
@@ -205,6 +216,7 @@ drive() {
         case $event in
             kill | stop) await "the end of node $i" has_ended "$i"; rm "$FLEET_STATE/n$i/pid" ;;
             start | join | thaw | heal) await "node $i" is_ready "$i" ;;
+            front) await "the routes of node $i" has_routes "$i"; report_front_end "$i" ;;
         esac
     done
     touch "$FLEET_STATE/changed"
@@ -232,7 +244,7 @@ found() {
     head -c 32 /dev/urandom | base64 > "$FLEET_STATE/secret"
     make_hub
     for i in $(seq "$count"); do seeds+="${seeds:+, }\"$NETWORK.$i:7946\""; done
-    joining=$(printf '%s\n' "$@" | sed -n 's/^join:\([0-9,]*\)$/\1/p' | tr , ' ')
+    joining=$(printf '%s\n' "$@" | sed -En 's/^(join|front):([0-9,]*)$/\2/p' | tr , ' ')
     for i in $(seq "$count") $joining; do make_node "$i" "$seeds"; done
     # shellcheck disable=SC2046 # One word for each node.
     drive start $(seq "$count")

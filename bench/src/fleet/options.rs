@@ -42,7 +42,8 @@ pub struct FleetOptions {
     /// Writes the result as a self-contained page with plots.
     #[arg(long)]
     pub html: Option<PathBuf>,
-    /// kill, freeze, cut, stop, drain, start, thaw, heal or join, with nodes (`kill:2,3`); `balance`; `wait:SECONDS`.
+    /// kill, freeze, cut, stop, drain, start, thaw, heal, join or front, with nodes (`kill:2,3`); `balance`;
+    /// `wait:SECONDS`.
     pub events: Vec<Event>,
 }
 
@@ -88,7 +89,7 @@ impl FromStr for Event {
         };
         let effect = match verb {
             "kill" | "freeze" | "cut" | "stop" | "drain" => Effect::Down(nodes()?),
-            "start" | "thaw" | "heal" | "join" => Effect::Up(nodes()?),
+            "start" | "thaw" | "heal" | "join" | "front" => Effect::Up(nodes()?),
             "balance" if verb == name => Effect::Up(Vec::new()),
             "wait" => Effect::Wait(numbers.parse().map_err(|_| EventError::Malformed)?),
             _ => return Err(EventError::Malformed),

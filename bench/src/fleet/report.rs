@@ -15,6 +15,8 @@ pub(super) struct Cost {
     /// Of all nodes together.
     pub(super) cpu_us: f64,
     pub(super) last_tenth_cpu_us: f64,
+    /// For a further subscription of a session that has many.
+    pub(super) one_more_cpu_us: f64,
     /// Growth of each node's resident set.
     pub(super) memory_bytes: Vec<f64>,
 }
@@ -28,6 +30,11 @@ impl Display for Cost {
         }
         let (all, last) = (self.cpu_us, self.last_tenth_cpu_us);
         writeln!(f, "CPU time for a subscription, all nodes: {all:.0} µs; in the last tenth {last:.0} µs")?;
+        writeln!(
+            f,
+            "CPU time for one more subscription, without a session of its own: {:.0} µs",
+            self.one_more_cpu_us
+        )?;
         let memory: Vec<String> = self.memory_bytes.iter().map(|bytes| format!("{bytes:.0} B")).collect();
         writeln!(f, "memory for a subscription, by node: {}", memory.join(", "))
     }

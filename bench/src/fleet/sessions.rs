@@ -27,6 +27,10 @@ pub(super) const RETRY_AFTER: Duration = Duration::from_millis(200);
 
 const FILTERS_PER_DEVICE: u32 = 3;
 
+/// Gateways have so many filters that their sessions and connections hardly count in the cost of one.
+const FILTERS_PER_GATEWAY: u32 = 100;
+const DEVICES_PER_GATEWAY: u32 = 40;
+
 pub(super) fn device_id(device: u32) -> String {
     format!("device-{device:07}")
 }
@@ -36,6 +40,11 @@ fn device_session(device: u32) -> (String, Vec<String>) {
     let filters: [_; FILTERS_PER_DEVICE as usize] =
         [format!("devices/{id}/cmd"), format!("devices/{id}/config/#"), "all".to_owned()];
     (id, filters.into())
+}
+
+fn gateway_session(gateway: u32) -> (String, Vec<String>) {
+    let filter = |nth| format!("gateways/{gateway}/{nth}/{}", if nth % 2 == 0 { "cmd" } else { "config/#" });
+    (format!("gateway-{gateway}"), (0..FILTERS_PER_GATEWAY).map(filter).collect())
 }
 
 /// Connects as connection `number` of this process, and subscribes.
@@ -54,6 +63,7 @@ pub(super) async fn connect(
 }
 
 /// Makes the sessions of all devices. The last tenth is also measured alone: it shows a cost that grows with the fleet.
+/// Then a few gateways show the cost of one more subscription.
 pub(super) async fn make_devices(options: &Rc<FleetOptions>) -> Result<Cost, FleetError> {
     let usages = || options.target_pids.iter().map(|pid| proc::usage(*pid).unwrap_or_default()).collect::<Vec<_>>();
     let cpu_s = || proc::of_all(&options.target_pids, proc::usage).cpu_s;
@@ -64,13 +74,17 @@ pub(super) async fn make_devices(options: &Rc<FleetOptions>) -> Result<Cost, Fle
     make(options, all - tenth..all, device_session).await?;
     let each = |amount: f64, devices: u32| amount / f64::from(devices) / f64::from(FILTERS_PER_DEVICE);
     let grown = before.iter().zip(usages()).map(|(before, after)| after.rss_bytes.saturating_sub(before.rss_bytes));
+    let (memory_bytes, took_s) = (grown.map(|bytes| each(bytes as f64, all)).collect(), begin.elapsed().as_secs_f64());
+    let (gateways, cpu_at_last) = (all.div_ceil(DEVICES_PER_GATEWAY).min(PARALLEL as u32), cpu_s());
+    make(options, 0..gateways, gateway_session).await?;
     Ok(Cost {
         devices: all,
         subscriptions: u64::from(all) * u64::from(FILTERS_PER_DEVICE),
-        took_s: begin.elapsed().as_secs_f64(),
-        cpu_us: each((cpu_s() - cpu_at_first) * 1e6, all),
-        last_tenth_cpu_us: each((cpu_s() - cpu_at_tenth) * 1e6, tenth),
-        memory_bytes: grown.map(|bytes| each(bytes as f64, all)).collect(),
+        took_s,
+        cpu_us: each((cpu_at_last - cpu_at_first) * 1e6, all),
+        last_tenth_cpu_us: each((cpu_at_last - cpu_at_tenth) * 1e6, tenth),
+        one_more_cpu_us: (cpu_s() - cpu_at_last) * 1e6 / f64::from(gateways * FILTERS_PER_GATEWAY),
+        memory_bytes,
     })
 }
 
