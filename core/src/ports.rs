@@ -526,6 +526,6 @@ pub enum Dialect {
     Users,
     /// Retained messages are compared by digests.
     Digests,
-    /// Shards report that they store broadcasts.
+    /// Shards report that they store broadcasts, or are still reading their sessions.
     Load,
 }

@@ -37,9 +37,10 @@ fn the_end_of_a_cut_takes_nobody_for_dead_on_its_own_side() {
             world.run(Duration::from_secs(30));
             assert!(world.is_whole());
             let is_small = |at: SocketAddr| small.iter().any(|&id| address(id) == at);
-            let wrong = world.events.iter().find(
-                |&&(_, at, event)| matches!(event, Event::Died(id) if is_small(at) == is_small(address(id.0))),
-            );
+            let wrong = world
+                .events
+                .iter()
+                .find(|&&(_, at, event)| matches!(event, Event::Died(id) if is_small(at) == is_small(address(id.0))));
             assert_eq!(wrong, None, "{count} nodes, cut for {millis} ms, seed {seed}");
         }
     }

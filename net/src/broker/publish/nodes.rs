@@ -144,10 +144,11 @@ impl Router {
         let cluster = driver.cluster();
         let ranges = matches.inboxes.iter().map(|(range, _)| *range);
         let ranges: SmallVec<_> = ranges.filter(|range| cluster.lead(*range).node == Some(node)).collect();
-        let receivers = Receivers { ranges: ranges.clone(), has_others: matches.nodes.contains(&node) };
-        if is_owed {
-            forward.target = Target::Ranges(&ranges);
+        let owed = is_owed.then(|| ranges.clone());
+        if let Some(owed) = &owed {
+            forward.target = Target::Ranges(owed);
         }
+        let receivers = Receivers { ranges, has_others: matches.nodes.contains(&node) };
         self.ask_node(node, NodeRequest::Forward(&forward), Open::Forward(id, receivers), driver);
     }
 

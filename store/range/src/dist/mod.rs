@@ -83,11 +83,14 @@ impl RouteFilter {
         let limits =
             TopicLimits { bytes_max: usize::MAX, levels_max: TOPIC_LEVELS_HARD_MAX, level_bytes_max: usize::MAX };
         match ParsedFilter::parse(full, &limits) {
-            Ok(ParsedFilter { group: Some((name, ordered)), filter, .. }) => {
-                Self { filter: filter.into(), group: Some(GroupName { name: name.into(), ordered }) }
-            }
-            _ => Self { filter: full.into(), group: None },
+            Ok(ParsedFilter { group: group @ Some(_), filter, .. }) => Self::from_parts(filter, group),
+            _ => Self::from_parts(full, None),
         }
+    }
+
+    /// Builds it from a filter without prefix, and the name of its group with whether that is ordered.
+    pub fn from_parts(filter: &str, group: Option<(&str, bool)>) -> Self {
+        Self { filter: filter.into(), group: group.map(|(name, ordered)| GroupName { name: name.into(), ordered }) }
     }
 
     /// Builds it from a parsed filter and group.

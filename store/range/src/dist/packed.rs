@@ -10,11 +10,9 @@
 //! | 4, 4, 4 | the index and the generation of the inbox, and the place of the subscription |
 //! | | the tenant's name, the filter, and the group's name |
 
-use super::RouteFilter;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bifro_core::ids::{Slot, keyed_hash};
-use bifro_core::ports::GroupName;
 use hashbrown::HashSet;
 
 /// Buckets of a range. A bucket's number fits into one byte.
@@ -70,12 +68,6 @@ impl<'a> PackedRoute<'a> {
         let number = |nth: usize| u32::from_le_bytes(head[7..].as_chunks().0[nth]);
         let inbox = Slot { index: number(0), generation: number(1) };
         Some(Self { tenant, filter, group, inbox, subscription: number(2) })
-    }
-
-    /// An owned copy of what the route listens to.
-    pub fn target(&self) -> RouteFilter {
-        let group = self.group.map(|(name, ordered)| GroupName { name: name.into(), ordered });
-        RouteFilter { filter: self.filter.into(), group }
     }
 }
 
@@ -164,16 +156,21 @@ impl RouteSet {
 
     /// Adds a record. Returns false if it was there.
     pub fn insert(&mut self, record: &[u8]) -> bool {
-        let is_new = self.locate(record).1.position(record).is_none();
+        let hash = self.hash(record);
+        let is_new = self.bucket_of(hash).position(record).is_none();
         if is_new {
-            self.push(record);
+            self.push_hashed(hash, record);
         }
         is_new
     }
 
     /// Adds a record that is known not to be there.
     pub fn push(&mut self, record: &[u8]) {
-        let (hash, Bucket { records, digest }) = self.locate(record);
+        self.push_hashed(self.hash(record), record);
+    }
+
+    fn push_hashed(&mut self, hash: u64, record: &[u8]) {
+        let Bucket { records, digest } = self.bucket_of(hash);
         if records.capacity() - records.len() < record.len() {
             // Doubling would leave a third of the memory unused.
             records.reserve_exact(record.len().max(records.len() / 8));
@@ -185,7 +182,8 @@ impl RouteSet {
 
     /// Removes a record. Returns false if it was not there.
     pub fn remove(&mut self, record: &[u8]) -> bool {
-        let (hash, bucket) = self.locate(record);
+        let hash = self.hash(record);
+        let bucket = self.bucket_of(hash);
         let Some(at) = bucket.position(record) else { return false };
         bucket.records.drain(at..at + record.len());
         if bucket.records.len() <= bucket.records.capacity() / 2 {
@@ -196,9 +194,12 @@ impl RouteSet {
         true
     }
 
-    fn locate(&mut self, record: &[u8]) -> (u64, &mut Bucket) {
-        let hash = keyed_hash(self.seed, &[record]);
-        (hash, &mut self.buckets[(hash >> 56) as usize])
+    fn hash(&self, record: &[u8]) -> u64 {
+        keyed_hash(self.seed, &[record])
+    }
+
+    fn bucket_of(&mut self, hash: u64) -> &mut Bucket {
+        &mut self.buckets[(hash >> 56) as usize]
     }
 }
 

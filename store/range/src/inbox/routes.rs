@@ -1,10 +1,8 @@
 //! Lists the routes of a range's subscriptions.
 
-use super::session::Presence;
 use super::table::InboxTable;
-use crate::dist::RouteFilter;
 use bifro_core::ids::TenantIdx;
-use bifro_core::ports::{GroupName, Receiver};
+use bifro_core::ports::Receiver;
 
 /// The route of one subscription, borrowed from its session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,16 +15,6 @@ pub struct InboxRoute<'a> {
     pub group: Option<(&'a str, bool)>,
     /// Always [`Receiver::Inbox`].
     pub receiver: Receiver,
-    /// The session has no client and expects none, so its groups prefer other members.
-    pub is_away: bool,
-}
-
-impl InboxRoute<'_> {
-    /// An owned copy of what the route listens to.
-    pub fn target(&self) -> RouteFilter {
-        let group = self.group.map(|(name, ordered)| GroupName { name: name.into(), ordered });
-        RouteFilter { filter: self.filter.into(), group }
-    }
 }
 
 impl InboxTable {
@@ -35,11 +23,10 @@ impl InboxTable {
     pub fn routes(&self) -> impl Iterator<Item = InboxRoute<'_>> {
         let range = self.range();
         self.inboxes.iter().flat_map(move |inbox| {
-            let is_away = matches!(inbox.presence, Presence::Detached { .. });
             inbox.subscriptions.iter().map(move |(subscription, entry)| {
                 let (filter, group) = entry.filter_and_group();
                 let receiver = Receiver::Inbox { range, inbox: inbox.slot, subscription };
-                InboxRoute { tenant: inbox.tenant, filter, group, receiver, is_away }
+                InboxRoute { tenant: inbox.tenant, filter, group, receiver }
             })
         })
     }

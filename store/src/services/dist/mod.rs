@@ -64,7 +64,8 @@ pub struct Route {
 
 impl From<InboxRoute<'_>> for Route {
     fn from(route: InboxRoute<'_>) -> Self {
-        Self { tenant: route.tenant, filter: Arc::new(route.target()), receiver: route.receiver }
+        let filter = Arc::new(RouteFilter::from_parts(route.filter, route.group));
+        Self { tenant: route.tenant, filter, receiver: route.receiver }
     }
 }
 

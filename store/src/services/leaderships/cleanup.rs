@@ -22,11 +22,17 @@ use std::collections::BTreeMap;
 struct Ended {
     range: RangeIdx,
     term: u64,
-    routes: Vec<Route>,
     /// Shards that have not sent `Ended`.
     awaited: u16,
     /// Shards that have not sent `Confirmed`, which comes after `Ended`.
     unconfirmed: u16,
+    withdrawal: Withdrawal,
+}
+
+/// Exported routes that are not needed any more.
+#[derive(Debug)]
+struct Withdrawal {
+    routes: Vec<Route>,
     not_before: Instant,
 }
 
@@ -43,6 +49,7 @@ struct DeadNode {
 #[derive(Debug, Default)]
 pub(super) struct Cleanup {
     ended: Vec<Ended>,
+    withdrawals: Vec<Withdrawal>,
     dead: BTreeMap<NodeIdx, DeadNode>,
 }
 
@@ -55,14 +62,14 @@ impl Cleanup {
         term: u64,
         routes: Vec<Route>,
     ) {
-        let (shards, not_before) = (cx.layout.shards, now + LINK_LEASE);
-        self.ended.push(Ended { range, term, routes, awaited: shards, unconfirmed: shards, not_before });
+        let (shards, withdrawal) = (cx.layout.shards, Withdrawal { routes, not_before: now + LINK_LEASE });
+        self.ended.push(Ended { range, term, awaited: shards, unconfirmed: shards, withdrawal });
         cx.out.broadcast(LeadershipMessage::Ends { range, term });
     }
 
     /// The last node that needs the exported routes of a leadership has gone.
-    pub(super) fn end_export(&mut self, now: Instant, range: RangeIdx, routes: Vec<Route>) {
-        self.ended.push(Ended { range, term: 0, routes, awaited: 0, unconfirmed: 0, not_before: now + LINK_LEASE });
+    pub(super) fn end_export(&mut self, now: Instant, routes: Vec<Route>) {
+        self.withdrawals.push(Withdrawal { routes, not_before: now + LINK_LEASE });
     }
 
     /// Whether some shard here has not yet seen the end of the range's previous leadership.
@@ -79,6 +86,7 @@ impl Cleanup {
 
     pub(super) fn handle_confirmed(&mut self, range: RangeIdx, term: u64) {
         self.of_term(range, term).for_each(|ended| ended.unconfirmed -= 1);
+        self.withdrawals.extend(self.ended.extract_if(.., |ended| ended.unconfirmed == 0).map(|it| it.withdrawal));
     }
 
     fn of_term(&mut self, range: RangeIdx, term: u64) -> impl Iterator<Item = &mut Ended> {
@@ -86,7 +94,7 @@ impl Cleanup {
     }
 
     pub(super) fn next_timeout(&self) -> Option<Instant> {
-        self.ended.iter().filter(|ended| ended.unconfirmed == 0).map(|ended| ended.not_before).min()
+        self.withdrawals.iter().map(|withdrawal| withdrawal.not_before).min()
     }
 
     pub(super) fn handle_timeout(
@@ -97,8 +105,8 @@ impl Cleanup {
         dist: &mut DistService,
     ) {
         // One range in a turn, because a node may have lost hundreds at once.
-        let due = self.ended.extract_if(.., |ended| ended.unconfirmed == 0 && ended.not_before <= now).next();
-        for route in due.into_iter().flat_map(|ended| ended.routes) {
+        let due = self.withdrawals.extract_if(.., |withdrawal| withdrawal.not_before <= now).next();
+        for route in due.into_iter().flat_map(|withdrawal| withdrawal.routes) {
             // This node may lead the range again, with the same subscription.
             if let Receiver::Inbox { range, inbox: slot, subscription } = route.receiver
                 && dist.exports_inboxes(cx)

@@ -128,7 +128,7 @@ impl Leaderships {
             if dist.exports_inboxes(cx) {
                 routes.for_each(|route| dist.export_route(&route));
             } else {
-                self.cleanup.end_export(now, range, routes.collect());
+                self.cleanup.end_export(now, routes.collect());
             }
         }
     }
@@ -226,7 +226,8 @@ impl Leaderships {
                 exported += 1;
             }
         }
-        self.lifecycle.await_routes(cx, range, term, lacked + exported, exported + 1);
+        // The copy is confirmed as a whole, and each exported route by itself.
+        self.lifecycle.await_routes(cx, range, term, lacked + exported, 1 + exported);
         inbox.install(cx, dist, range, table, effects);
     }
 

@@ -156,13 +156,12 @@ fn a_table_lists_the_route_of_each_subscription() {
     }
     inbox.unsubscribe("gone");
     let slot = inbox.owner().inbox;
-    let route = |filter, group, subscription, is_away| {
+    let route = |filter, group, subscription| {
         let receiver = Receiver::Inbox { range: RangeIdx(0), inbox: slot, subscription };
-        InboxRoute { tenant: TenantIdx(0), filter, group, receiver, is_away }
+        InboxRoute { tenant: TenantIdx(0), filter, group, receiver }
     };
-    let expected = |is_away| [route("a/#", None, 0, is_away), route("b", Some(("g", true)), 2, is_away)];
-    assert_eq!(inbox.table.routes().collect::<Vec<_>>(), expected(false));
+    let expected = [route("a/#", None, 0), route("b", Some(("g", true)), 2)];
+    assert_eq!(inbox.table.routes().collect::<Vec<_>>(), expected);
     inbox.detach(&client("c"), for_s(10));
-    assert_eq!(inbox.table.routes().collect::<Vec<_>>(), expected(true));
-    assert_eq!(expected(true)[1].target(), crate::dist::RouteFilter::parse("$oshare/g/b"));
+    assert_eq!(inbox.table.routes().collect::<Vec<_>>(), expected);
 }

@@ -12,7 +12,7 @@ use bifro_core::ids::{RangeIdx, TenantIdx};
 use bifro_core::ports::{Completion, Receiver};
 use bifro_core::tenant::TenantName;
 use bifro_core::time::Instant;
-use bifro_range::dist::{PackedRoute, RouteSet, difference, digest_of};
+use bifro_range::dist::{PackedRoute, RouteFilter, RouteSet, difference, digest_of};
 use hashbrown::HashMap;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -161,6 +161,7 @@ impl Copy {
     fn route_of(&self, env: &mut Env<'_>, record: &[u8]) -> Route {
         let route = PackedRoute::read(record).expect("records are checked when they arrive");
         let receiver = Receiver::Inbox { range: self.range, inbox: route.inbox, subscription: route.subscription };
-        Route { tenant: env.common.tenants.index_of(env.cx, route.tenant), filter: Arc::new(route.target()), receiver }
+        let filter = Arc::new(RouteFilter::from_parts(route.filter, route.group));
+        Route { tenant: env.common.tenants.index_of(env.cx, route.tenant), filter, receiver }
     }
 }

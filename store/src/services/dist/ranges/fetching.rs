@@ -9,17 +9,14 @@ use super::post::Post;
 use super::vouching::Vouch;
 use super::{Env, Range};
 use bifro_core::ids::{NodeIdx, RangeIdx};
-use bifro_range::dist::BUCKETS;
 use std::collections::VecDeque;
 
 /// Fetches of a shard that run at one time. The others wait.
 const RUNNING_MAX: usize = 2;
 
-/// A reply ends with the bucket that reaches this size: about a thousand routes.
-const REPLY_BYTES: usize = 64 << 10;
-
-/// Buckets in one request. Few in the simulator, so that other events come between the steps.
-const BUCKETS_PER_REQUEST: usize = if cfg!(feature = "simulation") { 8 } else { BUCKETS };
+/// A reply ends with the bucket that reaches this size: about a thousand routes. The simulator has few routes, and
+/// other events must come between its steps too.
+const REPLY_BYTES: usize = if cfg!(feature = "simulation") { 128 } else { 64 << 10 };
 
 /// Why buckets are fetched.
 #[derive(Clone, Copy, Debug)]
@@ -65,7 +62,7 @@ impl Fetches {
     pub(super) fn send_next(&mut self, post: &mut Post) {
         for fetch in self.queue.iter_mut().take(RUNNING_MAX).filter(|fetch| !fetch.is_asked) {
             fetch.is_asked = true;
-            let buckets = fetch.buckets.iter().copied().take(BUCKETS_PER_REQUEST).collect();
+            let buckets = fetch.buckets.clone();
             post.request(fetch.node, fetch.range, Request::Fetch { fetch: fetch.number, buckets });
         }
     }

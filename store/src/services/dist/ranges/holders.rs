@@ -11,15 +11,11 @@ pub(super) struct Holders(Vec<(NodeId, Instant)>);
 impl Holders {
     /// Records a lease that was requested before `now`.
     pub(super) fn add(&mut self, now: Instant, node: NodeId) {
-        self.0.retain(|&(holder, _)| holder != node);
+        self.0.retain(|&(holder, over)| holder != node && over > now);
         self.0.push((node, now + ROUTE_LEASE_OVER));
     }
 
     pub(super) fn at(&self, now: Instant) -> impl Iterator<Item = NodeId> {
         self.0.iter().filter(move |(_, over)| *over > now).map(|&(node, _)| node)
-    }
-
-    pub(super) fn expire(&mut self, now: Instant) {
-        self.0.retain(|(_, over)| *over > now);
     }
 }

@@ -65,11 +65,9 @@ impl Leading {
         self.watchers.retain(|watcher| watcher.sender.peer.node != node);
     }
 
-    /// This node, and the watchers that have a change and have begun to watch at least [`ROUTE_LEASE_OVER`] before
-    /// `watching_at`.
-    fn having(&self, me: NodeId, seq: u64, watching_at: Instant) -> NodeIds {
-        let has_it = |watcher: &&Watcher| watcher.installed >= Some(seq);
-        let watchers = self.watchers.iter().filter(has_it).filter(|it| it.since + ROUTE_LEASE_OVER <= watching_at);
+    /// This node, and those watchers that count and have a change.
+    fn having(&self, me: NodeId, seq: u64, counts: impl Fn(&Watcher) -> bool) -> NodeIds {
+        let watchers = self.watchers.iter().filter(|watcher| watcher.installed >= Some(seq) && counts(watcher));
         watchers.map(|watcher| watcher.id).chain([me]).collect()
     }
 }
@@ -223,7 +221,7 @@ impl Range {
     /// The three rules of the [parent module](super).
     fn is_confirmed(&self, env: &mut Env<'_>, leading: &Leading, seq: u64) -> bool {
         let (nodes, now) = (env.cx.links.nodes(), env.common.now);
-        let having = leading.having(nodes.me, seq, Instant::NEVER);
+        let having = leading.having(nodes.me, seq, |_| true);
         if !self.holders.at(now).all(|holder| having.contains(&holder)) {
             return false;
         }
@@ -234,7 +232,8 @@ impl Range {
         let counted = if nodes.members.iter().all(|member| having.contains(&member.id)) {
             having
         } else if leading.since + EARLIER_LEASES_OVER <= now {
-            leading.having(nodes.me, seq, now)
+            // A new watcher may have restarted, and forgotten for whom it has vouched.
+            leading.having(nodes.me, seq, |watcher| watcher.since + ROUTE_LEASE_OVER <= now)
         } else {
             return false;
         };

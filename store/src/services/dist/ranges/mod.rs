@@ -324,7 +324,6 @@ impl Range {
 
     fn renew(&mut self, env: &mut Env<'_>) {
         self.is_based &= !env.cx.links.has_earlier_release();
-        self.holders.expire(env.common.now);
         match self.role {
             Role::Leading(_) => self.ask_voters(env),
             Role::Idle | Role::Watching(_) => self.renew_watch(env),
