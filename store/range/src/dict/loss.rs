@@ -65,10 +65,11 @@ impl Losses {
         }
     }
 
-    /// Whether `owner` had its client id before the node of `other` was lost, so that `other` is newer.
+    /// Whether `owner` had its client id before the node of `other` was lost, so that `other` is newer. Both may be
+    /// of the same node: the release of `owner` was lost with the link.
     pub(super) fn is_older(&self, owner: ConnRef, other: ConnRef) -> bool {
         let since = self.owners.get(&owner).copied().unwrap_or_default();
-        owner.node != other.node && self.nodes.get(&other.node).is_some_and(|lost| since < lost.number)
+        self.nodes.get(&other.node).is_some_and(|lost| since < lost.number)
     }
 
     /// When all of this state expires.

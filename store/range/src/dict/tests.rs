@@ -257,6 +257,14 @@ fn a_node_counts_as_lost_anew_only_after_a_full_sync() {
 }
 
 #[test]
+fn a_client_that_has_connected_again_on_a_lost_node_keeps_its_new_connection() {
+    let mut dict = Driven::default();
+    dict.reregister(far(1));
+    dict.table.set_synced(at(0), far(0).node, false);
+    assert_eq!(dict.reregister(far(2)), [DictEffect::Kick { conn: far(1) }]);
+}
+
+#[test]
 fn a_loss_is_forgotten_in_time() {
     let mut dict = Driven::default();
     dict.register(0, 1);

@@ -154,7 +154,7 @@ impl Leases {
 
     pub(crate) fn peer_up(&mut self, cx: &mut Context, now: Instant, peer: Peer) {
         self.renew_at.get_or_insert(now + ROUTE_LEASE_RENEWAL);
-        if self.held.insert(peer, Lease::default()).is_some_and(|before| before.is_synced) {
+        if self.held.insert(peer, Lease::default()).is_some() {
             // The end of the previous link was not reported.
             self.report(cx, peer, SyncState::Unsynced);
         }
