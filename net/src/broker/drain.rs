@@ -98,9 +98,9 @@ impl<S: Services> Broker<S> {
         if has_connections || !self.services.peek().is_handed_over() {
             return false;
         }
-        // Wait for session state to be stored, and for wills to be matched and retained.
+        // Wait for session state and wills to be stored.
         let is_detaching = self.services.requests.values().any(|awaited| matches!(awaited, Awaited::Leave { .. }));
-        if (is_detaching || self.router.is_matching_or_retaining()) && drain.may_wait(self.now) {
+        if (is_detaching || self.router.may_have_wills()) && drain.may_wait(self.now) {
             return false;
         }
         if self.router.is_redelivering(self.now) {

@@ -45,10 +45,7 @@ impl<S: Services> Broker<S> {
                 }
             }
             Effect::Refuse(token) => self.route(Event::Refused(slot, token)),
-            Effect::PublishWill(will) => {
-                let Some((client, tenant)) = self.clients.identity(slot) else { return };
-                self.publish_will(tenant, &client, &will);
-            }
+            Effect::PublishWill(will) => self.release_will(slot, will),
             Effect::Commit(done) => self.with_inbox(slot, |services, now, owner| services.commit(now, owner, done)),
             Effect::Reattach(in_hand) => {
                 self.metrics.inboxes_moved.add(1);
@@ -162,7 +159,8 @@ impl<S: Services> Broker<S> {
     }
 
     /// Detaches a session from its inbox, as soon as its QoS 2 publishes are decided.
-    fn detach(&mut self, slot: Slot, state: DetachState, undecided: Vec<(PublishToken, PacketId)>) {
+    fn detach(&mut self, slot: Slot, mut state: DetachState, undecided: Vec<(PublishToken, PacketId)>) {
+        state.will = self.wills.take_for_leader(slot).or(state.will);
         let Some((client, tenant)) = self.clients.identity(slot) else { return };
         let Some(conn) = self.clients.conns.get_mut(slot) else { return };
         let Some((inbox, epoch)) = conn.session.inbox() else { return };

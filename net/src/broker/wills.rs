@@ -8,12 +8,18 @@
 //! Discard ── has a will ──► Attach (Clean Start, expires at once) ──► kept ── closed ──► Detach ──► id released
 //!    └── has none, or the inbox is refused ──► Discard
 //! ```
+//!
+//! A node that was frozen or cut off may have been declared dead. Then the leaders have published the wills of its
+//! clients, which may be connected elsewhere by now. So a node that cannot rule that out leaves a will to the leader.
 
 use super::Broker;
 use super::completion::Awaited;
 use bifro_core::ids::{ConnRef, RangeIdx, Slot};
+use bifro_core::message::Message;
 use bifro_core::ports::{AttachTerms, Attached, DetachState, InHand, InboxOwner, PortError, Services};
 use hashbrown::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
 
 /// The inboxes that hold the wills of transient sessions.
 #[derive(Debug, Default)]
@@ -22,6 +28,15 @@ pub(super) struct KeptWills {
     places: HashMap<Slot, ((RangeIdx, Slot), u64)>,
     /// Inboxes do not outlive this process.
     is_volatile: bool,
+    /// Wills of closing connections that go to the leader with their detach.
+    for_leaders: HashMap<Slot, Arc<Message>>,
+}
+
+impl KeptWills {
+    /// The will that a closing connection leaves to its leader, with its delay.
+    pub(super) fn take_for_leader(&mut self, slot: Slot) -> Option<(Duration, Arc<Message>)> {
+        self.for_leaders.remove(&slot).map(|will| (Duration::ZERO, will))
+    }
 }
 
 impl<S: Services> Broker<S> {
@@ -61,8 +76,29 @@ impl<S: Services> Broker<S> {
         self.with_kept_will(conn.slot, |services, now, owner| services.reattach(now, owner, InHand::default()));
     }
 
-    /// Deletes the stored will of a closed connection, which has already published it if it was due. The client id is
-    /// released afterwards. Returns false if no will was stored.
+    /// Publishes the will of a closing connection, unless the leader of its inbox may have done that.
+    pub(super) fn release_will(&mut self, slot: Slot, will: Arc<Message>) {
+        let Some((client, tenant)) = self.clients.identity(slot) else { return };
+        if self.may_count_as_lost(slot) {
+            self.wills.for_leaders.insert(slot, will);
+        } else {
+            self.publish_will(tenant, &client, &will);
+        }
+    }
+
+    fn may_count_as_lost(&self, slot: Slot) -> bool {
+        let of_session = self.clients.conns.get(slot).and_then(|conn| conn.session.inbox());
+        let Some(((range, _), _)) = of_session.or_else(|| self.wills.places.get(&slot).copied()) else { return false };
+        let services = self.services.peek();
+        let cluster = services.cluster();
+        let may_seem_dead = !cluster.are_ranges_known || !cluster.unsynced.is_empty();
+        // A range without a majority publishes nothing, and its clients' wills must not wait for it.
+        let is_unconfirmed = cluster.lead(range).node.is_some() && !services.owns_inbox(slot);
+        cluster.is_replicated && (may_seem_dead || is_unconfirmed)
+    }
+
+    /// Ends the inbox of a closed connection's will. The client id is released afterwards. Returns false if no will
+    /// was stored.
     pub(super) fn forget_will(&mut self, slot: Slot) -> bool {
         let (Some((client, tenant)), true) = (self.clients.identity(slot), self.wills.places.contains_key(&slot))
         else {
@@ -70,7 +106,8 @@ impl<S: Services> Broker<S> {
         };
         let conn = self.conn_ref(slot);
         let req = self.services.expect(Awaited::Leave { conn, client, tenant });
-        self.with_kept_will(slot, |services, now, owner| services.detach(now, req, owner, DetachState::default()));
+        let state = DetachState { will: self.wills.take_for_leader(slot), ..DetachState::default() };
+        self.with_kept_will(slot, |services, now, owner| services.detach(now, req, owner, state));
         self.wills.places.remove(&slot);
         true
     }

@@ -65,18 +65,19 @@ const SERVICES_SEEDS: u64 = 120;
 /// messages between shards or nodes shifts these seeds, and `--nocapture` shows the new ones.
 fn known_seed(name: &str) -> u64 {
     match name {
-        "GrantWithoutVoters" | "AnswerAtOnce" | "RetryNewestFirst" | "ForwardWithoutOrigin" => 2,
+        "RetryNewestFirst" => 1,
+        "GrantWithoutVoters" | "AdmitWhileDraining" => 2,
         "MatchNewestFirst" | "AcknowledgeInsteadOfRetry" => 3,
-        "SkipNoting" | "AdmitWhileDraining" | "StopWithConnections" => 4,
         "ConfirmOnLeader" => 5,
-        "SkipInquiry" | "RouteUnsynced" | "AcknowledgeForDeadNodes" => 8,
-        "OvertakeRetries" | "OweOneRange" | "AcknowledgeLostForwards" => 12,
-        "AcknowledgeAtDeadline" => 14,
+        "SkipInquiry" | "AcknowledgeForDeadNodes" => 7,
+        "AcknowledgeAtDeadline" | "ForwardWithoutOrigin" => 8,
+        "ConfirmLostInsertions" => 11,
+        "OweOneRange" | "RouteUnsynced" => 12,
+        "AcknowledgeLostForwards" => 15,
         "ConfirmWithoutQuorum" => 17,
-        "DeliverRepetitions" => 18,
-        "ConfirmLostInsertions" => 23,
-        "GiveWithoutNote" => 43,
-        "ConfirmStepsOfOthers" => 81,
+        "DeliverRepetitions" | "OvertakeRetries" => 18,
+        "GiveWithoutNote" => 92,
+        "ConfirmStepsOfOthers" => 101,
         _ => 0,
     }
 }

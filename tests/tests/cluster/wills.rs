@@ -1,10 +1,12 @@
-//! Wills of clients that have no session, when their node stops.
+//! Wills of clients whose node fails.
 
-use super::replication::replicated;
+use super::replication::{replicated, resume};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::Packet;
 use bifro_tests::client::{Client, ConnectOptions};
+use bifro_tests::cluster::wait_for;
+use std::collections::BTreeSet;
 
 #[test]
 fn another_node_publishes_the_wills_of_clients_without_sessions_whose_node_is_dead() {
@@ -28,4 +30,53 @@ fn another_node_publishes_the_wills_of_clients_without_sessions_whose_node_is_de
     assert_eq!(told, (0..8).map(|n| format!("gone/{n}")).collect::<Vec<_>>());
     reader.expect_silence();
     drop(clients);
+}
+
+#[test]
+fn a_node_that_was_taken_for_dead_does_not_publish_wills_again() {
+    const CLIENTS: usize = 24;
+    let nodes = replicated(3);
+    let mut reader = Client::connect(nodes[1].tcp(), Version::V5, "reader");
+    reader.subscribe("gone/#", QoS::AtLeastOnce);
+    let options = |n: usize| {
+        let will = Some((format!("gone/{n}"), b"offline".to_vec(), QoS::AtLeastOnce, false, Vec::new()));
+        ConnectOptions { will, clean: n.is_multiple_of(2), ..ConnectOptions::new(Version::V311, &format!("c{n}")) }
+    };
+    let mut old: Vec<_> = (0..CLIENTS).map(|n| Client::connect_with(nodes[0].tcp(), &options(n))).collect();
+    nodes[0].signal(libc::SIGSTOP);
+    assert_eq!(reader.recv_publishes(CLIENTS).len(), CLIENTS);
+    let _moved: Vec<_> = (0..CLIENTS).map(|n| Client::connect_with(nodes[2].tcp(), &options(n))).collect();
+    // The node finds half of its connections closed when it wakes. It ends the others when it has met the leaders.
+    old.truncate(CLIENTS / 2);
+    nodes[0].signal(libc::SIGCONT);
+    nodes.iter().for_each(|node| _ = wait_for(node, &["alive"; 3]));
+    nodes[0].wait_for_metric("bifro_connections", |open| open == 0.0);
+    nodes[0].wait_for_metric("bifro_routes_unknown", |unknown| unknown == 0.0);
+    reader.expect_silence();
+    assert_eq!(nodes.iter().map(|node| node.metric("bifro_wills_published_total")).sum::<f64>(), CLIENTS as f64);
+}
+
+#[test]
+fn the_wills_of_a_node_that_stops_reach_the_sessions_that_it_hands_over() {
+    const CLIENTS: usize = 20;
+    let mut nodes = replicated(3);
+    let mut readers: Vec<_> = (0..12).map(|n| resume(&nodes[1 + n % 2], &format!("reader{n}")).0).collect();
+    readers.iter_mut().for_each(|reader| _ = reader.subscribe("gone/#", QoS::AtLeastOnce));
+    let connect = |n| {
+        let will = Some((format!("gone/{n}"), b"offline".to_vec(), QoS::AtLeastOnce, false, Vec::new()));
+        Client::connect_with(
+            nodes[0].tcp(),
+            &ConnectOptions { will, ..ConnectOptions::new(Version::V311, &format!("c{n}")) },
+        )
+    };
+    let _clients: Vec<_> = (0..CLIENTS).map(connect).collect();
+    drop(nodes.remove(0).stop());
+    for reader in &mut readers {
+        let mut topics = BTreeSet::new();
+        while topics.len() < CLIENTS {
+            let received = reader.recv_publish();
+            let Packet::Publish(publish) = received.packet() else { panic!("not a PUBLISH: {received:?}") };
+            topics.insert(publish.topic.to_owned());
+        }
+    }
 }

@@ -169,9 +169,10 @@ impl Router {
         req
     }
 
-    /// Whether a message waits to be matched or retained. A shard that stops waits for these: they may be wills.
-    pub(crate) fn is_matching_or_retaining(&self) -> bool {
+    /// Whether a will may still wait: for its receivers, for a leader, or to be stored. A shard that stops waits too.
+    pub(crate) fn may_have_wills(&self) -> bool {
         self.has_stalled()
+            || self.pending.values().any(|pending| matches!(pending.waiter, Waiter::Will))
             || self.requests.values().any(|awaited| matches!(awaited, Awaited::Matches(_) | Awaited::Retain(_)))
     }
 

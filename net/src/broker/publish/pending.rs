@@ -21,6 +21,8 @@ pub(super) enum Waiter {
     Session(Slot, PublishToken),
     Node(Caller),
     Operator(ReqId),
+    /// Nobody: a will of QoS 1, which is retried like a publish.
+    Will,
 }
 
 impl Waiter {
@@ -33,7 +35,7 @@ impl Waiter {
 /// How a publish is acknowledged.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Ack {
-    /// Not at all: QoS 0 and wills.
+    /// Not at all: QoS 0, and wills that are not retried or not routed yet.
     None,
     /// As soon as it is routed.
     Direct(Waiter),
@@ -133,7 +135,7 @@ impl Router {
     #[inline]
     pub(super) fn finish_routing(&mut self, ack: Ack, matched: bool, driver: &mut impl Driver) {
         match ack {
-            Ack::None => {}
+            Ack::None | Ack::Direct(Waiter::Will) => {}
             Ack::Direct(Waiter::Operator(req)) => {
                 driver.apply(Effect::AnswerOperator(req, Published::Done { matched }))
             }
@@ -204,6 +206,7 @@ impl Router {
     pub(super) fn answer(&mut self, pending: &Pending, result: Result<(), PortError>, driver: &mut impl Driver) {
         let outcome = result.map_or_else(Published::Failed, |()| Published::Done { matched: pending.matched });
         match pending.waiter {
+            Waiter::Will => {}
             Waiter::Operator(req) => driver.apply(Effect::AnswerOperator(req, outcome)),
             Waiter::Session(conn, token) => {
                 self.metrics.publish_ack_seconds.observe(driver.now().since(pending.since));

@@ -173,7 +173,13 @@ impl Router {
     ) {
         match *scope {
             Scope::Cluster(local) => self.dispatch_to_cluster(publish, matches, local, driver),
-            Scope::Will => self.dispatch_to_cluster(publish, matches, LocalConns::Include, driver),
+            Scope::Will => {
+                // Its deadline begins only now. A node that stops sends its wills while its leaders move.
+                if publish.view.qos == QoS::AtLeastOnce {
+                    publish.ack = Ack::Direct(Waiter::Will);
+                }
+                self.dispatch_to_cluster(publish, matches, LocalConns::Include, driver);
+            }
             Scope::Node { groups, followed } => {
                 self.deliver_to_shards(publish, matches, driver);
                 if !matches.inboxes.is_empty() {

@@ -288,9 +288,10 @@ impl InboxTable {
             // Another connection has resumed the session: the will is not due [MQTT5-3.1.3-9].
             Some(_) => {}
             // The session was discarded under this connection, and has thereby ended: the will is due [MQTT5-3.1.2-8].
+            // But one without a delay comes from an owner that may have counted as lost, and was published then.
             None => {
-                let client = client.clone();
-                effects.extend(state.will.map(|(_, will)| InboxEffect::WillDue { client, will }));
+                let (client, will) = (client.clone(), state.will.filter(|(delay, _)| !delay.is_zero()));
+                effects.extend(will.map(|(_, will)| InboxEffect::WillDue { client, will }));
             }
         }
         self.advance_pace(owner.inbox, effects);

@@ -81,7 +81,7 @@ fn a_will_of_qos_0_waits_until_all_ranges_are_known() {
     let mut bench = Bench::new(in_inbox());
     bench.driver.cluster.are_ranges_known = false;
     assert_eq!(bench.handle(Event::Will { tenant: TENANT, view: &view("w", AtMostOnce), client }), NOTHING);
-    assert!(bench.router.is_matching_or_retaining(), "a shard that stops waits for it");
+    assert!(bench.router.may_have_wills(), "a shard that stops waits for it");
     bench.driver.cluster.are_ranges_known = true;
     assert_eq!(bench.wait(RETRY_INTERVAL), ["#1 match t"]);
     assert_eq!(bench.handle(Event::Matched(ReqId(1), &in_inbox())), ["#2 insert w"]);
