@@ -22,6 +22,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+/// Each shard counts the same things here, so a sum would count them several times.
+const OF_THE_CLUSTER: [&str; 2] = ["ranges_unled", "nodes_unheard"];
+
 /// The label for the sum of all tenants that are not listed individually.
 const OTHER: &str = "other";
 
@@ -205,6 +208,8 @@ impl Collector for ShardCollector {
                     let labels = [("shard", shard.to_string())];
                     encode_value(kind, value, metric.encode_family(&labels)?)?;
                 }
+            } else if OF_THE_CLUSTER.contains(&name) {
+                encode_value(kind, values.iter().copied().max().unwrap_or(0), metric)?;
             } else {
                 encode_value(kind, values.iter().fold(0, |sum, &value| sum.wrapping_add(value)), metric)?;
             }

@@ -72,6 +72,7 @@ fn metrics_sum_the_shards_or_tell_them_apart() {
     state.metrics[0].connections_accepted.add(3);
     state.metrics[1].connections_accepted.add(4);
     state.metrics[1].sessions.set(2);
+    state.metrics.iter().for_each(|shard| shard.ranges_unled.set(5));
     state.events.log_event(1, &Event::of(EventKind::Kicked, None, ""));
     let admin = endpoint(state);
     let (status, page) = get(&admin, "/metrics");
@@ -81,7 +82,7 @@ fn metrics_sum_the_shards_or_tell_them_apart() {
     }
     assert!(page.contains("bifro_build_info{version=\"") && !page.contains("# EOF"), "{page}");
     assert!(page.contains("process_resident_memory_bytes ") && page.contains("process_cpu_seconds_total "), "{page}");
-    assert!(!page.contains("shard="));
+    assert!(!page.contains("shard=") && page.contains("\nbifro_ranges_unled 5\n"), "{page}");
     let (_, page) = get(&admin, "/metrics?per=shard");
     for line in ["bifro_connections_accepted_total{shard=\"0\"} 3", "bifro_connections_accepted_total{shard=\"1\"} 4"] {
         assert!(page.lines().any(|l| l == line), "{line} is not in\n{page}");
