@@ -67,7 +67,14 @@ impl InboxTable {
         in_hand: &InHand,
         effects: &mut Vec<InboxEffect>,
     ) {
-        let found = self.inboxes.occupant_mut(owner.inbox).filter(|inbox| inbox.epoch == owner.epoch);
+        let mut found = self.inboxes.occupant_mut(owner.inbox).filter(|inbox| inbox.epoch == owner.epoch);
+        // The new link may be faster than the report that the old one has ended.
+        if let Some(inbox) = &mut found
+            && let Presence::Attached(attached, known, terms) = &mut inbox.presence
+            && let Some(terms) = terms.take_if(|_| *attached == conn && *known < announcement)
+        {
+            inbox.lose_owner(terms, Some(now));
+        }
         let Some(inbox) = found.filter(|inbox| matches!(inbox.presence, Presence::Expected { .. })) else {
             effects.push(InboxEffect::Lost { conn, announcement });
             return;

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// What the peers of this shard know about this node's leaderships.
 #[derive(Debug, Default)]
 pub(super) struct Announcer {
-    /// Each peer, with the versions of the announcements that it has not acknowledged, ascending.
+    /// Each peer, with the versions of the announcements that it has not acknowledged, in the order sent.
     peers: BTreeMap<Peer, VecDeque<u64>>,
     /// Ended leaderships by range and term, with the peers that have not acknowledged the end.
     ends: BTreeMap<(RangeIdx, u64), BTreeSet<Peer>>,
@@ -26,7 +26,7 @@ impl Announcer {
         self.peers.contains_key(&peer)
     }
 
-    /// Announces to a new peer everything that this node leads.
+    /// Announces these leaderships to a peer, which may be new.
     pub(super) fn add_peer(&mut self, cx: &mut Context, peer: Peer, led: Vec<(u64, RangeIdx, u64)>) {
         let open = self.peers.entry(peer).or_default();
         for (version, range, term) in led {

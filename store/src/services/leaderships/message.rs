@@ -1,5 +1,6 @@
 //! Messages about leaderships between the shards of a node.
 
+use crate::services::links::Peer;
 use bifro_core::ids::{NodeId, NodeIdx, RangeIdx, ShardId};
 
 /// A message about leaderships between two shards of a node.
@@ -19,6 +20,9 @@ pub enum LeadershipMessage {
     Forgotten { node: NodeIdx },
     /// The link from one shard of a node has ended. Without `shard`, the node has died.
     OwnersLost { node: NodeIdx, shard: Option<ShardId> },
+    /// The sender's ranges wait for the connections of a peer whose link to the shard `ended_at` has ended. A shard
+    /// with another link from that peer announces these ranges again, so that the connections reattach.
+    OwnersExpected { peer: Peer, ended_at: ShardId },
     /// To all shards: broadcasts wait to be stored on some shard of the cluster.
     FansOut,
     /// To all shards: another node is reading standbys.

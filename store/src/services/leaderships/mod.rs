@@ -288,6 +288,17 @@ impl Leaderships {
                         table.lose_owners(now, is_lost, may_reattach, effects);
                     });
                 }
+                // A link that has replaced this one at another shard may have reattached those owners already.
+                if let Some(shard) = shard {
+                    cx.out.broadcast(LeadershipMessage::OwnersExpected { peer: Peer { node, shard }, ended_at: from });
+                }
+            }
+            LeadershipMessage::OwnersExpected { peer, ended_at } => {
+                if ended_at != cx.layout.shard && self.announcer.has_peer(peer) {
+                    let mut led = self.table.led_here();
+                    led.retain(|&(_, range, _)| cx.layout.home(range) == from);
+                    self.announcer.add_peer(cx, peer, led);
+                }
             }
             LeadershipMessage::FansOut => self.balancer.handle_fanout(now),
             LeadershipMessage::Cold { node } => self.balancer.cold.handle_report(now, node),

@@ -145,6 +145,8 @@ fn a_connection_that_is_synced_of_again_goes_on_and_is_pushed_only_what_it_lacks
     assert_eq!(led.table.next_timeout(), None, "nothing expires");
     let effects = led.run(|led, effects| led.table.reattach(at(4), (of_node(3), 0), owner, &in_hand, effects));
     assert_eq!(push_lines(&effects), ["lost 7"], "whoever is not expected may have missed something");
+    let effects = led.run(|led, effects| led.table.reattach(at(4), (of_node(3), 1), owner, &in_hand, effects));
+    assert_eq!(push_lines(&effects), ["push 7 1:2"], "over a newer link, it need not be expected yet");
 }
 
 #[test]
