@@ -62,7 +62,7 @@ fn the_will_of_a_connection_whose_large_session_was_discarded_is_due() {
     let owner = kept.owner(1).expect("it is attached");
     kept.attach(1, true);
     let lines = kept.run(|kept, effects| {
-        kept.table.detach(kept.now, TO, owner, &client(&name(1)), with_will(0, 100), effects);
+        kept.table.detach(kept.now, TO, owner, &client(&name(1)), with_will(9, 100), effects);
     });
     assert_eq!(lines, ["will of : will", "detached"]);
 }
