@@ -35,6 +35,7 @@ usage() { sed -n '2,/^set/s/^# \{0,1\}//p' "$SELF"; exit 2; }
 space() { echo "$(basename "$FLEET_STATE")-$1"; }
 hub() { ip netns exec "$(space 0)" "$@"; }
 admin() { echo "$NETWORK.$1:9091"; }
+metrics() { hub curl -s --noproxy '*' -m 2 "http://$(admin "$1")/metrics"; }
 nodes() { find "$FLEET_STATE" -maxdepth 1 -name 'n[0-9]*' -printf '%f\n' | tr -d n | sort -n; }
 pid() { cat "$FLEET_STATE/n$1/pid" 2> /dev/null || fail "node $1 does not run"; }
 signal() { local pid; pid=$(pid "$2"); kill "-$1" "$pid"; }
@@ -156,7 +157,7 @@ placement() {
     local i
     for i in $(nodes); do
         if [ ! -e "$FLEET_STATE/n$i/pid" ]; then continue; fi
-        { hub curl -s --noproxy '*' -m 2 "http://$(admin "$i")/metrics" || true; } |
+        { metrics "$i" || true; } |
             awk '/^bifro_ranges_led[ {]/ { print } /^bifro_ranges_moving[ {]/ && $NF > 0 { print "moving" }'
     done
 }
@@ -184,7 +185,7 @@ count_elections() {
     mv "$FLEET_STATE/terms.new" "$FLEET_STATE/terms"
 }
 
-metric() { hub curl -s --noproxy '*' -m 2 "http://$(admin "$1")/metrics" | awk -v name="$2" '$1 == name { print $2 }'; }
+metric() { metrics "$1" | awk -v name="$2" '$1 == name { print $2 }'; }
 has_routes() { is_ready "$1" && [ "$(metric "$1" bifro_routes_unknown)" = 0 ]; }
 
 report_front_end() {
