@@ -211,7 +211,7 @@ impl Links {
         self.generation(peer) == generation && self.generations.remove(&peer).is_some()
     }
 
-    /// The shard here that can answer a peer. A relayed link may arrive at another shard than the one dialled.
+    /// The shard here that has synced with a peer. A relayed link may arrive at another shard than the one dialled.
     pub(crate) fn arrives_at(&self, peer: Peer) -> ShardId {
         self.arrivals.get(&peer).copied().unwrap_or(ShardId(peer.shard.0 % self.shards))
     }

@@ -3,11 +3,13 @@
 
 use super::{InboxAnswer, InboxRequest, Insertion};
 use crate::services::context::Context;
+use crate::services::links::Peer;
 use crate::services::wire::{Received, Remote, RemoteInbox};
 use bifro_core::ids::{ConnRef, NodeIdx, RangeIdx, ReqId, ShardId, TenantIdx};
 use bifro_core::ports::{PortError, Via};
 use bifro_core::time::Instant;
 use bifro_range::ReplyTo;
+use std::collections::BTreeMap;
 
 /// A message between the inbox services of two shards.
 #[derive(Debug)]
@@ -73,6 +75,29 @@ impl LeaderRequest {
         } else {
             cx.out.send_remote(Via::To(node), self.request.tenant(), &Remote::Inbox(RemoteInbox::request(&self, now)));
         }
+    }
+}
+
+/// For each remote caller, the shard here where the link of its latest requests arrives.
+///
+/// All pushes for one announcement must take that link. If some went to a link that has ended and later ones arrived,
+/// the connection would not notice the gap, and its next reattach would count the missing messages as delivered.
+#[derive(Debug, Default)]
+pub(super) struct ReturnPaths(BTreeMap<Peer, (u32, ShardId)>);
+
+impl ReturnPaths {
+    /// A caller drops its announcements when their link ends, so the highest number belongs to its newest link.
+    pub(super) fn note(&mut self, Caller { node, shard, announcement }: Caller, arrived_at: ShardId) {
+        let path = self.0.entry(Peer { node, shard }).or_insert((announcement, arrived_at));
+        *path = (announcement, arrived_at).max(*path);
+    }
+
+    pub(super) fn get(&self, peer: Peer) -> Option<ShardId> {
+        self.0.get(&peer).map(|&(_, arrived_at)| arrived_at)
+    }
+
+    pub(super) fn remove_node(&mut self, node: NodeIdx) {
+        self.0.retain(|peer, _| peer.node != node);
     }
 }
 

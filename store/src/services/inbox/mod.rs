@@ -48,6 +48,7 @@ pub(crate) struct InboxService {
     stepped_from: Vec<Option<Calendar>>,
     /// None without replication.
     client: Option<Box<InboxClient>>,
+    return_paths: envelope::ReturnPaths,
     resumptions: Resumptions,
     fanouts: fanout::Fanouts,
     commands: admin::Commands,
@@ -69,6 +70,7 @@ impl InboxService {
             terms: layout.local_ranges().map(|_| None).collect(),
             stepped_from: layout.local_ranges().map(|_| None).collect(),
             client: None,
+            return_paths: envelope::ReturnPaths::default(),
             resumptions: Resumptions::default(),
             fanouts: fanout::Fanouts::default(),
             commands: admin::Commands::default(),
@@ -138,6 +140,11 @@ impl InboxService {
         }
     }
 
+    /// A node has died, and the ranges of this shard have given up its connections.
+    pub(crate) fn remove_node(&mut self, node: NodeIdx) {
+        self.return_paths.remove_node(node);
+    }
+
     /// Whether this node serves a range of this shard.
     pub(crate) fn serves(&self, cx: &Context, range: RangeIdx) -> bool {
         self.client.is_none() || self.terms[cx.layout.local(range)].is_some()
@@ -159,6 +166,9 @@ impl InboxService {
             Envelope::Answer(answer) => self.deliver(cx, answer),
             Envelope::ToLeader(request) => {
                 let LeaderRequest { caller, range, term, request } = *request;
+                if caller.node != NodeIdx::HERE {
+                    self.return_paths.note(caller, from);
+                }
                 // A caller with another term learns of the new leader and retries.
                 if self.terms[cx.layout.local(range)] == Some(term) {
                     self.call(cx, dist, range, |table, cx, effects| request.apply(table, cx, now, caller, effects));
@@ -187,7 +197,11 @@ impl InboxService {
         if self.client.is_none() {
             return cx.out.send(shard, Envelope::Answer(answer));
         }
-        let to = if node == NodeIdx::HERE { shard } else { cx.links.arrives_at(Peer { node, shard }) };
+        let peer = Peer { node, shard };
+        let to = match node {
+            NodeIdx::HERE => shard,
+            _ => self.return_paths.get(peer).unwrap_or_else(|| cx.links.arrives_at(peer)),
+        };
         cx.out.send(to, Envelope::FromLeader { caller, answer: Box::new(answer) });
     }
 

@@ -291,6 +291,8 @@ impl Leaderships {
                 // A link that has replaced this one at another shard may have reattached those owners already.
                 if let Some(shard) = shard {
                     cx.out.broadcast(LeadershipMessage::OwnersExpected { peer: Peer { node, shard }, ended_at: from });
+                } else {
+                    inbox.remove_node(node);
                 }
             }
             LeadershipMessage::OwnersExpected { peer, ended_at } => {

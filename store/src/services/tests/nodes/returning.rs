@@ -1,7 +1,7 @@
 //! A node is declared dead and returns as the same process. The shards of another node learn that at different times.
 
 use super::*;
-use crate::services::inbox::{Caller, InboxAnswer, InboxRequest};
+use crate::services::inbox::{Caller, Envelope, InboxAnswer, InboxRequest, LeaderRequest};
 use crate::services::leaderships::{LeadershipMessage, Leaderships};
 use crate::services::wire::Remote;
 use bifro_core::nodes::Member;
@@ -74,6 +74,26 @@ fn carry_all(cluster: &mut Cluster) {
     }
 }
 
+/// Node 0 makes a new link, which arrives at the second shard of node 1 and is not synced.
+fn relay_link(cluster: &mut Cluster) {
+    cluster.is_relayed = true;
+    cluster.link((0, 0, 1));
+    cluster.links.get_mut(&(0, 0, 1)).expect("it was just made").back.clear();
+}
+
+/// Delivers the messages between the shards of node 1, and none over a link.
+fn settle_shards(cluster: &mut Cluster) {
+    while cluster.nodes[1].mesh.values().any(|queue| !queue.is_empty()) {
+        cluster.nodes[1].step();
+    }
+    cluster.post(1);
+}
+
+/// How often a message is on its way back over the link of node 0.
+fn times_sent(cluster: &Cluster, message: &[u8]) -> usize {
+    cluster.links[&(0, 0, 1)].back.iter().filter(|send| send.bytes == message).count()
+}
+
 #[test]
 fn a_node_is_synced_also_on_a_shard_that_learns_late_of_its_return() {
     let mut cluster = two_nodes(0);
@@ -144,6 +164,41 @@ fn a_peer_follows_a_leadership_when_it_has_acknowledged_it_and_a_successor_fails
     assert_eq!(lost.collect::<Vec<_>>(), [(NodeIdx::HERE, Some(RangeIdx(0)))]);
     let lead = cluster.nodes[1].shards[0].cluster().lead(RangeIdx(0));
     assert!(lead.node == Some(idx(0)) && lead.announced_here.is_some(), "this node has not stepped down yet");
+}
+
+/// The end of the old link makes the ranges wait for owners that have already reattached over the new one.
+#[test]
+fn ranges_are_announced_again_over_a_link_that_has_moved_when_the_old_one_ends() {
+    let mut cluster = two_nodes(2);
+    for range in [0, 1] {
+        let leads = Message::Leadership(LeadershipMessage::Leads { range: RangeIdx(range), term: 1 });
+        cluster.call(1, ShardId(1), |services, now, _| services.receive(now, ShardId(0), leads));
+    }
+    relay_link(&mut cluster);
+    cluster.call(1, ShardId(0), |services, now, _| services.link_down(now, Via::From(idx(0), ShardId(0))));
+    settle_shards(&mut cluster);
+    assert_eq!([0, 1].map(|range| times_sent(&cluster, &Remote::Leads { range, term: 1 }.encode())), [1, 1]);
+}
+
+/// Otherwise the first pushes after a reattach would be dropped, and later ones delivered.
+#[test]
+fn answers_take_the_newest_link_of_their_caller_before_it_is_synced() {
+    let mut cluster = two_nodes(1);
+    relay_link(&mut cluster);
+    let (range, client) = (RangeIdx(0), client("c"));
+    // The second request is a late one from the old link.
+    let answers = [(2, ShardId(1)), (1, ShardId(0))].map(|(announcement, arrived_at)| {
+        let (caller, req) = (Caller { node: idx(0), shard: ShardId(0), announcement }, ReqId(announcement.into()));
+        let request = InboxRequest::Discard { req, tenant: TENANT, client: client.clone() };
+        let request = Envelope::ToLeader(Box::new(LeaderRequest { caller, range, term: 1, request }));
+        cluster.call(1, ShardId(0), |services, now, _| {
+            services.inbox.serve(&services.cx, range, 1);
+            services.receive(now, arrived_at, Message::Inbox(request));
+        });
+        Remote::Inbox(InboxAnswer::Detached { req }.to_wire(caller, Instant::default())).encode()
+    });
+    settle_shards(&mut cluster);
+    assert_eq!(answers.map(|answer| times_sent(&cluster, &answer)), [1, 1]);
 }
 
 /// Otherwise a paused shard would publish what it reads from a connection whose client has moved elsewhere.
