@@ -31,6 +31,17 @@ pub(super) struct RelayedPath {
     session: u32,
 }
 
+impl RelayedPath {
+    /// Whether an envelope that `sender` has sent over `via` belongs to this path.
+    fn carries(&self, via: Via, sender: (NodeId, u64), envelope: Envelope) -> bool {
+        let ends = match via {
+            Via::From(..) => (sender, envelope.peer),
+            Via::To(_) => (envelope.peer, sender),
+        };
+        (self.requester.1, self.peer.1) == ends && (self.shard, self.session) == (envelope.shard, envelope.session)
+    }
+}
+
 impl<T: Transport> Uplinks<T> {
     /// When the next relay request is due.
     pub(super) fn next_relay(&self) -> Option<Instant> {
@@ -117,7 +128,8 @@ impl<T: Transport> Uplinks<T> {
         }
     }
 
-    /// Forwards an envelope. If there is no link to its destination or the queue is full, replies with `Close`.
+    /// Forwards an envelope. If there is no link to its destination or the queue is full, the path ends: what follows
+    /// a missing batch must not arrive. The sender gets `Close`, and the other end does when it sends next.
     fn forward(&mut self, link: LinkId, via: Via, envelope: Envelope, batch: &[u8]) {
         let sender = self.nodes.get(node_of(via)).map(|node| (node.id, node.nonce));
         let peer = self.nodes.find(envelope.peer.0, envelope.peer.1).map(|node| node.idx);
@@ -129,33 +141,32 @@ impl<T: Transport> Uplinks<T> {
             Some(&Carrier::Link(over)) => Some(over),
             _ => None,
         });
-        if let (Some(over), Some(sender)) = (over, sender) {
-            let passed = Envelope { hop: Hop::Second, peer: sender, ..envelope }.seal(batch);
-            if self.links.send(over, Lane::Bulk, &passed).is_ok() {
-                return self.track_relayed(via, sender, envelope);
+        let is_its_path = |relayed: &RelayedPath| sender.is_some_and(|sender| relayed.carries(via, sender, envelope));
+        let may_pass = envelope.kind != Kind::Data || self.relayed.iter().any(is_its_path);
+        if let (true, Some(over), Some(sender), Some(peer)) = (may_pass, over, sender, peer)
+            && self
+                .links
+                .send(over, Lane::Bulk, &Envelope { hop: Hop::Second, peer: sender, ..envelope }.seal(batch))
+                .is_ok()
+        {
+            if let (Kind::Open, Via::From(..)) = (envelope.kind, via) {
+                let Envelope { shard, session, .. } = envelope;
+                self.relayed.push(RelayedPath {
+                    requester: (via, sender),
+                    shard,
+                    peer: (peer, envelope.peer),
+                    session,
+                });
+            }
+            if envelope.kind != Kind::Close {
+                return;
             }
         }
+        self.relayed.retain(|relayed| !is_its_path(relayed));
         if envelope.kind != Kind::Close {
-            let over = Envelope { hop: Hop::Second, kind: Kind::Close, ..envelope };
-            // If even that cannot be sent the link is about to end.
-            let _ = self.links.send(link, Lane::Bulk, &over.seal(&[]));
-        }
-    }
-
-    /// Tracks the path that a forwarded envelope opens or closes.
-    fn track_relayed(&mut self, via: Via, sender: (NodeId, u64), envelope: Envelope) {
-        let session = envelope.session;
-        match (envelope.kind, via, self.nodes.find(envelope.peer.0, envelope.peer.1)) {
-            (Kind::Open, Via::From(..), Some(peer)) => {
-                let peer = (peer.idx, envelope.peer);
-                self.relayed.push(RelayedPath { requester: (via, sender), shard: envelope.shard, peer, session });
-            }
-            (Kind::Close, ..) => self.relayed.retain(|relayed| {
-                let ends = [relayed.requester.1, relayed.peer.1];
-                let is_same = ends == [sender, envelope.peer] || ends == [envelope.peer, sender];
-                !(is_same && relayed.session == session && relayed.shard == envelope.shard)
-            }),
-            _ => {}
+            let close = Envelope { hop: Hop::Second, kind: Kind::Close, ..envelope };
+            // If even that cannot be sent, the next batch is answered so.
+            let _ = self.links.send(link, Lane::Bulk, &close.seal(&[]));
         }
     }
 
@@ -241,3 +252,6 @@ impl<T: Transport> Uplinks<T> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;
