@@ -7,6 +7,7 @@
 use super::shared::{Log, Shared};
 use super::{GroupId, RecoveredGroup, WalEntry, reader};
 use std::collections::HashMap;
+use std::ops::Range;
 use std::path::Path;
 
 /// Marks an item of a batch as one that lists entries.
@@ -20,11 +21,9 @@ pub(super) fn read(
     groups: &[RecoveredGroup],
 ) -> HashMap<GroupId, Vec<WalEntry>> {
     let mut unread: HashMap<_, _> = groups.iter().map(|found| (found.group, found.entries.clone())).collect();
-    let (mut read, mut bytes, mut encoded) = (HashMap::<_, Vec<_>>::new(), 0, Vec::new());
+    let (mut read, mut bytes) = (HashMap::<_, Vec<_>>::new(), 0);
     let bytes_max = usize::try_from(shared.config.replay_bytes).unwrap_or(usize::MAX);
-    for item in raft_engine::Engine::dump(dir).into_iter().flatten().flatten() {
-        encoded.clear();
-        let Some((group, end)) = item.encode(&mut encoded).ok().and_then(|()| listed(&encoded)) else { continue };
+    for (group, Range { end, .. }) in appends(dir, &unread) {
         let Some(rest) = unread.get_mut(&group).filter(|rest| rest.start < end.min(rest.end)) else { continue };
         let Ok(entries) = reader::read(shared, log, group, rest.start..end, bytes_max - bytes) else { break };
         rest.start += entries.len() as u64;
@@ -37,11 +36,30 @@ pub(super) fn read(
     read
 }
 
-/// The group of an item that lists entries, and the index behind the last of them. The engine does not export the
-/// item's type, so this reads its form on disk.
-fn listed(item: &[u8]) -> Option<(GroupId, u64)> {
+/// The appends that reach into `held`, in file order, each cut off where a later one replaces it. A replica that was
+/// removed and made again has the same indexes twice, and the first order would jump between the blocks of the second.
+fn appends(dir: &Path, held: &HashMap<GroupId, Range<u64>>) -> Vec<(GroupId, Range<u64>)> {
+    let mut encoded = Vec::new();
+    let items = raft_engine::Engine::dump(dir).into_iter().flatten().flatten().filter_map(|item| {
+        encoded.clear();
+        item.encode(&mut encoded).ok().and_then(|()| listed(&encoded))
+    });
+    let mut appends: Vec<_> =
+        items.filter(|(group, indexes)| held.get(group).is_some_and(|held| held.start < indexes.end)).collect();
+    let mut replaced_from = HashMap::new();
+    for (group, indexes) in appends.iter_mut().rev() {
+        let from = replaced_from.entry(*group).or_insert(u64::MAX);
+        indexes.end = indexes.end.min(*from);
+        *from = indexes.start.min(*from);
+    }
+    appends
+}
+
+/// The group and the indexes of an item that lists entries. The engine does not export the item's type, so this reads
+/// its form on disk.
+fn listed(item: &[u8]) -> Option<(GroupId, Range<u64>)> {
     let mut numbers = protobuf::CodedInputStream::from_bytes(item);
     let mut next = || numbers.read_raw_varint64().ok();
     let (group, kind, count, first) = (next()?, next()?, next()?, next()?);
-    (kind == ENTRIES).then(|| (GroupId(group), first + count))
+    (kind == ENTRIES).then(|| (GroupId(group), first..first + count))
 }

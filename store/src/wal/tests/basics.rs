@@ -186,4 +186,5 @@ fn a_replay_has_what_each_group_holds_and_nothing_that_was_replaced_or_compacted
     let replayed = bench.wal().replay(&DataDir::open(dir.path()).expect("a data directory"), &bench.groups);
     assert_eq!(replayed[&A], entries(20..200, &[1; 400]));
     assert_eq!(replayed[&B], [entries(1..100, b"old"), entries(100..150, b"new")].concat());
+    assert_eq!(bench.wal().metrics().wal_reads.read(), 180 + 99 + 1, "one read for each append that still counts");
 }
