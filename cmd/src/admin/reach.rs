@@ -68,7 +68,8 @@ struct Outage {
     holders: Holders,
     /// Nodes that only an earlier process has met. Their roles are unknown.
     unseen: usize,
-    /// This process has never seen a leader for every range at once.
+    /// This process has never seen a leader for every range at once, and lacks the routes of some. If other nodes vouch
+    /// for them, the cluster has been running without these leaders, even if a new node knows of no failure.
     is_starting: bool,
 }
 
@@ -108,7 +109,8 @@ impl AdminState {
         let replaced = self.readiness.reach.replaced();
         let holders = Holders::count(&view, replaced.as_ref());
         let (ranges, unseen) = (cells.ranges(), view.unseen.len());
-        Outage { unled, ranges, longest, holders, unseen, is_starting: replaced.is_none() }.why_unready()
+        let is_starting = replaced.is_none() && self.metrics.iter().any(|metrics| metrics.routes_unknown.read() > 0);
+        Outage { unled, ranges, longest, holders, unseen, is_starting }.why_unready()
     }
 }
 

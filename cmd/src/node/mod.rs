@@ -140,9 +140,8 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     // Start this before waiting for the cluster, so that liveness probes succeed meanwhile.
     let admin = admin::start_with(&loaded.config.admin, state.clone(), api.clone())?;
     let notifier = Notifier::start(metrics, beats)?;
-    let (storage, mut member) = found(&loaded, shards, clock, &notifier)?;
+    let (storage, mut member) = found(&loaded, shards, clock, &notifier, readiness)?;
     let _once = state.storage.set(storage.cells());
-    readiness.enter(Phase::Starting);
     let nonce = member.as_ref().map_or_else(random, |member| Ok(member.nonce()))?;
     let node = member.as_ref().map_or(NodeId(0), cluster::Member::node);
     let settings = Arc::new(broker_settings(&loaded, shards, connections_fit, storage.seed(), nonce)?);
@@ -225,6 +224,7 @@ fn found(
     shards: u16,
     clock: Clock,
     notifier: &Notifier,
+    readiness: &Readiness,
 ) -> Result<(Arc<Storage>, Option<cluster::Member>), StartError> {
     let dir = storage::directory(loaded)?;
     let mut member = cluster::Member::prepare(loaded, dir.as_ref(), shards, clock)?;
@@ -236,6 +236,7 @@ fn found(
         None => dir.as_ref().map(|dir| dir.alone(loaded.config.store.ranges)).transpose()?,
     };
     known.iter().for_each(|known| cluster::compare_ranges(loaded, known));
+    readiness.enter(Phase::Starting);
     notifier.starting("recovering stored data");
     let id = member.as_ref().map(cluster::Member::node);
     Ok((Arc::new(Storage::open(loaded, dir, known, id, shards)?), member))
