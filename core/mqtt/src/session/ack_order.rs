@@ -24,6 +24,8 @@ pub(super) struct Inbound {
     qos1_unfinished: u32,
     /// The number of QoS 2 publishes accepted so far, saturating.
     qos2_begun: u16,
+    /// A QoS 2 publish was refused on this connection.
+    pub(super) has_refused_qos2: bool,
     open: Vec<u16>,
     resumed: Vec<u16>,
     /// Identifiers in `open` or `resumed` whose PUBREL has arrived, but which the inbox still stores.
@@ -195,6 +197,7 @@ impl Inbound {
         };
         if counts && qos2 && ends {
             self.open.retain(|&id| id != packet_id.get());
+            self.has_refused_qos2 = true;
         }
         Some(Ready { packet_id, qos2, answer })
     }

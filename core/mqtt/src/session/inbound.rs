@@ -460,7 +460,9 @@ impl Session {
         };
         // [MQTT-4.3.3-2] [MQTT5-4.3.3-11]: answered whether it is known or not; only MQTT 5 can say which.
         // In a resumed session the first PUBCOMP was probably lost, and clients would report 0x92 as a failed publish.
-        let is_error = !known && !self.is_resumed() && self.version == Version::V5;
+        // But some send PUBREL after a refusal too, and report only what PUBCOMP says.
+        let has_refused = self.inbound.as_deref().is_some_and(|inbound| inbound.has_refused_qos2);
+        let is_error = !known && (has_refused || !self.is_resumed()) && self.version == Version::V5;
         let reason = if is_error { Reason::PACKET_IDENTIFIER_NOT_FOUND } else { Reason::SUCCESS };
         self.send_pubcomp(packet_id, reason, out);
     }

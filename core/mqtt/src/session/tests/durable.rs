@@ -3,11 +3,11 @@
 use super::rig::{Rig, delivery, inbox_message, pid, present};
 use crate::packet::Packet;
 use crate::reason::Reason;
-use crate::session::PublishToken;
+use crate::session::{PublishToken, Published};
 use bifro_core::client::Version::{V5, V311};
 use bifro_core::ids::InboxSeq;
 use bifro_core::message::QoS::{AtLeastOnce, ExactlyOnce};
-use bifro_core::ports::Attached;
+use bifro_core::ports::{Attached, PortError};
 use bifro_core::settings::TenantSettings;
 use std::vec;
 
@@ -61,6 +61,15 @@ fn pubcomp_waits_until_the_inbox_has_forgotten_the_identifier() {
     assert_eq!(lines, ["PUBCOMP 5 00"]);
     assert_eq!(rig.publish(ExactlyOnce, 5, "a", "y"), ["route a y q2 token=1"], "free for the next");
     assert_eq!(rig.ack(Packet::PubRel, 9), ["PUBCOMP 9 00"], "nothing to forget");
+}
+
+#[test]
+fn pubrel_for_a_refused_publish_is_no_success_in_a_resumed_session() {
+    let mut rig = Rig::resumed(V5, TenantSettings::default(), durable()).0;
+    assert_eq!(rig.ack(Packet::PubRel, 4), ["PUBCOMP 4 00"], "the last connection has lost its PUBCOMP");
+    rig.publish(ExactlyOnce, 5, "a", "x");
+    assert_eq!(rig.published(0, Published::Failed(PortError::QuotaExceeded)), ["PUBREC 5 97"]);
+    assert_eq!(rig.ack(Packet::PubRel, 5), ["PUBCOMP 5 92"]);
 }
 
 #[test]
