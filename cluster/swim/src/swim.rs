@@ -403,8 +403,7 @@ impl Swim {
             // The message is for a previous owner of this address, or from a process with this node's identity. Reply
             // with this node's announcement.
             if !(is_own && address == self.me.address) && self.phase != Phase::Superseded {
-                let alive = Rumour::Alive(self.me.clone());
-                self.send_with(Some(from), address, Body::Gossip, Some(alive));
+                self.tell(from, address, Rumour::Alive(self.me.clone()));
             }
             return;
         }
@@ -482,10 +481,6 @@ impl Swim {
     /// Sends a message with as many rumours as fit, starting with any that the receiver must learn about itself.
     pub(crate) fn send(&mut self, to: Option<NodeId>, address: SocketAddr, body: Body) {
         let first = to.and_then(|to| self.verdict(to, address));
-        self.send_with(to, address, body, first);
-    }
-
-    fn send_with(&mut self, to: Option<NodeId>, address: SocketAddr, body: Body, first: Option<Rumour>) {
         let most = self.config.transmissions(self.present());
         let mut message = Message { from: self.me.id, address: self.me.address, to, body, rumours: Vec::new() };
         if !message.is_bulk() {
