@@ -228,6 +228,9 @@ fn size(path: &Path) -> u64 {
     entries.flatten().map(|entry| size(&entry.path())).sum()
 }
 
+/// Open files, without tables that still exist. Those are in a bounded cache, which fills as more ranges get data.
 fn files(node: &Broker) -> usize {
-    std::fs::read_dir(format!("/proc/{}/fd", node.pid())).map_or(0, Iterator::count)
+    let open = std::fs::read_dir(format!("/proc/{}/fd", node.pid())).into_iter().flatten().flatten();
+    let is_cached = |file: &Path| file.parent().is_some_and(|folder| folder.ends_with("tables")) && file.exists();
+    open.filter_map(|fd| std::fs::read_link(fd.path()).ok()).filter(|file| !is_cached(file)).count()
 }
