@@ -10,7 +10,7 @@ mod inbox;
 pub use cluster::{ClusterView, Lead};
 pub use inbox::{
     AttachTerms, Attached, DetachState, FutureWill, Given, InFlight, InHand, Inbox, InboxMessage, InboxOwner, Left,
-    Origin,
+    Origin, StoredWill,
 };
 
 use crate::admin::StoreCommand;
@@ -352,6 +352,8 @@ pub enum Completion {
         client: Client,
         /// The will.
         will: Arc<Message>,
+        /// Set if its session keeps it until [`Inbox::remove_will`].
+        stored: Option<StoredWill>,
     },
     /// A message that a departed or full member of a shared group gave back, to be delivered to another.
     Redeliver {

@@ -186,6 +186,13 @@ pub trait Inbox {
     /// completion.
     fn hold(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, seq: InboxSeq);
 
+    /// Whether a due will is still to be published here. Not if its client has connected again, or if the range has
+    /// another leader, which publishes it.
+    fn has_will(&self, will: StoredWill) -> bool;
+
+    /// Removes a will from its session, because it has been published.
+    fn remove_will(&mut self, now: Instant, will: StoredWill);
+
     /// Whether a connection here is known to own its durable inbox. Not while no leader confirms that: the client may
     /// have moved to another node, and what is read from this connection may be old.
     fn owns_inbox(&self, conn: Slot) -> bool;
@@ -193,6 +200,15 @@ pub trait Inbox {
     /// A shard of another node has acknowledged the leaderships that this node has announced up to this
     /// [`leads_version`](super::ClusterView::leads_version). Its messages are not meant for later ones.
     fn followed_by(&self, node: NodeIdx, shard: ShardId) -> u64;
+}
+
+/// A will that is due, and is still stored in a session of a range on this shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoredWill {
+    /// The session.
+    pub inbox: (RangeIdx, Slot),
+    /// The low bits of the epoch of the connection that has left the will. They keep pending publishes small.
+    pub epoch: u32,
 }
 
 /// The parameters of an attach request.

@@ -153,7 +153,9 @@ impl<S: Services> Broker<S> {
     }
 
     pub(super) fn handle_completion(&mut self, completion: Completion) {
+        // In a cluster, routing waits by itself, and a late will would be retained over its client's newer message.
         if let (Some(early), Completion::WillDue { .. } | Completion::Redeliver { .. }) = (&mut self.early, &completion)
+            && !self.services.peek().cluster().is_replicated
         {
             return early.push(completion);
         }
@@ -210,11 +212,7 @@ impl<S: Services> Broker<S> {
                         .with_session(slot, |session, cx, out| session.handle_retained(cx, token, messages, rest, out));
                 }
             }
-            Completion::WillDue { client, will } => {
-                if let Some(tenant) = self.intern_tenant(&client.tenant) {
-                    self.publish_will(tenant.idx, &client, &will);
-                }
-            }
+            Completion::WillDue { client, will, stored } => self.will_due(&client, &will, stored),
             Completion::Redeliver { tenant, filter, group, message } => {
                 self.route(Event::HandedBack { tenant, filter, group, message });
             }

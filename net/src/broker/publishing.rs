@@ -11,7 +11,7 @@ use bifro_core::client::{Client, Version};
 use bifro_core::event::{Event as Report, EventKind};
 use bifro_core::ids::{NodeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::{Message, MessageView};
-use bifro_core::ports::{ClusterView, Matches, Services, Via};
+use bifro_core::ports::{ClusterView, Matches, Services, StoredWill, Via};
 use bifro_core::round::Standing;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
@@ -29,12 +29,18 @@ impl<S: Services> Broker<S> {
     }
 
     /// Publishes the will of a client that has gone.
-    pub(super) fn publish_will(&mut self, tenant: TenantIdx, client: &Client, will: &Message) {
+    pub(super) fn publish_will(
+        &mut self,
+        tenant: TenantIdx,
+        client: &Client,
+        will: &Message,
+        stored: Option<StoredWill>,
+    ) {
         let view = &will.view();
         self.metrics.wills_published.add(1);
         self.clients.report(Report::of(EventKind::WillDisted, Some(client), "will published").on(view.topic));
         self.clients.observe_message(tenant, Some(client), view);
-        self.route(Event::Will { tenant, view, client });
+        self.route(Event::Will { tenant, view, client, stored });
     }
 
     /// Releases the publishes whose slow receivers have made room in this turn.
@@ -127,6 +133,7 @@ impl<S: Services> Driver for ShardDriver<'_, S> {
             Effect::CloseTakenOver(conn) => self.clients.close(conn, Reason::SESSION_TAKEN_OVER),
             Effect::CloseUnanswered(conn) => self.close_unanswered(conn),
             Effect::Detach(departure) => self.services.detach(self.clients.now, *departure),
+            Effect::RemoveWill(will) => self.services.ask().remove_will(self.clients.now, will),
             Effect::Ask(req, request) => self.ask(req, request),
             Effect::ToShard(shard, message) => self.to_peers.push((shard, ShardMessage::Publish(message))),
             Effect::ToNode(node, number, request) => {
@@ -171,6 +178,10 @@ impl<S: Services> Driver for ShardDriver<'_, S> {
         let session = &self.clients.conns.get(conn).filter(|conn| conn.session.has_durable_inbox())?.session;
         let ((inbox, epoch), (packet_id, is_repeated)) = (session.inbox()?, session.qos2_publish(token)?);
         Some(Qos2Publish { inbox, epoch, packet_id: packet_id.get(), is_repeated, version: session.version() })
+    }
+
+    fn has_will(&self, will: StoredWill) -> bool {
+        self.services.peek().has_will(will)
     }
 
     fn owns_inbox(&self, conn: Slot) -> bool {

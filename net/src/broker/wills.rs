@@ -11,12 +11,14 @@
 //!
 //! A node that was frozen or cut off may have been declared dead. Then the leaders have published the wills of its
 //! clients, which may be connected elsewhere by now. So a node that cannot rule that out leaves a will to the leader.
+//! It also does while another range has no leader: the will may wait, and only the leader can withdraw it.
 
 use super::Broker;
 use super::completion::Awaited;
+use bifro_core::client::Client;
 use bifro_core::ids::{ConnRef, RangeIdx, Slot};
 use bifro_core::message::Message;
-use bifro_core::ports::{AttachTerms, Attached, DetachState, InHand, InboxOwner, PortError, Services};
+use bifro_core::ports::{AttachTerms, Attached, DetachState, InHand, InboxOwner, PortError, Services, StoredWill};
 use hashbrown::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,25 +78,38 @@ impl<S: Services> Broker<S> {
         self.with_kept_will(conn.slot, |services, now, owner| services.reattach(now, owner, InHand::default()));
     }
 
-    /// Publishes the will of a closing connection, unless the leader of its inbox may have done that.
+    /// Publishes the will of a closing connection, or leaves that to the leader of its inbox.
     pub(super) fn release_will(&mut self, slot: Slot, will: Arc<Message>) {
         let Some((client, tenant)) = self.clients.identity(slot) else { return };
-        if self.may_count_as_lost(slot) {
+        if self.leaves_will_to_leader(slot) {
             self.wills.for_leaders.insert(slot, will);
         } else {
-            self.publish_will(tenant, &client, &will);
+            self.publish_will(tenant, &client, &will, None);
         }
     }
 
-    fn may_count_as_lost(&self, slot: Slot) -> bool {
+    /// Publishes a will for a range of this shard.
+    pub(super) fn will_due(&mut self, client: &Client, will: &Message, stored: Option<StoredWill>) {
+        let cluster = self.services.peek().cluster();
+        // The session was discarded, usually by a new connection. A will that waits might arrive after its messages.
+        let is_overtaken = cluster.is_replicated && stored.is_none();
+        if is_overtaken && !(cluster.are_ranges_led && cluster.are_receivers_known()) {
+            return;
+        }
+        if let Some(tenant) = self.intern_tenant(&client.tenant) {
+            self.publish_will(tenant.idx, client, will, stored);
+        }
+    }
+
+    fn leaves_will_to_leader(&self, slot: Slot) -> bool {
         let of_session = self.clients.conns.get(slot).and_then(|conn| conn.session.inbox());
         let Some(((range, _), _)) = of_session.or_else(|| self.wills.places.get(&slot).copied()) else { return false };
         let services = self.services.peek();
         let cluster = services.cluster();
         let may_seem_dead = !cluster.are_ranges_known || !cluster.unsynced.is_empty();
         // A range without a majority publishes nothing, and its clients' wills must not wait for it.
-        let is_unconfirmed = cluster.lead(range).node.is_some() && !services.owns_inbox(slot);
-        cluster.is_replicated && (may_seem_dead || is_unconfirmed)
+        let has_leader = cluster.lead(range).node.is_some();
+        cluster.is_replicated && (may_seem_dead || has_leader && !(services.owns_inbox(slot) && cluster.are_ranges_led))
     }
 
     /// Ends the inbox of a closed connection's will. The client id is released afterwards. Returns false if no will

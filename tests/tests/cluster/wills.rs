@@ -4,9 +4,26 @@ use super::replication::{replicated, resume};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::Packet;
+use bifro_tests::Broker;
 use bifro_tests::client::{Client, ConnectOptions};
 use bifro_tests::cluster::wait_for;
 use std::collections::BTreeSet;
+
+/// The client `c{n}`, whose will goes to `gone/{n}`.
+fn with_will(n: usize) -> ConnectOptions {
+    let will = Some((format!("gone/{n}"), b"offline".to_vec(), QoS::AtLeastOnce, false, Vec::new()));
+    ConnectOptions { will, ..ConnectOptions::new(Version::V311, &format!("c{n}")) }
+}
+
+/// Reads messages until they have come on this many topics.
+fn await_topics(reader: &mut Client, count: usize) {
+    let mut topics = BTreeSet::new();
+    while topics.len() < count {
+        let received = reader.recv_publish();
+        let Packet::Publish(publish) = received.packet() else { panic!("not a PUBLISH: {received:?}") };
+        topics.insert(publish.topic.to_owned());
+    }
+}
 
 #[test]
 fn another_node_publishes_the_wills_of_clients_without_sessions_whose_node_is_dead() {
@@ -14,20 +31,9 @@ fn another_node_publishes_the_wills_of_clients_without_sessions_whose_node_is_de
     let mut reader = Client::connect(nodes[1].tcp(), Version::V5, "reader");
     reader.subscribe("gone/#", QoS::AtLeastOnce);
     let doomed = nodes.remove(0);
-    let mourned = |n: u32| {
-        let will = Some((format!("gone/{n}"), b"with its node".to_vec(), QoS::AtLeastOnce, false, Vec::new()));
-        ConnectOptions { will, ..ConnectOptions::new(Version::V311, &format!("c{n}")) }
-    };
-    let clients: Vec<_> = (0..8).map(|n| Client::connect_with(doomed.tcp(), &mourned(n))).collect();
+    let clients: Vec<_> = (0..8).map(|n| Client::connect_with(doomed.tcp(), &with_will(n))).collect();
     drop(doomed.crash());
-    let mut told: Vec<String> = (reader.recv_publishes(8).iter())
-        .map(|received| match received.packet() {
-            Packet::Publish(publish) => publish.topic.to_owned(),
-            other => panic!("not a publish: {other:?}"),
-        })
-        .collect();
-    told.sort_unstable();
-    assert_eq!(told, (0..8).map(|n| format!("gone/{n}")).collect::<Vec<_>>());
+    await_topics(&mut reader, 8);
     reader.expect_silence();
     drop(clients);
 }
@@ -38,10 +44,7 @@ fn a_node_that_was_taken_for_dead_does_not_publish_wills_again() {
     let nodes = replicated(3);
     let mut reader = Client::connect(nodes[1].tcp(), Version::V5, "reader");
     reader.subscribe("gone/#", QoS::AtLeastOnce);
-    let options = |n: usize| {
-        let will = Some((format!("gone/{n}"), b"offline".to_vec(), QoS::AtLeastOnce, false, Vec::new()));
-        ConnectOptions { will, clean: n.is_multiple_of(2), ..ConnectOptions::new(Version::V311, &format!("c{n}")) }
-    };
+    let options = |n: usize| ConnectOptions { clean: n.is_multiple_of(2), ..with_will(n) };
     let mut old: Vec<_> = (0..CLIENTS).map(|n| Client::connect_with(nodes[0].tcp(), &options(n))).collect();
     nodes[0].signal(libc::SIGSTOP);
     assert_eq!(reader.recv_publishes(CLIENTS).len(), CLIENTS);
@@ -62,21 +65,20 @@ fn the_wills_of_a_node_that_stops_reach_the_sessions_that_it_hands_over() {
     let mut nodes = replicated(3);
     let mut readers: Vec<_> = (0..12).map(|n| resume(&nodes[1 + n % 2], &format!("reader{n}")).0).collect();
     readers.iter_mut().for_each(|reader| _ = reader.subscribe("gone/#", QoS::AtLeastOnce));
-    let connect = |n| {
-        let will = Some((format!("gone/{n}"), b"offline".to_vec(), QoS::AtLeastOnce, false, Vec::new()));
-        Client::connect_with(
-            nodes[0].tcp(),
-            &ConnectOptions { will, ..ConnectOptions::new(Version::V311, &format!("c{n}")) },
-        )
-    };
-    let _clients: Vec<_> = (0..CLIENTS).map(connect).collect();
+    let _clients: Vec<_> = (0..CLIENTS).map(|n| Client::connect_with(nodes[0].tcp(), &with_will(n))).collect();
     drop(nodes.remove(0).stop());
-    for reader in &mut readers {
-        let mut topics = BTreeSet::new();
-        while topics.len() < CLIENTS {
-            let received = reader.recv_publish();
-            let Packet::Publish(publish) = received.packet() else { panic!("not a PUBLISH: {received:?}") };
-            topics.insert(publish.topic.to_owned());
-        }
-    }
+    readers.iter_mut().for_each(|reader| await_topics(reader, CLIENTS));
+}
+
+#[test]
+fn all_wills_come_when_two_of_five_nodes_die_and_return() {
+    const CLIENTS: usize = 100;
+    let mut nodes = replicated(5);
+    let mut reader = Client::connect(nodes[0].tcp(), Version::V5, "reader");
+    reader.subscribe("gone/#", QoS::AtLeastOnce);
+    let _clients: Vec<_> = (0..CLIENTS).map(|n| Client::connect_with(nodes[3 + n % 2].tcp(), &with_will(n))).collect();
+    let ended: Vec<_> = nodes.drain(3..).map(Broker::crash).collect();
+    nodes[0].wait_for_metric("bifro_wills_published_total", |wills| wills > 0.0);
+    nodes.extend(ended.into_iter().map(|node| node.restart()));
+    await_topics(&mut reader, CLIENTS);
 }

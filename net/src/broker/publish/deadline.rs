@@ -3,6 +3,9 @@
 //! A fan-out that makes progress is not late, however long it takes. Else its publisher would repeat it, and add to
 //! the load that has delayed it.
 //!
+//! A forwarded publish does not expire while it waits for its receivers. Its sender would retry it, behind the later
+//! ones that still wait here. Nor does a will, because nobody would repeat it.
+//!
 //! An MQTT 5 client gets an error. MQTT 3 has no such error, and its clients repeat a publish only on their next
 //! connection. So their connection is closed [MQTT-4.8.0-2].
 //!
@@ -11,7 +14,8 @@
 //! waits for its deadline, or its client would be back with the same message at once.
 
 use super::event::Awaited;
-use super::pending::{Pending, Waiter};
+use super::pending::{Ack, Pending, Waiter};
+use super::routing::Scope;
 use super::{Driver, Effect, NodeReply, Router};
 use crate::broker::Mutation;
 use crate::links::LinkVersion;
@@ -75,7 +79,7 @@ impl Router {
         {
             let Some(Pending { waiter, exchange, progress_at, .. }) = self.pending.get(&id) else { continue };
             let is_client_waiting = matches!(waiter, Waiter::Session(..)) && !waiter.has_left(driver);
-            if now.since(*progress_at) < self.settings.publish_deadline {
+            if progress_at.is_none_or(|at| now.since(at) < self.settings.publish_deadline) {
                 self.deadlines.queue.push_back((now + self.settings.publish_deadline, id));
             } else if mqtt3_connection(*waiter, driver).is_some() {
                 self.deadlines.overdue.push_back(id);
@@ -102,12 +106,21 @@ impl Router {
     /// The fan-out of a publish makes progress. The node that has forwarded it is told.
     pub(super) fn note_progress(&mut self, id: ReqId, driver: &mut impl Driver) {
         let now = driver.now();
-        let Some(pending) = self.pending.get_mut(&id).filter(|pending| pending.progress_at < now) else { return };
-        pending.progress_at = now;
+        let Some(pending) = self.pending.get_mut(&id).filter(|pending| pending.progress_at < Some(now)) else { return };
+        pending.progress_at = Some(now);
         if let Waiter::Node(caller) = pending.waiter
             && driver.version_of(caller) >= LinkVersion::DIGESTS
         {
             driver.apply(Effect::Reply(caller, NodeReply::Progress));
+        }
+    }
+
+    /// Suspends the deadline of a will or a forwarded publish, or starts it again at `since`.
+    pub(super) fn restart_deadline(&mut self, ack: Ack, scope: &Scope, since: Option<Instant>) {
+        if let Some(pending) =
+            ack.id().filter(|_| !matches!(scope, Scope::Cluster(_))).and_then(|id| self.pending.get_mut(&id))
+        {
+            pending.progress_at = since;
         }
     }
 

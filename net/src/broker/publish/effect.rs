@@ -6,7 +6,7 @@ use bifro_core::client::{Client, Version};
 use bifro_core::event::Event as Report;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::{Message, MessageView};
-use bifro_core::ports::{ClusterView, GroupName, InboxPlaces, LivePlaces, Matches, Origin};
+use bifro_core::ports::{ClusterView, GroupName, InboxPlaces, LivePlaces, Matches, Origin, StoredWill};
 use bifro_core::round::Standing;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
@@ -31,6 +31,8 @@ pub(crate) enum Effect<'a> {
     CloseTakenOver(Slot),
     /// Close an MQTT 3 connection whose publish has failed.
     CloseUnanswered(Slot),
+    /// A stored will has been published, or has failed for good.
+    RemoveWill(StoredWill),
     /// Detach a closed session from its inbox.
     Detach(Box<Departure>),
     /// Ask the services.
@@ -144,6 +146,9 @@ pub(crate) trait Driver {
 
     /// The publish with this token, if it has QoS 2 and its session has a durable inbox.
     fn qos2_publish(&self, conn: Slot, token: PublishToken) -> Option<Qos2Publish>;
+
+    /// See [`Inbox::has_will`](bifro_core::ports::Inbox::has_will).
+    fn has_will(&self, will: StoredWill) -> bool;
 
     /// See [`Inbox::owns_inbox`](bifro_core::ports::Inbox::owns_inbox).
     fn owns_inbox(&self, conn: Slot) -> bool;

@@ -11,7 +11,7 @@ use bifro_core::client::Client;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::{Message, MessageView, QoS};
 use bifro_core::nodes::Nodes;
-use bifro_core::ports::{Attached, Given, GroupName, Matches, PortError, Via};
+use bifro_core::ports::{Attached, Given, GroupName, Matches, PortError, StoredWill, Via};
 use bifro_mqtt::session::PublishToken;
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ pub(crate) enum Event<'a> {
         waiter: Option<(Slot, PublishToken)>,
     },
     /// The will of a client is due.
-    Will { tenant: TenantIdx, view: &'a MessageView<'a>, client: &'a Client },
+    Will { tenant: TenantIdx, view: &'a MessageView<'a>, client: &'a Client, stored: Option<StoredWill> },
     /// An operator publishes, and waits for the answer whatever the QoS is.
     OperatorPublish { tenant: TenantIdx, view: &'a MessageView<'a>, retain_for: Option<&'a Client>, req: ReqId },
     /// A session has refused a publish of an MQTT 3 client.
@@ -112,7 +112,7 @@ impl Router {
                 };
                 self.publish(tenant, view, retain_for, ack, driver);
             }
-            Event::Will { tenant, view, client } => self.publish_will(tenant, view, client, driver),
+            Event::Will { tenant, view, client, stored } => self.publish_will(tenant, view, client, stored, driver),
             Event::OperatorPublish { tenant, view, retain_for, req } => {
                 self.publish(tenant, view, retain_for, Ack::Direct(Waiter::Operator(req)), driver);
             }
@@ -172,7 +172,7 @@ impl Router {
     /// Whether a will may still wait: for its receivers, for a leader, or to be stored. A shard that stops waits too.
     pub(crate) fn may_have_wills(&self) -> bool {
         self.has_stalled()
-            || self.pending.values().any(|pending| matches!(pending.waiter, Waiter::Will))
+            || self.pending.values().any(|pending| matches!(pending.waiter, Waiter::Will(_)))
             || self.requests.values().any(|awaited| matches!(awaited, Awaited::Matches(_) | Awaited::Retain(_)))
     }
 

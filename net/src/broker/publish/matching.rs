@@ -190,6 +190,7 @@ impl Router {
 
     pub(super) fn await_matches(&mut self, publish: &mut Publish<'_>, scope: &Scope, driver: &mut impl Driver) {
         self.make_pending(&mut publish.ack, driver);
+        self.restart_deadline(publish.ack, scope, None);
         let topic = TopicKey(publish.tenant, publish.view.topic.into());
         let (message, ack, scope) = (publish.message(), publish.ack, scope.clone());
         let queued = Queued { message, ack, scope, is_late: true };
@@ -267,6 +268,7 @@ impl Router {
             if self.drop_if_abandoned(ack, driver) {
                 continue;
             }
+            self.restart_deadline(ack, &scope, Some(driver.now()));
             let mut publish = Publish { tenant: topic.0, view: &message.view(), owned: Some(message.clone()), ack };
             let is_ordered = self.is_ordered(&publish);
             match scope {

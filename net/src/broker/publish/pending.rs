@@ -10,7 +10,7 @@ use super::{Caller, Driver, Effect, NodeReply, PublishRef, Router};
 use crate::broker::Mutation;
 use crate::broker::frames::Refusal;
 use bifro_core::ids::{ReqId, Slot};
-use bifro_core::ports::PortError;
+use bifro_core::ports::{PortError, StoredWill};
 use bifro_core::time::Instant;
 use bifro_mqtt::session::{PublishToken, Published};
 use std::time::Duration;
@@ -21,8 +21,8 @@ pub(super) enum Waiter {
     Session(Slot, PublishToken),
     Node(Caller),
     Operator(ReqId),
-    /// Nobody: a will of QoS 1, which is retried like a publish.
-    Will,
+    /// The session that stores a will, if one does.
+    Will(Option<StoredWill>),
 }
 
 impl Waiter {
@@ -35,7 +35,7 @@ impl Waiter {
 /// How a publish is acknowledged.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Ack {
-    /// Not at all: QoS 0, and wills that are not retried or not routed yet.
+    /// Not at all: QoS 0, and wills that are not routed yet.
     None,
     /// As soon as it is routed.
     Direct(Waiter),
@@ -57,8 +57,8 @@ impl Ack {
 pub(super) struct Pending {
     pub(super) waiter: Waiter,
     pub(super) since: Instant,
-    /// When its fan-out last made progress; at first `since`.
-    pub(super) progress_at: Instant,
+    /// When its fan-out last made progress; at first `since`. `None` while it must not expire.
+    pub(super) progress_at: Option<Instant>,
     /// Answers still to come; at least one.
     pub(super) parts: u32,
     /// The topic has subscribers.
@@ -83,7 +83,7 @@ impl Router {
             Pending {
                 waiter,
                 since,
-                progress_at: since,
+                progress_at: Some(since),
                 parts: 1,
                 matched: false,
                 failed: None,
@@ -135,7 +135,8 @@ impl Router {
     #[inline]
     pub(super) fn finish_routing(&mut self, ack: Ack, matched: bool, driver: &mut impl Driver) {
         match ack {
-            Ack::None | Ack::Direct(Waiter::Will) => {}
+            Ack::None | Ack::Direct(Waiter::Will(None)) => {}
+            Ack::Direct(Waiter::Will(Some(will))) => driver.apply(Effect::RemoveWill(will)),
             Ack::Direct(Waiter::Operator(req)) => {
                 driver.apply(Effect::AnswerOperator(req, Published::Done { matched }))
             }
@@ -206,7 +207,8 @@ impl Router {
     pub(super) fn answer(&mut self, pending: &Pending, result: Result<(), PortError>, driver: &mut impl Driver) {
         let outcome = result.map_or_else(Published::Failed, |()| Published::Done { matched: pending.matched });
         match pending.waiter {
-            Waiter::Will => {}
+            Waiter::Will(None) => {}
+            Waiter::Will(Some(will)) => driver.apply(Effect::RemoveWill(will)),
             Waiter::Operator(req) => driver.apply(Effect::AnswerOperator(req, outcome)),
             Waiter::Session(conn, token) => {
                 self.metrics.publish_ack_seconds.observe(driver.now().since(pending.since));

@@ -12,7 +12,7 @@
 //! them: a new leader stores nothing that was sent before the sender knew of its leadership.
 
 use super::event::Awaited;
-use super::pending::{Ack, Pending};
+use super::pending::{Ack, Pending, Waiter};
 use super::routing::{LocalConns, Publish, Scope};
 use super::{Driver, Router};
 use crate::broker::Mutation;
@@ -217,7 +217,11 @@ impl Router {
         self.metrics.publishes_retried.add(u64::from(retry.attempt == Attempt::Repeated));
         let mut publish =
             Publish { tenant: retry.tenant, view: &retry.message.view(), owned: Some(retry.message.clone()), ack };
-        self.route(&mut publish, &Scope::Cluster(retry.local), driver);
+        let scope = match self.pending.get(&id) {
+            Some(&Pending { waiter: Waiter::Will(stored), .. }) => Scope::Will(stored),
+            _ => Scope::Cluster(retry.local),
+        };
+        self.route(&mut publish, &scope, driver);
     }
 
     /// Returns true if a queued publish must not be routed any more: it has expired, or it is an exchange whose client

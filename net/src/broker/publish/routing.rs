@@ -12,7 +12,7 @@ use crate::broker::Mutation;
 use bifro_core::client::Client;
 use bifro_core::ids::{NodeIdx, RangeIdx, TenantIdx};
 use bifro_core::message::{Message, MessageView, QoS};
-use bifro_core::ports::{GroupName, Matches};
+use bifro_core::ports::{GroupName, Matches, StoredWill};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -39,7 +39,7 @@ pub(super) enum Scope {
     /// It was published here: the receivers on all nodes.
     Cluster(LocalConns),
     /// A will that is published here: the receivers on all nodes.
-    Will,
+    Will(Option<StoredWill>),
     /// It was forwarded: those of this node. With `groups`, also groups whose members are all here.
     /// It is stored only in leaderships that the sender has `followed`. Else it might overtake a message that is
     /// failing at the previous leader.
@@ -55,7 +55,7 @@ impl Scope {
     /// because the failure that makes it due often takes leaders away too.
     #[inline]
     pub(super) fn is_prompt(&self, qos: QoS) -> bool {
-        qos == QoS::AtMostOnce && !matches!(self, Self::Will)
+        qos == QoS::AtMostOnce && !matches!(self, Self::Will(_))
     }
 
     #[inline]
@@ -107,13 +107,14 @@ impl Router {
         tenant: TenantIdx,
         view: &MessageView<'_>,
         client: &Client,
+        stored: Option<StoredWill>,
         driver: &mut impl Driver,
     ) {
         let mut publish = Publish { tenant, view, owned: None, ack: Ack::None };
         if view.retain {
             self.retain(&mut publish, client, driver);
         }
-        self.route(&mut publish, &Scope::Will, driver);
+        self.route(&mut publish, &Scope::Will(stored), driver);
     }
 
     /// Routes a message of another node among this node's subscribers. It goes to no third node.
@@ -144,7 +145,7 @@ impl Router {
                 return self.queue_behind_retries(publish, local, driver);
             }
             Scope::Cluster(_) if is_prompt => true,
-            Scope::Cluster(_) | Scope::Will => {
+            Scope::Cluster(_) | Scope::Will(_) => {
                 driver.cluster().are_receivers_known() || Mutation::RouteUnsynced.is_planted()
             }
             // This node may have been replaced as a leader without knowing it, and lack routes since.
@@ -173,10 +174,11 @@ impl Router {
     ) {
         match *scope {
             Scope::Cluster(local) => self.dispatch_to_cluster(publish, matches, local, driver),
-            Scope::Will => {
+            Scope::Will(Some(stored)) if !driver.has_will(stored) => {}
+            Scope::Will(stored) => {
                 // Its deadline begins only now. A node that stops sends its wills while its leaders move.
-                if publish.view.qos == QoS::AtLeastOnce {
-                    publish.ack = Ack::Direct(Waiter::Will);
+                if matches!(publish.ack, Ack::None) && (stored.is_some() || publish.view.qos == QoS::AtLeastOnce) {
+                    publish.ack = Ack::Direct(Waiter::Will(stored));
                 }
                 self.dispatch_to_cluster(publish, matches, LocalConns::Include, driver);
             }

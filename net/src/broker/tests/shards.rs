@@ -165,7 +165,7 @@ fn a_will_that_is_due_at_the_start_waits_until_all_shards_know_their_receivers()
         publisher: PublisherKey(0),
     }
     .to_message();
-    node.brokers[0].handle_completion(Completion::WillDue { client, will });
+    node.brokers[0].handle_completion(Completion::WillDue { client, will, stored: None });
     node.settle();
     node.subscribed(subscriber, "will", QoS::AtMostOnce);
     assert!(node.hear(subscriber).is_empty());

@@ -149,6 +149,8 @@ pub enum InboxEffect {
         client: Client,
         /// The will.
         will: Arc<Message>,
+        /// Set if the session keeps it until [`InboxTable::remove_will`](super::InboxTable::remove_will).
+        stored: Option<bifro_core::ports::StoredWill>,
     },
     /// Give a message to another member of its shared group.
     Redeliver {

@@ -30,7 +30,7 @@ impl InboxTable {
         self.index.remove(inbox);
         if let Presence::Detached { will: Some((_, will)), .. } = &inbox.presence {
             // The will is published when the session ends, if not before [MQTT5-3.1.2-8] [MQTT5-3.1.3-9].
-            effects.push(InboxEffect::WillDue { client: inbox.client.clone(), will: will.clone() });
+            effects.push(InboxEffect::WillDue { client: inbox.client.clone(), will: will.clone(), stored: None });
         }
         let is_empty = inbox.remove_some(now, range, &mut self.books, effects);
         if inbox.is_counted() {
@@ -88,6 +88,7 @@ impl Inbox {
             self.drop_subscription(receiver, subscription, Some(PortError::NotOwner), effects);
         }
         self.end_overflow(true, effects);
+        self.activity.to_mut().is_will_waiting = false;
         for packet_id in self.activity.to_mut().received_qos2.drain(..) {
             books.delete_received(self.slot, packet_id);
         }

@@ -36,6 +36,7 @@ mod subscriptions;
 mod table;
 #[cfg(test)]
 mod tests;
+mod will;
 
 pub use books::SESSION_KEYS;
 pub use effect::InboxEffect;

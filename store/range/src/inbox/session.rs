@@ -95,6 +95,8 @@ pub(super) struct Activity {
     pub(super) overflow: Option<Box<Overflow>>,
     /// Bytes charged to the tenant's quota. Between calls, this equals the size of the queue.
     pub(super) charged: u64,
+    /// The will is due and waits for its receivers. The session does not expire meanwhile. See [`super::will`].
+    pub(super) is_will_waiting: bool,
     /// This session's share of the totals.
     counted: Counted,
 }
@@ -107,13 +109,15 @@ impl Empty for Activity {
         fetching: None,
         overflow: None,
         charged: 0,
+        is_will_waiting: false,
         counted: Counted { messages: 0, bytes: 0, resident_bytes: 0 },
     };
 
     fn is_empty(&self) -> bool {
-        let Self { received_qos2, given, in_flight, fetching, overflow, charged, counted } = self;
+        let Self { received_qos2, given, in_flight, fetching, overflow, charged, is_will_waiting, counted } = self;
         let has_exchanges = !received_qos2.is_empty() || !given.is_empty() || !in_flight.is_empty();
-        !has_exchanges && fetching.is_none() && overflow.is_none() && *charged == 0 && counted.messages == 0
+        let has_queue = fetching.is_some() || overflow.is_some() || *charged != 0 || counted.messages != 0;
+        !has_exchanges && !has_queue && !is_will_waiting
     }
 }
 
@@ -156,6 +160,7 @@ impl Inbox {
         match &self.presence {
             Presence::Attached(..) => None,
             Presence::Expected { until, .. } => *until,
+            Presence::Detached { .. } if self.activity.is_will_waiting => None,
             Presence::Detached { expires_at, will } => {
                 let will_at = will.as_ref().map(|&(at, _)| at);
                 expires_at.iter().chain(&will_at).min().copied()
@@ -166,16 +171,6 @@ impl Inbox {
     /// The session's Session Expiry Interval is over [MQTT5-4.1.0-2].
     pub(super) fn is_expired(&self, now: Instant) -> bool {
         matches!(self.presence, Presence::Detached { expires_at: Some(at), .. } if at <= now)
-    }
-
-    /// Takes the will out if its delay is over.
-    pub(super) fn take_due_will(&mut self, now: Instant) -> Option<Arc<Message>> {
-        match &mut self.presence {
-            Presence::Detached { will, .. } if will.as_ref().is_some_and(|&(at, _)| at <= now) => {
-                will.take().map(|(_, will)| will)
-            }
-            _ => None,
-        }
     }
 
     /// The state that a resuming connection needs [MQTT-3.1.2-4] [MQTT5-3.1.2-5].

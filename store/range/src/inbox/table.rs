@@ -120,6 +120,7 @@ impl InboxTable {
     ) {
         let (found, is_apart) = self.find(tenant, client);
         if let Some(slot) = found {
+            self.withdraw_will(slot);
             let is_none = |inbox: &Inbox| inbox.keeps_only_a_will && inbox.subscriptions.iter().next().is_none();
             let is_over = |inbox: &Inbox| inbox.is_expired(now) || is_none(inbox);
             if !terms.clean_start && !self.inboxes.occupant(slot).is_some_and(is_over) {
@@ -246,6 +247,7 @@ impl InboxTable {
         effects: &mut Vec<InboxEffect>,
     ) {
         if let Some(slot) = tenant.and_then(|tenant| self.find(tenant, client).0) {
+            self.withdraw_will(slot);
             self.end(now, slot, effects);
         }
         effects.push(InboxEffect::Detached { to });
@@ -288,10 +290,10 @@ impl InboxTable {
             // Another connection has resumed the session: the will is not due [MQTT5-3.1.3-9].
             Some(_) => {}
             // The session was discarded under this connection, and has thereby ended: the will is due [MQTT5-3.1.2-8].
-            // But one without a delay comes from an owner that may have counted as lost, and was published then.
+            // But in a cluster the owner may have counted as lost. Its will was then published or withdrawn.
             None => {
-                let (client, will) = (client.clone(), state.will.filter(|(delay, _)| !delay.is_zero()));
-                effects.extend(will.map(|(_, will)| InboxEffect::WillDue { client, will }));
+                let (client, will) = (client.clone(), state.will.filter(|_| !self.is_replicated));
+                effects.extend(will.map(|(_, will)| InboxEffect::WillDue { client, will, stored: None }));
             }
         }
         self.advance_pace(owner.inbox, effects);
@@ -445,12 +447,10 @@ impl InboxTable {
         if matches!(inbox.presence, Presence::Expected { until: Some(until), .. } if until <= now) {
             inbox.give_up_owner(now);
         }
-        if inbox.is_expired(now) {
+        inbox.release_due_will(now, self.is_replicated.then_some(range), effects);
+        if inbox.is_expired(now) && !inbox.activity.is_will_waiting {
             self.end(now, slot, effects);
             return true;
-        }
-        if let Some(will) = inbox.take_due_will(now) {
-            effects.push(InboxEffect::WillDue { client: inbox.client.clone(), will });
         }
         inbox.mark(range, effects);
         self.set_deadline(slot);

@@ -309,7 +309,9 @@ impl InboxService {
             InboxEffect::Mark { tenant, route: filter, member, is_away } => {
                 Route { tenant, filter, receiver: member }.mark(cx, is_away);
             }
-            InboxEffect::WillDue { client, will } => cx.out.complete(Completion::WillDue { client, will }),
+            InboxEffect::WillDue { client, will, stored } => {
+                cx.out.complete(Completion::WillDue { client, will, stored })
+            }
             InboxEffect::Redeliver { tenant, route, message } => {
                 if let Some(group) = route.group.clone() {
                     cx.out.complete(Completion::Redeliver { tenant, filter: route.filter.clone(), group, message });

@@ -9,7 +9,7 @@ use bifro_core::ids::{ConnRef, InboxSeq, NodeIdx, RangeIdx, ReqId, ShardId, Slot
 use bifro_core::message::Message;
 use bifro_core::ports::{
     AttachTerms, Completion, DetachState, Dist, GroupName, InHand, Inbox, InboxOwner, InboxPlaces, Matches, Origin,
-    PortError, Receiver, Retain, RetainedRest, SessionDict, SubOptions,
+    PortError, Receiver, Retain, RetainedRest, SessionDict, StoredWill, SubOptions,
 };
 use bifro_core::roles::Roles;
 use bifro_core::round::Standing;
@@ -195,6 +195,16 @@ impl Inbox for RangeServices {
 
     fn hold(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, seq: InboxSeq) {
         self.ask(now, owner.inbox.0, InboxRequest::Step { req, step: Step::Hold(owner_ref(&owner), seq) });
+    }
+
+    fn has_will(&self, will: StoredWill) -> bool {
+        self.inbox.table(&self.cx, will.inbox.0).has_will(will)
+    }
+
+    fn remove_will(&mut self, now: Instant, will: StoredWill) {
+        let Self { inbox, cx, dist, .. } = self;
+        inbox.call(cx, dist, will.inbox.0, |table, _, effects| table.remove_will(now, will, effects));
+        self.run_local(now);
     }
 
     fn owns_inbox(&self, conn: Slot) -> bool {

@@ -14,7 +14,7 @@ use bifro_core::client::Version;
 use bifro_core::ids::{NodeId, PublisherKey, RangeIdx, Slot, TenantIdx};
 use bifro_core::message::{MessageView, QoS};
 use bifro_core::nodes::Nodes;
-use bifro_core::ports::{ClusterView, Matches, Origin, PortError, Via};
+use bifro_core::ports::{ClusterView, Matches, Origin, PortError, StoredWill, Via};
 use bifro_core::round::Standing;
 use bifro_core::settings::{Quota, QuotaLimits, TenantSettings};
 use bifro_core::tenant::TenantCtx;
@@ -42,6 +42,7 @@ struct Recorder {
     connected: Option<Version>,
     is_repeated: bool,
     owns_inbox: bool,
+    has_will: bool,
     followed: u64,
     standing: Standing,
     slow_receiver: Option<Slot>,
@@ -60,6 +61,7 @@ fn describe(effect: Effect<'_>) -> String {
         Effect::CloseTakenOver(_) => "close: taken over".into(),
         Effect::AnswerOperator(ReqId(id), outcome) => format!("answer operator #{id}: {outcome:?}"),
         Effect::CloseUnanswered(_) => "close: unanswered".into(),
+        Effect::RemoveWill(_) => "remove will".into(),
         Effect::Detach(departure) => format!("detach with {:?}", departure.state.received_qos2),
         Effect::Ask(ReqId(id), request) => match request {
             ServiceRequest::Matches { topic, .. } => format!("#{id} match {topic}"),
@@ -131,6 +133,10 @@ impl Driver for Recorder {
         Some(Qos2Publish { inbox, epoch: 1, packet_id, is_repeated: self.is_repeated, version: self.connected? })
     }
 
+    fn has_will(&self, _: StoredWill) -> bool {
+        self.has_will
+    }
+
     fn owns_inbox(&self, _: Slot) -> bool {
         self.owns_inbox
     }
@@ -198,6 +204,7 @@ impl Bench {
             connected: Some(Version::V5),
             is_repeated: false,
             owns_inbox: true,
+            has_will: true,
             followed: 0,
             standing: Standing::Ready,
             slow_receiver: None,

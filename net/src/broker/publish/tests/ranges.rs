@@ -92,6 +92,17 @@ fn a_node_that_may_lack_routes_takes_no_forwarded_message_over() {
 }
 
 #[test]
+fn a_forwarded_message_keeps_its_place_while_routes_are_unknown_and_has_a_deadline_afterwards() {
+    let mut bench = Bench::new(in_inbox());
+    bench.driver.cluster.are_ranges_known = false;
+    assert_eq!([bench.forwarded(Some(origin())), bench.wait(3 * DEADLINE)], [NOTHING; 2]);
+    bench.driver.cluster.are_ranges_known = true;
+    assert_eq!(bench.handle(Event::Timeout), ["#2 match t"]);
+    assert_eq!(bench.handle(Event::Matched(ReqId(2), &in_inbox())), ["#3 insert f once"]);
+    assert_eq!(bench.wait(DEADLINE).last().unwrap(), "reply Done(Err(Port(Unavailable)))");
+}
+
+#[test]
 fn a_group_does_without_a_member_that_has_no_leader_unless_it_is_ordered_or_has_no_other() {
     let ordered = |members: &[Receiver]| {
         let group = GroupName { name: "g".into(), ordered: true };

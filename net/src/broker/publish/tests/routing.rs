@@ -72,19 +72,48 @@ fn an_outdated_lookup_serves_no_message_that_came_after_its_start() {
     assert_eq!(bench.handle(Event::Matched(ReqId(4), &on_shard(0))), ["deliver m2", "deliver m3", "ack m3"]);
 }
 
+impl Bench {
+    fn will(&mut self, qos: QoS, stored: Option<StoredWill>) -> Vec<String> {
+        let (tenant, user, client_id, rules) = ("t".into(), "".into(), "c".into(), [].into());
+        let (version, transport) = (Version::V5, Transport::Tcp);
+        let client =
+            &Arc::new(ClientInfo { tenant, user, client_id, version, transport, peer: None, rules, expires_at: None });
+        self.handle(Event::Will { tenant: TENANT, view: &view("w", qos), client, stored })
+    }
+}
+
+const STORED: Option<StoredWill> = Some(StoredWill { inbox: (RangeIdx(0), CONN), epoch: 1 });
+
 #[test]
-fn a_will_of_qos_0_waits_until_all_ranges_are_known() {
-    let (tenant, user, client_id, rules) = ("t".into(), "".into(), "c".into(), [].into());
-    let (version, transport) = (Version::V5, Transport::Tcp);
-    let client =
-        &Arc::new(ClientInfo { tenant, user, client_id, version, transport, peer: None, rules, expires_at: None });
-    let mut bench = Bench::new(in_inbox());
-    bench.driver.cluster.are_ranges_known = false;
-    assert_eq!(bench.handle(Event::Will { tenant: TENANT, view: &view("w", AtMostOnce), client }), NOTHING);
-    assert!(bench.router.may_have_wills(), "a shard that stops waits for it");
-    bench.driver.cluster.are_ranges_known = true;
-    assert_eq!(bench.wait(RETRY_INTERVAL), ["#1 match t"]);
-    assert_eq!(bench.handle(Event::Matched(ReqId(1), &in_inbox())), ["#2 insert w"]);
+fn a_will_of_qos_0_waits_until_all_ranges_are_known_and_is_dropped_if_its_session_has_withdrawn_it() {
+    for (stored, effects) in [(None, &["#2 insert w"][..]), (STORED, &[])] {
+        let mut bench = Bench::new(in_inbox());
+        bench.driver.cluster.are_ranges_known = false;
+        assert_eq!(bench.will(AtMostOnce, stored), NOTHING);
+        assert!(bench.router.may_have_wills(), "a shard that stops waits for it");
+        (bench.driver.cluster.are_ranges_known, bench.driver.has_will) = (true, false);
+        assert_eq!(bench.wait(RETRY_INTERVAL), ["#1 match t"]);
+        assert_eq!(bench.handle(Event::Matched(ReqId(1), &in_inbox())), effects);
+    }
+}
+
+#[test]
+fn a_will_of_qos_1_is_retried_however_long_it_waits_and_stays_stored_until_then() {
+    for has_will in [true, false] {
+        let mut bench = Bench::new(in_inbox());
+        assert_eq!(bench.will(AtLeastOnce, STORED), ["#2 insert w"]);
+        bench.driver.cluster.are_ranges_known = false;
+        assert_eq!(bench.complete(2, Err(PortError::Unavailable)), NOTHING);
+        assert_eq!([bench.wait(RETRY_INTERVAL), bench.wait(3 * DEADLINE)], [NOTHING; 2]);
+        (bench.driver.cluster.are_ranges_known, bench.driver.has_will) = (true, has_will);
+        assert_eq!(bench.handle(Event::Timeout), ["#3 match t"]);
+        let mut effects = bench.handle(Event::Matched(ReqId(3), &in_inbox()));
+        if has_will {
+            assert_eq!(effects, ["#4 insert w"]);
+            effects = bench.complete(4, Ok(()));
+        }
+        assert_eq!(effects, ["remove will"]);
+    }
 }
 
 #[test]

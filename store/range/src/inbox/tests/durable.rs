@@ -2,6 +2,7 @@
 
 mod ending;
 mod exchanges;
+mod wills;
 
 use super::*;
 use crate::changes::{Change, Changes};

@@ -102,7 +102,7 @@ fn line(effect: &InboxEffect) -> String {
         InboxEffect::AddRoute { route, .. } => format!("add route {}", route.filter),
         InboxEffect::RemoveRoute { route, .. } => format!("remove route {}", route.filter),
         InboxEffect::Mark { route, is_away, .. } => format!("mark {} away={is_away}", route.filter),
-        InboxEffect::WillDue { client, will } => format!("will of {}: {}", client.user, text(will)),
+        InboxEffect::WillDue { client, will, .. } => format!("will of {}: {}", client.user, text(will)),
         InboxEffect::Redeliver { route, message, .. } => format!("redeliver {} {}", route.filter, text(message)),
         InboxEffect::Behind { .. } => "behind".into(),
         InboxEffect::CaughtUp { to } => format!("{} go on", to.len()),
