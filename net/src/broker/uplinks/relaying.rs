@@ -132,42 +132,35 @@ impl<T: Transport> Uplinks<T> {
     /// a missing batch must not arrive. The sender gets `Close`, and the other end does when it sends next.
     fn forward(&mut self, link: LinkId, via: Via, envelope: Envelope, batch: &[u8]) {
         let sender = self.nodes.get(node_of(via)).map(|node| (node.id, node.nonce));
-        let peer = self.nodes.find(envelope.peer.0, envelope.peer.1).map(|node| node.idx);
-        let path = peer.map(|peer| match via {
-            Via::From(..) => Via::To(peer),
-            Via::To(_) => Via::From(peer, envelope.shard),
-        });
-        let over = path.and_then(|path| match self.carriers.get(&path) {
-            Some(&Carrier::Link(over)) => Some(over),
-            _ => None,
-        });
-        let is_its_path = |relayed: &RelayedPath| sender.is_some_and(|sender| relayed.carries(via, sender, envelope));
-        let may_pass = envelope.kind != Kind::Data || self.relayed.iter().any(is_its_path);
-        if let (true, Some(over), Some(sender), Some(peer)) = (may_pass, over, sender, peer)
-            && self
-                .links
-                .send(over, Lane::Bulk, &Envelope { hop: Hop::Second, peer: sender, ..envelope }.seal(batch))
-                .is_ok()
-        {
-            if let (Kind::Open, Via::From(..)) = (envelope.kind, via) {
-                let Envelope { shard, session, .. } = envelope;
-                self.relayed.push(RelayedPath {
-                    requester: (via, sender),
-                    shard,
-                    peer: (peer, envelope.peer),
-                    session,
-                });
-            }
-            if envelope.kind != Kind::Close {
-                return;
-            }
+        let is_forwarded = sender.is_some_and(|sender| self.try_forward(via, sender, envelope, batch));
+        if let Some(sender) = sender.filter(|_| !is_forwarded || envelope.kind == Kind::Close) {
+            self.relayed.retain(|relayed| !relayed.carries(via, sender, envelope));
         }
-        self.relayed.retain(|relayed| !is_its_path(relayed));
-        if envelope.kind != Kind::Close {
+        if !is_forwarded && envelope.kind != Kind::Close {
             let close = Envelope { hop: Hop::Second, kind: Kind::Close, ..envelope };
-            // If even that cannot be sent, the next batch is answered so.
+            // If even that cannot be sent, the next batch gets the same answer.
             let _ = self.links.send(link, Lane::Bulk, &close.seal(&[]));
         }
+    }
+
+    /// Queues an envelope for its destination, and tracks the path that it opens. Returns false if it is dropped.
+    fn try_forward(&mut self, via: Via, sender: (NodeId, u64), envelope: Envelope, batch: &[u8]) -> bool {
+        let Envelope { kind, shard, session, peer, .. } = envelope;
+        if kind == Kind::Data && !self.relayed.iter().any(|relayed| relayed.carries(via, sender, envelope)) {
+            return false;
+        }
+        let Some(node) = self.nodes.find(peer.0, peer.1).map(|node| node.idx) else { return false };
+        let path = match via {
+            Via::From(..) => Via::To(node),
+            Via::To(_) => Via::From(node, shard),
+        };
+        let Some(&Carrier::Link(over)) = self.carriers.get(&path) else { return false };
+        let passed = Envelope { hop: Hop::Second, peer: sender, ..envelope }.seal(batch);
+        let is_sent = self.links.send(over, Lane::Bulk, &passed).is_ok();
+        if is_sent && kind == Kind::Open && matches!(via, Via::From(..)) {
+            self.relayed.push(RelayedPath { requester: (via, sender), shard, peer: (node, peer), session });
+        }
+        is_sent
     }
 
     /// Closes the relayed paths that used an ended link, and notifies their remaining ends.
