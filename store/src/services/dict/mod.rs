@@ -95,7 +95,11 @@ impl DictService {
                 cx.out.send_remote(Via::From(conn.node, conn.shard), None, &Remote::Kick { conn: conn.into() });
             }
             DictMessage::Link { peer, at, is_up: true } => _ = self.links.insert((peer, at)),
-            DictMessage::Link { peer, at, is_up: false } => _ = self.links.remove(&(peer, at)),
+            DictMessage::Link { peer, at, is_up: false } => {
+                if self.links.remove(&(peer, at)) {
+                    self.release_if_gone(cx, now, peer.node);
+                }
+            }
         }
         self.send_effects(cx, effects);
     }
@@ -129,8 +133,21 @@ impl DictService {
         self.send_effects(cx, effects);
     }
 
-    /// Releases the client ids of all connections of a node that has died or left.
+    /// A node has died or left, and its links to this shard have ended.
     pub(crate) fn remove_node(&mut self, cx: &mut Context, now: Instant, node: NodeIdx) {
+        let here = cx.layout.shard;
+        for &(peer, _) in self.links.iter().filter(|(peer, at)| peer.node == node && *at == here) {
+            announce_link(cx, peer, false);
+        }
+        self.release_if_gone(cx, now, node);
+    }
+
+    /// Releases the client ids of a dead node's connections, once no shard has a link from it. If this shard learns
+    /// late of the death, the node may be back, and have registered them again over a new link to another shard.
+    fn release_if_gone(&mut self, cx: &mut Context, now: Instant, node: NodeIdx) {
+        if cx.links.nodes().get(node).is_some() || self.links.iter().any(|(peer, _)| peer.node == node) {
+            return;
+        }
         let mut effects = Vec::new();
         self.owners.remove_node(now, node, &mut effects);
         self.send_effects(cx, effects);

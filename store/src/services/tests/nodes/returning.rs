@@ -124,6 +124,27 @@ fn routes_sent_after_a_return_are_not_removed_with_the_old_ones() {
 }
 
 #[test]
+fn client_ids_registered_after_a_return_are_kept_by_a_shard_that_learns_late_of_the_death() {
+    let mut cluster = two_nodes(0);
+    let (layout, tenant) = (cluster.nodes[1].shards[0].cx.layout, cluster.nodes[1].tenant.clone());
+    let nodes = cluster.nodes[1].shards[0].cx.links.nodes().clone();
+    let is_on_second_shard = |id: &String| {
+        nodes.responsible(&[tenant.name.as_bytes(), id.as_bytes()]) == NodeIdx::HERE
+            && layout.home(layout.range_of(&tenant, id)) == ShardId(1)
+    };
+    let id = (0..).map(|n| format!("c{n}")).find(is_on_second_shard).expect("a quarter of them are");
+    cluster.connect(0, 0, 1, &id);
+    cluster.run_until_idle();
+    come_back_to_the_first_shard(&mut cluster);
+    cluster.run_until_idle();
+    come_back_to_the_second_shard(&mut cluster);
+    cluster.run_until_idle();
+    cluster.connect(1, 0, 2, &id);
+    cluster.run_until_idle();
+    assert_eq!(kicked(&cluster.completed(0)), [1]);
+}
+
+#[test]
 fn what_a_node_announcements_after_its_return_is_not_forgotten_with_what_it_announced_before() {
     let mut cluster = two_nodes(1);
     come_back_to_the_first_shard(&mut cluster);
