@@ -204,7 +204,8 @@ fn ranges_are_announced_again_over_a_link_that_has_moved_when_the_old_one_ends()
 /// Otherwise the first pushes after a reattach would be dropped, and later ones delivered.
 #[test]
 fn answers_take_the_newest_link_of_their_caller_before_it_is_synced() {
-    let mut cluster = two_nodes(1);
+    let mut cluster = Cluster::new(1, 2);
+    cluster.nodes[1].shards.iter_mut().for_each(|services| services.inbox.replicate(&services.cx.layout));
     relay_link(&mut cluster);
     let (range, client) = (RangeIdx(0), client("c"));
     // The second request is a late one from the old link.
