@@ -58,7 +58,7 @@ impl Transport for Recorder {
 fn relay() -> Uplinks<Recorder> {
     let me = Hello { cluster: None, node: NodeId(9), starts: 1, nonce: 0, shard: ShardId(0), shards: 1 };
     let node = |n: u16| Node {
-        idx: NodeIdx(n.into()),
+        idx: NodeIdx(n),
         id: NodeId(n.into()),
         nonce: 0,
         address: ([127, 0, 0, 1], n).into(),
