@@ -33,7 +33,14 @@ fn another_node_publishes_the_wills_of_clients_without_sessions_whose_node_is_de
     let doomed = nodes.remove(0);
     let clients: Vec<_> = (0..8).map(|n| Client::connect_with(doomed.tcp(), &with_will(n))).collect();
     drop(doomed.crash());
-    await_topics(&mut reader, 8);
+    let mut told: Vec<String> = (reader.recv_publishes(8).iter())
+        .map(|received| match received.packet() {
+            Packet::Publish(publish) => publish.topic.to_owned(),
+            other => panic!("not a publish: {other:?}"),
+        })
+        .collect();
+    told.sort_unstable();
+    assert_eq!(told, (0..8).map(|n| format!("gone/{n}")).collect::<Vec<_>>());
     reader.expect_silence();
     drop(clients);
 }
