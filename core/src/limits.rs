@@ -18,11 +18,11 @@ pub const MATCH_CACHE_BUDGET_PARTS: usize = 8;
 /// Messages an inbox pushes to its live owner ahead of commits; beyond it they wait in the inbox.
 pub const INBOX_PUSH_WINDOW: usize = 128;
 
-/// Live messages that wait behind the retained messages of a new subscription. With that many, they go ahead. It is
-/// less than [`INBOX_PUSH_WINDOW`], so that an inbox never stops pushing for them.
-pub const HELD_BEHIND_RETAINED_MAX: usize = INBOX_PUSH_WINDOW / 2;
-/// The same in bytes.
-pub const HELD_BEHIND_RETAINED_BYTES_MAX: usize = 256 << 10;
+/// Bytes of live messages that wait behind the retained messages of a new subscription. With that many, they go ahead.
+pub const HELD_BEHIND_RETAINED_BYTES_MAX: usize = 2 << 20;
+/// The same in messages for a persistent session. It is less than [`INBOX_PUSH_WINDOW`], so that its inbox never stops
+/// pushing and overflows.
+pub const HELD_FROM_INBOX_MAX: usize = INBOX_PUSH_WINDOW / 2;
 
 /// What a persistent session counts as in the memory budget, without subscriptions and messages.
 pub const INBOX_OVERHEAD_BYTES: u64 = 1_024;

@@ -58,8 +58,11 @@ pub const RETURNING_KEEPER_WAIT: Duration = Duration::from_millis(100);
 /// How long a publisher's later packets wait for a disk or another node, only to keep their order.
 pub const LINE_WAIT_MAX: Duration = Duration::from_millis(500);
 
-/// How long the end of a connection waits for its packets to take effect, and its client id for its will.
+/// How long the end of a connection waits for its next packet to take effect, and its client id for its will.
 pub const ENDING_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// How long a connection that is taken over may go on with its packets, even if they take effect steadily.
+pub const TAKEN_OVER_WAIT_MAX: Duration = Duration::from_secs(4);
 
 /// How often a leader checks that the replicas of its ranges are where they belong.
 pub const PLACEMENT_INTERVAL: Duration = Duration::from_secs(1);

@@ -6,21 +6,34 @@
 //!                                                    the client id is released ◄── its will is taken over ◄─┘
 //! ```
 //! So a DISCONNECT that has arrived always counts [MQTT-3.14.4-3], and a will never follows a message of the next
-//! connection. Each of the two rows takes [`ENDING_WAIT_MAX`] at most.
+//! connection. A wait ends after [`ENDING_WAIT_MAX`] without progress. A connection that is taken over has
+//! [`TAKEN_OVER_WAIT_MAX`] in all, because its client may still be sending.
 
 use super::Broker;
-use super::clients::conn::{ConnTable, PauseReasons};
+use super::clients::conn::{ConnTable, PauseReasons, RingOp};
 use bifro_core::client::Client;
 use bifro_core::ids::{ConnRef, Slot, TenantIdx};
 use bifro_core::ports::Services;
-use bifro_core::time::Instant;
-use bifro_core::timing::ENDING_WAIT_MAX;
+use bifro_core::time::{Instant, earlier};
+use bifro_core::timing::{ENDING_WAIT_MAX, TAKEN_OVER_WAIT_MAX};
 use bifro_mqtt::reason::Reason;
 use hashbrown::HashMap;
 use std::collections::VecDeque;
+use std::num::NonZeroU16;
 
 /// A client id that a closed connection has to release.
 pub(super) type ClientId = (ConnRef, Client, TenantIdx);
+
+/// The next look at a connection that is ending.
+#[derive(Debug)]
+struct Deadline {
+    at: Instant,
+    slot: Slot,
+    /// The publishes that it had handled at the last look.
+    publishes: u64,
+    /// Progress does not count from then on.
+    latest: Option<Instant>,
+}
 
 /// The connections of a shard that are about to end.
 #[derive(Debug, Default)]
@@ -29,8 +42,8 @@ pub(super) struct Endings {
     unread: Vec<Slot>,
     /// `unread` has grown since the sockets were last looked at.
     has_news: bool,
-    /// When each must end, in order. May also hold those that have.
-    deadlines: VecDeque<(Instant, Slot)>,
+    /// In order. May also hold connections that have ended.
+    deadlines: VecDeque<Deadline>,
     /// Closed connections whose will is on its way, with their client id once nothing else holds it.
     wills: HashMap<Slot, Option<ClientId>>,
     will_deadlines: VecDeque<(Instant, Slot)>,
@@ -42,7 +55,7 @@ impl Endings {
     }
 
     pub(super) fn next_timeout(&self) -> Option<Instant> {
-        self.deadlines.front().into_iter().chain(self.will_deadlines.front()).map(|(at, _)| *at).min()
+        earlier(self.deadlines.front().map(|deadline| deadline.at), self.will_deadlines.front().map(|(at, _)| *at))
     }
 
     /// The will of a closed connection is published.
@@ -69,8 +82,15 @@ impl<S: Services> Broker<S> {
     pub(super) fn take_over(&mut self, slot: Slot) {
         match self.clients.conns.get_mut(slot).filter(|conn| conn.admitted) {
             Some(conn) => {
-                conn.activity.to_mut().ending.is_taken_over = true;
-                self.end_after_unread(slot);
+                let activity = conn.activity.to_mut();
+                activity.ending.is_taken_over = true;
+                // The next connection should not wait for a limit that it does not share.
+                if let Some(shaper) = &mut activity.shaper {
+                    shaper.lift_inbound_limit();
+                    self.clients.ring_ops.push_back(RingOp::Limit(slot, NonZeroU16::MAX));
+                    self.clients.unpause(slot, PauseReasons::RATE);
+                }
+                self.end_after_unread(slot, Some(self.now + TAKEN_OVER_WAIT_MAX));
             }
             None => self.clients.close(slot, Reason::SESSION_TAKEN_OVER),
         }
@@ -80,16 +100,22 @@ impl<S: Services> Broker<S> {
     /// packet, so the socket may still hold input.
     pub(super) fn send_failed(&mut self, slot: Slot) {
         if self.clients.conns.get(slot).is_some_and(|conn| conn.admitted) {
-            self.end_after_unread(slot);
+            self.end_after_unread(slot, None);
         } else {
             self.handle_broken(slot);
         }
     }
 
-    fn end_after_unread(&mut self, slot: Slot) {
+    fn end_after_unread(&mut self, slot: Slot, latest: Option<Instant>) {
         self.endings.unread.push(slot);
         self.endings.has_news = true;
-        self.endings.deadlines.push_back((self.now + ENDING_WAIT_MAX, slot));
+        self.expect_progress(slot, latest);
+    }
+
+    fn expect_progress(&mut self, slot: Slot, latest: Option<Instant>) {
+        let Some(conn) = self.clients.conns.get(slot).filter(|conn| !conn.closing) else { return };
+        let (at, publishes) = (self.now + ENDING_WAIT_MAX, conn.traffic.publishes_received);
+        self.endings.deadlines.push_back(Deadline { at, slot, publishes, latest });
     }
 
     /// Goes on with the connections that end once their socket is read empty. `has_unread` says whether a
@@ -123,9 +149,11 @@ impl<S: Services> Broker<S> {
         let Some(conn) = self.clients.conns.get_mut(slot) else { return };
         conn.activity.to_mut().ending.ended = true;
         self.end_if_drained(slot);
-        if self.clients.conns.get(slot).is_some_and(|conn| !conn.closing) {
-            self.endings.deadlines.push_back((self.now + ENDING_WAIT_MAX, slot));
+        if self.clients.conns.get(slot).is_some_and(|conn| conn.activity.ending.is_taken_over) {
+            // A busy client would never be drained if it could go on sending.
+            self.clients.pause(slot, PauseReasons::ENDED);
         }
+        self.expect_progress(slot, None);
     }
 
     /// Ends the session of a connection whose input has ended, once all of it has taken effect.
@@ -153,10 +181,15 @@ impl<S: Services> Broker<S> {
     pub(super) fn expire_endings(&mut self) {
         let now = self.now;
         let is_over = |conns: &ConnTable, slot| conns.get(slot).is_none_or(|conn| conn.closing);
-        while let Some((_, slot)) =
-            self.endings.deadlines.pop_front_if(|(at, slot)| *at <= now || is_over(&self.clients.conns, *slot))
+        while let Some(Deadline { slot, publishes, latest, .. }) =
+            self.endings.deadlines.pop_front_if(|next| next.at <= now || is_over(&self.clients.conns, next.slot))
         {
-            self.hurry(slot);
+            let goes_on = self.clients.conns.get(slot).is_some_and(|conn| conn.traffic.publishes_received != publishes);
+            if goes_on && latest.is_none_or(|latest| now < latest) {
+                self.expect_progress(slot, latest);
+            } else {
+                self.hurry(slot);
+            }
         }
         while let Some((_, slot)) =
             self.endings.will_deadlines.pop_front_if(|(at, slot)| *at <= now || !self.endings.wills.contains_key(slot))

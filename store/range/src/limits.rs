@@ -6,6 +6,7 @@ use core::time::Duration;
 /// How long a connection that was kicked may take to close its session. At the limit the successor is admitted anyway;
 /// the inbox's epoch fences the old one off.
 pub const TAKEOVER_DEADLINE: Duration = Duration::from_secs(5);
+const _: () = assert!(bifro_core::timing::TAKEN_OVER_WAIT_MAX.as_millis() < TAKEOVER_DEADLINE.as_millis());
 
 /// Connections that may wait for one client id. At the limit, the oldest waiter is kicked without becoming the owner.
 /// Its successors would have kicked it immediately anyway.

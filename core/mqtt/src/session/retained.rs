@@ -2,7 +2,7 @@
 //! one page at a time, as the client consumes them. This bounds memory and the work per turn.
 //!
 //! Live messages are *held* until the retained ones are sent, so that a client never ends with a replaced value. If too
-//! many are held, they go ahead. A page that was being looked up then leaves out the topics that they have replaced.
+//! many are held, they go ahead, and the retained messages of their topics are left out.
 
 use super::exchange::{Delivered, Delivery};
 use super::queue::Queued;
@@ -10,13 +10,17 @@ use super::requests::Requests;
 use super::subscriptions::split_filter;
 use super::{Cx, Effect, Outbox, Session, Token};
 use crate::codec::Fanout;
+use crate::topic::filter_matches;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::client::Client;
 use bifro_core::event::{DropReason, EventKind};
 use bifro_core::ids::InboxSeq;
-use bifro_core::limits::{HELD_BEHIND_RETAINED_BYTES_MAX, HELD_BEHIND_RETAINED_MAX};
+use bifro_core::limits::{HELD_BEHIND_RETAINED_BYTES_MAX, HELD_FROM_INBOX_MAX};
+use bifro_core::message::Message;
+use bifro_core::pace::Window;
 use bifro_core::plugin::{Action, Verdict};
 use bifro_core::ports::{OpenLookup, RetainedMessage, RetainedRest, SubOptions};
 use smallvec::SmallVec;
@@ -29,6 +33,21 @@ struct Lookup {
     rest: Option<Box<RetainedRest>>,
     /// Set when the client has unsubscribed. It still gets what its SUBSCRIBE has asked for.
     last_options: Option<SubOptions>,
+    /// Topics on which a newer message has gone ahead.
+    passed: BTreeSet<Box<str>>,
+    passed_bytes: usize,
+}
+
+impl Lookup {
+    fn new(OpenLookup { full, rest }: OpenLookup) -> Self {
+        Self { full, rest, last_options: None, passed: BTreeSet::new(), passed_bytes: 0 }
+    }
+
+    fn note_passed(&mut self, topic: &str) {
+        if filter_matches(split_filter(&self.full).0, topic) && self.passed.insert(topic.into()) {
+            self.passed_bytes += size_of::<Box<str>>() + topic.len();
+        }
+    }
 }
 
 /// A session's lookups of retained messages, and the live messages behind them.
@@ -43,8 +62,8 @@ pub(super) struct Lookups {
     has_found: bool,
     held: Vec<Queued>,
     held_bytes: usize,
-    /// Topics that have had a newer value while a page was looked up.
-    replaced: BTreeSet<Box<str>>,
+    /// The sum of the lookups' `passed_bytes`.
+    passed_bytes: usize,
 }
 
 impl Lookups {
@@ -53,10 +72,13 @@ impl Lookups {
         self.asked.values().any(|lookup| lookup.rest.is_none())
     }
 
+    fn open(&mut self) -> impl Iterator<Item = &mut Lookup> {
+        self.asked.values_mut().chain(self.unfinished.iter_mut().map(|(_, lookup)| lookup))
+    }
+
     /// The client ends a subscription that had these options.
     pub(super) fn outlive(&mut self, full: &str, options: SubOptions) {
-        let all = self.asked.values_mut().chain(self.unfinished.iter_mut().map(|(_, lookup)| lookup));
-        for lookup in all.filter(|lookup| *lookup.full == *full) {
+        for lookup in self.open().filter(|lookup| *lookup.full == *full) {
             // A reload checks only the subscriptions that exist.
             lookup.last_options = Some(SubOptions { check_deliveries: true, ..options });
         }
@@ -67,20 +89,40 @@ impl Lookups {
         self.held.iter().filter_map(|queued| queued.seq)
     }
 
+    /// The bytes of the held messages, and of the topics of those that went ahead.
     pub(super) const fn held_bytes(&self) -> usize {
-        self.held_bytes
+        self.held_bytes + self.passed_bytes
     }
 
-    fn take_held(&mut self) -> Vec<Queued> {
-        self.held_bytes = 0;
-        core::mem::take(&mut self.held)
+    /// Takes the held messages to send them ahead of the retained ones.
+    fn let_pass(&mut self) -> Vec<Queued> {
+        let held = core::mem::take(&mut self.held);
+        let mut passed_bytes = 0;
+        for lookup in self.open() {
+            values(&held).for_each(|message| lookup.note_passed(message.topic()));
+            passed_bytes += lookup.passed_bytes;
+        }
+        (self.held_bytes, self.passed_bytes) = (0, passed_bytes);
+        held
+    }
+
+    /// Puts the oldest held value of a topic in place of its retained one, which may be newer. So no value steps back.
+    fn rewind(&self, page: &mut Vec<RetainedMessage>) {
+        let retained = values(&self.held).rev().filter(|message| message.view().retain);
+        let mut oldest = BTreeMap::new();
+        oldest.extend(retained.map(|message| (message.topic(), message)));
+        page.retain_mut(|RetainedMessage { message, .. }| {
+            if let Some(&held) = oldest.get(message.topic()) {
+                *message = held.clone();
+            }
+            !message.view().payload.is_empty()
+        });
     }
 
     /// Bytes on the heap, excluding messages.
     pub(super) fn memory_bytes(&self) -> usize {
         (self.asked.len() + self.unfinished.capacity()) * size_of::<(Token, Lookup)>()
             + self.held.capacity() * size_of::<Queued>()
-            + self.replaced.len() * size_of::<Box<str>>()
     }
 
     /// # Panics
@@ -90,6 +132,11 @@ impl Lookups {
         assert!(self.is_holding || is_idle, "live messages are held exactly while retained ones are due");
         assert_eq!(self.held_bytes, self.held.iter().map(|queued| queued.message.footprint_bytes()).sum::<usize>());
     }
+}
+
+/// The messages that count as values of their topics. The next message of a group may go to another member.
+fn values(held: &[Queued]) -> impl DoubleEndedIterator<Item = &Arc<Message>> {
+    held.iter().filter(|queued| queued.shared.is_none()).map(|queued| &queued.message)
 }
 
 impl Session {
@@ -108,18 +155,18 @@ impl Session {
     }
 
     /// Begins to look up the retained messages of a subscription, or goes on with that.
-    pub(super) fn look_up(&mut self, OpenLookup { full, rest }: OpenLookup, out: &mut Outbox<'_>) {
+    pub(super) fn look_up(&mut self, open: OpenLookup, out: &mut Outbox<'_>) {
         let token = self.take_token();
-        self.ask_for_page(token, Lookup { full, rest, last_options: None }, out);
+        self.ask_for_page(token, Lookup::new(open), out);
     }
 
     /// Takes the lookups of an earlier connection. They go on when the queue is empty.
-    pub(super) fn resume_lookups(&mut self, open: Vec<OpenLookup>) {
-        for OpenLookup { full, rest } in open {
+    pub(super) fn resume_lookups(&mut self, unfinished: Vec<OpenLookup>) {
+        for open in unfinished {
             let token = self.take_token();
             let lookups = &mut self.requests.get_or_insert_default().lookups;
             lookups.is_holding = true;
-            lookups.unfinished.push_back((token, Lookup { full, rest, last_options: None }));
+            lookups.unfinished.push_back((token, Lookup::new(open)));
         }
     }
 
@@ -146,15 +193,18 @@ impl Session {
         }
         let Some(Requests { lookups, .. }) = self.requests.as_deref_mut() else { return };
         let Some(lookup) = lookups.asked.remove(&token) else { return };
-        messages.retain(|retained| !lookups.replaced.contains(retained.message.topic()));
-        if lookups.asked.is_empty() {
-            lookups.replaced.clear();
+        messages.retain(|retained| !lookup.passed.contains(retained.message.topic()));
+        // The first page is as old as the subscription, so it may well be older than what is held.
+        if lookup.rest.is_some() {
+            lookups.rewind(&mut messages);
         }
+        lookups.passed_bytes -= lookup.passed_bytes;
         // An operator may have ended the subscription.
         let subscription = self.subscriptions.as_deref().and_then(|table| table.find(&lookup.full));
         if let Some(options) = subscription.map(|subscription| subscription.options).or(lookup.last_options) {
             let full = lookup.full.clone();
             if rest.is_some() {
+                lookups.passed_bytes += lookup.passed_bytes;
                 lookups.unfinished.push_back((token, Lookup { rest, ..lookup }));
             }
             if !messages.is_empty() {
@@ -221,17 +271,17 @@ impl Session {
         delivery: &Delivery<'_>,
         out: &mut Outbox<'_>,
     ) -> Delivered {
-        let queued = self.queued(message, delivery);
+        let (queued, backlog) = (self.queued(message, delivery), self.backlog());
         let lookups = &mut self.requests.get_or_insert_default().lookups;
         lookups.held_bytes += queued.message.footprint_bytes();
         lookups.held.push(queued);
-        if lookups.held.len() >= HELD_BEHIND_RETAINED_MAX || lookups.held_bytes >= HELD_BEHIND_RETAINED_BYTES_MAX {
-            let held = lookups.take_held();
-            if !lookups.asked.is_empty() {
-                // The next value of a group's topic may go to another member.
-                let values = held.iter().filter(|queued| queued.message.view().retain && queued.shared.is_none());
-                lookups.replaced.extend(values.map(|queued| queued.message.topic().into()));
-            }
+        // They must fit into the queue when they are let go.
+        let (messages, bytes) = (lookups.held.len(), lookups.held_bytes);
+        let (messages_max, bytes_max) = Window::of(&cx.tenant.settings).for_slow;
+        let is_half_full = backlog.messages + messages >= messages_max || backlog.bytes + bytes as u64 >= bytes_max;
+        let blocks_inbox = self.inbox.is_some() && messages >= HELD_FROM_INBOX_MAX;
+        if bytes >= HELD_BEHIND_RETAINED_BYTES_MAX || is_half_full || blocks_inbox || cx.over_budget {
+            let held = lookups.let_pass();
             self.send_held(cx, held, out);
         }
         Delivered::Queued
@@ -239,9 +289,10 @@ impl Session {
 
     /// QoS 0 is queued on a congested connection too, because the retained messages have congested it.
     fn send_held(&mut self, cx: &Cx<'_>, held: Vec<Queued>, out: &mut Outbox<'_>) {
+        let start = out.wire.len();
         for queued in held {
             let (message, delivery) = (&mut Fanout::of(&queued.message, cx.now), &queued.delivery());
-            if self.must_queue(delivery.qos) || out.congested {
+            if self.must_queue(delivery.qos) || out.congested || out.wire.len() - start >= out.share {
                 self.enqueue(cx, message, delivery, out);
             } else {
                 self.transmit(cx, message, delivery, None, out);

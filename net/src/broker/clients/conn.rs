@@ -51,6 +51,8 @@ impl PauseReasons {
     pub(crate) const RULING: u8 = 32;
     /// Packets, or the end, wait until earlier packets have taken effect. Reading goes on.
     pub(crate) const ORDER: u8 = 64;
+    /// The connection is taken over, and its socket was read empty.
+    pub(crate) const ENDED: u8 = 128;
     /// Received packets wait for the session.
     pub(crate) const BLOCKED: u8 = Self::SESSION | Self::RULING | Self::ORDER;
 

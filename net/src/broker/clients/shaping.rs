@@ -148,6 +148,10 @@ pub(crate) struct Shaper {
 }
 
 impl Shaper {
+    pub(crate) const fn lift_inbound_limit(&mut self) {
+        (self.inbound.per_second, self.receive_at) = (0, None);
+    }
+
     /// A shaper, if the tenant's settings limit anything.
     pub(crate) fn new(settings: &TenantSettings, now: Instant) -> Option<Box<Self>> {
         let (inbound, outbound) = (settings.inbound_bytes_per_s_max, settings.outbound_bytes_per_s_max);

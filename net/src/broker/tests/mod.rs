@@ -12,6 +12,7 @@ mod order;
 mod overdue;
 mod pace;
 mod progress;
+mod retained;
 mod shards;
 mod urgent;
 

@@ -1,21 +1,20 @@
-//! A connection's packets take effect in order, and retained and live messages form one sequence.
+//! A connection's packets take effect in order.
 
 use super::nodes::Cluster;
 use super::*;
 use QoS::{AtLeastOnce, AtMostOnce};
-use bifro_core::limits::HELD_BEHIND_RETAINED_MAX;
-use bifro_core::timing::{ENDING_WAIT_MAX, LINE_WAIT_MAX};
+use bifro_core::timing::{ENDING_WAIT_MAX, LINE_WAIT_MAX, TAKEN_OVER_WAIT_MAX};
 use bifro_mqtt::packet::{Disconnect, Will};
 
 /// Keep the session for an hour.
-const PERSISTENT: &[u8] = &[0x11, 0, 0, 0x0e, 0x10];
+pub(super) const PERSISTENT: &[u8] = &[0x11, 0, 0, 0x0e, 0x10];
 
-fn four_shards() -> Node {
+pub(super) fn four_shards() -> Node {
     Node::new(Setup { shards: 4, ..Setup::default() })
 }
 
 impl Node {
-    fn retain(&mut self, who: Who, topic: &str, payload: &str) {
+    pub(super) fn retain(&mut self, who: Who, topic: &str, payload: &str) {
         let (payload, properties) = (payload.as_bytes(), PublishProperties::default());
         let publish =
             Publish { dup: false, qos: AtMostOnce, retain: true, topic, packet_id: None, properties, payload };
@@ -43,7 +42,7 @@ impl Node {
     }
 
     /// Runs `act` while one shard takes nothing from the others, then lets it catch up.
-    fn with_late_shard(&mut self, shard: usize, act: impl FnOnce(&mut Self)) {
+    pub(super) fn with_late_shard(&mut self, shard: usize, act: impl FnOnce(&mut Self)) {
         self.deaf = Some(shard);
         act(self);
         self.settle();
@@ -52,7 +51,7 @@ impl Node {
     }
 
     /// The messages that the client has got, as `topic=payload`.
-    fn messages(&mut self, who: Who) -> Vec<String> {
+    pub(super) fn messages(&mut self, who: Who) -> Vec<String> {
         let publishes = self.hear(who).into_iter().filter(|line| line.starts_with("PUBLISH"));
         publishes.filter_map(|line| Some(line.rsplit_once(' ')?.1.into())).collect()
     }
@@ -91,94 +90,6 @@ fn a_publish_sees_the_subscriptions_before_it_and_none_after_it() {
 }
 
 #[test]
-fn a_subscriber_ends_with_the_newest_value_whichever_shard_is_late() {
-    for (late, replaces_first) in (0..4).flat_map(|late| [(late, true), (late, false)]) {
-        let mut node = four_shards();
-        let (device, panel) = (node.client(0, "device"), node.client(1, "panel"));
-        node.retain(device, "lamp", "off");
-        node.settle();
-        node.with_late_shard(late, |node| {
-            for replaces in [replaces_first, !replaces_first] {
-                if replaces {
-                    node.retain(device, "lamp", "on")
-                } else {
-                    node.subscribe(panel, "lamp", AtMostOnce)
-                }
-                node.settle();
-            }
-        });
-        assert_eq!(node.messages(panel).last().map(String::as_str), Some("lamp=on"), "{late} {replaces_first}");
-    }
-}
-
-#[test]
-fn too_many_live_messages_go_ahead_and_their_retained_value_is_left_out() {
-    let mut left_out = 0;
-    for late in 1..4 {
-        let mut node = four_shards();
-        let (device, panel) = (node.client(0, "device"), node.watcher(0));
-        node.retain(device, "lamp", "0");
-        node.settle();
-        node.hear(panel);
-        // A wildcard asks every shard, so its page waits for the late one.
-        node.with_late_shard(late, |node| {
-            node.subscribe(panel, "#", AtMostOnce);
-            node.settle();
-            (1..=HELD_BEHIND_RETAINED_MAX).for_each(|value| node.retain(device, "lamp", &value.to_string()));
-        });
-        let live: Vec<_> = (1..=HELD_BEHIND_RETAINED_MAX).map(|value| format!("lamp={value}")).collect();
-        let messages = node.messages(panel);
-        assert!(messages.ends_with(&live), "{late}: {messages:?}");
-        left_out += usize::from(messages == live);
-    }
-    assert!(left_out > 0);
-}
-
-/// A node with more retained messages than a page holds.
-fn with_many_retained() -> (Node, usize) {
-    let (mut node, count) = (four_shards(), 9_000);
-    let device = node.client(0, "device");
-    (0..count).for_each(|n| node.retain(device, &format!("many/{n}"), "x"));
-    node.settle();
-    (node, count)
-}
-
-#[test]
-fn what_a_client_does_after_suback_comes_after_all_its_retained_messages() {
-    let (mut node, count) = with_many_retained();
-    let panel = node.client(1, "panel");
-    node.subscribed(panel, "marker", AtMostOnce);
-    node.subscribe(panel, "many/#", AtMostOnce);
-    node.publish(panel, "marker", b"end", None);
-    node.unsubscribe(panel, "many/#");
-    node.settle();
-    let heard = node.hear(panel);
-    assert_eq!(heard[1 + count..], ["PUBLISH q0 marker=end", "UNSUBACK 101 [0]"]);
-}
-
-#[test]
-fn a_persistent_session_that_breaks_off_gets_the_rest_of_its_retained_messages() {
-    let (mut node, count) = with_many_retained();
-    let first = node.persistent(1, "panel");
-    node.subscribe(first, "many/#", AtMostOnce);
-    let mut messages = Vec::new();
-    while messages.is_empty() {
-        (0..4).for_each(|shard| _ = node.turn(shard));
-        messages = node.messages(first);
-    }
-    node.end(first);
-    node.settle();
-    messages.extend(node.messages(first));
-    assert!(messages.len() < count);
-    let second = node.accept(2, Version::V5);
-    node.send(second, &connect(Version::V5, "panel", PERSISTENT, 0));
-    node.settle();
-    messages.extend(node.messages(second));
-    assert_eq!(messages.len(), count);
-    assert_eq!(messages.iter().collect::<std::collections::BTreeSet<_>>().len(), count);
-}
-
-#[test]
 fn a_takeover_first_handles_what_the_old_connection_has_sent() {
     let mut node = four_shards();
     let (watcher, old) = (node.watcher(1), node.connect_with_will(0, &[], &[]));
@@ -193,6 +104,57 @@ fn a_takeover_first_handles_what_the_old_connection_has_sent() {
     node.peers[old].paused = false;
     node.settle();
     assert_eq!(node.messages(watcher), ["last=1", "first=2"]);
+}
+
+#[test]
+fn a_takeover_waits_while_the_old_connection_makes_progress_but_only_so_long() {
+    let step = ENDING_WAIT_MAX / 2;
+    for (count, handled, timeouts) in [(6, 6, 0), (12, TAKEN_OVER_WAIT_MAX.div_duration_f32(step) as usize, 1)] {
+        let mut node = four_shards();
+        let (watcher, old) = (node.watcher(1), node.connect_with_will(0, &[], &[]));
+        node.settle();
+        node.peers[old].paused = true;
+        (0..count).for_each(|_| node.publish(old, "burst", b"1", None));
+        node.disconnect(old);
+        node.connect_with_will(2, &[], &[]);
+        node.settle();
+        while let Some(packet) = node.peers[old].unread.pop_front() {
+            node.brokers[0].receive(node.peers[old].slot, &packet);
+            node.advance(step);
+        }
+        let mut expected = vec!["burst=1"; handled];
+        expected.extend((handled < count).then_some("state=gone"));
+        assert_eq!(node.messages(watcher), expected);
+        assert_eq!(node.metrics(0).order_timeouts.read(), timeouts);
+    }
+}
+
+#[test]
+fn a_takeover_does_not_wait_for_the_inbound_limit() {
+    let tenant = TenantSettings { inbound_bytes_per_s_max: 1_000, ..TenantSettings::default() };
+    let mut node = Node::new(Setup { tenant, ..Setup::default() });
+    let (watcher, old) = (node.watcher(0), node.connect_with_will(0, &[], &[]));
+    node.settle();
+    (0..100).for_each(|_| node.publish(old, "burst", &[b'x'; 400], None));
+    node.disconnect(old);
+    node.settle();
+    let new = node.connect_with_will(0, &[], &[]);
+    node.settle();
+    assert_eq!((node.hear(new).len(), node.messages(watcher).len()), (1, 100));
+}
+
+#[test]
+fn a_client_that_is_taken_over_cannot_stay_by_sending_on() {
+    let mut node = four_shards();
+    let (watcher, old) = (node.watcher(1), node.client(0, "device"));
+    node.with_late_shard(1, |node| {
+        node.publish(old, "t", b"before", Some(1));
+        node.settle();
+        node.brokers[0].take_over(node.peers[old].slot);
+        node.settle();
+        node.publish(old, "t", b"after", Some(2));
+    });
+    assert_eq!((node.messages(watcher), node.is_open(old)), (vec!["t=before".into()], false));
 }
 
 #[test]

@@ -1,0 +1,119 @@
+//! Retained and live messages form one sequence.
+
+use super::order::{PERSISTENT, four_shards};
+use super::*;
+use QoS::AtMostOnce;
+use bifro_core::limits::{HELD_BEHIND_RETAINED_BYTES_MAX, HELD_FROM_INBOX_MAX};
+
+#[test]
+fn a_subscriber_ends_with_the_newest_value_whichever_shard_is_late() {
+    for (late, replaces_first) in (0..4).flat_map(|late| [(late, true), (late, false)]) {
+        let mut node = four_shards();
+        let (device, panel) = (node.client(0, "device"), node.client(1, "panel"));
+        node.retain(device, "lamp", "off");
+        node.settle();
+        node.with_late_shard(late, |node| {
+            for replaces in [replaces_first, !replaces_first] {
+                if replaces {
+                    node.retain(device, "lamp", "on")
+                } else {
+                    node.subscribe(panel, "lamp", AtMostOnce)
+                }
+                node.settle();
+            }
+        });
+        assert_eq!(node.messages(panel).last().map(String::as_str), Some("lamp=on"), "{late} {replaces_first}");
+    }
+}
+
+/// A node with more retained messages than a page holds.
+fn with_many_retained() -> (Node, usize) {
+    let (mut node, count) = (four_shards(), 9_000);
+    let device = node.client(0, "device");
+    (0..count).for_each(|n| node.retain(device, &format!("many/{n}"), "x"));
+    node.settle();
+    (node, count)
+}
+
+#[test]
+fn what_a_client_does_after_suback_comes_after_all_its_retained_messages() {
+    let (mut node, count) = with_many_retained();
+    let panel = node.client(1, "panel");
+    node.subscribed(panel, "marker", AtMostOnce);
+    node.subscribe(panel, "many/#", AtMostOnce);
+    node.publish(panel, "marker", b"end", None);
+    node.unsubscribe(panel, "many/#");
+    node.settle();
+    let heard = node.hear(panel);
+    assert_eq!(heard[1 + count..], ["PUBLISH q0 marker=end", "UNSUBACK 101 [0]"]);
+}
+
+#[test]
+fn a_persistent_session_that_breaks_off_gets_the_rest_of_its_retained_messages() {
+    let (mut node, count) = with_many_retained();
+    let first = node.persistent(1, "panel");
+    node.subscribe(first, "many/#", AtMostOnce);
+    let mut messages = Vec::new();
+    while messages.is_empty() {
+        (0..4).for_each(|shard| _ = node.turn(shard));
+        messages = node.messages(first);
+    }
+    node.end(first);
+    node.settle();
+    messages.extend(node.messages(first));
+    assert!(messages.len() < count);
+    let second = node.accept(2, Version::V5);
+    node.send(second, &connect(Version::V5, "panel", PERSISTENT, 0));
+    node.settle();
+    messages.extend(node.messages(second));
+    assert_eq!(messages.len(), count);
+    assert_eq!(messages.iter().collect::<std::collections::BTreeSet<_>>().len(), count);
+}
+
+/// Subscribes to more than a page of retained messages, and lets the device act while the client reads nothing.
+fn heard_around(is_persistent: bool, act: impl FnOnce(&mut Node, Who)) -> Vec<String> {
+    let mut node = Node::new(Setup { high_water_bytes: 1 << 10, ..Setup::default() });
+    let device = node.client(0, "device");
+    (0..9_000).for_each(|n| node.retain(device, &format!("many/{n}"), "x"));
+    node.retain(device, "many/z", "0");
+    let panel = if is_persistent { node.persistent(0, "panel") } else { node.client(0, "panel") };
+    node.peers[panel].stalled = true;
+    node.subscribe(panel, "many/#", AtMostOnce);
+    node.settle();
+    act(&mut node, device);
+    node.settle();
+    node.peers[panel].stalled = false;
+    node.settle();
+    node.messages(panel)
+}
+
+fn on_z(messages: &[String]) -> Vec<&str> {
+    messages.iter().filter_map(|message| message.strip_prefix("many/z=")).collect()
+}
+
+#[test]
+fn thousands_of_live_messages_wait_behind_the_retained_ones() {
+    let live = |node: &mut Node, device| (0..3_000).for_each(|_| node.publish(device, "many/live", b"1", None));
+    assert_eq!(heard_around(false, live)[9_001..], ["many/live=1"; 3_000]);
+}
+
+#[test]
+fn a_value_does_not_step_back_behind_a_later_page() {
+    for (values, expected) in [(["1", "2"], &["1", "1", "2"][..]), (["", "2"], &["", "2"])] {
+        let heard = heard_around(false, |node, device| values.iter().for_each(|it| node.retain(device, "many/z", it)));
+        assert_eq!(on_z(&heard), expected);
+    }
+}
+
+#[test]
+fn too_many_live_messages_go_ahead_and_the_retained_message_of_their_topic_is_left_out() {
+    let large = [b'x'; 64 << 10];
+    let limits = [(false, &large[..], HELD_BEHIND_RETAINED_BYTES_MAX / large.len()), (true, b"x", HELD_FROM_INBOX_MAX)];
+    for (is_persistent, payload, count) in limits {
+        let heard = heard_around(is_persistent, |node, device| {
+            node.publish(device, "many/z", b"new", None);
+            (0..count).for_each(|_| node.publish(device, "many/live", payload, None));
+        });
+        assert_eq!((on_z(&heard), heard.len()), (vec!["new"], 9_001 + count), "{is_persistent}");
+    }
+}
