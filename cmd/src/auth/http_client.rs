@@ -20,6 +20,9 @@ pub enum CallError {
     /// No connection, or no complete answer.
     #[error("{}", cause(.0))]
     Transport(#[from] reqwest::Error),
+    /// No connection to the proxy, or none from there to the service.
+    #[error("no connection through the proxy: {}", cause(.0))]
+    Proxy(reqwest::Error),
     /// The request timed out.
     #[error("no answer within {} ms", .0.as_millis())]
     Slow(Duration),
@@ -60,6 +63,7 @@ fn innermost<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) 
 pub struct Caller {
     pooled: Client,
     fresh: Client,
+    has_proxy: bool,
 }
 
 impl Caller {
@@ -97,16 +101,17 @@ impl Caller {
                 .build()
                 .map_err(|error| LoadError::setting(key, error.to_string()))
         };
-        Ok(Self { pooled: client(usize::MAX)?, fresh: client(0)? })
+        Ok(Self { pooled: client(usize::MAX)?, fresh: client(0)?, has_proxy: proxy.is_some() })
     }
 
     /// Sends the request that `request` builds.
     ///
     /// # Errors
-    /// [`CallError::Transport`].
+    /// [`CallError::Transport`] or [`CallError::Proxy`].
     pub async fn send(&self, request: impl Fn(&Client) -> RequestBuilder) -> Result<Response, CallError> {
         match request(&self.pooled).send().await {
             Err(error) if was_closed(&error) => Ok(request(&self.fresh).send().await?),
+            Err(error) if self.has_proxy && error.is_connect() => Err(CallError::Proxy(error)),
             sent => Ok(sent?),
         }
     }

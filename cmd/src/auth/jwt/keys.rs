@@ -5,7 +5,7 @@ use crate::auth::error::LoadError;
 use crate::auth::source;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use jsonwebtoken::jwk::{AlgorithmParameters, Jwk, PublicKeyUse};
+use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, PublicKeyUse};
 use jsonwebtoken::{Algorithm, DecodingKey, Validation};
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -168,6 +168,7 @@ impl KeySet {
     /// # Errors
     /// What is wrong with it, as a sentence; also if no key remains.
     pub(super) fn from_jwks(bytes: &[u8], is_private: bool) -> Result<Self, String> {
+        let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
         let raw: RawKeySet<'_> =
             serde_json::from_slice(bytes).map_err(|error| format!("not a JSON Web Key Set ({error})"))?;
         if raw.keys.len() > KEYS_MAX {
@@ -280,15 +281,32 @@ fn from_jwk(text: &RawValue, is_private: bool) -> Result<VerifyingKey, &'static 
         AlgorithmParameters::RSA(rsa) => {
             unsigned(&rsa.n).zip(unsigned(&rsa.e)).map(|(n, e)| DecodingKey::from_rsa_raw_components(&n, &e))
         }
+        AlgorithmParameters::EllipticCurve(point) => {
+            let bytes = match point.curve {
+                EllipticCurve::P256 => 32,
+                EllipticCurve::P384 => 48,
+                _ => return Err("has another curve than P-256 and P-384"),
+            };
+            let coordinates = coordinate(&point.x, bytes).zip(coordinate(&point.y, bytes));
+            coordinates.and_then(|(x, y)| DecodingKey::from_ec_components(&x, &y).ok())
+        }
         _ => DecodingKey::from_jwk(&jwk).ok(),
     };
-    let key = key.ok_or("has a value that is not Base64url without padding")?;
+    let key = key.ok_or("has a value that is too long, or not Base64url")?;
     Ok(VerifyingKey { id: jwk.common.key_id, kind, algorithm, key })
 }
 
-/// Decodes a number and drops leading zeros. Some issuers write a sign byte (RFC 7518 section 6.3.1.1).
+/// Decodes a number and drops leading zeros. Some issuers write a sign byte (RFC 7518 section 6.3.1.1), padding or
+/// plain Base64.
 fn unsigned(text: &str) -> Option<Vec<u8>> {
+    let text = text.trim_end_matches('=').replace('+', "-").replace('/', "_");
     Some(URL_SAFE_NO_PAD.decode(text).ok()?.into_iter().skip_while(|&byte| byte == 0).collect())
+}
+
+/// Encodes a coordinate again with exactly `bytes` bytes. Some issuers leave out its leading zeros.
+fn coordinate(text: &str, bytes: usize) -> Option<String> {
+    let digits = unsigned(text)?;
+    Some(URL_SAFE_NO_PAD.encode([vec![0; bytes.checked_sub(digits.len())?], digits].concat()))
 }
 
 /// Warns about a short secret. It is still used, since existing tokens depend on it.

@@ -117,7 +117,7 @@ impl Jwt {
     fn decide(&self, call: &Call, token: &str, keys: Option<&KeySet>) -> Answer {
         let Some(keys) = keys else {
             let key = self.config.key(self.config.url_key());
-            call.explain(format!("there are no keys yet: {key} has not answered"));
+            call.explain(format!("there are no keys yet: {key} has not answered with a usable key set"));
             return Answer::Refused(Refusal::Unavailable);
         };
         match keys.verify(token, &self.algorithms) {

@@ -530,14 +530,38 @@ fn keys_are_fetched_through_the_proxy() {
 }
 
 #[test]
-fn a_modulus_may_have_a_leading_zero() {
+fn a_modulus_may_have_a_leading_zero_or_be_plain_base64() {
     let pem: String = rsa_vectors::PUBLIC_KEY.lines().filter(|line| !line.starts_with('-')).collect();
     let der = base64::engine::general_purpose::STANDARD.decode(pem).expect("Base64");
     let with_sign = &der[32..32 + 257];
     assert_eq!(with_sign[0], 0);
-    for modulus in [with_sign, &with_sign[1..]] {
-        let file = TempFile::new(&set(&[&json!({"kty": "RSA", "n": URL_SAFE_NO_PAD.encode(modulus), "e": "AQAB"})]));
+    let padded = base64::engine::general_purpose::STANDARD.encode(with_sign);
+    for modulus in [URL_SAFE_NO_PAD.encode(with_sign), URL_SAFE_NO_PAD.encode(&with_sign[1..]), padded] {
+        let file = TempFile::new(&set(&[&json!({"kty": "RSA", "n": modulus, "e": "AQAB"})]));
         let mut plane = Plane::new(&config(&format!("jwks_file = '{}'", file.path().display())), &[ProviderKind::Jwt]);
         assert_eq!(&*granted(plane.ask(bearer(rsa_vectors::RS256))).user, "alice");
     }
+}
+
+#[test]
+fn a_coordinate_may_lack_its_leading_zero_or_have_one_more() {
+    let pairs = std::iter::repeat_with(|| rcgen::KeyPair::generate().expect("a key of P-256"));
+    let pair = pairs.take(100_000).find(|pair| pair.public_key_raw()[1] == 0).expect("one in 256");
+    let (x, y) = (&pair.public_key_raw()[2..33], [&[0], &pair.public_key_raw()[33..]].concat());
+    let jwk = json!({"kty": "EC", "crv": "P-256", "x": URL_SAFE_NO_PAD.encode(x), "y": URL_SAFE_NO_PAD.encode(y)});
+    let keys = super::keys::KeySet::from_jwks(format!("\u{feff}{}", set(&[&jwk])).as_bytes(), false).expect("usable");
+    let token = sign(Algorithm::ES256, None, &claims(), &EncodingKey::from_ec_der(&pair.serialize_der()));
+    assert_eq!(keys.verify(&token, &[]).map(Value::Object), Ok(claims()));
+}
+
+#[tokio::test]
+async fn a_proxy_that_is_down_is_named() {
+    use crate::auth::http_client::{Caller, parse_proxy};
+    let closed = tokio::net::TcpSocket::new_v4().expect("a socket");
+    closed.bind(([127, 0, 0, 1], 0).into()).expect("a port");
+    let url = format!("http://{}", closed.local_addr().expect("bound"));
+    let proxy = parse_proxy("proxy_url", Some(&url)).expect("valid");
+    let caller = Caller::through(proxy.as_ref(), "jwks_url", None, Duration::from_secs(60)).expect("a client");
+    let error = caller.send(|client| client.get(&url)).await.expect_err("nobody listens");
+    assert!(error.to_string().starts_with("no connection through the proxy"), "{error}");
 }
