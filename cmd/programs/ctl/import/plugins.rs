@@ -52,7 +52,8 @@ impl<'c> Plugins<'c> {
             (line, line.value.as_str())
         };
         let (option, file) = match name_of(library)? {
-            PERSISTENCE => return Some(()),
+            // These restrict nobody's access.
+            PERSISTENCE | "mosquitto_sparkplug_aware" => return Some(()),
             "mosquitto_password_file" => ("password_file", &mut self.password_file),
             "mosquitto_acl_file" => ("acl_file", &mut self.acl_file),
             _ => return None,

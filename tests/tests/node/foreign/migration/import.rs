@@ -189,6 +189,7 @@ fn the_plugins_for_passwords_and_acls_are_imported() {
 fn the_plugin_for_persistence_makes_the_node_durable_and_locks_no_listener() {
     let library = "/lib/mosquitto_persist_sqlite.so";
     for plugin in [format!("plugin {library}"), format!("plugin_load p {library}\nplugin_use p")] {
+        let plugin = format!("{plugin}\nplugin /lib/mosquitto_sparkplug_aware.so");
         let site = site(&format!("allow_anonymous true\nlistener 1883\n{plugin}"));
         site.import().assert(true, &["listeners: 1,"]);
         assert_contains(&site.read("out/node.toml"), &["durability = \"fsync\"", "auth = [\"anonymous\"]"]);
