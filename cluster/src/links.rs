@@ -389,7 +389,7 @@ impl Links {
                 None => tracing::error!(
                     %peer, %theirs,
                     "a node that stores sessions was refused, because this volatile node has started among volatile seeds. \
-                     To join that cluster, restart this node with only such nodes in cluster.seeds"
+                     To join that cluster, restart this node with only nodes that store sessions in cluster.seeds"
                 ),
             }
         }

@@ -108,6 +108,7 @@ impl Inbound {
     /// Whether an identifier is in use with either QoS.
     #[inline]
     pub(super) fn is_in_use(&self, packet_id: PacketId) -> bool {
+        // Both are empty for QoS 1, and `contains` costs instructions even then.
         let has = |ids: &[u16]| !ids.is_empty() && ids.contains(&packet_id.get());
         self.pending.iter().any(|it| it.packet_id == packet_id) || has(&self.open) || has(&self.resumed)
     }

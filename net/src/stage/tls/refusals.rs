@@ -29,7 +29,10 @@ pub(super) fn explain(error: &Error) -> String {
              connects to?"
         ),
         Error::AlertReceived(A::IllegalParameter) => {
-            format!("{error}; if the client uses wolfSSL, it may refuse the session ticket: set no_tickets = true")
+            format!(
+                "{error}: does the client know the curve of this listener's certificate? If it uses wolfSSL, it may \
+                 refuse the session ticket: set no_tickets = true"
+            )
         }
         Error::InvalidCertificate(error) => format!("the client's certificate {}", refused(error)),
         other => other.to_string(),

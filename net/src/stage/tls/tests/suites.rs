@@ -1,10 +1,11 @@
-//! Which cipher suite a client gets.
+//! Which cipher suite and which key exchange a client gets.
 
 use super::super::hello::{Hello, join};
 use super::*;
 use crate::stage::tls::classical_provider;
-use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::cipher_suite::*;
+use rustls::crypto::ring::kx_group;
+use rustls::crypto::{CryptoProvider, SupportedKxGroup};
 use rustls::{ClientConfig, HandshakeKind, NamedGroup, SupportedCipherSuite};
 
 /// The client sends `piece_bytes` at a time.
@@ -41,15 +42,84 @@ fn every_suite_of_the_provider_is_offered() {
     assert!(ours.len() == all.len() && all.iter().all(|suite| ours.contains(suite)));
 }
 
+/// The group that a client with these groups gets without a second round trip.
+fn agreed(offered: &[&'static dyn SupportedKxGroup], version: &'static rustls::SupportedProtocolVersion) -> NamedGroup {
+    let provider = CryptoProvider { kx_groups: offered.to_vec(), ..classical_provider() };
+    let authority = Authority::new();
+    let builder = ClientConfig::builder_with_provider(provider.into()).with_protocol_versions(&[version]);
+    let config = builder.expect("a version").with_root_certificates(authority.roots()).with_no_client_auth();
+    let mut server = pipeline(&tls_stages(&[&authority.issue("localhost")], ClientAuth::Off));
+    let mut client = TlsClient::new(config, "localhost");
+    client.converse(&mut server, usize::MAX).expect("no error");
+    assert!(!client.connection.is_handshaking());
+    assert_eq!(client.connection.handshake_kind(), Some(HandshakeKind::Full));
+    client.connection.negotiated_key_exchange_group().expect("established").name()
+}
+
 /// Left to itself, rustls asks for P-384 instead, which costs a round trip and many times the CPU time.
 #[test]
 fn the_key_that_a_client_sends_first_is_used() {
-    let authority = Authority::new();
-    let mut server = pipeline(&tls_stages(&[&authority.issue("localhost")], ClientAuth::Off));
-    let mut client = TlsClient::new(authority.client(None, &TLS13), "localhost");
-    client.converse(&mut server, usize::MAX).expect("no error");
-    assert_eq!(client.connection.handshake_kind(), Some(HandshakeKind::Full));
-    assert_eq!(client.connection.negotiated_key_exchange_group().map(|group| group.name()), Some(NamedGroup::X25519));
+    assert_eq!(agreed(&classical_provider().kx_groups, &TLS13), NamedGroup::X25519);
+}
+
+#[test]
+fn a_client_that_has_only_p384_gets_it() {
+    for version in [&TLS12, &TLS13] {
+        assert_eq!(agreed(&[kx_group::SECP384R1], version), NamedGroup::secp384r1);
+    }
+}
+
+/// A client's side of X25519MLKEM768.
+#[cfg(target_arch = "x86_64")]
+mod hybrid {
+    use super::*;
+    use graviola::key_agreement::mlkem768::DecapKey;
+    use rustls::Error;
+    use rustls::crypto::{ActiveKeyExchange, SharedSecret};
+
+    #[derive(Debug)]
+    struct Group;
+
+    struct Exchange {
+        key: DecapKey,
+        classical: Box<dyn ActiveKeyExchange>,
+        share: Vec<u8>,
+    }
+
+    impl SupportedKxGroup for Group {
+        fn start(&self) -> Result<Box<dyn ActiveKeyExchange>, Error> {
+            let (key, classical) = (DecapKey::generate().expect("random bytes"), kx_group::X25519.start()?);
+            let share = [&key.encapsulation_key().as_bytes(), classical.pub_key()].concat();
+            Ok(Box::new(Exchange { key, classical, share }))
+        }
+
+        fn name(&self) -> NamedGroup {
+            NamedGroup::X25519MLKEM768
+        }
+    }
+
+    impl ActiveKeyExchange for Exchange {
+        fn complete(self: Box<Self>, share: &[u8]) -> Result<SharedSecret, Error> {
+            let (ciphertext, classical) = share.split_first_chunk::<1088>().expect("long enough");
+            let (secret, classical) = (self.key.decaps(&(*ciphertext).into()), self.classical.complete(classical)?);
+            Ok([&secret.as_ref()[..], classical.secret_bytes()].concat().into())
+        }
+
+        fn pub_key(&self) -> &[u8] {
+            &self.share
+        }
+
+        fn group(&self) -> NamedGroup {
+            NamedGroup::X25519MLKEM768
+        }
+    }
+
+    #[test]
+    fn it_is_agreed_where_the_cpu_has_the_instructions() {
+        if crate::stage::tls::x25519::group().is_some() {
+            assert_eq!(agreed(&[&Group, kx_group::X25519], &TLS13), NamedGroup::X25519MLKEM768);
+        }
+    }
 }
 
 proptest! {
