@@ -74,6 +74,7 @@ fn mqtt3_connection(waiter: Waiter, driver: &impl Driver) -> Option<Slot> {
 impl Router {
     pub(super) fn expire_due(&mut self, driver: &mut impl Driver) {
         let now = driver.now();
+        let mut left = HashSet::new();
         while let Some((_, id)) =
             self.deadlines.queue.pop_front_if(|(at, id)| *at <= now || !self.pending.contains_key(id))
         {
@@ -86,9 +87,13 @@ impl Router {
             } else if is_client_waiting && exchange.as_ref().is_some_and(|exchange| exchange.must_not_fail()) {
                 self.deadlines.queue.push_back((now + self.settings.publish_deadline, id));
             } else {
+                if let (Waiter::Session(conn, _), false) = (*waiter, is_client_waiting) {
+                    left.insert(conn);
+                }
                 self.expire(id, driver);
             }
         }
+        self.expire_all_of(&left, driver);
         if !self.deadlines.overdue.is_empty() && self.deadlines.close_at <= now {
             self.close_overdue(driver);
         }
@@ -172,14 +177,16 @@ impl Router {
             }
             self.expire(id, driver);
         }
-        if !closed.is_empty() && driver.cluster().is_replicated {
-            self.expire_all_of(&closed, driver);
-        }
+        self.expire_all_of(&closed, driver);
     }
 
-    /// These clients repeat all their open publishes in order [MQTT-4.6.0-1], so a retry would come too early.
+    /// These clients have gone without an answer. They repeat all their open publishes in order [MQTT-4.6.0-1], so a
+    /// retry of a later one would come too early.
     /// Exchanges stay: their departure waits for them.
     fn expire_all_of(&mut self, closed: &HashSet<Slot>, driver: &mut impl Driver) {
+        if closed.is_empty() || !driver.cluster().is_replicated {
+            return;
+        }
         let is_theirs =
             |pending: &Pending| matches!(pending.waiter, Waiter::Session(conn, _) if closed.contains(&conn));
         let theirs = self.pending.iter().filter(|(_, pending)| is_theirs(pending) && pending.exchange.is_none());

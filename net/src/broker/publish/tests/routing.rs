@@ -187,6 +187,17 @@ fn a_retry_that_waits_for_another_part_holds_later_publishes_until_it_expires() 
 }
 
 #[test]
+fn the_later_publishes_of_a_client_that_has_left_expire_with_its_first() {
+    let mut bench = Bench::new(Matches { nodes: vec![NODE], ..in_inbox() });
+    bench.publish(1, AtLeastOnce);
+    bench.handle(Event::LeaderLost(NodeIdx::HERE, Some(RangeIdx(1))));
+    bench.wait(DEADLINE / 2);
+    bench.publish(2, AtLeastOnce);
+    bench.driver.connected = None;
+    assert_eq!(bench.wait(DEADLINE / 2), ["refuse m1: Unavailable", "refuse m2: Unavailable"]);
+}
+
+#[test]
 fn a_dead_node_is_waited_for_only_if_its_sessions_go_on() {
     for (is_replicated, effects) in [(false, &["ack m1"][..]), (true, &[])] {
         let mut bench = Bench::new(on_node());
