@@ -64,6 +64,9 @@ pub const ENDING_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How long a connection that is taken over may go on with its packets, even if they take effect steadily.
 pub const TAKEN_OVER_WAIT_MAX: Duration = Duration::from_secs(4);
 
+/// After a crash, a node without a cluster lets clients wait this long at most, while it publishes the stored wills.
+pub const RECOVERED_WILLS_WAIT_MAX: Duration = Duration::from_secs(5);
+
 /// How often a leader checks that the replicas of its ranges are where they belong.
 pub const PLACEMENT_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -388,7 +388,7 @@ fn spawn_shards(
                 ring,
                 listeners,
                 clock,
-                recovering: storage.recovering.clone(),
+                gate: storage.gate.clone(),
             };
             bifro_shard::run(parts).await;
         }

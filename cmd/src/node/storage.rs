@@ -11,14 +11,14 @@ use bifro_core::roles::Roles;
 use bifro_core::tenant::TenantName;
 use bifro_core::time::Instant;
 use bifro_genesis::ClusterGenesis;
-use bifro_net::broker::TenantRegistry;
+use bifro_net::broker::{Gate, TenantRegistry};
 use bifro_store::fatal::{Wake, exit_process};
 use bifro_store::host::{HostError, Node, NodeDir, Replication, StorageCells, StoreConfig, random};
 use bifro_store::kv::{FjallConfig, SpaceLimits, files_cached};
 use bifro_store::services::{FindTenant, LeaseCells, Placement, RangeServices};
 use bifro_store::wal::{Durability, WalConfig, disk_bytes};
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Barrier, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -57,8 +57,7 @@ pub(super) struct Storage {
     member: Option<NodeId>,
     roles: Roles,
     leases: Arc<LeaseCells>,
-    /// The number of shards that are still recovering, plus one until the node admits clients.
-    pub(super) recovering: Arc<AtomicUsize>,
+    pub(super) gate: Arc<Gate>,
     recovery: Recovery,
 }
 
@@ -125,7 +124,7 @@ impl Storage {
             member,
             roles: loaded.config.roles.roles().without(unable),
             leases: LeaseCells::new(shards),
-            recovering: Arc::new(AtomicUsize::new(usize::from(shards) + 1)),
+            gate: Arc::new(Gate::new(shards.into())),
             recovery: Recovery::new(shards),
         })
     }
@@ -183,7 +182,7 @@ impl Storage {
     /// # Errors
     /// The first shard's error; all shards stop in that case.
     pub(super) fn wait(&self) -> Result<(), StartError> {
-        while self.recovering.load(Ordering::Acquire) > 1 {
+        while self.gate.is_recovering() {
             if let Some(error) = self.recovery.take_error() {
                 return Err(error.into());
             }
@@ -217,7 +216,7 @@ impl Storage {
 
     /// Lets the shards start accepting connections.
     pub(super) fn admit_clients(&self) {
-        self.recovering.fetch_sub(1, Ordering::Release);
+        self.gate.admit_clients();
     }
 }
 

@@ -32,6 +32,7 @@ mod greeting;
 mod input;
 mod lifecycle;
 mod mutation;
+mod opening;
 mod order;
 mod peer;
 mod publish;
@@ -54,6 +55,7 @@ pub use command::{Command, RangeReply, Reload};
 pub use dismissal::Dismissed;
 #[doc(hidden)]
 pub use mutation::Mutation;
+pub use opening::Gate;
 pub use peer::ShardMessage;
 pub use publish::{FORWARDED_PAYLOAD_MAX, PeerMessage};
 pub use settings::{BrokerSettings, ListenerSettings};

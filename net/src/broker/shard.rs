@@ -6,6 +6,7 @@
 //! because all connections share the queues between shards.
 
 use super::clients::conn::{PauseReasons, RingOp};
+use super::opening::{Gate, Opening};
 use super::uplinks::Uplinks;
 use super::{Broker, BrokerParts, Command, ShardMessage};
 use crate::clock::Clock;
@@ -22,7 +23,6 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// Messages taken from the mesh at a time. The remaining backlog shows the sender that this shard is behind.
@@ -79,8 +79,8 @@ pub struct ShardParts<S: Services> {
     pub listeners: Vec<(u16, OwnedFd)>,
     /// The clock.
     pub clock: Clock,
-    /// Number of shards that are still recovering stored state. Clients are accepted once it reaches zero.
-    pub recovering: Arc<AtomicUsize>,
+    /// Tells when to accept clients.
+    pub gate: Arc<Gate>,
 }
 
 /// One shard. See [`super`].
@@ -116,10 +116,7 @@ pub struct Shard<S: Services> {
     accept_retries: Vec<(Instant, u16)>,
     /// Listeners that wait for the recovery.
     listeners: Vec<(u16, OwnedFd)>,
-    recovering: Arc<AtomicUsize>,
-    is_recovered: bool,
-    /// All shards have recovered.
-    is_open: bool,
+    opening: Opening,
 }
 
 /// A received buffer, and how much of it has been handled.
@@ -175,9 +172,7 @@ impl<S: Services> Shard<S> {
             overflow_bytes: 0,
             accept_retries: Vec::new(),
             listeners: parts.listeners,
-            recovering: parts.recovering,
-            is_recovered: false,
-            is_open: false,
+            opening: Opening::new(parts.gate),
         })
     }
 
@@ -520,16 +515,11 @@ impl<S: Services> Shard<S> {
     /// Starts listening once every shard has recovered its stored state. Until then clients wait in the listeners'
     /// backlogs, and publishes that became due at startup are held back.
     fn open_when_recovered(&mut self) {
-        if self.is_open {
+        if self.opening.is_open() {
             return;
         }
-        if !self.is_recovered && self.broker.services().is_recovered() {
-            self.is_recovered = true;
-            self.recovering.fetch_sub(1, Ordering::Release);
-        }
-        if self.recovering.load(Ordering::Acquire) == 0 {
-            self.is_open = true;
-            self.broker.publish_early();
+        self.opening.advance(&mut self.broker);
+        if self.opening.is_open() {
             for (listener, fd) in self.listeners.drain(..) {
                 self.ring.listen(fd, listener);
             }
@@ -560,7 +550,7 @@ impl<S: Services> Shard<S> {
             let accept = self.accept_retries.iter().map(|&(at, _)| at).min();
             let next = earlier(self.broker.next_deadline(), accept);
             let next = earlier(next, self.uplinks.as_ref().and_then(Uplinks::next_timeout));
-            let most = if self.is_open { HEARTBEAT } else { RECOVERY_POLL };
+            let most = if self.opening.is_open() { HEARTBEAT } else { RECOVERY_POLL };
             let delay = next.map_or(most, |at| at.since(self.broker.now).min(most));
             self.broker.metrics.parks.add(1);
             self.expected_at = self.broker.now + delay;

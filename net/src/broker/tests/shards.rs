@@ -1,10 +1,12 @@
 //! What crosses from one shard to another: publishes that wait for it, groups with members on both.
 
 use super::*;
+use crate::broker::opening::{Gate, Opening};
 use bifro_core::ids::PublisherKey;
 use bifro_core::message::MessageView;
 use bifro_core::ports::Completion;
 use bifro_core::tenant::DEFAULT_TENANT;
+use bifro_core::timing::RECOVERED_WILLS_WAIT_MAX;
 
 fn two() -> Node {
     Node::new(Setup { shards: 2, ..Setup::default() })
@@ -139,11 +141,8 @@ fn a_tenants_settings_after_a_reload_are_not_undone_by_a_peer_that_met_it_before
     assert_eq!(node.brokers[1].clients.tenants.ctx(old.idx).settings.topic_levels_max, 3);
 }
 
-/// The routes of sessions that an earlier process left come from their own shards, and this one may be ready before.
-#[test]
-fn a_will_that_is_due_at_the_start_waits_until_all_shards_know_their_receivers() {
-    let mut node = two();
-    let subscriber = node.client(1, "s");
+/// Shard 0 is starting, and has found a will that an earlier process left.
+fn recover_will(node: &mut Node) {
     node.brokers[0].early = Some(Vec::new());
     let client = Arc::new(ClientInfo {
         tenant: DEFAULT_TENANT.into(),
@@ -167,9 +166,48 @@ fn a_will_that_is_due_at_the_start_waits_until_all_shards_know_their_receivers()
     .to_message();
     node.brokers[0].handle_completion(Completion::WillDue { client, will, stored: None });
     node.settle();
+}
+
+/// The routes of sessions that an earlier process left come from their own shards, and this one may be ready before.
+#[test]
+fn a_will_that_is_due_at_the_start_waits_until_all_shards_know_their_receivers() {
+    let mut node = two();
+    let subscriber = node.client(1, "s");
+    recover_will(&mut node);
     node.subscribed(subscriber, "will", QoS::AtMostOnce);
     assert!(node.hear(subscriber).is_empty());
     node.brokers[0].publish_early();
     node.settle();
     assert_eq!(node.hear(subscriber), ["PUBLISH q0 will=bye"]);
+}
+
+#[test]
+fn no_shard_accepts_clients_until_the_wills_of_a_crash_have_arrived_or_their_time_is_over() {
+    for arrives in [true, false] {
+        let mut node = two();
+        let subscriber = node.client(1, "s");
+        node.subscribed(subscriber, "will", QoS::AtMostOnce);
+        recover_will(&mut node);
+        let gate = Arc::new(Gate::new(2));
+        gate.admit_clients();
+        let mut openings = [Opening::new(gate.clone()), Opening::new(gate)];
+        let mut open_shards = |node: &mut Node| {
+            for shard in [0, 1, 0, 1, 0] {
+                openings[shard].advance(&mut node.brokers[shard]);
+                node.settle();
+            }
+            openings.iter().filter(|opening| opening.is_open()).count()
+        };
+        node.deaf = Some(1);
+        assert_eq!(open_shards(&mut node), 0);
+        if arrives {
+            node.deaf = None;
+        } else {
+            node.now = node.now + RECOVERED_WILLS_WAIT_MAX;
+            node.brokers[0].set_now(node.now);
+        }
+        assert_eq!(open_shards(&mut node), 2);
+        assert_eq!(node.hear(subscriber).len(), usize::from(arrives));
+        assert_eq!(node.metrics(0).order_timeouts.read(), u64::from(!arrives));
+    }
 }
