@@ -9,8 +9,8 @@ mod inbox;
 
 pub use cluster::{ClusterView, Lead};
 pub use inbox::{
-    AttachTerms, Attached, DetachState, FutureWill, Given, InFlight, InHand, Inbox, InboxMessage, InboxOwner, Left,
-    OpenLookup, Origin, StoredWill,
+    AttachTerms, Attached, Cut, DetachState, FutureWill, Given, InFlight, InHand, Inbox, InboxMessage, InboxOwner,
+    Left, OpenLookup, Origin, StoredWill, Subscribed,
 };
 
 use crate::admin::StoreCommand;
@@ -251,8 +251,8 @@ pub enum Completion {
     InboxSubscribed {
         /// The request.
         req: ReqId,
-        /// Whether the filter was subscribed already.
-        result: Result<bool, PortError>,
+        /// The subscription, or the refusal.
+        result: Result<Subscribed, PortError>,
     },
     /// [`Inbox::unsubscribe`] is done.
     InboxUnsubscribed {

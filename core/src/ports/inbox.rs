@@ -68,6 +68,26 @@ pub struct OpenLookup {
     pub full: Box<str>,
     /// Where the next page begins; `None` for the first.
     pub rest: Option<Box<super::RetainedRest>>,
+    /// The [`Cut::seq`] of the subscription, if it is known.
+    pub cut: Option<InboxSeq>,
+}
+
+/// The answer to [`Inbox::subscribe`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Subscribed {
+    /// The filter was subscribed already.
+    pub existed: bool,
+    /// `None` from a leader of an earlier release.
+    pub cut: Option<Cut>,
+}
+
+/// Where a subscription begins in its session's queue. Its retained messages belong there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Cut {
+    /// The messages before this one are older than the subscription, and the others are newer.
+    pub seq: InboxSeq,
+    /// Older messages were still waiting. The inbox will push the last of them, or a newer one.
+    pub has_backlog: bool,
 }
 
 /// A message in flight to a client whose connection went away.

@@ -8,7 +8,7 @@ use bifro_core::admin::Reply;
 use bifro_core::client::Client;
 use bifro_core::ids::{ConnRef, ReqId, Slot, TenantIdx};
 use bifro_core::plugin::AuthOutcome;
-use bifro_core::ports::{Attached, Completion, InboxMessage, InboxOwner, Matches, Out, PortError, Services};
+use bifro_core::ports::{Attached, Completion, Cut, InboxMessage, InboxOwner, Matches, Out, PortError, Services};
 use bifro_core::time::Instant;
 use bifro_mqtt::packet::PacketId;
 use bifro_mqtt::reason::Reason;
@@ -195,7 +195,9 @@ impl<S: Services> Broker<S> {
             Completion::Matched { req, matches, is_outdated } => self.handle_matched(req, &matches, is_outdated),
             Completion::Attached { req, result } => self.handle_attached(req, result),
             Completion::Detached { req } => self.handle_detached(req),
-            Completion::InboxSubscribed { req, result } => self.handle_inbox_subscribed(req, result.map(|_existed| ())),
+            Completion::InboxSubscribed { req, result } => {
+                self.handle_inbox_subscribed(req, result.map(|answer| answer.cut))
+            }
             Completion::InboxUnsubscribed { req, .. } => {
                 if let Some(Awaited::InboxUnsubscribe(slot, token)) = self.services.requests.remove(&req) {
                     self.clients.with_session(slot, |session, cx, out| session.handle_unsubscribed(cx, token, out));
@@ -250,7 +252,7 @@ impl<S: Services> Broker<S> {
         self.clients.with_session(conn.slot, |session, cx, out| session.handle_inbox(cx, messages, out));
     }
 
-    fn handle_inbox_subscribed(&mut self, req: ReqId, result: Result<(), PortError>) {
+    fn handle_inbox_subscribed(&mut self, req: ReqId, result: Result<Option<Cut>, PortError>) {
         if let Some(Awaited::InboxSubscribe(slot, token)) = self.services.requests.remove(&req) {
             self.clients.with_session(slot, |session, cx, out| session.handle_subscribed(cx, token, result, out));
         }

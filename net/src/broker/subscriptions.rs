@@ -52,7 +52,7 @@ impl<S: Services> Broker<S> {
         match self.clients.route_mut(place) {
             Some(Route::Adding(_, waiting)) => waiting.push((slot, token)),
             Some(Route::Added) => {
-                self.clients.with_session(slot, |session, cx, out| session.handle_subscribed(cx, token, Ok(()), out));
+                self.clients.with_session(slot, |session, cx, out| session.handle_subscribed(cx, token, Ok(None), out));
             }
             None => {}
         }
@@ -106,6 +106,7 @@ impl<S: Services> Broker<S> {
                 self.clients.change_fanout(|fanout, conns| fanout.unsubscribe(conns, place, conn));
             }
         }
+        let result = result.map(|()| None);
         for (conn, token) in waiting {
             self.clients.with_session(conn, |session, cx, out| session.handle_subscribed(cx, token, result, out));
         }
@@ -148,7 +149,7 @@ impl<S: Services> Broker<S> {
                 self.services.requests.remove(&req);
                 for (conn, token) in waiting {
                     self.clients
-                        .with_session(conn, |session, cx, out| session.handle_subscribed(cx, token, Ok(()), out));
+                        .with_session(conn, |session, cx, out| session.handle_subscribed(cx, token, Ok(None), out));
                 }
             }
         }

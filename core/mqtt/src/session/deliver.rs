@@ -91,6 +91,9 @@ impl Session {
             let (qos, retain, seq) = (*qos, *retain, *seq);
             self.deliver(cx, &mut fanout, &Delivery { qos, retain, subscription_ids, check, seq, shared: None }, out);
         }
+        if self.requests.is_some() {
+            self.continue_retained(cx, out);
+        }
     }
 
     /// The connection is writable again: sends queued messages.
@@ -282,7 +285,7 @@ impl Session {
     /// Drops a message, counts it and commits it.
     #[cold]
     fn discard(
-        &self,
+        &mut self,
         cx: &Cx<'_>,
         reason: DropReason,
         topic: &str,
@@ -291,6 +294,9 @@ impl Session {
     ) -> Delivered {
         out.tally.dropped(reason);
         out.commit(delivery.seq);
+        if let Some(requests) = self.requests.as_deref_mut() {
+            requests.lookups.held.note_dropped(topic);
+        }
         if cx.tenant.settings.debug_mode {
             let mut event = self.event_of(EventKind::Dropped, "").on(topic);
             event.qos = Some(delivery.qos);

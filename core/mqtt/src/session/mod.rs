@@ -36,6 +36,7 @@ mod effect;
 mod exchange;
 mod flags;
 mod handshake;
+mod held;
 mod in_flight;
 mod inbound;
 mod outbound_acks;
@@ -358,7 +359,7 @@ impl Session {
 
     /// Bytes of queued messages.
     pub fn queued_bytes(&self) -> usize {
-        let held = self.requests.as_deref().map_or(0, |requests| requests.lookups.held_bytes());
+        let held = self.requests.as_deref().map_or(0, |requests| requests.lookups.held.bytes());
         self.outbound.as_deref().map_or(0, Outbound::queued_bytes) + held
     }
 

@@ -12,7 +12,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bifro_core::client::Version;
 use bifro_core::event::EventKind;
-use bifro_core::ports::{OpenLookup, SubOptions};
+use bifro_core::ports::{Cut, SubOptions};
 use bifro_core::settings::Resource;
 
 /// The driver stops reading at this many unanswered SUBSCRIBEs and UNSUBSCRIBEs.
@@ -41,6 +41,8 @@ pub(super) struct Request {
     pub(super) unanswered: u32,
     /// Per token, for SUBSCRIBE.
     pub(super) filters: Vec<PendingFilter>,
+    /// The [arrival](super::held::Position) of the first live message after it.
+    arrival: u64,
 }
 
 /// A filter that is being subscribed to.
@@ -55,6 +57,7 @@ pub(super) struct PendingFilter {
     /// Retained messages are wanted.
     pub(super) wants_retained: bool,
     pub(super) answered: bool,
+    pub(super) cut: Option<Cut>,
 }
 
 impl Request {
@@ -62,7 +65,7 @@ impl Request {
     pub(super) fn new(packet_id: Option<PacketId>, unsubscribes: bool, count: usize, first: Token) -> Self {
         let code = if unsubscribes { Reason::NO_SUBSCRIPTION_EXISTED } else { Reason::UNSPECIFIED_ERROR };
         let codes = alloc::vec![code.0; count];
-        Self { packet_id, unsubscribes, codes, first, issued: 0, unanswered: 0, filters: Vec::new() }
+        Self { packet_id, unsubscribes, codes, first, issued: 0, unanswered: 0, filters: Vec::new(), arrival: 0 }
     }
 
     fn holds(&self, token: Token) -> Option<usize> {
@@ -126,10 +129,10 @@ impl Session {
     }
 
     /// Queues a request, and answers it if it is complete and the first.
-    pub(super) fn submit(&mut self, cx: &Cx<'_>, request: Request, out: &mut Outbox<'_>) {
+    pub(super) fn submit(&mut self, cx: &Cx<'_>, mut request: Request, out: &mut Outbox<'_>) {
         let requests = self.requests.get_or_insert_default();
-        // What an inbox pushes before its answer may be older than the retained messages, so it goes first.
-        requests.lookups.is_holding |= self.inbox.is_none() && request.filters.iter().any(|it| it.wants_retained);
+        requests.lookups.is_holding |= request.filters.iter().any(|it| it.wants_retained);
+        request.arrival = requests.lookups.held.next_arrival();
         requests.waiting.push_back(request);
         self.flush_requests(cx, out);
     }
@@ -139,7 +142,7 @@ impl Session {
         while let Some(request) = self.requests.as_deref_mut().and_then(Requests::pop_answered) {
             self.acknowledge(&request, out);
             for filter in request.filters {
-                self.conclude(cx, filter, &request.codes, out);
+                self.conclude(cx, filter, request.arrival, &request.codes, out);
             }
         }
         self.continue_retained(cx, out);
@@ -167,7 +170,7 @@ impl Session {
         }
     }
 
-    fn conclude(&mut self, cx: &Cx<'_>, filter: PendingFilter, codes: &[u8], out: &mut Outbox<'_>) {
+    fn conclude(&mut self, cx: &Cx<'_>, filter: PendingFilter, arrival: u64, codes: &[u8], out: &mut Outbox<'_>) {
         if codes.get(filter.code_at).is_none_or(|&code| code >= 0x80) {
             return;
         }
@@ -183,6 +186,6 @@ impl Session {
             let event = self.event_of(EventKind::MatchRetainError, "too many lookups per second");
             return out.event(event.on(&filter.full).because_of(rate.setting()));
         }
-        self.look_up(OpenLookup { full: filter.full, rest: None }, out);
+        self.look_up(cx, filter.full, arrival, filter.cut, out);
     }
 }

@@ -1,10 +1,13 @@
 //! Retained messages for a new subscription [MQTT-3.3.1-6] [MQTT5-3.3.1-9]. There may be millions, so they are fetched
 //! one page at a time, as the client consumes them. This bounds memory and the work per turn.
 //!
-//! Live messages are *held* until the retained ones are sent, so that a client never ends with a replaced value. If too
-//! many are held, they go ahead, and the retained messages of their topics are left out.
+//! They belong where the subscription begins among the session's live messages, so that a client never ends with a
+//! replaced value. Older live messages on their topics go first, so a lookup waits for the backlog of an inbox. Newer
+//! ones are [held](super::held). If too many are held, they go ahead, and the retained messages of their topics are
+//! left out.
 
 use super::exchange::{Delivered, Delivery};
+use super::held::{Held, Position};
 use super::queue::Queued;
 use super::requests::Requests;
 use super::subscriptions::split_filter;
@@ -12,17 +15,15 @@ use super::{Cx, Effect, Outbox, Session, Token};
 use crate::codec::Fanout;
 use crate::topic::filter_matches;
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
-use alloc::sync::Arc;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use bifro_core::client::Client;
 use bifro_core::event::{DropReason, EventKind};
 use bifro_core::ids::InboxSeq;
 use bifro_core::limits::{HELD_BEHIND_RETAINED_BYTES_MAX, HELD_FROM_INBOX_MAX};
-use bifro_core::message::Message;
 use bifro_core::pace::Window;
 use bifro_core::plugin::{Action, Verdict};
-use bifro_core::ports::{OpenLookup, RetainedMessage, RetainedRest, SubOptions};
+use bifro_core::ports::{Cut, OpenLookup, RetainedMessage, RetainedRest, SubOptions};
 use smallvec::SmallVec;
 
 /// The lookup of one subscription.
@@ -31,28 +32,24 @@ struct Lookup {
     full: Box<str>,
     /// Where its next page begins; `None` for the first.
     rest: Option<Box<RetainedRest>>,
+    /// Where the subscription begins.
+    since: Position,
     /// Set when the client has unsubscribed. It still gets what its SUBSCRIBE has asked for.
     last_options: Option<SubOptions>,
-    /// Topics on which a newer message has gone ahead.
-    passed: BTreeSet<Box<str>>,
-    passed_bytes: usize,
 }
 
 impl Lookup {
-    fn new(OpenLookup { full, rest }: OpenLookup) -> Self {
-        Self { full, rest, last_options: None, passed: BTreeSet::new(), passed_bytes: 0 }
-    }
-
-    fn note_passed(&mut self, topic: &str) {
-        if filter_matches(split_filter(&self.full).0, topic) && self.passed.insert(topic.into()) {
-            self.passed_bytes += size_of::<Box<str>>() + topic.len();
-        }
+    /// Whether a live message must be sent before this lookup's retained ones.
+    fn follows(&self, position: Position, topic: &str) -> bool {
+        position.is_before(self.since) && filter_matches(split_filter(&self.full).0, topic)
     }
 }
 
 /// A session's lookups of retained messages, and the live messages behind them.
 #[derive(Debug, Default)]
 pub(super) struct Lookups {
+    /// These begin when the inbox has pushed the messages before their cut. Oldest first.
+    behind_backlog: VecDeque<(Token, Lookup)>,
     /// A page of each is being looked up.
     asked: BTreeMap<Token, Lookup>,
     /// These go on when the queue is empty.
@@ -60,25 +57,23 @@ pub(super) struct Lookups {
     pub(super) is_holding: bool,
     /// Retained messages have been queued since the holding began.
     has_found: bool,
-    held: Vec<Queued>,
-    held_bytes: usize,
-    /// The sum of the lookups' `passed_bytes`.
-    passed_bytes: usize,
+    pub(super) held: Held,
 }
 
 impl Lookups {
-    /// Whether a subscription has not got its first page yet.
+    /// Whether the first page of a subscription is being looked up.
     pub(super) fn awaits_first_page(&self) -> bool {
         self.asked.values().any(|lookup| lookup.rest.is_none())
     }
 
-    fn open(&mut self) -> impl Iterator<Item = &mut Lookup> {
-        self.asked.values_mut().chain(self.unfinished.iter_mut().map(|(_, lookup)| lookup))
+    fn open(&self) -> impl Iterator<Item = &Lookup> {
+        self.behind_backlog.iter().chain(&self.unfinished).map(|(_, lookup)| lookup).chain(self.asked.values())
     }
 
     /// The client ends a subscription that had these options.
     pub(super) fn outlive(&mut self, full: &str, options: SubOptions) {
-        for lookup in self.open().filter(|lookup| *lookup.full == *full) {
+        let waiting = self.behind_backlog.iter_mut().chain(&mut self.unfinished).map(|(_, lookup)| lookup);
+        for lookup in waiting.chain(self.asked.values_mut()).filter(|lookup| *lookup.full == *full) {
             // A reload checks only the subscriptions that exist.
             lookup.last_options = Some(SubOptions { check_deliveries: true, ..options });
         }
@@ -86,57 +81,29 @@ impl Lookups {
 
     /// The held messages that an inbox has pushed.
     pub(super) fn held_seqs(&self) -> impl Iterator<Item = InboxSeq> {
-        self.held.iter().filter_map(|queued| queued.seq)
+        self.held.iter().filter_map(|(position, _)| position.seq)
     }
 
-    /// The bytes of the held messages, and of the topics of those that went ahead.
-    pub(super) const fn held_bytes(&self) -> usize {
-        self.held_bytes + self.passed_bytes
-    }
-
-    /// Takes the held messages to send them ahead of the retained ones.
-    fn let_pass(&mut self) -> Vec<Queued> {
-        let held = core::mem::take(&mut self.held);
-        let mut passed_bytes = 0;
-        for lookup in self.open() {
-            values(&held).for_each(|message| lookup.note_passed(message.topic()));
-            passed_bytes += lookup.passed_bytes;
-        }
-        (self.held_bytes, self.passed_bytes) = (0, passed_bytes);
-        held
-    }
-
-    /// Puts the oldest held value of a topic in place of its retained one, which may be newer. So no value steps back.
-    fn rewind(&self, page: &mut Vec<RetainedMessage>) {
-        let retained = values(&self.held).rev().filter(|message| message.view().retain);
-        let mut oldest = BTreeMap::new();
-        oldest.extend(retained.map(|message| (message.topic(), message)));
-        page.retain_mut(|RetainedMessage { message, .. }| {
-            if let Some(&held) = oldest.get(message.topic()) {
-                *message = held.clone();
-            }
-            !message.view().payload.is_empty()
-        });
+    /// Whether a message of an inbox's backlog goes ahead: it must, or no retained message is due before it.
+    fn lets_ahead(&self, position: Position, topic: &str) -> bool {
+        !self.behind_backlog.is_empty()
+            && (self.open().all(|lookup| position.is_before(lookup.since))
+                || self.behind_backlog.iter().any(|(_, lookup)| lookup.follows(position, topic)))
     }
 
     /// Bytes on the heap, excluding messages.
     pub(super) fn memory_bytes(&self) -> usize {
-        (self.asked.len() + self.unfinished.capacity()) * size_of::<(Token, Lookup)>()
-            + self.held.capacity() * size_of::<Queued>()
+        (self.behind_backlog.capacity() + self.asked.len() + self.unfinished.capacity()) * size_of::<(Token, Lookup)>()
+            + self.held.memory_bytes()
     }
 
     /// # Panics
     /// If a message is held for nothing.
     pub(super) fn validate(&self) {
-        let is_idle = self.asked.is_empty() && self.unfinished.is_empty() && self.held.is_empty();
+        let is_idle = self.open().next().is_none() && self.held.len() == 0;
         assert!(self.is_holding || is_idle, "live messages are held exactly while retained ones are due");
-        assert_eq!(self.held_bytes, self.held.iter().map(|queued| queued.message.footprint_bytes()).sum::<usize>());
+        self.held.validate();
     }
-}
-
-/// The messages that count as values of their topics. The next message of a group may go to another member.
-fn values(held: &[Queued]) -> impl DoubleEndedIterator<Item = &Arc<Message>> {
-    held.iter().filter(|queued| queued.shared.is_none()).map(|queued| &queued.message)
 }
 
 impl Session {
@@ -151,31 +118,54 @@ impl Session {
     pub fn is_sending_retained(&self) -> bool {
         let Some(requests) = self.requests.as_deref() else { return false };
         let has_room = self.outbound.as_deref().is_none_or(|outbound| outbound.has_room(self.send_window));
-        requests.awaits_suback() || !requests.lookups.asked.is_empty() || requests.lookups.is_holding && has_room
+        let Lookups { behind_backlog, asked, is_holding, .. } = &requests.lookups;
+        requests.awaits_suback() || !asked.is_empty() || *is_holding && has_room && behind_backlog.is_empty()
     }
 
-    /// Begins to look up the retained messages of a subscription, or goes on with that.
-    pub(super) fn look_up(&mut self, open: OpenLookup, out: &mut Outbox<'_>) {
+    /// Begins to look up the retained messages of a subscription. `arrival` is that of its SUBSCRIBE.
+    pub(super) fn look_up(
+        &mut self,
+        cx: &Cx<'_>,
+        full: Box<str>,
+        arrival: u64,
+        cut: Option<Cut>,
+        out: &mut Outbox<'_>,
+    ) {
         let token = self.take_token();
-        self.ask_for_page(token, Lookup::new(open), out);
+        let lookups = &mut self.requests.get_or_insert_default().lookups;
+        lookups.is_holding = true;
+        // Without a cut, whatever an inbox has pushed so far may be older than the subscription.
+        let arrival = if self.inbox.is_some() && cut.is_none() { lookups.held.next_arrival() } else { arrival };
+        let since = Position { arrival, seq: cut.map(|cut| cut.seq) };
+        let lookup = Lookup { full, rest: None, since, last_options: None };
+        let is_only = lookups.open().next().is_none() && !lookups.has_found;
+        let goes_first = |(position, topic): (Position, &str)| {
+            if is_only { position.is_before(since) } else { lookup.follows(position, topic) }
+        };
+        let older = lookups.held.iter().rposition(goes_first).map_or(0, |last| last + 1);
+        if cut.is_some_and(|cut| cut.has_backlog) {
+            lookups.behind_backlog.push_back((token, lookup));
+        } else {
+            self.ask_for_page(token, lookup, out);
+        }
+        self.send_ahead(cx, older, out);
     }
 
-    /// Takes the lookups of an earlier connection. They go on when the queue is empty.
-    pub(super) fn resume_lookups(&mut self, unfinished: Vec<OpenLookup>) {
-        for open in unfinished {
-            let token = self.take_token();
+    /// Takes the lookups of an earlier connection.
+    pub(super) fn resume_lookups(&mut self, mut unfinished: Vec<OpenLookup>) {
+        unfinished.sort_by_key(|open| open.cut);
+        for OpenLookup { full, rest, cut } in unfinished {
+            let (token, since) = (self.take_token(), Position { arrival: 0, seq: cut });
             let lookups = &mut self.requests.get_or_insert_default().lookups;
             lookups.is_holding = true;
-            lookups.unfinished.push_back((token, Lookup::new(open)));
+            lookups.behind_backlog.push_back((token, Lookup { full, rest, since, last_options: None }));
         }
     }
 
     fn ask_for_page(&mut self, token: Token, lookup: Lookup, out: &mut Outbox<'_>) {
         let (filter, rest) = (split_filter(&lookup.full).0.into(), lookup.rest.clone());
         out.effects.push(Effect::FindRetained { token, filter, rest });
-        let lookups = &mut self.requests.get_or_insert_default().lookups;
-        lookups.is_holding = true;
-        lookups.asked.insert(token, lookup);
+        self.requests.get_or_insert_default().lookups.asked.insert(token, lookup);
     }
 
     /// Answer to [`Effect::FindRetained`]. The messages go through the queue, exempt from its limits, so that as many
@@ -193,18 +183,16 @@ impl Session {
         }
         let Some(Requests { lookups, .. }) = self.requests.as_deref_mut() else { return };
         let Some(lookup) = lookups.asked.remove(&token) else { return };
-        messages.retain(|retained| !lookup.passed.contains(retained.message.topic()));
+        messages.retain(|retained| !lookups.held.has_replaced(retained.message.topic(), lookup.since));
         // The first page is as old as the subscription, so it may well be older than what is held.
         if lookup.rest.is_some() {
-            lookups.rewind(&mut messages);
+            lookups.held.rewind(&mut messages);
         }
-        lookups.passed_bytes -= lookup.passed_bytes;
         // An operator may have ended the subscription.
         let subscription = self.subscriptions.as_deref().and_then(|table| table.find(&lookup.full));
         if let Some(options) = subscription.map(|subscription| subscription.options).or(lookup.last_options) {
             let full = lookup.full.clone();
             if rest.is_some() {
-                lookups.passed_bytes += lookup.passed_bytes;
                 lookups.unfinished.push_back((token, Lookup { rest, ..lookup }));
             }
             if !messages.is_empty() {
@@ -247,19 +235,35 @@ impl Session {
 
     /// Asks for the next page when the last one is sent. After the last page, the held messages follow.
     pub(super) fn continue_retained(&mut self, cx: &Cx<'_>, out: &mut Outbox<'_>) {
-        let is_connected = self.is_connected();
-        let Some(requests) = self.requests.as_deref_mut().filter(|_| is_connected) else { return };
+        if !self.is_connected() {
+            return;
+        }
+        self.pass_backlog(out);
+        let Some(requests) = self.requests.as_deref_mut() else { return };
         let is_sent = !out.congested && self.outbound.as_deref().is_none_or(|outbound| outbound.is_clear());
         if let Some((token, lookup)) = requests.lookups.unfinished.pop_front_if(|_| is_sent) {
             return self.ask_for_page(token, lookup, out);
         }
-        let Lookups { asked, unfinished, is_holding, has_found, .. } = &requests.lookups;
-        let is_looked_up = asked.is_empty() && unfinished.is_empty() && !requests.awaits_suback();
-        if *is_holding && is_looked_up && (is_sent || !has_found) {
+        let Lookups { is_holding, has_found, .. } = requests.lookups;
+        let is_looked_up = requests.lookups.open().next().is_none() && !requests.awaits_suback();
+        if is_holding && is_looked_up && (is_sent || !has_found) {
             let held = core::mem::take(&mut requests.lookups).held;
-            self.send_held(cx, held, out);
+            self.send_held(cx, held.into_messages(), out);
         }
         self.requests.take_if(|requests| requests.is_idle());
+    }
+
+    /// Goes on with the lookups whose backlog has arrived.
+    fn pass_backlog(&mut self, out: &mut Outbox<'_>) {
+        let next = self.inbox.as_deref().map(|inbox| inbox.next);
+        while let Some(Requests { lookups, .. }) = self.requests.as_deref_mut()
+            && let Some((token, lookup)) = lookups.behind_backlog.pop_front_if(|(_, lookup)| lookup.since.seq <= next)
+        {
+            match lookup.rest {
+                None => self.ask_for_page(token, lookup, out),
+                Some(_) => lookups.unfinished.push_back((token, lookup)),
+            }
+        }
     }
 
     /// Holds a live message behind the retained ones.
@@ -273,18 +277,27 @@ impl Session {
     ) -> Delivered {
         let (queued, backlog) = (self.queued(message, delivery), self.backlog());
         let lookups = &mut self.requests.get_or_insert_default().lookups;
-        lookups.held_bytes += queued.message.footprint_bytes();
-        lookups.held.push(queued);
+        let position = lookups.held.push(queued);
         // They must fit into the queue when they are let go.
-        let (messages, bytes) = (lookups.held.len(), lookups.held_bytes);
+        let (messages, bytes) = (lookups.held.len(), lookups.held.message_bytes());
         let (messages_max, bytes_max) = Window::of(&cx.tenant.settings).for_slow;
         let is_half_full = backlog.messages + messages >= messages_max || backlog.bytes + bytes as u64 >= bytes_max;
         let blocks_inbox = self.inbox.is_some() && messages >= HELD_FROM_INBOX_MAX;
-        if bytes >= HELD_BEHIND_RETAINED_BYTES_MAX || is_half_full || blocks_inbox || cx.over_budget {
-            let held = lookups.let_pass();
-            self.send_held(cx, held, out);
+        let are_too_many = bytes >= HELD_BEHIND_RETAINED_BYTES_MAX || is_half_full || blocks_inbox || cx.over_budget;
+        if are_too_many || lookups.lets_ahead(position, message.view.topic) {
+            self.send_ahead(cx, messages, out);
         }
         Delivered::Queued
+    }
+
+    /// Sends the first `count` held messages ahead of the retained ones.
+    fn send_ahead(&mut self, cx: &Cx<'_>, count: usize, out: &mut Outbox<'_>) {
+        let Some(requests) = self.requests.as_deref_mut() else { return };
+        let (awaits_suback, mut held) = (requests.awaits_suback(), core::mem::take(&mut requests.lookups.held));
+        let is_newer = |position: Position| requests.lookups.open().any(|lookup| !position.is_before(lookup.since));
+        let passing = held.let_pass(count, |position| awaits_suback || is_newer(position));
+        requests.lookups.held = held;
+        self.send_held(cx, passing, out);
     }
 
     /// QoS 0 is queued on a congested connection too, because the retained messages have congested it.
@@ -303,11 +316,15 @@ impl Session {
     /// The session ends. Held messages join the queue, and share its fate. Returns the lookups that are not finished.
     pub(super) fn end_retained(&mut self) -> Vec<OpenLookup> {
         let Some(requests) = self.requests.take() else { return Vec::new() };
-        let Lookups { asked, unfinished, held, .. } = requests.lookups;
-        for queued in held {
+        let Lookups { behind_backlog, asked, unfinished, held, .. } = requests.lookups;
+        for queued in held.into_messages() {
             self.outbound.get_or_insert_default().queue.push(queued);
         }
-        let open = asked.into_iter().chain(unfinished).filter(|(_, lookup)| lookup.last_options.is_none());
-        open.map(|(_, Lookup { full, rest, .. })| OpenLookup { full, rest }).collect()
+        let open = asked
+            .into_iter()
+            .chain(unfinished)
+            .chain(behind_backlog)
+            .filter(|(_, lookup)| lookup.last_options.is_none());
+        open.map(|(_, Lookup { full, rest, since, .. })| OpenLookup { full, rest, cut: since.seq }).collect()
     }
 }

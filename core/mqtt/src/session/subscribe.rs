@@ -12,7 +12,7 @@ use bifro_core::client::Version;
 use bifro_core::event::{EventKind, Setting};
 use bifro_core::message::QoS;
 use bifro_core::plugin::{Action, Verdict};
-use bifro_core::ports::{PortError, SubOptions};
+use bifro_core::ports::{Cut, PortError, SubOptions};
 use bifro_core::settings::Resource;
 use core::num::NonZeroU32;
 
@@ -194,17 +194,25 @@ impl Session {
             replaces,
         });
         let full = filter.filter.into();
-        request.filters.push(PendingFilter { full, code_at, options, previous, wants_retained, answered: false });
+        request.filters.push(PendingFilter {
+            full,
+            code_at,
+            options,
+            previous,
+            wants_retained,
+            answered: false,
+            cut: None,
+        });
         request.issued += 1;
         request.unanswered += 1;
     }
 
-    /// Answer to [`Effect::Subscribe`].
+    /// Answer to [`Effect::Subscribe`], with the cut if an inbox has named one.
     pub fn handle_subscribed(
         &mut self,
         cx: &Cx<'_>,
         token: Token,
-        result: Result<(), PortError>,
+        result: Result<Option<Cut>, PortError>,
         out: &mut Outbox<'_>,
     ) {
         if !self.is_connected() {
@@ -214,10 +222,10 @@ impl Session {
             return;
         };
         let Some(filter) = request.filters.get_mut(place).filter(|filter| !filter.answered) else { return };
-        filter.answered = true;
+        (filter.answered, filter.cut) = (true, result.unwrap_or_default());
         request.unanswered -= 1;
         request.codes[filter.code_at] = match result {
-            Ok(()) => filter.options.qos as u8,
+            Ok(_) => filter.options.qos as u8,
             Err(PortError::QuotaExceeded) => Reason::QUOTA_EXCEEDED.0,
             Err(PortError::Unavailable) => Reason::IMPLEMENTATION_SPECIFIC_ERROR.0,
             Err(PortError::NotOwner | PortError::Declined(_)) => Reason::UNSPECIFIED_ERROR.0,

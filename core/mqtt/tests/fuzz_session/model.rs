@@ -349,7 +349,7 @@ impl Model {
             Owed::Held(packet_id) => self.step(|session, cx, out| session.handle_held(cx, packet_id, out)),
             Owed::Released(packet_id) => self.step(|session, _, out| session.handle_released(packet_id, out)),
             Owed::Subscribed(token) => {
-                self.step(|session, cx, out| session.handle_subscribed(cx, token, result, out));
+                self.step(|session, cx, out| session.handle_subscribed(cx, token, result.map(|()| None), out));
             }
             Owed::Unsubscribed(token) => self.step(|session, cx, out| session.handle_unsubscribed(cx, token, out)),
             Owed::Retained(token) => self.answer_retained(token),

@@ -2,8 +2,8 @@
 
 use super::order::{PERSISTENT, four_shards};
 use super::*;
-use QoS::AtMostOnce;
-use bifro_core::limits::{HELD_BEHIND_RETAINED_BYTES_MAX, HELD_FROM_INBOX_MAX};
+use QoS::{AtLeastOnce, AtMostOnce};
+use bifro_core::limits::{HELD_BEHIND_RETAINED_BYTES_MAX, HELD_FROM_INBOX_MAX, INBOX_PUSH_WINDOW};
 
 #[test]
 fn a_subscriber_ends_with_the_newest_value_whichever_shard_is_late() {
@@ -115,5 +115,114 @@ fn too_many_live_messages_go_ahead_and_the_retained_message_of_their_topic_is_le
             (0..count).for_each(|_| node.publish(device, "many/live", payload, None));
         });
         assert_eq!((on_z(&heard), heard.len()), (vec!["new"], 9_001 + count), "{is_persistent}");
+    }
+}
+
+#[test]
+fn the_retained_message_still_comes_if_the_live_one_that_went_ahead_expires() {
+    let heard = heard_around(true, |node, device| {
+        let properties =
+            PublishProperties { all: Properties::new(&[0x02, 0, 0, 0, 1]), ..PublishProperties::default() };
+        let publish = Publish {
+            dup: false,
+            qos: AtMostOnce,
+            retain: false,
+            topic: "many/z",
+            packet_id: None,
+            properties,
+            payload: b"new",
+        };
+        node.send(device, &Packet::Publish(publish));
+        (0..HELD_FROM_INBOX_MAX).for_each(|_| node.publish(device, "many/live", b"x", None));
+        node.advance(Duration::from_secs(2));
+    });
+    assert_eq!(on_z(&heard), ["0"]);
+}
+
+impl Node {
+    /// Acknowledges messages until none comes any more, and returns them.
+    fn consume(&mut self, who: Who) -> Vec<String> {
+        let mut messages = Vec::new();
+        loop {
+            self.settle();
+            let heard = self.hear(who);
+            if heard.is_empty() {
+                return messages;
+            }
+            for line in heard.iter().filter_map(|line| line.strip_prefix("PUBLISH q1 #")) {
+                let (packet_id, message) = line.split_once(' ').expect("two words");
+                self.puback(who, packet_id.parse().expect("a number"));
+                messages.push(message.to_owned());
+            }
+        }
+    }
+
+    fn retain_acknowledged(&mut self, who: Who, topic: &str, payload: &str) {
+        let (payload, properties, packet_id) = (payload.as_bytes(), PublishProperties::default(), Some(id(1)));
+        let publish = Publish { dup: false, qos: AtLeastOnce, retain: true, topic, packet_id, properties, payload };
+        self.send(who, &Packet::Publish(publish));
+        self.settle();
+    }
+}
+
+#[test]
+fn retained_messages_follow_the_older_backlog_of_a_persistent_session() {
+    for breaks_off in [false, true] {
+        let mut node = four_shards();
+        let (device, mut panel) = (node.client(0, "device"), node.persistent(1, "panel"));
+        node.subscribed(panel, "lamp", AtLeastOnce);
+        (0..3 * INBOX_PUSH_WINDOW).for_each(|_| node.retain_acknowledged(device, "lamp", "old"));
+        node.unsubscribe(panel, "lamp");
+        node.settle();
+        node.retain_acknowledged(device, "lamp", "new");
+        node.subscribe(panel, "lamp", AtLeastOnce);
+        node.settle();
+        node.publish(device, "lamp", b"live", Some(2));
+        if breaks_off {
+            node.end(panel);
+            node.settle();
+            panel = node.accept(2, Version::V5);
+            node.send(panel, &connect(Version::V5, "panel", PERSISTENT, 0));
+        }
+        assert_eq!(node.consume(panel)[3 * INBOX_PUSH_WINDOW..], ["lamp=new", "lamp=live"], "{breaks_off}");
+    }
+}
+
+#[test]
+fn a_live_message_that_an_inbox_pushes_before_its_answer_follows_the_retained_one() {
+    let mut both = 0;
+    for late in 1..4 {
+        let mut node = four_shards();
+        let (device, panel) = (node.client(0, "device"), node.persistent(0, "panel"));
+        node.retain_acknowledged(device, "lamp", "old");
+        // A wildcard is confirmed by every shard, so its answer waits for the late one.
+        node.with_late_shard(late, |node| {
+            node.subscribe(panel, "#", AtLeastOnce);
+            node.settle();
+            node.publish(device, "lamp", b"live", Some(2));
+        });
+        let heard = node.consume(panel);
+        assert!(heard == ["lamp=old"] || heard == ["lamp=old", "lamp=live"], "{late}: {heard:?}");
+        both += heard.len() - 1;
+    }
+    assert!(both > 0);
+}
+
+#[test]
+fn a_second_subscription_gets_its_retained_message_after_the_older_live_ones_of_the_first() {
+    // Receive Maximum 1 keeps the first subscription busy.
+    let one_at_a_time = [0x21, 0, 1];
+    for properties in [one_at_a_time.to_vec(), [PERSISTENT, &one_at_a_time].concat()] {
+        let mut node = four_shards();
+        let (device, panel) = (node.client(0, "device"), node.client_with(1, Version::V5, "panel", &properties, 0));
+        ["door", "lamp"].iter().for_each(|topic| node.retain_acknowledged(device, topic, "0"));
+        node.subscribe(panel, "#", AtLeastOnce);
+        node.settle();
+        node.retain_acknowledged(device, "lamp", "1");
+        node.unsubscribe(panel, "#");
+        node.settle();
+        node.retain_acknowledged(device, "lamp", "2");
+        node.subscribe(panel, "lamp", AtLeastOnce);
+        assert_eq!(node.consume(panel)[2..], ["lamp=1", "lamp=2"], "{properties:?}");
     }
 }

@@ -9,7 +9,7 @@ use bifro_core::client::Client;
 use bifro_core::event::Event;
 use bifro_core::ids::{ConnRef, Slot, TenantIdx};
 use bifro_core::message::Message;
-use bifro_core::ports::{Attached, Given, InboxMessage, PortError, Receiver};
+use bifro_core::ports::{Attached, Given, InboxMessage, PortError, Receiver, Subscribed};
 
 /// An effect of an [`InboxTable`](super::InboxTable), to be carried out in order.
 #[derive(Debug)]
@@ -61,8 +61,8 @@ pub enum InboxEffect {
     Subscribed {
         /// The requester.
         to: ReplyTo,
-        /// Whether the filter was subscribed already.
-        result: Result<bool, PortError>,
+        /// The subscription, or the refusal.
+        result: Result<Subscribed, PortError>,
     },
     /// Answer to an unsubscribe.
     Unsubscribed {

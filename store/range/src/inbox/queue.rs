@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use bifro_core::ids::InboxSeq;
 use bifro_core::message::{MessageView, QoS};
 use bifro_core::pace::Backlog;
-use bifro_core::ports::{InHand, InboxMessage};
+use bifro_core::ports::{Cut, InHand, InboxMessage};
 use bifro_core::sparse::{Empty, Sparse};
 use bifro_core::time::{Instant, earlier};
 use smallvec::SmallVec;
@@ -139,6 +139,12 @@ impl Queue {
         let mut rest = self.content.entries.range(InboxSeq(self.content.cursor)..);
         let first = rest.find(|(_, queued)| queued.stage == Stage::Waiting);
         first.map_or(InboxSeq(self.next), |(&seq, _)| seq)
+    }
+
+    /// Where a subscription that is made now begins.
+    pub(super) fn cut(&self) -> Cut {
+        let last = self.content.entries.iter().rfind(|(_, queued)| queued.stage == Stage::Waiting);
+        Cut { seq: last.map_or(self.end(), |(seq, _)| InboxSeq(seq.0 + 1)), has_backlog: last.is_some() }
     }
 
     /// Notes that the messages queued so far were dated by an earlier process or leader.
@@ -270,6 +276,7 @@ impl Queue {
     }
 
     /// Pushes waiting messages until `window` are outstanding. Moves expired ones to `expired` [MQTT5-3.3.2-5].
+    /// The last one is left to the session to drop, because that may wait for the end of a [`Cut`]'s backlog.
     ///
     /// Two outstanding messages never have the same packet identifier.
     pub(super) fn push(
@@ -288,7 +295,7 @@ impl Queue {
             let Some(seq) = found.filter(|seq| is_near(seq) || self.has_own_packet_id(*seq)) else { break };
             let content = self.content.to_mut();
             let Some(queued) = content.entries.get_mut(&seq) else { break };
-            if is_expired(queued, now) {
+            if is_expired(queued, now) && content.waiting > 1 {
                 content.cursor = seq.0 + 1;
                 expired.extend(self.remove(seq).map(|queued| (seq, queued)));
                 continue;

@@ -191,6 +191,9 @@ impl Inbox {
             let message = queued.resident.as_ref()?.message.clone();
             Some(InFlight { packet_id, released: released || queued.held, message })
         });
+        // The last messages before a cut may have expired since, and the connection must not wait for them.
+        let lookup =
+            |lookup: &OpenLookup| OpenLookup { cut: lookup.cut.min(Some(self.queue.cut().seq)), ..lookup.clone() };
         Box::new(Attached {
             present: true,
             is_apart: self.is_apart,
@@ -203,7 +206,7 @@ impl Inbox {
             received_qos2: self.activity.received_qos2.clone(),
             in_flight: in_flight.collect(),
             next: self.queue.first_waiting(),
-            lookups: self.activity.lookups.clone(),
+            lookups: self.activity.lookups.iter().map(lookup).collect(),
             will: None,
         })
     }
@@ -412,8 +415,8 @@ impl Inbox {
         self.release_subscription(subscription.is_shared());
         effects.push(InboxEffect::RemoveRoute { tenant: self.tenant, route: subscription.target(), receiver });
         if let Route::Pending(waiting) = subscription.route {
-            for (to, existed) in *waiting {
-                let result = refusal.map_or(Ok(existed), Err);
+            for (to, answer) in *waiting {
+                let result = refusal.map_or(Ok(answer), Err);
                 effects.push(InboxEffect::Subscribed { to, result });
             }
         }

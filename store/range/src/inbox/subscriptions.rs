@@ -6,14 +6,14 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
-use bifro_core::ports::{PortError, SubOptions};
+use bifro_core::ports::{PortError, SubOptions, Subscribed};
 use hashbrown::HashMap;
 
 /// Up to this many subscriptions are searched one by one. Most sessions have few, and an index takes 200 bytes.
 const UNINDEXED_MAX: usize = 8;
 
-/// The subscribe requests that wait for a route, each with whether the subscription existed before it.
-pub(super) type Waiting = Vec<(ReplyTo, bool)>;
+/// The subscribe requests that wait for a route, each with its answer.
+pub(super) type Waiting = Vec<(ReplyTo, Subscribed)>;
 
 #[derive(Debug)]
 pub(super) enum Route {
@@ -114,11 +114,11 @@ impl Subscriptions {
         full: &str,
         target: Arc<RouteFilter>,
         options: SubOptions,
-        to: ReplyTo,
+        request: (ReplyTo, Subscribed),
     ) -> Result<u32, PortError> {
         let place = self.next;
         self.next = place.checked_add(1).ok_or(PortError::QuotaExceeded)?;
-        self.push(place, Subscription::new(full, target, options, vec![(to, false)]));
+        self.push(place, Subscription::new(full, target, options, vec![request]));
         Ok(place)
     }
 

@@ -19,7 +19,7 @@ use bifro_core::client::{Client, ClientInfo};
 use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::{ConnRef, InboxSeq, NodeIdx, RangeIdx, Slot, publisher_key};
 use bifro_core::pace::Pace;
-use bifro_core::ports::{AttachTerms, Attached, DetachState, PortError, Receiver, SubOptions};
+use bifro_core::ports::{AttachTerms, Attached, DetachState, PortError, Receiver, SubOptions, Subscribed};
 use bifro_core::settings::{Resource, SessionOwner};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant, earlier};
@@ -325,10 +325,12 @@ impl InboxTable {
             effects.push(InboxEffect::Subscribed { to, result: Err(PortError::NotOwner) });
             return;
         };
+        let cut = Some(inbox.queue.cut());
         if let Some(subscription) = inbox.replace_options(full, options) {
+            let subscribed = Subscribed { existed: true, cut };
             match &mut subscription.route {
-                Route::Added => effects.push(InboxEffect::Subscribed { to, result: Ok(true) }),
-                Route::Pending(waiting) => waiting.push((to, true)),
+                Route::Added => effects.push(InboxEffect::Subscribed { to, result: Ok(subscribed) }),
+                Route::Pending(waiting) => waiting.push((to, subscribed)),
             }
             self.put_subscription(owner.inbox, full);
             return;
@@ -342,7 +344,7 @@ impl InboxTable {
             effects.push(InboxEffect::Subscribed { to, result: Err(PortError::QuotaExceeded) });
             return;
         }
-        match inbox.subscriptions.add(full, route.clone(), options, to) {
+        match inbox.subscriptions.add(full, route.clone(), options, (to, Subscribed { existed: false, cut })) {
             Ok(subscription) => {
                 let receiver = Receiver::Inbox { range, inbox: owner.inbox, subscription };
                 effects.push(InboxEffect::AddRoute { tenant: inbox.tenant, route, receiver });
@@ -542,7 +544,7 @@ impl InboxTable {
 }
 
 fn answer(waiting: Waiting, effects: &mut Vec<InboxEffect>) {
-    effects.extend(waiting.into_iter().map(|(to, existed)| InboxEffect::Subscribed { to, result: Ok(existed) }));
+    effects.extend(waiting.into_iter().map(|(to, answer)| InboxEffect::Subscribed { to, result: Ok(answer) }));
 }
 
 fn attached_by(conn: ConnRef, announcement: u32, terms: &AttachTerms) -> Presence {

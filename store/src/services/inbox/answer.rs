@@ -4,8 +4,8 @@ use super::Caller;
 use super::request::RequestKey;
 use crate::services::wire::parts::{Inheritance, Queued, Refusal, Session};
 use crate::services::wire::{Conn, RemoteInbox};
-use bifro_core::ids::{ConnRef, NodeIdx, RangeIdx, ReqId};
-use bifro_core::ports::{Attached, Completion, Given, InboxMessage, PortError};
+use bifro_core::ids::{ConnRef, InboxSeq, NodeIdx, RangeIdx, ReqId};
+use bifro_core::ports::{Attached, Completion, Cut, Given, InboxMessage, PortError, Subscribed};
 use bifro_core::time::Instant;
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -16,8 +16,8 @@ pub enum InboxAnswer {
     Attached { req: ReqId, result: Result<Box<Attached>, PortError> },
     /// The session is detached or discarded.
     Detached { req: ReqId },
-    /// The result says whether the subscription existed before.
-    Subscribed { req: ReqId, result: Result<bool, PortError> },
+    /// The subscription is made, or refused.
+    Subscribed { req: ReqId, result: Result<Subscribed, PortError> },
     /// The subscription is gone.
     Unsubscribed { req: ReqId, existed: bool },
     /// The request is done and durable, or refused.
@@ -76,8 +76,11 @@ impl InboxAnswer {
                 WireAnswer::Attached { req: req.0, result: result.map_err(|&error| error.into()) }
             }
             Self::Detached { req } => WireAnswer::Detached { req: req.0 },
+            &Self::Subscribed { req, result: Ok(Subscribed { existed, cut: Some(Cut { seq, has_backlog }) }) } => {
+                WireAnswer::SubscribedAt { req: req.0, existed, seq: seq.0, has_backlog }
+            }
             Self::Subscribed { req, result } => {
-                WireAnswer::Subscribed { req: req.0, result: result.map_err(Into::into) }
+                WireAnswer::Subscribed { req: req.0, result: result.map(|answer| answer.existed).map_err(Into::into) }
             }
             Self::Unsubscribed { req, existed } => WireAnswer::Unsubscribed { req: req.0, existed: *existed },
             Self::Done { req, result } => WireAnswer::Done { req: req.0, result: result.map_err(Into::into) },
@@ -99,7 +102,8 @@ impl InboxAnswer {
 /// The wire form of an [`InboxAnswer`]. The variant order is part of the format: add new variants at the end.
 ///
 /// `AttachedApart` is `Attached` with [`Attached::is_apart`] set. The previous release does not know it.
-/// `Inherited` needs [`Dialect::Order`](bifro_core::ports::Dialect::Order). Its box keeps the size of the others.
+/// `Inherited` and `SubscribedAt` need [`Dialect::Order`](bifro_core::ports::Dialect::Order). The box keeps the size of
+/// the others.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(crate) enum WireAnswer {
     Attached { req: u64, result: Result<Session, Refusal> },
@@ -112,6 +116,7 @@ pub(crate) enum WireAnswer {
     Lost { conn: Conn },
     AttachedApart { req: u64, session: Session },
     Inherited { req: u64, inheritance: Box<Inheritance> },
+    SubscribedAt { req: u64, existed: bool, seq: u64, has_backlog: bool },
 }
 
 impl WireAnswer {
@@ -133,7 +138,12 @@ impl WireAnswer {
             }
             Self::Detached { req } => InboxAnswer::Detached { req: ReqId(req) },
             Self::Subscribed { req, result } => {
+                let result = result.map(|existed| Subscribed { existed, cut: None });
                 InboxAnswer::Subscribed { req: ReqId(req), result: result.map_err(Into::into) }
+            }
+            Self::SubscribedAt { req, existed, seq, has_backlog } => {
+                let cut = Some(Cut { seq: InboxSeq(seq), has_backlog });
+                InboxAnswer::Subscribed { req: ReqId(req), result: Ok(Subscribed { existed, cut }) }
             }
             Self::Unsubscribed { req, existed } => InboxAnswer::Unsubscribed { req: ReqId(req), existed },
             Self::Done { req, result } => InboxAnswer::Done { req: ReqId(req), result: result.map_err(Into::into) },

@@ -108,13 +108,16 @@ impl ReturnPaths {
 
 /// Replies over the link that carried the request. If that link has closed, the caller notices and retries.
 pub(super) fn answer_remote(cx: &mut Context, now: Instant, caller: Caller, mut answer: InboxAnswer) {
-    if let InboxAnswer::Attached { result: Ok(attached), .. } = &mut answer
-        && cx.links.dialect(caller.node) < Dialect::Order
-    {
-        attached.lookups.clear();
-        if let Some((client, will)) = attached.will.take() {
-            cx.out.complete(Completion::WillDue { client, will, stored: None });
+    let is_older = |cx: &Context| cx.links.dialect(caller.node) < Dialect::Order;
+    match &mut answer {
+        InboxAnswer::Attached { result: Ok(attached), .. } if is_older(cx) => {
+            attached.lookups.clear();
+            if let Some((client, will)) = attached.will.take() {
+                cx.out.complete(Completion::WillDue { client, will, stored: None });
+            }
         }
+        InboxAnswer::Subscribed { result: Ok(subscribed), .. } if is_older(cx) => subscribed.cut = None,
+        _ => {}
     }
     let answer = answer.to_wire(caller, now);
     let answer = if cx.links.is_current(caller.node) { answer } else { answer.for_previous_release() };

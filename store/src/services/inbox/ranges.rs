@@ -11,7 +11,7 @@ use crate::services::mutation::Mutation;
 use crate::services::ranges::{Machine, inbox_id, inbox_range};
 use bifro_core::ids::{RangeIdx, RangeKind, Slot};
 use bifro_core::metrics::ShardMetrics;
-use bifro_core::ports::{Completion, PortError, Receiver};
+use bifro_core::ports::{Completion, PortError, Receiver, Subscribed};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant};
 use bifro_range::ReplyTo;
@@ -203,7 +203,7 @@ impl InboxService {
     }
 
     /// Answers a subscribe request whose route no node can miss any more.
-    pub(crate) fn answer_subscribed(&mut self, cx: &mut Context, to: ReplyTo, result: Result<bool, PortError>) {
+    pub(crate) fn answer_subscribed(&mut self, cx: &mut Context, to: ReplyTo, result: Result<Subscribed, PortError>) {
         self.answer(cx, to, InboxAnswer::Subscribed { req: to.req, result });
     }
 

@@ -111,7 +111,7 @@ fn subscribed() -> Alone {
     let inbox = attached.inbox.expect("it is attached");
     let owner = InboxOwner { conn, client: &client, tenant: TENANT, inbox, epoch: attached.epoch };
     alone.services.subscribe(alone.now, ReqId(2), owner, "a", QOS1);
-    let is_answer = |completion: &_| matches!(completion, Completion::InboxSubscribed { result: Ok(false), .. });
+    let is_answer = |completion: &_| matches!(completion, Completion::InboxSubscribed { result: Ok(answer), .. } if !answer.existed);
     assert!(alone.run_until_idle().iter().any(is_answer));
     alone
 }

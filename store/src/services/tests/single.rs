@@ -40,7 +40,7 @@ fn every_request_is_completed_within_its_call() {
     let client = one.client.clone();
     let owner = InboxOwner { conn: here, client: &client, tenant: TENANT, inbox, epoch: attached.epoch };
     let completed = one.done(|s, now, req, _, _| s.subscribe(now, req, owner, "a/#", QOS1));
-    assert!(matches!(completed, Completion::InboxSubscribed { result: Ok(false), .. }));
+    assert!(matches!(completed, Completion::InboxSubscribed { result: Ok(answer), .. } if !answer.existed));
     let completed = one.done(|s, now, req, _, tenant| s.add_route(now, req, tenant, "+/b", Some(&group), listener));
     assert!(matches!(completed, Completion::RouteAdded { result: Ok(()), .. }));
     let completed = one.done(|s, now, req, _, tenant| s.request_matches(now, req, tenant.idx, "a/b"));

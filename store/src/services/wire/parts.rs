@@ -341,20 +341,33 @@ pub(crate) struct Lookup {
     full: String,
     /// Range, topic, and the messages and bytes that may still be found.
     rest: Option<(u16, String, u64, u64)>,
+    cut: Option<u64>,
 }
 
 impl Lookup {
     pub(crate) fn of_all(lookups: &[OpenLookup]) -> Vec<Self> {
         let rest = |rest: &RetainedRest| (rest.range.0, rest.topic.to_string(), rest.within.0, rest.within.1);
-        lookups.iter().map(|it| Self { full: it.full.to_string(), rest: it.rest.as_deref().map(rest) }).collect()
+        lookups
+            .iter()
+            .map(|it| Self {
+                full: it.full.to_string(),
+                rest: it.rest.as_deref().map(rest),
+                cut: it.cut.map(|seq| seq.0),
+            })
+            .collect()
     }
 
     pub(crate) fn read_all(lookups: Vec<Self>) -> Option<Vec<OpenLookup>> {
         let rest = |(range, topic, messages, bytes): (u16, String, u64, u64)| {
             Box::new(RetainedRest { range: RangeIdx(range), topic: topic.into(), within: (messages, bytes) })
         };
-        let read =
-            |it: Self| super::is_filter(&it.full).then(|| OpenLookup { full: it.full.into(), rest: it.rest.map(rest) });
+        let read = |it: Self| {
+            super::is_filter(&it.full).then(|| OpenLookup {
+                full: it.full.into(),
+                rest: it.rest.map(rest),
+                cut: it.cut.map(InboxSeq),
+            })
+        };
         lookups.into_iter().map(read).collect()
     }
 }

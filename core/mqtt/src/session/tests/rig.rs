@@ -232,7 +232,7 @@ impl Rig {
     }
 
     pub(super) fn subscribed(&mut self, token: u32) -> Lines {
-        self.step(|session, cx, out| session.handle_subscribed(cx, Token(token), Ok(()), out)).1
+        self.step(|session, cx, out| session.handle_subscribed(cx, Token(token), Ok(None), out)).1
     }
 
     pub(super) fn unsubscribed(&mut self, token: u32) -> Lines {

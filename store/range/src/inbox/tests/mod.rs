@@ -87,7 +87,7 @@ fn line(effect: &InboxEffect) -> String {
             format!("found {groups:?}, given {given:?}")
         }
         InboxEffect::Detached { .. } => "detached".into(),
-        InboxEffect::Subscribed { result, .. } => format!("subscribed {result:?}"),
+        InboxEffect::Subscribed { result, .. } => format!("subscribed {:?}", result.map(|answer| answer.existed)),
         InboxEffect::Unsubscribed { existed, .. } => format!("unsubscribed {existed}"),
         InboxEffect::Inserted { result, .. } => format!("inserted {result:?}"),
         InboxEffect::Push { conn, messages, .. } => {

@@ -43,7 +43,7 @@ use crate::services::context::{Context, Layout};
 use crate::services::inbox::Leader;
 use crate::services::leases::RangeCells;
 use bifro_core::ids::{NodeIdx, RangeIdx};
-use bifro_core::ports::PortError;
+use bifro_core::ports::{self, PortError};
 use bifro_core::time::Instant;
 use bifro_core::timing::{ROUTE_LEASE, ROUTE_LEASE_RENEWAL, ROUTE_LEASE_STALE};
 use bifro_range::ReplyTo;
@@ -59,7 +59,7 @@ use vouching::Vouch;
 use watching::Watch;
 
 /// The answer to a subscribe request.
-pub(crate) type Subscribed = (ReplyTo, Result<bool, PortError>);
+pub(crate) type Subscribed = (ReplyTo, Result<ports::Subscribed, PortError>);
 
 /// What the caller must pass on.
 #[derive(Debug, PartialEq, Eq)]

@@ -9,8 +9,8 @@ use bifro_core::limits::TOPIC_LEVELS_HARD_MAX;
 use bifro_core::message::{Message, MessageView, QoS};
 use bifro_core::plugin::{Action, Effect, Rule};
 use bifro_core::ports::{
-    AttachTerms, Attached, DetachState, FutureWill, Given, InFlight, InHand, InboxMessage, Left, OpenLookup, Origin,
-    PortError, RetainedRest, SubOptions,
+    AttachTerms, Attached, Cut, DetachState, FutureWill, Given, InFlight, InHand, InboxMessage, Left, OpenLookup,
+    Origin, PortError, RetainedRest, SubOptions, Subscribed,
 };
 use bifro_core::settings::{Quota, QuotaLimits, TenantSettings};
 use bifro_range::inbox::OwnerRef;
@@ -175,7 +175,7 @@ fn answers(node: NodeIdx, now: Instant) -> Vec<InboxAnswer> {
         InboxAnswer::Attached { req, result: Ok(Box::new(attached(now))) },
         InboxAnswer::Attached { req, result: Ok(Box::default()) },
         InboxAnswer::Detached { req },
-        InboxAnswer::Subscribed { req, result: Ok(true) },
+        InboxAnswer::Subscribed { req, result: Ok(Subscribed { existed: true, cut: None }) },
         InboxAnswer::Unsubscribed { req, existed: true },
         InboxAnswer::Done { req, result: Ok(()) },
         InboxAnswer::Found { req, groups: vec![1, u64::MAX], given: vec![Given { group: 2, nonce: u64::MAX }] },
@@ -235,9 +235,14 @@ fn everything_that_is_said_arrives_with_all_that_belongs_to_it() {
 }
 
 #[test]
-fn what_a_session_passes_to_its_next_connection_arrives() {
+fn cuts_and_what_a_session_passes_to_its_next_connection_arrive() {
     let rest = Some(Box::new(RetainedRest { range: RANGE, topic: "a/b".into(), within: (3, u64::MAX) }));
-    let lookups = vec![OpenLookup { full: "a/#".into(), rest }, OpenLookup { full: "b".into(), rest: None }];
+    let lookups = vec![
+        OpenLookup { full: "a/#".into(), rest, cut: Some(InboxSeq(7)) },
+        OpenLookup { full: "b".into(), rest: None, cut: None },
+    ];
+    let cut = Some(Cut { seq: InboxSeq(7), has_backlog: true });
+    let subscribed = || InboxAnswer::Subscribed { req: REQ, result: Ok(Subscribed { existed: false, cut }) };
     let detach = |now| {
         let state = Box::new(DetachState { lookups: lookups.clone(), ..detach_state(now) });
         InboxRequest::Detach { req: REQ, owner: owner(), client: client(), state }
@@ -250,6 +255,7 @@ fn what_a_session_passes_to_its_next_connection_arrives() {
     for (message, expected) in [
         (write(detach(SENT_AT)), Received::Request(to_leader(detach(READ_AT)))),
         (answer(SENT_AT).to_wire(caller(NODE), SENT_AT), Received::Answer(caller(NodeIdx::HERE), answer(READ_AT))),
+        (subscribed().to_wire(caller(NODE), SENT_AT), Received::Answer(caller(NodeIdx::HERE), subscribed())),
     ] {
         let received = carry(&message).and_then(read).expect("just written");
         assert_eq!(format!("{received:?}"), format!("{expected:?}"));
