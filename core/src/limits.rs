@@ -18,6 +18,10 @@ pub const MATCH_CACHE_BUDGET_PARTS: usize = 8;
 /// Messages an inbox pushes to its live owner ahead of commits; beyond it they wait in the inbox.
 pub const INBOX_PUSH_WINDOW: usize = 128;
 
+/// A connection above its high-water mark queues QoS 0 until that many bytes are queued. One large message takes even a
+/// fast client above the mark, and the next ones should not be lost for it.
+pub const CONGESTED_QOS0_BYTES_MAX: usize = 64 << 10;
+
 /// Bytes of live messages that wait behind the retained messages of a new subscription. With that many, they go ahead.
 pub const HELD_BEHIND_RETAINED_BYTES_MAX: usize = 2 << 20;
 /// The same in messages for a persistent session. It is less than [`INBOX_PUSH_WINDOW`], so that its inbox never stops

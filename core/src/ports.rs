@@ -484,6 +484,9 @@ pub trait Services: SessionDict + Dist + Inbox + Retain {
     /// Whether the state of an earlier process is restored. Clients are admitted when this holds on all shards.
     fn is_recovered(&self) -> bool;
 
+    /// Whether a [`Completion::WillDue`] may be on its way: its timer is due, or it waits for the disk.
+    fn is_releasing_wills(&self, now: Instant) -> bool;
+
     /// Moves all effects since the last call into `out`. Call it after every call that may have effects.
     fn drain(&mut self, out: &mut Out<Self::Message>);
 

@@ -54,7 +54,7 @@ def _is_told_of_takeover(finding: Finding) -> bool:
 DIFFERENCES = (
     Difference(
         "messages that differ in QoS, as published or as delivered",
-        "keep their order, except that QoS 2 waits for PUBREL",
+        "keep their order while the subscriber keeps up, except that QoS 2 waits for PUBREL",
         "may overtake each other",
         explains_ours=_is_across_qos,
     ),

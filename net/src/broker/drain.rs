@@ -4,6 +4,7 @@
 use super::completion::Awaited;
 use super::publish::Event;
 use super::{Broker, Mutation, RingOp, ShardMessage};
+use bifro_core::nodes::Nodes;
 use bifro_core::ports::Services;
 use bifro_core::time::Instant;
 use bifro_mqtt::reason::Reason;
@@ -17,9 +18,11 @@ const STEP_MIN: u64 = 64;
 /// Length of a step.
 pub(super) const STEP: Duration = Duration::from_millis(10);
 
-/// How long to wait after the last connection has closed for session state and wills to be stored. The wait is bounded
+/// How long to wait after the last connection has closed for session state and wills to be stored. The wait is short
 /// because the leaders of the inboxes may be gone too.
 const DETACH_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same while most nodes with replicas run. It outlasts the failure of one of them, and the elections after it.
+const DETACH_TIMEOUT_WITH_MAJORITY: Duration = Duration::from_secs(10);
 
 /// Ending all sessions of a shard within a deadline.
 #[derive(Debug)]
@@ -55,8 +58,12 @@ impl Drain {
     }
 
     /// Whether to keep waiting for session state and wills. Called once the shard has no connections.
-    pub(crate) fn may_wait(&mut self, now: Instant) -> bool {
-        now.since(*self.empty_since.get_or_insert(now)) < DETACH_TIMEOUT
+    pub(crate) fn may_wait(&mut self, now: Instant, nodes: &Nodes) -> bool {
+        let hosts = nodes.hosts();
+        let running = hosts.iter().filter(|&&host| host == nodes.me || nodes.lives(host)).count();
+        let has_majority = !nodes.others.is_empty() && 2 * running > hosts.len();
+        let timeout = if has_majority { DETACH_TIMEOUT_WITH_MAJORITY } else { DETACH_TIMEOUT };
+        now.since(*self.empty_since.get_or_insert(now)) < timeout
     }
 
     /// Returns true the first time, when the other shards must be notified that this one has drained.
@@ -100,7 +107,7 @@ impl<S: Services> Broker<S> {
         }
         // Wait for session state and wills to be stored.
         let is_detaching = self.services.requests.values().any(|awaited| matches!(awaited, Awaited::Leave { .. }));
-        if (is_detaching || self.router.may_have_wills()) && drain.may_wait(self.now) {
+        if (is_detaching || self.router.may_have_wills()) && drain.may_wait(self.now, &self.nodes) {
             return false;
         }
         if self.router.is_redelivering(self.now) {
@@ -116,6 +123,9 @@ impl<S: Services> Broker<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bifro_core::ids::{NodeId, NodeIdx};
+    use bifro_core::nodes::{Member, Node};
+    use bifro_core::roles::Duties;
 
     const START: Instant = Instant::from_micros(1_000_000);
 
@@ -137,7 +147,19 @@ mod tests {
         let mut drain = Drain::new(START, Duration::from_secs(100));
         assert_eq!(drain.advance(START, 10), 0..10);
         assert_eq!(drain.advance(START, 10), 10..10);
-        assert!(drain.may_wait(START) && !drain.may_wait(START + DETACH_TIMEOUT));
         assert!(drain.announce() && !drain.announce());
+    }
+
+    #[test]
+    fn wills_are_waited_for_longer_while_most_nodes_run() {
+        let (duties, address) = (Duties::default(), ([127, 0, 0, 1], 1).into());
+        let other = Node { idx: NodeIdx(1), id: NodeId(2), nonce: 0, address, shards: 1, duties, is_well: true };
+        for (count, timeout) in [(3, DETACH_TIMEOUT_WITH_MAJORITY), (4, DETACH_TIMEOUT)] {
+            let members = (1..=count).map(|id| Member { id: NodeId(id), duties }).collect();
+            let nodes = Nodes { others: vec![other], members, ..Nodes::alone(NodeId(1)) };
+            let mut drain = Drain::new(START, Duration::from_secs(100));
+            let waits = [START, START + (timeout - STEP), START + timeout].map(|now| drain.may_wait(now, &nodes));
+            assert_eq!(waits, [true, true, false]);
+        }
     }
 }

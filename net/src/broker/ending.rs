@@ -11,6 +11,7 @@
 
 use super::Broker;
 use super::clients::conn::{ConnTable, PauseReasons, RingOp};
+use super::publish::Event;
 use bifro_core::client::Client;
 use bifro_core::ids::{ConnRef, Slot, TenantIdx};
 use bifro_core::ports::Services;
@@ -107,6 +108,8 @@ impl<S: Services> Broker<S> {
     }
 
     fn end_after_unread(&mut self, slot: Slot, latest: Option<Instant>) {
+        // What is left of its input does not wait for slow subscribers.
+        self.route(Event::Blocked(slot));
         self.endings.unread.push(slot);
         self.endings.has_news = true;
         self.expect_progress(slot, latest);

@@ -87,9 +87,8 @@ impl Opening {
 }
 
 impl<S: Services> Broker<S> {
-    /// Whether wills are on their way, or a timer that may release more is due.
     fn owes_wills(&self) -> bool {
-        let is_due = self.services().next_timeout().is_some_and(|at| at <= self.now);
-        !self.services().cluster().is_replicated && (is_due || self.router.may_have_wills())
+        let services = self.services();
+        !services.cluster().is_replicated && (services.is_releasing_wills(self.now) || self.router.may_have_wills())
     }
 }

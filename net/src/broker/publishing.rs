@@ -183,6 +183,13 @@ impl<S: Services> Driver for ShardDriver<'_, S> {
         session.is_connected().then(|| session.version())
     }
 
+    fn is_ending(&self, conn: Slot) -> bool {
+        self.clients
+            .conns
+            .get(conn)
+            .is_some_and(|conn| conn.activity.ending.broken || conn.activity.ending.is_taken_over)
+    }
+
     fn qos2_publish(&self, conn: Slot, token: PublishToken) -> Option<Qos2Publish> {
         let session = &self.clients.conns.get(conn).filter(|conn| conn.session.has_durable_inbox())?.session;
         let ((inbox, epoch), (packet_id, is_repeated)) = (session.inbox()?, session.qos2_publish(token)?);

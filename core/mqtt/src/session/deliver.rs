@@ -17,8 +17,10 @@ use alloc::vec::Vec;
 use bifro_core::client::Version;
 use bifro_core::event::{DropReason, EventKind, Setting};
 use bifro_core::ids::InboxSeq;
+use bifro_core::limits::CONGESTED_QOS0_BYTES_MAX;
 use bifro_core::message::QoS;
 use bifro_core::overflow::QueueLimit;
+use bifro_core::pace::Window;
 use bifro_core::ports::InboxMessage;
 use bifro_core::settings::TenantSettings;
 use bifro_core::time::Instant;
@@ -207,7 +209,7 @@ impl Session {
         outbound.in_flight.push_back(InFlight { packet_id, awaits, seq: delivery.seq, kept });
     }
 
-    /// Queues a message that cannot be sent now. A congested connection loses QoS 0 instead.
+    /// Queues a message that cannot be sent now. A congested connection loses QoS 0 instead, once some are queued.
     fn hold(
         &mut self,
         cx: &Cx<'_>,
@@ -216,7 +218,7 @@ impl Session {
         out: &mut Outbox<'_>,
     ) -> Delivered {
         // A message stored in an inbox is always queued, whatever its QoS.
-        if out.congested && delivery.qos == QoS::AtMostOnce && delivery.seq.is_none() {
+        if out.congested && delivery.qos == QoS::AtMostOnce && delivery.seq.is_none() && !self.has_spare_room(cx) {
             if !core::mem::replace(&mut self.outbound.get_or_insert_default().has_dropped_qos0, true) {
                 let detail = "it reads too slowly: messages of QoS 0 are dropped; this is said once for a connection";
                 self.limit_event(EventKind::Overflowed, detail, &Setting::Node("limits.write_high_water_bytes"), out);
@@ -224,6 +226,14 @@ impl Session {
             return self.discard(cx, DropReason::ChannelError, message.view.topic, delivery, out);
         }
         self.enqueue(cx, message, delivery, out)
+    }
+
+    /// Whether a congested connection may still queue QoS 0. It must not come to slow its publishers down by that.
+    fn has_spare_room(&self, cx: &Cx<'_>) -> bool {
+        let room = Window::of(&cx.tenant.settings).messages;
+        let has_room =
+            |outbound: &Outbound| outbound.queue.bytes() < CONGESTED_QOS0_BYTES_MAX && outbound.queue.len() < room;
+        self.outbound.as_deref().is_none_or(has_room)
     }
 
     /// Puts a message into the queue, if its limits allow.

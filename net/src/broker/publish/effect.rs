@@ -155,6 +155,9 @@ pub(crate) trait Driver {
     /// The protocol version of a connection; `None` once its session has ended.
     fn connected(&self, conn: Slot) -> Option<Version>;
 
+    /// Whether a connection only works off what it has sent, because it is broken or taken over.
+    fn is_ending(&self, conn: Slot) -> bool;
+
     /// The publish with this token, if it has QoS 2 and its session has a durable inbox.
     fn qos2_publish(&self, conn: Slot, token: PublishToken) -> Option<Qos2Publish>;
 

@@ -85,7 +85,7 @@ impl Router {
     /// All receivers have taken a publish over, and some are slow.
     pub(super) fn hold(&mut self, id: ReqId, pending: Pending, driver: &mut impl Driver) {
         match pending.waiter {
-            Waiter::Session(conn, _) if !pending.waiter.has_left(driver) => {
+            Waiter::Session(conn, _) if !pending.waiter.has_left(driver) && !driver.is_ending(conn) => {
                 self.held.by_conn.insert((conn, id));
             }
             Waiter::Operator(_) => {}

@@ -118,7 +118,9 @@ fn options_and_limits_of_single_subscribers_hold_within_a_burst() {
 
 #[test]
 fn a_subscriber_that_does_not_read_gets_no_more_than_without_bursts() {
-    let mut node = Node::new(Setup { high_water_bytes: 4_000, ..Setup::default() });
+    // Its queue takes half of this while it is congested.
+    let tenant = TenantSettings { inbox_messages_max: 4, ..TenantSettings::default() };
+    let mut node = Node::new(Setup { high_water_bytes: 4_000, tenant, ..Setup::default() });
     let crowd = crowd(&mut node);
     let publisher = publisher(&mut node, 0);
     node.peers[crowd[0]].stalled = true;
@@ -128,6 +130,6 @@ fn a_subscriber_that_does_not_read_gets_no_more_than_without_bursts() {
     }
     node.peers[crowd[0]].stalled = false;
     node.settle();
-    assert_eq!((node.hear(crowd[0]).len(), node.hear(crowd[1]).len()), (4, 30));
-    assert_eq!(node.metrics(0).dropped_qos0_slow.read(), 26);
+    assert_eq!((node.hear(crowd[0]).len(), node.hear(crowd[1]).len()), (4 + 2, 30));
+    assert_eq!(node.metrics(0).dropped_qos0_slow.read(), 24);
 }

@@ -22,7 +22,7 @@ fn qos_0_beyond_the_high_water_mark_is_dropped_and_what_fitted_arrives() {
         node.settle();
     }
     let dropped = node.metrics(0).dropped_qos0_slow.read() as usize;
-    assert!((130..=140).contains(&dropped), "{dropped}");
+    assert!((70..=85).contains(&dropped), "64 KiB are in the buffer, and as many in the queue: {dropped}");
     node.peers[slow].stalled = false;
     node.settle();
     assert_eq!(node.hear(slow).len(), 200 - dropped);

@@ -267,3 +267,15 @@ fn a_subscriber_that_returns_to_a_long_queue_is_not_silent() {
     node.persistent(1, "s");
     assert_eq!(publish(&mut node, publisher, 1..=1), 0);
 }
+
+#[test]
+fn a_publisher_that_is_taken_over_waits_for_no_subscriber() {
+    for shards in [1, 2] {
+        let (mut node, publisher, _) = pair_of(TenantSettings { receive_maximum: 2, ..narrow() }, shards, false);
+        node.end(publisher);
+        let publisher = node.client_with(0, Version::V311, "old", &[], 0);
+        assert!(publish(&mut node, publisher, 1..=20) < 20);
+        node.client_with(0, Version::V311, "old", &[], 0);
+        assert_eq!(node.metrics(0).publishes_received.read(), 20);
+    }
+}

@@ -202,6 +202,13 @@ impl InboxService {
         self.carry_out(cx, dist, idx);
     }
 
+    /// See [`Services::is_releasing_wills`](bifro_core::ports::Services::is_releasing_wills).
+    pub(crate) fn is_releasing_wills(&self, now: Instant) -> bool {
+        let mut held = self.ranges.all().iter().flat_map(|range| range.held());
+        self.ranges.next_timeout().is_some_and(|at| at <= now)
+            || held.any(|effect| matches!(effect, InboxEffect::WillDue { .. }))
+    }
+
     /// Answers a subscribe request whose route no node can miss any more.
     pub(crate) fn answer_subscribed(&mut self, cx: &mut Context, to: ReplyTo, result: Result<Subscribed, PortError>) {
         self.answer(cx, to, InboxAnswer::Subscribed { req: to.req, result });

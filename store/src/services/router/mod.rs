@@ -139,6 +139,10 @@ impl Services for RangeServices {
         self.turn.is_recovered
     }
 
+    fn is_releasing_wills(&self, now: Instant) -> bool {
+        self.inbox.is_releasing_wills(now)
+    }
+
     fn drain(&mut self, out: &mut Out<Message>) {
         self.cx.out.drain(out);
     }

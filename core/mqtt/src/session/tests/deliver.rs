@@ -116,15 +116,18 @@ fn acknowledgements_of_unknown_identifiers_do_no_harm_and_wrong_ones_end_a_5_0_s
 }
 
 #[test]
-fn a_congested_connection_drops_qos0_and_keeps_the_rest_until_it_is_writable() {
+fn a_congested_connection_drops_qos0_beyond_its_spare_room_and_keeps_the_rest_until_it_is_writable() {
     let mut rig = v311();
     rig.congested = true;
+    let large = "x".repeat(bifro_core::limits::CONGESTED_QOS0_BYTES_MAX);
+    assert_eq!(["event", &large].map(|payload| rig.deliver(AtMostOnce, "a", payload).0), [Delivered::Queued; 2]);
     assert_eq!(rig.deliver(AtMostOnce, "a", "0").0, Delivered::Dropped(DropReason::ChannelError));
     assert_eq!(rig.deliver(AtLeastOnce, "a", "1").0, Delivered::Queued);
     assert_eq!(rig.writable(), [""; 0]);
     assert!(rig.session.wants_writable());
     assert!(rig.session.queued_bytes() > 0);
     rig.congested = false;
+    assert_eq!(rig.writable(), ["PUBLISH a event q0".into(), alloc::format!("PUBLISH a {large} q0")]);
     assert_eq!(rig.writable(), ["PUBLISH a 1 q1 #1"]);
     assert!(!rig.session.wants_writable());
     assert_eq!((rig.session.queued_bytes(), rig.tally.dropped_slow), (0, 1));

@@ -131,6 +131,10 @@ impl Driver for Recorder {
         self.connected
     }
 
+    fn is_ending(&self, _: Slot) -> bool {
+        false
+    }
+
     fn qos2_publish(&self, _: Slot, token: PublishToken) -> Option<Qos2Publish> {
         let (inbox, packet_id) = ((RangeIdx(0), CONN), token.0 as u16);
         Some(Qos2Publish { inbox, epoch: 1, packet_id, is_repeated: self.is_repeated, version: self.connected? })
