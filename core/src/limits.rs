@@ -24,7 +24,7 @@ pub const CONGESTED_QOS0_BYTES_MAX: usize = 64 << 10;
 
 /// Bytes of live messages that wait behind the retained messages of a new subscription. With that many, they go ahead.
 pub const HELD_BEHIND_RETAINED_BYTES_MAX: usize = 2 << 20;
-/// The same in messages for a persistent session. It is less than [`INBOX_PUSH_WINDOW`], so that its inbox never stops
+/// The same in messages that an inbox has stored. It is less than [`INBOX_PUSH_WINDOW`], so that its inbox never stops
 /// pushing and overflows.
 pub const HELD_FROM_INBOX_MAX: usize = INBOX_PUSH_WINDOW / 2;
 

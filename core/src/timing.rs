@@ -61,6 +61,9 @@ pub const LINE_WAIT_MAX: Duration = Duration::from_millis(500);
 /// How long the end of a connection waits for its next packet to take effect, and its client id for its will.
 pub const ENDING_WAIT_MAX: Duration = Duration::from_secs(1);
 
+/// A session takes the backlog of its inbox as ended if nothing is pushed for this long, although there is room.
+pub const BACKLOG_SILENCE_MAX: Duration = Duration::from_secs(3);
+
 /// How long a connection that is taken over may go on with its packets, even if they take effect steadily.
 pub const TAKEN_OVER_WAIT_MAX: Duration = Duration::from_secs(4);
 

@@ -86,7 +86,7 @@ pub struct Subscribed {
 pub struct Cut {
     /// The messages before this one are older than the subscription, and the others are newer.
     pub seq: InboxSeq,
-    /// Older messages were still waiting. The inbox will push the last of them, or a newer one.
+    /// Older messages were still waiting to be pushed. They may expire, be cleared or be lost instead.
     pub has_backlog: bool,
 }
 

@@ -37,6 +37,8 @@ struct Passed {
 pub(super) struct Held {
     messages: Vec<Queued>,
     message_bytes: usize,
+    /// Those of `messages` that take a place in the push window of an inbox.
+    stored: usize,
     /// The arrival of the first of `messages`.
     first_arrival: u64,
     passed: BTreeMap<Box<str>, Passed>,
@@ -50,6 +52,10 @@ const fn passed_bytes(topic: &str) -> usize {
 impl Held {
     pub(super) const fn len(&self) -> usize {
         self.messages.len()
+    }
+
+    pub(super) const fn stored(&self) -> usize {
+        self.stored
     }
 
     pub(super) const fn message_bytes(&self) -> usize {
@@ -77,21 +83,22 @@ impl Held {
         })
     }
 
-    pub(super) fn push(&mut self, queued: Queued) -> Position {
-        let position = Position { arrival: self.next_arrival(), seq: queued.seq };
+    pub(super) fn push(&mut self, queued: Queued) {
         self.message_bytes += queued.message.footprint_bytes();
+        self.stored += usize::from(queued.seq.is_some());
         self.messages.push(queued);
-        position
     }
 
-    /// Takes the first `count` messages to send them ahead. Notes the topics of those that `may_replace` a retained one.
-    pub(super) fn let_pass(&mut self, count: usize, may_replace: impl Fn(Position) -> bool) -> Vec<Queued> {
+    /// Takes the first `count` messages to send them ahead. Notes the topics of those that `may_replace` a retained
+    /// one, which is asked with their position and retain flag.
+    pub(super) fn let_pass(&mut self, count: usize, may_replace: impl Fn(Position, bool) -> bool) -> Vec<Queued> {
         let passing: Vec<_> = self.messages.drain(..count).collect();
         for queued in &passing {
             let (newest, topic) = (Position { arrival: self.first_arrival, seq: queued.seq }, queued.message.topic());
             self.first_arrival += 1;
             self.message_bytes -= queued.message.footprint_bytes();
-            if !is_value(queued) || !may_replace(newest) {
+            self.stored -= usize::from(queued.seq.is_some());
+            if !is_value(queued) || !may_replace(newest, queued.message.view().retain) {
                 continue;
             }
             if let Some(passed) = self.passed.get_mut(topic) {
@@ -141,6 +148,7 @@ impl Held {
     /// If the counts are wrong.
     pub(super) fn validate(&self) {
         assert_eq!(self.message_bytes, self.messages.iter().map(|it| it.message.footprint_bytes()).sum::<usize>());
+        assert_eq!(self.stored, self.messages.iter().filter(|it| it.seq.is_some()).count());
         assert_eq!(self.passed_bytes, self.passed.keys().map(|topic| passed_bytes(topic)).sum::<usize>());
     }
 }

@@ -106,7 +106,7 @@ impl Queue {
     }
 
     /// All messages, with QoS 1 and 2 in order.
-    pub(super) fn into_items(self) -> impl Iterator<Item = Queued> {
+    pub(super) fn into_items(self) -> impl DoubleEndedIterator<Item = Queued> {
         self.acknowledged.into_iter().chain(self.unacknowledged).map(|(_, queued)| queued)
     }
 

@@ -124,7 +124,11 @@ impl Session {
     /// Whether a SUBSCRIBE or UNSUBSCRIBE has not taken effect yet, or has not looked up its retained messages.
     #[inline]
     pub fn is_subscribing(&self) -> bool {
-        let is_open = |requests: &Requests| !requests.waiting.is_empty() || requests.lookups.awaits_first_page();
+        let is_open = |requests: &Requests| {
+            !requests.waiting.is_empty()
+                || requests.lookups.awaits_first_page()
+                || self.awaits_pushes(&requests.lookups)
+        };
         self.requests.as_deref().is_some_and(is_open)
     }
 

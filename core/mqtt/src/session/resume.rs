@@ -10,6 +10,7 @@ use crate::packet::PacketId;
 use crate::reason::Reason;
 use crate::topic::SYS_PREFIX;
 use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use bifro_core::client::Version;
 use bifro_core::event::EventKind;
@@ -144,15 +145,22 @@ impl Session {
             };
             state.in_flight.push((message.packet_id, released, left));
         }
-        for queued in outbound.queue.into_items() {
+        // Retained messages join the end of the inbox, where they must not follow a newer message of their topic.
+        let mut newer = BTreeSet::<(bool, Box<str>)>::new();
+        let mut resent = Vec::new();
+        for queued in outbound.queue.into_items().rev() {
+            let key = (queued.qos == QoS::AtMostOnce, queued.message.topic().into());
             match (queued.resumes, queued.seq) {
-                (Some(packet_id), Some(seq)) => state.in_flight.push((packet_id, false, Left::Stored(seq))),
-                (None, None) if queued.qos != QoS::AtMostOnce || queued.exempt => {
+                (Some(packet_id), Some(seq)) => resent.push((packet_id, false, Left::Stored(seq))),
+                (None, Some(_)) => _ = newer.insert(key),
+                (None, None) if (queued.qos != QoS::AtMostOnce || queued.exempt) && !newer.contains(&key) => {
                     state.waiting.push(queued.into_inbox_message())
                 }
                 _ => {}
             }
         }
+        state.waiting.reverse();
+        state.in_flight.extend(resent.into_iter().rev());
         undecided
     }
 }

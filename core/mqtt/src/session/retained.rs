@@ -8,6 +8,7 @@
 
 use super::exchange::{Delivered, Delivery};
 use super::held::{Held, Position};
+use super::in_flight::Outbound;
 use super::queue::Queued;
 use super::requests::Requests;
 use super::subscriptions::split_filter;
@@ -20,10 +21,13 @@ use alloc::vec::Vec;
 use bifro_core::client::Client;
 use bifro_core::event::{DropReason, EventKind};
 use bifro_core::ids::InboxSeq;
-use bifro_core::limits::{HELD_BEHIND_RETAINED_BYTES_MAX, HELD_FROM_INBOX_MAX};
+use bifro_core::limits::{HELD_BEHIND_RETAINED_BYTES_MAX, HELD_FROM_INBOX_MAX, INBOX_PUSH_WINDOW};
+use bifro_core::message::{MessageView, QoS};
 use bifro_core::pace::Window;
 use bifro_core::plugin::{Action, Verdict};
 use bifro_core::ports::{Cut, OpenLookup, RetainedMessage, RetainedRest, SubOptions};
+use bifro_core::time::Instant;
+use bifro_core::timing::BACKLOG_SILENCE_MAX;
 use smallvec::SmallVec;
 
 /// The lookup of one subscription.
@@ -39,9 +43,8 @@ struct Lookup {
 }
 
 impl Lookup {
-    /// Whether a live message must be sent before this lookup's retained ones.
-    fn follows(&self, position: Position, topic: &str) -> bool {
-        position.is_before(self.since) && filter_matches(split_filter(&self.full).0, topic)
+    fn matches(&self, topic: &str) -> bool {
+        filter_matches(split_filter(&self.full).0, topic)
     }
 }
 
@@ -50,6 +53,8 @@ impl Lookup {
 pub(super) struct Lookups {
     /// These begin when the inbox has pushed the messages before their cut. Oldest first.
     behind_backlog: VecDeque<(Token, Lookup)>,
+    /// When they begin anyway, because the end of the backlog has left the inbox in another way.
+    pub(super) backlog_ends_at: Option<Instant>,
     /// A page of each is being looked up.
     asked: BTreeMap<Token, Lookup>,
     /// These go on when the queue is empty.
@@ -64,6 +69,11 @@ impl Lookups {
     /// Whether the first page of a subscription is being looked up.
     pub(super) fn awaits_first_page(&self) -> bool {
         self.asked.values().any(|lookup| lookup.rest.is_none())
+    }
+
+    /// Whether a subscription has not got its first page, because it waits for the backlog.
+    fn is_first_page_behind(&self) -> bool {
+        self.behind_backlog.iter().any(|(_, lookup)| lookup.rest.is_none())
     }
 
     fn open(&self) -> impl Iterator<Item = &Lookup> {
@@ -84,11 +94,18 @@ impl Lookups {
         self.held.iter().filter_map(|(position, _)| position.seq)
     }
 
-    /// Whether a message of an inbox's backlog goes ahead: it must, or no retained message is due before it.
-    fn lets_ahead(&self, position: Position, topic: &str) -> bool {
-        !self.behind_backlog.is_empty()
-            && (self.open().all(|lookup| position.is_before(lookup.since))
-                || self.behind_backlog.iter().any(|(_, lookup)| lookup.follows(position, topic)))
+    /// Whether a message that belongs to an inbox's backlog is due before all retained ones.
+    fn precedes_all(&self, position: Position) -> bool {
+        !self.behind_backlog.is_empty() && self.open().all(|lookup| position.is_before(lookup.since))
+    }
+
+    /// Whether a message must go ahead of the lookups that wait for the backlog.
+    fn precedes_some(&self, position: Position, view: &MessageView<'_>) -> bool {
+        // An inbox pushes old QoS 0 without its place to make room. A retained one is never newer than a later lookup.
+        let may_be_older = position.seq.is_none() && view.retain;
+        let precedes =
+            |lookup: &Lookup| (may_be_older || position.is_before(lookup.since)) && lookup.matches(view.topic);
+        self.behind_backlog.iter().any(|(_, lookup)| precedes(lookup))
     }
 
     /// Bytes on the heap, excluding messages.
@@ -113,13 +130,25 @@ impl Session {
         self.requests.as_deref().is_some_and(|requests| requests.lookups.is_holding)
     }
 
+    /// Whether a new subscription waits for a backlog that the inbox can push without the client's help.
+    pub(super) fn awaits_pushes(&self, lookups: &Lookups) -> bool {
+        lookups.is_first_page_behind() && !self.blocks_inbox(lookups)
+    }
+
+    /// Whether the inbox may be waiting for the client to read or acknowledge.
+    fn blocks_inbox(&self, lookups: &Lookups) -> bool {
+        let is_full = |outbound: &Outbound| outbound.in_flight.len() + lookups.held.stored() >= INBOX_PUSH_WINDOW;
+        self.outbound.as_deref().is_some_and(|outbound| !outbound.is_clear() || is_full(outbound))
+    }
+
     /// Whether a SUBSCRIBE is unanswered, or its retained messages are on their way. False while they wait for the
     /// client's acknowledgements, because these may be behind the packet that asks.
     pub fn is_sending_retained(&self) -> bool {
         let Some(requests) = self.requests.as_deref() else { return false };
         let has_room = self.outbound.as_deref().is_none_or(|outbound| outbound.has_room(self.send_window));
-        let Lookups { behind_backlog, asked, is_holding, .. } = &requests.lookups;
-        requests.awaits_suback() || !asked.is_empty() || *is_holding && has_room && behind_backlog.is_empty()
+        let lookups = &requests.lookups;
+        let goes_on = if lookups.behind_backlog.is_empty() { has_room } else { !self.blocks_inbox(lookups) };
+        requests.awaits_suback() || !lookups.asked.is_empty() || lookups.is_holding && goes_on
     }
 
     /// Begins to look up the retained messages of a subscription. `arrival` is that of its SUBSCRIBE.
@@ -139,9 +168,8 @@ impl Session {
         let since = Position { arrival, seq: cut.map(|cut| cut.seq) };
         let lookup = Lookup { full, rest: None, since, last_options: None };
         let is_only = lookups.open().next().is_none() && !lookups.has_found;
-        let goes_first = |(position, topic): (Position, &str)| {
-            if is_only { position.is_before(since) } else { lookup.follows(position, topic) }
-        };
+        let goes_first =
+            |(position, topic): (Position, &str)| position.is_before(since) && (is_only || lookup.matches(topic));
         let older = lookups.held.iter().rposition(goes_first).map_or(0, |last| last + 1);
         if cut.is_some_and(|cut| cut.has_backlog) {
             lookups.behind_backlog.push_back((token, lookup));
@@ -238,7 +266,7 @@ impl Session {
         if !self.is_connected() {
             return;
         }
-        self.pass_backlog(out);
+        self.pass_backlog(cx, self.inbox.as_deref().map(|inbox| inbox.next), out);
         let Some(requests) = self.requests.as_deref_mut() else { return };
         let is_sent = !out.congested && self.outbound.as_deref().is_none_or(|outbound| outbound.is_clear());
         if let Some((token, lookup)) = requests.lookups.unfinished.pop_front_if(|_| is_sent) {
@@ -253,17 +281,27 @@ impl Session {
         self.requests.take_if(|requests| requests.is_idle());
     }
 
-    /// Goes on with the lookups whose backlog has arrived.
-    fn pass_backlog(&mut self, out: &mut Outbox<'_>) {
-        let next = self.inbox.as_deref().map(|inbox| inbox.next);
-        while let Some(Requests { lookups, .. }) = self.requests.as_deref_mut()
-            && let Some((token, lookup)) = lookups.behind_backlog.pop_front_if(|(_, lookup)| lookup.since.seq <= next)
-        {
-            match lookup.rest {
-                None => self.ask_for_page(token, lookup, out),
-                Some(_) => lookups.unfinished.push_back((token, lookup)),
+    /// Goes on with the lookups whose backlog ends before `next`.
+    fn pass_backlog(&mut self, cx: &Cx<'_>, next: Option<InboxSeq>, out: &mut Outbox<'_>) {
+        while let Some(Requests { lookups, .. }) = self.requests.as_deref_mut() {
+            match lookups.behind_backlog.pop_front_if(|(_, lookup)| lookup.since.seq <= next) {
+                Some((token, lookup @ Lookup { rest: None, .. })) => self.ask_for_page(token, lookup, out),
+                Some(resumed) => lookups.unfinished.push_back(resumed),
+                None => {
+                    lookups.backlog_ends_at = lookups.behind_backlog.front().map(|_| cx.now + BACKLOG_SILENCE_MAX);
+                    return;
+                }
             }
         }
+    }
+
+    /// Nothing was pushed or acknowledged for [`BACKLOG_SILENCE_MAX`]. The backlog has ended, unless the inbox waits
+    /// for the client.
+    pub(super) fn handle_silent_backlog(&mut self, cx: &Cx<'_>, out: &mut Outbox<'_>) {
+        if self.requests.as_deref().is_some_and(|requests| !self.blocks_inbox(&requests.lookups)) {
+            self.pass_backlog(cx, Some(InboxSeq(u64::MAX)), out);
+        }
+        self.continue_retained(cx, out);
     }
 
     /// Holds a live message behind the retained ones.
@@ -277,14 +315,21 @@ impl Session {
     ) -> Delivered {
         let (queued, backlog) = (self.queued(message, delivery), self.backlog());
         let lookups = &mut self.requests.get_or_insert_default().lookups;
-        let position = lookups.held.push(queued);
+        let position = Position { arrival: lookups.held.next_arrival(), seq: delivery.seq };
+        let precedes_all = lookups.precedes_all(position);
+        // It need not take the held ones along if they are all of QoS 0.
+        if precedes_all && lookups.held.stored() == 0 && delivery.qos != QoS::AtMostOnce {
+            self.send_held(cx, [queued], out);
+            return Delivered::Queued;
+        }
+        lookups.held.push(queued);
         // They must fit into the queue when they are let go.
         let (messages, bytes) = (lookups.held.len(), lookups.held.message_bytes());
         let (messages_max, bytes_max) = Window::of(&cx.tenant.settings).for_slow;
         let is_half_full = backlog.messages + messages >= messages_max || backlog.bytes + bytes as u64 >= bytes_max;
-        let blocks_inbox = self.inbox.is_some() && messages >= HELD_FROM_INBOX_MAX;
+        let blocks_inbox = lookups.held.stored() >= HELD_FROM_INBOX_MAX;
         let are_too_many = bytes >= HELD_BEHIND_RETAINED_BYTES_MAX || is_half_full || blocks_inbox || cx.over_budget;
-        if are_too_many || lookups.lets_ahead(position, message.view.topic) {
+        if are_too_many || precedes_all || lookups.precedes_some(position, &message.view) {
             self.send_ahead(cx, messages, out);
         }
         Delivered::Queued
@@ -295,13 +340,16 @@ impl Session {
         let Some(requests) = self.requests.as_deref_mut() else { return };
         let (awaits_suback, mut held) = (requests.awaits_suback(), core::mem::take(&mut requests.lookups.held));
         let is_newer = |position: Position| requests.lookups.open().any(|lookup| !position.is_before(lookup.since));
-        let passing = held.let_pass(count, |position| awaits_suback || is_newer(position));
+        // A later lookup finds a retained message itself, or a newer one.
+        let is_found_later = |is_retained: bool| is_retained && requests.lookups.asked.is_empty();
+        let may_replace = |position, is_retained| !is_found_later(is_retained) && (awaits_suback || is_newer(position));
+        let passing = held.let_pass(count, may_replace);
         requests.lookups.held = held;
         self.send_held(cx, passing, out);
     }
 
     /// QoS 0 is queued on a congested connection too, because the retained messages have congested it.
-    fn send_held(&mut self, cx: &Cx<'_>, held: Vec<Queued>, out: &mut Outbox<'_>) {
+    fn send_held(&mut self, cx: &Cx<'_>, held: impl IntoIterator<Item = Queued>, out: &mut Outbox<'_>) {
         let start = out.wire.len();
         for queued in held {
             let (message, delivery) = (&mut Fanout::of(&queued.message, cx.now), &queued.delivery());

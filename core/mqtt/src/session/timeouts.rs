@@ -1,4 +1,4 @@
-//! The session's timers: Keep Alive, credential expiry, and resends to 3.x clients.
+//! The session's timers: Keep Alive, credential expiry, resends to 3.x clients, and the end of an inbox's backlog.
 
 use super::deliver::resend_rule;
 use super::in_flight::{Awaits, Outbound};
@@ -19,7 +19,8 @@ impl Session {
             return None;
         }
         let resend_at = self.outbound.as_deref().and_then(|outbound| outbound.resend_at);
-        earlier(earlier(self.keep_alive_deadline(), self.expires_at()), resend_at)
+        let next = earlier(earlier(self.keep_alive_deadline(), self.expires_at()), resend_at);
+        self.requests.as_deref().map_or(next, |requests| earlier(next, requests.lookups.backlog_ends_at))
     }
 
     /// Fires what is due.
@@ -33,6 +34,9 @@ impl Session {
         }
         if is_due(self.expires_at()) {
             return self.fail(cx, Violation::CredentialsExpired, out);
+        }
+        if is_due(self.requests.as_deref().and_then(|requests| requests.lookups.backlog_ends_at)) {
+            self.handle_silent_backlog(cx, out);
         }
         self.resend(cx, out);
     }

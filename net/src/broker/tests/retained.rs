@@ -4,6 +4,7 @@ use super::order::{PERSISTENT, four_shards};
 use super::*;
 use QoS::{AtLeastOnce, AtMostOnce};
 use bifro_core::limits::{HELD_BEHIND_RETAINED_BYTES_MAX, HELD_FROM_INBOX_MAX, INBOX_PUSH_WINDOW};
+use bifro_core::timing::BACKLOG_SILENCE_MAX;
 
 #[test]
 fn a_subscriber_ends_with_the_newest_value_whichever_shard_is_late() {
@@ -108,11 +109,11 @@ fn a_value_does_not_step_back_behind_a_later_page() {
 #[test]
 fn too_many_live_messages_go_ahead_and_the_retained_message_of_their_topic_is_left_out() {
     let large = [b'x'; 64 << 10];
-    let limits = [(false, &large[..], HELD_BEHIND_RETAINED_BYTES_MAX / large.len()), (true, b"x", HELD_FROM_INBOX_MAX)];
-    for (is_persistent, payload, count) in limits {
+    let count = HELD_BEHIND_RETAINED_BYTES_MAX / large.len();
+    for is_persistent in [false, true] {
         let heard = heard_around(is_persistent, |node, device| {
             node.publish(device, "many/z", b"new", None);
-            (0..count).for_each(|_| node.publish(device, "many/live", payload, None));
+            (0..count).for_each(|_| node.publish(device, "many/live", &large, None));
         });
         assert_eq!((on_z(&heard), heard.len()), (vec!["new"], 9_001 + count), "{is_persistent}");
     }
@@ -133,7 +134,7 @@ fn the_retained_message_still_comes_if_the_live_one_that_went_ahead_expires() {
             payload: b"new",
         };
         node.send(device, &Packet::Publish(publish));
-        (0..HELD_FROM_INBOX_MAX).for_each(|_| node.publish(device, "many/live", b"x", None));
+        node.publish(device, "many/live", &vec![b'x'; HELD_BEHIND_RETAINED_BYTES_MAX], None);
         node.advance(Duration::from_secs(2));
     });
     assert_eq!(on_z(&heard), ["0"]);
@@ -149,9 +150,11 @@ impl Node {
             if heard.is_empty() {
                 return messages;
             }
-            for line in heard.iter().filter_map(|line| line.strip_prefix("PUBLISH q1 #")) {
-                let (packet_id, message) = line.split_once(' ').expect("two words");
-                self.puback(who, packet_id.parse().expect("a number"));
+            for line in heard.iter().filter(|line| line.starts_with("PUBLISH")) {
+                let (head, message) = line.rsplit_once(' ').expect("several words");
+                if let Some((_, packet_id)) = head.split_once('#') {
+                    self.puback(who, packet_id.parse().expect("a number"));
+                }
                 messages.push(message.to_owned());
             }
         }
@@ -224,5 +227,118 @@ fn a_second_subscription_gets_its_retained_message_after_the_older_live_ones_of_
         node.retain_acknowledged(device, "lamp", "2");
         node.subscribe(panel, "lamp", AtLeastOnce);
         assert_eq!(node.consume(panel)[2..], ["lamp=1", "lamp=2"], "{properties:?}");
+    }
+}
+
+/// A persistent session that is behind on `old`, with these last messages, and has just subscribed to `lamp=0`.
+fn behind_a_backlog(end: impl FnOnce(&mut Node, Who, Who)) -> (Node, Who, Who) {
+    let mut node = four_shards();
+    let (device, panel) = (node.client(0, "device"), node.persistent(1, "panel"));
+    node.retain_acknowledged(device, "lamp", "0");
+    node.subscribed(panel, "old", AtLeastOnce);
+    (0..2 * INBOX_PUSH_WINDOW).for_each(|_| node.retain_acknowledged(device, "old", "x"));
+    end(&mut node, device, panel);
+    node.settle();
+    node.subscribe(panel, "lamp", AtLeastOnce);
+    node.settle();
+    (node, device, panel)
+}
+
+#[test]
+fn retained_messages_wait_for_a_slow_client_but_not_for_a_backlog_that_has_expired() {
+    let (mut node, _, panel) = behind_a_backlog(|node, device, _| {
+        let properties =
+            PublishProperties { all: Properties::new(&[0x02, 0, 0, 0, 1]), ..PublishProperties::default() };
+        let publish = Publish {
+            dup: false,
+            qos: AtLeastOnce,
+            retain: false,
+            topic: "old",
+            packet_id: Some(id(2)),
+            properties,
+            payload: b"",
+        };
+        node.send(device, &Packet::Publish(publish));
+    });
+    node.advance(3 * BACKLOG_SILENCE_MAX);
+    assert_eq!(node.consume(panel), ["old=x"; 2 * INBOX_PUSH_WINDOW]);
+    node.advance(BACKLOG_SILENCE_MAX + Duration::from_secs(1));
+    assert_eq!(node.consume(panel), ["lamp=0"]);
+}
+
+#[test]
+fn a_backlog_takes_no_newer_message_of_qos_0_past_the_retained_one() {
+    let (mut node, device, panel) = behind_a_backlog(|_, _, _| {});
+    node.publish(device, "lamp", b"live", None);
+    assert_eq!(node.consume(panel)[2 * INBOX_PUSH_WINDOW..], ["lamp=0", "lamp=live"]);
+}
+
+#[test]
+fn a_retained_value_of_qos_0_goes_ahead_during_a_backlog_and_replaces_no_retained_message() {
+    let (mut node, device, panel) = behind_a_backlog(|_, _, _| {});
+    node.retain(device, "lamp", "1");
+    node.settle();
+    node.unsubscribe(panel, "lamp");
+    node.settle();
+    node.retain(device, "lamp", "2");
+    let heard = node.consume(panel);
+    assert_eq!(heard.iter().filter_map(|it| it.strip_prefix("lamp=")).collect::<Vec<_>>(), ["1", "2"]);
+}
+
+#[test]
+fn stored_messages_go_ahead_before_their_inbox_stops_pushing() {
+    for (count, come_last) in [(HELD_FROM_INBOX_MAX - 1, true), (HELD_FROM_INBOX_MAX, false)] {
+        let mut node = Node::new(Setup { high_water_bytes: 1 << 10, ..Setup::default() });
+        let (device, panel) = (node.client(0, "device"), node.persistent(0, "panel"));
+        (0..9_000).for_each(|n| node.retain(device, &format!("many/{n}"), "x"));
+        node.retain(device, "many/z", "0");
+        node.settle();
+        node.peers[panel].stalled = true;
+        node.subscribe(panel, "many/#", AtLeastOnce);
+        node.settle();
+        (1..=count).for_each(|n| node.publish(device, "many/live", b"x", Some(n as u16)));
+        node.settle();
+        node.peers[panel].stalled = false;
+        let heard = node.consume(panel);
+        assert_eq!((heard.len(), heard[9_001..].iter().all(|it| it == "many/live=x")), (9_001 + count, come_last));
+    }
+}
+
+#[test]
+fn a_retained_message_that_a_break_leaves_unsent_follows_older_messages_and_no_newer_one() {
+    for (is_older, expected) in [(true, &["lamp=live", "lamp=kept"][..]), (false, &["lamp=live"])] {
+        let mut node = four_shards();
+        let properties = [PERSISTENT, &[0x21, 0, 1]].concat();
+        let (device, panel) = (node.client(0, "device"), node.client_with(1, Version::V5, "panel", &properties, 0));
+        node.subscribed(panel, "door", AtLeastOnce);
+        node.publish(device, "door", b"fills the window", Some(2));
+        node.retain_acknowledged(device, "lamp", "kept");
+        for subscribes in [!is_older, is_older] {
+            if subscribes {
+                node.subscribe(panel, "lamp", AtLeastOnce);
+            } else {
+                let filter = SubscribeFilter {
+                    filter: "+",
+                    qos: AtLeastOnce,
+                    no_local: false,
+                    retain_as_published: false,
+                    retain_handling: 2,
+                };
+                let mut scratch = Vec::new();
+                let filters = SubscribeFilters::encode([filter], &mut scratch);
+                node.send(
+                    panel,
+                    &Packet::Subscribe(Subscribe { packet_id: id(99), properties: Properties::default(), filters }),
+                );
+                node.settle();
+                node.publish(device, "lamp", b"live", Some(2));
+            }
+            node.settle();
+        }
+        node.end(panel);
+        node.settle();
+        let panel = node.accept(2, Version::V5);
+        node.send(panel, &connect(Version::V5, "panel", PERSISTENT, 0));
+        assert_eq!(node.consume(panel)[1..], *expected);
     }
 }

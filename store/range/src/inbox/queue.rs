@@ -143,6 +143,7 @@ impl Queue {
 
     /// Where a subscription that is made now begins.
     pub(super) fn cut(&self) -> Cut {
+        // The numbers leap at a new leader, and the session waits until it has had the message before the cut.
         let last = self.content.entries.iter().rfind(|(_, queued)| queued.stage == Stage::Waiting);
         Cut { seq: last.map_or(self.end(), |(seq, _)| InboxSeq(seq.0 + 1)), has_backlog: last.is_some() }
     }
@@ -276,7 +277,6 @@ impl Queue {
     }
 
     /// Pushes waiting messages until `window` are outstanding. Moves expired ones to `expired` [MQTT5-3.3.2-5].
-    /// The last one is left to the session to drop, because that may wait for the end of a [`Cut`]'s backlog.
     ///
     /// Two outstanding messages never have the same packet identifier.
     pub(super) fn push(
@@ -295,7 +295,7 @@ impl Queue {
             let Some(seq) = found.filter(|seq| is_near(seq) || self.has_own_packet_id(*seq)) else { break };
             let content = self.content.to_mut();
             let Some(queued) = content.entries.get_mut(&seq) else { break };
-            if is_expired(queued, now) && content.waiting > 1 {
+            if is_expired(queued, now) {
                 content.cursor = seq.0 + 1;
                 expired.extend(self.remove(seq).map(|queued| (seq, queued)));
                 continue;

@@ -191,9 +191,6 @@ impl Inbox {
             let message = queued.resident.as_ref()?.message.clone();
             Some(InFlight { packet_id, released: released || queued.held, message })
         });
-        // The last messages before a cut may have expired since, and the connection must not wait for them.
-        let lookup =
-            |lookup: &OpenLookup| OpenLookup { cut: lookup.cut.min(Some(self.queue.cut().seq)), ..lookup.clone() };
         Box::new(Attached {
             present: true,
             is_apart: self.is_apart,
@@ -206,19 +203,23 @@ impl Inbox {
             received_qos2: self.activity.received_qos2.clone(),
             in_flight: in_flight.collect(),
             next: self.queue.first_waiting(),
-            lookups: self.activity.lookups.iter().map(lookup).collect(),
+            lookups: self.activity.lookups.clone(),
             will: None,
         })
     }
 
     /// Takes over the messages of a closing connection. Unstored ones are queued if the tenant's quota allows it.
+    /// `waiting` are retained messages, and `unseen` is the first message that has not reached the connection.
     pub(super) fn take_over(
         &mut self,
         now: Instant,
         left: Vec<(NonZeroU16, bool, Left)>,
         waiting: Vec<InboxMessage>,
+        unseen: InboxSeq,
         books: &mut Books,
     ) {
+        // Those that wait join the end of the queue, where they must not follow a newer value of their topic.
+        let replaced = if waiting.is_empty() { BTreeSet::new() } else { self.topics_from(unseen) };
         self.activity.to_mut().in_flight.clear();
         for (packet_id, released, message) in left {
             let seq = match message {
@@ -231,19 +232,15 @@ impl Inbox {
                 self.hold(seq, books);
             }
         }
-        // They join the end of the queue, where they must not follow a newer value of their topic.
-        let replaced = if waiting.is_empty() { BTreeSet::new() } else { self.unsent_retained_topics() };
         for message in waiting.into_iter().filter(|it| !replaced.contains(it.message.topic())) {
             self.adopt(now, message, books);
         }
     }
 
-    /// The topics of the next queued messages that were published as retained, and were not sent to the client.
-    fn unsent_retained_topics(&self) -> BTreeSet<Box<str>> {
-        let is_sent = |seq: InboxSeq| self.activity.in_flight.iter().any(|&(_, _, sent)| sent == seq);
-        let unsent = self.queue.iter().take(INBOX_RESIDENT_MAX).filter(|(seq, _)| !is_sent(*seq));
-        let views = unsent.filter_map(|(_, queued)| Some(queued.resident.as_ref()?.message.message.view()));
-        views.filter(|view| view.retain).map(|view| view.topic.into()).collect()
+    /// The topics of the queued messages from `first` on, as far as they are in memory.
+    fn topics_from(&self, first: InboxSeq) -> BTreeSet<Box<str>> {
+        let queued = self.queue.iter_from(first).take(INBOX_RESIDENT_MAX);
+        queued.filter_map(|(_, queued)| Some(queued.resident.as_ref()?.message.message.topic().into())).collect()
     }
 
     /// Queues a message for this session alone, if the tenant's quota allows it.

@@ -285,7 +285,7 @@ impl InboxTable {
                 if !self.books.is_durable() {
                     inbox.activity.to_mut().received_qos2 = state.received_qos2;
                 }
-                inbox.take_over(now, state.in_flight, state.waiting, &mut self.books);
+                inbox.take_over(now, state.in_flight, state.waiting, state.in_hand.next, &mut self.books);
                 inbox.activity.to_mut().lookups = state.lookups;
                 inbox.rewind();
                 let expires_at =

@@ -157,7 +157,8 @@ fn retained_messages_a_connection_did_not_bring_home_are_kept_as_far_as_the_tena
     inbox.insert(&message("a", EXACTLY_ONCE));
     let in_flight = vec![left(7, false, "b"), in_flight(8, false, 0), left(9, true, "c")];
     let waiting = vec![unstored("d", AT_LEAST_ONCE), unstored("e", AT_LEAST_ONCE)];
-    inbox.detach(&client("c"), DetachState { in_flight, waiting, ..for_s(60) });
+    let in_hand = bifro_core::ports::InHand { seqs: vec![InboxSeq(0)], next: InboxSeq(1) };
+    inbox.detach(&client("c"), DetachState { in_flight, waiting, in_hand, ..for_s(60) });
     assert_eq!(inbox.attach(2, &client("c"), false), ["attached present=true", "push 2 3:d"], "no room for the fifth");
     let handed: Vec<_> = (inbox.attached.in_flight.iter())
         .map(|f| (f.packet_id.get(), f.released, f.message.seq.unwrap().0, f.message.message.payload()))
