@@ -88,6 +88,8 @@ pub struct Cut {
     pub seq: InboxSeq,
     /// Older messages were still waiting to be pushed. They may expire, be cleared or be lost instead.
     pub has_backlog: bool,
+    /// Some of them have QoS 0. The inbox may push those early, and without their sequence number.
+    pub has_qos0: bool,
 }
 
 /// A message in flight to a client whose connection went away.

@@ -317,7 +317,8 @@ impl Session {
     }
 
     /// Sends queued messages while the window and the wire allow it, up to the connection's share of a turn.
-    pub(super) fn drain(&mut self, cx: &Cx<'_>, out: &mut Outbox<'_>) {
+    #[inline(always)]
+    pub(super) fn send_queued(&mut self, cx: &Cx<'_>, out: &mut Outbox<'_>) {
         let start = out.wire.len();
         while !out.congested && out.wire.len() - start < out.share && self.wants_writable() {
             let Some(outbound) = self.outbound.as_deref_mut() else { break };
@@ -326,6 +327,11 @@ impl Session {
             let mut fanout = Fanout::of(&queued.message, cx.now);
             self.transmit(cx, &mut fanout, &queued.delivery(), queued.resumes, out);
         }
+    }
+
+    /// Sends queued messages, and goes on with what has waited for them.
+    pub(super) fn drain(&mut self, cx: &Cx<'_>, out: &mut Outbox<'_>) {
+        self.send_queued(cx, out);
         self.end_overflow(false, out);
         if self.requests.is_some() {
             self.continue_retained(cx, out);

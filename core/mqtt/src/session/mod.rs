@@ -359,7 +359,7 @@ impl Session {
 
     /// Bytes of queued messages.
     pub fn queued_bytes(&self) -> usize {
-        let held = self.requests.as_deref().map_or(0, |requests| requests.lookups.held.bytes());
+        let held = self.requests.as_deref().map_or(0, |requests| requests.lookups.bytes());
         self.outbound.as_deref().map_or(0, Outbound::queued_bytes) + held
     }
 

@@ -2,8 +2,8 @@
 //! one page at a time, as the client consumes them. This bounds memory and the work per turn.
 //!
 //! They belong where the subscription begins among the session's live messages, so that a client never ends with a
-//! replaced value. Older live messages on their topics go first, so a lookup waits for the backlog of an inbox. Newer
-//! ones are [held](super::held). If too many are held, they go ahead, and the retained messages of their topics are
+//! replaced value. Older live messages on their topics go first, so the first page waits for the backlog of an inbox.
+//! Newer ones are [held](super::held). If too many are held, they go ahead, and the retained messages of their topics are
 //! left out.
 
 use super::exchange::{Delivered, Delivery};
@@ -43,17 +43,49 @@ struct Lookup {
 }
 
 impl Lookup {
+    fn request(&self, token: Token) -> Effect {
+        Effect::FindRetained { token, filter: split_filter(&self.full).0.into(), rest: self.rest.clone() }
+    }
+
     fn matches(&self, topic: &str) -> bool {
         filter_matches(split_filter(&self.full).0, topic)
+    }
+}
+
+/// A lookup whose messages wait until the inbox has pushed those before its cut.
+#[derive(Debug)]
+struct Behind {
+    token: Token,
+    lookup: Lookup,
+    page: Page,
+    /// See [`Cut::has_qos0`].
+    has_qos0: bool,
+}
+
+/// The first page is looked up at once, so that it has the values of the time of the SUBSCRIBE.
+#[derive(Debug)]
+enum Page {
+    Asked,
+    Found(Vec<RetainedMessage>, Option<Box<RetainedRest>>),
+    /// It is looked up after the backlog.
+    Later,
+}
+
+impl Page {
+    fn bytes(&self) -> usize {
+        let Self::Found(messages, _) = self else { return 0 };
+        messages.iter().map(|retained| retained.message.footprint_bytes()).sum()
     }
 }
 
 /// A session's lookups of retained messages, and the live messages behind them.
 #[derive(Debug, Default)]
 pub(super) struct Lookups {
-    /// These begin when the inbox has pushed the messages before their cut. Oldest first.
-    behind_backlog: VecDeque<(Token, Lookup)>,
-    /// When they begin anyway, because the end of the backlog has left the inbox in another way.
+    /// Oldest first.
+    behind_backlog: VecDeque<Behind>,
+    /// The bytes of their pages.
+    page_bytes: usize,
+    /// When they go on anyway, because the end of the backlog has left the inbox in another way.
     pub(super) backlog_ends_at: Option<Instant>,
     /// A page of each is being looked up.
     asked: BTreeMap<Token, Lookup>,
@@ -69,20 +101,33 @@ impl Lookups {
     /// Whether the first page of a subscription is being looked up.
     pub(super) fn awaits_first_page(&self) -> bool {
         self.asked.values().any(|lookup| lookup.rest.is_none())
+            || self.behind_backlog.iter().any(|behind| matches!(behind.page, Page::Asked))
     }
 
     /// Whether a subscription has not got its first page, because it waits for the backlog.
     fn is_first_page_behind(&self) -> bool {
-        self.behind_backlog.iter().any(|(_, lookup)| lookup.rest.is_none())
+        self.behind_backlog.iter().any(|behind| behind.lookup.rest.is_none())
     }
 
     fn open(&self) -> impl Iterator<Item = &Lookup> {
-        self.behind_backlog.iter().chain(&self.unfinished).map(|(_, lookup)| lookup).chain(self.asked.values())
+        let behind = self.behind_backlog.iter().map(|behind| &behind.lookup);
+        behind.chain(self.unfinished.iter().map(|(_, lookup)| lookup)).chain(self.asked.values())
+    }
+
+    /// Whether a page has been asked for that is not queued yet. It may be older than a live message.
+    fn has_page(&self) -> bool {
+        !self.asked.is_empty() || self.behind_backlog.iter().any(|behind| !matches!(behind.page, Page::Later))
+    }
+
+    /// The bytes of messages and topics.
+    pub(super) const fn bytes(&self) -> usize {
+        self.held.bytes() + self.page_bytes
     }
 
     /// The client ends a subscription that had these options.
     pub(super) fn outlive(&mut self, full: &str, options: SubOptions) {
-        let waiting = self.behind_backlog.iter_mut().chain(&mut self.unfinished).map(|(_, lookup)| lookup);
+        let behind = self.behind_backlog.iter_mut().map(|behind| &mut behind.lookup);
+        let waiting = behind.chain(self.unfinished.iter_mut().map(|(_, lookup)| lookup));
         for lookup in waiting.chain(self.asked.values_mut()).filter(|lookup| *lookup.full == *full) {
             // A reload checks only the subscriptions that exist.
             lookup.last_options = Some(SubOptions { check_deliveries: true, ..options });
@@ -99,18 +144,28 @@ impl Lookups {
         !self.behind_backlog.is_empty() && self.open().all(|lookup| position.is_before(lookup.since))
     }
 
-    /// Whether a message must go ahead of the lookups that wait for the backlog.
-    fn precedes_some(&self, position: Position, view: &MessageView<'_>) -> bool {
-        // An inbox pushes old QoS 0 without its place to make room. A retained one is never newer than a later lookup.
-        let may_be_older = position.seq.is_none() && view.retain;
-        let precedes =
-            |lookup: &Lookup| (may_be_older || position.is_before(lookup.since)) && lookup.matches(view.topic);
-        self.behind_backlog.iter().any(|(_, lookup)| precedes(lookup))
+    /// Whether a message must go ahead of a lookup that waits for the backlog.
+    ///
+    /// A retained message without a sequence number may be an old one of the backlog, or a new one. It goes ahead, and
+    /// the page is looked up again, which is right in both cases.
+    fn put_ahead(&mut self, position: Position, view: &MessageView<'_>) -> bool {
+        let mut is_ahead = false;
+        for Behind { lookup, page, has_qos0, .. } in &mut self.behind_backlog {
+            let is_in_doubt = *has_qos0 && position.seq.is_none() && view.retain;
+            if (is_in_doubt || position.is_before(lookup.since)) && lookup.matches(view.topic) {
+                is_ahead = true;
+                if is_in_doubt {
+                    self.page_bytes -= core::mem::replace(page, Page::Later).bytes();
+                }
+            }
+        }
+        is_ahead
     }
 
     /// Bytes on the heap, excluding messages.
     pub(super) fn memory_bytes(&self) -> usize {
-        (self.behind_backlog.capacity() + self.asked.len() + self.unfinished.capacity()) * size_of::<(Token, Lookup)>()
+        (self.asked.len() + self.unfinished.capacity()) * size_of::<(Token, Lookup)>()
+            + self.behind_backlog.capacity() * size_of::<Behind>()
             + self.held.memory_bytes()
     }
 
@@ -119,6 +174,7 @@ impl Lookups {
     pub(super) fn validate(&self) {
         let is_idle = self.open().next().is_none() && self.held.len() == 0;
         assert!(self.is_holding || is_idle, "live messages are held exactly while retained ones are due");
+        assert_eq!(self.page_bytes, self.behind_backlog.iter().map(|behind| behind.page.bytes()).sum::<usize>());
         self.held.validate();
     }
 }
@@ -171,8 +227,9 @@ impl Session {
         let goes_first =
             |(position, topic): (Position, &str)| position.is_before(since) && (is_only || lookup.matches(topic));
         let older = lookups.held.iter().rposition(goes_first).map_or(0, |last| last + 1);
-        if cut.is_some_and(|cut| cut.has_backlog) {
-            lookups.behind_backlog.push_back((token, lookup));
+        if let Some(Cut { has_backlog: true, has_qos0, .. }) = cut {
+            out.effects.push(lookup.request(token));
+            lookups.behind_backlog.push_back(Behind { token, lookup, page: Page::Asked, has_qos0 });
         } else {
             self.ask_for_page(token, lookup, out);
         }
@@ -186,13 +243,13 @@ impl Session {
             let (token, since) = (self.take_token(), Position { arrival: 0, seq: cut });
             let lookups = &mut self.requests.get_or_insert_default().lookups;
             lookups.is_holding = true;
-            lookups.behind_backlog.push_back((token, Lookup { full, rest, since, last_options: None }));
+            let lookup = Lookup { full, rest, since, last_options: None };
+            lookups.behind_backlog.push_back(Behind { token, lookup, page: Page::Later, has_qos0: true });
         }
     }
 
     fn ask_for_page(&mut self, token: Token, lookup: Lookup, out: &mut Outbox<'_>) {
-        let (filter, rest) = (split_filter(&lookup.full).0.into(), lookup.rest.clone());
-        out.effects.push(Effect::FindRetained { token, filter, rest });
+        out.effects.push(lookup.request(token));
         self.requests.get_or_insert_default().lookups.asked.insert(token, lookup);
     }
 
@@ -202,7 +259,7 @@ impl Session {
         &mut self,
         cx: &Cx<'_>,
         token: Token,
-        mut messages: Vec<RetainedMessage>,
+        messages: Vec<RetainedMessage>,
         rest: Option<Box<RetainedRest>>,
         out: &mut Outbox<'_>,
     ) {
@@ -210,7 +267,25 @@ impl Session {
             return;
         }
         let Some(Requests { lookups, .. }) = self.requests.as_deref_mut() else { return };
-        let Some(lookup) = lookups.asked.remove(&token) else { return };
+        let is_its = |behind: &&mut Behind| behind.token == token && matches!(behind.page, Page::Asked);
+        if let Some(lookup) = lookups.asked.remove(&token) {
+            self.queue_page(cx, (token, lookup), messages, rest, out);
+        } else if let Some(behind) = lookups.behind_backlog.iter_mut().find(is_its) {
+            behind.page = Page::Found(messages, rest);
+            lookups.page_bytes += behind.page.bytes();
+        }
+        self.drain(cx, out);
+    }
+
+    fn queue_page(
+        &mut self,
+        cx: &Cx<'_>,
+        (token, lookup): (Token, Lookup),
+        mut messages: Vec<RetainedMessage>,
+        rest: Option<Box<RetainedRest>>,
+        out: &mut Outbox<'_>,
+    ) {
+        let lookups = &mut self.requests.get_or_insert_default().lookups;
         messages.retain(|retained| !lookups.held.has_replaced(retained.message.topic(), lookup.since));
         // The first page is as old as the subscription, so it may well be older than what is held.
         if lookup.rest.is_some() {
@@ -231,7 +306,6 @@ impl Session {
                 self.queue_retained(cx, retained, &options, out);
             }
         }
-        self.drain(cx, out);
     }
 
     fn queue_retained(&mut self, cx: &Cx<'_>, retained: RetainedMessage, options: &SubOptions, out: &mut Outbox<'_>) {
@@ -284,12 +358,24 @@ impl Session {
     /// Goes on with the lookups whose backlog ends before `next`.
     fn pass_backlog(&mut self, cx: &Cx<'_>, next: Option<InboxSeq>, out: &mut Outbox<'_>) {
         while let Some(Requests { lookups, .. }) = self.requests.as_deref_mut() {
-            match lookups.behind_backlog.pop_front_if(|(_, lookup)| lookup.since.seq <= next) {
-                Some((token, lookup @ Lookup { rest: None, .. })) => self.ask_for_page(token, lookup, out),
-                Some(resumed) => lookups.unfinished.push_back(resumed),
-                None => {
-                    lookups.backlog_ends_at = lookups.behind_backlog.front().map(|_| cx.now + BACKLOG_SILENCE_MAX);
-                    return;
+            let Some(Behind { token, lookup, page, .. }) =
+                lookups.behind_backlog.pop_front_if(|it| it.lookup.since.seq <= next)
+            else {
+                lookups.backlog_ends_at = lookups.behind_backlog.front().map(|_| cx.now + BACKLOG_SILENCE_MAX);
+                return;
+            };
+            lookups.page_bytes -= page.bytes();
+            match page {
+                Page::Asked => _ = lookups.asked.insert(token, lookup),
+                Page::Found(messages, rest) => {
+                    self.queue_page(cx, (token, lookup), messages, rest, out);
+                    self.send_queued(cx, out);
+                }
+                Page::Later if lookup.rest.is_some() => lookups.unfinished.push_back((token, lookup)),
+                Page::Later => {
+                    // An answer for the old token may still come.
+                    let token = self.take_token();
+                    self.ask_for_page(token, lookup, out);
                 }
             }
         }
@@ -329,7 +415,7 @@ impl Session {
         let is_half_full = backlog.messages + messages >= messages_max || backlog.bytes + bytes as u64 >= bytes_max;
         let blocks_inbox = lookups.held.stored() >= HELD_FROM_INBOX_MAX;
         let are_too_many = bytes >= HELD_BEHIND_RETAINED_BYTES_MAX || is_half_full || blocks_inbox || cx.over_budget;
-        if are_too_many || precedes_all || lookups.precedes_some(position, &message.view) {
+        if lookups.put_ahead(position, &message.view) || precedes_all || are_too_many {
             self.send_ahead(cx, messages, out);
         }
         Delivered::Queued
@@ -340,8 +426,9 @@ impl Session {
         let Some(requests) = self.requests.as_deref_mut() else { return };
         let (awaits_suback, mut held) = (requests.awaits_suback(), core::mem::take(&mut requests.lookups.held));
         let is_newer = |position: Position| requests.lookups.open().any(|lookup| !position.is_before(lookup.since));
+        let has_page = requests.lookups.has_page();
         // A later lookup finds a retained message itself, or a newer one.
-        let is_found_later = |is_retained: bool| is_retained && requests.lookups.asked.is_empty();
+        let is_found_later = |is_retained: bool| is_retained && !has_page;
         let may_replace = |position, is_retained| !is_found_later(is_retained) && (awaits_suback || is_newer(position));
         let passing = held.let_pass(count, may_replace);
         requests.lookups.held = held;
@@ -371,7 +458,7 @@ impl Session {
         let open = asked
             .into_iter()
             .chain(unfinished)
-            .chain(behind_backlog)
+            .chain(behind_backlog.into_iter().map(|behind| (behind.token, behind.lookup)))
             .filter(|(_, lookup)| lookup.last_options.is_none());
         open.map(|(_, Lookup { full, rest, since, .. })| OpenLookup { full, rest, cut: since.seq }).collect()
     }

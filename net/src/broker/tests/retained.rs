@@ -274,15 +274,10 @@ fn a_backlog_takes_no_newer_message_of_qos_0_past_the_retained_one() {
 }
 
 #[test]
-fn a_retained_value_of_qos_0_goes_ahead_during_a_backlog_and_replaces_no_retained_message() {
-    let (mut node, device, panel) = behind_a_backlog(|_, _, _| {});
-    node.retain(device, "lamp", "1");
-    node.settle();
-    node.unsubscribe(panel, "lamp");
-    node.settle();
-    node.retain(device, "lamp", "2");
-    let heard = node.consume(panel);
-    assert_eq!(heard.iter().filter_map(|it| it.strip_prefix("lamp=")).collect::<Vec<_>>(), ["1", "2"]);
+fn a_subscription_behind_a_backlog_gets_the_value_of_its_time() {
+    let (mut node, _, panel) = behind_a_backlog(|_, _, _| {});
+    node.retain(panel, "lamp", "");
+    assert_eq!(node.consume(panel)[2 * INBOX_PUSH_WINDOW..], ["lamp=0", "lamp="]);
 }
 
 #[test]

@@ -145,7 +145,11 @@ impl Queue {
     pub(super) fn cut(&self) -> Cut {
         // The numbers leap at a new leader, and the session waits until it has had the message before the cut.
         let last = self.content.entries.iter().rfind(|(_, queued)| queued.stage == Stage::Waiting);
-        Cut { seq: last.map_or(self.end(), |(seq, _)| InboxSeq(seq.0 + 1)), has_backlog: last.is_some() }
+        Cut {
+            seq: last.map_or(self.end(), |(seq, _)| InboxSeq(seq.0 + 1)),
+            has_backlog: last.is_some(),
+            has_qos0: !self.content.waiting_qos0.is_empty(),
+        }
     }
 
     /// Notes that the messages queued so far were dated by an earlier process or leader.

@@ -76,9 +76,10 @@ impl InboxAnswer {
                 WireAnswer::Attached { req: req.0, result: result.map_err(|&error| error.into()) }
             }
             Self::Detached { req } => WireAnswer::Detached { req: req.0 },
-            &Self::Subscribed { req, result: Ok(Subscribed { existed, cut: Some(Cut { seq, has_backlog }) }) } => {
-                WireAnswer::SubscribedAt { req: req.0, existed, seq: seq.0, has_backlog }
-            }
+            &Self::Subscribed {
+                req,
+                result: Ok(Subscribed { existed, cut: Some(Cut { seq, has_backlog, has_qos0 }) }),
+            } => WireAnswer::SubscribedAt { req: req.0, existed, seq: seq.0, has_backlog, has_qos0 },
             Self::Subscribed { req, result } => {
                 WireAnswer::Subscribed { req: req.0, result: result.map(|answer| answer.existed).map_err(Into::into) }
             }
@@ -116,7 +117,7 @@ pub(crate) enum WireAnswer {
     Lost { conn: Conn },
     AttachedApart { req: u64, session: Session },
     Inherited { req: u64, inheritance: Box<Inheritance> },
-    SubscribedAt { req: u64, existed: bool, seq: u64, has_backlog: bool },
+    SubscribedAt { req: u64, existed: bool, seq: u64, has_backlog: bool, has_qos0: bool },
 }
 
 impl WireAnswer {
@@ -141,8 +142,8 @@ impl WireAnswer {
                 let result = result.map(|existed| Subscribed { existed, cut: None });
                 InboxAnswer::Subscribed { req: ReqId(req), result: result.map_err(Into::into) }
             }
-            Self::SubscribedAt { req, existed, seq, has_backlog } => {
-                let cut = Some(Cut { seq: InboxSeq(seq), has_backlog });
+            Self::SubscribedAt { req, existed, seq, has_backlog, has_qos0 } => {
+                let cut = Some(Cut { seq: InboxSeq(seq), has_backlog, has_qos0 });
                 InboxAnswer::Subscribed { req: ReqId(req), result: Ok(Subscribed { existed, cut }) }
             }
             Self::Unsubscribed { req, existed } => InboxAnswer::Unsubscribed { req: ReqId(req), existed },

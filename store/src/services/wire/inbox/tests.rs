@@ -241,7 +241,7 @@ fn cuts_and_what_a_session_passes_to_its_next_connection_arrive() {
         OpenLookup { full: "a/#".into(), rest, cut: Some(InboxSeq(7)) },
         OpenLookup { full: "b".into(), rest: None, cut: None },
     ];
-    let cut = Some(Cut { seq: InboxSeq(7), has_backlog: true });
+    let cut = Some(Cut { seq: InboxSeq(7), has_backlog: true, has_qos0: false });
     let subscribed = || InboxAnswer::Subscribed { req: REQ, result: Ok(Subscribed { existed: false, cut }) };
     let detach = |now| {
         let state = Box::new(DetachState { lookups: lookups.clone(), ..detach_state(now) });
