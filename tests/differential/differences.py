@@ -89,6 +89,12 @@ DIFFERENCES = (
         "it may have 0x00 for a moment, though nobody gets the message",
         explains_ours=_is_heard_by_nobody,
     ),
+    Difference(
+        "a retained message is published just after a SUBACK, while the retained messages are still read",
+        "it arrives live, after the value before it",
+        "it may also arrive as the retained message, in place of that value",
+        explains_ours=lambda finding: finding.rule == "retained-newer",
+    ),
     # `Target.awaits_close` keeps mosquitto out of this case, so there is no finding to explain.
     Difference(
         "a client sends DISCONNECT, and closes its socket or connects again at once",

@@ -78,6 +78,11 @@ class Rules(TestCase):
         model = stored(Connect("Q"), pub("Q", "m2", retain=True), Wait("Q"), Subscribe("S", "t/a", 1))
         self.assert_rules(model, {"m2*": "", "": "retained-missing", "m1* m2*": "retained-wrong"})
 
+    def test_only_another_connection_can_replace_a_value_before_its_first_page_is_read(self) -> None:
+        for client, rules in (("P", "retained-newer"), ("S", "retained-missing retained-wrong")):
+            model = stored(Subscribe("S", "t/a", 1), Wait("S"), pub(client, "m2", retain=True))
+            self.assert_rules(model, {"m1* m2": "", "m2* m2": rules})
+
     def test_a_cleared_topic_has_no_retained_message(self) -> None:
         model = stored(pub("P", "", retain=True), Wait("P"), Subscribe("S", "t/a", 1))
         self.assert_rules(model, {"": "", "m1*": "retained-wrong"})

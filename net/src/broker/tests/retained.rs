@@ -306,7 +306,7 @@ fn a_retained_message_that_a_break_leaves_unsent_follows_older_messages_and_no_n
         let properties = [PERSISTENT, &[0x21, 0, 1]].concat();
         let (device, panel) = (node.client(0, "device"), node.client_with(1, Version::V5, "panel", &properties, 0));
         node.subscribed(panel, "door", AtLeastOnce);
-        node.publish(device, "door", b"fills the window", Some(2));
+        node.publish(device, "door", b"open", Some(2));
         node.retain_acknowledged(device, "lamp", "kept");
         for subscribes in [!is_older, is_older] {
             if subscribes {
