@@ -3,8 +3,8 @@
 //!
 //! They belong where the subscription begins among the session's live messages, so that a client never ends with a
 //! replaced value. Older live messages on their topics go first, so the first page waits for the backlog of an inbox.
-//! Newer ones are [held](super::held). If too many are held, they go ahead, and the retained messages of their topics are
-//! left out.
+//! Newer ones are [held](super::held). If too many are held, they go ahead, and the retained messages of their topics
+//! are left out.
 
 use super::exchange::{Delivered, Delivery};
 use super::held::{Held, Position};
