@@ -2,7 +2,7 @@
 //! number of messages.
 
 use crate::connect::{ConnectError, handshake, open};
-use crate::frames::{Identity, PING_REQUEST, Stamp, next_frame, put_disconnect, split_publish};
+use crate::frames::{Identity, Stamp, next_frame, put_disconnect, put_unsubscribe, split_publish};
 use crate::options::LoadOptions;
 use crate::transport::{Connection, Transport};
 use bifro_core::client::Version;
@@ -28,7 +28,7 @@ pub struct Client {
 struct Arrived {
     messages: u64,
     acknowledgements: u64,
-    pongs: u64,
+    unsubacks: u64,
 }
 
 impl Client {
@@ -51,15 +51,18 @@ impl Client {
         Ok(Self { stream, version, held: accepted.held, receive_maximum: accepted.receive_maximum })
     }
 
-    /// Sends `frames`, `expected` messages in all, and waits until the broker has acknowledged (at QoS 0: read) them.
+    /// Sends `frames`, `expected` messages in all, and waits until the broker has acknowledged (at QoS 0: handled) them.
     ///
     /// # Errors
     /// If the connection fails or the broker does not answer in time.
     pub async fn publish(&mut self, frames: Vec<u8>, qos: QoS, expected: u64) -> io::Result<()> {
         self.stream.write_all(frames).await.0?;
         if qos == QoS::AtMostOnce {
-            self.stream.write_all(PING_REQUEST.to_vec()).await.0?;
-            return self.step(|arrived| arrived.pongs > 0, &mut |_| {}).await;
+            // PINGRESP may pass messages that are still being stored. UNSUBACK does not.
+            let mut fence = Vec::new();
+            put_unsubscribe(self.version, "bench/none", &mut fence);
+            self.stream.write_all(fence).await.0?;
+            return self.step(|arrived| arrived.unsubacks > 0, &mut |_| {}).await;
         }
         self.step(|arrived| arrived.acknowledgements >= expected, &mut |_| {}).await
     }
@@ -148,7 +151,7 @@ impl Client {
                 4 | 7 => arrived.acknowledgements += 1,
                 5 => out.extend_from_slice(&[0x62, 2, id[0], id[1]]),
                 6 => out.extend_from_slice(&[0x70, 2, id[0], id[1]]),
-                13 => arrived.pongs += 1,
+                11 => arrived.unsubacks += 1,
                 _ => {}
             }
         }

@@ -9,6 +9,7 @@ use bifro_core::message::QoS;
 use bifro_mqtt::codec::encode;
 use bifro_mqtt::packet::{
     Connect, Disconnect, Packet, PacketId, Publish, PublishProperties, Subscribe, SubscribeFilter, SubscribeFilters,
+    Unsubscribe, UnsubscribeFilters,
 };
 use bifro_mqtt::property::{Properties, PropertyId, PropertyWriter};
 use bifro_mqtt::reason::Reason;
@@ -75,6 +76,14 @@ pub fn put_subscribe(version: Version, filters: &[String], qos: QoS, out: &mut V
     let filters = SubscribeFilters::encode(entries, &mut scratch);
     let packet = Subscribe { packet_id: PacketId::MIN, properties: Properties::new(&[]), filters };
     encode(&Packet::Subscribe(packet), version, out);
+}
+
+/// Appends an UNSUBSCRIBE.
+pub fn put_unsubscribe(version: Version, filter: &str, out: &mut Vec<u8>) {
+    let mut scratch = Vec::new();
+    let filters = UnsubscribeFilters::encode([filter], &mut scratch);
+    let packet = Unsubscribe { packet_id: PacketId::MIN, properties: Properties::new(&[]), filters };
+    encode(&Packet::Unsubscribe(packet), version, out);
 }
 
 /// Appends a DISCONNECT.
