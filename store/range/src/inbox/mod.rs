@@ -22,6 +22,7 @@ mod dates;
 mod effect;
 mod ending;
 mod exchange;
+mod handover;
 mod index;
 mod insert;
 mod leadership;

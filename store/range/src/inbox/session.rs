@@ -2,13 +2,12 @@
 
 use super::books::{Books, PresenceRecord, is_kept};
 use super::effect::InboxEffect;
+use super::handover::Overtaken;
 use super::queue::{Queue, Queued, SharedSources, Stored};
 use super::queued_bytes;
 use super::subscriptions::{Route, Subscription, Subscriptions};
-use crate::limits::INBOX_RESIDENT_MAX;
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
-use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::client::Client;
@@ -18,7 +17,7 @@ use bifro_core::limits::INBOX_PUSH_WINDOW;
 use bifro_core::message::Message;
 use bifro_core::overflow::Overflow;
 use bifro_core::ports::{
-    Attached, FutureWill, Given, InFlight, InHand, InboxMessage, Left, OpenLookup, PortError, Receiver, SubOptions,
+    Attached, FutureWill, Given, InFlight, InHand, InboxMessage, OpenLookup, PortError, Receiver, SubOptions,
 };
 use bifro_core::settings::{Quota, Resource};
 use bifro_core::sparse::{Empty, Sparse};
@@ -93,6 +92,8 @@ pub(super) struct Activity {
     pub(super) in_flight: Vec<(NonZeroU16, bool, InboxSeq)>,
     /// The lookups of retained messages that were not finished at the last detach.
     pub(super) lookups: Vec<OpenLookup>,
+    /// In memory only, as the lookups are.
+    pub(super) overtaken: Vec<Overtaken>,
     /// The first message of the fetch in progress.
     pub(super) fetching: Option<InboxSeq>,
     /// Set while the queue is full and drops messages.
@@ -111,6 +112,7 @@ impl Empty for Activity {
         given: Vec::new(),
         in_flight: Vec::new(),
         lookups: Vec::new(),
+        overtaken: Vec::new(),
         fetching: None,
         overflow: None,
         charged: 0,
@@ -119,11 +121,21 @@ impl Empty for Activity {
     };
 
     fn is_empty(&self) -> bool {
-        let Self { received_qos2, given, in_flight, lookups, fetching, overflow, charged, is_will_waiting, counted } =
-            self;
+        let Self {
+            received_qos2,
+            given,
+            in_flight,
+            lookups,
+            overtaken,
+            fetching,
+            overflow,
+            charged,
+            is_will_waiting,
+            counted,
+        } = self;
         let has_exchanges = !received_qos2.is_empty() || !given.is_empty() || !in_flight.is_empty();
         let has_queue = fetching.is_some() || overflow.is_some() || *charged != 0 || counted.messages != 0;
-        !has_exchanges && !has_queue && !is_will_waiting && lookups.is_empty()
+        !has_exchanges && !has_queue && !is_will_waiting && lookups.is_empty() && overtaken.is_empty()
     }
 }
 
@@ -208,41 +220,6 @@ impl Inbox {
         })
     }
 
-    /// Takes over the messages of a closing connection. Unstored ones are queued if the tenant's quota allows it.
-    /// `waiting` are retained messages, and `unseen` is the first message that has not reached the connection.
-    pub(super) fn take_over(
-        &mut self,
-        now: Instant,
-        left: Vec<(NonZeroU16, bool, Left)>,
-        waiting: Vec<InboxMessage>,
-        unseen: InboxSeq,
-        books: &mut Books,
-    ) {
-        // Those that wait join the end of the queue, where they must not follow a newer value of their topic.
-        let replaced = if waiting.is_empty() { BTreeSet::new() } else { self.topics_from(unseen) };
-        self.activity.to_mut().in_flight.clear();
-        for (packet_id, released, message) in left {
-            let seq = match message {
-                Left::Stored(seq) => Some(seq),
-                Left::Unstored(message) => self.adopt(now, *message, books),
-            };
-            let Some(seq) = seq else { continue };
-            self.activity.to_mut().in_flight.push((packet_id, released, seq));
-            if released {
-                self.hold(seq, books);
-            }
-        }
-        for message in waiting.into_iter().filter(|it| !replaced.contains(it.message.topic())) {
-            self.adopt(now, message, books);
-        }
-    }
-
-    /// The topics of the queued messages from `first` on, as far as they are in memory.
-    fn topics_from(&self, first: InboxSeq) -> BTreeSet<Box<str>> {
-        let queued = self.queue.iter_from(first).take(INBOX_RESIDENT_MAX);
-        queued.filter_map(|(_, queued)| Some(queued.resident.as_ref()?.message.message.topic().into())).collect()
-    }
-
     /// Queues a message for this session alone, if the tenant's quota allows it.
     pub(super) fn adopt(&mut self, now: Instant, message: InboxMessage, books: &mut Books) -> Option<InboxSeq> {
         if !self.reserve(queued_bytes(&message.message)) {
@@ -315,6 +292,9 @@ impl Inbox {
         let Presence::Attached(conn, announcement, _) = self.presence else { return };
         let (mut messages, mut expired) = (Vec::new(), Vec::new());
         self.queue.push(now, INBOX_PUSH_WINDOW, &mut messages, &mut expired);
+        while !self.activity.overtaken.is_empty() && self.drop_replaced(&mut messages, books) {
+            self.queue.push(now, INBOX_PUSH_WINDOW, &mut messages, &mut expired);
+        }
         self.drop_expired(&expired, books);
         if !messages.is_empty() {
             effects.push(InboxEffect::Push { conn, announcement, messages });

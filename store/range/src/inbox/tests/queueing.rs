@@ -386,3 +386,22 @@ fn a_retained_message_that_was_not_sent_does_not_follow_a_newer_value() {
     inbox.detach(&client("c"), DetachState { waiting: vec![old], ..for_s(60) });
     assert_eq!(inbox.attach(2, &client("c"), false), ["attached present=true", "push 2 0:new"]);
 }
+
+#[test]
+fn a_retained_message_that_was_not_sent_does_not_follow_a_value_far_back_in_the_queue() {
+    let mut inbox = subscribed_with(QOS1, TenantSettings::default(), &QuotaLimits::default());
+    let on = |topic, payload| MessageView { topic, ..message(payload, AT_LEAST_ONCE).view() }.to_message();
+    for (topic, payload) in [("a/x", "x"), ("a/x", "y"), ("a/x", "z"), ("a/b", "new")] {
+        inbox.insert(&on(topic, payload));
+    }
+    let waiting = [on("a/b", "old"), on("a/c", "kept")].map(|message| InboxMessage {
+        seq: None,
+        message,
+        qos: AT_LEAST_ONCE,
+        retain: true,
+        subscription_ids: [].into_iter().collect(),
+        check_delivery: false,
+    });
+    inbox.detach(&client("c"), DetachState { waiting: waiting.into(), ..for_s(60) });
+    assert_eq!(inbox.attach(2, &client("c"), false), ["attached present=true", "push 2 0:x 1:y 2:z 3:new 5:kept"]);
+}
