@@ -39,6 +39,7 @@ mod handshake;
 mod held;
 mod in_flight;
 mod inbound;
+mod lookups;
 mod outbound_acks;
 mod permission;
 mod queue;

@@ -2,7 +2,7 @@
 //!
 //! The tokens of one request are consecutive, so that a completion finds its filter without search.
 
-use super::retained::Lookups;
+use super::lookups::Lookups;
 use super::{Cx, Effect, Outbox, Session, Token};
 use crate::packet::{Packet, PacketId, SubAck};
 use crate::property::Properties;

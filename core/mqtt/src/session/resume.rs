@@ -147,13 +147,14 @@ impl Session {
         }
         // Retained messages join the end of the inbox, where they must not follow a newer message of their topic.
         let mut newer = BTreeSet::<(bool, Box<str>)>::new();
+        let key = |queued: &Queued| (queued.qos == QoS::AtMostOnce, queued.message.topic().into());
+        let has_unstored = outbound.queue.iter().any(|queued| queued.seq.is_none());
         let mut resent = Vec::new();
         for queued in outbound.queue.into_items().rev() {
-            let key = (queued.qos == QoS::AtMostOnce, queued.message.topic().into());
             match (queued.resumes, queued.seq) {
                 (Some(packet_id), Some(seq)) => resent.push((packet_id, false, Left::Stored(seq))),
-                (None, Some(_)) => _ = newer.insert(key),
-                (None, None) if (queued.qos != QoS::AtMostOnce || queued.exempt) && !newer.contains(&key) => {
+                (None, Some(_)) if has_unstored => _ = newer.insert(key(&queued)),
+                (None, None) if (queued.qos != QoS::AtMostOnce || queued.exempt) && !newer.contains(&key(&queued)) => {
                     state.waiting.push(queued.into_inbox_message())
                 }
                 _ => {}

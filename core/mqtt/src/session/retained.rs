@@ -7,177 +7,25 @@
 //! are left out.
 
 use super::exchange::{Delivered, Delivery};
-use super::held::{Held, Position};
+use super::held::Position;
 use super::in_flight::Outbound;
+use super::lookups::{Behind, Lookup, Lookups, Page};
 use super::queue::Queued;
 use super::requests::Requests;
-use super::subscriptions::split_filter;
-use super::{Cx, Effect, Outbox, Session, Token};
+use super::{Cx, Outbox, Session, Token};
 use crate::codec::Fanout;
-use crate::topic::filter_matches;
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use bifro_core::client::Client;
 use bifro_core::event::{DropReason, EventKind};
 use bifro_core::ids::InboxSeq;
 use bifro_core::limits::{HELD_BEHIND_RETAINED_BYTES_MAX, HELD_FROM_INBOX_MAX, INBOX_PUSH_WINDOW};
-use bifro_core::message::{MessageView, QoS};
+use bifro_core::message::QoS;
 use bifro_core::pace::Window;
 use bifro_core::plugin::{Action, Verdict};
 use bifro_core::ports::{Cut, OpenLookup, RetainedMessage, RetainedRest, SubOptions};
-use bifro_core::time::Instant;
 use bifro_core::timing::BACKLOG_SILENCE_MAX;
 use smallvec::SmallVec;
-
-/// The lookup of one subscription.
-#[derive(Debug)]
-struct Lookup {
-    full: Box<str>,
-    /// Where its next page begins; `None` for the first.
-    rest: Option<Box<RetainedRest>>,
-    /// Where the subscription begins.
-    since: Position,
-    /// Set when the client has unsubscribed. It still gets what its SUBSCRIBE has asked for.
-    last_options: Option<SubOptions>,
-}
-
-impl Lookup {
-    fn request(&self, token: Token) -> Effect {
-        Effect::FindRetained { token, filter: split_filter(&self.full).0.into(), rest: self.rest.clone() }
-    }
-
-    fn matches(&self, topic: &str) -> bool {
-        filter_matches(split_filter(&self.full).0, topic)
-    }
-}
-
-/// A lookup whose messages wait until the inbox has pushed those before its cut.
-#[derive(Debug)]
-struct Behind {
-    token: Token,
-    lookup: Lookup,
-    page: Page,
-    /// See [`Cut::has_qos0`].
-    has_qos0: bool,
-}
-
-/// The first page is looked up at once, so that it has the values of the time of the SUBSCRIBE.
-#[derive(Debug)]
-enum Page {
-    Asked,
-    Found(Vec<RetainedMessage>, Option<Box<RetainedRest>>),
-    /// It is looked up after the backlog.
-    Later,
-}
-
-impl Page {
-    fn bytes(&self) -> usize {
-        let Self::Found(messages, _) = self else { return 0 };
-        messages.iter().map(|retained| retained.message.footprint_bytes()).sum()
-    }
-}
-
-/// A session's lookups of retained messages, and the live messages behind them.
-#[derive(Debug, Default)]
-pub(super) struct Lookups {
-    /// Oldest first.
-    behind_backlog: VecDeque<Behind>,
-    /// The bytes of their pages.
-    page_bytes: usize,
-    /// When they go on anyway, because the end of the backlog has left the inbox in another way.
-    pub(super) backlog_ends_at: Option<Instant>,
-    /// A page of each is being looked up.
-    asked: BTreeMap<Token, Lookup>,
-    /// These go on when the queue is empty.
-    unfinished: VecDeque<(Token, Lookup)>,
-    pub(super) is_holding: bool,
-    /// Retained messages have been queued since the holding began.
-    has_found: bool,
-    pub(super) held: Held,
-}
-
-impl Lookups {
-    /// Whether the first page of a subscription is being looked up.
-    pub(super) fn awaits_first_page(&self) -> bool {
-        self.asked.values().any(|lookup| lookup.rest.is_none())
-            || self.behind_backlog.iter().any(|behind| matches!(behind.page, Page::Asked))
-    }
-
-    /// Whether a subscription has not got its first page, because it waits for the backlog.
-    fn is_first_page_behind(&self) -> bool {
-        self.behind_backlog.iter().any(|behind| behind.lookup.rest.is_none())
-    }
-
-    fn open(&self) -> impl Iterator<Item = &Lookup> {
-        let behind = self.behind_backlog.iter().map(|behind| &behind.lookup);
-        behind.chain(self.unfinished.iter().map(|(_, lookup)| lookup)).chain(self.asked.values())
-    }
-
-    /// Whether a page has been asked for that is not queued yet. It may be older than a live message.
-    fn has_page(&self) -> bool {
-        !self.asked.is_empty() || self.behind_backlog.iter().any(|behind| !matches!(behind.page, Page::Later))
-    }
-
-    /// The bytes of messages and topics.
-    pub(super) const fn bytes(&self) -> usize {
-        self.held.bytes() + self.page_bytes
-    }
-
-    /// The client ends a subscription that had these options.
-    pub(super) fn outlive(&mut self, full: &str, options: SubOptions) {
-        let behind = self.behind_backlog.iter_mut().map(|behind| &mut behind.lookup);
-        let waiting = behind.chain(self.unfinished.iter_mut().map(|(_, lookup)| lookup));
-        for lookup in waiting.chain(self.asked.values_mut()).filter(|lookup| *lookup.full == *full) {
-            // A reload checks only the subscriptions that exist.
-            lookup.last_options = Some(SubOptions { check_deliveries: true, ..options });
-        }
-    }
-
-    /// The held messages that an inbox has pushed.
-    pub(super) fn held_seqs(&self) -> impl Iterator<Item = InboxSeq> {
-        self.held.iter().filter_map(|(position, _)| position.seq)
-    }
-
-    /// Whether a message that belongs to an inbox's backlog is due before all retained ones.
-    fn precedes_all(&self, position: Position) -> bool {
-        !self.behind_backlog.is_empty() && self.open().all(|lookup| position.is_before(lookup.since))
-    }
-
-    /// Whether a message must go ahead of a lookup that waits for the backlog.
-    ///
-    /// A retained message without a sequence number may be an old one of the backlog, or a new one. It goes ahead, and
-    /// the page is looked up again, which is right in both cases.
-    fn put_ahead(&mut self, position: Position, view: &MessageView<'_>) -> bool {
-        let mut is_ahead = false;
-        for Behind { lookup, page, has_qos0, .. } in &mut self.behind_backlog {
-            let is_in_doubt = *has_qos0 && position.seq.is_none() && view.retain;
-            if (is_in_doubt || position.is_before(lookup.since)) && lookup.matches(view.topic) {
-                is_ahead = true;
-                if is_in_doubt {
-                    self.page_bytes -= core::mem::replace(page, Page::Later).bytes();
-                }
-            }
-        }
-        is_ahead
-    }
-
-    /// Bytes on the heap, excluding messages.
-    pub(super) fn memory_bytes(&self) -> usize {
-        (self.asked.len() + self.unfinished.capacity()) * size_of::<(Token, Lookup)>()
-            + self.behind_backlog.capacity() * size_of::<Behind>()
-            + self.held.memory_bytes()
-    }
-
-    /// # Panics
-    /// If a message is held for nothing.
-    pub(super) fn validate(&self) {
-        let is_idle = self.open().next().is_none() && self.held.len() == 0;
-        assert!(self.is_holding || is_idle, "live messages are held exactly while retained ones are due");
-        assert_eq!(self.page_bytes, self.behind_backlog.iter().map(|behind| behind.page.bytes()).sum::<usize>());
-        self.held.validate();
-    }
-}
 
 impl Session {
     /// Whether live messages wait behind retained ones.
@@ -253,8 +101,9 @@ impl Session {
         self.requests.get_or_insert_default().lookups.asked.insert(token, lookup);
     }
 
-    /// Answer to [`Effect::FindRetained`]. The messages go through the queue, exempt from its limits, so that as many
-    /// as the lookup's own limits allow reach even a slow client. `rest` is the cursor of the next page.
+    /// Answer to [`Effect::FindRetained`](super::Effect::FindRetained). The messages go through the queue, exempt from
+    /// its limits, so that as many as the lookup's own limits allow reach even a slow client. `rest` is the cursor of
+    /// the next page.
     pub fn handle_retained(
         &mut self,
         cx: &Cx<'_>,

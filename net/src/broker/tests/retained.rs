@@ -122,18 +122,7 @@ fn too_many_live_messages_go_ahead_and_the_retained_message_of_their_topic_is_le
 #[test]
 fn the_retained_message_still_comes_if_the_live_one_that_went_ahead_expires() {
     let heard = heard_around(true, |node, device| {
-        let properties =
-            PublishProperties { all: Properties::new(&[0x02, 0, 0, 0, 1]), ..PublishProperties::default() };
-        let publish = Publish {
-            dup: false,
-            qos: AtMostOnce,
-            retain: false,
-            topic: "many/z",
-            packet_id: None,
-            properties,
-            payload: b"new",
-        };
-        node.send(device, &Packet::Publish(publish));
+        node.publish_for_a_second(device, "many/z", b"new", None);
         node.publish(device, "many/live", &vec![b'x'; HELD_BEHIND_RETAINED_BYTES_MAX], None);
         node.advance(Duration::from_secs(2));
     });
@@ -141,6 +130,15 @@ fn the_retained_message_still_comes_if_the_live_one_that_went_ahead_expires() {
 }
 
 impl Node {
+    /// Publishes a message that expires after a second.
+    fn publish_for_a_second(&mut self, who: Who, topic: &str, payload: &[u8], packet_id: Option<u16>) {
+        let properties =
+            PublishProperties { all: Properties::new(&[0x02, 0, 0, 0, 1]), ..PublishProperties::default() };
+        let (qos, packet_id) = (if packet_id.is_some() { AtLeastOnce } else { AtMostOnce }, packet_id.map(id));
+        let publish = Publish { dup: false, qos, retain: false, topic, packet_id, properties, payload };
+        self.send(who, &Packet::Publish(publish));
+    }
+
     /// Acknowledges messages until none comes any more, and returns them.
     fn consume(&mut self, who: Who) -> Vec<String> {
         let mut messages = Vec::new();
@@ -246,20 +244,8 @@ fn behind_a_backlog(end: impl FnOnce(&mut Node, Who, Who)) -> (Node, Who, Who) {
 
 #[test]
 fn retained_messages_wait_for_a_slow_client_but_not_for_a_backlog_that_has_expired() {
-    let (mut node, _, panel) = behind_a_backlog(|node, device, _| {
-        let properties =
-            PublishProperties { all: Properties::new(&[0x02, 0, 0, 0, 1]), ..PublishProperties::default() };
-        let publish = Publish {
-            dup: false,
-            qos: AtLeastOnce,
-            retain: false,
-            topic: "old",
-            packet_id: Some(id(2)),
-            properties,
-            payload: b"",
-        };
-        node.send(device, &Packet::Publish(publish));
-    });
+    let (mut node, _, panel) =
+        behind_a_backlog(|node, device, _| node.publish_for_a_second(device, "old", b"", Some(2)));
     node.advance(3 * BACKLOG_SILENCE_MAX);
     assert_eq!(node.consume(panel), ["old=x"; 2 * INBOX_PUSH_WINDOW]);
     node.advance(BACKLOG_SILENCE_MAX + Duration::from_secs(1));

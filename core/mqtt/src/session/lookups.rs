@@ -1,0 +1,162 @@
+//! The open lookups of a session's [retained](super::retained) messages, and what each waits for.
+
+use super::held::{Held, Position};
+use super::subscriptions::split_filter;
+use super::{Effect, Token};
+use crate::topic::filter_matches;
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
+use bifro_core::ids::InboxSeq;
+use bifro_core::message::MessageView;
+use bifro_core::ports::{RetainedMessage, RetainedRest, SubOptions};
+use bifro_core::time::Instant;
+
+/// The lookup of one subscription.
+#[derive(Debug)]
+pub(super) struct Lookup {
+    pub(super) full: Box<str>,
+    /// Where its next page begins; `None` for the first.
+    pub(super) rest: Option<Box<RetainedRest>>,
+    /// Where the subscription begins.
+    pub(super) since: Position,
+    /// Set when the client has unsubscribed. It still gets what its SUBSCRIBE has asked for.
+    pub(super) last_options: Option<SubOptions>,
+}
+
+impl Lookup {
+    pub(super) fn request(&self, token: Token) -> Effect {
+        Effect::FindRetained { token, filter: split_filter(&self.full).0.into(), rest: self.rest.clone() }
+    }
+
+    pub(super) fn matches(&self, topic: &str) -> bool {
+        filter_matches(split_filter(&self.full).0, topic)
+    }
+}
+
+/// A lookup whose messages wait until the inbox has pushed those before its cut.
+#[derive(Debug)]
+pub(super) struct Behind {
+    pub(super) token: Token,
+    pub(super) lookup: Lookup,
+    pub(super) page: Page,
+    /// See [`Cut::has_qos0`](bifro_core::ports::Cut::has_qos0).
+    pub(super) has_qos0: bool,
+}
+
+/// The first page is looked up at once, so that it has the values of the time of the SUBSCRIBE.
+#[derive(Debug)]
+pub(super) enum Page {
+    Asked,
+    Found(Vec<RetainedMessage>, Option<Box<RetainedRest>>),
+    /// It is looked up after the backlog.
+    Later,
+}
+
+impl Page {
+    pub(super) fn bytes(&self) -> usize {
+        let Self::Found(messages, _) = self else { return 0 };
+        messages.iter().map(|retained| retained.message.footprint_bytes()).sum()
+    }
+}
+
+/// A session's lookups of retained messages, and the live messages behind them.
+#[derive(Debug, Default)]
+pub(super) struct Lookups {
+    /// Oldest first.
+    pub(super) behind_backlog: VecDeque<Behind>,
+    /// The bytes of their pages.
+    pub(super) page_bytes: usize,
+    /// When they go on anyway, because the end of the backlog has left the inbox in another way.
+    pub(super) backlog_ends_at: Option<Instant>,
+    /// A page of each is being looked up.
+    pub(super) asked: BTreeMap<Token, Lookup>,
+    /// These go on when the queue is empty.
+    pub(super) unfinished: VecDeque<(Token, Lookup)>,
+    pub(super) is_holding: bool,
+    /// Retained messages have been queued since the holding began.
+    pub(super) has_found: bool,
+    pub(super) held: Held,
+}
+
+impl Lookups {
+    /// Whether the first page of a subscription is being looked up.
+    pub(super) fn awaits_first_page(&self) -> bool {
+        self.asked.values().any(|lookup| lookup.rest.is_none())
+            || self.behind_backlog.iter().any(|behind| matches!(behind.page, Page::Asked))
+    }
+
+    /// Whether a subscription has not got its first page, because it waits for the backlog.
+    pub(super) fn is_first_page_behind(&self) -> bool {
+        self.behind_backlog.iter().any(|behind| behind.lookup.rest.is_none())
+    }
+
+    pub(super) fn open(&self) -> impl Iterator<Item = &Lookup> {
+        let behind = self.behind_backlog.iter().map(|behind| &behind.lookup);
+        behind.chain(self.unfinished.iter().map(|(_, lookup)| lookup)).chain(self.asked.values())
+    }
+
+    /// Whether a page has been asked for that is not queued yet. It may be older than a live message.
+    pub(super) fn has_page(&self) -> bool {
+        !self.asked.is_empty() || self.behind_backlog.iter().any(|behind| !matches!(behind.page, Page::Later))
+    }
+
+    /// The bytes of messages and topics.
+    pub(super) const fn bytes(&self) -> usize {
+        self.held.bytes() + self.page_bytes
+    }
+
+    /// The client ends a subscription that had these options.
+    pub(super) fn outlive(&mut self, full: &str, options: SubOptions) {
+        let behind = self.behind_backlog.iter_mut().map(|behind| &mut behind.lookup);
+        let waiting = behind.chain(self.unfinished.iter_mut().map(|(_, lookup)| lookup));
+        for lookup in waiting.chain(self.asked.values_mut()).filter(|lookup| *lookup.full == *full) {
+            // A reload checks only the subscriptions that exist.
+            lookup.last_options = Some(SubOptions { check_deliveries: true, ..options });
+        }
+    }
+
+    /// The held messages that an inbox has pushed.
+    pub(super) fn held_seqs(&self) -> impl Iterator<Item = InboxSeq> {
+        self.held.iter().filter_map(|(position, _)| position.seq)
+    }
+
+    /// Whether a message that belongs to an inbox's backlog is due before all retained ones.
+    pub(super) fn precedes_all(&self, position: Position) -> bool {
+        !self.behind_backlog.is_empty() && self.open().all(|lookup| position.is_before(lookup.since))
+    }
+
+    /// Whether a message must go ahead of a lookup that waits for the backlog.
+    ///
+    /// A retained message without a sequence number may be an old one of the backlog, or a new one. It goes ahead, and
+    /// the page is looked up again, which is right in both cases.
+    pub(super) fn put_ahead(&mut self, position: Position, view: &MessageView<'_>) -> bool {
+        let mut is_ahead = false;
+        for Behind { lookup, page, has_qos0, .. } in &mut self.behind_backlog {
+            let is_in_doubt = *has_qos0 && position.seq.is_none() && view.retain;
+            if (is_in_doubt || position.is_before(lookup.since)) && lookup.matches(view.topic) {
+                is_ahead = true;
+                if is_in_doubt {
+                    self.page_bytes -= core::mem::replace(page, Page::Later).bytes();
+                }
+            }
+        }
+        is_ahead
+    }
+
+    /// Bytes on the heap, excluding messages.
+    pub(super) fn memory_bytes(&self) -> usize {
+        (self.asked.len() + self.unfinished.capacity()) * size_of::<(Token, Lookup)>()
+            + self.behind_backlog.capacity() * size_of::<Behind>()
+            + self.held.memory_bytes()
+    }
+
+    /// # Panics
+    /// If a message is held for nothing.
+    pub(super) fn validate(&self) {
+        let is_idle = self.open().next().is_none() && self.held.len() == 0;
+        assert!(self.is_holding || is_idle, "live messages are held exactly while retained ones are due");
+        assert_eq!(self.page_bytes, self.behind_backlog.iter().map(|behind| behind.page.bytes()).sum::<usize>());
+        self.held.validate();
+    }
+}
