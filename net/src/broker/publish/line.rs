@@ -177,15 +177,24 @@ impl Router {
             Some(matches) if may_go && !self.has_line(publish.view.publisher) => {
                 self.route_first(publish, scope, Some(&matches), driver);
             }
-            cached => {
-                let place = self.line_up(publish, scope, driver);
-                self.look_up(place, cached, driver);
-            }
+            cached => self.wait_in_line(publish, scope, cached, driver),
         }
     }
 
+    #[inline(never)]
+    fn wait_in_line(
+        &mut self,
+        publish: &mut Publish<'_>,
+        scope: &Scope,
+        cached: Option<Rc<Matches>>,
+        driver: &mut impl Driver,
+    ) {
+        let place = self.line_up(publish, scope, driver);
+        self.look_up(place, cached, driver);
+    }
+
     /// Whether a message that is not prompt has to step out of its line.
-    #[inline]
+    #[inline(always)]
     fn must_stall(&self, place: Place, scope: &Scope, driver: &impl Driver) -> bool {
         self.lines.is_behind_stalled(place) || !scope.are_receivers_known(driver)
     }

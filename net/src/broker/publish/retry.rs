@@ -222,7 +222,8 @@ impl Router {
             _ => Scope::Cluster(retry.local),
         };
         let cached = driver.cached_matches(publish.tenant, publish.view.topic);
-        self.route(&mut publish, &scope, cached.as_deref(), driver);
+        let is_whole = scope.is_prompt(publish.view.qos) || scope.are_receivers_known(driver);
+        self.route(&mut publish, &scope, cached.as_deref().filter(|_| is_whole), driver);
     }
 
     /// Returns true if a queued publish must not be routed any more: it has expired, or it is an exchange whose client

@@ -166,7 +166,8 @@ impl Router {
         }
     }
 
-    /// Hands a message to these receivers if they are all, or queues it. No earlier retry may be waiting ahead of it.
+    /// Hands a message to `matches`, or queues it. No earlier retry may be waiting ahead of it. Unless it is prompt,
+    /// `matches` must be `None` while [receivers are unknown](Scope::are_receivers_known).
     pub(super) fn route(
         &mut self,
         publish: &mut Publish<'_>,
@@ -180,8 +181,7 @@ impl Router {
         {
             return self.queue_behind_retries(publish, local, driver);
         }
-        if (is_prompt || scope.are_receivers_known(driver))
-            && !self.is_matching(publish.tenant, publish.view.topic, is_prompt)
+        if !self.is_matching(publish.tenant, publish.view.topic, is_prompt)
             && let Some(matches) = matches
             && (is_prompt || scope.is_forwarded() || !lacks_leader(matches, driver))
         {
