@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from .expectations import retained_choices, subscriptions_for, subscriptions_to
+from .expectations import may_be_read, retained_choices, subscriptions_for, subscriptions_to
 from .model import Change, Model, Sending, Session, is_before, is_effective
 from .outcome import Finding, Outcome
 from .steps import Connect
@@ -64,6 +64,8 @@ def _is_retained_settled(model: Model, session: Session, topic: str) -> bool:
     for change in subscriptions_to(session, topic):
         choices = retained_choices(model, change, topic)
         if len(choices) > 1 or not all(is_effective(sending) and is_before(sending, change) for sending in choices):
+            return False
+        if any(may_be_read(model, change, sending) for sending in model.retained[topic]):
             return False
     return True
 

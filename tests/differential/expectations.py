@@ -5,6 +5,9 @@ from dataclasses import dataclass
 from .model import Change, Model, Sending, Session, is_before, is_effective
 from .steps import matches
 
+# A filter that matches no more retained topics than this gets them in one page.
+PAGE_TOPICS_MIN = 32
+
 
 @dataclass(frozen=True)
 class Subscriptions:
@@ -62,6 +65,12 @@ def retained_choices(model: Model, change: Change, topic: str) -> list[Sending]:
     early = [sending for sending in model.retained[topic] if not is_before(change, sending)]
     settled = [sending for sending in early if is_effective(sending) and is_before(sending, change)]
     return [sending for sending in early if not any(is_before(sending, other) for other in settled)]
+
+
+def may_be_read(model: Model, change: Change, sending: Sending) -> bool:
+    """Whether a later message may be stored before the retained ones are read. Its own connection waits for a page."""
+    is_paged = sum(matches(change.filter, topic) for topic in model.retained) > PAGE_TOPICS_MIN
+    return sending.message.retain and is_before(change, sending) and (is_paged or sending.link is not change.link)
 
 
 def retained_owed(model: Model, change: Change) -> dict[str, list[Sending]]:

@@ -3,15 +3,20 @@
 from collections import Counter
 from collections.abc import Callable, Iterator
 
-from .expectations import is_kept, must_get, retained_choices, retained_owed, subscriptions_for, subscriptions_to
+from .expectations import (
+    is_kept,
+    may_be_read,
+    must_get,
+    retained_choices,
+    retained_owed,
+    subscriptions_for,
+    subscriptions_to,
+)
 from .model import Change, Model, Sending, Session, is_before, is_effective
 from .outcome import Finding, Outcome
-from .steps import Connect, Message, matches
+from .steps import Connect, Message
 
 Rule = Callable[[Model, Outcome, Session], Iterator[Finding]]
-
-# A filter that matches no more retained topics than this gets them in one page.
-PAGE_TOPICS_MIN = 32
 
 
 def _arrivals(model: Model, outcome: Outcome, session: Session) -> list[tuple[Message, Sending]]:
@@ -92,14 +97,8 @@ def retained_is_current(model: Model, outcome: Outcome, session: Session) -> Ite
         changes = subscriptions_to(session, got.topic) if got.retain else None
         if changes is not None and not any(sending in retained_choices(model, c, got.topic) for c in changes):
             text = f"{session.client} got {got.name} as retained, which was not the value when it subscribed"
-            rule = "retained-newer" if any(_may_be_read(model, c, sending) for c in changes) else "retained-wrong"
+            rule = "retained-newer" if any(may_be_read(model, c, sending) for c in changes) else "retained-wrong"
             yield Finding(rule, text, False, tuple(model.retained[got.topic]))
-
-
-def _may_be_read(model: Model, change: Change, sending: Sending) -> bool:
-    """Whether a later message may be stored before the retained ones are read. Its own connection waits for a page."""
-    is_paged = sum(matches(change.filter, topic) for topic in model.retained) > PAGE_TOPICS_MIN
-    return sending.message.retain and is_before(change, sending) and (is_paged or sending.link is not change.link)
 
 
 def retained_come_first(model: Model, outcome: Outcome, session: Session) -> Iterator[Finding]:
@@ -114,7 +113,7 @@ def retained_come_first(model: Model, outcome: Outcome, session: Session) -> Ite
             first = min((places[sending] for sending in choices if sending in places), default=None)
             if first is None:
                 rule = "retained-missing" if change.link.end is None else "retained-missing-after-resume"
-                if any(got.retain and got.topic == topic and _may_be_read(model, change, it) for got, it in arrivals):
+                if any(got.retain and got.topic == topic and may_be_read(model, change, it) for got, it in arrivals):
                     rule = "retained-newer"
                 text = f"{session.client} got no retained message of {topic} for step {change.step + 1}"
                 yield Finding(rule, text, True, tuple(choices))
