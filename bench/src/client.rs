@@ -51,7 +51,7 @@ impl Client {
         Ok(Self { stream, version, held: accepted.held, receive_maximum: accepted.receive_maximum })
     }
 
-    /// Sends `frames`, `expected` messages in all, and waits until the broker has acknowledged (at QoS 0: handled) them.
+    /// Sends `frames`, `expected` messages in all. Waits until the broker has acknowledged them, or handled QoS 0.
     ///
     /// # Errors
     /// If the connection fails or the broker does not answer in time.
