@@ -141,6 +141,11 @@ impl<V> FilterIndex<V> {
         }
     }
 
+    /// As [`FilterIndex::for_each_match`], without the filters that begin with a wildcard.
+    pub fn for_each_prefixed_match(&self, topic: &str, found: impl FnMut(&V)) {
+        _ = self.visit(topic, true, usize::MAX, found);
+    }
+
     /// As [`FilterIndex::for_each_match`], but visits `nodes_max` trie nodes at most, for work that must fit a turn.
     ///
     /// # Errors
@@ -150,6 +155,16 @@ impl<V> FilterIndex<V> {
         &self,
         topic: &str,
         nodes_max: usize,
+        found: impl FnMut(&V),
+    ) -> Result<usize, BudgetSpent> {
+        self.visit(topic, false, nodes_max, found)
+    }
+
+    fn visit(
+        &self,
+        topic: &str,
+        skips_leading_wildcards: bool,
+        nodes_max: usize,
         mut found: impl FnMut(&V),
     ) -> Result<usize, BudgetSpent> {
         if let Some(id) = self.find_exact(topic, self.hash(topic)) {
@@ -158,7 +173,7 @@ impl<V> FilterIndex<V> {
         if self.trie.filters() == 0 {
             return Ok(0);
         }
-        self.trie.for_each_match(topic, nodes_max, found)
+        self.trie.for_each_match(topic, skips_leading_wildcards, nodes_max, found)
     }
 
     /// Every filter with its values. Filters with wildcards are rebuilt as strings, so this is not for the data path.

@@ -151,6 +151,7 @@ impl<V> FilterTrie<V> {
     pub(super) fn for_each_match(
         &self,
         topic: &str,
+        skips_leading_wildcards: bool,
         nodes_max: usize,
         mut found: impl FnMut(&V),
     ) -> Result<usize, BudgetSpent> {
@@ -162,7 +163,7 @@ impl<V> FilterTrie<V> {
         let (mut here, mut below): (Frontier, Frontier) = (Frontier::new(), Frontier::new());
         here.push(ROOT);
         // The root's wildcards do not see topics that begin with $ [MQTT-4.7.2-1] [MQTT5-4.7.2-1].
-        let mut hidden = topic.starts_with('$');
+        let mut hidden = skips_leading_wildcards || topic.starts_with('$');
         let (mut visited, mut rest) = (1, Some(topic));
         while let Some(levels) = rest {
             let (level, after) = split_level(levels);

@@ -168,7 +168,7 @@ impl MatchCache {
         area.asked += 1;
         let key = topic.to_key();
         let mut questions = Questions::new();
-        questions.push((spread.partition_of(topic.tenant, topic.name), Question::new(&key.name)));
+        questions.push((spread.partition_of(topic.tenant, topic.name), Question::first(&key.name)));
         let has_parts = spread.partitions > 1 && prefixes(topic.name).next().is_some();
         let parts = has_parts.then(|| self.ask_prefixes(&key, id, spread, &mut questions));
         self.asked.insert(key, Lookup { waiting: WaitingRequests::from_buf([req]), parts });
@@ -186,7 +186,7 @@ impl MatchCache {
             }
             let owner = spread.partition_of(key.tenant, prefix);
             let at = questions.iter().position(|(asked, _)| *asked == owner).unwrap_or_else(|| {
-                questions.push((owner, Question::new(&key.name)));
+                questions.push((owner, Question::further(&key.name)));
                 questions.len() - 1
             });
             if summary.is_none() {

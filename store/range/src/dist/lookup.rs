@@ -20,13 +20,21 @@ pub type Questions = SmallVec<[(ShardId, Question); 1]>;
 #[derive(Debug)]
 pub struct Question {
     pub(super) topic: Arc<str>,
+    /// It goes to the partition of the topic. Only that one answers for the filters that every partition has.
+    pub(super) is_first: bool,
     /// The lengths of the topic's prefixes whose summaries are wanted too.
     pub(super) prefixes: Vec<usize>,
 }
 
 impl Question {
-    pub(super) fn new(topic: &Arc<str>) -> Self {
-        Self { topic: topic.clone(), prefixes: Vec::new() }
+    /// For the partition of the topic.
+    pub(super) fn first(topic: &Arc<str>) -> Self {
+        Self { topic: topic.clone(), is_first: true, prefixes: Vec::new() }
+    }
+
+    /// For the owner of a prefix, or for a keeper.
+    pub(super) fn further(topic: &Arc<str>) -> Self {
+        Self { is_first: false, ..Self::first(topic) }
     }
 }
 
@@ -87,7 +95,7 @@ impl Parts {
         for &keeper in keepers {
             if !self.asked.contains(&keeper) {
                 self.asked.push(keeper);
-                questions.push((keeper, Question::new(topic)));
+                questions.push((keeper, Question::further(topic)));
             }
         }
         self.awaited = self.awaited + questions.len() - 1;

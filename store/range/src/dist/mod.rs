@@ -3,7 +3,8 @@
 //! # Where a route is
 //! - A filter without wildcards is *owned* by the partition of the whole filter.
 //! - A filter with wildcards is owned by the partition of its *prefix*, the levels before the first wildcard. If it
-//!   begins with a wildcard, every partition has it.
+//!   begins with a wildcard, every partition has it, and only the partition of the topic answers for it. Else one
+//!   lookup could find a new route in another partition, and the next lookup miss it.
 //! - If a filter is *crowded* with receivers, its owner hands further persistent sessions back to the shards that add
 //!   them. The owner records these *keepers*, and names them in its answers.
 //!

@@ -239,10 +239,10 @@ impl RoutePartition {
         question: Question,
         effects: &mut Vec<DistEffect>,
     ) {
-        let Question { topic, prefixes } = question;
+        let Question { topic, is_first, prefixes } = question;
         let TenantPartition { routes, interested } = self.tenant(tenant);
         interested.insert(shard);
-        let (matches, keepers) = routes.matches(&topic);
+        let (matches, keepers) = routes.matches(&topic, is_first);
         let summaries = prefixes.into_iter().map(|length| (length, routes.summary(&topic[..length]))).collect();
         let answer = Box::new(Answer { topic, matches, keepers, summaries });
         effects.push(DistEffect::Matched { shard, tenant, answer });

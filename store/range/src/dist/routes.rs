@@ -201,13 +201,18 @@ impl RouteTable {
     }
 
     /// All receivers of `topic` that are here, and the keepers of the others.
-    pub(super) fn matches(&self, topic: &str) -> (Matches, Vec<ShardId>) {
+    pub(super) fn matches(&self, topic: &str, with_leading_wildcards: bool) -> (Matches, Vec<ShardId>) {
         let (mut direct, mut groups, mut keepers) = (Vec::new(), Vec::new(), Vec::new());
-        self.index.for_each_match(topic, |routes| {
+        let found = |routes: &FilterRoutes| {
             direct.extend(routes.direct());
             groups.extend(routes.more.groups.iter().cloned());
             keepers.extend(routes.more.keepers.keys());
-        });
+        };
+        if with_leading_wildcards {
+            self.index.for_each_match(topic, found);
+        } else {
+            self.index.for_each_prefixed_match(topic, found);
+        }
         (matches_of(direct, groups), keepers)
     }
 

@@ -82,7 +82,7 @@ impl Driven {
 
     fn matched(&mut self, shard: u16, topic: &str) -> Vec<String> {
         self.run(|partition, effects| {
-            partition.match_topic(ShardId(shard), TENANT, Question::new(&topic.into()), effects)
+            partition.match_topic(ShardId(shard), TENANT, Question::first(&topic.into()), effects)
         })
     }
 
@@ -347,7 +347,7 @@ fn topics_with_the_same_receivers_share_them() {
     let mut taken = Vec::new();
     for topic in ["fleet/1", "fleet/2", "fleet/3", "fleet/3/x", "other"] {
         let mut effects = Vec::new();
-        dist.partition.match_topic(ShardId(0), TENANT, Question::new(&topic.into()), &mut effects);
+        dist.partition.match_topic(ShardId(0), TENANT, Question::first(&topic.into()), &mut effects);
         let Some(DistEffect::Matched { answer, .. }) = effects.pop() else { panic!("{topic} is answered") };
         ask(&mut cache, topic, 0);
         finish(&mut cache, *answer);

@@ -100,6 +100,15 @@ fn merged_answers_are_sorted_and_name_each_receiver_once() {
 }
 
 #[test]
+fn a_lookup_does_not_find_a_new_route_that_the_next_one_would_miss() {
+    let mut node = Node::new();
+    node.add_on(WIDE.partition_of(TENANT, "a"), "+/b", live(0, 1));
+    assert_eq!(node.look_up("a/b"), (2, String::new()), "the partition of the topic has not got it yet");
+    node.add_on(WIDE.partition_of(TENANT, "a/b"), "+/b", live(0, 1));
+    assert_eq!(node.look_up("a/b").1, "L0:[1]");
+}
+
+#[test]
 fn a_summary_replaces_the_question_until_its_prefix_changes() {
     let mut node = Node::new();
     node.add("a/+/status", live(0, 1));
