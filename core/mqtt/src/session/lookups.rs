@@ -20,8 +20,10 @@ pub(super) struct Lookup {
     pub(super) rest: Option<Box<RetainedRest>>,
     /// Where the subscription begins.
     pub(super) since: Position,
-    /// Set when the client has unsubscribed. It still gets what its SUBSCRIBE has asked for.
-    pub(super) last_options: Option<SubOptions>,
+    /// Those of its SUBSCRIBE, which a later one may have replaced. `None` if an earlier connection has begun it.
+    pub(super) options: Option<SubOptions>,
+    /// The client still gets what its SUBSCRIBE has asked for.
+    pub(super) is_unsubscribed: bool,
 }
 
 impl Lookup {
@@ -32,14 +34,25 @@ impl Lookup {
     pub(super) fn matches(&self, topic: &str) -> bool {
         filter_matches(split_filter(&self.full).0, topic)
     }
+
+    /// The options for its messages, given those of its subscription. `None` if an operator has ended that.
+    pub(super) fn options(&self, current: Option<SubOptions>) -> Option<SubOptions> {
+        // A reload checks only the subscriptions that exist.
+        let check_deliveries = current.map(|it| it.check_deliveries).or(self.is_unsubscribed.then_some(true))?;
+        Some(SubOptions { check_deliveries, ..self.options.or(current)? })
+    }
 }
 
-/// A lookup whose messages wait until the inbox has pushed those before its cut.
+/// A lookup whose messages wait for older live ones.
 #[derive(Debug)]
 pub(super) struct Behind {
     pub(super) token: Token,
     pub(super) lookup: Lookup,
     pub(super) page: Page,
+    /// It waits until the inbox has pushed the messages before this one.
+    pub(super) backlog_end: Option<InboxSeq>,
+    /// An older message on one of its topics is held behind earlier lookups. So it waits for those too.
+    pub(super) follows_held: bool,
     /// See [`Cut::has_qos0`](bifro_core::ports::Cut::has_qos0).
     pub(super) has_qos0: bool,
 }
@@ -64,7 +77,7 @@ impl Page {
 #[derive(Debug, Default)]
 pub(super) struct Lookups {
     /// Oldest first.
-    pub(super) behind_backlog: VecDeque<Behind>,
+    pub(super) behind: VecDeque<Behind>,
     /// The bytes of their pages.
     pub(super) page_bytes: usize,
     /// When they go on anyway, because the end of the backlog has left the inbox in another way.
@@ -83,22 +96,22 @@ impl Lookups {
     /// Whether the first page of a subscription is being looked up.
     pub(super) fn awaits_first_page(&self) -> bool {
         self.asked.values().any(|lookup| lookup.rest.is_none())
-            || self.behind_backlog.iter().any(|behind| matches!(behind.page, Page::Asked))
+            || self.behind.iter().any(|behind| matches!(behind.page, Page::Asked))
     }
 
     /// Whether a subscription has not got its first page, because it waits for the backlog.
     pub(super) fn is_first_page_behind(&self) -> bool {
-        self.behind_backlog.iter().any(|behind| behind.lookup.rest.is_none())
+        self.behind.iter().any(|behind| behind.backlog_end.is_some() && behind.lookup.rest.is_none())
     }
 
     pub(super) fn open(&self) -> impl Iterator<Item = &Lookup> {
-        let behind = self.behind_backlog.iter().map(|behind| &behind.lookup);
+        let behind = self.behind.iter().map(|behind| &behind.lookup);
         behind.chain(self.unfinished.iter().map(|(_, lookup)| lookup)).chain(self.asked.values())
     }
 
     /// Whether a page has been asked for that is not queued yet. It may be older than a live message.
     pub(super) fn has_page(&self) -> bool {
-        !self.asked.is_empty() || self.behind_backlog.iter().any(|behind| !matches!(behind.page, Page::Later))
+        !self.asked.is_empty() || self.behind.iter().any(|behind| !matches!(behind.page, Page::Later))
     }
 
     /// The bytes of messages and topics.
@@ -108,11 +121,11 @@ impl Lookups {
 
     /// The client ends a subscription that had these options.
     pub(super) fn outlive(&mut self, full: &str, options: SubOptions) {
-        let behind = self.behind_backlog.iter_mut().map(|behind| &mut behind.lookup);
+        let behind = self.behind.iter_mut().map(|behind| &mut behind.lookup);
         let waiting = behind.chain(self.unfinished.iter_mut().map(|(_, lookup)| lookup));
         for lookup in waiting.chain(self.asked.values_mut()).filter(|lookup| *lookup.full == *full) {
-            // A reload checks only the subscriptions that exist.
-            lookup.last_options = Some(SubOptions { check_deliveries: true, ..options });
+            lookup.options.get_or_insert(options);
+            lookup.is_unsubscribed = true;
         }
     }
 
@@ -121,22 +134,28 @@ impl Lookups {
         self.held.iter().filter_map(|(position, _)| position.seq)
     }
 
-    /// Whether a message that belongs to an inbox's backlog is due before all retained ones.
-    pub(super) fn precedes_all(&self, position: Position) -> bool {
-        !self.behind_backlog.is_empty() && self.open().all(|lookup| position.is_before(lookup.since))
+    /// The number of held messages up to the last one that is older than `since`.
+    pub(super) fn held_before(&self, since: Position) -> usize {
+        self.held.iter().rposition(|(position, _)| position.is_before(since)).map_or(0, |last| last + 1)
     }
 
-    /// Whether a message must go ahead of a lookup that waits for the backlog.
+    /// Whether a message that belongs to an inbox's backlog is due before all retained ones.
+    pub(super) fn precedes_all(&self, position: Position) -> bool {
+        !self.behind.is_empty() && self.open().all(|lookup| position.is_before(lookup.since))
+    }
+
+    /// Whether a message must go ahead at once. If it is older than a waiting lookup, that one will follow it.
     ///
     /// A retained message without a sequence number may be an old one of the backlog, or a new one. It goes ahead, and
     /// the page is looked up again, which is right in both cases.
     pub(super) fn put_ahead(&mut self, position: Position, view: &MessageView<'_>) -> bool {
         let mut is_ahead = false;
-        for Behind { lookup, page, has_qos0, .. } in &mut self.behind_backlog {
+        for Behind { lookup, page, follows_held, has_qos0, .. } in &mut self.behind {
             let is_in_doubt = *has_qos0 && position.seq.is_none() && view.retain;
             if (is_in_doubt || position.is_before(lookup.since)) && lookup.matches(view.topic) {
-                is_ahead = true;
+                *follows_held = true;
                 if is_in_doubt {
+                    is_ahead = true;
                     self.page_bytes -= core::mem::replace(page, Page::Later).bytes();
                 }
             }
@@ -147,7 +166,7 @@ impl Lookups {
     /// Bytes on the heap, excluding messages.
     pub(super) fn memory_bytes(&self) -> usize {
         (self.asked.len() + self.unfinished.capacity()) * size_of::<(Token, Lookup)>()
-            + self.behind_backlog.capacity() * size_of::<Behind>()
+            + self.behind.capacity() * size_of::<Behind>()
             + self.held.memory_bytes()
     }
 
@@ -156,7 +175,7 @@ impl Lookups {
     pub(super) fn validate(&self) {
         let is_idle = self.open().next().is_none() && self.held.len() == 0;
         assert!(self.is_holding || is_idle, "live messages are held exactly while retained ones are due");
-        assert_eq!(self.page_bytes, self.behind_backlog.iter().map(|behind| behind.page.bytes()).sum::<usize>());
+        assert_eq!(self.page_bytes, self.behind.iter().map(|behind| behind.page.bytes()).sum::<usize>());
         self.held.validate();
     }
 }

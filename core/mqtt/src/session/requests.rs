@@ -190,6 +190,6 @@ impl Session {
             let event = self.event_of(EventKind::MatchRetainError, "too many lookups per second");
             return out.event(event.on(&filter.full).because_of(rate.setting()));
         }
-        self.look_up(cx, filter.full, arrival, filter.cut, out);
+        self.look_up(cx, filter, arrival, out);
     }
 }

@@ -2,16 +2,16 @@
 //! one page at a time, as the client consumes them. This bounds memory and the work per turn.
 //!
 //! They belong where the subscription begins among the session's live messages, so that a client never ends with a
-//! replaced value. Older live messages on their topics go first, so the first page waits for the backlog of an inbox.
-//! Newer ones are [held](super::held). If too many are held, they go ahead, and the retained messages of their topics
-//! are left out.
+//! replaced value. Older live messages on their topics go first, so the first page waits for the backlog of an inbox,
+//! and for messages that earlier lookups hold back. Newer ones are [held](super::held). If too many are held, they go
+//! ahead, and the retained messages of their topics are left out.
 
 use super::exchange::{Delivered, Delivery};
 use super::held::Position;
 use super::in_flight::Outbound;
 use super::lookups::{Behind, Lookup, Lookups, Page};
 use super::queue::Queued;
-use super::requests::Requests;
+use super::requests::{PendingFilter, Requests};
 use super::{Cx, Outbox, Session, Token};
 use crate::codec::Fanout;
 use alloc::boxed::Box;
@@ -23,7 +23,7 @@ use bifro_core::limits::{HELD_BEHIND_RETAINED_BYTES_MAX, HELD_FROM_INBOX_MAX, IN
 use bifro_core::message::QoS;
 use bifro_core::pace::Window;
 use bifro_core::plugin::{Action, Verdict};
-use bifro_core::ports::{Cut, OpenLookup, RetainedMessage, RetainedRest, SubOptions};
+use bifro_core::ports::{OpenLookup, RetainedMessage, RetainedRest, SubOptions};
 use bifro_core::timing::BACKLOG_SILENCE_MAX;
 use smallvec::SmallVec;
 
@@ -51,33 +51,28 @@ impl Session {
         let Some(requests) = self.requests.as_deref() else { return false };
         let has_room = self.outbound.as_deref().is_none_or(|outbound| outbound.has_room(self.send_window));
         let lookups = &requests.lookups;
-        let goes_on = if lookups.behind_backlog.is_empty() { has_room } else { !self.blocks_inbox(lookups) };
+        let goes_on = if lookups.behind.is_empty() { has_room } else { !self.blocks_inbox(lookups) };
         requests.awaits_suback() || !lookups.asked.is_empty() || lookups.is_holding && goes_on
     }
 
     /// Begins to look up the retained messages of a subscription. `arrival` is that of its SUBSCRIBE.
-    pub(super) fn look_up(
-        &mut self,
-        cx: &Cx<'_>,
-        full: Box<str>,
-        arrival: u64,
-        cut: Option<Cut>,
-        out: &mut Outbox<'_>,
-    ) {
-        let token = self.take_token();
+    pub(super) fn look_up(&mut self, cx: &Cx<'_>, filter: PendingFilter, arrival: u64, out: &mut Outbox<'_>) {
+        let (token, PendingFilter { full, options, cut, .. }) = (self.take_token(), filter);
         let lookups = &mut self.requests.get_or_insert_default().lookups;
         lookups.is_holding = true;
         // Without a cut, whatever an inbox has pushed so far may be older than the subscription.
         let arrival = if self.inbox.is_some() && cut.is_none() { lookups.held.next_arrival() } else { arrival };
         let since = Position { arrival, seq: cut.map(|cut| cut.seq) };
-        let lookup = Lookup { full, rest: None, since, last_options: None };
+        let lookup = Lookup { full, rest: None, since, options: Some(options), is_unsubscribed: false };
         let is_only = lookups.open().next().is_none() && !lookups.has_found;
-        let goes_first =
-            |(position, topic): (Position, &str)| position.is_before(since) && (is_only || lookup.matches(topic));
-        let older = lookups.held.iter().rposition(goes_first).map_or(0, |last| last + 1);
-        if let Some(Cut { has_backlog: true, has_qos0, .. }) = cut {
+        let older = if is_only { lookups.held_before(since) } else { 0 };
+        let follows_held =
+            !is_only && lookups.held.iter().any(|(position, topic)| position.is_before(since) && lookup.matches(topic));
+        let backlog = cut.filter(|cut| cut.has_backlog);
+        if backlog.is_some() || follows_held {
+            let (backlog_end, has_qos0) = (backlog.map(|cut| cut.seq), backlog.is_some_and(|cut| cut.has_qos0));
             out.effects.push(lookup.request(token));
-            lookups.behind_backlog.push_back(Behind { token, lookup, page: Page::Asked, has_qos0 });
+            lookups.behind.push_back(Behind { token, lookup, page: Page::Asked, backlog_end, follows_held, has_qos0 });
         } else {
             self.ask_for_page(token, lookup, out);
         }
@@ -91,8 +86,15 @@ impl Session {
             let (token, since) = (self.take_token(), Position { arrival: 0, seq: cut });
             let lookups = &mut self.requests.get_or_insert_default().lookups;
             lookups.is_holding = true;
-            let lookup = Lookup { full, rest, since, last_options: None };
-            lookups.behind_backlog.push_back(Behind { token, lookup, page: Page::Later, has_qos0: true });
+            let (lookup, page) = (Lookup { full, rest, since, options: None, is_unsubscribed: false }, Page::Later);
+            lookups.behind.push_back(Behind {
+                token,
+                lookup,
+                page,
+                backlog_end: cut,
+                follows_held: false,
+                has_qos0: true,
+            });
         }
     }
 
@@ -119,7 +121,7 @@ impl Session {
         let is_its = |behind: &&mut Behind| behind.token == token && matches!(behind.page, Page::Asked);
         if let Some(lookup) = lookups.asked.remove(&token) {
             self.queue_page(cx, (token, lookup), messages, rest, out);
-        } else if let Some(behind) = lookups.behind_backlog.iter_mut().find(is_its) {
+        } else if let Some(behind) = lookups.behind.iter_mut().find(is_its) {
             behind.page = Page::Found(messages, rest);
             lookups.page_bytes += behind.page.bytes();
         }
@@ -140,9 +142,8 @@ impl Session {
         if lookup.rest.is_some() {
             lookups.held.rewind(&mut messages);
         }
-        // An operator may have ended the subscription.
         let subscription = self.subscriptions.as_deref().and_then(|table| table.find(&lookup.full));
-        if let Some(options) = subscription.map(|subscription| subscription.options).or(lookup.last_options) {
+        if let Some(options) = lookup.options(subscription.map(|subscription| subscription.options)) {
             let full = lookup.full.clone();
             if rest.is_some() {
                 lookups.unfinished.push_back((token, Lookup { rest, ..lookup }));
@@ -190,8 +191,8 @@ impl Session {
             return;
         }
         self.pass_backlog(cx, self.inbox.as_deref().map(|inbox| inbox.next), out);
+        let is_sent = self.is_all_sent(out);
         let Some(requests) = self.requests.as_deref_mut() else { return };
-        let is_sent = !out.congested && self.outbound.as_deref().is_none_or(|outbound| outbound.is_clear());
         if let Some((token, lookup)) = requests.lookups.unfinished.pop_front_if(|_| is_sent) {
             return self.ask_for_page(token, lookup, out);
         }
@@ -204,15 +205,36 @@ impl Session {
         self.requests.take_if(|requests| requests.is_idle());
     }
 
-    /// Goes on with the lookups whose backlog ends before `next`.
+    fn is_all_sent(&self, out: &Outbox<'_>) -> bool {
+        !out.congested && self.outbound.as_deref().is_none_or(|outbound| outbound.is_clear())
+    }
+
+    /// Takes the oldest waiting lookup if its backlog ends before `next`. The held messages that it follows are sent.
+    fn take_due(&mut self, cx: &Cx<'_>, next: Option<InboxSeq>, out: &mut Outbox<'_>) -> Option<Behind> {
+        let is_sent = self.is_all_sent(out);
+        let lookups = &mut self.requests.as_deref_mut()?.lookups;
+        lookups.backlog_ends_at = None;
+        let first = lookups.behind.front_mut()?;
+        if first.backlog_end > next {
+            lookups.backlog_ends_at = Some(cx.now + BACKLOG_SILENCE_MAX);
+            return None;
+        }
+        first.backlog_end = None;
+        if first.follows_held {
+            if !lookups.asked.is_empty() || !lookups.unfinished.is_empty() || lookups.has_found && !is_sent {
+                return None;
+            }
+            let since = first.lookup.since;
+            let older = lookups.held_before(since);
+            self.send_ahead(cx, older, out);
+        }
+        self.requests.as_deref_mut()?.lookups.behind.pop_front()
+    }
+
+    /// Goes on with the waiting lookups that are due.
     fn pass_backlog(&mut self, cx: &Cx<'_>, next: Option<InboxSeq>, out: &mut Outbox<'_>) {
-        while let Some(Requests { lookups, .. }) = self.requests.as_deref_mut() {
-            let Some(Behind { token, lookup, page, .. }) =
-                lookups.behind_backlog.pop_front_if(|it| it.lookup.since.seq <= next)
-            else {
-                lookups.backlog_ends_at = lookups.behind_backlog.front().map(|_| cx.now + BACKLOG_SILENCE_MAX);
-                return;
-            };
+        while let Some(Behind { token, lookup, page, .. }) = self.take_due(cx, next, out) {
+            let lookups = &mut self.requests.get_or_insert_default().lookups;
             lookups.page_bytes -= page.bytes();
             match page {
                 Page::Asked => _ = lookups.asked.insert(token, lookup),
@@ -300,15 +322,15 @@ impl Session {
     /// The session ends. Held messages join the queue, and share its fate. Returns the lookups that are not finished.
     pub(super) fn end_retained(&mut self) -> Vec<OpenLookup> {
         let Some(requests) = self.requests.take() else { return Vec::new() };
-        let Lookups { behind_backlog, asked, unfinished, held, .. } = requests.lookups;
+        let Lookups { behind, asked, unfinished, held, .. } = requests.lookups;
         for queued in held.into_messages() {
             self.outbound.get_or_insert_default().queue.push(queued);
         }
         let open = asked
             .into_iter()
             .chain(unfinished)
-            .chain(behind_backlog.into_iter().map(|behind| (behind.token, behind.lookup)))
-            .filter(|(_, lookup)| lookup.last_options.is_none());
+            .chain(behind.into_iter().map(|behind| (behind.token, behind.lookup)))
+            .filter(|(_, lookup)| !lookup.is_unsubscribed);
         open.map(|(_, Lookup { full, rest, since, .. })| OpenLookup { full, rest, cut: since.seq }).collect()
     }
 }

@@ -50,6 +50,36 @@ fn what_a_client_does_after_suback_comes_after_all_its_retained_messages() {
 }
 
 #[test]
+fn a_second_subscription_does_not_pull_a_live_message_ahead_of_the_retained_ones_of_the_first() {
+    for is_persistent in [false, true] {
+        let (mut node, count) = with_many_retained();
+        let panel = if is_persistent { node.persistent(1, "panel") } else { node.client(1, "panel") };
+        node.retain(panel, "marker", "kept");
+        node.subscribe(panel, "marker", AtLeastOnce);
+        node.settle();
+        node.consume(panel);
+        node.subscribe(panel, "many/#", AtMostOnce);
+        node.publish(panel, "marker", b"live", Some(1));
+        node.subscribe(panel, "+", AtMostOnce);
+        node.settle();
+        assert_eq!(node.consume(panel)[count..], ["marker=live", "marker=kept"], "{is_persistent}");
+    }
+}
+
+#[test]
+fn each_subscribe_of_a_filter_brings_the_retained_message_with_its_own_qos() {
+    let mut node = four_shards();
+    let (device, panel) = (node.client(0, "device"), node.client_with(1, Version::V311, "panel", &[], 0));
+    node.retain_acknowledged(device, "lamp", "on");
+    node.subscribe(panel, "lamp", AtMostOnce);
+    node.subscribe(panel, "lamp", AtLeastOnce);
+    node.settle();
+    let heard = node.hear(panel);
+    let copies: Vec<_> = heard.iter().filter_map(|it| it.strip_prefix("PUBLISH ")?.split(' ').next()).collect();
+    assert_eq!(copies, ["q0", "q1"], "{heard:?}");
+}
+
+#[test]
 fn a_persistent_session_that_breaks_off_gets_the_rest_of_its_retained_messages() {
     let (mut node, count) = with_many_retained();
     let first = node.persistent(1, "panel");
