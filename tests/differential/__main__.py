@@ -73,6 +73,8 @@ class _Search:
             for _ in range(AT_ONCE):
                 group.create_task(keep_playing(group))
         brokers.check()
+        for line in brokers.disturbances():
+            print(f"note: {line}")
         await self._report(mosquitto)
         brokers.check()
 

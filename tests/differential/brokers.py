@@ -20,6 +20,8 @@ from .player import Target
 MOSQUITTO = Path("/usr/sbin/mosquitto")
 START_TIMEOUT_S = 120
 RANGES = 8
+# They count what only a failure or an overloaded machine causes, and what the promises do not cover.
+DISTURBANCES = ("bifro_publishes_unled_total", "bifro_inboxes_moved_total", "bifro_order_timeouts_total")
 
 T = TypeVar("T")
 
@@ -110,10 +112,20 @@ class Brokers(ExitStack):
         super().__init__()
         self._directory = directory
         self._processes: list[_Process] = []
+        self._admin_ports: dict[str, list[int]] = {}
 
     def check(self) -> None:
         for process in self._processes:
             process.check()
+
+    def disturbances(self) -> list[str]:
+        """A line for each of those counters that is not zero in a setup."""
+        return [
+            f"{setup} has counted {name} {count:g} times"
+            for setup, ports in self._admin_ports.items()
+            for name in DISTURBANCES
+            if (count := sum(_metric(port, name) for port in ports))
+        ]
 
     def start_mosquitto(self) -> Target:
         # It cannot say which port the system has chosen. A bound socket that does not listen keeps one free for it.
@@ -148,7 +160,9 @@ limits = {{ publish_deadline_ms = 60000 }}
 """
         command = [str(program), "--config"]
         nodes = [self._start(f"{name}-{n}", command, configuration + table) for n, table in enumerate(tables, 1)]
-        return Target(name, tuple(self._await_node(node, setup) for node in nodes))
+        ports = [self._await_node(node, setup) for node in nodes]
+        self._admin_ports[name] = [of_node["admin"] for of_node in ports]
+        return Target(name, tuple(of_node["tcp"] for of_node in ports))
 
     def _cluster_tables(self, setup: Setup) -> list[str]:
         secret = self._directory / "cluster.secret"
@@ -162,12 +176,12 @@ limits = {{ publish_deadline_ms = 60000 }}
         return [f'[cluster]\nbind = "{seed}"\n{shared}' for seed in seeds]
 
     @staticmethod
-    def _await_node(node: _Process, setup: Setup) -> int:
+    def _await_node(node: _Process, setup: Setup) -> dict[str, int]:
         ports = node.wait_for("start", lambda: _ports(node))
         links = 2 * (setup.nodes - 1) * setup.shards
         wanted = {"bifro_links": links, "bifro_nodes_unheard": 0, "bifro_ranges_unled": 0, "bifro_ranges_moving": 0}
         node.wait_for("complete cluster", lambda: all(_metric(ports["admin"], n) == v for n, v in wanted.items()))
-        return ports["tcp"]
+        return ports
 
     def _start(self, name: str, command: list[str], configuration: str) -> _Process:
         directory = self._directory / name
