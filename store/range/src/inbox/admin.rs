@@ -15,7 +15,7 @@ use bifro_core::admin::{Scan, SessionKey, SessionOp, SessionOutcome, SessionRepo
 use bifro_core::client::Client;
 use bifro_core::ids::{InboxSeq, Slot};
 use bifro_core::ports::{InboxMessage, PortError};
-use bifro_core::settings::Resource;
+use bifro_core::settings::{Resource, SessionOwner};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 
@@ -186,7 +186,8 @@ impl InboxTable {
         expires_at: Option<Instant>,
         effects: &mut Vec<InboxEffect>,
     ) -> SessionOutcome {
-        let (found, is_apart) = self.find(tenant, client);
+        // A backup may have the sessions of two users with one client id, and neither replaces the other.
+        let (found, is_apart) = self.find_by(SessionOwner::User, tenant, client);
         if let Some(slot) = found {
             self.evict(now, slot, effects);
         }

@@ -175,6 +175,11 @@ impl InboxTable {
     /// Finds a client's session. Also returns whether its key is the per-user id, because another user has the client
     /// id.
     pub(super) fn find(&self, tenant: &TenantCtx, client: &ClientInfo) -> (Option<Slot>, bool) {
+        self.find_by(tenant.settings.session_owner, tenant, client)
+    }
+
+    /// As [`Self::find`], whatever the tenant's setting is.
+    pub(super) fn find_by(&self, owner: SessionOwner, tenant: &TenantCtx, client: &ClientInfo) -> (Option<Slot>, bool) {
         let entered = |id: &str| self.index.find(&self.inboxes, tenant.idx, id).map(|inbox| inbox.slot);
         // Whatever the setting is now: else a user could take a second session under the same name.
         if let Some(own) = entered(&client.id_of_user()) {
@@ -182,7 +187,7 @@ impl InboxTable {
         }
         let first = entered(&client.client_id);
         let has_other_user = |slot| self.inboxes.occupant(slot).is_some_and(|inbox| inbox.client.user != client.user);
-        let is_taken = tenant.settings.session_owner == SessionOwner::User && first.is_some_and(has_other_user);
+        let is_taken = owner == SessionOwner::User && first.is_some_and(has_other_user);
         if is_taken { (None, true) } else { (first, false) }
     }
 

@@ -5,7 +5,7 @@ use bifro_core::admin::{SessionKey, SessionOp, SessionOutcome};
 
 impl Driven {
     /// The effects of an operation on the session "c", and then its outcome.
-    fn operate(&mut self, op: SessionOp) -> Vec<String> {
+    pub(super) fn operate(&mut self, op: SessionOp) -> Vec<String> {
         let TenantCtx { idx, name, settings, quota } = &self.tenant;
         let tenant =
             Arc::new(TenantCtx { idx: *idx, name: name.clone(), settings: settings.clone(), quota: quota.clone() });

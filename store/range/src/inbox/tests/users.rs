@@ -62,6 +62,16 @@ fn a_session_that_belongs_to_its_client_id_goes_to_whoever_connects_with_it() {
 }
 
 #[test]
+fn the_sessions_of_two_users_are_both_restored_where_sessions_belong_to_client_ids() {
+    let settings = TenantSettings { session_owner: SessionOwner::ClientId, ..TenantSettings::default() };
+    let mut inbox = Driven::with(settings, &QuotaLimits::default());
+    for user in ["ann", "bob", "bob", "ann"] {
+        inbox.operate(bifro_core::admin::SessionOp::Create(by_user(user), None));
+    }
+    assert_eq!(inbox.used(Resource::TotalPersistentSessions), 2);
+}
+
+#[test]
 fn a_user_keeps_a_session_from_before_they_belonged_to_client_ids() {
     let mut inbox = Driven::new();
     for (conn, user) in [(1, "ann"), (2, "bob")] {
