@@ -8,7 +8,9 @@ use bifro_tests::api::Api;
 use bifro_tests::cluster::wait_for;
 use bifro_tests::{Broker, Client, PATIENCE};
 use serde_json::json;
-use std::process::Stdio;
+use std::io::{BufRead, BufReader};
+use std::os::unix::process::ExitStatusExt;
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
@@ -90,4 +92,23 @@ fn a_node_that_has_just_come_back_leaves_no_retained_message_out_and_no_quota_hi
     assert!(Api::of(&back).ctl(&["backup", &file], 0).contains("4000 retained"));
     Api::of(&fresh).ctl(&["restore", &file], 0);
     assert_eq!(Api::of(&fresh).call("PUT /retained/message", &json!({ "topic": "one more", "payload": "x" })).0, 409);
+}
+
+#[test]
+fn a_backup_that_waits_for_a_majority_says_why_and_leaves_no_file_when_it_is_ended() {
+    let mut nodes = replicated(3);
+    nodes.drain(1..).for_each(|node| drop(node.crash()));
+    nodes[0].wait_for_metric("bifro_ranges_unled", |unled| unled > 0.0);
+    let dir = nodes[0].dir.join("backups");
+    std::fs::create_dir(&dir).expect("the test's directory");
+    let mut command = Api::of(&nodes[0]).command(&["backup", &dir.join("monday").to_string_lossy()]);
+    let mut backup = command.stderr(Stdio::piped()).spawn().expect("the tool runs");
+    let mut notes = BufReader::new(backup.stderr.take().expect("piped")).lines();
+    let note = notes.next().expect("a note").expect("text");
+    let files = || std::fs::read_dir(&dir).expect("the test's directory").count();
+    let during = files();
+    let is_sent = Command::new("kill").arg(backup.id().to_string()).status().is_ok_and(|status| status.success());
+    assert_eq!((is_sent, backup.wait().expect("it ends").signal()), (true, Some(15)));
+    assert!(note.starts_with("waiting: "), "{note}");
+    assert_eq!((during, files()), (1, 0));
 }

@@ -11,6 +11,9 @@ use reqwest::Method;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
+use signal_hook::low_level::emulate_default_handler;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -69,6 +72,7 @@ impl BackupArgs {
         }
         let partial = file.with_added_extension(format!("partial-{}", std::process::id()));
         let unwritable = |error| CtlError::file(file, "write it")(error);
+        remove_at_signal(partial.clone()).map_err(unwritable)?;
         let mut written =
             OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial).map_err(unwritable)?;
         let saved = copy(shell.endpoint, &mut progress, &mut written, &unwritable).and_then(|contents| {
@@ -82,6 +86,18 @@ impl BackupArgs {
         let contents = saved.inspect_err(|_| drop(fs::remove_file(&partial)))?;
         shell.report(&json!(contents), |_| format!("saved: {contents}"))
     }
+}
+
+/// Removes a file if a signal ends the program.
+fn remove_at_signal(path: PathBuf) -> io::Result<()> {
+    let mut signals = Signals::new([SIGINT, SIGTERM])?;
+    std::thread::spawn(move || {
+        if let Some(signal) = signals.forever().next() {
+            _ = fs::remove_file(path);
+            _ = emulate_default_handler(signal);
+        }
+    });
+    Ok(())
 }
 
 fn copy(
