@@ -2,17 +2,18 @@
 # Runs `bifro-bench fleet` against a cluster on this machine, and makes its events happen. Needs root: each node has a network
 # namespace. Run `cargo build --release -p bifro-uring -p bifro-bench` first, or name their directory in BIFRO_BINARIES.
 #
-#   scripts/fleet.sh [--devices 10000] [--nodes 3] [--shards 1] [--cpu PERCENT] [--minutes 60] [--out target/fleet]
-#                    [EVENT...] [-- OPTION...]
+#   scripts/fleet.sh [--devices 10000] [--nodes 3] [--shards 1] [--zones COUNT] [--cpu PERCENT] [--minutes 60]
+#                    [--out target/fleet] [EVENT...] [-- OPTION...]
 #
 #   kill:I    stop:I    start:I   SIGKILL; SIGTERM, until it has ended; start it again, until it is ready
 #   freeze:I  thaw:I              SIGSTOP; SIGCONT, until it is ready
-#   cut:I     heal:I              no other node reaches it, but clients do; undo that, until it is ready
+#   cut:I     heal:I              the nodes not named cannot reach it, but clients can; undo that, until it is ready
 #   join:I    drain:I             start a new node, until it is ready; `bifroctl node drain`, until it is done
 #   front:I                       start a new front end, until it has all routes, and print its memory
 #   balance   wait:SECONDS        wait until replicas and leaders have stopped moving; just wait
 #
 # I is a node other than 1, or several: kill:4,5. Without events all kinds but `front` are run, which takes about ten minutes.
+# --zones 3 puts nodes 1, 4, 7 into one zone, 2, 5, 8 into the next, and so on.
 # --cpu 25 confines each node to a quarter of a core, by a cgroup of its own.
 # OPTIONs go to `bifro-bench fleet`. The run is broken off after --minutes. The result and the nodes' logs stay in --out, where
 # the nodes also have their data while they run. BIFRO_BENCH names another generator. Other BIFRO_ variables configure the nodes.
@@ -116,6 +117,7 @@ bind = "$(admin "$i")"
 bind = "$NETWORK.$i:7946"
 seeds = [$2]
 secret_file = "$FLEET_STATE/secret"
+${FLEET_ZONES:+zone = \"z$(((i - 1) % FLEET_ZONES + 1))\"}
 [auth.anonymous]
 loopback_only = false
 [[listener]]
@@ -135,11 +137,11 @@ launch() {
     disown
 }
 
-# blackholes add|del I: between node I and every other node, in both directions.
+# blackholes add|del I SIDE...: between node I and every node that is not on its side, in both directions.
 blackholes() {
     local other
     for other in $(nodes); do
-        if [ "$other" = "$2" ]; then continue; fi
+        if [[ " ${*:2} " == *" $other "* ]]; then continue; fi
         blackhole "$1" "$2" "$other"
         blackhole "$1" "$other" "$2"
     done
@@ -208,7 +210,7 @@ drive() {
             thaw) signal CONT "$i" ;;
             start | join) launch "$i" ;;
             front) printf '[roles]\n%s = false\n%s = false\n%s = false\n' inbox retain session_dict >> "$FLEET_STATE/n$i/node.toml"; launch "$i" ;;
-            cut) blackholes add "$i" ;;
+            cut) blackholes add "$i" "$@" ;;
             heal) blackholes del "$i" ;;
             drain) hub timeout --foreground "$WAIT_MAX_S" "$BINARIES/bifroctl" node drain --url "$(admin "$i")" > /dev/null ;;
         esac
@@ -254,12 +256,13 @@ found() {
 main() {
     local devices=10000 count=3 minutes=60 out=$ROOT/target/fleet events=() targets=() status=0 i
     local bench=${BIFRO_BENCH:-$BINARIES/bifro-bench}
-    export FLEET_SHARDS=1 FLEET_CPU='' FLEET_CGROUPS=''
+    export FLEET_SHARDS=1 FLEET_ZONES='' FLEET_CPU='' FLEET_CGROUPS=''
     while (($#)); do
         case $1 in
             --devices) devices=${2:?}; shift ;;
             --nodes) count=${2:?}; shift ;;
             --shards) FLEET_SHARDS=${2:?}; shift ;;
+            --zones) FLEET_ZONES=${2:?}; shift ;;
             --cpu) FLEET_CPU=${2:?}; shift ;;
             --minutes) minutes=${2:?}; shift ;;
             --out) out=${2:?}; shift ;;

@@ -144,15 +144,33 @@ pub struct StoreConfig {
     /// Number of ranges for sessions, and likewise for retained messages. Fixed when the data directory or the cluster
     /// is created.
     pub ranges: u16,
+    /// Replicas of each range of sessions in a cluster. The highest value of its nodes counts.
+    pub replicas: u8,
+    /// What this node sends to new replicas, in MiB per second.
+    pub move_mib_per_s: u32,
     /// Free disk space, in MiB, below which new messages are refused. Half of it is kept for writes that free space.
     pub disk_reserve_mib: u32,
     /// Memory for changes that are in the log but not yet in the key-value engine, in MiB.
     pub checkpoint_mib: u32,
 }
 
+impl StoreConfig {
+    /// [`Self::move_mib_per_s`] in bytes.
+    pub fn move_bytes_per_s(&self) -> u64 {
+        u64::from(self.move_mib_per_s) << 20
+    }
+}
+
 impl Default for StoreConfig {
     fn default() -> Self {
-        Self { durability: StoreDurability::Fsync, ranges: 256, disk_reserve_mib: 512, checkpoint_mib: 256 }
+        Self {
+            durability: StoreDurability::Fsync,
+            ranges: 256,
+            replicas: crate::spread::REPLICAS[0],
+            move_mib_per_s: 64,
+            disk_reserve_mib: 512,
+            checkpoint_mib: 256,
+        }
     }
 }
 

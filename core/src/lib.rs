@@ -30,6 +30,7 @@ pub mod roles;
 pub mod round;
 pub mod settings;
 pub mod sparse;
+pub mod spread;
 pub mod tenant;
 pub mod text;
 pub mod time;

@@ -180,6 +180,7 @@ metric_cells! {
         ranges_held: Gauge, "Ranges of persistent sessions of which this node has a replica.";
         ranges_moving: Gauge, "Ranges led by this node that have not all their replicas, or not where they belong.";
         ranges_degraded: Gauge, "Ranges led by this node of which a voter does not live: if another one goes as well, they may stand still.";
+        ranges_fragile: Gauge, "Ranges led by this node that would have no majority if one more node failed, or one zone.";
         ranges_unled: Gauge, "Ranges that nobody leads, as far as a shard knows: publishes for their sessions wait.";
         routes_unknown: Gauge, "Shards that may lack routes of persistent sessions, because the node is starting or cut off: their publishers of QoS 1 and 2 wait.";
         nodes_unheard: Gauge, "Live nodes that have not told this one yet what they listen to: they are sent messages of QoS 0, and publishers of QoS 1 and 2 wait.";

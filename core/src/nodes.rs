@@ -2,6 +2,7 @@
 
 use crate::ids::{NodeId, NodeIdx, keyed_hash};
 use crate::roles::{Duties, Roles};
+use crate::spread::Spread;
 use crate::traffic::{Service, Traffic};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -48,6 +49,8 @@ pub struct Member {
 pub struct Away {
     /// Members whose address now belongs to another live node, so they cannot return there.
     pub replaced: Vec<NodeId>,
+    /// Members that do not answer, and are not declared dead yet.
+    pub suspected: Vec<NodeId>,
     /// Nodes known not to return. Set only shortly after startup, while this process may not have met all members.
     pub gone: Option<Vec<NodeId>>,
 }
@@ -65,6 +68,8 @@ pub struct Nodes {
     pub away: Away,
     /// The traffic rules.
     pub traffic: Arc<Traffic>,
+    /// The number of replicas, and the zones.
+    pub spread: Spread,
 }
 
 /// A redirect for a client that this node should not serve.
@@ -78,7 +83,14 @@ impl Nodes {
     /// A cluster of only this node.
     pub fn alone(me: NodeId) -> Self {
         let members = alloc::vec![Member { id: me, duties: Duties::default() }];
-        Self { me, others: Vec::new(), members, away: Away::default(), traffic: Arc::default() }
+        Self {
+            me,
+            others: Vec::new(),
+            members,
+            away: Away::default(),
+            traffic: Arc::default(),
+            spread: Spread::default(),
+        }
     }
 
     /// This node's roles and drain state.

@@ -26,6 +26,9 @@ impl Roles {
     /// No role, but a mark that earlier releases do not set, and pass on unread: see [`Duties::has_range_routes`].
     const RANGE_ROUTES: Self = Self(1 << 7);
 
+    /// A mark of the same kind: the node has no disk, so its id ends with its process.
+    pub const VOLATILE: Self = Self(1 << 6);
+
     /// Each role with its name in the configuration.
     pub const NAMED: [(&'static str, Self); 5] = [
         ("mqtt", Self::MQTT),

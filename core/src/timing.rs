@@ -73,6 +73,9 @@ pub const RECOVERED_WILLS_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How often a leader checks that the replicas of its ranges are where they belong.
 pub const PLACEMENT_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A node's zone is known this long after the node itself.
+pub const ZONE_KNOWN_WITHIN: Duration = Duration::from_secs(5);
+
 /// Leaderships are balanced only when no node has come or gone for this long.
 pub const LEADERS_BALANCED_AFTER: Duration = Duration::from_secs(30);
 

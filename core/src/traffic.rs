@@ -8,11 +8,12 @@
 //!
 //! | record | text |
 //! |---|---|
-//! | of a node | `groups=blue,canary reference=broker-1.example.com:1883` |
+//! | of a node | `groups=blue,canary reference=broker-1.example.com:1883 zone=eu-1a replicas=5` |
 //! | `traffic/mqtt/acme-` | `blue=9 green=1` |
 
 use crate::ids::{NodeId, keyed_hash};
 use crate::roles::Roles;
+use crate::spread::REPLICAS;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -29,6 +30,8 @@ const WEIGHT_MAX: u8 = 100;
 const GROUPS_MAX: usize = 8;
 /// Longest group name, in bytes.
 const GROUP_BYTES_MAX: usize = 32;
+/// Longest zone name, in bytes: that of a label in Kubernetes.
+const ZONE_BYTES_MAX: usize = 63;
 /// Longest Server Reference that a node advertises, in bytes.
 const REFERENCE_BYTES_MAX: usize = 200;
 
@@ -83,15 +86,16 @@ impl FromStr for Service {
     }
 }
 
-/// Checks the name of a group of nodes.
 fn check_group(name: &str) -> Result<(), TrafficError> {
+    check_name(name, "group", GROUP_BYTES_MAX)
+}
+
+fn check_name(name: &str, kind: &str, bytes_max: usize) -> Result<(), TrafficError> {
     let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    if (1..=GROUP_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_valid) {
+    if (1..=bytes_max).contains(&name.len()) && name.bytes().all(is_valid) {
         return Ok(());
     }
-    Err(TrafficError(format!(
-        "{name:?} is no name of a group: 1 to {GROUP_BYTES_MAX} letters, digits, '-', '_' and '.'"
-    )))
+    Err(TrafficError(format!("{name:?} is no name of a {kind}: 1 to {bytes_max} letters, digits, '-', '_' and '.'")))
 }
 
 /// Groups and their weights, in the order of their names.
@@ -138,13 +142,17 @@ impl FromStr for Weights {
     }
 }
 
-/// The groups and client address that a node advertises.
+/// What a node advertises beyond its duties.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Place {
     /// The groups that the node belongs to.
     pub groups: Vec<Box<str>>,
     /// Where clients reach it: Server Reference [MQTT5-3.2.2.3.16].
     pub reference: Option<Box<str>>,
+    /// Its zone.
+    pub zone: Option<Box<str>>,
+    /// The replicas that it wants for each range, unless that is the default.
+    pub replicas: Option<u8>,
 }
 
 impl Place {
@@ -155,6 +163,12 @@ impl Place {
             return Err(TrafficError(format!("a node is of at most {GROUPS_MAX} groups")));
         }
         self.groups.iter().try_for_each(|group| check_group(group))
+    }
+
+    /// # Errors
+    /// If the name of the zone is invalid.
+    pub fn check_zone(&self) -> Result<(), TrafficError> {
+        self.zone.iter().try_for_each(|zone| check_name(zone, "zone", ZONE_BYTES_MAX))
     }
 
     /// # Errors
@@ -172,14 +186,13 @@ impl Place {
 
 impl fmt::Display for Place {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if !self.groups.is_empty() {
-            write!(f, "groups={}", self.groups.join(","))?;
-        }
-        match &self.reference {
-            Some(reference) if self.groups.is_empty() => write!(f, "reference={reference}"),
-            Some(reference) => write!(f, " reference={reference}"),
-            None => Ok(()),
-        }
+        let fields = [
+            (!self.groups.is_empty()).then(|| format!("groups={}", self.groups.join(","))),
+            self.reference.as_ref().map(|reference| format!("reference={reference}")),
+            self.zone.as_ref().map(|zone| format!("zone={zone}")),
+            self.replicas.map(|replicas| format!("replicas={replicas}")),
+        ];
+        f.write_str(&fields.into_iter().flatten().collect::<Vec<_>>().join(" "))
     }
 }
 
@@ -193,9 +206,12 @@ impl FromStr for Place {
             match name {
                 "groups" => place.groups = value.split(',').map(Box::from).collect(),
                 "reference" => place.reference = Some(value.into()),
+                "zone" => place.zone = Some(value.into()),
+                "replicas" => place.replicas = value.parse().ok().filter(|replicas| REPLICAS.contains(replicas)),
                 _ => {}
             }
         }
+        place.check_zone()?;
         place.check_groups()?;
         place.check_reference()?;
         Ok(place)

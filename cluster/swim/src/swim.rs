@@ -15,6 +15,7 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use bifro_core::ids::NodeId;
 use bifro_core::rng::Prng;
+use bifro_core::roles::Roles;
 use bifro_core::time::{Instant, earlier};
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -350,7 +351,12 @@ impl Swim {
             }
         }
         let memory = memory.max(grace);
-        self.members.retain(|_, member| member.status != Status::Left || now.since(member.since) < memory);
+        let count = self.members.len();
+        self.members.retain(|_, member| {
+            let is_over = member.status == Status::Dead && member.announcement.duties.roles.has(Roles::VOLATILE);
+            !is_over && member.status != Status::Left || now.since(member.since) < memory
+        });
+        self.healing_is_stale |= self.members.len() < count;
         self.bound(Status::Dead, limits::LOST);
         self.bound(Status::Removed, limits::REMOVED);
         self.forget_records();

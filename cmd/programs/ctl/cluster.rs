@@ -3,10 +3,11 @@
 use super::Console;
 use super::endpoint::Admin;
 use super::error::CtlError;
-use crate::admin::{ClusterPage, LoadPage, NodePage};
+use crate::admin::{ClusterPage, LoadPage, NodePage, RangesPage};
 use bifro_core::roles::Roles;
 use clap::Args;
 use reqwest::Method;
+use std::collections::BTreeMap;
 
 /// Path and query of the request.
 const PAGE: &str = "/cluster?loads";
@@ -24,9 +25,19 @@ pub(super) struct ClusterArgs {
 impl ClusterArgs {
     pub(super) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
         let body = self.admin.ask(Method::GET, PAGE)?;
-        let text = if self.json { format!("{body}\n") } else { table(&read(&self.admin, &body)?) };
-        print(console, &text)
+        if self.json {
+            return print(console, &format!("{body}\n"));
+        }
+        print(console, &table(&read(&self.admin, &body)?))?;
+        let RangesPage { survives, moving, .. } = ranges(&self.admin)?;
+        let lines = [survives.map(|it| format!("the cluster {}\n", it.detail)), moving.map(|it| format!("{it}\n"))];
+        print(console, &lines.into_iter().flatten().collect::<String>())
     }
+}
+
+/// Fetches the ranges from an admin endpoint.
+pub(super) fn ranges(admin: &Admin) -> Result<RangesPage, CtlError> {
+    admin.read("list of ranges", &admin.ask(Method::GET, "/ranges")?)
 }
 
 /// Fetches the cluster's membership from an admin endpoint.
@@ -71,6 +82,13 @@ fn table(page: &ClusterPage) -> String {
             &load(|load| load.connections),
             &if is_known { roles(node) } else { "-".to_owned() },
         ]);
+    }
+    let mut zones = BTreeMap::<&str, Vec<&str>>::new();
+    for node in &page.nodes {
+        node.zone.iter().for_each(|zone| zones.entry(zone).or_default().push(&node.id));
+    }
+    for (zone, nodes) in zones {
+        text += &format!("zone {zone}: {}\n", nodes.join(" "));
     }
     text
 }

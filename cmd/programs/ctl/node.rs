@@ -1,9 +1,10 @@
 //! `bifroctl node`: drains or removes a node through the admin endpoint of any node.
 
 use super::Console;
-use super::cluster::{ClusterArgs, page, print};
+use super::cluster::{ClusterArgs, page, print, ranges};
 use super::endpoint::Admin;
 use super::error::CtlError;
+use super::progress::Progress;
 use bifro_core::ids::NodeId;
 use clap::{Args, Subcommand};
 use reqwest::Method;
@@ -23,6 +24,13 @@ pub(super) struct NodeArgs {
 enum NodeCommand {
     /// Show the nodes of the cluster, as `bifroctl cluster` does.
     List(ClusterArgs),
+    /// Say whether these nodes can be stopped together now. Fails if a range would have no majority then.
+    CanStop {
+        /// Ids of the nodes, as `bifroctl cluster` shows them; without one, the node whose admin endpoint is asked.
+        nodes: Vec<String>,
+        #[command(flatten)]
+        admin: Admin,
+    },
     /// Move a node's replicas and clients to other nodes, and wait until that is done.
     Drain {
         #[command(flatten)]
@@ -43,6 +51,9 @@ enum NodeCommand {
         /// The node's disk is lost: it can never rejoin with its old data, and ranges may lose data that only it had.
         #[arg(long)]
         lost: bool,
+        /// With --lost: accept an id that no live node knows.
+        #[arg(long, requires = "lost")]
+        force: bool,
         #[command(flatten)]
         admin: Admin,
     },
@@ -60,14 +71,22 @@ impl NodeArgs {
     pub(super) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
         match &self.command {
             NodeCommand::List(args) => args.run(console),
+            NodeCommand::CanStop { nodes, admin } => print(console, &can_stop(admin, nodes)?),
             NodeCommand::Drain { node, no_wait } => {
-                let id = node.id()?;
+                let id = node.id(console)?;
                 print(console, &send_command(&node.admin, &id, "drain")?)?;
                 if *no_wait { Ok(()) } else { watch(console, &node.admin, &id) }
             }
-            NodeCommand::Undrain { node } => print(console, &send_command(&node.admin, &node.id()?, "undrain")?),
-            NodeCommand::Remove { node, lost, admin } => {
-                let command = if *lost { "remove?lost" } else { "remove" };
+            NodeCommand::Undrain { node } => {
+                let id = node.id(console)?;
+                print(console, &send_command(&node.admin, &id, "undrain")?)
+            }
+            NodeCommand::Remove { node, lost, force, admin } => {
+                let command = match (lost, force) {
+                    (true, true) => "remove?lost&force",
+                    (true, false) => "remove?lost",
+                    (false, _) => "remove",
+                };
                 print(console, &send_command(admin, &parse_node_id(node)?, command)?)
             }
         }
@@ -75,12 +94,47 @@ impl NodeArgs {
 }
 
 impl NodeOptions {
-    fn id(&self) -> Result<String, CtlError> {
-        let alone = || CtlError::Usage("this node is alone: its configuration has no [cluster]".to_owned());
-        match &self.node {
-            Some(node) => parse_node_id(node),
-            None => page(&self.admin)?.local.ok_or_else(alone),
+    /// Says which node it has chosen, because a load balancer may have passed the request to any.
+    fn id(&self, console: &mut Console<'_>) -> Result<String, CtlError> {
+        if let Some(node) = &self.node {
+            return parse_node_id(node);
         }
+        let page = page(&self.admin)?;
+        let local = page.nodes.into_iter().find(|node| Some(&node.id) == page.local.as_ref()).ok_or_else(alone)?;
+        let note =
+            format!("no id was given, so this is for the node that has answered: {} at {}", local.id, local.address);
+        Progress::new(console.notes).note(&note);
+        Ok(local.id)
+    }
+}
+
+fn alone() -> CtlError {
+    CtlError::Usage("this node is alone: its configuration has no [cluster]".to_owned())
+}
+
+/// Decides from the list of ranges, which nodes of earlier releases give too. So it serves during an upgrade.
+fn can_stop(admin: &Admin, nodes: &[String]) -> Result<String, CtlError> {
+    let cluster = page(admin)?;
+    let local = cluster.local.ok_or_else(alone)?;
+    let ids = if nodes.is_empty() {
+        vec![local]
+    } else {
+        nodes.iter().map(|id| parse_node_id(id)).collect::<Result<_, _>>()?
+    };
+    if let Some(id) = ids.iter().find(|&id| !cluster.nodes.iter().any(|node| node.id == *id)) {
+        return Err(CtlError::Usage(format!("there is no node {id}: `bifroctl cluster` shows them")));
+    }
+    let (ranges, names) = (ranges(admin)?, ids.join(" "));
+    if ranges.ranges.is_empty() && cluster.cluster.is_some() {
+        return Err(CtlError::Usage(format!("do not stop {names} now: no node has reported its ranges")));
+    }
+    match ranges.needing(&ids.iter().map(String::as_str).collect::<Vec<_>>())[..] {
+        [] => Ok(format!("{names} can be stopped: that takes the majority from no range\n")),
+        ref hit @ [first, ..] => Err(CtlError::Usage(format!(
+            "do not stop {names} now: {} ranges would have no majority, such as {}",
+            hit.len(),
+            first.describe()
+        ))),
     }
 }
 
@@ -112,7 +166,8 @@ fn watch(console: &mut Console<'_>, admin: &Admin, id: &str) -> Result<(), CtlEr
             if (replicas, connections) == (0, 0) {
                 return print(console, &format!("{id} is drained: it can be stopped, or removed\n"));
             }
-            print(console, &format!("{replicas} replicas, {connections} connections\n"))?;
+            let moving = ranges(admin)?.moving.map(|moving| format!("; {moving}")).unwrap_or_default();
+            print(console, &format!("{replicas} replicas, {connections} connections{moving}\n"))?;
         }
         std::thread::sleep(POLL_INTERVAL);
     }

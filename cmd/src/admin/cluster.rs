@@ -1,18 +1,21 @@
 //! The routes under `/cluster`: listing, draining and removing nodes.
 
+use super::AdminState;
+use super::ranges::gather;
+use crate::node::traffic;
 use axum::Json;
 use axum::http::StatusCode;
 use bifro_cluster::{Handle, UnderlayMetrics, View};
-use bifro_core::ids::{NodeId, RangeId};
+use bifro_core::ids::NodeId;
+use bifro_core::ranges::ReplicaReport;
 use bifro_core::roles::Roles;
+use bifro_core::spread::REPLICAS;
 use bifro_core::traffic::Place;
 use bifro_swim::{AdminCommand, Announcement, Answer, Health, Load, Peer, Status};
 use serde::{Deserialize, Serialize};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// Replicas per range, if there are enough nodes.
-const REPLICAS: usize = 3;
 /// How long to wait for a node to leave and for ranges to elect leaders, and the polling interval.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 const ELECTION: Duration = Duration::from_secs(3);
@@ -91,6 +94,9 @@ pub struct NodePage {
     pub shards: u16,
     /// Its roles.
     pub roles: Vec<String>,
+    /// Its zone, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
     /// It is being drained.
     pub draining: bool,
     /// Its load, if that was requested and the node replied.
@@ -136,6 +142,7 @@ impl NodePage {
             shards: announcement.shards,
             roles: announcement.duties.roles.names().map(str::to_owned).collect(),
             draining: announcement.duties.is_draining,
+            zone: None,
             load: None,
         }
     }
@@ -150,6 +157,7 @@ impl NodePage {
             shards: 0,
             roles: Vec::new(),
             draining: false,
+            zone: None,
             load: None,
         }
     }
@@ -160,9 +168,11 @@ pub(crate) async fn page(cell: &ClusterCell, asks_loads: bool) -> Json<ClusterPa
     let Some(handle) = cell.0.get() else { return Json(ClusterPage { cluster: None, local: None, nodes: Vec::new() }) };
     let loads = if asks_loads { handle.loads().await } else { Default::default() };
     let view = handle.view.get();
+    let places = traffic(&view.records).places;
     let page = |announcement: &Announcement, status| {
         let load = loads.get(&announcement.id).copied().map(LoadPage::from);
-        NodePage { load, ..NodePage::new(announcement, status) }
+        let zone = places.get(&announcement.id).and_then(|place| place.zone.as_deref()).map(str::to_owned);
+        NodePage { load, zone, ..NodePage::new(announcement, status) }
     };
     let mut nodes = vec![page(&view.me, "alive")];
     nodes.extend(view.members.iter().map(|member| {
@@ -218,44 +228,58 @@ pub(crate) async fn drain(cell: &ClusterCell, node: &str, is_draining: bool) -> 
     if !status.is_none_or(Status::is_present) {
         return refused(format!("{id} does not live: `bifroctl node remove {id}` lets others take its place"));
     }
-    let hosts = other_hosts(&handle.view.get(), id);
-    if is_draining && hosts == Some(0) {
-        return refused(format!(
-            "{id} is the last node for replicas of persistent sessions: there is nobody to give them to. Start another one first"
-        ));
+    let view = handle.view.get();
+    let was_draining = present(&view).any(|node| node.id == id && node.duties.is_draining);
+    if is_draining && let Some(reply) = refuse_last(&view, id, |node| !node.duties.is_draining) {
+        return reply;
     }
-    let Some(Answer { load, .. }) = handle.command(id, AdminCommand::Drain(is_draining)).await else {
-        return (StatusCode::SERVICE_UNAVAILABLE, format!("{id} has not answered: try again\n"));
-    };
-    let text = match (is_draining, hosts) {
-        (false, _) => format!("{id} is a node like any other again\n"),
-        (true, Some(hosts)) if hosts < REPLICAS => format!(
-            "{id} is draining: {} replicas and {} connections are left. Of other nodes {hosts} may hold replicas, so there will be no more \
-             than {hosts} of each range\n",
-            load.replicas, load.connections
-        ),
-        (true, _) => {
-            format!("{id} is draining: {} replicas and {} connections are left\n", load.replicas, load.connections)
-        }
-    };
-    (StatusCode::OK, text)
+    let silent = (StatusCode::SERVICE_UNAVAILABLE, format!("{id} has not answered: try again\n"));
+    let Some(Answer { load, .. }) = handle.command(id, AdminCommand::Drain(is_draining)).await else { return silent };
+    if !is_draining {
+        let how = if was_draining { "is a node like any other again" } else { "was not draining" };
+        return (StatusCode::OK, format!("{id} {how}\n"));
+    }
+    // Gossip may not have told of other drains yet. Of simultaneous commands, the last to ask sees all the others.
+    let loads = handle.loads().await;
+    let stays = |node: &Announcement| loads.get(&node.id).is_some_and(|load| !load.is_draining);
+    if !was_draining && let Some(reply) = refuse_last(&view, id, stays) {
+        return handle.command(id, AdminCommand::Drain(false)).await.map_or(silent, |_| reply);
+    }
+    let replicas = traffic(&view.records).places.values().filter_map(|place| place.replicas).max();
+    let few = others_with(&view, id, Roles::INBOX, stays)
+        .filter(|&hosts| hosts < replicas.unwrap_or(REPLICAS[0]).into())
+        .map(|hosts| {
+            format!(". Of other nodes {hosts} may hold replicas, so there will be no more than {hosts} of each range")
+        });
+    let (replicas, connections, few) = (load.replicas, load.connections, few.unwrap_or_default());
+    (StatusCode::OK, format!("{id} is draining: {replicas} replicas and {connections} connections are left{few}\n"))
 }
 
-/// The number of nodes other than `id` that accept replicas. `None` if `id` lacks the inbox role.
-fn other_hosts(view: &View, id: NodeId) -> Option<usize> {
-    let members = view.members.iter().filter(|member| member.status.is_present()).map(|member| &member.announcement);
-    let all: Vec<&Announcement> = members.chain([&view.me]).collect();
-    let has_role = all.iter().any(|node| node.id == id && node.duties.roles.has(Roles::INBOX));
-    has_role.then(|| all.iter().filter(|node| node.id != id && node.duties.takes_on(Roles::INBOX)).count())
+/// The live nodes, this one included.
+fn present(view: &View) -> impl Iterator<Item = &Announcement> {
+    let members = view.members.iter().filter(|member| member.status.is_present());
+    members.map(|member| &member.announcement).chain([&view.me])
 }
 
-/// Removes a dead or drained node so that others replace it. A drained node is stopped first. `unled` returns the
-/// ranges without a leader. They block the removal of a dead node, because its replicas can be rebuilt only from a
-/// majority. A lost node skips that check, and is never admitted again.
-pub(crate) async fn remove(cell: &ClusterCell, node: &str, is_lost: bool, unled: impl Fn() -> Vec<RangeId>) -> Reply {
-    if is_lost {
-        return remove_lost(cell, node).await;
-    }
+/// The number of nodes other than `id` that have `role` and stay. `None` if `id` lacks the role.
+fn others_with(view: &View, id: NodeId, role: Roles, stays: impl Fn(&Announcement) -> bool) -> Option<usize> {
+    let all = || present(view).filter(|node| node.duties.roles.has(role));
+    all().any(|node| node.id == id).then(|| all().filter(|node| node.id != id && stays(node)).count())
+}
+
+/// Refuses to drain the last node that stores sessions, or the last that accepts clients.
+fn refuse_last(view: &View, id: NodeId, stays: impl Fn(&Announcement) -> bool) -> Option<Reply> {
+    let duties = [(Roles::INBOX, "replicas of persistent sessions"), (Roles::MQTT, "clients")];
+    let (_, what) = duties.into_iter().find(|(role, _)| others_with(view, id, *role, &stays) == Some(0))?;
+    Some(refused(format!(
+        "{id} is the last node for {what}: there is nobody to give them to. Start or undrain another one first"
+    )))
+}
+
+/// Removes a dead or drained node so that others replace it. A drained node is stopped first. Ranges without a leader
+/// block the removal of a dead node, because its replicas can be rebuilt only from a majority.
+pub(crate) async fn remove(state: &AdminState, node: &str) -> Reply {
+    let (cell, unled) = (&state.cluster, || state.unled());
     let (handle, id, status) = match find(cell, node) {
         Ok(found) => found,
         Err(reply) => return reply,
@@ -282,15 +306,21 @@ pub(crate) async fn remove(cell: &ClusterCell, node: &str, is_lost: bool, unled:
     }
 }
 
-/// Removes a node whose disk is lost, even if no other copy of its data exists. The node may be unknown here, since
-/// this one may have started later.
-async fn remove_lost(cell: &ClusterCell, node: &str) -> Reply {
+/// Removes a node whose disk is lost, even if no other copy of its data exists. It is never admitted again.
+///
+/// This node may have started later, and know the other only from its ranges. Any other id needs `is_forced`.
+pub(crate) async fn remove_lost(state: &AdminState, node: &str, is_forced: bool) -> Reply {
+    let cell = &state.cluster;
     let (handle, id) = match find(cell, node) {
         Ok((_, id, None)) => return refused(format!("{id} is this node: it is not lost")),
         Ok((_, id, Some(status))) if status.is_present() => return refused(format!("{id} lives: it is not lost")),
         Ok((handle, id, _)) => (handle, id),
         Err(reply) => match (cell.0.get(), node.parse::<NodeId>()) {
-            (Some(handle), Ok(id)) => (handle.clone(), id),
+            (Some(handle), Ok(id)) if is_forced || is_remembered(state, handle, id).await => (handle.clone(), id),
+            (Some(_), Ok(id)) => {
+                let advice = "`bifroctl cluster` shows them. If the id is right, add --force";
+                return (StatusCode::NOT_FOUND, format!("there is no node {id}: {advice}\n"));
+            }
             _ => return reply,
         },
     };
@@ -298,6 +328,12 @@ async fn remove_lost(cell: &ClusterCell, node: &str) -> Reply {
         true => (StatusCode::OK, format!("{id} is removed for good: it is never let in again with the data it had\n")),
         false => refused(format!("{id} lives again")),
     }
+}
+
+/// Whether this node has met `id` before its start, or a range has it as a member.
+async fn is_remembered(state: &AdminState, handle: &Handle, id: NodeId) -> bool {
+    let names = |of: &ReplicaReport| [&of.voters, &of.outgoing, &of.learners].iter().any(|nodes| nodes.contains(&id));
+    handle.view.get().unseen.iter().any(|peer| peer.id == id) || gather(state).await.replicas.iter().any(names)
 }
 
 /// Stops a live node, provided that it is fully drained.

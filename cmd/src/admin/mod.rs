@@ -26,12 +26,14 @@ mod exposition;
 mod guard;
 mod health;
 mod metrics;
+pub(crate) mod moving;
 mod process;
 pub(crate) mod ranges;
 mod reach;
 pub(crate) mod recovery;
 mod server;
 mod shards;
+mod survival;
 #[cfg(test)]
 mod tests;
 pub(crate) mod traffic;
@@ -39,9 +41,11 @@ pub(crate) mod traffic;
 pub use certificates::{CertificateCell, Terms, now_s};
 pub use cluster::{ClusterCell, ClusterPage, LoadPage, NodePage};
 pub use health::{Phase, Readiness, ShardBeat};
+pub use moving::Moving;
 pub use ranges::{Leaderless, RangePage, RangesPage, ReplicaPage};
 pub(crate) use server::{CONNECTION_DEADLINE, Connection};
 pub use shards::ShardsCell;
+pub use survival::Survival;
 pub use traffic::{PlacePage, RulePage, TrafficPage};
 
 use crate::api::{self, Api};
@@ -353,6 +357,7 @@ async fn undrain_node(State(context): State<Arc<Context>>, Path(node): Path<Stri
 #[serde(deny_unknown_fields)]
 struct RemoveQuery {
     lost: Option<String>,
+    force: Option<String>,
 }
 
 async fn remove_node(
@@ -360,7 +365,10 @@ async fn remove_node(
     Path(node): Path<String>,
     Query(query): Query<RemoveQuery>,
 ) -> Reply {
-    cluster::remove(&context.state.cluster, &node, query.lost.is_some(), || context.state.unled()).await
+    match query.lost {
+        Some(_) => cluster::remove_lost(&context.state, &node, query.force.is_some()).await,
+        None => cluster::remove(&context.state, &node).await,
+    }
 }
 
 async fn foundedz(State(context): State<Arc<Context>>) -> (StatusCode, String) {

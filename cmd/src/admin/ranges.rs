@@ -7,13 +7,14 @@
 //! ```
 
 use super::cluster::{Reply, find, refused};
-use super::{AdminState, Context, recovery};
+use super::{AdminState, Context, Moving, Survival, recovery};
 use crate::api::Api;
+use crate::node::traffic;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use bifro_cluster::Handle;
+use bifro_cluster::{Handle, View};
 use bifro_core::ids::{NodeId, RangeId, RangeKind};
 use bifro_core::ranges::{Held, RangeAnswer, RangeCommand, ReplicaReport};
 use bifro_swim::{AdminCommand, Status};
@@ -29,7 +30,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const ELECTION: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A replica is reported as lagging beyond this many entries. A leader would not promote such a learner either.
-const BEHIND: u64 = 256;
+pub(super) const BEHIND: u64 = 256;
 
 /// What `GET /ranges` answers.
 #[derive(Debug, Serialize, Deserialize)]
@@ -42,6 +43,12 @@ pub struct RangesPage {
     /// The ranges for which this node knows no leader, including those of which no replica answered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leaderless: Option<Leaderless>,
+    /// What the cluster would survive now. None without a cluster that stores sessions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub survives: Option<Survival>,
+    /// The replicas that are being made, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moving: Option<Moving>,
 }
 
 /// Ranges of persistent sessions that have no leader.
@@ -136,7 +143,22 @@ async fn list(State(context): State<Arc<Context>>) -> Json<RangesPage> {
 pub(crate) async fn page(state: &AdminState, api: &Api) -> Json<RangesPage> {
     let Reports { replicas, silent } = gather(state).await;
     let silent = silent.iter().map(ToString::to_string).collect();
-    Json(RangesPage { ranges: pages(replicas), silent, leaderless: api.leaderless() })
+    let page =
+        RangesPage { ranges: pages(replicas), silent, leaderless: api.leaderless(), survives: None, moving: None };
+    let view = state.cluster.handle().map(|handle| handle.view.get()).filter(|view| view.cluster.is_some());
+    let moving = page.moving(state.storage.get().and_then(|storage| storage.move_limit()));
+    Json(RangesPage { survives: view.map(|view| page.survival(&zones(&view))), moving, ..page })
+}
+
+/// The nodes of each zone.
+fn zones(view: &View) -> BTreeMap<String, Vec<String>> {
+    let mut zones = BTreeMap::<_, Vec<_>>::new();
+    for (node, place) in traffic(&view.records).places {
+        if let Some(zone) = place.zone {
+            zones.entry(zone.into()).or_default().push(node.to_string());
+        }
+    }
+    zones
 }
 
 /// Asks every node of the cluster, or this one alone.

@@ -55,12 +55,16 @@ pub(crate) fn page(state: &AdminState) -> Json<TrafficPage> {
         tenants: String::from(prefix),
         groups: weights.iter().map(|(group, weight)| (group.to_owned(), weight)).collect(),
     };
+    let is_directed = |(_, place): &(NodeId, Place)| !place.groups.is_empty() || place.reference.is_some();
     let node = |(id, place): (NodeId, Place)| PlacePage {
         id: id.to_string(),
         groups: place.groups.into_iter().map(String::from).collect(),
         server_reference: place.reference.map(String::from),
     };
-    Json(TrafficPage { rules: rules.into_iter().map(rule).collect(), nodes: places.into_iter().map(node).collect() })
+    Json(TrafficPage {
+        rules: rules.into_iter().map(rule).collect(),
+        nodes: places.into_iter().filter(is_directed).map(node).collect(),
+    })
 }
 
 fn known(state: &AdminState) -> Traffic {

@@ -14,6 +14,8 @@ const NODE_BOUNDS: &[(&str, i64, i64)] = &[
     ("node.spin_us", 0, 1_000_000),
     ("store.ranges", 1, 1_024),
     ("store.disk_reserve_mib", 0, 16 << 20),
+    ("store.replicas", 3, 5),
+    ("store.move_mib_per_s", 1, 1 << 20),
     ("store.checkpoint_mib", 16, 1 << 20),
     ("cluster.probe_interval_ms", 50, 60_000),
     ("cluster.eviction_grace_s", 1, 86_400),

@@ -54,8 +54,11 @@ fn without_tenants(config: &NodeConfig) -> NodeConfig {
 fn with_live_keys(mut config: NodeConfig, new: &NodeConfig) -> NodeConfig {
     config.log.level = new.log.level;
     config.log.events.clone_from(&new.log.events);
+    config.store.replicas = new.store.replicas;
+    config.store.move_mib_per_s = new.store.move_mib_per_s;
     config.tenant_defaults = new.tenant_defaults.clone();
     if let (Some(ours), Some(theirs)) = (&mut config.cluster, &new.cluster) {
+        ours.zone.clone_from(&theirs.zone);
         ours.groups.clone_from(&theirs.groups);
         ours.server_reference.clone_from(&theirs.server_reference);
     }

@@ -11,6 +11,7 @@ use bifro_core::config::{
     AdminConfig, AuthMethod, ClientAuth, ClusterConfig, ListenerConfig, NodeConfig, Protocol, TenantConfig,
 };
 use bifro_core::event::EventKind;
+use bifro_core::traffic::Place;
 use bifro_net::stage::tls::RECORD_BYTES;
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -39,6 +40,7 @@ pub(super) fn check(document: &Document<'_>, config: &NodeConfig, auth: &AuthCon
     check_webhooks(&mut report, &config.admin);
     if let Some(cluster) = &config.cluster {
         check_cluster(&mut report, cluster);
+        check_announcement(&mut report, &cluster.place(&config.store));
     }
     let needs_listener = config.roles.mqtt && config.listener.is_empty();
     report.refuse(needs_listener, "listener", "at least one listener is needed, unless roles.mqtt is false");
@@ -66,6 +68,7 @@ fn check_process(report: &mut Report<'_, '_>, config: &NodeConfig) {
         format!("{budget} is too little: allowed is 0 (60 % of the memory) or at least {BUDGET_MIB_MIN}"),
     );
     report.refuse(config.node.data_dir.is_empty(), "node.data_dir", "must not be empty");
+    report.refuse(config.store.replicas == 4, "store.replicas", "4 survive no more failures than 3: use 3 or 5");
     let buffers = config.limits.ring_buffers;
     report.refuse(!buffers.is_power_of_two(), "limits.ring_buffers", format!("{buffers} is not a power of two"));
     for kind in config.log.events.keys() {
@@ -113,15 +116,27 @@ fn check_cluster(report: &mut Report<'_, '_>, cluster: &ClusterConfig) {
             report.refuse(true, "cluster.advertise", problem);
         }
     }
-    let place = cluster.place();
-    for (key, checked) in [("groups", place.check_groups()), ("server_reference", place.check_reference())] {
+    if let Some(problem) = cluster.seeds.iter().find_map(|seed| address_problem(seed)) {
+        report.refuse(true, "cluster.seeds", problem);
+    }
+}
+
+/// The text of a node's record. A record has 512 bytes, and `store.replicas` may change later.
+const PLACE_BYTES_MAX: usize = 490;
+
+fn check_announcement(report: &mut Report<'_, '_>, place: &Place) {
+    let checks =
+        [("zone", place.check_zone()), ("groups", place.check_groups()), ("server_reference", place.check_reference())];
+    for (key, checked) in checks {
         if let Err(problem) = checked {
             report.refuse(true, &format!("cluster.{key}"), problem.to_string());
         }
     }
-    if let Some(problem) = cluster.seeds.iter().find_map(|seed| address_problem(seed)) {
-        report.refuse(true, "cluster.seeds", problem);
-    }
+    let bytes = place.to_string().len();
+    let problem = format!(
+        "the zone, the groups and server_reference take {bytes} bytes, but at most {PLACE_BYTES_MAX}: use shorter names"
+    );
+    report.refuse(place.zone.is_some() && bytes > PLACE_BYTES_MAX, "cluster.zone", problem);
 }
 
 /// What is wrong with a node's `host:port`, if anything.

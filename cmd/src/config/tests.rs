@@ -381,6 +381,15 @@ fn too_little_memory_or_an_odd_buffer_count_is_refused() {
 }
 
 #[test]
+fn four_replicas_or_a_zone_with_a_space_is_refused() {
+    assert_refused("[store]\nreplicas = 4", ":2: store.replicas: 4 survive no more failures than 3");
+    assert_refused(
+        "[cluster]\nzone = \"eu 1\"\nsecret_file = \"s\"",
+        ":2: cluster.zone: \"eu 1\" is no name of a zone",
+    );
+}
+
+#[test]
 fn paths_are_relative_to_the_file() {
     let text = format!(
         "[node]\ndata_dir = \"/var/lib/bifro\"\n{TLS}[listener.tls]\ncertificate = \"c.pem\"\nkey = \"/k.pem\""

@@ -176,7 +176,7 @@ impl Member {
             swim: timings(config),
             shards: self.hello.shards,
             roles: process.storage.roles(),
-            place: config.place().to_string(),
+            place: config.place(&loaded.config.store).to_string(),
             load: Box::new(move || load(&metrics, listeners)),
             ranges: Box::new(move |command, done| ranges.ask(command, done)),
             calls,

@@ -16,6 +16,7 @@ mod reload;
 mod stalls;
 mod storage;
 mod watcher;
+mod zones;
 
 pub use address::look_up;
 pub use listeners::bind_remedy;
@@ -158,8 +159,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     let executors = spawn_shards(&loaded, shards, backend, seeds, common.clone())?;
     stalls::start(stalls::watched(beats, &executors, &senders), loaded.config.admin.stall_s, logging.clone())?;
     let Common { settings, auth, tenants, .. } = common;
-    let reloader =
-        Reloader::new(loaded.clone(), settings, auth, tenants, policies, senders.clone(), state.cluster.clone());
+    let reloader = Reloader::new(loaded.clone(), settings, auth, tenants, policies, senders.clone(), state.clone());
     let deadline = Duration::from_secs(loaded.config.node.shutdown_deadline_s.into());
     let _signals = handle_signals(reloader, logging.clone(), readiness.clone(), senders.clone(), &notifier, deadline)?;
     drop(early);
@@ -226,7 +226,7 @@ fn found(
     notifier: &Notifier,
     readiness: &Readiness,
 ) -> Result<(Arc<Storage>, Option<cluster::Member>), StartError> {
-    let dir = storage::directory(loaded)?;
+    let dir = storage::directory(loaded)?.map(|dir| storage::ready_to_join(loaded, dir)).transpose()?;
     let mut member = cluster::Member::prepare(loaded, dir.as_ref(), shards, clock)?;
     let known = match &mut member {
         Some(member) => {

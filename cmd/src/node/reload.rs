@@ -7,7 +7,7 @@
 use super::listeners::{self, ListenerError};
 use super::overrides::Policies;
 use crate::acl::AclAuthorizer;
-use crate::admin::ClusterCell;
+use crate::admin::AdminState;
 use crate::auth::AuthPlane;
 use crate::config::{self, Loaded};
 use crate::logging::Logging;
@@ -31,7 +31,7 @@ pub(super) struct Reloader {
     tenants: Arc<TenantRegistry>,
     policies: Arc<Policies>,
     senders: Vec<InletSender<Command>>,
-    cluster: ClusterCell,
+    admin: AdminState,
 }
 
 impl Reloader {
@@ -42,9 +42,9 @@ impl Reloader {
         tenants: Arc<TenantRegistry>,
         policies: Arc<Policies>,
         senders: Vec<InletSender<Command>>,
-        cluster: ClusterCell,
+        admin: AdminState,
     ) -> Self {
-        Self { loaded, settings, auth, tenants, policies, senders, cluster }
+        Self { loaded, settings, auth, tenants, policies, senders, admin }
     }
 
     /// Reloads and logs the outcome. Returns whether the new configuration was accepted.
@@ -81,7 +81,10 @@ impl Reloader {
         }
         drop(updating);
         if let Some(cluster) = &next.config.cluster {
-            self.cluster.set_place(&cluster.place());
+            self.admin.cluster.set_place(&cluster.place(&next.config.store));
+        }
+        if let Some(storage) = self.admin.storage.get() {
+            storage.set_move_limit(next.config.store.move_bytes_per_s());
         }
         wait_for_shards(&reload);
         self.loaded = next;

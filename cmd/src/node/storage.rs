@@ -108,21 +108,24 @@ impl Storage {
             None => None,
             Some((dir, cluster)) => {
                 let config = store_config(loaded, cluster.ranges);
-                Some(Arc::new(Node::open(dir, cluster, config, exit_process())?))
+                let node = Node::open(dir, cluster, config, exit_process())?;
+                node.cells().set_move_limit(loaded.config.store.move_bytes_per_s());
+                Some(Arc::new(node))
             }
         };
         let seed = cluster.as_ref().map_or_else(random, |cluster| Ok(cluster.seed))?;
         // A volatile node can hold no replicas.
-        let unable = if node.is_some() { Roles::NONE } else { Roles::INBOX };
+        let roles = loaded.config.roles.roles();
+        let roles = if node.is_some() { roles } else { roles.without(Roles::INBOX).with(Roles::VOLATILE) };
         Ok(Self {
             cells: node.as_ref().map(|node| node.cells()).unwrap_or_default(),
-            was_member: Path::new(&loaded.config.node.data_dir).join(identity::FILE).exists(),
+            was_member: was_member(loaded),
             node,
             cluster,
             seed,
             shards,
             member,
-            roles: loaded.config.roles.roles().without(unable),
+            roles,
             leases: LeaseCells::new(shards),
             gate: Arc::new(Gate::new(shards.into())),
             recovery: Recovery::new(shards),
@@ -228,6 +231,19 @@ pub(super) fn directory(loaded: &Loaded) -> Result<Option<NodeDir>, StartError> 
             Ok(Some(NodeDir::open(Path::new(&loaded.config.node.data_dir))?))
         }
     }
+}
+
+/// Whether the node has run with `[cluster]`.
+fn was_member(loaded: &Loaded) -> bool {
+    Path::new(&loaded.config.node.data_dir).join(identity::FILE).exists()
+}
+
+/// A package starts the service at once, so each machine has founded its own cluster before it gets `[cluster]`.
+pub(super) fn ready_to_join(loaded: &Loaded, dir: NodeDir) -> Result<NodeDir, StartError> {
+    if loaded.config.cluster.is_none() || was_member(loaded) {
+        return Ok(dir);
+    }
+    Ok(dir.forget_unused_cluster(|ranges| store_config(loaded, ranges), exit_process())?)
 }
 
 fn store_config(loaded: &Loaded, ranges: u16) -> StoreConfig {

@@ -1,5 +1,6 @@
 //! Passes the underlay's membership view to the shards, and warns of roles that no node has.
 
+use super::zones::Zones;
 use bifro_cluster::View;
 use bifro_core::ids::{NodeId, NodeIdx};
 use bifro_core::nodes::{Away, Member as Belonging, Node, Nodes};
@@ -37,6 +38,7 @@ pub(super) struct Watcher {
     missing: (Roles, Instant, Roles),
     /// After this time, members that have not been seen are no longer expected.
     met_at: Instant,
+    zones: Zones,
 }
 
 /// Whether a node keeps its replicas and votes. One that died or left does until it is evicted, unless it was drained
@@ -58,7 +60,11 @@ fn away(view: &View, is_young: bool) -> Away {
         .collect();
     let ids = |fits: &dyn Fn(&&Peer) -> bool| view.members.iter().filter(fits).map(|of| of.announcement.id).collect();
     let is_replaced = |of: &&Peer| !of.status.is_present() && belongs(of) && taken.contains(&of.announcement.address);
-    Away { replaced: ids(&is_replaced), gone: is_young.then(|| ids(&|member| !belongs(member))) }
+    Away {
+        replaced: ids(&is_replaced),
+        suspected: ids(&|member| member.status == Status::Suspect),
+        gone: is_young.then(|| ids(&|member| !belongs(member))),
+    }
 }
 
 /// The traffic rules and node groups in `records`. Unreadable records come from a newer version and are skipped.
@@ -78,7 +84,15 @@ impl Watcher {
     pub(super) fn new(shards: Vec<InletSender<Command>>, grace: Duration) -> Self {
         let now = Instant::now();
         let (missing, met_at) = ((Roles::NONE, now, Roles::NONE), now + grace);
-        Self { reported: vec![None; shards.len()], shards, newest: None, known: HashMap::new(), missing, met_at }
+        Self {
+            reported: vec![None; shards.len()],
+            shards,
+            newest: None,
+            known: HashMap::new(),
+            missing,
+            met_at,
+            zones: Zones::new(grace),
+        }
     }
 
     /// Sends `view` to the shards. Returns whether all of them now know of another node.
@@ -92,7 +106,9 @@ impl Watcher {
         members.sort_unstable_by_key(|member| member.id);
         members.dedup_by_key(|member| member.id);
         let away = away(view, Instant::now() < self.met_at);
-        let nodes = Nodes { me: view.me.id, others, members, away, traffic: Arc::new(traffic(&view.records)) };
+        let traffic = Arc::new(traffic(&view.records));
+        let spread = self.zones.spread(Instant::now(), view, &traffic.places);
+        let nodes = Nodes { me: view.me.id, others, members, away, traffic, spread };
         if self.newest.as_deref() != Some(&nodes) {
             self.newest = Some(Arc::new(nodes));
         }

@@ -1,6 +1,7 @@
 //! `[cluster]`: the other nodes.
 
-use super::LOOPBACK;
+use super::{LOOPBACK, StoreConfig};
+use crate::spread::REPLICAS;
 use crate::traffic::Place;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -21,6 +22,8 @@ pub struct ClusterConfig {
     pub seeds: Vec<String>,
     /// File with the cluster's shared secret.
     pub secret_file: Option<String>,
+    /// The zone of this node. The replicas of a range are spread over the zones.
+    pub zone: Option<String>,
     /// Groups that this node belongs to, for traffic rules.
     pub groups: Vec<String>,
     /// Where clients reach this node, `host:port`; sent to clients that other nodes redirect here.
@@ -46,9 +49,11 @@ pub struct ClusterTlsConfig {
 }
 
 impl ClusterConfig {
-    /// The groups and the server reference that this node announces.
-    pub fn place(&self) -> Place {
+    /// What this node announces.
+    pub fn place(&self, store: &StoreConfig) -> Place {
         Place {
+            zone: self.zone.as_deref().filter(|zone| !zone.is_empty()).map(Into::into),
+            replicas: Some(store.replicas).filter(|&replicas| replicas != REPLICAS[0]),
             groups: self.groups.iter().map(|group| group.as_str().into()).collect(),
             reference: self.server_reference.as_deref().map(Into::into),
         }
@@ -62,6 +67,7 @@ impl Default for ClusterConfig {
             advertise: None,
             seeds: Vec::new(),
             secret_file: None,
+            zone: None,
             groups: Vec::new(),
             server_reference: None,
             probe_interval_ms: 200,

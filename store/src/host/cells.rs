@@ -1,11 +1,12 @@
-//! Storage metrics, readable from any thread.
+//! Storage metrics, readable from any thread, and the one setting that a reload changes.
 
 use crate::kv::KvMetrics;
 use crate::wal::WalMetrics;
 use bifro_core::ids::RangeId;
 use bifro_core::metrics::Kind;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::num::NonZeroU64;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -19,6 +20,9 @@ pub struct StorageCells {
     unled: Mutex<BTreeMap<RangeId, Instant>>,
     /// The most ranges that were without a leader at once. That is all of them, because all start so.
     ranges: AtomicUsize,
+    /// Bytes per second that the node sends to new replicas. Zero is no limit.
+    move_limit: AtomicU64,
+    shards: AtomicU64,
 }
 
 impl StorageCells {
@@ -29,6 +33,21 @@ impl StorageCells {
     /// Whether the log refuses new proposals because disk space is low.
     pub fn is_space_short(&self) -> bool {
         self.wal.as_ref().is_some_and(|wal| wal.wal_space_short.read() > 0)
+    }
+
+    /// Sets the bytes per second that the node sends to new replicas.
+    pub fn set_move_limit(&self, bytes_per_s: u64) {
+        self.move_limit.store(bytes_per_s, Ordering::Relaxed);
+    }
+
+    /// That limit, if there is one.
+    pub fn move_limit(&self) -> Option<NonZeroU64> {
+        NonZeroU64::new(self.move_limit.load(Ordering::Relaxed))
+    }
+
+    /// One shard's part of it.
+    pub(super) fn move_share(&self) -> Option<NonZeroU64> {
+        NonZeroU64::new(self.move_limit()?.get().div_ceil(self.shards.load(Ordering::Relaxed).max(1)))
     }
 
     /// The number of inbox ranges, with or without a leader. Zero if they are not replicated.
@@ -62,6 +81,7 @@ impl StorageCells {
 
     /// Registers the metrics of a shard's spaces.
     pub(super) fn add(&self, metrics: Arc<KvMetrics>) {
+        self.shards.fetch_add(1, Ordering::Relaxed);
         self.kv.lock().unwrap_or_else(PoisonError::into_inner).push(metrics);
     }
 

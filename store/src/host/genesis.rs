@@ -4,6 +4,7 @@
 //! data/NODE      the node's id, chosen at random when the directory is created
 //! data/CLUSTER   the parameters that the founders agreed on (bifro-genesis); a standalone node chooses them
 //! data/GENESIS   until then, what the node has promised and accepted as a seed
+//! data/UNUSED    empty; exists while a cluster that stores nothing is being deleted
 //! ```
 //! Each file is text with one field per line. The first line has its name and version (`bifro-uring cluster 1`). The
 //! last is `check N`, a CRC-32 of the preceding text. A file is replaced atomically: write a copy, sync, rename.
@@ -20,6 +21,7 @@ use std::path::{Path, PathBuf};
 const NODE: &str = "NODE";
 const CLUSTER: &str = "CLUSTER";
 const GENESIS: &str = "GENESIS";
+const UNUSED: &str = "UNUSED";
 
 /// The node's identity and the fixed parameters of its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,7 +74,26 @@ impl NodeDir {
                 node
             }
         };
-        Ok(Self { data, node })
+        let dir = Self { data, node };
+        if path.join(UNUSED).exists() {
+            dir.forget_cluster()?;
+        }
+        Ok(dir)
+    }
+
+    /// Deletes the cluster with its log and base. After a crash, the next start finishes that.
+    pub(super) fn forget_cluster(&self) -> Result<(), HostError> {
+        let path = self.data.path();
+        let remove = |name, remove: fn(PathBuf) -> io::Result<()>| {
+            let removed = if path.join(name).exists() { remove(path.join(name)) } else { Ok(()) };
+            let durable = removed.and_then(|()| File::open(path)?.sync_all());
+            durable.map_err(|source| HostError::NodeFile { path: path.join(name), source })
+        };
+        replace(path, UNUSED, "")?;
+        remove("wal", std::fs::remove_dir_all)?;
+        remove("kv", std::fs::remove_dir_all)?;
+        remove(CLUSTER, std::fs::remove_file)?;
+        remove(UNUSED, std::fs::remove_file)
     }
 
     /// The node's id.
@@ -340,6 +361,19 @@ mod tests {
         nodes[0].file().keep(&decided(apart[0].clone())).expect("kept");
         assert_eq!(nodes[0].apart("trial").expect("there"), None, "once is enough");
         assert!(nodes[0].apart("another").expect("there").is_some());
+    }
+
+    #[test]
+    fn a_start_finishes_deleting_an_unused_cluster() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let first = open(&dir);
+        let (node, _) = (first.node(), first.alone(8).expect("new"));
+        drop(first);
+        std::fs::create_dir(dir.path().join("kv")).expect("what a crash has left");
+        std::fs::write(dir.path().join(UNUSED), "").expect("written");
+        let second = open(&dir);
+        assert_eq!((second.node(), second.ledger().expect("readable")), (node, Ledger::default()));
+        assert!(!dir.path().join("kv").exists() && !dir.path().join(UNUSED).exists());
     }
 
     #[test]

@@ -40,6 +40,7 @@ mod genesis;
 mod incoming;
 mod load;
 mod log;
+mod moves;
 mod offers;
 mod packed;
 mod peers;
@@ -54,6 +55,7 @@ mod simulated;
 mod standby;
 #[cfg(test)]
 mod tests;
+mod unused;
 
 pub use cells::StorageCells;
 pub use change::{Change, Malformed};
@@ -132,7 +134,7 @@ pub struct Node {
     kv: KvEngine,
     wal: Wal,
     /// Keeps the directory locked. `None` in the simulator.
-    _dir: Option<NodeDir>,
+    dir: Option<NodeDir>,
 }
 
 impl Node {
@@ -154,7 +156,7 @@ impl Node {
         });
         let (cells, recovered) = (Arc::new(StorageCells::new(wal.metrics())), Mutex::new(recovered.collect()));
         let (space, replication) = (config.space, config.replication);
-        Ok(Self { genesis, space, replication, recovered, cells, kv, wal, _dir: Some(dir) })
+        Ok(Self { genesis, space, replication, recovered, cells, kv, wal, dir: Some(dir) })
     }
 
     /// The identity of the node and its cluster.

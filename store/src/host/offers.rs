@@ -6,10 +6,11 @@
 
 use super::entry::read_meta;
 use super::frame::Part;
+use super::moves::MOVES_MAX;
 use super::shard::Host;
-use crate::kv::{KvError, KvSnapshot, Pair};
+use crate::kv::{KvError, KvSnapshot, Pair, SpaceId};
 use bifro_core::ids::{NodeId, RangeId};
-use bifro_core::time::Instant;
+use bifro_core::time::{Instant, earlier};
 use bifro_raft::{Group, Index, LogId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,6 +19,9 @@ use std::time::Duration;
 /// request gets `NoSnapshot`, and Raft requests a new one.
 const OFFER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// How often a range that waits for other moves looks again, in case their receivers have fallen silent.
+const MOVE_RETRY: Duration = Duration::from_secs(1);
+
 /// The snapshots that one range offers to its peers.
 #[derive(Default)]
 pub(super) struct Offers {
@@ -25,6 +29,8 @@ pub(super) struct Offers {
     wanted: BTreeSet<NodeId>,
     /// A checkpoint that will yield a snapshot is in progress.
     is_making: bool,
+    /// Needs no timer before this, because it waits for the moves of other ranges.
+    queued_until: Instant,
     made: BTreeMap<NodeId, Offer>,
 }
 
@@ -36,6 +42,8 @@ struct Offer {
     used_at: Instant,
     /// The peer's lowest lag since it installed the snapshot, in entries.
     least_lag: u64,
+    /// The peer is a learner.
+    is_move: bool,
 }
 
 /// A chunk read in progress.
@@ -66,6 +74,12 @@ impl Offers {
         self.made.iter().filter_map(|(node, offer)| Some(group.matched(*node)?.max(offer.last.index))).min()
     }
 
+    /// The snapshots that are being made for learners, or that these have fetched from within `silence`.
+    fn moves(&self, now: Instant, silence: Duration) -> usize {
+        let is_fetched = |offer: &&Offer| offer.least_lag == u64::MAX && now.since(offer.used_at) < silence;
+        usize::from(self.is_making) + self.made.values().filter(|offer| offer.is_move).filter(is_fetched).count()
+    }
+
     fn is_idle(&self) -> bool {
         self.wanted.is_empty() && self.made.is_empty()
     }
@@ -80,30 +94,41 @@ impl Host {
         }
     }
 
-    /// When the next delayed snapshot may start.
+    /// When the next delayed snapshot or chunk may start.
     pub(super) fn next_offer(&self) -> Option<Instant> {
         let waiting = self.offering.iter().filter_map(|id| self.ranges.get(id));
         let waiting = waiting.filter(|range| !range.offers.wanted.is_empty() && !range.space.is_checkpointing());
-        waiting.map(|range| range.checkpoint_at).min()
+        let starts = waiting.map(|range| range.checkpoint_at.max(range.offers.queued_until));
+        earlier(starts.min(), self.moves.next_timeout())
     }
 
-    /// Starts the requested snapshots, and drops those that are no longer needed.
+    /// Starts the requested snapshots and chunks, and drops the snapshots that are no longer needed.
     pub(super) fn drive_offers(&mut self, now: Instant) {
-        for id in self.offering.iter().copied().collect::<Vec<_>>() {
-            let (Some(range), Some(group)) = (self.ranges.get_mut(&id), self.multi.group(id)) else {
-                self.offering.remove(&id);
-                continue;
-            };
+        for (reading, snapshot) in self.moves.take_due(now) {
+            self.read_chunk(reading, snapshot, self.moves.chunk_bytes(self.replication.chunk_bytes));
+        }
+        let mut moves = 0;
+        self.offering.retain(|id| {
+            let (Some(range), Some(group)) = (self.ranges.get_mut(id), self.multi.group(*id)) else { return false };
             let (last, lag_max) = (group.last().index, self.replication.kept_entries / 8);
             range.offers.made.retain(|node, offer| {
                 group.matched(*node).is_some_and(|matched| offer.is_needed(now, (matched, last), lag_max))
             });
-            if range.offers.is_idle() {
-                self.offering.remove(&id);
-            } else if !range.offers.wanted.is_empty() && !range.offers.is_making && range.checkpoint_at <= now {
-                // One at a time. A snapshot contains all applied entries, so it reaches the start of the log.
-                range.offers.is_making = range.snapshot(0);
+            moves += range.offers.moves(now, self.replication.transfer_idle_timeout);
+            !range.offers.is_idle()
+        });
+        for id in &self.offering {
+            let (Some(range), Some(group)) = (self.ranges.get_mut(id), self.multi.group(*id)) else { continue };
+            if range.offers.wanted.is_empty() || range.offers.is_making || now < range.checkpoint_at {
+                continue;
             }
+            if moves >= MOVES_MAX && range.offers.wanted.iter().all(|node| is_learner(group, *node)) {
+                range.offers.queued_until = now + MOVE_RETRY;
+                continue;
+            }
+            // One at a time. A snapshot contains all applied entries, so it reaches the start of the log.
+            range.offers.is_making = range.snapshot(0);
+            moves += usize::from(range.offers.is_making);
         }
     }
 
@@ -116,7 +141,8 @@ impl Host {
         };
         // No peer is waiting if the leadership has ended meanwhile.
         let Some(to) = range.offers.wanted.pop_first() else { return };
-        let offer = Offer { last: meta.last, snapshot: Some(snapshot), used_at: now, least_lag: u64::MAX };
+        let is_move = self.multi.group(id).is_some_and(|group| is_learner(group, to));
+        let offer = Offer { last: meta.last, snapshot: Some(snapshot), used_at: now, least_lag: u64::MAX, is_move };
         range.offers.made.insert(to, offer);
         self.with_group(id, |group| group.offer_snapshot(now, to, meta));
     }
@@ -140,10 +166,18 @@ impl Host {
         offer.used_at = now;
         // A request that arrives while a chunk is being read is a duplicate.
         let Some(snapshot) = offer.snapshot.take() else { return };
+        let reading = Reading { range: id, to, last, from };
+        if offer.is_move {
+            self.moves.push(reading, snapshot);
+        } else {
+            self.read_chunk(reading, snapshot, self.replication.chunk_bytes);
+        }
+    }
+
+    fn read_chunk(&mut self, reading: Reading, snapshot: KvSnapshot, bytes_max: usize) {
         self.last_request += 1;
-        let bytes_max = self.replication.chunk_bytes;
-        self.kv.read_snapshot(crate::kv::SpaceId(id.0), self.last_request, snapshot, from.clone(), bytes_max);
-        self.reading.insert(self.last_request, Reading { range: id, to, last, from });
+        self.kv.read_snapshot(SpaceId(reading.range.0), self.last_request, snapshot, reading.from.clone(), bytes_max);
+        self.reading.insert(self.last_request, reading);
     }
 
     /// Sends a chunk that has been read.
@@ -155,6 +189,11 @@ impl Host {
             Ok(pairs) => {
                 let next = snapshot.next_key().map(<[u8]>::to_vec);
                 offer.snapshot = Some(snapshot);
+                if offer.is_move {
+                    let bytes = pairs.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
+                    self.moves.charge(bytes);
+                    self.kv.metrics().moved_bytes.add(bytes);
+                }
                 self.send(to, id, &Part::Chunk { last, from, pairs, next });
             }
             Err(error) => {
@@ -166,4 +205,8 @@ impl Host {
             }
         }
     }
+}
+
+fn is_learner(group: &Group, node: NodeId) -> bool {
+    group.membership().learners.contains(&node)
 }

@@ -5,6 +5,7 @@ use super::checkpoints::Round;
 use super::error::HostError;
 use super::frame::FrameWriter;
 use super::load::LOAD_PAGE;
+use super::moves::Moves;
 use super::offers::Reading;
 use super::range::{Gate, HostedRange, LEADERSHIPS_MAX};
 use super::reads::Reads;
@@ -93,6 +94,7 @@ pub struct Host {
     pub(super) warming: BTreeSet<RangeId>,
     /// Ranges with snapshots for peers.
     pub(super) offering: BTreeSet<RangeId>,
+    pub(super) moves: Moves,
     /// Ranges that are receiving a snapshot.
     pub(super) receiving: BTreeSet<RangeId>,
     /// The last request id for the log and the engine. Ids are never reused, so a late answer cannot reach a newer
@@ -187,6 +189,7 @@ impl Host {
             standby_keys: BTreeMap::new(),
             warming: BTreeSet::new(),
             offering: BTreeSet::new(),
+            moves: Moves::new(node.cells()),
             receiving: BTreeSet::new(),
             last_request: 0,
             fetches: HashMap::new(),

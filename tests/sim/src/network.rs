@@ -41,7 +41,7 @@ impl Cut {
             2 => from == node,
             3 => to == node,
             4 => from == node || to == node,
-            _ => (sides >> from) & 1 != (sides >> to) & 1,
+            _ => (sides >> (from % 64)) & 1 != (sides >> (to % 64)) & 1,
         }
     }
 }

@@ -28,6 +28,11 @@ fn five_nodes_keep_their_promises() {
 }
 
 #[test]
+fn a_cluster_that_grows_loses_zones() {
+    assert!(run(0..1, &Options::new(6, 1)).zones > 0);
+}
+
+#[test]
 fn one_node_keeps_its_promises() {
     assert_eq!(run(0..1, &Options::new(1, 1)).episodes, 1);
 }

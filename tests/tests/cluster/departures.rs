@@ -225,3 +225,32 @@ fn a_node_whose_replicas_are_the_last_but_one_is_not_removed() {
     assert!(told.contains(&format!("`bifroctl node remove {} --lost`", gone[0])), "{told}");
     assert_eq!(told_of(&nodes[0], &gone[0], "status"), "\"dead\"");
 }
+
+#[test]
+fn of_nodes_that_are_all_drained_at_once_one_goes_on_serving() {
+    let nodes = replicated(3);
+    let drain = |node: &Broker| {
+        let admin = node.address("admin").to_string();
+        std::thread::spawn(move || bifroctl(&["node", "drain", "--no-wait", "--admin", &admin]))
+    };
+    let commands: Vec<_> = nodes.iter().map(drain).collect();
+    let told: Vec<_> = commands.into_iter().map(|command| command.join().expect("it ends")).collect();
+    for (node, (_, text)) in nodes.iter().zip(&told) {
+        assert!(text.contains(&format!("this is for the node that has answered: {}", id(node))), "{text}");
+    }
+    let kept = told.iter().position(|(is_done, text)| !is_done && text.contains("is the last node for"));
+    let kept = &nodes[kept.unwrap_or_else(|| panic!("none was refused: {told:?}"))];
+    assert!(node(kept, "undrain", &id(kept)).1.contains("was not draining"));
+    Client::connect(kept.tcp(), Version::V5, "served").subscribe("topic", QoS::AtLeastOnce);
+}
+
+#[test]
+fn a_mistyped_id_is_not_removed_as_lost_unless_that_is_forced() {
+    let nodes = replicated(3);
+    let remove = ["node", "remove", "n12345", "--lost", "--admin", &nodes[0].address("admin").to_string()];
+    let (is_done, told) = bifroctl(&remove);
+    assert!(!is_done && told.contains("there is no node n12345") && told.contains("--force"), "{told}");
+    assert!(!page(&nodes[0]).to_string().contains("n12345\""));
+    let (is_done, told) = bifroctl(&[&remove[..], &["--force"]].concat());
+    assert!(is_done, "{told}");
+}

@@ -135,6 +135,28 @@ fn a_node_with_data_that_becomes_a_seed_brings_its_data_along() {
     }
 }
 
+/// As after the installation of a package, which starts the service.
+#[test]
+fn nodes_that_have_run_alone_and_store_nothing_form_a_cluster_with_one_that_has_data() {
+    let tried_out = || {
+        let alone = Broker::start(1, "");
+        let mut client = Client::connect(alone.tcp(), Version::V5, "trial");
+        client.subscribe("hello", QoS::AtLeastOnce);
+        client.publish("hello", b"world", QoS::AtLeastOnce, false);
+        client.recv_publish();
+        alone.crash()
+    };
+    for has_data in [false, true] {
+        let (seeds, first) = (three(), if has_data { alone_with_data("state") } else { tried_out() });
+        let before = format!("c{}", field(&first.dir, "CLUSTER", "cluster"));
+        let alone = [first, tried_out(), tried_out()].into_iter().zip(seeds);
+        let nodes: Vec<Broker> = alone.map(|(node, bind)| brought_along(node, bind, &seeds)).collect();
+        let nodes: Vec<Broker> = nodes.into_iter().map(Broker::until_ready).collect();
+        assert_eq!(assert_one_cluster(&nodes) == before, has_data);
+        nodes[2].wait_for_metric("bifro_retained_messages", |messages| messages == f64::from(u8::from(has_data)));
+    }
+}
+
 #[test]
 fn of_two_nodes_with_data_the_one_that_comes_in_is_refused_and_told_what_to_do() {
     let seeds = [free_address(), free_address()];

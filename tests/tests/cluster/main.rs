@@ -29,3 +29,4 @@ mod underlay;
 mod upgrade;
 mod votes;
 mod wills;
+mod zones;

@@ -194,3 +194,22 @@ fn who_was_removed_is_not_brought_back_by_old_news_but_may_come_back_itself() {
     world.start(announcement(3, 2, 33), &[address(1)]);
     world.run_until(Duration::from_secs(5), "it is back", World::is_whole);
 }
+
+#[test]
+fn a_dead_volatile_node_is_forgotten_but_joins_again_if_it_was_only_cut_off() {
+    let config = Config { departure_memory: Duration::from_secs(90), ..Config::default() };
+    let mut world = World::cluster_with(11, 3, config);
+    let mut volatile = announcement(4, 1, 4);
+    volatile.duties.roles = bifro_core::roles::Roles::VOLATILE;
+    world.start(volatile, &[address(1)]);
+    world.run_until(Duration::from_secs(5), "it has joined", World::is_whole);
+    world.kill(address(3));
+    world.stop(address(4));
+    let status = |world: &World, id| world.nodes[&address(1)].member(NodeId(id)).map(|member| member.status);
+    world.run(Duration::from_secs(80));
+    assert_eq!(status(&world, 4), Some(Status::Dead));
+    world.run(Duration::from_secs(30));
+    assert_eq!((status(&world, 3), status(&world, 4)), (Some(Status::Dead), None));
+    world.go_on(address(4));
+    world.run_until(Duration::from_secs(60), "it is back", |world| status(world, 4) == Some(Status::Alive));
+}

@@ -83,6 +83,9 @@ struct Removal {
     /// Its disk is lost: it is never let in again.
     #[serde(default)]
     lost: bool,
+    /// With `lost`: accept an id that no live node knows.
+    #[serde(default)]
+    force: bool,
 }
 
 /// Remove a dead or drained node.
@@ -91,8 +94,13 @@ struct Removal {
 #[cfg_attr(test, utoipa::path(
     post, path = "/nodes/remove", request_body = Removal, responses((status = 200, body = Done))
 ))]
-async fn remove_node(State(api): Shared, _: ClusterAdmin, Body(Removal { node, lost }): Body<Removal>) -> Answer<Done> {
-    done(cluster::remove(&api.admin.cluster, &node, lost, || api.admin.unled()).await)
+async fn remove_node(State(api): Shared, _: ClusterAdmin, Body(removal): Body<Removal>) -> Answer<Done> {
+    let Removal { node, lost, force } = removal;
+    done(if lost {
+        cluster::remove_lost(&api.admin, &node, force).await
+    } else {
+        cluster::remove(&api.admin, &node).await
+    })
 }
 
 /// List the ranges with their replicas.

@@ -24,7 +24,7 @@ const TICK: Duration = Duration::from_millis(2);
 pub(super) struct Seat {
     pub(super) host: Host,
     /// Dropped after the host.
-    _node: Node,
+    node: Node,
     is_ready: bool,
     pub(super) loaded: Records,
     /// What was acknowledged when its leadership began.
@@ -89,7 +89,7 @@ impl Cluster {
         host.keep_standby(RANGE, STANDBY_KEYS);
         host.recover(&node, self.now);
         let (loaded, expected, held, lost) = Default::default();
-        self.seats[at] = Some(Seat { host, _node: node, is_ready: false, loaded, expected, held, lost });
+        self.seats[at] = Some(Seat { host, node, is_ready: false, loaded, expected, held, lost });
     }
 
     /// Stops a seat without a clean shutdown, as in a crash.
@@ -100,6 +100,10 @@ impl Cluster {
 
     pub(super) fn host(&mut self, at: usize) -> &mut Host {
         &mut self.seats[at].as_mut().expect("it is up").host
+    }
+
+    pub(super) fn cells(&self, at: usize) -> Arc<StorageCells> {
+        self.seats[at].as_ref().expect("it is up").node.cells()
     }
 
     pub(super) fn group(&self, at: usize) -> Option<&Group> {

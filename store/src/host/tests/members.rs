@@ -64,6 +64,27 @@ fn a_node_that_founded_nothing_has_a_replica_when_it_is_spoken_to() {
 }
 
 #[test]
+fn a_new_replica_is_filled_at_the_limit_but_a_voter_does_not_wait_for_it() {
+    const BYTES_PER_S: u64 = 2_000;
+    let mut cluster = Cluster::new(3, 1, |settings| settings.space.overlay_bytes = 4_096);
+    cluster.stop(2);
+    cluster.write(0..40, 500);
+    (0..2).for_each(|at| cluster.cells(at).set_move_limit(BYTES_PER_S));
+    let moved = |cluster: &mut Cluster| (0..2).map(|at| cluster.host(at).kv.metrics().moved_bytes.read()).sum::<u64>();
+    cluster.start(2);
+    cluster.await_agreement(&[0, 1, 2]);
+    assert_eq!(moved(&mut cluster), 0);
+
+    let began = cluster.now;
+    change(&mut cluster, &[0, 1, 2], &[3]);
+    cluster.await_agreement(&[0, 1, 2, 3]);
+    let (bytes, took) = (moved(&mut cluster), cluster.now.since(began));
+    assert!((40 * 500..2 * 40 * 500).contains(&bytes), "{bytes}");
+    // Nothing waits for the time of the last chunk.
+    assert!(took >= Duration::from_secs(bytes / BYTES_PER_S - 2), "{bytes} bytes in {took:?}");
+}
+
+#[test]
 fn a_removed_replica_goes_for_good_until_it_is_added_again() {
     for overlay_bytes in [usize::MAX, 4_096] {
         let mut cluster = Cluster::new(3, 1, |settings| settings.space.overlay_bytes = overlay_bytes);

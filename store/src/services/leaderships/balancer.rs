@@ -4,7 +4,7 @@
 //! a shard on which broadcasts wait tells all shards of the cluster, and their leaders stay where they are.
 
 use super::LeadershipMessage;
-use super::placement::{LAG_MAX, Step, attainable, hosts, is_placed, next_step, preferred_leader, wanted};
+use super::placement::{LAG_MAX, Step, attainable, hosts, is_placed, next_step, preferred_leader, trusted_lag, wanted};
 use super::warmth::{self, ColdNodes};
 use crate::host::Host;
 use crate::services::context::Context;
@@ -15,7 +15,9 @@ use bifro_core::ids::{NodeId, RangeId, RangeIdx};
 use bifro_core::nodes::{Node, Nodes};
 use bifro_core::ports::Via;
 use bifro_core::time::Instant;
-use bifro_core::timing::{FANOUT_REPORT_INTERVAL, FANOUT_REPORT_LASTS, LEADERS_BALANCED_AFTER, PLACEMENT_INTERVAL};
+use bifro_core::timing::{
+    FANOUT_REPORT_INTERVAL, FANOUT_REPORT_LASTS, LEADERS_BALANCED_AFTER, PLACEMENT_INTERVAL, ZONE_KNOWN_WITHIN,
+};
 use std::collections::BTreeSet;
 
 /// One run transfers this fraction of the shard's leaderships, plus one. Clients must reattach after a transfer, so
@@ -75,7 +77,7 @@ impl Balancer {
 
     pub(super) fn set_nodes(&mut self, now: Instant, before: &Nodes, nodes: &Nodes) {
         self.run_at = now;
-        if before.others != nodes.others || before.members != nodes.members {
+        if before.others != nodes.others || before.members != nodes.members || before.spread != nodes.spread {
             self.nodes_changed_at = now;
             self.pinned.clear();
         }
@@ -140,17 +142,23 @@ impl Balancer {
         // A transfer would prolong the wait for another leader.
         let is_stable = unled == 0 && now.since(self.nodes_changed_at) >= LEADERS_BALANCED_AFTER;
         let mut allowance = if self.waits_for_fanouts(now, nodes) { Allowance::NONE } else { Allowance::of(led.len()) };
-        let (mut moving, mut degraded) = (0, 0);
+        let (mut moving, mut degraded, mut fragile) = (0, 0, 0);
         for (range, sessions) in led {
             let id = inbox_id(range);
             let Some(members) = host.membership(id) else { continue };
             let hosts = hosts(nodes, members);
-            let wanted = wanted(id, &hosts);
+            let wanted = wanted(id, &hosts, &nodes.spread);
             moving += u64::from(!is_placed(members, &wanted));
             degraded += u64::from(!members.voters.iter().all(|voter| lives(*voter)));
-            // A node that is not a member yet, or has not answered, has the maximum lag.
-            let lag = |node: NodeId| nodes.lives(node).then(|| host.lag(id, node).unwrap_or(u64::MAX));
-            let mut step = next_step(nodes.me, members, &attainable(members, &wanted, &hosts, lives), lag, is_well);
+            fragile += u64::from(!nodes.spread.survives_another(&members.voters, lives));
+            // A zone that is not known yet would send replicas the wrong way.
+            let is_early = now.since(self.nodes_changed_at) < ZONE_KNOWN_WITHIN;
+            if nodes.spread.is_partial(&hosts) && (is_early || hosts.iter().any(|&host| nodes.may_come(host))) {
+                continue;
+            }
+            let lag = |node: NodeId| trusted_lag(nodes, node, host.lag(id, node));
+            let target = attainable(members, &wanted, &hosts, &nodes.spread, lives);
+            let mut step = next_step(nodes.me, members, &target, &nodes.spread, lag, is_well);
             if step.is_none() && is_stable && !self.pinned.contains(&range) {
                 step = preferred_leader(nodes.me, members, &wanted, lag, is_well).map(Step::Transfer);
             }
@@ -160,6 +168,7 @@ impl Balancer {
         }
         cx.metrics.ranges_moving.set(moving);
         cx.metrics.ranges_degraded.set(degraded);
+        cx.metrics.ranges_fragile.set(fragile);
         let held = cx.layout.local_ranges().filter(|&range| host.has_replica(inbox_id(range)));
         cx.metrics.ranges_held.set(held.count() as u64);
     }

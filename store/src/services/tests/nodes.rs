@@ -174,6 +174,7 @@ impl Cluster {
                 members,
                 away: Away::default(),
                 traffic: self.traffic.clone(),
+                spread: Default::default(),
             });
             for shard in 0..self.nodes[me].shards.len() as u16 {
                 self.call(me, ShardId(shard), |services, now, _| services.set_nodes(now, &nodes));

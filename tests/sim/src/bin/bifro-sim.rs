@@ -49,10 +49,10 @@ struct Services {
     /// Episodes of each, of a virtual minute and a half
     #[arg(long, default_value_t = 1)]
     episodes: u64,
-    /// Nodes of the cluster, 1 to 16
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=16))]
+    /// Nodes of the cluster, 1 to 200. More than 5 are in three zones, and join after the first 5
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=200))]
     nodes: u64,
-    /// Kinds of fault to leave out: crashes, cuts, flaps, freezes, stalls, loss, disks, clocks, drains, load
+    /// Kinds of fault to leave out: crashes, cuts, flaps, freezes, stalls, loss, disks, clocks, drains, load, zones
     #[arg(long, value_delimiter = ',', value_parser = services_kind)]
     without: Vec<services::Kind>,
     /// A scenario to run instead of random episodes: two-of-five, beyond-a-cut, beyond-a-hiccup

@@ -8,7 +8,7 @@ use super::links::{Link, Place};
 use super::listener::Listener;
 use super::messages::{ConnId, MIXED, SESSIONS, ToClient, ToServer};
 use super::node::{self, Node};
-use super::options::{CLIENTS_STOP_AFTER, EPISODE, FAULTY, Kind, Options, SHARDS_MAX, Settings, Weather};
+use super::options::{CLIENTS_STOP_AFTER, EPISODE, FAULTY, FOUNDERS_MAX, Kind, Options, SHARDS_MAX, Settings, Weather};
 use super::publisher::Publisher;
 use super::report::Report;
 use super::shard::{Outputs, Shard};
@@ -170,7 +170,8 @@ fn rng_of(seed: u64, options: &Options) -> Prng {
 
 impl Simulation {
     pub(crate) fn new(seed: u64, options: Options) -> Self {
-        let settings = Settings::random(&mut rng_of(seed, &options).derive(1));
+        let mut settings = Settings::random(&mut rng_of(seed, &options).derive(1));
+        settings.ranges *= options.nodes.div_ceil(FOUNDERS_MAX) as u16;
         Self::with_settings(seed, options, settings)
     }
 
@@ -196,12 +197,15 @@ impl Simulation {
         let Settings { subscribers, members, publishers, listeners, ranges, .. } = world.settings;
         let groups = (0..members).map(|index| Some(if index % 2 == 0 { SESSIONS } else { MIXED }));
         let groups: Vec<_> = std::iter::repeat_n(None, subscribers).chain(groups).collect();
-        (0..world.options.nodes).for_each(|node| world.queue.at(Moment(0), Event::Start { node }));
+        for node in 0..world.options.nodes {
+            let joins_after = if node < FOUNDERS_MAX { Duration::ZERO } else { within(&mut world.rng, FAULTY / 2) };
+            world.queue.at(Moment(0) + joins_after, Event::Start { node });
+        }
         (0..groups.len()).for_each(|index| world.queue.at(Moment(1), Event::Subscriber { index }));
         (0..publishers).for_each(|index| world.queue.at(Moment(2), Event::Publisher { index }));
         (0..listeners).for_each(|index| world.queue.at(Moment(3), Event::Listener { index }));
         Self {
-            genesis: node::genesis(world.options.nodes, ranges, draws.next_u64()),
+            genesis: node::genesis(world.options.nodes.min(FOUNDERS_MAX), ranges, draws.next_u64()),
             world,
             nodes,
             links: BTreeMap::new(),

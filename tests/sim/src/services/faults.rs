@@ -3,7 +3,7 @@
 
 use super::cluster::{Event, Simulation};
 use super::links::Place;
-use super::options::Kind;
+use super::options::{Kind, ZONES};
 use crate::network::Cut;
 use crate::options::{around, pick, within};
 use crate::queue::Moment;
@@ -24,7 +24,16 @@ impl Simulation {
         }
         let delay = around(&mut self.world.rng, self.world.weather.pace);
         self.world.queue.after(delay, Event::Fault);
-        let faults = [Kind::Crashes, Kind::Cuts, Kind::Flaps, Kind::Freezes, Kind::Stalls, Kind::Disks, Kind::Drains];
+        let faults = [
+            Kind::Crashes,
+            Kind::Cuts,
+            Kind::Flaps,
+            Kind::Freezes,
+            Kind::Stalls,
+            Kind::Disks,
+            Kind::Drains,
+            Kind::Zones,
+        ];
         let possible: Vec<Kind> = faults.into_iter().filter(|kind| self.world.weather.has(*kind)).collect();
         if possible.is_empty() {
             return;
@@ -36,6 +45,7 @@ impl Simulation {
             Kind::Freezes => self.freeze(),
             Kind::Stalls => self.stall(),
             Kind::Drains => self.drain(),
+            Kind::Zones => self.lose_zone(),
             _ => self.slow_disk(),
         }
     }
@@ -56,6 +66,21 @@ impl Simulation {
         let cut = Cut::random(&mut self.world.rng, node, other);
         self.world.narrate(|| format!("{cut:?} until {until}"));
         self.world.network.cut_all(cut, until);
+    }
+
+    fn lose_zone(&mut self) {
+        self.world.report.zones += 1;
+        let zone = self.victim() % ZONES;
+        let (inside, outside): (Vec<_>, Vec<_>) = (0..self.nodes.len()).partition(|node| node % ZONES == zone);
+        if self.world.rng.below(2) == 0 {
+            return inside.into_iter().for_each(|node| self.crash(node));
+        }
+        let until = self.fault_end(&[3_000, 9_000, 25_000]);
+        self.world.narrate(|| format!("zone {zone} is cut off until {until}"));
+        for (one, other) in inside.iter().flat_map(|&one| outside.iter().map(move |&other| (one, other))) {
+            self.world.network.cut(one, other, until);
+            self.world.network.cut(other, one, until);
+        }
     }
 
     /// Schedules a series of cuts, each about a second long and a second apart.

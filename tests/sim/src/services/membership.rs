@@ -55,7 +55,8 @@ impl Simulation {
                 other => panic!("nobody sends admin commands: {other:?}"),
             }
         }
-        let (nodes, peers, boot) = (process.nodes(clock), process.swim.peers(), process.boot);
+        let (nodes, peers, boot) =
+            (process.nodes(clock, self.world.options.has_zones()), process.swim.peers(), process.boot);
         let next = process.swim.next_timeout();
         let next = next.map(|at| self.nodes[node].clock.when(at).max(now + Duration::from_micros(100)));
         self.nodes[node].peers = peers;

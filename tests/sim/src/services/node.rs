@@ -3,7 +3,7 @@
 
 use super::broker::{self, Unrestricted};
 use super::cluster::World;
-use super::options::Settings;
+use super::options::{Settings, ZONES};
 use super::shard::Shard;
 use crate::clock::Clock;
 use crate::queue::Moment;
@@ -11,6 +11,7 @@ use bifro_core::ids::{ClusterId, NodeId, NodeIdx, ShardId};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::nodes::{Away, Member as Belonging, Node as Other, Nodes};
 use bifro_core::roles::Duties;
+use bifro_core::spread::Spread;
 use bifro_core::time::Instant;
 use bifro_genesis::ClusterGenesis;
 use bifro_net::broker::{BrokerParts, TenantRegistry};
@@ -171,7 +172,7 @@ impl Node {
 
 impl Process {
     /// The membership view for the shards, if it has changed. Mirrors `cmd/src/node/watcher.rs`.
-    pub(crate) fn nodes(&mut self, now: Instant) -> Option<Arc<Nodes>> {
+    pub(crate) fn nodes(&mut self, now: Instant, has_zones: bool) -> Option<Arc<Nodes>> {
         let members: Vec<Member> = self.swim.members().cloned().collect();
         let present = members.iter().filter(|member| member.status.is_present());
         let mut others: Vec<Other> = present.map(|member| self.other(&member.announcement)).collect();
@@ -187,8 +188,10 @@ impl Process {
         belonging.sort_unstable_by_key(|member| member.id);
         let gone = members.iter().filter(|member| !belongs(member)).map(|member| member.announcement.id);
         let gone = (now < self.met_at).then(|| gone.collect());
-        let away = Away { replaced: Vec::new(), gone };
-        let nodes = Nodes { me, others, members: belonging, away, traffic: Arc::default() };
+        let away = Away { gone, ..Away::default() };
+        let zone = |member: &Belonging| (member.id, ((member.id.0 - 100) as usize % ZONES).to_string().into());
+        let spread = Spread { zones: belonging.iter().filter(|_| has_zones).map(zone).collect(), ..Spread::default() };
+        let nodes = Nodes { others, members: belonging, away, spread, ..Nodes::alone(me) };
         if self.sent.as_deref() == Some(&nodes) {
             return None;
         }
@@ -203,7 +206,7 @@ impl Process {
     }
 }
 
-/// The cluster's genesis, with all nodes as founders.
+/// The genesis of a cluster that the first `nodes` nodes have founded.
 pub(crate) fn genesis(nodes: usize, ranges: u16, seed: u64) -> ClusterGenesis {
     let founders = (0..nodes as u64).map(|node| NodeId(node + 100)).collect();
     ClusterGenesis { cluster: ClusterId(1), seed, ranges, founders }

@@ -29,6 +29,12 @@ pub const EPISODE: Duration = Duration::from_secs(90);
 /// Maximum number of shards per node.
 pub const SHARDS_MAX: u64 = 2;
 
+/// So many nodes found a cluster at most. A larger one has zones, and its other nodes join later.
+pub const FOUNDERS_MAX: usize = 5;
+
+/// The zones of a large cluster. Node `i` is in zone `i % ZONES`.
+pub const ZONES: usize = 3;
+
 /// What to simulate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
@@ -71,6 +77,10 @@ impl Options {
         services
     }
 
+    pub(crate) const fn has_zones(&self) -> bool {
+        self.nodes > FOUNDERS_MAX
+    }
+
     /// Options with all kinds of fault enabled.
     pub const fn new(nodes: usize, episodes: u64) -> Self {
         Self {
@@ -110,11 +120,13 @@ pub enum Kind {
     Drains,
     /// Work takes so long that shards fall behind.
     Load,
+    /// All nodes of a zone are killed, or cut off from the others.
+    Zones,
 }
 
 impl Kind {
     /// Every kind, with its name on the command line.
-    pub const ALL: [(Self, &'static str); 10] = [
+    pub const ALL: [(Self, &'static str); 11] = [
         (Self::Crashes, "crashes"),
         (Self::Cuts, "cuts"),
         (Self::Flaps, "flaps"),
@@ -125,6 +137,7 @@ impl Kind {
         (Self::Clocks, "clocks"),
         (Self::Drains, "drains"),
         (Self::Load, "load"),
+        (Self::Zones, "zones"),
     ];
 
     /// Its name on the command line.
@@ -222,6 +235,7 @@ impl Weather {
             let is_drawn = match kind {
                 Kind::Drains => drains,
                 Kind::Load => !work.is_zero(),
+                Kind::Zones => options.has_zones(),
                 _ => rng.below(100) < 55,
             };
             if is_drawn && !options.without.contains(&kind) {

@@ -43,6 +43,8 @@ counters! {
     disk_faults: "slow disks",
     /// Drains started.
     drains: "drains",
+    /// Zones that were killed or cut off.
+    zones: "lost zones",
     /// Batches over links.
     batches: "batches over links",
     /// Batches relayed through a third node.
