@@ -43,6 +43,20 @@ class Chart(unittest.TestCase):
         self.assertEqual(template(), template("--set=replicas=7,auth.acl=deny all #"))
         self.assertNotEqual(template(), template("--set=config.node.cores=4"))
 
+    def test_pods_are_spread_over_zones_unless_the_user_has_constraints(self):
+        def constraints(flag):
+            spec = self.render(flag)["StatefulSet"]["spec"]["template"]["spec"]
+            return [(one["topologyKey"], one["whenUnsatisfiable"]) for one in spec["topologySpreadConstraints"]]
+
+        self.assertEqual(constraints("--set=replicas=6"), [("topology.kubernetes.io/zone", "ScheduleAnyway")])
+        self.assertEqual(constraints("--set=zoneSpread=required"), [("topology.kubernetes.io/zone", "DoNotSchedule")])
+        own = '--set-json=topologySpreadConstraints=[{"topologyKey":"rack","whenUnsatisfiable":"DoNotSchedule"}]'
+        self.assertEqual(constraints(own), [("rack", "DoNotSchedule")])
+
+    def test_a_pod_waits_for_others_only_if_they_can_come(self):
+        for value, seconds in {"replicas=3": "600", "replicas=2": "0", "podManagementPolicy=OrderedReady": "0"}.items():
+            self.assertEqual(self.render(f"--set={value}")["ConfigMap"]["data"]["wait-seconds"], seconds, value)
+
     def test_bad_values_are_refused_by_name(self):
         for value, named in {
             "replicaCount=3": "replicaCount",

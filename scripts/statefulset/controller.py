@@ -83,7 +83,7 @@ class StatefulSet:
         domain = "{name}.{namespace}.svc.cluster.local".format(**service["metadata"])
         unready = service["spec"].get("publishNotReadyAddresses")
         pods = [pod for pod in self.pods if unready or pod.ordinal in self.endpoints]
-        lines = [f"{pod.address} {name}-{pod.ordinal}.{domain}\n" for pod in pods]
+        lines = [f"{pod.address} {name}-{pod.ordinal}.{domain} {domain}\n" for pod in pods]
         (self.state / "hosts").write_text("127.0.0.1 localhost\n" + "".join(lines))
 
     def _next_address(self):

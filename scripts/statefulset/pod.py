@@ -15,6 +15,7 @@ from pathlib import Path
 
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 PATH = "/programs:/usr/sbin:/usr/bin:/sbin:/bin"
+ZONE_LABEL = "metadata.labels['topology.kubernetes.io/zone']"
 
 
 def ip(arguments, check=True):
@@ -76,7 +77,7 @@ class Pod:
         wait_for(f"a broker: see {self.dir}/log", Path(f"/proc/{self._pid()}/root/programs").exists, 30)
 
     def _environment(self, container):
-        fields = {"status.podIP": self.address}
+        fields = {"status.podIP": self.address, ZONE_LABEL: f"zone-{self.ordinal % 3}"}
         variables = {"PATH": PATH}
         for entry in container.get("env", []):
             value = entry["value"] if "value" in entry else fields[entry["valueFrom"]["fieldRef"]["fieldPath"]]

@@ -2,12 +2,15 @@
 
 import shutil
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 from load import Load
 from pod import HTTP, wait_for
 
 # Shorter pauses than the chart's, which is harder on the broker.
 QUICK = "--set=minReadySeconds=0,shutdown.delaySeconds=0,config.node.shutdown_deadline_s=3,config.store.ranges=16"
+# Kubernetes would replace the first pod that has ended while the others wait. This controller lets all end first.
+QUICK += ",shutdown.waitSeconds=10"
 
 
 def rolling_update(release):
@@ -21,6 +24,22 @@ def kill_one_pod(release):
 
 def restart_all_pods(release):
     release.delete(release.pods)
+    release.reconcile()
+
+
+def update_while_a_pod_is_down(release):
+    first, *_, last = release.pods
+    told = last.execute(["bifroctl", "cluster"], check=True, capture_output=True).stdout
+    if "survives any one node, and any one zone" not in told:
+        raise RuntimeError(f"the pods do not know their zones: {told}")
+    release.delete([first], force=True)
+    with ThreadPoolExecutor() as pool:
+        deletion = pool.submit(release.delete, [last])
+        time.sleep(20)
+        if not last.is_running():
+            raise RuntimeError("a pod has ended although the ranges needed it")
+        release.reconcile()
+        deletion.result(timeout=60)
     release.reconcile()
 
 
@@ -74,6 +93,7 @@ SCENARIOS = {
     "parallel": ("auth.acl=allow all load", [change_access_rules, *RESTARTS]),
     "ordered": ("podManagementPolicy=OrderedReady", RESTARTS),
     "drain": ("replicas=4,shutdown.drain=true,shutdown.drainSeconds=15", RESTARTS),
+    "held": ("shutdown.waitSeconds=300", [update_while_a_pod_is_down]),
     "accidents": ("config.cluster.eviction_grace_s=5", [swap_two_addresses, lose_one_volume, rolling_update]),
     "dns": ("replicas=3", [move_all_behind_stale_names]),
     "scale": ("replicas=1,cluster.seeds=1", [scale_up_to_four, drain_one_and_scale_down, rolling_update]),

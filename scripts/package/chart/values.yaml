@@ -65,6 +65,8 @@ extraEnv: []
 shutdown:
   # How long a terminating pod keeps serving, until load balancers have dropped it.
   delaySeconds: 5
+  # How long it then keeps running at most, while a range needs it for a majority (`bifroctl node can-stop`).
+  waitSeconds: 600
   # A terminating pod always hands over its clients and leaderships. With this it hands over its replicas too
   # (`bifroctl node drain`) and gets new ones after its restart. That keeps three copies among four or more pods.
   drain: false
@@ -108,6 +110,8 @@ resources:
 
 # Whether a machine of its own for each pod is `preferred` or `required`.
 antiAffinity: preferred
+# Whether an even spread of the pods over zones is `preferred` or `required`. topologySpreadConstraints replaces it.
+zoneSpread: preferred
 
 # These go into the pod as they are.
 nodeSelector: {}

@@ -8,6 +8,13 @@ readonly DRAINED=$VOLUME/drained-by-hook
 
 checksum() { cat "$CONFIG/acl.conf" /etc/bifro-uring/secrets/*/* 2>/dev/null | sha256sum; }
 
+# Whether a range would lose its majority without this pod. Nothing is held when the release is being uninstalled.
+is_needed() {
+    getent hosts "$(cut -d . -f 2- "$CONFIG/last-pod")" >/dev/null && bifroctl health >/dev/null || return 1
+    bifroctl node can-stop && return 1
+    [ $? -eq 1 ]
+}
+
 case $1 in
     started)
         bifroctl health
@@ -24,6 +31,8 @@ case $1 in
         ;;
     stop) # DELAY_SECONDS [DRAIN_SECONDS]
         sleep "$2"
+        deadline=$(($(date +%s) + $(cat "$CONFIG/wait-seconds")))
+        while [ "$(date +%s)" -lt "$deadline" ] && is_needed; do sleep 2; done
         if [ $# -gt 2 ] && bifroctl health --ready; then
             touch "$DRAINED"
             sync "$VOLUME"

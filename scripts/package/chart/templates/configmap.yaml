@@ -9,6 +9,9 @@ data:
   pod.sh: |
     {{- .Files.Get "files/pod.sh" | trim | nindent 4 }}
   last-pod: {{ include "bifro.host" (list . (sub .Values.replicas 1)) }}
+  {{- /* Fewer than three pods are always needed. OrderedReady replaces no pod while another one terminates. */}}
+  {{- $waits := and (ge (int .Values.replicas) 3) (eq .Values.podManagementPolicy "Parallel") }}
+  wait-seconds: {{ ternary .Values.shutdown.waitSeconds 0 $waits | int | quote }}
   {{- with .Values.auth.acl }}
   acl.conf: {{ toJson . }}
   {{- end }}

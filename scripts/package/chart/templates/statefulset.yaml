@@ -4,7 +4,7 @@
 {{- $reloads := or $secrets .Values.auth.acl }}
 {{- $script := "/etc/bifro-uring/config/pod.sh" }}
 {{- $shutdown := .Values.shutdown }}
-{{- $hookSeconds := add $shutdown.delaySeconds (ternary $shutdown.drainSeconds 0 $shutdown.drain) -}}
+{{- $hookSeconds := add $shutdown.delaySeconds $shutdown.waitSeconds (ternary $shutdown.drainSeconds 0 $shutdown.drain) -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -41,9 +41,16 @@ spec:
       {{ $key }}: {{ toJson . }}
       {{- end }}
       {{- end }}
+      {{- $peers := dict "matchLabels" (include "bifro.selector" . | fromYaml) }}
+      {{- if not .Values.topologySpreadConstraints }}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: {{ eq .Values.zoneSpread "required" | ternary "DoNotSchedule" "ScheduleAnyway" }}
+          labelSelector: {{ toJson $peers }}
+      {{- end }}
       affinity:
         podAntiAffinity:
-          {{- $peers := dict "matchLabels" (include "bifro.selector" . | fromYaml) }}
           {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $peers }}
           {{- if eq .Values.antiAffinity "required" }}
           requiredDuringSchedulingIgnoredDuringExecution: [{{ toJson $term }}]
@@ -61,6 +68,9 @@ spec:
             # Not the pod's name, which may still resolve to its previous address.
             - name: BIFRO_CLUSTER__ADVERTISE
               value: "{{ ternary "[$(POD_IP)]" "$(POD_IP)" (eq .Values.cluster.ipFamily "IPv6") }}:7946"
+            # Kubernetes copies this label from the pod's machine. Without it the value is empty, which is no zone.
+            - name: BIFRO_CLUSTER__ZONE
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
             {{- range .Values.extraEnv }}
             - {{ toJson . }}
             {{- end }}
