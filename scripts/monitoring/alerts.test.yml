@@ -80,6 +80,17 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'bifro_ranges_fragile{job="bifro", instance="good"}', values: 9x30}
+      - {series: 'bifro_cluster_members_present{job="bifro", instance="good"}', values: 1x30}
+      - {series: 'bifro_ranges_fragile{job="bifro", instance="bad"}', values: 9x30}
+      - {series: 'bifro_cluster_members_present{job="bifro", instance="bad"}', values: 4x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroRangesFragile", instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'bifro_ranges_moving{job="bifro", instance="good"}', values: 0x14 9x6 0x9}
       - {series: 'bifro_ranges_moving{job="bifro", instance="bad"}', values: 9x30}
     promql_expr_test:

@@ -61,6 +61,15 @@ groups:
           summary: "{{ $labels.instance }} leads ranges that lack a replica"
           description: "One more failure may stop them. Start or replace the missing node."
 
+      - alert: BifroRangesFragile
+        # A cluster of one or two nodes is always fragile.
+        expr: bifro_ranges_fragile > 0 and on (job, instance) bifro_cluster_members_present > 2
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} leads ranges that would not survive the loss of a node or a zone"
+          description: "`bifroctl cluster` says which node or zone, and why."
+
       - alert: BifroRangesStuckMoving
         expr: bifro_ranges_moving > 0
         for: 10m

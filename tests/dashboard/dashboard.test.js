@@ -430,8 +430,10 @@ await step("a leader is moved, and a node is drained and undrained", async () =>
 });
 
 await step("a node dies, and the overview names it, the restless client and the full tenant", async () => {
+  await tab.sees("The cluster survives any one node.", tab.card("Nodes"));
   third.child.kill("SIGKILL");
   await tab.sees(/^down$/, tab.rows(third.id).locator(".badge"));
+  await tab.sees("The cluster does not survive another failure", tab.card("Nodes"));
   await tab.sees("down", page.locator(".timeline li").filter({ hasText: third.id }));
   await tab.sees(`Node ${third.id} went down`, tab.card("Changes in the last hour"));
   await tab.inspect("cluster");

@@ -2,7 +2,7 @@
 
 import { send } from "../api.js";
 import { describeState, isMember, isUp, stateOf } from "../findings.js";
-import { count, messageRate, short } from "../format.js";
+import { bytes, count, duration, messageRate, short } from "../format.js";
 import { useAnswer, useWho } from "../hooks.js";
 import { Badge, Card } from "../parts/basics.js";
 import { Changes } from "../parts/changes.js";
@@ -14,6 +14,7 @@ import { href } from "../route.js";
 import { useLive } from "../status.js";
 
 const LOADS_MS = 5_000;
+const RANGES_MS = 10_000;
 /** Replicas of a range, if there are enough nodes. */
 const REPLICAS = 3;
 /** How many roles there are. */
@@ -95,6 +96,16 @@ function actions(node, all, local) {
   return html`${isUp(node) && drain} ${isRemovable && button("Remove", askToRemove)}`;
 }
 
+/** What the cluster would survive, and the replicas that are being made. @param {{ version: number }} props */
+function Survival({ version }) {
+  const { survives, moving } = useAnswer("/ranges", {}, { everyMs: RANGES_MS, version }).answer ?? {};
+  const left = moving && `${bytes(moving.bytes)}, about ${duration(moving.left_s)} left`;
+  return html`
+    ${survives && html`<p class=${survives.any_node ? "" : "notice warn"}>The cluster ${short(survives.detail)}.</p>`}
+    ${moving && html`<p>Making ${count(moving.replicas, "new replica")}: ${left}.</p>`}
+  `;
+}
+
 export function Cluster() {
   const [who, { status, byNode }] = [useWho(), useLive()];
   const nodes = status.cluster?.nodes ?? [];
@@ -135,9 +146,13 @@ export function Cluster() {
     { name: "Holds", style: "number minor", cell: ({ load }) => load && count(load.replicas, "replica") },
     { name: "Leads", style: "number minor", cell: ({ load }) => load && count(load.led, "range") },
   ];
+  if (nodes.some((node) => node.zone)) columns.splice(2, 0, { name: "Zone", cell: (node) => node.zone });
   if (who.mayAdminister) columns.push({ name: "Action", cell: (node) => actions(node, rows, status.node) });
   return html`
-    <${Card} title="Nodes"><${Table} label="All nodes" identify="id" ...${{ columns, rows }} /><//>
+    <${Card} title="Nodes">
+      <${Survival} version=${status.changed_at} />
+      <${Table} label="All nodes" identify="id" ...${{ columns, rows }} />
+    <//>
     <${Card} title="Time line"><${Timeline} /><//>
     <${Changes} only=${(page) => page === "cluster" || page === "ranges"} />
   `;
