@@ -90,6 +90,8 @@ struct Range {
     term: u64,
     /// The start of the last lease that a leader has granted.
     granted_at: Option<Instant>,
+    /// The start of the last lease that a quorum has vouched for.
+    vouched_at: Option<Instant>,
     /// The copy has had a lease, so it has all routes that this node has ever confirmed, also in an earlier process.
     is_based: bool,
     holders: Holders,
@@ -136,6 +138,7 @@ impl RangeRoutes {
             leader: None,
             term: 0,
             granted_at: None,
+            vouched_at: None,
             is_based: false,
             holders: Holders::default(),
             vouches: Vec::new(),

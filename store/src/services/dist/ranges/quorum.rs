@@ -11,6 +11,10 @@ use bifro_core::ids::{NodeId, RangeIdx};
 use bifro_raft::Membership;
 use rkyv::{Archive, Deserialize, Serialize};
 use smallvec::SmallVec;
+use std::collections::VecDeque;
+
+/// One for each poll during a lease.
+const ANSWERS_KEPT: usize = 4;
 
 /// Some nodes.
 pub(super) type NodeIds = SmallVec<[NodeId; 8]>;
@@ -34,8 +38,8 @@ impl From<&Membership> for Replicas {
 }
 
 impl Replicas {
-    fn has_majority(&self, set: &[NodeId]) -> bool {
-        self.nodes.iter().filter(|&&node| !set.contains(&NodeId(node))).count() <= self.spare.into()
+    fn has_majority(&self, sorted: &[NodeId]) -> bool {
+        self.nodes.iter().filter(|&&node| sorted.binary_search(&NodeId(node)).is_err()).count() <= self.spare.into()
     }
 }
 
@@ -44,13 +48,13 @@ impl Replicas {
 pub(super) struct Quorum {
     /// None until a leader of the range has been heard.
     ranges: Vec<Option<Replicas>>,
-    /// The last question and its answer. Every subscription asks, and most ask the same.
-    last: Option<(NodeIds, bool)>,
+    /// The last questions, sorted, with their answers. Every subscription and every vouch asks, and most ask the same.
+    last: VecDeque<(NodeIds, bool)>,
 }
 
 impl Quorum {
     pub(super) fn new(ranges: u16) -> Self {
-        Self { ranges: vec![None; ranges.into()], last: None }
+        Self { ranges: vec![None; ranges.into()], last: VecDeque::new() }
     }
 
     pub(super) fn replicas(&self, range: RangeIdx) -> Option<&Replicas> {
@@ -59,15 +63,20 @@ impl Quorum {
 
     pub(super) fn set(&mut self, range: RangeIdx, replicas: Replicas) {
         self.ranges[range.index()] = Some(replicas);
-        self.last = None;
+        self.last.clear();
     }
 
     pub(super) fn is_reached_by(&mut self, set: &[NodeId]) -> bool {
-        if let Some((_, answer)) = self.last.as_ref().filter(|(last, _)| **last == *set) {
+        let mut set = NodeIds::from(set);
+        set.sort_unstable();
+        if let Some((_, answer)) = self.last.iter().find(|(last, _)| *last == set) {
             return *answer;
         }
-        let held = self.ranges.iter().flatten().filter(|replicas| replicas.has_majority(set)).count();
-        self.last.insert((set.into(), 2 * held > self.ranges.len())).1
+        let held = self.ranges.iter().flatten().filter(|replicas| replicas.has_majority(&set)).count();
+        let answer = 2 * held > self.ranges.len();
+        self.last.truncate(ANSWERS_KEPT - 1);
+        self.last.push_front((set, answer));
+        answer
     }
 }
 

@@ -77,14 +77,16 @@ impl Range {
         self.vouches.retain(|other| other.node != vouch.node);
         let at = self.vouches.partition_point(|other| other.at >= vouch.at);
         self.vouches.insert(at, vouch);
-        // The lease counts from the oldest vouch that the quorum needs.
+        // The lease counts from the oldest poll that the quorum needs. Polls that would not extend it are not counted.
         let mut nodes = NodeIds::new();
-        let last = self.vouches.iter().find(|vouch| {
-            nodes.push(vouch.node);
+        let polls = self.vouches.chunk_by(|one, next| one.at == next.at);
+        let last = polls.take_while(|poll| Some(poll[0].at) > self.vouched_at).find(|poll| {
+            nodes.extend(poll.iter().map(|vouch| vouch.node));
             env.common.quorum.is_reached_by(&nodes) || env.cx.is_planted(Mutation::VouchWithoutQuorum)
         });
-        if let Some(last) = last {
-            self.extend_lease(env, last.at);
+        if let Some(at) = last.map(|poll| poll[0].at) {
+            self.vouched_at = Some(at);
+            self.extend_lease(env, at);
         }
     }
 }
