@@ -92,9 +92,8 @@ impl Lines {
     }
 
     /// Whether a message of the same publisher is stalled ahead of this place.
-    #[inline]
     fn is_behind_stalled(&self, place: Place) -> bool {
-        self.has_stalled() && self.stalled.range(Place(place.0, 0)..place).next().is_some()
+        self.stalled.range(Place(place.0, 0)..place).next().is_some()
     }
 
     pub(super) fn next_timeout(&self) -> Option<Instant> {
@@ -196,7 +195,7 @@ impl Router {
     /// Whether a message that is not prompt has to step out of its line.
     #[inline(always)]
     fn must_stall(&self, place: Place, scope: &Scope, driver: &impl Driver) -> bool {
-        self.lines.is_behind_stalled(place) || !scope.are_receivers_known(driver)
+        self.lines.has_stalled() && self.lines.is_behind_stalled(place) || !scope.are_receivers_known(driver)
     }
 
     /// Returns stalled messages to their places, and looks them up. Call it only while all receivers are known.
