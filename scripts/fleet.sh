@@ -212,7 +212,7 @@ drive() {
             front) printf '[roles]\n%s = false\n%s = false\n%s = false\n' inbox retain session_dict >> "$FLEET_STATE/n$i/node.toml"; launch "$i" ;;
             cut) blackholes add "$i" "$@" ;;
             heal) blackholes del "$i" ;;
-            drain) hub timeout --foreground "$WAIT_MAX_S" "$BINARIES/bifroctl" node drain --url "$(admin "$i")" > /dev/null ;;
+            drain) hub timeout --foreground "$WAIT_MAX_S" "$BINARIES/bifroctl" node drain --url "$(admin "$i")" >> "$FLEET_STATE/../node-$i.log" 2>&1 ;;
         esac
     done
     for i; do
