@@ -27,10 +27,6 @@ pub(super) struct Lookup {
 }
 
 impl Lookup {
-    pub(super) fn request(&self, token: Token) -> Effect {
-        Effect::FindRetained { token, filter: split_filter(&self.full).0.into(), rest: self.rest.clone() }
-    }
-
     pub(super) fn matches(&self, topic: &str) -> bool {
         filter_matches(split_filter(&self.full).0, topic)
     }
@@ -86,6 +82,8 @@ pub(super) struct Lookups {
     pub(super) asked: BTreeMap<Token, Lookup>,
     /// These go on when the queue is empty.
     pub(super) unfinished: VecDeque<(Token, Lookup)>,
+    /// The [arrival](Position) of the first message that was held after the oldest open page was asked for.
+    paged_at: u64,
     pub(super) is_holding: bool,
     /// Retained messages have been queued since the holding began.
     pub(super) has_found: bool,
@@ -109,9 +107,16 @@ impl Lookups {
         behind.chain(self.unfinished.iter().map(|(_, lookup)| lookup)).chain(self.asked.values())
     }
 
-    /// Whether a page has been asked for that is not queued yet. It may be older than a live message.
-    pub(super) fn has_page(&self) -> bool {
-        !self.asked.is_empty() || self.behind.iter().any(|behind| !matches!(behind.page, Page::Later))
+    /// The arrival from which live messages may be newer than a page that is not queued yet. `None` without a page.
+    pub(super) fn paged_at(&self) -> Option<u64> {
+        let has_page = !self.asked.is_empty() || self.behind.iter().any(|behind| !matches!(behind.page, Page::Later));
+        has_page.then_some(self.paged_at)
+    }
+
+    /// Asks for the next page of a lookup. The caller then lists the lookup.
+    pub(super) fn request(&mut self, token: Token, lookup: &Lookup) -> Effect {
+        self.paged_at = self.paged_at().unwrap_or_else(|| self.held.next_arrival());
+        Effect::FindRetained { token, filter: split_filter(&lookup.full).0.into(), rest: lookup.rest.clone() }
     }
 
     /// The bytes of messages and topics.

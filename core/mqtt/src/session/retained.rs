@@ -71,7 +71,7 @@ impl Session {
         let backlog = cut.filter(|cut| cut.has_backlog);
         if backlog.is_some() || follows_held {
             let (backlog_end, has_qos0) = (backlog.map(|cut| cut.seq), backlog.is_some_and(|cut| cut.has_qos0));
-            out.effects.push(lookup.request(token));
+            out.effects.push(lookups.request(token, &lookup));
             lookups.behind.push_back(Behind { token, lookup, page: Page::Asked, backlog_end, follows_held, has_qos0 });
         } else {
             self.ask_for_page(token, lookup, out);
@@ -99,8 +99,9 @@ impl Session {
     }
 
     fn ask_for_page(&mut self, token: Token, lookup: Lookup, out: &mut Outbox<'_>) {
-        out.effects.push(lookup.request(token));
-        self.requests.get_or_insert_default().lookups.asked.insert(token, lookup);
+        let lookups = &mut self.requests.get_or_insert_default().lookups;
+        out.effects.push(lookups.request(token, &lookup));
+        lookups.asked.insert(token, lookup);
     }
 
     /// Answer to [`Effect::FindRetained`](super::Effect::FindRetained). The messages go through the queue, exempt from
@@ -297,10 +298,11 @@ impl Session {
         let Some(requests) = self.requests.as_deref_mut() else { return };
         let (awaits_suback, mut held) = (requests.awaits_suback(), core::mem::take(&mut requests.lookups.held));
         let is_newer = |position: Position| requests.lookups.open().any(|lookup| !position.is_before(lookup.since));
-        let has_page = requests.lookups.has_page();
+        let paged_at = requests.lookups.paged_at();
         // A later lookup finds a retained message itself, or a newer one.
-        let is_found_later = |is_retained: bool| is_retained && !has_page;
-        let may_replace = |position, is_retained| !is_found_later(is_retained) && (awaits_suback || is_newer(position));
+        let is_found_later = |position: Position| paged_at.is_none_or(|paged_at| position.arrival < paged_at);
+        let may_replace =
+            |position, is_retained| !(is_retained && is_found_later(position)) && (awaits_suback || is_newer(position));
         let passing = held.let_pass(count, may_replace);
         requests.lookups.held = held;
         self.send_held(cx, passing, out);

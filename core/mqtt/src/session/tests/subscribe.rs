@@ -6,10 +6,10 @@ use crate::property::PropertyId as P;
 use crate::session::Token;
 use bifro_core::client::ClientInfo;
 use bifro_core::client::Version::{V5, V311};
-use bifro_core::ids::RangeIdx;
-use bifro_core::message::QoS;
+use bifro_core::ids::{InboxSeq, RangeIdx};
 use bifro_core::message::QoS::{AtLeastOnce, AtMostOnce, ExactlyOnce};
-use bifro_core::ports::{Attached, PortError, RetainedMessage, RetainedRest, SubOptions};
+use bifro_core::message::{MessageView, QoS};
+use bifro_core::ports::{Attached, Cut, InboxMessage, PortError, RetainedMessage, RetainedRest, SubOptions};
 use bifro_core::settings::{QuotaLimits, Resource, TenantSettings};
 use std::format;
 use std::sync::Arc;
@@ -265,6 +265,20 @@ fn more_retained_messages_are_looked_up_when_those_before_have_gone_out() {
     rig.unsubscribe(2, &["a/#"]);
     let lines = rig.step(|session, cx, out| session.handle_retained(cx, Token(1), vec![], rest("a/5"), out)).1;
     assert_eq!(lines, ["find retained [1] a/# from a/5"], "its SUBSCRIBE has asked for them");
+}
+
+#[test]
+fn a_retained_message_that_went_ahead_before_the_page_was_asked_for_is_not_left_out() {
+    let (mut rig, _) = Rig::resumed(V5, TenantSettings::default(), present());
+    rig.subscribe(1, &[("t", 0)]);
+    let live = MessageView { retain: true, ..message("t", "new", AtMostOnce).view() }.to_message();
+    let live = InboxMessage { seq: None, message: live, ..inbox_message(0, AtMostOnce, "") };
+    assert_eq!(rig.inbox(vec![live, inbox_message(1, AtMostOnce, "old")]), [""; 0]);
+    let cut = Cut { seq: InboxSeq(2), has_backlog: false, has_qos0: false };
+    let lines = rig.step(|session, cx, out| session.handle_subscribed(cx, Token(0), Ok(Some(cut)), out)).1;
+    assert!(lines.contains(&"PUBLISH t new q0".into()), "{lines:?}");
+    let page = vec![retained("t", "new", AtMostOnce, &rig)];
+    assert_eq!(found(&mut rig, 1, page)[0], "PUBLISH t new q0 retain");
 }
 
 #[test]
