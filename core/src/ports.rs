@@ -10,7 +10,7 @@ mod inbox;
 pub use cluster::{ClusterView, Lead};
 pub use inbox::{
     AttachTerms, Attached, Cut, DetachState, FutureWill, Given, InFlight, InHand, Inbox, InboxMessage, InboxOwner,
-    Left, OpenLookup, Origin, StoredWill, Subscribed,
+    Left, OpenLookup, Origin, StoredMessage, StoredWill, Subscribed,
 };
 
 use crate::admin::StoreCommand;
@@ -361,7 +361,7 @@ pub enum Completion {
         /// Set if its session keeps it until [`Inbox::remove_will`].
         stored: Option<StoredWill>,
     },
-    /// A message that a departed or full member of a shared group gave back, to be delivered to another.
+    /// A message that the ended session of a member has left, for another member of its shared group.
     Redeliver {
         /// Tenant.
         tenant: TenantIdx,
@@ -371,6 +371,8 @@ pub enum Completion {
         group: GroupName,
         /// The message.
         message: Arc<Message>,
+        /// Where it stays until [`Inbox::remove_handed_back`].
+        stored: StoredMessage,
     },
     /// Something an operator may want to know.
     Event(crate::event::Event),

@@ -231,6 +231,9 @@ pub trait Inbox {
     /// Removes a will from its session, because it has been published.
     fn remove_will(&mut self, now: Instant, will: StoredWill);
 
+    /// Removes a message that an ended session has handed back: another member has it, or it is given up.
+    fn remove_handed_back(&mut self, now: Instant, message: StoredMessage);
+
     /// Whether a connection here is known to own its durable inbox. Not while no leader confirms that: the client may
     /// have moved to another node, and what is read from this connection may be old.
     fn owns_inbox(&self, conn: Slot) -> bool;
@@ -247,6 +250,15 @@ pub struct StoredWill {
     pub inbox: (RangeIdx, Slot),
     /// The low bits of the epoch of the connection that has left the will. They keep pending publishes small.
     pub epoch: u32,
+}
+
+/// A message in a session of a range on this shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoredMessage {
+    /// The session.
+    pub inbox: (RangeIdx, Slot),
+    /// Its place in the queue.
+    pub seq: InboxSeq,
 }
 
 /// The parameters of an attach request.

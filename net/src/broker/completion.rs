@@ -1,7 +1,7 @@
 //! Dispatches each completion of the ports to its requester.
 
 use super::ending::ClientId;
-use super::publish::{Departure, Event};
+use super::publish::{Departure, Event, HandedBack};
 use super::tenants::TenantTable;
 use super::{Broker, Mutation, Receivers};
 use bifro_core::admin::Reply;
@@ -223,8 +223,8 @@ impl<S: Services> Broker<S> {
                 }
             }
             Completion::WillDue { client, will, stored } => self.will_due(&client, &will, stored),
-            Completion::Redeliver { tenant, filter, group, message } => {
-                self.route(Event::HandedBack { tenant, filter, group, message });
+            Completion::Redeliver { tenant, filter, group, message, stored } => {
+                self.route(Event::HandedBack(HandedBack { tenant, filter, group, message, stored: Some(stored) }));
             }
             Completion::Event(event) => self.clients.report(event),
         }

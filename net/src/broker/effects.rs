@@ -2,7 +2,7 @@
 
 use super::clients::conn::Conn;
 use super::completion::Awaited;
-use super::publish::{Departure, Event};
+use super::publish::{Departure, Event, HandedBack};
 use super::subscriptions::Subscription;
 use super::{Broker, ShardMessage};
 use bifro_core::ids::{ConnRef, NodeIdx, ReqId, Slot, publisher_key};
@@ -68,7 +68,7 @@ impl<S: Services> Broker<S> {
                 let Some((_, tenant)) = self.clients.identity(slot) else { return };
                 // Only a session that has ended returns messages, and it must not be chosen as a member again.
                 self.leave_groups(slot);
-                self.route(Event::HandedBack { tenant, filter, group, message });
+                self.route(Event::HandedBack(HandedBack { tenant, filter, group, message, stored: None }));
             }
             Effect::Unregister => self.release_client_id(slot),
             Effect::Reidentified(_) => self.clients.schedule(slot),

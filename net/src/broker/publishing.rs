@@ -137,6 +137,7 @@ impl<S: Services> Driver for ShardDriver<'_, S> {
             Effect::CloseUnanswered(conn) => self.close_unanswered(conn),
             Effect::Detach(departure) => self.services.detach(self.clients.now, *departure),
             Effect::RemoveWill(will) => self.services.ask().remove_will(self.clients.now, will),
+            Effect::RemoveHandedBack(message) => self.services.ask().remove_handed_back(self.clients.now, message),
             Effect::WillDone(conn) => {
                 if let Some(id) = self.endings.will_done(conn) {
                     self.services.unregister(self.clients.now, &id, &self.clients.tenants);

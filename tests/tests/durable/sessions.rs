@@ -180,3 +180,33 @@ fn with_volatile_nothing_is_written_and_nothing_kept() {
     let broker = crashed.restart();
     assert!(!is_present(&Client::connect_with(broker.tcp(), &options).1));
 }
+
+/// [MQTT5-4.8.2-4]
+#[test]
+fn what_an_ended_session_has_not_handed_back_yet_reaches_its_group_after_the_kill() {
+    const JOBS: usize = 5_000;
+    let broker = Broker::start(2, "[tenant_defaults]\ninbox_messages_max = 100000\nstalled_subscriber_ms = 60000\n");
+    let member = |id| {
+        let (mut client, _) = Client::connect_with(broker.tcp(), &persistent(V5, id));
+        client.subscribe("$share/workers/jobs", AtLeastOnce);
+        client
+    };
+    member("first").disconnect();
+    let mut office = Client::connect(broker.tcp(), V311, "office");
+    for n in 0..JOBS {
+        office.publish("jobs", n.to_string().as_bytes(), AtLeastOnce, false);
+        if n % 100 == 99 {
+            (0..100).for_each(|_| drop(office.recv()));
+        }
+    }
+    // It acknowledges nothing, so most jobs have to wait for it.
+    let mut heir = member("heir");
+    Client::connect(broker.tcp(), V5, "first").disconnect();
+    heir.recv();
+    let broker = broker.crash().restart();
+    let (mut heir, _) = Client::connect_with(broker.tcp(), &persistent(V5, "heir"));
+    let mut done = std::collections::BTreeSet::new();
+    while done.len() < JOBS {
+        done.insert(payload(&heir.recv_publishes(1)[0]));
+    }
+}

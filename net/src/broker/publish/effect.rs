@@ -6,7 +6,7 @@ use bifro_core::client::{Client, Version};
 use bifro_core::event::Event as Report;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::{Message, MessageView};
-use bifro_core::ports::{ClusterView, GroupName, InboxPlaces, LivePlaces, Matches, Origin, StoredWill};
+use bifro_core::ports::{ClusterView, GroupName, InboxPlaces, LivePlaces, Matches, Origin, StoredMessage, StoredWill};
 use bifro_core::round::Standing;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
@@ -33,6 +33,8 @@ pub(crate) enum Effect<'a> {
     CloseUnanswered(Slot),
     /// A stored will has been published, or has failed for good.
     RemoveWill(StoredWill),
+    /// A stored message that was handed back is with another member, or is given up.
+    RemoveHandedBack(StoredMessage),
     /// The will of a closed connection has been published, or has failed for good.
     WillDone(Slot),
     /// The line that a connection has waited for is empty.

@@ -3,6 +3,7 @@
 use super::line::Place;
 use super::matching::TopicKey;
 use super::pending::{Ack, Waiter, WillOf};
+use super::redelivery::HandedBack;
 use super::shared::Offer;
 use super::storing::Retaining;
 use super::{
@@ -10,12 +11,11 @@ use super::{
 };
 use bifro_core::client::Client;
 use bifro_core::ids::{NodeIdx, PublisherKey, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
-use bifro_core::message::{Message, MessageView, QoS};
+use bifro_core::message::{MessageView, QoS};
 use bifro_core::nodes::Nodes;
-use bifro_core::ports::{Attached, Given, GroupName, Matches, PortError, Via};
+use bifro_core::ports::{Attached, Given, Matches, PortError, Via};
 use bifro_mqtt::session::PublishToken;
 use std::rc::Rc;
-use std::sync::Arc;
 
 /// Something that has happened.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ pub(crate) enum Event<'a> {
     /// A session has refused a publish of an MQTT 3 client.
     Refused(Slot, PublishToken),
     /// A member of a shared group has left this message behind.
-    HandedBack { tenant: TenantIdx, filter: Box<str>, group: GroupName, message: Arc<Message> },
+    HandedBack(HandedBack),
     /// A session has attached to its inbox.
     Attached(&'a Attached),
     /// A closed session wants to detach from its inbox.
@@ -126,9 +126,7 @@ impl Router {
                 self.publish(tenant, view, retain_for, Ack::Direct(Waiter::Operator(req)), driver);
             }
             Event::Refused(conn, token) => self.refuse(conn, token, driver),
-            Event::HandedBack { tenant, filter, group, message } => {
-                self.redeliveries.push(driver.now(), tenant, filter, group, message);
-            }
+            Event::HandedBack(left) => self.redeliveries.push(driver.now(), left),
             Event::Attached(attached) => self.forget_received(attached, driver),
             Event::Departing(departure) => self.departures.begin(departure, driver),
             Event::Closed(conn) => {

@@ -49,6 +49,7 @@ pub use message::PeerMessage;
 pub(super) use message::{Caller, Forward, NodeReply, NodeRequest, PublishRef, Target};
 pub use nodes::FORWARDED_PAYLOAD_MAX;
 pub(super) use pending::WillOf;
+pub(super) use redelivery::HandedBack;
 
 use super::BrokerSettings;
 use bifro_core::delivered::Delivered;

@@ -2,15 +2,15 @@
 //!
 //! Their publishers were answered long ago, so nobody else would repeat them. They are offered one window at a time,
 //! because a whole queue does not fit into a link. They wait for slow members as publishes do, unless the shard is
-//! about to stop: they are in memory only.
+//! about to stop: those of a clean session are in memory only.
 
 use super::event::Awaited;
 use super::shared::Terms;
-use super::{Driver, Router, ServiceRequest};
+use super::{Driver, Effect, Router, ServiceRequest};
 use bifro_core::event::{Event as Report, EventKind};
 use bifro_core::ids::{ReqId, TenantIdx};
 use bifro_core::message::{Message, QoS};
-use bifro_core::ports::{GroupName, Matches, PortError};
+use bifro_core::ports::{GroupName, Matches, PortError, StoredMessage};
 use bifro_core::time::{Instant, earlier};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -25,16 +25,24 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// A message is dropped and logged after this many offers.
 const ATTEMPTS_MAX: u8 = 120;
 
+/// A message that a member has left.
+#[derive(Debug)]
+pub(crate) struct HandedBack {
+    pub(crate) tenant: TenantIdx,
+    pub(crate) filter: Box<str>,
+    pub(crate) group: GroupName,
+    pub(crate) message: Arc<Message>,
+    /// Set if the member's session keeps it until [`Effect::RemoveHandedBack`].
+    pub(crate) stored: Option<StoredMessage>,
+}
+
 #[derive(Debug)]
 struct Redelivery {
-    tenant: TenantIdx,
-    filter: Box<str>,
-    group: GroupName,
-    message: Arc<Message>,
+    left: HandedBack,
     attempts: u8,
 }
 
-impl Redelivery {
+impl HandedBack {
     fn report_loss(&self, detail: &'static str, driver: &mut impl Driver) {
         driver.report(self.tenant, Report::of(EventKind::PubDistError, None, detail).on(self.message.topic()));
     }
@@ -69,17 +77,10 @@ impl Redeliveries {
         earlier(deadline, self.retries.front().map(|(at, _)| *at))
     }
 
-    pub(super) fn push(
-        &mut self,
-        now: Instant,
-        tenant: TenantIdx,
-        filter: Box<str>,
-        group: GroupName,
-        message: Arc<Message>,
-    ) {
-        self.bytes += message.footprint_bytes();
+    pub(super) fn push(&mut self, now: Instant, left: HandedBack) {
+        self.bytes += left.message.footprint_bytes();
         self.progress_at = now;
-        self.queue.push_back(Redelivery { tenant, filter, group, message, attempts: 0 });
+        self.queue.push_back(Redelivery { left, attempts: 0 });
     }
 
     /// Stops waiting for slow members.
@@ -94,7 +95,7 @@ impl Redeliveries {
     /// The member that gets this message is slow.
     pub(super) fn hold(&mut self, id: ReqId) {
         let Some((deadline, redelivery)) = self.offered.get(&id) else { return };
-        let bytes = redelivery.message.footprint_bytes();
+        let bytes = redelivery.left.message.footprint_bytes();
         if self.held.insert(id, (*deadline, bytes)).is_none() {
             self.held_bytes += bytes;
         }
@@ -108,27 +109,30 @@ impl Redeliveries {
     /// The group waits for a leader. That does not count as an attempt.
     fn postpone(&mut self, id: ReqId, now: Instant) {
         let Some((_, redelivery)) = self.offered.remove(&id) else { return };
-        self.offered_bytes -= redelivery.message.footprint_bytes();
+        self.offered_bytes -= redelivery.left.message.footprint_bytes();
         self.retries.push_back((now + RETRY_INTERVAL, redelivery));
     }
 
     /// A member has taken the message, or none has.
     pub(super) fn finish(&mut self, id: ReqId, result: Result<(), PortError>, driver: &mut impl Driver) {
         let Some((_, mut redelivery)) = self.offered.remove(&id) else { return };
-        self.offered_bytes -= redelivery.message.footprint_bytes();
+        self.offered_bytes -= redelivery.left.message.footprint_bytes();
         redelivery.attempts += 1;
         if let Err(error) = result {
             // A member that has not answered may have it, and then no other one may get it [MQTT5-4.8.2-5].
-            let is_in_doubt = error == PortError::Unavailable && redelivery.message.view().qos == QoS::ExactlyOnce;
+            let is_in_doubt = error == PortError::Unavailable && redelivery.left.message.view().qos == QoS::ExactlyOnce;
             if redelivery.attempts < ATTEMPTS_MAX && !is_in_doubt {
                 return self.retries.push_back((driver.now() + RETRY_INTERVAL, redelivery));
             }
             let detail =
                 "a message that a member of a shared group has left is given up: no other one has confirmed it";
-            redelivery.report_loss(detail, driver);
+            redelivery.left.report_loss(detail, driver);
         }
-        self.bytes -= redelivery.message.footprint_bytes();
+        self.bytes -= redelivery.left.message.footprint_bytes();
         self.progress_at = driver.now();
+        if let Some(stored) = redelivery.left.stored {
+            driver.apply(Effect::RemoveHandedBack(stored));
+        }
     }
 
     fn handle_timeout(&mut self, driver: &mut impl Driver) {
@@ -146,7 +150,7 @@ impl Redeliveries {
 
     #[cfg(any(test, feature = "simulation"))]
     pub(super) fn validate(&self) {
-        let bytes = |redelivery: &Redelivery| redelivery.message.footprint_bytes();
+        let bytes = |redelivery: &Redelivery| redelivery.left.message.footprint_bytes();
         let waiting = self.retries.iter().map(|(_, redelivery)| redelivery).chain(&self.queue);
         assert_eq!(self.offered_bytes, self.offered.values().map(|(_, offered)| bytes(offered)).sum::<usize>());
         assert_eq!(self.held_bytes, self.held.values().map(|(_, bytes)| bytes).sum::<usize>());
@@ -173,9 +177,10 @@ impl Router {
             && driver.cluster().are_receivers_known()
             && let Some(next) = self.redeliveries.queue.pop_front()
         {
-            let request = ServiceRequest::Group { tenant: next.tenant, filter: &next.filter, group: &next.group };
+            let request =
+                ServiceRequest::Group { tenant: next.left.tenant, filter: &next.left.filter, group: &next.left.group };
             let id = self.ask(request, Awaited::Group, driver);
-            self.redeliveries.offered_bytes += next.message.footprint_bytes();
+            self.redeliveries.offered_bytes += next.left.message.footprint_bytes();
             self.redeliveries.offered.insert(id, (driver.now() + self.settings.publish_deadline, next));
         }
     }
@@ -186,12 +191,12 @@ impl Router {
         match matches.groups.first().filter(|group| !group.members.is_empty()) {
             Some(group) if driver.cluster().lacks_leader_for(group) => self.redeliveries.postpone(id, driver.now()),
             Some(group) => {
-                let (tenant, message) = (redelivery.tenant, redelivery.message.clone());
+                let (tenant, message) = (redelivery.left.tenant, redelivery.left.message.clone());
                 self.begin_offer(tenant, message, group.clone(), Some(id), Terms::REDELIVERY, driver);
             }
             None if driver.cluster().are_receivers_known() => {
                 let detail = "a message is dropped: its shared group has ended with the session of its last member";
-                redelivery.report_loss(detail, driver);
+                redelivery.left.report_loss(detail, driver);
                 self.redeliveries.finish(id, Ok(()), driver);
             }
             None => self.redeliveries.finish(id, Err(PortError::NotOwner), driver),

@@ -10,7 +10,7 @@
 //! | subscription, slot, subscription | filter and options |
 //! | queued, slot, sequence | delivery options; the message itself, if no other session has it |
 //! | received, slot, packet id | a QoS 2 publish of the session's client, not released |
-//! | held, slot, sequence | PUBREC has arrived for that message |
+//! | held, slot, sequence | PUBREC has arrived for that message, or its ended session has offered it to its group |
 //! | given, slot, packet id, group | the process about to deliver to a member without an inbox ([`Given`]) |
 //! | origin, publisher slot, packet id | epoch and number of a QoS 2 publish stored here ([`Origin`]) |
 //!

@@ -162,6 +162,8 @@ pub enum InboxEffect {
         route: Arc<RouteFilter>,
         /// The message.
         message: Arc<Message>,
+        /// Where it stays until [`InboxTable::remove_handed_back`](super::InboxTable::remove_handed_back).
+        stored: bifro_core::ports::StoredMessage,
     },
     /// Report an event to operators.
     Event(Event),

@@ -1,11 +1,11 @@
-//! Ends a session: publishes its will, removes its routes, releases its quotas and redelivers its shared messages.
+//! Ends a session: publishes its will, removes its routes, releases its quotas and [hands back](super::hand_back)
+//! its shared messages.
 //!
-//! To clients, a session ends immediately. If it is too large to delete in one step, its remains stay in the table and
+//! To clients, a session ends immediately. If it cannot be deleted in one step, its remains stay in the table and
 //! on disk as an expired session of a reserved user. So the deletion continues after a restart or a leader change.
 
 use super::books::Books;
 use super::effect::InboxEffect;
-use super::queue::{Queued, Resident, Stage};
 use super::session::{Inbox, Presence};
 use super::table::InboxTable;
 use crate::limits::{REMOVAL_PAUSE, REMOVED_PER_STEP_MAX};
@@ -14,7 +14,6 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::{RangeIdx, Slot};
-use bifro_core::message::QoS;
 use bifro_core::ports::{PortError, Receiver};
 use bifro_core::settings::Resource;
 use bifro_core::time::Instant;
@@ -95,31 +94,14 @@ impl Inbox {
         for (packet_id, given) in self.activity.to_mut().given.drain(..) {
             books.delete_given(self.slot, packet_id, given.group);
         }
-        // Messages sent to the client are at the front, and are all removed in the first step.
-        for _ in 0..REMOVED_PER_STEP_MAX.max(self.queue.outstanding()) {
-            let Some((seq, queued)) = self.queue.pop_first() else { break };
-            books.delete_queued(self.slot, seq, &queued);
-            self.redeliver(now, queued, effects);
+        if !self.has_ended() {
+            self.recall_messages(books);
+        }
+        // Its own routes go first, so that it is not chosen as a member again.
+        if self.subscriptions.len() == 0 {
+            self.give_up_messages(now, range, books, effects);
         }
         self.update_books(books);
         self.queue.len() + self.subscriptions.len() == 0
-    }
-
-    /// Redelivers a message that came through a shared group to another member.
-    fn redeliver(&self, now: Instant, queued: Queued, effects: &mut Vec<InboxEffect>) {
-        // Messages from shared groups are never paged out.
-        let Some(resident) = queued.resident else { return };
-        let may_redeliver = match queued.qos {
-            QoS::AtMostOnce => false,
-            QoS::AtLeastOnce => true,
-            // A message that may have reached the client must not go to another member [MQTT5-4.8.2-5].
-            QoS::ExactlyOnce => queued.stage == Stage::Waiting,
-        };
-        let Resident { message, shared } = *resident;
-        if may_redeliver && message.message.view().expiry_at.is_none_or(|expiry_at| expiry_at > now) {
-            for route in shared {
-                effects.push(InboxEffect::Redeliver { tenant: self.tenant, route, message: message.message.clone() });
-            }
-        }
     }
 }

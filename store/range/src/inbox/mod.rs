@@ -22,6 +22,7 @@ mod dates;
 mod effect;
 mod ending;
 mod exchange;
+mod hand_back;
 mod handover;
 mod index;
 mod insert;

@@ -25,7 +25,7 @@ pub(super) type SharedSources = SmallVec<[Arc<RouteFilter>; 1]>;
 pub(super) enum Stage {
     /// Not pushed to an owner yet.
     Waiting,
-    /// Pushed to the connected owner, which has not committed it yet.
+    /// Pushed to the connected owner, which has not committed it yet. In an ended session: on offer to its group.
     Pushed,
     /// Sent to the client over a connection that has closed. It must be resent with the same packet id, so it is exempt
     /// from expiry and overflow.
@@ -62,7 +62,7 @@ pub(super) struct Queued {
     bytes: u32,
     pub(super) qos: QoS,
     pub(super) stage: Stage,
-    /// PUBREC has arrived, so PUBREL is resent instead of the message.
+    /// PUBREC has arrived, so PUBREL is resent instead of the message. In an ended session: it has been on offer.
     pub(super) held: bool,
 }
 
@@ -381,7 +381,8 @@ impl Queue {
         sent.for_each(|seq| self.hand_out(seq, Stage::Sent));
     }
 
-    fn hand_out(&mut self, seq: InboxSeq, stage: Stage) {
+    /// Moves a waiting message to another stage.
+    pub(super) fn hand_out(&mut self, seq: InboxSeq, stage: Stage) {
         let Some(content) = self.content.get_mut() else { return };
         if let Some(queued) = content.entries.get_mut(&seq).filter(|queued| queued.stage == Stage::Waiting) {
             queued.stage = stage;
@@ -494,7 +495,7 @@ impl Queued {
     }
 
     /// Drops the message from memory if it is waiting and has a record. Messages from shared groups are kept, because
-    /// they must be redelivered immediately if the session ends.
+    /// they are handed back if the session ends.
     fn try_page_out(&mut self) -> bool {
         let is_idle = self.stage == Stage::Waiting && self.stored != Stored::Nowhere;
         is_idle && self.resident.take_if(|resident| resident.shared.is_empty()).is_some()

@@ -178,7 +178,7 @@ impl Inbox {
         match &self.presence {
             Presence::Attached(..) => None,
             Presence::Expected { until, .. } => *until,
-            Presence::Detached { .. } if self.activity.is_will_waiting => None,
+            Presence::Detached { .. } if self.activity.is_will_waiting || self.is_handing_back() => None,
             Presence::Detached { expires_at, will } => {
                 let will_at = will.as_ref().map(|&(at, _)| at);
                 expires_at.iter().chain(&will_at).chain(&self.purge_at()).min().copied()

@@ -320,9 +320,10 @@ impl InboxService {
             InboxEffect::WillDue { client, will, stored } => {
                 cx.out.complete(Completion::WillDue { client, will, stored })
             }
-            InboxEffect::Redeliver { tenant, route, message } => {
+            InboxEffect::Redeliver { tenant, route, message, stored } => {
                 if let Some(group) = route.group.clone() {
-                    cx.out.complete(Completion::Redeliver { tenant, filter: route.filter.clone(), group, message });
+                    let filter = route.filter.clone();
+                    cx.out.complete(Completion::Redeliver { tenant, filter, group, message, stored });
                 }
             }
             InboxEffect::Event(event) => cx.out.complete(Completion::Event(event)),

@@ -9,7 +9,7 @@ use bifro_core::ids::{ConnRef, InboxSeq, NodeIdx, RangeIdx, ReqId, ShardId, Slot
 use bifro_core::message::Message;
 use bifro_core::ports::{
     AttachTerms, Completion, DetachState, Dist, GroupName, InHand, Inbox, InboxOwner, InboxPlaces, Matches, Origin,
-    PortError, Receiver, Retain, RetainedRest, SessionDict, StoredWill, SubOptions,
+    PortError, Receiver, Retain, RetainedRest, SessionDict, StoredMessage, StoredWill, SubOptions,
 };
 use bifro_core::roles::Roles;
 use bifro_core::round::Standing;
@@ -204,6 +204,12 @@ impl Inbox for RangeServices {
     fn remove_will(&mut self, now: Instant, will: StoredWill) {
         let Self { inbox, cx, dist, .. } = self;
         inbox.call(cx, dist, will.inbox.0, |table, _, effects| table.remove_will(now, will, effects));
+        self.run_local(now);
+    }
+
+    fn remove_handed_back(&mut self, now: Instant, message: StoredMessage) {
+        let Self { inbox, cx, dist, .. } = self;
+        inbox.call(cx, dist, message.inbox.0, |table, _, _| table.remove_handed_back(message));
         self.run_local(now);
     }
 

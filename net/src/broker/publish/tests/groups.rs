@@ -1,9 +1,10 @@
 //! Shared groups: offers, inquiries and redelivery.
 
 use super::*;
+use bifro_core::ids::InboxSeq;
 use bifro_core::inquiry::Inquiry;
 use bifro_core::origins::group_id;
-use bifro_core::ports::{Given, GroupMatch, GroupName, Receiver};
+use bifro_core::ports::{Given, GroupMatch, GroupName, Receiver, StoredMessage};
 
 pub(super) const LIVE: Receiver = Receiver::Live { shard: ShardId(0), slot: CONN };
 pub(super) const INBOX: Receiver = Receiver::Inbox { range: RangeIdx(1), inbox: CONN, subscription: 0 };
@@ -80,11 +81,18 @@ fn a_redelivery_without_an_answer_is_repeated_only_with_qos_1() {
     let lose = |qos| {
         let mut bench = Bench::new(Matches::default());
         let message = view("m", qos).to_message();
-        bench.handle(Event::HandedBack { tenant: TENANT, filter: "t".into(), group: name(), message });
+        let stored = Some(StoredMessage { inbox: (RangeIdx(0), Slot { index: 1, generation: 1 }), seq: InboxSeq(0) });
+        bench.handle(Event::HandedBack(HandedBack {
+            tenant: TENANT,
+            filter: "t".into(),
+            group: name(),
+            message,
+            stored,
+        }));
         assert_eq!(bench.handle(Event::Timeout), ["#1 find group g"]);
         assert_eq!(bench.matched(1, group(&[INBOX])), ["#2 offer if Full"]);
         [bench.wait(DEADLINE), bench.wait(DEADLINE)].concat()
     };
     assert_eq!(lose(QoS::AtLeastOnce), ["#3 find group g"]);
-    assert_eq!(lose(QoS::ExactlyOnce), ["report PubDistError"]);
+    assert_eq!(lose(QoS::ExactlyOnce), ["report PubDistError", "remove handed back"]);
 }

@@ -62,6 +62,7 @@ fn describe(effect: Effect<'_>) -> String {
         Effect::AnswerOperator(ReqId(id), outcome) => format!("answer operator #{id}: {outcome:?}"),
         Effect::CloseUnanswered(_) => "close: unanswered".into(),
         Effect::RemoveWill(_) => "remove will".into(),
+        Effect::RemoveHandedBack(_) => "remove handed back".into(),
         Effect::WillDone(_) => "will done".into(),
         Effect::Resume(_) => "resume".into(),
         Effect::Detach(departure) => format!("detach with {:?}", departure.state.received_qos2),

@@ -147,7 +147,13 @@ fn a_redelivery_waits_for_the_leader_of_its_only_member_for_as_long_as_it_takes(
     let mut bench = Bench::new(Matches::default());
     bench.set_leads(&[HERE, NOBODY]);
     let (message, name) = (view("m", AtLeastOnce).to_message(), GroupName { name: "g".into(), ordered: false });
-    bench.handle(Event::HandedBack { tenant: TENANT, filter: "t".into(), group: name, message });
+    bench.handle(Event::HandedBack(HandedBack {
+        tenant: TENANT,
+        filter: "t".into(),
+        group: name,
+        message,
+        stored: None,
+    }));
     for id in 1..1_000 {
         assert_eq!(bench.wait(Duration::from_secs(1)), [format!("#{id} find group g")]);
         assert_eq!(bench.matched(id, group(&[INBOX])), NOTHING);

@@ -322,6 +322,11 @@ fn a_group_member_whose_session_ends_gives_back_what_others_may_still_get() {
     let lines = inbox.timeout(60);
     let expected = ["remove route a/b", "redeliver a/b q1 sent", "redeliver a/b q2", "event mqtt_session_stop"];
     assert_eq!(lines, expected);
+    for seq in [0, 2].map(InboxSeq) {
+        let stored = bifro_core::ports::StoredMessage { inbox: (RangeIdx(0), inbox.owner().inbox), seq };
+        inbox.table.remove_handed_back(stored);
+    }
+    assert!(inbox.timeout(61).is_empty());
     inbox.assert_nothing_used();
 }
 

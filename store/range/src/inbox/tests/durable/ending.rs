@@ -1,7 +1,8 @@
-//! Sessions that are too large to delete in one step.
+//! Sessions that cannot be deleted in one step: large ones, and those that hand messages back.
 
 use super::*;
 use crate::limits::{REMOVAL_PAUSE, REMOVED_PER_STEP_MAX};
+use bifro_core::ports::StoredMessage;
 
 const STEP: u64 = REMOVED_PER_STEP_MAX as u64;
 
@@ -32,10 +33,10 @@ fn a_large_session_ends_at_once_and_is_removed_in_steps() {
     let lines = kept.attach(1, true);
     assert_eq!(lines[REMOVED_PER_STEP_MAX..], ["event mqtt_session_stop", "attached present=false"]);
     assert_eq!(kept.insert("for nobody", QoS::AtLeastOnce, None), ["inserted Ok(())"]);
-    assert_eq!(left(&kept), (1, 2 * STEP, 2 * STEP));
-    step(&mut kept);
-    assert_eq!(left(&kept), (1, STEP, STEP));
-    step(&mut kept);
+    for expected in [(1, 2 * STEP, 3 * STEP), (1, STEP, 3 * STEP), (1, 0, 2 * STEP), (1, 0, STEP)] {
+        assert_eq!(left(&kept), expected);
+        step(&mut kept);
+    }
     assert_eq!((left(&kept), kept.table.next_timeout()), ((1, 0, 0), None));
     assert_eq!(kept.records.len(), 2, "the counter and the new session");
 }
@@ -46,10 +47,9 @@ fn another_process_removes_the_rest_and_gives_it_to_nobody() {
     kept.attach(1, true);
     kept.detach(1, 0);
     let (mut kept, _) = kept.recovered();
-    assert_eq!(left(&kept), (0, 2 * STEP, 2 * STEP));
+    assert_eq!(left(&kept), (0, 2 * STEP, 3 * STEP));
     assert_eq!(kept.attach(1, false), ["attached present=false"]);
-    step(&mut kept);
-    step(&mut kept);
+    (0..4).for_each(|_| step(&mut kept));
     assert_eq!((left(&kept), kept.records.len()), ((1, 0, 0), 2));
     assert_eq!(kept.tenant.quota.used(Resource::TotalPersistentSubscriptions), 0);
 }
@@ -65,4 +65,58 @@ fn the_will_of_a_connection_whose_large_session_was_discarded_is_due() {
         kept.table.detach(kept.now, TO, owner, &client(&name(1)), with_will(9, 100), effects);
     });
     assert_eq!(lines, ["will of : will", "detached"]);
+}
+
+/// A member of a group whose session has just ended with these messages, and the lines about them.
+fn ended_member(qos: QoS, messages: u64) -> (Kept, Slot, Vec<String>) {
+    let mut kept = Kept::new();
+    kept.attach(1, false);
+    kept.subscribe(1, "$share/g/a/b", QOS2);
+    let slot = kept.owner(1).expect("it is attached").inbox;
+    kept.detach(1, 100);
+    (0..messages).for_each(|n| drop(kept.insert(&format!("{n}"), qos, None)));
+    let mut lines = kept.attach(1, true);
+    lines.retain(|line| line.starts_with("redeliver"));
+    (kept, slot, lines)
+}
+
+fn offers(numbers: core::ops::Range<u64>) -> Vec<String> {
+    numbers.map(|n| format!("redeliver a/b {n}")).collect()
+}
+
+/// Other members have taken these messages. Returns what the next step does.
+fn taken(kept: &mut Kept, slot: Slot, numbers: core::ops::Range<u64>) -> Vec<String> {
+    for seq in numbers.map(InboxSeq) {
+        kept.run(|kept, _| kept.table.remove_handed_back(StoredMessage { inbox: (RangeIdx(0), slot), seq }));
+    }
+    kept.now = kept.now + REMOVAL_PAUSE;
+    kept.run(|kept, effects| kept.table.handle_timeout(kept.now, effects))
+}
+
+#[test]
+fn the_next_batch_is_handed_back_when_members_have_the_last_one() {
+    let (mut kept, slot, lines) = ended_member(QoS::AtLeastOnce, STEP + 2);
+    assert_eq!(lines, offers(0..STEP));
+    assert_eq!((taken(&mut kept, slot, 1..STEP), kept.table.next_timeout()), (vec![], None));
+    assert_eq!(taken(&mut kept, slot, 0..1), offers(STEP..STEP + 2));
+    assert!(taken(&mut kept, slot, STEP..STEP + 2).is_empty());
+    assert_eq!(kept.records.len(), 2, "the counter and the new session");
+}
+
+#[test]
+fn the_next_process_hands_back_what_no_member_has_taken() {
+    let (mut kept, slot, _) = ended_member(QoS::AtLeastOnce, STEP + 2);
+    taken(&mut kept, slot, 0..5);
+    let (mut kept, _) = kept.recovered();
+    assert_eq!(taken(&mut kept, slot, 0..0), offers(5..STEP + 2));
+}
+
+/// [MQTT5-4.8.2-5]
+#[test]
+fn a_qos_2_message_is_not_handed_back_twice() {
+    let (mut kept, slot, lines) = ended_member(QoS::ExactlyOnce, 4);
+    assert_eq!(lines, offers(0..2));
+    taken(&mut kept, slot, 0..1);
+    let (mut kept, _) = kept.recovered();
+    assert_eq!(taken(&mut kept, slot, 0..0), ["event pub_dist_error", "redeliver a/b 2", "redeliver a/b 3"]);
 }
