@@ -76,6 +76,9 @@ pub const PLACEMENT_INTERVAL: Duration = Duration::from_secs(1);
 /// A node's zone is known this long after the node itself.
 pub const ZONE_KNOWN_WITHIN: Duration = Duration::from_secs(5);
 
+/// Replicas begin to move when no node has joined for this long, so that nodes which join together cause one move.
+pub const JOINS_GATHERED_FOR: Duration = Duration::from_secs(3);
+
 /// Leaderships are balanced only when no node has come or gone for this long.
 pub const LEADERS_BALANCED_AFTER: Duration = Duration::from_secs(30);
 

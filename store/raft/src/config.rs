@@ -38,6 +38,8 @@ pub struct Config {
     pub tail_bytes_max: usize,
     /// Bytes of committed entries handed out to be applied before the first of them is reported applied.
     pub apply_bytes_max: usize,
+    /// The longest log from which an empty learner is filled. Beyond it, it gets a snapshot, which the host can pace.
+    pub replayed_entries_max: u64,
 }
 
 impl Config {
@@ -56,6 +58,7 @@ impl Config {
         message_bytes_max: 512 << 10,
         tail_bytes_max: 1 << 20,
         apply_bytes_max: 4 << 20,
+        replayed_entries_max: 32,
     };
 
     /// The duration of a lease on the leader's clock, from when its heartbeat was sent. It is the time for which voters

@@ -121,6 +121,7 @@ impl Settings {
             message_bytes_max: pick(rng, &[600, 4 << 10, 512 << 10]),
             tail_bytes_max: pick(rng, &[0, 2 << 10, 1 << 20]),
             apply_bytes_max: pick(rng, &[1 << 10, 4 << 20]),
+            replayed_entries_max: pick(&mut rng.derive(1), &[0, 32, u64::MAX]),
             ..Config::DEFAULT
         };
         Self {

@@ -59,6 +59,8 @@ pub(super) struct Progress {
     pub(super) fetch_after: Option<Instant>,
     /// Appends may have been lost, so an empty one must check the peer's position.
     pub(super) in_doubt: bool,
+    /// The probe at `next` has been sent before, and may still be in flight.
+    pub(super) is_probe_repeated: bool,
     /// Rejections from before this round are stale.
     pub(super) probe_round: Round,
     inflight: Inflight,
@@ -78,6 +80,7 @@ impl Progress {
             fetching: None,
             fetch_after: None,
             in_doubt: false,
+            is_probe_repeated: false,
             probe_round: Round(0),
             inflight: Inflight::default(),
         }
@@ -103,6 +106,7 @@ impl Progress {
         self.next = next.max(self.matched.next());
         self.inflight = Inflight::default();
         self.in_doubt = false;
+        self.is_probe_repeated = false;
         self.fetching = None;
     }
 

@@ -23,6 +23,7 @@ struct Sender<'a> {
     round: Round,
     config: &'a Config,
     log: &'a Log,
+    learners: &'a [NodeId],
     outgoing: &'a mut Vec<Outgoing>,
     events: &'a mut Vec<Effect>,
     fetches: &'a mut Vec<(FetchId, FetchFor)>,
@@ -68,6 +69,7 @@ impl Group {
             round: leader.round,
             config: &self.config,
             log: &self.log,
+            learners: &self.members.current().learners,
             outgoing: &mut self.outgoing,
             events: &mut self.events,
             fetches: &mut self.fetches,
@@ -160,17 +162,20 @@ impl Sender<'_> {
         }
     }
 
-    /// Probes whether the logs match before `next`. Includes entries if they are in memory.
+    /// Probes whether the logs match before `next`. Includes entries if they are in memory, but only once: heartbeats
+    /// overtake appends, so a slow link would get another copy for each of them.
     fn probe(&mut self, to: NodeId, peer: &mut Progress) {
         let last = self.log.last().index;
-        let Some(prev) = self.prev(peer) else {
+        let is_new = peer.next.previous() == Index::ZERO && self.learners.contains(&to);
+        let Some(prev) = self.prev(peer).filter(|_| !is_new || last.0 <= self.config.replayed_entries_max) else {
             peer.need_snapshot(None);
             return self.replicate_to(to, peer);
         };
-        let entries = self.log.slice(peer.next, last, self.config.message_bytes_max).unwrap_or_default();
+        let is_repeated = core::mem::replace(&mut peer.is_probe_repeated, true);
+        let entries = if is_repeated { None } else { self.log.slice(peer.next, last, self.config.message_bytes_max) };
         peer.mode = Mode::Probe { asked: true };
         peer.commit_sent = self.log.committed();
-        self.send_append(to, prev, entries);
+        self.send_append(to, prev, entries.unwrap_or_default());
     }
 
     /// Sends everything the window has room for.

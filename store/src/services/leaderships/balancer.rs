@@ -5,7 +5,7 @@
 
 use super::LeadershipMessage;
 use super::placement::{LAG_MAX, Step, attainable, hosts, is_placed, next_step, preferred_leader, trusted_lag, wanted};
-use super::warmth::{self, ColdNodes};
+use super::warmth::ColdNodes;
 use crate::host::Host;
 use crate::services::context::Context;
 use crate::services::inbox::InboxService;
@@ -16,7 +16,8 @@ use bifro_core::nodes::{Node, Nodes};
 use bifro_core::ports::Via;
 use bifro_core::time::Instant;
 use bifro_core::timing::{
-    FANOUT_REPORT_INTERVAL, FANOUT_REPORT_LASTS, LEADERS_BALANCED_AFTER, PLACEMENT_INTERVAL, ZONE_KNOWN_WITHIN,
+    FANOUT_REPORT_INTERVAL, FANOUT_REPORT_LASTS, JOINS_GATHERED_FOR, LEADERS_BALANCED_AFTER, PLACEMENT_INTERVAL,
+    ZONE_KNOWN_WITHIN,
 };
 use std::collections::BTreeSet;
 
@@ -27,6 +28,10 @@ const TRANSFER_SHARE: usize = 16;
 /// One run transfers no further range once it has moved this many sessions. Publishers wait while the new leader loads
 /// them.
 const TRANSFERRED_SESSIONS_MAX: u64 = 1_024;
+
+/// A shard fills new replicas of this many ranges at one time. A learner counts for the quorum of routes, so a failure
+/// must not find most ranges with one.
+const FILLING_MAX: usize = 12;
 
 /// What one run may still transfer.
 #[derive(Debug)]
@@ -57,6 +62,8 @@ impl Allowance {
 pub(crate) struct Balancer {
     run_at: Instant,
     nodes_changed_at: Instant,
+    /// When a node last began to accept replicas.
+    joined_at: Instant,
     /// When this shard may next report its broadcasts.
     report_at: Instant,
     /// When the last report of broadcasts, from any shard of the cluster, lapses.
@@ -80,6 +87,10 @@ impl Balancer {
         if before.others != nodes.others || before.members != nodes.members || before.spread != nodes.spread {
             self.nodes_changed_at = now;
             self.pinned.clear();
+        }
+        let known = before.hosts();
+        if nodes.hosts().iter().any(|host| known.binary_search(host).is_err()) {
+            self.joined_at = now;
         }
     }
 
@@ -129,7 +140,6 @@ impl Balancer {
             return;
         }
         self.run_at = now + PLACEMENT_INTERVAL;
-        warmth::report(cx);
         if cx.host.as_ref().is_some_and(Host::is_impaired) {
             // The ranges are stuck or refuse messages, so all may move at once. A draining node would pass them on.
             self.hand_over(cx, now, |node| node.is_well && !node.duties.is_draining);
@@ -143,6 +153,9 @@ impl Balancer {
         let is_stable = unled == 0 && now.since(self.nodes_changed_at) >= LEADERS_BALANCED_AFTER;
         let mut allowance = if self.waits_for_fanouts(now, nodes) { Allowance::NONE } else { Allowance::of(led.len()) };
         let (mut moving, mut degraded, mut fragile) = (0, 0, 0);
+        let filling = led.iter().filter(|&&(range, _)| is_filling(host, nodes, inbox_id(range))).count();
+        let is_gathering = now.since(self.joined_at) < JOINS_GATHERED_FOR;
+        let mut may_fill = if is_gathering { 0 } else { FILLING_MAX.saturating_sub(filling) };
         for (range, sessions) in led {
             let id = inbox_id(range);
             let Some(members) = host.membership(id) else { continue };
@@ -162,7 +175,14 @@ impl Balancer {
             if step.is_none() && is_stable && !self.pinned.contains(&range) {
                 step = preferred_leader(nodes.me, members, &wanted, lag, is_well).map(Step::Transfer);
             }
-            if let Some(step) = step.filter(|step| !matches!(step, Step::Transfer(_)) || allowance.take(sessions)) {
+            let is_allowed = |step: &Step| match step {
+                Step::Transfer(to) => !self.cold.contains(now, *to) && allowance.take(sessions),
+                Step::Change(target) if members.learners.is_empty() && !target.learners.is_empty() => {
+                    may_fill.checked_sub(1).map(|rest| may_fill = rest).is_some()
+                }
+                Step::Change(_) => true,
+            };
+            if let Some(step) = step.filter(is_allowed) {
                 execute(host, now, id, &step);
             }
         }
@@ -193,6 +213,12 @@ impl Balancer {
             }
         }
     }
+}
+
+/// Whether a range has a healthy learner that is still far behind.
+fn is_filling(host: &Host, nodes: &Nodes, id: RangeId) -> bool {
+    let is_behind = |node: &NodeId| nodes.is_well(*node) && host.lag(id, *node).is_none_or(|lag| lag > LAG_MAX);
+    host.membership(id).is_some_and(|members| members.learners.iter().any(is_behind))
 }
 
 fn execute(host: &mut Host, now: Instant, id: RangeId, step: &Step) {

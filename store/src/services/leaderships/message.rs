@@ -25,7 +25,7 @@ pub enum LeadershipMessage {
     OwnersExpected { peer: Peer, ended_at: ShardId },
     /// To all shards: broadcasts wait to be stored on some shard of the cluster.
     FansOut,
-    /// To all shards: another node is reading standbys.
+    /// To all shards: another node is reading standbys or fetching routes.
     Cold { node: NodeId },
     /// Raft messages from another node, for the receiver's host.
     Frame { from: NodeId, bytes: Vec<u8> },

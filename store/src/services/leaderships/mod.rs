@@ -385,6 +385,10 @@ impl Leaderships {
         dist: &mut DistService,
     ) {
         self.cleanup.handle_timeout(cx, now, inbox, dist);
+        if self.balancer.next_timeout() <= now {
+            let is_fetching = dist.ranges(cx).is_some_and(|ranges| ranges.is_fetching());
+            warmth::report(cx, is_fetching);
+        }
         self.balancer.handle_timeout(cx, now, inbox, self.table.unled(), self.lifecycle.ranges_led(cx.layout));
     }
 

@@ -1,4 +1,4 @@
-//! Tracks which nodes still read their standbys. They would need longer to take a range over.
+//! Tracks which nodes still read their standbys or fetch routes. They would need longer to take a range over.
 
 use crate::host::Host;
 use crate::services::context::Context;
@@ -13,7 +13,7 @@ use std::time::Duration;
 /// A node counts as cold for this long after its report. Each run of its balancer reports, and one report may be late.
 const COLD_REPORT_LASTS: Duration = PLACEMENT_INTERVAL.saturating_mul(3);
 
-/// The nodes that have reported cold standbys, and when their reports lapse.
+/// The nodes that have reported that they are cold, and when their reports lapse.
 #[derive(Debug, Default)]
 pub(super) struct ColdNodes(BTreeMap<NodeId, Instant>);
 
@@ -28,9 +28,9 @@ impl ColdNodes {
     }
 }
 
-/// Tells the other nodes if this shard reads standbys.
-pub(super) fn report(cx: &mut Context) {
-    if cx.host.as_ref().is_some_and(Host::is_warming) {
+/// Tells the other nodes if this shard reads standbys or fetches routes.
+pub(super) fn report(cx: &mut Context, is_fetching: bool) {
+    if is_fetching || cx.host.as_ref().is_some_and(Host::is_warming) {
         for node in cx.links.up() {
             cx.out.send_remote(Via::To(node), None, &Remote::Cold);
         }

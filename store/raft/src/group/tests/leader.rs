@@ -66,6 +66,27 @@ fn a_confirmed_peer_is_streamed_to_without_waiting_and_others_are_asked_once() {
 }
 
 #[test]
+fn a_probe_is_repeated_without_its_entries() {
+    let mut rig = Rig::established_leader();
+    assert_eq!(appends(&rig.receive(N3, 1, Body::HeartbeatReply { round: Round(1) }), N3), [(0, vec![])]);
+    assert_eq!(appends(&rig.receive(N3, 1, accepted(0)), N3), [(0, vec![1])]);
+}
+
+#[test]
+fn an_empty_learner_gets_a_short_log_or_else_a_snapshot() {
+    let first_for_learner = |proposals| {
+        let (mut rig, learner) = (Rig::established_leader(), NodeId(4));
+        (0..proposals).for_each(|_| _ = propose(&mut rig));
+        rig.group.change_membership(rig.now, vec![N1, N2, N3], vec![learner]).expect("it leads");
+        let at = Index(appends(&rig.poll(), learner)[0].0);
+        let effects = rig.receive(learner, 1, Body::Rejected { at, hint: LogId::ZERO, round: Round(1) });
+        let wants_snapshot = effects.contains(&Effect::PrepareSnapshot { to: learner, at_least: Index::ZERO });
+        (appends(&effects, learner).iter().map(|(_, entries)| entries.len()).sum::<usize>(), wants_snapshot)
+    };
+    assert_eq!([30, 31].map(first_for_learner), [(32, false), (0, true)]);
+}
+
+#[test]
 fn the_window_bounds_what_is_under_way() {
     let mut rig = Rig::established_leader();
     let sent = (0..100).filter(|_| {

@@ -19,12 +19,12 @@ const RUNNING_MAX: usize = 2;
 const REPLY_BYTES: usize = if cfg!(feature = "simulation") { 128 } else { 64 << 10 };
 
 /// Why buckets are fetched.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) enum Purpose {
     /// The copy must become equal to the leader's.
     Watch,
-    /// The copy must have all routes of a node that vouches, and whose copy has this digest.
-    Vouch(Vouch, u64),
+    /// The copy must have all routes of the nodes that vouch, and whose copies have this digest.
+    Vouch(Vec<Vouch>, u64),
 }
 
 #[derive(Debug)]
@@ -51,8 +51,30 @@ impl Fetches {
         self.queue.push_back(Fetch { number: self.last_number, range, node, purpose, buckets, is_asked: false });
     }
 
-    pub(super) fn any(&self, is_meant: impl Fn(&Fetch) -> bool) -> bool {
-        self.queue.iter().any(is_meant)
+    /// Equal copies are fetched only once, however many nodes vouch with them.
+    pub(super) fn push_for_vouch(
+        &mut self,
+        range: RangeIdx,
+        node: NodeIdx,
+        vouch: Vouch,
+        digest: u64,
+        buckets: Vec<u8>,
+    ) {
+        for fetch in self.queue.iter_mut().filter(|fetch| fetch.range == range) {
+            match &mut fetch.purpose {
+                Purpose::Vouch(vouches, fetched) if *fetched == digest => {
+                    vouches.retain(|other| other.node != vouch.node);
+                    return vouches.push(vouch);
+                }
+                _ if fetch.node == node => return,
+                _ => {}
+            }
+        }
+        self.push(range, node, Purpose::Vouch(vec![vouch], digest), buckets);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
     }
 
     pub(super) fn cancel(&mut self, is_meant: impl Fn(&Fetch) -> bool) {
@@ -107,9 +129,9 @@ impl Range {
         if fetch.buckets.is_empty() {
             match fetches.queue.remove(at).map(|fetch| fetch.purpose) {
                 Some(Purpose::Watch) => self.set_in_step(env),
-                Some(Purpose::Vouch(vouch, digest)) => {
+                Some(Purpose::Vouch(vouches, digest)) => {
                     self.copy.set_includes(digest);
-                    self.count_vouch(env, vouch);
+                    vouches.into_iter().for_each(|vouch| self.count_vouch(env, vouch));
                 }
                 None => {}
             }

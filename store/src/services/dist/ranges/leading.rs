@@ -221,15 +221,21 @@ impl Range {
     /// The three rules of the [parent module](super).
     fn is_confirmed(&self, env: &mut Env<'_>, leading: &Leading, seq: u64) -> bool {
         let (nodes, now) = (env.cx.links.nodes(), env.common.now);
-        let having = leading.having(nodes.me, seq, |_| true);
-        if !self.holders.at(now).all(|holder| having.contains(&holder)) {
+        let mut having = leading.having(nodes.me, seq, |_| true);
+        // Each report asks. In a large cluster, counting spares all but the last one a search for every holder.
+        if having.len() < self.holders.at(now).count() {
+            return false;
+        }
+        having.sort_unstable();
+        let has_it = |node: NodeId| having.binary_search(&node).is_ok();
+        if !self.holders.at(now).all(has_it) {
             return false;
         }
         if env.cx.links.has_earlier_release() {
             // The route was exported, and has waited for all nodes that way.
             return true;
         }
-        let counted = if nodes.members.iter().all(|member| having.contains(&member.id)) {
+        let counted = if nodes.members.iter().all(|member| has_it(member.id)) {
             having
         } else if leading.since + EARLIER_LEASES_OVER <= now {
             // A new watcher may have restarted, and forgotten for whom it has vouched.

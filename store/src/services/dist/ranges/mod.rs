@@ -210,6 +210,11 @@ impl Ranges<'_> {
         has_requests
     }
 
+    /// Whether this shard has routes to fetch.
+    pub(crate) fn is_fetching(&self) -> bool {
+        !self.env.common.fetches.is_empty()
+    }
+
     /// Renews the leases, if that is due.
     pub(crate) fn handle_timeout(&mut self, now: Instant) {
         if *self.renew_at > now {

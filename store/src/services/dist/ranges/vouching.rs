@@ -7,7 +7,6 @@
 //! A node that still gets grants does not vouch. The leader lives then, and the poller would hold up every SUBACK.
 
 use super::copy::Then;
-use super::fetching::Purpose;
 use super::notes::{Reply, Request};
 use super::post::Sender;
 use super::quorum::NodeIds;
@@ -22,7 +21,7 @@ use bifro_range::dist::digest_of;
 /// A node's answer to a poll.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Vouch {
-    node: NodeId,
+    pub(super) node: NodeId,
     /// The time of the poll.
     at: Instant,
     /// The term of the last leader that the node's copy has followed.
@@ -33,7 +32,9 @@ impl Range {
     pub(super) fn poll(&mut self, env: &mut Env<'_>) {
         let now = env.common.now;
         self.vouches.retain(|vouch| now < vouch.at + ROUTE_LEASE);
-        if self.is_granted(now) || env.cx.links.has_earlier_release() {
+        // A new copy that has a leader waits for its turn to fetch. Polls would only add to that work.
+        let is_filling = !self.is_based && matches!(self.role, Role::Watching(_));
+        if self.is_granted(now) || is_filling || env.cx.links.has_earlier_release() {
             return;
         }
         let nodes = env.cx.links.nodes();
@@ -65,10 +66,8 @@ impl Range {
         let buckets = self.copy.lacking(digests);
         if buckets.is_empty() {
             self.copy.end_step(Then::Vouched(vouch));
-        } else if !matches!(self.role, Role::Leading(_))
-            && !env.common.fetches.any(|fetch| (fetch.range, fetch.node) == (self.idx, node))
-        {
-            env.common.fetches.push(self.idx, node, Purpose::Vouch(vouch, digest_of(digests)), buckets);
+        } else if !matches!(self.role, Role::Leading(_)) {
+            env.common.fetches.push_for_vouch(self.idx, node, vouch, digest_of(digests), buckets);
         }
     }
 
