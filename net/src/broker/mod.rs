@@ -287,6 +287,7 @@ impl<S: Services> Broker<S> {
     pub fn validate(&self) {
         self.clients.validate();
         self.router.validate();
+        self.remotes.validate();
     }
 
     /// What this turn has counted against its budget.

@@ -1,4 +1,7 @@
 //! Frames on their way to other nodes. All that one turn has for a link goes out as one batch.
+//!
+//! A link is *active* from the first use of its buffers until a flush leaves them empty. A turn looks only at active
+//! links, so its cost does not grow with the cluster.
 
 use super::frames::{self, Sent};
 use super::publish::{Caller, Forward, LinkState, NodeReply, NodeRequest, Target};
@@ -30,9 +33,14 @@ struct Outgoing {
     last_head: Sent,
     /// The first parts of a long message from the node's services.
     partial: Vec<u8>,
+    is_active: bool,
 }
 
 impl Outgoing {
+    fn capacity(&self) -> usize {
+        self.batch.capacity() + self.partial.capacity() + self.last_head.capacity()
+    }
+
     fn put_forward(&mut self, now: Instant, number: u64, tenant: &str, forward: &Forward<'_>) {
         let (message, origin) = (*forward.view, forward.origin);
         let mut frame = frames::Forward { publish: number, tenant, unsynced: false, group: None, origin, message };
@@ -66,6 +74,13 @@ struct Incoming {
     last_head: Vec<u8>,
     /// As in [`Outgoing`].
     partial: Vec<u8>,
+    is_active: bool,
+}
+
+impl Incoming {
+    fn capacity(&self) -> usize {
+        self.batch.capacity() + self.partial.capacity() + self.last_head.capacity()
+    }
 }
 
 /// The buffers of all links of one shard.
@@ -73,25 +88,62 @@ struct Incoming {
 pub(super) struct Remotes {
     outgoing: BTreeMap<NodeIdx, Outgoing>,
     incoming: BTreeMap<(NodeIdx, ShardId), Incoming>,
+    active: Vec<Via>,
+    /// The capacity of the links that are not active.
+    resting_bytes: usize,
 }
 
 impl Remotes {
+    /// Makes a link active.
+    fn use_outgoing(&mut self, node: NodeIdx) -> Option<&mut Outgoing> {
+        let to = self.outgoing.get_mut(&node)?;
+        if !std::mem::replace(&mut to.is_active, true) {
+            self.resting_bytes -= to.capacity();
+            self.active.push(Via::To(node));
+        }
+        Some(to)
+    }
+
+    /// As [`Self::use_outgoing`].
+    fn use_incoming(&mut self, node: NodeIdx, shard: ShardId) -> Option<&mut Incoming> {
+        let from = self.incoming.get_mut(&(node, shard))?;
+        if !std::mem::replace(&mut from.is_active, true) {
+            self.resting_bytes -= from.capacity();
+            self.active.push(Via::From(node, shard));
+        }
+        Some(from)
+    }
+
+    /// The active links that this shard has opened, and that are up.
+    fn active_outgoing(&self) -> impl Iterator<Item = &Outgoing> {
+        let outgoing = self.active.iter().filter_map(|via| match via {
+            Via::To(node) => self.outgoing.get(node),
+            Via::From(..) => None,
+        });
+        outgoing.filter(|to| to.version.is_some())
+    }
+
     /// Nodes have come or gone. Returns the incoming links that end with them.
     pub(super) fn set_nodes(&mut self, nodes: &Nodes) -> Vec<Via> {
-        self.outgoing.retain(|&node, _| nodes.get(node).is_some());
+        let is_gone = |node: &NodeIdx| nodes.get(*node).is_none();
+        let incoming = self.incoming.keys().filter(|(node, _)| is_gone(node));
+        let ended: Vec<_> = incoming.map(|&(node, shard)| Via::From(node, shard)).collect();
+        let outgoing: Vec<_> = self.outgoing.keys().copied().filter(is_gone).map(Via::To).collect();
+        ended.iter().chain(&outgoing).for_each(|&via| self.link_down(via));
+        self.outgoing.retain(|node, _| !is_gone(node));
         for node in &nodes.others {
             self.outgoing.entry(node.idx).or_default();
         }
-        let ended = self.incoming.extract_if(.., |(node, _), _| nodes.get(*node).is_none());
-        ended.map(|((node, shard), _)| Via::From(node, shard)).collect()
+        ended
     }
 
     /// Returns false if the link leads to a node that is not alive.
     pub(super) fn link_up(&mut self, via: Via, version: LinkVersion) -> bool {
         let version = Some(version);
         match via {
-            Via::To(node) => self.outgoing.get_mut(&node).map(|to| to.version = version).is_some(),
+            Via::To(node) => self.use_outgoing(node).map(|to| to.version = version).is_some(),
             Via::From(node, shard) => {
+                self.link_down(via);
                 self.incoming.insert((node, shard), Incoming { version, ..Incoming::default() });
                 true
             }
@@ -101,9 +153,13 @@ impl Remotes {
     /// Drops what waits for a link.
     pub(super) fn link_down(&mut self, via: Via) {
         match via {
-            Via::To(node) => drop(self.outgoing.get_mut(&node).map(std::mem::take)),
-            Via::From(node, shard) => drop(self.incoming.remove(&(node, shard))),
+            Via::To(node) => drop(self.use_outgoing(node).map(std::mem::take)),
+            Via::From(node, shard) => {
+                self.use_incoming(node, shard);
+                self.incoming.remove(&(node, shard));
+            }
         }
+        self.active.retain(|active| *active != via);
     }
 
     /// `None` if the node is not alive.
@@ -120,7 +176,7 @@ impl Remotes {
         request: NodeRequest<'_>,
         tenants: &TenantTable,
     ) {
-        let Some(to) = self.outgoing.get_mut(&node) else { return };
+        let Some(to) = self.use_outgoing(node) else { return };
         match request {
             NodeRequest::Forward(forward) => to.put_forward(now, number, &tenants.ctx(forward.tenant).name, forward),
             NodeRequest::Forget(over) => frames::put_forget(number, over, &mut to.batch),
@@ -130,7 +186,7 @@ impl Remotes {
     }
 
     pub(super) fn send_reply(&mut self, Caller { node, shard, number }: Caller, reply: NodeReply<'_>) {
-        let Some(Incoming { taken, batch, .. }) = self.incoming.get_mut(&(node, shard)) else { return };
+        let Some(Incoming { taken, batch, .. }) = self.use_incoming(node, shard) else { return };
         match reply {
             NodeReply::Done(Ok(())) => taken.push(number),
             NodeReply::Done(Err(refusal)) => frames::put_refused(number, refusal, batch),
@@ -166,21 +222,21 @@ impl Remotes {
 
     /// Bytes that wait for other nodes.
     pub(super) fn bytes(&self) -> u64 {
-        let outgoing =
-            self.outgoing.values().map(|of| of.batch.capacity() + of.partial.capacity() + of.last_head.capacity());
-        let incoming =
-            self.incoming.values().map(|of| of.batch.capacity() + of.partial.capacity() + of.last_head.capacity());
-        outgoing.chain(incoming).sum::<usize>() as u64
+        let active = self.active.iter().map(|&via| match via {
+            Via::To(node) => self.outgoing[&node].capacity(),
+            Via::From(node, shard) => self.incoming[&(node, shard)].capacity(),
+        });
+        (self.resting_bytes + active.sum::<usize>()) as u64
     }
 
     /// Whether anything waits to be sent over a link that this shard has opened.
     pub(super) fn has_requests(&self) -> bool {
-        self.outgoing.values().any(|outgoing| outgoing.version.is_some() && !outgoing.batch.is_empty())
+        self.active_outgoing().any(|to| !to.batch.is_empty())
     }
 
     /// Whether a node is slow to take what is sent to it.
     pub(super) fn is_node_behind(&self) -> bool {
-        self.outgoing.values().any(|outgoing| outgoing.version.is_some() && outgoing.batch.queued() > NODE_BEHIND_BYTES)
+        self.active_outgoing().any(|to| to.batch.queued() > NODE_BEHIND_BYTES)
     }
 
     /// The version of a link. Newer frames and fields must not be sent over it.
@@ -201,23 +257,23 @@ impl Remotes {
 
     pub(super) fn batch(&mut self, via: Via) -> Option<&mut Blocks> {
         match via {
-            Via::To(node) => self.outgoing.get_mut(&node).filter(|to| to.version.is_some()).map(|to| &mut to.batch),
-            Via::From(node, shard) => self.incoming.get_mut(&(node, shard)).map(|from| &mut from.batch),
+            Via::To(node) => self.use_outgoing(node).filter(|to| to.version.is_some()).map(|to| &mut to.batch),
+            Via::From(node, shard) => self.use_incoming(node, shard).map(|from| &mut from.batch),
         }
     }
 
     fn urgent(&mut self, via: Via) -> Option<&mut Blocks> {
         match via {
-            Via::To(node) => self.outgoing.get_mut(&node).map(|to| &mut to.urgent),
-            Via::From(node, shard) => self.incoming.get_mut(&(node, shard)).map(|from| &mut from.urgent),
+            Via::To(node) => self.use_outgoing(node).map(|to| &mut to.urgent),
+            Via::From(node, shard) => self.use_incoming(node, shard).map(|from| &mut from.urgent),
         }
     }
 
     /// The first parts of a long message from the other end's services.
     pub(super) fn partial(&mut self, via: Via) -> Option<&mut Vec<u8>> {
         match via {
-            Via::To(node) => self.outgoing.get_mut(&node).map(|to| &mut to.partial),
-            Via::From(node, shard) => self.incoming.get_mut(&(node, shard)).map(|from| &mut from.partial),
+            Via::To(node) => self.use_outgoing(node).map(|to| &mut to.partial),
+            Via::From(node, shard) => self.use_incoming(node, shard).map(|from| &mut from.partial),
         }
     }
 
@@ -225,23 +281,45 @@ impl Remotes {
     pub(super) fn last_head(&mut self, via: Via) -> Option<&mut Vec<u8>> {
         match via {
             Via::To(_) => None,
-            Via::From(node, shard) => self.incoming.get_mut(&(node, shard)).map(|from| &mut from.last_head),
+            Via::From(node, shard) => self.use_incoming(node, shard).map(|from| &mut from.last_head),
         }
     }
 
     /// Offers each link's batches to `send`, which returns whether the link has taken one.
     pub(super) fn flush(&mut self, mut send: impl FnMut(Via, Lane, &Bytes) -> bool) {
-        for (&(node, shard), from) in &mut self.incoming {
-            if !from.taken.is_empty() {
-                frames::put_taken(&from.taken, &mut from.batch);
-                from.taken.clear();
-            }
-            from.batch.hand_over(|block| send(Via::From(node, shard), Lane::Control, block));
-            from.urgent.hand_over(|block| send(Via::From(node, shard), Lane::Urgent, block));
-        }
-        for (&node, to) in self.outgoing.iter_mut().filter(|(_, to)| to.version.is_some()) {
-            to.batch.hand_over(|block| send(Via::To(node), Lane::Control, block));
-            to.urgent.hand_over(|block| send(Via::To(node), Lane::Urgent, block));
-        }
+        self.active.retain(|&via| {
+            let mut hand_over = |batch: &mut Blocks, urgent: &mut Blocks| {
+                batch.hand_over(|block| send(via, Lane::Control, block));
+                urgent.hand_over(|block| send(via, Lane::Urgent, block));
+            };
+            let (is_active, capacity) = match via {
+                Via::To(node) => {
+                    let to = self.outgoing.get_mut(&node).expect("an active link exists");
+                    if to.version.is_some() {
+                        hand_over(&mut to.batch, &mut to.urgent);
+                    }
+                    to.is_active = !to.batch.is_empty() || !to.urgent.is_empty();
+                    (to.is_active, to.capacity())
+                }
+                Via::From(node, shard) => {
+                    let from = self.incoming.get_mut(&(node, shard)).expect("an active link exists");
+                    if !from.taken.is_empty() {
+                        frames::put_taken(&from.taken, &mut from.batch);
+                        from.taken.clear();
+                    }
+                    hand_over(&mut from.batch, &mut from.urgent);
+                    from.is_active = !from.batch.is_empty() || !from.urgent.is_empty();
+                    (from.is_active, from.capacity())
+                }
+            };
+            self.resting_bytes += if is_active { 0 } else { capacity };
+            is_active
+        });
+    }
+
+    #[cfg(any(test, feature = "simulation"))]
+    pub(super) fn validate(&self) {
+        let all = self.outgoing.values().map(Outgoing::capacity).chain(self.incoming.values().map(Incoming::capacity));
+        assert_eq!(self.bytes(), all.sum::<usize>() as u64, "every link is counted once");
     }
 }

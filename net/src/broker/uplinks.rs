@@ -69,6 +69,8 @@ pub struct Uplinks<T> {
     me: Hello,
     nodes: Arc<Nodes>,
     dials: BTreeMap<NodeIdx, Dial>,
+    /// No dial and no request for a relay is due before this. It spares most turns a look at every node.
+    dials_due_at: Option<Instant>,
     /// The path of each link that is up.
     paths: BTreeMap<LinkId, Via>,
     carriers: BTreeMap<Via, Carrier>,
@@ -93,6 +95,7 @@ impl<T: Transport> Uplinks<T> {
             me,
             nodes: Arc::new(Nodes::alone(me.node)),
             dials: BTreeMap::new(),
+            dials_due_at: None,
             paths: BTreeMap::new(),
             carriers: BTreeMap::new(),
             last_session: 0,
@@ -129,8 +132,12 @@ impl<T: Transport> Uplinks<T> {
 
     /// When the next turn is due even if nothing arrives.
     pub fn next_timeout(&self) -> Option<Instant> {
+        earlier(self.dials_due_at, self.links.next_timeout())
+    }
+
+    fn next_dial(&self) -> Option<Instant> {
         let dials = self.dials.values().filter(|dial| dial.link.is_none()).map(|dial| dial.at).min();
-        earlier(earlier(dials, self.next_relay()), self.links.next_timeout())
+        earlier(dials, self.next_relay())
     }
 
     /// Whether there is something to do at once.
@@ -167,6 +174,7 @@ impl<T: Transport> Uplinks<T> {
                 failures: 0,
             });
         }
+        self.dials_due_at = self.next_dial();
     }
 
     /// Passes what has arrived to the broker, and dials missing links. Returns true if there was anything to do.
@@ -188,8 +196,11 @@ impl<T: Transport> Uplinks<T> {
         {
             self.handle(event, broker, work_max);
         }
-        self.dial(broker.now);
-        self.request_relays(broker.now);
+        if self.dials_due_at.is_some_and(|at| at <= broker.now) {
+            self.dial(broker.now);
+            self.request_relays(broker.now);
+            self.dials_due_at = self.next_dial();
+        }
         true
     }
 
@@ -336,6 +347,7 @@ impl<T: Transport> Uplinks<T> {
             && let Some(dial) = self.dials.get_mut(&node)
         {
             dial.relay_at = broker.now + relaying::REQUEST_INTERVAL;
+            self.dials_due_at = earlier(self.dials_due_at, Some(dial.relay_at));
         }
     }
 
@@ -355,6 +367,7 @@ impl<T: Transport> Uplinks<T> {
         if let Some(dial) = self.dials.values_mut().find(|dial| dial.link == Some(link)) {
             dial.link = None;
             dial.at = broker.now + dial.delay;
+            self.dials_due_at = earlier(self.dials_due_at, Some(dial.at));
             dial.delay = (dial.delay * 2).min(REDIAL_MAX);
         }
     }
@@ -375,7 +388,7 @@ impl<T: Transport> Uplinks<T> {
 }
 
 #[cfg(any(test, feature = "simulation"))]
-impl<T> Uplinks<T> {
+impl<T: Transport> Uplinks<T> {
     /// Checks the invariants after a turn.
     ///
     /// # Panics
@@ -387,6 +400,7 @@ impl<T> Uplinks<T> {
         });
         assert_eq!(self.arrived_bytes, bytes.sum::<usize>());
         assert!(self.events.is_empty());
+        assert_eq!(earlier(self.dials_due_at, self.next_dial()), self.dials_due_at, "no dial is overlooked");
         for node in &self.nodes.others {
             assert!(self.dials.contains_key(&node.idx), "every live node is dialled");
         }

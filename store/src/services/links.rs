@@ -37,20 +37,9 @@ impl Peer {
 enum Link {
     Up,
     /// The other end may not have noticed yet, and may still use what it got over the link.
-    Down {
-        lapses_at: Instant,
-    },
+    Down,
     /// The other end has noticed that the link is down.
     Lapsed,
-}
-
-impl Link {
-    const fn lapses_at(self) -> Option<Instant> {
-        match self {
-            Self::Down { lapses_at } => Some(lapses_at),
-            Self::Up | Self::Lapsed => None,
-        }
-    }
 }
 
 /// What one shard knows about other nodes. Empty on a node that is in no cluster.
@@ -61,6 +50,8 @@ pub(crate) struct Links {
     nodes: Arc<Nodes>,
     /// One for each live node.
     outgoing: BTreeMap<NodeIdx, Link>,
+    /// When each link that is down lapses.
+    lapses: BTreeMap<NodeIdx, Instant>,
     /// Counts each peer's links to this shard.
     generations: BTreeMap<Peer, u32>,
     /// For each synced peer, the shard here where its link arrives. All shards agree on it, a few messages later.
@@ -77,6 +68,7 @@ impl Links {
             shards,
             nodes: Arc::new(Nodes::alone(NodeId(0))),
             outgoing: BTreeMap::new(),
+            lapses: BTreeMap::new(),
             generations: BTreeMap::new(),
             arrivals: BTreeMap::new(),
             dialects: BTreeMap::new(),
@@ -124,12 +116,14 @@ impl Links {
         self.has_earlier_release = nodes.members.iter().any(|member| !member.duties.has_range_routes());
         let all = nodes.others.iter().map(|node| node.idx);
         let new: NodeList = all.filter(|node| !self.outgoing.contains_key(node)).collect();
-        self.outgoing.extend(new.iter().map(|&node| (node, Link::Down { lapses_at: now + LINK_LEASE })));
+        self.outgoing.extend(new.iter().map(|&node| (node, Link::Down)));
+        self.lapses.extend(new.iter().map(|&node| (node, now + LINK_LEASE)));
         new
     }
 
     pub(crate) fn remove_node(&mut self, node: NodeIdx) {
         self.outgoing.remove(&node);
+        self.lapses.remove(&node);
         self.dialects.remove(&node);
         self.arrivals.retain(|peer, _| peer.node != node);
     }
@@ -166,28 +160,25 @@ impl Links {
     pub(crate) fn set_up(&mut self, node: NodeIdx) -> bool {
         let Some(link) = self.outgoing.get_mut(&node) else { return false };
         *link = Link::Up;
+        self.lapses.remove(&node);
         true
     }
 
     pub(crate) fn set_down(&mut self, now: Instant, node: NodeIdx) {
         if let Some(link) = self.outgoing.get_mut(&node) {
-            *link = Link::Down { lapses_at: now + LINK_LEASE };
+            *link = Link::Down;
+            self.lapses.insert(node, now + LINK_LEASE);
         }
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Instant> {
-        self.outgoing.values().filter_map(|link| link.lapses_at()).min()
+        self.lapses.values().copied().min()
     }
 
     /// Returns the nodes whose links lapse now.
     pub(crate) fn handle_timeout(&mut self, now: Instant) -> NodeList {
-        let mut lapsed = NodeList::new();
-        for (&node, link) in &mut self.outgoing {
-            if link.lapses_at().is_some_and(|at| at <= now) {
-                *link = Link::Lapsed;
-                lapsed.push(node);
-            }
-        }
+        let lapsed: NodeList = self.lapses.extract_if(.., |_, at| *at <= now).map(|(node, _)| node).collect();
+        self.outgoing.extend(lapsed.iter().map(|&node| (node, Link::Lapsed)));
         lapsed
     }
 
@@ -234,6 +225,8 @@ impl Links {
     pub(crate) fn validate(&self) {
         assert_eq!(self.outgoing.len(), self.nodes.others.len(), "each live node has a link");
         assert!(self.outgoing.keys().all(|&node| self.nodes.get(node).is_some()), "no dead node has a link");
+        let down = self.outgoing.iter().filter(|(_, link)| **link == Link::Down).map(|(node, _)| node);
+        assert!(down.eq(self.lapses.keys()), "a link that is down lapses");
     }
 
     #[cfg(feature = "simulation")]

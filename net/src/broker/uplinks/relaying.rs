@@ -11,7 +11,7 @@ use crate::broker::Broker;
 use crate::links::{Blocks, Lane, LinkId, LinkVersion, Transport, next_message};
 use bifro_core::ids::{NodeId, NodeIdx, ShardId};
 use bifro_core::ports::{Services, Via};
-use bifro_core::time::Instant;
+use bifro_core::time::{Instant, earlier};
 use bytes::{Buf, Bytes};
 use std::time::Duration;
 
@@ -242,6 +242,7 @@ impl<T: Transport> Uplinks<T> {
             dial.relay = None;
             // A short delay avoids a busy loop when no node can relay.
             dial.relay_at = now + REQUEST_INTERVAL / 10;
+            self.dials_due_at = earlier(self.dials_due_at, Some(dial.relay_at));
         }
     }
 }

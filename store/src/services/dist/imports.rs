@@ -38,14 +38,14 @@ struct PeerRoutes {
     is_complete: bool,
     /// Routes of earlier links may be left. They are searched for once for each link.
     may_be_stale: bool,
-    /// When to check whether another shard has the peer now. Set while there is no link.
-    check_at: Option<Instant>,
 }
 
 /// Imported routes, by peer.
 #[derive(Debug, Default)]
 pub(crate) struct Imports {
     peers: BTreeMap<Peer, PeerRoutes>,
+    /// Peers without a link, and when to check whether another shard has them now.
+    checks: BTreeMap<Peer, Instant>,
     /// Routes that no longer count, and are still in the partitions.
     dropped: VecDeque<(Peer, IntoKeys<Import, u32>)>,
 }
@@ -56,14 +56,14 @@ impl Imports {
         imported.adding = 0;
         imported.is_complete = false;
         imported.may_be_stale = !imported.routes.is_empty();
-        imported.check_at = None;
+        self.checks.remove(&peer);
     }
 
     pub(crate) fn peer_down(&mut self, now: Instant, peer: Peer) {
         if let Some(imported) = self.peers.get_mut(&peer) {
             imported.is_complete = false;
             // A lease that another shard holds by then was granted after this link had ended, so its link is newer.
-            imported.check_at = Some(now + ROUTE_LEASE_OVER);
+            self.checks.insert(peer, now + ROUTE_LEASE_OVER);
         }
     }
 
@@ -75,18 +75,17 @@ impl Imports {
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Instant> {
-        let checks = self.peers.values().filter_map(|imported| imported.check_at);
-        checks.chain(self.dropped.front().map(|_| Instant::default())).min()
+        self.checks.values().copied().chain(self.dropped.front().map(|_| Instant::default())).min()
     }
 
     /// Drops the routes of peers that have synced with another shard.
     pub(crate) fn handle_timeout(&mut self, cx: &mut Context, now: Instant, leases: &Leases) {
-        for (&peer, imported) in self.peers.iter_mut().filter(|(_, one)| one.check_at.is_some_and(|at| at <= now)) {
+        for (peer, _) in self.checks.extract_if(.., |_, at| *at <= now).collect::<Vec<_>>() {
+            let Some(imported) = self.peers.get_mut(&peer) else { continue };
             if leases.is_synced(&cx.links, peer) {
-                imported.check_at = None;
                 self.dropped.push_back((peer, std::mem::take(&mut imported.routes).into_keys()));
             } else {
-                imported.check_at = Some(now + ROUTE_LEASE_OVER);
+                self.checks.insert(peer, now + ROUTE_LEASE_OVER);
             }
         }
         self.remove_dropped(cx);
