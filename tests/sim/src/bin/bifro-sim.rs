@@ -3,6 +3,7 @@
 //! 1 at the first violation.
 #![expect(clippy::print_stdout, reason = "a report on standard output is what the program is for")]
 
+use bifro_sim::services::costs::{Costs, Traffic};
 use bifro_sim::{Kind, Options, Report, minimise, services, simulate};
 use clap::{Args, Parser, Subcommand};
 use std::fmt::Display;
@@ -25,6 +26,12 @@ struct Arguments {
 enum What {
     /// The services with their clients, over real membership, Raft groups and hosts
     Services(Services),
+    /// What a node sends when idle, for a subscription and during a failover
+    Costs {
+        /// Nodes of the cluster, 3 to 200
+        #[arg(value_parser = clap::value_parser!(u64).range(3..=200))]
+        nodes: u64,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -105,11 +112,15 @@ fn script(name: &str) -> Result<services::Script, String> {
 
 fn main() -> ExitCode {
     let Arguments { what, raft } = Arguments::parse();
+    if let Some(What::Costs { nodes }) = what {
+        print_costs(nodes as usize);
+        return ExitCode::SUCCESS;
+    }
     // Silence panics: violations are printed below, and minimising a failure causes more of them.
     std::panic::set_hook(Box::new(|_| {}));
     match what {
-        None => run_raft(raft),
         Some(What::Services(services)) => run_services(services),
+        _ => run_raft(raft),
     }
 }
 
@@ -172,6 +183,16 @@ fn run_services(arguments: Services) -> ExitCode {
         return ExitCode::FAILURE;
     }
     ExitCode::SUCCESS
+}
+
+fn print_costs(nodes: usize) {
+    let Costs { idle, subscription, node, zone } = services::costs::measure(0, nodes);
+    let text = |Traffic { messages, bytes }| format!("{messages:.0} messages, {:.1} KB", bytes / 1e3);
+    println!("an idle node, each second: {}", text(idle));
+    println!("a subscription, all nodes: {}", text(subscription));
+    for (what, (took, sent)) in [("a node", node), ("a zone", zone)] {
+        println!("{what} is killed: all ranges have leaders after {took:.2?}; each survivor: {}", text(sent));
+    }
 }
 
 fn print_failure<F: Display>(failure: &F, least: Option<F>) {

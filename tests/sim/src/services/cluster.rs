@@ -8,7 +8,7 @@ use super::links::{Link, Place};
 use super::listener::Listener;
 use super::messages::{ConnId, MIXED, SESSIONS, ToClient, ToServer};
 use super::node::{self, Node};
-use super::options::{CLIENTS_STOP_AFTER, EPISODE, FAULTY, FOUNDERS_MAX, Kind, Options, SHARDS_MAX, Settings, Weather};
+use super::options::{CLIENTS_STOP_AFTER, EPISODE, FAULTY, FOUNDERS_MAX, Kind, Options, Settings, Weather};
 use super::publisher::Publisher;
 use super::report::Report;
 use super::shard::{Outputs, Shard};
@@ -179,7 +179,7 @@ impl Simulation {
         let rng = rng_of(seed, &options);
         let (mut draws, mut callers) = (rng.derive(2), rng.derive(5));
         let nodes = (0..options.nodes).map(|index| {
-            let shards = 1 + draws.below(SHARDS_MAX) as u16;
+            let shards = 1 + draws.below(settings.shards_max) as u16;
             let skew = within(&mut draws, if options.without.contains(&Kind::Clocks) { Duration::ZERO } else { SKEW });
             Node::new(index, shards, Clock::new(EPOCH + skew))
         });
@@ -344,6 +344,10 @@ impl Simulation {
         let turning = &mut process.shards[index];
         let inquired = turning.metrics.publishes_inquired.read();
         let outputs = turning.turn(clock);
+        // A check looks at every peer, and every peer causes turns. So large clusters are checked less often.
+        if self.world.report.turns.is_multiple_of(self.world.options.nodes.div_ceil(FOUNDERS_MAX).pow(2) as u64) {
+            turning.validate();
+        }
         self.world.report.turns += 1;
         self.world.report.inquired += turning.metrics.publishes_inquired.read() - inquired;
         let links = std::mem::take(&mut turning.uplinks.transport_mut().outputs);
@@ -376,6 +380,7 @@ impl Simulation {
         for output in &links {
             if let LinkOutput::Parcel(_, Parcel::Run(lane, run)) = output {
                 self.world.report.batches += 1;
+                self.world.report.link_bytes += run.len() as u64;
                 self.world.report.relayed += u64::from(*lane == Lane::Bulk);
                 self.world.trace.note(&[run.len() as u64]);
             }

@@ -54,7 +54,6 @@ struct End {
     expires_at: Instant,
     /// Something was sent since the last read.
     has_sent: bool,
-    ping_at: Instant,
 }
 
 #[derive(Debug)]
@@ -63,6 +62,10 @@ pub(crate) struct Endpoint {
     now: Instant,
     dials: u32,
     ends: BTreeMap<LinkId, End>,
+    /// All links send their keep-alives together.
+    ping_at: Instant,
+    /// No link expires before this.
+    expires_at: Instant,
     events: Vec<LinkEvent>,
     pub(crate) inputs: VecDeque<LinkInput>,
     pub(crate) outputs: Vec<LinkOutput>,
@@ -75,6 +78,8 @@ impl Endpoint {
             now,
             dials: 0,
             ends: BTreeMap::new(),
+            ping_at: now,
+            expires_at: now,
             events: Vec::new(),
             inputs: VecDeque::new(),
             outputs: Vec::new(),
@@ -86,8 +91,7 @@ impl Endpoint {
     }
 
     fn begin(&mut self, link: LinkId, dialled: bool) {
-        let (expires_at, ping_at) = (self.now + HANDSHAKE, self.now + KEEP_ALIVE);
-        self.ends.insert(link, End { dialled, is_up: false, expires_at, has_sent: false, ping_at });
+        self.ends.insert(link, End { dialled, is_up: false, expires_at: self.now + HANDSHAKE, has_sent: false });
     }
 
     fn end(&mut self, link: LinkId, reason: &str) {
@@ -163,16 +167,20 @@ impl Transport for Endpoint {
                 LinkInput::Note(link, Note::Close) => self.end(link, "closed by the peer"),
             }
         }
-        while let Some((&link, _)) = self.ends.iter().find(|(_, end)| end.expires_at <= now) {
-            self.end(link, "timed out");
+        if self.expires_at <= now {
+            while let Some((&link, _)) = self.ends.iter().find(|(_, end)| end.expires_at <= now) {
+                self.end(link, "timed out");
+            }
+            self.expires_at = self.ends.values().map(|end| end.expires_at).fold(now + IDLE.min(HANDSHAKE), Ord::min);
         }
         events.append(&mut self.events);
     }
 
     fn transmit(&mut self, now: Instant) {
-        for (&link, end) in self.ends.iter_mut().filter(|(_, end)| end.is_up && end.ping_at <= now) {
-            end.ping_at = now + KEEP_ALIVE;
-            self.outputs.push(LinkOutput::Note(link, Note::Ping));
+        if self.ping_at <= now {
+            self.ping_at = now + KEEP_ALIVE;
+            let up = self.ends.iter().filter(|(_, end)| end.is_up);
+            self.outputs.extend(up.map(|(&link, _)| LinkOutput::Note(link, Note::Ping)));
         }
         for output in &self.outputs {
             if let LinkOutput::Parcel(link, _) | LinkOutput::Note(link, _) = output
@@ -184,7 +192,7 @@ impl Transport for Endpoint {
     }
 
     fn next_timeout(&self) -> Option<Instant> {
-        self.ends.values().map(|end| if end.is_up { end.expires_at.min(end.ping_at) } else { end.expires_at }).min()
+        Some(self.expires_at.min(self.ping_at))
     }
 
     fn has_more(&self) -> bool {

@@ -78,6 +78,7 @@ impl Simulation {
 
     fn send_membership(&mut self, from: usize, to: usize, message: Membership) {
         let now = self.world.queue.now();
+        self.world.report.gossip += 1;
         // Bulk messages use a stream, which retransmits, so only a cut loses them.
         let weather = &self.world.weather.network;
         let weather = if message.is_bulk() {

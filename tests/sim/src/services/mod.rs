@@ -14,6 +14,7 @@
 mod broker;
 mod cluster;
 mod connections;
+pub mod costs;
 mod endpoint;
 mod faults;
 mod invariants;

@@ -26,9 +26,6 @@ pub const DRAINED_WITHIN: Duration = Duration::from_secs(45);
 /// Virtual length of an episode.
 pub const EPISODE: Duration = Duration::from_secs(90);
 
-/// Maximum number of shards per node.
-pub const SHARDS_MAX: u64 = 2;
-
 /// So many nodes found a cluster at most. A larger one has zones, and its other nodes join later.
 pub const FOUNDERS_MAX: usize = 5;
 
@@ -150,6 +147,8 @@ impl Kind {
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) ranges: u16,
+    /// Maximum number of shards per node.
+    pub(crate) shards_max: u64,
     pub(crate) subscribers: usize,
     /// Mean interval between a subscriber's steps.
     pub(crate) subscriber_pace: Duration,
@@ -175,6 +174,7 @@ impl Settings {
     pub(crate) fn random(rng: &mut Prng) -> Self {
         Self {
             ranges: 1 + rng.below(5) as u16,
+            shards_max: 2,
             // With few subscribers, a missing route is not masked by other routes to the same node.
             subscribers: 1 + rng.below(8) as usize,
             subscriber_pace: Duration::from_millis(pick(rng, &[250, 900])),

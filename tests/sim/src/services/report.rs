@@ -47,6 +47,10 @@ counters! {
     zones: "lost zones",
     /// Batches over links.
     batches: "batches over links",
+    /// Their bytes.
+    link_bytes: "bytes over links",
+    /// Messages of membership.
+    gossip: "messages of membership",
     /// Batches relayed through a third node.
     relayed: "relayed batches",
     /// Processes that were asked to stop, and closed their connections.

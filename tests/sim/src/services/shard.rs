@@ -128,11 +128,15 @@ impl Shard {
             self.give_up_overdue(now);
         }
         self.outputs.work += self.broker.work();
+        std::mem::take(&mut self.outputs)
+    }
+
+    /// Checks the invariants after a turn.
+    pub(crate) fn validate(&self) {
         self.broker.validate();
         self.uplinks.validate();
         self.broker.services().validate();
         assert_eq!(self.broker.services().overlooked(), None, "a turn has left work undone");
-        std::mem::take(&mut self.outputs)
     }
 
     fn carry_out_ring_ops(&mut self) {

@@ -79,7 +79,7 @@ impl Simulation {
         None
     }
 
-    fn lacking_leaders(&self) -> Option<String> {
+    pub(crate) fn lacking_leaders(&self) -> Option<String> {
         let mut led = 0;
         for (at, process) in self.processes() {
             for (index, shard) in process.shards.iter().enumerate() {
@@ -114,7 +114,7 @@ impl Simulation {
         self.shards().map(|shard| shard.metrics.inbox_messages.read()).sum()
     }
 
-    fn shards(&self) -> impl Iterator<Item = &Shard> {
+    pub(crate) fn shards(&self) -> impl Iterator<Item = &Shard> {
         self.processes().flat_map(|(_, process)| &process.shards)
     }
 
