@@ -177,6 +177,8 @@ impl Balancer {
             }
             let is_allowed = |step: &Step| match step {
                 Step::Transfer(to) => !self.cold.contains(now, *to) && allowance.take(sessions),
+                // It would not survive the loss of a node.
+                Step::Change(_) if members.voters.len() < 3 => true,
                 Step::Change(target) if members.learners.is_empty() && !target.learners.is_empty() => {
                     may_fill.checked_sub(1).map(|rest| may_fill = rest).is_some()
                 }
