@@ -93,6 +93,7 @@ fn script(name: &str) -> Option<services::Script> {
         | "ConfirmOnLeader" => Some(services::Script::BeyondACut),
         "SubscribeAlone" => Some(services::Script::BeyondAHiccup),
         "PassLookups" | "PassSubscribe" | "RouteBeforeRetaining" => Some(services::Script::InOrder),
+        "OweOneRange" | "AcknowledgeForDeadNodes" => Some(services::Script::OneOfThree),
         "SkipUnledRanges" => Some(services::Script::TwoOfFive),
         _ => None,
     }

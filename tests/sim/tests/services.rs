@@ -1,6 +1,6 @@
 //! Simulates the services with a few seeds, as part of every test run. `scripts/ci.sh` runs more.
 
-use bifro_sim::services::{Kind, Options, Report, Script, simulate};
+use bifro_sim::services::{Kind, Options, Report, Script, costs, simulate};
 
 /// Runs these seeds; all must pass.
 fn run(seeds: std::ops::Range<u64>, options: &Options) -> Report {
@@ -33,6 +33,12 @@ fn a_cluster_that_grows_loses_zones() {
 }
 
 #[test]
+fn the_idle_traffic_of_a_node_hardly_grows_with_the_cluster() {
+    let [three, six] = [3, 6].map(|nodes| costs::measure(0, nodes).idle.bytes);
+    assert!(three > 0.0 && six < 1.25 * three, "{three} and {six} bytes a second");
+}
+
+#[test]
 fn one_node_keeps_its_promises() {
     assert_eq!(run(0..1, &Options::new(1, 1)).episodes, 1);
 }
@@ -56,6 +62,11 @@ fn without_faults_everything_is_acknowledged_and_nothing_overtakes() {
 #[test]
 fn publishes_go_on_wherever_their_ranges_have_leaders() {
     assert!(run(0..2, &Options { script: Some(Script::TwoOfFive), ..Options::new(5, 1) }).acknowledged > 0);
+}
+
+#[test]
+fn every_range_of_a_dead_leader_gets_what_it_has_missed() {
+    assert!(run(0..2, &Options { script: Some(Script::OneOfThree), ..Options::new(3, 1) }).acknowledged > 0);
 }
 
 #[test]

@@ -62,7 +62,7 @@ struct Services {
     /// Kinds of fault to leave out: crashes, cuts, flaps, freezes, stalls, loss, disks, clocks, drains, load, zones
     #[arg(long, value_delimiter = ',', value_parser = services_kind)]
     without: Vec<services::Kind>,
-    /// A scenario to run instead of random episodes: two-of-five, beyond-a-cut, beyond-a-hiccup
+    /// A scenario to run instead of random episodes: one-of-three, two-of-five, beyond-a-cut, beyond-a-hiccup
     #[arg(long, value_parser = script)]
     script: Option<services::Script>,
     /// Go on after a violation, and count them

@@ -114,6 +114,7 @@ impl Simulation {
                 this.run_for((WINDOW * nth / SESSIONS).saturating_sub(this.now().since(begin)));
             }
         });
+        self.run_for(POLL);
         let is_granted = |packet: &ToClient| matches!(packet, ToClient::Subscribed(_, true));
         assert!(conns.iter().all(|&conn| self.heard_at(conn, is_granted).is_some()), "a SUBACK is late");
         busy.without(idle).times(1.0 / f64::from(SESSIONS))

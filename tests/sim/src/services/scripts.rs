@@ -27,6 +27,8 @@ const BYSTANDERS_WAIT_MAX: Duration = Duration::from_secs(2);
 pub enum Script {
     /// Five nodes lose two. Publishes go on unless they are for a session that has lost its majority, and routes stay.
     TwoOfFive,
+    /// The leader of several ranges dies. Sessions in all of them must get all that is acknowledged.
+    OneOfThree,
     /// Some nodes are cut off. A session subscribes on either side, and then clients publish on every node. The session
     /// must get all that is acknowledged.
     BeyondACut,
@@ -38,7 +40,8 @@ pub enum Script {
 
 impl Script {
     /// Every script, with its name on the command line.
-    pub const ALL: [(Self, &'static str); 4] = [
+    pub const ALL: [(Self, &'static str); 5] = [
+        (Self::OneOfThree, "one-of-three"),
         (Self::TwoOfFive, "two-of-five"),
         (Self::BeyondACut, "beyond-a-cut"),
         (Self::BeyondAHiccup, "beyond-a-hiccup"),
@@ -54,6 +57,7 @@ impl Script {
     pub(super) fn cluster(self, seed: u64, options: &Options) -> Simulation {
         let (nodes, ranges) = match self {
             Self::TwoOfFive => (5, 40),
+            Self::OneOfThree => (3, 12),
             // With one range, a node that is cut off may lead all there are.
             Self::BeyondACut if seed.is_multiple_of(2) => (3, 1),
             Self::BeyondACut => (5, 10),
@@ -68,6 +72,7 @@ impl Script {
     pub(super) fn run(self, seed: u64, simulation: &mut Simulation) {
         simulation.run_for(STABILISATION);
         match self {
+            Self::OneOfThree => leader_of_several_ranges_dies(simulation),
             Self::TwoOfFive => two_of_five_nodes_die(simulation),
             Self::BeyondACut => subscribe_beyond_a_cut(simulation, persistent(seed), 2 * STABILISATION),
             Self::BeyondAHiccup => subscribe_beyond_a_cut(simulation, Login::transient(ConnId(0)), HICCUP),
@@ -130,6 +135,23 @@ fn two_of_five_nodes_die(simulation: &mut Simulation) {
     for &(mark, _) in &senders[1].sent {
         let has_it = simulation.has_received(listeners[1], mark) || simulation.has_received(again, mark);
         assert!(has_it, "{mark:?} has waited for a leader in vain");
+    }
+}
+
+fn leader_of_several_ranges_dies(simulation: &mut Simulation) {
+    let channel = Channel::of("c");
+    let sessions: Vec<_> = (0..24).map(|number| simulation.subscribe(0, persistent(number), channel)).collect();
+    let mut senders = [simulation.sender(0, channel)];
+    simulation.run_for(Duration::from_secs(1));
+    simulation.publish_for(&mut senders, 2 * PACE);
+    simulation.kill(1);
+    simulation.publish_for(&mut senders, BYSTANDERS_WAIT_MAX);
+    simulation.run_for(STABILISATION);
+    let [Sender { conn, sent, .. }] = senders;
+    for (mark, _) in sent {
+        assert!(simulation.acknowledged_at(conn, mark).is_some(), "{mark:?} is not acknowledged");
+        assert!(sessions.iter().all(|&session| simulation.has_received(session, mark)), "a session misses {mark:?}");
+        simulation.world.report.acknowledged += 1;
     }
 }
 
