@@ -2,8 +2,8 @@
 # Runs `bifro-bench fleet` against a cluster on this machine, and makes its events happen. Needs root: each node has a network
 # namespace. Run `cargo build --release -p bifro-uring -p bifro-bench` first, or name their directory in BIFRO_BINARIES.
 #
-#   scripts/fleet.sh [--devices 10000] [--nodes 3] [--shards 1] [--zones COUNT] [--cpu PERCENT] [--minutes 60]
-#                    [--out target/fleet] [EVENT...] [-- OPTION...]
+#   scripts/fleet.sh [--devices 10000] [--nodes 3] [--shards 1] [--zones COUNT] [--delay MS] [--front-first]
+#                    [--cpu PERCENT] [--minutes 60] [--out target/fleet] [EVENT...] [-- OPTION...]
 #
 #   kill:I    stop:I    start:I   SIGKILL; SIGTERM, until it has ended; start it again, until it is ready
 #   freeze:I  thaw:I              SIGSTOP; SIGCONT, until it is ready
@@ -14,6 +14,8 @@
 #
 # I is a node other than 1, or several: kill:4,5. Without events all kinds but `front` are run, which takes about ten minutes.
 # --zones 3 puts nodes 1, 4, 7 into one zone, 2, 5, 8 into the next, and so on.
+# --delay 5 delays packets between zones by 5 ms each way, but not those of clients. It needs vde2 and vde-wirefilter.
+# --front-first makes node 1 a front end, so that every node that stores something can be harmed.
 # --cpu 25 confines each node to a quarter of a core, by a cgroup of its own.
 # OPTIONs go to `bifro-bench fleet`. The run is broken off after --minutes. The result and the nodes' logs stay in --out, where
 # the nodes also have their data while they run. BIFRO_BENCH names another generator. Other BIFRO_ variables configure the nodes.
@@ -57,11 +59,36 @@ is_ready() {
     hub "$BINARIES/bifroctl" health --ready --admin "$(admin "$1")" > /dev/null 2>&1
 }
 
+zone() { echo $((($1 - 1) % FLEET_ZONES + 1)); }
+bridge_of() { if [ -n "$FLEET_DELAY" ]; then echo "hub$(zone "$1")"; else echo hub1; fi; }
+
+# One bridge for all nodes, or with a delay one for each zone. The generator has its address on each.
 make_hub() {
+    local bridges=1 one other
+    if [ -n "$FLEET_DELAY" ]; then bridges=$FLEET_ZONES; fi
     ip netns add "$(space 0)"
-    ip -n "$(space 0)" link add hub type bridge
-    ip -n "$(space 0)" addr add "$NETWORK.254/24" dev hub
-    ip -n "$(space 0)" link set hub up
+    # Only the bridge of the node that asks may answer for that address.
+    hub sh -c 'echo 1 > /proc/sys/net/ipv4/conf/all/arp_filter'
+    for ((one = 1; one <= bridges; one++)); do
+        ip -n "$(space 0)" link add "hub$one" type bridge
+        ip -n "$(space 0)" addr add "$NETWORK.254/32" dev "hub$one"
+        ip -n "$(space 0)" link set "hub$one" up
+        for ((other = 1; other < one; other++)); do make_wire "$one" "$other"; done
+    done
+}
+
+# make_wire ZONE ZONE. Its ends are isolated from other wires, so no packet goes round in a circle.
+make_wire() {
+    local end
+    for end in "$1-$2" "$2-$1"; do
+        ip -n "$(space 0)" tuntap add "wire$end" mode tap
+        ip -n "$(space 0)" link set "wire$end" master "hub${end%-*}" up
+        ip -n "$(space 0)" link set "wire$end" type bridge_slave isolated on
+    done
+    ip netns exec "$(space 0)" setsid dpipe vde_plug "tap://wire$1-$2" = wirefilter -d "$FLEET_DELAY" = vde_plug "tap://wire$2-$1" \
+        > /dev/null 2>&1 < /dev/null &
+    echo $! >> "$FLEET_STATE/wires"
+    disown
 }
 
 # Where cgroups with a limit on CPU time can be made: version 2, or else version 1.
@@ -102,7 +129,8 @@ make_node() {
     if [ -n "$FLEET_CPU" ]; then make_cgroup "$i"; fi
     ip netns add "$(space "$i")"
     ip -n "$(space 0)" link add "node$i" type veth peer name eth0 netns "$(space "$i")"
-    ip -n "$(space 0)" link set "node$i" master hub up
+    ip -n "$(space 0)" link set "node$i" master "$(bridge_of "$i")" up
+    ip -n "$(space 0)" route add "$NETWORK.$i/32" dev "$(bridge_of "$i")"
     ip -n "$(space "$i")" addr add "$NETWORK.$i/24" dev eth0
     ip -n "$(space "$i")" link set eth0 up
     ip -n "$(space "$i")" link set lo up
@@ -117,7 +145,7 @@ bind = "$(admin "$i")"
 bind = "$NETWORK.$i:7946"
 seeds = [$2]
 secret_file = "$FLEET_STATE/secret"
-${FLEET_ZONES:+zone = \"z$(((i - 1) % FLEET_ZONES + 1))\"}
+${FLEET_ZONES:+zone = \"z$(zone "$i")\"}
 [auth.anonymous]
 loopback_only = false
 [[listener]]
@@ -126,6 +154,8 @@ bind = "$NETWORK.$i:1883"
 auth = ["anonymous"]
 END
 }
+
+make_front_end() { printf '[roles]\n%s = false\n%s = false\n%s = false\n' inbox retain session_dict >> "$FLEET_STATE/n$1/node.toml"; }
 
 launch() {
     local dir=$FLEET_STATE/n$1
@@ -209,7 +239,7 @@ drive() {
             freeze) signal STOP "$i" ;;
             thaw) signal CONT "$i" ;;
             start | join) launch "$i" ;;
-            front) printf '[roles]\n%s = false\n%s = false\n%s = false\n' inbox retain session_dict >> "$FLEET_STATE/n$i/node.toml"; launch "$i" ;;
+            front) make_front_end "$i"; launch "$i" ;;
             cut) blackholes add "$i" "$@" ;;
             heal) blackholes del "$i" ;;
             drain) hub timeout --foreground "$WAIT_MAX_S" "$BINARIES/bifroctl" node drain --url "$(admin "$i")" >> "$FLEET_STATE/../node-$i.log" 2>&1 ;;
@@ -233,6 +263,9 @@ clean_up() {
     for i in $(nodes); do
         if [ -e "$FLEET_STATE/n$i/pid" ] && ! has_ended "$i"; then drive kill "$i"; fi
     done
+    if [ -e "$FLEET_STATE/wires" ]; then
+        while read -r i; do kill -- "-$i" 2> /dev/null || true; done < "$FLEET_STATE/wires"
+    fi
     for i in $(nodes) 0; do ip netns del "$(space "$i")" 2> /dev/null || true; done
     if [ -n "$FLEET_CPU" ]; then
         for i in $(nodes); do await "the last thread of node $i" remove_cgroup "$i"; done
@@ -249,6 +282,7 @@ found() {
     for i in $(seq "$count"); do seeds+="${seeds:+, }\"$NETWORK.$i:7946\""; done
     joining=$(printf '%s\n' "$@" | sed -En 's/^(join|front):([0-9,]*)$/\2/p' | tr , ' ')
     for i in $(seq "$count") $joining; do make_node "$i" "$seeds"; done
+    if [ -n "$FLEET_FRONT_FIRST" ]; then make_front_end 1; fi
     # shellcheck disable=SC2046 # One word for each node.
     drive start $(seq "$count")
 }
@@ -256,13 +290,15 @@ found() {
 main() {
     local devices=10000 count=3 minutes=60 out=$ROOT/target/fleet events=() targets=() status=0 i
     local bench=${BIFRO_BENCH:-$BINARIES/bifro-bench}
-    export FLEET_SHARDS=1 FLEET_ZONES='' FLEET_CPU='' FLEET_CGROUPS=''
+    export FLEET_SHARDS=1 FLEET_ZONES='' FLEET_DELAY='' FLEET_FRONT_FIRST='' FLEET_CPU='' FLEET_CGROUPS=''
     while (($#)); do
         case $1 in
             --devices) devices=${2:?}; shift ;;
             --nodes) count=${2:?}; shift ;;
             --shards) FLEET_SHARDS=${2:?}; shift ;;
             --zones) FLEET_ZONES=${2:?}; shift ;;
+            --delay) FLEET_DELAY=${2:?}; shift ;;
+            --front-first) FLEET_FRONT_FIRST=yes ;;
             --cpu) FLEET_CPU=${2:?}; shift ;;
             --minutes) minutes=${2:?}; shift ;;
             --out) out=${2:?}; shift ;;
@@ -281,6 +317,10 @@ main() {
     [[ -x $BINARIES/bifro-uring && -x $BINARIES/bifroctl && -x $bench ]] || fail "build first: cargo build --release -p bifro-uring -p bifro-bench"
     [ "$(id -u)" -eq 0 ] || fail "network namespaces need root"
     hash ip curl || fail "install iproute2 and curl"
+    if [ -n "$FLEET_DELAY" ]; then
+        [ -n "$FLEET_ZONES" ] || fail "--delay needs --zones"
+        hash dpipe vde_plug wirefilter || fail "--delay: install vde2 and vde-wirefilter"
+    fi
     if [ -n "$FLEET_CPU" ]; then
         [[ $FLEET_CPU =~ ^[1-9][0-9]*$ ]] || fail "--cpu takes a percentage of one core, such as 25"
         # The driver runs under `ip netns exec`, which mounts another /sys. It finds the cgroups through this process.
