@@ -85,7 +85,8 @@ make_wire() {
         ip -n "$(space 0)" link set "wire$end" master "hub${end%-*}" up
         ip -n "$(space 0)" link set "wire$end" type bridge_slave isolated on
     done
-    ip netns exec "$(space 0)" setsid dpipe vde_plug "tap://wire$1-$2" = wirefilter -d "$FLEET_DELAY" = vde_plug "tap://wire$2-$1" \
+    # dpipe makes a process group of its own.
+    ip netns exec "$(space 0)" dpipe vde_plug "tap://wire$1-$2" = wirefilter -d "$FLEET_DELAY" = vde_plug "tap://wire$2-$1" \
         > /dev/null 2>&1 < /dev/null &
     echo $! >> "$FLEET_STATE/wires"
     disown
