@@ -61,16 +61,15 @@ is_ready() {
 
 zone() { echo $((($1 - 1) % FLEET_ZONES + 1)); }
 bridge_of() { if [ -n "$FLEET_DELAY" ]; then echo "hub$(zone "$1")"; else echo hub1; fi; }
+mac_of() { printf '02:00:00:00:00:%02x' "${1#hub}"; }
 
 # One bridge for all nodes, or with a delay one for each zone. The generator has its address on each.
 make_hub() {
     local bridges=1 one other
     if [ -n "$FLEET_DELAY" ]; then bridges=$FLEET_ZONES; fi
     ip netns add "$(space 0)"
-    # Only the bridge of the node that asks may answer for that address.
-    hub sh -c 'echo 1 > /proc/sys/net/ipv4/conf/all/arp_filter'
     for ((one = 1; one <= bridges; one++)); do
-        ip -n "$(space 0)" link add "hub$one" type bridge
+        ip -n "$(space 0)" link add "hub$one" address "$(mac_of "hub$one")" type bridge
         ip -n "$(space 0)" addr add "$NETWORK.254/32" dev "hub$one"
         ip -n "$(space 0)" link set "hub$one" up
         for ((other = 1; other < one; other++)); do make_wire "$one" "$other"; done
@@ -85,9 +84,9 @@ make_wire() {
         ip -n "$(space 0)" link set "wire$end" master "hub${end%-*}" up
         ip -n "$(space 0)" link set "wire$end" type bridge_slave isolated on
     done
-    # dpipe makes a process group of its own.
-    ip netns exec "$(space 0)" dpipe vde_plug "tap://wire$1-$2" = wirefilter -d "$FLEET_DELAY" = vde_plug "tap://wire$2-$1" \
-        > /dev/null 2>&1 < /dev/null &
+    # dpipe makes a process group of its own. A wire that has to wait for a CPU loses packets, so it goes first.
+    ip netns exec "$(space 0)" chrt --fifo 1 \
+        dpipe vde_plug "tap://wire$1-$2" = wirefilter -d "$FLEET_DELAY" = vde_plug "tap://wire$2-$1" > /dev/null 2>&1 < /dev/null &
     echo $! >> "$FLEET_STATE/wires"
     disown
 }
@@ -135,6 +134,8 @@ make_node() {
     ip -n "$(space "$i")" addr add "$NETWORK.$i/24" dev eth0
     ip -n "$(space "$i")" link set eth0 up
     ip -n "$(space "$i")" link set lo up
+    # By ARP the node would also learn the bridges of other zones, and answer its clients over a wire.
+    ip -n "$(space "$i")" neighbour add "$NETWORK.254" lladdr "$(mac_of "$(bridge_of "$i")")" dev eth0
     cat > "$FLEET_STATE/n$i/node.toml" <<END
 [node]
 data_dir = "data"
@@ -168,21 +169,20 @@ launch() {
     disown
 }
 
-# blackholes add|del I SIDE...: between node I and every node that is not on its side, in both directions.
+# blackholes COMMAND SIDE...: between these nodes and all others, in both directions. All nodes are changed at the
+# same time, because a cut that grows route by route is another failure: nodes relay messages around it.
 blackholes() {
-    local other
-    for other in $(nodes); do
-        if [[ " ${*:2} " == *" $other "* ]]; then continue; fi
-        blackhole "$1" "$2" "$other"
-        blackhole "$1" "$other" "$2"
+    local verb=$1 side=" ${*:2} " all one other pids=()
+    all=$(nodes)
+    for one in $all; do
+        for other in $all; do
+            if [[ $side == *" $one "* && $side != *" $other "* || $side != *" $one "* && $side == *" $other "* ]]; then
+                echo "route $verb $NETWORK.$other/32"
+            fi
+        done | ip -n "$(space "$one")" -batch - &
+        pids+=($!)
     done
-}
-
-blackhole() {
-    case $1 in
-        add) ip -n "$(space "$2")" route replace blackhole "$NETWORK.$3/32" ;;
-        del) ip -n "$(space "$2")" route flush type blackhole exact "$NETWORK.$3/32" ;;
-    esac
+    for one in "${pids[@]}"; do wait "$one"; done
 }
 
 # The leaderships of each node that answers, and a line "moving" for each whose replicas are on their way.
@@ -227,12 +227,41 @@ report_front_end() {
     }' "/proc/$(pid "$1")/status"
 }
 
+# Prints what has moved since the last call: replicas that are on a new node now, and the snapshots that it took.
+report_moves() {
+    local now=$FLEET_STATE/moves.new before=$FLEET_STATE/moves i
+    {
+        hub "$BINARIES/bifroctl" range list --kind inbox --url "$(admin 1)" |
+            awk -F '[ ,]+' '/^inbox:/ { for (i = 2; i <= NF; i++) if ($i ~ /^n[0-9]+$/) print "replicas", $1 $i, 1 }'
+        echo "snapshots all $(cat "$FLEET_STATE"/../node-*.log | grep -c 'a snapshot was installed')"
+        for i in $(nodes); do
+            if [ -e "$FLEET_STATE/n$i/pid" ]; then echo "bytes $(pid "$i") $(metric "$i" bifro_moved_bytes_total)"; fi
+        done
+    } | sort -u > "$now"
+    if [ -e "$before" ]; then
+        awk 'NR == FNR { old[$1, $2] = $3; next } { new[$1] += $3 - old[$1, $2] } END {
+            printf "%d replicas are on a new node; %d snapshots, %.1f MiB\n", new["replicas"], new["snapshots"], new["bytes"] / 2^20
+        }' "$before" "$now"
+    fi
+    mv "$now" "$before"
+}
+
+# drain I [OPTION]
+drain() {
+    hub timeout --foreground "$WAIT_MAX_S" "$BINARIES/bifroctl" node drain --url "$(admin "$1")" "${@:2}" \
+        >> "$FLEET_STATE/../node-$1.log" 2>&1
+}
+
 # drive EVENT NODE...: the generator calls this. All nodes are hit first, and then waited for.
 drive() {
     local event=$1 i
     shift
-    if [ "$event" = balance ]; then await "the balancer" is_balanced; return; fi
-    if [ "$event" = elections ]; then count_elections; return; fi
+    case $event in
+        balance) await "the balancer" is_balanced; report_moves; return ;;
+        elections) count_elections; return ;;
+        cut) blackholes 'replace blackhole' "$@" ;;
+        heal) blackholes 'flush type blackhole exact' "$@" ;;
+    esac
     for i; do
         case $event in
             kill) signal KILL "$i" ;;
@@ -241,9 +270,7 @@ drive() {
             thaw) signal CONT "$i" ;;
             start | join) launch "$i" ;;
             front) make_front_end "$i"; launch "$i" ;;
-            cut) blackholes add "$i" "$@" ;;
-            heal) blackholes del "$i" ;;
-            drain) hub timeout --foreground "$WAIT_MAX_S" "$BINARIES/bifroctl" node drain --url "$(admin "$i")" >> "$FLEET_STATE/../node-$i.log" 2>&1 ;;
+            drain) drain "$i" --no-wait ;;
         esac
     done
     for i; do
@@ -251,8 +278,10 @@ drive() {
             kill | stop) await "the end of node $i" has_ended "$i"; rm "$FLEET_STATE/n$i/pid" ;;
             start | join | thaw | heal) await "node $i" is_ready "$i" ;;
             front) await "the routes of node $i" has_routes "$i"; report_front_end "$i" ;;
+            drain) drain "$i" ;;
         esac
     done
+    if [ "$event" = drain ]; then report_moves; fi
     touch "$FLEET_STATE/changed"
 }
 
