@@ -7,7 +7,7 @@ use super::frames::{self, Sent};
 use super::publish::{Caller, Forward, LinkState, NodeReply, NodeRequest, Target};
 use super::tenants::TenantTable;
 use crate::links::{Blocks, Lane, LinkVersion};
-use bifro_core::ids::{NodeIdx, ShardId};
+use bifro_core::ids::NodeIdx;
 use bifro_core::nodes::Nodes;
 use bifro_core::ports::{RemoteSend, Via};
 use bifro_core::time::Instant;
@@ -20,25 +20,29 @@ const NODE_BEHIND_BYTES: usize = 1 << 20;
 /// Bytes that may wait for one node on one shard. Further messages are dropped or refused.
 const NODE_QUEUE_BYTES: usize = 16 << 20;
 
-/// The link from this shard to a live node.
+/// The buffers of this shard's end of a link.
 #[derive(Debug, Default)]
-struct Outgoing {
+struct Link {
     /// `None` while the link is down.
     version: Option<LinkVersion>,
     /// Frames that wait for the end of the turn, for room in the link, or for a link.
     batch: Blocks,
     /// Frames for [`Lane::Urgent`].
     urgent: Blocks,
+    /// Numbers of the other end's requests that have succeeded in this turn. They go out in one frame.
+    taken: Vec<u64>,
     /// See [`frames::put_forward`].
-    last_head: Sent,
-    /// The first parts of a long message from the node's services.
+    sent_head: Sent,
+    /// See [`frames::Last`].
+    received_head: Vec<u8>,
+    /// The first parts of a long message from the other end's services.
     partial: Vec<u8>,
     is_active: bool,
 }
 
-impl Outgoing {
+impl Link {
     fn capacity(&self) -> usize {
-        self.batch.capacity() + self.partial.capacity() + self.last_head.capacity()
+        self.batch.capacity() + self.partial.capacity() + self.sent_head.capacity() + self.received_head.capacity()
     }
 
     fn put_forward(&mut self, now: Instant, number: u64, tenant: &str, forward: &Forward<'_>) {
@@ -58,82 +62,54 @@ impl Outgoing {
                 }
             }
         }
-        frames::put_forward(&frame, now, &mut self.batch, &mut self.last_head);
-    }
-}
-
-/// The link from a shard of another node to this shard.
-#[derive(Debug, Default)]
-struct Incoming {
-    version: Option<LinkVersion>,
-    /// Numbers of the requests that have succeeded in this turn. They go out in one frame.
-    taken: Vec<u64>,
-    batch: Blocks,
-    urgent: Blocks,
-    /// See [`frames::Last`].
-    last_head: Vec<u8>,
-    /// As in [`Outgoing`].
-    partial: Vec<u8>,
-    is_active: bool,
-}
-
-impl Incoming {
-    fn capacity(&self) -> usize {
-        self.batch.capacity() + self.partial.capacity() + self.last_head.capacity()
+        frames::put_forward(&frame, now, &mut self.batch, &mut self.sent_head);
     }
 }
 
 /// The buffers of all links of one shard.
 #[derive(Debug, Default)]
 pub(super) struct Remotes {
-    outgoing: BTreeMap<NodeIdx, Outgoing>,
-    incoming: BTreeMap<(NodeIdx, ShardId), Incoming>,
+    /// One to each live node, up or not, and those from other nodes that are up.
+    links: BTreeMap<Via, Link>,
     active: Vec<Via>,
     /// The capacity of the links that are not active.
     resting_bytes: usize,
 }
 
 impl Remotes {
-    /// Makes a link active.
-    fn use_outgoing(&mut self, node: NodeIdx) -> Option<&mut Outgoing> {
-        let to = self.outgoing.get_mut(&node)?;
-        if !std::mem::replace(&mut to.is_active, true) {
-            self.resting_bytes -= to.capacity();
-            self.active.push(Via::To(node));
+    fn activate(&mut self, via: Via) -> Option<&mut Link> {
+        let link = self.links.get_mut(&via)?;
+        if !std::mem::replace(&mut link.is_active, true) {
+            self.resting_bytes -= link.capacity();
+            self.active.push(via);
         }
-        Some(to)
+        Some(link)
     }
 
-    /// As [`Self::use_outgoing`].
-    fn use_incoming(&mut self, node: NodeIdx, shard: ShardId) -> Option<&mut Incoming> {
-        let from = self.incoming.get_mut(&(node, shard))?;
-        if !std::mem::replace(&mut from.is_active, true) {
-            self.resting_bytes -= from.capacity();
-            self.active.push(Via::From(node, shard));
-        }
-        Some(from)
+    /// Returns whether there was such a link.
+    fn remove(&mut self, via: Via) -> bool {
+        self.activate(via);
+        self.active.retain(|active| *active != via);
+        self.links.remove(&via).is_some()
     }
 
     /// The active links that this shard has opened, and that are up.
-    fn active_outgoing(&self) -> impl Iterator<Item = &Outgoing> {
-        let outgoing = self.active.iter().filter_map(|via| match via {
-            Via::To(node) => self.outgoing.get(node),
-            Via::From(..) => None,
-        });
-        outgoing.filter(|to| to.version.is_some())
+    fn active_outgoing(&self) -> impl Iterator<Item = &Link> {
+        let outgoing = self.active.iter().filter(|via| matches!(via, Via::To(_)));
+        outgoing.map(|via| &self.links[via]).filter(|link| link.version.is_some())
     }
 
     /// Nodes have come or gone. Returns the incoming links that end with them.
     pub(super) fn set_nodes(&mut self, nodes: &Nodes) -> Vec<Via> {
-        let is_gone = |node: &NodeIdx| nodes.get(*node).is_none();
-        let incoming = self.incoming.keys().filter(|(node, _)| is_gone(node));
-        let ended: Vec<_> = incoming.map(|&(node, shard)| Via::From(node, shard)).collect();
-        let outgoing: Vec<_> = self.outgoing.keys().copied().filter(is_gone).map(Via::To).collect();
-        ended.iter().chain(&outgoing).for_each(|&via| self.link_down(via));
-        self.outgoing.retain(|node, _| !is_gone(node));
-        for node in &nodes.others {
-            self.outgoing.entry(node.idx).or_default();
+        let is_gone = |&(Via::To(node) | Via::From(node, _)): &Via| nodes.get(node).is_none();
+        let mut ended: Vec<_> = self.links.keys().copied().filter(is_gone).collect();
+        for &via in &ended {
+            self.remove(via);
         }
+        for node in &nodes.others {
+            self.links.entry(Via::To(node.idx)).or_default();
+        }
+        ended.retain(|via| matches!(via, Via::From(..)));
         ended
     }
 
@@ -141,10 +117,10 @@ impl Remotes {
     pub(super) fn link_up(&mut self, via: Via, version: LinkVersion) -> bool {
         let version = Some(version);
         match via {
-            Via::To(node) => self.use_outgoing(node).map(|to| to.version = version).is_some(),
-            Via::From(node, shard) => {
-                self.link_down(via);
-                self.incoming.insert((node, shard), Incoming { version, ..Incoming::default() });
+            Via::To(_) => self.activate(via).map(|link| link.version = version).is_some(),
+            Via::From(..) => {
+                self.remove(via);
+                self.links.insert(via, Link { version, ..Link::default() });
                 true
             }
         }
@@ -152,19 +128,14 @@ impl Remotes {
 
     /// Drops what waits for a link.
     pub(super) fn link_down(&mut self, via: Via) {
-        match via {
-            Via::To(node) => drop(self.use_outgoing(node).map(std::mem::take)),
-            Via::From(node, shard) => {
-                self.use_incoming(node, shard);
-                self.incoming.remove(&(node, shard));
-            }
+        if self.remove(via) && matches!(via, Via::To(_)) {
+            self.links.insert(via, Link::default());
         }
-        self.active.retain(|active| *active != via);
     }
 
     /// `None` if the node is not alive.
     pub(super) fn state(&self, node: NodeIdx) -> Option<LinkState> {
-        let to = self.outgoing.get(&node)?;
+        let to = self.links.get(&Via::To(node))?;
         Some(LinkState { version: to.version, is_full: to.batch.queued() > NODE_QUEUE_BYTES })
     }
 
@@ -176,7 +147,7 @@ impl Remotes {
         request: NodeRequest<'_>,
         tenants: &TenantTable,
     ) {
-        let Some(to) = self.use_outgoing(node) else { return };
+        let Some(to) = self.activate(Via::To(node)) else { return };
         match request {
             NodeRequest::Forward(forward) => to.put_forward(now, number, &tenants.ctx(forward.tenant).name, forward),
             NodeRequest::Forget(over) => frames::put_forget(number, over, &mut to.batch),
@@ -186,7 +157,7 @@ impl Remotes {
     }
 
     pub(super) fn send_reply(&mut self, Caller { node, shard, number }: Caller, reply: NodeReply<'_>) {
-        let Some(Incoming { taken, batch, .. }) = self.use_incoming(node, shard) else { return };
+        let Some(Link { taken, batch, .. }) = self.activate(Via::From(node, shard)) else { return };
         match reply {
             NodeReply::Done(Ok(())) => taken.push(number),
             NodeReply::Done(Err(refusal)) => frames::put_refused(number, refusal, batch),
@@ -207,8 +178,8 @@ impl Remotes {
         }
         let tenant = send.tenant.map_or("", |tenant| &tenants.ctx(tenant).name);
         if send.is_urgent && version.has(Lane::Urgent) {
-            if let Some(urgent) = self.urgent(send.via) {
-                frames::put_whole_service(tenant, &send.bytes, urgent);
+            if let Some(link) = self.activate(send.via) {
+                frames::put_whole_service(tenant, &send.bytes, &mut link.urgent);
             }
         } else if let Some(batch) = self.batch(send.via) {
             frames::put_service(tenant, &send.bytes, batch);
@@ -217,15 +188,16 @@ impl Remotes {
 
     /// All other live nodes.
     pub(super) fn nodes(&self) -> SmallVec<[NodeIdx; 2]> {
-        self.outgoing.keys().copied().collect()
+        let outgoing = self.links.keys().filter_map(|via| match *via {
+            Via::To(node) => Some(node),
+            Via::From(..) => None,
+        });
+        outgoing.collect()
     }
 
     /// Bytes that wait for other nodes.
     pub(super) fn bytes(&self) -> u64 {
-        let active = self.active.iter().map(|&via| match via {
-            Via::To(node) => self.outgoing[&node].capacity(),
-            Via::From(node, shard) => self.incoming[&(node, shard)].capacity(),
-        });
+        let active = self.active.iter().map(|via| self.links[via].capacity());
         (self.resting_bytes + active.sum::<usize>()) as u64
     }
 
@@ -241,85 +213,54 @@ impl Remotes {
 
     /// The version of a link. Newer frames and fields must not be sent over it.
     pub(super) fn link_version(&self, via: Via) -> LinkVersion {
-        let version = match via {
-            Via::To(node) => self.outgoing.get(&node).and_then(|to| to.version),
-            Via::From(node, shard) => self.incoming.get(&(node, shard)).and_then(|from| from.version),
-        };
-        version.unwrap_or(LinkVersion::FIRST)
+        self.links.get(&via).and_then(|link| link.version).unwrap_or(LinkVersion::FIRST)
     }
 
     /// Number of links that run on an older version.
     pub(super) fn older(&self) -> u64 {
-        let outgoing = self.outgoing.values().filter_map(|to| to.version);
-        let incoming = self.incoming.values().filter_map(|from| from.version);
-        outgoing.chain(incoming).filter(|version| *version < LinkVersion::NEWEST).count() as u64
+        self.links.values().filter_map(|link| link.version).filter(|version| *version < LinkVersion::NEWEST).count()
+            as u64
     }
 
+    /// `None` if the link is down.
     pub(super) fn batch(&mut self, via: Via) -> Option<&mut Blocks> {
-        match via {
-            Via::To(node) => self.use_outgoing(node).filter(|to| to.version.is_some()).map(|to| &mut to.batch),
-            Via::From(node, shard) => self.use_incoming(node, shard).map(|from| &mut from.batch),
-        }
-    }
-
-    fn urgent(&mut self, via: Via) -> Option<&mut Blocks> {
-        match via {
-            Via::To(node) => self.use_outgoing(node).map(|to| &mut to.urgent),
-            Via::From(node, shard) => self.use_incoming(node, shard).map(|from| &mut from.urgent),
-        }
+        self.activate(via).filter(|link| link.version.is_some()).map(|link| &mut link.batch)
     }
 
     /// The first parts of a long message from the other end's services.
     pub(super) fn partial(&mut self, via: Via) -> Option<&mut Vec<u8>> {
-        match via {
-            Via::To(node) => self.use_outgoing(node).map(|to| &mut to.partial),
-            Via::From(node, shard) => self.use_incoming(node, shard).map(|from| &mut from.partial),
-        }
+        self.activate(via).map(|link| &mut link.partial)
     }
 
-    /// The head that the next message over a link may reuse.
+    /// The head that the next message over an incoming link may reuse.
     pub(super) fn last_head(&mut self, via: Via) -> Option<&mut Vec<u8>> {
         match via {
             Via::To(_) => None,
-            Via::From(node, shard) => self.use_incoming(node, shard).map(|from| &mut from.last_head),
+            Via::From(..) => self.activate(via).map(|link| &mut link.received_head),
         }
     }
 
     /// Offers each link's batches to `send`, which returns whether the link has taken one.
     pub(super) fn flush(&mut self, mut send: impl FnMut(Via, Lane, &Bytes) -> bool) {
         self.active.retain(|&via| {
-            let mut hand_over = |batch: &mut Blocks, urgent: &mut Blocks| {
-                batch.hand_over(|block| send(via, Lane::Control, block));
-                urgent.hand_over(|block| send(via, Lane::Urgent, block));
-            };
-            let (is_active, capacity) = match via {
-                Via::To(node) => {
-                    let to = self.outgoing.get_mut(&node).expect("an active link exists");
-                    if to.version.is_some() {
-                        hand_over(&mut to.batch, &mut to.urgent);
-                    }
-                    to.is_active = !to.batch.is_empty() || !to.urgent.is_empty();
-                    (to.is_active, to.capacity())
-                }
-                Via::From(node, shard) => {
-                    let from = self.incoming.get_mut(&(node, shard)).expect("an active link exists");
-                    if !from.taken.is_empty() {
-                        frames::put_taken(&from.taken, &mut from.batch);
-                        from.taken.clear();
-                    }
-                    hand_over(&mut from.batch, &mut from.urgent);
-                    from.is_active = !from.batch.is_empty() || !from.urgent.is_empty();
-                    (from.is_active, from.capacity())
-                }
-            };
-            self.resting_bytes += if is_active { 0 } else { capacity };
-            is_active
+            let link = self.links.get_mut(&via).expect("an active link exists");
+            if !link.taken.is_empty() {
+                frames::put_taken(&link.taken, &mut link.batch);
+                link.taken.clear();
+            }
+            if link.version.is_some() {
+                link.batch.hand_over(|block| send(via, Lane::Control, block));
+                link.urgent.hand_over(|block| send(via, Lane::Urgent, block));
+            }
+            link.is_active = !link.batch.is_empty() || !link.urgent.is_empty();
+            self.resting_bytes += if link.is_active { 0 } else { link.capacity() };
+            link.is_active
         });
     }
 
     #[cfg(any(test, feature = "simulation"))]
     pub(super) fn validate(&self) {
-        let all = self.outgoing.values().map(Outgoing::capacity).chain(self.incoming.values().map(Incoming::capacity));
-        assert_eq!(self.bytes(), all.sum::<usize>() as u64, "every link is counted once");
+        let all: usize = self.links.values().map(Link::capacity).sum();
+        assert_eq!(self.bytes(), all as u64, "every link is counted once");
     }
 }

@@ -32,25 +32,15 @@ impl Peer {
     }
 }
 
-/// The link from this shard to a live node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Link {
-    Up,
-    /// The other end may not have noticed yet, and may still use what it got over the link.
-    Down,
-    /// The other end has noticed that the link is down.
-    Lapsed,
-}
-
 /// What one shard knows about other nodes. Empty on a node that is in no cluster.
 #[derive(Debug)]
 pub(crate) struct Links {
     is_clustered: bool,
     shards: u16,
     nodes: Arc<Nodes>,
-    /// One for each live node.
-    outgoing: BTreeMap<NodeIdx, Link>,
-    /// When each link that is down lapses.
+    /// For each live node, whether this shard's link to it is up.
+    outgoing: BTreeMap<NodeIdx, bool>,
+    /// When each link that is down lapses. Until then the other end may still use what it got over the link.
     lapses: BTreeMap<NodeIdx, Instant>,
     /// Counts each peer's links to this shard.
     generations: BTreeMap<Peer, u32>,
@@ -116,7 +106,7 @@ impl Links {
         self.has_earlier_release = nodes.members.iter().any(|member| !member.duties.has_range_routes());
         let all = nodes.others.iter().map(|node| node.idx);
         let new: NodeList = all.filter(|node| !self.outgoing.contains_key(node)).collect();
-        self.outgoing.extend(new.iter().map(|&node| (node, Link::Down)));
+        self.outgoing.extend(new.iter().map(|&node| (node, false)));
         self.lapses.extend(new.iter().map(|&node| (node, now + LINK_LEASE)));
         new
     }
@@ -143,30 +133,31 @@ impl Links {
     }
 
     pub(crate) fn is_up(&self, node: NodeIdx) -> bool {
-        self.outgoing.get(&node) == Some(&Link::Up)
+        self.outgoing.get(&node) == Some(&true)
     }
 
     /// Nodes whose link is up.
     pub(crate) fn up(&self) -> NodeList {
-        self.outgoing.iter().filter(|(_, link)| **link == Link::Up).map(|(&node, _)| node).collect()
+        self.outgoing.iter().filter(|(_, is_up)| **is_up).map(|(&node, _)| node).collect()
     }
 
     /// Nodes whose link is up, or that may believe so.
     pub(crate) fn not_lapsed(&self) -> NodeList {
-        self.outgoing.iter().filter(|(_, link)| **link != Link::Lapsed).map(|(&node, _)| node).collect()
+        let holds = |&(node, is_up): &(&NodeIdx, &bool)| *is_up || self.lapses.contains_key(node);
+        self.outgoing.iter().filter(holds).map(|(&node, _)| node).collect()
     }
 
     /// The link to a node is up. Returns false if the node counts as dead.
     pub(crate) fn set_up(&mut self, node: NodeIdx) -> bool {
-        let Some(link) = self.outgoing.get_mut(&node) else { return false };
-        *link = Link::Up;
+        let Some(is_up) = self.outgoing.get_mut(&node) else { return false };
+        *is_up = true;
         self.lapses.remove(&node);
         true
     }
 
     pub(crate) fn set_down(&mut self, now: Instant, node: NodeIdx) {
-        if let Some(link) = self.outgoing.get_mut(&node) {
-            *link = Link::Down;
+        if let Some(is_up) = self.outgoing.get_mut(&node) {
+            *is_up = false;
             self.lapses.insert(node, now + LINK_LEASE);
         }
     }
@@ -177,9 +168,7 @@ impl Links {
 
     /// Returns the nodes whose links lapse now.
     pub(crate) fn handle_timeout(&mut self, now: Instant) -> NodeList {
-        let lapsed: NodeList = self.lapses.extract_if(.., |_, at| *at <= now).map(|(node, _)| node).collect();
-        self.outgoing.extend(lapsed.iter().map(|&node| (node, Link::Lapsed)));
-        lapsed
+        self.lapses.extract_if(.., |_, at| *at <= now).map(|(node, _)| node).collect()
     }
 
     /// Counts a new link from a peer.
@@ -225,12 +214,14 @@ impl Links {
     pub(crate) fn validate(&self) {
         assert_eq!(self.outgoing.len(), self.nodes.others.len(), "each live node has a link");
         assert!(self.outgoing.keys().all(|&node| self.nodes.get(node).is_some()), "no dead node has a link");
-        let down = self.outgoing.iter().filter(|(_, link)| **link == Link::Down).map(|(node, _)| node);
-        assert!(down.eq(self.lapses.keys()), "a link that is down lapses");
+        assert!(
+            self.lapses.keys().all(|node| self.outgoing.get(node) == Some(&false)),
+            "only a link that is down lapses"
+        );
     }
 
     #[cfg(feature = "simulation")]
     pub(crate) fn describe(&self) -> String {
-        format!("links {:?}, arrivals {:?}", self.outgoing, self.arrivals)
+        format!("links up {:?}, lapses {:?}, arrivals {:?}", self.outgoing, self.lapses, self.arrivals)
     }
 }

@@ -4,10 +4,12 @@
 //! a shard on which broadcasts wait tells all shards of the cluster, and their leaders stay where they are.
 
 use super::LeadershipMessage;
+use super::allowance::Allowance;
 use super::placement::{LAG_MAX, Step, attainable, hosts, is_placed, next_step, preferred_leader, trusted_lag, wanted};
-use super::warmth::ColdNodes;
+use super::warmth::{self, ColdNodes};
 use crate::host::Host;
 use crate::services::context::Context;
+use crate::services::dist::DistService;
 use crate::services::inbox::InboxService;
 use crate::services::ranges::inbox_id;
 use crate::services::wire::Remote;
@@ -20,42 +22,6 @@ use bifro_core::timing::{
     ZONE_KNOWN_WITHIN,
 };
 use std::collections::BTreeSet;
-
-/// One run transfers this fraction of the shard's leaderships, plus one. Clients must reattach after a transfer, so
-/// not all ranges move at once. But a node with many ranges should not need minutes.
-const TRANSFER_SHARE: usize = 16;
-
-/// One run transfers no further range once it has moved this many sessions. Publishers wait while the new leader loads
-/// them.
-const TRANSFERRED_SESSIONS_MAX: u64 = 1_024;
-
-/// A shard fills new replicas of this many ranges at one time. A learner counts for the quorum of routes, so a failure
-/// must not find most ranges with one.
-const FILLING_MAX: usize = 12;
-
-/// What one run may still transfer.
-#[derive(Debug)]
-struct Allowance {
-    ranges: usize,
-    sessions: u64,
-}
-
-impl Allowance {
-    const NONE: Self = Self { ranges: 0, sessions: 0 };
-
-    const fn of(ranges_led: usize) -> Self {
-        Self { ranges: 1 + ranges_led / TRANSFER_SHARE, sessions: TRANSFERRED_SESSIONS_MAX }
-    }
-
-    /// Returns whether a range with this many sessions may be transferred, and counts it then.
-    const fn take(&mut self, sessions: u64) -> bool {
-        let is_allowed = self.ranges > 0 && self.sessions > 0;
-        if is_allowed {
-            *self = Self { ranges: self.ranges - 1, sessions: self.sessions.saturating_sub(sessions) };
-        }
-        is_allowed
-    }
-}
 
 /// Decides when replicas and leaderships move.
 #[derive(Debug, Default)]
@@ -130,6 +96,7 @@ impl Balancer {
         cx: &mut Context,
         now: Instant,
         inbox: &InboxService,
+        dist: &mut DistService,
         unled: usize,
         led: impl Iterator<Item = RangeIdx>,
     ) {
@@ -140,6 +107,7 @@ impl Balancer {
             return;
         }
         self.run_at = now + PLACEMENT_INTERVAL;
+        warmth::report(cx, dist);
         if cx.host.as_ref().is_some_and(Host::is_impaired) {
             // The ranges are stuck or refuse messages, so all may move at once. A draining node would pass them on.
             self.hand_over(cx, now, |node| node.is_well && !node.duties.is_draining);
@@ -151,11 +119,15 @@ impl Balancer {
         let is_well = |node: NodeId| nodes.is_well(node) && !self.cold.contains(now, node);
         // A transfer would prolong the wait for another leader.
         let is_stable = unled == 0 && now.since(self.nodes_changed_at) >= LEADERS_BALANCED_AFTER;
-        let mut allowance = if self.waits_for_fanouts(now, nodes) { Allowance::NONE } else { Allowance::of(led.len()) };
-        let (mut moving, mut degraded, mut fragile) = (0, 0, 0);
         let filling = led.iter().filter(|&&(range, _)| is_filling(host, nodes, inbox_id(range))).count();
-        let is_gathering = now.since(self.joined_at) < JOINS_GATHERED_FOR;
-        let mut may_fill = if is_gathering { 0 } else { FILLING_MAX.saturating_sub(filling) };
+        let mut allowance = Allowance::new(led.len(), filling);
+        if self.waits_for_fanouts(now, nodes) {
+            allowance.forbid_transfers();
+        }
+        if now.since(self.joined_at) < JOINS_GATHERED_FOR {
+            allowance.forbid_filling();
+        }
+        let (mut moving, mut degraded, mut fragile) = (0, 0, 0);
         for (range, sessions) in led {
             let id = inbox_id(range);
             let Some(members) = host.membership(id) else { continue };
@@ -175,16 +147,8 @@ impl Balancer {
             if step.is_none() && is_stable && !self.pinned.contains(&range) {
                 step = preferred_leader(nodes.me, members, &wanted, lag, is_well).map(Step::Transfer);
             }
-            let is_allowed = |step: &Step| match step {
-                Step::Transfer(to) => !self.cold.contains(now, *to) && allowance.take(sessions),
-                // It would not survive the loss of a node.
-                Step::Change(_) if members.voters.len() < 3 => true,
-                Step::Change(target) if members.learners.is_empty() && !target.learners.is_empty() => {
-                    may_fill.checked_sub(1).map(|rest| may_fill = rest).is_some()
-                }
-                Step::Change(_) => true,
-            };
-            if let Some(step) = step.filter(is_allowed) {
+            let is_cold = |step: &Step| matches!(step, Step::Transfer(to) if self.cold.contains(now, *to));
+            if let Some(step) = step.filter(|step| !is_cold(step) && allowance.take(step, members, sessions)) {
                 execute(host, now, id, &step);
             }
         }
@@ -238,18 +202,4 @@ fn execute(host: &mut Host, now: Instant, id: RangeId, step: &Step) {
 /// Whether no leadership transfer is in progress.
 pub(crate) fn is_handed_over(cx: &Context) -> bool {
     cx.host.as_ref().is_none_or(|host| !cx.layout.local_ranges().any(|range| host.is_transferring(inbox_id(range))))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_run_transfers_several_small_ranges_or_one_large() {
-        let transferred = |sessions| {
-            let mut allowance = Allowance::of(80);
-            (0..80).filter(|_| allowance.take(sessions)).count()
-        };
-        assert_eq!([0, 400, 4_000].map(transferred), [6, 3, 1]);
-    }
 }

@@ -25,6 +25,7 @@
 //! - When an announcement ends or is superseded, all messages for the range that are in flight to that node fail at
 //!   once. Later messages go to the new leader, after the retries.
 
+mod allowance;
 mod announcer;
 mod balancer;
 mod cleanup;
@@ -385,11 +386,7 @@ impl Leaderships {
         dist: &mut DistService,
     ) {
         self.cleanup.handle_timeout(cx, now, inbox, dist);
-        if self.balancer.next_timeout() <= now {
-            let is_fetching = dist.ranges(cx).is_some_and(|ranges| ranges.is_fetching());
-            warmth::report(cx, is_fetching);
-        }
-        self.balancer.handle_timeout(cx, now, inbox, self.table.unled(), self.lifecycle.ranges_led(cx.layout));
+        self.balancer.handle_timeout(cx, now, inbox, dist, self.table.unled(), self.lifecycle.ranges_led(cx.layout));
     }
 
     #[cfg(any(test, feature = "simulation"))]

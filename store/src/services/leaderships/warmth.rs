@@ -2,6 +2,7 @@
 
 use crate::host::Host;
 use crate::services::context::Context;
+use crate::services::dist::DistService;
 use crate::services::wire::Remote;
 use bifro_core::ids::NodeId;
 use bifro_core::ports::Via;
@@ -29,7 +30,8 @@ impl ColdNodes {
 }
 
 /// Tells the other nodes if this shard reads standbys or fetches routes.
-pub(super) fn report(cx: &mut Context, is_fetching: bool) {
+pub(super) fn report(cx: &mut Context, dist: &mut DistService) {
+    let is_fetching = dist.ranges(cx).is_some_and(|ranges| ranges.is_fetching());
     if is_fetching || cx.host.as_ref().is_some_and(Host::is_warming) {
         for node in cx.links.up() {
             cx.out.send_remote(Via::To(node), None, &Remote::Cold);

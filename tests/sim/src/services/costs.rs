@@ -4,7 +4,6 @@ use super::cluster::Simulation;
 use super::messages::{Login, ToClient, ToServer};
 use super::options::{FAULTY, LED_WITHIN, Options, Settings, ZONES};
 use bifro_core::client::Version;
-use bifro_core::rng::Prng;
 use bifro_core::timing::LEADERS_BALANCED_AFTER;
 use std::time::Duration;
 
@@ -12,6 +11,8 @@ use std::time::Duration;
 const RANGES: u16 = 256;
 /// Long enough for Raft groups to fall silent.
 const CALM: Duration = Duration::from_secs(6);
+/// The longest wait for replicas and leaders to stop moving.
+const SETTLED_WITHIN: Duration = Duration::from_secs(600);
 /// A multiple of all intervals of renewal.
 const WINDOW: Duration = Duration::from_secs(2);
 /// So many sessions subscribe within one [`WINDOW`], one after the other.
@@ -59,9 +60,7 @@ pub struct Costs {
 /// # Panics
 /// If an invariant is violated.
 pub fn measure(seed: u64, nodes: usize) -> Costs {
-    let random = Settings::random(&mut Prng::new(seed));
-    let no_clients = Settings { subscribers: 0, publishers: 0, members: 0, listeners: 0, ..random };
-    let settings = Settings { ranges: RANGES, shards_max: 1, ..no_clients };
+    let settings = Settings { shards_max: 1, ..Settings::without_clients(seed, RANGES) };
     let mut simulation = Simulation::with_settings(seed, Options::new(nodes, 1), settings);
     simulation.run_for(FAULTY / 2);
     simulation.settle();
@@ -81,7 +80,9 @@ impl Simulation {
     fn settle(&mut self) {
         self.run_for(LEADERS_BALANCED_AFTER);
         let leaderships = |this: &Self| this.shards().map(|shard| shard.metrics.ranges_led.read()).collect::<Vec<_>>();
+        let begin = self.now();
         loop {
+            assert!(self.now().since(begin) < SETTLED_WITHIN, "replicas or leaders do not stop moving");
             let before = leaderships(self);
             self.run_for(CALM);
             if before == leaderships(self) && self.shards().all(|shard| shard.metrics.ranges_moving.read() == 0) {

@@ -188,6 +188,11 @@ impl Settings {
             chunk_bytes: pick(rng, &[256, 4 << 10, 512 << 10]),
         }
     }
+
+    /// Random settings for a cluster whose clients a script makes.
+    pub(crate) fn without_clients(seed: u64, ranges: u16) -> Self {
+        Self { ranges, subscribers: 0, publishers: 0, members: 0, listeners: 0, ..Self::random(&mut Prng::new(seed)) }
+    }
 }
 
 /// The kinds of fault, fault rates and delays of one episode.

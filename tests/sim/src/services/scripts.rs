@@ -7,7 +7,6 @@ use super::options::{Options, Settings};
 use crate::options::within;
 use crate::queue::Moment;
 use bifro_core::client::Version;
-use bifro_core::rng::Prng;
 use std::time::Duration;
 
 /// Long enough for a healthy cluster to elect its leaders and to sync.
@@ -64,9 +63,7 @@ impl Script {
             Self::BeyondAHiccup => (3, 1),
             Self::InOrder => (3, 6),
         };
-        let random = Settings::random(&mut Prng::new(seed));
-        let settings = Settings { ranges, subscribers: 0, publishers: 0, members: 0, listeners: 0, ..random };
-        Simulation::with_settings(seed, Options { nodes, ..options.clone() }, settings)
+        Simulation::with_settings(seed, Options { nodes, ..options.clone() }, Settings::without_clients(seed, ranges))
     }
 
     pub(super) fn run(self, seed: u64, simulation: &mut Simulation) {
