@@ -154,10 +154,8 @@ impl<S: Services> Broker<S> {
         let BrokerParts { shard, settings, metrics, events, mut services, authenticator, authorizer, tenants } = parts;
         metrics.memory_budget_bytes.set(settings.shard_budget_bytes);
         services.set_memory_budget(settings.shard_budget_bytes);
-        for tenant in tenants.all() {
-            services.set_tenant(tenant);
-        }
         let (tenants, rng) = (tenants::TenantTable::new(tenants), Prng::new(settings.nonce).derive(shard.0.into()));
+        tenants.all().for_each(|tenant| services.set_tenant(tenant.clone()));
         Self {
             shard,
             now,

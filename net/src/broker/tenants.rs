@@ -119,11 +119,17 @@ pub(crate) struct TenantTable {
 }
 
 impl TenantTable {
+    /// Starts with all tenants of the registry, because the services may have read their data from the disk.
     pub(crate) fn new(registry: Arc<TenantRegistry>) -> Self {
-        let default = registry.intern(&DEFAULT_TENANT.into()).expect("the default tenant is the first");
-        let mut table = Self { registry, by_name: HashMap::new(), known: Vec::new(), default: default.clone() };
-        table.set(default);
+        let all = registry.all();
+        let default = all.first().expect("the default tenant is the first").clone();
+        let mut table = Self { registry, by_name: HashMap::new(), known: Vec::new(), default };
+        all.into_iter().for_each(|tenant| table.set(tenant));
         table
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<TenantCtx>> {
+        self.known.iter().flatten()
     }
 
     /// Returns the tenant, or the default tenant for an unknown id. Only an unauthenticated session has such an id.

@@ -242,6 +242,21 @@ fn a_message_for_an_offline_session_of_another_node_waits_for_it_there() {
 }
 
 #[test]
+fn a_restarted_node_gives_a_new_one_the_retained_messages_of_a_tenant_that_has_no_client_yet() {
+    let (seed, guests) = (free_address(), "[auth.anonymous]\ntenant = \"guests\"\n");
+    let old = node(seed, &[seed], guests, SECRET);
+    let mut publisher = client(&old, "publisher");
+    publisher.publish("state", b"kept", QoS::AtLeastOnce, true);
+    assert!(matches!(publisher.recv().packet(), Packet::PubAck(_)));
+    let _old = old.stop().restart();
+    let new = node(free_address(), &[seed], guests, SECRET);
+    new.wait_for_metric("bifro_retained_messages", |messages| messages == 1.0);
+    let mut reader = client(&new, "reader");
+    reader.subscribe("state", QoS::AtLeastOnce);
+    assert_eq!(payload(&mut reader), "kept");
+}
+
+#[test]
 fn a_retained_message_is_found_on_every_node_and_on_one_that_was_away() {
     let mut nodes = cluster(3);
     let mut publisher = client(&nodes[0], "p");

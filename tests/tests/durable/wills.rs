@@ -34,6 +34,17 @@ fn the_will_of_a_client_without_a_session_outlives_a_killed_broker() {
     assert_eq!(told, ["gone/new", "gone/old"]);
 }
 
+#[test]
+fn a_will_that_outlives_a_killed_broker_stays_in_its_tenant() {
+    let broker = Broker::start(1, "[auth.anonymous]\ntenant = \"guests\"\n");
+    let _client = Client::connect_with(broker.tcp(), &mourned("new"));
+    let broker = broker.crash().restart();
+    broker.wait_for_metric("bifro_retained_messages", |messages| messages == 1.0);
+    let mut reader = Client::connect(broker.tcp(), V5, "reader");
+    reader.subscribe("gone/#", QoS::AtLeastOnce);
+    assert!(matches!(reader.recv_publish().packet(), Packet::Publish(publish) if publish.topic == "gone/new"));
+}
+
 /// Who is not back after a restart has its will found by those who ask.
 #[test]
 fn an_orderly_end_publishes_wills_unless_the_operator_does_not_want_that() {
