@@ -34,6 +34,8 @@ pub(super) struct Clocks {
     read_at: Instant,
     /// Offset of each other node's clock in microseconds, positive if it is ahead.
     others: BTreeMap<NodeIdx, i64>,
+    /// For each other node, the smaller of its last two offsets. A node that stands still in a turn tells an old time.
+    confirmed: BTreeMap<NodeIdx, i64>,
     /// The current difference has been logged.
     is_reported: bool,
 }
@@ -64,11 +66,16 @@ impl Clocks {
         self.agreed
     }
 
-    /// The node with the largest offset, and that offset.
-    fn worst(&self) -> Option<(NodeIdx, i64)> {
-        let others = self.others.iter().map(|(&node, &ahead_us)| (node, ahead_us));
-        others.max_by_key(|(_, ahead_us)| ahead_us.unsigned_abs())
+    fn note(&mut self, node: NodeIdx, ahead_us: i64) {
+        let before = self.others.insert(node, ahead_us).unwrap_or(0);
+        self.confirmed.insert(node, std::cmp::min_by_key(before, ahead_us, |offset| offset.unsigned_abs()));
     }
+}
+
+/// The node with the largest offset, and that offset.
+fn worst(offsets: &BTreeMap<NodeIdx, i64>) -> (NodeIdx, i64) {
+    let offsets = offsets.iter().map(|(&node, &ahead_us)| (node, ahead_us));
+    offsets.max_by_key(|(_, ahead_us)| ahead_us.unsigned_abs()).unwrap_or((NodeIdx::HERE, 0))
 }
 
 fn seconds(us: i64) -> String {
@@ -120,6 +127,7 @@ impl<S: Services> Broker<S> {
     fn compare_clocks(&mut self) {
         let nodes = self.remotes.nodes();
         self.clocks.others.retain(|node, _| nodes.contains(node));
+        self.clocks.confirmed.retain(|node, _| nodes.contains(node));
         self.report_difference();
         for node in nodes {
             if self.remotes.link_version(Via::To(node)) >= LinkVersion::CLOCKS
@@ -146,15 +154,15 @@ impl<S: Services> Broker<S> {
         }
         let here = self.clocks.own.date(asked_at + took / 2);
         let ahead_us = i64::try_from(i128::from(date.as_micros()) - i128::from(here.as_micros()));
-        self.clocks.others.insert(node, ahead_us.unwrap_or(i64::MAX));
+        self.clocks.note(node, ahead_us.unwrap_or(i64::MAX));
         self.report_difference();
         self.agree_on_dates();
     }
 
     fn report_difference(&mut self) {
-        let (node, ahead_us) = self.clocks.worst().unwrap_or((NodeIdx::HERE, 0));
+        let (node, ahead_us) = worst(&self.clocks.confirmed);
         if self.shard == ShardId(0) {
-            self.metrics.clock_difference_ms.set(ahead_us.unsigned_abs() / 1_000);
+            self.metrics.clock_difference_ms.set(worst(&self.clocks.others).1.unsigned_abs() / 1_000);
         }
         let differs = ahead_us.unsigned_abs() >= STEP_US;
         let was_reported = std::mem::replace(&mut self.clocks.is_reported, differs);
@@ -175,5 +183,20 @@ impl<S: Services> Broker<S> {
             self.clocks.agreed = agreed;
             self.services.ask().set_calendar(agreed);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_reply_with_an_old_time_is_not_reported() {
+        let mut clocks = Clocks::default();
+        let reported = [-1_200_000, 0, -1_200_000, -1_300_000, 0].map(|ahead_us| {
+            clocks.note(NodeIdx(1), ahead_us);
+            worst(&clocks.confirmed).1
+        });
+        assert_eq!(reported, [0, 0, 0, -1_200_000, 0]);
     }
 }
