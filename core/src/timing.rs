@@ -79,6 +79,10 @@ pub const ZONE_KNOWN_WITHIN: Duration = Duration::from_secs(5);
 /// Replicas begin to move when no node has joined for this long, so that nodes which join together cause one move.
 pub const JOINS_GATHERED_FOR: Duration = Duration::from_secs(3);
 
+/// A range gives up voters that it needs to survive a failure only when no node has changed for this long. By then a
+/// node that died before the change is known to be dead.
+pub const VOTERS_KEPT_FOR: Duration = Duration::from_secs(3);
+
 /// Leaderships are balanced only when no node has come or gone for this long.
 pub const LEADERS_BALANCED_AFTER: Duration = Duration::from_secs(30);
 

@@ -24,6 +24,7 @@ pub(super) struct Allowance {
     transfers: usize,
     sessions: u64,
     fillings: usize,
+    may_weaken: bool,
 }
 
 impl Allowance {
@@ -33,6 +34,7 @@ impl Allowance {
             transfers: 1 + led / TRANSFER_SHARE,
             sessions: TRANSFERRED_SESSIONS_MAX,
             fillings: FILLING_MAX.saturating_sub(filling),
+            may_weaken: true,
         }
     }
 
@@ -44,6 +46,11 @@ impl Allowance {
         self.fillings = 0;
     }
 
+    /// Forbids changes after which a range survives fewer failures.
+    pub(super) const fn forbid_weakening(&mut self) {
+        self.may_weaken = false;
+    }
+
     /// Returns whether a range with these members and sessions may take a step, and counts the step then.
     pub(super) fn take(&mut self, step: &Step, current: &Membership, sessions: u64) -> bool {
         match step {
@@ -52,12 +59,18 @@ impl Allowance {
                 self.sessions = self.sessions.saturating_sub(sessions);
                 is_allowed
             }
+            Step::Change(target) if spare_voters(target) < spare_voters(current) => self.may_weaken,
             Step::Change(target) => {
                 let begins_filling = current.learners.is_empty() && !target.learners.is_empty();
                 !begins_filling || current.voters.len() < SAFE_VOTERS_MIN || take_one(&mut self.fillings)
             }
         }
     }
+}
+
+/// How many voters may fail.
+fn spare_voters(members: &Membership) -> usize {
+    members.voters.len().saturating_sub(1) / 2
 }
 
 fn take_one(count: &mut usize) -> bool {
@@ -89,6 +102,16 @@ mod tests {
     fn ranges_that_are_filling_leave_less_room_for_others() {
         let begun = |filling| allowed(Allowance::new(80, filling), &members(3, 0), &Step::Change(members(3, 1)), 0);
         assert_eq!([0, 5, 20].map(begun), [12, 7, 0]);
+    }
+
+    #[test]
+    fn only_a_change_that_leaves_fewer_spare_voters_waits_for_news_of_deaths() {
+        let steps = |(current, target)| {
+            let mut allowance = Allowance::new(80, 0);
+            allowance.forbid_weakening();
+            allowed(allowance, &members(current, 0), &Step::Change(members(target, 0)), 0)
+        };
+        assert_eq!([(3, 2), (5, 3), (5, 4), (4, 3), (3, 3)].map(steps), [0, 0, 0, 80, 80]);
     }
 
     #[test]

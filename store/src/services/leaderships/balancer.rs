@@ -19,7 +19,7 @@ use bifro_core::ports::Via;
 use bifro_core::time::Instant;
 use bifro_core::timing::{
     FANOUT_REPORT_INTERVAL, FANOUT_REPORT_LASTS, JOINS_GATHERED_FOR, LEADERS_BALANCED_AFTER, PLACEMENT_INTERVAL,
-    ZONE_KNOWN_WITHIN,
+    VOTERS_KEPT_FOR, ZONE_KNOWN_WITHIN,
 };
 use std::collections::BTreeSet;
 
@@ -126,6 +126,9 @@ impl Balancer {
         }
         if now.since(self.joined_at) < JOINS_GATHERED_FOR {
             allowance.forbid_filling();
+        }
+        if now.since(self.nodes_changed_at) < VOTERS_KEPT_FOR {
+            allowance.forbid_weakening();
         }
         let (mut moving, mut degraded, mut fragile) = (0, 0, 0);
         for (range, sessions) in led {

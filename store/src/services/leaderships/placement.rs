@@ -34,7 +34,12 @@ pub(super) fn wanted(range: RangeId, hosts: &[NodeId], spread: &Spread) -> Vec<N
     let weight = |node: &NodeId| keyed_hash(range.0, &[&node.0.to_le_bytes()]);
     let mut ranked: Vec<NodeId> = hosts.to_vec();
     ranked.sort_unstable_by_key(|node| (std::cmp::Reverse(weight(node)), *node));
-    spread.fill(Vec::new(), ranked, spread.replicas)
+    let mut wanted = spread.fill(Vec::new(), ranked, spread.replicas);
+    // Four voters in three zones lose their majority with one zone, and three do not.
+    if wanted.len() == 4 && !spread.survives_a_zone(&wanted) && spread.survives_a_zone(&wanted[..3]) {
+        wanted.pop();
+    }
+    wanted
 }
 
 /// The nodes that should have replicas for now. They differ from [`wanted`] in three cases: a new node replaces a

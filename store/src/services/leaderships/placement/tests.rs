@@ -275,6 +275,16 @@ fn a_range_survives_a_zone_at_every_step_and_no_replica_is_made_twice() {
 }
 
 #[test]
+fn five_replicas_on_four_nodes_still_survive_a_zone() {
+    let spread = three_zones(5);
+    for range in (0..50).map(RangeId) {
+        let mut members = Membership::new(nodes(0..5), []);
+        spread_over(range, &mut members, &nodes(0..4), &spread, &[NodeId(4)]);
+        assert!(members.voters.len() == 3 && spread.survives_a_zone(&members.voters), "{members:?}");
+    }
+}
+
+#[test]
 fn a_new_node_does_not_take_the_place_of_a_dead_one_of_another_zone() {
     for range in (0..50).map(RangeId) {
         let mut members = Membership::new(nodes(0..3), []);
