@@ -37,6 +37,8 @@ const REQUESTS: usize = 16;
 const BATCH: usize = 1_024;
 /// How often the node checks its health.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a missing seed is called. If it has lost its disk, it must hear of this cluster before it founds another.
+const SEED_CALL_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest time this node spends announcing that it leaves.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the last messages get to arrive before connections are closed.
@@ -62,8 +64,8 @@ pub struct Settings {
     pub roles: Roles,
     /// The text of this node's record. Membership does not interpret it.
     pub place: String,
-    /// Returns the node's load. Called on the underlay's thread.
-    pub load: Box<dyn Fn() -> Load + Send>,
+    /// Returns the node's load, given whether it is draining. Called on the underlay's thread.
+    pub load: Box<dyn Fn(bool) -> Load + Send>,
     /// Passes a range command to the shards. Called on the underlay's thread, and must not block.
     pub ranges: Box<dyn Fn(RangeCommand, RangesDone) + Send>,
     /// Answers the calls of other nodes.
@@ -223,7 +225,7 @@ pub(crate) struct Agent {
     metrics: Arc<UnderlayMetrics>,
     persister: Persister,
     commands: Commands,
-    load: Box<dyn Fn() -> Load + Send>,
+    load: Box<dyn Fn(bool) -> Load + Send>,
     ranges: Box<dyn Fn(RangeCommand, RangesDone) + Send>,
     range_answers: mpsc::Sender<(RangeAnswer, Requester)>,
     end: Box<dyn Fn() + Send>,
@@ -302,6 +304,8 @@ impl Agent {
         tasks::spawn(look_up(seeds, resolved, move || metrics.addresses_lost.read() > 0));
         let mut health_check = interval(HEALTH_INTERVAL);
         health_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut seeds, mut seed_call) = (Vec::new(), interval(SEED_CALL_INTERVAL));
+        seed_call.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut leaving: Option<Instant> = None;
         loop {
             let due = earlier(self.swim.next_timeout(), self.commands.next_timeout());
@@ -323,9 +327,11 @@ impl Agent {
                 }
                 Some((ranges, requester)) = answered.recv() => self.answer(requester, ranges),
                 Some(message) = messages.recv() => self.swim.handle_message(message, self.clock.now()),
-                Some(seeds) = addresses.recv() => {
-                    self.swim.set_seeds(seeds.into_iter().flatten().collect(), self.clock.now());
+                Some(found) = addresses.recv() => {
+                    seeds = found.into_iter().flatten().collect();
+                    self.swim.set_seeds(seeds.clone(), self.clock.now());
                 }
+                _ = seed_call.tick(), if leaving.is_none() => self.call_missing(&seeds),
                 _ = health_check.tick() => {
                     is_tick = true;
                     self.swim.set_health((self.health)());
@@ -351,6 +357,17 @@ impl Agent {
                 sleep(LINGER).await;
                 self.links.close().await;
                 return;
+            }
+        }
+    }
+
+    fn call_missing(&self, seeds: &[SocketAddr]) {
+        for &seed in seeds.iter().filter(|&&seed| seed != self.swim.me().address) {
+            let there = self.swim.members().filter(|member| member.announcement.address == seed);
+            // A seed that is no member's address may be another address of a member, or of this node.
+            let is_there = there.map(|member| member.status.is_present()).max();
+            if !is_there.unwrap_or_else(|| self.links.is_open(seed)) {
+                self.links.renew(seed);
             }
         }
     }
@@ -388,7 +405,7 @@ impl Agent {
     }
 
     fn answer(&mut self, requester: Requester, ranges: RangeAnswer) {
-        let load = Load { is_draining: self.swim.me().duties.is_draining, ..(self.load)() };
+        let load = (self.load)(self.swim.me().duties.is_draining);
         match requester {
             // The caller may have given up.
             Requester::Local(done) => drop(done.send(Answer { load, ranges })),

@@ -89,9 +89,10 @@ impl Entrance {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (inbox, messages) = mpsc::channel(INBOX);
         let (questions, asked) = mpsc::channel(QUESTIONS);
+        let (callers, called) = mpsc::channel(1);
         let links = {
             let _entered = runtime.enter();
-            let ports = Ports { messages: inbox, questions };
+            let ports = Ports { messages: inbox, questions, callers };
             let certificates = place.certificates.as_ref();
             Links::start(id, place.socket, advertised, place.secret, certificates, ports, at.metrics.clone())?
         };
@@ -101,11 +102,11 @@ impl Entrance {
         let claimed = claimant.is_some().then_some(claimed);
         let asking = links.clone();
         match founding {
-            Some(founding) => {
-                drop(runtime.spawn(tasks::task(Founder::new(&at, links.clone(), founding, known_sender).run(asked))))
-            }
+            Some(founding) => drop(
+                runtime.spawn(tasks::task(Founder::new(&at, links.clone(), founding, known_sender).run(asked, called))),
+            ),
             None => {
-                drop(asked);
+                drop((asked, called));
                 let discovery = Discovery::new(&at).run(links.clone());
                 // The receiver is dropped only when the process exits.
                 runtime.spawn(tasks::task(async move { drop(known_sender.send(Ok(discovery.await))) }));

@@ -21,6 +21,9 @@ const FIRST_WARNING: Duration = Duration::from_secs(2);
 const WARNING_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval at which an unchanged warning is repeated.
 const WARNING_REPEAT: Duration = Duration::from_secs(60);
+/// How long empty seeds wait for a call from a cluster that lives on without them. Members call a missing seed all the
+/// time, and QUIC pauses for at most 1.2 s during one attempt.
+const LISTEN: Duration = Duration::from_millis(1_500);
 /// Capacity of the queue of replies.
 const REPLIES: usize = 256;
 /// An arbitrary sleep time for when no timeout is pending.
@@ -110,13 +113,14 @@ impl Founder {
                 names.push(seed.clone());
             }
         }
+        let listen = if names.is_empty() { Duration::ZERO } else { LISTEN };
         // A node without seeds founds the cluster alone.
         if names.is_empty() {
             names.push(at.advertised.to_string());
         }
         let clock = Clock::start();
         let machine = bifro_genesis::Founding::new(
-            Config::default(),
+            Config { listen, ..Config::default() },
             at.id,
             founding.ledger,
             names.len(),
@@ -146,8 +150,8 @@ impl Founder {
     }
 
     /// Founds or discovers the cluster, then answers other nodes' requests until the thread stops.
-    pub(crate) async fn run(mut self, mut questions: mpsc::Receiver<Asked>) {
-        if let Err(error) = self.found(&mut questions).await {
+    pub(crate) async fn run(mut self, mut questions: mpsc::Receiver<Asked>, callers: mpsc::Receiver<ClusterGenesis>) {
+        if let Err(error) = self.found(&mut questions, callers).await {
             return self.report(Err(error));
         }
         while let Some(asked) = questions.recv().await {
@@ -160,7 +164,11 @@ impl Founder {
     }
 
     /// Runs until the cluster is known.
-    async fn found(&mut self, questions: &mut mpsc::Receiver<Asked>) -> Result<(), FoundingError> {
+    async fn found(
+        &mut self,
+        questions: &mut mpsc::Receiver<Asked>,
+        mut callers: mpsc::Receiver<ClusterGenesis>,
+    ) -> Result<(), FoundingError> {
         let (resolved, mut addresses) = mpsc::channel(1);
         tasks::spawn(look_up(self.seeds.iter().map(|place| place.name.clone()).collect(), resolved, || true));
         let mut warning = interval_at(TokioInstant::now() + FIRST_WARNING, WARNING_INTERVAL);
@@ -171,6 +179,7 @@ impl Founder {
                 biased;
                 Some(asked) = questions.recv() => self.handle_question(asked),
                 Some((seat, reply)) = self.replies.recv() => self.handle_reply(seat, reply),
+                Some(genesis) = callers.recv() => self.machine.adopt(genesis),
                 Some(found) = addresses.recv() => self.set_addresses(found),
                 _ = warning.tick() => self.log_missing_seeds(),
                 () = sleep(due) => self.machine.handle_timeout(self.clock.now()),
@@ -274,8 +283,8 @@ impl Founder {
         if self.foreign_cluster.replace(theirs.cluster) != Some(theirs.cluster) {
             tracing::warn!(
                 %node, ours = %ours.cluster, theirs = %theirs.cluster,
-                "a node at the address of a seed is of another cluster, and is refused: if it is to be part of this one, start it with an empty \
-                 data_dir; if not, take its address out of cluster.seeds"
+                "a node at the address of a seed is of another cluster, and is refused: take its address out of \
+                 cluster.seeds, or start the side whose data you do not need with an empty data_dir"
             );
         }
         Ok(())

@@ -9,7 +9,7 @@ use crate::repeats::Repeats;
 use crate::tasks;
 use crate::view::UnderlayMetrics;
 use bifro_core::ids::{ClusterId, NodeId};
-use bifro_genesis::{Answer, Question, Reply};
+use bifro_genesis::{Answer, ClusterGenesis, Question, Reply};
 use bifro_net::links::{Certificates, End, Secret, tls};
 use bifro_swim::{Message, wire};
 use bytes::Bytes;
@@ -139,6 +139,8 @@ pub(crate) struct Ports {
     pub(crate) messages: mpsc::Sender<Message>,
     /// Genesis requests. Closed if this node has no storage.
     pub(crate) questions: mpsc::Sender<Asked>,
+    /// The clusters of members that call this node. Closed unless it is founding one.
+    pub(crate) callers: mpsc::Sender<ClusterGenesis>,
 }
 
 impl Links {
@@ -234,6 +236,13 @@ impl Links {
         bifro_genesis::wire::decode_reply(payload).map_err(|error| error.to_string())
     }
 
+    async fn ask_caller(self, address: SocketAddr) {
+        if let Ok(Reply { answer: Answer::Decided(genesis), .. }) = self.ask(address, &Question::Ask).await {
+            // The first is enough.
+            let _ = self.0.ports.callers.try_send(genesis);
+        }
+    }
+
     /// Serves the genesis requests and calls on a connection.
     async fn answer(&self, connection: Connection) {
         connection.set_max_concurrent_bi_streams(VarInt::from_u32(CALLS_MAX));
@@ -277,6 +286,10 @@ impl Links {
             self.0.metrics.messages_dropped.add(1);
         }
         self.start_to_dial(address, link);
+    }
+
+    pub(crate) fn is_open(&self, address: SocketAddr) -> bool {
+        self.links().get(&address).is_some_and(|link| link.open.is_some())
     }
 
     /// Replaces the connection to `address`, which may lead to a dead process.
@@ -383,8 +396,8 @@ impl Links {
             match ours {
                 Some(ours) => tracing::warn!(
                     %peer, %ours, %theirs,
-                    "a node of another cluster was refused: if it is to be part of this one, start it with an empty data_dir; \
-                     if not, is one of its addresses in the seeds of the other cluster?"
+                    "a node of another cluster was refused: correct cluster.seeds on both sides, or start the side whose data \
+                     you do not need with an empty data_dir"
                 ),
                 None => tracing::error!(
                     %peer, %theirs,
@@ -491,7 +504,12 @@ impl Links {
         send.finish().ok()?;
         match self.meet(peer, ours, hello.standing) {
             Relation::Members => Some(Accepted::Member(hello.address, connection)),
-            Relation::Question => Some(Accepted::Asker(connection)),
+            Relation::Question => {
+                if matches!(hello.standing, Standing::Of(_)) && !self.0.ports.callers.is_closed() {
+                    tasks::spawn(self.clone().ask_caller(hello.address));
+                }
+                Some(Accepted::Asker(connection))
+            }
             Relation::Foreign(..) => {
                 // The peer closes the connection after it has read the greeting.
                 connection.closed().await;

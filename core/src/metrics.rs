@@ -162,6 +162,7 @@ metric_cells! {
         retained_messages: Gauge, "Retained messages held.";
         retained_bytes: Gauge, "Bytes of retained messages held.";
         retained_cleared_bytes: Gauge, "Bytes in which it is remembered that retained messages were cleared.";
+        retained_unsynced_links: Gauge, "Links over which this node has not finished giving its retained messages to a live node.";
         routes: Gauge, "Routes held.";
         route_bytes: Gauge, "Bytes that they take, with the subscriptions of persistent sessions.";
         routes_fetched: Counter, "Routes of persistent sessions that this node lacked, and has fetched from another.";

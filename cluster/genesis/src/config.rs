@@ -9,6 +9,8 @@ pub struct Config {
     pub ask_interval: Duration,
     /// A seed that has not replied for this long counts as unreachable.
     pub freshness: Duration,
+    /// How long a node waits after its start before it proposes. See [`crate::Founding::adopt`].
+    pub listen: Duration,
     /// The maximum random delay before a proposal, so that nodes do not all propose at once.
     pub spread: Duration,
     /// How long a proposer waits for promises beyond a majority. Every seed that promises becomes a founder.
@@ -26,6 +28,7 @@ impl Default for Config {
         Self {
             ask_interval: Duration::from_millis(400),
             freshness: Duration::from_secs(3),
+            listen: Duration::ZERO,
             spread: Duration::from_millis(200),
             gather: Duration::from_secs(1),
             phase_timeout: Duration::from_secs(2),

@@ -127,7 +127,7 @@ impl Founding {
         assert!(draft.ranges > 0, "a cluster has a range");
         let phase = match ledger.decided {
             Some(_) => Phase::Confirming { until: now + config.confirm },
-            None => Phase::Asking { not_before: now, propose_at: None },
+            None => Phase::Asking { not_before: now + config.listen, propose_at: None },
         };
         let round = ledger.promised.round;
         let (seats, effects) = (Seats::new(seeds), VecDeque::new());
@@ -265,6 +265,14 @@ impl Founding {
             _ => {}
         }
         self.progress(now);
+    }
+
+    /// Takes the decided value of a node that is no seed, unless this node knows one. Seeds that have lost their
+    /// ledgers thus join the cluster that lives on without them.
+    pub fn adopt(&mut self, value: ClusterGenesis) {
+        if self.ledger.decided.is_none() {
+            self.decide(value);
+        }
     }
 
     /// Checks the invariants that hold between any two calls.

@@ -83,7 +83,7 @@ pub enum AdminCommand {
 pub struct Load {
     /// Connections of clients.
     pub connections: u32,
-    /// Replicas of ranges of persistent sessions.
+    /// Replicas of ranges of persistent sessions. A draining node adds one until all others have its retained messages.
     pub replicas: u16,
     /// Ranges among these that it leads.
     pub led: u16,

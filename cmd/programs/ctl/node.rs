@@ -164,6 +164,10 @@ fn watch(console: &mut Console<'_>, admin: &Admin, id: &str) -> Result<(), CtlEr
         let left = node.load.map(|load| (load.replicas, load.connections));
         if let Some((replicas, connections)) = left.filter(|left| shown.replace(*left) != Some(*left)) {
             if (replicas, connections) == (0, 0) {
+                // A node that was to take the replicas may have failed meanwhile.
+                if let Some(survives) = ranges(admin)?.survives.filter(|survives| !survives.any_node) {
+                    print(console, &format!("the cluster {}\n", survives.detail))?;
+                }
                 return print(console, &format!("{id} is drained: it can be stopped, or removed\n"));
             }
             let moving = ranges(admin)?.moving.map(|moving| format!("; {moving}")).unwrap_or_default();

@@ -267,9 +267,13 @@ fn others_with(view: &View, id: NodeId, role: Roles, stays: impl Fn(&Announcemen
     all().any(|node| node.id == id).then(|| all().filter(|node| node.id != id && stays(node)).count())
 }
 
-/// Refuses to drain the last node that stores sessions, or the last that accepts clients.
+/// Refuses to drain the last node that stores sessions, accepts clients, or keeps retained messages.
 fn refuse_last(view: &View, id: NodeId, stays: impl Fn(&Announcement) -> bool) -> Option<Reply> {
-    let duties = [(Roles::INBOX, "replicas of persistent sessions"), (Roles::MQTT, "clients")];
+    let duties = [
+        (Roles::INBOX, "replicas of persistent sessions"),
+        (Roles::MQTT, "clients"),
+        (Roles::RETAIN, "retained messages"),
+    ];
     let (_, what) = duties.into_iter().find(|(role, _)| others_with(view, id, *role, &stays) == Some(0))?;
     Some(refused(format!(
         "{id} is the last node for {what}: there is nobody to give them to. Start or undrain another one first"

@@ -177,7 +177,7 @@ impl Member {
             shards: self.hello.shards,
             roles: process.storage.roles(),
             place: config.place(&loaded.config.store).to_string(),
-            load: Box::new(move || load(&metrics, listeners)),
+            load: Box::new(move |is_draining| load(&metrics, listeners, is_draining)),
             ranges: Box::new(move |command, done| ranges.ask(command, done)),
             calls,
             end: Box::new(end_process),
@@ -263,16 +263,19 @@ fn bind(
 }
 
 /// This node's current load.
-fn load(metrics: &[Arc<ShardMetrics>], listeners: u16) -> Load {
+fn load(metrics: &[Arc<ShardMetrics>], listeners: u16, is_draining: bool) -> Load {
     let sum = |count: fn(&ShardMetrics) -> u64| metrics.iter().map(|metrics| count(metrics)).sum::<u64>();
     let ranges = |count: u64| u16::try_from(count).unwrap_or(u16::MAX);
+    let retained = sum(|metrics| metrics.retained_messages.read());
+    // A drain ends when no replica is left. Counted as one, retained messages hold up earlier releases too.
+    let owes_retained = is_draining && retained > 0 && sum(|metrics| metrics.retained_unsynced_links.read()) > 0;
     Load {
         connections: u32::try_from(sum(|metrics| metrics.connections.read())).unwrap_or(u32::MAX),
-        replicas: ranges(sum(|metrics| metrics.ranges_held.read())),
+        replicas: ranges(sum(|metrics| metrics.ranges_held.read()) + u64::from(owes_retained)),
         led: ranges(sum(|metrics| metrics.ranges_led.read())),
         listeners,
-        retained: u32::try_from(sum(|metrics| metrics.retained_messages.read())).unwrap_or(u32::MAX),
-        is_draining: false,
+        retained: u32::try_from(retained).unwrap_or(u32::MAX),
+        is_draining,
     }
 }
 

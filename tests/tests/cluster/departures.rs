@@ -3,6 +3,7 @@
 use super::replication::{payload, replicated, resume, until_replicated};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
+use bifro_core::timing::{PLACEMENT_INTERVAL, VOTERS_KEPT_FOR};
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
 use bifro_tests::client::{Client, ConnectOptions};
@@ -242,6 +243,43 @@ fn of_nodes_that_are_all_drained_at_once_one_goes_on_serving() {
     let kept = &nodes[kept.unwrap_or_else(|| panic!("none was refused: {told:?}"))];
     assert!(node(kept, "undrain", &id(kept)).1.contains("was not draining"));
     Client::connect(kept.tcp(), Version::V5, "served").subscribe("topic", QoS::AtLeastOnce);
+}
+
+#[test]
+fn a_drain_right_after_a_kill_leaves_every_range_its_majority() {
+    let mut nodes = replicated(3);
+    let (going, admin) = (id(&nodes[1]), nodes[0].address("admin").to_string());
+    drop(nodes.pop().expect("three").crash());
+    assert!(bifroctl(&["node", "drain", &going, "--no-wait", "--admin", &admin]).0);
+    wait_for(&nodes[0], &["alive", "alive", "dead"]);
+    std::thread::sleep(VOTERS_KEPT_FOR + 2 * PLACEMENT_INTERVAL);
+    nodes[0].wait_for_metric("bifro_ranges_unled", |unled| unled == 0.0);
+    for n in 0..50 {
+        resume(&nodes[0], &format!("session {n}")).0.disconnect();
+    }
+}
+
+#[test]
+fn a_node_is_drained_only_when_others_have_its_retained_messages() {
+    const MESSAGES: u32 = 2_000;
+    let seed = free_address();
+    let store = begin(seed, &[seed], "[roles]\nretain = false\n", SECRET).until_ready();
+    let keeper = || begin(free_address(), &[seed], "[roles]\ninbox = false\n", SECRET).until_ready();
+    let old = keeper();
+    let mut publisher = Client::connect(old.tcp(), Version::V5, "publisher");
+    for batch in 0..MESSAGES / 20 {
+        (0..20).for_each(|n| _ = publisher.publish(&format!("{batch}/{n}"), &[0; 16 << 10], QoS::AtLeastOnce, true));
+        (0..20).for_each(|_| assert!(matches!(publisher.recv().packet(), Packet::PubAck(_))));
+    }
+    publisher.disconnect();
+    let going = id(&old);
+    let (done, told) = node(&old, "drain", &going);
+    assert!(!done && told.contains("is the last node for retained messages"), "{told}");
+    let new = keeper();
+    [&store, &old].into_iter().for_each(|node| _ = wait_for(node, &["alive"; 3]));
+    let (done, told) = node(&store, "drain", &going);
+    assert!(done, "{told}");
+    assert_eq!(new.metric("bifro_retained_messages"), f64::from(MESSAGES));
 }
 
 #[test]

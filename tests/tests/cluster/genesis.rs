@@ -87,7 +87,7 @@ fn three_seeds_that_start_together_are_its_founders_and_killed_and_started_in_an
 /// Whoever is the founder: one of three is killed at some moment of the start, and the other two go on.
 #[test]
 fn a_seed_killed_while_the_cluster_is_made_keeps_it_from_nobody() {
-    for (round, delay_ms) in [40, 120, 250, 400, 700, 1_200].into_iter().enumerate() {
+    for (round, delay_ms) in [40, 1_550, 1_650, 1_750, 1_900, 2_200].into_iter().enumerate() {
         let seeds = three();
         let mut nodes: Vec<Broker> = seeds.iter().map(|&bind| begin(bind, &seeds, "", SECRET)).collect();
         let killed = nodes.remove(round % 3);
@@ -174,6 +174,17 @@ fn of_two_nodes_with_data_the_one_that_comes_in_is_refused_and_told_what_to_do()
 }
 
 #[test]
+fn a_seed_that_comes_back_empty_joins_the_cluster_that_has_lived_on() {
+    let mut nodes = cluster(3);
+    let (seed, made) = (nodes[0].address("cluster"), cluster_id(&nodes[0]));
+    drop(nodes.remove(0).crash());
+    wait_for(&nodes[0], &["alive", "alive", "dead"]);
+    // By now membership tries a dead node's address only every few seconds.
+    std::thread::sleep(Duration::from_secs(8));
+    assert_eq!(cluster_id(&node(seed, &[seed], "", SECRET)), made);
+}
+
+#[test]
 fn a_node_of_another_cluster_on_the_address_of_a_dead_one_is_refused_with_one_word() {
     let seeds = [free_address(), free_address()];
     let nodes: Vec<Broker> = seeds.iter().map(|&bind| begin(bind, &seeds, "", SECRET)).collect();
@@ -181,7 +192,10 @@ fn a_node_of_another_cluster_on_the_address_of_a_dead_one_is_refused_with_one_wo
     let address = seeds[1];
     drop(nodes.pop().expect("two").crash());
     wait_for(&nodes[0], &["alive", "dead"]);
+    // It must found its own cluster before it hears of this one.
+    nodes[0].signal(libc::SIGSTOP);
     let stranger = node(address, &[address], "", SECRET);
+    nodes[0].signal(libc::SIGCONT);
     let ids = [cluster_id(&nodes[0]), cluster_id(&stranger)];
     assert_ne!(ids[0], ids[1]);
     let is_word = |line: &str| {

@@ -65,6 +65,7 @@ impl RetainService {
             let whole = |range| Listing { range, is_listed: [true; BUCKETS], from: Bookmark::default() };
             Comparison { listings: ranges.map(whole).collect(), ..Comparison::default() }
         };
+        self.compared.remove(&node);
         self.comparisons.insert(node, comparison);
         self.send_step(cx, now, node);
     }
@@ -125,6 +126,7 @@ impl RetainService {
             if comparison.is_paced {
                 cx.out.send_remote(via, None, &Remote::RetainedSynced);
             }
+            self.compared.insert(node);
             return;
         }
         if comparison.is_paced {

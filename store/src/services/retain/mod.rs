@@ -41,7 +41,7 @@ use message::Progress;
 use ranges::SearchBudget;
 use replication::Replication;
 use searches::Searches;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use steps::Steps;
 
@@ -57,6 +57,8 @@ pub(crate) struct RetainService {
     lookups: Lookups,
     guests: Guests,
     comparisons: BTreeMap<NodeIdx, Comparison>,
+    /// Nodes whose comparison has finished, while that link is up.
+    compared: BTreeSet<NodeIdx>,
     steps: Steps,
     freshness: Freshness,
     /// Searches that wait until the ranges are fresh, oldest first, and the shards that have sent them. They wait here
@@ -76,6 +78,7 @@ impl RetainService {
             lookups: Lookups::default(),
             guests: Guests::default(),
             comparisons: BTreeMap::new(),
+            compared: BTreeSet::new(),
             steps: Steps::default(),
             freshness: Freshness::default(),
             held: VecDeque::new(),
@@ -205,7 +208,8 @@ impl RetainService {
         self.searches.validate();
         self.replication.validate(&cx.links);
         self.lookups.validate(&cx.links);
-        assert!(self.comparisons.keys().all(|&node| cx.links.is_up(node)), "a comparison ends with its link");
+        let mut compared = self.comparisons.keys().chain(&self.compared);
+        assert!(compared.all(|&node| cx.links.is_up(node)), "a comparison ends with its link");
     }
 
     /// Whether no operation is open.

@@ -6,7 +6,6 @@ use crate::services::context::Context;
 use crate::services::ranges::{Machine, RangeSet};
 use bifro_core::admin::{RetainedScan, Slice, Versioned};
 use bifro_core::ids::{RangeId, RangeIdx, RangeKind, TenantIdx};
-use bifro_core::metrics::ShardMetrics;
 use bifro_core::ports::{PortError, RetainedMessage};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant};
@@ -112,11 +111,13 @@ impl RetainService {
         self.carry_out(cx);
     }
 
-    pub(crate) fn update_metrics(&mut self, metrics: &ShardMetrics) {
+    pub(crate) fn update_metrics(&mut self, cx: &Context) {
+        let metrics = &cx.metrics;
         let [messages, bytes, cleared_bytes] = self.ranges.sums();
         metrics.retained_messages.set(messages);
         metrics.retained_bytes.set(bytes);
         metrics.retained_cleared_bytes.set(cleared_bytes);
+        metrics.retained_unsynced_links.set(cx.links.nodes().others.len().saturating_sub(self.compared.len()) as u64);
     }
 
     /// One slice of an operator's list. Topics are spread evenly, so a few from each range make a run without gaps.

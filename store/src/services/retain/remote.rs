@@ -112,6 +112,7 @@ impl RetainService {
 
     pub(crate) fn link_down(&mut self, cx: &mut Context, now: Instant, node: NodeIdx) {
         self.comparisons.remove(&node);
+        self.compared.remove(&node);
         self.lookups.fail_over(cx, now, node);
     }
 

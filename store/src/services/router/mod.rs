@@ -378,7 +378,7 @@ impl RangeServices {
     fn update_metrics(&mut self) {
         let metrics = &*self.cx.metrics;
         self.inbox.update_metrics(metrics);
-        self.retain.update_metrics(metrics);
+        self.retain.update_metrics(&self.cx);
         self.dist.update_metrics(metrics);
         metrics.store_stalled.set(self.cx.host.as_ref().is_some_and(Host::is_stalled).into());
         if let Some(leaderships) = &self.leaderships {
