@@ -53,57 +53,57 @@ def _is_told_of_takeover(finding: Finding) -> bool:
 
 DIFFERENCES = (
     Difference(
-        "messages that differ in QoS, as published or as delivered",
-        "keep their order while the subscriber keeps up, except that QoS 2 waits for PUBREL",
-        "may overtake each other",
+        "Messages are published or delivered with different QoS levels.",
+        "The messages stay in order while the subscriber keeps up, except that a QoS 2 message waits for PUBREL.",
+        "The messages may arrive out of order.",
         explains_ours=_is_across_qos,
     ),
     Difference(
-        "a persistent session is taken over and resumed",
-        "the old connection's will is dropped",
-        "the will is published",
+        "A new connection takes over a persistent session and resumes it.",
+        "The will of the old connection is dropped.",
+        "The will is published.",
         explains_ours=lambda finding: finding.rule.startswith("differs") and _is_about_will_at_resumption(finding),
         explains_mosquitto=_is_about_will_at_resumption,
     ),
     Difference(
-        "a connection of MQTT 5 is taken over",
-        "it is closed",
-        "it gets DISCONNECT with 0x8E first",
+        "An MQTT 5 connection is taken over.",
+        "The connection is closed.",
+        "The client receives DISCONNECT with 0x8E before the connection is closed.",
         explains_ours=_is_told_of_takeover,
     ),
     Difference(
-        "several filters of a client match a message",
-        "MQTT 5: a copy for each filter. MQTT 3: one copy, with the QoS of any of them",
-        "one copy, with the highest QoS",
+        "A message matches several filters of one client.",
+        "MQTT 5: one copy for each filter. MQTT 3: one copy, with the QoS of any of the filters.",
+        "One copy, with the highest QoS of the filters.",
         explains_ours=_is_one_best_copy,
     ),
     Difference(
-        "nobody subscribes to a message of QoS 2 (MQTT 5)",
-        "PUBREC has 0x00",
-        "PUBREC has 0x10, as PUBACK has",
+        "A QoS 2 message has no subscribers (MQTT 5).",
+        "PUBREC has the code 0x00.",
+        "PUBREC has the code 0x10, like PUBACK.",
         explains_ours=_is_unheard_qos2,
     ),
     Difference(
-        "the last subscriber of a topic has just unsubscribed or left (MQTT 5)",
-        "PUBACK has 0x10 at once",
-        "it may have 0x00 for a moment, though nobody gets the message",
+        "The last subscriber of a topic has just unsubscribed or disconnected (MQTT 5).",
+        "PUBACK has the code 0x10 immediately.",
+        "For a short time, PUBACK may still have the code 0x00, although nobody receives the message.",
         explains_ours=_is_heard_by_nobody,
     ),
     Difference(
-        "a retained message is published just after a SUBACK, while the retained messages are still read",
-        "it arrives live, after the value before it",
-        "it may also arrive as the retained message, in place of that value",
+        "A retained message is published just after a SUBACK, while the broker still reads the retained messages.",
+        "The subscriber receives the previous value, and then the new message as a live message.",
+        "The new message may also arrive as the retained message, instead of the previous value.",
         explains_ours=lambda finding: finding.rule == "retained-newer",
     ),
     # `Target.awaits_close` keeps mosquitto out of this case, so there is no finding to explain.
     Difference(
-        "a client sends DISCONNECT, and closes its socket or connects again at once",
-        "packets that were not read yet are dropped, and the will may be published",
-        "all packets are handled, and no will is published",
+        "A client sends DISCONNECT, and immediately closes its socket or reconnects.",
+        "Packets that the broker has not read yet are dropped, and the will may be published.",
+        "All packets are processed, and the will is not published.",
     ),
 )
 
 
 def table() -> str:
     rows = [f"| {row.case} | {row.mosquitto} | {row.here} |\n" for row in DIFFERENCES]
-    return "| case | mosquitto | here |\n|---|---|---|\n" + "".join(rows)
+    return "| case | mosquitto | bifro-uring |\n|---|---|---|\n" + "".join(rows)
