@@ -32,14 +32,14 @@ async function request(path, query, options) {
   const token = localStorage.getItem(TOKEN);
   const headers = { ...options.headers, ...(token && { "X-Bifro-Token": token }) };
   const response = await fetch(`api/v1${path}${encode(query)}`, { ...options, headers }).catch(() => {
-    throw new Problem(0, "the node does not answer");
+    throw new Problem(0, "the node does not respond");
   });
   if (response.ok) return response;
-  const problem = await response.json().catch(() => ({ detail: `the answer has the status ${response.status}` }));
+  const problem = await response.json().catch(() => ({ detail: `the server returned status ${response.status}` }));
   // A sign-in may have replaced the token meanwhile.
   if (response.status === 401 && path !== "/login" && token === localStorage.getItem(TOKEN)) {
     localStorage.removeItem(TOKEN);
-    login.dispatchEvent(new CustomEvent("ended", { detail: token ? "Your sign-in has ended." : "" }));
+    login.dispatchEvent(new CustomEvent("ended", { detail: token ? "You have been signed out. Sign in again." : "" }));
   }
   throw new Problem(response.status, problem.detail, problem.field);
 }
@@ -66,7 +66,7 @@ export async function send(method, path, fields) {
 
 /** Exchanges a key for a cookie and a token. The key is not kept. @param {string} key */
 export async function signIn(key) {
-  if (!/^[!-~]+$/.test(key)) throw new Problem(401, "a key is one word of ASCII characters");
+  if (!/^[!-~]+$/.test(key)) throw new Problem(401, "a key contains only ASCII characters and no spaces");
   const response = await request("/login", {}, { method: "POST", headers: { Authorization: `Bearer ${key}` } });
   localStorage.setItem(TOKEN, (await response.json()).token);
   login.dispatchEvent(new Event("begun"));
@@ -114,7 +114,7 @@ export function follow(path, query, onEvent, onState) {
   const connect = async () => {
     attempt = new AbortController();
     wait(() => attempt.abort(), SILENCE_MS);
-    let problem = new Problem(0, "the node does not answer");
+    let problem = new Problem(0, "the node does not respond");
     try {
       await readEvents(
         await request(path, query, { signal: attempt.signal, headers: { "Last-Event-ID": lastId } }),

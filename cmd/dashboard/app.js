@@ -54,7 +54,7 @@ function useTheme() {
 }
 
 function Health({ live }) {
-  if (live.problem) return html`<${Badge} tone="bad">No contact<//>`;
+  if (live.problem) return html`<${Badge} tone="bad">No connection<//>`;
   if (!live.status) return null;
   const { tone, verdict, nodes } = examine(live);
   return html`
@@ -92,7 +92,7 @@ function Frame({ themes }) {
   );
   return html`
     <header>
-      <button class="skip" onClick=${() => heading.current?.focus()}>Skip to the content</button>
+      <button class="skip" onClick=${() => heading.current?.focus()}>Skip to content</button>
       <${Brand} />
       <nav aria-label="Sections">${sections.map((one) => link(one, one.section, one.section === page.section))}</nav>
       <${Health} live=${live} />
@@ -101,10 +101,10 @@ function Frame({ themes }) {
       ${
         live.problem &&
         html`<p class="notice bad" role="alert">
-        Trying again: ${live.problem.message}.${
+        Retrying: ${live.problem.message}.${
           live.status &&
           html`
-          ${" "}What you see is as of <${Time} at=${live.status.at} />.
+          ${" "}This page shows data from <${Time} at=${live.status.at} />.
         `
         }
       </p>`

@@ -55,7 +55,7 @@ function* ofNodes(status, changes) {
     const since = isKnown ? ` (for ${between(last.at, status.at)})` : "";
     if (state === "dead" || state === "evicted") yield { level: "bad", text: `${name} is down${since}`, ...way };
     if (state === "unseen")
-      yield { level: "bad", text: `${name} has not been seen since ${short(status.node)} started`, ...way };
+      yield { level: "bad", text: `${name} has not been seen since node ${short(status.node)} started`, ...way };
     if (state === "left") yield { level: "info", text: `${name} is stopped${since}`, ...way };
     if (state === "impaired") yield { level: "warn", text: `${name} reports that it is impaired${since}`, ...way };
     if (state === "draining") yield { level: "info", text: `${name} is draining${since}`, ...way };
@@ -64,7 +64,7 @@ function* ofNodes(status, changes) {
     if (status.cluster?.nodes.some((one) => one.id === node && !isUp(one))) continue;
     yield {
       level: "warn",
-      text: short(`The figures of node ${node} are missing: ${reason}`),
+      text: short(`The statistics of node ${node} are missing: ${reason}`),
       ...(status.cluster ? way : { link: "Clients", to: href("clients") }),
     };
   }
@@ -77,9 +77,9 @@ function* ofRanges(status, ranges) {
   if (leaderless) {
     const { ranges: names, for_s, sessions } = leaderless;
     const subject = names.length === 1 ? `Range ${names[0]} has` : `${count(names.length, "range")} have`;
-    const whose = typeof sessions === "number" ? `about ${count(sessions, "session")}` : "their sessions";
-    const effect = `${whose} cannot be served, and messages of QoS 1 and 2 for them wait`;
-    yield { level: "bad", text: `${subject} no leader for ${duration(for_s)}: ${effect}`, ...way };
+    const whose = typeof sessions === "number" ? `about ${count(sessions, "session")}` : "the affected sessions";
+    const effect = `${whose} cannot be served, and QoS 1 and 2 messages for them are delayed`;
+    yield { level: "bad", text: `${subject} had no leader for ${duration(for_s)}: ${effect}`, ...way };
   }
   const lags = new Map();
   for (const { node, behind } of ranges.flatMap((range) => range.replicas)) {
@@ -87,7 +87,7 @@ function* ofRanges(status, ranges) {
   }
   for (const [node, all] of lags) {
     const most = number(Math.max(...all));
-    const text = `Node ${short(node)} lags in ${count(all.length, "range")}, by up to ${most} log entries`;
+    const text = `Node ${short(node)} is up to ${most} log entries behind in ${count(all.length, "range")}`;
     yield { level: "warn", text, ...way };
   }
 }
@@ -106,7 +106,7 @@ function* ofTenants(status) {
   if (full.length > EACH_MAX) {
     yield {
       level: "warn",
-      text: `More quotas are full or nearly so: ${full.length - EACH_MAX}`,
+      text: `Other quotas at or near their limit: ${full.length - EACH_MAX}`,
       link: "Tenants",
       to: href("tenants"),
     };
@@ -117,7 +117,7 @@ function* ofTenants(status) {
 function* ofClients(status, rates) {
   for (const { tenant, client_id, connects, since } of status.reconnecting.slice(0, EACH_MAX)) {
     const series = `${count(connects, "connection")} in ${between(since, status.at)}`;
-    const text = html`Client <${Id} text=${client_id} /> reconnects all the time: ${series}`;
+    const text = html`Client <${Id} text=${client_id} /> keeps reconnecting: ${series}`;
     yield { level: "warn", text, link: "Client", to: href("client", { tenant, client_id }) };
   }
   for (const [kind, { last_minute }] of Object.entries(status.cluster?.refusals ?? {})) {
@@ -125,7 +125,7 @@ function* ofClients(status, rates) {
     if (last_minute >= REFUSALS_MIN) yield { level: "warn", text, link: "Refusals", to: href("refusals", { kind }) };
   }
   if (rates?.dropped_per_s) {
-    const text = `Subscribers do not keep up: ${messageRate(rates.dropped_per_s)} are dropped`;
+    const text = `Subscribers are too slow: ${messageRate(rates.dropped_per_s)} are being dropped`;
     yield { level: "warn", text, link: "Slowest clients", to: href("clients", { by: "backlog" }) };
   }
 }

@@ -81,17 +81,17 @@ export function share(/** @type {string} */ key, /** @type {number} */ used, /**
 /** What the most common kinds of refusal mean. */
 const CAUSES = {
   unauthenticated_client: "Wrong credentials",
-  not_authorized_client: "Not admitted, or banned",
-  resource_throttled: "A tenant's quota refuses the connection",
+  not_authorized_client: "Not authorized, or banned",
+  resource_throttled: "Connection exceeds a tenant's quota",
   out_of_tenant_resource: "A tenant's quota is used up",
   pub_action_disallow: "Not allowed to publish",
   sub_action_disallow: "Not allowed to subscribe",
   kicked: "Client id taken over by another connection",
-  idle: "Keep-alive ran out",
-  server_busy: "The node is over its budget",
-  sub_stalled: "A subscriber does not keep up",
-  exceed_pub_rate: "Publishes too fast",
-  inbox_transient_error: "The persistent session is out of reach",
+  idle: "Keep-alive timed out",
+  server_busy: "The server is busy",
+  sub_stalled: "Subscriber is too slow",
+  exceed_pub_rate: "Publish rate limit exceeded",
+  inbox_transient_error: "The persistent session is unreachable",
 };
 
 export const cause = (/** @type {string} */ kind) =>

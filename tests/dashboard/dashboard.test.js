@@ -70,10 +70,10 @@ await step("without keys it works at once, and makes the first key", async () =>
   await tab.sees(/3 of 3 nodes up/, tab.card("Health"));
   await tab.sees("bifroctl keys add NAME --role admin");
   await tab.shoot("first-start");
-  await tab.button("Make an admin key").click();
+  await tab.button("Create an admin key").click();
   cluster.key = await page.locator(".secret").innerText();
   await tab.button("Sign out").waitFor();
-  await tab.button("I have kept it").click();
+  await tab.button("I have saved the key").click();
   // Requests may have been under way between the key and the sign-in.
   tab.forgive(/401/);
   await tab.button("Sign out").click();
@@ -121,7 +121,7 @@ await step("ten thousand clients are sorted and scrolled with a few rows in the 
   await page.getByLabel("Client id begins with").fill("sensor-000");
   await tab.sees(/^33 clients$/, page.getByRole("status"));
   await tab.go("clients");
-  await tab.sees(`${RESTLESS} reconnects all the time`);
+  await tab.sees(`${RESTLESS} keeps reconnecting`);
   await tab.inspect("clients");
 });
 
@@ -136,9 +136,9 @@ await step("a client is found by keyboard, traced and disconnected", async () =>
   }
   await page.keyboard.press("Enter");
   await tab.sees(WANTED, page.locator("h1:focus"));
-  await tab.sees(/from it PUBLISH.*plant\/7731\/pressure.*1013 hPa/, tab.card("Live trace"));
+  await tab.sees(/from client PUBLISH.*plant\/7731\/pressure.*1013 hPa/, tab.card("Live trace"));
   await tab.sees("orders/7731", tab.card("Subscriptions"));
-  await tab.sees(/From it[1-9][\d.]* msg\/s/, tab.card("Messages"));
+  await tab.sees(/From client[1-9][\d.]* msg\/s/, tab.card("Messages"));
   const [local, utc] = (await page.locator("time").first().innerText()).match(/\d\d:\d\d:\d\d/g) ?? [];
   assert.equal(
     (Date.parse(`1970-01-02T${local}Z`) - Date.parse(`1970-01-01T${utc}Z`)) % 86_400_000,
@@ -148,7 +148,7 @@ await step("a client is found by keyboard, traced and disconnected", async () =>
   await tab.inspect("client");
   await tab.button("Disconnect").click();
   await tab.inspect("disconnect");
-  await tab.confirm("Its session and queue stay", "Disconnect", /Closed 1 connection/);
+  await tab.confirm("Its session and queue are kept", "Disconnect", /Closed 1 connection/);
   await tab.sees("not connected", tab.card("Connection and session"));
   await tab.sees("disconnected by an operator", tab.card("Live trace"));
 });
@@ -157,12 +157,12 @@ await step("its queue is read and cleared, and it is banned and let in again", a
   await cluster.call("POST", "/publish", { topic: "orders/7731", payload: "open the valve", qos: 1 });
   await tab.sees("open the valve", tab.card("Queue"));
   await tab.button("Clear the queue").click();
-  await tab.confirm(/1 message now/, "Clear the queue", /Dropped 1 message/);
+  await tab.confirm(/currently 1 message/, "Clear the queue", /Dropped 1 message/);
   await tab.button("Ban").click();
   await tab.confirm("refused until the ban ends", "Ban", `Banned ${WANTED}`);
   await tab.go("bans");
   await tab.button("Lift", tab.rows(WANTED)).click();
-  await tab.confirm("may connect again", "Lift the ban", "Lifted");
+  await tab.confirm("can connect again", "Lift the ban", "Lifted");
   await tab.sees(/^0 bans$/, page.getByRole("status"));
 });
 
@@ -202,7 +202,7 @@ await step("a tenant at its quota stands out, and settings are checked like the 
   await tab.go("tenants");
   await tab.sees(new RegExp(`${QUOTA} of ${QUOTA} connections.*at quota`), tab.rows("acme"));
   await tab.inspect("tenants");
-  await tab.card("Fullest quotas").getByRole("link", { name: "acme" }).click();
+  await tab.card("Highest quota usage").getByRole("link", { name: "acme" }).click();
   await tab.sees("[tenant.NAME]", tab.rows("quota.total_connections"));
   await page.getByLabel("Key contains").fill("qos");
   await tab.button("Change maximum_qos").click();
@@ -215,10 +215,10 @@ await step("a tenant at its quota stands out, and settings are checked like the 
   await tab.sees(/QoS 1the API/, tab.rows("maximum_qos"));
   await tab.inspect("tenant");
   await tab.button("Reset maximum_qos").click();
-  await tab.confirm("applies again", "Reset", "Reset maximum_qos");
+  await tab.confirm("restores the configured value", "Reset", "Reset maximum_qos");
   await tab.sees(/QoS 2default/, tab.rows("maximum_qos"));
   await tab.go("tenant", { tenant: "default" });
-  await tab.sees(/sensor-\d+ msg\/s/, tab.card("Top talkers"));
+  await tab.sees(/sensor-\d+ msg\/s/, tab.card("Busiest clients"));
 });
 
 await step("hostile names are text in every list, title and download", async () => {
@@ -269,7 +269,7 @@ await step("a viewer has no button that changes anything, and a revoked key ends
   const pages = [
     ["client", { client_id: MARKUP }, "Keep-alive"],
     ["bans", {}, MARKUP],
-    ["tail", {}, "Give a filter"],
+    ["tail", {}, "Enter a filter"],
     ["retained", { filter: "odd/#" }, MARKUP],
     ["tenant", { tenant: "acme" }, "maximum_qos"],
     ["cluster", {}, "replicas"],
@@ -285,7 +285,7 @@ await step("a viewer has no button that changes anything, and a revoked key ends
     assert.equal(await other.page.getByRole("button", { name: writes }).count(), 0, name);
   }
   await cluster.call("DELETE", `/keys?id=${id}`);
-  await other.sees("Your sign-in has ended");
+  await other.sees("You have been signed out");
   other.forgive(/401/);
   assert.deepEqual(other.faults, []);
   await other.page.context().close();
@@ -328,7 +328,7 @@ await step("a list of a million rows is read in bounded parts", async () => {
   await page.locator(".long").evaluate((list) => list.scrollTo(0, list.scrollHeight));
   await tab.sees(/^1,100 clients so far$/, page.getByRole("status"));
   await tab.button("Client id").click();
-  await tab.sees(/^20,000 clients, sorted among these/, page.getByRole("status"));
+  await tab.sees(/^20,000 clients; more exist, and only the loaded rows are sorted/, page.getByRole("status"));
   await tab.button("Next clients").click();
   await tab.sees("row-20000", tab.rows("").first());
   assert.ok((await tab.rows("").count()) < 60);
@@ -418,7 +418,7 @@ await step("a leader is moved, and a node is drained and undrained", async () =>
   await tab.go("cluster");
   await tab.sees(/\d clients/, tab.rows(second.id));
   await tab.button(`Drain ${second.id}`).click();
-  await tab.sees(/Its 3,33\d connections are closed/, dialog);
+  await tab.sees(/The node's 3,33\d connections are closed/, dialog);
   await tab.shoot("drain");
   await tab.confirm(/only 2 replicas/, "Drain", `${second.id} is draining`);
   await tab.sees(/draining.*\D0 clients.*\D0 replicas/, tab.rows(second.id));
@@ -440,7 +440,7 @@ await step("a node dies, and the overview names it, the restless client and the 
   await page.locator("a.health").click();
   await tab.sees(/Degraded: 2 of 3 nodes up/, tab.card("Health"));
   await tab.sees(new RegExp(`Node ${third.id} .* is down \\(for \\d+ s`), tab.card("Health"));
-  await tab.sees(`Client ${RESTLESS} reconnects all the time`, tab.card("Health"));
+  await tab.sees(`Client ${RESTLESS} keeps reconnecting`, tab.card("Health"));
   await tab.sees("Tenant acme is at its quota of connections", tab.card("Health"));
   await tab.inspect("overview");
   await tab.button("Theme: system").click();
@@ -450,14 +450,14 @@ await step("a node dies, and the overview names it, the restless client and the 
 
 await step("without a majority it says who waits", async () => {
   second.child.kill("SIGKILL");
-  await tab.sees(/16 ranges have no leader for \d+ s: about \d+ sessions? cannot be served/, tab.card("Health"));
+  await tab.sees(/16 ranges have had no leader for \d+ s: about \d+ sessions? cannot be served/, tab.card("Health"));
   await tab.shoot("no-majority");
 });
 
 await step("it says when its own node is gone, and resumes when that is back", async () => {
   home.child.kill("SIGSTOP");
-  await tab.sees("No contact", page.locator("header"));
-  await tab.sees("What you see is as of", page.getByRole("alert"));
+  await tab.sees("No connection", page.locator("header"));
+  await tab.sees("This page shows data from", page.getByRole("alert"));
   await tab.shoot("no-contact");
   home.child.kill("SIGCONT");
   await tab.sees("Degraded", page.locator("header"));

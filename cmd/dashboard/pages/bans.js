@@ -13,7 +13,7 @@ const DURATIONS = [
   [600, "10 minutes"],
   [86_400, "1 day"],
   [2_592_000, "30 days"],
-  ["", "without end"],
+  ["", "permanent"],
 ];
 
 /** Bans a client id, or without one asks whom. @param {{ tenant?: string | null, client_id?: string }} whom */
@@ -26,14 +26,15 @@ export function askToBan({ tenant, client_id }, onDone) {
         <option value="address">address or network</option>
       </select>
     <//>
-    <${Field} label="Whom"><input name="value" required /><//>
+    <${Field} label="Client id, user or address"><input name="value" required /><//>
   `;
   ask({
     title: client_id ? html`Ban <${Id} text=${client_id} />?` : "Add a ban",
     body: html`
       <p>
-        In ${tenant ? html`the tenant <${Id} text=${tenant} />` : "all tenants"}, on all nodes, matching clients are
-        disconnected without their wills, and refused until the ban ends. Their persistent sessions stay.
+        The ban applies to ${tenant ? html`the tenant <${Id} text=${tenant} />` : "all tenants"} on all nodes. Matching
+        clients are disconnected, and are refused until the ban ends. Their wills are not published. Their persistent
+        sessions are kept.
       </p>
       ${!client_id && whom}
       <${Field} label="Duration">
@@ -41,7 +42,7 @@ export function askToBan({ tenant, client_id }, onDone) {
           ${DURATIONS.map(([value, name]) => html`<option value=${value}>${name}</option>`)}
         </select>
       <//>
-      <${Field} label="Reason, for other operators"><input name="reason" /><//>
+      <${Field} label="Reason (shown to other operators)"><input name="reason" /><//>
     `,
     verb: "Ban",
     run: async ({ kind = "client_id", value = client_id, seconds, reason }) => {
@@ -61,13 +62,13 @@ export function askToBan({ tenant, client_id }, onDone) {
 /** @param {Schema<"Ban">} ban */
 function askToLift({ tenant, kind, value }, onDone) {
   ask({
-    title: html`Lift the ban of <${Id} text=${value} />?`,
-    body: html`<p>Clients with this ${words(kind)} may connect again at once.</p>`,
+    title: html`Lift the ban on <${Id} text=${value} />?`,
+    body: html`<p>Clients with this ${words(kind)} can connect again immediately.</p>`,
     verb: "Lift the ban",
     run: async () => {
       const changed = await send("delete", "/bans", { tenant, kind, value });
       onDone();
-      return outcome(`Lifted the ban of ${value}.`, changed);
+      return outcome(`Lifted the ban on ${value}.`, changed);
     },
   });
 }
@@ -83,11 +84,11 @@ export function Bans({ parameters }) {
     {
       name: "Until",
       style: "w4 minor",
-      cell: (row) => (row.until ? html`<${Time} at=${row.until} />` : "without end"),
+      cell: (row) => (row.until ? html`<${Time} at=${row.until} />` : "permanent"),
       order: (row) => row.until ?? "z",
     },
     { name: "Reason", style: "w2 minor", cell: (row) => html`<${Id} text=${row.reason} />` },
-    { name: "By", style: "w1 minor", cell: (row) => html`<${Id} text=${row.created_by} />` },
+    { name: "Added by", style: "w1 minor", cell: (row) => html`<${Id} text=${row.created_by} />` },
   ];
   if (who.mayOperate)
     columns.push({

@@ -35,7 +35,7 @@ function details({ packet, message, reason, decided_by, topic, address }) {
 /** @param {Schema<"StreamEvent">} event */
 function what({ event, packet, kind }) {
   if (!packet) return html`<${Badge} tone=${event === "connected" ? "good" : "plain"}>${words(kind ?? event)}<//>`;
-  return html`<span class="muted">${event === "received" ? "from it" : "to it"}</span> <b>${packet.type}</b>`;
+  return html`<span class="muted">${event === "received" ? "from client" : "to client"}</span> <b>${packet.type}</b>`;
 }
 
 const TRACE_COLUMNS = [
@@ -73,11 +73,11 @@ function Actions({ name, details, onDone }) {
       title: html`Disconnect ${subject}?`,
       body: html`
         <p>
-          Its connection is closed, and it may connect again at
-          once. ${details?.session ? "Its session and queue stay." : "Its subscriptions end."}
+          The broker closes the connection. The client can reconnect
+          immediately. ${details?.session ? "Its session and queue are kept." : "Its subscriptions are removed."}
         </p>
-        <${Field} label="Reason, for the log and for an MQTT 5 client"><input name="reason" /><//>
-        <label><input type="checkbox" name="will" defaultChecked /> Publish its will, if it has one</label>
+        <${Field} label="Reason (logged, and sent to MQTT 5 clients)"><input name="reason" /><//>
+        <label><input type="checkbox" name="will" defaultChecked /> Publish the client's will, if it has one</label>
       `,
       verb: "Disconnect",
       run: ({ reason, will }) =>
@@ -90,7 +90,8 @@ function Actions({ name, details, onDone }) {
       title: html`Clear the queue of ${subject}?`,
       body: html`
         <p>
-          The messages that wait are lost: ${count(details?.session?.queued ?? 0, "message")} now. Those in flight stay.
+          This deletes all queued messages (currently ${count(details?.session?.queued ?? 0, "message")}). Messages in
+          flight are kept.
         </p>
       `,
       verb: "Clear the queue",
@@ -100,7 +101,7 @@ function Actions({ name, details, onDone }) {
   const end = () =>
     ask({
       title: html`End the session of ${subject}?`,
-      body: html`<p>Its subscriptions and its queue are lost, and its client is disconnected.</p>`,
+      body: html`<p>This deletes the session's subscriptions and queue, and disconnects the client.</p>`,
       verb: "End the session",
       run: () => send("delete", "/session", name).then(finish(() => "The session has ended.")),
     });
@@ -123,8 +124,8 @@ const connectionFacts = (client) => [
   ["Keep-alive", client.keep_alive_s ? duration(client.keep_alive_s) : "none"],
   ["Connected at", time(client.connected_at)],
   ["Last packet at", time(client.last_packet_at)],
-  ["From it", `${count(client.messages_received, "message")}, ${bytes(client.bytes_received)}`],
-  ["To it", `${count(client.messages_sent, "message")}, ${bytes(client.bytes_sent)}`],
+  ["Received from client", `${count(client.messages_received, "message")}, ${bytes(client.bytes_received)}`],
+  ["Sent to client", `${count(client.messages_sent, "message")}, ${bytes(client.bytes_sent)}`],
   ["Not acknowledged", count(client.in_flight, "message")],
   ["Waiting to be sent", `${count(client.queued, "message")}, ${bytes(client.queued_bytes + client.unsent_bytes)}`],
   ["Will topic", id(client.will_topic)],
@@ -134,8 +135,8 @@ const connectionFacts = (client) => [
 /** @param {Schema<"Session">} session @returns {[string, unknown][]} */
 const sessionFacts = (session) => [
   ["Persistent session", `on ${short(session.node)}, ${count(session.subscriptions, "subscription")}`],
-  ["In its queue", `${count(session.queued, "message")}, ${bytes(session.queued_bytes)}`],
-  ["Oldest queued at", time(session.oldest_at)],
+  ["Queued", `${count(session.queued, "message")}, ${bytes(session.queued_bytes)}`],
+  ["Oldest message queued at", time(session.oldest_at)],
   ["Session expires at", time(session.expires_at)],
 ];
 
@@ -149,7 +150,7 @@ const LastRefusal = ({ refusal }) => html`
         ["Decided by", id(refusal.decided_by)],
         ["Topic", id(refusal.topic)],
         ["Address", refusal.address],
-        ["At", time(refusal.at)],
+        ["Time", time(refusal.at)],
         ["In a row", count(refusal.count, "time")],
       ]}
     />
@@ -172,8 +173,8 @@ function Traffic({ details }) {
     setPoints((old) => extended(old, { ms: now.ms, ...ratesBetween(base, now.counters, (now.ms - before.ms) / 1000) }));
   }, [details]);
   const lines = (what) => [
-    [`${what}_received_per_s`, "From it"],
-    [`${what}_sent_per_s`, "To it"],
+    [`${what}_received_per_s`, "From client"],
+    [`${what}_sent_per_s`, "To client"],
   ];
   return html`
     <${Card} title="Messages"><${Chart} points=${points} lines=${lines("messages")} unit=${messageRate} /><//>
@@ -188,8 +189,8 @@ function Reconnects({ name }) {
     series &&
     html`
       <p class="notice warn">
-        It reconnects all the time: ${count(series.connects, "connection")} in ${between(series.since, at)}. The trace
-        shows why.
+        This client keeps reconnecting: ${count(series.connects, "connection")} in ${between(series.since, at)}. See the
+        live trace for the reason.
       </p>
     `
   );
@@ -224,7 +225,7 @@ export function Client({ parameters: { tenant, client_id = "", user } }) {
         path="/streams/trace"
         query=${{ tenant, client_id }}
         columns=${TRACE_COLUMNS}
-        empty="Its next packet appears here."
+        empty="The client's next packet will appear here."
       />
     <//>
     <div class="columns short">

@@ -12,7 +12,7 @@ export const MEASURES = {
   messages_sent: ["Receives most", messageRate],
   bytes_received: ["Sends most bytes", byteRate],
   bytes_sent: ["Receives most bytes", byteRate],
-  backlog: ["Furthest behind", (value) => count(value, "message")],
+  backlog: ["Largest backlog", (value) => count(value, "message")],
 };
 
 /** @type {import("../parts/table.js").Column<Schema<"Client"> | Schema<"Session">>[]} */
@@ -39,12 +39,12 @@ const CLIENTS = [
     order: (row) => row.connected_at,
   },
   {
-    name: "From it",
+    name: "Received",
     style: "w1 number minor",
     cell: (row) => bytes(row.bytes_received),
     order: (row) => row.bytes_received,
   },
-  { name: "To it", style: "w1 number minor", cell: (row) => bytes(row.bytes_sent), order: (row) => row.bytes_sent },
+  { name: "Sent", style: "w1 number minor", cell: (row) => bytes(row.bytes_sent), order: (row) => row.bytes_sent },
 ];
 
 /** @type {import("../parts/table.js").Column<Schema<"Session">>[]} */
@@ -55,7 +55,8 @@ const SESSIONS = [
   {
     name: "Client",
     style: "w2 minor",
-    cell: (row) => html`<${Badge} tone=${row.connected ? "good" : "plain"}>${row.connected ? "connected" : "away"}<//>`,
+    cell: (row) =>
+      html`<${Badge} tone=${row.connected ? "good" : "plain"}>${row.connected ? "connected" : "offline"}<//>`,
   },
   {
     name: "Expires",
@@ -89,7 +90,7 @@ function Reconnecting() {
   const item = (one) =>
     html`
       <li>
-        ${clientLink(one)} reconnects all the time: ${count(one.connects, "connection")} in ${between(one.since, at)}
+        ${clientLink(one)} keeps reconnecting: ${count(one.connects, "connection")} in ${between(one.since, at)}
       </li>
     `;
   return reconnecting.length > 0 && html`<ul class="notice warn">${reconnecting.map(item)}</ul>`;
@@ -140,7 +141,7 @@ export function Sessions({ parameters }) {
         <${Choice} label="Client" name="connected" parameters=${parameters} options=${[
           ["", "any"],
           ["true", "connected"],
-          ["false", "away"],
+          ["false", "offline"],
         ]} />
         <${Choice} label="Queue" name="queued_min" parameters=${parameters} options=${[
           ["", "any"],

@@ -29,17 +29,17 @@ function askToDrain({ id, load, roles }, all) {
   const hosts = all.filter((one) => one.id !== id && isUp(one) && !one.draining && one.roles.includes("inbox")).length;
   const few = hosts
     ? `Each range will have only ${count(hosts, "replica")}, so it cannot survive the loss of another node.`
-    : "No other node can take its replicas, so this will be refused.";
+    : "No other node can take this node's replicas, so the drain will be refused.";
   ask({
     title: `Drain node ${short(id)}?`,
     body: html`
       <ul>
         <li>
-          Its ${load ? count(load.connections, "connection") : "connections"} are closed bit by bit, and new ones
-          refused. MQTT 5 clients are told where to go.
+          The node's ${load ? count(load.connections, "connection") : "connections"} are closed gradually, and new
+          connections are refused. MQTT 5 clients are redirected to another node.
         </li>
         <li>Its ${load ? count(load.replicas, "replica") : "replicas"} move to the other nodes, with their sessions.</li>
-        <li>It keeps running, and the drain can be cancelled.</li>
+        <li>The node keeps running, and you can cancel the drain.</li>
       </ul>
       ${roles.includes("inbox") && hosts < REPLICAS && html`<p class="notice warn">${few}</p>`}
     `,
@@ -53,7 +53,10 @@ function askToUndrain({ id }) {
   ask({
     title: `Cancel the drain of node ${short(id)}?`,
     body: html`
-      <p>It accepts clients again, and gets its share of the replicas. Clients that have left stay where they are.</p>
+      <p>
+        The node accepts clients again, and receives its share of the replicas. Clients that have moved to other nodes
+        stay there.
+      </p>
     `,
     verb: "Undrain",
     isHarmless: true,
@@ -65,18 +68,18 @@ function askToUndrain({ id }) {
 function askToRemove(node) {
   const dead = html`
     <p>
-      The other nodes take its place at once, and rebuild its replicas from theirs. This is refused while a range has no
-      majority without it.
+      The other nodes replace this node immediately, and rebuild its replicas from their own copies. The removal is
+      refused if a range has no majority without this node.
     </p>
     <label>
-      <input type="checkbox" name="lost" /> Its disk is lost: remove it in any case, and never let it in again with its
-      data
+      <input type="checkbox" name="lost" /> The node's disk is lost: force the removal, and never let the node rejoin
+      with its old data
     </label>
   `;
   ask({
     title: `Remove node ${short(node.id)}?`,
     body: isUp(node)
-      ? html`<p>Its process ends, and it leaves the cluster. This is refused while it has replicas or connections.</p>`
+      ? html`<p>The node stops and leaves the cluster. This is refused if it still has replicas or connections.</p>`
       : dead,
     verb: "Remove",
     run: ({ lost }) => command("/nodes/remove", { node: node.id, lost: Boolean(lost) }),
@@ -102,7 +105,7 @@ function Survival({ version }) {
   const left = moving && `${bytes(moving.bytes)}, about ${duration(moving.left_s)} left`;
   return html`
     ${survives && html`<p class=${survives.any_node ? "" : "notice warn"}>The cluster ${short(survives.detail)}.</p>`}
-    ${moving && html`<p>Making ${count(moving.replicas, "new replica")}: ${left}.</p>`}
+    ${moving && html`<p>Creating ${count(moving.replicas, "new replica")}: ${left}.</p>`}
   `;
 }
 
@@ -112,7 +115,7 @@ export function Cluster() {
   const loads = useAnswer(nodes.length ? "/nodes" : null, {}, { everyMs: LOADS_MS, version: status.changed_at }).answer
     ?.nodes;
   if (!nodes.length)
-    return html`<p class="card">This node is alone: its configuration has no <code>[cluster]</code>.</p>`;
+    return html`<p class="card">This is a single node. Its configuration has no <code>[cluster]</code> table.</p>`;
   const rows = nodes.map((node) => ({
     ...node,
     load: isUp(node) ? loads?.find(({ id }) => id === node.id)?.load : null,
@@ -153,7 +156,7 @@ export function Cluster() {
       <${Survival} version=${status.changed_at} />
       <${Table} label="All nodes" identify="id" ...${{ columns, rows }} />
     <//>
-    <${Card} title="Time line"><${Timeline} /><//>
+    <${Card} title="Timeline"><${Timeline} /><//>
     <${Changes} only=${(page) => page === "cluster" || page === "ranges"} />
   `;
 }

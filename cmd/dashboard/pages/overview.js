@@ -53,7 +53,7 @@ function ClusterRefusals({ counts }) {
   ];
   rows.sort((one, other) => other.last_hour - one.last_hour);
   return html`
-    <${Table} label="Causes" style="wrap" ...${{ columns, rows }} empty="Nobody was refused in the last hour." />
+    <${Table} label="Causes" style="wrap" ...${{ columns, rows }} empty="No refusals in the last hour." />
   `;
 }
 
@@ -65,11 +65,8 @@ function TenantRefusals() {
   const rows =
     items &&
     [...counts].map(([kind, clients]) => ({ kind, clients })).sort((one, other) => other.clients - one.clients);
-  const columns = [
-    causeColumn,
-    { name: "Last refusal of", style: "number", cell: (row) => count(row.clients, "client") },
-  ];
-  return html`<${Table} label="Causes" style="wrap" ...${{ columns, rows }} empty="Nobody was refused lately." />`;
+  const columns = [causeColumn, { name: "Clients", style: "number", cell: (row) => count(row.clients, "client") }];
+  return html`<${Table} label="Causes" style="wrap" ...${{ columns, rows }} empty="No recent refusals." />`;
 }
 
 export function Overview() {
@@ -99,7 +96,7 @@ export function Overview() {
       name: "Persistent",
       // Only leaders count their sessions.
       value: cluster?.leaderless ? "unknown" : count(figures.sessions, "session"),
-      note: cluster?.leaderless ? "ranges have no leader" : `${bytes(figures.queued_bytes)} queued`,
+      note: cluster?.leaderless ? "some ranges have no leader" : `${bytes(figures.queued_bytes)} queued`,
       to: href("sessions"),
     },
     {

@@ -25,8 +25,8 @@ function askToMove(range, onDone) {
     title: `Move the leader of ${range.range}?`,
     body: html`
       <p>
-        The leader hands over, and publishers to its ${count(range.sessions ?? 0, "session")} wait for one election. No
-        message is lost. The choice holds until a node comes or goes.
+        This range holds ${count(range.sessions ?? 0, "session")}. While the leader changes, messages for these sessions
+        wait for one election. No message is lost. Your choice applies until a node joins or leaves.
       </p>
       <${Field} label="New leader">
         <select name="node">
@@ -50,7 +50,7 @@ function replicas({ voters, outgoing, learners, replicas }) {
     const replica = replicas.find((one) => one.node === node);
     const behind = replica?.behind ?? 0;
     const [tone, note] = !replica
-      ? ["bad", "silent"]
+      ? ["bad", "no response"]
       : behind > BEHIND
         ? ["warn", `${number(behind)} entries behind`]
         : ["plain", replica.role === "learner" ? "learner" : ""];
@@ -111,11 +111,11 @@ export function Ranges({ parameters }) {
         ]} />
         <${Choice} label="Show" name="only" parameters=${parameters} options=${[
           ["", "all"],
-          ["unwell", "those that are not well"],
+          ["unwell", "only ranges with problems"],
         ]} />
       </div>
       <${Failure} problem=${problem} />
-      <${Unanswered} of=${answer?.silent.map((node) => ({ node, reason: `${node} does not answer` }))} />
+      <${Unanswered} of=${answer?.silent.map((node) => ({ node, reason: `${node} does not respond` }))} />
       <p class="muted" role="status">${answer ? count(rows.length, "range") : "Loading…"}</p>
       <${LongTable} label="Ranges" ...${{ columns, rows, order }} onOrder=${setOrder} />
     </div>

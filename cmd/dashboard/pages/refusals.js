@@ -18,7 +18,7 @@ const COLUMNS = [
   { name: "Cause", style: "w4", cell: (row) => cause(row.kind), order: (row) => row.kind },
   { name: "Detail", style: "w3 minor", cell: (row) => html`<${Id} text=${row.detail} />` },
   { name: "In a row", style: "w1 number minor", cell: (row) => count(row.count, "time"), order: (row) => row.count },
-  { name: "Last at", style: "w3 minor", cell: (row) => html`<${Time} at=${row.at} />`, order: (row) => row.at },
+  { name: "Last refused at", style: "w3 minor", cell: (row) => html`<${Time} at=${row.at} />`, order: (row) => row.at },
 ];
 
 export function Refusals({ parameters }) {
@@ -37,7 +37,7 @@ export function Refusals({ parameters }) {
           options=${[["", "all"], ...[...kinds].map((one) => [one, cause(one)])]}
         />
       </div>
-      <p class="muted">The last refusal of each of the 1,000 clients that were refused most recently.</p>
+      <p class="muted">The 1,000 most recently refused clients, each with its last refusal.</p>
       <${List}
         path="/refusals"
         query=${{ tenant, client_id, limit: 1000 }}

@@ -54,7 +54,7 @@ async function read(tenant, topic) {
   const { message, client_id } = await get("/retained/message", { tenant, topic });
   ask({
     title: "Retained message",
-    body: html`<${MessageDetails} message=${message} facts=${[["Set by", html`<${Id} text=${client_id} />`]]} />`,
+    body: html`<${MessageDetails} message=${message} facts=${[["Published by", html`<${Id} text=${client_id} />`]]} />`,
   });
 }
 
@@ -78,7 +78,7 @@ async function askToDelete(tenant, { path, leaf }, onDone) {
     body: html`
       <p>
         This deletes ${count(matching, "retained message")} on all nodes, and cannot be undone. Subscribers are not
-        told.
+        notified.
       </p>
     `,
     verb: "Delete",
@@ -101,7 +101,7 @@ export function Retained({ parameters }) {
     ],
     [chosen],
   );
-  const report = (problem) => notify(`That failed: ${problem.message}`);
+  const report = (problem) => notify(`The request failed: ${problem.message}`);
   /** @param {Row} row */
   const name = ({ name, depth, path, branch, isOpen }) => {
     const onClick = () => (branch ? setChosen(new Map(chosen).set(path, !isOpen)) : read(tenant, path).catch(report));
@@ -125,7 +125,7 @@ export function Retained({ parameters }) {
       style: "w1 number minor",
       cell: ({ leaf, branch }) => bytes(leaf?.payload_bytes ?? branch?.bytes ?? 0),
     },
-    { name: "Set by", style: "w2 minor", cell: ({ leaf }) => leaf && html`<${Id} text=${leaf.client_id} />` },
+    { name: "Published by", style: "w2 minor", cell: ({ leaf }) => leaf && html`<${Id} text=${leaf.client_id} />` },
   ];
   // A filter may hide messages of a branch.
   const isWhole = ({ path }) => !filter || (filter.endsWith("#") && path.startsWith(filter.slice(0, -1)));

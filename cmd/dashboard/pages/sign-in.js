@@ -19,7 +19,7 @@ export function SignIn({ reason }) {
         <//>
         <${Failure} problem=${problem} />
         <button class="primary" aria-disabled=${isBusy}>Sign in</button>
-        <p class="muted">An admin makes keys with <code>bifroctl keys add NAME --role viewer</code>.</p>
+        <p class="muted">An admin can create a key with <code>bifroctl keys add NAME --role viewer</code>.</p>
       </form>
     </main>
   `;
@@ -39,17 +39,19 @@ export function FirstKey({ isNeeded }) {
   const offer = html`
     <form class="filters" onSubmit=${onSubmit}>
       <p>
-        <b>No API key exists, so only this machine is answered, and anybody on it may do anything.</b> Make one here, or
-        with <code>bifroctl keys add NAME --role admin</code>.
+        <b>No API key exists. The API accepts requests from this machine only, and every local user has full
+        access.</b> Create a key here, or run <code>bifroctl keys add NAME --role admin</code>.
       </p>
-      <${Field} label="Name of the key"><input name="name" defaultValue="admin" required /><//>
-      <button class="primary">Make an admin key</button>
+      <${Field} label="Key name"><input name="name" defaultValue="admin" required /><//>
+      <button class="primary">Create an admin key</button>
     </form>
   `;
   const made = html`
     <div class="filters">
-      <p><b>Keep this key. It is shown only now,</b> and is needed from now on: <code class="secret">${key}</code></p>
-      <button onClick=${() => setKey("")}>I have kept it</button>
+      <p>
+        <b>Save this key. It will not be shown again.</b> You need it to sign in: <code class="secret">${key}</code>
+      </p>
+      <button onClick=${() => setKey("")}>I have saved the key</button>
     </div>
   `;
   return html`

@@ -15,7 +15,7 @@ function topic({ message, at, client_id, reason, event }) {
   if (!message) return html`<span class="muted">${reason ?? event}</span>`;
   const facts = [
     ["Published by", html`<${Id} text=${client_id} />`],
-    ["At", html`<${Time} at=${at} withMs />`],
+    ["Time", html`<${Time} at=${at} withMs />`],
   ];
   const open = () => ask({ title: "Message", body: html`<${MessageDetails} ...${{ message, facts }} />` });
   return html`<button class="link" onClick=${open}><${Id} text=${message.topic} /></button>`;
@@ -43,7 +43,7 @@ function Publish({ tenant }) {
       qos: Number(qos),
       retain: Boolean(retain),
     });
-    notify(typeof receivers === "number" ? `Published, to ${count(receivers, "receiver")}.` : "Published.");
+    notify(typeof receivers === "number" ? `Published to ${count(receivers, "receiver")}.` : "Published.");
   });
   return html`
     <${Card} title="Publish">
@@ -86,10 +86,10 @@ export function Tail({ parameters }) {
               path="/streams/tail"
               query=${query}
               columns=${COLUMNS}
-              empty="The next message appears here."
+              empty="The next message will appear here."
             />
           `
-          : html`<p class="empty">Give a filter to see messages as they are published.</p>`
+          : html`<p class="empty">Enter a filter to see messages as they are published.</p>`
       }
     <//>
     ${who.mayOperate && html`<${Publish} tenant=${query.tenant} />`}

@@ -44,12 +44,15 @@ function askToSet(tenant, { key, value: old }, isReset, onDone) {
     typeof old === "boolean"
       ? html`<select name="text">${[old, !old].map((value) => html`<option>${String(value)}</option>`)}</select>`
       : html`<input name="text" defaultValue=${String(old)} autofocus />`;
-  const effect = isReset ? "The value of the configuration applies again" : "This overrides the configuration";
+  const effect = isReset ? "This restores the configured value" : "This overrides the configured value";
   ask({
     title: html`${isReset ? "Reset" : "Change"} a setting of <${Id} text=${tenant} />`,
     body: html`
-      <p>${effect}: on all nodes, across restarts, and for connected clients where the protocol allows.</p>
-      ${!isReset && typeof old === "number" && html`<p>Enter a plain number: ${old} is ${shown({ key, value: old })}.</p>`}
+      <p>
+        ${effect} on all nodes. The change survives restarts. It also applies to connected clients, as far as MQTT
+        allows.
+      </p>
+      ${!isReset && typeof old === "number" && html`<p>Omit the unit: ${old} means ${shown({ key, value: old })}.</p>`}
       ${isReset ? html`<p><code>${key}</code></p>` : html`<${Field} label=${key}>${input}<//>`}
     `,
     verb: isReset ? "Reset" : "Save",
@@ -57,7 +60,7 @@ function askToSet(tenant, { key, value: old }, isReset, onDone) {
     run: async ({ text }) => {
       const value = isReset ? null : parsed(text, old);
       if (typeof value === "number" && !Number.isSafeInteger(value))
-        throw new Error("a browser cannot send so large a number exactly");
+        throw new Error("this number is too large for a browser to send exactly");
       const changed = await send("patch", "/tenant", { tenant, settings: { [key]: value } });
       onDone();
       return outcome(`${isReset ? "Reset" : "Saved"} ${key}.`, changed);
@@ -79,7 +82,7 @@ function Settings({ tenant, settings, onDone }) {
     { name: "Key", cell: (row) => html`<code>${row.key}</code>` },
     { name: "Value", cell: shown },
     {
-      name: "From",
+      name: "Source",
       cell: ({ source }) =>
         source === "default"
           ? html`<span class="muted">default</span>`
@@ -95,7 +98,7 @@ function Settings({ tenant, settings, onDone }) {
   // What somebody has set comes first.
   rows.sort((one, other) => Number(one.source === "default") - Number(other.source === "default"));
   return html`
-    <${Card} title="Settings in force">
+    <${Card} title="Current settings">
       <div class="filters">
         <${Field} label="Key contains" wide>
           <input type="search" onInput=${({ target }) => setSearch(target.value)} />
@@ -111,7 +114,7 @@ function TopTalkers({ tenant }) {
   const { answer, problem } = useAnswer("/clients/top", { tenant, by, limit: 10 }, { everyMs: RANKING_MS });
   const columns = [
     { name: "Client id", style: "w4", cell: (row) => clientLink(row.client) },
-    { name: "Now", style: "w2 number", cell: (row) => MEASURES[by][1](row.value) },
+    { name: "Current value", style: "w2 number", cell: (row) => MEASURES[by][1](row.value) },
   ];
   const choice = html`
     <select aria-label="Rank by" onChange=${({ target }) => setBy(target.value)}>
@@ -119,9 +122,9 @@ function TopTalkers({ tenant }) {
     </select>
   `;
   return html`
-    <${Card} title="Top talkers" actions=${choice}>
+    <${Card} title="Busiest clients" actions=${choice}>
       <${Failure} problem=${problem} />
-      <${Table} label="Ranking" style="fixed" columns=${columns} rows=${answer?.items} empty="Nobody, just now." />
+      <${Table} label="Ranking" style="fixed" columns=${columns} rows=${answer?.items} empty="No clients to rank." />
     <//>
   `;
 }
@@ -130,7 +133,7 @@ function TopTalkers({ tenant }) {
 const QUOTA_COLUMNS = [
   { name: "Quota", cell: (row) => words(row.key) },
   {
-    name: "Use on the fullest node",
+    name: "Highest usage on one node",
     cell: ({ key, used, value }) =>
       html`<${QuotaUse} name=${key} used=${used} limit=${value} tone=${quotaTone(used, value)} />`,
   },
@@ -161,7 +164,7 @@ export function Tenant({ parameters: { tenant } }) {
       to: to("retained"),
     },
     {
-      name: "Received in all",
+      name: "Total received",
       value: count(figures.messages_received, "message"),
       note: bytes(figures.bytes_received),
       to: to("tail"),
@@ -174,7 +177,7 @@ export function Tenant({ parameters: { tenant } }) {
     <${Tiles} tiles=${tiles} />
     <div class="columns">
       <${Card} title="Quotas">
-        <${Table} label="Use of quotas" columns=${QUOTA_COLUMNS} rows=${quotas} empty="It has no quota." />
+        <${Table} label="Quota usage" columns=${QUOTA_COLUMNS} rows=${quotas} empty="This tenant has no quotas." />
       <//>
       <${TopTalkers} tenant=${name} />
     </div>

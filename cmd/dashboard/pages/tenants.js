@@ -22,8 +22,8 @@ const COLUMNS = [
   figure("Persistent", "sessions", counted("session")),
   figure("Queued", "queued_bytes", bytes),
   figure("Retained", "retained", counted("message")),
-  figure("Received in all", "bytes_received", bytes),
-  figure("Sent in all", "bytes_sent", bytes),
+  figure("Total received", "bytes_received", bytes),
+  figure("Total sent", "bytes_sent", bytes),
 ];
 
 /** @type {import("../parts/table.js").Column<Schema<"QuotaUse">>[]} */
@@ -31,7 +31,7 @@ const QUOTA_COLUMNS = [
   { name: "Tenant", style: "w3", cell: (row) => tenantLink(row.tenant) },
   { name: "Quota", style: "w2 minor", cell: (row) => words(row.key) },
   {
-    name: "Use",
+    name: "Usage",
     style: "w5",
     cell: ({ key, used, limit }) =>
       html`<${QuotaUse} name=${key} tone=${quotaTone(used, limit)} ...${{ used, limit }} />`,
@@ -54,7 +54,7 @@ function Quotas() {
 }
 
 export const Tenants = () => html`
-  <${Card} title="Fullest quotas"><${Quotas} /><//>
+  <${Card} title="Highest quota usage"><${Quotas} /><//>
   <${Card} title="All tenants">
     <${List} path="/tenants" query=${{}} noun="tenant" columns=${COLUMNS} select=${flattened} />
   <//>

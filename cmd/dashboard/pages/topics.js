@@ -24,7 +24,8 @@ const COLUMNS = [
   {
     name: "Client",
     style: "w2 minor",
-    cell: (row) => html`<${Badge} tone=${row.connected ? "good" : "plain"}>${row.connected ? "connected" : "away"}<//>`,
+    cell: (row) =>
+      html`<${Badge} tone=${row.connected ? "good" : "plain"}>${row.connected ? "connected" : "offline"}<//>`,
   },
 ];
 
@@ -35,7 +36,7 @@ export function Subscribers({ parameters }) {
     ? "All subscriptions."
     : isFilter
       ? "Subscriptions to exactly this filter."
-      : "Who would get a message to this topic.";
+      : "Subscriptions that match this topic.";
   return html`
     <div class="card">
       <div class="filters">

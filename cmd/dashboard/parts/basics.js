@@ -82,7 +82,7 @@ export const Failure = ({ problem }) =>
 export function Unanswered({ of = [] }) {
   const reasons = new Set(of.map(({ reason }) => reason));
   return (
-    reasons.size > 0 && html`<p class="notice warn">This may be incomplete: ${short([...reasons].join("; "))}.</p>`
+    reasons.size > 0 && html`<p class="notice warn">This data may be incomplete: ${short([...reasons].join("; "))}.</p>`
   );
 }
 

@@ -14,7 +14,7 @@ const SHOWN_MAX = 100;
 const REQUESTS = {
   "POST /clients/disconnect": ["disconnected", "clients"],
   "POST /bans": ["banned", "bans"],
-  "DELETE /bans": ["lifted the ban of", "bans"],
+  "DELETE /bans": ["lifted the ban on", "bans"],
   "DELETE /session": ["ended the session of", "sessions"],
   "DELETE /session/queue": ["cleared the queue of", "sessions"],
   "PUT /retained/message": ["set the retained message of", "retained"],
@@ -32,7 +32,7 @@ const REQUESTS = {
 function ofNode({ node, from, to }) {
   const [word, tone] = describeState(to);
   const back =
-    { alive: "has restarted", draining: "no longer drains", impaired: "is well again" }[from ?? ""] ??
+    { alive: "has restarted", draining: "is no longer draining", impaired: "is healthy again" }[from ?? ""] ??
     (from ? "is back" : "has joined");
   const verb =
     { alive: back, dead: "went down", evicted: "has been down for too long", left: "was stopped" }[to] ?? `is ${word}`;
@@ -49,7 +49,7 @@ function describe(what) {
         ? [`No leader for ${count(what.ranges, "range")}`, "bad", "ranges"]
         : ["All ranges have leaders", "good", "ranges"];
     case "leads":
-      return [`Node ${short(what.node)} took the lead of ${count(what.ranges, "range")}`, "plain", "ranges"];
+      return [`Node ${short(what.node)} became the leader of ${count(what.ranges, "range")}`, "plain", "ranges"];
     default: {
       const [verb, page] = REQUESTS[what.request] ?? [html`sent <${Id} text=${what.request} />`, "cluster"];
       const subject = what.subject && (page === "cluster" ? short(what.subject) : what.subject);

@@ -47,7 +47,7 @@ function options(box, { lines, unit }) {
       },
     ],
     series: [
-      { label: "At", value: legend((ms) => `${times(ms).local} (${times(ms).utc})`) },
+      { label: "Time", value: legend((ms) => `${times(ms).local} (${times(ms).utc})`) },
       ...lines.map(([, label], index) => ({
         label,
         stroke: colour(`series-${index}`),

@@ -31,7 +31,7 @@ export const notify = (/** @type {string} */ text) =>
  */
 export const outcome = (text, { unanswered }) =>
   unanswered.length
-    ? `${text} Not reached: ${unanswered.map(({ node, reason }) => short(node ?? reason)).join(", ")}.`
+    ? `${text} Unreachable nodes: ${unanswered.map(({ node, reason }) => short(node ?? reason)).join(", ")}.`
     : text;
 
 /** Runs an action when a form is submitted, once at a time, and keeps its failure. */

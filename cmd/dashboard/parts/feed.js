@@ -57,8 +57,8 @@ export function Feed({ name, path, query, columns, empty }) {
     <div class="card-head">
       <p class="muted">
         <span role="status"><${Badge} tone=${tone}>${state}<//></span> ${" "}
-        ${count(events.length, "event")}, the newest first
-        ${missed > 0 && `; ${count(missed, "event")} left out because too many came`}
+        ${count(events.length, "event")}, newest first
+        ${missed > 0 && `; ${count(missed, "event")} skipped because the rate was too high`}
       </p>
       <div class="actions">
         <button onClick=${() => setPaused(!isPaused)}>${isPaused ? "Resume" : "Pause"}</button>

@@ -76,8 +76,8 @@ function Listing({ path, query, noun, columns, select = unchanged, arrange = unc
     ? ""
     : isCut
       ? order
-        ? ", sorted among these; there are more"
-        : "; there are more"
+        ? "; more exist, and only the loaded rows are sorted"
+        : "; more exist"
       : " so far";
   const after = start.skipped ? ` after the first ${number(start.skipped)}` : "";
   const summary = count(found.length, noun) + after + extent;

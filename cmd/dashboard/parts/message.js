@@ -30,10 +30,7 @@ export function MessageDetails({ message, facts = [] }) {
   const own = [
     ["Topic", id(topic)],
     ["Delivery", flags(message)],
-    [
-      "Size",
-      `${bytes(payload_bytes)}${truncated || text.length > SHOWN_MAX ? ", of which the beginning is shown" : ""}`,
-    ],
+    ["Size", `${bytes(payload_bytes)}${truncated || text.length > SHOWN_MAX ? " (only the beginning is shown)" : ""}`],
     ["Expires", expires_at && html`<${Time} at=${expires_at} />`],
     ["Content type", id(properties.content_type)],
     ["Response topic", id(properties.response_topic)],

@@ -33,7 +33,7 @@ export function Timeline() {
         <span
           class="move"
           role="img"
-          title=${told(`took the lead of ${count(what.ranges, "range")} at`, ms)}
+          title=${told(`became the leader of ${count(what.ranges, "range")} at`, ms)}
           style=${{ left: at(ms) }}
         />
       `;
@@ -43,7 +43,7 @@ export function Timeline() {
   return html`
     <ul class="timeline">${status.cluster?.nodes.map(lane)}</ul>
     <p class="scale muted">
-      <${Time} at=${begin} /><span class="minor">◆ took the lead of ranges</span><${Time} at=${end} />
+      <${Time} at=${begin} /><span class="minor">◆ became the leader of ranges</span><${Time} at=${end} />
     </p>
   `;
 }
