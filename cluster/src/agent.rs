@@ -9,14 +9,13 @@ use crate::identity::{Identity, Known};
 use crate::links::Links;
 use crate::repeats::Repeats;
 use crate::seeds::look_up;
-use crate::tasks;
 use crate::view::{UnderlayMetrics, View, ViewCell};
 use bifro_core::ids::{ClusterId, NodeId};
 use bifro_core::ranges::{RangeAnswer, RangeCommand};
 use bifro_core::rng::Prng;
 use bifro_core::roles::{Duties, Roles};
 use bifro_core::time::{Instant, earlier};
-use bifro_core::timing::ADMIN_SURVEY_TIMEOUT;
+use bifro_core::timing::ADMIN_QUERY_TIMEOUT;
 use bifro_net::clock::Clock;
 use bifro_swim::{
     AdminCommand, Announcement, Answer, Config, Effect, Event, Health, Incarnation, Key, Load, Member, Message, Status,
@@ -148,7 +147,7 @@ impl Handle {
             (
                 node,
                 tokio::spawn(async move {
-                    timeout(ADMIN_SURVEY_TIMEOUT, handle.command(node, command)).await.ok().flatten()
+                    timeout(ADMIN_QUERY_TIMEOUT, handle.command(node, command)).await.ok().flatten()
                 }),
             )
         });
@@ -301,7 +300,7 @@ impl Agent {
         let Inputs { mut messages, mut asked, mut persisted, mut answered, mut leave_requested } = inputs;
         let (resolved, mut addresses) = mpsc::channel(1);
         let metrics = self.metrics.clone();
-        tasks::spawn(look_up(seeds, resolved, move || metrics.addresses_lost.read() > 0));
+        tokio::spawn(look_up(seeds, resolved, move || metrics.addresses_lost.read() > 0));
         let mut health_check = interval(HEALTH_INTERVAL);
         health_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut seeds, mut seed_call) = (Vec::new(), interval(SEED_CALL_INTERVAL));

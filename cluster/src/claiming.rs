@@ -4,7 +4,6 @@ use crate::error::ClaimError;
 use crate::frame::{self, Kind, Version};
 use crate::hello::{Hello, Relation, Standing};
 use crate::links::{BULK_BYTES, Links};
-use crate::tasks;
 use bifro_core::ids::{ClusterId, NodeId};
 use bifro_net::clock::Clock;
 use bifro_swim::{Body, Claim, Message, Peer, Report, Response, Rumour, Verdict, wire};
@@ -50,7 +49,7 @@ impl Claimant {
             for address in claim.due_queries(clock.now()) {
                 let (links, sender, question) = (links.clone(), sender.clone(), self.question());
                 let (cluster, id) = (self.cluster, self.id);
-                tasks::spawn(async move {
+                tokio::spawn(async move {
                     let response = ask(&links, address, cluster, id, &question).await;
                     // The receiver is dropped after the verdict.
                     let _ = sender.send((address, response)).await;

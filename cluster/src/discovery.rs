@@ -4,7 +4,6 @@ use crate::entrance::LocalNode;
 use crate::links::Links;
 use crate::repeats::Repeats;
 use crate::seeds::{look_up, of_family};
-use crate::tasks;
 use bifro_core::ids::NodeId;
 use bifro_genesis::{Answer, ClusterGenesis, Question, Reply};
 use std::collections::BTreeMap;
@@ -49,7 +48,7 @@ impl Discovery {
             return None;
         }
         let (resolved, mut found) = mpsc::channel(1);
-        tasks::spawn(look_up(self.seeds.clone(), resolved, || true));
+        tokio::spawn(look_up(self.seeds.clone(), resolved, || true));
         let (start, repeats, mut tick) = (Instant::now(), Repeats::default(), interval(ASK_INTERVAL));
         let (mut heard, mut asked, mut replies) = (BTreeMap::new(), Vec::new(), JoinSet::new());
         let mut seeds = self.seeds.len();

@@ -7,7 +7,6 @@ use crate::discovery::Discovery;
 use crate::error::{ClaimError, FoundingError, UnderlayError};
 use crate::founding::{Founder, Founding};
 use crate::links::{Links, Ports};
-use crate::tasks;
 use crate::view::UnderlayMetrics;
 use bifro_core::ids::NodeId;
 use bifro_genesis::ClusterGenesis;
@@ -102,14 +101,14 @@ impl Entrance {
         let claimed = claimant.is_some().then_some(claimed);
         let asking = links.clone();
         match founding {
-            Some(founding) => drop(
-                runtime.spawn(tasks::task(Founder::new(&at, links.clone(), founding, known_sender).run(asked, called))),
-            ),
+            Some(founding) => {
+                drop(runtime.spawn(Founder::new(&at, links.clone(), founding, known_sender).run(asked, called)))
+            }
             None => {
                 drop((asked, called));
                 let discovery = Discovery::new(&at).run(links.clone());
                 // The receiver is dropped only when the process exits.
-                runtime.spawn(tasks::task(async move { drop(known_sender.send(Ok(discovery.await))) }));
+                runtime.spawn(async move { drop(known_sender.send(Ok(discovery.await))) });
             }
         }
         let (join, joining) = oneshot::channel::<(Agent, Inputs)>();
@@ -118,7 +117,7 @@ impl Entrance {
             runtime.block_on(async move {
                 if let Some(claimant) = claimant {
                     // The receiver is dropped only when the process exits.
-                    tasks::spawn(async move { drop(claim_sender.send(claimant.run(asking).await)) });
+                    tokio::spawn(async move { drop(claim_sender.send(claimant.run(asking).await)) });
                 }
                 if let Ok((mut agent, inputs)) = joining.await {
                     agent.run(names, inputs).await;

@@ -4,7 +4,6 @@ use crate::entrance::LocalNode;
 use crate::error::FoundingError;
 use crate::links::{Asked, Links};
 use crate::seeds::{look_up, of_family};
-use crate::tasks;
 use bifro_core::ids::{ClusterId, NodeId};
 use bifro_core::rng::Prng;
 use bifro_genesis::{ClusterGenesis, Config, Draft, Effect, Ledger, Question, Reply, Seat, Waiting};
@@ -113,11 +112,9 @@ impl Founder {
                 names.push(seed.clone());
             }
         }
-        let listen = if names.is_empty() { Duration::ZERO } else { LISTEN };
-        // A node without seeds founds the cluster alone.
-        if names.is_empty() {
-            names.push(at.advertised.to_string());
-        }
+        // A node without seeds founds the cluster alone, at once.
+        let (names, listen) =
+            if names.is_empty() { (vec![at.advertised.to_string()], Duration::ZERO) } else { (names, LISTEN) };
         let clock = Clock::start();
         let machine = bifro_genesis::Founding::new(
             Config { listen, ..Config::default() },
@@ -170,7 +167,7 @@ impl Founder {
         mut callers: mpsc::Receiver<ClusterGenesis>,
     ) -> Result<(), FoundingError> {
         let (resolved, mut addresses) = mpsc::channel(1);
-        tasks::spawn(look_up(self.seeds.iter().map(|place| place.name.clone()).collect(), resolved, || true));
+        tokio::spawn(look_up(self.seeds.iter().map(|place| place.name.clone()).collect(), resolved, || true));
         let mut warning = interval_at(TokioInstant::now() + FIRST_WARNING, WARNING_INTERVAL);
         warning.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while self.done.is_some() {
@@ -263,7 +260,7 @@ impl Founder {
         }
         for &address in &place.addresses {
             let (links, question, replied) = (self.links.clone(), question.clone(), self.replied.clone());
-            tasks::spawn(async move {
+            tokio::spawn(async move {
                 let reply = links.ask(address, &question).await;
                 // Replies are not needed once the cluster is known.
                 let _ = replied.send((seat, reply)).await;

@@ -16,6 +16,15 @@ use std::path::{Path, PathBuf};
 pub const FILE: &str = "membership.toml";
 /// The newest format this version reads, and the one it writes.
 const FORMAT: u32 = 4;
+/// The records of the peers, such as their zones. They have their own file, so that release 0.2 can still read
+/// [`FILE`].
+const PEERS_FILE: &str = "peer-records.toml";
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct PeerRecords {
+    /// The key of each is a node id.
+    records: Vec<KnownRecord>,
+}
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -67,7 +76,7 @@ pub struct Known {
     pub peers: Vec<Peer>,
     /// The nodes that may never rejoin.
     pub expelled: Vec<Peer>,
-    /// The records. Only shared ones are stored.
+    /// The records. The shared ones are stored, and those of `peers`.
     pub records: Vec<Record>,
 }
 
@@ -85,11 +94,13 @@ impl KnownPeer {
 }
 
 impl KnownRecord {
-    /// Skips node records, which each node publishes again at startup.
-    fn of(record: &Record) -> Option<Self> {
-        let Record { key: Key::Shared(key), version, text } = record else { return None };
-        let (count, by) = (version.count.to_string(), version.by.to_string());
-        Some(Self { key: key.clone(), text: text.clone(), count, by })
+    fn of(key: String, Record { version, text, .. }: &Record) -> Self {
+        Self { key, text: text.clone(), count: version.count.to_string(), by: version.by.to_string() }
+    }
+
+    fn read_of_peer(self) -> Result<Record, String> {
+        let id = self.key.parse().map_err(|_| format!("is damaged: {:?} is no node id", self.key))?;
+        Ok(Record { key: Key::Node(NodeId(id)), ..self.read()? })
     }
 
     fn read(self) -> Result<Record, String> {
@@ -109,11 +120,16 @@ impl Identity {
     pub fn open(data_dir: &Path) -> Result<Self, UnderlayError> {
         let path = data_dir.join(FILE);
         let refuse = |problem: String| UnderlayError::Identity { path: path.clone(), problem };
-        let kept = match std::fs::read_to_string(&path) {
+        let mut kept = match std::fs::read_to_string(&path) {
             Ok(text) => parse(&text).map_err(refuse)?,
             Err(error) if error.kind() == ErrorKind::NotFound => Self { starts: 0, ..Self::volatile() },
             Err(error) => return Err(refuse(format!("cannot be read: {error}"))),
         };
+        // The peers send their records again, so a missing or damaged file need not stop the node.
+        match read_peer_records(&data_dir.join(PEERS_FILE)) {
+            Ok(records) => kept.known.records.extend(records),
+            Err(problem) => tracing::warn!("{PEERS_FILE} {problem}; the zones of absent nodes are unknown"),
+        }
         Ok(Self { starts: kept.starts.saturating_add(1), path: Some(path), ..kept })
     }
 
@@ -183,20 +199,44 @@ impl Identity {
     fn write(&self) -> Result<(), UnderlayError> {
         let Some(path) = &self.path else { return Ok(()) };
         let peers = |peers: &[Peer]| peers.iter().map(KnownPeer::of).collect();
+        let (mut shared, mut of_peers) = (Vec::new(), PeerRecords::default());
+        for record in &self.known.records {
+            match &record.key {
+                Key::Shared(key) => shared.push(KnownRecord::of(key.clone(), record)),
+                Key::Node(id) if self.known.peers.iter().any(|peer| peer.id == *id) => {
+                    of_peers.records.push(KnownRecord::of(id.0.to_string(), record));
+                }
+                Key::Node(_) => {}
+            }
+        }
         let contents = Contents {
             format: FORMAT,
             starts: self.starts,
             draining: self.is_draining,
             peers: peers(&self.known.peers),
             expelled: peers(&self.known.expelled),
-            records: self.known.records.iter().filter_map(KnownRecord::of).collect(),
+            records: shared,
         };
-        let text = toml::to_string(&contents).expect("numbers and strings are TOML");
-        replace(path, text.as_bytes()).map_err(|error| UnderlayError::Identity {
-            path: path.clone(),
-            problem: format!("cannot be written: {error}"),
-        })
+        write_toml(&path.with_file_name(PEERS_FILE), &of_peers)?;
+        write_toml(path, &contents)
     }
+}
+
+fn write_toml(path: &Path, contents: &impl Serialize) -> Result<(), UnderlayError> {
+    let text = toml::to_string(contents).expect("numbers and strings are TOML");
+    replace(path, text.as_bytes()).map_err(|error| UnderlayError::Identity {
+        path: path.to_owned(),
+        problem: format!("cannot be written: {error}"),
+    })
+}
+
+fn read_peer_records(path: &Path) -> Result<Vec<Record>, String> {
+    let text = match std::fs::read_to_string(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        text => text.map_err(|error| format!("cannot be read: {error}"))?,
+    };
+    let PeerRecords { records } = toml::from_str(&text).map_err(|error| format!("is damaged: {error}"))?;
+    records.into_iter().map(KnownRecord::read_of_peer).collect()
 }
 
 fn parse(text: &str) -> Result<Identity, String> {
@@ -242,12 +282,14 @@ mod tests {
         let version = Version { count: u64::MAX, by: 7 };
         let record = |key| Record { key, version, text: "blue=9".to_owned() };
         let shared = record(Key::Shared("traffic/mqtt/a \"b\"".to_owned()));
-        let known = Known { peers, expelled, records: vec![record(Key::Node(NodeId(7))), shared.clone()] };
+        let of_peer = record(Key::Node(peers[0].id));
+        let known =
+            Known { peers, expelled, records: vec![record(Key::Node(NodeId(7))), of_peer.clone(), shared.clone()] };
         first.save(1, known.clone()).expect("it can be written");
         assert_eq!(Identity::open(dir.path()).expect("what was written").starts(), 2);
         let mut second = begun(&dir);
-        let kept = Known { records: vec![shared], ..known };
-        assert_eq!((second.starts(), second.known()), (2, &kept), "a node says anew what it says of itself");
+        let kept = Known { records: vec![shared, of_peer], ..known };
+        assert_eq!((second.starts(), second.known()), (2, &kept), "node 7 is no peer");
         second.save(9, Known::default()).expect("it can be written");
         assert_eq!(Identity::open(dir.path()).expect("what was written").starts(), 10);
     }

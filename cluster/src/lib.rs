@@ -33,7 +33,6 @@ mod links;
 mod recorded;
 mod repeats;
 mod seeds;
-pub mod tasks;
 mod view;
 
 pub use agent::{Handle, RangesDone, Settings, Underlay};

@@ -6,7 +6,6 @@ use crate::error::UnderlayError;
 use crate::frame::{self, Kind, Version};
 use crate::hello::{Hello, Relation, Standing};
 use crate::repeats::Repeats;
-use crate::tasks;
 use crate::view::UnderlayMetrics;
 use bifro_core::ids::{ClusterId, NodeId};
 use bifro_genesis::{Answer, ClusterGenesis, Question, Reply};
@@ -178,7 +177,7 @@ impl Links {
             calls: Calls::default(),
             metrics,
         }));
-        tasks::spawn(links.clone().accept());
+        tokio::spawn(links.clone().accept());
         Ok(links)
     }
 
@@ -247,7 +246,7 @@ impl Links {
     async fn answer(&self, connection: Connection) {
         connection.set_max_concurrent_bi_streams(VarInt::from_u32(CALLS_MAX));
         while let Ok((send, receive)) = connection.accept_bi().await {
-            tasks::spawn(self.clone().answer_one(Version::of(&connection), send, receive));
+            tokio::spawn(self.clone().answer_one(Version::of(&connection), send, receive));
         }
     }
 
@@ -300,7 +299,7 @@ impl Links {
     fn start_to_dial(&self, address: SocketAddr, link: &mut Link) {
         if !link.dialling {
             link.dialling = true;
-            tasks::spawn(self.clone().dial(address));
+            tokio::spawn(self.clone().dial(address));
         }
     }
 
@@ -325,7 +324,7 @@ impl Links {
             }
             return;
         }
-        tasks::spawn(async move {
+        tokio::spawn(async move {
             let sent = timeout(BULK, async {
                 let mut stream = connection.open_uni().await.ok()?;
                 stream.write_all(&frame).await.ok()?;
@@ -457,7 +456,7 @@ impl Links {
                 continue;
             };
             let links = self.clone();
-            tasks::spawn(async move {
+            tokio::spawn(async move {
                 let accepted = timeout(HANDSHAKE, links.authenticate(incoming)).await;
                 drop(permit);
                 match accepted {
@@ -481,7 +480,7 @@ impl Links {
                 let problem = tls::refusal(&error)?;
                 self.0.metrics.handshakes_refused.add(1);
                 if let Some(times) = self.0.refusals.count((peer.ip(), problem.clone())) {
-                    tracing::warn!(%peer, problem, times, "a node of another cluster, or a stranger, was refused");
+                    tracing::warn!(%peer, problem, times, "a peer that is not a node of this cluster was refused");
                 }
                 return None;
             }
@@ -493,7 +492,7 @@ impl Links {
             if let Some(times) = self.0.refusals.count((peer.ip(), "secret".to_owned())) {
                 tracing::warn!(
                     %peer, times,
-                    "a node of another cluster, or a stranger, was refused: it does not know the secret in cluster.secret_file"
+                    "a peer that is not a node of this cluster was refused: it does not know the secret in cluster.secret_file"
                 );
             }
             connection.close(VarInt::from_u32(REFUSED), b"the cluster's secret was not proven");
@@ -506,7 +505,7 @@ impl Links {
             Relation::Members => Some(Accepted::Member(hello.address, connection)),
             Relation::Question => {
                 if matches!(hello.standing, Standing::Of(_)) && !self.0.ports.callers.is_closed() {
-                    tasks::spawn(self.clone().ask_caller(hello.address));
+                    tokio::spawn(self.clone().ask_caller(hello.address));
                 }
                 Some(Accepted::Asker(connection))
             }
@@ -542,7 +541,7 @@ impl Links {
                 stream = connection.accept_uni() => match stream {
                     Ok(mut stream) => {
                         let links = self.clone();
-                        tasks::spawn(async move {
+                        tokio::spawn(async move {
                             if let Ok(Ok(frame)) = timeout(BULK, stream.read_to_end(BULK_BYTES)).await {
                                 links.take(version, &frame);
                             }

@@ -1,5 +1,13 @@
 //! The code of the two programs: the node for bifro-uring, and [`ctl`] for bifroctl.
 
-pub mod ctl;
+/// `bifroctl`, the tool of operators.
+pub mod ctl {
+    pub use bifro_ctl::{Cli, Console, CtlError};
+
+    /// Parses the command line, runs the command and reports any error.
+    pub fn main() -> std::process::ExitCode {
+        bifro_manuals::parse::<Cli>(env!("BIFRO_VERSION")).run_in_process()
+    }
+}
 
 pub use bifro_node::{acl, admin, auth, cli, config, logging, node, selfcheck, signals};

@@ -1,14 +1,28 @@
-//! A node put together: configuration, authentication, access rules, management API.
+//! A node put together. Each module may use only those below it in this table.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`node`] | starts the parts, connects them, and stops them |
+//! | [`admin`] | the HTTP endpoint: connections, TLS, probes, metrics |
+//! | `api` | the management API, its calls between nodes, streams and webhooks |
+//! | `cells` | what a running node shows of itself |
+//! | `directory` | the records that all nodes share: bans, keys, settings of tenants |
+//! | `tenants` | merges the settings of a tenant from all sources |
+//! | [`logging`], [`selfcheck`], [`signals`], [`cli`] | the process and its machine |
+//! | [`config`] | loads, merges and checks the configuration |
+//! | [`acl`] | access rules |
+//! | [`auth`] | authentication |
 
 pub mod acl;
 pub mod admin;
 mod api;
 pub mod auth;
+mod cells;
 pub mod cli;
 pub mod config;
+mod directory;
 pub mod logging;
 pub mod node;
 pub mod selfcheck;
 pub mod signals;
-
-pub use api::PREFIX as API_PREFIX;
+mod tenants;

@@ -4,7 +4,7 @@
 //! two of them, so a reader that stalls costs nothing.
 
 use crate::client::{Client, ClientInfo};
-use crate::ids::{InboxSeq, RangeIdx, Slot, TenantIdx};
+use crate::ids::{InboxSeq, NodeId, RangeIdx, ShardId, Slot, TenantIdx};
 use crate::ports::{InboxMessage, PortError, RetainedMessage, SubOptions};
 use crate::tenant::TenantCtx;
 use crate::time::Instant;
@@ -210,8 +210,22 @@ pub enum StoreCommand {
     Sessions(RangeIdx, Scan, Reply<Option<Slice<SessionReport>>>),
     /// Operate on one session.
     Session(SessionKey, SessionOp, Reply<SessionOutcome>),
+    /// Look a client id up in the shard's part of the session dict, whatever its user. The answer is `None` if that
+    /// part may be incomplete.
+    Connections(SessionKey, Reply<Option<Vec<ConnectionPlace>>>),
     /// Read retained messages of all ranges of the shard. They come unsorted, and are complete below [`Slice::next`].
     Retained(RetainedScan, Reply<Slice<Versioned, Box<str>>>),
+}
+
+/// Where a connection is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ConnectionPlace {
+    /// Its node.
+    pub node: NodeId,
+    /// Its shard there.
+    pub shard: ShardId,
+    /// Its slot. The index is its position in a [`Scan`].
+    pub slot: Slot,
 }
 
 /// A retained message, and its version: of two for a topic, the higher one is newer.

@@ -181,6 +181,9 @@ pub struct AdminConfig {
     /// Address to listen on; empty = no HTTP endpoint.
     #[serde(serialize_with = "address::or_empty", deserialize_with = "address::of_admin")]
     pub bind: Option<SocketAddr>,
+    /// A second address, which serves only the probes and the metrics, without TLS; empty = none.
+    #[serde(serialize_with = "address::or_empty", deserialize_with = "address::of_admin")]
+    pub monitoring_bind: Option<SocketAddr>,
     /// Host names that the endpoint accepts, besides IP addresses and names of private networks.
     pub hosts: Vec<String>,
     /// Tenants with metrics of their own at most; the others are summed up as `other`.
@@ -214,12 +217,16 @@ pub struct AdminConfig {
     pub webhook_ca_file: String,
     /// HTTP proxy through which they are called; empty = none.
     pub webhook_proxy_url: String,
+    /// `[admin.tls]`: with it, `bind` serves HTTPS only.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tls: Option<TlsConfig>,
 }
 
 impl Default for AdminConfig {
     fn default() -> Self {
         Self {
             bind: Some(SocketAddr::new(LOOPBACK, 9091)),
+            monitoring_bind: None,
             hosts: Vec::new(),
             tenant_metrics_max: 100,
             stall_s: 10,
@@ -236,6 +243,7 @@ impl Default for AdminConfig {
             webhook_secret_file: String::new(),
             webhook_ca_file: String::new(),
             webhook_proxy_url: String::new(),
+            tls: None,
         }
     }
 }

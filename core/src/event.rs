@@ -190,7 +190,7 @@ pub enum Setting {
 
 /// What is known about a connection before it is authenticated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Stranger {
+pub struct Unauthenticated {
     /// The peer address.
     pub peer: Option<SocketAddr>,
     /// The listener on which it arrived.
@@ -209,7 +209,7 @@ pub struct Event {
     /// The client, after authentication.
     pub client: Option<Client>,
     /// The connection, before authentication.
-    pub stranger: Option<Box<Stranger>>,
+    pub unauthenticated: Option<Box<Unauthenticated>>,
     /// The tenant, where no single client is known.
     pub tenant: Option<TenantName>,
     /// The configuration key that caused the event, if any.
@@ -230,7 +230,7 @@ impl Event {
         Self {
             kind,
             client: client.cloned(),
-            stranger: None,
+            unauthenticated: None,
             tenant: None,
             setting: None,
             topic: None,
@@ -242,8 +242,8 @@ impl Event {
 
     /// Sets the unauthenticated connection.
     #[must_use]
-    pub fn by(mut self, stranger: Stranger) -> Self {
-        self.stranger = Some(Box::new(stranger));
+    pub fn by(mut self, unauthenticated: Unauthenticated) -> Self {
+        self.unauthenticated = Some(Box::new(unauthenticated));
         self
     }
 
@@ -261,7 +261,10 @@ impl Event {
 
     /// The id of the client that it concerns, authenticated or not.
     pub fn client_id(&self) -> Option<&str> {
-        self.client.as_ref().map(|client| &*client.client_id).or_else(|| self.stranger.as_ref()?.client_id.as_deref())
+        self.client
+            .as_ref()
+            .map(|client| &*client.client_id)
+            .or_else(|| self.unauthenticated.as_ref()?.client_id.as_deref())
     }
 
     /// Sets the configuration key that caused the event.

@@ -15,7 +15,7 @@ pub struct Spread {
     pub replicas: usize,
     /// The nodes that have a zone. Any other node counts as a zone of its own.
     pub zones: BTreeMap<NodeId, Box<str>>,
-    /// Evicted nodes that keep their replicas, because their whole zone is away.
+    /// Absent nodes that keep their replicas, because their whole zone is away.
     pub awaited: Vec<NodeId>,
 }
 

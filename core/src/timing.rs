@@ -46,14 +46,23 @@ pub const CLIENT_IDS_SYNCED_AFTER: Duration = Duration::from_secs(10);
 /// After its start, a node waits this long for the clocks of others before it deletes retained messages as expired.
 pub const CLOCK_DOUBTED_FOR: Duration = Duration::from_secs(600);
 
-/// After its start, a node that knows no other keeper of retained messages lets searches wait this long for one.
-pub const KEEPERS_MET_WITHIN: Duration = Duration::from_secs(2);
+/// After a membership change, registrations in the session dict may be on their way to other nodes for this long.
+pub const REGISTRATIONS_MOVED_AFTER: Duration = Duration::from_secs(10);
 
-/// A node that is behind stops waiting for the retained messages of a live keeper that sends nothing for this long.
-pub const KEEPER_SILENCE_MAX: Duration = Duration::from_secs(10);
+/// After its start, a node that knows no other retain node lets searches wait this long for one.
+pub const RETAIN_NODES_MET_WITHIN: Duration = Duration::from_secs(2);
 
-/// A node that is not behind lets searches wait this long for the retained messages of a keeper that joins or returns.
-pub const RETURNING_KEEPER_WAIT: Duration = Duration::from_millis(100);
+/// A node that is behind stops waiting for the retained messages of a live retain node that sends nothing for this
+/// long.
+pub const RETAIN_NODE_SILENCE_MAX: Duration = Duration::from_secs(10);
+
+/// The pause before each round of comparisons that follows the loss of a node with retained messages. It lets the
+/// failover go first, and all nodes learn of the loss.
+pub const COMPARISON_REPEAT_DELAY: Duration = Duration::from_secs(5);
+
+/// A node that is not behind lets searches wait this long for the retained messages of a retain node that joins or
+/// returns.
+pub const RETURNING_RETAIN_NODE_WAIT: Duration = Duration::from_millis(100);
 
 /// How long a publisher's later packets wait for a disk or another node, only to keep their order.
 pub const LINE_WAIT_MAX: Duration = Duration::from_millis(500);
@@ -109,7 +118,7 @@ pub const REMOVAL_SILENCE: Duration = Duration::from_secs(5);
 pub const ADMIN_COMMAND_RETRY: Duration = Duration::from_millis(200);
 
 /// How long a query to all nodes waits. It is short, because the operator wants to see the others if one is silent.
-pub const ADMIN_SURVEY_TIMEOUT: Duration = Duration::from_millis(700);
+pub const ADMIN_QUERY_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// An admin command is given up after this time. The node may have to write to a slow disk first.
 pub const ADMIN_COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
@@ -127,11 +136,11 @@ const _: () = {
     );
     assert!(LINK_IDLE.as_millis() < REATTACH_WITHIN.as_millis(), "an owner notices the end of its link in time");
     assert!(LINK_LEASE.as_millis() < CLIENT_IDS_SYNCED_AFTER.as_millis(), "a broken sync is noticed by then");
-    assert!(LINK_LEASE.as_millis() < KEEPER_SILENCE_MAX.as_millis(), "a broken link is replaced by then");
+    assert!(LINK_LEASE.as_millis() < RETAIN_NODE_SILENCE_MAX.as_millis(), "a broken link is replaced by then");
     assert!(PLACEMENT_INTERVAL.as_millis() < LEADERS_BALANCED_AFTER.as_millis(), "replicas move before leaders");
     assert!(FANOUT_REPORT_INTERVAL.as_millis() * 3 < FANOUT_REPORT_LASTS.as_millis(), "two reports may be late");
     assert!(STORAGE_RETRY.as_millis() < LOG_STALLED_AFTER.as_millis(), "one retry is not a stall");
     assert!(REMOVAL_QUERY_INTERVAL.as_millis() * 3 <= REMOVAL_SILENCE.as_millis(), "two queries may be lost");
-    assert!(ADMIN_COMMAND_RETRY.as_millis() * 3 <= ADMIN_SURVEY_TIMEOUT.as_millis(), "two datagrams may be lost");
-    assert!(ADMIN_SURVEY_TIMEOUT.as_millis() <= ADMIN_COMMAND_TIMEOUT.as_millis(), "a survey is made of commands");
+    assert!(ADMIN_COMMAND_RETRY.as_millis() * 3 <= ADMIN_QUERY_TIMEOUT.as_millis(), "two datagrams may be lost");
+    assert!(ADMIN_QUERY_TIMEOUT.as_millis() <= ADMIN_COMMAND_TIMEOUT.as_millis(), "a query is made of commands");
 };

@@ -197,7 +197,8 @@ fn panic_on_a_shard<T>(backend: Backend, panics: impl Fn() -> T + Send + Sync + 
 #[test]
 fn a_shard_asleep_in_the_reactor_can_be_woken() {
     if let Err(refusal) = probe() {
-        return eprintln!("SKIPPED: {refusal}");
+        // The harness would swallow `eprintln!`.
+        return drop(writeln!(std::io::stderr(), "SKIPPED a_shard_asleep_in_the_reactor_can_be_woken: {refusal}"));
     }
     let config = ExecutorsConfig { backend: Backend::IoUring, shards: 1, pin: None, name: "idle".into() };
     let executors = spawn_executors(&config, |_| std::future::pending::<()>()).expect("executors");

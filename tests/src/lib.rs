@@ -23,7 +23,7 @@ pub use process::Broker;
 pub const PATIENCE: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// Announces that a test skips its work. The harness swallows what a passing test prints with `eprintln!`, so this
-/// writes to standard error itself.
+/// writes to standard error itself. `scripts/ci.sh` collects these lines.
 pub fn skip(reason: &str) {
     let line = format!("SKIPPED {}: {reason}\n", std::thread::current().name().unwrap_or_default());
     let _ = std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes());

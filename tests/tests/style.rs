@@ -38,7 +38,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("store/raft", &["bifro-core"]),
     ("store/range", &["bifro-core", "bifro-mqtt"]),
     ("store", &["bifro-core", "bifro-genesis", "bifro-mqtt", "bifro-raft", "bifro-range", "bifro-net"]),
-    (".", &["bifro-core", "bifro-manuals", "bifro-mqtt", "bifro-net", "bifro-node", "bifro-store"]),
+    (".", &["bifro-ctl", "bifro-manuals", "bifro-node"]),
     (
         "cmd",
         &[
@@ -51,11 +51,12 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "bifro-store",
             "bifro-swim",
             "bifro-cluster",
-            "bifro-shard",
+            "bifro-api-types",
         ],
     ),
     ("cmd/manuals", &[]),
-    ("cmd/shard", &["bifro-net", "bifro-store"]),
+    ("cmd/api-types", &["bifro-core"]),
+    ("cmd/ctl", &["bifro-api-types", "bifro-core", "bifro-mqtt", "bifro-net", "bifro-node", "bifro-store"]),
     ("bench", &["bifro-core", "bifro-manuals", "bifro-mqtt"]),
     ("bench/limit", &["bifro-core", "bifro-mqtt", "bifro-net"]),
     ("tests", &["bifro-core", "bifro-mqtt", "bifro-raft", "bifro-range", "bifro-net", "bifro-store"]),
@@ -64,6 +65,23 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
         "tests/sim",
         &["bifro-core", "bifro-genesis", "bifro-mqtt", "bifro-net", "bifro-raft", "bifro-store", "bifro-swim"],
     ),
+];
+
+/// The modules of `bifro-node`, the lowest first. Each may use only those before it, so there is no import circle.
+const NODE_MODULES: [&str; 13] = [
+    "auth",
+    "acl",
+    "config",
+    "cli",
+    "signals",
+    "selfcheck",
+    "logging",
+    "tenants",
+    "directory",
+    "cells",
+    "api",
+    "admin",
+    "node",
 ];
 
 /// What tests may use besides: the driver's tests drive the real services.
@@ -282,6 +300,35 @@ fn every_crate_of_the_workspace_has_its_place() {
     let known: BTreeMap<&str, _> = MAY_DEPEND_ON.iter().copied().collect();
     let unknown = members.iter().filter_map(toml::Value::as_str).filter(|member| !known.contains_key(member));
     assert_none(&unknown.map(str::to_owned).collect::<Vec<_>>(), "crates missing from MAY_DEPEND_ON");
+}
+
+#[test]
+fn the_modules_of_a_node_use_only_those_below_them() {
+    let mut found = Vec::new();
+    for source in rust_files() {
+        let Some(module) = source.path.strip_prefix("cmd/src/").and_then(|path| path.split(['/', '.']).next()) else {
+            continue;
+        };
+        let Some(rank) = NODE_MODULES.iter().position(|known| *known == module) else {
+            assert_eq!(module, "lib", "add the module to NODE_MODULES");
+            continue;
+        };
+        // A group would hide its modules from this search.
+        let above: Vec<_> =
+            NODE_MODULES[rank + 1..].iter().chain(&["{"]).map(|name| format!("crate::{name}")).collect();
+        found.extend(lines_where(&source, 0..test_lines_begin(&source), |line| {
+            above.iter().any(|path| line.contains(path))
+        }));
+    }
+    assert_none(&found, "imports point upwards");
+}
+
+#[test]
+fn bifroctl_knows_the_api_only_by_its_types() {
+    let uses_server = |source: &Source| lines_where(source, 0..usize::MAX, |line| line.contains("bifro_node::admin"));
+    let found: Vec<_> =
+        rust_files().iter().filter(|source| source.path.starts_with("cmd/ctl/")).flat_map(uses_server).collect();
+    assert_none(&found, "use bifro_api_types");
 }
 
 #[test]

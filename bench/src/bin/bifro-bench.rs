@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 fn main() -> ExitCode {
-    match execute(bifro_manuals::parse::<Cli>().command) {
+    match execute(bifro_manuals::parse::<Cli>(env!("CARGO_PKG_VERSION")).command) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {

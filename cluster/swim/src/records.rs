@@ -163,11 +163,12 @@ impl Swim {
         })
     }
 
-    /// Drops the records of nodes that are no longer in the member table.
+    /// Drops the records of nodes that are neither members nor remembered from an earlier process.
     pub(crate) fn forget_records(&mut self) {
+        let unseen: Vec<_> = self.unseen().map(|peer| peer.id).collect();
         let (me, members) = (self.me.id, &self.members);
         self.records.0.retain(|key, _| match key {
-            Key::Node(id) => *id == me || members.contains_key(id),
+            Key::Node(id) => *id == me || members.contains_key(id) || unseen.contains(id),
             Key::Shared(_) => true,
         });
     }

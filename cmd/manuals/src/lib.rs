@@ -7,15 +7,16 @@ use std::path::Path;
 use std::{env, fs, process};
 
 /// Parses the command line as [`Parser::parse`] does. If it is exactly `--write-manuals DIR`, writes `DIR/man1/*.1` and
-/// `DIR/completions/{NAME.bash,_NAME,NAME.fish}` instead, and exits.
-pub fn parse<P: Parser>() -> P {
+/// `DIR/completions/{NAME.bash,_NAME,NAME.fish}` instead, and exits. `--version` prints `version`.
+pub fn parse<P: Parser>(version: &'static str) -> P {
+    let command = P::command().version(version);
     // The flag is not declared to clap, whose completions offer hidden flags too.
     let arguments: Vec<_> = env::args_os().skip(1).collect();
     let dir = match arguments.as_slice() {
         [flag, dir] if flag == "--write-manuals" => Path::new(dir),
-        _ => return P::parse(),
+        _ => return P::from_arg_matches(&command.get_matches()).unwrap_or_else(|error| error.exit()),
     };
-    if let Err(error) = write(P::command(), dir) {
+    if let Err(error) = write(command, dir) {
         let _ = writeln!(io::stderr(), "{}: cannot write the manuals: {error}", dir.display());
         process::exit(1);
     }

@@ -8,7 +8,7 @@ use std::io::Write;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    match run(bifro_manuals::parse()) {
+    match run(bifro_manuals::parse(env!("BIFRO_VERSION"))) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // If standard error is closed, only the exit code is left.

@@ -42,7 +42,6 @@ fn without_any_rules_everything_is_allowed() {
     }
 }
 
-/// HOSTILE 10.
 #[test]
 fn a_file_without_rules_denies_everything() {
     for text in ["", "\n\n", "# nothing\n   # here\n"] {
@@ -67,7 +66,6 @@ fn a_refusal_is_explained_by_the_line_that_decides() {
     assert!(told(&own, Publish, "b").starts_with("the client's own rule for \"b\""));
 }
 
-/// HOSTILE 10.
 #[test]
 fn a_malformed_line_or_an_unreadable_file_loads_nothing() {
     let file = TempFile::new("allow all #\n\nallow sometimes #\n");
@@ -138,7 +136,7 @@ fn names_stand_in_for_placeholders() {
     assert_eq!(acl.check(&long, Publish, &format!("acme/alice/{}/up", long.client_id)), Allowed);
 }
 
-/// HOSTILE 8: CVE-2017-7650.
+/// CVE-2017-7650.
 #[test]
 fn names_with_wildcards_or_slashes_open_nothing() {
     let acl = acl("allow all user/%u/#\nallow all id/%c\nallow all %c/own\n");
@@ -157,7 +155,7 @@ fn names_with_wildcards_or_slashes_open_nothing() {
     assert_eq!(acl.check(&client("alice", "$SYS"), Publish, "id/$SYS"), Allowed);
 }
 
-/// HOSTILE 8: and a deny with such a name denies more, not less.
+/// A deny with such a name denies more, not less.
 #[test]
 fn names_with_wildcards_or_slashes_do_not_escape_a_deny() {
     let acl = acl("deny publish lock/%c/cmd\nallow all #\n");
@@ -225,7 +223,7 @@ fn a_clients_own_rules_come_before_the_file() {
     assert_eq!(acl.check(&alice, Publish, "b"), Denied);
 }
 
-/// HOSTILE 9: what a token lists is all there is, whatever the file or its absence would allow.
+/// What a token lists is all there is, whatever the file or its absence would allow.
 #[test]
 fn a_closed_list_leaves_nothing_to_others() {
     let mut alice = client("alice", "c1");
@@ -244,7 +242,7 @@ fn a_closed_list_leaves_nothing_to_others() {
     assert_eq!(AclAuthorizer::default().check(&listed, Publish, "b"), Denied, "rules, but none applies");
 }
 
-/// HOSTILE 9: a new file is a new authorizer, and what it takes away is gone for existing clients.
+/// A new file is a new authorizer, and what it takes away is gone for existing clients.
 #[test]
 fn a_permission_that_a_new_file_lacks_is_revoked() {
     let file = TempFile::new("allow all a/#\n");

@@ -3,20 +3,18 @@
 //!
 //! A page can send cross-site commands without reading the responses; the browser then names the page in `Origin`. Or
 //! it can point its own name at the endpoint (DNS rebinding); that name then appears in `Host`. Scripts and `bifroctl`
-//! send no `Origin`, and use an address or a private name. The [`FREE`] pages reveal nothing sensitive.
+//! send no `Origin`, and use an address or a private name. Probes and metrics are not guarded.
 
 use super::Context;
-use crate::api::{PREFIX, Problem};
+use crate::api::{TOKEN_HEADER, problem};
 use axum::extract::{Request, State};
-use axum::http::header::{HOST, ORIGIN};
+use axum::http::header::{AUTHORIZATION, HOST, ORIGIN};
 use axum::http::{HeaderMap, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use bifro_api_types::{PREFIX, Problem};
 use std::net::IpAddr;
 use std::sync::Arc;
-
-/// Monitoring pages, which are served under any host name.
-const FREE: [&str; 4] = ["/metrics", "/healthz", "/readyz", "/foundedz"];
 
 /// Domain suffixes that resolve only in private networks.
 const PRIVATE: [&str; 9] =
@@ -24,26 +22,23 @@ const PRIVATE: [&str; 9] =
 
 /// Responds with 403 to requests that a foreign web page may have sent.
 pub(super) async fn guard(State(context): State<Arc<Context>>, request: Request, next: Next) -> Response {
-    let checked = match FREE.contains(&request.uri().path()) {
-        true => Ok(()),
-        false => check(request.method(), request.headers(), &context.hosts),
-    };
+    // With TLS, a browser has checked that the name is in the certificate. HAProxy's check sends any name.
+    let is_name_safe = context.has_tls || request.method() == Method::OPTIONS;
+    let checked = check(request.method(), request.headers(), &context.hosts, is_name_safe);
     match checked {
         Ok(()) => next.run(request).await,
-        Err(why) if request.uri().path().starts_with(PREFIX) => {
-            Problem::new(StatusCode::FORBIDDEN, why).into_response()
-        }
+        Err(why) if request.uri().path().starts_with(PREFIX) => problem::response(Problem::forbidden(why)),
         Err(why) => (StatusCode::FORBIDDEN, why + "\n").into_response(),
     }
 }
 
 /// # Errors
 /// Why the request may come from a foreign page, and how to allow it.
-fn check(method: &Method, headers: &HeaderMap, hosts: &[String]) -> Result<(), String> {
+fn check(method: &Method, headers: &HeaderMap, hosts: &[String], is_name_safe: bool) -> Result<(), String> {
     let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
     let called = text(HOST).unwrap_or_default();
     let is_listed = |authority: &str| hosts.iter().any(|listed| listed.eq_ignore_ascii_case(host(authority)));
-    if !is_private(host(called)) && !is_listed(called) {
+    if !is_name_safe && !is_private(host(called)) && !is_listed(called) {
         return Err(format!(
             "this endpoint is not called {:?}: use its address, or list the name in admin.hosts",
             host(called)
@@ -52,7 +47,11 @@ fn check(method: &Method, headers: &HeaderMap, hosts: &[String]) -> Result<(), S
     // A page can make cross-site GET requests, but cannot read the responses.
     let Some(origin) = text(ORIGIN).filter(|_| !method.is_safe()) else { return Ok(()) };
     let page = origin.split_once("://").map_or("", |(_, authority)| authority);
-    if !page.is_empty() && (page.eq_ignore_ascii_case(called) || is_listed(page)) {
+    // A proxy may pass on the name without its port. Browsers let no foreign page set these headers.
+    let has_own_headers = headers.contains_key(TOKEN_HEADER)
+        || headers.get(AUTHORIZATION).is_some_and(|value| value.as_bytes().starts_with(b"Bearer "));
+    let is_own = page.eq_ignore_ascii_case(called) || has_own_headers && host(page).eq_ignore_ascii_case(called);
+    if !page.is_empty() && (is_own || is_listed(page)) {
         return Ok(());
     }
     Err(format!("a web page of {origin:?} may not give orders: list its name in admin.hosts if it is to"))
@@ -79,7 +78,7 @@ mod tests {
     fn checked(method: &Method, headers: &[(&'static str, &str)]) -> bool {
         let headers =
             headers.iter().map(|(name, value)| (name.parse().expect("a header"), value.parse().expect("a value")));
-        check(method, &headers.collect(), &["ops.example.com".to_owned()]).is_ok()
+        check(method, &headers.collect(), &["ops.example.com".to_owned()], false).is_ok()
     }
 
     #[test]
@@ -111,6 +110,14 @@ mod tests {
         ] {
             assert!(!checked(&Method::GET, &[("host", host)]) && !checked(&Method::POST, &[("host", host)]), "{host}");
         }
+    }
+
+    #[test]
+    fn the_dashboard_signs_in_through_a_proxy_that_drops_the_port() {
+        let (host, origin) = (("host", "broker.lan"), ("origin", "http://broker.lan:8443"));
+        assert!(checked(&Method::POST, &[host, origin, ("authorization", "Bearer key")]));
+        assert!(checked(&Method::POST, &[host, origin, (TOKEN_HEADER, "token")]));
+        assert!(!checked(&Method::POST, &[host, origin, ("authorization", "Basic cached")]));
     }
 
     #[test]

@@ -48,14 +48,14 @@ pub(super) fn encode(
         node.register_collector(Box::new(StorageCollector(storage.clone())));
     }
     // An unknown number is left out, because zero would say that all is well.
-    if let Some(sessions) = api.sessions_of(&state.unled()) {
+    if let Some(sessions) = api.sessions_unled() {
         let help = "Persistent sessions in ranges without a leader, estimated from the last counts of leaders";
         node.register("sessions_unled", help, ConstGauge::new(i64::try_from(sessions).unwrap_or(i64::MAX)));
     }
     if let Some(metrics) = state.cluster.metrics() {
         node.sub_registry_with_prefix("cluster").register_collector(Box::new(ClusterCollector(metrics.clone())));
     }
-    node.sub_registry_with_prefix("api").register_collector(Box::new(ApiCollector(api.metrics.clone())));
+    node.sub_registry_with_prefix("api").register_collector(Box::new(ApiCollector(api.metrics().clone())));
     node.register_collector(Box::new(TrafficCollector::new(state, tenant_metrics_max)));
     node.register_collector(Box::new(EventCollector(state.clone())));
     node.register_collector(Box::new(state.certificates.clone()));

@@ -1,27 +1,28 @@
 //! Serves HTTP/1 with limits on connections, duration and header size. There is no keep-alive, since scrapes are
-//! seconds apart and an idle connection would only occupy a slot.
+//! seconds apart and an idle connection would only take up room.
+//!
+//! A new connection always gets in. At the limit it displaces the oldest one that the API has not admitted, such as one
+//! that has sent nothing. The API admits fewer connections than the limit, so a probe never waits for it.
 
+use crate::api::{ApiMetrics, Connection};
 use axum::Router;
-use bifro_cluster::tasks;
+use bifro_net::stage::tls::TlsCell;
 use hyper::body::Incoming;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::Instant;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
 
-/// Connections at a time; more wait in the kernel's backlog.
-const CONNECTIONS_MAX: usize = 64;
-
-/// Time until the header is complete; then the connection gets 408 or is closed.
+/// Time for the TLS handshake, and then as much until the header is complete.
 const HEADER_DEADLINE: Duration = Duration::from_secs(5);
-
-/// Time limit for a whole connection, including the response.
-pub(crate) const CONNECTION_DEADLINE: Duration = Duration::from_secs(15);
 
 /// Bytes of request line and headers; beyond it the connection gets 431.
 pub(super) const HEADER_BYTES_MAX: usize = 16 << 10;
@@ -29,79 +30,95 @@ pub(super) const HEADER_BYTES_MAX: usize = 16 << 10;
 /// Headers; beyond it the connection gets 431.
 const HEADERS_MAX: usize = 64;
 
+/// Connections that wait in the kernel. Beyond it, a probe's handshake would be repeated only after a second.
+const BACKLOG: u32 = 1_024;
+
 /// How long to wait when the process is out of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The connection of a request.
-#[derive(Debug)]
-pub(crate) struct Connection {
-    pub(crate) peer: SocketAddr,
-    /// The peer has a loopback address, or the one that it has connected to.
-    pub(crate) is_from_this_machine: bool,
-    /// When it is closed, and its place among the [`CONNECTIONS_MAX`].
-    lease: Mutex<(Instant, Option<OwnedSemaphorePermit>)>,
+pub(super) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
 }
 
-impl Connection {
-    /// Renews the deadline of a stream. Streams have a limit of their own, so the place goes to the next connection.
-    pub(crate) fn keep_streaming(&self) {
-        *self.lease.lock().unwrap_or_else(PoisonError::into_inner) = (Instant::now() + CONNECTION_DEADLINE, None);
-    }
-
-    async fn expired(&self) {
-        let deadline = || self.lease.lock().unwrap_or_else(PoisonError::into_inner).0;
-        while Instant::now() < deadline() {
-            tokio::time::sleep_until(deadline()).await;
-        }
-    }
+/// What is served on one address.
+pub(super) struct Server {
+    pub(super) router: Router,
+    pub(super) tls: Option<Arc<TlsCell>>,
+    pub(super) connections_max: usize,
+    pub(super) metrics: Arc<ApiMetrics>,
 }
 
-/// Accepts for ever.
-pub(super) async fn serve(listener: TcpListener, router: Router) {
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    let mut is_failing = false;
-    loop {
-        // The semaphore is never closed.
-        let Ok(place) = Arc::clone(&places).acquire_owned().await else { return };
-        match listener.accept().await {
-            Ok((stream, peer)) => {
-                is_failing = false;
-                let lease = Mutex::new((Instant::now() + CONNECTION_DEADLINE, Some(place)));
-                let is_from_this_machine = peer.ip().to_canonical().is_loopback()
-                    || stream.local_addr().is_ok_and(|own| own.ip() == peer.ip());
-                let (connection, router) = (Arc::new(Connection { peer, is_from_this_machine, lease }), router.clone());
-                tasks::spawn(async move {
-                    // A failure or timeout affects only this client.
-                    tokio::select! {
-                        _ = serve_one(stream, router, connection.clone()) => {}
-                        () = connection.expired() => {}
-                    }
-                });
-            }
-            Err(error) => {
-                if !std::mem::replace(&mut is_failing, true) {
-                    tracing::warn!(%error, "admin endpoint cannot accept");
+/// Connections with their tasks, the oldest first. Some may have ended.
+type Open = Vec<(Weak<Connection>, JoinHandle<()>)>;
+
+impl Server {
+    /// Accepts for ever.
+    pub(super) async fn run(self, listener: TcpListener) {
+        let (server, mut open, mut is_failing) = (Arc::new(self), Open::new(), false);
+        loop {
+            match listener.accept().await {
+                Ok((stream, peer)) => {
+                    is_failing = false;
+                    server.make_room(&mut open);
+                    let connection = Arc::new(Connection::new(peer, stream.local_addr().ok()));
+                    open.push((Arc::downgrade(&connection), tokio::spawn(server.clone().serve(stream, connection))));
+                    // Lets it read its request before later connections can displace it.
+                    tokio::task::yield_now().await;
                 }
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                Err(error) => {
+                    if !std::mem::replace(&mut is_failing, true) {
+                        tracing::warn!(%error, "admin endpoint cannot accept");
+                    }
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
             }
         }
     }
-}
 
-async fn serve_one(stream: TcpStream, router: Router, connection: Arc<Connection>) -> Result<(), hyper::Error> {
-    // Events of a stream are small, and must not wait for an acknowledgement. Without this they are only later.
-    let _ = stream.set_nodelay(true);
-    let router = TowerToHyperService::new(router);
-    let service = service_fn(move |mut request: hyper::Request<Incoming>| {
-        request.extensions_mut().insert(connection.clone());
-        router.call(request)
-    });
-    hyper::server::conn::http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(HEADER_DEADLINE)
-        .max_headers(HEADERS_MAX)
-        .max_buf_size(HEADER_BYTES_MAX)
-        .keep_alive(false)
-        .serve_connection(TokioIo::new(stream), service)
-        .await
+    fn make_room(&self, open: &mut Open) {
+        open.retain(|(_, task)| !task.is_finished());
+        let may_go = |(connection, _): &(Weak<Connection>, _)| connection.upgrade().is_none_or(|it| !it.is_admitted());
+        if open.len() >= self.connections_max
+            && let Some(oldest) = open.iter().position(may_go)
+        {
+            self.metrics.connections_displaced.add(1);
+            open.remove(oldest).1.abort();
+        }
+    }
+
+    /// A failure or timeout affects only this client.
+    async fn serve(self: Arc<Self>, stream: TcpStream, connection: Arc<Connection>) {
+        // Events of a stream are small, and must not wait for an acknowledgement. Without this they are only later.
+        let _ = stream.set_nodelay(true);
+        let serving = async {
+            let Some(tls) = &self.tls else { return self.serve_http(stream, connection.clone()).await };
+            match timeout(HEADER_DEADLINE, TlsAcceptor::from(tls.config()).accept(stream)).await {
+                Ok(Ok(stream)) => self.serve_http(stream, connection.clone()).await,
+                _ => self.metrics.handshakes_failed.add(1),
+            }
+        };
+        tokio::select! {
+            () = serving => {}
+            () = connection.expired() => {}
+        }
+    }
+
+    async fn serve_http(&self, stream: impl AsyncRead + AsyncWrite + Unpin, connection: Arc<Connection>) {
+        let router = TowerToHyperService::new(self.router.clone());
+        let service = service_fn(move |mut request: hyper::Request<Incoming>| {
+            request.extensions_mut().insert(connection.clone());
+            router.call(request)
+        });
+        let _ = hyper::server::conn::http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(HEADER_DEADLINE)
+            .max_headers(HEADERS_MAX)
+            .max_buf_size(HEADER_BYTES_MAX)
+            .keep_alive(false)
+            .serve_connection(TokioIo::new(stream), service)
+            .await;
+    }
 }

@@ -1,9 +1,11 @@
-//! The endpoint over real sockets: what it answers, and what it does to clients that misbehave (HOSTILE 22).
+//! The endpoint over real sockets: what it answers, and what it does to clients that misbehave.
 
 use super::*;
+use crate::logging::EventLog;
 use bifro_core::config::LogConfig;
 use bifro_core::event::{Event, EventKind};
-use bifro_core::settings::{QuotaLimits, Resource};
+use bifro_core::settings::{Quota, QuotaLimits, Resource};
+use bifro_core::tenant::TenantName;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Instant;
@@ -46,7 +48,7 @@ fn endpoint(state: AdminState) -> AdminHandle {
 
 fn connect(admin: &AdminHandle) -> TcpStream {
     let stream = TcpStream::connect(admin.address().expect("switched on")).expect("it listens");
-    stream.set_read_timeout(Some(server::CONNECTION_DEADLINE * 2)).expect("a timeout");
+    stream.set_read_timeout(Some(api::CONNECTION_DEADLINE * 2)).expect("a timeout");
     stream
 }
 
@@ -179,6 +181,7 @@ fn wrong_paths_and_methods_get_their_status() {
     };
     assert_eq!(status("GET /"), "200");
     assert_eq!(status("HEAD /healthz"), "200");
+    assert_eq!(status("OPTIONS /"), "200", "the default check of HAProxy");
     assert_eq!(status("GET /nowhere"), "404");
     assert_eq!(status("GET /metrics/"), "404");
     assert_eq!(status("GET /..%2f..%2fetc/passwd"), "404");
@@ -240,7 +243,23 @@ fn slow_clients_are_cut_off_while_others_are_served() {
         let _ = stream.read_to_end(&mut answer);
         assert!(!answer.starts_with(b"HTTP/1.1 200"));
     }
-    assert!(begun.elapsed() < server::CONNECTION_DEADLINE);
+    assert!(begun.elapsed() < api::CONNECTION_DEADLINE);
+}
+
+#[test]
+fn a_probe_gets_in_while_silent_connections_fill_the_endpoint() {
+    let config = AdminConfig { monitoring_bind: config().bind, ..config() };
+    let admin = start(&config, state()).expect("free ports on loopback");
+    let mut silent: Vec<TcpStream> = (0..ADMIN_CONNECTIONS_MAX).map(|_| connect(&admin)).collect();
+    let (status, page) = get(&admin, "/metrics");
+    assert!(status == "200" && page.contains("\nbifro_api_connections_displaced_total 1\n"), "{page}");
+    assert_eq!(silent[0].read(&mut [0]).ok(), Some(0), "the oldest has made room");
+    for (request, status) in [("OPTIONS /healthz", "200"), ("OPTIONS /readyz", "503"), ("GET /cluster", "404")] {
+        let mut stream = TcpStream::connect(admin.monitoring_address().expect("switched on")).expect("it listens");
+        write!(stream, "{request} HTTP/1.0\r\n\r\n").expect("it reads");
+        let answer = std::io::read_to_string(stream).expect("text");
+        assert_eq!(answer.split(' ').nth(1), Some(status), "{request}");
+    }
 }
 
 #[test]

@@ -1,9 +1,9 @@
 //! The audit log: one line of JSON for each write to this node's endpoint, in the data directory and in the log.
 
-use super::access::Principal;
-use super::timestamp::Timestamp;
-use super::{Problem, lock};
+use super::{clock, lock};
 use axum::http::{Method, StatusCode, Uri};
+use bifro_api_types::Problem;
+use bifro_api_types::keys::Principal;
 use serde_json::{Value, json};
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -47,7 +47,7 @@ impl Audit {
         tracing::info!(target: "bifro::audit", key, key_id, %peer, request, body = text, status, problem);
         let Some(file) = self.file.clone() else { return };
         let line = json!({
-            "at": Timestamp::now(), "key": key, "key_id": key_id, "key_tenant": who.tenant, "peer": peer,
+            "at": clock::now(), "key": key, "key_id": key_id, "key_tenant": who.tenant, "peer": peer,
             "request": request, "body": body, "status": status, "problem": problem,
         });
         let writing = tokio::task::spawn_blocking(move || {

@@ -1,18 +1,21 @@
 //! Asks `admin.authorization_url` whether a client may use a topic.
 
-use super::selector::{Protocol, address_of};
+use super::local::Local;
+use super::lock;
+use super::selector::address_of;
 use super::shards::SHARD_TIMEOUT;
 use super::walk::RETRY_PAUSE;
-use super::{Api, lock};
+use super::webhooks::Webhooks;
 use crate::auth::http_client::{CallError, body};
-use bifro_cluster::tasks;
+use crate::cells::Phase;
+use bifro_api_types::clients::Protocol;
 use bifro_core::client::Client;
 use bifro_core::ids::{ShardId, Slot};
 use bifro_core::plugin::Action;
 use bifro_core::tenant::TenantName;
 use bifro_mqtt::session::Question;
-use bifro_net::broker::{AdminCommand, Rulings, TopicService};
-use reqwest::Method;
+use bifro_net::broker::{AdminCommand, Decisions, TopicService};
+use reqwest::{Method, Url};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::HashMap;
@@ -28,77 +31,75 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes of an answer at most: enough for the most filters in a packet.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
+/// Passes the questions of the shards to the admin thread.
 #[derive(Debug)]
 struct Asker {
-    api: Arc<Api>,
+    authorizer: Arc<Authorizer>,
     runtime: tokio::runtime::Handle,
-    turns: Arc<Turns>,
-}
-
-/// Used on the admin thread only.
-#[derive(Debug)]
-struct Turns {
-    all: Semaphore,
-    by_tenant: Mutex<HashMap<TenantName, Arc<Semaphore>>>,
 }
 
 impl TopicService for Asker {
     fn ask(&self, shard: ShardId, slot: Slot, client: Client, question: Question) {
-        let (api, turns) = (self.api.clone(), self.turns.clone());
-        self.runtime.spawn(tasks::task(async move {
-            let asking = async {
-                let new = || Arc::new(Semaphore::new(TENANT_REQUESTS_MAX));
-                let own = lock(&turns.by_tenant).entry(client.tenant.clone()).or_insert_with(new).clone();
-                let _turn = (own.acquire().await, turns.all.acquire().await);
-                api.authorize(&client, &question).await
-            };
-            let answer = tokio::time::timeout(TIMEOUT, asking).await.unwrap_or(Err(CallError::Slow(TIMEOUT)));
-            api.metrics.authorization_requests.add(1);
-            api.metrics.authorization_failures.add(answer.is_err().into());
-            let allowed = answer.map_err(|error| format!("admin.authorization_url: {error}").into());
-            let rulings = Rulings {
-                slot,
-                question,
-                allowed,
-                valid_for: Duration::from_secs(api.config.authorization_cache_s.into()),
-            };
-            // The connection waits for it.
-            while !api.tell(shard.index(), AdminCommand::Rulings(rulings.clone())) {
-                tokio::time::sleep(RETRY_PAUSE).await;
-            }
-        }));
+        self.runtime.spawn(self.authorizer.clone().decide(shard, slot, client, question));
     }
 }
 
-impl Api {
-    /// Returns only when all shards ask, so that no client is served without.
-    pub(super) async fn start_authorization(self: &Arc<Self>) {
-        if self.webhooks.authorization_url.is_none() {
+/// Makes the shards ask, if there is a URL. Returns only when all of them do, so that no client is served without.
+pub(super) async fn start(webhooks: &Arc<Webhooks>) {
+    let Some(url) = webhooks.service.authorization_url.clone() else { return };
+    let authorizer = Authorizer {
+        webhooks: webhooks.clone(),
+        url,
+        turns: Semaphore::new(REQUESTS_MAX),
+        tenant_turns: Mutex::default(),
+    };
+    let asker = Arc::new(Asker { authorizer: Arc::new(authorizer), runtime: tokio::runtime::Handle::current() });
+    let Local { shards, state, .. } = &*webhooks.local;
+    while shards.ask_all(SHARD_TIMEOUT, |reply| AdminCommand::Authorize(asker.clone(), reply)).await.is_err() {
+        // A shard that has ended is not going to serve anybody.
+        if state.readiness.phase() == Phase::Draining {
             return;
         }
-        let (runtime, turns) = (
-            tokio::runtime::Handle::current(),
-            Arc::new(Turns { all: Semaphore::new(REQUESTS_MAX), by_tenant: Mutex::default() }),
-        );
-        let asker = Arc::new(Asker { api: self.clone(), runtime, turns });
-        while self.ask_all(SHARD_TIMEOUT, |reply| AdminCommand::Authorize(asker.clone(), reply)).await.is_err() {
-            // A shard that has ended is not going to serve anybody.
-            if self.admin.readiness.phase() == crate::admin::Phase::Draining {
-                return;
-            }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Runs on the admin thread.
+#[derive(Debug)]
+struct Authorizer {
+    webhooks: Arc<Webhooks>,
+    url: Url,
+    turns: Semaphore,
+    tenant_turns: Mutex<HashMap<TenantName, Arc<Semaphore>>>,
+}
+
+impl Authorizer {
+    async fn decide(self: Arc<Self>, shard: ShardId, slot: Slot, client: Client, question: Question) {
+        let Local { shards, metrics, .. } = &*self.webhooks.local;
+        let answer =
+            tokio::time::timeout(TIMEOUT, self.ask(&client, &question)).await.unwrap_or(Err(CallError::Slow(TIMEOUT)));
+        metrics.authorization_requests.add(1);
+        metrics.authorization_failures.add(answer.is_err().into());
+        let allowed = answer.map_err(|error| format!("admin.authorization_url: {error}").into());
+        let valid_for = Duration::from_secs(self.webhooks.config.authorization_cache_s.into());
+        let decisions = Decisions { slot, question, allowed, valid_for };
+        // The connection waits for it.
+        while !shards.tell(shard.index(), AdminCommand::Decisions(decisions.clone())) {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 
-    async fn authorize(&self, client: &Client, Question { action, topics }: &Question) -> Result<Vec<bool>, CallError> {
-        let (service, url) =
-            self.webhooks.service.as_ref().zip(self.webhooks.authorization_url.as_ref()).expect("it has been started");
+    async fn ask(&self, client: &Client, Question { action, topics }: &Question) -> Result<Vec<bool>, CallError> {
+        let new = || Arc::new(Semaphore::new(TENANT_REQUESTS_MAX));
+        let own = lock(&self.tenant_turns).entry(client.tenant.clone()).or_insert_with(new).clone();
+        let _turn = (own.acquire().await, self.turns.acquire().await);
         let request = json!({
             "tenant": &*client.tenant, "client_id": client.client_id, "user": client.user, "address": address_of(client),
             "protocol": Protocol::from(client.version), "topics": topics,
             "action": if *action == Action::Publish { "publish" } else { "subscribe" },
         });
-        let response = service.send(Method::POST, url, &service.next_id(self), &request.to_string()).await?;
+        let response =
+            self.webhooks.service.send(Method::POST, &self.url, &self.webhooks.next_id(), &request.to_string()).await?;
         let answer: Value = serde_json::from_slice(&body(response, ANSWER_BYTES_MAX).await?).unwrap_or_default();
         match Vec::<bool>::deserialize(&answer["allowed"]) {
             Ok(allowed) if allowed.len() == topics.len() => Ok(allowed),

@@ -4,9 +4,10 @@
 //! hands out its hash.
 
 use super::access::hash;
-use super::{Api, Problem, lock};
+use super::lock;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bifro_api_types::Problem;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::VecDeque;
@@ -23,14 +24,14 @@ const KEPT: char = '~';
 #[derive(Debug, Default)]
 pub(super) struct Cursors(Mutex<VecDeque<(String, String)>>);
 
-impl Api {
-    pub(super) fn cursor(&self, list: &str, position: &impl Serialize) -> String {
+impl Cursors {
+    pub(super) fn write(&self, list: &str, position: &impl Serialize) -> String {
         let cursor =
             URL_SAFE_NO_PAD.encode(serde_json::to_vec(&(list, position)).expect("positions are numbers and strings"));
         if cursor.len() <= CURSOR_BYTES_MAX {
             return cursor;
         }
-        let (short, mut kept) = (format!("{KEPT}{}", hash(&cursor)), lock(&self.cursors.0));
+        let (short, mut kept) = (format!("{KEPT}{}", hash(&cursor)), lock(&self.0));
         if kept.len() == KEPT_MAX {
             kept.pop_front();
         }
@@ -39,9 +40,9 @@ impl Api {
     }
 
     /// The position in a cursor, which must be from the same `list`.
-    pub(super) fn position<P: DeserializeOwned>(&self, list: &str, cursor: Option<&str>) -> Result<Option<P>, Problem> {
+    pub(super) fn read<P: DeserializeOwned>(&self, list: &str, cursor: Option<&str>) -> Result<Option<P>, Problem> {
         let Some(cursor) = cursor.filter(|cursor| !cursor.is_empty()) else { return Ok(None) };
-        let kept = lock(&self.cursors.0);
+        let kept = lock(&self.0);
         let whole = kept.iter().find(|(short, _)| short == cursor).map_or(cursor, |(_, whole)| whole);
         let read =
             URL_SAFE_NO_PAD.decode(whole).ok().and_then(|json| serde_json::from_slice::<(String, P)>(&json).ok());

@@ -1,207 +1,176 @@
 //! The management API, `/api/v1`. It runs on the admin thread, and any node answers for the whole cluster.
 //!
 //! ```text
-//! request ─► access: key, role, audit ─► a route ─► calls to this node and the others ─► commands to their shards
+//! request ─► guard: key, turn, audit ─► a route ─► calls to this node and the others ─► commands to their shards
 //! ```
-//! | module | does |
-//! |---|---|
-//! | [`routes`] | one file for each resource: its types, its handlers, and its calls |
-//! | [`calls`] | runs a call on one node or on all |
-//! | [`walk`] | reads a list slice by slice, over shards and ranges |
-//! | [`state`] | keeps and replicates what operators set: bans, keys, settings of tenants |
-//! | [`streams`] | presence, traces and tails |
-//! | [`dashboard`] | the page for people, its sign-in, and the last hour |
-//! | [`sys`] | `$SYS` topics |
-//! | [`webhooks`], [`authorization`] | events to a web service; settings and permissions from one |
+//! [`bifro_api_types`] declares the routes, and [`routes`] has their handlers. [`Api`] only holds the parts together.
+
+#[macro_use]
+mod calls;
 
 mod access;
 mod audit;
 mod authorization;
-mod calls;
+mod clock;
+pub(crate) mod cluster;
+mod connection;
 mod cursors;
 mod dashboard;
-mod extract;
+mod enforcement;
 mod figures;
-mod join;
+mod guard;
+mod local;
+mod locate;
 mod message;
+mod metrics;
 mod pace;
-mod problem;
+pub(crate) mod problem;
 mod refusals;
+mod replication;
 mod routes;
 mod selector;
 mod shards;
 mod signer;
-mod state;
 mod streams;
 mod sys;
-mod timestamp;
 mod walk;
 mod webhooks;
 
-pub(crate) use access::guard;
+#[cfg(test)]
+pub(crate) use connection::CONNECTION_DEADLINE;
+pub(crate) use connection::Connection;
+pub(crate) use dashboard::cookie::TOKEN_HEADER;
 pub(crate) use dashboard::files as dashboard_files;
-pub(crate) use problem::Problem;
-pub use routes::PREFIX;
+pub(crate) use guard::guard;
+pub(crate) use local::Process;
+pub(crate) use metrics::ApiMetrics;
 pub(crate) use routes::router;
 
-use crate::admin::AdminState;
 use crate::auth::LoadError;
+use crate::cells::AdminState;
 use crate::config::Loaded;
-use crate::node::Policies;
-use bifro_cluster::tasks;
+use crate::directory::Directory;
+use crate::tenants::Policies;
 use bifro_core::config::{AdminConfig, StoreDurability};
 use bifro_core::event::Event;
-use bifro_core::ids::NodeId;
-use bifro_core::metric_cells;
 use bifro_net::broker::TenantRegistry;
 use bifro_net::clock::Clock;
+use local::Local;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 /// How long a start waits for the bans and keys of the other nodes, and a stop for the webhook.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-metric_cells! {
-    /// The cells of the admin thread. Exported names get the prefix `bifro_api_`.
-    ApiMetrics {
-        requests: Counter, "Requests to the management API.";
-        requests_unauthorized: Counter, "Requests without a valid key.";
-        requests_too_large: Counter, "Requests refused for the size of their body.";
-        calls_unanswered: Counter, "Calls that another node did not answer.";
-        records: Gauge, "Bans, keys and settings of tenants that are kept, deleted ones included.";
-        streams: Gauge, "Open streams of events.";
-        streams_refused: Counter, "Streams refused because too many are open.";
-        stream_events_dropped: Counter, "Events left out of streams: sampled away, or not read in time.";
-        authorization_requests: Counter, "Questions to the webhook for authorization.";
-        authorization_failures: Counter, "Of these, the ones without a valid answer in time; the client was disconnected.";
-        webhook_events_sent: Counter, "Events that the webhook has accepted.";
-        webhook_events_dropped: Counter, "Events dropped because too many waited for the webhook.";
-        webhook_failures: Counter, "Requests to a webhook that failed and will be repeated.";
-    }
-}
-
-/// What is known once the node's shards run.
-#[derive(Debug)]
-pub(crate) struct Process {
-    /// The node's id; 0 if it is alone.
-    pub(crate) node: NodeId,
-    /// Tells this process from others of the node.
-    pub(crate) nonce: u64,
-    /// Protocol and address of each listener.
-    pub(crate) listeners: Vec<(&'static str, String)>,
-}
-
 /// The management API of a node.
 pub(crate) struct Api {
-    config: AdminConfig,
-    admin: AdminState,
-    registry: Arc<TenantRegistry>,
-    policies: Arc<Policies>,
-    clock: Clock,
-    started: Instant,
-    process: OnceLock<Process>,
-    /// One slice at a time for each shard, however many lists are being read.
-    scanning: Vec<tokio::sync::Mutex<()>>,
-    pace: tokio::sync::Mutex<Option<pace::Pace>>,
-    /// A ranking holds a counter for each client.
-    rankings: tokio::sync::Semaphore,
-    cursors: cursors::Cursors,
-    keys: access::Keys,
+    /// This node: its cells, its clock and its shards.
+    local: Arc<Local>,
+    /// The other nodes.
+    peers: calls::Peers,
+    /// The records that all nodes share.
+    directory: Arc<Directory>,
+    /// Puts those records in force.
+    enforcer: Arc<enforcement::Enforcer>,
+    access: access::Access,
     audit: audit::Audit,
-    state: state::State,
-    refusals: refusals::Refusals,
-    memory: dashboard::Memory,
-    streams: streams::Streams,
-    sys: sys::Sys,
-    webhooks: webhooks::Webhooks,
-    pub(crate) metrics: Arc<ApiMetrics>,
+    turns: connection::Turns,
+    cursors: cursors::Cursors,
+    history: dashboard::History,
+    streams: Arc<streams::Streams>,
+    sys: Arc<sys::Sys>,
+    /// None if no webhook is configured.
+    webhooks: Option<Arc<webhooks::Webhooks>>,
 }
 
 impl std::fmt::Debug for Api {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Api").field("process", &self.process).finish_non_exhaustive()
+        f.debug_struct("Api").field("node", &self.local.node()).finish_non_exhaustive()
     }
 }
 
 impl Api {
-    /// Reads what operators have set, and the files of `[admin]`. Nothing is written before the node is ready.
+    /// Reads what operators have set, and the files of `[admin]`. Nothing is written before [`Self::start`].
     pub(crate) fn new(
         loaded: &Loaded,
-        admin: AdminState,
+        state: AdminState,
         registry: Arc<TenantRegistry>,
         policies: Arc<Policies>,
         clock: Clock,
     ) -> Result<Arc<Self>, LoadError> {
-        let config = loaded.config.admin.clone();
+        let config = &loaded.config.admin;
         let is_durable = loaded.config.store.durability != StoreDurability::Volatile;
-        let directory = is_durable.then(|| Path::new(&loaded.config.node.data_dir));
-        let api = Self {
-            scanning: admin.metrics.iter().map(|_| tokio::sync::Mutex::new(())).collect(),
-            pace: tokio::sync::Mutex::default(),
-            rankings: tokio::sync::Semaphore::new(routes::top::RANKINGS_MAX),
+        let data_dir = is_durable.then(|| Path::new(&loaded.config.node.data_dir));
+        let local = Arc::new(Local::new(state, registry, policies, clock));
+        let directory = Arc::new(Directory::open(data_dir, clock::now())?);
+        let webhooks =
+            webhooks::Service::load(config)?.map(|service| webhooks::Webhooks::new(local.clone(), service, config));
+        Ok(Arc::new(Self {
+            peers: calls::Peers::new(local.clone()),
+            enforcer: Arc::new(enforcement::Enforcer::new(local.clone(), directory.clone())),
+            access: access::Access::new(access::file_key(config)?, directory.clone()),
+            audit: audit::Audit::new(data_dir),
+            turns: connection::Turns::default(),
             cursors: cursors::Cursors::default(),
-            keys: access::Keys::load(&config)?,
-            audit: audit::Audit::new(directory),
-            state: state::State::open(directory)?,
-            refusals: refusals::Refusals::default(),
-            memory: dashboard::Memory::default(),
-            streams: streams::Streams::default(),
-            sys: sys::Sys::default(),
-            webhooks: webhooks::Webhooks::load(&config)?,
-            metrics: Arc::default(),
-            started: Instant::now(),
-            process: OnceLock::new(),
-            config,
-            admin,
-            registry,
-            policies,
-            clock,
-        };
-        api.restore_tenants();
-        Ok(Arc::new(api))
+            history: dashboard::History::default(),
+            streams: Arc::new(streams::Streams::new(local.clone())),
+            sys: Arc::new(sys::Sys::new(local.clone(), config)),
+            webhooks: webhooks.map(Arc::new),
+            directory,
+            local,
+        }))
     }
 
     /// Checks the files of `[admin]`, as a start would.
     pub(crate) fn check(config: &AdminConfig) -> Result<(), LoadError> {
-        access::Keys::load(config)?;
-        webhooks::Webhooks::load(config).map(drop)
+        access::file_key(config)?;
+        webhooks::Service::load(config).map(drop)
     }
 
     /// Puts bans and observers in force, and starts the background tasks. Call it before clients are admitted.
     pub(crate) async fn start(self: Arc<Self>, process: Process) {
-        // A node starts once.
-        let _ = self.process.set(process);
-        self.start_authorization().await;
-        self.start_webhooks().await;
-        self.start_sys();
-        self.start_streams().await;
-        self.enforce_bans().await;
-        tasks::spawn(self.clone().follow_clock());
-        // On its own task, because a merge must not be cancelled halfway.
-        let first = tasks::spawn(self.clone().catch_up());
-        // Otherwise the node learns of changes with the next comparison.
-        let _ = tokio::time::timeout(PATIENCE, first).await;
-        tasks::spawn(self.clone().record());
-        tasks::spawn(self.maintain_state());
+        self.local.start(process);
+        if let Some(webhooks) = &self.webhooks {
+            authorization::start(webhooks).await;
+            webhooks.start(&self.streams, &self.enforcer).await;
+        }
+        sys::start(&self);
+        self.streams.start().await;
+        self.enforcer.start().await;
+        replication::start(&self).await;
+        tokio::spawn(dashboard::recorder::record(self));
     }
 
     /// Gives streams and the webhook a moment to take the last events.
     pub(crate) async fn stop(self: Arc<Self>) {
-        self.stop_streams().await;
-        let _ = tokio::time::timeout(PATIENCE, self.flush_webhook()).await;
+        self.streams.stop().await;
+        if let Some(webhooks) = &self.webhooks {
+            let _ = tokio::time::timeout(PATIENCE, webhooks.flush()).await;
+        }
     }
 
     /// Takes note of an event. Runs on the shards.
     pub(crate) fn note(&self, event: &Event) {
-        self.note_refusal(event);
-        self.memory.reconnects.note(event);
-        self.note_sys_subscriber(event);
-        self.note_for_webhook(event);
+        self.history.refusals.note(&self.local, event);
+        self.history.reconnects.note(event);
+        self.sys.note(event);
+        if let Some(webhooks) = &self.webhooks {
+            webhooks.note(event);
+        }
     }
 
-    fn node(&self) -> NodeId {
-        self.process.get().map_or(NodeId(0), |process| process.node)
+    pub(crate) fn state(&self) -> &AdminState {
+        &self.local.state
+    }
+
+    pub(crate) fn metrics(&self) -> &Arc<ApiMetrics> {
+        &self.local.metrics
+    }
+
+    /// An estimate of the sessions in ranges without a leader.
+    pub(crate) fn sessions_unled(&self) -> Option<u64> {
+        lock(&self.history.recording).sessions_of(&self.state().unled())
     }
 }
 

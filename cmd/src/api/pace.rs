@@ -1,6 +1,5 @@
 //! Slows lists and backups down while the node is busy, because the admin thread then takes its time from a shard.
 
-use super::Api;
 use std::time::{Duration, Instant};
 
 /// On a busy node, the admin thread rests this many times as long as it has worked for lists.
@@ -41,7 +40,7 @@ fn cpu_time(clock: libc::clockid_t) -> Duration {
 
 /// Decides on pauses.
 #[derive(Debug)]
-pub(super) struct Pace {
+struct Pace {
     /// The beginning of the window, and the verdict on the one before.
     window: Reading,
     is_busy: bool,
@@ -75,12 +74,15 @@ impl Pace {
     }
 }
 
-impl Api {
-    /// Call it before each step of a list.
-    pub(super) async fn pace(&self) {
-        let Ok(mut pace) = tokio::time::timeout(WAIT_MAX, self.pace.lock()).await else { return };
+/// Makes all readers of lists take those pauses.
+#[derive(Debug, Default)]
+pub(super) struct Pacer(tokio::sync::Mutex<Option<Pace>>);
+
+impl Pacer {
+    pub(super) async fn wait(&self, shards: usize) {
+        let Ok(mut pace) = tokio::time::timeout(WAIT_MAX, self.0.lock()).await else { return };
         let now = Reading::now();
-        let pause = pace.get_or_insert_with(|| Pace::new(now)).pause(now, self.shards().len());
+        let pause = pace.get_or_insert_with(|| Pace::new(now)).pause(now, shards);
         if !pause.is_zero() {
             tokio::time::sleep(pause).await;
         }

@@ -1,8 +1,10 @@
 //! The last refusal of each client, to answer "why is it not connected?". In memory, and for recent clients only.
 
 use super::calls::Call;
-use super::timestamp::Timestamp;
-use super::{Api, Problem, lock};
+use super::local::Local;
+use super::{Api, clock, lock};
+use bifro_api_types::Problem;
+use bifro_api_types::clients::Refusal;
 use bifro_core::event::{Event, EventKind};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
@@ -15,26 +17,7 @@ const GENERATION: usize = 8_192;
 /// A repetition within this time is only counted, so that a flood allocates nothing.
 const QUIET: Duration = Duration::from_secs(1);
 
-/// What the broker has last refused a client, or why it has closed its connection.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(super) struct Refusal {
-    pub(super) at: Timestamp,
-    node: String,
-    /// The kind of event, as in the log.
-    kind: String,
-    /// How often this kind has happened to the client in a row.
-    count: u64,
-    /// None if the client was not authenticated.
-    tenant: Option<String>,
-    client_id: String,
-    user: Option<String>,
-    address: Option<String>,
-    topic: Option<String>,
-    /// The limit or access rule behind it, with file and line.
-    decided_by: Option<String>,
-    detail: String,
-}
+calls! { Recall = "recall_refusals" }
 
 /// The newer generation and the older one, by a hash of tenant and client id.
 #[derive(Debug, Default)]
@@ -78,13 +61,13 @@ pub(super) const fn is_refusal(kind: EventKind) -> bool {
     )
 }
 
-impl Api {
-    pub(super) fn note_refusal(&self, event: &Event) {
+impl Refusals {
+    pub(super) fn note(&self, local: &Local, event: &Event) {
         let Some(client_id) = event.client_id().filter(|_| is_refusal(event.kind)) else { return };
         // A shard does not wait. A client that is refused comes again.
-        let Ok(mut generations) = self.refusals.generations.try_lock() else { return };
-        let ([newer, older], now) = (&mut *generations, Timestamp::now());
-        let key = self.refusals.hasher.hash_one((event.tenant(), client_id));
+        let Ok(mut generations) = self.generations.try_lock() else { return };
+        let ([newer, older], now) = (&mut *generations, clock::now());
+        let key = self.hasher.hash_one((event.tenant(), client_id));
         let before = newer.get_mut(&key).filter(|before| before.kind == event.kind.name());
         let count = before.as_ref().map_or(1, |before| before.count + 1);
         if let Some(before) = before.filter(|before| {
@@ -95,9 +78,9 @@ impl Api {
             before.count = count;
             return;
         }
-        let refusal = self.admin.events.describe(event, |line| Refusal {
+        let refusal = local.state.events.describe(event, |line| Refusal {
             at: now,
-            node: self.node().to_string(),
+            node: local.node().to_string(),
             kind: event.kind.name().to_owned(),
             count,
             tenant: line.tenant.map(str::to_owned),
@@ -121,13 +104,13 @@ impl Api {
 pub(super) struct Recall {
     pub(super) tenant: Option<String>,
     /// Also clients that were not authenticated, and so belong to no tenant.
-    pub(super) with_strangers: bool,
+    #[serde(rename = "with_strangers")]
+    pub(super) with_unauthenticated: bool,
     pub(super) client_id: Option<String>,
     pub(super) limit: usize,
 }
 
 impl Call for Recall {
-    const NAME: &str = "recall_refusals";
     type Answer = Vec<Refusal>;
 
     async fn run(self, api: &Arc<Api>) -> Result<Vec<Refusal>, Problem> {
@@ -135,11 +118,11 @@ impl Call for Recall {
         let is_wanted = |refusal: &&Refusal| {
             let is_of_tenant = match &refusal.tenant {
                 Some(tenant) => self.tenant.as_ref().is_none_or(|wanted| wanted == tenant),
-                None => self.with_strangers,
+                None => self.with_unauthenticated,
             };
             is_of_tenant && client_id.is_none_or(|wanted| wanted == refusal.client_id)
         };
-        let generations = lock(&api.refusals.generations);
+        let generations = lock(&api.history.refusals.generations);
         let mut found: Vec<_> = generations.iter().flat_map(HashMap::values).filter(is_wanted).collect();
         found.sort_unstable_by_key(|refusal| std::cmp::Reverse(refusal.at));
         Ok(found.into_iter().take(self.limit).cloned().collect())

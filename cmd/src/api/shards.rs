@@ -1,9 +1,12 @@
 //! Commands to the shards of this node.
 
-use super::join::join_all;
-use super::{Api, Problem};
+use super::pace::Pacer;
+use crate::cells::ShardsCell;
+use bifro_api_types::Problem;
 use bifro_core::admin::{Reply, Scan, Slice};
 use bifro_net::broker::{AdminCommand, ClientAction, ClientReport, Command};
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -11,15 +14,41 @@ use tokio::sync::oneshot;
 pub(super) const SHARD_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long it may take for one that does. The HTTP connection has a little longer.
 pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(8);
+/// Clients that a shard disconnects in one turn.
+pub(super) const DISCONNECTED_PER_TURN: usize = 128;
 
-impl Api {
-    pub(super) fn shards(&self) -> std::ops::Range<usize> {
+/// Where a connection is on its node.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Position {
+    pub(super) shard: usize,
+    pub(super) at: u32,
+}
+
+#[derive(Debug)]
+pub(super) struct Shards {
+    mailboxes: ShardsCell,
+    /// One slice at a time for each shard, however many lists are being read.
+    scanning: Vec<tokio::sync::Mutex<()>>,
+    pacer: Pacer,
+}
+
+impl Shards {
+    pub(super) fn new(mailboxes: ShardsCell, count: usize) -> Self {
+        Self { mailboxes, scanning: (0..count).map(|_| tokio::sync::Mutex::new(())).collect(), pacer: Pacer::default() }
+    }
+
+    /// Call it before each step of a list.
+    pub(super) async fn pace(&self) {
+        self.pacer.wait(self.scanning.len()).await;
+    }
+
+    pub(super) fn all(&self) -> std::ops::Range<usize> {
         0..self.scanning.len()
     }
 
     /// Returns false if there is no such shard, or its mailbox is full.
     pub(super) fn tell(&self, shard: usize, command: AdminCommand) -> bool {
-        self.admin.shards.send(shard, Command::Admin(Box::new(command)))
+        self.mailboxes.send(shard, Command::Admin(Box::new(command)))
     }
 
     /// Sends a command at once, so that commands keep the order of these calls. The future gives the answer.
@@ -32,10 +61,9 @@ impl Api {
         let (answer, answered) = oneshot::channel();
         // A command that is not taken drops its reply.
         self.tell(shard, command(Reply::new(move |value| drop(answer.send(value)))));
-        let node = self.node();
         async move {
             let answer = tokio::time::timeout(within, answered).await.ok().and_then(Result::ok);
-            answer.ok_or_else(|| Problem::unavailable(format!("shard {shard} of {node} has not answered: try again")))
+            answer.ok_or_else(|| Problem::unavailable(format!("shard {shard} has not answered: try again")))
         }
     }
 
@@ -45,8 +73,7 @@ impl Api {
         within: Duration,
         command: impl Fn(Reply<T>) -> AdminCommand,
     ) -> Result<Vec<T>, Problem> {
-        let asked: Vec<_> = self.shards().map(|shard| self.ask(shard, within, &command)).collect();
-        join_all(asked).await.into_iter().collect()
+        join_all(self.all().map(|shard| self.ask(shard, within, &command))).await.into_iter().collect()
     }
 
     /// Reads one slice, after those of other readers.
@@ -55,10 +82,27 @@ impl Api {
         shard: usize,
         command: impl FnOnce(Reply<T>) -> AdminCommand,
     ) -> Result<T, Problem> {
-        let busy = || Problem::unavailable(format!("shard {shard} of {} is too busy: try again", self.node()));
+        let busy = || Problem::unavailable(format!("shard {shard} is too busy: try again"));
         let turn = self.scanning.get(shard).ok_or_else(busy)?.lock();
         let _turn = tokio::time::timeout(SHARD_TIMEOUT, turn).await.map_err(|_| busy())?;
         self.ask(shard, SHARD_TIMEOUT, command).await
+    }
+
+    /// Visits the selected clients at `positions`. Without positions, goes through all connections.
+    pub(super) async fn for_clients_at(
+        &self,
+        positions: Option<&[Position]>,
+        scan: Scan,
+        action: ClientAction,
+        mut visit: impl FnMut(usize, ClientReport),
+    ) -> Result<(), Problem> {
+        let Some(positions) = positions else { return self.for_each_client(scan, action, visit).await };
+        for &Position { shard, at } in positions {
+            let (scan, action) = (Scan { from: at, limit: 1, ..scan.clone() }, action.clone());
+            let slice = self.slice(shard, |reply| AdminCommand::Clients(scan, action, reply)).await?;
+            slice.items.into_iter().for_each(|report| visit(shard, report));
+        }
+        Ok(())
     }
 
     /// Goes through the selected clients of all shards.
@@ -69,7 +113,7 @@ impl Api {
         mut visit: impl FnMut(usize, ClientReport),
     ) -> Result<(), Problem> {
         let mut outcome = Ok(());
-        for shard in self.shards() {
+        for shard in self.all() {
             let mut from = Some(0);
             while let Some(at) = from.take() {
                 let (scan, action) = (Scan { from: at, ..scan.clone() }, action.clone());

@@ -4,11 +4,14 @@
 //! and then at an interval. Nodes with subscribers ask the node with the lowest id, so that each value comes once.
 
 use super::calls::Call;
-use super::figures::{Figures, Totals};
-use super::streams::{Kind, Spec, StreamEvent};
-use super::{Api, Problem, lock, message};
-use bifro_cluster::tasks;
+use super::local::Local;
+use super::streams::Spec;
+use super::{Api, figures, lock, message};
+use bifro_api_types::Problem;
+use bifro_api_types::streams::{Kind, StreamEvent};
+use bifro_api_types::tenants::{Figures, Totals};
 use bifro_core::admin::Reply;
+use bifro_core::config::AdminConfig;
 use bifro_core::event::{Event, EventKind};
 use bifro_core::tenant::DEFAULT_TENANT;
 use bifro_mqtt::topic::{SYS_PREFIX, check_name};
@@ -26,9 +29,13 @@ const ROUND_PAUSE: Duration = Duration::from_secs(1);
 /// The windows of the load averages, in minutes.
 const WINDOWS: [u32; 3] = [1, 5, 15];
 
+calls! { PublishSys = "publish_sys" }
+
 /// Who wants statistics, and what was published for them.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Sys {
+    local: Arc<Local>,
+    config: AdminConfig,
     /// Tenants with a subscriber on this node, and whether one is new.
     wanted: Mutex<BTreeMap<String, bool>>,
     has_new_subscriber: Notify,
@@ -110,12 +117,11 @@ pub(super) struct PublishSys {
 }
 
 impl Call for PublishSys {
-    const NAME: &str = "publish_sys";
     type Answer = ();
 
     async fn run(self, api: &Arc<Api>) -> Result<(), Problem> {
         // A little early, or a caller with the same interval would miss every other time.
-        let interval = api.sys_interval().mul_f64(0.9);
+        let interval = api.sys.interval().mul_f64(0.9);
         let is_due = |tenant: &String| {
             lock(&api.sys.published)
                 .get(tenant)
@@ -127,7 +133,7 @@ impl Call for PublishSys {
         if due.is_empty() {
             return Ok(());
         }
-        let (counted, _) = api.count(due.clone()).await;
+        let (counted, _) = figures::count(api, due.clone()).await;
         for (tenant, own) in due.iter().zip(counted.tenants) {
             let (figures, totals) =
                 if tenant == DEFAULT_TENANT { (counted.all, Some(counted.totals)) } else { (own, None) };
@@ -139,7 +145,7 @@ impl Call for PublishSys {
                 totals,
             );
             for (topic, value) in values {
-                api.publish_sys(tenant, &format!("broker/{topic}"), &value);
+                api.sys.publish(tenant, &format!("broker/{topic}"), &value);
             }
             // The shard's mailbox holds the values of a few hundred tenants only.
             tokio::time::sleep(Duration::from_micros(100)).await;
@@ -148,66 +154,34 @@ impl Call for PublishSys {
     }
 }
 
-impl Api {
-    fn sys_interval(&self) -> Duration {
+impl Sys {
+    pub(super) fn new(local: Arc<Local>, config: &AdminConfig) -> Self {
+        let (wanted, has_new_subscriber, published) = Default::default();
+        Self { local, config: config.clone(), wanted, has_new_subscriber, published }
+    }
+
+    fn interval(&self) -> Duration {
         Duration::from_secs(self.config.sys_interval_s.into())
     }
 
-    fn has_sys(&self, tenant: &str) -> bool {
+    fn serves(&self, tenant: &str) -> bool {
         let names = |name: &String| name.strip_suffix('*').map_or(name == tenant, |prefix| tenant.starts_with(prefix));
         self.config.sys_tenants.iter().any(names)
     }
 
-    pub(super) fn note_sys_subscriber(&self, event: &Event) {
+    pub(super) fn note(&self, event: &Event) {
         if event.kind == EventKind::SubAcked
             && event.topic.as_deref().is_some_and(|filter| filter.contains(SYS_PREFIX))
-            && let Some(tenant) = event.tenant().filter(|tenant| self.has_sys(tenant))
+            && let Some(tenant) = event.tenant().filter(|tenant| self.serves(tenant))
         {
-            lock(&self.sys.wanted).insert(tenant.to_owned(), true);
-            self.sys.has_new_subscriber.notify_one();
-        }
-    }
-
-    pub(super) fn start_sys(self: &Arc<Self>) {
-        if self.config.sys_interval_s > 0 {
-            tasks::spawn(self.clone().ask_for_statistics());
-        }
-        if self.config.sys_client_events {
-            let (api, (_, mut events)) = (self.clone(), self.tap_for_good(Spec::Presence { tenant: None }));
-            tasks::spawn(async move {
-                while let Some(stamped) = events.recv().await {
-                    api.publish_presence(&stamped.event);
-                }
-            });
-        }
-    }
-
-    async fn ask_for_statistics(self: Arc<Self>) {
-        self.sys.has_new_subscriber.notified().await;
-        let mut ticks = tokio::time::interval(self.sys_interval());
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        loop {
-            tokio::select! {
-                _ = ticks.tick() => {}
-                () = self.sys.has_new_subscriber.notified() => {}
-            }
-            let tenants = lock(&self.sys.wanted)
-                .iter_mut()
-                .map(|(tenant, is_new)| (tenant.clone(), std::mem::take(is_new)))
-                .collect();
-            let call = PublishSys { tenants };
-            for member in self.members().0 {
-                if self.call(&member, call.clone()).await.is_ok() {
-                    break;
-                }
-            }
-            tokio::time::sleep(ROUND_PAUSE).await;
+            lock(&self.wanted).insert(tenant.to_owned(), true);
+            self.has_new_subscriber.notify_one();
         }
     }
 
     fn publish_presence(&self, event: &StreamEvent) {
         let Some((tenant, client_id)) = event.tenant.as_deref().zip(event.client_id.as_deref()) else { return };
-        if !self.has_sys(tenant) {
+        if !self.serves(tenant) {
             return;
         }
         let address = event.address.as_deref().and_then(|address| address.parse::<SocketAddr>().ok());
@@ -227,16 +201,52 @@ impl Api {
         }
         // The id must stay one level, or a client could choose whom its message seems to be about.
         let level = client_id.replace('%', "%25").replace('/', "%2F").replace('+', "%2B").replace('#', "%23");
-        self.publish_sys(tenant, &format!("brokers/{}/clients/{level}/{what}", event.node), &payload.to_string());
+        self.publish(tenant, &format!("brokers/{}/clients/{level}/{what}", event.node), &payload.to_string());
     }
 
-    fn publish_sys(&self, tenant: &str, below: &str, payload: &str) {
+    fn publish(&self, tenant: &str, below: &str, payload: &str) {
         let topic = [SYS_PREFIX, below].concat();
         if check_name(&topic, &super::selector::ANY_TOPIC).is_ok() {
             let (publisher, message) =
                 (message::publisher(tenant, "", &topic), message::plain(&topic, payload.as_bytes()));
-            self.tell(0, AdminCommand::Publish(publisher, message, Reply::new(drop)));
+            self.local.shards.tell(0, AdminCommand::Publish(publisher, message, Reply::new(drop)));
         }
+    }
+}
+
+/// Starts the tasks that `[admin]` asks for.
+pub(super) fn start(api: &Arc<Api>) {
+    if api.sys.config.sys_interval_s > 0 {
+        tokio::spawn(ask_for_statistics(api.clone()));
+    }
+    if api.sys.config.sys_client_events {
+        let (sys, (_, mut events)) = (api.sys.clone(), api.streams.lasting_tap(Spec::Presence { tenant: None }));
+        tokio::spawn(async move {
+            while let Some(stamped) = events.recv().await {
+                sys.publish_presence(&stamped.event);
+            }
+        });
+    }
+}
+
+async fn ask_for_statistics(api: Arc<Api>) {
+    api.sys.has_new_subscriber.notified().await;
+    let mut ticks = tokio::time::interval(api.sys.interval());
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            _ = ticks.tick() => {}
+            () = api.sys.has_new_subscriber.notified() => {}
+        }
+        let tenants =
+            lock(&api.sys.wanted).iter_mut().map(|(tenant, is_new)| (tenant.clone(), std::mem::take(is_new))).collect();
+        let call = PublishSys { tenants };
+        for member in api.peers.members().0 {
+            if api.call(&member, call.clone()).await.is_ok() {
+                break;
+            }
+        }
+        tokio::time::sleep(ROUND_PAUSE).await;
     }
 }
 

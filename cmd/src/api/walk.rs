@@ -3,10 +3,11 @@
 //! An item that exists during the whole walk is listed exactly once. A session keeps its position when its range gets
 //! another leader, so a cursor survives that.
 
-use super::calls::{Call, Member, Unanswered};
-use super::extract::Paging;
+use super::Api;
+use super::calls::{Call, Member};
 use super::shards::SHARD_TIMEOUT;
-use super::{Api, Problem};
+use bifro_api_types::request::Paging;
+use bifro_api_types::{Page, Problem, Unanswered};
 use bifro_core::admin::{Slice, StoreCommand};
 use bifro_net::broker::AdminCommand;
 use serde::{Deserialize, Serialize};
@@ -22,16 +23,7 @@ pub(super) const PAGE_BYTES: usize = 2 << 20;
 pub(super) const ELECTION: Duration = Duration::from_secs(2);
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// A page of a list.
-#[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(super) struct Page<T> {
-    pub(super) items: Vec<T>,
-    /// The cursor for the next page; none on the last. A page may be short, or empty, and still have one.
-    pub(super) next_cursor: Option<String>,
-    /// What is missing from this page, because it did not answer.
-    pub(super) unanswered: Vec<Unanswered>,
-}
+calls! { ListParts = "survey" }
 
 /// A table with a part of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -44,7 +36,7 @@ pub(super) enum Part {
 
 /// A position in a part: an entry of its table, and how many items of that entry have been listed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Spot {
+pub(super) struct Offset {
     pub(super) at: u32,
     pub(super) skip: usize,
 }
@@ -53,7 +45,7 @@ pub(super) struct Spot {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Step {
     pub(super) part: Part,
-    pub(super) from: Spot,
+    pub(super) from: Offset,
     pub(super) limit: usize,
 }
 
@@ -61,7 +53,7 @@ pub(super) struct Step {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Found<T> {
     items: Vec<T>,
-    next: Option<Spot>,
+    next: Option<Offset>,
 }
 
 /// An item of a list.
@@ -82,22 +74,22 @@ impl Step {
             let listed = if at == self.from.at { self.from.skip } else { 0 };
             for (skip, item) in expanded.into_iter().enumerate().skip(listed) {
                 if items.len() == self.limit || bytes >= PAGE_BYTES {
-                    return Found { items, next: Some(Spot { at, skip }) };
+                    return Found { items, next: Some(Offset { at, skip }) };
                 }
                 bytes += item.text_bytes();
                 items.push(item);
             }
         }
-        Found { items, next: slice.next.map(|at| Spot { at, skip: 0 }) }
+        Found { items, next: slice.next.map(|at| Offset { at, skip: 0 }) }
     }
 }
 
 /// Asks a node for its shards and the ranges that it serves.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Survey {}
+pub(super) struct ListParts {}
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Surveyed {
+pub(super) struct Parts {
     shards: usize,
     /// The number of the cluster's ranges. None if this node's ranges are its own.
     replicated: Option<u16>,
@@ -105,16 +97,16 @@ pub(super) struct Surveyed {
     served: Vec<(u16, u64)>,
 }
 
-impl Call for Survey {
-    const NAME: &str = "survey";
+impl Call for ListParts {
     const TIMEOUT: Duration = Duration::from_secs(1);
-    type Answer = Surveyed;
+    type Answer = Parts;
 
-    async fn run(self, api: &Arc<Api>) -> Result<Surveyed, Problem> {
-        let shards = api.ask_all(SHARD_TIMEOUT, |reply| AdminCommand::Store(StoreCommand::Ranges(reply))).await?;
+    async fn run(self, api: &Arc<Api>) -> Result<Parts, Problem> {
+        let shards =
+            api.local.shards.ask_all(SHARD_TIMEOUT, |reply| AdminCommand::Store(StoreCommand::Ranges(reply))).await?;
         let replicated = shards.first().and_then(|shard| shard.are_replicated.then_some(shard.total));
         let served = shards.iter().flat_map(|shard| &shard.served).map(|(range, sessions)| (range.0, *sessions));
-        Ok(Surveyed { shards: shards.len(), replicated, served: served.collect() })
+        Ok(Parts { shards: shards.len(), replicated, served: served.collect() })
     }
 }
 
@@ -134,7 +126,7 @@ pub(super) struct Layout {
 impl Layout {
     /// Why no node has answered for some ranges.
     pub(super) fn why_unled(&self) -> Problem {
-        match self.unanswered.iter().find(|node| node.is_older()) {
+        match self.unanswered.iter().find(|node| node.older_release) {
             Some(older) => Problem::conflict(format!("{}, and leads persistent sessions: upgrade it", older.reason)),
             None => no_leader(),
         }
@@ -155,93 +147,88 @@ impl Over {
     }
 }
 
-impl Api {
-    pub(super) async fn layout(self: &Arc<Self>) -> Layout {
-        let surveyed = self.call_all(Survey {}).await;
-        let ranges = surveyed.answers.iter().filter_map(|(_, node)| node.replicated).max().unwrap_or(0);
-        let mut parts: BTreeMap<_, _> = (0..ranges).map(|range| (Part::Range { range, node: None }, None)).collect();
-        let mut hosts = Vec::new();
-        for (member, Surveyed { shards, replicated, served }) in surveyed.answers {
-            let node = member.id.0;
-            parts.extend((0..shards).map(|shard| (Part::Shard { node, shard }, Some(member.clone()))));
-            for (range, sessions) in served {
-                let part = Part::Range { range, node: replicated.is_none().then_some(node) };
-                if sessions == 0 {
-                    parts.remove(&part)
-                } else {
-                    parts.insert(part, Some(member.clone()))
-                };
-            }
-            hosts.extend(replicated.map(|_| member));
+pub(super) async fn read_layout(api: &Arc<Api>) -> Layout {
+    let listed = api.call_all(ListParts {}).await;
+    let ranges = listed.answers.iter().filter_map(|(_, node)| node.replicated).max().unwrap_or(0);
+    let mut parts: BTreeMap<_, _> = (0..ranges).map(|range| (Part::Range { range, node: None }, None)).collect();
+    let mut hosts = Vec::new();
+    for (member, Parts { shards, replicated, served }) in listed.answers {
+        let node = member.id.0;
+        parts.extend((0..shards).map(|shard| (Part::Shard { node, shard }, Some(member.clone()))));
+        for (range, sessions) in served {
+            let part = Part::Range { range, node: replicated.is_none().then_some(node) };
+            if sessions == 0 {
+                parts.remove(&part)
+            } else {
+                parts.insert(part, Some(member.clone()))
+            };
         }
-        Layout { parts, hosts, unanswered: surveyed.unanswered }
+        hosts.extend(replicated.map(|_| member));
     }
+    Layout { parts, hosts, unanswered: listed.unanswered }
+}
 
-    /// One page of the list `name`. With `node`, only of the parts that this node has.
-    pub(super) async fn walk<T: Item, C: Call<Answer = Found<T>>>(
-        self: &Arc<Self>,
-        (name, over): (&str, Over),
-        node: Option<&str>,
-        paging: &Paging,
-        call: impl Fn(Step) -> C,
-    ) -> Result<Page<T>, Problem> {
-        let first = (Part::Shard { node: 0, shard: 0 }, Spot::default());
-        let (mut position, limit) = (self.position(name, paging.cursor.as_deref())?.unwrap_or(first), paging.limit());
-        let node = node.map(|node| self.member_named(node)).transpose()?;
-        self.pace().await;
-        let mut layout = self.layout().await;
-        let (began, mut items, mut bytes, mut missing) = (Instant::now(), Vec::new(), 0, Vec::new());
-        let mut passed = None;
-        let next = loop {
-            let is_wanted = |(part, member): &(&Part, &Option<Member>)| {
-                let is_elsewhere = member.as_ref().zip(node).is_some_and(|(member, node)| member.id != node);
-                over.has(**part) && Some(**part) != passed && !is_elsewhere
-            };
-            let Some((&part, member)) = layout.parts.range(position.0..).find(is_wanted) else { break None };
-            position = (part, if part == position.0 { position.1 } else { Spot::default() });
-            if items.len() == limit || bytes >= PAGE_BYTES || began.elapsed() >= PAGE_TIME {
-                break Some(position);
-            }
-            let step = Step { part, from: position.1, limit: limit - items.len() };
-            let found = match member {
-                Some(member) => {
-                    self.call(member, call(step)).await.map_err(|why| Unanswered::of(member.id, why.detail))
-                }
-                None => Err(Unanswered { node: None, reason: layout.why_unled().detail }),
-            };
-            match found {
-                Ok(Found { items: mut found, next }) => {
-                    bytes += found.iter().map(Item::text_bytes).sum::<usize>();
-                    items.append(&mut found);
-                    match next {
-                        Some(spot) => position.1 = spot,
-                        None => passed = Some(part),
-                    }
-                }
-                Err(_) if matches!(part, Part::Range { .. }) && began.elapsed() < ELECTION => {
-                    tokio::time::sleep(RETRY_PAUSE).await;
-                    layout = self.layout().await;
-                }
-                Err(unanswered) => {
-                    passed = Some(part);
-                    missing.push(unanswered);
+/// One page of the list `name`. With `node`, only of the parts that this node has.
+pub(super) async fn page<T: Item, C: Call<Answer = Found<T>>>(
+    api: &Arc<Api>,
+    (name, over): (&str, Over),
+    node: Option<&str>,
+    paging: &Paging,
+    call: impl Fn(Step) -> C,
+) -> Result<Page<T>, Problem> {
+    let first = (Part::Shard { node: 0, shard: 0 }, Offset::default());
+    let (mut position, limit) = (api.cursors.read(name, paging.cursor.as_deref())?.unwrap_or(first), paging.limit());
+    let node = node.map(parse_node).transpose()?;
+    api.local.shards.pace().await;
+    let mut layout = read_layout(api).await;
+    let (began, mut items, mut bytes, mut missing) = (Instant::now(), Vec::new(), 0, Vec::new());
+    let mut passed = None;
+    let next = loop {
+        let is_wanted = |(part, member): &(&Part, &Option<Member>)| {
+            let is_elsewhere = member.as_ref().zip(node).is_some_and(|(member, node)| member.id != node);
+            over.has(**part) && Some(**part) != passed && !is_elsewhere
+        };
+        let Some((&part, member)) = layout.parts.range(position.0..).find(is_wanted) else { break None };
+        position = (part, if part == position.0 { position.1 } else { Offset::default() });
+        if items.len() == limit || bytes >= PAGE_BYTES || began.elapsed() >= PAGE_TIME {
+            break Some(position);
+        }
+        let step = Step { part, from: position.1, limit: limit - items.len() };
+        let found = match member {
+            Some(member) => api.call(member, call(step)).await.map_err(|why| Unanswered::new(Some(member.id), why)),
+            None => Err(Unanswered::new(None, layout.why_unled())),
+        };
+        match found {
+            Ok(Found { items: mut found, next }) => {
+                bytes += found.iter().map(Item::text_bytes).sum::<usize>();
+                items.append(&mut found);
+                match next {
+                    Some(offset) => position.1 = offset,
+                    None => passed = Some(part),
                 }
             }
-        };
-        // A node that is away hides no replicated session; a range that it still led shows up by itself.
-        let hides_items = |of: &Unanswered| {
-            (over != Over::Ranges || layout.hosts.is_empty())
-                && node.is_none_or(|node| of.node == Some(node.to_string()))
-        };
-        missing.extend(layout.unanswered.iter().filter(|of| hides_items(of)).cloned());
-        missing.sort_by(|one, other| one.node.cmp(&other.node));
-        missing.dedup_by(|one, other| one.node == other.node);
-        Ok(Page { items, next_cursor: next.map(|position| self.cursor(name, &position)), unanswered: missing })
-    }
+            Err(_) if matches!(part, Part::Range { .. }) && began.elapsed() < ELECTION => {
+                tokio::time::sleep(RETRY_PAUSE).await;
+                layout = read_layout(api).await;
+            }
+            Err(unanswered) => {
+                passed = Some(part);
+                missing.push(unanswered);
+            }
+        }
+    };
+    // A node that is away hides no replicated session; a range that it still led shows up by itself.
+    let hides_items = |of: &Unanswered| {
+        (over != Over::Ranges || layout.hosts.is_empty()) && node.is_none_or(|node| of.node == Some(node.to_string()))
+    };
+    missing.extend(layout.unanswered.iter().filter(|of| hides_items(of)).cloned());
+    missing.sort_by(|one, other| one.node.cmp(&other.node));
+    missing.dedup_by(|one, other| one.node == other.node);
+    Ok(Page { items, next_cursor: next.map(|position| api.cursors.write(name, &position)), unanswered: missing })
+}
 
-    fn member_named(&self, name: &str) -> Result<bifro_core::ids::NodeId, Problem> {
-        name.parse().map_err(|_| Problem::invalid("node", "this is no id of a node: `bifroctl cluster` shows them"))
-    }
+fn parse_node(name: &str) -> Result<bifro_core::ids::NodeId, Problem> {
+    name.parse().map_err(|_| Problem::invalid("node", "this is no id of a node: `bifroctl cluster` shows them"))
 }
 
 #[cfg(test)]
@@ -258,9 +245,9 @@ mod tests {
     fn a_step_may_end_and_begin_within_an_entry() {
         let step = |at, skip, limit| {
             let items = [(2, "abc"), (5, "de")].into_iter().filter(|entry| entry.0 >= at).collect();
-            let step = Step { part: Part::Shard { node: 0, shard: 0 }, from: Spot { at, skip }, limit };
+            let step = Step { part: Part::Shard { node: 0, shard: 0 }, from: Offset { at, skip }, limit };
             let found = step.collect(Slice { items, next: Some(9) }, |(at, text)| (at, text.chars()));
-            (String::from_iter(found.items), found.next.map(|spot| (spot.at, spot.skip)))
+            (String::from_iter(found.items), found.next.map(|offset| (offset.at, offset.skip)))
         };
         assert_eq!(step(0, 0, 2), ("ab".to_owned(), Some((2, 2))));
         assert_eq!(step(2, 2, 2), ("cd".to_owned(), Some((5, 1))));

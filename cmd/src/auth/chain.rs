@@ -12,7 +12,6 @@
 use super::client_id::ClientIdRule;
 use super::config::ProviderKind;
 use super::pool::{HashPool, Slot};
-use bifro_cluster::tasks;
 use bifro_core::ids::ReqId;
 use bifro_core::plugin::{AuthOutcome, AuthRequest, Grant, Refusal};
 use bifro_core::tenant::DEFAULT_TENANT;
@@ -22,6 +21,10 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+
+/// Logged for a listener whose chain is empty: at the start, and for each client that it refuses.
+pub(crate) const NO_PROVIDER: &str = "no authentication is configured: set BIFRO_AUTH__PASSWORD_FILE__PATH=FILE to \
+    admit its users, or BIFRO_AUTH__ANONYMOUS__LOOPBACK_ONLY=false to admit everybody";
 
 /// Receives asynchronous answers. Called from any thread, once per request.
 pub type Reply = Arc<dyn Fn(ReqId, AuthOutcome) + Send + Sync>;
@@ -234,17 +237,17 @@ impl Run {
                     let runtime = self.engines.runtime.clone();
                     // The task is not joined. Every provider has a timeout, and if the runtime drops the task, its
                     // guard replies.
-                    drop(runtime.spawn(tasks::task(async move {
+                    drop(runtime.spawn(async move {
                         let answer = work.await;
                         self.resume(answer);
-                    })));
+                    }));
                     return Progress::Moved;
                 }
             }
         }
         let refusal = exhausted(&self.chain, &self.call.request);
         let unknown = "no provider of the listener knows the client";
-        self.note(if self.chain.providers.is_empty() { crate::config::NO_PROVIDER } else { unknown });
+        self.note(if self.chain.providers.is_empty() { NO_PROVIDER } else { unknown });
         Progress::Done(self.guard, AuthOutcome::Refused(refusal, self.reasons.into()))
     }
 

@@ -5,7 +5,8 @@
 use super::error::LoadError;
 use bifro_net::stage::tls::PemFile;
 use reqwest::{Client, Proxy, RequestBuilder, Response, Url};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::client::WantsClientCert;
+use rustls::{CertificateError, ClientConfig, ConfigBuilder, RootCertStore};
 use std::error::Error;
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
@@ -45,8 +46,18 @@ pub fn cause(error: &reqwest::Error) -> String {
     if error.is_timeout() {
         return "no answer in time".to_owned();
     }
-    let text = innermost(error).to_string();
-    if text.contains("UnknownIssuer") { format!("{text}; name the CA of its certificate in ca_file") } else { text }
+    let cause = innermost(error);
+    match tls_error(cause) {
+        Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
+            format!("{cause}; name the CA of its certificate in ca_file")
+        }
+        _ => cause.to_string(),
+    }
+}
+
+/// An I/O error does not give the error that it wraps as its source.
+fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
+    error.downcast_ref().or_else(|| tls_error(error.downcast_ref::<io::Error>()?.get_ref()?))
 }
 
 fn innermost<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
@@ -82,12 +93,35 @@ impl Caller {
         ca_file: Option<&Path>,
         timeout: Duration,
     ) -> Result<Self, LoadError> {
-        let provider = Arc::new(bifro_net::stage::tls::classical_provider());
-        let tls = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(|error| LoadError::setting(key, error.to_string()))?
-            .with_root_certificates(roots(ca_file)?)
-            .with_no_client_auth();
+        Self::with_tls(proxy, key, &trusting(key, ca_file)?.with_no_client_auth(), timeout)
+    }
+
+    /// Like [`Self::new`], with a client certificate.
+    ///
+    /// # Errors
+    /// [`LoadError`] about one of the files.
+    pub fn with_certificate(
+        ca_file: Option<&Path>,
+        cert_file: &Path,
+        key_file: &Path,
+        timeout: Duration,
+    ) -> Result<Self, LoadError> {
+        let (chain, key) = (PemFile::read(cert_file)?.certificates()?, PemFile::read(key_file)?.private_key()?);
+        let tls = trusting("ca_file", ca_file)?.with_client_auth_cert(chain, key);
+        Self::with_tls(
+            None,
+            "cert_file",
+            &tls.map_err(|error| LoadError::setting("cert_file", error.to_string()))?,
+            timeout,
+        )
+    }
+
+    fn with_tls(
+        proxy: Option<&Proxy>,
+        key: &'static str,
+        tls: &ClientConfig,
+        timeout: Duration,
+    ) -> Result<Self, LoadError> {
         let client = |idle_max: usize| {
             proxy
                 .cloned()
@@ -186,6 +220,16 @@ pub(crate) async fn body(mut response: Response, bytes_max: usize) -> Result<Vec
         body.extend_from_slice(&chunk);
     }
     Ok(body)
+}
+
+fn trusting(
+    key: &'static str,
+    ca_file: Option<&Path>,
+) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, LoadError> {
+    let builder = ClientConfig::builder_with_provider(Arc::new(bifro_net::stage::tls::classical_provider()));
+    let builder =
+        builder.with_safe_default_protocol_versions().map_err(|error| LoadError::setting(key, error.to_string()))?;
+    Ok(builder.with_root_certificates(roots(ca_file)?))
 }
 
 fn roots(ca_file: Option<&Path>) -> Result<RootCertStore, LoadError> {

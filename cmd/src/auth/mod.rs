@@ -36,6 +36,7 @@ pub use self::chain::Reply;
 pub use self::client_id::ClientIdRule;
 pub use self::config::{AuthConfig, ProviderKind};
 pub use self::error::LoadError;
+pub(crate) use chain::NO_PROVIDER;
 
 use self::chain::{Call, Chain, Engines, Provider, Run};
 use self::jwt::Issuers;
@@ -47,7 +48,7 @@ use bifro_core::ids::{ReqId, ShardId};
 use bifro_core::plugin::{AuthOutcome, AuthRequest, Authenticator};
 use bifro_core::tenant::DEFAULT_TENANT;
 use bifro_core::time::{Calendar, Instant};
-use bifro_net::broker::Dismissed;
+use bifro_net::broker::RevokedUsers;
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock, Weak};
@@ -116,13 +117,13 @@ impl AuthPlane {
     ///
     /// # Errors
     /// [`LoadError`]; the previous configuration stays in use.
-    pub fn reload(&self, config: &AuthConfig, listeners: &[Vec<ProviderKind>]) -> Result<Dismissed, LoadError> {
+    pub fn reload(&self, config: &AuthConfig, listeners: &[Vec<ProviderKind>]) -> Result<RevokedUsers, LoadError> {
         config.check()?;
         let before = self.shared.providers();
         let providers = Providers::load(config, listeners, &self.shared.engines, Some(&before))?;
-        let dismissed = before.dismissed_by(&providers);
+        let revoked = before.revoked_by(&providers);
         *self.shared.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(providers);
-        Ok(dismissed)
+        Ok(revoked)
     }
 
     /// The authenticator of one shard. `reply` is called from other threads, once for each step that was not answered
@@ -196,15 +197,15 @@ impl Providers {
     }
 
     /// Users whose credentials are missing or different in `newer`.
-    fn dismissed_by(&self, newer: &Self) -> Dismissed {
-        let mut dismissed = Dismissed::new();
-        let passwords = self.password.iter().flat_map(|file| file.dismissed_by(newer.password.as_deref()));
-        let scram = self.scram.iter().flat_map(|file| file.dismissed_by(newer.scram.as_deref()));
+    fn revoked_by(&self, newer: &Self) -> RevokedUsers {
+        let mut revoked = RevokedUsers::new();
+        let passwords = self.password.iter().flat_map(|file| file.revoked_by(newer.password.as_deref()));
+        let scram = self.scram.iter().flat_map(|file| file.revoked_by(newer.scram.as_deref()));
         for (tenant, user) in passwords.chain(scram) {
             let tenant = tenant.unwrap_or_else(|| DEFAULT_TENANT.into());
-            dismissed.entry(tenant).or_default().insert(user);
+            revoked.entry(tenant).or_default().insert(user);
         }
-        dismissed
+        revoked
     }
 }
 

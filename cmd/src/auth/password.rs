@@ -82,7 +82,7 @@ impl PasswordFile {
     }
 
     /// Tenant and user of each line that a newer file lacks, or has with another hash.
-    pub(super) fn dismissed_by(&self, newer: Option<&Self>) -> Vec<(Option<TenantName>, Box<str>)> {
+    pub(super) fn revoked_by(&self, newer: Option<&Self>) -> Vec<(Option<TenantName>, Box<str>)> {
         let newer = |login: &str| newer.and_then(|file| file.entries.get(login));
         let gone = self.entries.iter().filter(|(login, entry)| newer(login).is_none_or(|new| new.hash != entry.hash));
         gone.map(|(_, entry)| (entry.tenant.clone(), entry.user.clone())).collect()

@@ -147,7 +147,6 @@ fn a_reload_forgets_passwords_that_were_changed() {
     granted(plane.ask(password_request("alice", "looking-glass")));
 }
 
-/// HOSTILE 10.
 #[test]
 fn a_bad_reload_keeps_what_was_in_force_and_says_where_it_is_bad() {
     let file = users();
@@ -164,7 +163,6 @@ fn a_bad_reload_keeps_what_was_in_force_and_says_where_it_is_bad() {
     granted(plane.ask(password_request("acme/bob", "builder")));
 }
 
-/// HOSTILE 10.
 #[test]
 fn a_malformed_line_refuses_the_whole_file() {
     let good = format!("alice:{}", cheap_hash("x"));

@@ -200,7 +200,6 @@ fn a_chain_that_names_what_is_not_configured_is_refused_with_advice() {
     assert!(text.contains("listener 1") && text.contains("[auth.password_file]"), "{text}");
 }
 
-/// HOSTILE 26 and 30.
 #[test]
 fn configuration_with_unknown_keys_or_values_out_of_bounds_is_refused() {
     let parse = |text: &str| toml::from_str::<AuthConfig>(text);
@@ -278,7 +277,6 @@ fn alternative_names_are_found_by_their_kind() {
     }
 }
 
-/// HOSTILE 31.
 #[test]
 fn a_certificate_that_is_expired_garbage_or_ambiguous_ends_the_chain() {
     let mut plane = certificate_plane(CertificateConfig::default());

@@ -3,10 +3,6 @@
 use crate::auth::{AuthConfig, ProviderKind};
 use bifro_core::config::{AuthMethod, ClientAuth, ListenerConfig};
 
-/// Logged for a listener whose chain is empty: at the start, and for each client that it refuses.
-pub(crate) const NO_PROVIDER: &str = "no authentication is configured: set BIFRO_AUTH__PASSWORD_FILE__PATH=FILE to \
-    admit its users, or BIFRO_AUTH__ANONYMOUS__LOOPBACK_ONLY=false to admit everybody";
-
 /// The providers of `listener`, in the order in which they are asked.
 pub(super) fn of(listener: &ListenerConfig, auth: &AuthConfig) -> Vec<ProviderKind> {
     let providers = |method: &AuthMethod| match method {

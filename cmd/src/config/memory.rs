@@ -1,6 +1,5 @@
 //! The node's memory budget: the configured value, or 60 % of what the control group or the machine has.
 
-use crate::selfcheck::limits::address_space_bytes;
 use bifro_core::config::ProcessConfig;
 use std::fs;
 use std::path::Path;
@@ -61,6 +60,19 @@ fn cgroup_limits(root: &Path) -> Vec<u64> {
         }
     }
     limits
+}
+
+/// The address space that the process may map, in bytes.
+pub(crate) fn address_space_bytes() -> u64 {
+    soft(libc::RLIMIT_AS).min(soft(libc::RLIMIT_DATA))
+}
+
+/// A soft limit of this process.
+pub(crate) fn soft(resource: libc::__rlimit_resource_t) -> u64 {
+    let mut limit = libc::rlimit { rlim_cur: u64::MAX, rlim_max: u64::MAX };
+    // SAFETY: `limit` is a valid rlimit that lives through the call. If it fails, nothing is limited.
+    unsafe { libc::getrlimit(resource, &raw mut limit) };
+    limit.rlim_cur
 }
 
 #[cfg(test)]

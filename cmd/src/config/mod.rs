@@ -22,7 +22,6 @@ mod tenants;
 mod tests;
 
 pub use bounds::bound;
-pub(crate) use chains::NO_PROVIDER;
 pub use environment::Environment;
 pub use error::{ConfigError, ConfigErrors};
 pub use lines::Lines;
@@ -31,7 +30,7 @@ pub(crate) use tenants::check_tenant_name;
 
 use crate::acl::AclConfig;
 use crate::auth::{AuthConfig, ListenerChains, LoadError};
-use bifro_core::config::{AdminConfig, AuthMethod, NodeConfig, StoreDurability};
+use bifro_core::config::{AdminConfig, AuthMethod, NodeConfig, StoreDurability, TlsConfig};
 use bifro_net::files::{FileFault, read_text, resolve};
 use document::Document;
 use serde::Serialize;
@@ -40,6 +39,11 @@ use std::path::{Path, PathBuf};
 /// The commented reference: every key with its unit, default and bound. Also the configuration of a node without a
 /// file.
 pub const REFERENCE: &str = include_str!("../../node.toml");
+
+/// Open connections on `admin.bind` at most. Requests and streams of the API can take only a part of them.
+pub(crate) const ADMIN_CONNECTIONS_MAX: usize = 512;
+/// Open connections on `admin.monitoring_bind` at most.
+pub(crate) const MONITORING_CONNECTIONS_MAX: usize = 64;
 
 /// Largest file: room for 100,000 tenants.
 const FILE_BYTES_MAX: usize = 64 << 20;
@@ -237,19 +241,12 @@ impl Loaded {
             cluster.secret_file.iter_mut().chain(tls)
         });
         let node = std::iter::once(&mut self.config.node.data_dir).chain(cluster);
-        let listeners = self.config.listener.iter_mut().flat_map(|listener| {
-            let tls = listener.tls.iter_mut().flat_map(|tls| {
-                let sni = tls.sni.iter_mut().flat_map(|pair| [&mut pair.certificate, &mut pair.key]);
-                [&mut tls.certificate, &mut tls.key]
-                    .into_iter()
-                    .chain(&mut tls.client_ca)
-                    .chain(&mut tls.crl)
-                    .chain(sni)
-            });
-            listener.path.iter_mut().chain(tls)
-        });
-        let AdminConfig { key_file, webhook_secret_file, webhook_ca_file, .. } = &mut self.config.admin;
+        let listeners = self.config.listener.iter_mut();
+        let listeners =
+            listeners.flat_map(|listener| listener.path.iter_mut().chain(listener.tls.iter_mut().flat_map(files_of)));
+        let AdminConfig { key_file, webhook_secret_file, webhook_ca_file, tls, .. } = &mut self.config.admin;
         let admin = [key_file, webhook_secret_file, webhook_ca_file].into_iter().filter(|path| !path.is_empty());
+        let admin = admin.chain(tls.iter_mut().flat_map(files_of));
         for path in node.chain(listeners).chain(admin) {
             // Both parts are UTF-8 unless the directory is not; then the path stays as written rather than being
             // mangled.
@@ -288,4 +285,9 @@ fn admit_local_clients(config: &mut NodeConfig) {
             listener.auth.push(AuthMethod::Anonymous);
         }
     }
+}
+
+fn files_of(tls: &mut TlsConfig) -> impl Iterator<Item = &mut String> {
+    let sni = tls.sni.iter_mut().flat_map(|pair| [&mut pair.certificate, &mut pair.key]);
+    [&mut tls.certificate, &mut tls.key].into_iter().chain(&mut tls.client_ca).chain(&mut tls.crl).chain(sni)
 }

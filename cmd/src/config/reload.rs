@@ -62,6 +62,9 @@ fn with_live_keys(mut config: NodeConfig, new: &NodeConfig) -> NodeConfig {
         ours.groups.clone_from(&theirs.groups);
         ours.server_reference.clone_from(&theirs.server_reference);
     }
+    if let (Some(ours), Some(theirs)) = (&mut config.admin.tls, &new.admin.tls) {
+        ours.clone_from(theirs);
+    }
     for (ours, theirs) in config.listener.iter_mut().zip(&new.listener) {
         let place = |listener: &ListenerConfig| (listener.protocol, listener.bind, listener.path.clone());
         if place(ours) == place(theirs) {

@@ -8,7 +8,7 @@ use super::memory::BUDGET_MIB_MIN;
 use crate::auth::AuthConfig;
 use bifro_core::config::address::split_host_port;
 use bifro_core::config::{
-    AdminConfig, AuthMethod, ClientAuth, ClusterConfig, ListenerConfig, NodeConfig, Protocol, TenantConfig,
+    AdminConfig, AuthMethod, ClientAuth, ClusterConfig, ListenerConfig, NodeConfig, Protocol, TenantConfig, TlsConfig,
 };
 use bifro_core::event::EventKind;
 use bifro_core::traffic::Place;
@@ -38,6 +38,7 @@ pub(super) fn check(document: &Document<'_>, config: &NodeConfig, auth: &AuthCon
     let mut report = Report { document, errors: Vec::new() };
     check_process(&mut report, config);
     check_webhooks(&mut report, &config.admin);
+    check_admin_tls(&mut report, &config.admin);
     if let Some(cluster) = &config.cluster {
         check_cluster(&mut report, cluster);
         check_announcement(&mut report, &cluster.place(&config.store));
@@ -241,7 +242,19 @@ fn check_tls(report: &mut Report<'_, '_>, at: &str, listener: &ListenerConfig) {
     let needed = listener.protocol.is_tls();
     report.refuse(needed && listener.tls.is_none(), &key, "missing: this protocol needs certificate and key");
     report.refuse(!needed && listener.tls.is_some(), &key, "only tls and wss listeners have certificates");
-    let Some(tls) = &listener.tls else { return };
+    if let Some(tls) = &listener.tls {
+        check_tls_keys(report, &key, tls);
+    }
+}
+
+fn check_admin_tls(report: &mut Report<'_, '_>, admin: &AdminConfig) {
+    let Some(tls) = &admin.tls else { return };
+    report.refuse(admin.bind.is_none(), "admin.tls", "does nothing while admin.bind is empty");
+    report.refuse(tls.record_bytes_max.is_some(), "admin.tls.record_bytes_max", "only MQTT listeners have this key");
+    check_tls_keys(report, "admin.tls", tls);
+}
+
+fn check_tls_keys(report: &mut Report<'_, '_>, key: &str, tls: &TlsConfig) {
     let asked = tls.client_auth != ClientAuth::Off;
     let ca = format!("{key}.client_ca");
     report.refuse(asked && tls.client_ca.is_none(), &ca, "missing: client_auth needs the CA to verify with");
@@ -261,7 +274,8 @@ fn check_addresses(report: &mut Report<'_, '_>, config: &NodeConfig) {
     let mut taken: HashMap<SocketAddr, String> = HashMap::new();
     let listeners = config.listener.iter().enumerate();
     let binds = listeners.filter_map(|(index, l)| Some((format!("listener[{index}].bind"), l.bind?)));
-    for (key, bind) in binds.chain(config.admin.bind.map(|bind| ("admin.bind".to_owned(), bind))) {
+    let admin = [("admin.bind", config.admin.bind), ("admin.monitoring_bind", config.admin.monitoring_bind)];
+    for (key, bind) in binds.chain(admin.into_iter().filter_map(|(key, bind)| Some((key.to_owned(), bind?)))) {
         if bind.port() == 0 {
             continue;
         }

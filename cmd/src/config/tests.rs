@@ -86,6 +86,7 @@ fn everything() -> Loaded {
         record_bytes_max: Some(1024),
         sni: vec![SniCertificate { certificate: String::new(), key: String::new() }],
     };
+    all.config.admin.tls = Some(TlsConfig { record_bytes_max: None, ..tls.clone() });
     let unix = ListenerConfig::new(Protocol::Unix);
     all.config.listener.push(ListenerConfig { path: Some(String::new()), tls: Some(tls), ..unix });
     all.acl.file = Some(PathBuf::new());
@@ -272,7 +273,7 @@ fn all_mistakes_of_a_kind_are_told_at_once() {
     assert!(told.contains(":6: listener[0].backlog: 0 is out of range"), "{told}");
 }
 
-/// HOSTILE 30: no number may be such that code divides by it or allocates without end.
+/// No number may be such that code divides by it or allocates without end.
 #[test]
 fn every_bounded_key_refuses_what_lies_outside() {
     for (key, low, high) in bounds::all() {

@@ -157,15 +157,15 @@ pub(crate) struct Line<'e> {
 
 impl<'e> Line<'e> {
     fn new(event: &'e Event, reasons: &'e Reasons) -> Self {
-        let (client, stranger) = (event.client.as_deref(), event.stranger.as_deref());
-        let claims = stranger.and_then(|stranger| stranger.user.as_deref());
+        let (client, unauthenticated) = (event.client.as_deref(), event.unauthenticated.as_deref());
+        let claims = unauthenticated.and_then(|unauthenticated| unauthenticated.user.as_deref());
         Self {
             event,
             tenant: event.tenant(),
             client_id: event.client_id().map(shown),
             user: client.map(|client| shown(&client.user)).or(claims.map(shown_claim)),
-            peer: client.map_or_else(|| stranger?.peer, |client| client.peer.map(SocketAddr::from)),
-            listener: stranger.and_then(|stranger| reasons.listener(stranger.listener)),
+            peer: client.map_or_else(|| unauthenticated?.peer, |client| client.peer.map(SocketAddr::from)),
+            listener: unauthenticated.and_then(|unauthenticated| reasons.listener(unauthenticated.listener)),
             topic: event.topic.as_deref().map(shown),
             decided_by: reasons.behind(event),
             detail: &event.detail,

@@ -44,7 +44,7 @@ impl Reasons {
         let keys = match setting {
             Setting::Node(key) => vec![key.to_owned()],
             Setting::Listener(key) => {
-                let listener = event.stranger.as_ref().map_or(0, |stranger| stranger.listener);
+                let listener = event.unauthenticated.as_ref().map_or(0, |unauthenticated| unauthenticated.listener);
                 vec![format!("listener[{listener}].{key}")]
             }
             Setting::Tenant(key) => {

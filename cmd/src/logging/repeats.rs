@@ -60,7 +60,7 @@ impl Repeats {
         let lines = self.lines[event.kind as usize];
         let new = |is_rest| Subject { kind: event.kind, until: now + WINDOW, count: 0, sample: None, is_rest };
         // Beyond the limit each address has a line, so that a noisy one does not hide the others.
-        let peer = event.stranger.as_ref().and_then(|stranger| stranger.peer);
+        let peer = event.unauthenticated.as_ref().and_then(|unauthenticated| unauthenticated.peer);
         let by_address = peer.map(|peer| (self.hasher.hash_one((event.kind, peer.ip())), 2 * most));
         let mut keys = [(self.subject(event), most)].into_iter().chain(by_address);
         let key = match keys.find(|(key, most)| lines < *most || self.subjects.contains_key(key)) {
@@ -100,12 +100,12 @@ impl Repeats {
     fn subject(&self, event: &Event) -> u64 {
         let mut hasher = self.hasher.build_hasher();
         (event.kind, event.setting, event.tenant()).hash(&mut hasher);
-        match (&event.client, &event.stranger) {
+        match (&event.client, &event.unauthenticated) {
             _ if concerns_node(event.kind) => event.detail.hash(&mut hasher),
             (Some(client), _) => (&client.user, &client.client_id).hash(&mut hasher),
-            (None, Some(stranger)) => match &stranger.client_id {
-                Some(client_id) => (client_id, &stranger.user).hash(&mut hasher),
-                None => (stranger.listener, stranger.peer.map(|peer| peer.ip())).hash(&mut hasher),
+            (None, Some(unauthenticated)) => match &unauthenticated.client_id {
+                Some(client_id) => (client_id, &unauthenticated.user).hash(&mut hasher),
+                None => (unauthenticated.listener, unauthenticated.peer.map(|peer| peer.ip())).hash(&mut hasher),
             },
             (None, None) => {}
         }
@@ -132,11 +132,11 @@ const fn concerns_node(kind: EventKind) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bifro_core::event::Stranger;
+    use bifro_core::event::Unauthenticated;
 
     fn by(client_id: &str) -> Event {
-        let stranger = Stranger { client_id: Some(client_id.into()), ..Stranger::default() };
-        Event::of(EventKind::UnauthenticatedClient, None, "wrong credentials").by(stranger)
+        let unauthenticated = Unauthenticated { client_id: Some(client_id.into()), ..Unauthenticated::default() };
+        Event::of(EventKind::UnauthenticatedClient, None, "wrong credentials").by(unauthenticated)
     }
 
     fn counts(repeated: Vec<Repeated>) -> Vec<u64> {
@@ -172,7 +172,7 @@ mod tests {
         let (mut repeats, start) = (Repeats::default(), Instant::now());
         let from = |host: u8, n: u32| {
             let (peer, client_id) = (Some(([10, 0, 0, host], 1).into()), Some(n.to_string().into()));
-            by("").by(Stranger { peer, client_id, ..Stranger::default() })
+            by("").by(Unauthenticated { peer, client_id, ..Unauthenticated::default() })
         };
         assert_eq!((0..500).filter(|&n| repeats.admit(start, &from(1, n))).count(), STRANGERS_MAX as usize + 1);
         assert!(repeats.admit(start, &from(2, 500)));

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::config::{Loaded, Source};
-use bifro_core::event::{Event, EventKind, Stranger};
+use bifro_core::event::{Event, EventKind, Unauthenticated};
 use std::io::{self, Write};
 use std::sync::Mutex;
 
@@ -88,7 +88,7 @@ fn the_level_of_the_process_follows_a_reload() {
 #[test]
 fn a_refused_login_says_who_from_where_by_whom_and_why_and_no_token() {
     let refused = |user: &str| {
-        let stranger = Stranger {
+        let unauthenticated = Unauthenticated {
             peer: Some(([203, 0, 113, 7], 4711).into()),
             listener: 0,
             client_id: Some("meter-7".into()),
@@ -98,7 +98,7 @@ fn a_refused_login_says_who_from_where_by_whom_and_why_and_no_token() {
         let text = captured(&LogConfig::default(), |events, _| {
             let loaded = Loaded::load(Source::Defaults).expect("in order");
             events.explain_with(Reasons::new(&loaded, vec!["tcp 0.0.0.0:1883".to_owned()], Arc::default()));
-            events.log_event(0, &Event::of(EventKind::UnauthenticatedClient, None, why).by(stranger));
+            events.log_event(0, &Event::of(EventKind::UnauthenticatedClient, None, why).by(unauthenticated));
         });
         assert_eq!(text.lines().count(), 1, "{text}");
         text

@@ -1,9 +1,9 @@
 //! Warns of expiring certificates once a day, starting some weeks ahead.
 
 use super::error::StartError;
-use crate::admin::{CertificateCell, Terms, now_s};
+use crate::admin::AdminHandle;
+use crate::cells::{CertificateCell, Terms, now_s, warn};
 use crate::config::Loaded;
-use bifro_cluster::tasks;
 use bifro_net::broker::BrokerSettings;
 use bifro_net::links::Certificates;
 use std::time::Duration;
@@ -11,8 +11,9 @@ use std::time::Duration;
 /// Time between checks.
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// The label of the cluster certificate, in place of a listener's name.
+/// The labels of the certificates that belong to no listener.
 const CLUSTER: &str = "cluster";
+const ADMIN: &str = "admin";
 
 /// Registers the current certificates for the metric and the daily check. Today's warnings were logged when they were
 /// loaded.
@@ -23,28 +24,22 @@ pub(super) fn watch(
     loaded: &Loaded,
     settings: &BrokerSettings,
     shown: &CertificateCell,
-    runtime: &tokio::runtime::Handle,
+    admin: &AdminHandle,
 ) -> Result<(), StartError> {
     let listeners = settings.listeners.iter();
     let listeners = listeners.filter_map(|one| Some((one.name.clone(), Terms::Live(one.stages.tls.clone()?))));
     let files = loaded.config.cluster.as_ref().and_then(|cluster| cluster.tls.as_ref());
     let nodes = files.map(Certificates::load).transpose()?;
     let nodes = nodes.map(|certificates| (CLUSTER.to_owned(), Terms::Fixed([certificates.term().clone()].into())));
-    shown.show(listeners.chain(nodes).collect());
+    let endpoint = admin.tls().map(|cell| (ADMIN.to_owned(), Terms::Live(cell.clone())));
+    shown.show(listeners.chain(nodes).chain(endpoint).collect());
     let shown = shown.clone();
     // Not joined: it ends with the runtime.
-    drop(runtime.spawn(tasks::task(async move {
+    drop(admin.runtime().spawn(async move {
         loop {
             tokio::time::sleep(DAY).await;
             warn(shown.remarks(now_s()));
         }
-    })));
+    }));
     Ok(())
-}
-
-/// Logs each remark.
-pub(super) fn warn(remarks: impl IntoIterator<Item = String>) {
-    for remark in remarks {
-        tracing::warn!("{remark}");
-    }
 }

@@ -2,11 +2,11 @@
 
 use super::StartError;
 use super::address::advertised;
-use super::certificates::warn;
 use super::listeners::once_free;
 use super::storage::Storage;
 use super::watcher::Watcher;
-use crate::admin::{ClusterCell, ShardBeat, ShardsCell, now_s};
+use crate::cells::warn;
+use crate::cells::{ClusterCell, ShardBeat, ShardsCell, now_s};
 use crate::config::Loaded;
 use bifro_cluster::identity::Identity;
 use bifro_cluster::{CallHandler, Certificates, Entrance, Founding, Place, Secret, Settings, Underlay};
@@ -268,7 +268,8 @@ fn load(metrics: &[Arc<ShardMetrics>], listeners: u16, is_draining: bool) -> Loa
     let ranges = |count: u64| u16::try_from(count).unwrap_or(u16::MAX);
     let retained = sum(|metrics| metrics.retained_messages.read());
     // A drain ends when no replica is left. Counted as one, retained messages hold up earlier releases too.
-    let owes_retained = is_draining && retained > 0 && sum(|metrics| metrics.retained_unsynced_links.read()) > 0;
+    let has_retained = retained + sum(|metrics| metrics.retained_cleared_bytes.read()) > 0;
+    let owes_retained = is_draining && has_retained && sum(|metrics| metrics.retained_unsynced_links.read()) > 0;
     Load {
         connections: u32::try_from(sum(|metrics| metrics.connections.read())).unwrap_or(u32::MAX),
         replicas: ranges(sum(|metrics| metrics.ranges_held.read()) + u64::from(owes_retained)),

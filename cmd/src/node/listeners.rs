@@ -1,19 +1,16 @@
 //! From `[[listener]]` to sockets and stages.
 
-use super::certificates::warn;
 use crate::acl::AclAuthorizer;
-use crate::admin::now_s;
+use crate::cells::load_tls;
 use crate::config::Loaded;
 use crate::logging::Reasons;
 use bifro_core::client::Transport;
-use bifro_core::config::{ClientAuth, ListenerConfig, Protocol, TlsConfig, TlsVersion};
+use bifro_core::config::{ListenerConfig, Protocol};
 use bifro_net::broker::ListenerSettings;
 use bifro_net::limiter::{ConnLimiter, ConnLimits, Descriptors};
 use bifro_net::ring::{listener_tcp, listener_unix};
 use bifro_net::stage::proxy::ProxyConfig;
-use bifro_net::stage::tls::{
-    self, CertificateSource, ListenerTls, PemFile, Revocation, TlsCell, TlsConfigError, TlsSource,
-};
+use bifro_net::stage::tls::{TlsCell, TlsConfigError};
 use bifro_net::stage::websocket::WsConfig;
 use bifro_net::stage::{IpNet, ListenerStages};
 use std::io;
@@ -96,40 +93,6 @@ pub(super) const fn protocol_name(protocol: Protocol) -> &'static str {
         Protocol::Wss => "wss",
         Protocol::Unix => "unix",
     }
-}
-
-/// Reads a listener's certificates, and warns of problems that make clients fail now or soon.
-///
-/// # Errors
-/// When a file cannot be used; the error names it.
-pub(super) fn load_tls(config: &TlsConfig) -> Result<ListenerTls, TlsConfigError> {
-    let pair = |certificate: &str, key: &str| {
-        Ok::<_, TlsConfigError>(CertificateSource {
-            chain: PemFile::read(Path::new(certificate))?,
-            key: PemFile::read(Path::new(key))?,
-        })
-    };
-    let mut certificates = vec![pair(&config.certificate, &config.key)?];
-    for sni in &config.sni {
-        certificates.push(pair(&sni.certificate, &sni.key)?);
-    }
-    let authorities = config.client_ca.as_ref().map(|path| PemFile::read(Path::new(path))).transpose()?;
-    let lists = config.crl.iter().map(|path| PemFile::read(Path::new(path))).collect::<Result<_, _>>()?;
-    let revocation = Revocation { lists, is_strict: config.crl_strict };
-    let client_auth = match (config.client_auth, authorities) {
-        (ClientAuth::Optional, Some(file)) => tls::ClientAuth::Optional(file),
-        (ClientAuth::Required, Some(file)) => tls::ClientAuth::Required(file),
-        // The configuration's rules refuse client authentication without authorities.
-        _ => tls::ClientAuth::Off,
-    };
-    let minimum = match config.min_version {
-        TlsVersion::V12 => tls::TlsVersion::Tls12,
-        TlsVersion::V13 => tls::TlsVersion::Tls13,
-    };
-    let TlsConfig { no_tickets, record_bytes_max, .. } = *config;
-    let tls = tls::load(&TlsSource { certificates, minimum, client_auth, revocation, no_tickets, record_bytes_max })?;
-    warn(tls.remarks(now_s()));
-    Ok(tls)
 }
 
 fn networks(cidrs: &[bifro_core::config::Cidr]) -> Vec<IpNet> {

@@ -10,8 +10,6 @@ mod cluster;
 mod error;
 mod listeners;
 mod notify;
-mod overrides;
-mod policy;
 mod reload;
 mod stalls;
 mod storage;
@@ -20,28 +18,30 @@ mod zones;
 
 pub use address::look_up;
 pub use listeners::bind_remedy;
-pub(crate) use overrides::{Overrides, Policies, flatten};
-pub(crate) use watcher::traffic;
 
 pub use apart::set_apart;
 pub use error::StartError;
 
 use crate::acl::AclAuthorizer;
-use crate::admin::{
-    self, AdminHandle, AdminState, CertificateCell, ClusterCell, Phase, Readiness, ShardBeat, ShardsCell,
-};
+use crate::admin::{self, AdminHandle};
 use crate::api::{self, Api};
 use crate::auth::AuthPlane;
+use crate::cells::{AdminState, CertificateCell, ClusterCell, Phase, Readiness, Registered, ShardBeat, ShardsCell};
+use crate::config;
 use crate::config::Loaded;
+use crate::logging;
 use crate::logging::Logging;
+use crate::selfcheck;
 use crate::selfcheck::Findings;
 use crate::signals::{self, Request};
-use crate::{config, logging, selfcheck};
+use crate::tenants::Policies;
 use bifro_cluster::Underlay;
 use bifro_core::ids::{NodeId, ShardId};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::ports::Services;
-use bifro_net::broker::{BrokerParts, BrokerSettings, Command, EventSink, ShardMessage, ShardParts, TenantRegistry};
+use bifro_net::broker::{
+    BrokerParts, BrokerSettings, Command, EventSink, Shard, ShardMessage, ShardParts, TenantRegistry,
+};
 use bifro_net::clock::Clock;
 use bifro_net::cores::{self, Executors, ExecutorsConfig, spawn_executors};
 use bifro_net::limiter::Descriptors;
@@ -58,6 +58,11 @@ use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use storage::Storage;
+
+/// A shard allocates and frees millions of small objects in any order. glibc's allocator spent half of a shard's time
+/// searching and merging free lists while ten million messages were queued.
+#[global_allocator]
+static HEAP: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Capacity of a shard's command queue. If it is full, the sender retries.
 const INLET_CAPACITY: usize = 16_384;
@@ -85,6 +90,7 @@ fn check_files(loaded: &Loaded) -> Result<(), StartError> {
     }
     AclAuthorizer::load(&loaded.acl)?;
     Api::check(&loaded.config.admin)?;
+    admin::load_certificates(&loaded.config.admin)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     AuthPlane::new(&loaded.auth, &loaded.auth_chains(), runtime.handle().clone())?;
     warn_of_empty_chains(loaded);
@@ -95,7 +101,7 @@ fn warn_of_empty_chains(loaded: &Loaded) {
     let chains = loaded.config.listener.iter().zip(loaded.auth_chains());
     let closed: Vec<_> = chains.filter(|(_, chain)| chain.is_empty()).map(|(one, _)| listeners::name(one)).collect();
     if !closed.is_empty() {
-        tracing::warn!("all clients of {} are refused; {}", closed.join(" and "), config::NO_PROVIDER);
+        tracing::warn!("all clients of {} are refused; {}", closed.join(" and "), crate::auth::NO_PROVIDER);
     }
 }
 
@@ -146,7 +152,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     let nonce = member.as_ref().map_or_else(random, |member| Ok(member.nonce()))?;
     let node = member.as_ref().map_or(NodeId(0), cluster::Member::node);
     let settings = Arc::new(broker_settings(&loaded, shards, connections_fit, storage.seed(), nonce)?);
-    certificates::watch(&loaded, &settings, &state.certificates, admin.runtime())?;
+    certificates::watch(&loaded, &settings, &state.certificates, &admin)?;
     let auth = AuthPlane::new(&loaded.auth, &loaded.auth_chains(), admin.runtime().clone())?;
     let sockets = loaded.config.listener.iter().map(|listener| listeners::open(listener, shards));
     let sockets = sockets.collect::<Result<Vec<_>, _>>()?;
@@ -159,7 +165,16 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     let executors = spawn_shards(&loaded, shards, backend, seeds, common.clone())?;
     stalls::start(stalls::watched(beats, &executors, &senders), loaded.config.admin.stall_s, logging.clone())?;
     let Common { settings, auth, tenants, .. } = common;
-    let reloader = Reloader::new(loaded.clone(), settings, auth, tenants, policies, senders.clone(), state.clone());
+    let reloader = Reloader {
+        loaded: loaded.clone(),
+        settings,
+        auth,
+        tenants,
+        policies,
+        senders: senders.clone(),
+        admin: state.clone(),
+        admin_tls: admin.tls().cloned(),
+    };
     let deadline = Duration::from_secs(loaded.config.node.shutdown_deadline_s.into());
     let _signals = handle_signals(reloader, logging.clone(), readiness.clone(), senders.clone(), &notifier, deadline)?;
     drop(early);
@@ -206,7 +221,7 @@ fn admin_state(
         backend,
         metrics: (0..shards).map(|_| Arc::default()).collect(),
         beats: (0..shards).map(|_| Arc::default()).collect(),
-        tenants: Arc::new(policy::Registered(tenants.clone())),
+        tenants: Arc::new(Registered(tenants.clone())),
         readiness: Arc::default(),
         events: logging.events().clone(),
         lines_dropped: logging.lines_dropped(),
@@ -390,7 +405,8 @@ fn spawn_shards(
                 clock,
                 gate: storage.gate.clone(),
             };
-            bifro_shard::run(parts).await;
+            let shard = Shard::new(parts).unwrap_or_else(|error| panic!("the shard cannot watch its links: {error}"));
+            shard.run().await.unwrap_or_else(|error| panic!("the network ring failed: {error}"));
         }
     };
     Ok(spawn_executors(&executors, start)?)
@@ -449,6 +465,9 @@ fn announce(
     }
     if let Some(address) = admin.address() {
         tracing::info!(protocol = "admin", %address, "listening");
+    }
+    if let Some(address) = admin.monitoring_address() {
+        tracing::info!(protocol = "monitoring", %address, "listening");
     }
     if let Some(underlay) = underlay {
         tracing::info!(protocol = "cluster", address = %underlay.address(), "listening");

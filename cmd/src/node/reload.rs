@@ -5,16 +5,16 @@
 //! log says which file and line.
 
 use super::listeners::{self, ListenerError};
-use super::overrides::Policies;
 use crate::acl::AclAuthorizer;
-use crate::admin::AdminState;
 use crate::auth::AuthPlane;
+use crate::cells::{AdminState, load_tls};
 use crate::config::{self, Loaded};
 use crate::logging::Logging;
+use crate::tenants::Policies;
 use bifro_core::config::NodeConfig;
 use bifro_net::broker::{BrokerSettings, Command, Reload, TenantRegistry};
 use bifro_net::mesh::InletSender;
-use bifro_net::stage::tls::ListenerTls;
+use bifro_net::stage::tls::{ListenerTls, TlsCell};
 use std::error::Error;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,28 +25,17 @@ const SHARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// The current configuration, and the components that a reload updates.
 #[derive(Debug)]
 pub(super) struct Reloader {
-    loaded: Loaded,
-    settings: Arc<BrokerSettings>,
-    auth: AuthPlane,
-    tenants: Arc<TenantRegistry>,
-    policies: Arc<Policies>,
-    senders: Vec<InletSender<Command>>,
-    admin: AdminState,
+    pub(super) loaded: Loaded,
+    pub(super) settings: Arc<BrokerSettings>,
+    pub(super) auth: AuthPlane,
+    pub(super) tenants: Arc<TenantRegistry>,
+    pub(super) policies: Arc<Policies>,
+    pub(super) senders: Vec<InletSender<Command>>,
+    pub(super) admin: AdminState,
+    pub(super) admin_tls: Option<Arc<TlsCell>>,
 }
 
 impl Reloader {
-    pub(super) const fn new(
-        loaded: Loaded,
-        settings: Arc<BrokerSettings>,
-        auth: AuthPlane,
-        tenants: Arc<TenantRegistry>,
-        policies: Arc<Policies>,
-        senders: Vec<InletSender<Command>>,
-        admin: AdminState,
-    ) -> Self {
-        Self { loaded, settings, auth, tenants, policies, senders, admin }
-    }
-
     /// Reloads and logs the outcome. Returns whether the new configuration was accepted.
     pub(super) fn reload(&mut self, logging: &Logging) -> bool {
         let outcome = self.try_reload(logging);
@@ -63,19 +52,23 @@ impl Reloader {
         let difference = config::diff(&self.loaded, &new);
         let next = Loaded { config: difference.config, ..new };
         let certificates = self.load_certificates(&next.config)?;
+        let admin_tls = crate::admin::load_certificates(&next.config.admin)?;
         let acl = Arc::new(AclAuthorizer::load(&next.acl)?);
         // The last step that can fail; it changes nothing if it does.
-        let dismissed = Arc::new(self.auth.reload(&next.auth, &next.auth_chains())?);
+        let revoked = Arc::new(self.auth.reload(&next.auth, &next.auth_chains())?);
         for (index, certificate) in certificates {
             if let Some(cell) = &self.settings.listeners[index].stages.tls {
                 cell.replace(certificate);
             }
         }
+        if let Some((cell, certificates)) = self.admin_tls.as_ref().zip(admin_tls) {
+            cell.replace(certificates);
+        }
         let updating = self.policies.set_file(&next);
         let tenants = self.tenants.reload(self.policies.clone());
         logging.apply(&next.config.log);
         logging.events().explain_with(listeners::reasons(&next, acl.clone()));
-        let reload = Arc::new(Reload { authorizer: acl, tenants, dismissed });
+        let reload = Arc::new(Reload { authorizer: acl, tenants, revoked });
         for sender in &self.senders {
             send(sender, || Command::Reload(reload.clone()));
         }
@@ -95,7 +88,7 @@ impl Reloader {
         let mut loaded = Vec::new();
         for (index, listener) in config.listener.iter().enumerate().take(self.settings.listeners.len()) {
             if let Some(tls) = listener.tls.as_ref().filter(|_| listener.protocol.is_tls()) {
-                let certificate = listeners::load_tls(tls);
+                let certificate = load_tls(tls);
                 let named = |source| ListenerError::Tls { name: listeners::name(listener), source };
                 loaded.push((index, certificate.map_err(named)?));
             }

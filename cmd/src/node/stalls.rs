@@ -6,7 +6,7 @@
 //!
 //! Time is counted in checks, one per second, so a pause of the whole process or machine is not taken for a stall.
 
-use crate::admin::ShardBeat;
+use crate::cells::ShardBeat;
 use crate::logging::Logging;
 use bifro_net::broker::Command;
 use bifro_net::cores::{Executors, SHARD_PANIC_EXIT_CODE, ShardThread};
@@ -152,7 +152,7 @@ pub(super) fn start(shards: Vec<Watched>, stall_s: u32, logging: Arc<Logging>) -
                         tracing::error!(
                             shard,
                             seconds = stall_s,
-                            "the shard does not turn, its clients wait: {activity}"
+                            "the shard is stalled, and its clients wait: {activity}"
                         );
                     }
                     Finding::StillStalled => {}

@@ -1,14 +1,14 @@
 //! Passes the underlay's membership view to the shards, and warns of roles that no node has.
 
 use super::zones::Zones;
+use crate::cells::traffic;
 use bifro_cluster::View;
 use bifro_core::ids::{NodeId, NodeIdx};
 use bifro_core::nodes::{Away, Member as Belonging, Node, Nodes};
 use bifro_core::roles::Roles;
-use bifro_core::traffic::{Rule, Traffic};
 use bifro_net::broker::Command;
 use bifro_net::mesh::InletSender;
-use bifro_swim::{Announcement, Key, Member as Peer, Record, Status};
+use bifro_swim::{Announcement, Member as Peer, Status};
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -65,18 +65,6 @@ fn away(view: &View, is_young: bool) -> Away {
         suspected: ids(&|member| member.status == Status::Suspect),
         gone: is_young.then(|| ids(&|member| !belongs(member))),
     }
-}
-
-/// The traffic rules and node groups in `records`. Unreadable records come from a newer version and are skipped.
-pub(crate) fn traffic(records: &[Record]) -> Traffic {
-    let mut traffic = Traffic::default();
-    for Record { key, text, .. } in records.iter().filter(|record| !record.text.is_empty()) {
-        match key {
-            Key::Node(id) => traffic.places.extend(text.parse().ok().map(|place| (*id, place))),
-            Key::Shared(key) => traffic.rules.extend(Rule::read(key, text)),
-        }
-    }
-    traffic
 }
 
 impl Watcher {

@@ -41,7 +41,12 @@ impl Zones {
 
         let replicas = members().filter_map(|node| place(node)?.replicas).max().unwrap_or(REPLICAS[0]).into();
         let all = || members().chain(evicted.iter().map(|member| &member.announcement));
-        let zones: BTreeMap<_, _> = all().filter_map(|node| Some((node.id, zone(node)?.clone()))).collect();
+        let mut zones: BTreeMap<_, _> = all().filter_map(|node| Some((node.id, zone(node)?.clone()))).collect();
+        // After a restart, only the stored record is left of a node that is away.
+        let met: BTreeSet<_> = view.members.iter().map(|member| member.announcement.id).chain([view.me.id]).collect();
+        let unmet = places.iter().filter(|(id, _)| !zones.is_empty() && !met.contains(id));
+        let unmet: Vec<_> = unmet.filter_map(|(&id, place)| Some((id, place.zone.clone()?))).collect();
+        zones.extend(unmet.iter().cloned());
 
         let present = others.iter().filter(|member| member.status.is_present()).map(|member| &member.announcement);
         let live: BTreeSet<_> = present.chain(me).filter_map(zone).collect();
@@ -49,9 +54,10 @@ impl Zones {
         self.away_at.extend(zones.values().filter(|zone| !live.contains(zone)).map(|zone| (zone.clone(), now)));
         let is_needed =
             |zone| self.away_at.contains_key(zone) && live.len() - usize::from(live.contains(zone)) < replicas;
-        let awaited = evicted.iter().map(|member| &member.announcement);
-        let awaited = awaited.filter(|node| !node.duties.is_draining && zone(node).is_some_and(is_needed));
-        Spread { replicas, awaited: awaited.map(|node| node.id).collect(), zones }
+        let evicted = evicted.iter().map(|member| &member.announcement).filter(|node| !node.duties.is_draining);
+        let absent = evicted.map(|node| node.id).chain(unmet.iter().map(|(id, _)| *id));
+        let awaited = absent.filter(|id| zones.get(id).is_some_and(is_needed)).collect();
+        Spread { replicas, zones, awaited }
     }
 }
 
@@ -103,6 +109,17 @@ mod tests {
         assert_eq!(awaited(&[2, 5], 10 * GRACE), [NodeId(2), NodeId(5)]);
         assert_eq!(awaited(&[5], 10 * GRACE + GRACE / 2), [NodeId(5)]);
         assert_eq!(awaited(&[5], 11 * GRACE), []);
+    }
+
+    #[test]
+    fn a_zone_that_is_away_keeps_its_replicas_after_a_restart_of_this_node() {
+        let (mut view, places) = cluster(6, 3);
+        let mut awaited = |unmet: &[u64]| {
+            view.members.retain(|member| !unmet.contains(&member.announcement.id.0));
+            Zones::new(GRACE).spread(Instant::now(), &view, &places).awaited
+        };
+        assert_eq!(awaited(&[2]), [], "node 5 takes its place");
+        assert_eq!(awaited(&[2, 5]), [NodeId(2), NodeId(5)]);
     }
 
     #[test]

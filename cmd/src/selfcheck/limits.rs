@@ -1,6 +1,7 @@
 //! Limits of the process that few systems set, and that make a start fail in ways that do not name them.
 
 use super::raise_to_hard;
+use crate::config::memory::{address_space_bytes, soft};
 
 /// The allocator reserves addresses a gibibyte at a time, so below this a node may run out with little memory in use.
 const ADDRESS_SPACE_MIB_MIN: u64 = 4 << 10;
@@ -9,18 +10,6 @@ const ADDRESS_SPACE_MIB_MIN: u64 = 4 << 10;
 const FILE_MIB_MIN: u64 = 4 << 10;
 /// Threads of a node besides its shards, with room for those that come and go.
 const OTHER_THREADS: u64 = 32;
-
-/// The address space that the process may map, in bytes.
-pub(crate) fn address_space_bytes() -> u64 {
-    soft(libc::RLIMIT_AS).min(soft(libc::RLIMIT_DATA))
-}
-
-fn soft(resource: libc::__rlimit_resource_t) -> u64 {
-    let mut limit = libc::rlimit { rlim_cur: u64::MAX, rlim_max: u64::MAX };
-    // SAFETY: `limit` is a valid rlimit that lives through the call. If it fails, nothing is limited.
-    unsafe { libc::getrlimit(resource, &raw mut limit) };
-    limit.rlim_cur
-}
 
 /// Keeps glibc from reserving 64 MiB of addresses for each thread, where addresses are scarce. Its allocator serves
 /// only libc itself. Call it before threads are started.

@@ -76,7 +76,7 @@ pub(super) fn of_node<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Sock
     deserializer.deserialize_any(Written(|text: &str| parse_bind(text, 7946)))
 }
 
-/// `admin.bind`: empty for none. The endpoint has no authentication, so a wildcard address must be explicit.
+/// An address of `[admin]`: empty for none. Some routes need no key, so a wildcard address must be explicit.
 pub(super) fn of_admin<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<SocketAddr>, D::Error> {
     deserializer.deserialize_any(Written(|text: &str| {
         if text.is_empty() {
@@ -84,7 +84,7 @@ pub(super) fn of_admin<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Opt
         }
         match split_host_port(text) {
             Ok(("", Some(port))) => Err(format!(
-                "does not say who may reach it, and there is no authentication: write \"127.0.0.1:{port}\" for this machine alone, or \
+                "does not say who may reach it, and some routes need no key: write \"127.0.0.1:{port}\" for this machine alone, or \
                  \"0.0.0.0:{port}\" for everybody"
             )),
             _ => parse_bind(text, 9091).map(Some),

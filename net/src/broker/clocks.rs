@@ -24,6 +24,14 @@ const ROUND_TRIP_MAX: Duration = Duration::from_millis(500);
 /// A difference of this size means that a clock was stepped or is wrong. Less is harmless to dates in seconds.
 const STEP_US: u64 = 1_000_000;
 
+/// How far another node's clock is ahead, in microseconds.
+#[derive(Clone, Copy, Debug, Default)]
+struct Offset {
+    last_us: i64,
+    /// The smaller of the last two. A node that stands still in a turn reports an old time.
+    confirmed_us: i64,
+}
+
 /// A shard's view of the wall clocks in the cluster.
 #[derive(Debug, Default)]
 pub(super) struct Clocks {
@@ -32,10 +40,7 @@ pub(super) struct Clocks {
     /// The clock for stored dates.
     agreed: Calendar,
     read_at: Instant,
-    /// Offset of each other node's clock in microseconds, positive if it is ahead.
-    others: BTreeMap<NodeIdx, i64>,
-    /// For each other node, the smaller of its last two offsets. A node that stands still in a turn tells an old time.
-    confirmed: BTreeMap<NodeIdx, i64>,
+    others: BTreeMap<NodeIdx, Offset>,
     /// The current difference has been logged.
     is_reported: bool,
 }
@@ -43,7 +48,7 @@ pub(super) struct Clocks {
 impl Clocks {
     /// The median of all clocks.
     fn median(&self) -> Calendar {
-        let mut all: Vec<i64> = self.others.values().copied().chain([0]).collect();
+        let mut all: Vec<i64> = self.others.values().map(|offset| offset.last_us).chain([0]).collect();
         all.sort_unstable();
         let [earlier, later] = [all[(all.len() - 1) / 2], all[all.len() / 2]]
             .map(|offset| if offset.unsigned_abs() < STEP_US { 0 } else { offset })
@@ -67,15 +72,16 @@ impl Clocks {
     }
 
     fn note(&mut self, node: NodeIdx, ahead_us: i64) {
-        let before = self.others.insert(node, ahead_us).unwrap_or(0);
-        self.confirmed.insert(node, std::cmp::min_by_key(before, ahead_us, |offset| offset.unsigned_abs()));
+        let offset = self.others.entry(node).or_default();
+        let confirmed_us = std::cmp::min_by_key(offset.last_us, ahead_us, |us| us.unsigned_abs());
+        *offset = Offset { last_us: ahead_us, confirmed_us };
     }
-}
 
-/// The node with the largest offset, and that offset.
-fn worst(offsets: &BTreeMap<NodeIdx, i64>) -> (NodeIdx, i64) {
-    let offsets = offsets.iter().map(|(&node, &ahead_us)| (node, ahead_us));
-    offsets.max_by_key(|(_, ahead_us)| ahead_us.unsigned_abs()).unwrap_or((NodeIdx::HERE, 0))
+    /// The node with the largest offset, and that offset.
+    fn worst(&self, read: fn(&Offset) -> i64) -> (NodeIdx, i64) {
+        let offsets = self.others.iter().map(|(&node, offset)| (node, read(offset)));
+        offsets.max_by_key(|(_, ahead_us)| ahead_us.unsigned_abs()).unwrap_or((NodeIdx::HERE, 0))
+    }
 }
 
 fn seconds(us: i64) -> String {
@@ -94,7 +100,7 @@ impl<S: Services> Broker<S> {
         let before = std::mem::replace(&mut self.clocks.own, reading);
         let step = reading.ahead_us().saturating_sub(before.ahead_us());
         if step != 0 {
-            self.clocks.others.values_mut().for_each(|ahead_us| *ahead_us = ahead_us.saturating_sub(step));
+            self.clocks.others.values_mut().for_each(|offset| offset.last_us = offset.last_us.saturating_sub(step));
         }
         if step.unsigned_abs() >= STEP_US {
             if self.shard == ShardId(0) {
@@ -127,7 +133,6 @@ impl<S: Services> Broker<S> {
     fn compare_clocks(&mut self) {
         let nodes = self.remotes.nodes();
         self.clocks.others.retain(|node, _| nodes.contains(node));
-        self.clocks.confirmed.retain(|node, _| nodes.contains(node));
         self.report_difference();
         for node in nodes {
             if self.remotes.link_version(Via::To(node)) >= LinkVersion::CLOCKS
@@ -160,9 +165,9 @@ impl<S: Services> Broker<S> {
     }
 
     fn report_difference(&mut self) {
-        let (node, ahead_us) = worst(&self.clocks.confirmed);
+        let (node, ahead_us) = self.clocks.worst(|offset| offset.confirmed_us);
         if self.shard == ShardId(0) {
-            self.metrics.clock_difference_ms.set(worst(&self.clocks.others).1.unsigned_abs() / 1_000);
+            self.metrics.clock_difference_ms.set(self.clocks.worst(|offset| offset.last_us).1.unsigned_abs() / 1_000);
         }
         let differs = ahead_us.unsigned_abs() >= STEP_US;
         let was_reported = std::mem::replace(&mut self.clocks.is_reported, differs);
@@ -195,7 +200,7 @@ mod tests {
         let mut clocks = Clocks::default();
         let reported = [-1_200_000, 0, -1_200_000, -1_300_000, 0].map(|ahead_us| {
             clocks.note(NodeIdx(1), ahead_us);
-            worst(&clocks.confirmed).1
+            clocks.worst(|offset| offset.confirmed_us).1
         });
         assert_eq!(reported, [0, 0, 0, -1_200_000, 0]);
     }

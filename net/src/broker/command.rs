@@ -1,6 +1,6 @@
 //! Commands from the rest of the process to a shard.
 
-use super::dismissal::Dismissed;
+use super::revocation::RevokedUsers;
 use super::{AdminCommand, Broker};
 use bifro_core::admin::Reply;
 use bifro_core::ids::ReqId;
@@ -20,7 +20,7 @@ pub struct Reload {
     /// Tenants with their new settings.
     pub tenants: Vec<Arc<TenantCtx>>,
     /// Users who were deleted or whose password changed. Their sessions end.
-    pub dismissed: Arc<Dismissed>,
+    pub revoked: Arc<RevokedUsers>,
 }
 
 /// Receives the answer to [`Command::Ranges`].
@@ -71,7 +71,7 @@ impl<S: Services> Broker<S> {
                     self.clients.tenants.set(tenant.clone());
                 }
                 self.reload_at = Some(0);
-                self.begin_dismissal(&reload.dismissed);
+                self.begin_revocation(&reload.revoked);
             }
             Command::Nodes(nodes) => self.set_nodes(&nodes),
             Command::Ranges { command, reply } => {

@@ -1,5 +1,6 @@
 //! Carries out the effects of sessions.
 
+use super::admission::Stage;
 use super::clients::conn::Conn;
 use super::completion::Awaited;
 use super::publish::{Departure, Event, HandedBack};
@@ -78,12 +79,8 @@ impl<S: Services> Broker<S> {
     }
 
     fn authenticate(&mut self, slot: Slot, request: AuthRequest) {
-        if self.refuse_if_draining(slot) {
+        if !self.admit(slot, Stage::Unauthenticated(&request)) {
             return;
-        }
-        let address = request.peer.map(|peer| peer.ip());
-        if let Some(why) = self.admin.bans.as_ref().and_then(|bans| bans.of_stranger(&request.client_id, address)) {
-            return self.refuse_banned(slot, &Box::<str>::from(why));
         }
         let req = self.await_answer(slot, Awaited::Auth(slot));
         if let Some(outcome) = self.authenticator.start(req, request, self.now) {
@@ -109,10 +106,7 @@ impl<S: Services> Broker<S> {
     }
 
     pub(super) fn identify(&mut self, slot: Slot, identity: &Identity) {
-        if let Some(why) = self.admin.bans.as_ref().and_then(|bans| bans.of_client(&identity.client)) {
-            return self.refuse_banned(slot, &Box::<str>::from(why));
-        }
-        if self.ask_about_will(slot, &identity.client) {
+        if !self.admit(slot, Stage::Authenticated(&identity.client)) {
             return;
         }
         let Some(tenant) = self.intern_tenant(&identity.client.tenant) else {
@@ -125,7 +119,7 @@ impl<S: Services> Broker<S> {
 
     fn register(&mut self, slot: Slot) {
         let Some((client, tenant)) = self.clients.identity(slot) else { return };
-        if self.redirect(slot) {
+        if !self.admit(slot, Stage::Accepted) {
             return;
         }
         let tenant = self.clients.tenants.ctx(tenant).clone();

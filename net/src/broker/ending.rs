@@ -213,7 +213,7 @@ impl<S: Services> Broker<S> {
         let ending = *ending;
         self.metrics.order_timeouts.add((is_waiting || ending.is_taken_over).into());
         self.resume_session(slot);
-        // A ruling has its own deadline, and a DISCONNECT may wait behind it.
+        // A decision has its own deadline, and a DISCONNECT may wait behind it.
         let is_asking = self.clients.conns.get(slot).is_some_and(|conn| conn.session.is_asking());
         if ending.is_taken_over || ending.broken && !is_asking {
             self.end_now(slot);

@@ -3,7 +3,7 @@
 //! that the other nodes are not overloaded. Unlike a shutdown ([`super::drain`]), this has no deadline and can be
 //! cancelled.
 
-use super::{Broker, Mutation};
+use super::Broker;
 use bifro_core::client::Version;
 use bifro_core::ids::Slot;
 use bifro_core::nodes::{Elsewhere, Nodes};
@@ -92,16 +92,6 @@ impl<S: Services> Broker<S> {
         };
     }
 
-    /// Refuses a client that is not yet admitted if this node is being drained. Returns true if it was refused.
-    pub(super) fn refuse_if_draining(&mut self, slot: Slot) -> bool {
-        let is_new = self.clients.conns.get(slot).is_some_and(|conn| !conn.session.is_connected());
-        if !self.is_leaving() || !is_new || Mutation::AdmitWhileDraining.is_planted() {
-            return false;
-        }
-        self.send_elsewhere(slot);
-        true
-    }
-
     /// Redirects a client to a node that serves its tenant. Returns false if the client stays here.
     pub(super) fn redirect(&mut self, slot: Slot) -> bool {
         let nodes = self.nodes.clone();
@@ -140,7 +130,7 @@ impl<S: Services> Broker<S> {
     }
 
     /// Redirects a client from a draining node to one that accepts clients.
-    fn send_elsewhere(&mut self, slot: Slot) {
+    pub(super) fn send_elsewhere(&mut self, slot: Slot) {
         let nodes = self.nodes.clone();
         let belongs = self.elsewhere(&nodes, slot).and_then(|elsewhere| elsewhere.reference);
         let reference = belongs.or_else(|| nodes.reference(slot.index.into(), |_| true));
@@ -148,7 +138,7 @@ impl<S: Services> Broker<S> {
             .with_session(slot, |session, cx, out| session.close(cx, Reason::USE_ANOTHER_SERVER, reference, out));
     }
 
-    fn is_leaving(&self) -> bool {
+    pub(super) fn is_leaving(&self) -> bool {
         self.evacuation.as_ref().is_some_and(|evacuation| evacuation.selection == Selection::All)
     }
 

@@ -147,7 +147,7 @@ impl<S: Services> Broker<S> {
             }
             if !conn.session.wants_packets() {
                 let reads_on = conn.session.is_asking() && bytes.len() - at < PARTIAL_SPARED_BYTES;
-                self.clients.pause(slot, if reads_on { PauseReasons::RULING } else { PauseReasons::SESSION });
+                self.clients.pause(slot, if reads_on { PauseReasons::DECISION } else { PauseReasons::SESSION });
                 return at;
             }
             let (options, tenant, key) =
@@ -234,7 +234,7 @@ impl<S: Services> Broker<S> {
         Some(passed)
     }
 
-    /// Handles a packet. Returns false if it must wait for a ruling.
+    /// Handles a packet. Returns false if it must wait for a decision.
     #[inline(always)]
     fn offer_packet(&mut self, slot: Slot, tenant: TenantIdx, key: PublisherKey, packet: &Packet<'_>) -> bool {
         if self.admin.topic_service.is_some() && self.ask_about_packet(slot, packet) {

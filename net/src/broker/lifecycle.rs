@@ -97,13 +97,13 @@ impl<S: Services> Broker<S> {
         let end = start.saturating_add(RELOADS_PER_TURN).min(self.clients.conns.bound());
         for index in start..end {
             if let Some(slot) = self.clients.conns.at(index) {
-                self.dismiss(slot);
+                self.end_if_revoked(slot);
                 self.clients.with_session(slot, |session, cx, out| session.handle_reloaded(cx, out));
             }
         }
         self.reload_at = (end < self.clients.conns.bound()).then_some(end);
         if self.reload_at.is_none() {
-            self.end_dismissal();
+            self.end_revocation();
         }
         self.run_effects();
     }

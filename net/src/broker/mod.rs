@@ -18,11 +18,11 @@
 //! - A turn is bounded in bytes received and messages delivered. It exceeds the bounds by at most one publish.
 
 mod admin;
+mod admission;
 mod clients;
 mod clocks;
 mod command;
 mod completion;
-mod dismissal;
 mod drain;
 mod effects;
 mod ending;
@@ -39,6 +39,7 @@ mod publish;
 mod publishing;
 mod receiving;
 mod remotes;
+mod revocation;
 mod settings;
 mod shard;
 mod subscriptions;
@@ -47,17 +48,18 @@ mod uplinks;
 mod wills;
 
 pub use admin::{
-    AdminCommand, Bans, ClientAction, ClientReport, Disconnection, Receivers, Rulings, SubscriptionChange, TopicService,
+    AdminCommand, Bans, ClientAction, ClientReport, Decisions, Disconnection, Receivers, SubscriptionChange,
+    TopicService,
 };
 pub use clients::conn::{RingOp, Traffic};
 pub use clients::observers::{Observed, Observer, Observers};
 pub use command::{Command, RangeReply, Reload};
-pub use dismissal::Dismissed;
 #[doc(hidden)]
 pub use mutation::Mutation;
 pub use opening::Gate;
 pub use peer::ShardMessage;
 pub use publish::{FORWARDED_PAYLOAD_MAX, PeerMessage};
+pub use revocation::RevokedUsers;
 pub use settings::{BrokerSettings, ListenerSettings};
 pub use shard::{HEARTBEAT, Shard, ShardParts};
 pub use tenants::{TenantPolicy, TenantRegistry};
@@ -141,7 +143,7 @@ pub struct Broker<S: Services> {
     leaving: VecDeque<Slot>,
     /// The next connection to check after a reload.
     reload_at: Option<u32>,
-    dismissal: dismissal::Dismissal,
+    revocation: revocation::Revocation,
     admin: admin::Admin,
     // Buffers that are reused: timers that are due, and bytes that TLS or WebSocket have unwrapped.
     due: Vec<Slot>,
@@ -177,7 +179,7 @@ impl<S: Services> Broker<S> {
             evacuation: None,
             leaving: VecDeque::new(),
             reload_at: None,
-            dismissal: dismissal::Dismissal::default(),
+            revocation: revocation::Revocation::default(),
             admin: admin::Admin::default(),
             due: Vec::new(),
             app: Vec::new(),

@@ -14,7 +14,7 @@ use crate::links::{Hello, Links};
 use crate::mesh::{Inlet, MeshEnd};
 use crate::ring::{BufferId, Event as RingEvent, Ring};
 use crate::stage::proxy::ProxyError;
-use bifro_core::event::{Event, EventKind, Setting, Stranger};
+use bifro_core::event::{Event, EventKind, Setting, Unauthenticated};
 use bifro_core::ids::{ShardId, Slot};
 use bifro_core::ports::Services;
 use bifro_core::time::{Instant, earlier};
@@ -484,7 +484,7 @@ impl<S: Services> Shard<S> {
             Err((why, setting)) => {
                 self.broker.metrics.connections_refused.add(1);
                 let event = Event::of(EventKind::ConnectionRefused, None, why).because_of(setting);
-                self.broker.clients.report(event.by(Stranger { peer, listener, ..Stranger::default() }));
+                self.broker.clients.report(event.by(Unauthenticated { peer, listener, ..Unauthenticated::default() }));
             }
             Ok(permit) => {
                 let slot = self.ring.add(fd);
@@ -508,7 +508,7 @@ impl<S: Services> Shard<S> {
     fn wait_to_accept(&mut self, listener: u16, why: String) {
         let detail = why + ": clients wait. Raise the limit (systemd LimitNOFILE, Docker --ulimit nofile, ulimit -n)";
         let event = Event::of(EventKind::ListenerPaused, None, detail);
-        self.broker.clients.report(event.by(Stranger { listener, ..Stranger::default() }));
+        self.broker.clients.report(event.by(Unauthenticated { listener, ..Unauthenticated::default() }));
         self.accept_retries.push((self.broker.now + ACCEPT_BACK_OFF, listener));
     }
 

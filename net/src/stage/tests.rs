@@ -59,7 +59,7 @@ fn a_pipeline_without_tls_is_small() {
     assert!(size_of::<Pipeline>() <= 256, "{}", size_of::<Pipeline>());
 }
 
-/// HOSTILE row 21: PROXY from an untrusted address.
+/// PROXY from an untrusted address.
 #[test]
 fn an_untrusted_peer_of_a_proxy_listener_is_closed_without_an_answer() {
     let stages = ListenerStages { proxy: proxy(true), ws: Some(Arc::new(ws_config())), ..ListenerStages::default() };

@@ -23,7 +23,7 @@ use self::loss::Losses;
 use crate::deadlines::Deadlines;
 use crate::key::{TenantKey, TenantKeyRef};
 use crate::limits::{TAKEOVER_DEADLINE, TAKEOVERS_WAITING_MAX};
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::client::{Client, ClientInfo, UNKNOWN_USER};
@@ -115,8 +115,8 @@ pub struct OwnerTable {
     losses: Losses,
     /// Tenants whose users share client ids.
     shared: HashSet<TenantIdx>,
-    /// Two users have had the same client id. Until then there are no per-user keys, and lookups need not build one.
-    has_per_user_keys: bool,
+    /// The per-user keys among `owners`. Usually there are none, and lookups need not build one.
+    per_user_keys: BTreeSet<TenantKey>,
 }
 
 impl OwnerTable {
@@ -140,6 +140,13 @@ impl OwnerTable {
         self.owners.get(&client).map(|owned| owned.conn)
     }
 
+    /// The owners of a client id, one for each user that has it.
+    pub fn owners_of(&self, tenant: TenantIdx, client_id: &str) -> Vec<ConnRef> {
+        let bound = |end| TenantKeyRef { tenant, name: &[client_id, end].concat() }.to_key();
+        let names = self.per_user_keys.range(bound("\0")..bound("\u{1}")).map(|key| &*key.name);
+        [client_id].into_iter().chain(names).filter_map(|name| self.owner(TenantKeyRef { tenant, name })).collect()
+    }
+
     /// Sets whether a tenant's users share client ids. If so, a connection takes over its id from any user.
     pub fn share(&mut self, tenant: TenantIdx, is_shared: bool) {
         if is_shared {
@@ -152,13 +159,18 @@ impl OwnerTable {
     /// The client with the id to key it by: the per-user id if that is in use already, or if another user has the plain
     /// id.
     fn keyed_client(&mut self, tenant: TenantIdx, client: &Client) -> Client {
-        let is_entered =
-            || self.has_per_user_keys && self.owners.contains(&TenantKeyRef { tenant, name: &client.id_of_user() });
+        let is_entered = || {
+            !self.per_user_keys.is_empty() && self.owners.contains(&TenantKeyRef { tenant, name: &client.id_of_user() })
+        };
         let owned = self.owners.get(&TenantKeyRef { tenant, name: &client.client_id });
         let is_apart = !self.shared.contains(&tenant)
             && (is_entered() || owned.is_some_and(|owned| !may_be_same_user(&owned.client, client)));
-        self.has_per_user_keys |= is_apart;
-        if is_apart { Arc::new(client.entered_as(&client.id_of_user())) } else { client.clone() }
+        if !is_apart {
+            return client.clone();
+        }
+        let name = client.id_of_user();
+        self.per_user_keys.insert(TenantKeyRef { tenant, name: &name }.to_key());
+        Arc::new(client.entered_as(&name))
     }
 
     /// Makes `conn` the owner of `client`'s id, immediately or after the owner and all earlier waiters have left.
@@ -261,7 +273,7 @@ impl OwnerTable {
         effects: &mut Vec<DictEffect>,
     ) {
         self.release(now, TenantKeyRef { tenant, name: &client.client_id }, conn, effects);
-        if self.has_per_user_keys {
+        if !self.per_user_keys.is_empty() {
             self.release(now, TenantKeyRef { tenant, name: &client.id_of_user() }, conn, effects);
         }
     }
@@ -306,6 +318,9 @@ impl OwnerTable {
         }
         let Some(next) = waiting.pop_front() else {
             self.owners.remove(&client);
+            if !self.per_user_keys.is_empty() {
+                self.per_user_keys.remove(&client.to_key());
+            }
             return;
         };
         self.losses.begin(next.conn);

@@ -45,7 +45,12 @@ impl StorageCells {
         NonZeroU64::new(self.move_limit.load(Ordering::Relaxed))
     }
 
-    /// One shard's part of it.
+    /// Bytes that the node has sent of the snapshots which new replicas are still fetching.
+    pub fn moving_sent_bytes(&self) -> u64 {
+        self.kv.lock().unwrap_or_else(PoisonError::into_inner).iter().map(|shard| shard.moving_sent_bytes.read()).sum()
+    }
+
+    /// One shard's part of the limit.
     pub(super) fn move_share(&self) -> Option<NonZeroU64> {
         NonZeroU64::new(self.move_limit()?.get().div_ceil(self.shards.load(Ordering::Relaxed).max(1)))
     }

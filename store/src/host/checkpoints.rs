@@ -4,14 +4,16 @@
 //! ranges reaches it. Without the rounds, an idle range would keep long-consumed messages in the log, the base and
 //! memory, and a full disk would stay full.
 
-use super::entry::{LOG_START, write_hard_state, write_log_id};
+use super::log::Log;
+use super::range::HostedRange;
 use super::shard::Host;
-use crate::kv::{KvDone, KvError, Outcome, Transfer};
-use crate::wal::{GroupId, Record, Space};
+use crate::kv::{KvDone, KvError, KvShard, Outcome, Transfer};
+use crate::wal::Space;
 use bifro_core::ids::RangeId;
-use bifro_core::time::Instant;
+use bifro_core::time::{Instant, earlier};
 use bifro_core::timing::STORAGE_RETRY;
 use bifro_raft::Index;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::Duration;
 
@@ -32,7 +34,7 @@ struct Pace {
 
 /// The progress of a checkpoint round.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Round {
+struct Round {
     begun: Instant,
     /// The range that was checkpointed last, and when. `None` between rounds.
     at: Option<(RangeId, Instant)>,
@@ -40,7 +42,7 @@ pub(super) struct Round {
 
 impl Round {
     /// The first round begins one interval after `now`.
-    pub(super) const fn new(now: Instant) -> Self {
+    const fn new(now: Instant) -> Self {
         Self { begun: now, at: None }
     }
 
@@ -50,50 +52,84 @@ impl Round {
     }
 }
 
-impl Host {
+/// Decides when the ranges of a shard are checkpointed.
+pub(super) struct Checkpoints {
+    /// Ranges that may be due for a checkpoint.
+    candidates: BTreeSet<RangeId>,
+    round: Round,
+    /// The total size of all overlays. `None` if it must be recomputed because the engine has completed a job.
+    overlay_bytes: Option<usize>,
+}
+
+impl Checkpoints {
+    pub(super) const fn new(now: Instant) -> Self {
+        Self { candidates: BTreeSet::new(), round: Round::new(now), overlay_bytes: None }
+    }
+
+    /// The range may be due for a checkpoint.
+    pub(super) fn consider(&mut self, id: RangeId) {
+        self.candidates.insert(id);
+    }
+
+    pub(super) fn forget(&mut self, id: RangeId) {
+        self.candidates.remove(&id);
+    }
+
+    /// The overlay of one range has changed its size.
+    pub(super) fn resize_overlay(&mut self, before: usize, after: usize) {
+        self.overlay_bytes = self.overlay_bytes.map(|all| all + after - before);
+    }
+
+    pub(super) fn overlay_bytes(&mut self, ranges: &BTreeMap<RangeId, HostedRange>) -> usize {
+        *self.overlay_bytes.get_or_insert_with(|| ranges.values().map(|range| range.space.overlay_bytes()).sum())
+    }
+
+    pub(super) fn next_timeout(&self, ranges: &BTreeMap<RangeId, HostedRange>, log: &Log) -> Option<Instant> {
+        let wanting = self.candidates.iter().filter_map(|id| ranges.get(id)).filter(|range| range.wants_checkpoint());
+        let round = (!ranges.is_empty()).then(|| self.round.next(log.reported_space()));
+        earlier(wanting.map(|range| range.checkpoint_at).min(), round)
+    }
+
     /// Starts the checkpoints that are due. A range with a checkpoint in progress is checked again when that completes.
-    pub(super) fn checkpoint(&mut self, now: Instant) {
-        if self.next_round() <= now {
-            self.advance_round(now);
+    pub(super) fn start(&mut self, now: Instant, ranges: &mut BTreeMap<RangeId, HostedRange>, log: &Log, kv: &KvShard) {
+        if self.round.next(log.reported_space()) <= now {
+            self.advance_round(now, ranges, log.port.space());
         }
-        for id in std::mem::take(&mut self.checkpoint_candidates) {
+        for id in std::mem::take(&mut self.candidates) {
             let has_room =
-                self.overlay_bytes() < self.kv.limits().overlay_bytes.saturating_mul(self.ranges.len() / BORROW_SHARE);
-            let Some(range) = self.ranges.get_mut(&id) else { continue };
+                self.overlay_bytes(ranges) < kv.limits().overlay_bytes.saturating_mul(ranges.len() / BORROW_SHARE);
+            let Some(range) = ranges.get_mut(&id) else { continue };
             if !range.wants_checkpoint() || has_room && !range.is_pinning && !range.is_reclaim_due {
                 continue;
             }
             if range.checkpoint_at > now {
-                self.checkpoint_candidates.insert(id);
+                self.consider(id);
             } else {
                 range.checkpoint();
             }
         }
     }
 
-    /// When the next step of the round is due.
-    pub(super) fn next_round(&self) -> Instant {
-        self.round.next(self.log_space)
-    }
-
     /// Schedules a checkpoint for the next range that has space to reclaim, or ends the round.
-    fn advance_round(&mut self, now: Instant) {
+    fn advance_round(&mut self, now: Instant, ranges: &mut BTreeMap<RangeId, HostedRange>, space: Space) {
         let after = self.round.at.map_or(Bound::Unbounded, |(id, _)| Bound::Excluded(id));
-        let is_short = self.space() == Space::Short;
-        let next = self.ranges.range_mut((after, Bound::Unbounded)).find(|(_, range)| !range.is_rested());
+        let next = ranges.range_mut((after, Bound::Unbounded)).find(|(_, range)| !range.is_rested());
         if let Some((id, range)) = next {
             range.is_reclaim_due = true;
             // When space is low, keep the log as short as possible. Lagging peers get a snapshot instead.
-            range.is_pinning |= is_short;
-            self.checkpoint_candidates.insert(*id);
+            range.is_pinning |= space == Space::Short;
+            self.consider(*id);
             self.round.at = Some((*id, now));
         } else {
             self.round = Round::new(now);
         }
     }
+}
 
+impl Host {
     /// Handles a completed job of the engine. Returns the outcome if the job was a read.
     pub(super) fn complete(&mut self, now: Instant, id: RangeId, done: KvDone) -> Option<Outcome> {
+        self.checkpoints.overlay_bytes = None;
         let done = match done.into_transfer() {
             Ok(Transfer::Read { request, snapshot, result }) => {
                 self.handle_chunk_read(request, snapshot, result);
@@ -106,13 +142,15 @@ impl Host {
             Err(done) => done,
         };
         let Some(range) = self.ranges.get_mut(&id) else {
-            self.complete_removed(id, done);
+            if let Err(error) = self.removals.complete(&mut self.kv, id, done) {
+                (self.fatal)(&format!("{id}: {error}; {}", error.advice()));
+            }
             return None;
         };
         match range.space.complete(done) {
             Outcome::Checkpointed { applied, snapshot } => {
                 range.checkpoint_at = Instant::default();
-                self.checkpoint_candidates.insert(id);
+                self.checkpoints.consider(id);
                 self.compact(id, Index(applied));
                 if let Some((_, snapshot)) = snapshot {
                     self.offer(now, id, snapshot);
@@ -131,19 +169,13 @@ impl Host {
     /// slightly or are catching up from a snapshot.
     pub(super) fn compact(&mut self, id: RangeId, applied: Index) {
         let (Some(group), Some(range)) = (self.multi.input(id), self.ranges.get_mut(&id)) else { return };
-        let hard_state = range.hard_state;
         let kept = if std::mem::take(&mut range.is_unpinning) { 0 } else { self.replication.kept_entries };
         let lacking = group.membership().members().into_iter().filter_map(|node| group.matched(node)).min();
         let least = Index(applied.0.saturating_sub(kept));
         let to = lacking.map_or(applied, |matched| matched.clamp(least, applied));
-        let needed = range.offers.needed_after(group).filter(|_| self.wal.space() != Space::Short);
+        let needed = range.offers.needed_after(group).filter(|_| self.log.port.space() != Space::Short);
         group.compact(needed.map_or(to, |needed| needed.min(to)));
-        let start = group.log_start();
-        let group = GroupId(id.0);
-        self.batch.compact_to(group, start.index.0 + 1);
-        self.batch.put_record(group, LOG_START, write_log_id(Vec::new(), start));
-        // Rewrite the hard state, or it would keep its old log file alive.
-        self.batch.put_record(group, Record::HARD_STATE, write_hard_state(&hard_state));
+        self.log.compact(id, group.log_start(), &range.hard_state);
     }
 
     fn checkpoint_failed(&mut self, now: Instant, id: RangeId, error: &KvError) {
@@ -157,7 +189,7 @@ impl Host {
                     // The frozen overlay must be written even if no more changes arrive.
                     range.is_pinning = true;
                 }
-                self.checkpoint_candidates.insert(id);
+                self.checkpoints.consider(id);
                 self.withdraw(now, id);
             }
             error => (self.fatal)(&format!("{id}: {error}; {}", error.advice())),

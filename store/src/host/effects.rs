@@ -1,10 +1,8 @@
 //! Executes the effects of a shard's Raft groups: batches log writes, applies entries and puts messages into frames.
 
 use super::change::Change;
-use super::entry::{LOG_START, to_wal, write_hard_state, write_log_id};
 use super::frame::Part;
-use super::shard::{Host, Written};
-use crate::wal::{GroupId, Record};
+use super::shard::Host;
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::time::Instant;
 use bifro_raft::{Effect, Entry, EntryKind, FetchError, Group, HardState, LogWrite, Role, Term, WriteId};
@@ -37,9 +35,7 @@ impl Host {
             Effect::Fetch { fetch, first, last, bytes_max } => {
                 // These entries are not in memory. They are needed after a restart, or for a peer that is far behind.
                 self.last_request += 1;
-                if self.wal.read(self.last_request, GroupId(range.0), first.0..last.0 + 1, bytes_max) {
-                    self.fetches.insert(self.last_request, (range, fetch));
-                } else {
+                if !self.log.fetch(self.last_request, (range, fetch), first.0..last.0 + 1, bytes_max) {
                     self.with_group(range, |group| group.handle_fetched(now, fetch, Err(FetchError::Failed)));
                 }
             }
@@ -79,26 +75,9 @@ impl Host {
     }
 
     fn persist(&mut self, id: RangeId, write: WriteId, hard_state: Option<HardState>, log: &LogWrite) {
-        let (group, Some(range)) = (GroupId(id.0), self.ranges.get_mut(&id)) else { return };
+        let Some(range) = self.ranges.get_mut(&id) else { return };
         range.hard_state = hard_state.unwrap_or(range.hard_state);
-        let state = write_hard_state(&range.hard_state);
-        match log {
-            LogWrite::Nothing => {}
-            LogWrite::Append(entries) => self.batch.append(group, entries.iter().map(to_wal).collect()),
-            LogWrite::Restart { start, entries } => {
-                // Conflicting entries after `start` must go too. Deleting the group also deletes its records.
-                self.batch.delete_group(group);
-                self.batch.put_record(group, Record::HARD_STATE, state);
-                self.batch.put_record(group, LOG_START, write_log_id(Vec::new(), *start));
-                self.batch.append(group, entries.iter().map(to_wal).collect());
-                self.batch_writes.push(Written::Group(id, write));
-                return;
-            }
-        }
-        if hard_state.is_some() {
-            self.batch.put_record(group, Record::HARD_STATE, state);
-        }
-        self.batch_writes.push(Written::Group(id, write));
+        self.log.persist(id, write, &range.hard_state, hard_state.is_some(), log);
     }
 
     /// Applies committed entries, on leaders and followers. They may include proposals of a deposed leader that its
@@ -112,7 +91,7 @@ impl Host {
                 EntryKind::Data(data) => {
                     let before = range.space.overlay_bytes();
                     let applied = range.apply(entry.id, data);
-                    self.overlay_bytes = self.overlay_bytes.map(|all| all + range.space.overlay_bytes() - before);
+                    self.checkpoints.resize_overlay(before, range.space.overlay_bytes());
                     applied
                 }
                 EntryKind::Noop => {
@@ -131,7 +110,7 @@ impl Host {
             }
         }
         if self.ranges.get(&id).is_some_and(|range| range.space.wants_checkpoint()) {
-            self.checkpoint_candidates.insert(id);
+            self.checkpoints.consider(id);
         }
         if self.applied(id) != before {
             self.reached.push(id);

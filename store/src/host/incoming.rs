@@ -60,7 +60,7 @@ impl Incoming {
 impl Host {
     /// Starts to fetch a snapshot, replacing any transfer in progress.
     pub(super) fn begin_incoming(&mut self, now: Instant, id: RangeId, from: NodeId, meta: SnapshotMeta) {
-        let needs = Token(self.wal.submitted().0 + u64::from(!self.batch.is_empty()));
+        let needs = self.log.last_token();
         let running = self.ranges.get_mut(&id).and_then(|range| range.incoming.as_mut());
         if let Some(running) = running.filter(|running| running.is_finishing()) {
             running.queued = Some((from, meta));
@@ -141,7 +141,7 @@ impl Host {
                     let from = incoming.from;
                     self.send(from, id, &part);
                 }
-                Stage::Written { .. } if range.space.is_idle() && self.wal.durable() >= incoming.needs => {
+                Stage::Written { .. } if range.space.is_idle() && self.log.port.durable() >= incoming.needs => {
                     self.finish_incoming(id);
                 }
                 _ => {}

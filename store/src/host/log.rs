@@ -1,42 +1,188 @@
 //! Submits batches to the write-ahead log and handles its events: durability, refusals and fetched entries.
 
-use super::entry::from_wal;
-use super::range::RefusedAppend;
-use super::shard::{Host, Submitted, Written};
-use crate::wal::{WalEntry, WalError, WalEvent};
+use super::entry::{LOG_START, from_wal, to_wal, write_hard_state, write_log_id};
+use super::range::{HostedRange, RefusedAppend};
+use super::shard::Host;
+use crate::wal::{GroupId, Record, Space, Token, WalBatch, WalEntry, WalError, WalEvent, WalPort};
 use bifro_core::ids::RangeId;
-use bifro_core::time::Instant;
-use bifro_core::timing::STORAGE_RETRY;
-use bifro_raft::{FetchError, FetchId, Index, WriteId};
+use bifro_core::time::{Instant, earlier};
+use bifro_core::timing::{LOG_STALLED_AFTER, STORAGE_RETRY};
+use bifro_raft::{FetchError, FetchId, HardState, Index, LogId, LogWrite, WriteId};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::ops::Range;
 use std::time::Duration;
 
 /// The minimum interval between warnings that the log refuses entries, across all ranges.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-impl Host {
-    /// Submits the pending batch to the log.
+/// A batch that was submitted to the log.
+struct Submitted {
+    token: Token,
+    at: Instant,
+    writes: Vec<Written>,
+}
+
+/// The party to notify when a write is durable.
+#[derive(Clone, Copy, Debug)]
+enum Written {
+    Group(RangeId, WriteId),
+    Removal(RangeId),
+}
+
+/// A shard's writes to the log, from the turn that makes them until they are durable, and its reads.
+pub(super) struct Log {
+    pub(super) port: WalPort,
+    /// The writes of this turn.
+    batch: WalBatch,
+    writes: Vec<Written>,
+    /// Submitted batches that are not durable yet.
+    submitted: VecDeque<Submitted>,
+    /// The oldest submitted batch is overdue.
+    is_stalled: bool,
+    /// The disk space state last reported by the log. Timers use this copy, so that they change only during a call.
+    reported_space: Space,
+    events: Vec<WalEvent>,
+    fetches: HashMap<u64, (RangeId, FetchId)>,
+    /// Ranges whose appends were refused.
+    refused: BTreeSet<RangeId>,
+    /// The times of the last warning about refusals and of the last refusal.
+    refusal: Option<(Instant, Instant)>,
+}
+
+impl Log {
+    pub(super) fn new(port: WalPort) -> Self {
+        Self {
+            reported_space: port.space(),
+            port,
+            batch: WalBatch::default(),
+            writes: Vec::new(),
+            submitted: VecDeque::new(),
+            is_stalled: false,
+            events: Vec::new(),
+            fetches: HashMap::new(),
+            refused: BTreeSet::new(),
+            refusal: None,
+        }
+    }
+
+    pub(super) const fn is_stalled(&self) -> bool {
+        self.is_stalled
+    }
+
+    pub(super) const fn reported_space(&self) -> Space {
+        self.reported_space
+    }
+
+    /// The token that is durable once all writes so far are.
+    pub(super) fn last_token(&self) -> Token {
+        Token(self.port.submitted().0 + u64::from(!self.batch.is_empty()))
+    }
+
+    /// Adds a write of a Raft group to the batch. `is_new` says whether `state` has changed.
+    pub(super) fn persist(&mut self, id: RangeId, write: WriteId, state: &HardState, is_new: bool, log: &LogWrite) {
+        let group = GroupId(id.0);
+        self.writes.push(Written::Group(id, write));
+        match log {
+            LogWrite::Nothing => {}
+            LogWrite::Append(entries) => self.batch.append(group, entries.iter().map(to_wal).collect()),
+            LogWrite::Restart { start, entries } => {
+                // Conflicting entries after `start` must go too. Deleting the group also deletes its records.
+                self.batch.delete_group(group);
+                self.batch.put_record(group, Record::HARD_STATE, write_hard_state(state));
+                self.batch.put_record(group, LOG_START, write_log_id(Vec::new(), *start));
+                return self.batch.append(group, entries.iter().map(to_wal).collect());
+            }
+        }
+        if is_new {
+            self.batch.put_record(group, Record::HARD_STATE, write_hard_state(state));
+        }
+    }
+
+    /// Drops the entries of a range before `first_kept`.
+    pub(super) fn drop_before(&mut self, id: RangeId, first_kept: u64) {
+        self.batch.compact_to(GroupId(id.0), first_kept);
+    }
+
+    /// Makes the log of a range begin after `start`.
+    pub(super) fn compact(&mut self, id: RangeId, start: LogId, state: &HardState) {
+        self.drop_before(id, start.index.0 + 1);
+        self.batch.put_record(GroupId(id.0), LOG_START, write_log_id(Vec::new(), start));
+        // Rewrite the hard state, or it would keep its old log file alive.
+        self.batch.put_record(GroupId(id.0), Record::HARD_STATE, write_hard_state(state));
+    }
+
+    /// Replaces the log of a range with a tombstone.
+    pub(super) fn delete(&mut self, id: RangeId, tombstone: &HardState) {
+        self.refused.remove(&id);
+        self.fetches.retain(|_, (fetching, _)| *fetching != id);
+        self.batch.delete_group(GroupId(id.0));
+        self.batch.put_record(GroupId(id.0), Record::HARD_STATE, write_hard_state(tombstone));
+        self.writes.push(Written::Removal(id));
+    }
+
+    /// Starts to read entries for a group. Returns false if too many reads are in progress.
+    pub(super) fn fetch(
+        &mut self,
+        request: u64,
+        of: (RangeId, FetchId),
+        indexes: Range<u64>,
+        bytes_max: usize,
+    ) -> bool {
+        let is_started = self.port.read(request, GroupId(of.0.0), indexes, bytes_max);
+        if is_started {
+            self.fetches.insert(request, of);
+        }
+        is_started
+    }
+
+    /// Submits the batch of this turn.
     pub(super) fn submit(&mut self, now: Instant) {
         if self.batch.is_empty() {
             return;
         }
-        match self.wal.submit(std::mem::take(&mut self.batch)) {
+        match self.port.submit(std::mem::take(&mut self.batch)) {
             Ok(token) => {
-                let writes = std::mem::take(&mut self.batch_writes);
-                self.submitted.push_back(Submitted { token, at: now, writes });
+                self.submitted.push_back(Submitted { token, at: now, writes: std::mem::take(&mut self.writes) })
             }
             // The log's queue is full. Keep adding to this batch until there is room.
             Err(batch) => self.batch = batch,
         }
     }
 
+    /// When the disk counts as stalled, unless the oldest batch becomes durable first.
+    fn stalls_at(&self) -> Option<Instant> {
+        self.submitted.front().map(|first| first.at + LOG_STALLED_AFTER)
+    }
+
+    pub(super) fn detect_stall(&mut self, now: Instant) {
+        self.is_stalled = self.stalls_at().is_some_and(|at| at <= now);
+    }
+
+    /// When a refused append is retried, or the disk counts as stalled.
+    pub(super) fn next_timeout(&self, ranges: &BTreeMap<RangeId, HostedRange>) -> Option<Instant> {
+        let retries = self.refused.iter().filter_map(|id| Some(ranges.get(id)?.refused?.retry_at));
+        earlier(retries.min(), self.stalls_at().filter(|_| !self.is_stalled))
+    }
+}
+
+impl Host {
+    /// Handles what the log has completed.
+    pub(super) fn poll_log(&mut self, now: Instant) {
+        self.log.port.poll(&mut self.log.events);
+        for event in std::mem::take(&mut self.log.events) {
+            self.handle_wal_event(now, event);
+        }
+    }
+
     pub(super) fn handle_wal_event(&mut self, now: Instant, event: WalEvent) {
         match event {
             WalEvent::Durable { token } => {
-                while let Some(Submitted { writes, .. }) = self.submitted.pop_front_if(|batch| batch.token <= token) {
+                while let Some(Submitted { writes, .. }) = self.log.submitted.pop_front_if(|batch| batch.token <= token)
+                {
                     for written in writes {
                         match written {
                             Written::Group(range, write) => self.handle_durable(now, range, write),
-                            Written::Removal(range) => self.handle_removal_durable(range),
+                            Written::Removal(range) => self.removals.handle_durable(&mut self.kv, range),
                         }
                     }
                 }
@@ -47,13 +193,13 @@ impl Host {
                 let durable = range.refused.and_then(|refused| refused.durable);
                 let first = range.refused.map_or(from, |refused| refused.from.0.min(from));
                 range.refused = Some(RefusedAppend { from: Index(first), retry_at: now + STORAGE_RETRY, durable });
-                self.refused.insert(id);
+                self.log.refused.insert(id);
                 let warned_at =
-                    self.refusal.map(|(warned_at, _)| warned_at).filter(|at| now.since(*at) < WARNING_INTERVAL);
+                    self.log.refusal.map(|(warned_at, _)| warned_at).filter(|at| now.since(*at) < WARNING_INTERVAL);
                 if warned_at.is_none() {
                     tracing::warn!(range = %id, %error, "the log takes no more entries; they are kept in memory and tried again");
                 }
-                self.refusal = Some((warned_at.unwrap_or(now), now));
+                self.log.refusal = Some((warned_at.unwrap_or(now), now));
             }
             WalEvent::Pinned { group } => {
                 let id = RangeId(group.0);
@@ -61,7 +207,7 @@ impl Host {
                 let checkpointed = Index(range.space.checkpointed());
                 if range.applied_id().index > checkpointed {
                     range.is_pinning = true;
-                    self.checkpoint_candidates.insert(id);
+                    self.checkpoints.consider(id);
                 } else if log.log_start().index < checkpointed {
                     // The checkpoint is current, so drop the entries that were kept for lagging peers.
                     range.is_unpinning = true;
@@ -70,11 +216,11 @@ impl Host {
             }
             WalEvent::Entries { request, result, .. } => {
                 // The request is unknown if the replica was removed meanwhile.
-                if let Some((range, fetch)) = self.fetches.remove(&request) {
+                if let Some((range, fetch)) = self.log.fetches.remove(&request) {
                     self.handle_entries(now, range, fetch, result);
                 }
             }
-            WalEvent::SpaceChanged(space) => self.log_space = space,
+            WalEvent::SpaceChanged(space) => self.log.reported_space = space,
         }
     }
 
@@ -101,13 +247,18 @@ impl Host {
 
     /// Retries the appends that the log has refused.
     pub(super) fn retry_refused(&mut self, now: Instant) {
-        if self.refusal.take_if(|(_, last)| self.refused.is_empty() && now.since(*last) > 5 * STORAGE_RETRY).is_some() {
+        if self
+            .log
+            .refusal
+            .take_if(|(_, last)| self.log.refused.is_empty() && now.since(*last) > 5 * STORAGE_RETRY)
+            .is_some()
+        {
             tracing::info!("the log takes entries again");
         }
-        for id in self.refused.clone() {
+        for id in self.log.refused.clone() {
             let Some(range) = self.ranges.get_mut(&id) else { continue };
             let Some(refused) = range.refused.take_if(|refused| refused.retry_at <= now) else { continue };
-            self.refused.remove(&id);
+            self.log.refused.remove(&id);
             self.multi.handle_refused(now, id, refused.from);
             if let Some(write) = refused.durable {
                 self.multi.handle_durable(now, id, write);

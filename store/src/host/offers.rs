@@ -6,13 +6,13 @@
 
 use super::entry::read_meta;
 use super::frame::Part;
-use super::moves::MOVES_MAX;
+use super::moves::{MOVES_MAX, Moves};
 use super::shard::Host;
 use crate::kv::{KvError, KvSnapshot, Pair, SpaceId};
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::time::{Instant, earlier};
 use bifro_raft::{Group, Index, LogId};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 /// An offer that is unused for this long is dropped, because a snapshot keeps old files of the base alive. A later
@@ -44,6 +44,8 @@ struct Offer {
     least_lag: u64,
     /// The peer is a learner.
     is_move: bool,
+    /// Bytes that a learner has fetched, until it has installed the snapshot.
+    sent_bytes: u64,
 }
 
 /// A chunk read in progress.
@@ -58,7 +60,7 @@ impl Offer {
     /// Updates the peer's progress. Returns false once its lag is at most `lag_max`, or it has stopped catching up.
     fn is_needed(&mut self, now: Instant, (matched, last): (Index, Index), lag_max: u64) -> bool {
         if matched >= self.last.index {
-            self.snapshot = None;
+            (self.snapshot, self.sent_bytes) = (None, 0);
             let lag = last.0.saturating_sub(matched.0);
             if lag < self.least_lag {
                 (self.least_lag, self.used_at) = (lag, now);
@@ -85,39 +87,62 @@ impl Offers {
     }
 }
 
+/// The snapshots that a shard sends.
+pub(super) struct Offering {
+    /// Ranges with snapshots for peers.
+    ranges: BTreeSet<RangeId>,
+    moves: Moves,
+    reading: HashMap<u64, Reading>,
+}
+
+impl Offering {
+    pub(super) fn new(moves: Moves) -> Self {
+        Self { ranges: BTreeSet::new(), moves, reading: HashMap::new() }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.ranges.is_empty()
+    }
+}
+
 impl Host {
     /// Requests a snapshot for a peer that needs compacted entries.
     pub(super) fn want_snapshot(&mut self, id: RangeId, to: NodeId) {
         if let Some(range) = self.ranges.get_mut(&id) {
             range.offers.wanted.insert(to);
-            self.offering.insert(id);
+            self.offering.ranges.insert(id);
         }
     }
 
     /// When the next delayed snapshot or chunk may start.
     pub(super) fn next_offer(&self) -> Option<Instant> {
-        let waiting = self.offering.iter().filter_map(|id| self.ranges.get(id));
+        let waiting = self.offering.ranges.iter().filter_map(|id| self.ranges.get(id));
         let waiting = waiting.filter(|range| !range.offers.wanted.is_empty() && !range.space.is_checkpointing());
         let starts = waiting.map(|range| range.checkpoint_at.max(range.offers.queued_until));
-        earlier(starts.min(), self.moves.next_timeout())
+        earlier(starts.min(), self.offering.moves.next_timeout())
     }
 
     /// Starts the requested snapshots and chunks, and drops the snapshots that are no longer needed.
     pub(super) fn drive_offers(&mut self, now: Instant) {
-        for (reading, snapshot) in self.moves.take_due(now) {
-            self.read_chunk(reading, snapshot, self.moves.chunk_bytes(self.replication.chunk_bytes));
+        for (reading, snapshot) in self.offering.moves.take_due(now) {
+            self.read_chunk(reading, snapshot, self.offering.moves.chunk_bytes(self.replication.chunk_bytes));
         }
-        let mut moves = 0;
-        self.offering.retain(|id| {
+        if self.offering.is_empty() {
+            return;
+        }
+        let (mut moves, mut sent_bytes) = (0, 0);
+        self.offering.ranges.retain(|id| {
             let (Some(range), Some(group)) = (self.ranges.get_mut(id), self.multi.group(*id)) else { return false };
             let (last, lag_max) = (group.last().index, self.replication.kept_entries / 8);
             range.offers.made.retain(|node, offer| {
                 group.matched(*node).is_some_and(|matched| offer.is_needed(now, (matched, last), lag_max))
             });
             moves += range.offers.moves(now, self.replication.transfer_idle_timeout);
+            sent_bytes += range.offers.made.values().map(|offer| offer.sent_bytes).sum::<u64>();
             !range.offers.is_idle()
         });
-        for id in &self.offering {
+        self.kv.metrics().moving_sent_bytes.set(sent_bytes);
+        for id in &self.offering.ranges {
             let (Some(range), Some(group)) = (self.ranges.get_mut(id), self.multi.group(*id)) else { continue };
             if range.offers.wanted.is_empty() || range.offers.is_making || now < range.checkpoint_at {
                 continue;
@@ -142,7 +167,14 @@ impl Host {
         // No peer is waiting if the leadership has ended meanwhile.
         let Some(to) = range.offers.wanted.pop_first() else { return };
         let is_move = self.multi.group(id).is_some_and(|group| is_learner(group, to));
-        let offer = Offer { last: meta.last, snapshot: Some(snapshot), used_at: now, least_lag: u64::MAX, is_move };
+        let offer = Offer {
+            last: meta.last,
+            snapshot: Some(snapshot),
+            used_at: now,
+            least_lag: u64::MAX,
+            is_move,
+            sent_bytes: 0,
+        };
         range.offers.made.insert(to, offer);
         self.with_group(id, |group| group.offer_snapshot(now, to, meta));
     }
@@ -168,7 +200,7 @@ impl Host {
         let Some(snapshot) = offer.snapshot.take() else { return };
         let reading = Reading { range: id, to, last, from };
         if offer.is_move {
-            self.moves.push(reading, snapshot);
+            self.offering.moves.push(reading, snapshot);
         } else {
             self.read_chunk(reading, snapshot, self.replication.chunk_bytes);
         }
@@ -177,12 +209,12 @@ impl Host {
     fn read_chunk(&mut self, reading: Reading, snapshot: KvSnapshot, bytes_max: usize) {
         self.last_request += 1;
         self.kv.read_snapshot(SpaceId(reading.range.0), self.last_request, snapshot, reading.from.clone(), bytes_max);
-        self.reading.insert(self.last_request, reading);
+        self.offering.reading.insert(self.last_request, reading);
     }
 
     /// Sends a chunk that has been read.
     pub(super) fn handle_chunk_read(&mut self, request: u64, snapshot: KvSnapshot, result: Result<Vec<Pair>, KvError>) {
-        let Some(Reading { range: id, to, last, from }) = self.reading.remove(&request) else { return };
+        let Some(Reading { range: id, to, last, from }) = self.offering.reading.remove(&request) else { return };
         let made = self.ranges.get_mut(&id).map(|range| &mut range.offers.made);
         let Some(offer) = made.and_then(|made| made.get_mut(&to)).filter(|offer| offer.last == last) else { return };
         match result {
@@ -191,7 +223,8 @@ impl Host {
                 offer.snapshot = Some(snapshot);
                 if offer.is_move {
                     let bytes = pairs.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
-                    self.moves.charge(bytes);
+                    offer.sent_bytes += bytes;
+                    self.offering.moves.charge(bytes);
                     self.kv.metrics().moved_bytes.add(bytes);
                 }
                 self.send(to, id, &Part::Chunk { last, from, pairs, next });

@@ -22,20 +22,19 @@
 //! new replica's acknowledgements do not count until its log shows that it is a member. Until then, it is deleted if no
 //! leader contacts it for a while. If it was a member after all, the next message creates it again.
 
-use super::entry::write_hard_state;
 use super::frame::Part;
 use super::range::HostedRange;
-use super::shard::{Host, Written};
+use super::shard::Host;
 use super::{Change, restore};
-use crate::kv::{KvDone, KvSpace, SpaceId};
-use crate::wal::{GroupId, Record};
+use crate::kv::{KvDone, KvError, KvShard, KvSpace, SpaceId};
 use bifro_core::ids::{NodeId, RangeId};
-use bifro_core::time::Instant;
+use bifro_core::time::{Instant, earlier};
 use bifro_core::timing::{REMOVAL_QUERY_INTERVAL, REMOVAL_SILENCE};
 use bifro_raft::{Body, Group, HardState, LogId, Membership, Message, Refusal, Restored, Role, SnapshotMeta, Term};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A replica that is being deleted.
-pub(super) struct Removal {
+struct Removal {
     /// The replica's space, until it can be dropped.
     space: Option<KvSpace>,
     absent: Absent,
@@ -49,11 +48,84 @@ pub(super) struct Absent {
     pub(super) leaderships_left: u64,
 }
 
+/// The replicas of a shard that are absent, or on their way out.
+#[derive(Default)]
+pub(super) struct Removals {
+    /// Ranges without a local replica, and the state that a new one starts from.
+    absent: BTreeMap<RangeId, Absent>,
+    deleting: BTreeMap<RangeId, Removal>,
+    /// Replicas that have applied their own removal, and when each next asks the members to confirm it.
+    leaving: BTreeMap<RangeId, Instant>,
+    /// Replicas created on demand that have not learned yet that they are members.
+    unproven: BTreeSet<RangeId>,
+}
+
+impl Removals {
+    /// The range had no replica at the start. If it has a space, a crash has interrupted its removal.
+    pub(super) fn restore(&mut self, kv: &mut KvShard, id: RangeId, absent: Absent, space: Option<KvSpace>) {
+        if space.is_some() {
+            self.deleting.insert(id, Removal { space, absent, is_durable: true });
+            self.drop_space(kv, id);
+        } else {
+            self.absent.insert(id, absent);
+        }
+    }
+
+    /// The replica's own log shows its removal. It asks the members to confirm that from `at` on.
+    pub(super) fn leave(&mut self, id: RangeId, at: Instant) {
+        self.leaving.insert(id, at);
+    }
+
+    #[cfg(test)]
+    pub(super) fn is_absent(&self, id: RangeId) -> bool {
+        self.absent.contains_key(&id)
+    }
+
+    #[cfg(test)]
+    pub(super) fn is_deleting(&self, id: RangeId) -> bool {
+        self.deleting.contains_key(&id)
+    }
+
+    /// The tombstone is durable.
+    pub(super) fn handle_durable(&mut self, kv: &mut KvShard, id: RangeId) {
+        if let Some(removal) = self.deleting.get_mut(&id) {
+            removal.is_durable = true;
+            self.drop_space(kv, id);
+        }
+    }
+
+    /// Drops the space once the tombstone is durable and no job uses the space.
+    fn drop_space(&mut self, kv: &mut KvShard, id: RangeId) {
+        let Some(removal) = self.deleting.get_mut(&id).filter(|removal| removal.is_durable) else { return };
+        if let Some(space) = removal.space.take_if(|space| space.is_idle()) {
+            kv.drop_space(space);
+        }
+    }
+
+    /// Handles a completed job of a space that is being deleted. Fails if the space could not be dropped.
+    pub(super) fn complete(&mut self, kv: &mut KvShard, id: RangeId, done: KvDone) -> Result<(), KvError> {
+        let Some(removal) = self.deleting.get_mut(&id) else { return Ok(()) };
+        match (done.dropped(), &mut removal.space) {
+            (Some(Err(error)), _) => return Err(error.clone()),
+            (Some(Ok(())), _) => {
+                self.absent.insert(id, removal.absent);
+                self.deleting.remove(&id);
+            }
+            (None, Some(space)) => {
+                let _outcome = space.complete(done);
+                self.drop_space(kv, id);
+            }
+            (None, None) => {}
+        }
+        Ok(())
+    }
+}
+
 impl Host {
     /// Deletes the replicas whose own log shows their removal.
     pub(super) fn remove_leaving(&mut self, now: Instant) {
         let node = self.genesis.node;
-        for (id, ask_at) in std::mem::take(&mut self.leaving) {
+        for (id, ask_at) in std::mem::take(&mut self.removals.leaving) {
             let Some(group) = self.multi.group(id).filter(|group| !group.membership().contains(node)) else { continue };
             // All entries are applied, so no write to the space is pending.
             if group.is_removed() && group.applied() == group.last().index {
@@ -61,13 +133,13 @@ impl Host {
                 continue;
             }
             if ask_at > now {
-                self.leaving.insert(id, ask_at);
+                self.removals.leaving.insert(id, ask_at);
                 continue;
             }
             for member in group.membership().members() {
                 self.send(member, id, &Part::IsMember);
             }
-            self.leaving.insert(id, now + REMOVAL_QUERY_INTERVAL);
+            self.removals.leaving.insert(id, now + REMOVAL_QUERY_INTERVAL);
         }
     }
 
@@ -80,16 +152,18 @@ impl Host {
         (!is_proven).then(|| group.last_contact().unwrap_or_default() + REMOVAL_SILENCE)
     }
 
-    pub(super) fn next_unproven(&self) -> Option<Instant> {
-        self.unproven.iter().filter_map(|id| self.unproven_deadline(*id)).min()
+    /// When a replica next asks about its removal, or is deleted for lack of a leader.
+    pub(super) fn next_removal(&self) -> Option<Instant> {
+        let unproven = self.removals.unproven.iter().filter_map(|id| self.unproven_deadline(*id));
+        earlier(self.removals.leaving.values().copied().min(), unproven.min())
     }
 
     /// Deletes the replicas that were created by a stale message.
     pub(super) fn remove_unproven(&mut self, now: Instant) {
-        for id in std::mem::take(&mut self.unproven) {
+        for id in std::mem::take(&mut self.removals.unproven) {
             match self.unproven_deadline(id) {
                 None => {}
-                Some(at) if at > now => drop(self.unproven.insert(id)),
+                Some(at) if at > now => drop(self.removals.unproven.insert(id)),
                 Some(_) => self.remove_replica(id, LogId::ZERO),
             }
         }
@@ -117,56 +191,12 @@ impl Host {
         let mut tombstone = group.tombstone();
         tombstone.removed = tombstone.removed.max(removed);
         tracing::info!(range = %id, removed = %tombstone.removed, "this node is no member any more; its replica goes");
-        for ids in [&mut self.unproposed, &mut self.refused, &mut self.checkpoint_candidates] {
-            ids.remove(&id);
-        }
-        self.fetches.retain(|_, (fetching, _)| *fetching != id);
+        self.unproposed.remove(&id);
+        self.checkpoints.forget(id);
         self.changes.push(Change::Follows { range: id, leader: None, term: tombstone.term });
-        self.batch.delete_group(GroupId(id.0));
-        self.batch.put_record(GroupId(id.0), Record::HARD_STATE, write_hard_state(&tombstone));
-        self.batch_writes.push(Written::Removal(id));
+        self.log.delete(id, &tombstone);
         let absent = Absent { hard_state: tombstone, leaderships_left: range.leaderships_left() };
-        self.removals.insert(id, Removal { space: Some(range.space), absent, is_durable: false });
-    }
-
-    /// Finishes a removal that a crash interrupted.
-    pub(super) fn resume_removal(&mut self, id: RangeId, absent: Absent, space: KvSpace) {
-        self.removals.insert(id, Removal { space: Some(space), absent, is_durable: true });
-        self.drop_removed(id);
-    }
-
-    /// The tombstone is durable.
-    pub(super) fn handle_removal_durable(&mut self, id: RangeId) {
-        if let Some(removal) = self.removals.get_mut(&id) {
-            removal.is_durable = true;
-            self.drop_removed(id);
-        }
-    }
-
-    /// Drops the space once the tombstone is durable and no job uses the space.
-    fn drop_removed(&mut self, id: RangeId) {
-        let Some(removal) = self.removals.get_mut(&id).filter(|removal| removal.is_durable) else { return };
-        if let Some(space) = removal.space.take_if(|space| space.is_idle()) {
-            self.kv.drop_space(space);
-        }
-    }
-
-    /// Handles a completed job of a space that is being deleted.
-    pub(super) fn complete_removed(&mut self, id: RangeId, done: KvDone) {
-        let Some(removal) = self.removals.get_mut(&id) else { return };
-        match (done.dropped(), &mut removal.space) {
-            (Some(Err(error)), _) => (self.fatal)(&format!("{id}: {error}; {}", error.advice())),
-            (Some(Ok(())), _) => {
-                let absent = removal.absent;
-                self.removals.remove(&id);
-                self.absent.insert(id, absent);
-            }
-            (None, Some(space)) => {
-                let _outcome = space.complete(done);
-                self.drop_removed(id);
-            }
-            (None, None) => {}
-        }
+        self.removals.deleting.insert(id, Removal { space: Some(range.space), absent, is_durable: false });
     }
 
     /// Handles a message that found no replica or violated the protocol.
@@ -178,7 +208,7 @@ impl Host {
             Refusal::NoReplica { range, message } => {
                 let asks = matches!(message.body, Body::PreVote { .. } | Body::Vote { .. });
                 if (asks || message.body.is_from_leader()) && self.make_replica(now, range) {
-                    self.unproven.insert(range);
+                    self.removals.unproven.insert(range);
                     self.redeliver(now, range, from, message);
                 }
             }
@@ -198,7 +228,9 @@ impl Host {
         if self.multi.group(id).is_some() {
             return true;
         }
-        let Some(Absent { hard_state, leaderships_left }) = self.absent.get(&id).copied() else { return false };
+        let Some(Absent { hard_state, leaderships_left }) = self.removals.absent.get(&id).copied() else {
+            return false;
+        };
         let space = match self.kv.open(SpaceId(id.0)) {
             Ok(space) => space,
             Err(error) => {
@@ -211,7 +243,7 @@ impl Host {
         let restored = Restored { hard_state, ..Restored::default() };
         let group = Group::new(self.replication.raft.clone(), identity, restored, [], rng, now);
         let group = group.expect("a replica without a log has nothing that could contradict it");
-        self.absent.remove(&id);
+        self.removals.absent.remove(&id);
         self.multi.insert(group);
         self.ranges.insert(id, HostedRange::new(space, SnapshotMeta::default(), hard_state, leaderships_left));
         self.restart_standby(id);
@@ -255,7 +287,7 @@ impl Host {
         let gone: Vec<NodeId> = before.members().into_iter().filter(|node| !members.contains(*node)).collect();
         let node = self.genesis.node;
         if gone.contains(&node) {
-            self.leaving.insert(id, Instant::default());
+            self.removals.leaving.insert(id, Instant::default());
         }
         if group.role() == Role::Leader {
             for peer in gone.into_iter().filter(|peer| *peer != node) {

@@ -1,48 +1,32 @@
 //! The host of a shard, which runs the shard's Raft groups on the log and the key-value engine.
 
 use super::change::Change;
-use super::checkpoints::Round;
+use super::checkpoints::Checkpoints;
 use super::error::HostError;
 use super::frame::FrameWriter;
 use super::load::LOAD_PAGE;
+use super::log::Log;
 use super::moves::Moves;
-use super::offers::Reading;
+use super::offers::Offering;
 use super::range::{Gate, HostedRange, LEADERSHIPS_MAX};
 use super::reads::Reads;
-use super::removal::{Absent, Removal};
+use super::removal::{Absent, Removals};
 use super::restore::{Found, Replica, restore};
-use super::standby::StandbyKeys;
+use super::standby::Standbys;
 use super::{Genesis, Node, Replication};
 use crate::fatal::{Fatal, Wake};
 use crate::kv::{KvDone, KvShard, Scan, SpaceId};
-use crate::wal::{GroupId, Space, Token, WalBatch, WalEvent, WalPort};
+use crate::wal::{Space, WalPort};
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::time::{Instant, earlier};
-use bifro_core::timing::LOG_STALLED_AFTER;
-use bifro_raft::{Config, Effect, FetchId, Membership, Multi, ProposeError, Role, WriteId};
+use bifro_raft::{Config, Effect, Membership, Multi, ProposeError, Role};
 use bifro_range::record::RecordError;
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum size of one entry's changes. A turn of a shard changes far less.
 const PROPOSAL_BYTES_MAX: usize = 256 << 20;
 /// Queued batches are joined into entries of about this size.
 const JOINED_BYTES: usize = 1 << 20;
-
-/// A batch that was submitted to the log.
-pub(super) struct Submitted {
-    pub(super) token: Token,
-    pub(super) at: Instant,
-    pub(super) writes: Vec<Written>,
-}
-
-/// The party to notify when a write is durable.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Written {
-    /// A group.
-    Group(RangeId, WriteId),
-    /// A replica removal.
-    Removal(RangeId),
-}
 
 /// The replicas of one shard, owned by that shard. Only [`Host::recover`] and [`Host::for_each`] block, and they are
 /// called before the shard runs.
@@ -50,59 +34,26 @@ pub struct Host {
     pub(super) genesis: Genesis,
     pub(super) replication: Replication,
     pub(super) multi: Multi,
-    pub(super) wal: WalPort,
+    pub(super) log: Log,
     pub(super) kv: KvShard,
     pub(super) ranges: BTreeMap<RangeId, HostedRange>,
-    /// Ranges without a local replica, and the state that a new one starts from.
-    pub(super) absent: BTreeMap<RangeId, Absent>,
-    /// Replicas that are being deleted.
-    pub(super) removals: BTreeMap<RangeId, Removal>,
-    /// Replicas that have applied their own removal, and when each next asks the members to confirm it.
-    pub(super) leaving: BTreeMap<RangeId, Instant>,
-    /// Replicas created on demand that have not learned yet that they are members.
-    pub(super) unproven: BTreeSet<RangeId>,
+    pub(super) checkpoints: Checkpoints,
+    pub(super) removals: Removals,
+    pub(super) standbys: Standbys,
+    pub(super) offering: Offering,
+    pub(super) reads: Reads,
     /// Ranges with batches to propose.
     pub(super) unproposed: BTreeSet<RangeId>,
-    /// The log writes of this turn.
-    pub(super) batch: WalBatch,
-    pub(super) batch_writes: Vec<Written>,
-    /// Submitted batches that are not durable yet.
-    pub(super) submitted: VecDeque<Submitted>,
-    /// The oldest submitted batch is overdue.
-    is_stalled: bool,
-    /// The total size of all overlays. `None` if it must be recomputed because the engine has completed a job.
-    pub(super) overlay_bytes: Option<usize>,
-    pub(super) fatal: Fatal,
-    pub(super) effects: Vec<(RangeId, Effect)>,
-    wal_events: Vec<WalEvent>,
-    kv_done: Vec<KvDone>,
-    /// Ranges whose appends were refused.
-    pub(super) refused: BTreeSet<RangeId>,
-    /// The times of the last warning about refusals and of the last refusal.
-    pub(super) refusal: Option<(Instant, Instant)>,
-    /// Ranges that may be due for a checkpoint.
-    pub(super) checkpoint_candidates: BTreeSet<RangeId>,
-    /// The periodic checkpoint round.
-    pub(super) round: Round,
-    /// The disk space state last reported by the log. Timers use this copy, so that they change only during a call.
-    pub(super) log_space: Space,
     /// Ranges that are being loaded.
     pub(super) loading: BTreeSet<RangeId>,
-    /// The ranges whose replicas keep a standby.
-    pub(super) standby_keys: BTreeMap<RangeId, StandbyKeys>,
-    /// Ranges whose standby may have pages to read.
-    pub(super) warming: BTreeSet<RangeId>,
-    /// Ranges with snapshots for peers.
-    pub(super) offering: BTreeSet<RangeId>,
-    pub(super) moves: Moves,
     /// Ranges that are receiving a snapshot.
     pub(super) receiving: BTreeSet<RangeId>,
     /// The last request id for the log and the engine. Ids are never reused, so a late answer cannot reach a newer
     /// replica.
     pub(super) last_request: u64,
-    pub(super) fetches: HashMap<u64, (RangeId, FetchId)>,
-    pub(super) reading: HashMap<u64, Reading>,
-    pub(super) reads: Reads,
+    pub(super) fatal: Fatal,
+    pub(super) effects: Vec<(RangeId, Effect)>,
+    kv_done: Vec<KvDone>,
     /// Frames to send, by peer and by whether they are urgent.
     pub(super) outgoing: BTreeMap<(NodeId, bool), FrameWriter>,
     /// Changes to report to the owner.
@@ -136,20 +87,17 @@ impl Host {
                 Found::Replica(found) => {
                     let Replica { group, hosted, obsolete_before } = *found;
                     if let Some(first_kept) = obsolete_before {
-                        host.batch.compact_to(GroupId(range.0), first_kept);
+                        host.log.drop_before(range, first_kept);
                     }
                     if !group.membership().is_empty() && !group.membership().contains(host.genesis.node) {
-                        host.leaving.insert(range, now);
+                        host.removals.leave(range, now);
                     }
                     host.multi.insert(group);
                     host.ranges.insert(range, hosted);
                 }
                 Found::Nothing(hard_state, space) => {
                     let absent = Absent { hard_state, leaderships_left: LEADERSHIPS_MAX };
-                    match space {
-                        Some(space) => host.resume_removal(range, absent, *space),
-                        None => drop(host.absent.insert(range, absent)),
-                    }
+                    host.removals.restore(&mut host.kv, range, absent, space.map(|space| *space));
                 }
             }
         }
@@ -163,38 +111,21 @@ impl Host {
             genesis: node.genesis().clone(),
             replication,
             multi: Multi::default(),
-            log_space: wal.space(),
-            wal,
+            log: Log::new(wal),
             kv,
             ranges: BTreeMap::new(),
-            absent: BTreeMap::new(),
-            removals: BTreeMap::new(),
-            leaving: BTreeMap::new(),
-            unproven: BTreeSet::new(),
+            checkpoints: Checkpoints::new(now),
+            removals: Removals::default(),
+            standbys: Standbys::default(),
+            offering: Offering::new(Moves::new(node.cells())),
+            reads: Reads::default(),
             unproposed: BTreeSet::new(),
-            batch: WalBatch::default(),
-            batch_writes: Vec::new(),
-            submitted: VecDeque::new(),
-            is_stalled: false,
-            overlay_bytes: None,
-            fatal,
-            effects: Vec::new(),
-            wal_events: Vec::new(),
-            kv_done: Vec::new(),
-            refused: BTreeSet::new(),
-            refusal: None,
-            checkpoint_candidates: BTreeSet::new(),
-            round: Round::new(now),
             loading: BTreeSet::new(),
-            standby_keys: BTreeMap::new(),
-            warming: BTreeSet::new(),
-            offering: BTreeSet::new(),
-            moves: Moves::new(node.cells()),
             receiving: BTreeSet::new(),
             last_request: 0,
-            fetches: HashMap::new(),
-            reading: HashMap::new(),
-            reads: Reads::default(),
+            fatal,
+            effects: Vec::new(),
+            kv_done: Vec::new(),
             outgoing: BTreeMap::new(),
             changes: Vec::new(),
             reached: Vec::new(),
@@ -270,69 +201,46 @@ impl Host {
 
     /// Whether there is disk space for new proposals. Proposals that free space are always allowed.
     pub fn space(&self) -> Space {
-        self.wal.space()
+        self.log.port.space()
     }
 
     /// Whether the disk is stalled: a submitted batch has not become durable for several seconds.
     pub fn is_stalled(&self) -> bool {
-        self.is_stalled
+        self.log.is_stalled()
     }
 
     /// Whether this node should give up its leaderships, because its disk is nearly full or stalled.
     pub fn is_impaired(&self) -> bool {
-        self.is_stalled || self.space() == Space::Short
-    }
-
-    /// When the disk counts as stalled, unless the oldest batch becomes durable first.
-    fn stalls_at(&self) -> Option<Instant> {
-        self.submitted.front().map(|first| first.at + LOG_STALLED_AFTER)
+        self.log.is_stalled() || self.space() == Space::Short
     }
 
     /// Bytes that have been recorded and are not in the base yet, roughly.
     pub fn held_bytes(&mut self) -> u64 {
         let waiting = self.unproposed.iter().filter_map(|id| self.ranges.get(id)).map(HostedRange::waiting_bytes);
-        (waiting.sum::<usize>() + self.overlay_bytes()) as u64
-    }
-
-    pub(super) fn overlay_bytes(&mut self) -> usize {
-        *self.overlay_bytes.get_or_insert_with(|| self.ranges.values().map(|range| range.space.overlay_bytes()).sum())
+        (waiting.sum::<usize>() + self.checkpoints.overlay_bytes(&self.ranges)) as u64
     }
 
     /// When [`Host::poll`] must be called next, even without a wake-up.
     pub fn next_timeout(&self) -> Option<Instant> {
-        let refused = self.refused.iter().filter_map(|id| self.ranges.get(id)?.refused);
-        let wanting = self
-            .checkpoint_candidates
-            .iter()
-            .filter_map(|id| self.ranges.get(id))
-            .filter(|range| range.wants_checkpoint());
-        let checkpoint_candidates = wanting.map(|range| range.checkpoint_at);
-        let retry = refused.map(|refused| refused.retry_at).chain(checkpoint_candidates).min();
-        let load = self.has_load_due().then(Instant::default);
-        let load = earlier(load, self.stalls_at().filter(|_| !self.is_stalled));
-        let load = earlier(load, (!self.ranges.is_empty()).then(|| self.next_round()));
+        let storage =
+            earlier(self.log.next_timeout(&self.ranges), self.checkpoints.next_timeout(&self.ranges, &self.log));
+        let storage = earlier(storage, self.has_load_due().then(Instant::default));
         let transfers = earlier(self.next_incoming(), self.next_offer());
-        let transfers = earlier(transfers, self.leaving.values().copied().min());
-        let transfers = earlier(transfers, self.next_unproven());
-        earlier(earlier(self.multi.next_timeout(), load), earlier(retry, transfers))
+        earlier(earlier(self.multi.next_timeout(), storage), earlier(transfers, self.next_removal()))
     }
 
     /// Whether [`Host::poll`] has no work. Check it after announcing a park and before parking.
     pub fn is_quiet(&self) -> bool {
-        self.wal.is_quiet() && self.kv.is_quiet() && !self.has_load_due()
+        self.log.port.is_quiet() && self.kv.is_quiet() && !self.has_load_due()
     }
 
     /// Handles completions of the log and the engine, and expired timers. Returns true if there was any work.
     pub fn poll(&mut self, now: Instant) -> bool {
         let mut worked = !self.is_quiet();
         if worked {
-            self.wal.poll(&mut self.wal_events);
-            for event in std::mem::take(&mut self.wal_events) {
-                self.handle_wal_event(now, event);
-            }
+            self.poll_log(now);
             self.kv.poll(&mut self.kv_done);
             for done in std::mem::take(&mut self.kv_done) {
-                self.overlay_bytes = None;
                 let id = RangeId(done.space.0);
                 if let Some(read) = self.complete(now, id, done) {
                     self.handle_read(id, read);
@@ -344,7 +252,7 @@ impl Host {
             self.retry_refused(now);
             worked = true;
         }
-        self.is_stalled = self.stalls_at().is_some_and(|at| at <= now);
+        self.log.detect_stall(now);
         if worked {
             self.drive(now);
         }
@@ -367,7 +275,7 @@ impl Host {
     /// Executes the groups' effects, advances background work, and submits the writes to the log.
     fn drive(&mut self, now: Instant) {
         self.carry_out(now);
-        self.checkpoint(now);
+        self.checkpoints.start(now, &mut self.ranges, &self.log, &self.kv);
         self.drive_offers(now);
         self.drive_incoming(now);
         self.drive_loads();
@@ -375,7 +283,7 @@ impl Host {
         self.carry_out(now);
         self.remove_leaving(now);
         self.remove_unproven(now);
-        self.submit(now);
+        self.log.submit(now);
     }
 
     fn propose(&mut self, now: Instant, id: RangeId) {

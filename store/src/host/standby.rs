@@ -17,6 +17,7 @@ use super::shard::Host;
 use crate::kv::{KvError, KvMetrics, Page, Scan};
 use bifro_core::ids::RangeId;
 use bifro_range::changes::Change;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -97,24 +98,32 @@ impl Drop for Standby {
     }
 }
 
+/// Which replicas of a shard keep a standby.
+#[derive(Default)]
+pub(super) struct Standbys {
+    keys: BTreeMap<RangeId, StandbyKeys>,
+    /// Ranges whose standby may have pages to read.
+    warming: BTreeSet<RangeId>,
+}
+
 impl Host {
     /// From now on, every replica of `range` on this host keeps the records with these keys in memory. They are read in
     /// the background, and [`Host::begin_load`] takes them from there.
     pub fn keep_standby(&mut self, range: RangeId, keys: StandbyKeys) {
-        self.standby_keys.insert(range, keys);
+        self.standbys.keys.insert(range, keys);
         self.restart_standby(range);
     }
 
     /// Whether some standby is still being read.
     pub fn is_warming(&self) -> bool {
-        !self.warming.is_empty()
+        !self.standbys.warming.is_empty()
     }
 
     /// Starts with an empty standby, because the replica has a new space.
     pub(super) fn restart_standby(&mut self, id: RangeId) {
-        let (Some(range), Some(keys)) = (self.ranges.get_mut(&id), self.standby_keys.get(&id)) else { return };
+        let (Some(range), Some(keys)) = (self.ranges.get_mut(&id), self.standbys.keys.get(&id)) else { return };
         range.standby = Some(Standby::cold(keys.clone(), self.kv.metrics()));
-        self.warming.insert(id);
+        self.standbys.warming.insert(id);
     }
 
     /// The range whose standby reads a page now. They read one after the other, and loads go first.
@@ -123,7 +132,7 @@ impl Host {
             return None;
         }
         // A snapshot is installed only when nothing reads the old space.
-        let id = *self.warming.iter().find(|id| !self.receiving.contains(id))?;
+        let id = *self.standbys.warming.iter().find(|id| !self.receiving.contains(id))?;
         let standby = self.ranges.get(&id).and_then(|range| range.standby.as_ref());
         standby.is_none_or(|standby| standby.request.is_none()).then_some(id)
     }
@@ -133,7 +142,7 @@ impl Host {
         let Some(id) = self.standby_due() else { return };
         let found = self.ranges.get_mut(&id).and_then(|range| Some((&mut range.space, range.standby.as_mut()?)));
         let Some((space, standby @ Standby { unread: Some(_), .. })) = found else {
-            self.warming.remove(&id);
+            self.standbys.warming.remove(&id);
             return;
         };
         let (from, (limit, bytes_max)) = (standby.unread.clone().unwrap_or_default(), STANDBY_PAGE);
@@ -157,7 +166,7 @@ impl Host {
             // A follower can do without these records, and its vote still counts.
             Err(error) => {
                 tracing::error!(range = %id, %error, "this replica cannot be read; the node ends if it has to lead it");
-                self.warming.remove(&id);
+                self.standbys.warming.remove(&id);
             }
         }
     }

@@ -7,8 +7,9 @@ use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
 use bifro_tests::api::Api;
 use bifro_tests::cluster::{id, wait_for};
-use bifro_tests::{Broker, Client, ConnectOptions};
+use bifro_tests::{Broker, Client, ConnectOptions, PATIENCE};
 use serde_json::{Value, json};
+use std::time::{Duration, Instant};
 
 #[test]
 fn any_node_sees_and_steers_the_clients_of_all_and_names_a_node_that_is_missing() {
@@ -31,6 +32,23 @@ fn any_node_sees_and_steers_the_clients_of_all_and_names_a_node_that_is_missing(
     clients.iter_mut().chain([&mut transient]).for_each(|client| drop(client.recv_publish()));
     assert_eq!(tail.take()["message"]["payload"], "x");
     assert_eq!(api.ok("POST /clients/disconnect", &json!({ "client_id": "transient" }))["count"], 1);
+    // For some seconds after a node has joined, the session dict may be incomplete, and all connections are scanned.
+    let (scans, deadline) = (|| nodes[0].metric("bifro_api_client_scans_total"), Instant::now() + 2 * PATIENCE);
+    loop {
+        let before = scans();
+        assert_eq!(api.ok("GET /client", &json!({ "client_id": "c02" }))["connection"]["node"], id(&nodes[2]));
+        assert_eq!(api.call("GET /client", &json!({ "client_id": "nobody" })).0, 404);
+        if scans() == before {
+            break;
+        }
+        assert!(Instant::now() < deadline, "the session dict is not used");
+        std::thread::sleep(Duration::from_millis(200));
+    }
+    for operation in ["POST /subscriptions", "DELETE /subscriptions"] {
+        api.ok(operation, &json!({ "client_id": "c01", "filter": "other" }));
+    }
+    let _kicked = Client::connect(nodes[2].tcp(), Version::V5, "kicked");
+    assert_eq!(api.ok("POST /clients/disconnect", &json!({ "client_id": "kicked" }))["count"], 1);
     for route in ["/clients", "/sessions", "/subscriptions"] {
         assert_eq!(api.column(route, &json!({ "limit": 5 }), "/client_id"), ids, "{route}");
     }

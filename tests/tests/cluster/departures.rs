@@ -155,7 +155,7 @@ fn a_drained_node_that_is_removed_ends() {
     let mut last = nodes.pop().expect("three");
     let going = id(&last);
     let (done, told) = node(&nodes[0], "remove", &going);
-    assert!(!done && told.contains("lives: `bifroctl node drain"), "{told}");
+    assert!(!done && told.contains("is alive: `bifroctl node drain"), "{told}");
     assert!(node(&nodes[0], "drain", &going).0);
     let (done, told) = node(&nodes[0], "remove", &going);
     assert!(done, "{told}");
@@ -222,7 +222,7 @@ fn a_node_whose_replicas_are_the_last_but_one_is_not_removed() {
     wait_for(&nodes[0], &["alive", "dead", "dead"]);
     nodes[0].wait_for_metric("bifro_ranges_unled", |unled| unled == bifro_tests::cluster::ranges());
     let (done, told) = node(&nodes[0], "remove", &gone[0]);
-    assert!(!done && told.contains("inbox:0, inbox:1") && told.contains("no majority"), "{told}");
+    assert!(!done && told.contains("inbox:0, inbox:1") && told.contains("no live majority"), "{told}");
     assert!(told.contains(&format!("`bifroctl node remove {} --lost`", gone[0])), "{told}");
     assert_eq!(told_of(&nodes[0], &gone[0], "status"), "\"dead\"");
 }

@@ -73,6 +73,15 @@ fn zones_are_added_to_a_running_cluster_and_the_loss_of_one_moves_nothing() {
     let (is_safe, told) = ask(&nodes[0], &["node", "can-stop", &ids[1], &ids[4]]);
     assert!(!is_safe && told.contains("8 ranges would have no majority"), "{told}");
 
+    // Nodes that restart during the outage never meet the lost ones.
+    for at in 0..nodes.len() {
+        let restarted = nodes.remove(at).stop().restart();
+        nodes.insert(at, restarted);
+    }
+    std::thread::sleep(Duration::from_secs(3 * GRACE_S));
+    until_told(&nodes, "does not survive another failure: without node");
+    assert_eq!(voters(&nodes[0]), before);
+
     nodes.extend(lost.map(|node| node.restart()));
     until_told(&nodes, "survives any one node, and any one zone");
     assert_eq!(voters(&nodes[0]), before);
@@ -81,9 +90,11 @@ fn zones_are_added_to_a_running_cluster_and_the_loss_of_one_moves_nothing() {
 #[test]
 fn five_replicas_are_chosen_and_given_up_in_a_running_cluster() {
     let nodes = start(5, true);
-    for (old, new, count) in [("[store]\n", "[store]\nreplicas = 5\n", 5), ("replicas = 5\n", "", 3)] {
+    for (old, new, count, nodes_lost) in
+        [("[store]\n", "[store]\nreplicas = 5\n", 5, "two nodes"), ("replicas = 5\n", "", 3, "one node")]
+    {
         nodes.iter().for_each(|node| reconfigure(node, old, new));
-        until_told(&nodes, "survives any one node, and any one zone");
+        until_told(&nodes, &format!("survives any {nodes_lost}, and any one zone"));
         assert!(voters(&nodes[0]).iter().all(|voters| voters.len() == count), "{:?}", voters(&nodes[0]));
     }
 }

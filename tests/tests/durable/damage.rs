@@ -127,7 +127,7 @@ fn a_flipped_bit_in_a_checkpoint_is_told_and_the_node_does_not_start_on_half_its
     assert_eq!(broker.metric("bifro_inbox_messages"), 20_000.0);
 }
 
-/// HOSTILE: a full disk refuses what is new, with a reason, and lets everybody consume what there is.
+/// A full disk refuses what is new, with a reason, and lets everybody consume what there is.
 #[test]
 fn a_full_disk_refuses_new_messages_and_consumption_makes_room() {
     let Some(disk) = Disk::sized("96M") else { return };

@@ -43,7 +43,10 @@ impl Disk {
         must("mkfs.ext4", &["-q", "-F", text(&disk.image)]);
         let mounted = disk.mount();
         if !mounted.status.success() {
-            eprintln!("power loss not tested: cannot mount here: {}", String::from_utf8_lossy(&mounted.stderr));
+            bifro_tests::skip(&format!(
+                "cannot mount a loop device: {}",
+                String::from_utf8_lossy(&mounted.stderr).trim()
+            ));
             return None;
         }
         Some(disk)

@@ -15,6 +15,11 @@ fn row_22_wrong_methods_paths_and_queries_get_the_status_for_it() {
         for method in ["POST", "PUT", "DELETE", "PATCH", "OPTIONS", "TRACE", "BREW"] {
             let request = format!("{method} {path} HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n");
             let answer = http::send(admin, request.as_bytes());
+            // HAProxy probes with OPTIONS.
+            if method == "OPTIONS" && path != "/metrics" {
+                assert_eq!(answer.status, 200, "{path}: {answer:?}");
+                continue;
+            }
             assert_eq!(answer.status, 405, "{method} {path}: {answer:?}");
             assert!(answer.head.to_lowercase().contains("allow: get"), "{answer:?}");
         }

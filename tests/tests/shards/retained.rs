@@ -54,7 +54,7 @@ fn read_all(mut client: Client, seed: u64) -> HashMap<String, Vec<u8>> {
     found
 }
 
-/// [MQTT-3.3.1-5], [MQTT-3.3.1-10]; row 24 of HOSTILE: concurrent sets and clears never mix two messages.
+/// [MQTT-3.3.1-5], [MQTT-3.3.1-10] Concurrent sets and clears never mix two messages.
 #[test]
 fn writers_on_both_shards_leave_one_value_that_all_readers_agree_on() {
     let broker = broker();

@@ -1,12 +1,12 @@
 //! What has happened to nodes and ranges as this node saw it, and what operators have done through it.
 
-use crate::admin::NodePage;
-use crate::api::PREFIX;
-use crate::api::access::Principal;
-use crate::api::timestamp::Timestamp;
+use crate::api::clock;
 use crate::logging::shown;
 use axum::http::{Method, Uri};
-use serde::{Deserialize, Serialize};
+use bifro_api_types::PREFIX;
+use bifro_api_types::cluster::NodePage;
+use bifro_api_types::keys::Principal;
+use bifro_api_types::status::{Change, What};
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -18,43 +18,6 @@ const ROUTINE: [&str; 6] = ["/login", "/publish", "/publish/batch", "/subscripti
 const SUBJECTS: [&str; 8] = ["client_id", "value", "topic", "filter", "range", "node", "user", "tenant"];
 /// A larger body is not searched for its subject.
 const BODY_BYTES_MAX: usize = 64 << 10;
-
-/// Something that has changed.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(in crate::api) struct Change {
-    pub(in crate::api) at: Timestamp,
-    pub(in crate::api) what: What,
-}
-
-/// What has changed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = ChangeDetails))]
-#[serde(tag = "kind", rename_all = "snake_case")]
-pub(in crate::api) enum What {
-    /// A node has another state: its status as in `/nodes`, or else `draining` or `impaired`.
-    Node {
-        node: String,
-        /// None if it was not known before.
-        from: Option<String>,
-        to: String,
-    },
-    /// The number of ranges without a leader has changed.
-    Leaderless { ranges: usize },
-    /// A node has begun to lead ranges.
-    Leads { node: String, ranges: usize },
-    /// An operator's request has succeeded.
-    Request {
-        /// The name of the key.
-        by: String,
-        /// The tenant of the key.
-        key_tenant: Option<String>,
-        /// Method and path, such as `POST /bans`.
-        request: String,
-        /// The client, topic, node, range or tenant that it names.
-        subject: Option<String>,
-    },
-}
 
 #[derive(Debug, Default)]
 pub(in crate::api) struct Changes {
@@ -72,7 +35,7 @@ fn push(changes: &mut VecDeque<Change>, what: What) {
     if changes.len() == KEPT {
         changes.pop_front();
     }
-    changes.push_back(Change { at: Timestamp::now(), what });
+    changes.push_back(Change { at: clock::now(), what });
 }
 
 fn state_of(node: &NodePage) -> &str {
@@ -147,7 +110,7 @@ impl Changes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::access::Role;
+    use bifro_api_types::keys::Role;
 
     fn node(status: &str, starts: u32) -> NodePage {
         let node = serde_json::json!({

@@ -9,10 +9,10 @@
 //! - a backup has the hashes, but a cookie cannot be made from one: it must contain the key.
 
 use crate::api::access::hash;
-use crate::api::timestamp::Timestamp;
 use axum::http::{HeaderMap, header};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bifro_api_types::Timestamp;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use std::time::Duration;
 /// How long a sign-in lasts.
 pub(in crate::api) const LIFETIME: Duration = Duration::from_secs(12 * 3_600);
 /// The header with the token.
-const TOKEN_HEADER: &str = "x-bifro-token";
+pub(crate) const TOKEN_HEADER: &str = "x-bifro-token";
 
 /// A secret seals one cookie only, because its token is new. So the nonce may be constant.
 fn cipher(key_hash: &str, token: &str) -> (LessSafeKey, Nonce) {

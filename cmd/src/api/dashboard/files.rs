@@ -80,7 +80,7 @@ fn with_headers(content_type: &'static str, response: impl IntoResponse) -> Resp
 pub(crate) fn page(api: &Api, headers: &HeaderMap) -> Option<Response> {
     let accepted = headers.get(header::ACCEPT)?.to_str().ok()?;
     // The mark spares the page a request that is bound to fail.
-    let page = || INDEX.replace("data-has-keys=\"\"", &format!("data-has-keys=\"{}\"", api.has_keys()));
+    let page = || INDEX.replace("data-has-keys=\"\"", &format!("data-has-keys=\"{}\"", api.access.has_keys()));
     accepted.contains("text/html").then(|| with_headers("text/html; charset=utf-8", page()))
 }
 

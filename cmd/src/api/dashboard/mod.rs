@@ -18,7 +18,8 @@ use std::sync::Mutex;
 
 /// What a node remembers. All of it is bounded, and lost at a restart.
 #[derive(Debug, Default)]
-pub(super) struct Memory {
+pub(super) struct History {
+    pub(super) refusals: super::refusals::Refusals,
     pub(super) recording: Mutex<recorder::Recording>,
     pub(super) changes: Mutex<changes::Changes>,
     pub(super) reconnects: reconnects::Reconnects,

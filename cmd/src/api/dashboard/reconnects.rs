@@ -3,11 +3,11 @@
 //! Clients that share a slot vote: the holder's connections count up, those of others count down, and at zero the slot
 //! changes hands. So a client that keeps coming holds its slot while a crowd connects once.
 
-use crate::api::lock;
-use crate::api::timestamp::Timestamp;
+use crate::api::{clock, lock};
 use crate::logging::shown;
+use bifro_api_types::Timestamp;
+use bifro_api_types::status::Reconnecting;
 use bifro_core::event::{Event, EventKind};
-use serde::{Deserialize, Serialize};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Mutex;
 use std::time::Duration;
@@ -17,19 +17,6 @@ const SLOTS: usize = 4_096;
 const PAUSE: Duration = Duration::from_secs(30);
 /// Connections in a series from which a node knows the client's name. Before that nothing is allocated.
 const NAMED_FROM: u64 = 3;
-
-/// A client with a series of connections, each within 30 s of the one before, that is still going on.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(in crate::api) struct Reconnecting {
-    pub(in crate::api) tenant: String,
-    /// Its first 256 bytes.
-    pub(in crate::api) client_id: String,
-    /// Connections in the series.
-    pub(in crate::api) connects: u64,
-    /// When the series began.
-    pub(in crate::api) since: Timestamp,
-}
 
 #[derive(Clone, Debug, Default)]
 struct Slot {
@@ -61,7 +48,7 @@ impl Reconnects {
             && &*event.detail != "re-authenticated"
             && let Some(client) = &event.client
         {
-            self.count(&client.tenant, &client.client_id, Timestamp::now());
+            self.count(&client.tenant, &client.client_id, clock::now());
         }
     }
 

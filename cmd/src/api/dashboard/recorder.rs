@@ -1,13 +1,14 @@
 //! Records the last hour of this node, whether or not anybody watches: an operator opens the page after the event.
 
-use crate::admin::{Leaderless, cluster};
 use crate::api::calls::Call;
+use crate::api::cluster::nodes;
 use crate::api::figures::Count;
 use crate::api::refusals::is_refusal;
 use crate::api::shards::SHARD_TIMEOUT;
-use crate::api::timestamp::Timestamp;
-use crate::api::{Api, Problem, lock};
-use bifro_cluster::tasks;
+use crate::api::{Api, clock, lock};
+use bifro_api_types::ranges::Leaderless;
+use bifro_api_types::status::{RefusalCount, Sample};
+use bifro_api_types::{Problem, Timestamp};
 use bifro_core::admin::StoreCommand;
 use bifro_core::ids::{RangeId, RangeIdx, RangeKind};
 use bifro_net::broker::AdminCommand;
@@ -26,6 +27,8 @@ const HOUR: usize = 360;
 /// A range counts as leaderless after this time. An election takes less.
 const LEADERLESS: Duration = Duration::from_secs(2);
 
+calls! { ListLed = "list_led" }
+
 /// The counters of a node at one time.
 #[derive(Debug)]
 struct Reading {
@@ -34,57 +37,23 @@ struct Reading {
     clients: u64,
     /// Messages received and sent, bytes received and sent, connects.
     counters: [u64; 5],
-    /// In the order of [`Api::refusal_counts`].
+    /// In the order of [`refusal_counts`].
     refusals: Vec<u64>,
 }
 
-/// The ten seconds before `at`.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(in crate::api) struct Sample {
-    pub(in crate::api) at: Timestamp,
-    clients: u64,
-    messages_received_per_s: f64,
-    messages_sent_per_s: f64,
-    bytes_received_per_s: f64,
-    bytes_sent_per_s: f64,
-    connects_per_s: f64,
-}
-
-impl Sample {
-    fn between(before: &Reading, now: &Reading) -> Self {
-        let seconds = (now.taken - before.taken).as_secs_f64().max(1.0);
-        let rate =
-            |at: usize| (now.counters[at].saturating_sub(before.counters[at]) as f64 / seconds * 10.0).round() / 10.0;
-        Self {
-            at: now.at,
-            clients: now.clients,
-            messages_received_per_s: rate(0),
-            messages_sent_per_s: rate(1),
-            bytes_received_per_s: rate(2),
-            bytes_sent_per_s: rate(3),
-            connects_per_s: rate(4),
-        }
+fn sample_between(before: &Reading, now: &Reading) -> Sample {
+    let seconds = (now.taken - before.taken).as_secs_f64().max(1.0);
+    let rate =
+        |at: usize| (now.counters[at].saturating_sub(before.counters[at]) as f64 / seconds * 10.0).round() / 10.0;
+    Sample {
+        at: now.at,
+        clients: now.clients,
+        messages_received_per_s: rate(0),
+        messages_sent_per_s: rate(1),
+        bytes_received_per_s: rate(2),
+        bytes_sent_per_s: rate(3),
+        connects_per_s: rate(4),
     }
-
-    /// Adds the sample of another node.
-    pub(in crate::api) fn add(&mut self, other: Self) {
-        self.clients += other.clients;
-        self.messages_received_per_s += other.messages_received_per_s;
-        self.messages_sent_per_s += other.messages_sent_per_s;
-        self.bytes_received_per_s += other.bytes_received_per_s;
-        self.bytes_sent_per_s += other.bytes_sent_per_s;
-        self.connects_per_s += other.connects_per_s;
-    }
-}
-
-/// How often clients were refused for one cause.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(in crate::api) struct RefusalCount {
-    /// In the last 60 to 70 seconds.
-    pub(in crate::api) last_minute: u64,
-    pub(in crate::api) last_hour: u64,
 }
 
 #[derive(Debug, Default)]
@@ -97,12 +66,12 @@ pub(in crate::api) struct Recording {
 impl Recording {
     pub(in crate::api) fn samples(&self) -> Vec<Sample> {
         let pairs = self.readings.iter().zip(self.readings.iter().skip(1));
-        pairs.map(|(before, now)| Sample::between(before, now)).collect()
+        pairs.map(|(before, now)| sample_between(before, now)).collect()
     }
 
     /// The sessions of `ranges`. One that was never counted is taken as the mean of the others, because a hash spreads
     /// sessions evenly. `None` if that is needed and no range was counted.
-    fn sessions_of(&self, ranges: &[RangeId]) -> Option<u64> {
+    pub(in crate::api) fn sessions_of(&self, ranges: &[RangeId]) -> Option<u64> {
         let counts: Vec<u64> = ranges.iter().filter_map(|range| self.sessions.get(range).copied()).collect();
         let estimate = match (ranges.len() - counts.len()) as u64 {
             0 => 0,
@@ -117,97 +86,90 @@ impl Recording {
 pub(in crate::api) struct ListLed {}
 
 impl Call for ListLed {
-    const NAME: &str = "list_led";
     type Answer = Vec<(u16, u64)>;
 
     async fn run(self, api: &Arc<Api>) -> Result<Self::Answer, Problem> {
-        let shards = api.ask_all(SHARD_TIMEOUT, |reply| AdminCommand::Store(StoreCommand::Ranges(reply))).await?;
+        let shards =
+            api.local.shards.ask_all(SHARD_TIMEOUT, |reply| AdminCommand::Store(StoreCommand::Ranges(reply))).await?;
         Ok(shards.iter().flat_map(|shard| &shard.served).map(|(range, sessions)| (range.0, *sessions)).collect())
     }
 }
 
-impl Api {
-    /// Runs as long as the node.
-    pub(in crate::api) async fn record(self: Arc<Self>) {
-        let mut last_step = None;
-        loop {
-            self.admin.note_replaced_nodes();
-            let step = Timestamp::now().0 / STEP_MS;
-            if last_step.replace(step) != Some(step) {
-                self.take_reading(Timestamp(step * STEP_MS)).await;
-                // Apart, because it waits for others.
-                tasks::spawn(self.clone().survey_ranges(step));
-            }
-            let (nodes, leaderless) = (cluster::page(&self.admin.cluster, false).await.0.nodes, self.leaderless());
-            {
-                let mut changes = lock(&self.memory.changes);
-                changes.see_nodes(&nodes);
-                changes.see_leaderless(leaderless.map_or(0, |leaderless| leaderless.ranges.len()));
-            }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+/// Runs as long as the node.
+pub(in crate::api) async fn record(api: Arc<Api>) {
+    let mut last_step = None;
+    loop {
+        api.state().note_replaced_nodes();
+        let step = clock::now().0 / STEP_MS;
+        if last_step.replace(step) != Some(step) {
+            take_reading(&api, Timestamp(step * STEP_MS)).await;
+            // Apart, because it waits for others.
+            tokio::spawn(survey_ranges(api.clone(), step));
         }
-    }
-
-    async fn take_reading(self: &Arc<Self>, at: Timestamp) {
-        let Ok(counted) = Count { tenants: Vec::new() }.run(self).await else { return };
-        let (all, connects) = (counted.all, counted.totals.connects);
-        let counters = [all.messages_received, all.messages_sent, all.bytes_received, all.bytes_sent, connects];
-        let refusals = self.refusal_counts().map(|(_, count)| count).collect();
-        let readings = &mut lock(&self.memory.recording).readings;
-        // The clock may have been set back.
-        readings.retain(|reading| reading.at < at && at.0 - reading.at.0 <= HOUR as u64 * STEP_MS);
-        readings.push_back(Reading { at, taken: Instant::now(), clients: all.clients, counters, refusals });
-    }
-
-    /// Asks this node, and one other in turn, so that the cost does not grow with the cluster.
-    async fn survey_ranges(self: Arc<Self>, turn: u64) {
-        if self.admin.cluster.handle().is_none() {
-            return;
+        let (nodes, leaderless) = (nodes::page(&api.state().cluster).nodes, leaderless(&api));
+        {
+            let mut changes = lock(&api.history.changes);
+            changes.see_nodes(&nodes);
+            changes.see_leaderless(leaderless.map_or(0, |leaderless| leaderless.ranges.len()));
         }
-        let (me, others): (Vec<_>, Vec<_>) = self.members().0.into_iter().partition(|one| one.remote.is_none());
-        for member in me.iter().chain(others.get(turn as usize % others.len().max(1))) {
-            let Ok(led) = self.call(member, ListLed {}).await else { continue };
-            if member.remote.is_none() {
-                let ranges = led.iter().map(|(range, _)| *range).collect();
-                lock(&self.memory.changes).see_led(member.id.to_string(), ranges);
-            }
-            let named = |(range, sessions)| (RangeId::of(RangeKind::Inbox, RangeIdx(range)), sessions);
-            lock(&self.memory.recording).sessions.extend(led.into_iter().map(named));
+        tokio::time::sleep(LOOK_INTERVAL).await;
+    }
+}
+
+async fn take_reading(api: &Arc<Api>, at: Timestamp) {
+    let Ok(counted) = Count { tenants: Vec::new() }.run(api).await else { return };
+    let (all, connects) = (counted.all, counted.totals.connects);
+    let counters = [all.messages_received, all.messages_sent, all.bytes_received, all.bytes_sent, connects];
+    let refusals = refusal_counts(api).map(|(_, count)| count).collect();
+    let readings = &mut lock(&api.history.recording).readings;
+    // The clock may have been set back.
+    readings.retain(|reading| reading.at < at && at.0 - reading.at.0 <= HOUR as u64 * STEP_MS);
+    readings.push_back(Reading { at, taken: Instant::now(), clients: all.clients, counters, refusals });
+}
+
+/// Asks this node, and one other in turn, so that the cost does not grow with the cluster.
+async fn survey_ranges(api: Arc<Api>, turn: u64) {
+    if api.state().cluster.handle().is_none() {
+        return;
+    }
+    let (me, others): (Vec<_>, Vec<_>) = api.peers.members().0.into_iter().partition(|one| one.remote.is_none());
+    for member in me.iter().chain(others.get(turn as usize % others.len().max(1))) {
+        let Ok(led) = api.call(member, ListLed {}).await else { continue };
+        if member.remote.is_none() {
+            let ranges = led.iter().map(|(range, _)| *range).collect();
+            lock(&api.history.changes).see_led(member.id.to_string(), ranges);
         }
+        let named = |(range, sessions)| (RangeId::of(RangeKind::Inbox, RangeIdx(range)), sessions);
+        lock(&api.history.recording).sessions.extend(led.into_iter().map(named));
     }
+}
 
-    pub(crate) fn leaderless(&self) -> Option<Leaderless> {
-        let (_, longest) = self.admin.storage.get()?.unled_for(LEADERLESS)?;
-        let unled = self.admin.unled();
-        Some(Leaderless {
-            ranges: unled.iter().map(ToString::to_string).collect(),
-            for_s: longest.as_secs(),
-            sessions: self.sessions_of(&unled),
-        })
-    }
+pub(in crate::api) fn leaderless(api: &Api) -> Option<Leaderless> {
+    let (_, longest) = api.state().storage.get()?.unled_for(LEADERLESS)?;
+    let unled = api.state().unled();
+    Some(Leaderless {
+        ranges: unled.iter().map(ToString::to_string).collect(),
+        for_s: longest.as_secs(),
+        sessions: lock(&api.history.recording).sessions_of(&unled),
+    })
+}
 
-    /// An estimate of the sessions in `ranges` that needs no leader.
-    pub(crate) fn sessions_of(&self, ranges: &[RangeId]) -> Option<u64> {
-        lock(&self.memory.recording).sessions_of(ranges)
-    }
+fn refusal_counts(api: &Api) -> impl Iterator<Item = (&'static str, u64)> {
+    api.state().events.counts().filter(|(kind, _)| is_refusal(*kind)).map(|(kind, count)| (kind.name(), count))
+}
 
-    fn refusal_counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        self.admin.events.counts().filter(|(kind, _)| is_refusal(*kind)).map(|(kind, count)| (kind.name(), count))
-    }
-
-    /// The causes for which this node has refused somebody in the last hour.
-    pub(in crate::api) fn recent_refusals(&self) -> BTreeMap<String, RefusalCount> {
-        let readings = &lock(&self.memory.recording).readings;
-        let count = |(at, (kind, now)): (usize, (&str, u64))| {
-            let since = |steps: usize| {
-                let then = readings.get(readings.len().saturating_sub(steps + 1));
-                now.saturating_sub(then.map_or(0, |reading| reading.refusals[at]))
-            };
-            let count = RefusalCount { last_minute: since(MINUTE), last_hour: since(HOUR) };
-            (count.last_hour > 0).then(|| (kind.to_owned(), count))
+/// The causes for which this node has refused somebody in the last hour.
+pub(in crate::api) fn recent_refusals(api: &Api) -> BTreeMap<String, RefusalCount> {
+    let readings = &lock(&api.history.recording).readings;
+    let count = |(at, (kind, now)): (usize, (&str, u64))| {
+        let since = |steps: usize| {
+            let then = readings.get(readings.len().saturating_sub(steps + 1));
+            now.saturating_sub(then.map_or(0, |reading| reading.refusals[at]))
         };
-        self.refusal_counts().enumerate().filter_map(count).collect()
-    }
+        let count = RefusalCount { last_minute: since(MINUTE), last_hour: since(HOUR) };
+        (count.last_hour > 0).then(|| (kind.to_owned(), count))
+    };
+    refusal_counts(api).enumerate().filter_map(count).collect()
 }
 
 #[cfg(test)]

@@ -4,17 +4,21 @@
 //! after the data, which may exceed them: they apply to each node, and may have been lowered. A page is complete or
 //! fails, and can be asked for again.
 
-use super::entries::{Entry, FORMAT, Identity, Queued, Subscribed};
-use super::{Answer, Shared, bans, routes, tenants};
-use crate::api::access::{ClusterAdmin, StoredKey};
-use crate::api::calls::{Call, OLDER};
-use crate::api::extract::Params;
-use crate::api::selector::{ClientName, Selector};
-use crate::api::state::{self, Record};
-use crate::api::walk::{PAGE_BYTES, PAGE_TIME, Part, no_leader};
-use crate::api::{Api, Problem};
-use axum::Json;
-use axum::extract::State;
+use super::entries::{identity_of, subscribed_of};
+use super::retained::{retain_nodes, scan_retained};
+use super::sessions::{operate, scan_range, show_queued};
+use super::{Answer, Route, serve};
+use crate::api::calls::Call;
+use crate::api::selector::{self, session_key};
+use crate::api::walk::{self, PAGE_BYTES, PAGE_TIME, Part, no_leader};
+use crate::api::{Api, message};
+use crate::directory::keys::StoredKey;
+use crate::directory::{self, Record, SETTINGS, bans};
+use bifro_api_types::Problem;
+use bifro_api_types::backup::{BackupPage, BackupQuery, Entry, FORMAT, Queued, route};
+use bifro_api_types::clients::{ClientName, Selector};
+use bifro_api_types::keys::Principal;
+use bifro_api_types::request::Query;
 use bifro_core::admin::{SessionOp, SessionOutcome, SessionReport, Slice};
 use bifro_core::ids::{InboxSeq, Slot};
 use bifro_core::message::QoS;
@@ -29,15 +33,17 @@ const READ_AT_ONCE: usize = 256;
 /// What an entry or a message counts towards the size of a page, besides its text.
 const OVERHEAD_BYTES: usize = 200;
 
-routes! {
-    GET "/backup" => read_backup,
+calls! { ExportSessions = "export_sessions", ExportRetained = "export_retained" }
+
+pub(super) fn routes() -> Vec<Route> {
+    vec![serve(route::ReadBackup, read_backup)]
 }
 
 /// Where a backup goes on.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 enum Position {
     Tenants(String),
-    Sessions(Part, SessionSpot),
+    Sessions(Part, SessionOffset),
     Retained(ExportRetained),
     Quotas(String),
     Bans(String),
@@ -46,13 +52,13 @@ enum Position {
 
 /// A session of a range, and how far its queue has been read.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(in crate::api) struct SessionSpot {
+struct SessionOffset {
     at: u32,
-    queue: Option<QueueSpot>,
+    queue: Option<QueueOffset>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct QueueSpot {
+struct QueueOffset {
     session: ClientName,
     /// Tells the session from a later one at its position.
     generation: u32,
@@ -88,18 +94,17 @@ impl<T> Entries<T> {
 
 /// Reads a page of the sessions of a range.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(in crate::api) struct ExportSessions(Part, SessionSpot);
+struct ExportSessions(Part, SessionOffset);
 
 impl Call for ExportSessions {
-    const NAME: &str = "export_sessions";
     const TIMEOUT: Duration = Duration::from_secs(10);
-    type Answer = (Vec<Entry>, Option<SessionSpot>);
+    type Answer = (Vec<Entry>, Option<SessionOffset>);
 
     async fn run(self, api: &Arc<Api>) -> Result<Self::Answer, Problem> {
-        let (Self(part, SessionSpot { at, queue: mut begun }), mut entries) = (self, Entries::new());
+        let (Self(part, SessionOffset { at, queue: mut begun }), mut entries) = (self, Entries::new());
         let mut from = Some(at);
         while let Some(at) = from {
-            let slice = api.scan_range(part, Selector::default().scan(at, READ_AT_ONCE, true)).await?;
+            let slice = scan_range(api, part, selector::scan(&Selector::default(), at, READ_AT_ONCE, true)).await?;
             let first = slice.items.first().map(|session| session.slot);
             if let Some(gone) = begun.take_if(|begun| first != Some(Slot { index: at, generation: begun.generation })) {
                 entries.push(Entry::Ended { session: gone.session }, 0);
@@ -107,10 +112,10 @@ impl Call for ExportSessions {
             for session in slice.items {
                 let at = session.slot.index;
                 if entries.is_full() {
-                    return Ok((entries.all, Some(SessionSpot { at, queue: begun })));
+                    return Ok((entries.all, Some(SessionOffset { at, queue: begun })));
                 }
-                if let Some(rest) = api.export_session(session, begun.take(), &mut entries).await? {
-                    return Ok((entries.all, Some(SessionSpot { at, queue: Some(rest) })));
+                if let Some(rest) = export_session(api, session, begun.take(), &mut entries).await? {
+                    return Ok((entries.all, Some(SessionOffset { at, queue: Some(rest) })));
                 }
             }
             from = slice.next;
@@ -119,123 +124,114 @@ impl Call for ExportSessions {
     }
 }
 
-impl Api {
-    /// Adds a session, or the rest of one. Returns where it goes on if the page is full.
-    async fn export_session(
-        &self,
-        session: SessionReport,
-        begun: Option<QueueSpot>,
-        entries: &mut Entries,
-    ) -> Result<Option<QueueSpot>, Problem> {
-        let client = Identity::of(&session.client);
-        let (name, name_bytes) = (client.name(), client.text_bytes());
-        let key = self.session_key(&name);
-        let mut spot = begun.unwrap_or_else(|| {
-            // Only its connection knows how long a connected session may last.
-            let longest = Some(key.tenant.settings.session_expiry_max_s)
-                .filter(|&seconds| session.is_connected && seconds < u32::MAX);
-            let left = session.expires_at.map(|at| at.since(self.clock.now()).as_secs() + 1);
-            entries.push(Entry::Session { client, expires_in_s: left.or(longest.map(u64::from)) }, name_bytes);
-            QueueSpot {
-                session: name.clone(),
-                generation: session.slot.generation,
-                from: 0,
-                place: 0,
-                left: session.queued,
+/// Adds a session, or the rest of one. Returns where it goes on if the page is full.
+async fn export_session(
+    api: &Api,
+    session: SessionReport,
+    begun: Option<QueueOffset>,
+    entries: &mut Entries,
+) -> Result<Option<QueueOffset>, Problem> {
+    let client = identity_of(&session.client);
+    let (name, name_bytes) = (client.name(), client.text_bytes());
+    let key = session_key(&api.local, &name);
+    let mut offset = begun.unwrap_or_else(|| {
+        // Only its connection knows how long a connected session may last.
+        let longest = Some(key.tenant.settings.session_expiry_max_s)
+            .filter(|&seconds| session.is_connected && seconds < u32::MAX);
+        let left = session.expires_at.map(|at| at.since(api.local.clock.now()).as_secs() + 1);
+        entries.push(Entry::Session { client, expires_in_s: left.or(longest.map(u64::from)) }, name_bytes);
+        QueueOffset {
+            session: name.clone(),
+            generation: session.slot.generation,
+            from: 0,
+            place: 0,
+            left: session.queued,
+        }
+    });
+    while offset.left > 0 {
+        if entries.is_full() {
+            return Ok(Some(offset));
+        }
+        let peek = operate(api, &key, &SessionOp::Peek(InboxSeq(offset.from), offset.left.min(READ_AT_ONCE)));
+        let Slice { items, next } = match (peek.await?, operate(api, &key, &SessionOp::Report).await?) {
+            (SessionOutcome::Queue(slice), SessionOutcome::Report(still)) if still.slot == session.slot => slice,
+            (SessionOutcome::Elsewhere, _) | (_, SessionOutcome::Elsewhere) => return Err(no_leader()),
+            _ => {
+                entries.push(Entry::Ended { session: name }, name_bytes);
+                return Ok(None);
             }
-        });
-        while spot.left > 0 {
-            if entries.is_full() {
-                return Ok(Some(spot));
-            }
-            let peek = self.operate(&key, &SessionOp::Peek(InboxSeq(spot.from), spot.left.min(READ_AT_ONCE)));
-            let Slice { items, next } = match (peek.await?, self.operate(&key, &SessionOp::Report).await?) {
-                (SessionOutcome::Queue(slice), SessionOutcome::Report(still)) if still.slot == session.slot => slice,
-                (SessionOutcome::Elsewhere, _) | (_, SessionOutcome::Elsewhere) => return Err(no_leader()),
-                _ => {
-                    entries.push(Entry::Ended { session: name }, name_bytes);
-                    return Ok(None);
-                }
-            };
-            let kept = items.iter().filter(|queued| queued.qos != QoS::AtMostOnce).map(|queued| Queued {
-                message: self.show_queued(queued, usize::MAX),
-                subscription_ids: queued.subscription_ids.to_vec(),
-                check: queued.check_delivery,
-            });
-            let (messages, place): (Vec<_>, _) = (kept.collect(), spot.place);
-            spot.place += messages.len();
-            (spot.from, spot.left) = next.map_or((0, 0), |next| (next.0, spot.left.saturating_sub(items.len())));
-            if !messages.is_empty() {
-                let bytes: usize = messages.iter().map(|queued| queued.message.text_bytes() + OVERHEAD_BYTES).sum();
-                entries.push(Entry::Messages { session: name.clone(), place, messages }, name_bytes + bytes);
-            }
-        }
-        if !session.subscriptions.is_empty() {
-            let bytes: usize = session.subscriptions.iter().map(|(filter, _)| filter.len() + OVERHEAD_BYTES / 2).sum();
-            let subscriptions = session.subscriptions.into_iter().map(Subscribed::of).collect();
-            entries.push(Entry::Subscriptions { session: name, subscriptions }, name_bytes + bytes);
-        }
-        Ok(None)
-    }
-
-    /// A node that has just come back may lack messages, and does not know. So a majority is asked.
-    async fn export_retained(
-        self: &Arc<Self>,
-        from: ExportRetained,
-    ) -> Result<(Vec<Entry>, Option<ExportRetained>), Problem> {
-        let keepers = self.keepers()?;
-        let asked: Vec<_> =
-            keepers[..=keepers.len() / 2].iter().map(|keeper| self.call(keeper, from.clone())).collect();
-        let pages = join_all(asked).await.into_iter().collect::<Result<Vec<_>, _>>().map_err(|problem| {
-            if problem.detail.ends_with(OLDER) { Problem::conflict(problem.detail + ": upgrade it") } else { problem }
-        })?;
-        let next = pages.iter().filter_map(|(_, next)| next.clone()).min();
-        let mut all: Vec<_> = pages.into_iter().flat_map(|(page, _)| page).collect();
-        all.retain(|(at, ..)| next.as_ref().is_none_or(|next| at < next));
-        all.sort_by(|one, other| (&one.0, other.1).cmp(&(&other.0, one.1)));
-        all.dedup_by(|older, newer| older.0 == newer.0);
-        Ok((all.into_iter().map(|(.., entry)| entry).collect(), next))
-    }
-
-    async fn export_sessions(
-        self: &Arc<Self>,
-        from: Part,
-        spot: SessionSpot,
-    ) -> Result<(Vec<Entry>, Position), Problem> {
-        let layout = self.layout().await;
-        // Without replicas, a silent node has sessions that no other has.
-        if let Some(silent) = layout.unanswered.first().filter(|_| layout.hosts.is_empty()) {
-            return Err(Problem::unavailable(&silent.reason));
-        }
-        // The range has become empty.
-        if let Some(gone) = spot.queue.clone().filter(|_| !layout.parts.contains_key(&from)) {
-            return Ok((
-                vec![Entry::Ended { session: gone.session }],
-                Position::Sessions(from, SessionSpot::default()),
-            ));
-        }
-        let mut parts = layout.parts.range(from..);
-        let Some((&part, member)) = parts.next() else {
-            return Ok((Vec::new(), Position::Retained(ExportRetained::default())));
         };
-        let export = ExportSessions(part, if part == from { spot } else { SessionSpot::default() });
-        let (entries, rest) = self.call(member.as_ref().ok_or_else(|| layout.why_unled())?, export).await?;
-        let next =
-            rest.map(|spot| (part, spot)).or_else(|| parts.next().map(|(&part, _)| (part, SessionSpot::default())));
-        Ok((
-            entries,
-            next.map_or_else(
-                || Position::Retained(ExportRetained::default()),
-                |(part, spot)| Position::Sessions(part, spot),
-            ),
-        ))
+        let kept = items.iter().filter(|queued| queued.qos != QoS::AtMostOnce).map(|queued| Queued {
+            message: show_queued(api, queued, usize::MAX),
+            subscription_ids: queued.subscription_ids.to_vec(),
+            check: queued.check_delivery,
+        });
+        let (messages, place): (Vec<_>, _) = (kept.collect(), offset.place);
+        offset.place += messages.len();
+        (offset.from, offset.left) = next.map_or((0, 0), |next| (next.0, offset.left.saturating_sub(items.len())));
+        if !messages.is_empty() {
+            let bytes: usize = messages.iter().map(|queued| queued.message.text_bytes() + OVERHEAD_BYTES).sum();
+            entries.push(Entry::Messages { session: name.clone(), place, messages }, name_bytes + bytes);
+        }
     }
+    if !session.subscriptions.is_empty() {
+        let bytes: usize = session.subscriptions.iter().map(|(filter, _)| filter.len() + OVERHEAD_BYTES / 2).sum();
+        let subscriptions = session.subscriptions.into_iter().map(subscribed_of).collect();
+        entries.push(Entry::Subscriptions { session: name, subscriptions }, name_bytes + bytes);
+    }
+    Ok(None)
+}
 
-    /// A page of the records below `prefix`, and the key of the next.
-    fn export_records(&self, prefix: &str, from: &str, is_wanted: fn(&str) -> bool) -> (Vec<Entry>, Option<String>) {
-        let (records, next) = self.state.read(prefix, from, state::page);
-        (records.into_iter().filter(|record| is_wanted(&record.key)).map(entry).collect(), next)
+/// A node that has just come back may lack messages, and does not know. So a majority is asked.
+async fn export_retained(
+    api: &Arc<Api>,
+    from: ExportRetained,
+) -> Result<(Vec<Entry>, Option<ExportRetained>), Problem> {
+    let retain_nodes = retain_nodes(api)?;
+    let asked: Vec<_> =
+        retain_nodes[..=retain_nodes.len() / 2].iter().map(|retain_node| api.call(retain_node, from.clone())).collect();
+    let pages = join_all(asked).await.into_iter().collect::<Result<Vec<_>, _>>().map_err(|problem| {
+        if problem.older_release { Problem::conflict(problem.detail + ": upgrade it") } else { problem }
+    })?;
+    let next = pages.iter().filter_map(|(_, next)| next.clone()).min();
+    let mut all: Vec<_> = pages.into_iter().flat_map(|(page, _)| page).collect();
+    all.retain(|(at, ..)| next.as_ref().is_none_or(|next| at < next));
+    all.sort_by(|one, other| (&one.0, other.1).cmp(&(&other.0, one.1)));
+    all.dedup_by(|older, newer| older.0 == newer.0);
+    Ok((all.into_iter().map(|(.., entry)| entry).collect(), next))
+}
+
+async fn export_sessions(api: &Arc<Api>, from: Part, offset: SessionOffset) -> Result<(Vec<Entry>, Position), Problem> {
+    let layout = walk::read_layout(api).await;
+    // Without replicas, a silent node has sessions that no other has.
+    if let Some(silent) = layout.unanswered.first().filter(|_| layout.hosts.is_empty()) {
+        return Err(Problem::unavailable(&silent.reason));
     }
+    // The range has become empty.
+    if let Some(gone) = offset.queue.clone().filter(|_| !layout.parts.contains_key(&from)) {
+        return Ok((vec![Entry::Ended { session: gone.session }], Position::Sessions(from, SessionOffset::default())));
+    }
+    let mut parts = layout.parts.range(from..);
+    let Some((&part, member)) = parts.next() else {
+        return Ok((Vec::new(), Position::Retained(ExportRetained::default())));
+    };
+    let export = ExportSessions(part, if part == from { offset } else { SessionOffset::default() });
+    let (entries, rest) = api.call(member.as_ref().ok_or_else(|| layout.why_unled())?, export).await?;
+    let next =
+        rest.map(|offset| (part, offset)).or_else(|| parts.next().map(|(&part, _)| (part, SessionOffset::default())));
+    Ok((
+        entries,
+        next.map_or_else(
+            || Position::Retained(ExportRetained::default()),
+            |(part, offset)| Position::Sessions(part, offset),
+        ),
+    ))
+}
+
+/// A page of the records below `prefix`, and the key of the next.
+fn export_records(api: &Api, prefix: &str, from: &str, is_wanted: fn(&str) -> bool) -> (Vec<Entry>, Option<String>) {
+    let (records, next) = api.directory.read(prefix, from, directory::page);
+    (records.into_iter().filter(|record| is_wanted(&record.key)).map(entry).collect(), next)
 }
 
 fn is_quota(key: &str) -> bool {
@@ -248,32 +244,32 @@ fn entry(Record { key, value, forget_at, .. }: Record) -> Entry {
 
 /// Reads a page of the retained messages, from this tenant and topic on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(in crate::api) struct ExportRetained {
+struct ExportRetained {
     tenant: String,
     topic: Box<str>,
 }
 
 impl Call for ExportRetained {
-    const NAME: &str = "export_retained";
     const TIMEOUT: Duration = Duration::from_secs(10);
     /// Each entry comes with its place and its version.
     type Answer = (Vec<(Self, (u64, u64), Entry)>, Option<Self>);
 
     async fn run(self, api: &Arc<Api>) -> Result<Self::Answer, Problem> {
-        let (mut tenants, mut entries) = (api.registry.all(), Entries::new());
+        let (mut tenants, mut entries) = (api.local.registry.all(), Entries::new());
         tenants.retain(|tenant| *tenant.name >= *self.tenant && tenant.quota.used(Resource::TotalRetainTopics) > 0);
         tenants.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         for tenant in tenants.iter().map(|tenant| &*tenant.name) {
             let mut from = Some(if tenant == self.tenant { self.topic.clone() } else { "".into() });
             while let Some(topic) = from {
-                let slice = api.scan_retained(tenant, None, topic, READ_AT_ONCE).await?;
+                let slice = scan_retained(api, tenant, None, topic, READ_AT_ONCE).await?;
                 for (retained, version) in slice.items {
                     let view = retained.message.view();
                     let at = Self { tenant: tenant.to_owned(), topic: view.topic.into() };
                     if entries.is_full() {
                         return Ok((entries.all, Some(at)));
                     }
-                    let (publisher, message) = (Identity::of(&retained.publisher), api.show(&view, usize::MAX));
+                    let (publisher, message) =
+                        (identity_of(&retained.publisher), message::show(&api.local.clock, &view, usize::MAX));
                     let bytes = publisher.text_bytes() + message.text_bytes();
                     entries.push((at, version, Entry::Retained { publisher, message }), bytes);
                 }
@@ -284,58 +280,33 @@ impl Call for ExportRetained {
     }
 }
 
-#[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
-#[serde(deny_unknown_fields)]
-struct BackupQuery {
-    /// `next_cursor` of the page before.
-    cursor: Option<String>,
-}
-
-/// A page of a backup.
-#[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-struct BackupPage {
-    /// The format of the entries.
-    format: u32,
-    /// Objects with one field each: `session`, `messages`, `subscriptions`, `ended`, `retained` or `record`.
-    #[cfg_attr(test, schema(value_type = Vec<serde_json::Value>))]
-    entries: Vec<Entry>,
-    /// None on the last page.
-    next_cursor: Option<String>,
-}
-
-/// Read a page of a backup.
-///
-/// After status 503, ask for the same page again. Needs an admin of the whole cluster.
-#[cfg_attr(test, utoipa::path(
-    get, path = "/backup", params(BackupQuery), responses((status = 200, body = BackupPage))
-))]
-async fn read_backup(State(api): Shared, _: ClusterAdmin, Params(query): Params<BackupQuery>) -> Answer<BackupPage> {
+async fn read_backup(api: Arc<Api>, _: Principal, Query(query): Query<BackupQuery>) -> Answer<BackupPage> {
     let (entries, next) =
-        match api.position("backup", query.cursor.as_deref())?.unwrap_or(Position::Tenants(String::new())) {
+        match api.cursors.read("backup", query.cursor.as_deref())?.unwrap_or(Position::Tenants(String::new())) {
             Position::Tenants(from) => {
-                let (entries, rest) = api.export_records(tenants::RECORDS, &from, |key| !is_quota(key));
-                let first = Position::Sessions(Part::Range { range: 0, node: None }, SessionSpot::default());
+                let (entries, rest) = export_records(&api, SETTINGS, &from, |key| !is_quota(key));
+                let first = Position::Sessions(Part::Range { range: 0, node: None }, SessionOffset::default());
                 (entries, Some(rest.map_or(first, Position::Tenants)))
             }
-            Position::Sessions(part, spot) => {
-                api.export_sessions(part, spot).await.map(|(entries, next)| (entries, Some(next)))?
+            Position::Sessions(part, offset) => {
+                export_sessions(&api, part, offset).await.map(|(entries, next)| (entries, Some(next)))?
             }
             Position::Retained(export) => {
-                let (entries, rest) = api.export_retained(export).await?;
+                let (entries, rest) = export_retained(&api, export).await?;
                 (entries, Some(rest.map_or(Position::Quotas(String::new()), Position::Retained)))
             }
             Position::Quotas(from) => {
-                let (entries, rest) = api.export_records(tenants::RECORDS, &from, is_quota);
+                let (entries, rest) = export_records(&api, SETTINGS, &from, is_quota);
                 (entries, Some(rest.map_or(Position::Bans(String::new()), Position::Quotas)))
             }
             Position::Bans(from) => {
-                let (entries, rest) = api.export_records(bans::RECORDS, &from, |_| true);
+                let (entries, rest) = export_records(&api, bans::RECORDS, &from, |_| true);
                 (entries, Some(rest.map_or(Position::Keys, Position::Bans)))
             }
             // All on one page, because a restore that began without a key cannot go on once one exists.
-            Position::Keys => (api.state.read(StoredKey::RECORDS, "", |keys| keys.cloned().map(entry).collect()), None),
+            Position::Keys => {
+                (api.directory.read(StoredKey::RECORDS, "", |keys| keys.cloned().map(entry).collect()), None)
+            }
         };
-    Ok(Json(BackupPage { format: FORMAT, entries, next_cursor: next.map(|next| api.cursor("backup", &next)) }))
+    Ok(BackupPage { format: FORMAT, entries, next_cursor: next.map(|next| api.cursors.write("backup", &next)) })
 }

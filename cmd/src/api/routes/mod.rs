@@ -1,118 +1,106 @@
-//! The routes. Each module lists its own with [`routes!`], and describes them for OpenAPI 3.1 in attributes that only
-//! tests compile. A test writes the description to `docs/openapi.json`, and that file is served.
+//! The handlers of the routes that [`bifro_api_types`] declares. Each module lists its own in `routes()`.
 
-pub(super) mod backup;
-pub(super) mod bans;
-pub(super) mod clients;
-pub(super) mod cluster;
+mod backup;
+mod bans;
+mod clients;
+mod cluster;
 mod entries;
-pub(super) mod history;
-pub(super) mod keys;
+mod history;
+mod keys;
 mod login;
-pub(super) mod messages;
-pub(super) mod restore;
-pub(super) mod retained;
-pub(super) mod sessions;
-pub(super) mod status;
-pub(super) mod streams;
-pub(super) mod subscriptions;
-pub(super) mod tenants;
-pub(super) mod top;
+mod messages;
+mod restore;
+mod retained;
+mod sessions;
+mod status;
+mod streams;
+mod subscriptions;
+mod tenants;
+mod top;
 
-use super::calls::Unanswered;
-use super::{Api, Problem};
+use super::access::Permissions;
+use super::calls::Served;
+use super::{Api, Connection, problem};
 use axum::extract::{Request, State};
-use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
-use axum::response::Response;
-use axum::routing::{MethodFilter, any, get, on};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodFilter, MethodRouter, any, get, on};
 use axum::{Json, Router};
-use futures_util::future::BoxFuture;
-use serde::Serialize;
-use std::sync::Arc;
+use bifro_api_types::keys::Principal;
+use bifro_api_types::request::Request as _;
+use bifro_api_types::{Endpoint, PREFIX, Problem, openapi};
+use std::sync::{Arc, LazyLock};
 
-/// The beginning of all paths.
-pub const PREFIX: &str = "/api/v1";
+static DESCRIPTION: LazyLock<String> = LazyLock::new(|| format!("{:#}\n", openapi::describe()));
 
-const DESCRIPTION: &str = include_str!("../../../../docs/openapi.json");
+type Answer<T> = Result<T, Problem>;
 
-type Shared = State<Arc<Api>>;
-type Answer<T> = Result<Json<T>, Problem>;
+/// A path with the handler of one method.
+type Route = (&'static str, MethodRouter<Arc<Api>>);
 
-/// The outcome of a write that goes to all nodes.
-#[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-struct Changed {
-    /// How many things it has changed.
-    count: usize,
-    /// Nodes that it has not reached.
-    unanswered: Vec<Unanswered>,
+/// What a handler may need of HTTP itself.
+struct Transport {
+    headers: HeaderMap,
+    connection: Arc<Connection>,
 }
 
-impl Changed {
-    const fn of(count: usize, unanswered: Vec<Unanswered>) -> Json<Self> {
-        Json(Self { count, unanswered })
-    }
+/// Serves a route with a handler that takes its request and returns its answer.
+fn serve<E: Endpoint, F>(route: E, handler: fn(Arc<Api>, Principal, E::Request) -> F) -> Route
+where
+    F: Future<Output = Answer<E::Answer>> + Send + 'static,
+{
+    serve_raw(
+        route,
+        move |api, who, request, _| async move { Ok(Json(handler(api, who, request).await?).into_response()) },
+    )
 }
 
-/// The one type of handlers lets all routes share one copy of axum's generic code.
-struct Route {
-    method: Method,
-    path: &'static str,
-    handler: fn(Request, Arc<Api>) -> BoxFuture<'static, Response>,
-    #[cfg(test)]
-    description: utoipa::openapi::OpenApi,
-}
-
-/// Defines a module's `routes()`.
-macro_rules! routes {
-    ($($method:ident $path:literal => $handler:ident,)+) => {
-        pub(super) fn routes() -> Vec<super::Route> {
-            vec![$(super::Route {
-                method: axum::http::Method::$method,
-                path: $path,
-                handler: |request, api| Box::pin(axum::handler::Handler::call($handler, request, api)),
-                #[cfg(test)]
-                description: utoipa_axum::router::OpenApiRouter::<std::sync::Arc<super::Api>>::new()
-                    .routes(utoipa_axum::routes!($handler))
-                    .into_openapi(),
-            }),+]
-        }
+/// Serves a route with a handler that makes the response itself: a stream, or an answer with a cookie.
+fn serve_raw<E: Endpoint, H, F>(_: E, handler: H) -> Route
+where
+    H: Fn(Arc<Api>, Principal, E::Request, Transport) -> F + Copy + Send + Sync + 'static,
+    F: Future<Output = Answer<Response>> + Send + 'static,
+{
+    let respond = move |api, request: Request| async move {
+        let (mut parts, body) = request.into_parts();
+        let who: Principal = parts.extensions.remove().expect("the guard adds it");
+        who.require(E::ACCESS)?;
+        // The guard has read the body, within its limit.
+        let body = axum::body::to_bytes(body, usize::MAX).await.unwrap_or_default();
+        let request = E::Request::decode(parts.uri.query().unwrap_or_default(), &body)?;
+        let connection = parts.extensions.remove().expect("the server adds it");
+        handler(api, who, request, Transport { headers: parts.headers, connection }).await
     };
+    let method = MethodFilter::try_from(E::METHOD).expect("a method of HTTP");
+    (
+        E::PATH,
+        on(
+            method,
+            move |State(api), request| async move { respond(api, request).await.unwrap_or_else(problem::response) },
+        ),
+    )
 }
-use routes;
 
-/// The routes, by their tag in the description.
-fn groups() -> [(&'static str, Vec<Route>); 16] {
-    [
-        ("backup", backup::routes()),
-        ("backup", restore::routes()),
-        ("bans", bans::routes()),
-        ("clients", clients::routes()),
-        ("clients", top::routes()),
-        ("cluster", cluster::routes()),
-        ("keys", keys::routes()),
-        ("keys", login::routes()),
-        ("messages", messages::routes()),
-        ("retained", retained::routes()),
-        ("sessions", sessions::routes()),
-        ("status", status::routes()),
-        ("status", history::routes()),
-        ("streams", streams::routes()),
-        ("subscriptions", subscriptions::routes()),
-        ("tenants", tenants::routes()),
-    ]
+fn routes() -> impl Iterator<Item = Route> {
+    let of_clients = [bans::routes, clients::routes, sessions::routes, subscriptions::routes, top::routes];
+    let of_data = [backup::routes, messages::routes, restore::routes, retained::routes, streams::routes];
+    let of_cluster = [cluster::routes, history::routes, keys::routes, login::routes, status::routes, tenants::routes];
+    of_clients.into_iter().chain(of_data).chain(of_cluster).flat_map(|routes| routes())
+}
+
+pub(super) fn calls() -> Vec<Served> {
+    let of_clients = [clients::calls, sessions::calls, subscriptions::calls, top::calls];
+    let of_data = [backup::calls, messages::calls, restore::calls, retained::calls];
+    let of_cluster = [cluster::calls, history::calls, keys::calls, status::calls, tenants::calls];
+    of_clients.into_iter().chain(of_data).chain(of_cluster).flat_map(|calls| calls()).collect()
 }
 
 /// All routes below [`PREFIX`].
 pub(crate) fn router<S>(api: Arc<Api>) -> Router<S> {
-    let add = |all: Router<_>, Route { method, path, handler, .. }| {
-        let method = MethodFilter::try_from(method).expect("a method of HTTP");
-        all.route(path, on(method, move |State(api), request| handler(request, api)))
-    };
-    let routes = groups().into_iter().flat_map(|(_, routes)| routes).fold(Router::new(), add);
+    let description = async || ([(header::CONTENT_TYPE, "application/json")], DESCRIPTION.as_str());
     Router::new()
-        .nest(PREFIX, routes)
-        .route(&format!("{PREFIX}/openapi.json"), get(([(header::CONTENT_TYPE, "application/json")], DESCRIPTION)))
+        .nest(PREFIX, routes().fold(Router::new(), |all, (path, handler)| all.route(path, handler)))
+        .route(&format!("{PREFIX}/openapi.json"), get(description))
         .route(PREFIX, any(no_route))
         .route(&format!("{PREFIX}/"), any(no_route))
         .route(&format!("{PREFIX}/{{*rest}}"), any(no_route))
@@ -121,12 +109,16 @@ pub(crate) fn router<S>(api: Arc<Api>) -> Router<S> {
         .with_state(api)
 }
 
-async fn no_route(uri: Uri) -> Problem {
-    Problem::not_found(format!("there is no route {:?}: {PREFIX}/openapi.json describes all", uri.path()))
+async fn no_route(uri: Uri) -> Response {
+    problem::response(Problem::not_found(format!(
+        "there is no route {:?}: {PREFIX}/openapi.json describes all",
+        uri.path()
+    )))
 }
 
-async fn no_method(method: Method) -> Problem {
-    Problem::new(StatusCode::METHOD_NOT_ALLOWED, format!("this route has no {method}: see the header Allow"))
+async fn no_method(method: Method) -> Response {
+    let detail = format!("this route has no {method}: see the header Allow");
+    problem::response(Problem::new(StatusCode::METHOD_NOT_ALLOWED, detail))
 }
 
 /// Answers hold text that clients have chosen, and secrets: a browser must neither render nor keep them.
@@ -139,56 +131,15 @@ async fn as_data(mut response: Response) -> Response {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
-    use utoipa::OpenApi;
-
-    /// The management API of bifro-uring. Any node answers for the whole cluster.
-    #[derive(OpenApi)]
-    #[openapi(info(title = "bifro-uring", version = "1"), components(schemas(Problem)))]
-    struct Description;
-
-    fn describe() -> Value {
-        let (mut all, mut tags) = (Description::openapi(), Vec::new());
-        for (tag, routes) in groups() {
-            for Route { method, path, description, .. } in routes {
-                let is_described = json!(description)["paths"][path][method.as_str().to_lowercase()].is_object();
-                assert!(is_described, "the handler of {method} {path} describes another route");
-                tags.push(([PREFIX, path].concat(), tag));
-                all.merge(description);
-            }
-        }
-        all.paths.paths = all.paths.paths.into_iter().map(|(path, item)| ([PREFIX, &path].concat(), item)).collect();
-        let mut description = json!(all);
-        let problem = json!({ "application/problem+json": { "schema": { "$ref": "#/components/schemas/Problem" } } });
-        for (path, tag) in tags {
-            for operation in
-                description["paths"][path].as_object_mut().into_iter().flat_map(|methods| methods.values_mut())
-            {
-                operation["tags"] = json!([tag]);
-                operation["responses"]["200"]["description"] = "Done.".into();
-                operation["responses"]["default"] = json!({ "description": "Not done.", "content": problem });
-            }
-        }
-        let scheme = |name| json!({ "type": "http", "scheme": name });
-        description["components"]["securitySchemes"] = json!({ "bearer": scheme("bearer"), "basic": scheme("basic") });
-        description["security"] = json!([{ "bearer": [] }, { "basic": [] }]);
-        description["info"] = json!({
-            "title": "bifro-uring",
-            "version": "1",
-            "description": "The management API. Any node answers for the whole cluster.",
-            "license": { "name": "Apache-2.0", "identifier": "Apache-2.0" },
-        });
-        description
-    }
 
     #[test]
-    fn the_served_description_is_that_of_the_routes() {
-        let (file, described) =
-            (concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/openapi.json"), format!("{:#}\n", describe()));
-        if std::env::var_os("UPDATE_OPENAPI").is_some() {
-            std::fs::write(file, &described).expect("the docs can be written");
+    fn every_declared_route_has_a_handler() {
+        let mut served: Vec<_> = routes().map(|(path, _)| [PREFIX, path].concat()).collect();
+        served.sort_unstable();
+        let mut declared = Vec::new();
+        for (path, methods) in openapi::describe()["paths"].as_object().expect("paths") {
+            declared.extend(methods.as_object().expect("methods").keys().map(|_| path.clone()));
         }
-        let committed = std::fs::read_to_string(file).unwrap_or_default();
-        assert!(committed == described, "docs/openapi.json is outdated: run this test with UPDATE_OPENAPI=1");
+        assert_eq!(served, declared);
     }
 }

@@ -1,11 +1,11 @@
 //! The events of streams and webhooks.
 
-use crate::api::Api;
-use crate::api::calls::Unanswered;
-use crate::api::message::{PREVIEW_BYTES, ShownMessage};
-use crate::api::selector::{Protocol, address_of};
-use crate::api::timestamp::Timestamp;
+use crate::api::clock;
+use crate::api::local::Local;
+use crate::api::message::{self, PREVIEW_BYTES};
+use crate::api::selector::address_of;
 use crate::logging::{shown, shown_claim};
+use bifro_api_types::streams::{Kind, StreamEvent};
 use bifro_core::client::ClientInfo;
 use bifro_core::event::Event;
 use bifro_core::ids::PublisherKey;
@@ -20,106 +20,6 @@ use std::time::Duration;
 
 /// Filters or codes of one packet that a trace shows.
 const LISTED_MAX: usize = 32;
-
-/// What has happened. This is also the name of the server-sent event.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = StreamEventKind))]
-#[serde(rename_all = "snake_case")]
-pub(in crate::api) enum Kind {
-    /// The stream has begun, or is resumed.
-    #[default]
-    Started,
-    Connected,
-    Disconnected,
-    /// A packet from the client.
-    Received,
-    /// A packet to the client.
-    Sent,
-    /// An event of the log.
-    Logged,
-    Published,
-    /// Events are missing here.
-    Dropped,
-    /// A node is dead or cut off, and its connections count as ended.
-    NodeLost,
-}
-
-impl Kind {
-    pub(in crate::api) const fn name(self) -> &'static str {
-        match self {
-            Self::Started => "started",
-            Self::Connected => "connected",
-            Self::Disconnected => "disconnected",
-            Self::Received => "received",
-            Self::Sent => "sent",
-            Self::Logged => "logged",
-            Self::Published => "published",
-            Self::Dropped => "dropped",
-            Self::NodeLost => "node_lost",
-        }
-    }
-}
-
-/// An event. Fields that do not apply are absent.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(in crate::api) struct StreamEvent {
-    pub(in crate::api) event: Kind,
-    pub(in crate::api) at: Timestamp,
-    pub(in crate::api) node: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::api) tenant: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::api) client_id: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::api) user: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::api) address: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::api) protocol: Option<Protocol>,
-    /// Pairs `connected` with `disconnected`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) connection: Option<String>,
-    /// For `disconnected`: `client`, `connection_lost`, `superseded`, `node_lost`, or the name of an MQTT 5 reason
-    /// code, such as `keep_alive_timeout`. For `logged` and `dropped`: a sentence.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::api) reason: Option<String>,
-    /// A connection that was reported as `superseded` or `node_lost` turns out to be open.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) resumed: bool,
-    /// The client has had a newer connection since. Ignore the event for its present state.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) stale: bool,
-    /// For `logged`: the kind, as in `[log.events]`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::api) kind: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) topic: Option<String>,
-    /// The limit or access rule behind it, with file and line.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) decided_by: Option<String>,
-    /// The decoded packet: its `type`, and its fields. Passwords and authentication data are left out.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(value_type = Option<HashMap<String, Value>>))]
-    pub(super) packet: Option<Value>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) message: Option<Box<ShownMessage>>,
-    /// For `dropped`: how many events are missing, if that is known.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) count: Option<u64>,
-    /// For `started`: the nodes whose events are missing for now.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) unanswered: Vec<Unanswered>,
-}
-
-impl StreamEvent {
-    /// Roughly the memory that it takes.
-    pub(super) fn bytes(&self) -> usize {
-        let texts: usize = [&self.client_id, &self.user, &self.reason].into_iter().flatten().map(String::len).sum();
-        let packet = self.packet.as_ref().map_or(0, |packet| packet.to_string().len());
-        size_of::<Self>() + texts + packet + self.message.as_ref().map_or(0, |message| message.text_bytes())
-    }
-}
 
 /// An event with the time of its node's monotonic clock, in microseconds.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -197,61 +97,59 @@ fn fields(packet: &Packet<'_>) -> Value {
     fields
 }
 
-impl Api {
-    /// An event that happens now, on this node.
-    pub(super) fn stream_event(&self, event: Kind, client: Option<&ClientInfo>) -> StreamEvent {
-        StreamEvent {
-            event,
-            at: Timestamp::now(),
-            node: self.node().to_string(),
-            tenant: client.map(|client| client.tenant.to_string()),
-            client_id: client.map(|client| client.client_id.to_string()),
-            user: client.map(|client| client.user.to_string()),
-            address: client.and_then(address_of),
-            protocol: client.map(|client| client.version.into()),
-            ..StreamEvent::default()
-        }
+/// An event that happens now, on this node.
+pub(super) fn now(local: &Local, event: Kind, client: Option<&ClientInfo>) -> StreamEvent {
+    StreamEvent {
+        event,
+        at: clock::now(),
+        node: local.node().to_string(),
+        tenant: client.map(|client| client.tenant.to_string()),
+        client_id: client.map(|client| client.client_id.to_string()),
+        user: client.map(|client| client.user.to_string()),
+        address: client.and_then(address_of),
+        protocol: client.map(|client| client.version.into()),
+        ..StreamEvent::default()
     }
+}
 
-    pub(in crate::api) fn stream_event_of(&self, event: &Event) -> StreamEvent {
-        self.admin.events.describe(event, |line| StreamEvent {
-            tenant: line.tenant.map(str::to_owned),
-            client_id: event.client_id().map(str::to_owned),
-            user: line.user.map(str::to_owned),
-            address: line.peer.map(|peer| peer.to_string()),
-            reason: (!line.detail.is_empty()).then(|| line.detail.to_owned()),
-            kind: Some(event.kind.name().to_owned()),
-            topic: line.topic.map(str::to_owned),
-            decided_by: line.decided_by,
-            ..self.stream_event(Kind::Logged, None)
-        })
-    }
+pub(in crate::api) fn logged(local: &Local, event: &Event) -> StreamEvent {
+    local.state.events.describe(event, |line| StreamEvent {
+        tenant: line.tenant.map(str::to_owned),
+        client_id: event.client_id().map(str::to_owned),
+        user: line.user.map(str::to_owned),
+        address: line.peer.map(|peer| peer.to_string()),
+        reason: (!line.detail.is_empty()).then(|| line.detail.to_owned()),
+        kind: Some(event.kind.name().to_owned()),
+        topic: line.topic.map(str::to_owned),
+        decided_by: line.decided_by,
+        ..now(local, Kind::Logged, None)
+    })
+}
 
-    pub(super) fn packet_event(&self, kind: Kind, client: Option<&ClientInfo>, packet: &Packet<'_>) -> StreamEvent {
-        let mut event = StreamEvent { packet: Some(fields(packet)), ..self.stream_event(kind, client) };
-        match *packet {
-            Packet::Connect(connect) => {
-                (event.client_id, event.protocol) = (Some(connect.client_id.to_owned()), Some(connect.version.into()))
-            }
-            Packet::Publish(publish) => {
-                let expiry_at = publish
-                    .properties
-                    .message_expiry
-                    .map(|seconds| self.clock.now() + Duration::from_secs(seconds.into()));
-                let (topic, properties, payload) = (publish.topic, publish.properties.all.raw(), publish.payload);
-                let view = MessageView {
-                    topic,
-                    properties,
-                    payload,
-                    qos: publish.qos,
-                    retain: publish.retain,
-                    expiry_at,
-                    publisher: PublisherKey(0),
-                };
-                event.message = Some(Box::new(self.show(&view, PREVIEW_BYTES)));
-            }
-            _ => {}
+pub(super) fn of_packet(local: &Local, kind: Kind, client: Option<&ClientInfo>, packet: &Packet<'_>) -> StreamEvent {
+    let mut event = StreamEvent { packet: Some(fields(packet)), ..now(local, kind, client) };
+    match *packet {
+        Packet::Connect(connect) => {
+            (event.client_id, event.protocol) = (Some(connect.client_id.to_owned()), Some(connect.version.into()))
         }
-        event
+        Packet::Publish(publish) => {
+            let expiry_at = publish
+                .properties
+                .message_expiry
+                .map(|seconds| local.clock.now() + Duration::from_secs(seconds.into()));
+            let (topic, properties, payload) = (publish.topic, publish.properties.all.raw(), publish.payload);
+            let view = MessageView {
+                topic,
+                properties,
+                payload,
+                qos: publish.qos,
+                retain: publish.retain,
+                expiry_at,
+                publisher: PublisherKey(0),
+            };
+            event.message = Some(Box::new(message::show(&local.clock, &view, PREVIEW_BYTES)));
+        }
+        _ => {}
     }
+    event
 }

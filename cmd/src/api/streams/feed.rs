@@ -1,12 +1,12 @@
 //! A node's recent events of one kind, which the hubs of all nodes poll.
 
-use super::event::Stamped;
 use super::ring::Ring;
-use super::{POLL_INTERVAL, Spec, Tap};
+use super::{POLL_INTERVAL, Spec, Stamped, Streams, Tap};
 use crate::api::calls::Call;
+use crate::api::local::Local;
 use crate::api::walk::PAGE_BYTES;
-use crate::api::{Api, Problem, lock};
-use bifro_cluster::tasks;
+use crate::api::{Api, lock};
+use bifro_api_types::Problem;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,6 +18,8 @@ const FIRST_LEASE: Duration = Duration::from_secs(60);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// One feed of presence serves all tenants.
 const PRESENCE: Spec = Spec::Presence { tenant: None };
+
+calls! { Poll = "poll_events" }
 
 #[derive(Debug)]
 pub(super) struct Feed {
@@ -32,8 +34,8 @@ pub(super) struct Feed {
 }
 
 impl Feed {
-    fn new(api: &Api, spec: Spec, lease: Duration) -> Self {
-        let ((tap, queue), id) = (Tap::new(spec), api.clock.now().as_micros());
+    fn new(local: &Local, spec: Spec, lease: Duration) -> Self {
+        let ((tap, queue), id) = (Tap::new(spec), local.clock.now().as_micros());
         Self {
             id,
             tap,
@@ -89,7 +91,6 @@ pub(in crate::api) struct Polled {
 }
 
 impl Call for Poll {
-    const NAME: &str = "poll_events";
     type Answer = Polled;
 
     async fn run(self, api: &Arc<Api>) -> Result<Polled, Problem> {
@@ -99,9 +100,9 @@ impl Call for Poll {
         };
         let (polled, is_installed) = {
             let mut feeds = lock(&api.streams.feeds);
-            let feed = feeds.entry(key.clone()).or_insert_with(|| Feed::new(api, key.clone(), key.lease()));
+            let feed = feeds.entry(key.clone()).or_insert_with(|| Feed::new(&api.local, key.clone(), key.lease()));
             (feed.ends_at, feed.polled_at) = (Instant::now() + key.lease(), Some(Instant::now()));
-            let now = api.clock.now().as_micros();
+            let now = api.local.clock.now().as_micros();
             let mut is_drained = feed.fill();
             while self.from.is_none() && !is_drained {
                 is_drained = feed.fill();
@@ -115,7 +116,7 @@ impl Call for Poll {
             (Polled { now, events, dropped, mark: Mark { feed: feed.id, next }, complete_until }, feed.is_installed)
         };
         if !is_installed {
-            if !api.install_taps().await {
+            if !api.streams.install_taps().await {
                 return Err(Problem::unavailable("a shard is too busy"));
             }
             lock(&api.streams.feeds).entry(key).and_modify(|feed| feed.is_installed = true);
@@ -124,28 +125,28 @@ impl Call for Poll {
     }
 }
 
-impl Api {
+impl Streams {
     /// Installs the taps, and from then on removes those that nobody polls.
-    pub(in crate::api) async fn start_streams(self: &Arc<Self>) {
-        if self.admin.cluster.handle().is_some() {
-            lock(&self.streams.feeds).insert(PRESENCE, Feed::new(self, PRESENCE, FIRST_LEASE));
+    pub(in crate::api) async fn start(self: &Arc<Self>) {
+        if self.local.state.cluster.handle().is_some() {
+            lock(&self.feeds).insert(PRESENCE, Feed::new(&self.local, PRESENCE, FIRST_LEASE));
         }
-        let (api, mut is_current) = (self.clone(), self.install_taps().await);
-        tasks::spawn(async move {
+        let (streams, mut is_current) = (self.clone(), self.install_taps().await);
+        tokio::spawn(async move {
             loop {
                 tokio::time::sleep(SWEEP_INTERVAL).await;
-                let ended = lock(&api.streams.feeds).extract_if(|_, feed| feed.ends_at <= Instant::now()).count();
+                let ended = lock(&streams.feeds).extract_if(|_, feed| feed.ends_at <= Instant::now()).count();
                 if ended > 0 || !is_current {
-                    is_current = api.install_taps().await;
+                    is_current = streams.install_taps().await;
                 }
             }
         });
     }
 
     /// Gives hubs the time to fetch the last events, and to pass them on.
-    pub(in crate::api) async fn stop_streams(&self) {
+    pub(in crate::api) async fn stop(&self) {
         let is_polled = |feed: &Feed| feed.polled_at.is_some_and(|at| at.elapsed() < SWEEP_INTERVAL);
-        if lock(&self.streams.feeds).values().any(is_polled) {
+        if lock(&self.feeds).values().any(is_polled) {
             tokio::time::sleep(5 * POLL_INTERVAL).await;
         }
     }

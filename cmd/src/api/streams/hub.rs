@@ -3,15 +3,15 @@
 //! Wall clocks may disagree, so each node's monotonic clock is related to this one by the quickest poll. An event is
 //! passed on when all nodes that answer have reported up to its time.
 
-use super::event::{Kind, StreamEvent};
 use super::feed::{Mark, Poll, Polled};
 use super::presence::Tracker;
 use super::ring::Ring;
-use super::{POLL_INTERVAL, Spec};
-use crate::api::calls::{Member, Unanswered};
-use crate::api::{Api, Problem, lock};
+use super::{POLL_INTERVAL, Spec, event};
+use crate::api::calls::Member;
+use crate::api::{Api, lock};
 use axum::body::Bytes;
-use bifro_cluster::tasks;
+use bifro_api_types::streams::{Kind, StreamEvent};
+use bifro_api_types::{Problem, Unanswered};
 use bifro_core::ids::NodeId;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -91,7 +91,7 @@ struct Merger {
 
 impl Merger {
     fn now(&self) -> u64 {
-        self.api.clock.now().as_micros()
+        self.api.local.clock.now().as_micros()
     }
 
     /// Keeps the order of each source, even when its clock is corrected.
@@ -109,7 +109,7 @@ impl Merger {
 
     /// Notes which nodes have come and gone. Returns the polls to begin.
     fn survey(&mut self) -> Vec<(Member, Poll)> {
-        let (now, (members, _), is_first) = (self.now(), self.api.members(), self.sources.is_empty());
+        let (now, (members, _), is_first) = (self.now(), self.api.peers.members(), self.sources.is_empty());
         let is_absent = |(id, nonce): Process| !members.iter().any(|member| (member.id, member.nonce) == (id, nonce));
         for process in self.sources.keys().copied().filter(|&process| is_absent(process)).collect::<Vec<_>>() {
             let source = self.sources.entry(process).or_default();
@@ -188,7 +188,7 @@ impl Merger {
     }
 
     fn pass(&mut self, from: Process, time: u64, item: Item, out: &mut Vec<StreamEvent>) {
-        let notice = |kind| StreamEvent { node: from.0.to_string(), ..self.api.stream_event(kind, None) };
+        let notice = |kind| StreamEvent { node: from.0.to_string(), ..event::now(&self.api.local, kind, None) };
         match item {
             Item::Event(event) => match &event.connection {
                 Some(connection) => {
@@ -200,7 +200,7 @@ impl Merger {
                 None => out.push(*event),
             },
             Item::Gap(count) => {
-                self.api.metrics.stream_events_dropped.add(count.unwrap_or(1));
+                self.api.metrics().stream_events_dropped.add(count.unwrap_or(1));
                 let reason =
                     Some("the node had more events than a stream takes, or was out of reach for too long".to_owned());
                 out.push(StreamEvent { count, reason, ..notice(Kind::Dropped) });
@@ -217,7 +217,7 @@ impl Merger {
 
     /// None until every node has answered or failed once.
     fn unanswered(&self) -> Option<Vec<Unanswered>> {
-        let (_, mut unanswered) = self.api.members();
+        let (_, mut unanswered) = self.api.peers.members();
         for ((node, _), source) in self.sources.iter().filter(|(_, source)| !source.is_lost) {
             if source.mark.is_none() && self.now() - self.began < PATIENCE_US {
                 return None;
@@ -252,7 +252,7 @@ impl Merger {
             for (member, poll) in if is_due { self.survey() } else { Vec::new() } {
                 let api = self.api.clone();
                 polls.push(async move {
-                    ((member.id, member.nonce), api.clock.now().as_micros(), api.call(&member, poll).await)
+                    ((member.id, member.nonce), api.local.clock.now().as_micros(), api.call(&member, poll).await)
                 });
             }
             self.publish(&hub);
@@ -266,23 +266,21 @@ impl Merger {
     }
 }
 
-impl Api {
-    /// The hub of a stream. It is started if need be.
-    pub(super) fn hub(self: &Arc<Self>, spec: Spec) -> Arc<Hub> {
-        let start = |spec: &Spec| {
-            let began = self.clock.now().as_micros();
-            let hub = Arc::new(Hub {
-                id: self.me().nonce ^ began,
-                frames: Mutex::default(),
-                unanswered: watch::Sender::new(None),
-            });
-            let (sources, waiting, ends, tracker) = Default::default();
-            tasks::spawn(
-                Merger { api: self.clone(), spec: spec.clone(), began, sources, waiting, arrivals: 0, ends, tracker }
-                    .run(hub.clone()),
-            );
-            hub
-        };
-        lock(&self.streams.hubs).entry(spec).or_insert_with_key(start).clone()
-    }
+/// The hub of a stream. It is started if need be.
+pub(super) fn find_or_start(api: &Arc<Api>, spec: Spec) -> Arc<Hub> {
+    let start = |spec: &Spec| {
+        let began = api.local.clock.now().as_micros();
+        let hub = Arc::new(Hub {
+            id: api.peers.me().nonce ^ began,
+            frames: Mutex::default(),
+            unanswered: watch::Sender::new(None),
+        });
+        let (sources, waiting, ends, tracker) = Default::default();
+        tokio::spawn(
+            Merger { api: api.clone(), spec: spec.clone(), began, sources, waiting, arrivals: 0, ends, tracker }
+                .run(hub.clone()),
+        );
+        hub
+    };
+    lock(&api.streams.hubs).entry(spec).or_insert_with_key(start).clone()
 }

@@ -14,10 +14,12 @@ mod reader;
 mod ring;
 mod tap;
 
-pub(super) use event::{Kind, Stamped, StreamEvent};
-pub(super) use feed::Poll;
+pub(super) use event::{Stamped, logged};
+pub(super) use feed::calls;
+pub(super) use reader::{STREAMS_MAX, respond};
 pub(super) use tap::Tap;
 
+use super::local::Local;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -33,9 +35,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// What a stream is about.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) enum Spec {
-    Presence { tenant: Option<String> },
-    Trace { tenant: Option<String>, client_id: String, with_strangers: bool },
-    Tail { tenant: String, filter: String },
+    Presence {
+        tenant: Option<String>,
+    },
+    Trace {
+        tenant: Option<String>,
+        client_id: String,
+        #[serde(rename = "with_strangers")]
+        with_unauthenticated: bool,
+    },
+    Tail {
+        tenant: String,
+        filter: String,
+    },
 }
 
 impl Spec {
@@ -55,12 +67,20 @@ impl Spec {
 }
 
 /// The streams of a node.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Streams {
+    local: Arc<Local>,
     /// Taps of the webhook and of `$SYS`.
     lasting: Mutex<Vec<Arc<Tap>>>,
     feeds: Mutex<HashMap<Spec, feed::Feed>>,
     hubs: Mutex<HashMap<Spec, Arc<hub::Hub>>>,
     /// Open streams by the tenant of their key.
     readers: Mutex<HashMap<Option<String>, usize>>,
+}
+
+impl Streams {
+    pub(super) fn new(local: Arc<Local>) -> Self {
+        let (lasting, feeds, hubs, readers) = Default::default();
+        Self { local, lasting, feeds, hubs, readers }
+    }
 }

@@ -3,10 +3,10 @@
 //! Invariant: leaving out stale events, each client's `connected` and `disconnected` alternate, and name the same
 //! connection. So an end that its node cannot report in time is made up here, and the late report is left out.
 
-use super::event::{Kind, StreamEvent};
 use super::hub::Process;
-use crate::api::selector::Protocol;
-use crate::api::timestamp::Timestamp;
+use crate::api::clock;
+use bifro_api_types::clients::Protocol;
+use bifro_api_types::streams::{Kind, StreamEvent};
 use smallvec::SmallVec;
 use std::collections::{HashMap, HashSet, VecDeque};
 
@@ -56,7 +56,7 @@ impl Open {
         let mut parts = key.splitn(3, '\0').map(str::to_owned);
         StreamEvent {
             event,
-            at: Timestamp::now(),
+            at: clock::now(),
             node: self.from.0.to_string(),
             tenant: parts.next(),
             client_id: parts.next(),

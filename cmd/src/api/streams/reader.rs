@@ -1,15 +1,14 @@
 //! One HTTP response that follows a hub. A slow reader falls out of the hub's ring, and slows nobody else.
 
-use super::event::{Kind, StreamEvent};
-use super::hub::Hub;
-use super::{EVENT_STREAM_HEADERS, Spec};
-use crate::admin::Connection;
-use crate::api::access::Principal;
-use crate::api::calls::Unanswered;
-use crate::api::{Api, Problem, lock};
+use super::hub::{self, Hub};
+use super::{EVENT_STREAM_HEADERS, Spec, Streams, event};
+use crate::api::{Api, Connection, lock};
 use axum::body::{Body, Bytes};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
+use bifro_api_types::keys::Principal;
+use bifro_api_types::streams::{Kind, StreamEvent};
+use bifro_api_types::{Problem, Unanswered};
 use futures_util::{StreamExt, stream};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -17,7 +16,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// Open streams of a node, and of these the ones with keys of one tenant.
-const STREAMS_MAX: usize = 64;
+pub(in crate::api) const STREAMS_MAX: usize = 64;
 const TENANT_STREAMS_MAX: usize = 8;
 /// A stream without events gets a comment this often, so that both ends notice a dead connection.
 const HEARTBEAT: Duration = Duration::from_secs(5);
@@ -38,7 +37,7 @@ impl Reader {
     fn dropped(&self, next: u64, count: Option<u64>, reason: &str) -> String {
         self.hub.frame(
             next,
-            &StreamEvent { count, reason: Some(reason.to_owned()), ..self.api.stream_event(Kind::Dropped, None) },
+            &StreamEvent { count, reason: Some(reason.to_owned()), ..event::now(&self.api.local, Kind::Dropped, None) },
         )
     }
 
@@ -47,7 +46,7 @@ impl Reader {
         let (frames, missing, next) = ring.read(self.next, CHUNK_BYTES);
         let mut chunk = Vec::new();
         if missing > 0 {
-            self.api.metrics.stream_events_dropped.add(missing);
+            self.api.metrics().stream_events_dropped.add(missing);
             chunk = self.dropped(self.next + missing, Some(missing), "the stream was read too slowly").into_bytes();
         }
         frames.into_iter().for_each(|frame| chunk.extend_from_slice(frame));
@@ -59,7 +58,7 @@ impl Reader {
     async fn next_chunk(mut self) -> Option<(Bytes, Self)> {
         self.connection.keep_streaming();
         let heartbeat = tokio::time::Instant::now() + HEARTBEAT;
-        while self.api.still_admits(&self.who) {
+        while self.api.access.still_admits(&self.who) {
             let chunk = self.read();
             if !chunk.is_empty() {
                 return Some((chunk.into(), self));
@@ -74,66 +73,59 @@ impl Reader {
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        self.api.release_reader(&self.who);
+        self.api.streams.release_reader(&self.who);
     }
 }
 
-impl Api {
-    pub(in crate::api) fn release_reader(&self, who: &Principal) {
-        lock(&self.streams.readers).retain(|tenant, open| {
-            *open -= usize::from(*tenant == who.tenant);
-            *open > 0
-        });
-        self.metrics.streams.sub(1);
-    }
-
+impl Streams {
     pub(in crate::api) fn admit_reader(&self, who: &Principal) -> Result<(), Problem> {
-        let mut readers = lock(&self.streams.readers);
+        let mut readers = lock(&self.readers);
         let is_tenant_full =
             who.tenant.is_some() && readers.get(&who.tenant).is_some_and(|&open| open >= TENANT_STREAMS_MAX);
         // Hubs outlive their readers for a while.
-        if is_tenant_full
-            || readers.values().sum::<usize>() >= STREAMS_MAX
-            || lock(&self.streams.hubs).len() >= 4 * STREAMS_MAX
+        if is_tenant_full || readers.values().sum::<usize>() >= STREAMS_MAX || lock(&self.hubs).len() >= 4 * STREAMS_MAX
         {
-            self.metrics.streams_refused.add(1);
+            self.local.metrics.streams_refused.add(1);
             let detail = format!(
                 "a node serves {STREAMS_MAX} streams, and {TENANT_STREAMS_MAX} for the keys of one tenant: close one"
             );
             return Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, detail));
         }
         *readers.entry(who.tenant.clone()).or_default() += 1;
-        self.metrics.streams.add(1);
+        self.local.metrics.streams.add(1);
         Ok(())
     }
 
-    /// Answers with a stream. Once its first event is sent, all nodes that answer are recording.
-    pub(in crate::api) async fn stream(
-        self: &Arc<Self>,
-        spec: Spec,
-        who: Principal,
-        connection: Arc<Connection>,
-        headers: &HeaderMap,
-    ) -> Result<Response, Problem> {
-        self.admit_reader(&who)?;
-        let hub = self.hub(spec);
-        let (end, last_id) = (lock(&hub.frames).end(), headers.get("last-event-id").filter(|id| !id.is_empty()));
-        let resumed =
-            last_id.and_then(|id| id.to_str().ok()?.strip_prefix(&format!("{:x}-", hub.id))?.parse::<u64>().ok());
-        let (resumed, news) = (resumed.filter(|&next| next <= end), hub.unanswered.subscribe());
-        let mut reader = Reader { api: self.clone(), who, connection, news, next: resumed.unwrap_or(end), hub };
-        let unanswered =
-            reader.news.wait_for(Option::is_some).await.ok().and_then(|news| news.clone()).unwrap_or_default();
-        let mut first =
-            reader.hub.frame(reader.next, &StreamEvent { unanswered, ..self.stream_event(Kind::Started, None) });
-        if last_id.is_some() && resumed.is_none() {
-            first += &reader.dropped(
-                end,
-                None,
-                "the stream cannot be resumed: it was of another node, or ended too long ago",
-            );
-        }
-        let chunks = stream::iter([Bytes::from(first)]).chain(stream::unfold(reader, Reader::next_chunk));
-        Ok((EVENT_STREAM_HEADERS, Body::from_stream(chunks.map(Ok::<_, Infallible>))).into_response())
+    pub(in crate::api) fn release_reader(&self, who: &Principal) {
+        lock(&self.readers).retain(|tenant, open| {
+            *open -= usize::from(*tenant == who.tenant);
+            *open > 0
+        });
+        self.local.metrics.streams.sub(1);
     }
+}
+
+/// Answers with a stream. Once its first event is sent, all nodes that answer are recording.
+pub(in crate::api) async fn respond(
+    api: &Arc<Api>,
+    spec: Spec,
+    who: Principal,
+    connection: Arc<Connection>,
+    headers: &HeaderMap,
+) -> Result<Response, Problem> {
+    api.streams.admit_reader(&who)?;
+    let hub = hub::find_or_start(api, spec);
+    let (end, last_id) = (lock(&hub.frames).end(), headers.get("last-event-id").filter(|id| !id.is_empty()));
+    let resumed = last_id.and_then(|id| id.to_str().ok()?.strip_prefix(&format!("{:x}-", hub.id))?.parse::<u64>().ok());
+    let (resumed, news) = (resumed.filter(|&next| next <= end), hub.unanswered.subscribe());
+    let mut reader = Reader { api: api.clone(), who, connection, news, next: resumed.unwrap_or(end), hub };
+    let unanswered = reader.news.wait_for(Option::is_some).await.ok().and_then(|news| news.clone()).unwrap_or_default();
+    let mut first =
+        reader.hub.frame(reader.next, &StreamEvent { unanswered, ..event::now(&api.local, Kind::Started, None) });
+    if last_id.is_some() && resumed.is_none() {
+        first +=
+            &reader.dropped(end, None, "the stream cannot be resumed: it was of another node, or ended too long ago");
+    }
+    let chunks = stream::iter([Bytes::from(first)]).chain(stream::unfold(reader, Reader::next_chunk));
+    Ok((EVENT_STREAM_HEADERS, Body::from_stream(chunks.map(Ok::<_, Infallible>))).into_response())
 }

@@ -1,18 +1,22 @@
 //! The end of a stream that runs on the shards: it picks events, samples them, and queues them for the admin thread.
 
-use super::Spec;
-use super::event::{Kind, Stamped, StreamEvent, why};
-use crate::api::message::PREVIEW_BYTES;
+use super::event::{self, why};
+use super::{Spec, Stamped, Streams};
+use crate::api::local::Local;
+use crate::api::lock;
+use crate::api::message::{self, PREVIEW_BYTES};
 use crate::api::shards::SHARD_TIMEOUT;
-use crate::api::{Api, lock};
+use bifro_api_types::streams::{Kind, StreamEvent};
 use bifro_core::client::ClientInfo;
 use bifro_core::ids::Slot;
 use bifro_mqtt::codec::{DecodeOptions, decode};
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::topic::filter_matches;
 use bifro_net::broker::{AdminCommand, Observed, Observer, Observers};
+use futures_util::future::join_all;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use tokio::sync::mpsc;
 
 /// Events of presence, or for the webhook, that wait for the admin thread at most.
@@ -38,8 +42,8 @@ impl Tap {
     }
 
     /// Makes and queues an event, if there is room.
-    pub(in crate::api) fn offer(&self, api: &Api, event: impl FnOnce() -> StreamEvent) {
-        let time = api.clock.now().as_micros();
+    pub(in crate::api) fn offer(&self, local: &Local, event: impl FnOnce() -> StreamEvent) {
+        let time = local.clock.now().as_micros();
         let (window, count) = &self.sampled;
         if window.load(Relaxed) != time / WINDOW_US {
             window.store(time / WINDOW_US, Relaxed);
@@ -63,60 +67,61 @@ impl Tap {
 
     /// Whether this is a trace of the client. It has no tenant before it is authenticated.
     fn traces(&self, of_tenant: Option<&str>, id: &str) -> bool {
-        let Spec::Trace { tenant, client_id, with_strangers } = &self.spec else { return false };
-        client_id == id && of_tenant.map_or(*with_strangers, |of| tenant.as_deref().is_none_or(|tenant| tenant == of))
+        let Spec::Trace { tenant, client_id, with_unauthenticated } = &self.spec else { return false };
+        client_id == id
+            && of_tenant.map_or(*with_unauthenticated, |of| tenant.as_deref().is_none_or(|tenant| tenant == of))
     }
 }
 
 /// The taps of one kind, as one shard has them.
 #[derive(Debug)]
 struct Taps {
-    api: Arc<Api>,
+    local: Arc<Local>,
     shard: usize,
     taps: Vec<Arc<Tap>>,
 }
 
 impl Taps {
     fn presence(&self, kind: Kind, client: &ClientInfo, Slot { index, generation }: Slot) -> StreamEvent {
-        let nonce = self.api.process.get().map_or(0, |process| process.nonce);
+        let nonce = self.local.nonce();
         let connection = Some(format!("{nonce:x}-{}-{index}-{generation}", self.shard));
-        StreamEvent { connection, ..self.api.stream_event(kind, Some(client)) }
+        StreamEvent { connection, ..event::now(&self.local, kind, Some(client)) }
     }
 
     fn show_to(&self, tap: &Tap, observed: Observed<'_>) {
-        let (api, traces) = (&*self.api, |client: &ClientInfo| tap.traces(Some(&client.tenant), &client.client_id));
+        let (local, traces) = (&*self.local, |client: &ClientInfo| tap.traces(Some(&client.tenant), &client.client_id));
         match observed {
-            Observed::Connected(client, slot) => tap.offer(api, || self.presence(Kind::Connected, client, slot)),
+            Observed::Connected(client, slot) => tap.offer(local, || self.presence(Kind::Connected, client, slot)),
             Observed::Disconnected(client, slot, closed) => {
-                tap.offer(api, || StreamEvent {
+                tap.offer(local, || StreamEvent {
                     reason: Some(why(closed)),
                     ..self.presence(Kind::Disconnected, client, slot)
                 });
             }
             Observed::Received(Some(client), packet) if traces(client) => {
-                tap.offer(api, || api.packet_event(Kind::Received, Some(client), packet));
+                tap.offer(local, || event::of_packet(local, Kind::Received, Some(client), packet));
             }
             Observed::Received(None, packet @ Packet::Connect(connect)) if tap.traces(None, connect.client_id) => {
-                tap.offer(api, || api.packet_event(Kind::Received, None, packet));
+                tap.offer(local, || event::of_packet(local, Kind::Received, None, packet));
             }
             Observed::Sent(client, wire) if traces(client) => {
                 let bytes = wire.pieces().collect::<Vec<_>>().concat();
                 let (mut rest, options) =
                     (&bytes[..], DecodeOptions { version: Some(client.version), packet_bytes_max: u32::MAX });
                 while let Ok(Some((packet, length))) = decode(rest, &options) {
-                    tap.offer(api, || api.packet_event(Kind::Sent, Some(client), &packet));
+                    tap.offer(local, || event::of_packet(local, Kind::Sent, Some(client), &packet));
                     rest = &rest[length..];
                 }
             }
             Observed::Event(event) if event.client_id().is_some_and(|id| tap.traces(event.tenant(), id)) => {
-                tap.offer(api, || api.stream_event_of(event));
+                tap.offer(local, || event::logged(local, event));
             }
             Observed::Published(of, client, view) => {
                 if matches!(&tap.spec, Spec::Tail { tenant, filter } if tenant == of && filter_matches(filter, view.topic))
                 {
-                    tap.offer(api, || StreamEvent {
-                        message: Some(Box::new(api.show(view, PREVIEW_BYTES))),
-                        ..api.stream_event(Kind::Published, client.map(|client| &**client))
+                    tap.offer(local, || StreamEvent {
+                        message: Some(Box::new(message::show(&local.clock, view, PREVIEW_BYTES))),
+                        ..event::now(local, Kind::Published, client.map(|client| &**client))
                     });
                 }
             }
@@ -131,29 +136,30 @@ impl Observer for Taps {
     }
 }
 
-impl Api {
-    /// A tap for the life of the process. It takes effect with [`Self::start_streams`].
-    pub(in crate::api) fn tap_for_good(&self, spec: Spec) -> (Arc<Tap>, mpsc::Receiver<Box<Stamped>>) {
+impl Streams {
+    /// A tap for the life of the process. It takes effect with [`Self::start`].
+    pub(in crate::api) fn lasting_tap(&self, spec: Spec) -> (Arc<Tap>, mpsc::Receiver<Box<Stamped>>) {
         let (tap, events) = Tap::new(spec);
-        lock(&self.streams.lasting).push(tap.clone());
+        lock(&self.lasting).push(tap.clone());
         (tap, events)
     }
 
     /// Gives the shards the present taps. Returns whether all have taken them.
-    pub(super) async fn install_taps(self: &Arc<Self>) -> bool {
-        let mut all = lock(&self.streams.lasting).clone();
-        all.extend(lock(&self.streams.feeds).values().map(|feed| feed.tap.clone()));
+    pub(super) async fn install_taps(&self) -> bool {
+        let mut all = lock(&self.lasting).clone();
+        all.extend(lock(&self.feeds).values().map(|feed| feed.tap.clone()));
         let install = |shard| {
             let those = |is_wanted: fn(&Spec) -> bool| {
                 let taps: Vec<_> = all.iter().filter(|tap| is_wanted(&tap.spec)).cloned().collect();
-                (!taps.is_empty()).then(|| Arc::new(Taps { api: self.clone(), shard, taps }) as Arc<dyn Observer>)
+                (!taps.is_empty())
+                    .then(|| Arc::new(Taps { local: self.local.clone(), shard, taps }) as Arc<dyn Observer>)
             };
             let (packets, messages) =
                 (those(|spec| matches!(spec, Spec::Trace { .. })), those(|spec| matches!(spec, Spec::Tail { .. })));
             let observers = Observers { presence: those(Spec::is_presence), packets, messages };
-            self.ask(shard, SHARD_TIMEOUT, |reply| AdminCommand::Observe(observers, reply))
+            self.local.shards.ask(shard, SHARD_TIMEOUT, |reply| AdminCommand::Observe(observers, reply))
         };
-        let asked: Vec<_> = self.shards().map(install).collect();
-        crate::api::join::join_all(asked).await.iter().all(Result::is_ok)
+        let asked: Vec<_> = self.local.shards.all().map(install).collect();
+        join_all(asked).await.iter().all(Result::is_ok)
     }
 }

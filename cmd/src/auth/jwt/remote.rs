@@ -9,7 +9,6 @@ use super::keys::{KEYS_BYTES_MAX, KeySet};
 use crate::auth::config::JwtConfig;
 use crate::auth::error::LoadError;
 use crate::auth::http_client::{self, CallError, Caller, FailureLog};
-use bifro_cluster::tasks;
 use reqwest::Url;
 use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -100,7 +99,7 @@ impl RemoteKeys {
             failures: Arc::clone(&failures),
         };
         // The task is not joined: it ends when `state`, its only reader, is dropped.
-        drop(runtime.spawn(tasks::task(fetcher.run())));
+        drop(runtime.spawn(fetcher.run()));
         Ok(Self {
             state,
             demand: Mutex::default(),

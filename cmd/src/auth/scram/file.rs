@@ -86,7 +86,7 @@ impl ScramFile {
     }
 
     /// Tenant and user of each line that a newer file lacks, or has with another key.
-    pub(super) fn dismissed_by(&self, newer: Option<&Self>) -> Vec<(Option<TenantName>, Box<str>)> {
+    pub(super) fn revoked_by(&self, newer: Option<&Self>) -> Vec<(Option<TenantName>, Box<str>)> {
         let newer = |login: &str| newer.and_then(|file| file.credentials.get(login));
         let gone = self
             .credentials

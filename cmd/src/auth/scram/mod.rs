@@ -47,8 +47,8 @@ impl Scram {
     }
 
     /// Tenant and user of each line that a newer file lacks, or has with another key.
-    pub(super) fn dismissed_by(&self, newer: Option<&Self>) -> Vec<(Option<TenantName>, Box<str>)> {
-        self.file.dismissed_by(newer.map(|newer| &newer.file))
+    pub(super) fn revoked_by(&self, newer: Option<&Self>) -> Vec<(Option<TenantName>, Box<str>)> {
+        self.file.revoked_by(newer.map(|newer| &newer.file))
     }
 
     fn answer(&self, enhanced: &EnhancedAuth) -> Answer {

@@ -121,7 +121,6 @@ fn garbage_is_refused_at_either_step() {
     assert!(matches!(attempt, Attempt::Now(Answer::Refused(Refusal::BadCredentials))));
 }
 
-/// HOSTILE 10.
 #[test]
 fn a_malformed_line_refuses_the_whole_file() {
     let good = Credential::derive(b"x", b"12345678", NonZeroU32::new(ITERATIONS_MIN).expect("not zero")).to_line();

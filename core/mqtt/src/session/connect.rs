@@ -7,7 +7,7 @@ use crate::packet::Connect;
 use alloc::boxed::Box;
 use alloc::format;
 use bifro_core::client::Version;
-use bifro_core::event::Stranger;
+use bifro_core::event::Unauthenticated;
 use bifro_core::plugin::{AuthRequest, EnhancedAuth, Grant};
 
 /// What is remembered of a CONNECT until its CONNACK.
@@ -57,9 +57,9 @@ impl Connecting {
     }
 
     /// The identity that the client claims.
-    pub(super) fn stranger(&self) -> Stranger {
+    pub(super) fn unauthenticated(&self) -> Unauthenticated {
         let AuthRequest { peer, listener, client_id, username, .. } = &self.request;
-        Stranger { peer: *peer, listener: *listener, client_id: Some(client_id.clone()), user: username.clone() }
+        Unauthenticated { peer: *peer, listener: *listener, client_id: Some(client_id.clone()), user: username.clone() }
     }
 }
 

@@ -31,6 +31,7 @@ mod auth;
 mod close;
 mod connack;
 mod connect;
+mod decisions;
 mod deliver;
 mod effect;
 mod exchange;
@@ -47,7 +48,6 @@ mod reload;
 mod requests;
 mod resume;
 mod retained;
-mod rulings;
 mod subscribe;
 mod subscriptions;
 mod timeouts;
@@ -61,9 +61,9 @@ mod tests;
 
 pub use admin::Status;
 pub use close::Expulsion;
+pub use decisions::Question;
 pub use effect::{Closed, Cx, Effect, Identity, Origin, Outbox, Tally, Token};
 pub use exchange::{Delivered, Delivery, PublishRequest, PublishToken, Published};
-pub use rulings::Question;
 
 use crate::codec::{DecodeError, DecodeOptions, encode};
 use crate::packet::Packet;
@@ -72,7 +72,7 @@ use alias::Aliases;
 use alloc::boxed::Box;
 use auth::ReAuth;
 use bifro_core::client::{Client, Version};
-use bifro_core::event::{Event, EventKind, Setting, Stranger};
+use bifro_core::event::{Event, EventKind, Setting, Unauthenticated};
 use bifro_core::ids::{InboxSeq, PublisherKey, RangeIdx, Slot, TenantIdx};
 use bifro_core::pace::Backlog;
 use bifro_core::time::Instant;
@@ -412,12 +412,14 @@ impl Session {
 
     /// Adds the client or connection to `event`.
     fn attribute(&self, event: Event) -> Event {
-        let stranger = match &self.stage {
+        let unauthenticated = match &self.stage {
             _ if self.client.is_some() => return Event { client: self.client.clone(), ..event },
-            Stage::Fresh(origin) => Stranger { peer: origin.peer, listener: origin.listener, ..Stranger::default() },
-            Stage::Connecting(connecting) => connecting.stranger(),
+            Stage::Fresh(origin) => {
+                Unauthenticated { peer: origin.peer, listener: origin.listener, ..Unauthenticated::default() }
+            }
+            Stage::Connecting(connecting) => connecting.unauthenticated(),
             Stage::Connected(_) | Stage::Closed => return event,
         };
-        event.by(stranger)
+        event.by(unauthenticated)
     }
 }

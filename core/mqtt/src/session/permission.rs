@@ -1,7 +1,7 @@
 //! The session's cache of permission checks. The authorizer is pure between two reloads, so an answer holds until
 //! [`Session::handle_reloaded`](super::Session::handle_reloaded) or a re-authentication clears the cache.
 
-use super::rulings::Rulings;
+use super::decisions::Decisions;
 use super::{Cx, Session};
 use alloc::boxed::Box;
 use bifro_core::limits::{PERMISSION_CACHE_ENTRIES_MAX, PERMISSION_CACHE_TOPIC_BYTES_MAX};
@@ -12,7 +12,7 @@ use hashbrown::HashMap;
 #[derive(Debug, Default)]
 pub(super) struct PermissionCache {
     entries: HashMap<Box<str>, Verdicts>,
-    pub(super) rulings: Option<Box<Rulings>>,
+    pub(super) decisions: Option<Box<Decisions>>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -42,18 +42,18 @@ impl PermissionCache {
     /// Bytes on the heap, roughly.
     pub(super) fn memory_bytes(&self) -> usize {
         let entry = size_of::<(Box<str>, Verdicts)>() + 1;
-        self.rulings.as_deref().map_or(0, Rulings::memory_bytes)
+        self.decisions.as_deref().map_or(0, Decisions::memory_bytes)
             + self.entries.capacity() * entry
             + self.entries.keys().map(|topic| topic.len()).sum::<usize>()
     }
 }
 
 impl Session {
-    /// Clears the cache. Rulings end by their own time.
+    /// Clears the cache. Decisions end by their own time.
     pub(super) fn forget_permissions(&mut self) {
-        let rulings = self.permissions.take().and_then(|cache| cache.rulings);
-        self.permissions =
-            rulings.map(|rulings| Box::new(PermissionCache { rulings: Some(rulings), entries: HashMap::new() }));
+        let decisions = self.permissions.take().and_then(|cache| cache.decisions);
+        self.permissions = decisions
+            .map(|decisions| Box::new(PermissionCache { decisions: Some(decisions), entries: HashMap::new() }));
     }
 
     /// May the client publish to this topic name?

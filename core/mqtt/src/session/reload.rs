@@ -24,8 +24,8 @@ impl Session {
     }
 
     /// Ends the session because a reload has deleted the user or changed the password.
-    pub fn dismiss(&mut self, cx: &Cx<'_>, out: &mut Outbox<'_>) {
-        self.fail(cx, Violation::Dismissed, out);
+    pub fn end_revoked(&mut self, cx: &Cx<'_>, out: &mut Outbox<'_>) {
+        self.fail(cx, Violation::UserRevoked, out);
     }
 
     /// See [`Session::handle_reloaded`].

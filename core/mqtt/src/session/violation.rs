@@ -75,7 +75,7 @@ violations! {
     /// The credentials have reached their expiry time.
     CredentialsExpired: NOT_AUTHORIZED, ReAuthFailed, "the credentials have expired";
     /// A reload has deleted the user or changed the credentials.
-    Dismissed: NOT_AUTHORIZED, NotAuthorizedClient, "the user was deleted, or has another password";
+    UserRevoked: NOT_AUTHORIZED, NotAuthorizedClient, "the user was deleted, or has another password";
     /// The tenant's CONNECTs per second are used up.
     ConnectRate: CONNECTION_RATE_EXCEEDED, ResourceThrottled, "too many CONNECTs per second";
     /// The tenant's connections are used up.

@@ -92,13 +92,6 @@ impl<S: Services> Broker<S> {
         slice
     }
 
-    /// Refuses a connection that is being set up. The client is not told `why`.
-    pub(in crate::broker) fn refuse_banned(&mut self, slot: Slot, why: &str) {
-        let (reason, kind) = (Reason::BANNED, EventKind::NotAuthorizedClient);
-        let expulsion = Expulsion { reason, kind, detail: why, server_reference: None, publishes_will: false };
-        self.clients.with_session(slot, |session, cx, out| session.expel(cx, &expulsion, out));
-    }
-
     pub(super) fn change_subscription(&mut self, slot: Slot, change: &SubscriptionChange, reply: Reply<Reason>) {
         if !self.clients.conns.get(slot).is_some_and(|conn| conn.session.is_connected()) {
             return;

@@ -1,12 +1,12 @@
 //! An operator's commands to a shard. Each does a bounded amount of work; the admin thread sends the next one.
 
 mod connections;
+mod decisions;
 mod messages;
-mod rulings;
 
 pub use connections::{ClientAction, ClientReport, Disconnection, SubscriptionChange};
+pub use decisions::{Decisions, TopicService};
 pub use messages::Receivers;
-pub use rulings::{Rulings, TopicService};
 
 use super::{Broker, Observers};
 use bifro_core::admin::{Reply, Scan, Slice, StoreCommand};
@@ -25,8 +25,8 @@ use std::sync::Arc;
 
 /// Who may not connect. It answers from memory, on the shards.
 pub trait Bans: Send + Sync + std::fmt::Debug {
-    /// Why a connection is banned in every tenant. Asked before authentication, which is costly.
-    fn of_stranger(&self, client_id: &str, address: Option<IpAddr>) -> Option<&str>;
+    /// Why a connection is banned in every tenant. Its tenant and user are not known yet.
+    fn before_authentication(&self, client_id: &str, address: Option<IpAddr>) -> Option<&str>;
 
     /// Why an authenticated client is banned.
     fn of_client(&self, client: &ClientInfo) -> Option<&str>;
@@ -52,7 +52,7 @@ pub enum AdminCommand {
     /// Ask this service about topics from now on.
     Authorize(Arc<dyn TopicService>, Reply<()>),
     /// Its answer.
-    Rulings(Rulings),
+    Decisions(Decisions),
     /// Report the clock that most nodes have.
     Calendar(Reply<Calendar>),
     /// Show traffic to these observers from now on.
@@ -90,7 +90,7 @@ impl<S: Services> Broker<S> {
                 self.admin.topic_service = Some(service);
                 reply.send(());
             }
-            AdminCommand::Rulings(rulings) => self.take_rulings(rulings),
+            AdminCommand::Decisions(decisions) => self.take_decisions(decisions),
             AdminCommand::Calendar(reply) => reply.send(self.clocks.agreed()),
             AdminCommand::Observe(observers, reply) => {
                 self.clients.observers = observers;

@@ -47,18 +47,18 @@ impl PauseReasons {
     pub(crate) const RATE: u8 = 8;
     /// The peer does not read the responses to its requests.
     pub(crate) const UNREAD: u8 = 16;
-    /// Packets wait for a ruling. Reading goes on, because a reset would lose what is unread, such as a DISCONNECT.
-    pub(crate) const RULING: u8 = 32;
+    /// Packets wait for a decision. Reading goes on, because a reset would lose what is unread, such as a DISCONNECT.
+    pub(crate) const DECISION: u8 = 32;
     /// Packets, or the end, wait until earlier packets have taken effect. Reading goes on.
     pub(crate) const ORDER: u8 = 64;
     /// The connection is taken over, and its socket was read empty.
     pub(crate) const ENDED: u8 = 128;
     /// Received packets wait for the session.
-    pub(crate) const BLOCKED: u8 = Self::SESSION | Self::RULING | Self::ORDER;
+    pub(crate) const BLOCKED: u8 = Self::SESSION | Self::DECISION | Self::ORDER;
 
     /// Whether reading stops.
     pub(crate) const fn any(self) -> bool {
-        self.0 & !(Self::RULING | Self::ORDER) != 0
+        self.0 & !(Self::DECISION | Self::ORDER) != 0
     }
 
     pub(crate) const fn has(self, reason: u8) -> bool {

@@ -1,7 +1,7 @@
 //! Conversations as a client sees them, byte for byte, over one shard and over two.
 
 use super::*;
-use crate::broker::Dismissed;
+use crate::broker::RevokedUsers;
 use bifro_core::tenant::DEFAULT_TENANT;
 
 fn over_one_shard_and_two(test: impl Fn(&mut Node, usize)) {
@@ -119,7 +119,7 @@ fn a_reload_withholds_what_is_denied_and_the_next_one_brings_it_back() {
 }
 
 #[test]
-fn dismissed_users_have_to_go_and_may_come_back_at_once() {
+fn revoked_users_have_to_go_and_may_come_back_at_once() {
     let mut node = Node::new(Setup::default());
     let clients: Vec<_> = (0..200).map(|n| node.client(0, &format!("c{n}"))).collect();
     let waiting: Vec<_> = (0..2).map(|_| node.accept(0, Version::V5)).collect();
@@ -127,8 +127,8 @@ fn dismissed_users_have_to_go_and_may_come_back_at_once() {
         node.send(who, &connect(Version::V5, "later", &[], 0));
         node.settle();
     }
-    let dismissed = Arc::new(Dismissed::from([(DEFAULT_TENANT.into(), [Box::from("")].into())]));
-    let reload = Arc::new(Reload { authorizer: Arc::new(Except("")), tenants: node.registry.all(), dismissed });
+    let revoked = Arc::new(RevokedUsers::from([(DEFAULT_TENANT.into(), [Box::from("")].into())]));
+    let reload = Arc::new(Reload { authorizer: Arc::new(Except("")), tenants: node.registry.all(), revoked });
     node.command(|| Command::Reload(reload.clone()));
     // Before all have been told: it is good by the new passwords.
     let back = node.client(0, "back");

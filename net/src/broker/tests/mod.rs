@@ -461,7 +461,7 @@ impl Node {
 
     fn reload(&mut self, authorizer: Except) {
         let tenants = self.registry.all();
-        let reload = Arc::new(Reload { authorizer: Arc::new(authorizer), tenants, dismissed: Arc::default() });
+        let reload = Arc::new(Reload { authorizer: Arc::new(authorizer), tenants, revoked: Arc::default() });
         self.command(|| Command::Reload(reload.clone()));
     }
 }

@@ -135,7 +135,7 @@ fn a_tenants_settings_after_a_reload_are_not_undone_by_a_peer_that_met_it_before
     let old = node.registry.all()[0].clone();
     let tenant = TenantSettings { topic_levels_max: 3, ..TenantSettings::default() };
     let tenants = node.registry.reload(Arc::new(OnePolicy(tenant)));
-    let reload = Arc::new(Reload { authorizer: Arc::new(Except("")), tenants, dismissed: Arc::default() });
+    let reload = Arc::new(Reload { authorizer: Arc::new(Except("")), tenants, revoked: Arc::default() });
     node.command(|| Command::Reload(reload.clone()));
     node.brokers[1].handle_peer(ShardId(0), ShardMessage::Tenant(old.clone()));
     assert_eq!(node.brokers[1].clients.tenants.ctx(old.idx).settings.topic_levels_max, 3);

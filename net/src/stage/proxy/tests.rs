@@ -1,4 +1,4 @@
-//! HOSTILE row 21: PROXY headers as proxies, and as attackers, send them.
+//! PROXY headers as proxies, and as attackers, send them.
 
 use super::*;
 use proptest::prelude::*;

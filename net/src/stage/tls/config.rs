@@ -144,6 +144,11 @@ impl TlsCell {
         (Arc::clone(&tls.offer), tickets)
     }
 
+    /// The rustls configuration in use, for a server that does its own I/O.
+    pub fn config(&self) -> Arc<ServerConfig> {
+        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner).config)
+    }
+
     /// The validity periods of the files in use.
     pub fn terms(&self) -> Arc<[Term]> {
         Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner).terms)

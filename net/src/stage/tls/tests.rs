@@ -1,4 +1,4 @@
-//! TLS against a rustls client, in one piece and byte by byte; HOSTILE row 31.
+//! TLS against a rustls client, in one piece and byte by byte.
 
 mod files;
 mod records;

@@ -1,4 +1,4 @@
-//! WebSocket against hand-made bytes and against tungstenite's client; HOSTILE rows 2 and 28.
+//! WebSocket against hand-made bytes and against tungstenite's client.
 
 use super::*;
 use crate::stage::fixtures::*;
@@ -145,7 +145,7 @@ fn a_request_longer_than_allowed_is_refused_at_the_limit() {
     refused(&upgrade_request("/mqtt", &format!("{GOOD}{many}")), UpgradeRefusal::TooLong);
 }
 
-/// HOSTILE row 31: TLS, or plain MQTT, on the WebSocket port.
+/// TLS, or plain MQTT, on the WebSocket port.
 #[test]
 fn bytes_that_are_no_http_request_are_refused_at_once() {
     for bytes in [&b"\x16\x03\x01\x02\x00\x01"[..], CONNECT, b"\r\n\r\n\0\r\nQUIT\n", b"get /"] {
@@ -168,7 +168,7 @@ fn trust(networks: &[&str]) -> WsConfig {
     WsConfig { trust_forwarded_for: networks.collect(), ..ws_config() }
 }
 
-/// HOSTILE row 21: forged `X-Forwarded-For`.
+/// Forged `X-Forwarded-For`.
 #[test]
 fn forwarded_for_is_believed_from_trusted_proxies_only_and_only_as_far_as_they_vouch() {
     let client = |config: WsConfig, from: &str, lines: &[&str]| {
@@ -227,7 +227,7 @@ fn a_text_frame_closes_with_1003() {
     assert_eq!(FrameViolation::Text.close_code(), 1003);
 }
 
-/// [MQTT-6.0.0-2] [MQTT5-6.0.0-2]; HOSTILE row 2, inside a WebSocket frame.
+/// [MQTT-6.0.0-2] [MQTT5-6.0.0-2] A wrong Remaining Length inside a WebSocket frame.
 #[test]
 fn packets_may_span_frames_and_frames_may_hold_several_packets() {
     let pings = [0xC0, 0, 0xC0, 0, 0xC0, 0];

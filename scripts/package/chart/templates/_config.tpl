@@ -40,6 +40,9 @@
 {{- if or (dig "admin" "bind" "" .Values.config) (dig "cluster" "bind" "" .Values.config) (dig "node" "data_dir" "" .Values.config) -}}
   {{- fail "the pod's ports and volume depend on admin.bind, cluster.bind and node.data_dir: remove them from config" -}}
 {{- end -}}
+{{- if dig "admin" "tls" "" .Values.config -}}
+  {{- fail "the pod's probes and hooks call the admin endpoint without TLS: remove admin.tls from config" -}}
+{{- end -}}
 {{- range $name, $table := mergeOverwrite $config (deepCopy .Values.config) }}
 [{{ $name }}]
 {{- include "bifro.table" $table }}

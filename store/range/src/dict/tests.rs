@@ -277,7 +277,7 @@ fn a_loss_is_forgotten_in_time() {
 }
 
 #[test]
-fn users_with_the_same_client_id_do_not_set_synced_each_other() {
+fn users_with_the_same_client_id_do_not_kick_each_other() {
     let mut dict = Driven::default();
     assert_eq!(dict.register_of("ann", 0, 1), [registered(1)]);
     assert_eq!(dict.register_of("bob", 0, 2), [registered(2)]);
@@ -288,10 +288,12 @@ fn users_with_the_same_client_id_do_not_set_synced_each_other() {
     assert_eq!(dict.unregister_of("bob", 4, 2), [registered(4), kicked(4)]);
     assert_eq!(dict.unregister_of("bob", 5, 4), [registered(5)]);
     assert_eq!(dict.register_of("ann", 6, 6), [registered(6)]);
+    assert_eq!(dict.table.owners_of(CLIENT.tenant, CLIENT.name), [6, 3, 5].map(conn));
+    assert_eq!(dict.table.owners_of(CLIENT.tenant, ""), []);
     for (user, index) in [("bob", 5), ("", 3), ("ann", 6)] {
         assert_eq!(dict.unregister_of(user, 7, index), []);
     }
-    assert!(dict.table.is_empty());
+    assert!(dict.table.is_empty() && dict.table.per_user_keys.is_empty());
 }
 
 #[test]

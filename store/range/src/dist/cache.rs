@@ -202,19 +202,19 @@ impl MatchCache {
     /// # Panics
     /// If this cache has not asked for it.
     pub fn answered(&mut self, tenant: TenantIdx, partition: ShardId, answer: Answer) -> Progress {
-        let Answer { topic, matches, keepers, summaries } = answer;
+        let Answer { topic, matches, overflows, summaries } = answer;
         let (id, key) = (self.area(tenant), TenantKey { tenant, name: topic });
         let area = &mut self.areas[id];
         for (length, summary) in summaries {
             self.summaries.insert(TenantKey { tenant, name: key.name[..length].into() }, area.epoch, summary);
         }
         let Lookup { waiting, mut parts } = self.asked.remove(&key).expect("a lookup is open until its last answer");
-        if parts.is_none() && !keepers.is_empty() {
+        if parts.is_none() && !overflows.is_empty() {
             area.merging.insert(&key.name, ());
             parts = Some(Box::new(Parts::new([partition].into_iter(), Matches::default())));
         }
         if let Some(open) = &mut parts {
-            let questions = open.add(&key.name, &matches, &keepers);
+            let questions = open.add(&key.name, &matches, &overflows);
             if !open.is_complete() {
                 self.asked.insert(key, Lookup { waiting, parts });
                 return Progress::Open(questions);

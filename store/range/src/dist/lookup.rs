@@ -32,7 +32,7 @@ impl Question {
         Self { topic: topic.clone(), is_first: true, prefixes: Vec::new() }
     }
 
-    /// For the owner of a prefix, or for a keeper.
+    /// For the owner of a prefix, or for an overflow shard.
     pub(super) fn further(topic: &Arc<str>) -> Self {
         Self { is_first: false, ..Self::first(topic) }
     }
@@ -44,7 +44,7 @@ pub struct Answer {
     pub(super) topic: Arc<str>,
     pub(super) matches: Matches,
     /// Partitions that keep further receivers of a crowded filter.
-    pub(super) keepers: Vec<ShardId>,
+    pub(super) overflows: Vec<ShardId>,
     /// By the length of the prefix.
     pub(super) summaries: Vec<(usize, Summary)>,
 }
@@ -52,7 +52,7 @@ pub struct Answer {
 impl Answer {
     /// The answer of a partition without routes to a question without prefixes.
     pub fn empty(topic: Arc<str>) -> Self {
-        Self { topic, matches: Matches::default(), keepers: Vec::new(), summaries: Vec::new() }
+        Self { topic, matches: Matches::default(), overflows: Vec::new(), summaries: Vec::new() }
     }
 }
 
@@ -88,14 +88,14 @@ impl Parts {
         Self { awaited: asked.len(), asked, merged, late: WaitingRequests::new() }
     }
 
-    /// Takes one partition's answer. Returns the questions for the keepers that were not asked yet.
-    pub(super) fn add(&mut self, topic: &Arc<str>, matches: &Matches, keepers: &[ShardId]) -> Questions {
+    /// Takes one partition's answer. Returns the questions for the overflow shards that were not asked yet.
+    pub(super) fn add(&mut self, topic: &Arc<str>, matches: &Matches, overflows: &[ShardId]) -> Questions {
         merge(&mut self.merged, matches);
         let mut questions = Questions::new();
-        for &keeper in keepers {
-            if !self.asked.contains(&keeper) {
-                self.asked.push(keeper);
-                questions.push((keeper, Question::further(topic)));
+        for &overflow in overflows {
+            if !self.asked.contains(&overflow) {
+                self.asked.push(overflow);
+                questions.push((overflow, Question::further(topic)));
             }
         }
         self.awaited = self.awaited + questions.len() - 1;

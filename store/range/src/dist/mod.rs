@@ -6,12 +6,12 @@
 //!   begins with a wildcard, every partition has it, and only the partition of the topic answers for it. Else one
 //!   lookup could find a new route in another partition, and the next lookup miss it.
 //! - If a filter is *crowded* with receivers, its owner hands further persistent sessions back to the shards that add
-//!   them. The owner records these *keepers*, and names them in its answers.
+//!   them. The owner records these *overflow shards*, and names them in its answers.
 //!
-//! So a *lookup* asks the partitions of the topic and of its prefixes, then any keepers, and merges the answers. Many
-//! topics share a prefix such as `devices`, whose owner would take part in all their lookups. Therefore an owner also
-//! sends a *summary* of the prefix: its few filters with their receivers, most often none. The cache keeps the summary
-//! and uses it instead of asking again.
+//! So a *lookup* asks the partitions of the topic and of its prefixes, then any overflow shards, and merges the
+//! answers. Many topics share a prefix such as `devices`, whose owner would take part in all their lookups. Therefore
+//! an owner also sends a *summary* of the prefix: its few filters with their receivers, most often none. The cache
+//! keeps the summary and uses it instead of asking again.
 //!
 //! # How a publish after SUBACK always matches
 //! There are three parties: a *partition* P, a *cache* C on each publishing shard, and the requester that adds a route.
@@ -20,18 +20,18 @@
 //! 1. P handles one request at a time. It makes parts from its current routes, and marks C as interested.
 //! 2. On *add*, P stores the route and asks every interested C to *forget* the filter. It answers when all have
 //!    acknowledged. If every partition needs the route, all of them must answer. If the filter is crowded, the owner
-//!    stores the keeper and the keeper stores the route. Both follow this step, and both must answer.
+//!    stores the overflow shard and the overflow shard stores the route. Both follow this step, and both must answer.
 //! 3. In one step, C removes the topics that the filter matches and the summary of its prefix, marks the open lookups
 //!    of those topics as *outdated*, and acknowledges.
 //! 4. The result of an outdated lookup is not cached. It serves only the requests that joined before it was outdated.
 //!    Later ones get the next lookup. So no request waits for more than two, however often the routes change.
 //!
 //! Suppose a client on C's shard publishes to a matching topic after the SUBACK. Every lookup of that topic uses a part
-//! from the filter's owner, or from the topic's partition if all have the route. It also uses a part from the keeper,
-//! if the owner's part names one; a summary never stands for a prefix that has keepers. So the route is missed only
-//! through an *old* part, which P made before it stored the route or the keeper. But then C was marked as interested.
-//! It received *forget* after that part, because channels are ordered, and before the SUBACK, which waited for its
-//! acknowledgement. At that moment, the old part was in one of three places:
+//! from the filter's owner, or from the topic's partition if all have the route. It also uses a part from the overflow
+//! shard, if the owner's part names one; a summary never stands for a prefix that has overflow shards. So the route is
+//! missed only through an *old* part, which P made before it stored the route or the overflow shard. But then C was
+//! marked as interested. It received *forget* after that part, because channels are ordered, and before the SUBACK,
+//! which waited for its acknowledgement. At that moment, the old part was in one of three places:
 //! - *In a cached topic.* The topic was removed.
 //! - *Among the summaries.* It was removed, so no later lookup uses it.
 //! - *In an open lookup* that awaited other parts. The lookup was outdated, so it serves no later publish and is not
@@ -44,8 +44,9 @@
 //! unnecessary.
 //!
 //! Removing a route invalidates caches in the same way, but without acknowledgements. It follows its addition on the
-//! same channels: to the owner, and from there to the keeper. The owner counts the routes that it has handed to a
-//! keeper, less those that the keeper has released, and so never forgets a keeper that still has one.
+//! same channels: to the owner, and from there to the overflow shard. The owner counts the routes that it has handed to
+//! a overflow shard, less those that the overflow shard has released, and so never forgets an overflow shard that still
+//! has one.
 
 mod cache;
 mod lookup;

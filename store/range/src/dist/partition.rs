@@ -118,8 +118,9 @@ impl RoutePartition {
         }
     }
 
-    /// Like [`Self::add`], but records `shard` as the keeper of the route. Returns false, and does nothing, unless the
-    /// receiver is a persistent session of a crowded filter. Other receivers are few: one for each shard, or a group.
+    /// Like [`Self::add`], but records `shard` as the overflow shard of the route. Returns false, and does nothing,
+    /// unless the receiver is a persistent session of a crowded filter. Other receivers are few: one for each shard, or
+    /// a group.
     pub fn hand_over(
         &mut self,
         shard: ShardId,
@@ -139,9 +140,9 @@ impl RoutePartition {
     }
 
     /// Whether `shard` may keep receivers of this route's filter.
-    pub fn has_keeper(&self, shard: ShardId, tenant: TenantIdx, route: &RouteFilter) -> bool {
-        let has_keeper = |partition: &TenantPartition| partition.routes.has_keeper(&route.filter, shard);
-        route.group.is_none() && self.tenants.get(&tenant).is_some_and(has_keeper)
+    pub fn has_overflow(&self, shard: ShardId, tenant: TenantIdx, route: &RouteFilter) -> bool {
+        let has_overflow = |partition: &TenantPartition| partition.routes.has_overflow(&route.filter, shard);
+        route.group.is_none() && self.tenants.get(&tenant).is_some_and(has_overflow)
     }
 
     /// Records that `shard` has removed a route that it was handed, or was handed one that it had already.
@@ -242,9 +243,9 @@ impl RoutePartition {
         let Question { topic, is_first, prefixes } = question;
         let TenantPartition { routes, interested } = self.tenant(tenant);
         interested.insert(shard);
-        let (matches, keepers) = routes.matches(&topic, is_first);
+        let (matches, overflows) = routes.matches(&topic, is_first);
         let summaries = prefixes.into_iter().map(|length| (length, routes.summary(&topic[..length]))).collect();
-        let answer = Box::new(Answer { topic, matches, keepers, summaries });
+        let answer = Box::new(Answer { topic, matches, overflows, summaries });
         effects.push(DistEffect::Matched { shard, tenant, answer });
     }
 

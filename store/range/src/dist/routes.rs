@@ -36,15 +36,15 @@ struct More {
     others: BTreeSet<Receiver>,
     /// By name; no group is empty, members are sorted.
     groups: Vec<Arc<GroupMatch>>,
-    /// For each keeper, the routes that it was handed and has not released. Never zero.
-    keepers: BTreeMap<ShardId, u64>,
+    /// For each overflow shard, the routes that it was handed and has not released. Never zero.
+    overflows: BTreeMap<ShardId, u64>,
 }
 
 impl Empty for More {
-    const EMPTY: &Self = &Self { others: BTreeSet::new(), groups: Vec::new(), keepers: BTreeMap::new() };
+    const EMPTY: &Self = &Self { others: BTreeSet::new(), groups: Vec::new(), overflows: BTreeMap::new() };
 
     fn is_empty(&self) -> bool {
-        self.others.is_empty() && self.groups.is_empty() && self.keepers.is_empty()
+        self.others.is_empty() && self.groups.is_empty() && self.overflows.is_empty()
     }
 }
 
@@ -98,7 +98,7 @@ impl RouteTable {
         Self { index: FilterIndex::new(), by_prefix: has_summaries.then(BTreeSet::new), len: 0 }
     }
 
-    /// Whether there is neither a route nor a keeper.
+    /// Whether there is neither a route nor an overflow shard.
     pub(super) const fn is_empty(&self) -> bool {
         self.index.is_empty()
     }
@@ -152,30 +152,31 @@ impl RouteTable {
         }
     }
 
-    /// Counts a receiver as handed to `keeper`, if its filter is crowded. Returns false if it belongs here.
-    pub(super) fn hand_over(&mut self, filter: &str, receiver: Receiver, keeper: ShardId) -> bool {
+    /// Counts a receiver as handed to `overflow`, if its filter is crowded. Returns false if it belongs here.
+    pub(super) fn hand_over(&mut self, filter: &str, receiver: Receiver, overflow: ShardId) -> bool {
         let Some(routes) = self.index.get_mut(filter).first_mut() else { return false };
-        // A keeper may have this receiver already, so it gets it even if the crowd here has left.
-        let is_crowded = routes.direct_len() >= FILTER_RECEIVERS_CROWDED || routes.more.keepers.contains_key(&keeper);
+        // An overflow shard may have this receiver already, so it gets it even if the crowd here has left.
+        let is_crowded =
+            routes.direct_len() >= FILTER_RECEIVERS_CROWDED || routes.more.overflows.contains_key(&overflow);
         if !is_crowded || routes.one == Some(receiver) || routes.more.others.contains(&receiver) {
             return false;
         }
-        *routes.more.to_mut().keepers.entry(keeper).or_default() += 1;
+        *routes.more.to_mut().overflows.entry(overflow).or_default() += 1;
         true
     }
 
-    /// Whether `keeper` may have receivers of a filter.
-    pub(super) fn has_keeper(&self, filter: &str, keeper: ShardId) -> bool {
-        self.index.get(filter).first().is_some_and(|routes| routes.more.keepers.contains_key(&keeper))
+    /// Whether `overflow` may have receivers of a filter.
+    pub(super) fn has_overflow(&self, filter: &str, overflow: ShardId) -> bool {
+        self.index.get(filter).first().is_some_and(|routes| routes.more.overflows.contains_key(&overflow))
     }
 
     /// Undoes one [`Self::hand_over`].
-    pub(super) fn release(&mut self, filter: &str, keeper: ShardId) {
+    pub(super) fn release(&mut self, filter: &str, overflow: ShardId) {
         let Some(routes) = self.index.get_mut(filter).first_mut() else { return };
-        let keepers = &mut routes.more.to_mut().keepers;
-        match keepers.get_mut(&keeper) {
+        let overflows = &mut routes.more.to_mut().overflows;
+        match overflows.get_mut(&overflow) {
             Some(handed) if *handed > 1 => *handed -= 1,
-            _ => drop(keepers.remove(&keeper)),
+            _ => drop(overflows.remove(&overflow)),
         }
         routes.more.trim();
         if routes.is_empty() {
@@ -200,20 +201,20 @@ impl RouteTable {
         true
     }
 
-    /// All receivers of `topic` that are here, and the keepers of the others.
+    /// All receivers of `topic` that are here, and the overflow shards of the others.
     pub(super) fn matches(&self, topic: &str, with_leading_wildcards: bool) -> (Matches, Vec<ShardId>) {
-        let (mut direct, mut groups, mut keepers) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut direct, mut groups, mut overflows) = (Vec::new(), Vec::new(), Vec::new());
         let found = |routes: &FilterRoutes| {
             direct.extend(routes.direct());
             groups.extend(routes.more.groups.iter().cloned());
-            keepers.extend(routes.more.keepers.keys());
+            overflows.extend(routes.more.overflows.keys());
         };
         if with_leading_wildcards {
             self.index.for_each_match(topic, found);
         } else {
             self.index.for_each_prefixed_match(topic, found);
         }
-        (matches_of(direct, groups), keepers)
+        (matches_of(direct, groups), overflows)
     }
 
     /// The filters that have this prefix.
@@ -226,7 +227,7 @@ impl RouteTable {
             let routes = &self.index.get(filter)[0];
             let members: usize = routes.more.groups.iter().map(|group| group.members.len()).sum();
             bytes += SUMMARY_FILTER_BYTES + filter.len() + (routes.direct_len() + members) * SUMMARY_RECEIVER_BYTES;
-            if bytes > SUMMARY_BYTES_MAX || !routes.more.keepers.is_empty() {
+            if bytes > SUMMARY_BYTES_MAX || !routes.more.overflows.is_empty() {
                 return Summary::TooLarge;
             }
             filters.push((filter.clone(), matches_of(routes.direct().collect(), routes.more.groups.clone())));

@@ -1,6 +1,6 @@
 //! What an operator sees of persistent sessions, and does to them.
 
-use super::books::{Kind, key, place_of_queued};
+use super::accounts::{Kind, key, place_of_queued};
 use super::effect::InboxEffect;
 use super::load::read_queued;
 use super::queue::{Queued, Stage};
@@ -118,8 +118,8 @@ impl InboxTable {
             let seq = place_of_queued(slot, key)?;
             // A message that has left the queue meanwhile may have taken its shared payload along.
             if inbox.queue.is_paged_out(seq) {
-                let mut value = Reader::dated(value, self.books.calendar)?;
-                let (resident, _) = read_queued(&mut value, seq, |number| self.books.shared_message(number))?;
+                let mut value = Reader::dated(value, self.accounts.calendar)?;
+                let (resident, _) = read_queued(&mut value, seq, |number| self.accounts.shared_message(number))?;
                 read.push(InboxMessage { seq: Some(seq), ..resident.message });
             }
         }
@@ -141,9 +141,9 @@ impl InboxTable {
         let is_waiting = |(_, queued): &(InboxSeq, &Queued)| queued.stage == Stage::Waiting && !queued.held;
         let waiting = inbox.queue.iter().take_while(|(seq, _)| *seq < below).filter(is_waiting);
         let dropped: Vec<InboxSeq> = waiting.map(|(seq, _)| seq).take(REMOVED_PER_STEP_MAX).collect();
-        dropped.iter().for_each(|&seq| inbox.remove(seq, &mut self.books));
+        dropped.iter().for_each(|&seq| inbox.remove(seq, &mut self.accounts));
         inbox.end_overflow(false, effects);
-        inbox.update_books(&mut self.books);
+        inbox.update_accounts(&mut self.accounts);
         self.release_pace(slot, effects);
         SessionOutcome::Cleared(dropped.len(), (dropped.len() == REMOVED_PER_STEP_MAX).then_some(below))
     }
@@ -213,9 +213,9 @@ impl InboxTable {
         let Some(present) = inbox.queue.len().checked_sub(place) else { return SessionOutcome::Connected };
         let mut new = messages.into_iter().skip(present);
         let count = new.len();
-        let is_complete = new.all(|message| inbox.adopt(now, message, &mut self.books).is_some());
-        inbox.push(now, &mut self.books, effects);
-        inbox.update_books(&mut self.books);
+        let is_complete = new.all(|message| inbox.adopt(now, message, &mut self.accounts).is_some());
+        inbox.push(now, &mut self.accounts, effects);
+        inbox.update_accounts(&mut self.accounts);
         if is_complete { SessionOutcome::Changed(count) } else { SessionOutcome::Refused(PortError::QuotaExceeded) }
     }
 }

@@ -14,12 +14,12 @@ use bifro_core::time::{Calendar, Instant};
 impl InboxTable {
     /// The mapping between monotonic time and the dates in records.
     pub const fn calendar(&self) -> Calendar {
-        self.books.calendar
+        self.accounts.calendar
     }
 
     /// Replaces the calendar. [`InboxTable::handle_timeout`] rewrites the outdated records in batches.
     pub fn set_calendar(&mut self, calendar: Calendar) {
-        let before = core::mem::replace(&mut self.books.calendar, calendar);
+        let before = core::mem::replace(&mut self.accounts.calendar, calendar);
         if before == calendar {
             return;
         }
@@ -46,7 +46,7 @@ impl InboxTable {
     /// Moves the loaded deadlines after a step forward, and rewrites the next batch of outdated records.
     pub(super) fn redate(&mut self, now: Instant) {
         if let Some(before) = self.dates_read_by.take() {
-            let step = self.books.calendar.gain_over(before);
+            let step = self.accounts.calendar.gain_over(before);
             // The previous leader had the same clock, unless the whole cluster has started since.
             let is_forgiven = self.is_replicated && step <= CLOCK_STEP_FORGIVEN_MAX;
             // Otherwise a date is taken to be of the clock that it is nearer to.
@@ -60,7 +60,7 @@ impl InboxTable {
 
     /// Recomputes the deadlines that `before` has read from records, except where the session's expiry `stays`.
     fn reread_dates(&mut self, before: Calendar, stays: impl Fn(Instant) -> bool) {
-        let calendar = self.books.calendar;
+        let calendar = self.accounts.calendar;
         for slot in self.slots() {
             let Some(inbox) = self.inboxes.occupant_mut(slot).filter(|inbox| inbox.has_loaded_dates) else { continue };
             let Presence::Detached { expires_at, will } = &mut inbox.presence else { continue };

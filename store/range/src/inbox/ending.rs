@@ -4,7 +4,7 @@
 //! To clients, a session ends immediately. If it cannot be deleted in one step, its remains stay in the table and
 //! on disk as an expired session of a reserved user. So the deletion continues after a restart or a leader change.
 
-use super::books::Books;
+use super::accounts::Accounts;
 use super::effect::InboxEffect;
 use super::session::{Inbox, Presence};
 use super::table::InboxTable;
@@ -31,9 +31,9 @@ impl InboxTable {
             // The will is published when the session ends, if not before [MQTT5-3.1.2-8] [MQTT5-3.1.3-9].
             effects.push(InboxEffect::WillDue { client: inbox.client.clone(), will: will.clone(), stored: None });
         }
-        let is_empty = inbox.remove_some(now, range, &mut self.books, effects);
+        let is_empty = inbox.remove_some(now, range, &mut self.accounts, effects);
         if inbox.is_counted() {
-            self.books.totals.inboxes -= 1;
+            self.accounts.totals.inboxes -= 1;
             inbox.quota.release(Resource::TotalPersistentSessions, 1);
             let detail = "the persistent session has ended";
             effects.push(InboxEffect::Event(Event::of(EventKind::MqttSessionStop, Some(&inbox.client), detail)));
@@ -42,7 +42,7 @@ impl InboxTable {
             if let Some(at) = inbox.deadline {
                 self.deadlines.clear(at, slot);
             }
-            self.books.delete_session(slot);
+            self.accounts.delete_session(slot);
             self.inboxes.remove(slot);
         } else {
             self.keep_remains(now + REMOVAL_PAUSE, slot);
@@ -78,30 +78,30 @@ impl Inbox {
         &mut self,
         now: Instant,
         range: RangeIdx,
-        books: &mut Books,
+        accounts: &mut Accounts,
         effects: &mut Vec<InboxEffect>,
     ) -> bool {
         for (place, subscription) in self.subscriptions.take_last(REMOVED_PER_STEP_MAX) {
             let receiver = Receiver::Inbox { range, inbox: self.slot, subscription: place };
-            books.delete_subscription(self.slot, place);
+            accounts.delete_subscription(self.slot, place);
             self.drop_subscription(receiver, subscription, Some(PortError::NotOwner), effects);
         }
         self.end_overflow(true, effects);
         self.activity.to_mut().is_will_waiting = false;
         for packet_id in self.activity.to_mut().received_qos2.drain(..) {
-            books.delete_received(self.slot, packet_id);
+            accounts.delete_received(self.slot, packet_id);
         }
         for (packet_id, given) in self.activity.to_mut().given.drain(..) {
-            books.delete_given(self.slot, packet_id, given.group);
+            accounts.delete_given(self.slot, packet_id, given.group);
         }
         if !self.has_ended() {
-            self.recall_messages(books);
+            self.recall_messages(accounts);
         }
         // Its own routes go first, so that it is not chosen as a member again.
         if self.subscriptions.len() == 0 {
-            self.give_up_messages(now, range, books, effects);
+            self.give_up_messages(now, range, accounts, effects);
         }
-        self.update_books(books);
+        self.update_accounts(accounts);
         self.queue.len() + self.subscriptions.len() == 0
     }
 }

@@ -4,7 +4,7 @@
 //! leader or process offers it again. Only a QoS 2 message is never offered twice: a member may have it already, and
 //! then no other one may get it [MQTT5-4.8.2-5].
 
-use super::books::Books;
+use super::accounts::Accounts;
 use super::effect::InboxEffect;
 use super::queue::{Queued, Resident, Stage};
 use super::session::Inbox;
@@ -22,8 +22,8 @@ impl InboxTable {
     pub fn remove_handed_back(&mut self, message: StoredMessage) {
         let slot = message.inbox.1;
         let Some(inbox) = self.inboxes.occupant_mut(slot).filter(|inbox| inbox.has_ended()) else { return };
-        inbox.remove(message.seq, &mut self.books);
-        inbox.update_books(&mut self.books);
+        inbox.remove(message.seq, &mut self.accounts);
+        inbox.update_accounts(&mut self.accounts);
         self.set_deadline(slot);
     }
 }
@@ -35,11 +35,11 @@ impl Inbox {
     }
 
     /// Takes back what the client has not acknowledged. QoS 2 messages that may have reached it are deleted.
-    pub(super) fn recall_messages(&mut self, books: &mut Books) {
+    pub(super) fn recall_messages(&mut self, accounts: &mut Accounts) {
         let begun = self.queue.iter().filter(|(_, queued)| queued.stage != Stage::Waiting);
         let begun = begun.take(self.queue.outstanding()).filter(|(_, queued)| queued.qos == QoS::ExactlyOnce);
         for seq in begun.map(|(seq, _)| seq).collect::<Vec<_>>() {
-            self.remove(seq, books);
+            self.remove(seq, accounts);
         }
         self.activity.to_mut().in_flight.clear();
         self.rewind();
@@ -50,7 +50,7 @@ impl Inbox {
         &mut self,
         now: Instant,
         range: RangeIdx,
-        books: &mut Books,
+        accounts: &mut Accounts,
         effects: &mut Vec<InboxEffect>,
     ) {
         let batch: Vec<_> = self.queue.iter().map(|(seq, _)| seq).take(REMOVED_PER_STEP_MAX).collect();
@@ -58,7 +58,7 @@ impl Inbox {
         for seq in batch {
             let queued = self.queue.entry(seq).expect("it was just listed");
             let Some(Resident { message, shared }) = owed_to_groups(queued, now) else {
-                self.remove(seq, books);
+                self.remove(seq, accounts);
                 continue;
             };
             if queued.held {
@@ -66,7 +66,7 @@ impl Inbox {
                               it was on its way to another member during a failure";
                 let event = Event::of(EventKind::PubDistError, Some(&self.client), detail);
                 effects.push(InboxEffect::Event(event.on(message.message.topic())));
-                self.remove(seq, books);
+                self.remove(seq, accounts);
                 continue;
             }
             let (tenant, stored) = (self.tenant, StoredMessage { inbox: (range, self.slot), seq });
@@ -77,7 +77,7 @@ impl Inbox {
             self.queue.hand_out(seq, Stage::Pushed);
             if is_qos2 {
                 // The offer waits for this record.
-                self.hold(seq, books);
+                self.hold(seq, accounts);
                 qos2 += 1;
                 if qos2 == HANDED_BACK_QOS2_MAX {
                     break;

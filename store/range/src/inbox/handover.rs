@@ -3,7 +3,7 @@
 //! Retained messages that it has not sent join the end of the queue, where they must not follow a newer message of
 //! their topic. Newer messages in memory are compared at once. The others are compared when they are pushed.
 
-use super::books::Books;
+use super::accounts::Accounts;
 use super::session::Inbox;
 use crate::limits::INBOX_RESIDENT_MAX;
 use alloc::boxed::Box;
@@ -34,24 +34,24 @@ impl Inbox {
         left: Vec<(NonZeroU16, bool, Left)>,
         waiting: Vec<InboxMessage>,
         unseen: InboxSeq,
-        books: &mut Books,
+        accounts: &mut Accounts,
     ) {
         let (replaced, unread) = if waiting.is_empty() { Default::default() } else { self.topics_from(unseen) };
         self.activity.to_mut().in_flight.clear();
         for (packet_id, released, message) in left {
             let seq = match message {
                 Left::Stored(seq) => Some(seq),
-                Left::Unstored(message) => self.adopt(now, *message, books),
+                Left::Unstored(message) => self.adopt(now, *message, accounts),
             };
             let Some(seq) = seq else { continue };
             self.activity.to_mut().in_flight.push((packet_id, released, seq));
             if released {
-                self.hold(seq, books);
+                self.hold(seq, accounts);
             }
         }
         for message in waiting.into_iter().filter(|it| !replaced.contains(it.message.topic())) {
             let topic = message.message.topic().into();
-            if let (Some(seq), Some(unread)) = (self.adopt(now, message, books), unread) {
+            if let (Some(seq), Some(unread)) = (self.adopt(now, message, accounts), unread) {
                 self.activity.to_mut().overtaken.push(Overtaken { topic, by: unread..seq, is_replaced: false });
             }
         }
@@ -73,7 +73,7 @@ impl Inbox {
     /// Takes those retained messages out of a push that a newer message of their topic has gone ahead of. Returns
     /// whether there were any.
     #[cold]
-    pub(super) fn drop_replaced(&mut self, messages: &mut Vec<InboxMessage>, books: &mut Books) -> bool {
+    pub(super) fn drop_replaced(&mut self, messages: &mut Vec<InboxMessage>, accounts: &mut Accounts) -> bool {
         let count = messages.len();
         let mut overtaken = core::mem::take(&mut self.activity.to_mut().overtaken);
         messages.retain(|pushed| {
@@ -81,7 +81,7 @@ impl Inbox {
             for retained in overtaken.iter_mut().filter(|it| *it.topic == *pushed.message.topic()) {
                 retained.is_replaced |= retained.by.contains(&seq);
                 if retained.is_replaced && retained.by.end == seq {
-                    self.remove(seq, books);
+                    self.remove(seq, accounts);
                     return false;
                 }
             }

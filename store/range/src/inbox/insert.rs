@@ -1,6 +1,6 @@
 //! Inserts a published message into the matching inboxes.
 
-use super::books::Books;
+use super::accounts::Accounts;
 use super::effect::InboxEffect;
 use super::queue::{Resident, SharedSources, Stored};
 use super::queued_bytes;
@@ -56,7 +56,7 @@ impl InboxTable {
         origin: Option<Origin>,
         effects: &mut Vec<InboxEffect>,
     ) {
-        match origin.map_or(Seen::Never, |origin| self.books.origins.seen(&origin, |_, ()| true)) {
+        match origin.map_or(Seen::Never, |origin| self.accounts.origins.seen(&origin, |_, ()| true)) {
             Seen::Never => {}
             Seen::Before => return effects.push(InboxEffect::Inserted { to, result: Ok(()) }),
             Seen::Late => return effects.push(InboxEffect::Inserted { to, result: Err(PortError::NotOwner) }),
@@ -73,24 +73,24 @@ impl InboxTable {
         let result = self.reserve_all(&deliveries, queued_bytes(message));
         if result.is_ok() {
             let kept = deliveries.iter().filter(|(_, delivery)| delivery.qos != QoS::AtMostOnce).count();
-            let stored = self.books.place_message(message, kept);
+            let stored = self.accounts.place_message(message, kept);
             let (window, receivers) = (Window::of(&tenant.settings), deliveries.len());
             let mut behind: SmallVec<[(usize, Slot); 4]> = SmallVec::new();
             for (slot, delivery) in deliveries {
                 let Some(inbox) = self.inboxes.occupant_mut(slot) else { continue };
-                inbox.accept(now, &tenant.settings, delivery, message, stored, &mut self.books, effects);
-                inbox.update_books(&mut self.books);
+                inbox.accept(now, &tenant.settings, delivery, message, stored, &mut self.accounts, effects);
+                inbox.update_accounts(&mut self.accounts);
                 if inbox.deadline != inbox.next_deadline() {
                     self.set_deadline(slot);
                 }
                 behind.extend(self.lag(now, &window, slot, effects));
             }
-            self.books.release_place(stored);
+            self.accounts.release_place(stored);
             if kept > 0 {
                 self.keep_pace(now, to, window, (&mut behind[..], receivers), effects);
             }
             if let Some(origin) = origin.filter(|_| kept > 0) {
-                self.books.put_origin(&origin);
+                self.accounts.put_origin(&origin);
             }
         } else {
             let detail = "a message could not be queued: the tenant's persistent space is used up";
@@ -112,7 +112,7 @@ impl InboxTable {
         origin: Option<&Origin>,
         worst: Standing,
     ) -> Option<Standing> {
-        if origin.is_some_and(|origin| self.books.origins.seen(origin, |_, ()| true) != Seen::Never) {
+        if origin.is_some_and(|origin| self.accounts.origins.seen(origin, |_, ()| true) != Seen::Never) {
             return None;
         }
         let member = self.inboxes.occupant(slot).filter(|inbox| inbox.subscriptions.at(subscription).is_some());
@@ -132,7 +132,7 @@ impl InboxTable {
             }
             for (earlier, _) in &deliveries[..index] {
                 if let Some(inbox) = self.inboxes.occupant_mut(*earlier) {
-                    inbox.update_books(&mut self.books);
+                    inbox.update_accounts(&mut self.accounts);
                 }
             }
             return Err(PortError::QuotaExceeded);
@@ -186,11 +186,11 @@ impl Inbox {
         delivery: Delivery,
         message: &Arc<Message>,
         stored: Stored,
-        books: &mut Books,
+        accounts: &mut Accounts,
         effects: &mut Vec<InboxEffect>,
     ) {
         if message.expiry_at().is_some_and(|at| at <= now) {
-            books.totals.dropped_expired += 1;
+            accounts.totals.dropped_expired += 1;
             return;
         }
         let Delivery { qos, retain, subscription_ids, check, shared } = delivery;
@@ -213,17 +213,17 @@ impl Inbox {
             }
         }
         let bytes = queued_bytes(message);
-        let mut room = self.make_room(now, settings, bytes, books, effects);
+        let mut room = self.make_room(now, settings, bytes, accounts, effects);
         if room.is_ok() && qos == QoS::AtMostOnce && !self.reserve(bytes) {
             room = Err(QueueLimit::TenantSpace);
         }
         if let Err(limit) = room {
-            self.overflow(settings, limit, &inbox_message, books, effects);
+            self.overflow(settings, limit, &inbox_message, accounts, effects);
             return;
         }
-        self.store(now, inbox_message, shared, stored, books);
+        self.store(now, inbox_message, shared, stored, accounts);
         self.queue.begin_silence(now);
-        self.push(now, books, effects);
+        self.push(now, accounts, effects);
     }
 
     /// Whether QoS 0 bypasses the queue, oldest message first. It does if there is no backlog, or if the push window is
@@ -257,18 +257,18 @@ impl Inbox {
         now: Instant,
         settings: &TenantSettings,
         bytes: u64,
-        books: &mut Books,
+        accounts: &mut Accounts,
         effects: &mut Vec<InboxEffect>,
     ) -> Result<(), QueueLimit> {
         if self.limit(settings, bytes).is_some() {
-            self.purge_expired(now, books);
+            self.purge_expired(now, accounts);
         }
         // Nothing makes room for a message that is larger than the queue.
         let may_drop = settings.qos0_drop_oldest && bytes <= settings.inbox_bytes_max;
         while let Some(limit) = self.limit(settings, bytes) {
             let evicted = if may_drop { self.queue.evict_oldest_qos0() } else { None };
             let Some(evicted) = evicted.and_then(|evicted| evicted.resident) else { return Err(limit) };
-            self.overflow(settings, limit, &evicted.message, books, effects);
+            self.overflow(settings, limit, &evicted.message, accounts, effects);
         }
         Ok(())
     }
@@ -279,10 +279,10 @@ impl Inbox {
         settings: &TenantSettings,
         limit: QueueLimit,
         dropped: &InboxMessage,
-        books: &mut Books,
+        accounts: &mut Accounts,
         effects: &mut Vec<InboxEffect>,
     ) {
-        books.totals.dropped_full += 1;
+        accounts.totals.dropped_full += 1;
         let report = Overflow::drop_one(&mut self.activity.to_mut().overflow, self.queue.len(), limit);
         let Some(detail) = report.or_else(|| settings.debug_mode.then(|| "its queue is full".into())) else { return };
         let mut event = Event::of(EventKind::Overflowed, Some(&self.client), detail).on(dropped.message.topic());

@@ -33,7 +33,7 @@ impl InboxTable {
             }
             let Some(terms) = terms.take() else { continue };
             inbox.lose_owner(terms, Some(if may_reattach { now + REATTACH_WITHIN } else { now }));
-            inbox.update_books(&mut self.books);
+            inbox.update_accounts(&mut self.accounts);
             self.release_pace(slot, effects);
             if may_reattach {
                 self.set_deadline(slot);
@@ -84,14 +84,14 @@ impl InboxTable {
         if let Presence::Expected { terms, .. } = before {
             inbox.presence = Presence::Attached(conn, announcement, (conn.node != NodeIdx::HERE).then_some(terms));
         }
-        inbox.reclaim(in_hand, &mut self.books);
+        inbox.reclaim(in_hand, &mut self.accounts);
         let before = effects.len();
-        inbox.push(now, &mut self.books, effects);
+        inbox.push(now, &mut self.accounts, effects);
         if !effects[before..].iter().any(|effect| matches!(effect, InboxEffect::Push { .. })) {
             // An empty push confirms the ownership.
             effects.push(InboxEffect::Push { conn, announcement, messages: Vec::new() });
         }
-        inbox.update_books(&mut self.books);
+        inbox.update_accounts(&mut self.accounts);
         self.set_deadline(owner.inbox);
     }
 

@@ -1,6 +1,6 @@
 //! Rebuilds a table from its records. The caller passes them in key order, and a final call restores the sessions.
 
-use super::books::{Kind, PresenceRecord};
+use super::accounts::{Kind, PresenceRecord};
 use super::effect::InboxEffect;
 use super::queue::{Queued, Resident, SharedSources, Stage, Stored};
 use super::retired::Retired;
@@ -72,7 +72,8 @@ impl Loader {
         let (&kind, numbers) = key.split_first().ok_or(RecordError::Truncated)?;
         let kind = Kind::of(kind)?;
         let earlier = self.table.dates_read_by.filter(|_| matches!(kind, Kind::Session));
-        let (mut key, mut value) = (Key(numbers), Reader::dated(value, earlier.unwrap_or(self.table.books.calendar))?);
+        let (mut key, mut value) =
+            (Key(numbers), Reader::dated(value, earlier.unwrap_or(self.table.accounts.calendar))?);
         match kind {
             Kind::Counter => self.last_generation = value.u32()?,
             Kind::Message => {
@@ -102,7 +103,7 @@ impl Loader {
                 let group = if key.0.is_empty() { 0 } else { u64::from_be_bytes(key.take()?) };
                 // Version 0.1 stored only the key.
                 let (epoch, nth) = if value.is_at_end() { (0, 0) } else { (value.u64()?, value.u64()?) };
-                self.table.books.origins.put((range, slot, packet_id, group), Note { epoch, nth }, ());
+                self.table.accounts.origins.put((range, slot, packet_id, group), Note { epoch, nth }, ());
             }
             Kind::Given => {
                 let (slot, packet_id) = (key.slot()?, u16::from_be_bytes(key.take()?));
@@ -162,7 +163,7 @@ impl Loader {
             return Err(RecordError::Value("place of a session"));
         }
         tenant.quota.recount(Resource::TotalPersistentSessions, 0, u64::from(is_counted));
-        table.books.totals.inboxes += u64::from(is_counted);
+        table.accounts.totals.inboxes += u64::from(is_counted);
         table.last_epoch = table.last_epoch.max(epoch);
         self.presences.push((slot, presence));
         Ok(())
@@ -184,11 +185,11 @@ impl Loader {
     fn queued(&mut self, slot: Slot, seq: InboxSeq, value: &mut Reader<'_>) -> Result<(), RecordError> {
         let (resident, stored) = read_queued(value, seq, |number| self.messages.get(&number).cloned())?;
         if let Stored::Shared(number) = stored {
-            let books = &mut self.table.books;
-            if !books.shared.contains_key(&number) {
-                books.share(number, &resident.message.message);
+            let accounts = &mut self.table.accounts;
+            if !accounts.shared.contains_key(&number) {
+                accounts.share(number, &resident.message.message);
             }
-            books.count_reader(number);
+            accounts.count_reader(number);
         }
         let presence = self.presences.binary_search_by_key(&slot, |(of, _)| *of).ok().map(|at| &self.presences[at].1);
         let was_attached = matches!(presence, Some(PresenceRecord::Attached { .. }));
@@ -217,7 +218,7 @@ impl Loader {
         let range = table.range();
         table.is_replicated = first.is_some();
         table.inboxes.restored(last_generation);
-        table.books.last_shared = messages.keys().copied().max().unwrap_or(0);
+        table.accounts.last_shared = messages.keys().copied().max().unwrap_or(0);
         for (slot, presence) in presences {
             let Some(inbox) = table.inboxes.occupant_mut(slot) else { continue };
             let was_attached = matches!(presence, PresenceRecord::Attached { .. });
@@ -236,7 +237,7 @@ impl Loader {
                 None => inbox.give_up_owner(now),
             }
             inbox.recount();
-            inbox.update_books(&mut table.books);
+            inbox.update_accounts(&mut table.accounts);
             if first.is_some() {
                 inbox.subscriptions.set_all_added();
             } else {
@@ -252,7 +253,7 @@ impl Loader {
             table.set_deadline(slot);
         }
         // A shared message is deleted in the same log entry as its last reader, so a crash cannot orphan it.
-        debug_assert!(messages.keys().all(|number| table.books.shared.contains_key(number)));
+        debug_assert!(messages.keys().all(|number| table.accounts.shared.contains_key(number)));
         table
     }
 }

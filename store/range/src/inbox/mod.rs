@@ -16,8 +16,8 @@
 //! - When a session ends, it releases exactly the quota that it has acquired.
 //! - A subscription's number (its *place*) is never reused in a session, so a late answer cannot apply to a newer one.
 
+mod accounts;
 mod admin;
-mod books;
 mod dates;
 mod effect;
 mod ending;
@@ -40,7 +40,7 @@ mod table;
 mod tests;
 mod will;
 
-pub use books::SESSION_KEYS;
+pub use accounts::SESSION_KEYS;
 pub use effect::InboxEffect;
 pub use load::Loader;
 pub use retired::Retired;

@@ -15,7 +15,7 @@
 //! Like any effect, [`InboxEffect::Fetch`] runs only when all earlier changes are durable and applied. So the records
 //! of all messages paged out by then exist.
 
-use super::books::{Kind, key, place_of_queued};
+use super::accounts::{Kind, key, place_of_queued};
 use super::effect::InboxEffect;
 use super::load::read_queued;
 use super::session::{Inbox, Presence};
@@ -47,8 +47,8 @@ impl InboxTable {
         for (key, value) in records {
             let seq = place_of_queued(inbox.slot, key)?;
             if inbox.queue.is_paged_out(seq) {
-                let mut value = Reader::dated(value, self.books.calendar)?;
-                let (resident, _) = read_queued(&mut value, seq, |number| self.books.shared_message(number))?;
+                let mut value = Reader::dated(value, self.accounts.calendar)?;
+                let (resident, _) = read_queued(&mut value, seq, |number| self.accounts.shared_message(number))?;
                 value.finish()?;
                 inbox.queue.page_in(seq, resident);
             }
@@ -56,8 +56,8 @@ impl InboxTable {
         if inbox.queue.is_paged_out(wanted) {
             return Err(RecordError::Value("missing: a queued message"));
         }
-        inbox.push(now, &mut self.books, effects);
-        inbox.update_books(&mut self.books);
+        inbox.push(now, &mut self.accounts, effects);
+        inbox.update_accounts(&mut self.accounts);
         Ok(())
     }
 }

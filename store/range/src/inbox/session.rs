@@ -1,6 +1,6 @@
 //! One persistent session.
 
-use super::books::{Books, PresenceRecord, is_kept};
+use super::accounts::{Accounts, PresenceRecord, is_kept};
 use super::effect::InboxEffect;
 use super::handover::Overtaken;
 use super::queue::{Queue, Queued, SharedSources, Stored};
@@ -221,12 +221,12 @@ impl Inbox {
     }
 
     /// Queues a message for this session alone, if the tenant's quota allows it.
-    pub(super) fn adopt(&mut self, now: Instant, message: InboxMessage, books: &mut Books) -> Option<InboxSeq> {
+    pub(super) fn adopt(&mut self, now: Instant, message: InboxMessage, accounts: &mut Accounts) -> Option<InboxSeq> {
         if !self.reserve(queued_bytes(&message.message)) {
             return None;
         }
-        let stored = books.place_message(&message.message, 1);
-        Some(self.store(now, message, SharedSources::new(), stored, books))
+        let stored = accounts.place_message(&message.message, 1);
+        Some(self.store(now, message, SharedSources::new(), stored, accounts))
     }
 
     /// Appends a message to the queue, and writes its record if it must be durable.
@@ -236,7 +236,7 @@ impl Inbox {
         message: InboxMessage,
         shared: SharedSources,
         stored: Stored,
-        books: &mut Books,
+        accounts: &mut Accounts,
     ) -> InboxSeq {
         let stored = if is_kept(message.qos) { stored } else { Stored::Nowhere };
         let seq = self.queue.store(now, message, shared, stored);
@@ -244,23 +244,23 @@ impl Inbox {
             return seq;
         }
         if let Some(queued) = self.queue.entry(seq) {
-            books.put_queued(self.slot, seq, queued);
+            accounts.put_queued(self.slot, seq, queued);
         }
         self.page_out_last(seq);
         seq
     }
 
     /// Removes a message from the queue and deletes its record.
-    pub(super) fn remove(&mut self, seq: InboxSeq, books: &mut Books) {
+    pub(super) fn remove(&mut self, seq: InboxSeq, accounts: &mut Accounts) {
         if let Some(queued) = self.queue.remove(seq) {
-            books.delete_queued(self.slot, seq, &queued);
+            accounts.delete_queued(self.slot, seq, &queued);
         }
     }
 
     /// PUBREC has arrived for a message.
-    pub(super) fn hold(&mut self, seq: InboxSeq, books: &mut Books) {
+    pub(super) fn hold(&mut self, seq: InboxSeq, accounts: &mut Accounts) {
         if self.queue.hold(seq) {
-            books.put_held(self.slot, seq);
+            accounts.put_held(self.slot, seq);
         }
     }
 
@@ -280,39 +280,39 @@ impl Inbox {
     }
 
     /// Reconciles with a reattaching owner. Messages that it has received and does not list are deleted as complete.
-    pub(super) fn reclaim(&mut self, in_hand: &InHand, books: &mut Books) {
+    pub(super) fn reclaim(&mut self, in_hand: &InHand, accounts: &mut Accounts) {
         for (seq, queued) in self.queue.reclaim(in_hand) {
-            books.delete_queued(self.slot, seq, &queued);
+            accounts.delete_queued(self.slot, seq, &queued);
         }
         self.activity.to_mut().in_flight.retain(|(_, _, seq)| in_hand.seqs.contains(seq));
     }
 
     /// Pushes as much as the window allows to the live owner.
-    pub(super) fn push(&mut self, now: Instant, books: &mut Books, effects: &mut Vec<InboxEffect>) {
+    pub(super) fn push(&mut self, now: Instant, accounts: &mut Accounts, effects: &mut Vec<InboxEffect>) {
         let Presence::Attached(conn, announcement, _) = self.presence else { return };
         let (mut messages, mut expired) = (Vec::new(), Vec::new());
         self.queue.push(now, INBOX_PUSH_WINDOW, &mut messages, &mut expired);
-        while !self.activity.overtaken.is_empty() && self.drop_replaced(&mut messages, books) {
+        while !self.activity.overtaken.is_empty() && self.drop_replaced(&mut messages, accounts) {
             self.queue.push(now, INBOX_PUSH_WINDOW, &mut messages, &mut expired);
         }
-        self.drop_expired(&expired, books);
+        self.drop_expired(&expired, accounts);
         if !messages.is_empty() {
             effects.push(InboxEffect::Push { conn, announcement, messages });
         }
         self.fetch(effects);
     }
 
-    pub(super) fn purge_expired(&mut self, now: Instant, books: &mut Books) {
+    pub(super) fn purge_expired(&mut self, now: Instant, accounts: &mut Accounts) {
         let mut expired = Vec::new();
         self.queue.purge_expired(now, &mut expired);
-        self.drop_expired(&expired, books);
+        self.drop_expired(&expired, accounts);
     }
 
     /// Counts expired messages that were removed from the queue, and deletes their records.
-    fn drop_expired(&self, expired: &[(InboxSeq, Queued)], books: &mut Books) {
-        books.totals.dropped_expired += expired.len() as u64;
+    fn drop_expired(&self, expired: &[(InboxSeq, Queued)], accounts: &mut Accounts) {
+        accounts.totals.dropped_expired += expired.len() as u64;
         for (seq, queued) in expired {
-            books.delete_queued(self.slot, *seq, queued);
+            accounts.delete_queued(self.slot, *seq, queued);
         }
     }
 
@@ -342,8 +342,8 @@ impl Inbox {
 
     /// Releases reserved quota and memory that the queue does not use, and updates the totals. Call it after every
     /// change of the queue.
-    pub(super) fn update_books(&mut self, books: &mut Books) {
-        let totals = &mut books.totals;
+    pub(super) fn update_accounts(&mut self, accounts: &mut Accounts) {
+        let totals = &mut accounts.totals;
         let bytes = self.queue.bytes();
         assert!(self.activity.charged >= bytes, "nothing is stored that was not reserved");
         let Some(activity) = self.activity.get_mut() else { return };

@@ -1,6 +1,6 @@
 //! All persistent sessions of one partition.
 
-use super::books::{Books, PresenceRecord};
+use super::accounts::{Accounts, PresenceRecord};
 use super::effect::InboxEffect;
 use super::index::Index;
 use super::load::PushHistory;
@@ -60,7 +60,7 @@ pub struct InboxTable {
     pub(super) index: Index,
     pub(super) deadlines: Deadlines<Slot>,
     pub(super) last_epoch: u64,
-    pub(super) books: Books,
+    pub(super) accounts: Accounts,
     /// Sessions whose records must be rewritten after a clock change.
     pub(super) redated: Vec<Slot>,
     /// The calendar of the loaded deadlines, from a step forward until the next timeout.
@@ -81,7 +81,7 @@ impl InboxTable {
             index: Index::default(),
             deadlines: Deadlines::default(),
             last_epoch: 0,
-            books: Books::default(),
+            accounts: Accounts::default(),
             redated: Vec::new(),
             dates_read_by: None,
             is_replicated: false,
@@ -92,18 +92,18 @@ impl InboxTable {
     /// An empty table that records its changes for storage. `seed` must be the same in the next process.
     pub fn durable(range: RangeIdx, seed: u64) -> Self {
         let mut table = Self::new(range, seed);
-        table.books.changes = Some(Changes::new());
+        table.accounts.changes = Some(Changes::new());
         table
     }
 
     /// The pending record changes. `None` if the table is not durable.
     pub const fn changes(&mut self) -> Option<&mut Changes> {
-        self.books.changes.as_mut()
+        self.accounts.changes.as_mut()
     }
 
     /// Sums over all inboxes.
     pub const fn totals(&self) -> Totals {
-        self.books.totals
+        self.accounts.totals
     }
 
     /// Makes `conn` the owner of its client's session, which is resumed or created.
@@ -143,7 +143,7 @@ impl InboxTable {
         let slot = self.open(tenant, client, is_apart, keeps_only_a_will, attached_by(conn, to.announcement, &terms));
         let epoch = self.last_epoch;
         self.put_attached(slot, terms);
-        let durable = self.books.is_durable();
+        let durable = self.accounts.is_durable();
         let attached =
             Attached { inbox: Some((self.range, slot)), epoch, durable, is_apart, will, ..Attached::default() };
         effects.push(InboxEffect::Attached { to, result: Ok(Box::new(attached)) });
@@ -167,8 +167,8 @@ impl InboxTable {
             self.index.insert(&inbox);
             inbox
         });
-        self.books.totals.inboxes += u64::from(!keeps_only_a_will);
-        self.books.put_counter(slot.generation);
+        self.accounts.totals.inboxes += u64::from(!keeps_only_a_will);
+        self.accounts.put_counter(slot.generation);
         slot
     }
 
@@ -204,7 +204,7 @@ impl InboxTable {
         terms: AttachTerms,
         effects: &mut Vec<InboxEffect>,
     ) {
-        let (range, durable) = (self.range, self.books.is_durable());
+        let (range, durable) = (self.range, self.accounts.is_durable());
         let epoch = self.take_epoch();
         let Some(inbox) = self.inboxes.occupant_mut(slot) else { return };
         inbox.epoch = epoch;
@@ -231,9 +231,9 @@ impl InboxTable {
         } else {
             InboxEffect::Attached { to, result: Ok(attached) }
         });
-        inbox.push(now, &mut self.books, effects);
+        inbox.push(now, &mut self.accounts, effects);
         inbox.mark(range, effects);
-        inbox.update_books(&mut self.books);
+        inbox.update_accounts(&mut self.accounts);
         self.release_pace(slot, effects);
         self.set_deadline(slot);
         self.put_attached(slot, terms);
@@ -243,7 +243,7 @@ impl InboxTable {
     fn put_attached(&mut self, slot: Slot, terms: AttachTerms) {
         if let Some(inbox) = self.inboxes.occupant(slot) {
             let AttachTerms { expiry_s, will, .. } = terms;
-            self.books.put_session(inbox, &PresenceRecord::Attached { expiry_s, will });
+            self.accounts.put_session(inbox, &PresenceRecord::Attached { expiry_s, will });
         }
     }
 
@@ -284,13 +284,13 @@ impl InboxTable {
             Some(inbox) if matches!(inbox.presence, Presence::Detached { .. }) => {}
             Some(inbox) if inbox.epoch == owner.epoch => {
                 if matches!(inbox.presence, Presence::Expected { .. }) {
-                    inbox.reclaim(&state.in_hand, &mut self.books);
+                    inbox.reclaim(&state.in_hand, &mut self.accounts);
                 }
                 // A durable inbox has recorded each of them on receipt.
-                if !self.books.is_durable() {
+                if !self.accounts.is_durable() {
                     inbox.activity.to_mut().received_qos2 = state.received_qos2;
                 }
-                inbox.take_over(now, state.in_flight, state.waiting, state.in_hand.next, &mut self.books);
+                inbox.take_over(now, state.in_flight, state.waiting, state.in_hand.next, &mut self.accounts);
                 inbox.activity.to_mut().lookups = state.lookups;
                 inbox.rewind();
                 let expires_at =
@@ -298,7 +298,7 @@ impl InboxTable {
                 let will = state.will.map(|(delay, will)| (now + delay, will));
                 inbox.presence = Presence::Detached { expires_at, will };
                 inbox.queue.page_out_all();
-                inbox.update_books(&mut self.books);
+                inbox.update_accounts(&mut self.accounts);
                 if !self.fire(now, owner.inbox, effects) {
                     self.put_detached(owner.inbox);
                 }
@@ -382,7 +382,7 @@ impl InboxTable {
             Err(refusal) => {
                 let full = entry.full.clone();
                 if let Some((_, entry)) = inbox.subscriptions.remove(&full) {
-                    self.books.delete_subscription(inbox.slot, subscription);
+                    self.accounts.delete_subscription(inbox.slot, subscription);
                     inbox.drop_subscription(receiver, entry, Some(refusal), effects);
                 }
             }
@@ -399,7 +399,7 @@ impl InboxTable {
             Some(subscription)
         });
         if let Some(subscription) = removed {
-            self.books.delete_subscription(owner.inbox, subscription);
+            self.accounts.delete_subscription(owner.inbox, subscription);
         }
         effects.push(InboxEffect::Unsubscribed { to, existed: removed.is_some() });
     }
@@ -407,7 +407,7 @@ impl InboxTable {
     fn put_subscription(&mut self, slot: Slot, full: &str) {
         let subscriptions = self.inboxes.occupant(slot).map(|inbox| &inbox.subscriptions);
         if let Some((place, subscription)) = subscriptions.and_then(|subscriptions| subscriptions.find(full)) {
-            self.books.put_subscription(slot, place, subscription);
+            self.accounts.put_subscription(slot, place, subscription);
         }
     }
 
@@ -417,12 +417,12 @@ impl InboxTable {
             return;
         };
         for &seq in done {
-            inbox.remove(seq, &mut self.books);
+            inbox.remove(seq, &mut self.accounts);
         }
         inbox.queue.restart_silence(now);
-        inbox.push(now, &mut self.books, effects);
+        inbox.push(now, &mut self.accounts, effects);
         inbox.end_overflow(false, effects);
-        inbox.update_books(&mut self.books);
+        inbox.update_accounts(&mut self.accounts);
         self.set_deadline(owner.inbox);
         self.advance_pace(owner.inbox, effects);
     }
@@ -473,9 +473,9 @@ impl InboxTable {
             return true;
         }
         if inbox.purge_at().is_some_and(|at| at <= now) {
-            inbox.purge_expired(now, &mut self.books);
+            inbox.purge_expired(now, &mut self.accounts);
             inbox.end_overflow(false, effects);
-            inbox.update_books(&mut self.books);
+            inbox.update_accounts(&mut self.accounts);
         }
         inbox.mark(range, effects);
         self.set_deadline(slot);
@@ -512,7 +512,7 @@ impl InboxTable {
     pub(super) fn put_detached(&mut self, slot: Slot) {
         let Some(inbox) = self.inboxes.occupant(slot) else { return };
         if let Some(presence) = inbox.presence_record() {
-            self.books.put_session(inbox, &presence);
+            self.accounts.put_session(inbox, &presence);
         }
     }
 
@@ -542,9 +542,9 @@ impl InboxTable {
             bytes += inbox.queue.bytes();
             resident += inbox.queue.resident_bytes();
         }
-        resident += self.books.shared.values().map(|shared| shared.message.footprint_bytes() as u64).sum::<u64>();
-        let found = Totals { inboxes: sessions, messages, bytes, resident_bytes: resident, ..self.books.totals };
-        assert_eq!(self.books.totals, found);
+        resident += self.accounts.shared.values().map(|shared| shared.message.footprint_bytes() as u64).sum::<u64>();
+        let found = Totals { inboxes: sessions, messages, bytes, resident_bytes: resident, ..self.accounts.totals };
+        assert_eq!(self.accounts.totals, found);
     }
 }
 

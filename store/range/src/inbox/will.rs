@@ -40,7 +40,7 @@ impl InboxTable {
             return;
         };
         inbox.activity.to_mut().is_will_waiting = false;
-        inbox.update_books(&mut self.books);
+        inbox.update_accounts(&mut self.accounts);
         if let Presence::Detached { will, .. } = &mut inbox.presence {
             *will = None;
         }

@@ -26,7 +26,7 @@ fn change(cluster: &mut Cluster, voters: &[usize], learners: &[usize]) {
 
 fn is_gone(cluster: &Cluster, at: usize) -> bool {
     let host = cluster.seats[at].as_ref().map(|seat| &seat.host);
-    host.is_some_and(|host| host.membership(RANGE).is_none() && host.absent.contains_key(&RANGE))
+    host.is_some_and(|host| host.membership(RANGE).is_none() && host.removals.is_absent(RANGE))
 }
 
 /// Otherwise it would get a vote, and the range might lose its majority.
@@ -120,7 +120,7 @@ fn a_removal_that_a_crash_cuts_short_is_finished_at_the_start() {
     let now = cluster.now;
     cluster.host(leader).change_membership(now, RANGE, target).expect("it leads");
     let is_going =
-        |cluster: &Cluster| cluster.seats[removed].as_ref().is_some_and(|seat| seat.host.removals.contains_key(&RANGE));
+        |cluster: &Cluster| cluster.seats[removed].as_ref().is_some_and(|seat| seat.host.removals.is_deleting(RANGE));
     cluster.until("the replica is going", is_going);
     // The log write completes, but the node stops before it drops the space.
     cluster.stop(removed);

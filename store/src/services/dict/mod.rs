@@ -14,6 +14,7 @@ use super::context::Context;
 use super::leases::SyncState;
 use super::links::Peer;
 use super::wire::Remote;
+use bifro_core::admin::{ConnectionPlace, SessionKey};
 use bifro_core::client::{Client, ClientInfo, Transport, UNKNOWN_USER, Version, split_id};
 use bifro_core::ids::{ConnRef, NodeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::ports::{Completion, Via};
@@ -56,15 +57,33 @@ pub(crate) struct DictService {
     registrations: HashMap<Slot, Registration>,
     /// The local shards with a link from each peer. There are two while a direct link replaces a relayed one.
     links: BTreeSet<(Peer, ShardId)>,
+    /// Until then, `owners` may lack registrations that a membership change has moved here.
+    incomplete_until: Instant,
 }
 
 impl DictService {
     pub(crate) fn new() -> Self {
-        Self { owners: OwnerTable::new(), registrations: HashMap::new(), links: BTreeSet::new() }
+        Self {
+            owners: OwnerTable::new(),
+            registrations: HashMap::new(),
+            links: BTreeSet::new(),
+            incomplete_until: Instant::default(),
+        }
     }
 
     pub(crate) fn set_tenant(&mut self, tenant: &TenantCtx) {
         self.owners.share(tenant.idx, tenant.settings.session_owner == SessionOwner::ClientId);
+    }
+
+    /// The connections that own a client id. `None` if some may be missing.
+    pub(crate) fn find(&self, cx: &Context, now: Instant, key: &SessionKey) -> Option<Vec<ConnectionPlace>> {
+        let nodes = cx.links.nodes();
+        let place = |ConnRef { node, shard, slot }| {
+            let node = if node == NodeIdx::HERE { nodes.me } else { nodes.get(node)?.id };
+            Some(ConnectionPlace { node, shard, slot })
+        };
+        let owners = self.owners.owners_of(key.tenant.idx, &key.client_id);
+        (self.incomplete_until <= now).then(|| owners.into_iter().filter_map(place).collect())
     }
 
     pub(crate) fn handle(&mut self, cx: &mut Context, now: Instant, message: DictMessage) {

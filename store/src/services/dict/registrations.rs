@@ -11,6 +11,8 @@ use crate::services::wire::Remote;
 use bifro_core::client::Client;
 use bifro_core::ids::{ConnRef, NodeIdx, ReqId, Slot, TenantIdx};
 use bifro_core::ports::Via;
+use bifro_core::time::Instant;
+use bifro_core::timing::REGISTRATIONS_MOVED_AFTER;
 
 /// A connection of this shard that owns its client id or has requested it.
 #[derive(Debug)]
@@ -95,7 +97,8 @@ impl DictService {
     }
 
     /// Moves registrations to the nodes that are responsible after a membership change.
-    pub(crate) fn nodes_changed(&mut self, cx: &mut Context) {
+    pub(crate) fn nodes_changed(&mut self, cx: &mut Context, now: Instant) {
+        self.incomplete_until = now + REGISTRATIONS_MOVED_AFTER;
         for slot in self.conns_where(|registration| registration.node != responsible(cx, &registration.client)) {
             let registration = self.registrations.get_mut(&slot).expect("it was just listed");
             unregister_at(cx, registration.node, cx.layout.conn(slot), &registration.client, registration.tenant);

@@ -181,8 +181,8 @@ impl DistService {
         self.try_complete(cx, token)
     }
 
-    /// Lets an addition wait for its keeper too.
-    pub(super) fn await_keeper(&mut self, token: u32) {
+    /// Lets an addition wait for its overflow shard too.
+    pub(super) fn await_overflow(&mut self, token: u32) {
         if let Some(addition) = self.additions.0.get_mut(token as usize) {
             addition.awaited_partitions += 1;
         }

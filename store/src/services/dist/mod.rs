@@ -205,7 +205,7 @@ impl DistService {
                 }
             }
             DistMessage::KeepRoute { token, route } => {
-                self.await_keeper(token);
+                self.await_overflow(token);
                 if !self.add_to_partition(cx, cx.layout.shard, token, &route, true, &mut effects) {
                     cx.out.send(from, DistMessage::Released { tenant: route.tenant, route: route.filter });
                 }
@@ -213,7 +213,7 @@ impl DistService {
             DistMessage::RouteAdded { token, result } => return self.partition_answered(cx, token, result),
             DistMessage::RemoveRoute(route) => {
                 if !self.remove_from_partition(cx, &route, &mut effects)
-                    && self.partition.has_keeper(from, route.tenant, &route.filter)
+                    && self.partition.has_overflow(from, route.tenant, &route.filter)
                 {
                     cx.out.send(from, DistMessage::RemoveKept(route));
                 }

@@ -15,9 +15,6 @@ const TRANSFERRED_SESSIONS_MAX: u64 = 1_024;
 /// must not find most ranges with one.
 const FILLING_MAX: usize = 12;
 
-/// A range with fewer voters would not survive the loss of one, so its new replicas never wait.
-const SAFE_VOTERS_MIN: usize = 3;
-
 /// What one run may still begin.
 #[derive(Debug)]
 pub(super) struct Allowance {
@@ -62,7 +59,8 @@ impl Allowance {
             Step::Change(target) if spare_voters(target) < spare_voters(current) => self.may_weaken,
             Step::Change(target) => {
                 let begins_filling = current.learners.is_empty() && !target.learners.is_empty();
-                !begins_filling || current.voters.len() < SAFE_VOTERS_MIN || take_one(&mut self.fillings)
+                // The new replicas of a range that would not survive a failure never wait.
+                !begins_filling || spare_voters(current) == 0 || take_one(&mut self.fillings)
             }
         }
     }

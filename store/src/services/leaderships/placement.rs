@@ -17,13 +17,12 @@ pub(super) enum Step {
     Transfer(NodeId),
 }
 
-/// The candidates for the replicas of a range, alive or not: the nodes that accept replicas, those of a zone that is
-/// away, and voters that this process has not met yet. A dead node whose address another node uses counts only if there
-/// are too few others.
+/// The candidates for the replicas of a range, alive or not: the nodes that accept replicas, and the voters whose zone
+/// is away or that this process may still meet. A dead node whose address another node uses counts only if there are
+/// too few others.
 pub(super) fn hosts(nodes: &Nodes, current: &Membership) -> Vec<NodeId> {
     let mut hosts = nodes.hosts();
-    hosts.extend(&nodes.spread.awaited);
-    hosts.extend(current.voters.iter().filter(|node| nodes.may_come(**node)));
+    hosts.extend(current.voters.iter().filter(|node| nodes.spread.awaited.contains(node) || nodes.may_come(**node)));
     let lasting: Vec<NodeId> = hosts.iter().copied().filter(|node| !nodes.away.replaced.contains(node)).collect();
     if lasting.len() < nodes.spread.replicas { hosts } else { lasting }
 }
@@ -43,8 +42,8 @@ pub(super) fn wanted(range: RangeId, hosts: &[NodeId], spread: &Spread) -> Vec<N
 }
 
 /// The nodes that should have replicas for now. They differ from [`wanted`] in three cases: a new node replaces a
-/// dead voter before a live one if their zones allow it, no replica is given up for a node that is away, and with zones
-/// one voter is replaced at a time.
+/// dead voter before a live one if their zones allow it, no live replica is given up for a node that is away, and with
+/// zones one voter is replaced at a time.
 pub(super) fn attainable(
     current: &Membership,
     wanted: &[NodeId],
@@ -61,7 +60,10 @@ pub(super) fn attainable(
         newcomers.sort_by_key(|node| (!lives(*node), !current.contains(*node)));
         newcomers.truncate(wanted.len().saturating_sub(voters.len()).max(1));
     }
-    spread.fill(newcomers, voters, wanted.len())
+    let chosen = spread.fill(newcomers, voters.clone(), wanted.len());
+    // A move has one voter too many at most. With more, the number of replicas has been lowered.
+    let drops_copies = voters.len() > wanted.len() + 1 && !chosen.iter().all(|node| lives(*node));
+    if drops_copies { voters } else { chosen }
 }
 
 /// The node that should lead instead of `me`, so that leaders are spread evenly. None unless all replicas are in place

@@ -1,4 +1,4 @@
-//! Gives another keeper what it lacks, over a link that has just come up.
+//! Gives another retain node what it lacks, over a link that has just come up.
 //!
 //! ```text
 //!   this shard                                   the other node
@@ -56,8 +56,8 @@ pub(super) struct Comparison {
 
 impl RetainService {
     pub(super) fn start_comparison(&mut self, cx: &mut Context, now: Instant, node: NodeIdx, dialect: Dialect) {
-        let are_keepers = cx.links.has_role(Roles::RETAIN) && cx.links.node_has_role(node, Roles::RETAIN);
-        let ranges = self.ranges.all().iter().filter(|range| are_keepers && !range.machine.is_empty());
+        let are_retain_nodes = cx.links.has_role(Roles::RETAIN) && cx.links.node_has_role(node, Roles::RETAIN);
+        let ranges = self.ranges.all().iter().filter(|range| are_retain_nodes && !range.machine.is_empty());
         let ranges = ranges.map(|range| range.idx);
         let comparison = if dialect >= Dialect::Digests {
             Comparison { is_paced: true, ranges: ranges.collect(), ..Comparison::default() }

@@ -1,12 +1,13 @@
-//! Decides when the ranges of this shard may be searched: a keeper that is behind must not answer with old messages.
+//! Decides when the ranges of this shard may be searched: a retain node that is behind must not answer with old
+//! messages.
 //!
-//! A shard has *caught up* with another keeper when all shards of that one have finished their
+//! A shard has *caught up* with another retain node when all shards of that one have finished their
 //! [comparisons](super::comparisons), and its [lease](crate::services::leases) holds. The lease matters after a freeze:
 //! it has ended by the clock, while the links still seem to be up.
 //!
-//! A shard is *behind* after its start, and once it is caught up with no majority of the keepers, itself included.
-//! Then searches wait for all live keepers. Otherwise it is the other node that was away. That one rarely brings news,
-//! so searches wait for it only briefly.
+//! A shard is *behind* after its start, and once it is caught up with no majority of the retain nodes, itself included.
+//! Then searches wait for all live retain nodes. Otherwise it is the other node that was away. That one rarely brings
+//! news, so searches wait for it only briefly.
 
 use super::Progress;
 use crate::services::links::{Links, Peer};
@@ -14,19 +15,19 @@ use bifro_core::ids::{NodeIdx, ShardId};
 use bifro_core::nodes::Node;
 use bifro_core::roles::Roles;
 use bifro_core::time::Instant;
-use bifro_core::timing::{KEEPER_SILENCE_MAX, KEEPERS_MET_WITHIN, RETURNING_KEEPER_WAIT};
+use bifro_core::timing::{RETAIN_NODE_SILENCE_MAX, RETAIN_NODES_MET_WITHIN, RETURNING_RETAIN_NODE_WAIT};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What this shard may lack of the other keepers.
+/// What this shard may lack of the other retain nodes.
 #[derive(Debug, Default)]
 pub(super) struct Freshness {
     /// Peers whose comparison has finished, each with the shard here where that link arrives.
     finished: BTreeSet<(Peer, ShardId)>,
     /// Nodes without a valid lease.
     unsynced: Vec<NodeIdx>,
-    /// Live keepers that this shard has not caught up with, and when it gives up on each.
+    /// Live retain nodes that this shard has not caught up with, and when it gives up on each.
     awaited: BTreeMap<NodeIdx, Instant>,
-    /// Until then, keepers may be alive that this process has not met. None before the first review.
+    /// Until then, retain nodes may be alive that this process has not met. None before the first review.
     met_at: Option<Instant>,
     /// The end of the brief wait for the latest link.
     brief_until: Instant,
@@ -49,6 +50,11 @@ impl Freshness {
         }
     }
 
+    /// Whether a comparison has finished over the link from a peer to a shard of this node.
+    pub(super) fn has_finished(&self, link: (Peer, ShardId)) -> bool {
+        self.finished.contains(&link)
+    }
+
     /// Takes the report of the shard `at`, where the peer's link arrives.
     pub(super) fn note(&mut self, links: &Links, now: Instant, (peer, at): (Peer, ShardId), progress: Progress) {
         match progress {
@@ -57,12 +63,12 @@ impl Freshness {
             Progress::Step(_) => {}
         }
         if progress == Progress::Begun && links.node_has_role(peer.node, Roles::RETAIN) {
-            self.brief_until = now + RETURNING_KEEPER_WAIT;
+            self.brief_until = now + RETURNING_RETAIN_NODE_WAIT;
         }
         if progress != Progress::Lost
             && let Some(until) = self.awaited.get_mut(&peer.node)
         {
-            *until = now + KEEPER_SILENCE_MAX;
+            *until = now + RETAIN_NODE_SILENCE_MAX;
         }
         self.review(links, now);
     }
@@ -70,15 +76,15 @@ impl Freshness {
     /// Computes [`Self::fresh_at`] again.
     pub(super) fn review(&mut self, links: &Links, now: Instant) {
         let nodes = links.nodes();
-        let keepers = || nodes.others.iter().filter(|node| node.duties.roles.has(Roles::RETAIN));
-        let until = |node| self.awaited.get(&node).copied().unwrap_or(now + KEEPER_SILENCE_MAX);
-        let lacking = keepers().filter(|node| !self.has_caught_up(links, node));
+        let retain_nodes = || nodes.others.iter().filter(|node| node.duties.roles.has(Roles::RETAIN));
+        let until = |node| self.awaited.get(&node).copied().unwrap_or(now + RETAIN_NODE_SILENCE_MAX);
+        let lacking = retain_nodes().filter(|node| !self.has_caught_up(links, node));
         self.awaited = lacking.map(|node| (node.idx, until(node.idx))).collect();
 
-        let live = keepers().count();
+        let live = retain_nodes().count();
         let members = nodes.members.iter().filter(|member| member.duties.roles.has(Roles::RETAIN)).count();
         let has_majority = 2 * (1 + live - self.awaited.len()) > members;
-        let met_at = *self.met_at.get_or_insert(now + KEEPERS_MET_WITHIN);
+        let met_at = *self.met_at.get_or_insert(now + RETAIN_NODES_MET_WITHIN);
         let given_up_at = self.awaited.values().copied().max().unwrap_or_default();
         self.is_behind = !has_majority || now < met_at || (self.is_behind && now < given_up_at);
         self.fresh_at = match (live, self.is_behind) {

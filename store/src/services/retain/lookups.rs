@@ -1,8 +1,8 @@
-//! How a node without retained messages sets and finds them: it asks a keeper.
+//! How a node without retained messages sets and finds them: it asks a retain node.
 //!
-//! Each shard asks over its own link. A node stays with one keeper while that keeper is alive, and different nodes
-//! choose different ones. If the link ends before the answer, the next keeper is asked. A search then starts over, and
-//! a message is set again, as a publisher without an answer would do. Results come in chunks, one at a time.
+//! Each shard asks over its own link. A node stays with one retain node while that retain node is alive, and different
+//! nodes choose different ones. If the link ends before the answer, the next retain node is asked. A search then starts
+//! over, and a message is set again, as a publisher without an answer would do. Results come in chunks, one at a time.
 
 use crate::services::context::Context;
 use crate::services::wire::Remote;
@@ -18,8 +18,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a lookup waits for a reachable keeper. Publishers give up at about the same time.
-const KEEPER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a lookup waits for a reachable retain node. Publishers give up at about the same time.
+const RETAIN_NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An operation requested by a client of this shard.
 #[derive(Debug)]
@@ -34,9 +34,9 @@ pub(super) enum Operation {
 struct Lookup {
     tenant: TenantIdx,
     operation: Operation,
-    /// The node that was asked; none while no keeper is reachable.
-    keeper: Option<NodeIdx>,
-    /// When the lookup fails if it still has no keeper.
+    /// The node that was asked; none while no retain node is reachable.
+    retain_node: Option<NodeIdx>,
+    /// When the lookup fails if it still has no retain node.
     deadline: Instant,
     found: Vec<RetainedMessage>,
 }
@@ -46,7 +46,7 @@ struct Lookup {
 pub(super) struct Lookups(BTreeMap<ReqId, Lookup>);
 
 impl Lookups {
-    /// Asks a keeper, now or as soon as one is reachable.
+    /// Asks a retain node, now or as soon as one is reachable.
     pub(super) fn start(
         &mut self,
         cx: &mut Context,
@@ -55,16 +55,16 @@ impl Lookups {
         tenant: TenantIdx,
         operation: Operation,
     ) {
-        let deadline = now + KEEPER_TIMEOUT;
-        self.0.insert(req, Lookup { tenant, operation, keeper: None, deadline, found: Vec::new() });
+        let deadline = now + RETAIN_NODE_TIMEOUT;
+        self.0.insert(req, Lookup { tenant, operation, retain_node: None, deadline, found: Vec::new() });
         self.send_waiting(cx, now);
     }
 
-    /// Sends the lookups that have no keeper yet.
+    /// Sends the lookups that have no retain node yet.
     pub(super) fn send_waiting(&mut self, cx: &mut Context, now: Instant) {
-        for (&ReqId(req), lookup) in self.0.iter_mut().filter(|(_, lookup)| lookup.keeper.is_none()) {
-            let Some(node) = choose_keeper(cx, lookup.tenant) else { continue };
-            lookup.keeper = Some(node);
+        for (&ReqId(req), lookup) in self.0.iter_mut().filter(|(_, lookup)| lookup.retain_node.is_none()) {
+            let Some(node) = choose_retain_node(cx, lookup.tenant) else { continue };
+            lookup.retain_node = Some(node);
             let message = match &lookup.operation {
                 Operation::Set(retained) => {
                     let replica = Replica { retained: retained.clone(), version: Version::OLDEST }.encode(now);
@@ -76,22 +76,22 @@ impl Lookups {
         }
     }
 
-    /// The link to a node has ended. Its lookups go to another keeper.
+    /// The link to a node has ended. Its lookups go to another retain node.
     pub(super) fn fail_over(&mut self, cx: &mut Context, now: Instant, node: NodeIdx) {
-        for lookup in self.0.values_mut().filter(|lookup| lookup.keeper == Some(node)) {
-            lookup.keeper = None;
-            lookup.deadline = now + KEEPER_TIMEOUT;
+        for lookup in self.0.values_mut().filter(|lookup| lookup.retain_node == Some(node)) {
+            lookup.retain_node = None;
+            lookup.deadline = now + RETAIN_NODE_TIMEOUT;
             lookup.found.clear();
         }
         self.send_waiting(cx, now);
     }
 
     pub(super) fn next_timeout(&self) -> Option<Instant> {
-        self.0.values().filter(|lookup| lookup.keeper.is_none()).map(|lookup| lookup.deadline).min()
+        self.0.values().filter(|lookup| lookup.retain_node.is_none()).map(|lookup| lookup.deadline).min()
     }
 
     pub(super) fn handle_timeout(&mut self, cx: &mut Context, now: Instant) {
-        for (req, lookup) in self.0.extract_if(.., |_, lookup| lookup.keeper.is_none() && lookup.deadline <= now) {
+        for (req, lookup) in self.0.extract_if(.., |_, lookup| lookup.retain_node.is_none() && lookup.deadline <= now) {
             match lookup.operation {
                 Operation::Set(_) => {
                     cx.out.complete(Completion::RetainSet { req, result: Err(PortError::Unavailable) });
@@ -123,8 +123,8 @@ impl Lookups {
                     let Ok(replica) = Replica::decode(replica, now) else { return false };
                     lookup.found.push(replica.retained);
                 }
-                if let Some(guest) = more {
-                    cx.out.send_remote(Via::To(node), None, &Remote::FindOn { guest });
+                if let Some(key) = more {
+                    cx.out.send_remote(Via::To(node), None, &Remote::FindOn { key });
                 } else if let Some(lookup) = self.0.remove(&ReqId(req)) {
                     cx.out.complete(Completion::Retained { req: ReqId(req), messages: lookup.found, rest: None });
                 }
@@ -135,13 +135,13 @@ impl Lookups {
     }
 
     fn sent_to(&mut self, node: NodeIdx, req: ReqId) -> Option<&mut Lookup> {
-        self.0.get_mut(&req).filter(|lookup| lookup.keeper == Some(node))
+        self.0.get_mut(&req).filter(|lookup| lookup.retain_node == Some(node))
     }
 
     #[cfg(any(test, feature = "simulation"))]
     pub(super) fn validate(&self, links: &crate::services::links::Links) {
-        let mut keepers = self.0.values().filter_map(|lookup| lookup.keeper);
-        assert!(keepers.all(|node| links.is_up(node)), "a lookup fails over when its link ends");
+        let mut retain_nodes = self.0.values().filter_map(|lookup| lookup.retain_node);
+        assert!(retain_nodes.all(|node| links.is_up(node)), "a lookup fails over when its link ends");
     }
 
     #[cfg(test)]
@@ -150,9 +150,9 @@ impl Lookups {
     }
 }
 
-/// The best reachable keeper. Health counts most, because an impaired node refuses to set messages. Next comes the
+/// The best reachable retain node. Health counts most, because an impaired node refuses to set messages. Next comes the
 /// group that a traffic rule names, then not being drained.
-fn choose_keeper(cx: &Context, tenant: TenantIdx) -> Option<NodeIdx> {
+fn choose_retain_node(cx: &Context, tenant: TenantIdx) -> Option<NodeIdx> {
     let nodes = cx.links.nodes();
     let group = nodes.group_for(Service::Retain, &cx.tenants.get(tenant)?.name, nodes.me.0);
     let rank = |node: &&Node| {

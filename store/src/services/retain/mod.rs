@@ -1,19 +1,21 @@
 //! Retained messages.
 //!
 //! A topic's message is in one range, so a filter with wildcards [`searches`] all ranges. In a cluster, each node with
-//! the retain role is a *keeper*: it has all messages, and [`replication`] keeps the copies equal. A node without the
-//! role sends [`lookups`] to a keeper, which serves them as [`guests`].
+//! the retain role is a *retain node*: it has all messages, and [`replication`] keeps the copies equal. A node without
+//! the role sends [`lookups`] to a retain node, which [serves them](requests).
 //!
-//! Keepers that meet make [`comparisons`], in [`steps`]. Meanwhile, searches may have to wait for [`freshness`].
+//! Retain nodes that meet make [`comparisons`], in [`steps`]. Meanwhile, searches may have to wait for [`freshness`].
+//! The loss of a node causes [`repeats`].
 
 mod comparisons;
 mod freshness;
-mod guests;
 mod lookups;
 mod message;
 mod ranges;
 mod remote;
+mod repeats;
 mod replication;
+mod requests;
 mod searches;
 mod steps;
 
@@ -35,11 +37,11 @@ use bifro_range::ReplyTo;
 use bifro_range::retain::{FindLimits, RetainEffect, RetainTable};
 use comparisons::Comparison;
 use freshness::Freshness;
-use guests::{Guests, guest_of};
 use lookups::{Lookups, Operation};
 use message::Progress;
 use ranges::SearchBudget;
 use replication::Replication;
+use requests::{RemoteRequests, remote_request_of};
 use searches::Searches;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -55,10 +57,12 @@ pub(crate) struct RetainService {
     searches: Searches,
     replication: Replication,
     lookups: Lookups,
-    guests: Guests,
+    requests: RemoteRequests,
     comparisons: BTreeMap<NodeIdx, Comparison>,
     /// Nodes whose comparison has finished, while that link is up.
     compared: BTreeSet<NodeIdx>,
+    /// When comparisons are repeated.
+    repeat_at: Option<Instant>,
     steps: Steps,
     freshness: Freshness,
     /// Searches that wait until the ranges are fresh, oldest first, and the shards that have sent them. They wait here
@@ -76,9 +80,10 @@ impl RetainService {
             searches: Searches::default(),
             replication: Replication::default(),
             lookups: Lookups::default(),
-            guests: Guests::default(),
+            requests: RemoteRequests::default(),
             comparisons: BTreeMap::new(),
             compared: BTreeSet::new(),
+            repeat_at: None,
             steps: Steps::default(),
             freshness: Freshness::default(),
             held: VecDeque::new(),
@@ -148,8 +153,8 @@ impl RetainService {
                 self.store(cx, now, to(req), range, tenant, &retained)
             }
             RetainMessage::Visible { req } => cx.out.complete(Completion::RetainVisible { req }),
-            RetainMessage::SetDone { req, result } => match guest_of(req) {
-                Some(guest) => self.guests.answer_set(cx, guest, result),
+            RetainMessage::SetDone { req, result } => match remote_request_of(req) {
+                Some(key) => self.requests.answer_set(cx, key, result),
                 None => cx.out.complete(Completion::RetainSet { req, result }),
             },
             RetainMessage::Merge { req, range, tenant, replica } => self.write(cx, range, |table, cx, effects| {
@@ -172,6 +177,9 @@ impl RetainService {
                 }
             }
             RetainMessage::Progress { peer, progress } => {
+                if progress == Progress::Finished && self.freshness.has_finished((peer, from)) {
+                    self.repeat_as_hub(cx, now);
+                }
                 self.freshness.note(&cx.links, now, (peer, from), progress);
                 if let Progress::Step(step) = progress {
                     cx.out.send(from, RetainMessage::Stepped { peer, step });
@@ -193,8 +201,8 @@ impl RetainService {
             RetainMessage::FindAll { req, find } => self.search_all(cx, now, to(req), &find),
             RetainMessage::Found { req, ranges, messages, reached } => {
                 let Some(page) = self.searches.handle_found(cx, now, req, ranges, messages, reached) else { return };
-                match guest_of(req) {
-                    Some(guest) => self.guests.answer_search(cx, now, guest, page),
+                match remote_request_of(req) {
+                    Some(key) => self.requests.answer_search(cx, now, key, page),
                     None => cx.out.complete(Completion::Retained { req, messages: page.messages, rest: page.rest }),
                 }
             }
@@ -215,8 +223,8 @@ impl RetainService {
     /// Whether no operation is open.
     #[cfg(test)]
     pub(crate) fn is_idle(&self) -> bool {
-        let is_compared = self.comparisons.is_empty() && self.steps.is_empty();
-        let is_answered = self.searches.is_empty() && self.lookups.is_empty() && self.guests.is_empty();
+        let is_compared = self.comparisons.is_empty() && self.steps.is_empty() && self.repeat_at.is_none();
+        let is_answered = self.searches.is_empty() && self.lookups.is_empty() && self.requests.is_empty();
         is_compared && is_answered && self.replication.is_empty()
     }
 }

@@ -154,7 +154,7 @@ impl RetainService {
                 effects.push(RetainEffect::Set { to, result });
             }
         });
-        // Live subscribers need not wait for the disk. In a cluster they wait for the copies of the other keepers.
+        // Live subscribers need not wait for the disk. In a cluster they wait for the copies of the other retain nodes.
         if cx.host.is_some() && !cx.links.is_clustered() {
             cx.out.send(to.shard, RetainMessage::Visible { req: to.req });
         }

@@ -1,6 +1,6 @@
 //! Handles messages from other nodes, link changes and membership changes for the retain service.
 
-use super::guests::GUEST_BYTES_MAX;
+use super::requests::REQUEST_BYTES_MAX;
 use super::steps::{compare_digests, compare_offers, report};
 use super::{Progress, RetainService, send_set};
 use crate::services::context::Context;
@@ -40,8 +40,8 @@ impl RetainService {
             }
             (Via::To(node), None, Remote::StepAnswered) => self.send_step(cx, now, node),
             (Via::To(node), _, answer) => return self.lookups.receive_answer(cx, now, node, answer),
-            (Via::From(node, shard), None, Remote::FindOn { guest }) => {
-                self.guests.send_more(cx, now, &mut self.searches, Peer { node, shard }, guest);
+            (Via::From(node, shard), None, Remote::FindOn { key }) => {
+                self.requests.send_more(cx, now, &mut self.searches, Peer { node, shard }, key);
             }
             (Via::From(node, shard), Some(tenant), Remote::Retain { token, replica }) => {
                 let Ok(replica) = Replica::decode(&replica, now) else { return false };
@@ -58,23 +58,30 @@ impl RetainService {
                 report(cx, Peer { node, shard }, Progress::Finished);
             }
             (Via::From(node, shard), Some(tenant), request) => {
-                return self.serve_guest(cx, now, Peer { node, shard }, tenant, request);
+                return self.serve_request(cx, now, Peer { node, shard }, tenant, request);
             }
             _ => return false,
         }
         true
     }
 
-    fn serve_guest(&mut self, cx: &mut Context, now: Instant, peer: Peer, tenant: TenantIdx, request: Remote) -> bool {
+    fn serve_request(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        peer: Peer,
+        tenant: TenantIdx,
+        request: Remote,
+    ) -> bool {
         let Some(tenant) = cx.tenants.get(tenant).cloned() else { return true };
         match request {
             Remote::SetRetained { req, replica } => {
                 let Ok(replica) = Replica::decode(&replica, now) else { return false };
-                send_set(cx, self.guests.admit(peer, tenant.idx, req, ""), &tenant, replica.retained);
+                send_set(cx, self.requests.admit(peer, tenant.idx, req, ""), &tenant, replica.retained);
             }
             Remote::FindRetained { req, filter } if is_filter(&filter) => {
-                let req = self.guests.admit(peer, tenant.idx, req, &filter);
-                let limits = FindLimits::of(&tenant.settings).within_bytes(GUEST_BYTES_MAX);
+                let req = self.requests.admit(peer, tenant.idx, req, &filter);
+                let limits = FindLimits::of(&tenant.settings).within_bytes(REQUEST_BYTES_MAX);
                 self.searches.start(cx, req, &tenant, &filter, limits);
             }
             _ => return false,
@@ -88,7 +95,7 @@ impl RetainService {
         self.freshness.follow_leases(&cx.links, now, unsynced);
     }
 
-    /// Nodes may have become impaired, or become keepers.
+    /// Nodes may have become impaired, or become retain nodes.
     pub(crate) fn nodes_changed(&mut self, cx: &mut Context, now: Instant) {
         self.freshness.review(&cx.links, now);
         self.replication.stop_waiting(cx, &[]);
@@ -123,19 +130,20 @@ impl RetainService {
     }
 
     pub(crate) fn peer_down(&mut self, cx: &mut Context, peer: Peer) {
-        self.guests.remove_peer(peer);
+        self.requests.remove_peer(peer);
         self.steps.remove_peer(peer);
         report(cx, peer, Progress::Lost);
     }
 
     pub(crate) fn next_cluster_timeout(&self) -> Option<Instant> {
         let held = (!self.held.is_empty()).then(|| self.freshness.fresh_at());
-        earlier(earlier(self.lookups.next_timeout(), self.next_step_timeout()), held)
+        earlier(earlier(self.lookups.next_timeout(), self.next_step_timeout()), earlier(held, self.repeat_at))
     }
 
     pub(crate) fn handle_cluster_timeout(&mut self, cx: &mut Context, now: Instant, unsynced: &[NodeIdx]) {
         self.lookups.handle_timeout(cx, now);
         self.send_unpaced_step(cx, now);
+        self.repeat_if_due(cx, now);
         self.freshness.follow_leases(&cx.links, now, unsynced);
         self.freshness.review(&cx.links, now);
         self.release_searches(cx, now);

@@ -1,6 +1,6 @@
-//! Copies each change of a retained message to all keepers. [`bifro_range::retain`] decides which version wins.
+//! Copies each change of a retained message to all retain nodes. [`bifro_range::retain`] decides which version wins.
 //!
-//! The publisher is answered when all keepers have stored the change. It does not wait for a node whose link has
+//! The publisher is answered when all retain nodes have stored the change. It does not wait for a node whose link has
 //! lapsed, which catches up over its next link. Nor does it wait for an impaired node (a full or stalled disk, a stuck
 //! shard), which stores the change when it can.
 
@@ -16,7 +16,7 @@ use bifro_range::ReplyTo;
 use bifro_range::retain::Replica;
 use slab::Slab;
 
-/// A change made here that some keepers have not confirmed.
+/// A change made here that some retain nodes have not confirmed.
 #[derive(Debug)]
 struct Outgoing {
     /// None once only impaired nodes are awaited. The entry stays, so that a late answer cannot hit a reused token.
@@ -43,12 +43,13 @@ pub(super) struct Replication {
 }
 
 impl Replication {
-    /// Sends a change that is durable here to the other keepers.
+    /// Sends a change that is durable here to the other retain nodes.
     pub(super) fn start(&mut self, cx: &mut Context, to: ReplyTo, tenant: TenantIdx, replica: Vec<u8>) {
         let links = &cx.links;
-        let keepers = |nodes: NodeList| nodes.into_iter().filter(|&node| links.node_has_role(node, Roles::RETAIN));
-        let awaited: NodeList = keepers(links.not_lapsed()).filter(|&node| !is_impaired(links, node)).collect();
-        let (impaired, healthy): (NodeList, NodeList) = keepers(links.up()).partition(|&node| is_impaired(links, node));
+        let retain_nodes = |nodes: NodeList| nodes.into_iter().filter(|&node| links.node_has_role(node, Roles::RETAIN));
+        let awaited: NodeList = retain_nodes(links.not_lapsed()).filter(|&node| !is_impaired(links, node)).collect();
+        let (impaired, healthy): (NodeList, NodeList) =
+            retain_nodes(links.up()).partition(|&node| is_impaired(links, node));
         if !impaired.is_empty() {
             cx.out.send_to_nodes(&impaired, tenant, &Remote::Retain { token: None, replica: replica.clone() });
         }
@@ -97,7 +98,7 @@ impl Replication {
         replica: Replica,
     ) {
         if !cx.links.has_role(Roles::RETAIN) {
-            // The sender does not know yet that this node is not a keeper.
+            // The sender does not know yet that this node is not a retain node.
             if let Some(token) = token {
                 cx.out.send_remote(peer.via(), None, &Remote::Retained { token });
             }

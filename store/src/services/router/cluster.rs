@@ -24,9 +24,10 @@ impl RangeServices {
         }
         for gone in before.others.iter().filter(|node| nodes.get(node.idx).is_none()) {
             self.remove_node(now, gone);
+            self.retain.repeat_after_loss(&self.cx, now, gone);
         }
         self.leases.refresh(&self.cx.links);
-        self.dict.nodes_changed(&mut self.cx);
+        self.dict.nodes_changed(&mut self.cx, now);
         self.retain.nodes_changed(&mut self.cx, now);
         // Each shard learns of membership changes independently. Another shard may have reported a returning node as
         // synced before this one learned of its death, and dropped that report.

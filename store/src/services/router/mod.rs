@@ -227,6 +227,9 @@ impl Services for RangeServices {
             StoreCommand::Sessions(range, scan, reply) => {
                 reply.send(self.inbox.serves_here(cx, range).then(|| self.inbox.table(cx, range).scan(&scan)));
             }
+            StoreCommand::Connections(key, reply) => {
+                reply.send(self.dict.find(cx, now, &key).filter(|_| self.leases.unsynced().is_empty()));
+            }
             StoreCommand::Retained(scan, reply) => reply.send(self.retain.list(cx, now, &scan)),
             StoreCommand::Session(key, op, reply) => {
                 self.inbox.administer(cx, now, &mut self.dist, &key, op, reply);

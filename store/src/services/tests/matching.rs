@@ -237,7 +237,7 @@ fn a_subscription_between_two_partial_answers_is_not_missed() {
     }
 }
 
-/// The filter is nearly crowded at the start, so keepers come and go during the races.
+/// The filter is nearly crowded at the start, so overflow shards come and go during the races.
 #[test]
 fn the_sessions_of_a_crowded_filter_are_not_missed_and_leave_nothing_behind() {
     const CROWDED: [&str; 3] = ["b", "b/1", "b/#"];
@@ -257,8 +257,8 @@ fn the_sessions_of_a_crowded_filter_are_not_missed_and_leave_nothing_behind() {
         world.sim.assert_nothing_used();
         world.check_all();
         let route = RouteFilter::parse(CROWDED[which]);
-        for (services, keeper) in world.sim.shards.iter().flat_map(|one| (0..5).map(move |keeper| (one, keeper))) {
-            assert!(!services.dist.partition().has_keeper(ShardId(keeper), TENANT, &route), "seed {seed}");
+        for (services, shard) in world.sim.shards.iter().flat_map(|one| (0..5).map(move |shard| (one, shard))) {
+            assert!(!services.dist.partition().has_overflow(ShardId(shard), TENANT, &route), "seed {seed}");
         }
     }
 }

@@ -43,7 +43,7 @@ fn searches_beyond_what_a_turn_has_time_for_are_answered_later() {
     assert_eq!(sim.take_completed().iter().filter(|completed| found(completed)).count(), 5_000);
 }
 
-/// HOSTILE 24, [MQTT-3.3.1-5] [MQTT5-3.3.1-5] [MQTT5-3.3.1-6]
+/// [MQTT-3.3.1-5] [MQTT5-3.3.1-5] [MQTT5-3.3.1-6]
 #[test]
 fn concurrent_sets_and_clears_leave_one_last_writer_per_topic_and_never_mix_topics() {
     const TOPICS: [&str; 3] = ["x/1", "x/2", "y"];

@@ -82,7 +82,7 @@ impl Storm {
     }
 }
 
-/// HOSTILE 17, [MQTT-3.1.4-2] [MQTT5-3.1.4-3]
+/// [MQTT-3.1.4-2] [MQTT5-3.1.4-3]
 #[test]
 fn a_storm_of_connections_with_one_client_id_ends_with_one_owner_and_never_has_two() {
     for seed in 0..40 {
@@ -108,7 +108,6 @@ fn a_storm_of_connections_with_one_client_id_ends_with_one_owner_and_never_has_t
     }
 }
 
-/// HOSTILE 17
 #[test]
 fn the_last_to_register_is_the_one_that_stays() {
     for seed in 0..20 {

@@ -49,16 +49,16 @@ pub(crate) enum Remote {
     Offer { offers: Vec<Offer> },
     /// Back: asks for the offered topics that the sender lacks.
     Want { topics: Vec<String> },
-    /// Asks a keeper to set or clear a retained message. The replica has no version yet.
+    /// Asks a retain node to set or clear a retained message. The replica has no version yet.
     SetRetained { req: u64, replica: Vec<u8> },
-    /// Back: all keepers have stored it, or a quota has refused it.
+    /// Back: all retain nodes have stored it, or a quota has refused it.
     RetainedSet { req: u64, is_refused: bool },
-    /// Asks a keeper for the retained messages that match a filter.
+    /// Asks a retain node for the retained messages that match a filter.
     FindRetained { req: u64, filter: String },
     /// Back: one chunk of the result. If there is `more`, `FindOn` fetches it.
     FoundRetained { req: u64, more: Option<u64>, replicas: Vec<Vec<u8>> },
     /// Requests the next chunk.
-    FindOn { guest: u64 },
+    FindOn { key: u64 },
     /// Raft messages, as a frame of the hosts.
     Raft { frame: Vec<u8> },
     /// Back: the sender leads a range, and the receiver's node has its routes. Answered by `Follows`.
@@ -284,7 +284,7 @@ mod tests {
             Remote::RetainedSet { req, is_refused: true },
             Remote::FindRetained { req, filter: "a/#".to_owned() },
             Remote::FoundRetained { req, more: Some(11), replicas: vec![replica] },
-            Remote::FindOn { guest: 11 },
+            Remote::FindOn { key: 11 },
             Remote::Raft { frame: b"a frame".to_vec() },
             Remote::Leads { range, term },
             Remote::Ends { range, term },

@@ -152,7 +152,11 @@ impl Drop for SmallDisk {
 #[test]
 fn a_disk_that_really_is_full_refuses_appends_keeps_records_and_recovers() {
     let Some(disk) = SmallDisk::mount(2 << 20) else {
-        eprintln!("skipped: mounting a tmpfs is not permitted here");
+        // The harness would swallow `eprintln!`.
+        let _ = std::io::Write::write_all(
+            &mut std::io::stderr(),
+            b"SKIPPED a_disk_that_really_is_full: cannot mount a tmpfs\n",
+        );
         return;
     };
     let dir = disk.0.path().join("data");

@@ -157,6 +157,8 @@ fn without_a_key_only_this_machine_is_answered_and_its_older_scripts_go_on() {
         base64::engine::general_purpose::STANDARD.encode(format!("any:{key}"))
     );
     assert_eq!([older(""), older(&remote.headers), older(&basic)], [200, 401, 200]);
+    Api { key: Some(key), ..local.clone() }.ctl(&["keys", "revoke", "root"], 0);
+    assert_eq!([older(""), older(&remote.headers), older(&basic)], [200, 401, 401], "it stays closed without keys");
     assert_eq!(
         http::send(local.address, format!("GET /metrics HTTP/1.0\r\n{}\r\n", remote.headers).as_bytes()).status,
         200

@@ -7,6 +7,7 @@ mod data;
 mod integrations;
 mod settings;
 mod streams;
+mod tls;
 
 use crate::auth::password_file;
 use bifro_core::client::Version;

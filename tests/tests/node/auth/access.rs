@@ -104,7 +104,6 @@ fn placeholders_and_conditions_select_who_a_rule_is_for() {
     assert!(!may_subscribe(&mut admin, "mixed/secret/#"), "an earlier rule decides, whoever asks");
 }
 
-/// HOSTILE 8.
 #[test]
 fn client_ids_with_wildcards_open_nothing() {
     let broker = broker();
@@ -193,7 +192,7 @@ fn older_clients_are_denied_in_their_own_words() {
     admin.expect_silence();
 }
 
-/// HOSTILE 11: a will to a topic that its client may not publish to.
+/// A will to a topic that its client may not publish to.
 #[test]
 fn a_will_needs_permission_too() {
     let broker = broker();
@@ -213,7 +212,7 @@ fn a_will_needs_permission_too() {
     watcher.recv_publish();
 }
 
-/// HOSTILE 10: a file without rules denies everything.
+/// A file without rules denies everything.
 #[test]
 fn an_empty_rule_file_denies_everything() {
     let broker = Broker::start_with(

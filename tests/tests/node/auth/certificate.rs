@@ -84,7 +84,7 @@ fn the_common_name_is_the_user() {
     client.disconnect();
 }
 
-/// HOSTILE 8: names that would change a pattern's meaning substitute nothing.
+/// Names that would change a pattern's meaning substitute nothing.
 #[test]
 fn a_common_name_with_wildcards_opens_nothing() {
     let site = Site::start();
@@ -98,7 +98,7 @@ fn a_common_name_with_wildcards_opens_nothing() {
     }
 }
 
-/// HOSTILE 31: expired, self-signed and absent client certificates.
+/// Expired, self-signed and absent client certificates.
 #[test]
 fn certificates_that_prove_nothing_are_refused_in_the_handshake() {
     let site = Site::start();

@@ -38,7 +38,7 @@ fn the_right_password_admits_and_everything_else_is_refused() {
     assert_eq!(broker.metric("bifro_connects_refused_total"), 18.0);
 }
 
-/// HOSTILE 10: an empty file admits nobody.
+/// An empty file admits nobody.
 #[test]
 fn an_empty_password_file_admits_nobody() {
     let broker = Broker::start_with(1, CONFIG, &[("passwords", b"")]);

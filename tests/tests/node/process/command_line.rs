@@ -109,7 +109,6 @@ fn each_program_writes_its_man_pages_and_completions() {
     assert!(String::from_utf8_lossy(&offered.stdout).contains("--qos"), "{offered:?}");
 }
 
-/// HOSTILE 26.
 #[test]
 fn every_mistake_is_named_by_file_line_and_key() {
     let dir = Dir::new();

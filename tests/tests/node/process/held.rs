@@ -104,7 +104,7 @@ fn a_shard_that_does_not_turn_is_named_with_what_it_waits_for() {
     fs::write(dir.join("node.toml"), config).expect("a configuration");
     let broker = Broker::start_in(1, dir);
     let shard = Traced::shard_of(&broker);
-    let line = broker.wait_for_log("a stall", |line| line.contains("does not turn"));
+    let line = broker.wait_for_log("a stall", |line| line.contains("the shard is stalled"));
     assert!(line.contains("it was stopped from outside"), "{line}");
     assert_eq!(http::get(broker.address("admin"), "/healthz").status, 503);
     drop(shard);

@@ -1,4 +1,4 @@
-//! HOSTILE 10 and 26: a broken file of each kind at reload.
+//! A broken file of each kind at reload.
 
 use super::load::Load;
 use super::site::{ACL, Site};

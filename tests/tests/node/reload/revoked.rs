@@ -1,4 +1,4 @@
-//! HOSTILE 9: a permission that is revoked while sessions, subscriptions and retained messages rely on it.
+//! A permission that is revoked while sessions, subscriptions and retained messages rely on it.
 
 use super::load::Load;
 use super::site::{ACL, Site};

@@ -24,12 +24,12 @@ const PUBLISHES: usize = 80;
 const TICK: Duration = Duration::from_secs(10);
 
 /// The retained messages of one node.
-struct Keeper {
+struct RetainNode {
     table: RetainTable,
     tenant: Arc<TenantCtx>,
 }
 
-impl Keeper {
+impl RetainNode {
     fn new(mut table: RetainTable, node: NodeId) -> Self {
         table.replicate(node);
         Self { table, tenant: tenant() }
@@ -46,11 +46,11 @@ impl Keeper {
 }
 
 pub(super) fn run(site: &Site<'_>, rng: &mut Prng) -> Checked {
-    let (mut peer, publisher) = (Keeper::new(RetainTable::new(), NodeId(2)), client(0));
+    let (mut peer, publisher) = (RetainNode::new(RetainTable::new(), NodeId(2)), client(0));
     let (mut now, mut newest) = (Instant::default(), BTreeMap::new());
     for start in 0..STARTS {
         let mut rig = Rig::start(site, site.shared.life.config(), 1)?;
-        let mut node = Keeper::new(RetainTable::durable(), NodeId(1));
+        let mut node = RetainNode::new(RetainTable::durable(), NodeId(1));
         rig.values(0)?.iter().try_for_each(|record| node.table.load(record, |_| node.tenant.clone()))?;
         for publish in 0..PUBLISHES {
             now = now + TICK;

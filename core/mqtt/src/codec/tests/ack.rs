@@ -58,7 +58,6 @@ fn reason_and_properties_may_be_left_out() {
     }
 }
 
-/// HOSTILE row 6, the decoder's part.
 /// [MQTT5-3.4.2-1] [MQTT5-3.5.2-1] [MQTT5-3.6.2-1] [MQTT5-3.7.2-1] [MQTT5-3.14.2-1] [MQTT5-3.15.2-1]
 #[test]
 fn a_reason_of_another_packet_is_refused() {
@@ -104,7 +103,7 @@ fn disconnect_is_as_short_as_it_may_be() {
     assert_round_trip(&Packet::Disconnect(moved), Version::V5);
 }
 
-/// HOSTILE row 6, the decoder's part. [MQTT5-3.15.2-1]
+/// [MQTT5-3.15.2-1]
 #[test]
 fn auth_names_its_method() {
     let mut block = Vec::new();

@@ -3,7 +3,7 @@
 use super::*;
 use crate::codec::packet_len;
 
-/// HOSTILE row 1. [MQTT5-1.5.5-1]
+/// [MQTT5-1.5.5-1]
 #[test]
 fn remaining_length_must_be_minimal_and_at_most_four_bytes() {
     for version in VERSIONS {
@@ -37,7 +37,6 @@ fn remaining_length_is_read_at_the_edges_of_its_sizes() {
     assert_eq!(packet_len(&[], u32::MAX), Ok(None));
 }
 
-/// HOSTILE row 3.
 #[test]
 fn a_packet_that_is_too_large_is_refused_by_its_header_alone() {
     let limited = DecodeOptions { version: None, packet_bytes_max: 1000 };
@@ -99,7 +98,6 @@ fn mqtt_31_sends_three_packets_again_with_dup() {
     assert_eq!(refused(&[0x48], Version::V31), DecodeError::FlagsReserved);
 }
 
-/// HOSTILE row 2.
 #[test]
 fn a_body_that_is_shorter_or_longer_than_its_fields_is_refused() {
     for version in VERSIONS {

@@ -1,4 +1,4 @@
-//! Properties, packet by packet: HOSTILE rows 5 and 16.
+//! Properties, packet by packet.
 
 use super::*;
 use crate::property::PropertyId::{self, *};
@@ -222,7 +222,7 @@ fn values_out_of_range_are_refused() {
     assert_eq!(DecodeError::PropertyOutOfRange(ReceiveMaximum).reason(), Reason::PROTOCOL_ERROR);
 }
 
-/// HOSTILE row 16: a block that ends inside a property, at every byte of every property.
+/// A block that ends inside a property, at every byte of every property.
 #[test]
 fn half_a_property_is_refused() {
     for kind in &KINDS {
@@ -259,7 +259,7 @@ fn authentication_data_needs_a_method() {
     }
 }
 
-/// HOSTILE row 20: nothing limits user properties but the packet.
+/// Nothing limits user properties but the packet.
 #[test]
 fn many_and_long_user_properties_are_decoded() {
     let long = alloc::vec![b'v'; 65_535];

@@ -56,7 +56,7 @@ fn qos_0_has_no_packet_identifier() {
     assert_eq!((publish.packet_id, publish.payload), (Some(id(7)), &[][..]));
 }
 
-/// HOSTILE row 7. [MQTT-4.7.3-1] [MQTT5-4.7.3-1]
+/// [MQTT-4.7.3-1] [MQTT5-4.7.3-1]
 #[test]
 fn an_empty_topic_needs_an_alias() {
     assert_refused(b"\x30\x02\0\0", Version::V311, DecodeError::TopicMissing, Reason::PROTOCOL_ERROR);
@@ -66,7 +66,7 @@ fn an_empty_topic_needs_an_alias() {
     assert_eq!(publish_of(b"\x30\x07\0\x05$SYS/", Version::V311).topic, "$SYS/");
 }
 
-/// HOSTILE row 15, the decoder's part: the session has 0x94 for these. [MQTT5-3.3.2-8]
+/// The session has 0x94 for these. [MQTT5-3.3.2-8]
 #[test]
 fn alias_0_and_wildcards_are_left_to_the_session() {
     let bytes = with_properties(|writer| {

@@ -1,4 +1,4 @@
-//! Strings: HOSTILE row 14, in every string field of every packet.
+//! Invalid strings, in every string field of every packet.
 
 use super::*;
 
@@ -101,7 +101,7 @@ fn a_byte_order_mark_stays() {
     assert_eq!(publish.topic, "\u{FEFF}a");
 }
 
-/// HOSTILE row 27, the decoder's part: the longest string there is.
+/// The longest string there is.
 #[test]
 fn a_string_of_65535_bytes_is_accepted() {
     let string = alloc::vec![b'/'; 65_535];

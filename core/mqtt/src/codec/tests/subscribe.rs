@@ -42,7 +42,7 @@ fn retain_handling_3_is_refused() {
     assert_refused(&bytes, Version::V5, DecodeError::RetainHandlingReserved, Reason::PROTOCOL_ERROR);
 }
 
-/// HOSTILE row 13. [MQTT-3.8.3-3] [MQTT-3.10.3-2] [MQTT5-3.8.3-2] [MQTT5-3.10.3-2]
+/// [MQTT-3.8.3-3] [MQTT-3.10.3-2] [MQTT5-3.8.3-2] [MQTT5-3.10.3-2]
 #[test]
 fn there_must_be_filters() {
     for first in [0x82, 0xA2] {
@@ -54,7 +54,6 @@ fn there_must_be_filters() {
     }
 }
 
-/// HOSTILE row 13.
 #[test]
 fn truncated_filters_are_refused() {
     for rest in [&b"\0"[..], b"\0\x02f", b"\0\x01f", b"\0\x01f\0\0", b"\0\x01f\0\0\x01g"] {
@@ -65,7 +64,6 @@ fn truncated_filters_are_refused() {
     }
 }
 
-/// HOSTILE row 13.
 #[test]
 fn the_subscription_identifier_is_one_in_range() {
     let with_block = |block: &[u8]| packet(0x82, &[&[0, 1, block.len() as u8], block, b"\0\x01f\0"]);
@@ -140,7 +138,7 @@ fn options_of_mqtt_5_are_not_written_to_older_versions() {
     assert_eq!(bytes, b"\x82\x06\0\x01\0\x01f\x01");
 }
 
-/// HOSTILE row 20: as many filters as fit, walked without an allocation.
+/// As many filters as fit, walked without an allocation.
 #[test]
 fn sixty_four_thousand_filters_are_decoded() {
     let (mut scratch, mut bytes) = (Vec::new(), Vec::new());

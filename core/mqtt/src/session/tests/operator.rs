@@ -1,4 +1,4 @@
-//! What an operator does to a session, and the rulings of a service.
+//! What an operator does to a session, and the decisions of a service.
 
 use super::rig::{Rig, publish};
 use crate::packet::Packet;
@@ -36,7 +36,7 @@ fn a_ban_is_an_administrative_action_for_a_connected_client() {
 }
 
 #[test]
-fn a_ruling_is_waited_for_and_holds_for_its_time() {
+fn a_decision_is_waited_for_and_holds_for_its_time() {
     let mut rig = Rig::connected(V5, TenantSettings::default());
     let ask = |rig: &mut Rig, topic| {
         let packet = Packet::Publish(publish(QoS::AtLeastOnce, 1, topic, "x"));
@@ -45,7 +45,7 @@ fn a_ruling_is_waited_for_and_holds_for_its_time() {
     let question = Question { action: Action::Publish, topics: ["t".into()].into() };
     assert_eq!(ask(&mut rig, "t/#"), (None, true), "it is refused anyway");
     assert_eq!(ask(&mut rig, "t"), (Some(question.clone()), false));
-    rig.step(|session, cx, _| session.handle_rulings(question.clone(), &[false], cx.now + Duration::from_secs(5)));
+    rig.step(|session, cx, _| session.handle_decisions(question.clone(), &[false], cx.now + Duration::from_secs(5)));
     rig.step(|session, cx, out| session.handle_reloaded(cx, out));
     assert_eq!(ask(&mut rig, "t"), (None, true));
     assert!(rig.publish(QoS::AtLeastOnce, 1, "t", "x")[0].starts_with("PUBACK 1 87"));

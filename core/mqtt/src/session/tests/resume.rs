@@ -82,7 +82,6 @@ fn the_first_qos2_publishes_of_a_session_that_goes_on_may_be_repetitions_whether
     }
 }
 
-/// HOSTILE 9.
 #[test]
 fn a_message_queued_before_its_permission_was_revoked_is_dropped() {
     let (mut rig, _) = Rig::resumed(V5, TenantSettings::default(), present());

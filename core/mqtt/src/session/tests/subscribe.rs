@@ -357,7 +357,6 @@ fn a_filter_beyond_the_permissions_is_refused_or_filtered() {
     }
 }
 
-/// HOSTILE 9.
 #[test]
 fn a_reload_reaches_messages_that_wait_already() {
     let mut rig = v5();

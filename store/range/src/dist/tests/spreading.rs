@@ -178,11 +178,11 @@ fn another_filter_does_not_outdate_a_lookup() {
 }
 
 #[test]
-fn a_crowded_filter_hands_sessions_over_and_names_their_keeper() {
-    let (mut node, owner, keeper) = (Node::new(), WIDE.partition_of(TENANT, "a"), ShardId(7));
+fn a_crowded_filter_hands_sessions_over_and_names_their_overflow_shard() {
+    let (mut node, owner, overflow) = (Node::new(), WIDE.partition_of(TENANT, "a"), ShardId(7));
     let route = Arc::new(RouteFilter::parse("a/#"));
     let hand_over =
-        |node: &mut Node, receiver| node.partition(owner).hand_over(keeper, 0, TENANT, &route, receiver, &mut vec![]);
+        |node: &mut Node, receiver| node.partition(owner).hand_over(overflow, 0, TENANT, &route, receiver, &mut vec![]);
     for index in 0..FILTER_RECEIVERS_CROWDED as u32 {
         assert!(!hand_over(&mut node, inbox(1, index, 0)));
         node.add("a/#", inbox(1, index, 0));
@@ -190,11 +190,11 @@ fn a_crowded_filter_hands_sessions_over_and_names_their_keeper() {
     assert!(!hand_over(&mut node, inbox(1, 0, 0)), "the owner has it");
     assert!(!hand_over(&mut node, live(7, 0)));
     assert!(hand_over(&mut node, inbox(7, 0, 0)));
-    node.add_on(keeper, "a/#", inbox(7, 0, 0));
+    node.add_on(overflow, "a/#", inbox(7, 0, 0));
     for (topic, questions) in [("a", 2), ("a/1", 3), ("a/2", 3)] {
         let (asked, found) = node.look_up(topic);
         assert!(asked == questions && found.ends_with("I7:[(0, 0)]"), "{topic}: {asked} {found}");
     }
-    node.partition(owner).released(keeper, TENANT, &route);
+    node.partition(owner).released(overflow, TENANT, &route);
     assert_eq!(node.look_up("a/3").0, 2);
 }

@@ -6,7 +6,7 @@ mod wills;
 
 use super::*;
 use crate::changes::{Change, Changes};
-use crate::inbox::books::{Kind, key};
+use crate::inbox::accounts::{Kind, key};
 use crate::inbox::load::read_queued;
 use crate::inbox::queue::Resident;
 use crate::limits::INBOX_FETCH_MESSAGES_MAX;
@@ -235,8 +235,8 @@ impl Kept {
             })
             .collect();
         lines.sort();
-        let origins = self.table.books.origins.noted();
-        let shared = self.table.books.shared.iter();
+        let origins = self.table.accounts.origins.noted();
+        let shared = self.table.accounts.shared.iter();
         let mut shared: Vec<_> = shared.map(|(number, shared)| (*number, shared.readers)).collect();
         shared.sort_unstable();
         lines.push(format!("{origins:?} {shared:?}"));
@@ -247,7 +247,7 @@ impl Kept {
     fn at_rest(&self, slot: Slot, seq: InboxSeq) -> Resident {
         let key = key(Kind::Queued, Some(slot), &seq.0.to_be_bytes());
         let mut value = Reader::new(&self.records[&*key]).expect("written by the table");
-        let shared = |number| self.table.books.shared_message(number);
+        let shared = |number| self.table.accounts.shared_message(number);
         read_queued(&mut value, seq, shared).expect("written by the table").0
     }
 

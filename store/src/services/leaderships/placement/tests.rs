@@ -285,6 +285,18 @@ fn five_replicas_on_four_nodes_still_survive_a_zone() {
 }
 
 #[test]
+fn five_replicas_become_three_only_when_all_three_are_alive() {
+    let (hosts, spread) = (nodes(0..5), three_zones(3));
+    for range in (0..50).map(RangeId) {
+        let mut members = Membership::new(nodes(0..5), []);
+        spread_over(range, &mut members, &hosts, &spread, &[NodeId(2)]);
+        assert_eq!(members.voters, hosts, "node 2 is a whole zone");
+        spread_over(range, &mut members, &hosts, &spread, &[]);
+        assert!(is_placed(&members, &super::wanted(range, &hosts, &spread)), "{members:?}");
+    }
+}
+
+#[test]
 fn a_new_node_does_not_take_the_place_of_a_dead_one_of_another_zone() {
     for range in (0..50).map(RangeId) {
         let mut members = Membership::new(nodes(0..3), []);

@@ -1,10 +1,13 @@
-//! A keeper of retained messages that was away: what it is sent, and when it answers searches.
+//! A retain node that was away: what it is sent, and when it answers searches.
 
 use super::*;
 use crate::services::retain::{RELEASED_PER_TURN, STEP_BYTES, STEP_TOPICS};
 use crate::services::wire::Remote;
 use bifro_core::roles::Roles;
-use bifro_core::timing::{KEEPER_SILENCE_MAX, KEEPERS_MET_WITHIN, RETURNING_KEEPER_WAIT, ROUTE_LEASE_RENEWAL};
+use bifro_core::timing::{
+    COMPARISON_REPEAT_DELAY, RETAIN_NODE_SILENCE_MAX, RETAIN_NODES_MET_WITHIN, RETURNING_RETAIN_NODE_WAIT,
+    ROUTE_LEASE_RENEWAL,
+};
 
 const TOPIC_COUNT: usize = 20;
 
@@ -18,7 +21,7 @@ impl Cluster {
     fn settled(seed: u64, nodes: usize) -> Self {
         let mut cluster = Self::new(seed, nodes);
         cluster.retain_all(0, "old");
-        cluster.pass(KEEPERS_MET_WITHIN);
+        cluster.pass(RETAIN_NODES_MET_WITHIN);
         cluster
     }
 
@@ -118,20 +121,21 @@ fn a_node_that_is_back_from_a_cut_answers_with_current_messages_only() {
         for answer in cluster.search_throughout(away) {
             assert_eq!(answer, all("new")[1..], "seed {seed}");
         }
+        cluster.pass(4 * COMPARISON_REPEAT_DELAY);
         assert!(cluster.nodes.iter().flat_map(|node| &node.shards).all(|services| services.retain.is_idle()));
     }
 }
 
 #[test]
-fn a_node_that_has_just_started_waits_for_the_keepers_that_it_has_not_met() {
+fn a_node_that_has_just_started_waits_for_the_retain_nodes_that_it_has_not_met() {
     let mut cluster = Cluster::settled(1, 3);
     cluster.isolate(2);
     cluster.replace(2);
     let req = cluster.find(2);
-    cluster.pass(KEEPERS_MET_WITHIN / 2);
+    cluster.pass(RETAIN_NODES_MET_WITHIN / 2);
     assert_eq!(cluster.found(2, req), None, "it knows no other node");
     cluster.announce_nodes();
-    cluster.pass(KEEPERS_MET_WITHIN);
+    cluster.pass(RETAIN_NODES_MET_WITHIN);
     assert_eq!(cluster.found(2, req), None, "it has no links");
     cluster.link_all(2);
     cluster.run_until_idle();
@@ -143,7 +147,7 @@ fn a_node_that_meets_nobody_after_its_start_serves_what_it_has() {
     let mut cluster = Cluster::new(1, 1);
     cluster.retain_all(0, "own");
     let req = cluster.find(0);
-    cluster.pass(KEEPERS_MET_WITHIN);
+    cluster.pass(RETAIN_NODES_MET_WITHIN);
     assert_eq!(cluster.found(0, req), Some(all("own")));
 }
 
@@ -151,7 +155,7 @@ fn a_node_that_meets_nobody_after_its_start_serves_what_it_has() {
 fn searches_that_have_waited_are_begun_a_few_in_each_turn() {
     let mut cluster = Cluster::new(1, 1);
     (0..=RELEASED_PER_TURN).for_each(|_| _ = cluster.find(0));
-    cluster.nodes[0].now = cluster.nodes[0].now + KEEPERS_MET_WITHIN;
+    cluster.nodes[0].now = cluster.nodes[0].now + RETAIN_NODES_MET_WITHIN;
     for answers in [RELEASED_PER_TURN, 1] {
         cluster.run_due_timers();
         assert_eq!(cluster.completed(0).len(), answers);
@@ -176,7 +180,7 @@ fn a_node_that_wakes_from_a_freeze_does_not_trust_links_that_seem_to_be_up() {
 }
 
 #[test]
-fn a_node_that_is_behind_gives_up_on_a_live_keeper_that_sends_nothing() {
+fn a_node_that_is_behind_gives_up_on_a_live_retain_node_that_sends_nothing() {
     let mut cluster = Cluster::settled(3, 3);
     cluster.isolate(2);
     cluster.retain_all(0, "new");
@@ -185,7 +189,7 @@ fn a_node_that_is_behind_gives_up_on_a_live_keeper_that_sends_nothing() {
         cluster.link(key);
     }
     let req = cluster.find(2);
-    cluster.pass(KEEPER_SILENCE_MAX - ROUTE_LEASE_RENEWAL);
+    cluster.pass(RETAIN_NODE_SILENCE_MAX - ROUTE_LEASE_RENEWAL);
     assert_eq!(cluster.found(2, req), None);
     cluster.pass(ROUTE_LEASE_RENEWAL);
     assert_eq!(cluster.found(2, req), Some(all("new")));
@@ -202,12 +206,12 @@ fn a_node_that_has_stayed_with_the_majority_waits_only_briefly_for_one_that_retu
     let req = cluster.find(0);
     cluster.run_until_idle();
     assert_eq!(cluster.found(0, req), None);
-    cluster.advance_by(RETURNING_KEEPER_WAIT);
+    cluster.advance_by(RETURNING_RETAIN_NODE_WAIT);
     assert_eq!(cluster.found(0, req), Some(all("old")));
 }
 
 #[test]
-fn a_keeper_that_is_behind_lets_the_searches_of_other_nodes_wait_too() {
+fn a_retain_node_that_is_behind_lets_the_searches_of_other_nodes_wait_too() {
     let mut cluster = Cluster::settled(5, 3);
     cluster.duties[1].roles = Roles::ALL.without(Roles::RETAIN);
     cluster.isolate(2);
@@ -298,5 +302,26 @@ fn digests_of_another_length_and_buckets_of_another_shard_s_range_are_refused() 
             services.receive_remote(now, via, None, &message.encode())
         };
         assert!(!cluster.call(1, ShardId(0), receive), "{message:?}");
+    }
+}
+
+#[test]
+fn messages_that_a_lost_node_gave_to_only_some_others_reach_all() {
+    for lucky in 1..4 {
+        let mut cluster = Cluster::settled(lucky as u64, 4);
+        for key in cluster.links_of(0).into_iter().filter(|&(from, _, to)| from != lucky && to != lucky) {
+            cluster.cut(key);
+            cluster.notice(key);
+        }
+        cluster.retain_all(0, "new");
+        cluster.isolate(0);
+        cluster.pass(COMPARISON_REPEAT_DELAY / 2);
+        assert_eq!(cluster.retained(1 + lucky % 3), all("old"));
+        cluster.pass(2 * COMPARISON_REPEAT_DELAY);
+        for node in 1..4 {
+            assert_eq!(cluster.retained(node), all("new"), "node {node}, with {lucky} as the source");
+        }
+        cluster.pass(2 * COMPARISON_REPEAT_DELAY);
+        assert!(cluster.nodes.iter().flat_map(|node| &node.shards).all(|services| services.retain.is_idle()));
     }
 }

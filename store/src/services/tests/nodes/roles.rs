@@ -1,4 +1,5 @@
-//! Nodes with some roles only. One without retained messages asks a keeper. Without inbox nodes there are no sessions.
+//! Nodes with some roles only. One without retained messages asks a retain node. Without inbox nodes there are no
+//! sessions.
 
 use super::replicas::set;
 use super::*;

@@ -1,0 +1,151 @@
+//! Backups: their pages, and the entries of format 1.
+
+use crate::clients::{ClientName, Protocol};
+use crate::messages::ShownMessage;
+use crate::request::{Body, Query};
+use crate::{Changed, Timestamp};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::net::SocketAddr;
+use std::num::NonZeroU32;
+use utoipa::{IntoParams, ToSchema};
+
+endpoints! {
+    /// Read a page of a backup.
+    ///
+    /// After status 503, ask for the same page again.
+    ReadBackup: GET "/backup", ClusterAdmin, Query<BackupQuery> => BackupPage;
+    /// Restore a page of a backup. What it has replaces what has the same name.
+    ///
+    /// Send the pages in order. After status 503, send the same page again.
+    Restore: POST "/restore", ClusterAdmin, Body<RestoredPage> => Changed;
+}
+
+/// The format that this release writes and reads.
+pub const FORMAT: u32 = 1;
+
+#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct BackupQuery {
+    /// `next_cursor` of the page before.
+    pub cursor: Option<String>,
+}
+
+/// A page of a backup.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct BackupPage {
+    /// The format of the entries.
+    pub format: u32,
+    /// Objects with one field each: `session`, `messages`, `subscriptions`, `ended`, `retained` or `record`.
+    #[schema(value_type = Vec<serde_json::Value>)]
+    pub entries: Vec<Entry>,
+    /// None on the last page.
+    pub next_cursor: Option<String>,
+}
+
+/// A page of a backup.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RestoredPage {
+    #[schema(minimum = 1, maximum = 1)]
+    pub format: u32,
+    #[schema(value_type = Vec<serde_json::Value>)]
+    pub entries: Vec<Entry>,
+}
+
+/// An entry. Those of a session come in this order, so that a restored one gets no new message before its old ones.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum Entry {
+    /// A session, and the seconds that it has left.
+    Session {
+        client: Identity,
+        expires_in_s: Option<u64>,
+    },
+    /// A part of its queue, and how many messages come before.
+    Messages {
+        session: ClientName,
+        place: usize,
+        messages: Vec<Queued>,
+    },
+    Subscriptions {
+        session: ClientName,
+        subscriptions: Vec<Subscribed>,
+    },
+    /// A session has ended while it was being read, so what came of it before is void.
+    Ended {
+        session: ClientName,
+    },
+    Retained {
+        publisher: Identity,
+        message: ShownMessage,
+    },
+    /// A setting of a tenant, a ban or a key.
+    Record {
+        key: String,
+        value: Value,
+        forget_at: Option<Timestamp>,
+    },
+}
+
+/// A client, as it was authenticated.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Identity {
+    pub tenant: String,
+    pub client_id: String,
+    pub user: String,
+    pub protocol: Protocol,
+    pub transport: String,
+    pub address: Option<SocketAddr>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rules: Vec<Permission>,
+}
+
+impl Identity {
+    pub fn name(&self) -> ClientName {
+        ClientName { tenant: self.tenant.clone(), client_id: self.client_id.clone(), user: Some(self.user.clone()) }
+    }
+
+    pub fn text_bytes(&self) -> usize {
+        self.tenant.len()
+            + self.client_id.len()
+            + self.user.len()
+            + self.rules.iter().map(|rule| rule.pattern.len() + 64).sum::<usize>()
+    }
+}
+
+/// An access rule that came with a client's credentials.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Permission {
+    pub allow: bool,
+    pub publish: bool,
+    pub subscribe: bool,
+    pub pattern: Box<str>,
+}
+
+/// A message in a queue, with the QoS and the retain flag of its delivery.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Queued {
+    pub message: ShownMessage,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub subscription_ids: Vec<NonZeroU32>,
+    /// Whether the client's permission is checked at delivery.
+    pub check: bool,
+}
+
+/// A subscription of a session.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Subscribed {
+    pub filter: Box<str>,
+    pub qos: u8,
+    pub no_local: bool,
+    pub retain_as_published: bool,
+    pub subscription_id: Option<NonZeroU32>,
+    /// Whether the client's permission is checked at each delivery.
+    pub check: bool,
+}

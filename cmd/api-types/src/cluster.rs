@@ -1,0 +1,157 @@
+//! Nodes, traffic rules and listeners.
+
+use crate::Page;
+use crate::request::{Body, Nothing, Query};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use utoipa::ToSchema;
+
+endpoints! {
+    /// List the nodes with their roles and loads, as this node sees them. A node without a cluster lists none.
+    ListNodes: GET "/nodes", ClusterViewer, Query<Nothing> => ClusterPage;
+    /// Move the replicas and clients of a node to the others.
+    DrainNode: POST "/nodes/drain", ClusterAdmin, Body<NodeName> => Done;
+    /// Cancel the drain of a node.
+    UndrainNode: POST "/nodes/undrain", ClusterAdmin, Body<NodeName> => Done;
+    /// Remove a dead or drained node.
+    RemoveNode: POST "/nodes/remove", ClusterAdmin, Body<Removal> => Done;
+    /// List the traffic rules, and the groups of nodes.
+    ListTraffic: GET "/traffic", ClusterViewer, Query<Nothing> => TrafficPage;
+    /// Set or remove a traffic rule.
+    DirectTraffic: PUT "/traffic", ClusterAdmin, Body<TrafficRule> => Done;
+    /// List the listeners of all nodes.
+    ListListeners: GET "/listeners", ClusterViewer, Query<Nothing> => Page<Listener>;
+}
+
+/// The outcome of a command.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Done {
+    /// What has happened, for people.
+    pub detail: String,
+}
+
+/// What `GET /cluster` answers.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ClusterPage {
+    /// The cluster id. `None` if this node is alone, or neither it nor any node it knows stores data.
+    pub cluster: Option<String>,
+    /// This node; none if it is alone.
+    pub local: Option<String>,
+    /// All nodes, this one included, by id.
+    pub nodes: Vec<NodePage>,
+}
+
+/// One node.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct NodePage {
+    /// Its id.
+    pub id: String,
+    /// Where its underlay listens.
+    pub address: String,
+    /// `alive`, `suspect`, `dead`, `evicted`, `left`, `removed`, `lost` (removed permanently) or `unseen` (known from
+    /// before this node started, with no contact since).
+    pub status: String,
+    /// `well` or `impaired`, as the node reports it. `unknown` for an unseen node, whose later fields are unknown too.
+    pub health: String,
+    /// How many times it has started.
+    pub starts: u32,
+    /// Its shards.
+    pub shards: u16,
+    /// Its roles.
+    pub roles: Vec<String>,
+    /// Its zone, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
+    /// It is being drained.
+    pub draining: bool,
+    /// Its load, if that was requested and the node replied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub load: Option<LoadPage>,
+}
+
+/// The load of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct LoadPage {
+    /// Connections of clients.
+    pub connections: u32,
+    /// Replicas of ranges of persistent sessions.
+    pub replicas: u16,
+    /// Ranges among these that it leads.
+    pub led: u16,
+    /// Listeners for clients.
+    pub listeners: u16,
+    /// Retained messages of which it has a copy.
+    pub retained: u32,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NodeName {
+    /// The id of the node.
+    pub node: String,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Removal {
+    /// The id of the node.
+    pub node: String,
+    /// Its disk is lost: it is never let in again.
+    #[serde(default)]
+    pub lost: bool,
+    /// With `lost`: accept an id that no live node knows.
+    #[serde(default)]
+    pub force: bool,
+}
+
+/// What `GET /traffic` answers.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct TrafficPage {
+    /// In the order of services and prefixes.
+    pub rules: Vec<RulePage>,
+    /// Nodes that belong to a group or have a server reference, by id.
+    pub nodes: Vec<PlacePage>,
+}
+
+/// A rule.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct RulePage {
+    /// `mqtt` or `retain`.
+    pub service: String,
+    /// The prefix of its tenants' names.
+    pub tenants: String,
+    /// Groups with their weights.
+    pub groups: BTreeMap<String, u8>,
+}
+
+/// A node's groups and server reference.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct PlacePage {
+    /// Its id.
+    pub id: String,
+    /// Its groups.
+    pub groups: Vec<String>,
+    /// Where clients reach it.
+    pub server_reference: Option<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TrafficRule {
+    /// `mqtt` or `retain`.
+    pub service: String,
+    /// The prefix of the tenants' names; empty for all.
+    #[serde(default)]
+    pub tenants: String,
+    /// Groups of nodes with their weights. Without any, the rule is removed.
+    pub groups: BTreeMap<String, u8>,
+}
+
+/// A socket on which a node accepts clients.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Listener {
+    pub node: String,
+    /// `tcp`, `tls`, `ws`, `wss` or `unix`.
+    pub protocol: String,
+    pub address: String,
+}

@@ -1,0 +1,32 @@
+//! The routes of the management API with their requests and answers. The node serves them and `bifroctl` calls them,
+//! both through these types, and the OpenAPI description is generated from them.
+//!
+//! Each resource has a module, in which `endpoints!` declares its routes.
+#![allow(missing_docs, reason = "doc comments become the OpenAPI description, where a clear field name is enough")]
+
+#[macro_use]
+mod endpoint;
+
+mod answer;
+pub mod backup;
+pub mod bans;
+pub mod clients;
+pub mod cluster;
+pub mod keys;
+pub mod messages;
+pub mod openapi;
+mod problem;
+pub mod ranges;
+pub mod request;
+pub mod retained;
+pub mod sessions;
+pub mod status;
+pub mod streams;
+pub mod subscriptions;
+pub mod tenants;
+mod timestamp;
+
+pub use answer::{Changed, Page, Unanswered};
+pub use endpoint::{Access, Endpoint, PREFIX};
+pub use problem::Problem;
+pub use timestamp::Timestamp;

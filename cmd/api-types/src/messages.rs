@@ -1,0 +1,136 @@
+//! Messages: those that an operator publishes, and those that answers show.
+
+use crate::request::Body;
+use crate::{Problem, Timestamp};
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use utoipa::ToSchema;
+
+endpoints! {
+    /// Publish a message.
+    ///
+    /// With QoS 1 or 2 the answer means what an acknowledgement means.
+    Publish: POST "/publish", Operator, Body<NewMessage> => Receipt;
+    /// Publish several messages. Those to one topic keep their order.
+    ///
+    /// If one is invalid, none is published.
+    PublishBatch: POST "/publish/batch", Operator, Body<Batch> => Receipts;
+}
+
+/// A user property.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct UserProperty {
+    pub name: String,
+    pub value: String,
+}
+
+/// The MQTT 5 properties that go with a message to its subscribers.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct MessageProperties {
+    /// The Payload Format Indicator.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub payload_is_utf8: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub content_type: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub response_topic: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub correlation_data_base64: Option<String>,
+    /// In order; names may repeat.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub user_properties: Vec<UserProperty>,
+}
+
+impl MessageProperties {
+    fn text_bytes(&self) -> usize {
+        let pairs = self.user_properties.iter().flat_map(|pair| [&pair.name, &pair.value]);
+        let texts = self.content_type.iter().chain(&self.response_topic).chain(&self.correlation_data_base64);
+        texts.chain(pairs).map(|text| text.len() + 16).sum()
+    }
+}
+
+/// A message to send. It has at most one of the three payloads.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewMessage {
+    /// The tenant. Default: the key's, or `default`.
+    pub tenant: Option<String>,
+    #[schema(min_length = 1, max_length = 65535)]
+    pub topic: String,
+    /// The payload as text.
+    pub payload: Option<String>,
+    /// The payload as base64.
+    pub payload_base64: Option<String>,
+    /// The payload as JSON, sent exactly as it is written.
+    #[schema(value_type = Option<serde_json::Value>)]
+    #[serde(default, deserialize_with = "even_null", skip_serializing_if = "Option::is_none")]
+    pub payload_json: Option<Box<RawValue>>,
+    /// 0, 1 or 2.
+    #[serde(default)]
+    #[schema(maximum = 2)]
+    pub qos: u8,
+    #[serde(default)]
+    pub retain: bool,
+    /// Seconds after which it is no longer delivered.
+    pub expiry_s: Option<u32>,
+    #[serde(default)]
+    pub properties: MessageProperties,
+}
+
+fn even_null<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<Box<RawValue>>, D::Error> {
+    Deserialize::deserialize(deserializer).map(Some)
+}
+
+/// A message. It has `payload` if that is text, and otherwise `payload_base64`.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[schema(as = Message)]
+pub struct ShownMessage {
+    pub topic: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub payload: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub payload_base64: Option<String>,
+    /// The size of the whole payload.
+    pub payload_bytes: usize,
+    /// Only the beginning of the payload is shown.
+    pub truncated: bool,
+    pub qos: u8,
+    pub retain: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expires_at: Option<Timestamp>,
+    pub properties: MessageProperties,
+}
+
+impl ShownMessage {
+    pub fn text_bytes(&self) -> usize {
+        let payload = self.payload.as_ref().or(self.payload_base64.as_ref()).map_or(0, String::len);
+        self.topic.len() + payload + self.properties.text_bytes()
+    }
+}
+
+/// What has come of a message.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Receipt {
+    /// Sessions and shared groups that subscribed to the topic just before. None if a node has not answered.
+    pub receivers: Option<u64>,
+    /// In a batch: why this message has failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problem: Option<Problem>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Batch {
+    #[schema(max_items = 1000)]
+    pub messages: Vec<NewMessage>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Receipts {
+    /// How many of them have a problem.
+    pub failed: usize,
+    /// In the order of the messages.
+    pub receipts: Vec<Receipt>,
+}

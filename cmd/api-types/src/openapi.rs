@@ -1,0 +1,150 @@
+//! Describes the routes in OpenAPI 3.1.
+
+use crate::request::Request;
+use crate::{
+    Access, Endpoint, PREFIX, Page, Problem, backup, bans, clients, cluster, keys, messages, ranges, retained,
+    sessions, status, streams, subscriptions, tenants,
+};
+use serde_json::{Value, json};
+use utoipa::openapi::path::Parameter;
+use utoipa::openapi::{RefOr, Schema};
+use utoipa::{PartialSchema, ToSchema};
+
+/// Named schemas.
+type Schemas = Vec<(String, RefOr<Schema>)>;
+
+/// A type with a named schema.
+pub trait Described {
+    /// Adds the schema, and those that it refers to. Returns its name.
+    fn describe(schemas: &mut Schemas) -> String;
+}
+
+impl<T: ToSchema> Described for T {
+    fn describe(schemas: &mut Schemas) -> String {
+        T::schemas(schemas);
+        schemas.push((T::name().into(), T::schema()));
+        T::name().into()
+    }
+}
+
+impl<T: ToSchema> Described for Page<T> {
+    fn describe(schemas: &mut Schemas) -> String {
+        use utoipa::openapi::{ArrayBuilder, ObjectBuilder, Ref};
+        let list = |name: String| ArrayBuilder::new().items(Ref::from_schema_name(name));
+        let unanswered = list(crate::Unanswered::describe(schemas))
+            .description(Some("The parts of the cluster that did not answer. Their items are missing from this page."));
+        let RefOr::T(Schema::Object(mut cursor)) = String::schema() else {
+            unreachable!("a string is described in place")
+        };
+        cursor.schema_type = [utoipa::openapi::Type::String, utoipa::openapi::Type::Null].into_iter().collect();
+        cursor.description = Some(
+            "The cursor for the next page; none on the last. A page may be short or empty, and still have one.".into(),
+        );
+        let page =
+            ObjectBuilder::new().description(Some("A page of a list.")).property("items", list(T::describe(schemas)));
+        let page = page.property("next_cursor", cursor).property("unanswered", unanswered);
+        let name = format!("Page_{}", T::name());
+        schemas.push((name.clone(), page.required("items").required("unanswered").into()));
+        name
+    }
+}
+
+/// The description, while it is being made.
+#[derive(Default)]
+#[expect(missing_debug_implementations, reason = "the schemas have none")]
+pub struct Description {
+    paths: Value,
+    schemas: Schemas,
+}
+
+impl Description {
+    /// `name` is in camel case, and `doc` has the lines of a doc comment.
+    pub(crate) fn add<E: Endpoint>(&mut self, tag: &str, name: &str, doc: &[&str]) {
+        let mut paragraphs = doc.split(|line| line.is_empty()).map(|lines| lines.concat().trim().to_owned());
+        let media_type = if E::PATH.starts_with("/streams/") { "text/event-stream" } else { "application/json" };
+        let mut operation = json!({
+            "operationId": snake_case(name),
+            "tags": [tag],
+            "summary": paragraphs.next(),
+            "description": paragraphs.chain([needs(E::ACCESS).to_owned()]).collect::<Vec<_>>().join(" "),
+            "responses": {
+                "200": { "description": "Done.", "content": self.content::<E::Answer>(media_type) },
+                "default": { "description": "Not done.", "content": self.content::<Problem>("application/problem+json") },
+            },
+        });
+        E::Request::describe(self, &mut operation);
+        self.paths[[PREFIX, E::PATH].concat()][E::METHOD.as_str().to_lowercase()] = operation;
+    }
+
+    pub(crate) fn content<T: Described>(&mut self, media_type: &str) -> Value {
+        json!({ media_type: { "schema": { "$ref": format!("#/components/schemas/{}", T::describe(&mut self.schemas)) } } })
+    }
+
+    pub(crate) fn set_parameters(operation: &mut Value, parameters: &[Parameter]) {
+        if !parameters.is_empty() {
+            operation["parameters"] = json!(parameters);
+        }
+    }
+}
+
+const fn needs(access: Access) -> &'static str {
+    match access {
+        Access::Viewer => "Any key may do this.",
+        Access::Operator => "Needs the role `operator`.",
+        Access::Admin => "Needs the role `admin`.",
+        Access::ClusterViewer => "Needs a key for the whole cluster.",
+        Access::ClusterAdmin => "Needs an admin of the whole cluster.",
+    }
+}
+
+fn snake_case(name: &str) -> String {
+    let letters =
+        name.chars().flat_map(|letter| letter.is_uppercase().then_some('_').into_iter().chain(letter.to_lowercase()));
+    letters.skip(1).collect()
+}
+
+/// The description of all routes.
+pub fn describe() -> Value {
+    let mut all = Description::default();
+    backup::describe(&mut all, "backup");
+    bans::describe(&mut all, "bans");
+    clients::describe(&mut all, "clients");
+    cluster::describe(&mut all, "cluster");
+    keys::describe(&mut all, "keys");
+    messages::describe(&mut all, "messages");
+    ranges::describe(&mut all, "cluster");
+    retained::describe(&mut all, "retained");
+    sessions::describe(&mut all, "sessions");
+    status::describe(&mut all, "status");
+    streams::describe(&mut all, "streams");
+    subscriptions::describe(&mut all, "subscriptions");
+    tenants::describe(&mut all, "tenants");
+    let schemas: Value = all.schemas.into_iter().map(|(name, schema)| (name, json!(schema))).collect();
+    let scheme = |name| json!({ "type": "http", "scheme": name });
+    json!({
+        "openapi": "3.1.0",
+        "info": {
+            "title": "bifro-uring",
+            "version": "1",
+            "description": "The management API. Any node answers for the whole cluster.",
+            "license": { "name": "Apache-2.0", "identifier": "Apache-2.0" },
+        },
+        "paths": all.paths,
+        "components": { "schemas": schemas, "securitySchemes": { "bearer": scheme("bearer"), "basic": scheme("basic") } },
+        "security": [{ "bearer": [] }, { "basic": [] }],
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_manual_has_the_description_of_these_routes() {
+        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/openapi.json");
+        let described = format!("{:#}\n", super::describe());
+        if std::env::var_os("UPDATE_OPENAPI").is_some() {
+            std::fs::write(file, &described).expect("the docs can be written");
+        }
+        let committed = std::fs::read_to_string(file).unwrap_or_default();
+        assert!(committed == described, "docs/openapi.json is outdated: run this test with UPDATE_OPENAPI=1");
+    }
+}

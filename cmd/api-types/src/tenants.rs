@@ -1,0 +1,172 @@
+//! Tenants: their figures, settings and quotas.
+
+use crate::request::{Body, Nothing, Paged, Query};
+use crate::{Changed, Page, Timestamp, Unanswered};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use utoipa::{IntoParams, ToSchema};
+
+endpoints! {
+    /// Show the figures of the whole cluster, or of one tenant.
+    Overview: GET "/overview", Viewer, Query<TenantQuery> => Overview;
+    /// List the tenants that have settings, data or clients, in the order of their names.
+    ListTenants: GET "/tenants", Viewer, Paged<Nothing> => Page<Tenant>;
+    /// Show the settings and quotas of a tenant. Any name is a tenant; without a name, `default` is shown.
+    ShowTenant: GET "/tenant", Viewer, Query<TenantQuery> => TenantDetails;
+    /// Change settings and quotas of a tenant, on all nodes and across restarts.
+    ///
+    /// Nodes that have not answered get them later.
+    SetTenant: PATCH "/tenant", ClusterAdmin, Body<TenantChange> => Changed;
+}
+
+/// What there is now, and what has gone through the live nodes since they started.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct Figures {
+    /// Connected clients.
+    pub clients: u64,
+    /// Persistent sessions, without those of ranges that have no leader.
+    pub sessions: u64,
+    /// Of these, the ones whose client is connected.
+    pub sessions_connected: u64,
+    pub subscriptions: u64,
+    /// Bytes queued in persistent sessions.
+    pub queued_bytes: u64,
+    /// Retained messages.
+    pub retained: u64,
+    pub retained_bytes: u64,
+    /// PUBLISH packets from clients.
+    pub messages_received: u64,
+    /// PUBLISH packets to clients.
+    pub messages_sent: u64,
+    pub bytes_received: u64,
+    pub bytes_sent: u64,
+}
+
+impl Figures {
+    /// Adds the figures of another tenant on the same node.
+    #[must_use]
+    pub fn plus(self, other: Self) -> Self {
+        Self {
+            clients: self.clients + other.clients,
+            sessions: self.sessions + other.sessions,
+            sessions_connected: self.sessions_connected + other.sessions_connected,
+            subscriptions: self.subscriptions + other.subscriptions,
+            queued_bytes: self.queued_bytes + other.queued_bytes,
+            retained: self.retained + other.retained,
+            retained_bytes: self.retained_bytes + other.retained_bytes,
+            messages_received: self.messages_received + other.messages_received,
+            messages_sent: self.messages_sent + other.messages_sent,
+            bytes_received: self.bytes_received + other.bytes_received,
+            bytes_sent: self.bytes_sent + other.bytes_sent,
+        }
+    }
+
+    /// Adds the figures of another node, which has a copy of the same retained messages or none.
+    #[must_use]
+    pub fn join(self, other: Self) -> Self {
+        let (retained, retained_bytes) =
+            (self.retained.max(other.retained), self.retained_bytes.max(other.retained_bytes));
+        Self { retained, retained_bytes, ..self.plus(other) }
+    }
+}
+
+/// Figures that are not kept for each tenant.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct Totals {
+    /// Nodes that have answered.
+    pub nodes: u64,
+    /// Messages queued in persistent sessions.
+    pub queued: u64,
+    /// Messages dropped because a client was too slow, or its queue full.
+    pub dropped: u64,
+    /// Connections accepted.
+    pub sockets: u64,
+    /// CONNECT packets accepted.
+    pub connects: u64,
+    /// CONNECT packets refused.
+    pub connects_refused: u64,
+    /// Memory that counts against the nodes' budgets.
+    pub memory_bytes: u64,
+    /// The longest time that a node has been running.
+    pub uptime_s: u64,
+}
+
+impl Totals {
+    /// Adds the totals of another node.
+    #[must_use]
+    pub fn join(self, other: Self) -> Self {
+        Self {
+            nodes: self.nodes + other.nodes,
+            queued: self.queued + other.queued,
+            dropped: self.dropped + other.dropped,
+            sockets: self.sockets + other.sockets,
+            connects: self.connects + other.connects,
+            connects_refused: self.connects_refused + other.connects_refused,
+            memory_bytes: self.memory_bytes + other.memory_bytes,
+            uptime_s: self.uptime_s.max(other.uptime_s),
+        }
+    }
+}
+
+/// A tenant.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Tenant {
+    pub name: String,
+    pub figures: Figures,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct TenantQuery {
+    /// The tenant. Default: the key's.
+    pub tenant: Option<String>,
+}
+
+/// A setting or quota.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Setting {
+    /// Its key in `[tenant.NAME]`, such as `maximum_qos` or `quota.total_connections`.
+    pub key: String,
+    /// The value in force on the node that answers.
+    pub value: Value,
+    /// `api`, `webhook`, `tenant`, `tenant_defaults` or `default`; the first wins.
+    pub source: String,
+    /// For a quota, which applies to each node: the highest use on any node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub used: Option<u64>,
+}
+
+/// A tenant with its settings.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct TenantDetails {
+    pub name: String,
+    pub figures: Figures,
+    pub settings: Vec<Setting>,
+    pub unanswered: Vec<Unanswered>,
+}
+
+/// Changes of a tenant's settings.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TenantChange {
+    pub tenant: String,
+    /// Keys of `[tenant.NAME]`. Null takes back what the API has set. Other keys stay as they are.
+    #[schema(value_type = HashMap<String, Value>)]
+    pub settings: Map<String, Value>,
+}
+
+/// The figures of the cluster, or of one tenant.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Overview {
+    /// The release of the node that answers.
+    pub version: String,
+    /// Its time.
+    pub at: Timestamp,
+    /// None for the whole cluster.
+    pub tenant: Option<String>,
+    pub figures: Figures,
+    /// Only for the whole cluster.
+    pub totals: Option<Totals>,
+    pub unanswered: Vec<Unanswered>,
+}

@@ -1,0 +1,112 @@
+//! `bifroctl cluster`: the nodes as one of them sees them.
+
+use super::Console;
+use super::endpoint::Admin;
+use super::error::CtlError;
+use bifro_api_types::cluster::{ClusterPage, LoadPage, NodePage};
+use bifro_api_types::ranges::RangesPage;
+use bifro_core::roles::Roles;
+use clap::Args;
+use reqwest::Method;
+use std::collections::BTreeMap;
+
+/// Path and query of the request.
+const PAGE: &str = "/cluster?loads";
+
+/// Shows the nodes of the cluster.
+#[derive(Debug, Args)]
+pub(crate) struct ClusterArgs {
+    #[command(flatten)]
+    admin: Admin,
+    /// Print the node's response as JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+impl ClusterArgs {
+    pub(crate) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
+        let body = self.admin.ask(Method::GET, PAGE)?;
+        if self.json {
+            return print(console, &format!("{body}\n"));
+        }
+        print(console, &table(&read(&self.admin, &body)?))?;
+        let RangesPage { survives, moving, .. } = ranges(&self.admin)?;
+        let lines = [survives.map(|it| format!("the cluster {}\n", it.detail)), moving.map(|it| format!("{it}\n"))];
+        print(console, &lines.into_iter().flatten().collect::<String>())
+    }
+}
+
+/// Fetches the ranges from an admin endpoint.
+pub(crate) fn ranges(admin: &Admin) -> Result<RangesPage, CtlError> {
+    admin.read("list of ranges", &admin.ask(Method::GET, "/ranges")?)
+}
+
+/// Fetches the cluster's membership from an admin endpoint.
+pub(crate) fn page(admin: &Admin) -> Result<ClusterPage, CtlError> {
+    read(admin, &admin.ask(Method::GET, PAGE)?)
+}
+
+fn read(admin: &Admin, body: &str) -> Result<ClusterPage, CtlError> {
+    admin.read("list of nodes", body)
+}
+
+pub(crate) fn print(console: &mut Console<'_>, text: &str) -> Result<(), CtlError> {
+    console.output.write_all(text.as_bytes()).map_err(CtlError::output)
+}
+
+fn table(page: &ClusterPage) -> String {
+    let Some(local) = &page.local else {
+        return "this node is alone: its configuration has no [cluster]\n".to_owned();
+    };
+    let mut text = match &page.cluster {
+        Some(cluster) => format!("cluster {cluster}\n"),
+        None => String::new(),
+    };
+    text +=
+        &line(["NODE", "ADDRESS", "STATUS", "HEALTH", "STARTS", "SHARDS", "LEADS", "REPLICAS", "CONNECTIONS", "ROLES"]);
+    for node in &page.nodes {
+        let is_known = node.status != "unseen";
+        let count = |count: u32| if is_known { count.to_string() } else { "-".to_owned() };
+        let mark = if node.id == *local { "*" } else { "" };
+        let load = |count: fn(&LoadPage) -> u32| {
+            node.load.as_ref().map_or_else(|| "-".to_owned(), |load| count(load).to_string())
+        };
+        text += &line([
+            &format!("{}{mark}", node.id),
+            &node.address,
+            if node.draining && node.status == "alive" { "draining" } else { &node.status },
+            // Only a node that runs reports its health.
+            if ["alive", "suspect"].contains(&node.status.as_str()) { &node.health } else { "-" },
+            &count(node.starts),
+            &count(node.shards.into()),
+            &load(|load| load.led.into()),
+            &load(|load| load.replicas.into()),
+            &load(|load| load.connections),
+            &if is_known { roles(node) } else { "-".to_owned() },
+        ]);
+    }
+    let mut zones = BTreeMap::<&str, Vec<&str>>::new();
+    for node in &page.nodes {
+        node.zone.iter().for_each(|zone| zones.entry(zone).or_default().push(&node.id));
+    }
+    for (zone, nodes) in zones {
+        text += &format!("zone {zone}: {}\n", nodes.join(" "));
+    }
+    text
+}
+
+fn line([id, address, status, health, starts, shards, led, replicas, connections, roles]: [&str; 10]) -> String {
+    format!(
+        "{id:<22} {address:<22} {status:<8} {health:<8} {starts:>6} {shards:>6} {led:>5} {replicas:>8} \
+         {connections:>11}  {roles}\n"
+    )
+}
+
+/// A node's roles, or `all` or `none`.
+fn roles(node: &NodePage) -> String {
+    match node.roles.len() {
+        0 => "none".to_owned(),
+        all if all == Roles::NAMED.len() => "all".to_owned(),
+        _ => node.roles.join(","),
+    }
+}

@@ -1,0 +1,223 @@
+//! Requests to the admin endpoint of a node.
+//!
+//! Address and key come from the command line, else the environment, else `~/.config/bifroctl.toml`.
+
+use super::error::CtlError;
+use super::server::Server;
+use bifro_api_types::request::{Encoded, Request};
+use bifro_api_types::{Endpoint as Route, PREFIX, Problem};
+use bifro_node::auth::http_client::{CallError, Caller, cause};
+use clap::Args;
+use reqwest::{Method, Response, Url};
+use serde::Deserialize;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// How long a node may be silent. It ends a request after 15 s itself, and a stream has a heartbeat.
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// The endpoint if none is named.
+const DEFAULT_URL: &str = "127.0.0.1:9091";
+/// Bytes of an answer at most: a page of a backup with the largest message.
+const RESPONSE_BYTES_MAX: usize = 1 << 30;
+
+/// The option that names the endpoint.
+#[derive(Clone, Debug, Default, Args)]
+pub(crate) struct Admin {
+    /// Admin endpoint of any node: host and port, or a URL. Default: BIFROCTL_URL, `url` in ~/.config/bifroctl.toml,
+    /// or 127.0.0.1:9091. The key comes from BIFROCTL_KEY, or `key` in that file.
+    #[arg(long, visible_alias = "admin", global = true)]
+    pub(crate) url: Option<String>,
+}
+
+/// `bifroctl.toml`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Settings {
+    url: Option<String>,
+    key: Option<String>,
+    /// The CAs to trust for an `https` URL.
+    ca_file: Option<PathBuf>,
+    /// The client certificate and its key, if the endpoint asks for one.
+    cert_file: Option<PathBuf>,
+    key_file: Option<PathBuf>,
+}
+
+impl Settings {
+    fn load() -> Result<Self, CtlError> {
+        let variable = |name| std::env::var(name).ok().filter(|value| !value.trim().is_empty());
+        let directory = variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")? + "/.config"));
+        let mut settings = Self::default();
+        if let Some(path) =
+            directory.map(|directory| PathBuf::from(directory).join("bifroctl.toml")).filter(|path| path.exists())
+        {
+            let text = bifro_net::files::read_text(&path, 64 << 10);
+            let text = text.map_err(|fault| CtlError::Usage(format!("{}: {}", fault.path, fault.problem)))?;
+            // The parser's own message would quote the line, which may hold the key.
+            settings = toml::from_str(&text).map_err(|error| {
+                let line = error.span().map_or(1, |span| text[..span.start].split('\n').count());
+                CtlError::Usage(format!(
+                    "{}:{line}: {}; write `url = \"…\"` and `key = \"…\"`",
+                    path.display(),
+                    error.message()
+                ))
+            })?;
+        }
+        Ok(Self {
+            url: variable("BIFROCTL_URL").or(settings.url),
+            key: variable("BIFROCTL_KEY").or(settings.key),
+            ca_file: variable("BIFROCTL_CA_FILE").map(PathBuf::from).or(settings.ca_file),
+            cert_file: variable("BIFROCTL_CERT_FILE").map(PathBuf::from).or(settings.cert_file),
+            key_file: variable("BIFROCTL_KEY_FILE").map(PathBuf::from).or(settings.key_file),
+        })
+    }
+}
+
+/// The path of a route, with a query.
+pub(crate) fn target<E: Route>(query: &str) -> String {
+    format!("{PREFIX}{}?{query}", E::PATH).trim_end_matches('?').to_owned()
+}
+
+/// An admin endpoint.
+pub(crate) struct Endpoint {
+    /// For messages.
+    server: String,
+    /// The URL without a slash at its end.
+    base: String,
+    /// A node that is called directly accepts only some host names, and a proxy needs the right one.
+    is_direct: bool,
+    key: Option<String>,
+    caller: Caller,
+    runtime: tokio::runtime::Runtime,
+}
+
+impl Admin {
+    pub(crate) fn open(&self) -> Result<Endpoint, CtlError> {
+        let settings = Settings::load()?;
+        let url = self.url.as_deref().or(settings.url.as_deref()).unwrap_or(DEFAULT_URL).trim().trim_end_matches('/');
+        let wrong = |problem: String| CtlError::Usage(format!("--url {url}: {problem}"));
+        let is_direct = !url.starts_with("https://") && !url.trim_start_matches("http://").contains('/');
+        let server = if is_direct { Server::parse_admin(url).map_err(wrong)?.to_string() } else { url.to_owned() };
+        let base = if is_direct { format!("http://{server}") } else { server.clone() };
+        Url::parse(&base).map_err(|error| wrong(error.to_string()))?;
+        let key = settings.key.map(|key| key.trim().to_owned());
+        if key.as_ref().is_some_and(|key| !key.bytes().all(|byte| byte.is_ascii_graphic())) {
+            return Err(CtlError::Usage("the API key has a space or another odd character: copy it again".to_owned()));
+        }
+        // Each wait has its own limit, and a stream as a whole has none.
+        let (ca_file, timeout) = (settings.ca_file.as_deref(), Duration::from_secs(u32::MAX.into()));
+        let caller = match (&settings.cert_file, &settings.key_file) {
+            (Some(cert_file), Some(key_file)) => Caller::with_certificate(ca_file, cert_file, key_file, timeout)?,
+            (None, None) => Caller::new("ca_file", ca_file, timeout)?,
+            _ => return Err(CtlError::Usage("a client certificate needs both cert_file and key_file".to_owned())),
+        };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.map_err(|source| CtlError::Connect { server: server.clone(), source })?;
+        Ok(Endpoint { server, base, is_direct, key, caller, runtime })
+    }
+
+    /// Sends a request without a body, and returns the answer.
+    pub(crate) fn ask(&self, method: Method, path: &str) -> Result<String, CtlError> {
+        self.open()?.fetch(method, path, "")
+    }
+
+    /// The same for an answer in JSON, which is to be `what`.
+    pub(crate) fn read<T: serde::de::DeserializeOwned>(&self, what: &str, body: &str) -> Result<T, CtlError> {
+        serde_json::from_str(body)
+            .or_else(|error| Err(self.open()?.fault(format!("its answer is no {what} ({error})"))))
+    }
+}
+
+impl Endpoint {
+    pub(crate) fn fault(&self, problem: String) -> CtlError {
+        CtlError::Admin { server: self.server.clone(), problem }
+    }
+
+    fn wait<T>(&self, step: impl Future<Output = Result<T, CallError>>) -> Result<T, CtlError> {
+        let outcome = self.runtime.block_on(async { tokio::time::timeout(TIMEOUT, step).await });
+        outcome.map_err(|_| self.fault(format!("does not answer within {TIMEOUT:?}")))?.map_err(|error| match error {
+            CallError::Transport(error) if error.is_connect() => {
+                CtlError::Connect { server: self.server.clone(), source: std::io::Error::other(cause(&error)) }
+            }
+            error => self.fault(format!("does not speak HTTP, or has hung up ({error})")),
+        })
+    }
+
+    /// Sends a request, and returns the head of a successful answer. `last_id` resumes a stream.
+    pub(crate) fn begin(
+        &self,
+        method: Method,
+        path: &str,
+        body: &str,
+        last_id: Option<&str>,
+    ) -> Result<Response, CtlError> {
+        let request = |client: &reqwest::Client| {
+            let request = client.request(method.clone(), format!("{}{path}", self.base)).body(body.to_owned());
+            let bearer = self.key.as_ref().map(|key| format!("Bearer {key}"));
+            let headers = [
+                ("host", self.is_direct.then_some("localhost")),
+                ("authorization", bearer.as_deref()),
+                ("last-event-id", last_id),
+            ];
+            headers
+                .into_iter()
+                .filter_map(|(name, value)| Some((name, value?)))
+                .fold(request, |request, (name, value)| request.header(name, value))
+        };
+        let response = self.wait(self.caller.send(request))?;
+        if response.status().is_success() { Ok(response) } else { Err(self.refusal(path, response)?) }
+    }
+
+    fn refusal(&self, path: &str, response: Response) -> Result<CtlError, CtlError> {
+        let (status, text) = (response.status().as_u16(), self.body(response)?);
+        Ok(match serde_json::from_str(&text) {
+            Ok(Problem { detail, field, .. }) => {
+                CtlError::Problem { status, detail: field.map(|field| field + ": ").unwrap_or_default() + &detail }
+            }
+            // The older routes explain in plain text.
+            _ if matches!(status, 400 | 404 | 409 | 503) && !text.is_empty() && !text.starts_with('<') => {
+                (if status == 404 { CtlError::NotFound } else { CtlError::Usage })(text.trim().to_owned())
+            }
+            _ if status == 413 => CtlError::Problem {
+                status,
+                detail: format!(
+                    "a proxy at {} refuses the request as too large: raise its limit (nginx: client_max_body_size)",
+                    self.server
+                ),
+            },
+            _ if status != 404 && status >= 401 => {
+                CtlError::Problem { status, detail: format!("{} answers with status {status}", self.server) }
+            }
+            _ => self.fault(format!(
+                "answers {} with status {status}: is it an older version?",
+                path.split('?').next().unwrap_or(path)
+            )),
+        })
+    }
+
+    /// The next bytes of an answer; none at its end.
+    pub(crate) fn chunk(&self, response: &mut Response) -> Result<Option<impl AsRef<[u8]> + use<>>, CtlError> {
+        self.wait(async { Ok(response.chunk().await?) })
+    }
+
+    fn body(&self, mut response: Response) -> Result<String, CtlError> {
+        let mut body = Vec::new();
+        while let Some(chunk) = self.chunk(&mut response)? {
+            body.extend_from_slice(chunk.as_ref());
+            if body.len() > RESPONSE_BYTES_MAX {
+                return Err(self.fault(CallError::TooLarge(RESPONSE_BYTES_MAX).to_string()));
+            }
+        }
+        String::from_utf8(body).map_err(|_| self.fault("its answer is no text".to_owned()))
+    }
+
+    /// Calls a route of the API, and returns its answer as text.
+    pub(crate) fn send<E: Route>(&self, _: E, request: &E::Request) -> Result<String, CtlError> {
+        let Encoded { query, body } = request.encode();
+        self.fetch(E::METHOD, &target::<E>(&query), &body)
+    }
+
+    /// Sends a request, and returns the whole answer.
+    pub(crate) fn fetch(&self, method: Method, path: &str, body: &str) -> Result<String, CtlError> {
+        self.body(self.begin(method, path, body, None)?)
+    }
+}

@@ -1,0 +1,197 @@
+//! What can go wrong in `bifroctl`. Each message says what happened, where, and what to do.
+
+use bifro_mqtt::codec::DecodeError;
+use bifro_mqtt::reason::Reason;
+use bifro_net::links::CertificateFault;
+use bifro_node::auth::LoadError;
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// Why a command failed.
+#[derive(Debug, thiserror::Error)]
+pub enum CtlError {
+    /// A file is malformed or cannot be read.
+    #[error(transparent)]
+    Load(#[from] LoadError),
+    /// A file cannot be written.
+    #[error("{path}: cannot {action} ({source}); check the permissions of the file and its directory")]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// The operation that failed.
+        action: &'static str,
+        /// The underlying I/O error.
+        source: io::Error,
+    },
+    /// Another edit of the file is under way.
+    #[error(
+        "{lock}: exists, so another bifroctl is changing the file; if none runs, one was killed: remove it and \
+         try again"
+    )]
+    Busy {
+        /// The lock file.
+        lock: PathBuf,
+    },
+    /// An existing file would have to be overwritten.
+    #[error("{path}: exists already, and nothing was written; take another --dir or --name, or --force to replace it")]
+    Exists {
+        /// The file.
+        path: PathBuf,
+    },
+    /// A CA file is unusable, or nodes would reject the new certificate.
+    #[error("{file}: {problem}; nothing was written")]
+    CertificateFile {
+        /// The file.
+        file: String,
+        /// What is wrong with it, and what to do.
+        problem: String,
+    },
+    /// A certificate or key could not be made.
+    #[error("no certificate can be made ({0})")]
+    Certificate(#[from] rcgen::Error),
+    /// There is no such user in the file.
+    #[error("{path}: no user {login:?}")]
+    NoSuchUser {
+        /// The file.
+        path: PathBuf,
+        /// The login given on the command line.
+        login: String,
+    },
+    /// The password is not the user's.
+    #[error("wrong password for {login:?}")]
+    WrongPassword {
+        /// The login given on the command line.
+        login: String,
+    },
+    /// The command line, or what was typed, is not usable.
+    #[error("{0}")]
+    Usage(String),
+    /// Some retained messages were not copied.
+    #[error("the copy is incomplete: {0}")]
+    Incomplete(String),
+    /// Standard input or the terminal could not be read.
+    #[error("cannot read {what} ({source})")]
+    Input {
+        /// What was to be read.
+        what: &'static str,
+        /// The underlying I/O error.
+        source: io::Error,
+    },
+    /// The reader of standard output has closed it; not a failure.
+    #[error("standard output is closed")]
+    OutputClosed,
+    /// Standard output could not be written.
+    #[error("cannot write to standard output ({0})")]
+    Output(#[source] io::Error),
+    /// An admin endpoint gave no valid response.
+    #[error("{server}: {problem}; is this the address in admin.bind of a node?")]
+    Admin {
+        /// Host and port.
+        server: String,
+        /// What is wrong.
+        problem: String,
+    },
+    /// The management API has refused a request.
+    #[error("{}", bifro_node::logging::printable(detail))]
+    Problem {
+        /// The HTTP status.
+        status: u16,
+        /// What is wrong, and what to do.
+        detail: String,
+    },
+    /// The command names something that does not exist.
+    #[error("{0}")]
+    NotFound(String),
+    /// The command was carried out, but not on all nodes.
+    #[error("incomplete: {0}")]
+    Unanswered(String),
+    /// No connection.
+    #[error("{server}: cannot connect ({source}); check host and port, and that the broker listens there")]
+    Connect {
+        /// Host and port.
+        server: String,
+        /// The underlying I/O error.
+        source: io::Error,
+    },
+    /// TLS cannot be set up.
+    #[error("{server}: no TLS connection ({problem}); check the CA, certificate and key, and that the port speaks TLS")]
+    Tls {
+        /// Host and port.
+        server: String,
+        /// What is wrong.
+        problem: String,
+    },
+    /// The connection broke.
+    #[error("{server}: connection lost while {doing} ({source})")]
+    Lost {
+        /// Host and port.
+        server: String,
+        /// The operation in progress.
+        doing: &'static str,
+        /// The underlying I/O error.
+        source: io::Error,
+    },
+    /// No answer in time.
+    #[error("{server}: no answer while {doing}; check that the port speaks MQTT, or raise --timeout")]
+    Timeout {
+        /// Host and port.
+        server: String,
+        /// The operation in progress.
+        doing: &'static str,
+    },
+    /// The broker refused a request.
+    #[error("{server}: the broker refused {what}: {reason}{detail}")]
+    Refused {
+        /// Host and port.
+        server: String,
+        /// What was refused.
+        what: String,
+        /// The reason code.
+        reason: Reason,
+        /// The broker's explanation, if any.
+        detail: String,
+    },
+    /// The broker broke the protocol.
+    #[error("{server}: the peer does not speak MQTT as asked for ({problem}); check the port and --protocol")]
+    Protocol {
+        /// Host and port.
+        server: String,
+        /// The violation.
+        problem: String,
+    },
+}
+
+impl From<CertificateFault> for CtlError {
+    fn from(fault: CertificateFault) -> Self {
+        Self::CertificateFile { file: fault.file, problem: fault.problem }
+    }
+}
+
+impl CtlError {
+    pub(crate) const fn exit_code(&self) -> u8 {
+        match self {
+            Self::Problem { status: 404, .. } | Self::NotFound(_) => 3,
+            Self::Problem { status: 401 | 403, .. } => 4,
+            Self::Unanswered(_) => 5,
+            _ => 1,
+        }
+    }
+
+    /// Whether the same request may succeed later.
+    pub(crate) const fn is_temporary(&self) -> bool {
+        matches!(self, Self::Problem { status: 502..=504, .. } | Self::Connect { .. } | Self::Admin { .. })
+    }
+
+    pub(crate) fn file(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> Self {
+        let path = path.to_owned();
+        move |source| Self::File { path, action, source }
+    }
+
+    pub(crate) fn output(source: io::Error) -> Self {
+        if source.kind() == io::ErrorKind::BrokenPipe { Self::OutputClosed } else { Self::Output(source) }
+    }
+
+    pub(crate) fn malformed(server: &str, error: DecodeError) -> Self {
+        Self::Protocol { server: server.to_owned(), problem: error.to_string() }
+    }
+}

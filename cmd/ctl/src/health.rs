@@ -1,0 +1,55 @@
+//! `bifroctl health`: a probe for containers that have no HTTP client.
+
+use super::Console;
+use super::cluster::print;
+use super::endpoint::Admin;
+use super::error::CtlError;
+use bifro_node::config::{Environment, Loaded, Source};
+use clap::Args;
+use reqwest::Method;
+use std::path::PathBuf;
+
+/// Asks a node whether it is alive.
+#[derive(Debug, Args)]
+pub(crate) struct HealthArgs {
+    /// Ask whether the node accepts clients (/readyz) as well as whether its shards run (/healthz).
+    #[arg(long)]
+    ready: bool,
+    /// Endpoint of the node: host and port, or a URL. Default: BIFRO_ADMIN__MONITORING_BIND, BIFRO_ADMIN__BIND, or
+    /// 127.0.0.1:9091.
+    #[arg(long, visible_alias = "url")]
+    admin: Option<String>,
+    /// Take the admin endpoint from the node's configuration file and the environment.
+    #[arg(long, value_name = "FILE", conflicts_with = "admin")]
+    config: Option<PathBuf>,
+}
+
+impl HealthArgs {
+    pub(crate) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
+        let admin = self.endpoint()?;
+        if admin.is_empty() {
+            return Err(CtlError::Usage("the node has no admin endpoint to ask: set admin.bind".to_owned()));
+        }
+        let admin = Admin { url: Some(admin) };
+        let health = admin.ask(Method::GET, "/healthz")?;
+        print(console, &if self.ready { admin.ask(Method::GET, "/readyz")? } else { health })
+    }
+
+    /// An address such as 0.0.0.0 needs no translation: Linux connects it to loopback.
+    fn endpoint(&self) -> Result<String, CtlError> {
+        let Some(file) = &self.config else {
+            let monitoring = || std::env::var("BIFRO_ADMIN__MONITORING_BIND").ok().filter(|bind| !bind.is_empty());
+            let stated = self.admin.clone().or_else(monitoring).or_else(|| std::env::var("BIFRO_ADMIN__BIND").ok());
+            return Ok(stated.unwrap_or_else(|| "127.0.0.1:9091".to_owned()));
+        };
+        let loaded = Loaded::load_with(Source::File(file.clone()), &Environment::of_process())
+            .map_err(|errors| CtlError::Usage(errors.to_string()))?;
+        let admin = &loaded.config.admin;
+        if admin.tls.is_some() && admin.monitoring_bind.is_none() {
+            return Err(CtlError::Usage(
+                "admin.bind speaks TLS: set admin.monitoring_bind, or give --url https://NAME:PORT".to_owned(),
+            ));
+        }
+        Ok(admin.monitoring_bind.or(admin.bind).map(|bind| bind.to_string()).unwrap_or_default())
+    }
+}

@@ -1,0 +1,115 @@
+//! `bifroctl import mosquitto`: translates a mosquitto 2.x configuration into node.toml, access rules and passwords.
+//!
+//! Invariants:
+//! - A restriction on access that has no counterpart is never dropped. The listener, user or rule is dropped instead.
+//! - Every option is either translated or reported with its file and line.
+//! - No file is overwritten, and no output remains unless the broker's own loader accepts it.
+
+mod access;
+mod acl;
+mod advice;
+mod conf;
+mod listener;
+mod node_toml;
+mod passwords;
+mod plugins;
+mod report;
+mod settings;
+
+use self::conf::{Conf, PathMap};
+use self::report::Report;
+use super::{Console, CtlError};
+use bifro_node::config::{Loaded, Source};
+use clap::{Args, Subcommand};
+use std::fs::{self, OpenOptions};
+use std::io::{ErrorKind, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+/// Largest input file.
+const FILE_BYTES_MAX: usize = 16 << 20;
+
+/// Arguments of `bifroctl import`.
+#[derive(Debug, Args)]
+pub(super) struct ImportArgs {
+    #[command(subcommand)]
+    command: ImportCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum ImportCommand {
+    /// Write node.toml, acl.conf and passwords from a mosquitto.conf, and list the lines that have no counterpart.
+    Mosquitto {
+        /// The main configuration file of mosquitto.
+        conf: PathBuf,
+        /// Directory for the new files; created if needed. Existing files are never overwritten.
+        #[arg(long, value_name = "DIR", default_value = ".")]
+        out: PathBuf,
+        /// Look for paths below FROM in TO, as for a container's volume: /mosquitto/config=./config. May be repeated.
+        #[arg(long, value_name = "FROM=TO", value_parser = PathMap::parse)]
+        map: Vec<PathMap>,
+    },
+}
+
+/// A file to create in the output directory.
+struct OutputFile {
+    name: String,
+    text: String,
+    mode: u32,
+}
+
+impl ImportArgs {
+    pub(super) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
+        let ImportCommand::Mosquitto { conf, out, map } = &self.command;
+        let conf = Conf::read(conf, map)?;
+        let mut report = Report::default();
+        let mut listeners = listener::translate(&conf, &mut report)?;
+        let access = access::merge(&mut listeners, &mut report);
+        let settings = settings::translate(&conf, &listeners, &mut report)?;
+        advice::report_unused(&conf, &mut report);
+        if listeners.is_empty() {
+            return Err(CtlError::Usage(format!("no listener can be imported; nothing was written\n{report}")));
+        }
+        let files = node_toml::render(&listeners, access, &settings, &report);
+        let mut created = Vec::new();
+        if let Err(error) = write(out, &files, &mut created).and_then(|()| validate(out)) {
+            for path in created {
+                // The first error is the one to report.
+                let _ = fs::remove_file(path);
+            }
+            return Err(error);
+        }
+        let names: Vec<_> = created.iter().map(|path| path.display().to_string()).collect();
+        write!(console.output, "{report}").map_err(CtlError::output)?;
+        let (names, listeners, notes) = (names.join(", "), listeners.len(), report.count());
+        writeln!(console.notes, "wrote {names}; listeners: {listeners}, notes to review: {notes}")
+            .map_err(CtlError::output)
+    }
+}
+
+fn write(dir: &Path, files: &[OutputFile], created: &mut Vec<PathBuf>) -> Result<(), CtlError> {
+    fs::create_dir_all(dir).map_err(CtlError::file(dir, "create it"))?;
+    for OutputFile { name, text, mode } in files {
+        let path = dir.join(name);
+        let opened = OpenOptions::new().write(true).create_new(true).mode(*mode).open(&path);
+        let mut file = opened.map_err(|error| match error.kind() {
+            ErrorKind::AlreadyExists => CtlError::Usage(format!(
+                "{}: exists already, and nothing was written; choose another directory with --out",
+                path.display()
+            )),
+            _ => CtlError::file(&path, "create it")(error),
+        })?;
+        created.push(path.clone());
+        file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(CtlError::file(&path, "write it"))?;
+    }
+    Ok(())
+}
+
+/// Runs the checks of `bifro-uring --check-config`.
+fn validate(dir: &Path) -> Result<(), CtlError> {
+    let rejected = |problem: String| {
+        CtlError::Usage(format!("the broker would not start with the result, so nothing was written: {problem}"))
+    };
+    let loaded = Loaded::load(Source::File(dir.join(node_toml::NAME))).map_err(|error| rejected(error.to_string()))?;
+    bifro_node::node::check(&loaded).map_err(|error| rejected(error.to_string()))
+}

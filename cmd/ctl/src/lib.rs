@@ -1,0 +1,134 @@
+//! `bifroctl`, the operator's tool: the management API, credential files, node certificates, cluster administration,
+//! migration from other brokers, and a simple MQTT client.
+//!
+//! Secrets are never written to standard output or error, except a new API key.
+
+mod certs;
+mod cluster;
+mod connection;
+mod copy;
+mod credential_file;
+mod doctor;
+mod endpoint;
+mod error;
+mod health;
+mod import;
+mod manage;
+mod node;
+mod options;
+mod passwd;
+mod progress;
+mod publish;
+mod range;
+mod server;
+mod service;
+mod subscribe;
+mod tls;
+
+#[cfg(test)]
+mod tests;
+
+pub use self::error::CtlError;
+
+use clap::{Parser, Subcommand};
+use std::fmt;
+use std::io::{self, Read, Write};
+use std::process::ExitCode;
+
+const EXIT_CODES: &str =
+    "Exit codes: 0 done, 1 failed, 2 wrong usage, 3 not found, 4 not allowed, 5 some nodes have not answered.";
+
+/// Manages the clients, data, nodes and credentials of bifro-uring, and speaks MQTT with it.
+#[derive(Debug, Parser)]
+#[command(name = "bifroctl", version, about, after_help = EXIT_CODES)]
+pub struct Cli {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    #[command(flatten)]
+    Manage(Box<manage::ManageCommand>),
+    /// Change or check a file of passwords or SCRAM credentials.
+    Passwd(passwd::PasswdArgs),
+    /// Make certificates for the nodes of a cluster.
+    Certs(certs::CertsArgs),
+    /// Show the nodes of the cluster.
+    Cluster(cluster::ClusterArgs),
+    /// Drain a node, or remove it from the cluster.
+    Node(node::NodeArgs),
+    /// Show ranges, transfer their leadership, or recover them after a loss of quorum.
+    Range(range::RangeArgs),
+    /// Show what each node does.
+    Service(service::ServiceArgs),
+    /// Check this machine for a node: exit code 1 if one could not start.
+    Doctor(doctor::DoctorArgs),
+    /// Ask a node whether it is alive or ready: exit code 0 if so, otherwise 1.
+    Health(health::HealthArgs),
+    /// Translate the configuration of another broker.
+    Import(import::ImportArgs),
+    /// Copy data from one broker to another.
+    Copy(copy::CopyArgs),
+    /// Publish messages.
+    Pub(publish::PublishArgs),
+    /// Subscribe and print the messages.
+    Sub(subscribe::SubscribeArgs),
+}
+
+/// The tool's standard streams, which tests replace.
+pub struct Console<'a> {
+    /// Standard input.
+    pub input: &'a mut dyn Read,
+    /// Standard output.
+    pub output: &'a mut dyn Write,
+    /// Standard error.
+    pub notes: &'a mut dyn Write,
+    /// Asks for a password on the terminal.
+    pub prompt: &'a mut dyn FnMut(&str) -> io::Result<String>,
+}
+
+impl fmt::Debug for Console<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Console")
+    }
+}
+
+impl Cli {
+    /// Runs the command.
+    ///
+    /// # Errors
+    /// [`CtlError`]: what happened, where, and what to do.
+    pub fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
+        match &self.command {
+            Command::Manage(command) => command.run(console),
+            Command::Passwd(args) => args.run(console),
+            Command::Certs(args) => args.run(console),
+            Command::Cluster(args) => args.run(console),
+            Command::Node(args) => args.run(console),
+            Command::Range(args) => args.run(console),
+            Command::Service(args) => args.run(console),
+            Command::Doctor(args) => args.run(console),
+            Command::Health(args) => args.run(console),
+            Command::Import(args) => args.run(console),
+            Command::Copy(args) => args.run(console),
+            Command::Pub(args) => args.run(console),
+            Command::Sub(args) => args.run(console),
+        }
+    }
+
+    /// Runs the command with the standard streams of the process, and reports any error.
+    pub fn run_in_process(&self) -> ExitCode {
+        let (mut input, mut output, mut notes) = (io::stdin().lock(), io::stdout().lock(), io::stderr());
+        let mut prompt = |text: &str| rpassword::prompt_password(text);
+        let mut console = Console { input: &mut input, output: &mut output, notes: &mut notes, prompt: &mut prompt };
+        match self.run(&mut console) {
+            Ok(()) | Err(CtlError::OutputClosed) => ExitCode::SUCCESS,
+            Err(error) => {
+                // If standard error is closed too, only the exit code reports the failure.
+                let _ = writeln!(notes, "bifroctl: {error}");
+                error.exit_code().into()
+            }
+        }
+    }
+}

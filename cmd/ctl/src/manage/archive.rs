@@ -1,0 +1,223 @@
+//! The file of a backup: lines of JSON. A header, the pages as the API gave them, and an end.
+//!
+//! Each line has the SHA-256 of the checksum before it and its own `data`. So a change, a missing line and a cut all
+//! show.
+
+use crate::error::CtlError;
+use ring::digest::{Context, SHA256};
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use serde_json::value::RawValue;
+use std::fmt;
+use std::io::{self, BufRead, Read, Write};
+
+/// The format that this release reads and writes. The entries have their own number.
+const FORMAT: u32 = 1;
+/// Bytes of a line at most: a page with the largest message.
+const LINE_BYTES_MAX: u64 = 1 << 30;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Kind {
+    BifroUringBackup,
+    Page,
+    End,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Line<'a> {
+    kind: Kind,
+    #[serde(borrow)]
+    data: &'a RawValue,
+    sha256: &'a str,
+}
+
+#[derive(Deserialize)]
+struct Header {
+    format: u32,
+    began_at: String,
+}
+
+fn chain(before: &str, data: &RawValue) -> String {
+    let mut digest = Context::new(&SHA256);
+    digest.update(before.as_bytes());
+    digest.update(data.get().as_bytes());
+    digest.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// What a backup holds.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub(super) struct Contents {
+    pub(super) began_at: String,
+    sessions: usize,
+    subscriptions: usize,
+    queued: usize,
+    retained: usize,
+    settings: usize,
+    bans: usize,
+    pub(super) keys: usize,
+}
+
+impl Contents {
+    /// Adds the entries of a page.
+    pub(super) fn count(&mut self, page: &str) -> serde_json::Result<()> {
+        #[derive(Deserialize)]
+        #[serde(rename_all = "snake_case")]
+        enum Entry {
+            Session(IgnoredAny),
+            Messages { messages: Vec<IgnoredAny> },
+            Subscriptions { subscriptions: Vec<IgnoredAny> },
+            Ended(IgnoredAny),
+            Retained(IgnoredAny),
+            Record { key: String },
+        }
+        #[derive(Deserialize)]
+        struct Page {
+            entries: Vec<Entry>,
+        }
+        for entry in serde_json::from_str::<Page>(page)?.entries {
+            match entry {
+                Entry::Session(_) => self.sessions += 1,
+                Entry::Messages { messages } => self.queued += messages.len(),
+                Entry::Subscriptions { subscriptions } => self.subscriptions += subscriptions.len(),
+                Entry::Ended(_) => self.sessions = self.sessions.saturating_sub(1),
+                Entry::Retained(_) => self.retained += 1,
+                Entry::Record { key } if key.starts_with("key/") => self.keys += 1,
+                Entry::Record { key } if key.starts_with("ban/") => self.bans += 1,
+                Entry::Record { .. } => self.settings += 1,
+            }
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for Contents {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { sessions, subscriptions, queued, retained, settings, bans, keys, .. } = self;
+        write!(
+            f,
+            "{sessions} sessions, {subscriptions} subscriptions, {queued} queued and {retained} retained messages, "
+        )?;
+        write!(f, "{settings} settings, {bans} bans, {keys} keys")
+    }
+}
+
+/// Writes a backup.
+pub(super) struct Writer<W> {
+    to: W,
+    checksum: String,
+}
+
+impl<W: Write> Writer<W> {
+    pub(super) fn begin(to: W, began_at: &str) -> io::Result<Self> {
+        let mut writer = Self { to, checksum: String::new() };
+        writer.line(Kind::BifroUringBackup, &json!({ "format": FORMAT, "began_at": began_at }).to_string())?;
+        Ok(writer)
+    }
+
+    pub(super) fn page(&mut self, page: &str) -> io::Result<()> {
+        self.line(Kind::Page, page)
+    }
+
+    pub(super) fn end(mut self, contents: &Contents) -> io::Result<()> {
+        self.line(Kind::End, &json!(contents).to_string())?;
+        self.to.flush()
+    }
+
+    fn line(&mut self, kind: Kind, data: &str) -> io::Result<()> {
+        let data = serde_json::from_str(data)?;
+        self.checksum = chain(&self.checksum, data);
+        let mut line = serde_json::to_vec(&Line { kind, data, sha256: &self.checksum })?;
+        line.push(b'\n');
+        self.to.write_all(&line)
+    }
+}
+
+/// Checks a backup, and passes each page to `take`, with what has come before it.
+pub(super) fn read(
+    name: &str,
+    mut from: impl BufRead,
+    mut take: impl FnMut(&str, &Contents) -> Result<(), CtlError>,
+) -> Result<Contents, CtlError> {
+    let (mut checksum, mut contents, mut bytes) = (String::new(), Contents::default(), Vec::new());
+    for number in 1_u64.. {
+        let refuse = |problem: &str| CtlError::Usage(format!("{name}:{number}: {problem}"));
+        let damaged = || refuse("the backup is damaged here: use another copy");
+        bytes.clear();
+        from.by_ref()
+            .take(LINE_BYTES_MAX)
+            .read_until(b'\n', &mut bytes)
+            .map_err(|error| refuse(&format!("cannot be read ({error})")))?;
+        let line = serde_json::from_slice::<Line<'_>>(&bytes)
+            .ok()
+            .filter(|line| (line.kind == Kind::BifroUringBackup) == (number == 1));
+        let Line { kind, data, sha256 } = line.ok_or_else(|| match number {
+            1 => refuse("this is no file of `bifroctl backup`; if it is compressed, unpack it first"),
+            _ if bytes.ends_with(b"\n") => damaged(),
+            _ => refuse("the backup ends too early: it was interrupted, or copied in part"),
+        })?;
+        if kind == Kind::BifroUringBackup {
+            let header: Header = serde_json::from_str(data.get()).map_err(|_| damaged())?;
+            if header.format != FORMAT {
+                return Err(refuse(&format!(
+                    "it has format {}, and this bifroctl reads {FORMAT}: use a newer one",
+                    header.format
+                )));
+            }
+            contents.began_at = header.began_at;
+        }
+        checksum = chain(&checksum, data);
+        match kind {
+            _ if checksum != sha256 => return Err(damaged()),
+            Kind::BifroUringBackup => {}
+            Kind::Page => {
+                take(data.get(), &contents)?;
+                contents
+                    .count(data.get())
+                    .map_err(|error| refuse(&format!("a newer release has written this ({error})")))?;
+            }
+            Kind::End if serde_json::from_str(data.get()).ok() != Some(json!(contents)) => return Err(damaged()),
+            Kind::End if from.fill_buf().is_ok_and(|rest| !rest.trim_ascii().is_empty()) => {
+                return Err(refuse("the backup ends here, and more follows: were two files joined?"));
+            }
+            Kind::End => break,
+        }
+    }
+    Ok(contents)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_change_and_any_cut_is_found_and_named_by_its_line() {
+        let (mut file, mut contents) = (Vec::new(), Contents { began_at: "then".to_owned(), ..Contents::default() });
+        let mut writer = Writer::begin(&mut file, "then").expect("memory");
+        for page in [r#"{"entries":[{"session":{}}]}"#, r#"{"entries":[{"record":{"key":"ban/x"}}]}"#] {
+            writer.page(page).expect("memory");
+            contents.count(page).expect("a page");
+        }
+        writer.end(&contents).expect("memory");
+        let file = String::from_utf8(file).expect("text");
+        let verify = |text: &str| read("f", text.as_bytes(), |_, _| Ok(())).map_err(|error| error.to_string());
+        assert_eq!(verify(&file.replace('\n', "\r\n")), Ok(contents));
+        let lines: Vec<&str> = file.split_inclusive('\n').collect();
+        for (text, expected) in [
+            (file.replace("ban/x", "ban/y"), "f:3: the backup is damaged"),
+            ([lines[0], lines[2], lines[3]].concat(), "f:2: the backup is damaged"),
+            (
+                lines[..3].concat().replace("page\",\"data\":{\"entries\":[{\"r", "end\",\"data\":{\"entries\":[{\"r"),
+                "f:3: the backup is damaged",
+            ),
+            (lines[..3].concat(), "f:4: the backup ends too early"),
+            (file[..file.len() - 9].to_owned(), "f:4: the backup ends too early"),
+            (file.repeat(2), "f:4: the backup ends here"),
+            (file.replace("\"format\":1", "\"format\":2"), "f:1: it has format 2"),
+            (String::new(), "f:1: this is no file"),
+        ] {
+            assert!(verify(&text).is_err_and(|problem| problem.starts_with(expected)), "{expected}");
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! The commands that use the management API.
+
+mod archive;
+mod backup;
+mod bans;
+mod clients;
+mod keys;
+mod live;
+mod messages;
+mod pages;
+mod sessions;
+mod tenants;
+mod text;
+
+use super::Console;
+use super::endpoint::{Admin, Endpoint};
+use super::error::CtlError;
+use bifro_api_types::request::{LIMIT_MAX, Paged, Paging};
+use bifro_api_types::{Changed, Endpoint as Route, Page, Unanswered};
+use bifro_node::logging::printable;
+use clap::{Args, Subcommand};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use std::collections::BTreeSet;
+use text::{Column, Table};
+
+type Done = Result<(), CtlError>;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum ManageCommand {
+    /// List connected clients, show one, or show who was refused.
+    Clients(With<clients::ClientsArgs>),
+    /// Disconnect clients.
+    Kick(With<clients::KickArgs>),
+    /// List persistent sessions; show, clear or end one.
+    Sessions(With<sessions::SessionsArgs>),
+    /// List subscriptions, or change those of a client.
+    Subs(With<sessions::SubsArgs>),
+    /// List, read, set or delete retained messages.
+    Retained(With<messages::RetainedArgs>),
+    /// Publish a message as an operator, without an MQTT connection.
+    Publish(With<messages::PublishArgs>),
+    /// List, add or remove bans.
+    Ban(With<bans::BanArgs>),
+    /// List tenants; show or change the settings of one.
+    Tenants(With<tenants::TenantsArgs>),
+    /// List, add or revoke API keys.
+    Keys(With<keys::KeysArgs>),
+    /// Follow clients that connect and disconnect.
+    Presence(With<live::PresenceArgs>),
+    /// Follow the packets and refusals of one client.
+    Trace(With<live::TraceArgs>),
+    /// Follow the messages that are published to a filter.
+    Tail(With<live::TailArgs>),
+    /// Show who sends most and who is slow, live.
+    Top(With<live::TopArgs>),
+    /// Copy all data of a running cluster into a file.
+    Backup(With<backup::BackupArgs>),
+    /// Fill a new cluster from a backup.
+    Restore(With<backup::RestoreArgs>),
+    /// Check a backup without restoring it.
+    Verify(backup::VerifyArgs),
+}
+
+// The arguments of a command, and those that all have. A doc comment would replace the command's own.
+#[derive(Debug, Args)]
+pub(super) struct With<A: Args> {
+    #[command(flatten)]
+    args: A,
+    #[command(flatten)]
+    admin: Admin,
+    /// Print JSON: one object on each line.
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+impl<A: Args> With<A> {
+    fn run(&self, console: &mut Console<'_>, command: impl FnOnce(&A, &mut Shell<'_, '_>) -> Done) -> Done {
+        let mut shell = Shell { endpoint: &self.admin.open()?, json: self.json, console, unanswered: BTreeSet::new() };
+        command(&self.args, &mut shell)?;
+        let unanswered = Vec::from_iter(shell.unanswered);
+        if unanswered.is_empty() { Ok(()) } else { Err(CtlError::Unanswered(unanswered.join("; "))) }
+    }
+}
+
+impl ManageCommand {
+    pub(super) fn run(&self, console: &mut Console<'_>) -> Done {
+        match self {
+            Self::Clients(with) => with.run(console, clients::ClientsArgs::run),
+            Self::Kick(with) => with.run(console, clients::KickArgs::run),
+            Self::Sessions(with) => with.run(console, sessions::SessionsArgs::run),
+            Self::Subs(with) => with.run(console, sessions::SubsArgs::run),
+            Self::Retained(with) => with.run(console, messages::RetainedArgs::run),
+            Self::Publish(with) => with.run(console, messages::PublishArgs::run),
+            Self::Ban(with) => with.run(console, bans::BanArgs::run),
+            Self::Tenants(with) => with.run(console, tenants::TenantsArgs::run),
+            Self::Keys(with) => with.run(console, keys::KeysArgs::run),
+            Self::Presence(with) => with.run(console, live::PresenceArgs::run),
+            Self::Trace(with) => with.run(console, live::TraceArgs::run),
+            Self::Tail(with) => with.run(console, live::TailArgs::run),
+            Self::Top(with) => with.run(console, live::TopArgs::run),
+            Self::Backup(with) => with.run(console, backup::BackupArgs::run),
+            Self::Restore(with) => with.run(console, backup::RestoreArgs::run),
+            Self::Verify(args) => args.run(console),
+        }
+    }
+}
+
+/// What a command works with.
+struct Shell<'a, 'c> {
+    endpoint: &'a Endpoint,
+    json: bool,
+    console: &'a mut Console<'c>,
+    /// The parts of the cluster that answers have lacked.
+    unanswered: BTreeSet<String>,
+}
+
+impl Shell<'_, '_> {
+    fn parse<T: DeserializeOwned>(&self, answer: &str) -> Result<T, CtlError> {
+        serde_json::from_str(answer)
+            .map_err(|error| self.endpoint.fault(format!("its answer is not understood ({error})")))
+    }
+
+    /// Calls a route, and notes the parts of the cluster that its answer lacks.
+    fn call<E: Route>(&mut self, route: E, request: E::Request) -> Result<E::Answer, CtlError> {
+        #[derive(Deserialize)]
+        struct Gaps {
+            #[serde(default)]
+            unanswered: Vec<Unanswered>,
+        }
+        let answer = self.endpoint.send(route, &request)?;
+        self.unanswered.extend(self.parse::<Gaps>(&answer)?.unanswered.iter().map(|part| printable(&part.reason)));
+        self.parse(&answer)
+    }
+
+    fn print(&mut self, text: &str) -> Done {
+        self.console
+            .output
+            .write_all(text.as_bytes())
+            .and_then(|()| self.console.output.flush())
+            .map_err(CtlError::output)
+    }
+
+    /// A remark that is no part of the result.
+    fn note(&mut self, line: &str) {
+        // A closed standard error must not end the command.
+        let _ = writeln!(self.console.notes, "{line}");
+    }
+
+    /// Prints an answer as JSON, or else the text for people.
+    fn report(&mut self, answer: &impl Serialize, for_people: &str) -> Done {
+        let json = self.json.then(|| printable(&json!(answer).to_string()));
+        self.print(&format!("{}\n", json.as_deref().unwrap_or(for_people).trim_end_matches('\n')))
+    }
+
+    /// Prints one thing, a field on each line.
+    fn show<E: Route>(&mut self, route: E, request: E::Request) -> Done {
+        let answer = json!(self.call(route, request)?);
+        self.report(&answer, &text::fields(&answer))
+    }
+
+    /// Makes a change, and prints `what` was done to how many.
+    fn change<E: Route<Answer = Changed>>(&mut self, route: E, request: E::Request, what: &str) -> Done {
+        let answer = self.call(route, request)?;
+        self.report(&answer, &format!("{what}: {}", answer.count))
+    }
+
+    /// Prints a list page by page, up to `most` items.
+    fn list<E, Q: Clone, T: Serialize>(
+        &mut self,
+        route: E,
+        query: Q,
+        most: Option<usize>,
+        columns: &[Column<T>],
+    ) -> Done
+    where
+        E: Route<Request = Paged<Q>, Answer = Page<T>>,
+    {
+        self.print_pages(most, columns, |shell, paging| shell.call(route, Paged(query.clone(), paging)))
+    }
+
+    fn print_pages<T: Serialize>(
+        &mut self,
+        most: Option<usize>,
+        columns: &[Column<T>],
+        fetch: impl Fn(&mut Self, Paging) -> Result<Page<T>, CtlError>,
+    ) -> Done {
+        let (mut table, mut left, mut cursor) = (Table::new(columns), most.unwrap_or(usize::MAX), None);
+        while left > 0 {
+            let Page { items, next_cursor, .. } = fetch(self, Paging { limit: Some(left.min(LIMIT_MAX)), cursor })?;
+            let lines = || items.iter().map(|item| printable(&json!(item).to_string()) + "\n").collect();
+            self.print(&if self.json { lines() } else { table.rows(&items) })?;
+            left = if next_cursor.is_none() { 0 } else { left.saturating_sub(items.len()) };
+            cursor = next_cursor;
+        }
+        if table.is_empty() && !self.json {
+            self.note("none");
+        }
+        Ok(())
+    }
+}
+
+/// Reads the value of a flag as the API would.
+fn flag<T: DeserializeOwned>(name: &str, text: &str) -> Result<T, CtlError> {
+    serde_json::from_value(text.into()).map_err(|error| CtlError::Usage(format!("--{name}: {error}")))
+}
+
+/// Refuses a flag that the subcommand would ignore. Otherwise `--limit 1` could look like a limit on a deletion.
+fn refuse_flag(name: &str, is_given: bool) -> Done {
+    if is_given {
+        Err(CtlError::Usage(format!("--{name} does not apply to this subcommand, and nothing was done")))
+    } else {
+        Ok(())
+    }
+}
+
+/// Reads a duration such as `90`, `15m` or `7d` as seconds.
+fn seconds(text: &str) -> Result<u64, String> {
+    let with_unit = |_| humantime::parse_duration(text).map(|duration| duration.as_secs());
+    text.parse().or_else(with_unit).map_err(|_| "expected seconds, or a duration such as 15m, 12h or 7d".to_owned())
+}

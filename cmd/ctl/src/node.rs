@@ -1,0 +1,184 @@
+//! `bifroctl node`: drains or removes a node through the admin endpoint of any node.
+
+use super::Console;
+use super::cluster::{ClusterArgs, page, print, ranges};
+use super::endpoint::Admin;
+use super::error::CtlError;
+use super::progress::Progress;
+use bifro_api_types::cluster::LoadPage;
+use bifro_core::ids::NodeId;
+use clap::{Args, Subcommand};
+use reqwest::Method;
+use std::time::Duration;
+
+/// Interval between polls of a draining node.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Shows, drains or removes nodes.
+#[derive(Debug, Args)]
+pub(crate) struct NodeArgs {
+    #[command(subcommand)]
+    command: NodeCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum NodeCommand {
+    /// Show the nodes of the cluster, as `bifroctl cluster` does.
+    List(ClusterArgs),
+    /// Say whether these nodes can be stopped together now. Fails if a range would have no majority then.
+    CanStop {
+        /// Ids of the nodes, as `bifroctl cluster` shows them; without one, the node whose admin endpoint is asked.
+        nodes: Vec<String>,
+        #[command(flatten)]
+        admin: Admin,
+    },
+    /// Move a node's replicas and clients to other nodes, and wait until that is done.
+    Drain {
+        #[command(flatten)]
+        node: NodeOptions,
+        /// Do not wait.
+        #[arg(long)]
+        no_wait: bool,
+    },
+    /// Return a draining or drained node to service.
+    Undrain {
+        #[command(flatten)]
+        node: NodeOptions,
+    },
+    /// Remove a dead or drained node permanently; other nodes take its place. A drained node then exits.
+    Remove {
+        /// Id of the node, as `bifroctl cluster` shows it.
+        node: String,
+        /// The node's disk is lost: it can never rejoin with its old data, and ranges may lose data that only it had.
+        #[arg(long)]
+        lost: bool,
+        /// With --lost: accept an id that no live node knows.
+        #[arg(long, requires = "lost")]
+        force: bool,
+        #[command(flatten)]
+        admin: Admin,
+    },
+}
+
+#[derive(Debug, Args)]
+struct NodeOptions {
+    /// Id of the node, as `bifroctl cluster` shows it; without one, the node whose admin endpoint is asked.
+    node: Option<String>,
+    #[command(flatten)]
+    admin: Admin,
+}
+
+impl NodeArgs {
+    pub(crate) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
+        match &self.command {
+            NodeCommand::List(args) => args.run(console),
+            NodeCommand::CanStop { nodes, admin } => print(console, &can_stop(admin, nodes)?),
+            NodeCommand::Drain { node, no_wait } => {
+                let id = node.id(console)?;
+                print(console, &send_command(&node.admin, &id, "drain")?)?;
+                if *no_wait { Ok(()) } else { watch(console, &node.admin, &id) }
+            }
+            NodeCommand::Undrain { node } => {
+                let id = node.id(console)?;
+                print(console, &send_command(&node.admin, &id, "undrain")?)
+            }
+            NodeCommand::Remove { node, lost, force, admin } => {
+                let command = match (lost, force) {
+                    (true, true) => "remove?lost&force",
+                    (true, false) => "remove?lost",
+                    (false, _) => "remove",
+                };
+                print(console, &send_command(admin, &parse_node_id(node)?, command)?)
+            }
+        }
+    }
+}
+
+impl NodeOptions {
+    /// Says which node it has chosen, because a load balancer may have passed the request to any.
+    fn id(&self, console: &mut Console<'_>) -> Result<String, CtlError> {
+        if let Some(node) = &self.node {
+            return parse_node_id(node);
+        }
+        let page = page(&self.admin)?;
+        let local = page.nodes.into_iter().find(|node| Some(&node.id) == page.local.as_ref()).ok_or_else(alone)?;
+        let note =
+            format!("no id was given, so this is for the node that has answered: {} at {}", local.id, local.address);
+        Progress::new(console.notes).note(&note);
+        Ok(local.id)
+    }
+}
+
+fn alone() -> CtlError {
+    CtlError::Usage("this node is alone: its configuration has no [cluster]".to_owned())
+}
+
+/// Decides from the list of ranges, which nodes of earlier releases give too. So it serves during an upgrade.
+fn can_stop(admin: &Admin, nodes: &[String]) -> Result<String, CtlError> {
+    let cluster = page(admin)?;
+    let local = cluster.local.ok_or_else(alone)?;
+    let ids = if nodes.is_empty() {
+        vec![local]
+    } else {
+        nodes.iter().map(|id| parse_node_id(id)).collect::<Result<_, _>>()?
+    };
+    if let Some(id) = ids.iter().find(|&id| !cluster.nodes.iter().any(|node| node.id == *id)) {
+        return Err(CtlError::NotFound(format!("there is no node {id}: `bifroctl cluster` shows them")));
+    }
+    let (ranges, names) = (ranges(admin)?, ids.join(" "));
+    if ranges.ranges.is_empty() && cluster.cluster.is_some() {
+        return Err(CtlError::Usage(format!("do not stop {names} now: no node has reported its ranges")));
+    }
+    match ranges.needing(&ids.iter().map(String::as_str).collect::<Vec<_>>())[..] {
+        [] => Ok(format!("{names} can be stopped: that takes the majority from no range\n")),
+        ref hit @ [first, ..] => Err(CtlError::Usage(format!(
+            "do not stop {names} now: {} ranges would have no majority, such as {}",
+            hit.len(),
+            first.describe()
+        ))),
+    }
+}
+
+/// Validates a node id and returns its canonical form.
+pub(crate) fn parse_node_id(node: &str) -> Result<String, CtlError> {
+    let wrong = |_| CtlError::Usage(format!("{node:?} is no id of a node: `bifroctl cluster` shows them"));
+    node.parse().map(|id: NodeId| id.to_string()).map_err(wrong)
+}
+
+fn send_command(admin: &Admin, node: &str, command: &str) -> Result<String, CtlError> {
+    admin.ask(Method::POST, &format!("/cluster/nodes/{node}/{command}"))
+}
+
+/// Prints a node's remaining replicas and connections until it is drained.
+fn watch(console: &mut Console<'_>, admin: &Admin, id: &str) -> Result<(), CtlError> {
+    let mut shown = String::new();
+    loop {
+        let page = page(admin)?;
+        let node = page.nodes.iter().find(|node| node.id == id);
+        let node = node.ok_or_else(|| CtlError::Usage(format!("{id} is not there any more")))?;
+        if !["alive", "suspect"].contains(&node.status.as_str()) {
+            return Err(CtlError::Usage(format!("{id} is {} and was not drained", node.status)));
+        }
+        if !node.draining {
+            return Err(CtlError::Usage(format!("{id} is not to be drained any more")));
+        }
+        if let Some(LoadPage { replicas, connections, .. }) = node.load {
+            // The drain goes on, whether or not the ranges can be read just now.
+            let ranges = ranges(admin).ok();
+            if (replicas, connections) == (0, 0) {
+                // A node that was to take the replicas may have failed meanwhile.
+                if let Some(survives) = ranges.and_then(|page| page.survives).filter(|survives| !survives.any_node) {
+                    print(console, &format!("the cluster {}\n", survives.detail))?;
+                }
+                return print(console, &format!("{id} is drained: it can be stopped, or removed\n"));
+            }
+            let moving = ranges.and_then(|page| page.moving).map(|moving| format!("; {moving}")).unwrap_or_default();
+            let line = format!("{replicas} replicas, {connections} connections{moving}\n");
+            if line != shown {
+                print(console, &line)?;
+                shown = line;
+            }
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}

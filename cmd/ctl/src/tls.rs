@@ -1,0 +1,53 @@
+//! TLS of the client.
+
+use super::error::CtlError;
+use super::options::ConnectOptions;
+use bifro_net::any_server::AnyServer;
+use bifro_net::stage::tls::PemFile;
+use bifro_node::auth::LoadError;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use std::net::TcpStream;
+use std::path::Path;
+use std::sync::Arc;
+
+/// Wraps a connected socket; the handshake happens with the first bytes.
+///
+/// # Errors
+/// [`CtlError::Load`] about a file, [`CtlError::Tls`] about the rest.
+pub(crate) fn wrap(
+    options: &ConnectOptions,
+    socket: TcpStream,
+) -> Result<StreamOwned<ClientConnection, TcpStream>, CtlError> {
+    let fail = |problem: String| CtlError::Tls { server: options.server(), problem };
+    let provider = Arc::new(bifro_net::stage::tls::classical_provider());
+    let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
+        .with_safe_default_protocol_versions()
+        .map_err(|error| fail(error.to_string()))?;
+    let builder = if options.insecure {
+        builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyServer::new(provider)))
+    } else {
+        builder.with_root_certificates(roots(options.cafile.as_deref())?)
+    };
+    let config = match (&options.cert, &options.key) {
+        (Some(cert), Some(key)) => {
+            let (chain, key) = identity(cert, key)?;
+            builder.with_client_auth_cert(chain, key).map_err(|error| fail(error.to_string()))?
+        }
+        _ => builder.with_no_client_auth(),
+    };
+    let name = ServerName::try_from(options.host.host.clone()).map_err(|error| fail(error.to_string()))?;
+    let connection = ClientConnection::new(Arc::new(config), name).map_err(|error| fail(error.to_string()))?;
+    Ok(StreamOwned::new(connection, socket))
+}
+
+fn identity(cert: &Path, key: &Path) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), LoadError> {
+    Ok((PemFile::read(cert)?.certificates()?, PemFile::read(key)?.private_key()?))
+}
+
+fn roots(cafile: Option<&Path>) -> Result<RootCertStore, LoadError> {
+    match cafile {
+        Some(path) => Ok(PemFile::read(path)?.authorities()?),
+        None => Ok(webpki_roots::TLS_SERVER_ROOTS.iter().cloned().collect()),
+    }
+}

@@ -1,0 +1,85 @@
+//! The probes and the metrics. They need no key, and never wait for the API.
+
+use super::{Context, exposition, metrics};
+use crate::cells::Phase;
+use axum::Router;
+use axum::extract::{Query, State};
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use std::sync::Arc;
+
+/// HAProxy checks with OPTIONS unless it is told otherwise.
+pub(super) fn routes() -> Router<Arc<Context>> {
+    Router::new()
+        .route("/metrics", get(metrics_page))
+        .route("/healthz", get(healthz).options(healthz))
+        .route("/foundedz", get(foundedz).options(foundedz))
+        .route("/readyz", get(readyz).options(readyz))
+}
+
+#[derive(Debug, Default, serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+struct MetricsQuery {
+    per: Option<Per>,
+}
+
+#[derive(Debug, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Per {
+    Shard,
+}
+
+async fn metrics_page(
+    State(context): State<Arc<Context>>,
+    headers: HeaderMap,
+    Query(query): Query<MetricsQuery>,
+) -> Response {
+    let accept = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
+    match metrics::encode(&context.state, &context.api, context.tenant_metrics_max, query.per.is_some()) {
+        Ok(text) if exposition::prefers_openmetrics(accept) => {
+            ([(header::CONTENT_TYPE, exposition::OPENMETRICS)], text).into_response()
+        }
+        Ok(text) => ([(header::CONTENT_TYPE, exposition::PLAIN)], exposition::to_plain(&text)).into_response(),
+        Err(error) => {
+            tracing::error!(%error, "metrics cannot be encoded");
+            StatusCode::INTERNAL_SERVER_ERROR.into_response()
+        }
+    }
+}
+
+async fn healthz(State(context): State<Arc<Context>>) -> (StatusCode, String) {
+    let silences = context.state.beats.iter().map(|beat| beat.silence()).enumerate();
+    let stalled: String = silences
+        .filter(|(_, silence)| *silence >= context.stall)
+        .map(|(shard, silence)| format!("shard {shard} has not turned for {} s\n", silence.as_secs()))
+        .collect();
+    if stalled.is_empty() { (StatusCode::OK, "ok\n".to_owned()) } else { (StatusCode::SERVICE_UNAVAILABLE, stalled) }
+}
+
+async fn foundedz(State(context): State<Arc<Context>>) -> (StatusCode, String) {
+    match context.state.readiness.phase() {
+        Phase::Founding => {
+            let seeds = context.state.seeds.as_deref().unwrap_or_default().join(", ");
+            (
+                StatusCode::SERVICE_UNAVAILABLE,
+                format!("waits for its cluster: a majority of the seeds {seeds} must be there\n"),
+            )
+        }
+        Phase::Starting | Phase::Ready | Phase::Draining => (StatusCode::OK, "founded\n".to_owned()),
+    }
+}
+
+async fn readyz(State(context): State<Arc<Context>>) -> (StatusCode, String) {
+    let why_not = match context.state.readiness.phase() {
+        Phase::Founding => "waits for its cluster: /foundedz says more".to_owned(),
+        Phase::Starting => "starting".to_owned(),
+        Phase::Ready if context.state.cluster.is_draining() => "draining: clients are sent to other nodes".to_owned(),
+        Phase::Ready => match context.state.why_out_of_reach() {
+            None => return (StatusCode::OK, "ready\n".to_owned()),
+            Some(why) => why,
+        },
+        Phase::Draining => "draining".to_owned(),
+    };
+    (StatusCode::SERVICE_UNAVAILABLE, why_not + "\n")
+}

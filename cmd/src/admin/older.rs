@@ -1,0 +1,120 @@
+//! The routes from before `/api/v1`. They call the same functions as the API, and answer commands in plain text.
+//!
+//! ```text
+//! GET  /cluster                    ?loads adds the load of each node
+//! POST /cluster/nodes/ID/drain     also undrain, remove, remove?lost and remove?lost&force
+//! GET  /ranges
+//! POST /ranges/RANGE/lead/ID
+//! POST /ranges/RANGE/recover?accept-loss
+//! GET  /traffic
+//! POST /traffic/SERVICE?tenants=PREFIX&groups=WEIGHTS
+//! ```
+
+use crate::api::cluster::{drain, nodes, ranges, recovery, traffic};
+use crate::api::{Api, problem};
+use axum::extract::{Path, Query, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use bifro_api_types::Problem;
+use serde::Deserialize;
+use std::sync::Arc;
+
+type Shared = State<Arc<Api>>;
+
+pub(super) fn routes<S>(api: Arc<Api>) -> Router<S> {
+    Router::new()
+        .route("/cluster", get(list_nodes))
+        .route("/cluster/nodes/{node}/drain", post(drain_node))
+        .route("/cluster/nodes/{node}/undrain", post(undrain_node))
+        .route("/cluster/nodes/{node}/remove", post(remove_node))
+        .route("/ranges", get(async |State(api): Shared| Json(ranges::page(&api).await)))
+        .route("/ranges/{range}/lead/{node}", post(lead_range))
+        .route("/ranges/{range}/recover", post(recover_range))
+        .route("/traffic", get(async |State(api): Shared| Json(traffic::page(api.state()))))
+        .route("/traffic/{service}", post(direct_traffic))
+        .with_state(api)
+}
+
+fn as_text(outcome: Result<String, Problem>) -> Response {
+    match outcome {
+        Ok(text) => (text + "\n").into_response(),
+        Err(failure) => (problem::status(&failure), failure.detail + "\n").into_response(),
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ClusterQuery {
+    loads: Option<String>,
+}
+
+async fn list_nodes(State(api): Shared, Query(query): Query<ClusterQuery>) -> Response {
+    let state = api.state();
+    if state.seeds.is_some() && !state.cluster.has_joined() {
+        return as_text(Err(Problem::unavailable(
+            "the node has not joined its cluster yet: /foundedz and /readyz say more",
+        )));
+    }
+    Json(if query.loads.is_some() { nodes::with_loads(&state.cluster).await } else { nodes::page(&state.cluster) })
+        .into_response()
+}
+
+async fn drain_node(State(api): Shared, Path(node): Path<String>) -> Response {
+    as_text(drain::start(&api, &node).await)
+}
+
+async fn undrain_node(State(api): Shared, Path(node): Path<String>) -> Response {
+    as_text(drain::cancel(&api.state().cluster, &node).await)
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RemoveQuery {
+    lost: Option<String>,
+    force: Option<String>,
+}
+
+async fn remove_node(State(api): Shared, Path(node): Path<String>, Query(query): Query<RemoveQuery>) -> Response {
+    as_text(match query.lost {
+        Some(_) => nodes::remove_lost(api.state(), &node, query.force.is_some()).await,
+        None => nodes::remove(api.state(), &node).await,
+    })
+}
+
+async fn lead_range(State(api): Shared, Path((range, node)): Path<(String, String)>) -> Response {
+    as_text(ranges::transfer_leadership(api.state(), &range, &node).await)
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+struct RecoverQuery {
+    accept_loss: Option<String>,
+}
+
+async fn recover_range(State(api): Shared, Path(range): Path<String>, Query(query): Query<RecoverQuery>) -> Response {
+    as_text(match query.accept_loss {
+        Some(_) => recovery::recover(api.state(), &range).await,
+        None => Err(Problem::new(
+            StatusCode::BAD_REQUEST,
+            "data that only the lost replicas had will be lost: add ?accept-loss",
+        )),
+    })
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct TrafficQuery {
+    #[serde(default)]
+    tenants: String,
+    groups: Option<String>,
+}
+
+async fn direct_traffic(
+    State(api): Shared,
+    Path(service): Path<String>,
+    Query(query): Query<TrafficQuery>,
+) -> Response {
+    as_text(traffic::direct(api.state(), &service, &query.tenants, query.groups.as_deref()).await)
+}

@@ -1,0 +1,18 @@
+//! What operators can see of the cluster and do to it. Both `/api/v1` and the older routes call these functions. A
+//! command returns a sentence for people.
+
+pub(crate) mod drain;
+pub(super) mod moving;
+pub(crate) mod nodes;
+pub(crate) mod ranges;
+pub(crate) mod recovery;
+mod survival;
+pub(crate) mod traffic;
+
+use crate::cells::ClusterCell;
+use bifro_api_types::Problem;
+use bifro_cluster::Handle;
+
+fn joined(cell: &ClusterCell) -> Result<&Handle, Problem> {
+    cell.handle().ok_or_else(|| Problem::conflict("this node is alone: its configuration has no [cluster]"))
+}

@@ -1,0 +1,103 @@
+//! What every request goes through, except those for probes, metrics and the dashboard's files.
+
+use super::access::{Permissions, is_local};
+use super::connection::CONNECTION_DEADLINE;
+use super::{Api, Connection, lock, problem};
+use crate::cells::Phase;
+use axum::body::{Body, Bytes, HttpBody};
+use axum::extract::{Request, State};
+use axum::http::StatusCode;
+use axum::http::request::Parts;
+use axum::middleware::Next;
+use axum::response::Response;
+use bifro_api_types::keys::Principal;
+use bifro_api_types::{Access, PREFIX, Problem};
+use std::sync::Arc;
+use tokio::sync::SemaphorePermit;
+
+/// Bytes of a request's body: the largest payload of a cluster as base64, and some room.
+const BODY_BYTES_MAX: usize = 24 << 20;
+
+/// Bytes of a part of a backup, which may hold the largest payload of a node without a cluster.
+const RESTORED_BYTES_MAX: usize = 512 << 20;
+
+/// Authenticates a request, waits for its turn, and audits it if it writes.
+pub(crate) async fn guard(State(api): State<Arc<Api>>, mut request: Request, next: Next) -> Response {
+    let (metrics, is_api) = (api.metrics(), request.uri().path().starts_with(PREFIX));
+    metrics.requests.add(is_api.into());
+    let connection = request.extensions().get::<Arc<Connection>>().cloned().expect("the server adds it");
+    let who = match api.access.authenticate(&connection, request.headers(), is_api) {
+        Ok(who) => who,
+        Err(refusal) => {
+            metrics.requests_unauthorized.add(1);
+            return problem::response(refusal);
+        }
+    };
+    if let Err(refusal) = api.turns.admit(&connection).await {
+        metrics.requests_refused.add(1);
+        return problem::response(refusal);
+    }
+    let allowed = allow(&api, &who, &connection, &request);
+    request.extensions_mut().insert(who.clone());
+    // A backup changes nothing, but who has taken all data is worth a line.
+    let begins_backup =
+        request.uri().path().strip_prefix(PREFIX) == Some("/backup") && request.uri().query().is_none_or(str::is_empty);
+    if request.method().is_safe() && !begins_backup {
+        return run(allowed, request.map(|_| Body::empty()), next).await;
+    }
+    // On its own task, so that a caller who hangs up can neither cut a write in two nor escape the audit.
+    let written = tokio::spawn(async move {
+        let (parts, body) = request.into_parts();
+        let (method, uri) = (parts.method.clone(), parts.uri.clone());
+        let read = read_body(&api, &who, &parts, body).await;
+        let body = read.as_ref().map(|(body, _)| body.clone()).unwrap_or_default();
+        let allowed = read.as_ref().map_err(Problem::clone).and(allowed);
+        let response = run(allowed, Request::from_parts(parts, body.clone().into()), next).await;
+        if response.status().is_success() {
+            lock(&api.history.changes).see_request(&who, &method, &uri, &body);
+        }
+        api.audit
+            .record(&who, connection.peer, (&method, &uri, &body), response.status(), response.extensions().get())
+            .await;
+        response
+    });
+    written.await.unwrap_or_else(|_| problem::response(Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "see the log")))
+}
+
+/// Each route of the API checks its own role. For the older routes that happens here.
+fn allow(api: &Api, who: &Principal, connection: &Connection, request: &Request) -> Result<(), Problem> {
+    let (is_api, is_safe) = (request.uri().path().starts_with(PREFIX), request.method().is_safe());
+    // A new node does not know yet whether its cluster has keys.
+    let may_need_key = !is_safe && who.id.is_none() && !is_local(connection, request.headers());
+    if (is_api || may_need_key) && matches!(api.state().readiness.phase(), Phase::Founding | Phase::Starting) {
+        return Err(Problem::unavailable("the node is starting: try again"));
+    }
+    if is_api { Ok(()) } else { who.require(if is_safe { Access::ClusterViewer } else { Access::ClusterAdmin }) }
+}
+
+async fn run(allowed: Result<(), Problem>, request: Request, next: Next) -> Response {
+    match allowed {
+        Ok(()) => next.run(request).await,
+        Err(refusal) => problem::response(refusal),
+    }
+}
+
+/// Returns the body, and its room among all bodies.
+async fn read_body<'a>(
+    api: &'a Api,
+    who: &Principal,
+    parts: &Parts,
+    body: Body,
+) -> Result<(Bytes, SemaphorePermit<'a>), Problem> {
+    let is_restore =
+        parts.uri.path().strip_prefix(PREFIX) == Some("/restore") && who.require(Access::ClusterAdmin).is_ok();
+    let most = if is_restore { RESTORED_BYTES_MAX } else { BODY_BYTES_MAX };
+    let announced = body.size_hint().upper().map_or(most, |bytes| bytes.min(most as u64) as usize);
+    let room = api.turns.reserve_body(announced).await.inspect_err(|_| api.metrics().requests_refused.add(1))?;
+    let Ok(Ok(bytes)) = tokio::time::timeout(CONNECTION_DEADLINE, axum::body::to_bytes(body, most)).await else {
+        api.metrics().requests_too_large.add(1);
+        let detail = format!("the body is incomplete, or larger than {} MiB: send less at once", most >> 20);
+        return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail));
+    };
+    Ok((bytes, room))
+}

@@ -1,0 +1,86 @@
+//! This node, as the API sees it.
+
+use super::ApiMetrics;
+use super::clock::ClusterClock;
+use super::shards::Shards;
+use crate::cells::AdminState;
+use crate::tenants::Policies;
+use bifro_api_types::Problem;
+use bifro_core::event::Setting;
+use bifro_core::ids::NodeId;
+use bifro_core::ports::PortError;
+use bifro_core::settings::Resource;
+use bifro_net::broker::TenantRegistry;
+use bifro_net::clock::Clock;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+/// What is known once the node's shards run.
+#[derive(Debug)]
+pub(crate) struct Process {
+    /// The node's id; 0 if it is alone.
+    pub(crate) node: NodeId,
+    /// Tells this process from others of the node.
+    pub(crate) nonce: u64,
+    /// Protocol and address of each listener.
+    pub(crate) listeners: Vec<(&'static str, String)>,
+}
+
+#[derive(Debug)]
+pub(super) struct Local {
+    pub(super) state: AdminState,
+    pub(super) registry: Arc<TenantRegistry>,
+    pub(super) policies: Arc<Policies>,
+    pub(super) clock: ClusterClock,
+    pub(super) shards: Shards,
+    pub(super) metrics: Arc<ApiMetrics>,
+    started: Instant,
+    process: OnceLock<Process>,
+}
+
+impl Local {
+    pub(super) fn new(state: AdminState, registry: Arc<TenantRegistry>, policies: Arc<Policies>, clock: Clock) -> Self {
+        Self {
+            shards: Shards::new(state.shards.clone(), state.metrics.len()),
+            clock: ClusterClock::new(clock),
+            metrics: Arc::default(),
+            started: Instant::now(),
+            process: OnceLock::new(),
+            state,
+            registry,
+            policies,
+        }
+    }
+
+    pub(super) fn start(&self, process: Process) {
+        // A node starts once.
+        let _ = self.process.set(process);
+    }
+
+    pub(super) fn node(&self) -> NodeId {
+        self.process.get().map_or(NodeId(0), |process| process.node)
+    }
+
+    pub(super) fn nonce(&self) -> u64 {
+        self.process.get().map_or(0, |process| process.nonce)
+    }
+
+    pub(super) fn listeners(&self) -> &[(&'static str, String)] {
+        self.process.get().map_or(&[], |process| &process.listeners)
+    }
+
+    pub(super) fn uptime(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    /// Why the storage has refused something of a tenant.
+    pub(super) fn refused(&self, tenant: &str, error: PortError) -> Problem {
+        if error != PortError::QuotaExceeded {
+            return Problem::unavailable("the storage is unavailable, so the outcome is unknown: try again");
+        }
+        Problem::conflict(match self.registry.find(tenant).and_then(|tenant| tenant.quota.take_refusal(Resource::ALL)) {
+            Some(Setting::Tenant(key)) => format!("the tenant's {key} is reached"),
+            _ => "subscriptions_per_session_max or a quota of the tenant is reached, or a node is short of disk or memory".to_owned(),
+        })
+    }
+}

@@ -1,0 +1,26 @@
+//! The metrics of the admin thread.
+
+use bifro_core::metric_cells;
+
+metric_cells! {
+    /// The cells of the admin thread. Exported names get the prefix `bifro_api_`.
+    ApiMetrics {
+        requests: Counter, "Requests to the management API.";
+        requests_unauthorized: Counter, "Requests without a valid key.";
+        requests_too_large: Counter, "Requests refused for the size of their body.";
+        requests_refused: Counter, "Requests refused because too many others, or too many bytes of bodies, were waiting.";
+        connections_displaced: Counter, "Idle or slow connections that were closed to make room for a new one.";
+        handshakes_failed: Counter, "TLS handshakes with the admin endpoint that failed or timed out.";
+        client_scans: Counter, "Searches for one client that scanned all connections, because the session dict was incomplete.";
+        calls_unanswered: Counter, "Calls that another node did not answer.";
+        records: Gauge, "Bans, keys and settings of tenants that are kept, deleted ones included.";
+        streams: Gauge, "Open streams of events.";
+        streams_refused: Counter, "Streams refused because too many are open.";
+        stream_events_dropped: Counter, "Events left out of streams: sampled away, or not read in time.";
+        authorization_requests: Counter, "Questions to the webhook for authorization.";
+        authorization_failures: Counter, "Of these, the ones without a valid answer in time; the client was disconnected.";
+        webhook_events_sent: Counter, "Events that the webhook has accepted.";
+        webhook_events_dropped: Counter, "Events dropped because too many waited for the webhook.";
+        webhook_failures: Counter, "Requests to a webhook that failed and will be repeated.";
+    }
+}

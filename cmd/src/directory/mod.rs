@@ -1,0 +1,179 @@
+//! What operators set: bans, keys, and settings of tenants. Every node has all of it, in memory and in a journal.
+//!
+//! A write updates the indexes of bans and keys in place, so its cost does not grow with the number of records.
+
+pub(crate) mod bans;
+mod journal;
+pub(crate) mod keys;
+mod records;
+
+pub(crate) use records::{REMEMBERED_FOR, Record, page};
+
+use crate::auth::LoadError;
+use bans::{BanIndex, BanTable};
+use bifro_api_types::Timestamp;
+use bifro_core::ids::NodeId;
+use journal::{Change, Journal};
+use keys::KeyIndex;
+use records::Records;
+use serde::de::DeserializeOwned;
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Records at most, deleted ones included. At the limit operators cannot add any; other nodes still can.
+const RECORDS_MAX: usize = 500_000;
+/// The beginning of the keys of tenants' settings. The tenant and the key of the setting follow.
+pub(crate) const SETTINGS: &str = "tenant/";
+
+/// A write would exceed [`RECORDS_MAX`].
+#[derive(Debug, thiserror::Error)]
+#[error("a cluster keeps at most {RECORDS_MAX} bans, keys and settings, and deleted ones count for 30 days")]
+pub(crate) struct Full;
+
+#[derive(Debug, Default)]
+struct Tables {
+    records: Records,
+    bans: BanTable,
+    keys: KeyIndex,
+}
+
+impl Tables {
+    /// Returns whether the record was new.
+    fn merge(&mut self, record: &Record, now: Timestamp) -> bool {
+        if !self.records.is_news(record, now) {
+            return false;
+        }
+        if let Some(replaced) = self.records.insert(record.clone()) {
+            self.unindex(&replaced);
+        }
+        self.bans.add(record, now);
+        self.keys.add(record);
+        true
+    }
+
+    fn unindex(&mut self, record: &Record) {
+        self.bans.remove(record);
+        self.keys.remove(record);
+    }
+}
+
+/// The records, their indexes, and their file.
+#[derive(Debug)]
+pub(crate) struct Directory {
+    tables: Mutex<Tables>,
+    /// None on a node without a disk.
+    journal: Option<Arc<tokio::sync::Mutex<Journal>>>,
+}
+
+impl Directory {
+    pub(crate) fn open(data_dir: Option<&Path>, now: Timestamp) -> Result<Self, LoadError> {
+        let (journal, stored) = data_dir.map(Journal::open).transpose()?.unzip();
+        let directory = Self { tables: Mutex::default(), journal: journal.map(|journal| Arc::new(journal.into())) };
+        directory.merge(stored.unwrap_or_default(), now);
+        Ok(directory)
+    }
+
+    fn tables(&self) -> MutexGuard<'_, Tables> {
+        self.tables.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The number of records, deleted ones included.
+    pub(crate) fn len(&self) -> usize {
+        self.tables().records.len()
+    }
+
+    /// Equal on nodes that have the same records.
+    pub(crate) fn digest(&self) -> u64 {
+        self.tables().records.digest()
+    }
+
+    /// A value that this release cannot read counts as absent.
+    pub(crate) fn get<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
+        T::deserialize(&self.tables().records.get(key)?.value).ok()
+    }
+
+    /// Passes the records below `prefix` that are not deleted to `read`, in the order of their keys, from `from` on.
+    pub(crate) fn read<R>(
+        &self,
+        prefix: &str,
+        from: &str,
+        read: impl FnOnce(&mut dyn Iterator<Item = &Record>) -> R,
+    ) -> R {
+        let tables = self.tables();
+        let below = tables.records.starting_at(from.max(prefix)).take_while(|record| record.key.starts_with(prefix));
+        read(&mut below.filter(|record| !record.value.is_null()))
+    }
+
+    /// A page of all records, deleted ones included, and the key of the next.
+    pub(crate) fn page(&self, from: &str) -> (Vec<Record>, Option<String>) {
+        page(&mut self.tables().records.starting_at(from))
+    }
+
+    pub(crate) fn keys<R>(&self, read: impl FnOnce(&KeyIndex) -> R) -> R {
+        read(&self.tables().keys)
+    }
+
+    /// The bans in force, if there are any. Later writes do not change this copy.
+    pub(crate) fn bans(&self) -> Option<BanIndex> {
+        self.tables().bans.index()
+    }
+
+    /// Ends the bans whose time is over. Returns whether there were any.
+    pub(crate) fn end_bans(&self, now: Timestamp) -> bool {
+        let Tables { records, bans, .. } = &mut *self.tables();
+        let ended = bans.take_ended(now);
+        ended.iter().filter_map(|key| records.get(key)).for_each(|record| bans.remove(record));
+        !ended.is_empty()
+    }
+
+    /// Decides again which bans are in force, because the clock has jumped.
+    pub(crate) fn review_bans(&self, now: Timestamp) {
+        let Tables { records, bans, .. } = &mut *self.tables();
+        *bans = BanTable::default();
+        records.starting_at("").for_each(|record| bans.add(record, now));
+    }
+
+    /// Gives records versions that are newer than those known here.
+    pub(crate) fn stamp(&self, new: &mut [Record], writer: NodeId, now: Timestamp) -> Result<(), Full> {
+        let known = &self.tables().records;
+        let added = new.iter().filter(|record| known.get(&record.key).is_none()).count();
+        if added > 0 && known.len() + added > RECORDS_MAX {
+            return Err(Full);
+        }
+        for record in new {
+            let before = known.get(&record.key).map_or(0, |known| known.version.0);
+            record.version = (now.0.max(before + 1), writer.0);
+        }
+        Ok(())
+    }
+
+    /// Takes records into memory. Returns those that were new, which must be [saved](Self::save).
+    pub(crate) fn merge(&self, mut records: Vec<Record>, now: Timestamp) -> Vec<Record> {
+        let mut tables = self.tables();
+        records.retain(|record| tables.merge(record, now));
+        records
+    }
+
+    /// Drops the records whose time has come.
+    pub(crate) fn forget(&self, now: Timestamp) {
+        let mut tables = self.tables();
+        for record in tables.records.forget(now) {
+            tables.unindex(&record);
+        }
+    }
+
+    /// Returns when the records are durable. After a failure, the next call saves them too.
+    pub(crate) async fn save(&self, new: Vec<Record>) -> io::Result<()> {
+        let Some(journal) = self.journal.clone() else { return Ok(()) };
+        let mut journal = journal.lock_owned().await;
+        let change = match journal.needs_all(self.len()) {
+            true => Change::Replace(self.tables().records.starting_at("").cloned().collect()),
+            false => Change::Append(new),
+        };
+        tokio::task::spawn_blocking(move || journal.write(&change)).await?
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,60 @@
+//! Decides whether a client that is connecting may go on.
+
+use super::Broker;
+use super::admin::Bans;
+use super::mutation::Mutation;
+use bifro_core::client::Client;
+use bifro_core::event::EventKind;
+use bifro_core::ids::Slot;
+use bifro_core::plugin::AuthRequest;
+use bifro_core::ports::Services;
+use bifro_mqtt::reason::Reason;
+use bifro_mqtt::session::Expulsion;
+
+/// How far a CONNECT has come. Each check runs as soon as the facts that it needs are known.
+#[derive(Clone, Copy)]
+pub(super) enum Stage<'a> {
+    /// Authentication comes next, and is costly.
+    Unauthenticated(&'a AuthRequest),
+    /// The tenant and the user are known.
+    Authenticated(&'a Client),
+    /// The tenant's settings and quotas admit the client. Next it takes over its client id.
+    Accepted,
+}
+
+impl<S: Services> Broker<S> {
+    /// Returns false if the client has been refused or redirected, or must wait for the authorization webhook.
+    pub(super) fn admit(&mut self, slot: Slot, stage: Stage<'_>) -> bool {
+        let is_stopped = match stage {
+            Stage::Unauthenticated(request) => {
+                let address = request.peer.map(|peer| peer.ip());
+                self.refuse_if_draining(slot)
+                    || self.refuse_if_banned(slot, |bans| bans.before_authentication(&request.client_id, address))
+            }
+            Stage::Authenticated(client) => {
+                self.refuse_if_banned(slot, |bans| bans.of_client(client)) || self.ask_about_will(slot, client)
+            }
+            Stage::Accepted => self.redirect(slot),
+        };
+        !is_stopped
+    }
+
+    /// A client that authenticates again is connected already, and leaves at the pace of the drain.
+    fn refuse_if_draining(&mut self, slot: Slot) -> bool {
+        let is_new = self.clients.conns.get(slot).is_some_and(|conn| !conn.session.is_connected());
+        let is_refused = self.is_leaving() && is_new && !Mutation::AdmitWhileDraining.is_planted();
+        if is_refused {
+            self.send_elsewhere(slot);
+        }
+        is_refused
+    }
+
+    /// The reason of a ban goes to the log, not to the client.
+    fn refuse_if_banned(&mut self, slot: Slot, find: impl FnOnce(&dyn Bans) -> Option<&str>) -> bool {
+        let Some(detail) = self.admin.bans.as_deref().and_then(find) else { return false };
+        let (reason, kind) = (Reason::BANNED, EventKind::NotAuthorizedClient);
+        let expulsion = Expulsion { reason, kind, detail, server_reference: None, publishes_will: false };
+        self.clients.with_session(slot, |session, cx, out| session.expel(cx, &expulsion, out));
+        true
+    }
+}

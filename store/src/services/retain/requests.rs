@@ -1,0 +1,105 @@
+//! The retain node's side of a [lookup](super::lookups): it serves the requests of nodes without retained messages.
+
+use super::searches::{Page, Searches};
+use crate::services::context::Context;
+use crate::services::links::Peer;
+use crate::services::wire::Remote;
+use bifro_core::ids::{ReqId, TenantIdx};
+use bifro_core::ports::{PortError, RetainedMessage, RetainedRest};
+use bifro_core::time::Instant;
+use bifro_range::retain::{Replica, Version};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The approximate size of one chunk of a result.
+const CHUNK_BYTES: usize = if cfg!(test) { 64 } else { 512 << 10 };
+/// The largest result for one filter. The other node holds it in memory until its client has received it.
+pub(super) const REQUEST_BYTES_MAX: u64 = 64 << 20;
+/// Request ids of remote requests start here. Those of the driver are lower.
+const FIRST_REQ: u64 = 1 << 63;
+
+/// The remote request that a request id stands for; none if it is the driver's.
+pub(super) const fn remote_request_of(req: ReqId) -> Option<u64> {
+    req.0.checked_sub(FIRST_REQ)
+}
+
+#[derive(Debug)]
+struct RemoteRequest {
+    peer: Peer,
+    tenant: TenantIdx,
+    /// The peer's id of the request.
+    req: u64,
+    /// Empty if the remote request sets a message.
+    filter: Arc<str>,
+    unsent: std::vec::IntoIter<RetainedMessage>,
+    /// Where the search continues after `unsent`.
+    rest: Option<Box<RetainedRest>>,
+}
+
+/// The remote requests that this shard serves.
+#[derive(Debug, Default)]
+pub(super) struct RemoteRequests {
+    open: BTreeMap<u64, RemoteRequest>,
+    last: u64,
+}
+
+impl RemoteRequests {
+    /// Returns the id that the request has on this node.
+    pub(super) fn admit(&mut self, peer: Peer, tenant: TenantIdx, req: u64, filter: &str) -> ReqId {
+        self.last += 1;
+        let key =
+            RemoteRequest { peer, tenant, req, filter: filter.into(), unsent: Vec::new().into_iter(), rest: None };
+        self.open.insert(self.last, key);
+        ReqId(FIRST_REQ | self.last)
+    }
+
+    /// The peer's link has ended, so its requests cannot be answered.
+    pub(super) fn remove_peer(&mut self, peer: Peer) {
+        self.open.retain(|_, key| key.peer != peer);
+    }
+
+    pub(super) fn answer_set(&mut self, cx: &mut Context, id: u64, result: Result<(), PortError>) {
+        if let Some(RemoteRequest { peer, req, .. }) = self.open.remove(&id) {
+            cx.out.send_remote(peer.via(), None, &Remote::RetainedSet { req, is_refused: result.is_err() });
+        }
+    }
+
+    pub(super) fn answer_search(&mut self, cx: &mut Context, now: Instant, id: u64, page: Page) {
+        let Some(key) = self.open.get_mut(&id) else { return };
+        key.unsent = page.messages.into_iter();
+        key.rest = page.rest;
+        self.send_chunk(cx, now, id);
+    }
+
+    /// Sends the next chunk, at the peer's request.
+    pub(super) fn send_more(&mut self, cx: &mut Context, now: Instant, searches: &mut Searches, peer: Peer, id: u64) {
+        let Some(key) = self.open.get_mut(&id).filter(|key| key.peer == peer) else { return };
+        match key.rest.take_if(|_| key.unsent.len() == 0) {
+            Some(rest) => searches.resume(cx, ReqId(FIRST_REQ | id), key.tenant, key.filter.clone(), &rest),
+            None => self.send_chunk(cx, now, id),
+        }
+    }
+
+    fn send_chunk(&mut self, cx: &mut Context, now: Instant, id: u64) {
+        let Some(key) = self.open.get_mut(&id) else { return };
+        let (mut replicas, mut bytes) = (Vec::new(), 0);
+        while bytes < CHUNK_BYTES
+            && let Some(retained) = key.unsent.next()
+        {
+            let replica = Replica { retained, version: Version::OLDEST }.encode(now);
+            bytes += replica.len();
+            replicas.push(replica);
+        }
+        let more = (key.unsent.len() > 0 || key.rest.is_some()).then_some(id);
+        let chunk = Remote::FoundRetained { req: key.req, more, replicas };
+        cx.out.send_remote(key.peer.via(), Some(key.tenant), &chunk);
+        if more.is_none() {
+            self.open.remove(&id);
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+}
