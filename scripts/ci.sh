@@ -9,9 +9,10 @@
 #   CARGO_TARGET_DIR      where it builds (default: target). Keep it between runs: dependencies seldom change.
 #   BIFRO_FUZZ_SECONDS    how long each fuzzer runs (default: 60)
 #   BIFRO_SOAK_MINUTES    how long brokers are restarted under load
-#   BIFRO_CI_SECONDS      the caller's time limit. A step that might exceed it is left out and named at the end.
+#   BIFRO_CI_SECONDS      the caller's time limit. A step that might exceed it is left out.
 #
-# Every step runs even if an earlier one failed. The exit code says whether all passed.
+# Every step runs even if an earlier one failed. The exit code says whether all passed. The summary names each
+# test and step that was skipped. If CI is set, a skip fails the run unless .ci/may-skip lists it.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
 
@@ -38,7 +39,8 @@ has_time_for() {
     case $1 in
         build | test) return 0 ;;
         release) seconds=1800 ;;
-        *) seconds=900 ;;
+        clients | clippy | instructions | mutations) seconds=900 ;;
+        *) seconds=450 ;;
     esac
     [ -z "${BIFRO_CI_SECONDS:-}" ] || [ $((SECONDS + seconds)) -le "$BIFRO_CI_SECONDS" ]
 }
@@ -48,7 +50,7 @@ step() {
     local name=$1 begin=$SECONDS outcome=ok
     shift
     if ! has_time_for "$name"; then
-        echo "$name: left out for lack of time" >>"$results/summary"
+        echo "SKIPPED $name: no time left" >"$results/$name.log"
         return
     fi
     printf '\n=== %s: %s\n' "$name" "$*"
@@ -128,6 +130,15 @@ licences() {
     fi
 }
 
+# The exceptions are in deny.toml.
+advisories() {
+    if ! command -v cargo-deny >/dev/null || ! cargo deny fetch db; then
+        echo "SKIPPED advisories: they need cargo-deny and its database"
+        return 0
+    fi
+    cargo deny --all-features --locked check advisories
+}
+
 # Within `cargo test` the fuzzers run for a second. Here they take their time, two at once.
 fuzz() {
     local targets=() target name running=() outcome=0
@@ -155,7 +166,12 @@ fuzz() {
     return $outcome
 }
 
-# `cargo test` runs a few seeds and finds the planted mistakes. Here are more seeds, with the same build.
+# The simulator must find each planted mistake. This replaces bifro-sim in the build directory, but no other program.
+mutations() {
+    cargo test --workspace --locked --quiet --features bifro-sim/mutations --test mutations
+}
+
+# `cargo test` runs a few seeds. Here are more seeds, with the same build.
 simulate() {
     local sim="$CARGO_TARGET_DIR/debug/bifro-sim" three
     build || return 1
@@ -200,10 +216,10 @@ epoll() {
     run_tests --test conformance_suite --test durable
 }
 
-# The second run checks the code as it ships, without the planted mistakes.
+# The second run checks the planted mistakes.
 clippy() {
     cargo clippy --workspace --all-targets --locked --quiet -- -D warnings &&
-        cargo clippy --workspace --all-targets --no-default-features --locked --quiet -- -D warnings
+        cargo clippy --workspace --all-targets --features bifro-sim/mutations --locked --quiet -- -D warnings
 }
 
 # Real brokers, killed, stopped and started again under load, with the binaries of the test build.
@@ -268,7 +284,9 @@ run_step() {
         unit) step unit cargo test --workspace --locked --quiet --lib --test style --test conformance ;;
         doc) step doc document ;;
         licences) step licences licences ;;
+        advisories) step advisories advisories ;;
         simulate) step simulate simulate ;;
+        mutations) step mutations mutations ;;
         soak) step soak soak ;;
         growth) step growth growth ;;
         lint) step lint lint ;;
@@ -297,10 +315,10 @@ run_steps() {
 
 # Tests of running brokers mostly wait. Steps that only compute use that time, at the lowest priority.
 run_all() {
-    run_steps format licences lint build
+    run_steps format licences advisories lint build
     (
         renice -n 19 -p $BASHPID >/dev/null
-        run_steps release simulate clippy doc fuzz
+        run_steps release simulate clippy doc mutations fuzz
     ) >"$results/background" 2>&1 &
     local background=$!
     # epoll needs the lock of the build directory, which clippy and doc hold at first.
@@ -317,9 +335,16 @@ case "$*" in
     *) run_steps "$@" ;;
 esac
 
+sleep 1 # Nothing waits for the tee of the last step.
+cat "$results"/*.log | grep -ao 'SKIPPED .*' | sort -u >"$results/skipped"
+cat "$results/skipped" >>"$results/summary"
+if [ -n "${CI:-}" ] && grep -vFf <(sed -n 's/^\([^# ]\+\) .*/SKIPPED \1:/p' .ci/may-skip) "$results/skipped" >"$results/skips.log"; then
+    echo "CI must run these, because .ci/may-skip does not list them" >>"$results/skips.log"
+    echo skips >>"$results/failed"
+fi
+
 # The output is long, and some viewers show only its end.
 if [ -e "$results/failed" ]; then
-    sleep 1 # Nothing waits for the tee of the last step.
     while read -r name; do
         printf '\n=== the end of %s, which failed\n' "$name"
         tail -n 40 "$results/$name.log"

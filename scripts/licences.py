@@ -54,7 +54,8 @@ def satisfied(expression, allowed):
         if peek() == "WITH":
             take()
             name = f"{name} WITH {take()}"
-        return name in allowed
+        # A plus adds later versions, so the named one is enough.
+        return name.removesuffix("+") in allowed
 
     def both():
         value = term()

@@ -16,13 +16,26 @@ concurrency:
 jobs:
   ci:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 150
     steps:
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
       - uses: actions/cache@v4
         with:
           path: |
             ~/.cache/bifro-uring
             ~/.cargo/registry
           key: ${{ runner.os }}-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml') }}
-      - run: .ci/run
+      - name: Install cargo-deny
+        run: cargo install --locked cargo-deny
+      - name: Build the previous release, for the upgrade tests
+        run: |
+          released=~/.cache/bifro-uring/released
+          if [ ! -x "$released/bin/bifro-uring" ]; then
+            git worktree add "$RUNNER_TEMP/released" 4cb2353
+            cargo install --locked --path "$RUNNER_TEMP/released" --root "$released" --bin bifro-uring
+          fi
+          echo "BIFRO_RELEASED=$released/bin/bifro-uring" >>"$GITHUB_ENV"
+      # The tests of power loss and of network cuts need root.
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run
