@@ -1,7 +1,7 @@
 #!/bin/sh
 # Measures the acceptance figures and prints them as a Markdown table:
 #   scripts/figures.sh [idle] [syscalls] [isolation] [throughput] [memory] [cores] [queued] [durable] [cluster]
-#                      [replicated] [forwarding] [rolling] [upgrade] [api]
+#                      [replicated] [forwarding] [rolling] [upgrade] [api] [straggler]
 # About fifteen minutes, most of it idle connections; BIFRO_FIGURES_SHORT=1 takes about two.
 # strace and mosquitto are used if they are installed.
 set -eu

@@ -100,7 +100,7 @@ fn make_ca(console: &mut Console<'_>, destination: &Destination, days: u32) -> R
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let certificate = params.self_signed(&key)?;
     pair.write(&certificate.pem(), &key.serialize_pem())?;
-    pair.report(console, "keep the second where nobody else can read it: it makes nodes")
+    pair.report(console, "keep the second file secret: it can issue certificates for new nodes")
 }
 
 fn make_node(console: &mut Console<'_>, destination: &Destination, name: &str, days: u32) -> Result<(), CtlError> {

@@ -140,7 +140,7 @@ impl Connection {
             Some(Some(Handshake { refusal: Some((reason, detail)), .. })) => {
                 Err(self.refused("the connection", from_v3(reason, self.version), detail))
             }
-            Some(None) => Err(self.protocol("the first packet is no CONNACK")),
+            Some(None) => Err(self.protocol("the first packet is not CONNACK")),
             None => Err(CtlError::Timeout { server: self.server.clone(), doing: "waiting for CONNACK" }),
         }
     }

@@ -6,7 +6,7 @@ use super::error::CtlError;
 use super::server::Server;
 use bifro_api_types::request::{Encoded, Request};
 use bifro_api_types::{Endpoint as Route, PREFIX, Problem};
-use bifro_node::auth::http_client::{CallError, Caller, cause};
+use bifro_node::auth::http_client::{CallError, Caller, cause, is_tls_failure};
 use clap::Args;
 use reqwest::{Method, Response, Url};
 use serde::Deserialize;
@@ -123,7 +123,7 @@ impl Admin {
     /// The same for an answer in JSON, which is to be `what`.
     pub(crate) fn read<T: serde::de::DeserializeOwned>(&self, what: &str, body: &str) -> Result<T, CtlError> {
         serde_json::from_str(body)
-            .or_else(|error| Err(self.open()?.fault(format!("its answer is no {what} ({error})"))))
+            .or_else(|error| Err(self.open()?.fault(format!("its answer is not a {what} ({error})"))))
     }
 }
 
@@ -135,8 +135,14 @@ impl Endpoint {
     fn wait<T>(&self, step: impl Future<Output = Result<T, CallError>>) -> Result<T, CtlError> {
         let outcome = self.runtime.block_on(async { tokio::time::timeout(TIMEOUT, step).await });
         outcome.map_err(|_| self.fault(format!("does not answer within {TIMEOUT:?}")))?.map_err(|error| match error {
+            CallError::Transport(error) if is_tls_failure(&error) => {
+                CtlError::Tls { server: self.server.clone(), problem: cause(&error) }
+            }
             CallError::Transport(error) if error.is_connect() => {
                 CtlError::Connect { server: self.server.clone(), source: std::io::Error::other(cause(&error)) }
+            }
+            error if self.is_direct => {
+                self.fault(format!("does not speak HTTP, or has hung up ({error}); for TLS, write https://"))
             }
             error => self.fault(format!("does not speak HTTP, or has hung up ({error})")),
         })
@@ -188,7 +194,7 @@ impl Endpoint {
                 CtlError::Problem { status, detail: format!("{} answers with status {status}", self.server) }
             }
             _ => self.fault(format!(
-                "answers {} with status {status}: is it an older version?",
+                "answers {} with status {status}: it may be admin.monitoring_bind, or an older version",
                 path.split('?').next().unwrap_or(path)
             )),
         })
@@ -207,7 +213,7 @@ impl Endpoint {
                 return Err(self.fault(CallError::TooLarge(RESPONSE_BYTES_MAX).to_string()));
             }
         }
-        String::from_utf8(body).map_err(|_| self.fault("its answer is no text".to_owned()))
+        String::from_utf8(body).map_err(|_| self.fault("its answer is not text".to_owned()))
     }
 
     /// Calls a route of the API, and returns its answer as text.

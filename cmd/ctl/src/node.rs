@@ -130,7 +130,7 @@ fn can_stop(admin: &Admin, nodes: &[String]) -> Result<String, CtlError> {
         return Err(CtlError::Usage(format!("do not stop {names} now: no node has reported its ranges")));
     }
     match ranges.needing(&ids.iter().map(String::as_str).collect::<Vec<_>>())[..] {
-        [] => Ok(format!("{names} can be stopped: that takes the majority from no range\n")),
+        [] => Ok(format!("{names} can be stopped: every range keeps its majority\n")),
         ref hit @ [first, ..] => Err(CtlError::Usage(format!(
             "do not stop {names} now: {} ranges would have no majority, such as {}",
             hit.len(),
@@ -141,7 +141,7 @@ fn can_stop(admin: &Admin, nodes: &[String]) -> Result<String, CtlError> {
 
 /// Validates a node id and returns its canonical form.
 pub(crate) fn parse_node_id(node: &str) -> Result<String, CtlError> {
-    let wrong = |_| CtlError::Usage(format!("{node:?} is no id of a node: `bifroctl cluster` shows them"));
+    let wrong = |_| CtlError::Usage(format!("{node:?} is not a node id: `bifroctl cluster` shows them"));
     node.parse().map(|id: NodeId| id.to_string()).map_err(wrong)
 }
 
@@ -155,12 +155,12 @@ fn watch(console: &mut Console<'_>, admin: &Admin, id: &str) -> Result<(), CtlEr
     loop {
         let page = page(admin)?;
         let node = page.nodes.iter().find(|node| node.id == id);
-        let node = node.ok_or_else(|| CtlError::Usage(format!("{id} is not there any more")))?;
+        let node = node.ok_or_else(|| CtlError::Usage(format!("{id} is no longer in the cluster")))?;
         if !["alive", "suspect"].contains(&node.status.as_str()) {
             return Err(CtlError::Usage(format!("{id} is {} and was not drained", node.status)));
         }
         if !node.draining {
-            return Err(CtlError::Usage(format!("{id} is not to be drained any more")));
+            return Err(CtlError::Usage(format!("{id} is no longer draining")));
         }
         if let Some(LoadPage { replicas, connections, .. }) = node.load {
             // The drain goes on, whether or not the ranges can be read just now.

@@ -104,7 +104,7 @@ fn add(
     let credential = match scram {
         Some(iterations) => {
             if ![login.as_str(), &password].iter().all(|text| is_printable_ascii(text)) {
-                let problem = "SCRAM users and passwords are kept to printable ASCII, because clients differ in how \
+                let problem = "SCRAM users and passwords must be printable ASCII, because clients differ in how \
                                they prepare anything else; choose another one, or use a password file";
                 return Err(CtlError::Usage(problem.to_owned()));
             }

@@ -66,7 +66,7 @@ struct Payload {
 impl PublishArgs {
     pub(crate) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
         check_name(&self.topic, &PATTERN_LIMITS)
-            .map_err(|error| CtlError::Usage(format!("{:?} is no topic name ({error})", self.topic)))?;
+            .map_err(|error| CtlError::Usage(format!("{:?} is not a topic name ({error})", self.topic)))?;
         let whole = self.payload.whole(console.input)?;
         let mut publisher = Publisher { args: self, connection: Connection::open(&self.connect)? };
         publisher.check()?;
@@ -213,7 +213,9 @@ impl Publisher<'_> {
                 Err(self.connection.refused(format!("the message to {}", self.args.topic), reason, detail))
             }
             Some(Some((reason, _))) => Ok(reason != Reason::NO_MATCHING_SUBSCRIBERS),
-            Some(None) => Err(self.connection.protocol("another packet came than the acknowledgement that is due")),
+            Some(None) => {
+                Err(self.connection.protocol("the broker sent another packet instead of the acknowledgement"))
+            }
             None => Err(self.connection.timed_out(doing)),
         }
     }

@@ -151,7 +151,7 @@ impl Endpoint {
 
 /// Validates a range name and returns its canonical form.
 fn parse_range(range: &str) -> Result<String, CtlError> {
-    let wrong = |_| CtlError::Usage(format!("{range:?} is no range: `bifroctl range list` shows them"));
+    let wrong = |_| CtlError::Usage(format!("{range:?} is not a range: `bifroctl range list` shows them"));
     range.parse().map(|range: RangeId| range.to_string()).map_err(wrong)
 }
 

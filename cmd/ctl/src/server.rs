@@ -28,8 +28,10 @@ impl Server {
         let tls = match scheme {
             "mqtt" | "tcp" => false,
             "mqtts" | "ssl" | "tls" => true,
-            "ws" | "wss" => return Err("WebSocket is not spoken here; name a listener for tcp or tls".to_owned()),
-            other => return Err(format!("{other:?} is not spoken here; write \"mqtt://\" or \"mqtts://\"")),
+            "ws" | "wss" => {
+                return Err("bifroctl does not support WebSocket; name a listener for tcp or tls".to_owned());
+            }
+            other => return Err(format!("{other:?} is not supported; write \"mqtt://\" or \"mqtts://\"")),
         };
         let (host, port) = split(place)?;
         Ok(Self { host, port, tls })

@@ -56,7 +56,7 @@ impl SubscribeArgs {
     pub(crate) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
         for filter in &self.topic {
             ParsedFilter::parse(filter, &PATTERN_LIMITS)
-                .map_err(|error| CtlError::Usage(format!("{filter:?} is no topic filter ({error})")))?;
+                .map_err(|error| CtlError::Usage(format!("{filter:?} is not a topic filter ({error})")))?;
         }
         let mut connection = Connection::open(&self.connect)?;
         self.subscribe(&mut connection)?;
@@ -144,7 +144,7 @@ impl Subscriber<'_> {
             }
             Received::Reply(reply) => connection.send_bytes(&reply),
             Received::Pong => Ok(()),
-            Received::Unexpected => Err(connection.protocol("a packet came that a client does not get here")),
+            Received::Unexpected => Err(connection.protocol("the broker sent an unexpected packet")),
         }
     }
 

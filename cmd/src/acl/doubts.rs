@@ -10,19 +10,19 @@ pub(super) fn doubt(names: Names<'_>, pattern: &str) -> Option<&'static str> {
     let texts = || names().chain([pattern]);
     let is_invisible = |sign| matches!(sign, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}');
     Some(if ["user=", "client=", "tenant=", "peer="].iter().any(|name| pattern.starts_with(name)) {
-        "its last word is taken for the topic filter; end it with `#` for all topics"
+        "its last word is read as the topic filter; end it with `#` for all topics"
     } else if pattern.contains("${") {
         "`${…}` is taken literally; write %c for the client id and %u for the user"
     } else if pattern.starts_with("$share/") || pattern.starts_with("$oshare/") {
-        "shared subscriptions are judged by the filter behind the group's name; leave out the prefix"
+        "rules apply to the filter after the name of the shared group; leave out the prefix"
     } else if texts().any(|text| text.starts_with(['\'', '‘', '“', '„', '”'])) {
         "these quotes count as part of the word; write straight double quotes"
     } else if texts().any(|text| text.contains(is_invisible)) {
-        "it has an invisible character; type it anew"
+        "it has an invisible character; type it again"
     } else if names().any(|name| name.contains(',') && !name.contains('=')) {
         "a comma counts as part of the name; write a rule for each"
     } else if user.is_some_and(|user| user.matches('/').count() == 1) {
-        "who logs in as acme/alice is `tenant=acme user=alice`"
+        "the login acme/alice matches `tenant=acme user=alice`"
     } else {
         return None;
     })

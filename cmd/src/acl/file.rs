@@ -182,7 +182,7 @@ fn parse_rule(line: &str) -> Result<FileRule, String> {
         }
     };
     let Some(pattern) = words.next_back() else { return Err("no topic filter at the end of the line".to_owned()) };
-    check_filter(&pattern, &PATTERN_LIMITS).map_err(|error| format!("{pattern:?} is no topic filter ({error})"))?;
+    check_filter(&pattern, &PATTERN_LIMITS).map_err(|error| format!("{pattern:?} is not a topic filter ({error})"))?;
     let rule = Rule { effect, action, pattern: pattern.into() };
     let mut parsed = FileRule { user: None, client: None, tenant: None, peer: None, rule, line: 0 };
     for word in words {
@@ -197,7 +197,8 @@ fn parse_rule(line: &str) -> Result<FileRule, String> {
             "tenant" => &mut parsed.tenant,
             "peer" if parsed.peer.is_some() => return Err("`peer=` appears twice".to_owned()),
             "peer" => {
-                let network = Network::parse(value).ok_or_else(|| format!("{value:?} is no address or network"))?;
+                let network =
+                    Network::parse(value).ok_or_else(|| format!("{value:?} is not an address or a network"))?;
                 parsed.peer = Some(network);
                 continue;
             }

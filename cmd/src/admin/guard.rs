@@ -54,7 +54,7 @@ fn check(method: &Method, headers: &HeaderMap, hosts: &[String], is_name_safe: b
     if !page.is_empty() && (is_own || is_listed(page)) {
         return Ok(());
     }
-    Err(format!("a web page of {origin:?} may not give orders: list its name in admin.hosts if it is to"))
+    Err(format!("a web page of {origin:?} may not send commands: to allow that, list its name in admin.hosts"))
 }
 
 /// An authority without its port.

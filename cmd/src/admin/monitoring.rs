@@ -52,7 +52,7 @@ async fn healthz(State(context): State<Arc<Context>>) -> (StatusCode, String) {
     let silences = context.state.beats.iter().map(|beat| beat.silence()).enumerate();
     let stalled: String = silences
         .filter(|(_, silence)| *silence >= context.stall)
-        .map(|(shard, silence)| format!("shard {shard} has not turned for {} s\n", silence.as_secs()))
+        .map(|(shard, silence)| format!("shard {shard} has been stalled for {} s\n", silence.as_secs()))
         .collect();
     if stalled.is_empty() { (StatusCode::OK, "ok\n".to_owned()) } else { (StatusCode::SERVICE_UNAVAILABLE, stalled) }
 }
@@ -63,7 +63,7 @@ async fn foundedz(State(context): State<Arc<Context>>) -> (StatusCode, String) {
             let seeds = context.state.seeds.as_deref().unwrap_or_default().join(", ");
             (
                 StatusCode::SERVICE_UNAVAILABLE,
-                format!("waits for its cluster: a majority of the seeds {seeds} must be there\n"),
+                format!("waits for its cluster: a majority of the seeds {seeds} must be running\n"),
             )
         }
         Phase::Starting | Phase::Ready | Phase::Draining => (StatusCode::OK, "founded\n".to_owned()),

@@ -36,6 +36,9 @@ const BACKLOG: u32 = 1_024;
 /// How long to wait when the process is out of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
+/// How soon a stream notices new certificates.
+const RELOAD_POLL: Duration = Duration::from_secs(1);
+
 pub(super) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.set_reuseaddr(true)?;
@@ -95,9 +98,21 @@ impl Server {
         let _ = stream.set_nodelay(true);
         let serving = async {
             let Some(tls) = &self.tls else { return self.serve_http(stream, connection.clone()).await };
-            match timeout(HEADER_DEADLINE, TlsAcceptor::from(tls.config()).accept(stream)).await {
-                Ok(Ok(stream)) => self.serve_http(stream, connection.clone()).await,
-                _ => self.metrics.handshakes_failed.add(1),
+            let config = tls.config();
+            let Ok(Ok(stream)) = timeout(HEADER_DEADLINE, TlsAcceptor::from(config.clone()).accept(stream)).await
+            else {
+                return self.metrics.handshakes_failed.add(1);
+            };
+            let has_certificate = stream.get_ref().1.peer_certificates().is_some();
+            // A reload may revoke the certificate. So it ends a stream, and the client must connect again.
+            let reloaded = async {
+                while Arc::ptr_eq(&config, &tls.config()) || !connection.is_stream() {
+                    tokio::time::sleep(RELOAD_POLL).await;
+                }
+            };
+            tokio::select! {
+                () = self.serve_http(stream, connection.clone()) => {}
+                () = reloaded, if has_certificate => {}
             }
         };
         tokio::select! {

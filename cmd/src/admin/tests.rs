@@ -145,7 +145,7 @@ fn readiness_follows_the_phase() {
     let state = AdminState { seeds: Some(vec!["a:1".to_owned(), "b:2".to_owned()]), ..state() };
     let readiness = Arc::clone(&state.readiness);
     let admin = endpoint(state);
-    let waits = "waits for its cluster: a majority of the seeds a:1, b:2 must be there\n";
+    let waits = "waits for its cluster: a majority of the seeds a:1, b:2 must be running\n";
     assert_eq!(get(&admin, "/foundedz"), ("503".to_owned(), waits.to_owned()));
     assert_eq!(get(&admin, "/readyz").0, "503");
     let (status, told) = get(&admin, "/cluster");
@@ -169,7 +169,7 @@ fn health_names_the_shard_that_does_not_turn() {
     beats[1].beat();
     let (status, body) = get(&strict, "/healthz");
     assert_eq!(status, "503");
-    assert!(body.contains("shard 1 has not turned for"), "{body}");
+    assert!(body.contains("shard 1 has been stalled for"), "{body}");
 }
 
 #[test]

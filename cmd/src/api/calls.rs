@@ -207,7 +207,7 @@ fn older(node: NodeId) -> Problem {
 }
 
 fn unreadable(error: &serde_json::Error) -> Problem {
-    Problem::unavailable(format!("another node is not understood ({error}): does it run another release?"))
+    Problem::unavailable(format!("the message of another node cannot be read ({error}): does it run another release?"))
 }
 
 #[cfg(test)]

@@ -34,6 +34,7 @@ pub(crate) struct Connection {
     /// The peer has a loopback address, or the one that it has connected to.
     pub(super) is_from_this_machine: bool,
     is_admitted: AtomicBool,
+    is_stream: AtomicBool,
     /// When it is closed, and its place among the [`RUNNING_MAX`].
     lease: Mutex<(Instant, Option<OwnedSemaphorePermit>)>,
 }
@@ -43,7 +44,7 @@ impl Connection {
         let is_from_this_machine =
             peer.ip().to_canonical().is_loopback() || own.is_some_and(|own| own.ip() == peer.ip());
         let lease = Mutex::new((Instant::now() + CONNECTION_DEADLINE, None));
-        Self { peer, is_from_this_machine, is_admitted: AtomicBool::new(false), lease }
+        Self { peer, is_from_this_machine, is_admitted: false.into(), is_stream: false.into(), lease }
     }
 
     /// Whether it counts against the limits of the API.
@@ -51,8 +52,13 @@ impl Connection {
         self.is_admitted.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn is_stream(&self) -> bool {
+        self.is_stream.load(Ordering::Relaxed)
+    }
+
     /// Renews the deadline of a stream. Streams have a limit of their own, so the place goes to the next request.
     pub(super) fn keep_streaming(&self) {
+        self.is_stream.store(true, Ordering::Relaxed);
         *lock(&self.lease) = (Instant::now() + CONNECTION_DEADLINE, None);
     }
 

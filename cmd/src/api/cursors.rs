@@ -49,9 +49,9 @@ impl Cursors {
         match read {
             Some((of, position)) if of == list => Ok(Some(position)),
             _ if whole.starts_with(KEPT) => {
-                Err(Problem::invalid("cursor", "this one was of another node, or has expired: begin again"))
+                Err(Problem::invalid("cursor", "this cursor is from another node, or has expired: begin again"))
             }
-            _ => Err(Problem::invalid("cursor", "this is no `next_cursor` of this list: begin again without one")),
+            _ => Err(Problem::invalid("cursor", "this is not a `next_cursor` of this list: begin again without one")),
         }
     }
 }

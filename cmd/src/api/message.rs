@@ -36,7 +36,7 @@ fn write_properties(properties: &MessageProperties) -> Result<Vec<u8>, Problem> 
     let correlation = properties.correlation_data_base64.as_deref().map(|data| decode("correlation_data_base64", data));
     let correlation = correlation.transpose()?;
     if properties.response_topic.as_ref().is_some_and(|topic| topic.is_empty() || topic.contains(['+', '#'])) {
-        return Err(Problem::invalid("response_topic", "a topic is not empty, and has no wildcard"));
+        return Err(Problem::invalid("response_topic", "a topic must not be empty or have a wildcard"));
     }
     let pairs = properties.user_properties.iter().flat_map(|pair| [&pair.name, &pair.value]);
     let texts = properties.content_type.iter().chain(&properties.response_topic).chain(pairs);
@@ -76,7 +76,7 @@ fn decode(field: &str, text: &str) -> Result<Vec<u8>, Problem> {
 }
 
 pub(super) fn qos(level: u8) -> Result<QoS, Problem> {
-    QoS::from_bits(level).ok_or_else(|| Problem::invalid("qos", format!("{level} is no QoS: allowed is 0, 1 or 2")))
+    QoS::from_bits(level).ok_or_else(|| Problem::invalid("qos", format!("{level} is not a QoS: use 0, 1 or 2")))
 }
 
 /// Checks the message as a client's would be checked.

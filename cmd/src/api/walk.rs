@@ -228,7 +228,7 @@ pub(super) async fn page<T: Item, C: Call<Answer = Found<T>>>(
 }
 
 fn parse_node(name: &str) -> Result<bifro_core::ids::NodeId, Problem> {
-    name.parse().map_err(|_| Problem::invalid("node", "this is no id of a node: `bifroctl cluster` shows them"))
+    name.parse().map_err(|_| Problem::invalid("node", "this is not a node id: `bifroctl cluster` shows them"))
 }
 
 #[cfg(test)]

@@ -181,7 +181,7 @@ impl Webhooks {
             if matches!(error, CallError::Status(413)) {
                 return false;
             }
-            tracing::warn!(%error, ?pause, "admin.events_url has not taken a batch of events, which is sent again");
+            tracing::warn!(%error, ?pause, "admin.events_url did not accept a batch of events; the batch is sent again");
             tokio::time::sleep(pause).await;
             pause = RETRY_PAUSES.1.min(2 * pause);
         }
@@ -202,7 +202,7 @@ impl Webhooks {
             };
             if let Err(error) = applied {
                 self.local.metrics.webhook_failures.add(1);
-                tracing::warn!(error, "admin.tenants_url has given no settings; those in force stay");
+                tracing::warn!(error, "admin.tenants_url returned no usable settings; the current settings stay");
             }
             drop(fetched.take());
             tokio::time::sleep(Duration::from_secs(self.config.tenants_interval_s.into())).await;

@@ -52,7 +52,7 @@ impl Certificate {
             return Err("expired, or not valid yet");
         }
         let user = user(&certificate, self.config.user)?;
-        check_user(&user).map_err(|_| "the name in it cannot be a user's")?;
+        check_user(&user).map_err(|_| "its name is not a valid user name")?;
         let tenant = match self.config.tenant_from {
             Some(field) => Some(tenant(&certificate, field)?),
             None => self.config.tenant.clone(),
@@ -99,7 +99,7 @@ fn tenant(certificate: &X509Certificate<'_>, field: TenantField) -> Result<Strin
         (Some(_), Some(_)) => return Err("more than one tenant"),
         (None, _) => return Err("no tenant"),
     };
-    check_tenant(&name).map_err(|_| "the name in it cannot be a tenant's")?;
+    check_tenant(&name).map_err(|_| "its name is not a valid tenant name")?;
     Ok(name)
 }
 

@@ -30,7 +30,7 @@ pub(super) fn push_rule(
     }
     let pattern = pattern.replace("${clientid}", "%c").replace("${username}", "%u");
     if effect == Effect::Deny && pattern.contains("${") {
-        return Err("a deny has a placeholder that is not known; ${clientid} and ${username} are");
+        return Err("a deny rule has an unknown placeholder; use ${clientid} or ${username}");
     }
     if check_filter(&pattern, &PATTERN_LIMITS).is_err() {
         return Err("a permission's topic is not a valid topic filter");

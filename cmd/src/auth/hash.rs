@@ -47,7 +47,7 @@ const LENIENT: GeneralPurposeConfig = GeneralPurposeConfig::new()
 const BASE64: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, LENIENT);
 const BCRYPT_BASE64: GeneralPurpose = GeneralPurpose::new(&alphabet::BCRYPT, LENIENT);
 
-const ADVICE: &str = "set the password anew with `bifroctl passwd add`";
+const ADVICE: &str = "set the password again with `bifroctl passwd add`";
 
 /// A parsed password hash.
 #[derive(Clone, PartialEq, Eq)]

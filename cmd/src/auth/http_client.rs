@@ -28,7 +28,7 @@ pub enum CallError {
     #[error("no answer within {} ms", .0.as_millis())]
     Slow(Duration),
     /// The request timed out while it was still queued.
-    #[error("no turn within {} ms: too many calls are under way, and none of them ends", .0.as_millis())]
+    #[error("not sent within {} ms: too many calls are in progress, and none of them ends", .0.as_millis())]
     Busy(Duration),
     /// An unexpected status.
     #[error("answered with status {0}")]
@@ -37,7 +37,7 @@ pub enum CallError {
     #[error("answered with more than {0} bytes")]
     TooLarge(usize),
     /// An invalid body.
-    #[error("answered with something else than expected: {0}")]
+    #[error("sent an unexpected answer: {0}")]
     Content(String),
 }
 
@@ -53,6 +53,11 @@ pub fn cause(error: &reqwest::Error) -> String {
         }
         _ => cause.to_string(),
     }
+}
+
+/// Whether TLS has failed. With TLS 1.3, a client learns only after the handshake that its certificate is refused.
+pub fn is_tls_failure(error: &reqwest::Error) -> bool {
+    tls_error(innermost(error)).is_some()
 }
 
 /// An I/O error does not give the error that it wraps as its source.
@@ -107,13 +112,14 @@ impl Caller {
         timeout: Duration,
     ) -> Result<Self, LoadError> {
         let (chain, key) = (PemFile::read(cert_file)?.certificates()?, PemFile::read(key_file)?.private_key()?);
-        let tls = trusting("ca_file", ca_file)?.with_client_auth_cert(chain, key);
-        Self::with_tls(
-            None,
-            "cert_file",
-            &tls.map_err(|error| LoadError::setting("cert_file", error.to_string()))?,
-            timeout,
-        )
+        let misfit = |error| {
+            LoadError::setting(
+                "key_file",
+                format!("{} is not the key of {} ({error})", key_file.display(), cert_file.display()),
+            )
+        };
+        let tls = trusting("ca_file", ca_file)?.with_client_auth_cert(chain, key).map_err(misfit)?;
+        Self::with_tls(None, "cert_file", &tls, timeout)
     }
 
     fn with_tls(
@@ -183,7 +189,7 @@ pub(crate) fn parse_url(key: &'static str, text: &str) -> Result<Url, LoadError>
         tracing::warn!(
             key,
             url = redacted(&url),
-            "plain HTTP to another machine: who sits between decides who is admitted"
+            "plain HTTP to another machine: an attacker on the network can decide who is admitted"
         );
     }
     Ok(url)

@@ -60,7 +60,7 @@ impl Permission {
             self.retain.is_none() && self.qos.as_ref().is_none_or(|qos| (0..=2).all(|one| qos.contains(&one)));
         if effect == Effect::Allow && !is_for_all {
             return Err(
-                "an allow with qos or retain is for some messages only, which cannot be kept to; leave both out",
+                "an allow with qos or retain applies to some messages only, which the broker cannot enforce; leave both out",
             );
         }
         let action = match self.action {
@@ -130,8 +130,8 @@ mod tests {
     #[test]
     fn a_permission_that_would_grant_more_than_it_says_voids_the_list() {
         for (permission, expected) in [
-            (r#""permission": "allow", "action": "subscribe", "topic": "t", "qos": [1]"#, "cannot be kept to"),
-            (r#""permission": "allow", "action": "publish", "topic": "t", "retain": false"#, "cannot be kept to"),
+            (r#""permission": "allow", "action": "subscribe", "topic": "t", "qos": [1]"#, "cannot enforce"),
+            (r#""permission": "allow", "action": "publish", "topic": "t", "retain": false"#, "cannot enforce"),
             (r#""permission": "allow", "action": "all", "topic": "t", "ipaddr": "10.0.0.1""#, "unknown field `ipaddr`"),
             (r#""permission": "deny", "action": "all", "topic": "${cert_common_name}/t""#, "placeholder"),
             (r#""permission": "allow", "action": "all", "topic": "a/#/b""#, "not a valid topic filter"),

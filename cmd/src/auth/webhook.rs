@@ -266,7 +266,7 @@ impl Decision {
         }
         let body = http_client::body(response, ANSWER_BYTES_MAX).await?;
         if body.is_empty() {
-            return Err(CallError::Content("nothing; status 204 is that of an allow without a body".to_owned()));
+            return Err(CallError::Content("nothing; to allow a client without a body, use status 204".to_owned()));
         }
         let reply: Reply = serde_json::from_slice(&body).map_err(|error| CallError::Content(error.to_string()))?;
         Self::of(reply, request).map_err(CallError::Content)
@@ -300,7 +300,7 @@ impl Decision {
     fn to_answer(&self, call: &Call) -> Answer {
         match self {
             Self::Allow(allowance) if allowance.expires_at.is_some_and(|at| at <= call.date()) => {
-                call.explain("the service allows the client until a time that is over");
+                call.explain("the service allows the client until a time in the past");
                 Answer::Refused(Refusal::BadCredentials)
             }
             Self::Allow(Allowance { tenant, user, rules, expires_at }) => Answer::Granted(Box::new(Grant {

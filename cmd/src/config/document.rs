@@ -206,7 +206,9 @@ fn lookalike(text: &str, line: Option<usize>) -> String {
     let is_one = |c: &char| "\u{a0}\u{202f}\u{200b}\u{2018}\u{2019}\u{201c}\u{201d}\u{201e}".contains(*c);
     let hint = |c: char| {
         let code = u32::from(c);
-        format!("; the line has U+{code:04X}, as text copied from a page may: type its blanks and quotes anew")
+        format!(
+            "; the line has U+{code:04X}, which often comes with text copied from a web page: type its blanks and quotes again"
+        )
     };
     line.chars().find(is_one).map(hint).unwrap_or_default()
 }

@@ -14,13 +14,13 @@ pub(super) fn apply(document: &Document<'_>, config: &mut NodeConfig) -> Vec<Con
     if let (Some((name, _)), None) = (missing, &config.cluster) {
         wrong.push(document.error(
             &format!("roles.{name}"),
-            "a node that is alone does everything itself: without [cluster] there is nobody else to",
+            "a node without [cluster] needs all roles, because there is no other node",
         ));
     }
     if !roles.inbox && config.store.durability == StoreDurability::Volatile {
         wrong.push(document.error(
             "roles.inbox",
-            "a node that keeps nothing may have its clients' sessions to itself: store.durability = \"volatile\" needs inbox = true",
+            "a node without storage may have to keep its clients' sessions itself: store.durability = \"volatile\" needs inbox = true",
         ));
     }
     if !roles.mqtt {

@@ -89,7 +89,7 @@ fn check_webhooks(report: &mut Report<'_, '_>, admin: &AdminConfig) {
     report.refuse(!has_url && !admin.webhook_proxy_url.is_empty(), "admin.webhook_proxy_url", unused);
     let known = || EventKind::ALL.iter().map(|kind| kind.name()).chain(["connected", "disconnected"]);
     if let Some(unknown) = admin.events.iter().find(|name| known().all(|known| known != *name)) {
-        report.refuse(true, "admin.events", format!("{unknown:?} is no kind of event"));
+        report.refuse(true, "admin.events", format!("{unknown:?} is not a kind of event"));
     }
 }
 
@@ -98,15 +98,14 @@ fn check_cluster(report: &mut Report<'_, '_>, cluster: &ClusterConfig) {
     report.refuse(
         reachable && cluster.secret_file.is_none() && cluster.tls.is_none(),
         "cluster.bind",
-        "other machines can reach it, so it needs cluster.secret_file, [cluster.tls] or both: whoever knows the secret, or has a \
-         certificate of the CA, is a node",
+        "other machines can reach it, so it needs cluster.secret_file, [cluster.tls] or both: only a peer with the secret, or with a certificate of the CA, can then join",
     );
     let unspecified = cluster.bind.ip().is_unspecified();
     report.refuse(
         unspecified && cluster.advertise.is_none() && cluster.seeds.is_empty(),
         "cluster.advertise",
         format!(
-            "missing: others cannot be told {} as the address of this node, and there are no seeds that would show by which one it is reached",
+            "missing: other nodes cannot connect to {}, and there are no seeds from which this node could find its own address",
             cluster.bind
         ),
     );
@@ -187,7 +186,7 @@ fn check_websocket(report: &mut Report<'_, '_>, at: &str, listener: &ListenerCon
     let is_part = |byte: u8| byte.is_ascii_graphic() && byte != b'?' && byte != b'#';
     let is_path = |text: &str| text.starts_with('/') && text.bytes().all(is_part);
     if let Some(wrong) = listener.ws_path.as_ref().filter(|text| !is_path(text)) {
-        report.refuse(true, &path, format!("{wrong:?} is no absolute URL path"));
+        report.refuse(true, &path, format!("{wrong:?} is not an absolute URL path"));
     }
     let is_origin = |text: &str| {
         let place = text.split_once("://").map_or("", |(_, place)| place);

@@ -197,8 +197,8 @@ fn mistakes_are_told_with_line_and_key() {
     assert_refused("[node]\ncores = 1.5", "node.cores: invalid type: floating point `1.5`");
     assert_refused("[node]\ncores = 1\ncores = 2", ":3: duplicate key");
     assert_refused("[node\ncores = 1", ":1: ");
-    assert_refused("[node]\ndata_dir =\u{a0}\"x\"", "; the line has U+00A0, as text copied from a page may");
-    assert_refused("[node]\ndata_dir = “x”", "; the line has U+201C, as text copied");
+    assert_refused("[node]\ndata_dir =\u{a0}\"x\"", "; the line has U+00A0, which often comes with text");
+    assert_refused("[node]\ndata_dir = “x”", "; the line has U+201C, which often comes");
     assert_refused("node = 3", ":1: node: ");
     assert_refused("tenant = 3", ":1: tenant: expected a table, found a integer");
     assert_refused("[[listener]]\nbind = \"127.0.0.1:0\"", ":1: listener[0]: missing field `protocol`");
@@ -350,7 +350,7 @@ fn listeners_say_what_they_need_and_nothing_that_does_nothing() {
     assert_refused(&tls("record_bytes_max = 511"), "listener[0].tls.record_bytes_max: must be 512 to 16384");
     assert_refused(&tls("client_ca = \"ca\""), ":7: listener[0].tls.client_ca: does nothing");
     let ws = listener("protocol = \"ws\"\nbind = \"127.0.0.1:1\"\nws_path = \"mqtt\"");
-    assert_refused(&ws, ":4: listener[0].ws_path: \"mqtt\" is no absolute URL path");
+    assert_refused(&ws, ":4: listener[0].ws_path: \"mqtt\" is not an absolute URL path");
     let origins = |list: &str| listener(&format!("protocol = \"ws\"\nbind = \"127.0.0.1:1\"\nws_origins = {list}"));
     parse(&origins("[\"https://a.example:8443\", \"null\", \"*\"]")).expect("in order");
     for wrong in ["example.com", "https://example.com/", "https://"] {
@@ -507,7 +507,7 @@ fn roles_say_what_a_node_does_and_what_would_do_nothing_is_refused() {
     assert_eq!(seed.roles.roles(), Roles::NONE);
     let front_end = parse(&roles("inbox = false\nretain = false")).expect("in order");
     assert_eq!(front_end.listener.len(), 2);
-    let alone = "a node that is alone does everything itself";
+    let alone = "a node without [cluster] needs all roles";
     for role in ["mqtt", "inbox", "retain", "session_dict"] {
         assert_refused(&format!("[roles]\n{role} = false"), &format!(":2: roles.{role}: {alone}"));
     }
@@ -521,7 +521,7 @@ fn roles_say_what_a_node_does_and_what_would_do_nothing_is_refused() {
     assert_refused(&roles("dist = false"), "roles.dist: unknown field `dist`");
     assert_refused(
         &roles("inbox = false\n[store]\ndurability = \"volatile\""),
-        ":3: roles.inbox: a node that keeps nothing",
+        ":3: roles.inbox: a node without storage",
     );
 }
 

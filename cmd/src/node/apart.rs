@@ -19,7 +19,7 @@ pub fn set_apart(loaded: &Loaded, name: &str) -> Result<String, StartError> {
     let keeps_nothing = StartError::Apart("this node keeps nothing on the disk, so there is nothing to set apart");
     let dir = directory(loaded)?.ok_or(keeps_nothing)?;
     let Some(apart) = dir.apart(name)? else {
-        return Ok(format!("the data directory is of no cluster but {name:?}: nothing is changed"));
+        return Ok(format!("the data directory belongs to no other cluster than {name:?}: nothing is changed"));
     };
     // Forget the peers first, so that a restart after a crash at this point does not contact them.
     Identity::forget_peers(Path::new(&loaded.config.node.data_dir))?;
@@ -27,7 +27,7 @@ pub fn set_apart(loaded: &Loaded, name: &str) -> Result<String, StartError> {
     let nodes = apart.founders.len();
     dir.file().keep(&Ledger { decided: Some(apart), ..Ledger::default() })?;
     Ok(format!(
-        "the data directory is of the new cluster {name:?} ({cluster}) from now on, apart from the one it was copied from, which {nodes} nodes made. \
-         Start the copies of its other nodes with the same flag, and have cluster.seeds name copies only"
+        "the data directory now belongs to the new cluster {name:?} ({cluster}). It is separate from the original cluster, which {nodes} nodes founded. \
+         Start the copies of its other nodes with the same flag, and list only copies in cluster.seeds"
     ))
 }

@@ -198,7 +198,7 @@ impl Member {
         cell.show(underlay.handle().clone());
         if !is_first && has_joined.recv_timeout(JOIN_TIMEOUT).is_err() {
             let seeds = &config.seeds;
-            tracing::warn!(?seeds, "no other node has answered yet; going on alone, and asking them again and again");
+            tracing::warn!(?seeds, "no other node has answered yet; this node continues alone, and keeps asking them");
         }
         underlay
     }
@@ -282,7 +282,7 @@ fn load(metrics: &[Arc<ShardMetrics>], listeners: u16, is_draining: bool) -> Loa
 
 /// Ends this process as SIGTERM from outside would.
 fn end_process() {
-    tracing::warn!("an operator has removed this node from the cluster: it ends");
+    tracing::warn!("an operator has removed this node from the cluster, so it stops");
     if let Err(error) = signal_hook::low_level::raise(signal_hook::consts::SIGTERM) {
         tracing::error!(%error, "the process cannot be told to end: stop it");
     }

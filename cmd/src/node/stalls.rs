@@ -159,7 +159,7 @@ pub(super) fn start(shards: Vec<Watched>, stall_s: u32, logging: Arc<Logging>) -
                     Finding::Lost => {
                         tracing::error!(
                             shard,
-                            "the shard sleeps and cannot be woken; the process ends, to be started anew"
+                            "the shard sleeps and cannot be woken; the process exits, so that it can be restarted"
                         );
                         logging.flush(super::LOG_TIMEOUT);
                         std::process::exit(SHARD_PANIC_EXIT_CODE);

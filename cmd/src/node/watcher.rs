@@ -136,7 +136,7 @@ impl Watcher {
             (Some(&idx), _) => idx,
             (None, Ok(next)) => *self.known.entry((of.id, of.nonce)).or_insert(NodeIdx(next)),
             (None, Err(_)) => {
-                tracing::error!(node = %of.id, "other nodes were started 65535 times: this one must be restarted to count on");
+                tracing::error!(node = %of.id, "other nodes were started 65535 times: restart this node, so that it can accept more");
                 return None;
             }
         };

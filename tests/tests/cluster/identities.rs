@@ -119,7 +119,7 @@ fn one_copied_node_of_three_goes_on_alone_with_what_it_has() {
     let copy = copies.remove(0).begin_with(&APART).until_ready();
     others.iter().for_each(|other| assert!(remove_lost(&copy, other).0));
     let (done, told) = recover_all(&copy);
-    assert!(done && told.contains("goes on on"), "{told}");
+    assert!(done && told.contains("continues on"), "{told}");
     assert_stored(&[copy]);
     assert!(range(&nodes[0], &["list"]).0);
     all_see(&nodes, &["alive"; 3]);

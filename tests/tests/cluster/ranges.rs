@@ -104,10 +104,10 @@ fn what_cannot_be_done_with_ranges_is_told() {
     let mut nodes = replicated(2);
     let other = id(&nodes[1]);
     for (arguments, expected) in [
-        (vec!["show", "inbox"], "is no range"),
+        (vec!["show", "inbox"], "is not a range"),
         (vec!["show", "inbox:99"], "has a replica of inbox:99"),
         (vec!["lead", "inbox:0", "--node", "n1"], "there is no node n1"),
-        (vec!["lead", "inbox:99", "--node", &other], "nobody who answers has a replica"),
+        (vec!["lead", "inbox:99", "--node", &other], "no node that answers has a replica"),
         (vec!["lead", "retain:0", "--node", &other], "each node leads its own copy"),
     ] {
         let (done, told) = range(&nodes[0], &arguments);

@@ -79,7 +79,9 @@ fn of_three_nodes_two_burn_and_the_third_goes_on_with_what_it_has() {
     assert!(!range(&left, &["recover", "--all"]).0, "not without saying what it costs");
     let (done, told) = recover_all(&left);
     assert!(
-        !done && told.contains("may come back") && told.contains(&format!("`bifroctl node remove {} --lost`", lost[0])),
+        !done
+            && told.contains("may return with data")
+            && told.contains(&format!("`bifroctl node remove {} --lost`", lost[0])),
         "{told}"
     );
     let (done, told) = remove_lost(&left, &lost[0]);
@@ -94,7 +96,7 @@ fn of_three_nodes_two_burn_and_the_third_goes_on_with_what_it_has() {
     }
     let start = Instant::now();
     let (done, told) = recover_all(&left);
-    assert!(done && told.lines().count() == 8 && told.contains("inbox:7 goes on on "), "{told}");
+    assert!(done && told.lines().count() == 8 && told.contains("inbox:7 continues on "), "{told}");
     eprintln!("all ranges are served again {:?} after it was said", start.elapsed());
     assert_eq!(recover_all(&left), (true, "no range has lost its majority\n".to_owned()));
     publish_to_all(&left, "p", "after");
@@ -142,7 +144,8 @@ fn nodes_that_were_declared_lost_are_not_let_in_again_with_their_old_disks() {
     }
 }
 
-/// Of five nodes the three burn that have all of one range: it begins anew, the others go on with what is left of them.
+/// Of five nodes the three burn that have all of one range: it starts empty, the others go on with what is left of
+/// them.
 #[test]
 fn a_range_that_has_nothing_left_begins_anew_and_others_go_on() {
     let (_, mut nodes) = seeds(5);
@@ -161,10 +164,10 @@ fn a_range_that_has_nothing_left_begins_anew_and_others_go_on() {
         assert!(Instant::now() < deadline);
         std::thread::sleep(Duration::from_millis(50));
     }
-    assert!(recover_all(left).1.contains("may come back"));
+    assert!(recover_all(left).1.contains("may return with data"));
     voters.iter().for_each(|lost| assert!(remove_lost(left, lost).0));
     let (done, told) = recover_all(left);
-    assert!(done && told.contains("inbox:0 begins anew on "), "{told}");
+    assert!(done && told.contains("inbox:0 starts empty on "), "{told}");
     until_replicated(&nodes);
     leave_sessions(&nodes[1], 16);
     publish_to_all(&nodes[0], "p", "anew");

@@ -69,7 +69,7 @@ fn clients_are_served_by_the_groups_that_an_operator_names_while_one_has_a_node(
 
     let mut before = Client::connect(nodes[0].tcp(), Version::V5, "before");
     let told = service(&nodes[1], &["direct", "mqtt", "green=2", "red", "--tenants", "def"]);
-    assert_eq!(told, "mqtt: tenants def* are served by green=2 red=1; no live node is of red yet\n");
+    assert_eq!(told, "mqtt: tenants def* are served by green=2 red=1; no live node belongs to red yet\n");
     before.expect_disconnect(Reason::USE_ANOTHER_SERVER);
     for n in 0..8 {
         let id = format!("c{n}");
@@ -90,7 +90,7 @@ fn clients_are_served_by_the_groups_that_an_operator_names_while_one_has_a_node(
 
     let one = &nodes[0];
     let told = service(one, &["undirect", "mqtt", "--tenants", "def"]);
-    assert_eq!(told, "mqtt: tenants def* are served as other rules have it, or by any node\n");
+    assert_eq!(told, "mqtt: tenants def* now follow the other rules, or are served by any node\n");
     let admin = one.address("admin").to_string();
     let (is_done, told) = bifroctl(&["service", "undirect", "mqtt", "--tenants", "def", "--admin", &admin]);
     assert!(!is_done && told.contains("there is no such rule for tenants def*"), "{told}");

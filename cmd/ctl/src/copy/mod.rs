@@ -77,7 +77,7 @@ impl RetainedArgs {
     fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
         for filter in &self.topic {
             check_filter(filter, &PATTERN_LIMITS)
-                .map_err(|error| CtlError::Usage(format!("{filter:?} is no topic filter ({error})")))?;
+                .map_err(|error| CtlError::Usage(format!("{filter:?} is not a topic filter ({error})")))?;
         }
         let idle = Duration::from_millis(self.idle_ms);
         let (source, target) = (self.source.probe(self.timeout, idle)?, self.target.probe(self.timeout, idle)?);

@@ -49,7 +49,7 @@ impl Rule {
             return Err(at.error("mosquitto reads the tab as part of the topic; separate words with spaces"));
         }
         check_filter(filter, &PATTERN_LIMITS).map_err(|error| {
-            at.error(format!("{filter:?} is no topic filter ({error}); comments need a line of their own"))
+            at.error(format!("{filter:?} is not a topic filter ({error}); comments need a line of their own"))
         })?;
         Ok(Self { permission, filter: filter.to_owned() })
     }

@@ -158,10 +158,10 @@ fn what_the_broker_does_not_accept_is_not_sent() {
 #[test]
 fn topics_and_filters_are_checked_before_connecting() {
     for topic in ["", "a/#", "a\u{0}b"] {
-        assert!(run("1", &["pub", "-t", topic, "-n"]).error().contains("no topic name"));
+        assert!(run("1", &["pub", "-t", topic, "-n"]).error().contains("not a topic name"));
     }
     for filter in ["", "a/#/b", "a+", "$share//x"] {
-        assert!(run("1", &["sub", "-t", filter]).error().contains("no topic filter"));
+        assert!(run("1", &["sub", "-t", filter]).error().contains("not a topic filter"));
     }
     assert!(is_refused(&["pub", "-t", "a", "-n", "-q", "3"]));
 }

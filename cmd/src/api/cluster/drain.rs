@@ -41,7 +41,7 @@ pub(crate) async fn cancel(cell: &ClusterCell, node: &str) -> Result<String, Pro
     let (handle, id) = find_running(cell, node, |_| "start it, and then undrain it".to_owned())?;
     let was_draining = command(&handle, id, AdminCommand::ReportLoad).await?.is_draining;
     command(&handle, id, AdminCommand::Drain(false)).await?;
-    Ok(format!("{id} {}", if was_draining { "is a node like any other again" } else { "was not draining" }))
+    Ok(format!("{id} {}", if was_draining { "is back in service" } else { "was not draining" }))
 }
 
 fn find_running(cell: &ClusterCell, node: &str, advice: fn(NodeId) -> String) -> Result<(Handle, NodeId), Problem> {

@@ -185,7 +185,7 @@ async fn stop_drained(handle: &Handle, id: NodeId) -> Result<(), Problem> {
         let view = handle.view.get();
         view.members.iter().any(|member| member.announcement.id == id && member.status.is_present())
     };
-    let late = |_| Problem::conflict(format!("{id} has been told to end, and has not ended yet: try again"));
+    let late = |_| Problem::conflict(format!("{id} was told to stop, and has not stopped yet: try again"));
     tokio::time::timeout(LEAVE_TIMEOUT, until(|| !is_here())).await.map_err(late)
 }
 

@@ -162,13 +162,13 @@ pub(crate) async fn transfer_leadership(state: &AdminState, range: &str, node: &
     // The target gets the command even if it leads already, so that it keeps the leadership.
     send_command(&handle, to, RangeCommand::Lead(range, to)).await?;
     if leader == to {
-        return Ok(format!("{range} is led by {to} already, and stays so until a node comes or goes"));
+        return Ok(format!("{range} is led by {to} already, until a node joins or leaves"));
     }
     send_command(&handle, leader, RangeCommand::Lead(range, to)).await?;
     let start = tokio::time::Instant::now();
     while start.elapsed() < ELECTION {
         if leader_of(state, range).await == Ok(to) {
-            return Ok(format!("{range} is led by {to}, until a node comes or goes"));
+            return Ok(format!("{range} is led by {to}, until a node joins or leaves"));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -183,7 +183,7 @@ async fn leader_of(state: &AdminState, range: RangeId) -> Result<NodeId, Problem
     match best(&replicas) {
         Some(best) if best.leads() => Ok(best.node),
         Some(_) => Err(Problem::conflict(format!("{range} has no leader: `bifroctl range show {range}` says more"))),
-        None => Err(Problem::not_found(format!("nobody who answers has a replica of {range}"))),
+        None => Err(Problem::not_found(format!("no node that answers has a replica of {range}"))),
     }
 }
 

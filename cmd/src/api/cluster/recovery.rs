@@ -68,8 +68,8 @@ pub(crate) async fn recover(state: &AdminState, range: &str) -> Result<String, P
 fn describe(recovery: &Recovery) -> String {
     let Recovery { range, on, from, .. } = recovery;
     match from {
-        Some((term, index)) => format!("{range} goes on on {on}, from its log up to {term}.{index}"),
-        None => format!("{range} begins anew on {on}: nobody had a replica, its sessions are lost"),
+        Some((term, index)) => format!("{range} continues on {on}, from its log up to {term}.{index}"),
+        None => format!("{range} starts empty on {on}: no node had a replica, so its sessions are lost"),
     }
 }
 
@@ -93,7 +93,7 @@ fn plan(
         None => range.parts().is_some_and(|(kind, _)| kind == RangeKind::Inbox),
     });
     if let (Some(range), true) = (wanted, ranges.is_empty()) {
-        return Err(Problem::not_found(format!("nobody has a replica of {range}, or misses one")));
+        return Err(Problem::not_found(format!("no node has a replica of {range}, and no node reports it as missing")));
     }
     let (mut recoveries, mut expected) = (Vec::new(), BTreeSet::new());
     for (range, replicas) in &ranges {
@@ -101,14 +101,14 @@ fn plan(
             Ok(recovery) => recoveries.push(recovery),
             Err(Obstacle::HasQuorum) if wanted.is_some() => {
                 return Err(Problem::conflict(format!(
-                    "{range} has a leader, or a majority of its voters lives and will elect one: nothing is to be recovered"
+                    "{range} has a leader, or a majority of its voters is alive and will elect one: there is nothing to recover"
                 )));
             }
             Err(Obstacle::HasQuorum) => {}
             Err(Obstacle::Expected(nodes)) => expected.extend(nodes),
             Err(Obstacle::NoHost) => {
                 return Err(Problem::conflict(format!(
-                    "no node that lives may have a replica of {range}: start one with roles.inbox"
+                    "no live node can hold a replica of {range}: start one with roles.inbox"
                 )));
             }
         }
@@ -119,7 +119,7 @@ fn plan(
 fn advice(expected: &BTreeSet<NodeId>) -> String {
     let commands: Vec<String> = expected.iter().map(|node| format!("`bifroctl node remove {node} --lost`")).collect();
     format!(
-        "{} may come back, with what is missing here: start them. If their disks are lost for good, say so first: {}",
+        "{} may return with data that is missing here: start them. If their disks are lost for good, say so first: {}",
         listed(expected),
         commands.join(", ")
     )
@@ -178,7 +178,7 @@ async fn until_served(state: &AdminState, handle: &Handle, recoveries: &[Recover
         if start.elapsed() > TIMEOUT {
             let (me, ranges) = (handle.view.get().me.id, waiting.join(", "));
             return Err(Problem::conflict(format!(
-                "{ranges} go on, and are not served yet, as {me} sees it: `bifroctl range list` tells"
+                "{ranges} are recovered, but {me} sees no leader for them yet: check `bifroctl range list`"
             )));
         }
         tokio::time::sleep(POLL_INTERVAL).await;

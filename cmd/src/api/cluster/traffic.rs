@@ -56,12 +56,12 @@ pub(crate) async fn direct(
     }
     let service_name = service.name();
     Ok(match weights {
-        None => format!("{service_name}: {} are served as other rules have it, or by any node", named(tenants)),
+        None => format!("{service_name}: {} now follow the other rules, or are served by any node", named(tenants)),
         Some(weights) => {
             let idle = idle_groups(&handle.view.get(), service, &weights);
             let idle = match idle.as_slice() {
                 [] => String::new(),
-                idle => format!("; no live node is of {} yet", idle.join(", ")),
+                idle => format!("; no live node belongs to {} yet", idle.join(", ")),
             };
             format!("{service_name}: {} are served by {weights}{idle}", named(tenants))
         }

@@ -67,7 +67,7 @@ async fn add_ban(api: Arc<Api>, who: Principal, Body(new): Body<NewBan>) -> Answ
     let until = match (new.until, new.duration_s) {
         (Some(_), Some(_)) => return Err(Problem::invalid("until", "give until or duration_s, not both")),
         (Some(until), _) if until <= now => {
-            return Err(Problem::invalid("until", format!("that is over: it is {now}")));
+            return Err(Problem::invalid("until", format!("this time is in the past: it is {now} now")));
         }
         (_, Some(0)) => return Err(Problem::invalid("duration_s", "at least 1; leave it out for a ban without end")),
         (until, seconds) => until.or(seconds.map(|seconds| now.after(Duration::from_secs(seconds)))),

@@ -74,7 +74,7 @@ async fn list_traffic(api: Arc<Api>, _: Principal, _: Query<Nothing>) -> Answer<
 
 async fn direct_traffic(api: Arc<Api>, _: Principal, Body(rule): Body<TrafficRule>) -> Answer<Done> {
     if let Some(odd) = rule.groups.keys().find(|group| group.contains(|c: char| c == '=' || c.is_whitespace())) {
-        return Err(Problem::invalid("groups", format!("{odd:?} is no name of a group")));
+        return Err(Problem::invalid("groups", format!("{odd:?} is not a valid group name")));
     }
     let groups = rule.groups.iter().map(|(group, weight)| format!("{group}={weight}")).collect::<Vec<_>>().join(" ");
     traffic::direct(api.state(), &rule.service, &rule.tenants, (!groups.is_empty()).then_some(&groups)).await.map(done)

@@ -136,7 +136,7 @@ async fn restore(api: Arc<Api>, _: Principal, Body(page): Body<RestoredPage>) ->
             )),
             Entry::Record { key, value, forget_at } => {
                 if ![SETTINGS, bans::RECORDS, StoredKey::RECORDS].iter().any(|prefix| key.starts_with(prefix)) {
-                    return Err(within(Problem::invalid("key", "this is no setting, ban or key")));
+                    return Err(within(Problem::invalid("key", "this is not a setting, a ban or a key")));
                 }
                 records.push(Record::new(key, &value, forget_at));
             }

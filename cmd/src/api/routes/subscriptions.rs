@@ -170,7 +170,9 @@ async fn change_subscription(api: &Arc<Api>, name: ClientName, filter: String, q
             Outcome::Missing if unanswered.is_empty() => return Err(name.missing("client or persistent session")),
             _ => {
                 return Err(Problem::unavailable(
-                    unanswered.first().map_or("the client is just coming or going: try again", |node| &node.reason),
+                    unanswered
+                        .first()
+                        .map_or("the client is connecting or disconnecting: try again", |node| &node.reason),
                 ));
             }
         },

@@ -124,7 +124,7 @@ pub(in crate::api) async fn respond(
         reader.hub.frame(reader.next, &StreamEvent { unanswered, ..event::now(&api.local, Kind::Started, None) });
     if last_id.is_some() && resumed.is_none() {
         first +=
-            &reader.dropped(end, None, "the stream cannot be resumed: it was of another node, or ended too long ago");
+            &reader.dropped(end, None, "the stream cannot be resumed: it was on another node, or ended too long ago");
     }
     let chunks = stream::iter([Bytes::from(first)]).chain(stream::unfold(reader, Reader::next_chunk));
     Ok((EVENT_STREAM_HEADERS, Body::from_stream(chunks.map(Ok::<_, Infallible>))).into_response())

@@ -73,7 +73,7 @@ fn check_times(config: &JwtConfig, claims: &Claims, now: Instant) -> Result<Opti
     if let Some(nbf) = claims.get("nbf") {
         let begins_at = instant(nbf).ok_or("its nbf is not a time")?;
         if now + leeway < begins_at {
-            return Err(format!("it is valid in {} s only; is a clock wrong?", apart(begins_at, now)));
+            return Err(format!("it becomes valid only in {} s; is a clock wrong?", apart(begins_at, now)));
         }
     }
     let Some(exp) = claims.get("exp") else {
@@ -81,7 +81,7 @@ fn check_times(config: &JwtConfig, claims: &Claims, now: Instant) -> Result<Opti
     };
     let expires_at = instant(exp).ok_or("its exp is not a time")? + leeway;
     if expires_at <= now {
-        return Err(format!("it has expired {} s ago", apart(now, expires_at) + leeway.as_secs()));
+        return Err(format!("it expired {} s ago", apart(now, expires_at) + leeway.as_secs()));
     }
     Ok(Some(expires_at))
 }
@@ -119,7 +119,9 @@ pub(super) fn shown(value: &Value) -> String {
 }
 
 fn text<'a>(claims: &'a Claims, claim: &str) -> Result<&'a str, String> {
-    find(claims, claim)?.and_then(Value::as_str).ok_or_else(|| format!("its claim {claim:?} is missing or no string"))
+    find(claims, claim)?
+        .and_then(Value::as_str)
+        .ok_or_else(|| format!("its claim {claim:?} is missing or not a string"))
 }
 
 /// The rules of an `acl` claim: what it allows is allowed, and nothing else.

@@ -71,7 +71,9 @@ pub(super) fn key_set_url(issuer: &str, origin: &Url, body: &[u8]) -> Result<Url
     }
     let url = web_url(&document.jwks_uri).map_err(|problem| format!("its jwks_uri {problem}"))?;
     if origin.scheme() == "https" && url.scheme() != "https" {
-        return Err("its jwks_uri is plain http, where others could replace the keys; have it name https".to_owned());
+        return Err(
+            "its jwks_uri is plain http, where others could replace the keys; make the issuer use https".to_owned()
+        );
     }
     Ok(url)
 }

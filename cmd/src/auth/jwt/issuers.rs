@@ -96,7 +96,7 @@ impl Provider for Issuers {
     fn attempt(self: Arc<Self>, call: &Arc<Call>) -> Attempt {
         match self.token(call) {
             None => {
-                call.explain(format!("there is no token where {} has it looked for", self.first().config.key("token")));
+                call.explain(format!("there is no token in the place that {} names", self.first().config.key("token")));
                 Attempt::Now(Answer::NotMine)
             }
             Some(Ok(token)) if token.len() <= TOKEN_BYTES_MAX => match self.choose(&token) {
@@ -111,7 +111,7 @@ impl Provider for Issuers {
                 Attempt::Now(Answer::Refused(Refusal::BadCredentials))
             }
             Some(Err(refusal)) => {
-                call.explain("the authentication data is no token");
+                call.explain("the authentication data is not a token");
                 Attempt::Now(Answer::Refused(refusal))
             }
         }

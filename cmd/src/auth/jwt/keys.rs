@@ -131,7 +131,7 @@ impl KeySet {
         let text = String::from_utf8_lossy(&secret);
         if ["PUBLIC KEY-----", "CERTIFICATE-----", "\"kty\""].iter().any(|mark| text.contains(mark)) {
             let problem =
-                "is no secret: whoever knows this key could make tokens; name it as public_key_file or jwks_file";
+                "is a public key, so anybody who knows it could make tokens; name it as public_key_file or jwks_file";
             return Err(LoadError::content(path, problem));
         }
         if secret.is_ascii() && (secret.trim_ascii() != secret || secret.contains(&b'\n')) {
@@ -313,7 +313,7 @@ fn coordinate(text: &str, bytes: usize) -> Option<String> {
 fn check_length(secret: &[u8], id: Option<&str>) {
     if secret.len() < SECRET_BYTES_MIN {
         tracing::warn!(
-            "auth.jwt: the secret key {:?} has {} bytes: whoever has seen a token can find it out and make tokens. Use \
+            "auth.jwt: the secret key {:?} has {} bytes: anybody who has seen a token can compute the key and make tokens. Use \
              {SECRET_BYTES_MIN} random bytes or more (`openssl rand 32`)",
             id.unwrap_or_default(),
             secret.len()

@@ -77,7 +77,7 @@ impl Jwt {
             && !algorithms.is_empty()
             && !algorithms.iter().any(|algorithm| set.supports(*algorithm))
         {
-            return Err(LoadError::setting(config.key("algorithms"), "lists none that the keys can be used with"));
+            return Err(LoadError::setting(config.key("algorithms"), "lists no algorithm that fits the keys"));
         }
         Ok(Self { config: config.clone(), algorithms, keys, has_warned_of_audience: AtomicBool::new(false) })
     }

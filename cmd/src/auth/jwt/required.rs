@@ -47,7 +47,7 @@ fn mistake(value: &Value, token: TokenField) -> Option<&'static str> {
     if pattern.trim().is_empty() {
         Some("is empty; name a value or remove the key")
     } else if unknown.contains("${") || unknown.contains("%t") {
-        Some("has a placeholder that is not known here; %c, %u, ${clientid} and ${username} are")
+        Some("has an unknown placeholder; use %c, %u, ${clientid} or ${username}")
     } else if token == TokenField::Username && USERNAME.iter().any(|name| pattern.contains(name)) {
         Some("asks for the user name, which is the token itself; remove it or set token = \"password\"")
     } else {

@@ -242,11 +242,11 @@ fn the_reason_of_a_refusal_says_what_the_token_has_and_which_key_decides() {
         let claims = claims.as_object().expect("an object");
         claims::to_grant(&config, &plain_request(), claims, NOW).expect_err("refused")
     };
-    assert_eq!(why("exp", json!(NOW_S - 300)), "it has expired 300 s ago");
-    assert_eq!(why("nbf", json!(NOW_S + 300)), "it is valid in 300 s only; is a clock wrong?");
+    assert_eq!(why("exp", json!(NOW_S - 300)), "it expired 300 s ago");
+    assert_eq!(why("nbf", json!(NOW_S + 300)), "it becomes valid only in 300 s; is a clock wrong?");
     assert_eq!(why("aud", json!("web")), "its aud is \"web\", which auth.jwt.audience does not list");
     assert_eq!(why("device", json!("c2")), "it is for the client id \"c2\" (\"device\")");
-    assert_eq!(why("sub", Value::Null), "its claim \"sub\" is missing or no string");
+    assert_eq!(why("sub", Value::Null), "its claim \"sub\" is missing or not a string");
 }
 
 /// Who runs with a short one keeps its clients; none at all would let anybody make tokens.
@@ -370,7 +370,7 @@ fn unusable_keys_are_refused_at_load() {
     let short = file("short");
     assert!(load(format!("secret_file = '{}'", short.path().display())).contains("too short"));
     let public = file("-----BEGIN PUBLIC KEY-----\nAAAA\n-----END PUBLIC KEY-----\n");
-    assert!(load(format!("secret_file = '{}'", public.path().display())).contains("is no secret"));
+    assert!(load(format!("secret_file = '{}'", public.path().display())).contains("is a public key"));
     let private = file("-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n");
     assert!(load(format!("public_key_file = '{}'", private.path().display())).contains("private key"));
     let misspelt = file(concat!("{\"keys\": [\n", r#"{"kty": "rsa", "n": "AQAB", "e": "AQAB"}]}"#));
@@ -383,7 +383,7 @@ fn unusable_keys_are_refused_at_load() {
     let secret = file(SECRET);
     let path = secret.path().display();
     assert!(load(format!("secret_file = '{path}'\nalgorithms = ['none']")).contains("\"none\""));
-    assert!(load(format!("secret_file = '{path}'\nalgorithms = ['RS256']")).contains("lists none"));
+    assert!(load(format!("secret_file = '{path}'\nalgorithms = ['RS256']")).contains("lists no algorithm"));
     assert!(load("jwks_url = 'file:///etc/passwd'".to_owned()).contains("must be http or https"));
 }
 

@@ -44,8 +44,8 @@ fn a_required_claim_that_asks_for_nothing_or_the_impossible_is_refused() {
         ("a = [['x']]", "a: must be a string"),
         ("a = 18446744073709551615", "a: "),
         ("a.b = 'x'", "a: is a table; put the name of a nested claim in quotes"),
-        ("a = '${peerhost}'", "a: has a placeholder that is not known"),
-        ("a = '%t'", "a: has a placeholder that is not known"),
+        ("a = '${peerhost}'", "a: has an unknown placeholder"),
+        ("a = '%t'", "a: has an unknown placeholder"),
         ("a = '%u'", "a: asks for the user name, which is the token itself"),
     ] {
         let text = format!("[auth.jwt]\njwks_file = 'f'\ntoken = 'username'\n[auth.jwt.required_claims]\n{condition}");

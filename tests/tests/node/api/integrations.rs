@@ -83,7 +83,7 @@ fn events_are_signed_and_repeated_until_they_are_taken_and_settings_are_fetched(
     Client::connect(broker.tcp(), Version::V5, "c").disconnect();
     assert!(crate::auth::login(broker.tcp(), Version::V5, "d", Some(("alice", "wrong"))).is_err());
     broker.wait_for_log("a refused batch", |line| {
-        line.contains("admin.events_url has not taken") && line.contains("401")
+        line.contains("admin.events_url did not accept") && line.contains("401")
     });
     drop(suspicious);
     let mock = Mock::start(url.rsplit(':').next().expect("its port"), SECRET);

@@ -1,8 +1,11 @@
 //! The admin endpoint with TLS, and the address for monitoring beside it.
 
 use super::node_with;
-use bifro_tests::http;
 use bifro_tests::tls::Authority;
+use bifro_tests::{PATIENCE, http};
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+use std::time::{Duration, Instant};
 
 const TLS: &str = "[admin.tls]
 certificate = 'admin.pem'
@@ -30,18 +33,24 @@ fn only_operators_with_a_certificate_get_in_and_a_reload_renews_the_certificate(
     let files = files.each_ref().map(|(name, text)| (*name, text.as_bytes()));
     let (broker, api) = node_with("monitoring_bind = '127.0.0.1:0'", TLS, &files);
     let url = format!("https://localhost:{}", api.address.port());
-    let call = |ca: &str, user: Option<&str>| {
-        let mut command = api.command(&["tenants", "--url", &url]);
+    let command = |arguments: &[&str], ca: &str, user: Option<&str>| {
+        let mut command = api.command(&[arguments, &["--url", &url]].concat());
         command.current_dir(&broker.dir).env("BIFROCTL_CA_FILE", ca);
         if let Some(user) = user {
             command.env("BIFROCTL_CERT_FILE", format!("{user}.pem")).env("BIFROCTL_KEY_FILE", format!("{user}.key"));
         }
-        let output = command.output().expect("bifroctl runs");
+        command
+    };
+    let call = |ca, user| {
+        let output = command(&["tenants"], ca, user).output().expect("bifroctl runs");
         output.status.success().then_some(()).ok_or(String::from_utf8_lossy(&output.stderr).into_owned())
     };
     assert_eq!(call("old.pem", Some("ann")), Ok(()));
     assert!(call("old.pem", None).is_err() && call("old.pem", Some("eve")).is_err());
-    api.ctl(&["tenants"], 1);
+    assert!(api.ctl(&["tenants"], 1).contains("for TLS, write https://"));
+    let mut tail = command(&["tail", "#"], "old.pem", Some("ann")).stderr(Stdio::piped()).spawn().expect("it runs");
+    let mut notes = BufReader::new(tail.stderr.take().expect("it is piped")).lines().map_while(Result::ok);
+    assert_eq!(notes.next().as_deref(), Some("listening"));
 
     let monitoring = broker.address("monitoring");
     let statuses = ["/healthz", "/readyz", "/metrics", "/cluster", "/api/v1/clients"]
@@ -58,4 +67,12 @@ fn only_operators_with_a_certificate_get_in_and_a_reload_renews_the_certificate(
     assert_eq!(call("new.pem", Some("ann")), Ok(()));
     let refused = call("old.pem", Some("ann")).expect_err("the old CA is not enough");
     assert!(refused.contains("name the CA of its certificate"), "{refused}");
+    let open_streams = || http::metric_values(monitoring, "/metrics", "bifro_api_streams")[0];
+    let deadline = Instant::now() + PATIENCE;
+    while open_streams() > 0.0 && Instant::now() < deadline {
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    let open = open_streams();
+    tail.kill().and_then(|()| tail.wait()).expect("it is the test's");
+    assert_eq!(open, 0.0, "a reload ends the streams of clients with certificates");
 }
