@@ -39,7 +39,9 @@ has_time_for() {
     case $1 in
         build | test) return 0 ;;
         release) seconds=1800 ;;
-        clients | clippy | instructions | mutations) seconds=900 ;;
+        clients | clippy | mutations) seconds=900 ;;
+        # It needs the release build.
+        instructions) grep -qs SKIPPED "$results/release.log" && seconds=1800 || seconds=450 ;;
         *) seconds=450 ;;
     esac
     [ -z "${BIFRO_CI_SECONDS:-}" ] || [ $((SECONDS + seconds)) -le "$BIFRO_CI_SECONDS" ]
@@ -318,7 +320,7 @@ run_all() {
     run_steps format licences advisories lint build
     (
         renice -n 19 -p $BASHPID >/dev/null
-        run_steps release simulate clippy doc mutations fuzz
+        run_steps simulate clippy doc mutations fuzz release
     ) >"$results/background" 2>&1 &
     local background=$!
     # epoll needs the lock of the build directory, which clippy and doc hold at first.

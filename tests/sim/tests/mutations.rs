@@ -65,19 +65,17 @@ const SERVICES_SEEDS: u64 = 120;
 /// messages between shards or nodes shifts these seeds, and `--nocapture` shows the new ones.
 fn known_seed(name: &str) -> u64 {
     match name {
-        "SkipNoting" | "IgnoreKicks" | "ForwardWithoutOrigin" | "StoreWithoutNote" => 1,
-        "AdmitWhileDraining" | "StopWithConnections" => 1,
-        "RetryNewestFirst" => 2,
+        "SkipNoting" | "ForwardWithoutOrigin" | "StoreWithoutNote" | "AdmitWhileDraining" => 1,
+        "RetryNewestFirst" | "StopWithConnections" => 2,
         "MatchNewestFirst" | "AcknowledgeInsteadOfRetry" | "ConfirmOnLeader" => 3,
         "RouteBeforeRetaining" | "ConfirmWithoutQuorum" => 5,
-        "GrantWithoutVoters" | "RouteUnsynced" => 6,
-        "DeliverRepetitions" | "AcknowledgeLostForwards" => 8,
-        "OvertakeRetries" => 12,
+        "GrantWithoutVoters" | "IgnoreKicks" | "SkipInquiry" => 6,
+        "RouteUnsynced" => 9,
+        "OvertakeRetries" | "AcknowledgeLostForwards" => 12,
+        "DeliverRepetitions" | "ConfirmStepsOfOthers" => 18,
         "AcknowledgeAtDeadline" => 21,
-        "SkipInquiry" => 23,
         "GiveWithoutNote" => 49,
         "ConfirmLostInsertions" => 50,
-        "ConfirmStepsOfOthers" => 56,
         _ => 0,
     }
 }
