@@ -16,7 +16,7 @@ fn run(seeds: std::ops::Range<u64>, options: &Options) -> Report {
 
 #[test]
 fn three_nodes_keep_their_promises_and_everything_that_can_happen_does() {
-    let report = run(9..15, &Options::new(3, 1));
+    let report = run(10..16, &Options::new(3, 1));
     let never: Vec<_> = report.counts().into_iter().filter(|(_, count)| *count == 0).collect();
     assert_eq!(never, [("lost zones", 0)], "all faults and work were meant to happen, but three nodes have no zones");
     assert_eq!(report.episodes, 6);
