@@ -425,7 +425,7 @@ await step("a leader is moved, and a node is drained and undrained", async () =>
   await tab.sees(`admin drained node ${second.id}`, tab.card("Changes in the last hour"));
   await tab.shoot("drained");
   await tab.button(`Undrain ${second.id}`).click();
-  await tab.confirm("accepts clients again", "Undrain", "like any other");
+  await tab.confirm("accepts clients again", "Undrain", "is back in service");
   await cluster.ready();
 });
 
