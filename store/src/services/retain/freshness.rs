@@ -10,6 +10,7 @@
 //! news, so searches wait for it only briefly.
 
 use super::Progress;
+use super::retain_nodes;
 use crate::services::links::{Links, Peer};
 use bifro_core::ids::{NodeIdx, ShardId};
 use bifro_core::nodes::Node;
@@ -76,12 +77,11 @@ impl Freshness {
     /// Computes [`Self::fresh_at`] again.
     pub(super) fn review(&mut self, links: &Links, now: Instant) {
         let nodes = links.nodes();
-        let retain_nodes = || nodes.others.iter().filter(|node| node.duties.roles.has(Roles::RETAIN));
         let until = |node| self.awaited.get(&node).copied().unwrap_or(now + RETAIN_NODE_SILENCE_MAX);
-        let lacking = retain_nodes().filter(|node| !self.has_caught_up(links, node));
+        let lacking = retain_nodes(nodes).filter(|node| !self.has_caught_up(links, node));
         self.awaited = lacking.map(|node| (node.idx, until(node.idx))).collect();
 
-        let live = retain_nodes().count();
+        let live = retain_nodes(nodes).count();
         let members = nodes.members.iter().filter(|member| member.duties.roles.has(Roles::RETAIN)).count();
         let has_majority = 2 * (1 + live - self.awaited.len()) > members;
         let met_at = *self.met_at.get_or_insert(now + RETAIN_NODES_MET_WITHIN);

@@ -29,6 +29,7 @@ use super::wire::Remote;
 use bifro_core::client::Client;
 use bifro_core::ids::{NodeIdx, ReqId, ShardId, TenantIdx};
 use bifro_core::message::Message;
+use bifro_core::nodes::{Node, Nodes};
 use bifro_core::ports::{Completion, RetainedMessage, RetainedRest};
 use bifro_core::roles::Roles;
 use bifro_core::tenant::TenantCtx;
@@ -227,6 +228,11 @@ impl RetainService {
         let is_answered = self.searches.is_empty() && self.lookups.is_empty() && self.requests.is_empty();
         is_compared && is_answered && self.replication.is_empty()
     }
+}
+
+/// The other live nodes that keep retained messages.
+fn retain_nodes(nodes: &Nodes) -> impl Iterator<Item = &Node> {
+    nodes.others.iter().filter(|node| node.duties.roles.has(Roles::RETAIN))
 }
 
 fn send_set(cx: &mut Context, req: ReqId, tenant: &TenantCtx, retained: RetainedMessage) {

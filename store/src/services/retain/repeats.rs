@@ -4,7 +4,7 @@
 //! The live node with the lowest id is the hub. All others compare with the hub, and then the hub compares with all
 //! others. So the work grows with the number of nodes, not with its square.
 
-use super::RetainService;
+use super::{RetainService, retain_nodes};
 use crate::services::context::Context;
 use bifro_core::nodes::{Node, Nodes};
 use bifro_core::ports::Dialect;
@@ -12,13 +12,9 @@ use bifro_core::roles::Roles;
 use bifro_core::time::Instant;
 use bifro_core::timing::COMPARISON_REPEAT_DELAY;
 
-fn retaining(nodes: &Nodes) -> impl Iterator<Item = &Node> {
-    nodes.others.iter().filter(|node| node.duties.roles.has(Roles::RETAIN))
-}
-
 /// The hub, unless that is this node.
 fn other_hub(nodes: &Nodes) -> Option<&Node> {
-    retaining(nodes).min_by_key(|node| node.id).filter(|node| node.id < nodes.me)
+    retain_nodes(nodes).min_by_key(|node| node.id).filter(|node| node.id < nodes.me)
 }
 
 impl RetainService {
@@ -43,7 +39,7 @@ impl RetainService {
         }
         let nodes = cx.links.nodes().clone();
         let hub = other_hub(&nodes).map(|hub| hub.idx);
-        for node in retaining(&nodes).map(|node| node.idx).filter(|&node| hub.is_none_or(|hub| hub == node)) {
+        for node in retain_nodes(&nodes).map(|node| node.idx).filter(|&node| hub.is_none_or(|hub| hub == node)) {
             let dialect = cx.links.dialect(node);
             if self.comparisons.contains_key(&node) {
                 // The comparison in progress may have passed a topic already.

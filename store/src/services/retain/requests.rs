@@ -47,15 +47,15 @@ impl RemoteRequests {
     /// Returns the id that the request has on this node.
     pub(super) fn admit(&mut self, peer: Peer, tenant: TenantIdx, req: u64, filter: &str) -> ReqId {
         self.last += 1;
-        let key =
+        let request =
             RemoteRequest { peer, tenant, req, filter: filter.into(), unsent: Vec::new().into_iter(), rest: None };
-        self.open.insert(self.last, key);
+        self.open.insert(self.last, request);
         ReqId(FIRST_REQ | self.last)
     }
 
     /// The peer's link has ended, so its requests cannot be answered.
     pub(super) fn remove_peer(&mut self, peer: Peer) {
-        self.open.retain(|_, key| key.peer != peer);
+        self.open.retain(|_, request| request.peer != peer);
     }
 
     pub(super) fn answer_set(&mut self, cx: &mut Context, id: u64, result: Result<(), PortError>) {
@@ -65,34 +65,34 @@ impl RemoteRequests {
     }
 
     pub(super) fn answer_search(&mut self, cx: &mut Context, now: Instant, id: u64, page: Page) {
-        let Some(key) = self.open.get_mut(&id) else { return };
-        key.unsent = page.messages.into_iter();
-        key.rest = page.rest;
+        let Some(request) = self.open.get_mut(&id) else { return };
+        request.unsent = page.messages.into_iter();
+        request.rest = page.rest;
         self.send_chunk(cx, now, id);
     }
 
     /// Sends the next chunk, at the peer's request.
     pub(super) fn send_more(&mut self, cx: &mut Context, now: Instant, searches: &mut Searches, peer: Peer, id: u64) {
-        let Some(key) = self.open.get_mut(&id).filter(|key| key.peer == peer) else { return };
-        match key.rest.take_if(|_| key.unsent.len() == 0) {
-            Some(rest) => searches.resume(cx, ReqId(FIRST_REQ | id), key.tenant, key.filter.clone(), &rest),
+        let Some(request) = self.open.get_mut(&id).filter(|request| request.peer == peer) else { return };
+        match request.rest.take_if(|_| request.unsent.len() == 0) {
+            Some(rest) => searches.resume(cx, ReqId(FIRST_REQ | id), request.tenant, request.filter.clone(), &rest),
             None => self.send_chunk(cx, now, id),
         }
     }
 
     fn send_chunk(&mut self, cx: &mut Context, now: Instant, id: u64) {
-        let Some(key) = self.open.get_mut(&id) else { return };
+        let Some(request) = self.open.get_mut(&id) else { return };
         let (mut replicas, mut bytes) = (Vec::new(), 0);
         while bytes < CHUNK_BYTES
-            && let Some(retained) = key.unsent.next()
+            && let Some(retained) = request.unsent.next()
         {
             let replica = Replica { retained, version: Version::OLDEST }.encode(now);
             bytes += replica.len();
             replicas.push(replica);
         }
-        let more = (key.unsent.len() > 0 || key.rest.is_some()).then_some(id);
-        let chunk = Remote::FoundRetained { req: key.req, more, replicas };
-        cx.out.send_remote(key.peer.via(), Some(key.tenant), &chunk);
+        let more = (request.unsent.len() > 0 || request.rest.is_some()).then_some(id);
+        let chunk = Remote::FoundRetained { req: request.req, more, replicas };
+        cx.out.send_remote(request.peer.via(), Some(request.tenant), &chunk);
         if more.is_none() {
             self.open.remove(&id);
         }
