@@ -24,5 +24,5 @@ install_mosquitto() {
 }
 
 [ -x /usr/sbin/mosquitto ] || install_mosquitto
-cargo build --profile dist --locked --quiet -p bifro-uring -p bifro-bench -p bifro-limit
-"${CARGO_TARGET_DIR:-target}/dist/bifro-bench" compare "$@"
+cargo build --release --locked --quiet -p bifro-uring -p bifro-bench -p bifro-limit
+"${CARGO_TARGET_DIR:-target}/release/bifro-bench" compare "$@"

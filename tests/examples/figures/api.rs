@@ -2,9 +2,9 @@
 //!
 //! The node has one core, which its admin thread shares with the shard, as on a node that uses all cores.
 
+use crate::cpus::{cpu_of, pinned, unpin};
 use crate::durable::make_sessions;
 use crate::flow::Flow;
-use crate::target::{cpu_of, pinned, unpin};
 use crate::{Row, choose};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
@@ -37,18 +37,14 @@ pub(crate) fn measure() -> Vec<Row> {
     let (before, began) = (broker.resident_bytes(), Instant::now());
     assert_eq!(list(&api, || {}), sessions as usize);
     let (took, grown) = (began.elapsed(), broker.resident_bytes().saturating_sub(before) >> 20);
-    rows.push(Row::new(
-        "all sessions from an idle node: time, growth of memory",
-        format!("{took:.1?}, {grown} MiB"),
-        "bounded",
-    ));
+    rows.push(Row::new("all sessions from an idle node: time, growth of memory", format!("{took:.1?}, {grown} MiB")));
     rows.push(under_load(&broker, &api));
     let (file, began) = (broker.dir.join("backup").to_string_lossy().into_owned(), Instant::now());
     api.ctl(&["backup", &file], 0);
     let (saved, fresh, began) = (began.elapsed(), pinned(|| Broker::start(1, DEFAULT_RANGES)), Instant::now());
     Api::of(&fresh).ctl(&["restore", &file], 0);
     assert_eq!(fresh.metric("bifro_inboxes"), f64::from(sessions));
-    rows.push(Row::new("backup, restore", format!("{saved:.1?}, {:.1?}", began.elapsed()), "-"));
+    rows.push(Row::new("backup, restore", format!("{saved:.1?}, {:.1?}", began.elapsed())));
     unpin();
     rows
 }
@@ -64,7 +60,6 @@ fn first_page(api: &Api, what: &str, route: &str) -> Row {
     Row::new(
         format!("{what}: first page of {route}"),
         format!("median {:.1?}, worst of 21 {:.1?}", times[10], times[20]),
-        "≤ 50 ms",
     )
 }
 
@@ -115,5 +110,5 @@ fn under_load(broker: &Broker, api: &Api) -> Row {
         loss(alone.0 / alone.1, beside.0 / beside.1),
         beside.2
     );
-    Row::new("throughput that 50 pairs of QoS 1 lose while all sessions are listed", figure, "< 10 %")
+    Row::new("throughput that 50 pairs of QoS 1 lose while all sessions are listed", figure)
 }

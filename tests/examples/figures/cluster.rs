@@ -31,16 +31,16 @@ pub(crate) fn measure() -> Vec<Row> {
         client.disconnect();
     }
     let all: Vec<Gone> = (0..choose(20, 5)).map(|_| kill_one(&mut nodes)).collect();
-    let row = |what: &str, time: fn(&Gone) -> Duration, wanted: &'static str| {
+    let row = |what: &str, time: fn(&Gone) -> Duration| {
         let mut times: Vec<Duration> = all.iter().map(time).collect();
         times.sort_unstable();
         let (median, worst) = (times[times.len() / 2], times[times.len() - 1]);
-        Row::new(what, format!("{median:.2?}, worst of {} {worst:.2?}", times.len()), wanted)
+        Row::new(what, format!("{median:.2?}, worst of {} {worst:.2?}", times.len()))
     };
     vec![
-        row("a killed process of three is known to be dead on both others: median", |gone| gone.known, "< 2 s"),
-        row("publishing to all sessions, those it led included, works again: median", |gone| gone.published, "< 3 s"),
-        row("its client has received a message on another node: median", |gone| gone.received, "-"),
+        row("a killed process of three is known to be dead on both others: median", |gone| gone.known),
+        row("publishing to all sessions, those it led included, works again: median", |gone| gone.published),
+        row("its client has received a message on another node: median", |gone| gone.received),
     ]
 }
 

@@ -25,7 +25,7 @@ pub(crate) fn measure() -> Vec<Row> {
     runs.map(|(load, shards)| {
         let [mesh, wake_ups, ns] = cost(load, shards);
         let figure = format!("{mesh:.4} messages between shards, {wake_ups:.4} wake-ups, {ns:.0} ns");
-        Row::new(format!("{load}, {shards} shards: each delivery"), figure, "")
+        Row::new(format!("{load}, {shards} shards: each delivery"), figure)
     })
     .collect()
 }

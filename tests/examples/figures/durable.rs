@@ -37,7 +37,6 @@ pub(crate) fn queued() -> Vec<Row> {
     let mut rows = vec![Row::new(
         format!("{sessions} persistent sessions made: CONNECT, SUBSCRIBE, DISCONNECT, all of them durable"),
         format!("{made:.0}/s"),
-        "-",
     )];
     let mut queued = 0;
     for each in rounds {
@@ -51,14 +50,13 @@ pub(crate) fn queued() -> Vec<Row> {
         let recovered = began.elapsed();
         let what = format!("{total} messages in {sessions} sessions");
         assert_eq!(broker.metric("bifro_inbox_messages") as u64, total, "nothing is lost");
-        rows.push(Row::new(format!("{what}: publishing"), format!("{rate:.0}/s"), "-"));
-        rows.push(Row::new(format!("{what}: resident memory"), format!("{before} MiB"), "-"));
-        rows.push(Row::new(format!("{what}: start after kill -9"), format!("{recovered:.1?}"), "< 15 s"));
+        rows.push(Row::new(format!("{what}: publishing"), format!("{rate:.0}/s")));
+        rows.push(Row::new(format!("{what}: resident memory"), format!("{before} MiB")));
+        rows.push(Row::new(format!("{what}: start after kill -9"), format!("{recovered:.1?}")));
         let waits = first_messages(&broker, sessions);
         rows.push(Row::new(
             format!("{what}: a returning session's first message, CONNECT included"),
             format!("median {:.1?}, worst of {} {:.1?}", waits[waits.len() / 2], waits.len(), waits[waits.len() - 1]),
-            "< 50 ms",
         ));
     }
     rows
@@ -180,11 +178,7 @@ fn subscribing() -> Row {
         });
     }
     let rate = f64::from(subscribed + unsubscribed) / began.expect("connected").elapsed().as_secs_f64();
-    Row::new(
-        "SUBSCRIBE and UNSUBSCRIBE of persistent sessions, one core, durable",
-        format!("{rate:.0} filters/s"),
-        "≥ 20,000/s",
-    )
+    Row::new("SUBSCRIBE and UNSUBSCRIBE of persistent sessions, one core, durable", format!("{rate:.0} filters/s"))
 }
 
 /// Bytes written to storage per byte of payload.
@@ -223,7 +217,6 @@ fn amplification(how: &str, at_once: bool) -> Row {
     Row::new(
         format!("{total} messages of {PAYLOAD_BYTES} B, QoS 1, {how}: bytes written per byte of payload"),
         format!("{:.2} to the log, {:.2} to storage altogether", log / payload, all / payload),
-        if at_once { "< 1.6" } else { "-" },
     )
 }
 

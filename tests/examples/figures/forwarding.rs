@@ -3,7 +3,7 @@
 //! Each node has one shard and its own CPU, which it shares only with the generator. Both cases have the same clients
 //! per node and load both nodes at once, so cache and clock interference is the same.
 
-use crate::target::{pin, unpin};
+use crate::cpus::{pin, unpin};
 use crate::{Row, choose, generator};
 use bifro_tests::Broker;
 use bifro_tests::cluster::{SECRET, free_address, node, wait_for};
@@ -49,7 +49,6 @@ fn row([one, other]: &[Broker; 2], window: u32) -> Row {
             across / 1e6,
             within / 1e6
         ),
-        ">= 60 %",
     )
 }
 

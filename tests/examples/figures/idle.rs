@@ -50,9 +50,8 @@ pub(crate) fn measure() -> Vec<Row> {
         Row::new(
             format!("{connections} idle connections, plain TCP: resident memory of each"),
             format!("{first} B at first, {last} B after {} s", span.as_secs()),
-            "≤ 1024 B",
         ),
-        Row::new(format!("of them lost in {} s of keep-alive", span.as_secs()), lost.to_string(), "0"),
+        Row::new(format!("of them lost in {} s of keep-alive", span.as_secs()), lost.to_string()),
     ]
 }
 

@@ -1,6 +1,6 @@
 //! A subscriber that never reads and a publisher that floods: memory stays within the budget, and others barely notice.
 
-use crate::target::{cpu_of, pinned, unpin};
+use crate::cpus::{cpu_of, pinned, unpin};
 use crate::{Row, choose};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
@@ -107,9 +107,8 @@ fn rows_of(layout: Layout, qos: QoS, quiet: Phase, aside: &Summary, loud: Phase)
         Row::new(
             format!("{name}: others' p99 round trip, quiet → flooded"),
             format!("{quiet} → {loud} ({ratio:.1} ×); the same flood into a sink: {aside}"),
-            "≤ 3 ×",
         ),
-        Row::new(format!("{name}: peak resident memory"), format!("{} MiB", peak >> 20), "≤ 256 MiB"),
+        Row::new(format!("{name}: peak resident memory"), format!("{} MiB", peak >> 20)),
     ]
 }
 

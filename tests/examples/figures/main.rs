@@ -1,13 +1,14 @@
-//! The measured acceptance figures, as a Markdown table: `scripts/figures.sh` builds everything and runs this.
+//! Measures the figures of docs/performance.md, and prints them as a Markdown table. `scripts/figures.sh` builds and
+//! runs this program.
 //!
-//! `figures [idle] [syscalls] [isolation] [straggler] [throughput] [memory] [cores] [queued] [durable] [cluster]
-//! [replicated] [forwarding] [rolling] [upgrade] [api]`, all of them by default. `BIFRO_FIGURES_SHORT=1` measures in
-//! seconds what otherwise takes minutes. Broker and generator are separate processes; where it says "pinned", the
-//! broker has CPU 0 and the generator CPU 1.
+//! The arguments name groups of figures; the default is all groups. `BIFRO_FIGURES_SHORT=1` uses fewer and shorter
+//! runs. Broker and generator are separate processes. If they are "pinned", the broker has CPU 0 and the generator
+//! CPU 1.
 
 mod api;
 mod cluster;
 mod cores;
+mod cpus;
 mod durable;
 mod flow;
 mod forwarding;
@@ -15,12 +16,11 @@ mod generator;
 mod idle;
 mod isolation;
 mod memory;
+mod ranges;
 mod replicated;
 mod rolling;
 mod straggler;
 mod syscalls;
-mod target;
-mod throughput;
 
 use std::time::Duration;
 
@@ -28,12 +28,11 @@ use std::time::Duration;
 struct Row {
     what: String,
     figure: String,
-    target: &'static str,
 }
 
 impl Row {
-    fn new(what: impl Into<String>, figure: impl Into<String>, target: &'static str) -> Self {
-        Self { what: what.into(), figure: figure.into(), target }
+    fn new(what: impl Into<String>, figure: impl Into<String>) -> Self {
+        Self { what: what.into(), figure: figure.into() }
     }
 }
 
@@ -58,7 +57,6 @@ fn span() -> Duration {
 fn main() {
     let wanted: Vec<String> = std::env::args().skip(1).collect();
     let all: [(&str, Measure); 15] = [
-        ("throughput", throughput::measure),
         ("syscalls", syscalls::measure),
         ("isolation", isolation::measure),
         ("straggler", straggler::measure),
@@ -69,6 +67,7 @@ fn main() {
         ("durable", durable::measure),
         ("api", api::measure),
         ("cluster", cluster::measure),
+        ("ranges", ranges::measure),
         ("replicated", replicated::measure),
         ("forwarding", forwarding::measure),
         ("rolling", rolling::measure),
@@ -81,9 +80,9 @@ fn main() {
             rows.extend(measure());
         }
     }
-    let mut table = String::from("| what | figure | target |\n|---|---|---|\n");
-    for Row { what, figure, target } in rows {
-        table.push_str(&format!("| {what} | {figure} | {target} |\n"));
+    let mut table = String::from("| what | figure |\n|---|---|\n");
+    for Row { what, figure } in rows {
+        table.push_str(&format!("| {what} | {figure} |\n"));
     }
     std::io::Write::write_all(&mut std::io::stdout(), table.as_bytes()).expect("somebody reads the table");
 }

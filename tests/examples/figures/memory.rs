@@ -22,14 +22,14 @@ pub(crate) fn measure() -> Vec<Row> {
     // The match cache takes its memory for these topics now.
     publish(&broker, 0..3 * count, false);
     let retained = bytes_each(&broker, count, |broker, numbers| publish(broker, numbers, true));
-    let row = |what, bytes: u64, target| Row::new(what, format!("{bytes} B"), target);
+    let row = |what, bytes: u64| Row::new(what, format!("{bytes} B"));
     vec![
-        row("an idle connection", plain_connections(false), "≤ 512 B"),
-        row("… that has subscribed to one topic and published to another", plain_connections(true), ""),
-        row("an idle connection by TLS 1.3", secure_connections(), "≤ 2560 B"),
-        row("an absent session with one subscription", sessions("in"), "≤ 600 B"),
-        row("… if that has a wildcard", sessions("#"), ""),
-        row("a retained message of 100 B", retained, "≤ 300 B"),
+        row("an idle connection", plain_connections(false)),
+        row("… that has subscribed to one topic and published to another", plain_connections(true)),
+        row("an idle connection by TLS 1.3", secure_connections()),
+        row("an absent session with one subscription", sessions("in")),
+        row("… if that has a wildcard", sessions("#")),
+        row("a retained message of 100 B", retained),
     ]
 }
 

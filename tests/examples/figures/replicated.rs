@@ -58,7 +58,6 @@ pub(crate) fn measure() -> Vec<Row> {
         Row::new(
             format!("three nodes, three voters, beside one: persistent sessions, 256 B, QoS 1, {name}"),
             format!("{three}; one node {one}"),
-            "-",
         )
     };
     LOADS.map(row).into()

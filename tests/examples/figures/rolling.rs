@@ -395,25 +395,21 @@ fn rows(load: &Load, lasted: Duration, down: &[Duration]) -> Vec<Row> {
         Row::new(
             format!("{} restarts of three nodes in turn, under {PUBLISHERS} publishers: acknowledged", down.len()),
             format!("{acknowledged} ({rate:.0}/s over {lasted:.0?})"),
-            "-",
         ),
-        Row::new("acknowledged and lost; without an answer", format!("{}; {}", load.lost(), load.in_flight()), "0"),
-        Row::new("QoS 1 that came more than once", repeated.to_string(), "-"),
+        Row::new("acknowledged and lost; without an answer", format!("{}; {}", load.lost(), load.in_flight())),
+        Row::new("QoS 1 that came more than once", repeated.to_string()),
         Row::new(
             format!("disconnections of a client at most; of {} altogether; refused attempts", 2 * PUBLISHERS),
             format!("{most}; {disconnects}; {refused}"),
-            "1 for each restart of its node",
         ),
         Row::new(
             "longest time without an acknowledgement, of publishers that stayed connected",
             format!("{:.2?}", worst(|publisher| publisher.stall)),
-            "< 2 s",
         ),
         Row::new(
             format!("the same of those whose node was restarted (down for {})", down.join(", ")),
             format!("{:.2?}", worst(|publisher| publisher.stall_away)),
-            "< 2 s",
         ),
-        Row::new("longest time without a message for a subscriber", format!("{silence:.2?}"), "< 3 s"),
+        Row::new("longest time without a message for a subscriber", format!("{silence:.2?}")),
     ]
 }

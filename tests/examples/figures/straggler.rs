@@ -1,11 +1,11 @@
 //! The effect of one slow subscriber on a thousand others.
 
+use crate::cpus::{pinned, unpin};
 use crate::flow::Flow;
-use crate::target::Target;
 use crate::{Row, choose};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
-use bifro_tests::Client;
+use bifro_tests::{Broker, Client};
 use std::time::{Duration, Instant};
 
 /// The slow subscriber's time per message.
@@ -14,15 +14,15 @@ const READING: Duration = Duration::from_millis(50);
 const SPAN: Duration = Duration::from_secs(4);
 
 pub(crate) fn measure() -> Vec<Row> {
-    let target = Target::bifro();
-    let mut flow = Flow::new(target.address, 1, 1_000, QoS::AtLeastOnce, 20, 64);
+    let broker = pinned(|| Broker::start(1, ""));
+    let mut flow = Flow::new(broker.tcp(), 1, 1_000, QoS::AtLeastOnce, 20, 64);
     let mut rate = || {
         let (delivered, elapsed) = flow.run(SPAN);
         delivered as f64 / elapsed.as_secs_f64()
     };
     let round = |_| {
         let alone = rate();
-        let mut slow = Client::connect(target.address, Version::V311, "slow");
+        let mut slow = Client::connect(broker.tcp(), Version::V311, "slow");
         slow.subscribe("#", QoS::AtLeastOnce);
         let began = Instant::now();
         std::thread::scope(|scope| {
@@ -37,11 +37,10 @@ pub(crate) fn measure() -> Vec<Row> {
     };
     let mut rounds: Vec<(f64, f64)> = (0..choose(9, 3)).map(round).collect();
     rounds.sort_by(|one, other| one.0.total_cmp(&other.0));
-    crate::target::unpin();
+    unpin();
     let ((least, _), (median, alone), (most, _)) = (rounds[0], rounds[rounds.len() / 2], rounds[rounds.len() - 1]);
     vec![Row::new(
         "fan-out 1 → 1000, QoS 1, beside a subscriber that reads 20 messages/s: rate of the others",
         format!("{median:.0} % [{least:.0} to {most:.0}] of {alone:.0}/s"),
-        "> 95 %",
     )]
 }

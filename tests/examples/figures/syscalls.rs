@@ -1,7 +1,7 @@
 //! System calls per delivered message in a saturating fan-out, counted by strace and, without tracing, by the ring.
 
+use crate::cpus::{pinned, unpin};
 use crate::flow::Flow;
-use crate::target::{pinned, unpin};
 use crate::{Row, span};
 use bifro_core::message::QoS;
 use bifro_tests::Broker;
@@ -24,14 +24,12 @@ pub(crate) fn measure() -> Vec<Row> {
     let mut rows = vec![Row::new(
         format!("{what}ring system calls per message, undisturbed"),
         format!("{quiet:.6} at {rate:.0}k/s"),
-        "< 0.1",
     )];
     if let Some((calls, delivered)) = under_strace(&broker, &mut flow) {
         let each = calls as f64 / delivered as f64;
         rows.push(Row::new(
             format!("{what}all system calls per message, under strace"),
             format!("{each:.6} ({calls} for {delivered})"),
-            "< 0.1",
         ));
     }
     unpin();
