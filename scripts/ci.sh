@@ -19,8 +19,8 @@ cd "$(dirname "$0")/.." || exit 1
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"
 export CARGO_TERM_COLOR=never
 export RUST_BACKTRACE=1
-# Nothing is built twice from the same directory, and a panic names its line without them.
-export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0
+# Nothing is built twice from the same directory.
+export CARGO_INCREMENTAL=0
 
 readonly PAHO_VERSION=2.2.0
 # If more tests fail, none is run again.
@@ -190,13 +190,11 @@ torture() {
     build && "$CARGO_TARGET_DIR/debug/bifro-torture" --minutes 1
 }
 
-# run_tests [ARGUMENT...]: README's test command. Most tests of running brokers wait, so several run at once. They
-# depend on time, and a CI machine may stall for seconds: one that fails is run once more, alone, and is reported.
+# run_tests [ARGUMENT...]: README's test command. Tests of running brokers depend on time, and a CI machine may stall
+# for seconds. So a test that fails is run once more, alone, and is reported.
 run_tests() {
-    local cores log=$results/tests programs retried
-    cores=$(nproc)
-    RUST_TEST_THREADS=$((cores > 4 ? cores : 4)) cargo test --workspace --locked --no-fail-fast "$@" 2>&1 | tee "$log" &&
-        return 0
+    local log=$results/tests programs retried
+    cargo test --workspace --locked --no-fail-fast "$@" 2>&1 | tee "$log" && return 0
     # A test program ends with the names of its failed tests, indented, below the line "failures:".
     mapfile -t retried < <(awk '/^failures:$/ { on = 1; next } on && /^    [^ ]+$/ { print $1; next } { on = 0 }' "$log")
     programs=$(grep -cE "^error: test failed, to rerun .*--test ($PROCESS_TESTS)\b" "$log")
