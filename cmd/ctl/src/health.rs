@@ -15,8 +15,8 @@ pub(crate) struct HealthArgs {
     /// Ask whether the node accepts clients (/readyz) as well as whether its shards run (/healthz).
     #[arg(long)]
     ready: bool,
-    /// Endpoint of the node: host and port, or a URL. Default: BIFRO_ADMIN__MONITORING_BIND, BIFRO_ADMIN__BIND, or
-    /// 127.0.0.1:9091.
+    /// Endpoint of the node: host and port, or a URL. Default: BIFROCTL_URL, BIFRO_ADMIN__MONITORING_BIND,
+    /// BIFRO_ADMIN__BIND, or 127.0.0.1:9091.
     #[arg(long, visible_alias = "url")]
     admin: Option<String>,
     /// Take the admin endpoint from the node's configuration file and the environment.
@@ -38,8 +38,10 @@ impl HealthArgs {
     /// An address such as 0.0.0.0 needs no translation: Linux connects it to loopback.
     fn endpoint(&self) -> Result<String, CtlError> {
         let Some(file) = &self.config else {
-            let monitoring = || std::env::var("BIFRO_ADMIN__MONITORING_BIND").ok().filter(|bind| !bind.is_empty());
-            let stated = self.admin.clone().or_else(monitoring).or_else(|| std::env::var("BIFRO_ADMIN__BIND").ok());
+            let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+            let stated = self.admin.clone().or_else(|| variable("BIFROCTL_URL"));
+            let stated = stated.or_else(|| variable("BIFRO_ADMIN__MONITORING_BIND"));
+            let stated = stated.or_else(|| std::env::var("BIFRO_ADMIN__BIND").ok());
             return Ok(stated.unwrap_or_else(|| "127.0.0.1:9091".to_owned()));
         };
         let loaded = Loaded::load_with(Source::File(file.clone()), &Environment::of_process())

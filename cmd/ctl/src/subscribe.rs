@@ -58,6 +58,9 @@ impl SubscribeArgs {
             ParsedFilter::parse(filter, &PATTERN_LIMITS)
                 .map_err(|error| CtlError::Usage(format!("{filter:?} is not a topic filter ({error})")))?;
         }
+        if self.no_retained && self.connect.version() != bifro_core::client::Version::V5 {
+            return Err(CtlError::Usage("--no-retained needs MQTT 5".to_owned()));
+        }
         let mut connection = Connection::open(&self.connect)?;
         self.subscribe(&mut connection)?;
         Subscriber {

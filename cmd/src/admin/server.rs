@@ -20,6 +20,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
+use x509_parser::time::ASN1Time;
 
 /// Time for the TLS handshake, and then as much until the header is complete.
 const HEADER_DEADLINE: Duration = Duration::from_secs(5);
@@ -36,7 +37,7 @@ const BACKLOG: u32 = 1_024;
 /// How long to wait when the process is out of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// How soon a stream notices new certificates.
+/// How soon a stream notices new or expired certificates.
 const RELOAD_POLL: Duration = Duration::from_secs(1);
 
 pub(super) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
@@ -44,6 +45,10 @@ pub(super) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
+}
+
+fn expiry_of(certificate: &[u8]) -> Option<ASN1Time> {
+    Some(x509_parser::parse_x509_certificate(certificate).ok()?.1.validity().not_after)
 }
 
 /// What is served on one address.
@@ -103,16 +108,17 @@ impl Server {
             else {
                 return self.metrics.handshakes_failed.add(1);
             };
-            let has_certificate = stream.get_ref().1.peer_certificates().is_some();
-            // A reload may revoke the certificate. So it ends a stream, and the client must connect again.
-            let reloaded = async {
-                while Arc::ptr_eq(&config, &tls.config()) || !connection.is_stream() {
+            let expiry = stream.get_ref().1.peer_certificates().and_then(|chain| expiry_of(chain.first()?));
+            // A reload may revoke a certificate, or require one. The client of a stream must then connect again.
+            let is_valid = || Arc::ptr_eq(&config, &tls.config()) && expiry.is_none_or(|at| ASN1Time::now() <= at);
+            let invalid = async {
+                while is_valid() || !connection.is_stream() {
                     tokio::time::sleep(RELOAD_POLL).await;
                 }
             };
             tokio::select! {
                 () = self.serve_http(stream, connection.clone()) => {}
-                () = reloaded, if has_certificate => {}
+                () = invalid => {}
             }
         };
         tokio::select! {

@@ -71,11 +71,26 @@ pub(super) struct Member {
 #[derive(Debug)]
 pub(super) struct Peers {
     local: Arc<Local>,
+    /// How long an absent node counts as missing.
+    eviction_grace: Duration,
 }
 
 impl Peers {
-    pub(super) const fn new(local: Arc<Local>) -> Self {
-        Self { local }
+    pub(super) const fn new(local: Arc<Local>, eviction_grace: Duration) -> Self {
+        Self { local, eviction_grace }
+    }
+
+    /// Whether no other node is running or expected to return.
+    pub(super) fn is_alone(&self) -> bool {
+        let Some(view) = self.local.state.cluster.handle().map(|handle| handle.view.get()) else { return true };
+        view.unseen.is_empty() && view.members.iter().all(|member| member.status == Status::Removed)
+    }
+
+    /// Whether this is a node of the cluster, in any state.
+    pub(super) fn knows(&self, id: NodeId) -> bool {
+        let view = self.local.state.cluster.handle().map(|handle| handle.view.get());
+        let is_member = view.iter().flat_map(|view| &view.members).any(|member| member.announcement.id == id);
+        is_member || view.iter().flat_map(|view| &view.unseen).any(|peer| peer.id == id) || id == self.local.node()
     }
 
     pub(super) fn me(&self) -> Member {
@@ -95,6 +110,11 @@ impl Peers {
                 live.push(Member { id, nonce, keeps_retained, remote });
             } else if member.status == Status::Dead && !member.evicted {
                 dead.push(Unanswered::of(id, format!("{id} is dead, or cut off")));
+            }
+        }
+        if self.local.uptime() < self.eviction_grace {
+            for id in view.iter().flat_map(|view| &view.unseen).map(|peer| peer.id) {
+                dead.push(Unanswered::of(id, format!("{id} has not been reached since this node started")));
             }
         }
         live.sort_by_key(|member| member.id);

@@ -2,12 +2,12 @@
 
 use super::access::{Permissions, is_local};
 use super::connection::CONNECTION_DEADLINE;
-use super::{Api, Connection, lock, problem};
+use super::{Api, Connection, lock, problem, replication};
 use crate::cells::Phase;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{Request, State};
-use axum::http::StatusCode;
 use axum::http::request::Parts;
+use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
 use bifro_api_types::keys::Principal;
@@ -26,6 +26,7 @@ pub(crate) async fn guard(State(api): State<Arc<Api>>, mut request: Request, nex
     let (metrics, is_api) = (api.metrics(), request.uri().path().starts_with(PREFIX));
     metrics.requests.add(is_api.into());
     let connection = request.extensions().get::<Arc<Connection>>().cloned().expect("the server adds it");
+    replication::until_current(&api).await;
     let who = match api.access.authenticate(&connection, request.headers(), is_api) {
         Ok(who) => who,
         Err(refusal) => {
@@ -71,6 +72,13 @@ fn allow(api: &Api, who: &Principal, connection: &Connection, request: &Request)
     let may_need_key = !is_safe && who.id.is_none() && !is_local(connection, request.headers());
     if (is_api || may_need_key) && matches!(api.state().readiness.phase(), Phase::Founding | Phase::Starting) {
         return Err(Problem::unavailable("the node is starting: try again"));
+    }
+    let makes_key = request.method() == Method::POST && request.uri().path().strip_prefix(PREFIX) == Some("/keys");
+    if (makes_key || may_need_key) && !api.freshness.has_compared() {
+        return Err(Problem::unavailable(
+            "this node has reached no other node since its start, so its keys may be out of date: start another \
+             node, or remove the lost nodes on this node's machine",
+        ));
     }
     if is_api { Ok(()) } else { who.require(if is_safe { Access::ClusterViewer } else { Access::ClusterAdmin }) }
 }

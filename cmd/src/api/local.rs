@@ -58,7 +58,9 @@ impl Local {
     }
 
     pub(super) fn node(&self) -> NodeId {
-        self.process.get().map_or(NodeId(0), |process| process.node)
+        // Other nodes call this one before its shards run.
+        let announced = || self.state.cluster.handle().map_or(NodeId(0), |handle| handle.view.get().me.id);
+        self.process.get().map_or_else(announced, |process| process.node)
     }
 
     pub(super) fn nonce(&self) -> u64 {

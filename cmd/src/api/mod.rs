@@ -60,7 +60,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// How long a start waits for the bans and keys of the other nodes, and a stop for the webhook.
+/// How long a stop waits for the webhook.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// The management API of a node.
@@ -73,6 +73,7 @@ pub(crate) struct Api {
     directory: Arc<Directory>,
     /// Puts those records in force.
     enforcer: Arc<enforcement::Enforcer>,
+    freshness: replication::Freshness,
     access: access::Access,
     audit: audit::Audit,
     turns: connection::Turns,
@@ -102,13 +103,15 @@ impl Api {
         let config = &loaded.config.admin;
         let is_durable = loaded.config.store.durability != StoreDurability::Volatile;
         let data_dir = is_durable.then(|| Path::new(&loaded.config.node.data_dir));
+        let eviction_grace_s = loaded.config.cluster.as_ref().map_or(0, |cluster| cluster.eviction_grace_s);
         let local = Arc::new(Local::new(state, registry, policies, clock));
         let directory = Arc::new(Directory::open(data_dir, clock::now())?);
         let webhooks =
             webhooks::Service::load(config)?.map(|service| webhooks::Webhooks::new(local.clone(), service, config));
         Ok(Arc::new(Self {
-            peers: calls::Peers::new(local.clone()),
+            peers: calls::Peers::new(local.clone(), Duration::from_secs(eviction_grace_s.into())),
             enforcer: Arc::new(enforcement::Enforcer::new(local.clone(), directory.clone())),
+            freshness: replication::Freshness::default(),
             access: access::Access::new(access::file_key(config)?, directory.clone()),
             audit: audit::Audit::new(data_dir),
             turns: connection::Turns::default(),

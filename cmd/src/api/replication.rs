@@ -1,21 +1,56 @@
 //! Keeps the [directories](crate::directory) of all nodes equal.
 //!
 //! The newest version of a record wins, so a node can take a write while it is cut off. A write goes to all live nodes
-//! before it is answered. A node that has missed one finds out by comparing a digest with another node, at its start
-//! and every few seconds.
+//! before it is answered. A node that has missed one finds out by comparing a digest with another node: at its start,
+//! after it was frozen, and every few seconds.
 
 use super::calls::{Call, Member};
-use super::{Api, PATIENCE, clock};
+use super::{Api, clock, lock};
 use crate::directory::Record;
 use axum::http::StatusCode;
 use bifro_api_types::{Problem, Unanswered};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 /// How often a node compares its records with another one.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(3);
+/// After a pause of this length, the other nodes may have declared this node dead and left it out of a write.
+const FROZEN_AFTER: Duration = Duration::from_secs(1);
+/// How long a request waits while the node catches up.
+const CATCH_UP_WAIT: Duration = Duration::from_secs(2);
+
+/// Whether the records of this node may be out of date.
+#[derive(Debug, Default)]
+pub(super) struct Freshness {
+    /// When the admin thread was last known to run. `None` before the start.
+    ran_at: Mutex<Option<Instant>>,
+    /// Since its start, this node has fetched the records of another node, or has found that it is alone.
+    has_compared: AtomicBool,
+}
+
+impl Freshness {
+    fn was_frozen(&self) -> bool {
+        lock(&self.ran_at).is_some_and(|ran_at| ran_at.elapsed() > FROZEN_AFTER)
+    }
+
+    /// False while this node may lack keys and revocations from the time when it was down.
+    pub(super) fn has_compared(&self) -> bool {
+        self.has_compared.load(Relaxed)
+    }
+}
+
+/// Lets the node catch up before it checks a key. Otherwise a revoked key could be used to make a new key.
+pub(super) async fn until_current(api: &Arc<Api>) {
+    while api.freshness.was_frozen() {
+        tokio::time::sleep(FROZEN_AFTER / 50).await;
+    }
+    if !api.freshness.has_compared() && lock(&api.freshness.ran_at).is_some() {
+        catch_up_briefly(api).await;
+    }
+}
 
 calls! { Merge = "merge_records", Fetch = "fetch_records" }
 
@@ -75,39 +110,61 @@ pub(super) async fn write(api: &Arc<Api>, mut records: Vec<Record>) -> Result<Ve
     }
 }
 
-/// Fetches what the other nodes have, and from then on compares the records with one node after the other.
+/// Fetches what the other nodes have, however long that takes. Then it starts the regular comparisons.
 pub(super) async fn start(api: &Arc<Api>) {
-    let (api, (caught_up, first)) = (api.clone(), tokio::sync::oneshot::channel::<()>());
+    compare_with_all(api.clone()).await;
+    if let Some(record) = api.access.record_of_file() {
+        // A failure to save is logged.
+        let _ = write(api, vec![record]).await;
+    }
+    tokio::spawn(compare_in_turn(api.clone()));
+    tokio::spawn(catch_up_after_freezes(api.clone()));
+}
+
+async fn compare_in_turn(api: Arc<Api>) {
+    for round in 0_usize.. {
+        api.directory.forget(clock::now());
+        api.metrics().records.set(api.directory.len() as u64);
+        tokio::time::sleep(COMPARE_INTERVAL).await;
+        let others = api.peers.others();
+        if let Some(other) = round.checked_rem(others.len()) {
+            compare(&api, &others[other]).await;
+        }
+    }
+}
+
+async fn catch_up_after_freezes(api: Arc<Api>) {
+    loop {
+        *lock(&api.freshness.ran_at) = Some(Instant::now());
+        tokio::time::sleep(FROZEN_AFTER / 2).await;
+        if api.freshness.was_frozen() {
+            catch_up_briefly(&api).await;
+        }
+    }
+}
+
+async fn catch_up_briefly(api: &Arc<Api>) {
     // On its own task, because a merge must not be cancelled halfway.
-    tokio::spawn(async move {
-        join_all(api.peers.others().iter().map(|member| compare(&api, member))).await;
-        if let Some(record) = api.access.record_of_file() {
-            // A failure to save is logged.
-            let _ = write(&api, vec![record]).await;
-        }
-        drop(caught_up);
-        for round in 0_usize.. {
-            api.directory.forget(clock::now());
-            api.metrics().records.set(api.directory.len() as u64);
-            tokio::time::sleep(COMPARE_INTERVAL).await;
-            let others = api.peers.others();
-            if let Some(other) = round.checked_rem(others.len()) {
-                compare(&api, &others[other]).await;
-            }
-        }
-    });
-    // After a timeout, the node learns of changes while it serves.
-    let _ = tokio::time::timeout(PATIENCE, first).await;
+    let _ = tokio::time::timeout(CATCH_UP_WAIT, tokio::spawn(compare_with_all(api.clone()))).await;
+}
+
+async fn compare_with_all(api: Arc<Api>) {
+    join_all(api.peers.others().iter().map(|member| compare(&api, member))).await;
+    api.freshness.has_compared.fetch_or(api.peers.is_alone(), Relaxed);
 }
 
 async fn compare(api: &Arc<Api>, member: &Member) {
     let mut from = Some(String::new());
     while let Some(key) = from {
-        let Ok((records, next)) = api.call(member, Fetch { digest: api.directory.digest(), from: key }).await else {
-            return;
+        let (records, next) = match api.call(member, Fetch { digest: api.directory.digest(), from: key }).await {
+            Ok(page) => page,
+            // Release 0.1 has no records.
+            Err(problem) if problem.older_release => break,
+            Err(_) => return,
         };
         // A failure to save is logged, and the next write saves all.
         let _ = Merge { records }.run(api).await;
         from = next;
     }
+    api.freshness.has_compared.store(true, Relaxed);
 }

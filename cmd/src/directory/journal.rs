@@ -63,9 +63,11 @@ impl Journal {
         while let Some((number, line)) = lines.next() {
             match serde_json::from_slice::<Vec<Record>>(line) {
                 Ok(written) => records.extend(written),
-                Err(_)
-                    if lines.peek().is_none() && !bytes.ends_with(b"\n")
-                        || line.contains(&0) && lines.peek().is_none() => {}
+                Err(_) if lines.peek().is_none() && (!bytes.ends_with(b"\n") || line.contains(&0)) => tracing::warn!(
+                    "{}:{number} is incomplete, and is ignored. This is normal after a power cut. Otherwise, check \
+                     the most recent key, ban or setting",
+                    path.display()
+                ),
                 Err(error) => return Err(damaged(number, error)),
             }
         }

@@ -23,6 +23,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Records at most, deleted ones included. At the limit operators cannot add any; other nodes still can.
 const RECORDS_MAX: usize = 500_000;
+/// Additional room for keys, so that a revoked key can be replaced when bans have filled the directory.
+const KEYS_RESERVE: usize = 1_000;
 /// The beginning of the keys of tenants' settings. The tenant and the key of the setting follow.
 pub(crate) const SETTINGS: &str = "tenant/";
 
@@ -93,6 +95,10 @@ impl Directory {
         T::deserialize(&self.tables().records.get(key)?.value).ok()
     }
 
+    pub(crate) fn is_deleted(&self, key: &str) -> bool {
+        self.tables().records.get(key).is_some_and(|record| record.value.is_null())
+    }
+
     /// Passes the records below `prefix` that are not deleted to `read`, in the order of their keys, from `from` on.
     pub(crate) fn read<R>(
         &self,
@@ -138,7 +144,8 @@ impl Directory {
     pub(crate) fn stamp(&self, new: &mut [Record], writer: NodeId, now: Timestamp) -> Result<(), Full> {
         let known = &self.tables().records;
         let added = new.iter().filter(|record| known.get(&record.key).is_none()).count();
-        if added > 0 && known.len() + added > RECORDS_MAX {
+        let are_keys = new.iter().all(|record| record.key.starts_with(keys::StoredKey::RECORDS));
+        if added > 0 && known.len() + added > RECORDS_MAX + if are_keys { KEYS_RESERVE } else { 0 } {
             return Err(Full);
         }
         for record in new {

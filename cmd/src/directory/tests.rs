@@ -75,3 +75,14 @@ fn a_revoked_key_frees_its_name_and_is_not_forgotten() {
     }
     assert_eq!(state(), (0, 0, false, true));
 }
+
+#[test]
+fn keys_have_room_beyond_the_limit_of_other_records() {
+    let fits = |prefix: &str, count: usize| {
+        let mut records = vec![Record::new(prefix.to_owned(), &(), None); count];
+        empty().stamp(&mut records, NodeId(1), Timestamp(0)).is_ok()
+    };
+    assert_eq!([RECORDS_MAX, RECORDS_MAX + 1].map(|count| fits(bans::RECORDS, count)), [true, false]);
+    let most = RECORDS_MAX + KEYS_RESERVE;
+    assert_eq!([most, most + 1].map(|count| fits(StoredKey::RECORDS, count)), [true, false]);
+}

@@ -109,10 +109,42 @@ fn a_node_that_was_away_has_the_new_bans_keys_and_settings_before_its_first_clie
 }
 
 #[test]
+fn a_node_that_was_frozen_refuses_a_key_that_was_revoked_meanwhile() {
+    let nodes = replicated(3);
+    let admin = Api::of(&nodes[0]).with_new_key("root", "admin", None);
+    let doomed = Api { key: admin.with_new_key("doomed", "admin", None).key, ..Api::of(&nodes[2]) };
+    let doomed_id = doomed.ok("GET /whoami", &json!({}))["id"].take();
+    nodes[2].signal(libc::SIGSTOP);
+    wait_for(&nodes[0], &["alive", "alive", "dead"]);
+    admin.ok("DELETE /keys", &json!({ "id": doomed_id }));
+    nodes[2].signal(libc::SIGCONT);
+    assert_eq!(doomed.call("POST /keys", &json!({ "name": "heir", "role": "admin" })).0, 401);
+}
+
+#[test]
+fn a_node_that_restarts_without_the_others_names_them_and_makes_no_key() {
+    let mut nodes = replicated(3);
+    let away = nodes.remove(2).crash();
+    wait_for(&nodes[0], &["alive", "alive", "dead"]);
+    let root = Api::of(&nodes[0]).with_new_key("root", "admin", None);
+    nodes.iter().for_each(|node| node.signal(libc::SIGSTOP));
+    let back = away.restart();
+    let (keyless, new_key) = (Api::of(&back), json!({ "name": "second", "role": "admin" }));
+    assert_eq!(keyless.call("POST /keys", &new_key).0, 503);
+    let banned = keyless.ok("POST /bans", &json!({ "kind": "client_id", "value": "c" }));
+    assert_eq!(banned["unanswered"].as_array().map(Vec::len), Some(2));
+    nodes.iter().for_each(|node| node.signal(libc::SIGCONT));
+    wait_for(&back, &["alive"; 3]);
+    Api { key: root.key, ..Api::of(&back) }.until("GET /whoami", &json!({}), |who| who["name"] == "root");
+    assert_eq!(keyless.call("POST /keys", &new_key).0, 401);
+}
+
+#[test]
 fn nodes_ranges_and_traffic_are_steered_through_the_api() {
     let nodes = replicated(3);
     let (api, last, none) = (Api::of(&nodes[0]), id(&nodes[2]), json!({}));
     assert_eq!(api.list("/listeners", &none).len(), 3);
+    assert_eq!(api.call("GET /clients", &json!({ "node": "n5" })).0, 404);
     let range = |answer: &Value| answer["ranges"][0].clone();
     api.until("POST /ranges/lead", &json!({ "range": "inbox:0", "node": last }), |_| true);
     assert_eq!(range(&api.ok("GET /ranges", &none))["leader"], last);

@@ -104,7 +104,8 @@ impl TailArgs {
 fn read_stream(shell: &mut Shell<'_, '_>, path: &str, last_id: &mut Option<String>, left: &mut u64) -> Done {
     let mut response = shell.endpoint.begin(Method::GET, path, "", last_id.as_deref())?;
     let (mut unread, mut id) = (Vec::new(), None);
-    while let Some(chunk) = shell.endpoint.chunk(&mut response)? {
+    // The caller resumes the stream, whether it has ended or broken.
+    while let Ok(Some(chunk)) = shell.endpoint.chunk(&mut response) {
         unread.extend_from_slice(chunk.as_ref());
         let whole: Vec<u8> =
             unread.drain(..unread.iter().rposition(|&byte| byte == b'\n').map_or(0, |at| at + 1)).collect();
@@ -130,6 +131,7 @@ fn read_stream(shell: &mut Shell<'_, '_>, path: &str, last_id: &mut Option<Strin
             }
         }
     }
+    shell.note("the stream was interrupted; resuming");
     Ok(())
 }
 
@@ -185,7 +187,18 @@ pub(crate) struct TopArgs {
 
 impl TopArgs {
     pub(super) fn run(&self, shell: &mut Shell<'_, '_>) -> Done {
-        (0..self.count.unwrap_or(u64::MAX)).try_for_each(|_| self.print_screen(shell))
+        let mut printed = 0;
+        while self.count.is_none_or(|count| printed < count) {
+            match self.print_screen(shell) {
+                Ok(()) => printed += 1,
+                Err(error) if printed > 0 && error.is_temporary() => {
+                    shell.note(&format!("{error}; trying again"));
+                    std::thread::sleep(RETRY_PAUSE);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
     }
 
     fn figures(&self, shell: &mut Shell<'_, '_>) -> Result<(Figures, Instant), CtlError> {

@@ -138,7 +138,10 @@ async fn restore(api: Arc<Api>, _: Principal, Body(page): Body<RestoredPage>) ->
                 if ![SETTINGS, bans::RECORDS, StoredKey::RECORDS].iter().any(|prefix| key.starts_with(prefix)) {
                     return Err(within(Problem::invalid("key", "this is not a setting, a ban or a key")));
                 }
-                records.push(Record::new(key, &value, forget_at));
+                let is_revoked_here = key.starts_with(StoredKey::RECORDS) && api.directory.is_deleted(&key);
+                if !is_revoked_here {
+                    records.push(Record::new(key, &value, forget_at));
+                }
             }
             entry => sessions.push(entry),
         }

@@ -185,3 +185,15 @@ fn every_write_is_audited_and_no_secret_or_payload_is_kept() {
     let kept = [read("audit.log"), read("admin.jsonl"), broker.log_lines().concat()].concat();
     assert!([KEY, "private", viewer.key.as_deref().expect("a key")].iter().all(|secret| !kept.contains(secret)));
 }
+
+#[test]
+fn a_restore_does_not_bring_back_a_key_that_was_revoked_here() {
+    let (broker, local) = node();
+    let admin = local.with_new_key("root", "admin", None);
+    let leaver = admin.with_new_key("leaver", "admin", None);
+    let file = broker.dir.join("backup").to_string_lossy().into_owned();
+    admin.ctl(&["backup", &file], 0);
+    admin.ctl(&["keys", "revoke", "leaver"], 0);
+    admin.ctl(&["restore", &file, "--force"], 0);
+    assert_eq!([&admin, &leaver].map(|api| api.call("GET /whoami", &json!({})).0), [200, 401]);
+}
