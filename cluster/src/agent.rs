@@ -463,7 +463,7 @@ impl Agent {
         match event {
             Event::Joined(id) => tracing::info!(node = %id, address = place(id), "a node has joined"),
             Event::Changed(id) => {
-                tracing::info!(node = %id, address = place(id), "a node has something new to say of itself")
+                tracing::info!(node = %id, address = place(id), "a node has updated its description")
             }
             Event::Suspected(id) => {
                 self.metrics.suspicions.add(1);
@@ -476,30 +476,36 @@ impl Agent {
             Event::Refuted(id) => tracing::info!(node = %id, "the node lives"),
             Event::Died(id) => {
                 self.metrics.deaths.add(1);
-                tracing::warn!(node = %id, address = place(id), "a node is dead; it will be asked whether it is back");
+                tracing::warn!(node = %id, address = place(id), "a node is dead; this node keeps checking whether it is back");
             }
-            Event::Evicted(id) => tracing::warn!(node = %id, "a node is away for so long that others take its place"),
+            Event::Evicted(id) => {
+                tracing::warn!(node = %id, "a node is evicted after a long absence; other nodes take its place")
+            }
             Event::Left(id) => tracing::info!(node = %id, "a node has left"),
-            Event::Removed(id) => tracing::warn!(node = %id, "an operator has removed a node; others take its place"),
-            Event::Recorded => tracing::debug!("nodes or operators have said something new"),
+            Event::Removed(id) => {
+                tracing::warn!(node = %id, "an operator has removed a node; other nodes take its place")
+            }
+            Event::Recorded => tracing::debug!("the cluster's records have changed"),
             Event::AddressTaken(old, new) => {
                 if let Some(times) = self.repeats.count(old) {
-                    tracing::warn!(%old, %new, address = place(new), times, "two nodes say that they are at one address: the later one is believed");
+                    tracing::warn!(%old, %new, address = place(new), times, "two nodes claim the same address: the later claim wins");
                 }
             }
             Event::Outlasted(other) => {
                 if let Some(times) = self.repeats.count(self.swim.me().id) {
                     tracing::warn!(
                         address = %other, times,
-                        "another process with this node's identity was started, probably with a copy of its data directory: it is told to end, and this one stays. \
-                         To try something with a copy, start it apart from the cluster: `bifro-uring --as-new-cluster NAME`"
+                        "another process with this node's identity was started, probably with a copy of its data \
+                         directory: that process is told to stop, and this one continues. To experiment with a copy, \
+                         start it as a separate cluster: `bifro-uring --as-new-cluster NAME`"
                     );
                 }
             }
             Event::Expelled => (self.fatal)(EXPELLED),
             Event::Superseded => (self.fatal)(
-                "another process with this node's identity runs, and others know that one: is one data directory a copy of the other? Each node needs its own. \
-                 To try something with a copy, start it apart from the cluster: `bifro-uring --as-new-cluster NAME`",
+                "another process with this node's identity is running, and the other nodes know that process. One \
+                 data directory is probably a copy of the other, but each node needs its own. To experiment with a \
+                 copy, start it as a separate cluster: `bifro-uring --as-new-cluster NAME`",
             ),
             Event::Outdated(known) => {
                 let me = self.swim.me();
@@ -530,7 +536,7 @@ impl Persister {
         tokio::task::spawn_blocking(move || {
             let saved = identity.lock().unwrap_or_else(PoisonError::into_inner).set_draining(is_draining);
             if let Err(error) = saved {
-                tracing::error!(%error, is_draining, "a restart of this node will forget whether it is to go");
+                tracing::error!(%error, is_draining, "the drain state cannot be saved, so a restart will lose it");
             }
             // Fails only if the underlay has stopped.
             let _ = on_persisted.blocking_send((is_draining, requester));
@@ -546,7 +552,7 @@ impl Persister {
         tokio::task::spawn_blocking(move || {
             let saved = identity.lock().unwrap_or_else(PoisonError::into_inner).save(starts, known);
             if let Err(error) = saved {
-                tracing::error!(%error, "what this node knows of the cluster is not remembered");
+                tracing::error!(%error, "the membership state cannot be saved");
             }
             writing.store(false, Ordering::Release);
         });

@@ -92,7 +92,7 @@ impl Discovery {
                 let seeds = &self.seeds;
                 tracing::warn!(
                     ?seeds,
-                    "waiting for a seed to name its cluster; start them, or see that UDP reaches them"
+                    "waiting for a seed to name its cluster; start the seeds, or check that UDP reaches them"
                 );
             }
         }

@@ -26,17 +26,18 @@ pub enum UnderlayError {
 }
 
 /// The error message of an expelled node.
-pub(crate) const EXPELLED: &str = "an operator has declared this node lost for good, and others have gone on without what it has: it cannot come back with its old \
-    data. Start it as a new node, with an empty data directory";
+pub(crate) const EXPELLED: &str = "an operator has declared this node permanently lost, and the cluster has continued without its data, so it \
+     cannot rejoin with that data. Start it as a new node, with an empty data directory";
 
 /// Why a process may not use its node's identity. A restart does not help.
 #[derive(Debug, thiserror::Error)]
 pub enum ClaimError {
     /// Another process is using it.
     #[error(
-        "this node ({me}) runs already, at {address}, and stays: is this data directory a copy of that one's? Each node needs its own. To try something with a copy, \
-         start it apart from the cluster: `bifro-uring --as-new-cluster NAME`, with the same name for each copied node, keeps all that is stored and never meets the original. \
-         To move the node here, end the other process first"
+        "this node ({me}) is already running at {address}. This data directory is probably a copy, but each node \
+         needs its own. To experiment with a copy, run `bifro-uring --as-new-cluster NAME`, with the same name for \
+         each copied node. The new cluster keeps all stored data and never joins the original. To move the node here, \
+         stop the other process first"
     )]
     Taken {
         /// This node.
@@ -46,10 +47,11 @@ pub enum ClaimError {
     },
     /// The data directory is stale: the cluster has seen a later state of the node.
     #[error(
-        "the data directory is older than what the cluster has of this node ({me}): this would be its start {ours}, and others know of start {known}. Was it restored from a backup? \
-         It lacks what the node has promised and acknowledged since, so it must not take part. Start the node with an empty data directory: it comes as a new one, and the others give \
-         it all they have. When it is there, `bifroctl node remove {me} --lost` has them forget this one. To see what the old data hold, start them apart from the cluster: \
-         `bifro-uring --as-new-cluster NAME`"
+        "the data directory is older than the cluster's record of this node ({me}): this would be start {ours}, but \
+         other nodes know of start {known}. It was probably restored from a backup. It lacks data that the node has \
+         acknowledged since, so it must not join. Start the node with an empty data directory: it joins as a new node, \
+         and gets its data from the others. Then run `bifroctl node remove {me} --lost`. To inspect the old data, \
+         start it as a separate cluster: `bifro-uring --as-new-cluster NAME`"
     )]
     Outdated {
         /// This node.
@@ -63,7 +65,7 @@ pub enum ClaimError {
     #[error("{}", EXPELLED)]
     Expelled,
     /// The underlay's thread has ended.
-    #[error("the cluster's thread has ended before it was known whether another process is this node")]
+    #[error("the cluster's thread ended during the check for another process with this node's identity")]
     Ended,
 }
 
@@ -71,13 +73,13 @@ pub enum ClaimError {
 #[derive(Debug, thiserror::Error)]
 pub enum FoundingError {
     /// The ledger could not be written.
-    #[error("cannot take part in making a cluster: {0}")]
+    #[error("cannot take part in founding a cluster: {0}")]
     Keep(String),
     /// The node has founded a cluster alone, and a seed belongs to another.
     #[error(
-        "this node ({me}) has data of the cluster {ours}, which it made by itself, and {other} at {place} is of the cluster {theirs}: two clusters \
-         cannot become one. Start the node that is to come in with an empty data_dir (what it has stored stays in the old one), or take the other \
-         out of cluster.seeds"
+        "this node ({me}) has data of the cluster {ours}, which it founded alone, but {other} at {place} belongs to \
+         the cluster {theirs}: two clusters cannot become one. Start the joining node with an empty data_dir (its data \
+         stays in the old directory), or remove the other node from cluster.seeds"
     )]
     Conflict {
         /// This node.

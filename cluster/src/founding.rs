@@ -72,8 +72,8 @@ impl Seed {
     fn why_without_vote(&self) -> String {
         let name = &self.name;
         match self.addresses[..] {
-            [_] => format!("{name} (has no vote, for it keeps nothing)"),
-            [..] => format!("{name} (has no vote, for it stands for several addresses: name each by itself)"),
+            [_] => format!("{name} (has no vote, because it has no storage)"),
+            [..] => format!("{name} (has no vote, because it resolves to several addresses: list each of them)"),
         }
     }
 }
@@ -154,7 +154,7 @@ impl Founder {
         while let Some(asked) = questions.recv().await {
             self.handle_question(asked);
             if let Err(error) = self.execute_effects() {
-                tracing::error!(%error, "questions about the cluster's genesis are answered no more");
+                tracing::error!(%error, "this node no longer answers questions about the cluster's genesis");
                 return;
             }
         }
@@ -280,7 +280,7 @@ impl Founder {
         if self.foreign_cluster.replace(theirs.cluster) != Some(theirs.cluster) {
             tracing::warn!(
                 %node, ours = %ours.cluster, theirs = %theirs.cluster,
-                "a node at the address of a seed is of another cluster, and is refused: take its address out of \
+                "a node at the address of a seed belongs to another cluster, and is refused: remove its address from \
                  cluster.seeds, or start the side whose data you do not need with an empty data_dir"
             );
         }
@@ -298,13 +298,13 @@ impl Founder {
         let needed = seeds / 2 + 1;
         let text = if is_seed {
             format!(
-                "waiting for a majority of the seeds to create the cluster: heard {reachable} of {seeds}, {needed} are needed; not heard: {missing}; \
-                 start them, or see that UDP reaches them"
+                "waiting for a majority of the seeds to create the cluster: heard {reachable} of {seeds}, {needed} \
+                 are needed; not heard: {missing}; start them, or check that UDP reaches them"
             )
         } else {
             format!(
-                "waiting for the seeds to create the cluster, which this node, being none of them by the addresses known so far, cannot: heard {reachable} of {seeds}; \
-                 not heard: {missing}; start them, or see that UDP reaches them"
+                "waiting for the seeds to create the cluster (no known address of a seed belongs to this node): heard \
+                 {reachable} of {seeds}; not heard: {missing}; start them, or check that UDP reaches them"
             )
         };
         if self

@@ -15,7 +15,8 @@ pub(crate) enum Standing {
     Asks,
     /// A member of this cluster.
     Of(ClusterId),
-    /// A node without storage whose seeds have none either. Such a node of 91fbade joins the first cluster it meets.
+    /// A node without storage whose seeds have none either. Such a node of release 0.1 joins the first cluster it
+    /// meets.
     Any,
 }
 

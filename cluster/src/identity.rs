@@ -88,7 +88,7 @@ impl KnownPeer {
     fn read(self) -> Result<Peer, String> {
         match self.id.parse() {
             Ok(id) => Ok(Peer { id: NodeId(id), address: self.address }),
-            Err(_) => Err(format!("is damaged: {:?} is no node id", self.id)),
+            Err(_) => Err(format!("is damaged: {:?} is not a node id", self.id)),
         }
     }
 }
@@ -99,7 +99,7 @@ impl KnownRecord {
     }
 
     fn read_of_peer(self) -> Result<Record, String> {
-        let id = self.key.parse().map_err(|_| format!("is damaged: {:?} is no node id", self.key))?;
+        let id = self.key.parse().map_err(|_| format!("is damaged: {:?} is not a node id", self.key))?;
         Ok(Record { key: Key::Node(NodeId(id)), ..self.read()? })
     }
 
@@ -107,7 +107,7 @@ impl KnownRecord {
         let Self { key, text, count, by } = self;
         match (count.parse(), by.parse()) {
             (Ok(count), Ok(by)) => Ok(Record { key: Key::Shared(key), version: Version { count, by }, text }),
-            _ => Err(format!("is damaged: {count:?} by {by:?} is no version of a record")),
+            _ => Err(format!("is damaged: {count:?} by {by:?} is not a version of a record")),
         }
     }
 }
@@ -323,7 +323,7 @@ mod tests {
         for (text, expected) in [
             ("format = 5\nstarts = 1", "start a newer version"),
             ("format = 1", "missing field `starts`"),
-            ("format = 1\nstarts = 1\n[[peers]]\nid = \"x\"\naddress = \"1.2.3.4:5\"", "no node id"),
+            ("format = 1\nstarts = 1\n[[peers]]\nid = \"x\"\naddress = \"1.2.3.4:5\"", "not a node id"),
             ("\u{0}", "is damaged"),
         ] {
             std::fs::write(dir.path().join(FILE), text).expect("it can be written");

@@ -230,8 +230,8 @@ impl Links {
         let reply = exchange.await.unwrap_or_else(|_| Err("no answer".to_owned()));
         connection.close(VarInt::from_u32(0), b"answered");
         let payload = reply?;
-        let payload =
-            frame::unwrap(version, Kind::Reply, &payload).ok_or("its answer cannot be read: is it another version?")?;
+        let payload = frame::unwrap(version, Kind::Reply, &payload)
+            .ok_or("its answer cannot be read: check that the versions of the nodes are compatible")?;
         bifro_genesis::wire::decode_reply(payload).map_err(|error| error.to_string())
     }
 
@@ -429,7 +429,7 @@ impl Links {
 
     /// The client side of the greeting: sends the proof of the secret, and verifies the peer's.
     async fn greet(&self, connection: &Connection, ours: Hello) -> Result<Hello, String> {
-        const UNPROVEN: &str = "it does not know this cluster's secret, or not the same";
+        const UNPROVEN: &str = "it has no secret, or a different one";
         let (mut send, mut receive) = connection.open_bi().await.map_err(|error| error.to_string())?;
         let hello = self.hello(connection, End::Dialler, ours).ok_or("the connection is gone")?;
         send.write_all(&hello).await.map_err(|error| error.to_string())?;

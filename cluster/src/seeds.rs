@@ -27,13 +27,13 @@ pub(crate) async fn look_up(
                 Ok(Ok(found)) => found.collect(),
                 Ok(Err(error)) => {
                     if let Some(times) = repeats.count(seed) {
-                        tracing::warn!(seed, %error, times, "a seed's name cannot be looked up; trying again and again");
+                        tracing::warn!(seed, %error, times, "a seed's name cannot be resolved; retrying");
                     }
                     Vec::new()
                 }
                 Err(_) => {
                     if let Some(times) = repeats.count(seed) {
-                        tracing::warn!(seed, times, "looking a seed's name up takes too long; trying again and again");
+                        tracing::warn!(seed, times, "resolving a seed's name takes too long; retrying");
                     }
                     Vec::new()
                 }

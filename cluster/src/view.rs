@@ -44,18 +44,19 @@ metric_cells! {
     /// `bifro_cluster_`.
     UnderlayMetrics {
         members_present: Gauge, "Nodes that take part in the cluster, this one included.";
-        members_suspect: Gauge, "Members that did not answer somebody and have not spoken up since.";
-        members_dead: Gauge, "Members that did not speak up in time and did not leave.";
-        addresses_lost: Gauge, "Addresses of seeds and lost members that are asked again and again.";
+        members_suspect: Gauge, "Members that missed a probe and have not responded since.";
+        members_dead: Gauge, "Members that are considered dead, except those that left in order.";
+        addresses_lost: Gauge, "Addresses of seeds and dead members that this node keeps contacting.";
         local_health: Gauge, "Lifeguard's local health multiplier: 0 is healthy, 8 the worst.";
         connections: Gauge, "Connections to and from other nodes.";
         connects_failed: Counter, "Connections to other nodes that could not be made.";
-        handshakes_refused: Counter, "Connections of others closed because they did not prove the cluster's secret, or are of another cluster.";
+        handshakes_refused: Counter, "Incoming connections closed because the peer did not prove the cluster's secret, or belongs to another \
+             cluster.";
         messages_sent: Counter, "Membership messages sent.";
         messages_received: Counter, "Membership messages received.";
         sent_bytes: Counter, "Bytes of membership messages sent.";
-        messages_malformed: Counter, "Frames received that are no membership message.";
-        messages_dropped: Counter, "Membership messages dropped because a queue was full or a connection not there.";
+        messages_malformed: Counter, "Frames received that are not valid membership messages.";
+        messages_dropped: Counter, "Membership messages dropped because a queue was full or a connection was missing.";
         suspicions: Counter, "Members suspected.";
         deaths: Counter, "Members declared dead.";
     }

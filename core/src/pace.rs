@@ -37,10 +37,10 @@ const RECEIVERS_PER_STRAGGLER: usize = 20;
 const PROBATION: u64 = 8;
 
 /// Log messages for slow and stalled receivers.
-const SLOW: &str = "it takes messages more slowly than they come: they are queued, and its publishers wait for it when half of \
-                    inbox_messages_max or inbox_bytes_max is reached";
-const STALLED: &str = "it has kept publishers waiting for stalled_subscriber_ms: they wait for it no more, and messages are \
-                       dropped when its queue is full";
+const SLOW: &str = "it reads messages more slowly than they arrive: they are queued, and its publishers wait for it when half of \
+     inbox_messages_max or inbox_bytes_max is reached";
+const STALLED: &str = "it has kept publishers waiting for stalled_subscriber_ms: they no longer wait for it, and messages are dropped \
+     when its queue is full";
 /// Log message for [`Verdict::Silent`].
 pub const SILENT: &str = "it has acknowledged nothing for stalled_subscriber_ms: publishers do not wait for it, and messages are \
                           dropped when its queue is full";

@@ -38,15 +38,15 @@ impl core::error::Error for NotText {}
 pub fn decode(bytes: Vec<u8>) -> Result<String, NotText> {
     let bytes = plain(bytes)?;
     if let Some(at) = bytes.iter().position(|byte| *byte == 0) {
-        return Err(not_text(&bytes[..at], "a byte 0: this is no text, or it was damaged; save it as UTF-8"));
+        return Err(not_text(&bytes[..at], "a byte 0: the file is not text, or it is damaged; save it as UTF-8"));
     }
     String::from_utf8(bytes).map_err(|error| {
         let at = error.utf8_error().valid_up_to();
         let (before, rest) = error.as_bytes().split_at(at);
         let byte = rest.first().copied().unwrap_or_default();
         let problem = format!(
-            "the byte 0x{byte:02X} is no UTF-8; save the file as UTF-8. If it is in Windows-1252, for example, `iconv -f WINDOWS-1252 -t \
-             UTF-8` converts it"
+            "the byte 0x{byte:02X} is not UTF-8; save the file as UTF-8. If it is in Windows-1252, for example, \
+             `iconv -f WINDOWS-1252 -t UTF-8` converts it"
         );
         not_text(before, problem)
     })
@@ -187,7 +187,7 @@ mod tests {
     fn what_is_no_text_is_told_with_line_and_remedy() {
         let told = |bytes: &[u8]| decode(bytes.into()).expect_err("no text").to_string();
         let latin = told(b"one\rtwo\r\nM\xFCller\n");
-        assert!(latin.starts_with("line 3: the byte 0xFC is no UTF-8") && latin.contains("iconv"), "{latin}");
+        assert!(latin.starts_with("line 3: the byte 0xFC is not UTF-8") && latin.contains("iconv"), "{latin}");
         assert!(told(b"one\n\0").starts_with("line 2: a byte 0"));
         assert!(told(&[0xFF, 0xFE, b'a', 0, b'\n', 0, 0x00, 0xD8]).starts_with("line 2: damaged UTF-16"));
         assert!(told(&[0xFE, 0xFF, 0, b'a', 0]).starts_with("line 1: damaged UTF-16"));

@@ -95,7 +95,9 @@ fn check_name(name: &str, kind: &str, bytes_max: usize) -> Result<(), TrafficErr
     if (1..=bytes_max).contains(&name.len()) && name.bytes().all(is_valid) {
         return Ok(());
     }
-    Err(TrafficError(format!("{name:?} is no name of a {kind}: 1 to {bytes_max} letters, digits, '-', '_' and '.'")))
+    Err(TrafficError(format!(
+        "{name:?} is not a valid {kind} name: 1 to {bytes_max} letters, digits, '-', '_' and '.'"
+    )))
 }
 
 /// Groups and their weights, in the order of their names.
@@ -160,7 +162,7 @@ impl Place {
     /// If a group name is invalid, or there are too many groups.
     pub fn check_groups(&self) -> Result<(), TrafficError> {
         if self.groups.len() > GROUPS_MAX {
-            return Err(TrafficError(format!("a node is of at most {GROUPS_MAX} groups")));
+            return Err(TrafficError(format!("a node belongs to at most {GROUPS_MAX} groups")));
         }
         self.groups.iter().try_for_each(|group| check_group(group))
     }
@@ -323,7 +325,7 @@ mod tests {
         assert!(refused("blue=0").contains("a weight is 1 to 100"));
         assert!(refused("blue=101").contains("a weight is 1 to 100"));
         assert!(refused("blue blue=2").contains("named twice"));
-        assert!(refused("a/b").contains("no name of a group"));
+        assert!(refused("a/b").contains("not a valid group name"));
         for text in ["groups=blue,canary reference=host:1883", "groups=a", "reference=[::1]:1883", ""] {
             assert_eq!(text.parse::<Place>().map(|place| place.to_string()), Ok(text.into()));
         }

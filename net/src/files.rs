@@ -106,7 +106,7 @@ fn reason(path: &Path, error: &std::io::Error) -> String {
 /// Names the first component of the path that does not exist.
 fn missing(path: &Path) -> String {
     if let Ok(target) = fs::read_link(path) {
-        return format!("it is a link to {}, which is not there", target.display());
+        return format!("it is a link to {}, which does not exist", target.display());
     }
     let whole = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let exists = |dir: &&Path| dir.exists();
@@ -129,7 +129,7 @@ fn forbidden(path: &Path) -> String {
         |error| error.to_string(),
         |found| format!("belongs to {} and has mode {:04o}", user::name(found.uid()), found.mode() & 0o7777),
     );
-    format!("this runs as {}, who may not {may_not}: {} {whose}", user::name(user::effective()), what.display())
+    format!("the process runs as {}, who may not {may_not}: {} {whose}", user::name(user::effective()), what.display())
 }
 
 #[cfg(test)]

@@ -39,7 +39,8 @@ pub enum DataDirError {
     },
     /// The marker file was not written by this program.
     #[error(
-        "{path} is no data directory of bifro-uring (its FORMAT file says {found:?}): choose another [node] data_dir"
+        "{path} is not a data directory of bifro-uring (its FORMAT file says {found:?}): choose another [node] \
+         data_dir"
     )]
     Foreign {
         /// The directory.
@@ -209,7 +210,7 @@ mod tests {
     fn foreign_markers_and_unmarked_data_are_refused() {
         let dir = tempfile::tempdir().expect("a directory");
         std::fs::write(dir.path().join("FORMAT"), b"mosquitto\xff").expect("written");
-        assert!(message(DataDir::open(dir.path())).contains("no data directory of bifro-uring"));
+        assert!(message(DataDir::open(dir.path())).contains("not a data directory of bifro-uring"));
         std::fs::remove_file(dir.path().join("FORMAT")).expect("there");
         std::fs::create_dir(dir.path().join("wal")).expect("created");
         assert!(message(DataDir::open(dir.path())).contains("no FORMAT marker"));

@@ -1,12 +1,7 @@
 //! The broker of the previous release, and clusters that run it.
 //!
-//! `BIFRO_RELEASED` names the older broker, as a binary or packed with xz; without it the tests look for
-//! [`RELEASES`] in `shared/released` beside the checkout. To make one:
-//! ```sh
-//! git worktree add ../released 4cb2353
-//! cargo build --release --manifest-path ../released/Cargo.toml --bin bifro-uring
-//! BIFRO_RELEASED=../released/target/release/bifro-uring cargo test -p bifro-tests --test cluster upgrade
-//! ```
+//! `BIFRO_RELEASED` names the older broker, as a binary or packed with xz. Without it, the tests use [`RELEASES`] if
+//! they find them. docs/development.md says how to build an older broker.
 
 use crate::cluster::{LONG_QUEUES, SECRET, free_address, table, wait_for};
 use crate::process::fresh_dir;
@@ -45,7 +40,7 @@ pub fn earlier_releases() -> impl Iterator<Item = PathBuf> {
         skip("the earlier release needs io_uring");
         found.clear();
     } else if found.is_empty() {
-        skip("no broker of an earlier release; BIFRO_RELEASED names one, and tests/src/release.rs says how to make it");
+        skip("no broker of an earlier release; BIFRO_RELEASED names one, and docs/development.md says how to build it");
     }
     found.into_iter().map(unpack)
 }

@@ -66,7 +66,7 @@ pub fn decode_reply(bytes: &[u8]) -> Result<Reply, Malformed> {
 fn check(value: Option<&ClusterGenesis>) -> Result<(), Malformed> {
     match value.is_none_or(ClusterGenesis::is_valid) {
         true => Ok(()),
-        false => Err(Malformed("its value is none that can be proposed".to_string())),
+        false => Err(Malformed("its value is not a valid proposal".to_string())),
     }
 }
 

@@ -54,6 +54,11 @@ pub struct RestoredPage {
     pub entries: Vec<Entry>,
 }
 
+/// How the key of an [`Entry::Record`] begins if the record is an API key.
+pub const KEY_RECORDS: &str = "key/";
+/// How the key of an [`Entry::Record`] begins if the record is a ban.
+pub const BAN_RECORDS: &str = "ban/";
+
 /// An entry. Those of a session come in this order, so that a restored one gets no new message before its old ones.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]

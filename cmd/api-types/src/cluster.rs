@@ -69,6 +69,13 @@ pub struct NodePage {
     pub load: Option<LoadPage>,
 }
 
+impl NodePage {
+    /// Whether the node counts as running. A suspect node does, until it is declared dead.
+    pub fn is_up(&self) -> bool {
+        matches!(self.status.as_str(), "alive" | "suspect")
+    }
+}
+
 /// The load of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LoadPage {

@@ -76,7 +76,7 @@ fn table(page: &ClusterPage) -> String {
             &node.address,
             if node.draining && node.status == "alive" { "draining" } else { &node.status },
             // Only a node that runs reports its health.
-            if ["alive", "suspect"].contains(&node.status.as_str()) { &node.health } else { "-" },
+            if node.is_up() { &node.health } else { "-" },
             &count(node.starts),
             &count(node.shards.into()),
             &load(|load| load.led.into()),

@@ -156,8 +156,11 @@ fn watch(console: &mut Console<'_>, admin: &Admin, id: &str) -> Result<(), CtlEr
         let page = page(admin)?;
         let node = page.nodes.iter().find(|node| node.id == id);
         let node = node.ok_or_else(|| CtlError::Usage(format!("{id} is no longer in the cluster")))?;
-        if !["alive", "suspect"].contains(&node.status.as_str()) {
-            return Err(CtlError::Usage(format!("{id} is {} and was not drained", node.status)));
+        if !node.is_up() {
+            return Err(CtlError::Usage(format!(
+                "{id} is {} and was not drained; if it returns, the drain continues",
+                node.status
+            )));
         }
         if !node.draining {
             return Err(CtlError::Usage(format!("{id} is no longer draining")));

@@ -159,7 +159,7 @@ fn state(node: &NodePage, service: &str) -> String {
     if !node.roles.iter().any(|role| role == service) {
         return "off".to_owned();
     }
-    if !["alive", "suspect"].contains(&node.status.as_str()) {
+    if !node.is_up() {
         return "down".to_owned();
     }
     let Some(load) = &node.load else { return "no answer".to_owned() };

@@ -56,7 +56,7 @@ const QUEUE_COLUMNS = [
 ];
 
 /** A client that was only refused before it was authenticated has no tenant. @param {Schema<"ClientDetails">} [details] */
-const isStranger = (details) => details?.last_refusal?.tenant === null && !details.connection && !details.session;
+const isUnidentified = (details) => details?.last_refusal?.tenant === null && !details.connection && !details.session;
 
 /**
  * The buttons, each with its question.
@@ -105,7 +105,7 @@ function Actions({ name, details, onDone }) {
       verb: "End the session",
       run: () => send("delete", "/session", name).then(finish(() => "The session has ended.")),
     });
-  const banned = isStranger(details) ? { client_id: name.client_id } : name;
+  const banned = isUnidentified(details) ? { client_id: name.client_id } : name;
   return html`
     ${details?.connection && html`<button onClick=${disconnect}>Disconnect</button>`}
     ${Boolean(details?.session?.queued) && html`<button onClick=${clear}>Clear the queue</button>`}
@@ -208,7 +208,7 @@ export function Client({ parameters: { tenant, client_id = "", user } }) {
     ["State", state],
     ...(connection
       ? connectionFacts(connection)
-      : [["Tenant", isStranger(answer) ? "unknown" : tenantLink(name.tenant)]]),
+      : [["Tenant", isUnidentified(answer) ? "unknown" : tenantLink(name.tenant)]]),
     ...(session ? sessionFacts(session) : [["Persistent session", "none"]]),
   ];
   return html`

@@ -43,13 +43,13 @@ pub(super) struct Offset {
 
 /// Asks a node for at most `limit` items of a part.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct Step {
+pub(super) struct PageRequest {
     pub(super) part: Part,
     pub(super) from: Offset,
     pub(super) limit: usize,
 }
 
-/// What a [`Step`] has found.
+/// What a [`PageRequest`] has found.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Found<T> {
     items: Vec<T>,
@@ -62,7 +62,7 @@ pub(super) trait Item {
     fn text_bytes(&self) -> usize;
 }
 
-impl Step {
+impl PageRequest {
     /// Turns each entry of a slice into its position and its items, until the step has enough.
     pub(super) fn collect<E, T: Item, I: IntoIterator<Item = T>>(
         self,
@@ -174,11 +174,11 @@ pub(super) async fn page<T: Item, C: Call<Answer = Found<T>>>(
     (name, over): (&str, Over),
     node: Option<&str>,
     paging: &Paging,
-    call: impl Fn(Step) -> C,
+    call: impl Fn(PageRequest) -> C,
 ) -> Result<Page<T>, Problem> {
     let first = (Part::Shard { node: 0, shard: 0 }, Offset::default());
     let (mut position, limit) = (api.cursors.read(name, paging.cursor.as_deref())?.unwrap_or(first), paging.limit());
-    let node = node.map(parse_node).transpose()?;
+    let node = node.map(|node| find_node(api, node)).transpose()?;
     api.local.shards.pace().await;
     let mut layout = read_layout(api).await;
     let (began, mut items, mut bytes, mut missing) = (Instant::now(), Vec::new(), 0, Vec::new());
@@ -193,7 +193,7 @@ pub(super) async fn page<T: Item, C: Call<Answer = Found<T>>>(
         if items.len() == limit || bytes >= PAGE_BYTES || began.elapsed() >= PAGE_TIME {
             break Some(position);
         }
-        let step = Step { part, from: position.1, limit: limit - items.len() };
+        let step = PageRequest { part, from: position.1, limit: limit - items.len() };
         let found = match member {
             Some(member) => api.call(member, call(step)).await.map_err(|why| Unanswered::new(Some(member.id), why)),
             None => Err(Unanswered::new(None, layout.why_unled())),
@@ -227,8 +227,11 @@ pub(super) async fn page<T: Item, C: Call<Answer = Found<T>>>(
     Ok(Page { items, next_cursor: next.map(|position| api.cursors.write(name, &position)), unanswered: missing })
 }
 
-fn parse_node(name: &str) -> Result<bifro_core::ids::NodeId, Problem> {
-    name.parse().map_err(|_| Problem::invalid("node", "this is not a node id: `bifroctl cluster` shows them"))
+fn find_node(api: &Api, name: &str) -> Result<bifro_core::ids::NodeId, Problem> {
+    let id =
+        name.parse().map_err(|_| Problem::invalid("node", "this is not a node id: `bifroctl cluster` shows them"))?;
+    let unknown = || Problem::not_found(format!("the cluster has no node {id}")).at("node");
+    api.peers.knows(id).then_some(id).ok_or_else(unknown)
 }
 
 #[cfg(test)]
@@ -245,7 +248,7 @@ mod tests {
     fn a_step_may_end_and_begin_within_an_entry() {
         let step = |at, skip, limit| {
             let items = [(2, "abc"), (5, "de")].into_iter().filter(|entry| entry.0 >= at).collect();
-            let step = Step { part: Part::Shard { node: 0, shard: 0 }, from: Offset { at, skip }, limit };
+            let step = PageRequest { part: Part::Shard { node: 0, shard: 0 }, from: Offset { at, skip }, limit };
             let found = step.collect(Slice { items, next: Some(9) }, |(at, text)| (at, text.chars()));
             (String::from_iter(found.items), found.next.map(|offset| (offset.at, offset.skip)))
         };

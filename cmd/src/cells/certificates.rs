@@ -148,6 +148,6 @@ mod tests {
         assert!((0..60).contains(&(value - (ENDS_S - now_s()))), "{value}");
         assert_eq!(shown.remarks(now_s()), [""; 0]);
         let [remark] = &shown.remarks(ENDS_S + 1)[..] else { panic!("one certificate") };
-        assert!(remark.starts_with("s.pem: the certificate has expired on 2100-01-01"), "{remark}");
+        assert!(remark.starts_with("s.pem: the certificate expired on 2100-01-01"), "{remark}");
     }
 }

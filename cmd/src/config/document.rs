@@ -5,7 +5,7 @@
 
 use super::environment::Override;
 use super::error::{ConfigError, ConfigErrors};
-use super::overlay::Overlay;
+use super::overrides::Overrides;
 use serde::de::DeserializeOwned;
 use std::ops::Range;
 use toml::Spanned;
@@ -30,7 +30,7 @@ pub(super) struct Document<'t> {
     text: &'t str,
     tree: DeTable<'t>,
     entries: Vec<Entry>,
-    overlay: Overlay<'t>,
+    overrides: Overrides<'t>,
 }
 
 impl<'t> Document<'t> {
@@ -52,15 +52,15 @@ impl<'t> Document<'t> {
             let problem = format!("{}{}", error.message(), lookalike(text, line));
             ConfigError { file: file.to_owned(), line, key: String::new(), problem }
         })?;
-        let (mut root, mut overlay) = (DeValue::Table(tree.into_inner()), Overlay::after(text));
+        let (mut root, mut applied) = (DeValue::Table(tree.into_inner()), Overrides::after(text));
         for change in overrides {
             let variable = change.variable;
-            overlay.apply(&mut root, change).map_err(|problem| ConfigError::in_variable(variable, problem))?;
+            applied.apply(&mut root, change).map_err(|problem| ConfigError::in_variable(variable, problem))?;
         }
         let DeValue::Table(tree) = root else { unreachable!("overrides change values below the root only") };
         let mut entries = Vec::new();
         index(&tree, "", "", &mut entries);
-        Ok(Self { file: file.to_owned(), text, tree, entries, overlay })
+        Ok(Self { file: file.to_owned(), text, tree, entries, overrides: applied })
     }
 
     /// Every key of the file.
@@ -86,7 +86,7 @@ impl<'t> Document<'t> {
     pub(super) fn variables(&self) -> impl Iterator<Item = (&str, &str)> {
         self.entries
             .iter()
-            .filter_map(|entry| Some((entry.path.as_str(), self.overlay.variable_at(entry.key_span.start)?)))
+            .filter_map(|entry| Some((entry.path.as_str(), self.overrides.variable_at(entry.key_span.start)?)))
     }
 
     /// Every entry with the offset at which its value ends, in ascending order.
@@ -98,7 +98,7 @@ impl<'t> Document<'t> {
 
     /// An error in the variable, or on the line, that `span` belongs to.
     fn error_at(&self, span: &Range<usize>, key: String, problem: String) -> ConfigError {
-        if let Some(variable) = self.overlay.variable_at(span.start) {
+        if let Some(variable) = self.overrides.variable_at(span.start) {
             return ConfigError { key, ..ConfigError::in_variable(variable, problem) };
         }
         let line = (!span.is_empty()).then(|| line_of(self.text, span.start));

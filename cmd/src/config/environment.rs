@@ -4,7 +4,7 @@
 //! ignored, unless they differ from a key in underscores only.
 
 use super::error::{ConfigError, ConfigErrors};
-use super::keys::{Keys, Kind, PREFIX, SEPARATOR, Step};
+use super::keys::{Keys, Kind, PREFIX, SEPARATOR, Segment};
 use bifro_net::files::read_text;
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -29,7 +29,7 @@ impl fmt::Debug for Environment {
 /// A value that a variable puts in place of the file's.
 pub(super) struct Override<'t> {
     pub(super) variable: &'t str,
-    pub(super) steps: Vec<Step>,
+    pub(super) steps: Vec<Segment>,
     pub(super) value: DeValue<'t>,
 }
 

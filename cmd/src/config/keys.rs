@@ -33,7 +33,7 @@ pub(super) enum Kind {
 
 /// One level of a key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Step {
+pub(super) enum Segment {
     /// A key of a table.
     Key(String),
     /// A tenant, header or claim written in capitals: it also matches an existing one that is spelt differently.
@@ -42,7 +42,7 @@ pub(super) enum Step {
     Index(usize),
 }
 
-impl Step {
+impl Segment {
     /// A name that the operator chooses. With a lower-case letter in it, it is taken literally.
     fn named(part: &str) -> Self {
         if part.contains(char::is_lowercase) {
@@ -85,27 +85,27 @@ impl Keys {
     }
 
     /// The key that `variable` sets, if there is one.
-    pub(super) fn resolve(&self, variable: &str) -> Option<(Vec<Step>, Kind)> {
+    pub(super) fn resolve(&self, variable: &str) -> Option<(Vec<Segment>, Kind)> {
         let (mut steps, mut pattern, mut kind) = (Vec::new(), String::new(), Kind::Table);
         for part in variable.strip_prefix(PREFIX)?.split(SEPARATOR) {
             let key = part.to_ascii_lowercase();
             let step;
             (step, kind) = match (kind, pattern.as_str()) {
-                (Kind::Tables, _) => (Step::Index(part.parse().ok()?), Kind::Table),
+                (Kind::Tables, _) => (Segment::Index(part.parse().ok()?), Kind::Table),
                 (Kind::Table, "tenant") => {
                     pattern.push_str("_defaults");
-                    (Step::named(part), Kind::Table)
+                    (Segment::named(part), Kind::Table)
                 }
-                (Kind::Table, table) if table.ends_with(".required_claims") => (Step::named(part), Kind::Text),
-                (Kind::Table, "log.events") => (Step::Key(key), Kind::Text),
+                (Kind::Table, table) if table.ends_with(".required_claims") => (Segment::named(part), Kind::Text),
+                (Kind::Table, "log.events") => (Segment::Key(key), Kind::Text),
                 (Kind::Table, HEADERS) => {
                     let (name, kind) =
                         part.strip_suffix(FILE_SUFFIX).map_or((part, Kind::Text), |name| (name, Kind::TextFile));
-                    (Step::Name(name.to_ascii_lowercase().replace('_', "-")), kind)
+                    (Segment::Name(name.to_ascii_lowercase().replace('_', "-")), kind)
                 }
                 (Kind::Table, _) if !key.contains('.') => {
                     pattern = if pattern.is_empty() { key.clone() } else { format!("{pattern}.{key}") };
-                    (Step::Key(key), *self.0.get(&pattern)?)
+                    (Segment::Key(key), *self.0.get(&pattern)?)
                 }
                 _ => return None,
             };

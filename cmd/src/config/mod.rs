@@ -12,7 +12,7 @@ mod error;
 mod keys;
 mod lines;
 pub mod memory;
-mod overlay;
+mod overrides;
 mod print;
 mod reload;
 mod roles;

@@ -24,7 +24,7 @@ pub(super) fn take(
         let path = format!("tenant.{name}");
         check_tenant_name(&name).map_err(|problem| document.error(&path, problem))?;
         let table = document.expect_table(&path, value)?;
-        let merged = overlay(document, &path, defaults.clone(), table)?;
+        let merged = merge(document, &path, defaults.clone(), table)?;
         tenants.insert(name.into_owned(), read(document, &path, merged)?);
     }
     Ok((read(document, "tenant_defaults", defaults)?, tenants))
@@ -41,7 +41,7 @@ pub(crate) fn check_tenant_name(name: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn overlay<'t>(
+fn merge<'t>(
     document: &Document<'t>,
     path: &str,
     mut base: DeTable<'t>,

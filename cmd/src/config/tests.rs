@@ -213,7 +213,10 @@ fn mistakes_are_told_with_line_and_key() {
     );
     assert_refused("[log.events]\nby_client = \"loud\"", ":2: log.events.by_client: unknown variant `loud`");
     assert_refused("[admin]\nbind = \"9091\"", ":2: admin.bind: does not say who may reach it");
-    assert_refused("[cluster]\nbind = \"node-1:7946\"", ":2: cluster.bind: \"node-1\" is no address of this machine");
+    assert_refused(
+        "[cluster]\nbind = \"node-1:7946\"",
+        ":2: cluster.bind: \"node-1\" is not an address of this machine",
+    );
 }
 
 #[test]
@@ -386,7 +389,7 @@ fn four_replicas_or_a_zone_with_a_space_is_refused() {
     assert_refused("[store]\nreplicas = 4", ":2: store.replicas: 4 survive no more failures than 3");
     assert_refused(
         "[cluster]\nzone = \"eu 1\"\nsecret_file = \"s\"",
-        ":2: cluster.zone: \"eu 1\" is no name of a zone",
+        ":2: cluster.zone: \"eu 1\" is not a valid zone name",
     );
 }
 

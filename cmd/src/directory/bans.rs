@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 /// The beginning of the records' keys. Tenant, kind and value follow.
-pub(crate) const RECORDS: &str = "ban/";
+pub(crate) const RECORDS: &str = bifro_api_types::backup::BAN_RECORDS;
 
 fn read(record: &Record) -> Option<Ban> {
     record.key.starts_with(RECORDS).then(|| Ban::deserialize(&record.value).ok())?

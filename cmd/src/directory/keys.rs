@@ -19,7 +19,7 @@ pub(crate) struct StoredKey {
 }
 
 impl StoredKey {
-    pub(crate) const RECORDS: &str = "key/";
+    pub(crate) const RECORDS: &str = bifro_api_types::backup::KEY_RECORDS;
 
     pub(crate) fn record(id: &str) -> String {
         [Self::RECORDS, id].concat()

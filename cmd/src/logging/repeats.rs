@@ -16,7 +16,7 @@ pub(super) const WINDOW: Duration = Duration::from_secs(10);
 const CLIENTS_MAX: u32 = 1_000;
 
 /// The same limit for unauthenticated connections. It is lower, because they can use a new name each time.
-const STRANGERS_MAX: u32 = 100;
+const UNIDENTIFIED_MAX: u32 = 100;
 
 /// A summary of suppressed events.
 #[derive(Debug)]
@@ -56,7 +56,7 @@ impl Default for Repeats {
 impl Repeats {
     /// Whether `event` gets a line; else it is counted.
     pub(super) fn admit(&mut self, now: Instant, event: &Event) -> bool {
-        let most = if event.client.is_some() { CLIENTS_MAX } else { STRANGERS_MAX };
+        let most = if event.client.is_some() { CLIENTS_MAX } else { UNIDENTIFIED_MAX };
         let lines = self.lines[event.kind as usize];
         let new = |is_rest| Subject { kind: event.kind, until: now + WINDOW, count: 0, sample: None, is_rest };
         // Beyond the limit each address has a line, so that a noisy one does not hide the others.
@@ -163,8 +163,8 @@ mod tests {
     fn names_that_change_each_time_do_not_help() {
         let (mut repeats, start) = (Repeats::default(), Instant::now());
         let lines = (0..5_000).filter(|n| repeats.admit(start, &by(&n.to_string()))).count();
-        assert_eq!(lines, STRANGERS_MAX as usize);
-        assert_eq!(counts(repeats.due(start + WINDOW)), [5_000 - u64::from(STRANGERS_MAX)]);
+        assert_eq!(lines, UNIDENTIFIED_MAX as usize);
+        assert_eq!(counts(repeats.due(start + WINDOW)), [5_000 - u64::from(UNIDENTIFIED_MAX)]);
     }
 
     #[test]
@@ -174,7 +174,7 @@ mod tests {
             let (peer, client_id) = (Some(([10, 0, 0, host], 1).into()), Some(n.to_string().into()));
             by("").by(Unauthenticated { peer, client_id, ..Unauthenticated::default() })
         };
-        assert_eq!((0..500).filter(|&n| repeats.admit(start, &from(1, n))).count(), STRANGERS_MAX as usize + 1);
+        assert_eq!((0..500).filter(|&n| repeats.admit(start, &from(1, n))).count(), UNIDENTIFIED_MAX as usize + 1);
         assert!(repeats.admit(start, &from(2, 500)));
         let of = |tenant: &str| Event::of(EventKind::MsgRetainedError, None, "full").in_tenant(&tenant.into());
         assert_eq!(["one", "one", "two"].map(|tenant| repeats.admit(start, &of(tenant))), [true, false, true]);

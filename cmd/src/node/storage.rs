@@ -26,9 +26,9 @@ use std::time::Duration;
 /// larger one does not help: queues are read once, in order, and the kernel caches files too.
 const CACHE_SHARE: u64 = 32;
 const CACHE_BYTES: (u64, u64) = (8 << 20, 64 << 20);
-/// The largest fraction of the memory budget for changes that await a checkpoint, and the minimum for one overlay.
+/// The largest fraction of the memory budget for changes that await a checkpoint, and the minimum for one write buffer.
 const CHANGES_SHARE: u64 = 4;
-const OVERLAY_BYTES_MIN: usize = 64 << 10;
+const WRITE_BUFFER_BYTES_MIN: usize = 64 << 10;
 /// What the key-value engine holds in memory until it writes tables, as a fraction of the budget, and its bounds.
 const UNFLUSHED_SHARE: u64 = 16;
 const UNFLUSHED_BYTES: (u64, u64) = (8 << 20, 128 << 20);
@@ -254,8 +254,8 @@ fn store_config(loaded: &Loaded, ranges: u16) -> StoreConfig {
     };
     let reserve_bytes = u64::from(store.disk_reserve_mib) << 20;
     let budget = memory::budget_bytes(&loaded.config.node);
-    // Each range of either kind has an overlay that fills, and one that is being written.
-    let overlays = 4 * u64::from(ranges);
+    // Each range of either kind has a write buffer that fills, and one that is being written.
+    let buffers = 4 * u64::from(ranges);
     let changes = (u64::from(store.checkpoint_mib) << 20).min(budget / CHANGES_SHARE);
     let disk = disk_bytes(Path::new(&loaded.config.node.data_dir)).unwrap_or(u64::MAX);
     let purge_bytes = (disk / LOG_SHARE).clamp(LOG_BYTES.0, LOG_BYTES.1);
@@ -278,7 +278,7 @@ fn store_config(loaded: &Loaded, ranges: u16) -> StoreConfig {
             ..FjallConfig::default()
         },
         space: SpaceLimits {
-            overlay_bytes: usize::try_from(changes / overlays).unwrap_or(usize::MAX).max(OVERLAY_BYTES_MIN),
+            buffer_bytes: usize::try_from(changes / buffers).unwrap_or(usize::MAX).max(WRITE_BUFFER_BYTES_MIN),
             ..SpaceLimits::default()
         },
         replication,

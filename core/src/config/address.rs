@@ -23,7 +23,7 @@ pub fn split_host_port(text: &str) -> Result<(&str, Option<u16>), String> {
             let is_port = |port: &str| port.parse::<u16>().is_ok();
             let meant = text.rsplit_once(':').filter(|(ip, port)| ip.parse::<Ipv6Addr>().is_ok() && is_port(port));
             let (ip, port) = meant.unwrap_or((text, "PORT"));
-            return Err(format!("an IPv6 address stands in brackets: write \"[{ip}]:{port}\""));
+            return Err(format!("an IPv6 address needs brackets: write \"[{ip}]:{port}\""));
         }
         None if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) => ("", Some(text)),
         None => text.split_once(':').map_or((text, None), |(host, port)| (host, Some(port))),
@@ -32,7 +32,7 @@ pub fn split_host_port(text: &str) -> Result<(&str, Option<u16>), String> {
     let port = match port.map(str::parse) {
         None => None,
         Some(Ok(port)) => Some(port),
-        Some(Err(_)) => return Err(format!("{:?} is no port: these are 1 to 65535", port.unwrap_or_default())),
+        Some(Err(_)) => return Err(format!("{:?} is not a port: use 1 to 65535", port.unwrap_or_default())),
     };
     Ok((host, port))
 }
@@ -59,8 +59,8 @@ pub fn parse_bind(text: &str, usual: u16) -> Result<SocketAddr, String> {
         (None, port) => {
             let port = port.unwrap_or(usual);
             Err(format!(
-                "{host:?} is no address of this machine: write \"127.0.0.1:{port}\" for this machine alone, \"0.0.0.0:{port}\" for \
-                 all, or the IP address of one network card"
+                "{host:?} is not an address of this machine: write \"127.0.0.1:{port}\" for this machine alone, \
+                 \"0.0.0.0:{port}\" for all, or the IP address of one network card"
             ))
         }
     }
@@ -157,18 +157,18 @@ mod tests {
             ("*", "the port is missing: write \"0.0.0.0:1883\""),
             ("10.0.0.1", "the port is missing: write \"10.0.0.1:1883\""),
             ("[::1]", "the port is missing: write \"[::1]:1883\""),
-            ("::1:1883", "an IPv6 address stands in brackets: write \"[::1]:1883\""),
-            ("::1", "an IPv6 address stands in brackets: write \"[::1]:PORT\""),
+            ("::1:1883", "an IPv6 address needs brackets: write \"[::1]:1883\""),
+            ("::1", "an IPv6 address needs brackets: write \"[::1]:PORT\""),
             ("[::1]1883", "\"[::1]1883\" is not of the form \"host:port\""),
             ("tcp://0.0.0.0:1883/", "an address has no \"://\": write \"0.0.0.0:1883\""),
-            ("127.0.0.1:70000", "\"70000\" is no port: these are 1 to 65535"),
-            ("127.0.0.1:", "\"\" is no port: these are 1 to 65535"),
-            ("-1", "\"-1\" is no address of this machine: write \"127.0.0.1:1883\" for this"),
+            ("127.0.0.1:70000", "\"70000\" is not a port: use 1 to 65535"),
+            ("127.0.0.1:", "\"\" is not a port: use 1 to 65535"),
+            ("-1", "\"-1\" is not an address of this machine: write \"127.0.0.1:1883\" for this"),
             (
                 "broker.example.com:8883",
-                "\"broker.example.com\" is no address of this machine: write \"127.0.0.1:8883\" for",
+                "\"broker.example.com\" is not an address of this machine: write \"127.0.0.1:8883\" for",
             ),
-            ("10.0.0:1", "\"10.0.0\" is no address of this machine"),
+            ("10.0.0:1", "\"10.0.0\" is not an address of this machine"),
         ] {
             assert!(read(text).starts_with(told), "{text:?}: {}", read(text));
         }

@@ -107,7 +107,8 @@ impl<S: Services> Broker<S> {
                 self.metrics.clock_steps.add(1);
                 tracing::warn!(
                     by = seconds(step),
-                    "the clock of this machine was set: sessions and messages keep the time that they have left; is it set before the broker starts (time-sync.target)?"
+                    "the clock of this machine was set: sessions and messages keep the time that they have left. \
+                     Make sure that the clock is set before the broker starts (time-sync.target)"
                 );
             }
             self.reckon_credentials(step);
@@ -176,7 +177,8 @@ impl<S: Services> Broker<S> {
             tracing::warn!(
                 ?node,
                 ahead = seconds(ahead_us),
-                "the clock of another node differs from this one's: have both set by NTP. Until then sessions and messages expire by the clock that most nodes have"
+                "the clock of another node differs from this node's clock: synchronise both with NTP. Until then, \
+                 sessions and messages expire by the clock that most nodes have"
             );
         }
     }

@@ -56,14 +56,14 @@ const FORWARD_FIXED_BYTES: usize = 80;
 
 /// Why a node did not take a message over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Refusal {
+pub(crate) enum ForwardError {
     /// A port returned this error.
     Port(PortError),
     /// The group has no member on that node any more.
     NoMember,
 }
 
-impl Refusal {
+impl ForwardError {
     const fn code(self) -> u8 {
         match self {
             Self::Port(PortError::QuotaExceeded) => 1,
@@ -148,7 +148,7 @@ pub(super) enum Frame<'a> {
     /// Precedes the reply: the sender has lost this range, which may not have the message.
     Missed { publish: u64, range: RangeIdx },
     /// The publish was not taken over.
-    Refused { publish: u64, refusal: Refusal },
+    Refused { publish: u64, refusal: ForwardError },
 }
 
 fn frame(kind: u8, bytes: usize, batch: &mut Blocks, write: impl FnOnce(&mut BytesMut)) {
@@ -358,7 +358,7 @@ pub(super) fn put_found(publish: u64, groups: &[u64], batch: &mut Blocks) {
 }
 
 /// Appends a [`Frame::Refused`].
-pub(super) fn put_refused(publish: u64, refusal: Refusal, batch: &mut Blocks) {
+pub(super) fn put_refused(publish: u64, refusal: ForwardError, batch: &mut Blocks) {
     frame(REFUSED, size_of::<u64>() + 1, batch, |block| {
         block.put_u64_le(publish);
         block.put_u8(refusal.code());
@@ -549,7 +549,7 @@ pub(super) fn next<'a>(batch: &mut &'a [u8], now: Instant, last: &mut Last<'a>) 
         PACED => Some(Frame::Paced { publish: reader.number()?, is_behind: reader.byte()? != 0 }),
         BARRIER => Some(Frame::Barrier { publish: reader.number()?, publisher: PublisherKey(reader.number()?) }),
         PROGRESS => Some(Frame::Progress { publish: reader.number()? }),
-        REFUSED => Some(Frame::Refused { publish: reader.number()?, refusal: Refusal::of(reader.byte()?) }),
+        REFUSED => Some(Frame::Refused { publish: reader.number()?, refusal: ForwardError::of(reader.byte()?) }),
         _ => None,
     }
 }

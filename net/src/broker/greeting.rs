@@ -2,8 +2,8 @@
 
 /// Prefixes of other protocols, each with advice for the operator.
 const GREETINGS: [(&[u8], &str); 4] = [
-    (b"\x16\x03", "the client speaks TLS, and the listener does not: it needs one with protocol = \"tls\""),
-    (b"GET ", "the client speaks HTTP or WebSocket, and the listener does not: it needs one with protocol = \"ws\""),
+    (b"\x16\x03", "the client speaks TLS, and the listener does not: use a listener with protocol = \"tls\""),
+    (b"GET ", "the client speaks HTTP or WebSocket, and the listener does not: use a listener with protocol = \"ws\""),
     (
         b"PROXY ",
         "a proxy has sent a PROXY header, which the listener does not expect: set proxy_protocol and proxy_trusted",

@@ -86,7 +86,8 @@ impl<S: Services> ShardDriver<'_, S> {
 
     fn close_unanswered(&mut self, conn: Slot) {
         let client = self.clients.conns.get(conn).and_then(|conn| conn.session.client());
-        let detail = "a publish was not taken over: the connection is closed, since an MQTT 3 client publishes it again on the next one only";
+        let detail =
+            "a publish failed: the connection is closed, because an MQTT 3 client retries only after a reconnect";
         self.clients.report(Report::of(EventKind::PubDistError, client, detail));
         // The log has the event above once for all clients, so this client's own line must give the cause too.
         let (reason, event) = (Reason::IMPLEMENTATION_SPECIFIC_ERROR, Report::of(EventKind::ByServer, None, detail));

@@ -1,7 +1,7 @@
 //! What comes from other nodes: links that begin and end, and their frames.
 
 use super::Broker;
-use super::frames::{self, Frame, Last, Refusal};
+use super::frames::{self, ForwardError, Frame, Last};
 use super::publish::{Caller, Event, Forward, NodeReply, NodeRequest, Target};
 use crate::links::LinkVersion;
 use bifro_core::ids::{NodeIdx, RangeIdx, ShardId, TenantIdx};
@@ -201,7 +201,7 @@ impl<S: Services> Broker<S> {
         let caller = Caller { node, shard, number: frame.publish };
         let Some(tenant) = self.find_tenant(frame.tenant) else {
             if caller.number != 0 {
-                self.remotes.send_reply(caller, NodeReply::Done(Err(Refusal::Port(PortError::QuotaExceeded))));
+                self.remotes.send_reply(caller, NodeReply::Done(Err(ForwardError::Port(PortError::QuotaExceeded))));
             }
             return;
         };

@@ -154,13 +154,13 @@ impl<T: Transport> Uplinks<T> {
         self.nodes = nodes.clone();
         let gone = self.carriers.keys().copied().filter(|via| nodes.get(node_of(*via)).is_none());
         for via in gone.collect::<Vec<_>>() {
-            self.close_path(via, "this node takes the other for dead", broker);
+            self.close_path(via, "this node considers the other node dead", broker);
         }
         let (links, now) = (&mut self.links, broker.now);
         self.dials.retain(|&node, dial| {
             let is_alive = nodes.get(node).is_some();
             if let (false, Some(link)) = (is_alive, dial.link) {
-                links.close(now, link, "this node takes the other for dead");
+                links.close(now, link, "this node considers the other node dead");
             }
             is_alive
         });
@@ -231,7 +231,7 @@ impl<T: Transport> Uplinks<T> {
             LinkEvent::Up { link, peer, dialled: false, version } => match self.nodes.find(peer.node, peer.nonce) {
                 Some(node) => self.open(link, Via::From(node.idx, peer.shard), version, broker),
                 // The peer will dial again, and by then membership should know it.
-                None => self.links.close(broker.now, link, "this node does not know the other yet"),
+                None => self.links.close(broker.now, link, "this node does not know the other node yet"),
             },
             LinkEvent::Messages { link, lane, mut run } => {
                 self.arrived_bytes -= run.len();
@@ -244,9 +244,10 @@ impl<T: Transport> Uplinks<T> {
                 let Some(taken) = taken else {
                     tracing::error!(
                         ?via,
-                        "another node sent what this one cannot read; closing the link: do their versions differ?"
+                        "another node sent an unreadable frame, so the link is closed: check that the versions of the \
+                         nodes are compatible"
                     );
-                    return self.close_link(link, "what was sent cannot be read", broker);
+                    return self.close_link(link, "a frame cannot be read", broker);
                 };
                 run.advance(taken);
                 if !run.is_empty() {
@@ -276,8 +277,9 @@ impl<T: Transport> Uplinks<T> {
                 node = %node.id,
                 %endpoint,
                 %reason,
-                "a node lives, and its shard cannot be reached: are the UDP ports behind that of cluster.bind open, as many as it has shards? \
-                 Publishers wait for it unless a third node passes their messages on"
+                "a node is alive, but its shard cannot be reached: open the UDP ports that follow the port of \
+                 cluster.bind, one for each shard. Publishers wait for that node, unless a third node relays their \
+                 messages"
             );
         }
     }
@@ -286,14 +288,14 @@ impl<T: Transport> Uplinks<T> {
     fn dialled<S: Services>(&mut self, link: LinkId, peer: &Hello, version: LinkVersion, broker: &mut Broker<S>) {
         let dial = self.dials.iter_mut().find(|(_, dial)| dial.link == Some(link));
         let Some((&idx, dial)) = dial else {
-            return self.links.close(broker.now, link, "nobody wants this link any more");
+            return self.links.close(broker.now, link, "the link is no longer needed");
         };
         let expected = self.nodes.get(idx).is_some_and(|node| (node.id, node.nonce) == (peer.node, peer.nonce));
         if expected {
             (dial.delay, dial.failures) = (REDIAL_MIN, 0);
             self.open(link, Via::To(idx), version, broker);
         } else {
-            self.close_link(link, "another process listens here than the one that was called", broker);
+            self.close_link(link, "the process at this address is not the expected node", broker);
         }
     }
 

@@ -208,8 +208,8 @@ fn run<W: Future<Output = ()> + 'static>(
     };
     if let Err(panic) = catch_unwind(AssertUnwindSafe(run)) {
         let reason = reason(&*panic);
-        tracing::error!(shard = shard.0, reason, "a shard panicked; the process ends");
-        eprintln!("shard {} panicked: {reason}; the process ends", shard.0);
+        tracing::error!(shard = shard.0, reason, "a shard panicked; the process exits");
+        eprintln!("shard {} panicked: {reason}; the process exits", shard.0);
         std::process::exit(SHARD_PANIC_EXIT_CODE);
     }
 }

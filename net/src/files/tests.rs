@@ -54,9 +54,9 @@ fn what_cannot_be_read_is_told_with_its_reason() {
     symlink("gone", dir.0.join("link")).expect("the directory is writable");
     assert_eq!(dir.told("none"), "DIR/none: cannot be read: there is no such file in DIR");
     assert_eq!(dir.told("no/such/file"), "DIR/no/such/file: cannot be read: there is no directory DIR/no");
-    assert_eq!(dir.told("link"), "DIR/link: cannot be read: it is a link to gone, which is not there");
+    assert_eq!(dir.told("link"), "DIR/link: cannot be read: it is a link to gone, which does not exist");
     assert_eq!(dir.told("sub"), "DIR/sub: cannot be read: it is a directory, and a file is needed");
-    assert!(dir.told("latin").starts_with("DIR/latin:2: the byte 0xFC is no UTF-8"));
+    assert!(dir.told("latin").starts_with("DIR/latin:2: the byte 0xFC is not UTF-8"));
 }
 
 /// Root may read everything, so the refusal is not provoked here: the words are made from what the file is.
@@ -68,7 +68,7 @@ fn a_refusal_names_the_user_the_owner_and_the_mode() {
     let (me, told) = (user::name(user::effective()), reason(&path, &ErrorKind::PermissionDenied.into()));
     assert_eq!(
         told,
-        format!("this runs as {me}, who may not read it: {} belongs to {me} and has mode 0600", path.display())
+        format!("the process runs as {me}, who may not read it: {} belongs to {me} and has mode 0600", path.display())
     );
     assert_eq!(user::name(u32::MAX - 7), "uid 4294967288");
 }

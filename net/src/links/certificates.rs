@@ -213,14 +213,17 @@ fn authorities(file: &PemFile) -> Result<RootCertStore, CertificateFault> {
         let (_, certificate) = x509_parser::parse_x509_certificate(&der)
             .map_err(|error| fault("ca", file, format!("has a certificate that cannot be read: {error}")))?;
         if !certificate.is_ca() {
-            return Err(fault("ca", file, format!("has the certificate of {}, which is no CA", certificate.subject())));
+            return Err(fault(
+                "ca",
+                file,
+                format!("has the certificate of {}, which is not a CA", certificate.subject()),
+            ));
         }
         let (valid, now) = (certificate.validity(), ASN1Time::now());
         if valid.not_after < now {
-            out_of_time =
-                Some(format!("has expired on {}: make another CA, or name one that is valid", valid.not_after));
+            out_of_time = Some(format!("expired on {}: make a new CA, or configure a valid one", valid.not_after));
         } else if valid.not_before > now {
-            out_of_time = Some(format!("is valid from {} only: is the clock right?", valid.not_before));
+            out_of_time = Some(format!("is not valid before {}: check the clock", valid.not_before));
         } else {
             trusted.add(der).map_err(|error| fault("ca", file, format!("has a CA that cannot be used: {error}")))?;
         }
@@ -235,19 +238,19 @@ fn authorities(file: &PemFile) -> Result<RootCertStore, CertificateFault> {
 fn describe(error: &CertificateError, ca: &str) -> String {
     match error {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-            "has expired: make another with `bifroctl certs node --force`".to_owned()
+            "has expired: make a new one with `bifroctl certs node --force`".to_owned()
         }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            "is not valid yet: is the clock right?".to_owned()
+            "is not valid yet: check the clock".to_owned()
         }
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             format!("was not issued by the CA in {ca}, or its intermediate certificates are missing")
         }
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-            format!("is not for the name {SERVER_NAME:?}, which each node's must be: `bifroctl certs node` makes such")
+            format!("is not for the name {SERVER_NAME:?}, which every node needs: make one with `bifroctl certs node`")
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            "must be for servers and for clients: `bifroctl certs node` makes such".to_owned()
+            "must be for servers and for clients: make one with `bifroctl certs node`".to_owned()
         }
         other => other.to_string(),
     }

@@ -9,7 +9,7 @@ use super::limits::{
     BLOCKED, DATAGRAM_BYTES, INITIAL_RTT, SEND_BATCHES_PER_TURN, SEND_WINDOW_BYTES, STREAM_WINDOW_BYTES,
     UNPROVEN_WINDOW_BYTES, UNVALIDATED_LINKS,
 };
-use super::link::{Context, Link, Refusal};
+use super::link::{CloseCause, Context, Link};
 use super::socket::{Arrival, Socket, datagrams};
 use super::{LinkCounters, LinkEvent, LinkId, LinksConfig, SendError, Transport, tls};
 use bifro_core::ids::ClusterId;
@@ -404,7 +404,7 @@ impl Transport for Links {
         let now = self.config.clock.monotonic(now);
         if self.find(link).is_some() {
             let index = link.index as usize;
-            self.with(index, now, |link, context| link.fail(context, &Refusal::Closed(reason.to_owned())));
+            self.with(index, now, |link, context| link.fail(context, &CloseCause::Closed(reason.to_owned())));
             self.mark_dirty(index);
         }
     }

@@ -30,18 +30,18 @@ const LANES: usize = Lane::ALL.len();
 
 /// Why this end closes a link.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Refusal {
-    #[error("it speaks another protocol than bifro-links, or another version of it")]
+pub(super) enum CloseCause {
+    #[error("the peer does not speak bifro-links, or speaks an unsupported version")]
     Foreign,
-    #[error("the cluster's secret was not proven: see that cluster.secret_file is the same on all nodes")]
+    #[error("the cluster's secret was not proven: check that cluster.secret_file is the same on all nodes")]
     Unproven,
-    #[error("this end is of the cluster {ours}, the other of {theirs}")]
+    #[error("this node belongs to the cluster {ours}, and the peer to {theirs}")]
     OtherCluster { ours: ClusterId, theirs: ClusterId },
     #[error("the secret was not proven in time")]
     Late,
-    #[error("the peer was not heard for too long")]
+    #[error("the peer has been silent for too long")]
     Silent,
-    #[error("a message of {bytes} bytes was announced; at most {most} are taken")]
+    #[error("a message of {bytes} bytes was announced; the limit is {most}")]
     TooLong { bytes: usize, most: usize },
     #[error("a lane was ended")]
     LaneEnded,
@@ -49,7 +49,7 @@ pub(super) enum Refusal {
     Closed(String),
 }
 
-impl Refusal {
+impl CloseCause {
     /// QUIC's application error code.
     fn code(&self) -> VarInt {
         VarInt::from_u32(match self {
@@ -177,13 +177,13 @@ impl Link {
     pub(super) fn expire(&mut self, context: &mut Context<'_>) {
         self.connection.handle_timeout(context.now);
         if self.stage == Stage::Unproven && context.now >= self.deadline {
-            return self.fail(context, &Refusal::Late);
+            return self.fail(context, &CloseCause::Late);
         }
         // QUIC extends its idle timeout to three retransmission timeouts, which grow whenever the peer pauses. So the
         // exact limit is enforced here.
         self.record_activity(context.now);
         if self.stage == Stage::Up && context.now >= self.received.1 + context.config.limits.idle {
-            self.fail(context, &Refusal::Silent);
+            self.fail(context, &CloseCause::Silent);
         }
     }
 
@@ -226,23 +226,23 @@ impl Link {
             }
             let id = stream(self.connection.side(), lane);
             if outgoing.flush(&mut self.connection.send_stream(id)).is_err() {
-                return self.fail(context, &Refusal::LaneEnded);
+                return self.fail(context, &CloseCause::LaneEnded);
             }
         }
     }
 
     /// Closes the link and sends the reason to the peer.
-    pub(super) fn fail(&mut self, context: &mut Context<'_>, refusal: &Refusal) {
+    pub(super) fn fail(&mut self, context: &mut Context<'_>, refusal: &CloseCause) {
         if self.stage == Stage::Down {
             return;
         }
         let reason = refusal.to_string();
         self.connection.close(context.now, refusal.code(), Bytes::from(reason.clone()));
-        if matches!(refusal, Refusal::Unproven) {
+        if matches!(refusal, CloseCause::Unproven) {
             context.counters.proofs_refused += 1;
             tracing::warn!(address = %self.address, reason, "a link to another node was refused");
         }
-        if let Refusal::OtherCluster { theirs, .. } = refusal
+        if let CloseCause::OtherCluster { theirs, .. } = refusal
             && context.logged_cluster.replace(*theirs) != Some(*theirs)
         {
             tracing::warn!(address = %self.address, reason, "a link to a node of another cluster was refused");
@@ -270,12 +270,12 @@ impl Link {
     /// Opens the streams and queues the greeting.
     fn greet(&mut self, context: &mut Context<'_>) {
         let Some(version) = LinkVersion::of(&self.connection, context.config.versions) else {
-            return self.fail(context, &Refusal::Foreign);
+            return self.fail(context, &CloseCause::Foreign);
         };
         for lane in Lane::ALL.into_iter().filter(|lane| version.has(*lane)) {
             let opened = self.connection.streams().open(Dir::Uni);
             if opened != Some(stream(self.connection.side(), lane)) {
-                return self.fail(context, &Refusal::Foreign);
+                return self.fail(context, &CloseCause::Foreign);
             }
             let set = self.connection.send_stream(stream(self.connection.side(), lane)).set_priority(lane.priority());
             debug_assert!(set.is_ok(), "just opened");
@@ -285,13 +285,13 @@ impl Link {
             session.export_keying_material(output, label, about).is_ok()
         };
         let Some(proof) = context.config.secret.proof(self.end, export) else {
-            return self.fail(context, &Refusal::Foreign);
+            return self.fail(context, &CloseCause::Foreign);
         };
         self.outgoing[Lane::Control.index()].push_raw(&hello::encode(&context.config.me, &proof));
     }
 
     /// Reads the greeting or messages, depending on the stage.
-    fn receive(&mut self, context: &mut Context<'_>) -> Result<(), Refusal> {
+    fn receive(&mut self, context: &mut Context<'_>) -> Result<(), CloseCause> {
         if self.stage == Stage::Unproven && std::mem::take(&mut self.readable[Lane::Control.index()]) {
             self.receive_greeting(context)?;
         }
@@ -307,7 +307,7 @@ impl Link {
     }
 
     /// Reads exactly the greeting, and brings the link up once it is complete and verified.
-    fn receive_greeting(&mut self, context: &mut Context<'_>) -> Result<(), Refusal> {
+    fn receive_greeting(&mut self, context: &mut Context<'_>) -> Result<(), CloseCause> {
         let id = stream(!self.connection.side(), Lane::Control);
         let mut stream = self.connection.recv_stream(id);
         let Some(mut chunks) = readable(stream.read(true))? else { return Ok(()) };
@@ -317,23 +317,23 @@ impl Link {
         }
         drop(chunks);
         if !hello::is_valid_prefix(&self.greeting) {
-            return Err(Refusal::Foreign);
+            return Err(CloseCause::Foreign);
         }
         let Ok(frame) = <[u8; hello::FRAME_BYTES]>::try_from(&self.greeting[..]) else { return Ok(()) };
-        let (peer, proof) = hello::decode(&frame).ok_or(Refusal::Foreign)?;
+        let (peer, proof) = hello::decode(&frame).ok_or(CloseCause::Foreign)?;
         let (session, other) = (self.connection.crypto_session(), other(self.end));
         let export = |output: &mut [u8], label: &[u8], about: &[u8]| {
             session.export_keying_material(output, label, about).is_ok()
         };
         if !context.config.secret.verify(other, proof, export) {
-            return Err(Refusal::Unproven);
+            return Err(CloseCause::Unproven);
         }
         if let (Some(ours), Some(theirs)) = (context.config.me.cluster, peer.cluster)
             && ours != theirs
         {
-            return Err(Refusal::OtherCluster { ours, theirs });
+            return Err(CloseCause::OtherCluster { ours, theirs });
         }
-        let version = LinkVersion::of(&self.connection, context.config.versions).ok_or(Refusal::Foreign)?;
+        let version = LinkVersion::of(&self.connection, context.config.versions).ok_or(CloseCause::Foreign)?;
         if self.end == End::Acceptor {
             self.greet(context);
             if self.stage == Stage::Down {
@@ -349,7 +349,7 @@ impl Link {
         Ok(())
     }
 
-    fn receive_messages(&mut self, lane: Lane, context: &mut Context<'_>) -> Result<(), Refusal> {
+    fn receive_messages(&mut self, lane: Lane, context: &mut Context<'_>) -> Result<(), CloseCause> {
         let most = context.config.limits.message_bytes;
         let link = self.id;
         let mut stream = self.connection.recv_stream(stream(!self.connection.side(), lane));
@@ -360,7 +360,7 @@ impl Link {
                 context.events.push(LinkEvent::Messages { link, lane, run });
             };
             let taken = self.incoming[lane.index()].take(chunk, most, emit);
-            taken.map_err(|too_long| Refusal::TooLong { bytes: too_long.bytes, most })?;
+            taken.map_err(|too_long| CloseCause::TooLong { bytes: too_long.bytes, most })?;
         }
         Ok(())
     }
@@ -379,7 +379,7 @@ const fn other(end: End) -> End {
 }
 
 /// Returns `None` for a closed stream.
-fn readable<T>(result: Result<T, ReadableError>) -> Result<Option<T>, Refusal> {
+fn readable<T>(result: Result<T, ReadableError>) -> Result<Option<T>, CloseCause> {
     match result {
         Ok(chunks) => Ok(Some(chunks)),
         Err(ReadableError::ClosedStream) => Ok(None),
@@ -388,18 +388,18 @@ fn readable<T>(result: Result<T, ReadableError>) -> Result<Option<T>, Refusal> {
 }
 
 /// Returns `None` when no more data is available yet.
-fn next(result: Result<Option<quinn_proto::Chunk>, ReadError>) -> Result<Option<Bytes>, Refusal> {
+fn next(result: Result<Option<quinn_proto::Chunk>, ReadError>) -> Result<Option<Bytes>, CloseCause> {
     match result {
         Ok(Some(chunk)) => Ok(Some(chunk.bytes)),
         Err(ReadError::Blocked) => Ok(None),
-        Ok(None) | Err(ReadError::Reset(_)) => Err(Refusal::LaneEnded),
+        Ok(None) | Err(ReadError::Reset(_)) => Err(CloseCause::LaneEnded),
     }
 }
 
 /// Describes a lost connection for the log. The text is sanitised, because the peer may have written part of it.
 fn describe(reason: &ConnectionError) -> String {
     match reason {
-        ConnectionError::TimedOut => "the peer was not heard for too long".to_owned(),
+        ConnectionError::TimedOut => "the peer has been silent for too long".to_owned(),
         other => tls::printable(&other.to_string()),
     }
 }

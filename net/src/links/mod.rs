@@ -136,7 +136,7 @@ pub enum SendError {
         most: usize,
     },
     /// The message exceeds the size limit.
-    #[error("a message of {bytes} bytes is longer than the {most} a link takes")]
+    #[error("a message of {bytes} bytes exceeds the link's limit of {most}")]
     TooLong {
         /// Bytes of the message.
         bytes: usize,

@@ -38,7 +38,7 @@ impl Socket {
             state.set_send_buffer_size(UdpSockRef::from(&udp), SOCKET_BUFFER_BYTES),
         ] {
             if let Err(error) = result {
-                tracing::debug!(%address, %error, "the buffers of a socket between nodes stay as they are");
+                tracing::debug!(%address, %error, "the buffers of a socket between nodes cannot be resized");
             }
         }
         let part = (usize::from(DATAGRAM_BYTES) * state.gro_segments()).min(usize::from(u16::MAX));

@@ -98,7 +98,7 @@ pub fn refusal(lost: &ConnectionError) -> Option<String> {
             Some(format!("its certificate {advice} ({})", printable(&error.reason)))
         }
         ConnectionError::ConnectionClosed(close) => {
-            Some(format!("it does not take this node's certificate, which {}", advice(close.error_code.into())?))
+            Some(format!("the peer rejects this node's certificate, which {}", advice(close.error_code.into())?))
         }
         _ => None,
     }
@@ -109,17 +109,19 @@ fn advice(code: u64) -> Option<&'static str> {
     let alert = u8::try_from(code.checked_sub(CRYPTO_ERRORS)?).ok()?;
     match AlertDescription::from(alert) {
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-            Some("is not of the same CA: see that cluster.tls.ca is the same on all nodes")
+            Some("is from a different CA: check that cluster.tls.ca is the same on all nodes")
         }
         AlertDescription::CertificateRequired => {
-            Some("is missing: see that either all nodes have [cluster.tls] or none has")
+            Some("is missing: check that either all nodes have [cluster.tls] or none has")
         }
         AlertDescription::CertificateExpired => {
-            Some("has expired or is not valid yet: look at it, and at the clocks of both nodes")
+            Some("has expired or is not valid yet: check its dates, and the clocks of both nodes")
         }
         AlertDescription::BadCertificate
         | AlertDescription::UnsupportedCertificate
-        | AlertDescription::CertificateUnknown => Some("is not that of a node: `bifroctl certs node` makes such"),
+        | AlertDescription::CertificateUnknown => {
+            Some("is not a node certificate: make one with `bifroctl certs node`")
+        }
         _ => None,
     }
 }

@@ -40,7 +40,7 @@ pub use buffers::BufferId;
 pub use listener::{listener_tcp, listener_unix};
 pub use outflow::Outflow;
 pub use park::Waker;
-pub use probe::{Refusal, explain, probe};
+pub use probe::{UringUnavailable, explain, probe};
 
 use accept::Acceptor;
 use bifro_core::ids::Slot;
@@ -218,8 +218,8 @@ impl Ring {
     /// Creates a ring that belongs to the calling thread.
     ///
     /// # Errors
-    /// A [`Refusal`] of io_uring, which says what to change. `InvalidInput` if the number of buffers is not a power
-    /// of two.
+    /// A [`UringUnavailable`] of io_uring, which says what to change. `InvalidInput` if the number of buffers is not a
+    /// power of two.
     pub fn new(config: RingConfig) -> io::Result<Self> {
         let sleeper = Sleeper::new(&config)?;
         let mut buffers = Buffers::new(config.buffers, config.buffer_bytes)?;

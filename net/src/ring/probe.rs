@@ -17,15 +17,15 @@ const SECCOMP_REMEDY: &str = "allow io_uring_setup, io_uring_enter and io_uring_
 /// An operation of io_uring that does not work here.
 #[derive(Debug, thiserror::Error)]
 #[error("{operation} is refused ({error}): {}", explain(error))]
-pub struct Refusal {
+pub struct UringUnavailable {
     /// The system call or opcode.
     pub operation: &'static str,
     /// What the kernel answered.
     pub error: io::Error,
 }
 
-impl From<Refusal> for io::Error {
-    fn from(refusal: Refusal) -> Self {
+impl From<UringUnavailable> for io::Error {
+    fn from(refusal: UringUnavailable) -> Self {
         Self::new(refusal.error.kind(), refusal)
     }
 }
@@ -34,15 +34,17 @@ impl From<Refusal> for io::Error {
 ///
 /// # Errors
 /// The first operation that is refused.
-pub fn probe() -> Result<(), Refusal> {
+pub fn probe() -> Result<(), UringUnavailable> {
     if has_seccomp_filter() {
         for (operation, number) in SYSTEM_CALLS {
-            try_in_child(number)
-                .map_err(|why| Refusal { operation, error: io::Error::new(io::ErrorKind::PermissionDenied, why) })?;
+            try_in_child(number).map_err(|why| UringUnavailable {
+                operation,
+                error: io::Error::new(io::ErrorKind::PermissionDenied, why),
+            })?;
         }
     }
     let config = RingConfig { entries: 4, cq_entries: 4, ..RingConfig::default() };
-    let mut buffers = Buffers::new(1, 1).map_err(|error| Refusal { operation: "mmap", error })?;
+    let mut buffers = Buffers::new(1, 1).map_err(|error| UringUnavailable { operation: "mmap", error })?;
     Uring::new(&config, &mut buffers).map(drop)
 }
 
@@ -108,7 +110,7 @@ fn try_in_child(number: libc::c_long) -> Result<(), String> {
         }
         let mut status = 0;
         if child < 0 || libc::waitpid(child, &raw mut status, 0) != child {
-            return Err(format!("no child process can try it: {}", io::Error::last_os_error()));
+            return Err(format!("the child process that tests it cannot run: {}", io::Error::last_os_error()));
         }
         if libc::WIFSIGNALED(status) { Err("the caller is killed".into()) } else { Ok(()) }
     }

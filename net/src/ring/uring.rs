@@ -6,7 +6,7 @@ use super::buffers::{BUFFER_GROUP, Buffers};
 use super::kernel::Completion;
 use super::sending::{Sending, Unsent};
 use super::user_data::Op;
-use super::{Refusal, RingConfig};
+use super::{RingConfig, UringUnavailable};
 use bifro_core::ids::Slot;
 use io_uring::{EnterFlags, IoUring, Probe, cqueue, opcode, squeue, types};
 use std::collections::VecDeque;
@@ -52,8 +52,8 @@ impl std::fmt::Debug for Uring {
 
 impl Uring {
     /// Sets up the ring, registers `buffers`, and checks that the kernel supports every operation that the ring uses.
-    pub(super) fn new(config: &RingConfig, buffers: &mut Buffers) -> Result<Self, Refusal> {
-        let refused = |operation| move |error| Refusal { operation, error };
+    pub(super) fn new(config: &RingConfig, buffers: &mut Buffers) -> Result<Self, UringUnavailable> {
+        let refused = |operation| move |error| UringUnavailable { operation, error };
         let ring: IoUring = IoUring::builder()
             .setup_single_issuer()
             .setup_defer_taskrun()
@@ -65,7 +65,7 @@ impl Uring {
         let mut supported = Probe::new();
         ring.submitter().register_probe(&mut supported).map_err(refused("io_uring_register"))?;
         if let Some(&(operation, _)) = OPCODES.iter().find(|(_, code)| !supported.is_supported(*code)) {
-            return Err(Refusal { operation, error: io::Error::from_raw_os_error(libc::EOPNOTSUPP) });
+            return Err(UringUnavailable { operation, error: io::Error::from_raw_os_error(libc::EOPNOTSUPP) });
         }
         buffers.register(&ring).map_err(refused("IORING_REGISTER_PBUF_RING"))?;
         let mut uring = Self { ring, backlog: VecDeque::new(), in_flight: 0, enters: 0, queue_full: 0 };

@@ -183,11 +183,12 @@ impl Pipeline {
         let peer = self.peer();
         if self.is_source_unknown {
             return Some(
-                "a proxy has passed it on and does not know for whom (PROXY header without an address)".into(),
+                "it comes through a proxy that does not know the client's address (PROXY header without an address)"
+                    .into(),
             );
         }
         if self.is_remote && peer.is_some_and(|peer| peer.ip().is_loopback()) {
-            return Some("it is on the machine of the proxy that has passed it on".into());
+            return Some("it comes through a proxy, from the machine of that proxy".into());
         }
         self.ws.as_mut().and_then(WebSocket::take_elsewhere)
     }

@@ -173,7 +173,7 @@ fn not_leader(f: &mut fmt::Formatter<'_>, leader: Option<NodeId>) -> fmt::Result
 
 display_as!(ProposeError, self, f, {
     Self::NotLeader { leader } => not_leader(f, *leader),
-    Self::Busy => f.write_str("too much is not applied yet"),
+    Self::Busy => f.write_str("too many entries wait to be applied"),
     Self::Transferring { to } => write!(f, "leadership is going to {to}"),
     Self::TooLarge { bytes_max } => write!(f, "larger than {bytes_max} bytes"),
 });
@@ -185,7 +185,7 @@ display_as!(ChangeError, self, f, {
     Self::NotLeader { leader } => not_leader(f, *leader),
     Self::Pending => f.write_str("another change is not committed yet"),
     Self::Unchanged => f.write_str("the members are these already"),
-    Self::Malformed => f.write_str("not a possible set of members"),
+    Self::Malformed => f.write_str("the set of members is invalid"),
     Self::Transferring { to } => write!(f, "leadership is going to {to}"),
     Self::NotCaughtUp { node, matched } => write!(f, "{node} has the log only up to {}", matched.0),
 });
@@ -196,8 +196,8 @@ display_as!(TransferError, self, f, {
 });
 display_as!(ForceError, self, f, {
     Self::Leads => f.write_str("it leads"),
-    Self::Installing => f.write_str("a snapshot is on its way in"),
-    Self::NoMember => f.write_str("it is no member any more"),
+    Self::Installing => f.write_str("a snapshot is being received"),
+    Self::NoMember => f.write_str("the replica is no longer a member"),
 });
 display_as!(Violation, self, f, {
     Self::EntriesOutOfOrder => f.write_str("entries out of order"),
@@ -206,13 +206,13 @@ display_as!(Violation, self, f, {
     Self::TwoLeaders { known } => write!(f, "a second leader beside {known}"),
     Self::ContradictsCommitted { at } => write!(f, "contradicts the committed entry {}", at.0),
     Self::ConfirmsBeyondLog { matched } => write!(f, "confirms {} beyond the end of the log", matched.0),
-    Self::NumberTooLarge => f.write_str("a term or an index out of all proportion"),
+    Self::NumberTooLarge => f.write_str("a term or an index is implausibly large"),
     Self::FromSelf => f.write_str("a message from itself"),
 });
 display_as!(RestoreError, self, f, {
-    Self::BeginsAfterCheckpoint { log_start } => write!(f, "the log begins behind {log_start}, the checkpoint is older"),
+    Self::BeginsAfterCheckpoint { log_start } => write!(f, "the log begins after {log_start}, but the checkpoint is older"),
     Self::Gap { before } => write!(f, "the log has a gap before {before}"),
-    Self::TermForgotten { last } => write!(f, "the log ends with {last}, a later term than the one remembered"),
+    Self::TermForgotten { last } => write!(f, "the log ends with {last}, which is later than the stored term"),
 });
 display_as!(FetchError, self, f, {
     Self::Compacted => f.write_str("no longer in the log"),

@@ -29,7 +29,7 @@
 //!
 //! The host makes [`Group::tombstone`] durable together with the deletion of the log and the checkpoint. Only then may
 //! a new replica of the group start on this node, from that tombstone. It is created when a leader or candidate
-//! contacts it ([`Refusal::NoReplica`]), because no one else may know yet that the node is a member.
+//! contacts it ([`Undelivered::NoReplica`]), because no one else may know yet that the node is a member.
 //!
 //! # The single-voter group
 //! It votes for itself in its first turn, leads when that vote is durable, commits whenever its log is durable, answers
@@ -57,7 +57,7 @@ pub use error::{ChangeError, FetchError, ForceError, ProposeError, ReadError, Re
 pub use group::{Group, Identity, Restored};
 pub use membership::{Membership, Poll};
 pub use message::{Body, Message, Round};
-pub use multi::{Batch, Beat, BeatReply, Multi, Outbox, Refusal};
+pub use multi::{Batch, Beat, BeatReply, Multi, Outbox, Undelivered};
 #[cfg(feature = "mutations")]
 pub use mutation::Mutation;
 pub use types::{Entry, EntryKind, HardState, Index, LogId, ReadId, SnapshotMeta, Term, WriteId};

@@ -46,5 +46,5 @@ pub enum Change {
 
 /// A frame could not be decoded. No part of it was processed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a frame of a peer's host cannot be read")]
+#[error("a replication frame from another node cannot be read")]
 pub struct Malformed;

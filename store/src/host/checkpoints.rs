@@ -22,9 +22,9 @@ const NORMAL_PACE: Pace = Pace { round: Duration::from_secs(60), step: Duration:
 /// The pace while there is no disk space for new messages.
 const LOW_SPACE_PACE: Pace = Pace { round: Duration::from_secs(5), step: Duration::from_millis(50) };
 
-/// A range may exceed its overlay limit while all overlays together use less than 1/N of their limits. With hundreds of
-/// ranges, each limit fits only a few large messages, so a single busy range would otherwise write messages to the base
-/// just before they are consumed.
+/// A range may exceed its write buffer limit while all write buffers together use less than 1/N of their limits. With
+/// hundreds of ranges, each limit fits only a few large messages, so a single busy range would otherwise write messages
+/// to the base just before they are consumed.
 const BORROW_SHARE: usize = 8;
 
 struct Pace {
@@ -57,13 +57,13 @@ pub(super) struct Checkpoints {
     /// Ranges that may be due for a checkpoint.
     candidates: BTreeSet<RangeId>,
     round: Round,
-    /// The total size of all overlays. `None` if it must be recomputed because the engine has completed a job.
-    overlay_bytes: Option<usize>,
+    /// The total size of all write buffers. `None` if it must be recomputed because the engine has completed a job.
+    buffer_bytes: Option<usize>,
 }
 
 impl Checkpoints {
     pub(super) const fn new(now: Instant) -> Self {
-        Self { candidates: BTreeSet::new(), round: Round::new(now), overlay_bytes: None }
+        Self { candidates: BTreeSet::new(), round: Round::new(now), buffer_bytes: None }
     }
 
     /// The range may be due for a checkpoint.
@@ -75,13 +75,13 @@ impl Checkpoints {
         self.candidates.remove(&id);
     }
 
-    /// The overlay of one range has changed its size.
-    pub(super) fn resize_overlay(&mut self, before: usize, after: usize) {
-        self.overlay_bytes = self.overlay_bytes.map(|all| all + after - before);
+    /// The write buffer of one range has changed its size.
+    pub(super) fn resize_buffer(&mut self, before: usize, after: usize) {
+        self.buffer_bytes = self.buffer_bytes.map(|all| all + after - before);
     }
 
-    pub(super) fn overlay_bytes(&mut self, ranges: &BTreeMap<RangeId, HostedRange>) -> usize {
-        *self.overlay_bytes.get_or_insert_with(|| ranges.values().map(|range| range.space.overlay_bytes()).sum())
+    pub(super) fn buffer_bytes(&mut self, ranges: &BTreeMap<RangeId, HostedRange>) -> usize {
+        *self.buffer_bytes.get_or_insert_with(|| ranges.values().map(|range| range.space.buffer_bytes()).sum())
     }
 
     pub(super) fn next_timeout(&self, ranges: &BTreeMap<RangeId, HostedRange>, log: &Log) -> Option<Instant> {
@@ -97,7 +97,7 @@ impl Checkpoints {
         }
         for id in std::mem::take(&mut self.candidates) {
             let has_room =
-                self.overlay_bytes(ranges) < kv.limits().overlay_bytes.saturating_mul(ranges.len() / BORROW_SHARE);
+                self.buffer_bytes(ranges) < kv.limits().buffer_bytes.saturating_mul(ranges.len() / BORROW_SHARE);
             let Some(range) = ranges.get_mut(&id) else { continue };
             if !range.wants_checkpoint() || has_room && !range.is_pinning && !range.is_reclaim_due {
                 continue;
@@ -129,7 +129,7 @@ impl Checkpoints {
 impl Host {
     /// Handles a completed job of the engine. Returns the outcome if the job was a read.
     pub(super) fn complete(&mut self, now: Instant, id: RangeId, done: KvDone) -> Option<Outcome> {
-        self.checkpoints.overlay_bytes = None;
+        self.checkpoints.buffer_bytes = None;
         let done = match done.into_transfer() {
             Ok(Transfer::Read { request, snapshot, result }) => {
                 self.handle_chunk_read(request, snapshot, result);
@@ -183,10 +183,10 @@ impl Host {
             KvError::NoSpace { .. } | KvError::Corrupt { .. } => {
                 if let Some(range) = self.ranges.get_mut(&id) {
                     if range.checkpoint_at == Instant::default() {
-                        tracing::error!(range = %id, %error, "a checkpoint failed; it is tried again and again, and the log grows meanwhile");
+                        tracing::error!(range = %id, %error, "a checkpoint failed; it is retried, and the log grows until it succeeds");
                     }
                     range.checkpoint_at = now + STORAGE_RETRY;
-                    // The frozen overlay must be written even if no more changes arrive.
+                    // The frozen write buffer must be written even if no more changes arrive.
                     range.is_pinning = true;
                 }
                 self.checkpoints.consider(id);

@@ -89,9 +89,9 @@ impl Host {
             let Some(range) = self.ranges.get_mut(&id) else { return };
             let applied = match &entry.kind {
                 EntryKind::Data(data) => {
-                    let before = range.space.overlay_bytes();
+                    let before = range.space.buffer_bytes();
                     let applied = range.apply(entry.id, data);
-                    self.checkpoints.resize_overlay(before, range.space.overlay_bytes());
+                    self.checkpoints.resize_buffer(before, range.space.buffer_bytes());
                     applied
                 }
                 EntryKind::Noop => {

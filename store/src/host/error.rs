@@ -25,8 +25,8 @@ pub enum HostError {
     },
     /// The node took part in founding a cluster and does not know the outcome yet.
     #[error(
-        "{path} says that this node was helping to make a cluster with others when it ended: start it with its [cluster] table again, or as a \
-         new node with an empty data directory"
+        "{path} says that this node was founding a cluster with other nodes when it stopped: start it with its \
+         [cluster] table again, or as a new node with an empty data directory"
     )]
     Unfinished {
         /// The file.
@@ -34,8 +34,9 @@ pub enum HostError {
     },
     /// The node was started without a cluster, but shares a range with other nodes.
     #[error(
-        "the data directory is of a cluster whose other nodes have a part in {range}: start this node with its [cluster] table again. \
-         To run a copy by itself, keep the table, with the copy's own address as its only seed, and add `--as-new-cluster NAME`"
+        "the data directory belongs to a cluster whose other nodes have replicas of {range}: start this node with its \
+         [cluster] table again. To run a copy by itself, keep the table, with the copy's own address as its only seed, \
+         and add `--as-new-cluster NAME`"
     )]
     Member {
         /// The first such range.

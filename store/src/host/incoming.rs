@@ -191,7 +191,7 @@ impl Host {
         let concerns =
             |it: &Incoming| it.from == sender && it.meta.last == last && matches!(it.stage, Stage::Waiting { .. });
         if incoming.is_some_and(concerns) {
-            self.fail_incoming(now, id, &"it is not offered any more");
+            self.fail_incoming(now, id, &"the leader no longer offers it");
         }
     }
 

@@ -80,7 +80,7 @@ impl Host {
                 self.kv.metrics().standby_records_loaded.add(page.pairs.len() as u64);
                 self.deliver_page(id, Ok(page));
             } else if range.space.is_all_hot() {
-                let page = range.space.scan_overlay(&scan);
+                let page = range.space.scan_buffer(&scan);
                 self.deliver_page(id, Ok(page));
             } else {
                 self.last_request += 1;

@@ -197,7 +197,7 @@ impl Host {
                 let warned_at =
                     self.log.refusal.map(|(warned_at, _)| warned_at).filter(|at| now.since(*at) < WARNING_INTERVAL);
                 if warned_at.is_none() {
-                    tracing::warn!(range = %id, %error, "the log takes no more entries; they are kept in memory and tried again");
+                    tracing::warn!(range = %id, %error, "the log accepts no more entries; they stay in memory, and the write is retried");
                 }
                 self.log.refusal = Some((warned_at.unwrap_or(now), now));
             }
@@ -231,7 +231,7 @@ impl Host {
             Err(_) => Err(FetchError::Failed),
         };
         if entries == Err(FetchError::Failed) {
-            tracing::error!(range = %id, "entries of the log cannot be read back; they are asked for again");
+            tracing::error!(range = %id, "entries of the log cannot be read back; the read is retried");
         }
         self.with_group(id, |group| group.handle_fetched(now, fetch, entries));
     }

@@ -272,7 +272,7 @@ impl HostedRange {
     /// Whether a checkpoint would reclaim too little log and base space to be worth a sync.
     pub(super) fn is_rested(&self) -> bool {
         let entries = self.applied_id.index.0.saturating_sub(self.space.checkpointed());
-        entries < IDLE_ENTRIES_MAX && self.space.overlay_bytes() == 0 && self.space.is_rested()
+        entries < IDLE_ENTRIES_MAX && self.space.buffer_bytes() == 0 && self.space.is_rested()
     }
 
     /// Starts a checkpoint of the applied state.

@@ -63,7 +63,7 @@ impl Host {
             let Some(Wanted { range: id, token, scan }) = self.reads.waiting.pop_front() else { return };
             let Some(range) = self.ranges.get_mut(&id) else { continue };
             if range.space.is_all_hot() {
-                let pairs = range.space.scan_overlay(&scan).pairs;
+                let pairs = range.space.scan_buffer(&scan).pairs;
                 self.reads.done.push(ReadDone { range: id, token, pairs });
                 continue;
             }

@@ -30,7 +30,7 @@ use crate::kv::{KvDone, KvError, KvShard, KvSpace, SpaceId};
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::time::{Instant, earlier};
 use bifro_core::timing::{REMOVAL_QUERY_INTERVAL, REMOVAL_SILENCE};
-use bifro_raft::{Body, Group, HardState, LogId, Membership, Message, Refusal, Restored, Role, SnapshotMeta, Term};
+use bifro_raft::{Body, Group, HardState, LogId, Membership, Message, Restored, Role, SnapshotMeta, Term, Undelivered};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A replica that is being deleted.
@@ -190,7 +190,7 @@ impl Host {
         let (Some(group), Some(range)) = (self.multi.remove(id), self.ranges.remove(&id)) else { return };
         let mut tombstone = group.tombstone();
         tombstone.removed = tombstone.removed.max(removed);
-        tracing::info!(range = %id, removed = %tombstone.removed, "this node is no member any more; its replica goes");
+        tracing::info!(range = %id, removed = %tombstone.removed, "this node is no longer a member of the range; its replica is deleted");
         self.unproposed.remove(&id);
         self.checkpoints.forget(id);
         self.changes.push(Change::Follows { range: id, leader: None, term: tombstone.term });
@@ -200,12 +200,12 @@ impl Host {
     }
 
     /// Handles a message that found no replica or violated the protocol.
-    pub(super) fn handle_refusal(&mut self, now: Instant, from: NodeId, refusal: Refusal) {
+    pub(super) fn handle_refusal(&mut self, now: Instant, from: NodeId, refusal: Undelivered) {
         match refusal {
-            Refusal::Violation { range, violation } => {
-                tracing::error!(%range, %from, ?violation, "a replica broke the protocol; what it said is ignored");
+            Undelivered::Violation { range, violation } => {
+                tracing::error!(%range, %from, ?violation, "a replica broke the protocol; its message is ignored");
             }
-            Refusal::NoReplica { range, message } => {
+            Undelivered::NoReplica { range, message } => {
                 let asks = matches!(message.body, Body::PreVote { .. } | Body::Vote { .. });
                 if (asks || message.body.is_from_leader()) && self.make_replica(now, range) {
                     self.removals.unproven.insert(range);
@@ -218,7 +218,7 @@ impl Host {
     fn redeliver(&mut self, now: Instant, range: RangeId, from: NodeId, message: Message) {
         let outcome = self.multi.input(range).map(|group| group.handle_message(now, from, message));
         if let Some(Err(violation)) = outcome {
-            tracing::error!(%range, %from, ?violation, "a replica broke the protocol; what it said is ignored");
+            tracing::error!(%range, %from, ?violation, "a replica broke the protocol; its message is ignored");
         }
     }
 
@@ -258,12 +258,12 @@ impl Host {
     /// The reason why the recovery was not started.
     pub fn force(&mut self, now: Instant, id: RangeId, newest: Term) -> Result<(), String> {
         if !self.make_replica(now, id) {
-            return Err(format!("{id} is not of this node, or its replica is on its way out: try again"));
+            return Err(format!("this node has no replica of {id}, or is deleting it: try again"));
         }
         let group = self.multi.input(id).expect("it was there, or has been made");
         let at =
             group.force_sole_voter(now, newest).map_err(|error| format!("{id} cannot be recovered here: {error}"))?;
-        tracing::warn!(range = %id, %at, "an operator has this replica go on alone: what only the lost ones had is lost");
+        tracing::warn!(range = %id, %at, "an operator has forced this replica to continue alone: data that only the lost replicas had is gone");
         self.carry_out(now);
         Ok(())
     }

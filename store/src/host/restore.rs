@@ -81,7 +81,7 @@ pub(super) fn restore(
     if let Err(RestoreError::TermForgotten { last }) = group
         && last.index.0 + 1 == held.end
     {
-        tracing::warn!(%range, %last, "the log has lost this node's term and vote, but no entries; it goes on with a later term");
+        tracing::warn!(%range, %last, "the log has lost this node's term and vote, but no entries; it continues with a later term");
         hard_state = replace_lost_hard_state(hard_state, last, genesis.node);
         (group, obsolete_before) = open(hard_state)?;
     }

@@ -217,7 +217,7 @@ impl Host {
     /// Bytes that have been recorded and are not in the base yet, roughly.
     pub fn held_bytes(&mut self) -> u64 {
         let waiting = self.unproposed.iter().filter_map(|id| self.ranges.get(id)).map(HostedRange::waiting_bytes);
-        (waiting.sum::<usize>() + self.checkpoints.overlay_bytes(&self.ranges)) as u64
+        (waiting.sum::<usize>() + self.checkpoints.buffer_bytes(&self.ranges)) as u64
     }
 
     /// When [`Host::poll`] must be called next, even without a wake-up.

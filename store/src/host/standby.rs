@@ -148,7 +148,7 @@ impl Host {
         let (from, (limit, bytes_max)) = (standby.unread.clone().unwrap_or_default(), STANDBY_PAGE);
         let scan = Scan { from, to: Some(standby.keys.end.to_vec()), limit, bytes_max };
         if space.is_all_hot() {
-            standby.add_page(space.scan_overlay(&scan));
+            standby.add_page(space.scan_buffer(&scan));
         } else {
             self.last_request += 1;
             // If too many reads are in progress, retry in the next turn.
@@ -165,7 +165,7 @@ impl Host {
             Ok(page) => standby.add_page(page),
             // A follower can do without these records, and its vote still counts.
             Err(error) => {
-                tracing::error!(range = %id, %error, "this replica cannot be read; the node ends if it has to lead it");
+                tracing::error!(range = %id, %error, "this replica cannot be read; the node will exit if it has to lead the range");
                 self.standbys.warming.remove(&id);
             }
         }

@@ -147,9 +147,9 @@ fn a_turn_s_changes_of_many_ranges_are_one_write_to_the_log() {
 
 #[test]
 fn what_was_applied_is_there_after_a_crash_with_and_without_checkpoints() {
-    for overlay_bytes in [usize::MAX, 4_096] {
+    for buffer_bytes in [usize::MAX, 4_096] {
         let dir = tempfile::tempdir().expect("a directory");
-        let small = StoreConfig { space: SpaceLimits { overlay_bytes, ..SpaceLimits::default() }, ..config() };
+        let small = StoreConfig { space: SpaceLimits { buffer_bytes, ..SpaceLimits::default() }, ..config() };
         let mut expected = Records::new();
         for round in 0..4_u64 {
             let mut rig = Rig::open(&dir, small.clone());
@@ -170,7 +170,7 @@ fn what_was_applied_is_there_after_a_crash_with_and_without_checkpoints() {
                 }
             }
             rig.wait(A, gate);
-            if overlay_bytes < usize::MAX {
+            if buffer_bytes < usize::MAX {
                 rig.turn_until(|rig| figure(rig, "kv_checkpoints") > 0);
             }
             // No clean shutdown, so the directory is left as after a crash.
@@ -182,8 +182,7 @@ fn what_was_applied_is_there_after_a_crash_with_and_without_checkpoints() {
 #[test]
 fn a_log_larger_than_what_is_kept_in_memory_is_applied_at_the_start() {
     let dir = tempfile::tempdir().expect("a directory");
-    let all_hot =
-        StoreConfig { space: SpaceLimits { overlay_bytes: usize::MAX, ..SpaceLimits::default() }, ..config() };
+    let all_hot = StoreConfig { space: SpaceLimits { buffer_bytes: usize::MAX, ..SpaceLimits::default() }, ..config() };
     let mut rig = Rig::open(&dir, all_hot.clone());
     // More than `Config::pending_bytes_max`, in the range of one replica.
     let value = vec![7; 1 << 20];

@@ -28,7 +28,7 @@ impl NodeDir {
         let dir = node.dir.take().expect("a node that is not simulated has a directory");
         drop(node);
         if is_unused {
-            tracing::info!(cluster = %id, "this node has run alone and stores nothing: it gives up its own cluster");
+            tracing::info!(cluster = %id, "this node has run alone and stores nothing: it discards its own cluster");
             dir.forget_cluster()?;
         }
         Ok(dir)

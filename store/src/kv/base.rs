@@ -1,4 +1,4 @@
-//! The blocking storage under the overlays, as a trait: fjall in the broker, memory in the simulator.
+//! The blocking storage under the write buffers, as a trait: fjall in the broker, memory in the simulator.
 //!
 //! A base holds spaces. A space is an ordered map plus one [`SpaceState`], and changes only by atomic commits. A crash
 //! loses no commit that has returned. [`super::conformance`] tests this contract.

@@ -20,7 +20,8 @@ pub enum KvError {
     },
     /// A synced part of a journal is corrupt.
     #[error(
-        "the journal {path} is damaged at byte {offset}, in what had reached the disk: the disk or a copy of it is bad"
+        "the journal {path} is damaged at byte {offset}, in data that was already synced: the disk or a copy of it is \
+         faulty"
     )]
     Journal {
         /// The file.
@@ -31,7 +32,7 @@ pub enum KvError {
     /// The space is not there (any more).
     #[error("{0} does not exist")]
     NoSuchSpace(SpaceId),
-    /// The disk is full, or would be beyond the reserve. Nothing was written; the overlay keeps what it has.
+    /// The disk is full, or would be beyond the reserve. Nothing was written; the write buffer keeps what it has.
     #[error("no space for a checkpoint of {needed_bytes} bytes: {free_bytes} bytes are free")]
     NoSpace {
         /// What the checkpoint would write, with room for the LSM's own work.
@@ -67,9 +68,9 @@ impl KvError {
     /// The remedy, for the operator.
     pub const fn advice(&self) -> &'static str {
         match self {
-            Self::Full { .. } | Self::NoSpace { .. } => "make room, or raise the quota, and start the node again",
+            Self::Full { .. } | Self::NoSpace { .. } => "free disk space or raise the quota, and start the node again",
             Self::Base { .. } | Self::Io(_) | Self::Panicked(_) => {
-                "start the node again; if it ends again, its disk or its data are damaged: restore the data \
+                "start the node again; if it exits again, its disk or its data are damaged: restore the data \
                  directory, or let the node's peers repair it"
             }
             Self::Corrupt { .. } | Self::Journal { .. } | Self::NoSuchSpace(_) => {

@@ -5,9 +5,9 @@
 
 use super::base::{Commit, KvBase, KvInstall, KvView, Page, Scan, SpaceId};
 use super::error::KvError;
-use super::overlay::Overlay;
 use super::snapshot::KvSnapshot;
 use super::transfer::{InstallStep, Transfer, install_piece, read_piece};
+use super::write_buffer::WriteBuffer;
 use crate::fatal::{Fatal, Wake, panic_message};
 use crate::parker::Parker;
 use crossbeam_queue::SegQueue;
@@ -27,7 +27,7 @@ pub(super) struct Lane {
 pub(super) enum Work {
     Get { request: u64, key: Vec<u8> },
     Scan { request: u64, scan: Scan },
-    Commit { overlay: Arc<Overlay>, applied: u64, meta: Arc<[u8]>, rests: bool, view: Option<u64> },
+    Commit { buffer: Arc<WriteBuffer>, applied: u64, meta: Arc<[u8]>, rests: bool, view: Option<u64> },
     Drop,
     ReadSnapshot { request: u64, snapshot: KvSnapshot, from: Vec<u8>, bytes_max: usize },
     Install { request: u64, step: InstallStep },
@@ -89,10 +89,10 @@ impl Job {
         let answer = match work {
             Work::Get { request, key } => Answer::Got { request, result: guarded(|| base.get(space, &key)) },
             Work::Scan { request, scan } => Answer::Scanned { request, result: guarded(|| base.scan(space, &scan)) },
-            Work::Commit { overlay, applied, meta, rests, view } => {
+            Work::Commit { buffer, applied, meta, rests, view } => {
                 let started = Instant::now();
-                let changes = Box::new(overlay.range(b"", None));
-                let commit = Commit { changes, bytes: overlay.bytes(), applied, meta: &meta, rests };
+                let changes = Box::new(buffer.range(b"", None));
+                let commit = Commit { changes, bytes: buffer.bytes(), applied, meta: &meta, rests };
                 let result = guarded(|| base.commit(space, commit));
                 if result.is_ok() {
                     seen = commits.fetch_add(1, Ordering::AcqRel) + 1;
@@ -142,8 +142,8 @@ fn watch(queues: &Queues, base: &dyn KvBase, fatal: &Fatal) {
             patience *= 2;
             tracing::warn!(
                 seconds = since.elapsed().as_secs(),
-                "a checkpoint is being written for long, and the log and memory grow meanwhile: \
-                 the disk is slow or does not answer"
+                "a checkpoint takes very long, so the log and the memory use grow: the disk is slow or does not \
+                 respond"
             );
         }
         queues.watch.sleep(WATCH_INTERVAL, || queues.stopping.load(Ordering::Acquire));

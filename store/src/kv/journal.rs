@@ -76,8 +76,8 @@ pub(super) fn repair(dir: &Path) -> Result<(), KvError> {
         file.sync_all()?;
         tracing::warn!(
             journal = %path.display(), offset = whole,
-            "the last process ended while it wrote a checkpoint: what had not reached the disk is cut off, \
-             and taken from the log again"
+            "the previous process ended while it wrote a checkpoint: the incomplete part is discarded, and rebuilt \
+             from the log"
         );
     }
     Ok(())

@@ -1,14 +1,14 @@
 //! One ordered answer from the layers of a space.
 
 use super::base::{Page, Scan};
-use super::overlay::Overlay;
+use super::write_buffer::WriteBuffer;
 
 /// Keys visited for one page, so that many tombstones cannot stall a shard. At the limit the page ends early.
 const VISITS_MAX: usize = 8192;
 
 /// Merges a page of the base with the layers above it, nearest first. The page must be the base's answer to `scan`;
 /// where it ends before the range does, so does the answer.
-pub(super) fn merge(layers: [Option<&Overlay>; 2], base: Page, scan: &Scan) -> Page {
+pub(super) fn merge(layers: [Option<&WriteBuffer>; 2], base: Page, scan: &Scan) -> Page {
     let to = base.next.as_deref().or(scan.to.as_deref());
     let mut above = layers.map(|layer| layer.into_iter().flat_map(|layer| layer.range(&scan.from, to)).peekable());
     let mut below = base.pairs.into_iter().peekable();

@@ -1,8 +1,8 @@
-//! The key-value engine under ranges: per range a write-back overlay in memory above a base that blocks.
+//! The key-value engine under ranges: per range a write buffer in memory above a base that blocks.
 //!
-//! - The Raft log is the overlay's log: nothing is synced here but checkpoints, and after a crash the log is replayed
-//!   from [`KvSpace::applied`] on.
-//! - A checkpoint freezes the overlay and commits it with its applied index as one atomic, synced batch on another
+//! - The Raft log is the write buffer's log: nothing is synced here but checkpoints, and after a crash the log is
+//!   replayed from [`KvSpace::applied`] on.
+//! - A checkpoint freezes the write buffer and commits it with its applied index as one atomic, synced batch on another
 //!   thread; only [`Outcome::Checkpointed`] lets the log be compacted.
 //! - A key that comes and goes between two checkpoints ([`KvSpace::put_new`], then [`KvSpace::delete`]) never reaches
 //!   the base.
@@ -28,13 +28,13 @@ mod keyspaces;
 mod memory;
 mod merge;
 mod metrics;
-mod overlay;
 mod reclaim;
 mod record;
 mod room;
 mod snapshot;
 mod space;
 mod transfer;
+mod write_buffer;
 
 pub use base::{Change, Commit, KvBase, KvInstall, KvView, Page, Pair, Scan, SpaceId, SpaceState};
 pub use error::KvError;

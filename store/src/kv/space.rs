@@ -2,10 +2,10 @@
 //! elsewhere.
 //!
 //! ```text
-//!   put, delete ─► active overlay          lookup, get, scan: active, then frozen, then base
+//!   put, delete ─► active buffer           lookup, get, scan: active, then frozen, then base
 //!                      │ checkpoint: freeze
 //!                      ▼
-//!                  frozen overlay ── commit with applied index, on the committer ──► base
+//!                  frozen buffer  ── commit with applied index, on the committer ──► base
 //!                      │ committed: dropped, the log may be compacted
 //!                      ▼
 //!                    (gone)
@@ -19,8 +19,8 @@ use super::error::KvError;
 use super::jobs::{Answer, Job, JobQueue, KvDone, Lane, RequestedView, Work};
 use super::merge::merge;
 use super::metrics::KvMetrics;
-use super::overlay::Overlay;
 use super::snapshot::KvSnapshot;
+use super::write_buffer::WriteBuffer;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -28,16 +28,16 @@ use std::sync::atomic::AtomicU64;
 /// Limits of a space.
 #[derive(Clone, Debug)]
 pub struct SpaceLimits {
-    /// Size of the active overlay at which [`KvSpace::wants_checkpoint`] is true. Later writes are still accepted,
+    /// Size of the active write buffer at which [`KvSpace::wants_checkpoint`] is true. Later writes are still accepted,
     /// since the log already has them. The owner holds proposals back at twice this size.
-    pub overlay_bytes: usize,
+    pub buffer_bytes: usize,
     /// Reads of the base that may be outstanding; at the limit further ones are refused.
     pub reads_max: usize,
 }
 
 impl Default for SpaceLimits {
     fn default() -> Self {
-        Self { overlay_bytes: 32 << 20, reads_max: 256 }
+        Self { buffer_bytes: 32 << 20, reads_max: 256 }
     }
 }
 
@@ -90,7 +90,7 @@ pub enum Outcome {
 
 /// The layer that is being committed.
 struct Frozen {
-    overlay: Arc<Overlay>,
+    buffer: Arc<WriteBuffer>,
     applied: u64,
     meta: Arc<[u8]>,
     is_running: bool,
@@ -106,7 +106,7 @@ enum Read {
 pub struct KvSpace {
     id: SpaceId,
     limits: SpaceLimits,
-    active: Overlay,
+    active: WriteBuffer,
     applied: u64,
     frozen: Option<Frozen>,
     base: SpaceState,
@@ -173,7 +173,7 @@ impl KvSpace {
 
     /// Whether the frozen layer or the base may have the key.
     fn is_below(&self, key: &[u8]) -> bool {
-        match self.frozen.as_ref().and_then(|frozen| frozen.overlay.find(key)) {
+        match self.frozen.as_ref().and_then(|frozen| frozen.buffer.find(key)) {
             Some(in_frozen) => in_frozen.is_some(),
             None => self.base.is_inhabited,
         }
@@ -213,13 +213,13 @@ impl KvSpace {
     }
 
     /// Bytes of both layers in memory.
-    pub fn overlay_bytes(&self) -> usize {
-        self.active.bytes() + self.frozen.as_ref().map_or(0, |frozen| frozen.overlay.bytes())
+    pub fn buffer_bytes(&self) -> usize {
+        self.active.bytes() + self.frozen.as_ref().map_or(0, |frozen| frozen.buffer.bytes())
     }
 
     /// Whether the active layer has reached its limit and no checkpoint is running.
     pub fn wants_checkpoint(&self) -> bool {
-        self.active.bytes() >= self.limits.overlay_bytes && !self.is_checkpointing()
+        self.active.bytes() >= self.limits.buffer_bytes && !self.is_checkpointing()
     }
 
     /// Whether the last checkpoint came from [`Self::rest`], so that another would reclaim nothing.
@@ -239,7 +239,7 @@ impl KvSpace {
 
     /// The result of looking a key up in memory.
     pub fn lookup(&self, key: &[u8]) -> Hot<'_> {
-        let in_frozen = || self.frozen.as_ref().and_then(|frozen| frozen.overlay.find(key));
+        let in_frozen = || self.frozen.as_ref().and_then(|frozen| frozen.buffer.find(key));
         match self.active.find(key).or_else(in_frozen) {
             Some(Some(value)) => Hot::Found(value),
             Some(None) => Hot::Absent,
@@ -250,17 +250,17 @@ impl KvSpace {
 
     /// Scans memory only. The result is complete if the base has no keys in the range: before the first checkpoint, or
     /// above all checkpointed keys.
-    pub fn scan_overlay(&self, scan: &Scan) -> Page {
+    pub fn scan_buffer(&self, scan: &Scan) -> Page {
         merge(self.layers(), Page::default(), scan)
     }
 
-    /// Whether the base is empty, so that [`Self::scan_overlay`] is complete.
+    /// Whether the base is empty, so that [`Self::scan_buffer`] is complete.
     pub fn is_all_hot(&self) -> bool {
         !self.base.is_inhabited
     }
 
-    pub(super) fn layers(&self) -> [Option<&Overlay>; 2] {
-        [Some(&self.active), self.frozen.as_ref().map(|frozen| &*frozen.overlay)]
+    pub(super) fn layers(&self) -> [Option<&WriteBuffer>; 2] {
+        [Some(&self.active), self.frozen.as_ref().map(|frozen| &*frozen.buffer)]
     }
 
     /// Asks for a key's value; [`Outcome::Got`] answers. False if too many reads are outstanding, or the request's
@@ -321,12 +321,12 @@ impl KvSpace {
         }
         let (active, applied) = (&mut self.active, self.applied);
         let frozen = self.frozen.get_or_insert_with(|| {
-            let overlay = Arc::new(std::mem::take(active));
-            Frozen { overlay, applied, meta: meta.into(), is_running: true }
+            let buffer = Arc::new(std::mem::take(active));
+            Frozen { buffer, applied, meta: meta.into(), is_running: true }
         });
         frozen.is_running = true;
-        let (overlay, applied, meta) = (frozen.overlay.clone(), frozen.applied, frozen.meta.clone());
-        self.push(Work::Commit { overlay, applied, meta, rests, view });
+        let (buffer, applied, meta) = (frozen.buffer.clone(), frozen.applied, frozen.meta.clone());
+        self.push(Work::Commit { buffer, applied, meta, rests, view });
         true
     }
 
@@ -403,14 +403,14 @@ impl KvSpace {
                 return Outcome::Failed { request: None, error };
             }
         };
-        let Frozen { overlay, applied, meta, .. } = self.frozen.take().expect("just seen");
+        let Frozen { buffer, applied, meta, .. } = self.frozen.take().expect("just seen");
         self.commits_seen = commits;
-        self.base.is_inhabited |= overlay.range(b"", None).any(|(_, value)| value.is_some());
+        self.base.is_inhabited |= buffer.range(b"", None).any(|(_, value)| value.is_some());
         self.base.applied = applied;
         self.base.meta = meta.to_vec();
         self.metrics.kv_checkpoints.add(1);
-        self.metrics.kv_checkpoint_bytes.add(overlay.bytes() as u64);
-        self.metrics.kv_checkpoint_keys.add(overlay.len() as u64);
+        self.metrics.kv_checkpoint_bytes.add(buffer.bytes() as u64);
+        self.metrics.kv_checkpoint_keys.add(buffer.len() as u64);
         let snapshot = view.map(|(request, view)| (request, KvSnapshot::new(view)));
         Outcome::Checkpointed { applied, snapshot }
     }

@@ -72,7 +72,7 @@ pub(super) fn index_of(message: &BytesValue) -> u64 {
 
 /// One step of a batch.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Step {
+pub(super) enum Operation {
     /// Entries with consecutive indexes; what the log has from the first of them on is replaced.
     Append { group: GroupId, entries: Vec<BytesValue>, bytes: usize },
     /// A record is set.
@@ -86,7 +86,7 @@ pub(super) enum Step {
 /// Steps that become durable together: after a crash either all of a batch is there or none of it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct WalBatch {
-    pub(super) steps: Vec<Step>,
+    pub(super) steps: Vec<Operation>,
     bytes: usize,
 }
 
@@ -108,25 +108,25 @@ impl WalBatch {
         let bytes: usize = entries.iter().map(|entry| entry.0.value.len() + ENTRY_BYTES).sum();
         self.bytes += bytes + STEP_BYTES;
         let entries = entries.into_iter().map(|entry| entry.0).collect();
-        self.steps.push(Step::Append { group, entries, bytes });
+        self.steps.push(Operation::Append { group, entries, bytes });
     }
 
     /// Sets a record.
     pub fn put_record(&mut self, group: GroupId, record: Record, value: Vec<u8>) {
         self.bytes += value.len() + STEP_BYTES;
-        self.steps.push(Step::Put { group, record, value });
+        self.steps.push(Operation::Put { group, record, value });
     }
 
     /// Drops the entries below `first_kept`. If that is all of them, the next append may begin anywhere.
     pub fn compact_to(&mut self, group: GroupId, first_kept: u64) {
         self.bytes += STEP_BYTES;
-        self.steps.push(Step::Compact { group, first_kept });
+        self.steps.push(Operation::Compact { group, first_kept });
     }
 
     /// Drops entries and records; the group may begin again, in the same batch even.
     pub fn delete_group(&mut self, group: GroupId) {
         self.bytes += STEP_BYTES;
-        self.steps.push(Step::Delete { group });
+        self.steps.push(Operation::Delete { group });
     }
 
     /// Whether there is nothing to write.

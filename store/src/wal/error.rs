@@ -75,8 +75,8 @@ pub(super) fn is_no_space(error: &raft_engine::Error) -> bool {
 pub enum OpenError {
     /// A record in the middle of the log does not match its checksum.
     #[error(
-        "the log file {path} is damaged at byte {offset}, which was on the disk before: restore it, \
-         or remove this node's data and let its peers repair it"
+        "the log file {path} is damaged at byte {offset}, in data that was already synced: restore the file, or \
+         remove this node's data and let its peers repair it"
     )]
     Damaged {
         /// The file.

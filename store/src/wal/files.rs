@@ -139,8 +139,8 @@ fn write_or_wait<T>(shared: &Shared, is_rewritten: bool, mut write: impl FnMut()
         match write() {
             Err(error) if is_full(&error) && is_purging && !shared.is_stopping() && !shared.is_dead() => {
                 if !waits {
-                    tracing::warn!(%error, "the disk is full, so that old files of the log cannot be cleared; \
-                        it is tried until there is space");
+                    tracing::warn!(%error, "old log files cannot be cleared because the disk is full; this is retried until there is \
+                         space");
                     shared.metrics.wal_purge_failures.add(1);
                 }
                 waits = true;

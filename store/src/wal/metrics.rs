@@ -10,9 +10,9 @@ bifro_core::metric_cells! {
         wal_write_micros: Counter, "Microseconds spent writing, and syncing if syncing is on.";
         wal_appended_entries: Counter, "Entries appended to the log.";
         wal_append_bytes: Counter, "Bytes of entries appended to the log, before framing.";
-        wal_refused_appends: Counter, "Appends refused for want of space, or because they followed a refused one.";
+        wal_refused_appends: Counter, "Appends refused because the disk is full, or because an earlier append was refused.";
         wal_space_free_bytes: Gauge, "Free bytes of the log's file system, as last seen.";
-        wal_space_short: Gauge, "1 while new proposals are refused for want of space.";
+        wal_space_short: Gauge, "1 while new proposals are refused because the disk is full.";
         wal_reads: Counter, "Reads of old entries.";
         wal_read_bytes: Counter, "Bytes of old entries read.";
         wal_read_failures: Counter, "Reads of old entries that found damage.";

@@ -54,9 +54,8 @@ fn purge(shared: &Shared, log: &Log, logs_failure: bool) -> bool {
         Err(error) => {
             shared.metrics.wal_purge_failures.add(1);
             if logs_failure {
-                tracing::error!(%error, "an old entry of the log is damaged, so that old log files cannot be \
-                    cleared; every range is asked for a checkpoint, after which it is not needed: \
-                    look after the disk");
+                tracing::error!(%error, "an old log entry is damaged, so old log files cannot be cleared. Every range now writes a \
+                     checkpoint, which makes the entry unnecessary. Check the disk");
             }
             report_pinned(log.raft_groups());
             false

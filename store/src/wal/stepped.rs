@@ -3,7 +3,7 @@
 //! A write takes all queued batches, and is durable when it finishes. A crash in between loses them all, or keeps a
 //! prefix that the simulator chooses. Each batch is atomic, like a record of the real log.
 
-use super::batch::{GroupId, Record, Step, WalBatch, WalEntry, index_of};
+use super::batch::{GroupId, Operation, Record, WalBatch, WalEntry, index_of};
 use super::config::WalConfig;
 use super::error::WalError;
 use super::port::{Lane, Token, WalEvent};
@@ -48,15 +48,15 @@ impl MemoryLog {
         let mut groups = locked(&self.0);
         for step in &batch.steps {
             match step {
-                Step::Append { group, entries, .. } => groups.entry(*group).or_default().append(entries),
-                Step::Put { group, record, value } => {
+                Operation::Append { group, entries, .. } => groups.entry(*group).or_default().append(entries),
+                Operation::Put { group, record, value } => {
                     groups.entry(*group).or_default().records.insert(*record, value.clone());
                 }
-                Step::Compact { group, first_kept } => {
+                Operation::Compact { group, first_kept } => {
                     let entries = &mut groups.entry(*group).or_default().entries;
                     *entries = entries.split_off(first_kept);
                 }
-                Step::Delete { group } => drop(groups.remove(group)),
+                Operation::Delete { group } => drop(groups.remove(group)),
             }
         }
     }

@@ -84,8 +84,8 @@ fn report_missing(extension: &str, (before, after): (u64, u64)) {
         extension,
         from = before + 1,
         to = after - 1,
-        "files of the log are missing, and what older ones hold is left out: if this node lacks anything now, \
-            restore them, or remove its data and let its peers repair it"
+        "log files are missing, so the older files are ignored: if this node now lacks data, restore the files, or \
+         remove its data and let its peers repair it"
     );
 }
 

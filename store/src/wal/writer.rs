@@ -4,7 +4,7 @@
 //! It knows the span of every group's log, since the engine would panic on a hole: a batch is checked against the spans
 //! as it is merged, and spans that a failed write had changed are put back.
 
-use super::batch::{GroupId, Step, WalBatch};
+use super::batch::{GroupId, Operation, WalBatch};
 use super::config::Durability;
 use super::error::{WalError, is_no_space};
 use super::port::{Lane, Token, WalEvent};
@@ -174,7 +174,7 @@ impl Writer {
                         let event = WalEvent::Refused { token: *token, group, from, error };
                         self.refused.push((lane.clone(), event));
                     }
-                    (None, Step::Append { entries, bytes, .. }) => {
+                    (None, Operation::Append { entries, bytes, .. }) => {
                         counted.entries += entries.len() as u64;
                         counted.entry_bytes += bytes;
                     }
@@ -243,11 +243,11 @@ impl Writer {
 fn add_step(
     merged: &mut LogBatch,
     spans: &mut Spans,
-    step: &Step,
+    step: &Operation,
     admit: impl FnOnce(usize) -> Result<(), WalError>,
 ) -> Option<(GroupId, u64, WalError)> {
     match step {
-        Step::Append { group, entries, bytes } => {
+        Operation::Append { group, entries, bytes } => {
             let from = super::batch::index_of(&entries[0]);
             let verdict = spans.check(*group, from);
             let verdict = if verdict == Verdict::Fits { admit(*bytes) } else { Err(WalError::Hole { from }) };
@@ -259,15 +259,15 @@ fn add_step(
             let added = merged.add_entries::<Framing>(group.0, entries);
             added.expect("a write is far below the engine's limit of 2 GiB, and encoding into memory does not fail");
         }
-        Step::Put { group, record, value } => {
+        Operation::Put { group, record, value } => {
             let added = merged.put(group.0, record_key(record.0), value.clone());
             added.expect("our keys do not have the engine's internal prefix");
         }
-        Step::Compact { group, first_kept } => {
+        Operation::Compact { group, first_kept } => {
             spans.compact(*group, *first_kept);
             merged.add_command(group.0, Command::Compact { index: *first_kept });
         }
-        Step::Delete { group } => {
+        Operation::Delete { group } => {
             spans.delete(*group);
             merged.add_command(group.0, Command::Clean);
         }

@@ -11,7 +11,7 @@ class CheckError(Exception):
 class Fault(Enum):
     """The values are what the table says."""
 
-    UNCONFIRMED = "gives up some"
+    UNCONFIRMED = "some publishes fail"
     LOST = "may lose"
     REPEATED = "may repeat"
     UNUSABLE = "no"

@@ -2,13 +2,13 @@
 
 from .faults import Fault, Need, Quirk
 
-AIOMQTT = (Quirk(Fault.UNCONFIRMED, "Calls of `publish` that are under way fail with the connection."),)
+AIOMQTT = (Quirk(Fault.UNCONFIRMED, "Calls of `publish` that are in progress fail when the connection breaks."),)
 NODE_RED = (Quirk(Fault.UNCONFIRMED, 'While it is not connected, "mqtt out" drops messages without an error.'),)
 PAHO_GO = (
-    Quirk(Fault.UNCONFIRMED, "A publish that is being written fails with the connection."),
+    Quirk(Fault.UNCONFIRMED, "A publish that is being written fails when the connection breaks."),
     Quirk(
         Fault.REPEATED,
-        "QoS 2 is not exactly once when a connection is lost: it sends PUBLISH again where it has sent PUBREL.",
+        "After a reconnect, it sends PUBLISH again even if it has sent PUBREL. So a QoS 2 message can arrive twice.",
         qos=(2,),
     ),
 )
@@ -16,12 +16,12 @@ AUTOPAHO = (Quirk(Fault.UNCONFIRMED, "`Publish` fails while it is not connected,
 PAHO_JAVA = (
     Quirk(
         Fault.UNCONFIRMED,
-        "`publish` throws while it is not connected. Now and then it never connects again, as with mosquitto, "
-        "so it gets four attempts.",
+        "`publish` throws while it is not connected. Sometimes it never reconnects, also with mosquitto. "
+        "So the test tries this client up to four times.",
     ),
     Quirk(
         Fault.REPEATED,
-        "The library for MQTT 5 hands over a message of QoS 2 twice if its PUBREC is lost.",
+        "The library for MQTT 5 passes a QoS 2 message to the application twice if the PUBREC is lost.",
         versions=("5",),
         qos=(2,),
     ),
@@ -29,14 +29,14 @@ PAHO_JAVA = (
 MOSQUITTO_TOOLS = (
     Quirk(
         Fault.LOST,
-        "A message of QoS 2 that is under way when the connection breaks is sometimes not printed.",
+        "If the connection breaks while a QoS 2 message is in flight, that message is sometimes not printed.",
         versions=("3.1.1",),
         qos=(2,),
     ),
     Quirk(
         Fault.UNUSABLE,
-        "With MQTT 5 `mosquitto_sub` may end with a protocol error when such messages are sent again, though they are "
-        "within its Receive Maximum.",
+        "With MQTT 5, `mosquitto_sub` may exit with a protocol error when the broker resends QoS 2 messages. "
+        "This happens even if the broker respects the Receive Maximum.",
         versions=("5",),
         qos=(2,),
     ),
@@ -44,17 +44,17 @@ MOSQUITTO_TOOLS = (
 MOSQUITTO_BRIDGE = (
     Quirk(
         Fault.UNUSABLE,
-        "With MQTT 5 it asks for no Session Expiry Interval, so its session ends with its connection.",
+        "With MQTT 5, it sets no Session Expiry Interval, so its session ends with its connection.",
         checks=("session",),
         versions=("5",),
     ),
-    Quirk(Fault.LOST, "It misses what is published until it has subscribed again.", versions=("5",)),
-    Quirk(Fault.UNUSABLE, "With QoS 2 it may then close the new connection, and miss more.", versions=("5",), qos=(2,)),
+    Quirk(Fault.LOST, "It misses the messages that are published before it subscribes again.", versions=("5",)),
+    Quirk(Fault.UNUSABLE, "With QoS 2, it may also close the new connection.", versions=("5",), qos=(2,)),
 )
 
 NO_TOPIC_ALIASES = Need(
     "topic_alias_max = 0",
-    "With MQTT 5 it repeats publishes with the topic aliases of a connection that is gone, and is disconnected for "
-    "that again and again, by mosquitto too.",
+    "With MQTT 5, it resends publishes with the topic aliases of the previous connection. The broker then "
+    "disconnects it after every reconnect, and so does mosquitto.",
     version="5",
 )

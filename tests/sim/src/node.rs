@@ -10,7 +10,7 @@ use crate::replica::{Replica, Ticket};
 use crate::world::{Answer, Event, Input, World};
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::time::Instant;
-use bifro_raft::{Batch, Body, Group, Identity, Multi, Refusal, Restored, Term};
+use bifro_raft::{Batch, Body, Group, Identity, Multi, Restored, Term, Undelivered};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -175,8 +175,10 @@ impl Node {
         self.running().multi.handle_batch(now, from, batch, &mut refused);
         for refusal in refused {
             match refusal {
-                Refusal::Violation { range, violation } => panic!("{} to {} in {range}: {violation}", from, self.id()),
-                Refusal::NoReplica { range, message } => {
+                Undelivered::Violation { range, violation } => {
+                    panic!("{} to {} in {range}: {violation}", from, self.id())
+                }
+                Undelivered::NoReplica { range, message } => {
                     // A leader has made this node a member, or a candidate needs its vote.
                     let asks = matches!(message.body, Body::PreVote { .. } | Body::Vote { .. });
                     if !(asks || message.body.is_from_leader()) || self.running().is_removing.contains(&range) {

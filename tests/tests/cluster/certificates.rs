@@ -91,7 +91,7 @@ fn a_node_of_another_ca_stays_outside_and_both_say_why() {
     let seed = nodes[0].address("cluster");
     let stranger = begin(free_address(), seed, TLS, &other.issue("n3"));
     stranger.wait_for_log("why it waits", |line| {
-        line.contains("waiting for the seeds") && line.contains("its certificate is not of the same CA")
+        line.contains("waiting for the seeds") && line.contains("its certificate is from a different CA")
     });
     nodes[0].wait_for_log("who was refused", |line| {
         line.contains("was refused") && line.contains("certificate") && line.contains("cluster.tls.ca")
@@ -105,8 +105,7 @@ fn a_node_without_a_certificate_stays_outside_and_both_say_why() {
     let nodes = cluster(&Ca::new());
     let stranger = begin(free_address(), nodes[0].address("cluster"), "", &[]);
     stranger.wait_for_log("why it waits", |line| {
-        line.contains("waiting for the seeds")
-            && line.contains("does not take this node's certificate, which is missing")
+        line.contains("waiting for the seeds") && line.contains("rejects this node's certificate, which is missing")
     });
     nodes[0].wait_for_log("who was refused", |line| line.contains("its certificate is missing"));
     assert_eq!(nodes[0].metric("bifro_cluster_members_present"), 2.0);

@@ -66,7 +66,7 @@ fn a_node_that_waits_for_others_ends_in_order_when_it_is_told_to() {
     waiting.wait_for_log("that it waits", |line| line.contains("waiting for a majority of the seeds"));
     assert_eq!(waiting.terminate().code(), Some(0));
     let outside = begin(free_address(), &seeds, "", SECRET);
-    outside.wait_for_log("that it waits", |line| line.contains("being none of them"));
+    outside.wait_for_log("that it waits", |line| line.contains("no known address of a seed belongs to this node"));
     assert_eq!(outside.terminate().code(), Some(0));
 }
 
@@ -213,7 +213,7 @@ fn a_node_of_another_cluster_on_the_address_of_a_dead_one_is_refused_with_one_wo
     let again = nodes.pop().expect("one").crash().restart();
     assert_eq!(cluster_id(&again), ids[0]);
     again.wait_for_log("who is at the seed's address", |line| {
-        line.contains("a node at the address of a seed is of another cluster") && line.contains(&ids[1])
+        line.contains("a node at the address of a seed belongs to another cluster") && line.contains(&ids[1])
     });
 }
 

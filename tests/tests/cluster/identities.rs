@@ -76,7 +76,7 @@ fn copies_of_the_nodes_of_a_running_cluster_end_and_say_how_they_can_be_started(
         for mut copy in started {
             assert_eq!(copy.wait(3 * PATIENCE).code(), UNUSABLE, "{:?}", copy.log_lines());
             let told = copy.log_lines().join("\n");
-            assert!(told.contains("runs already") && told.contains("--as-new-cluster NAME"), "{told}");
+            assert!(told.contains("is already running") && told.contains("--as-new-cluster NAME"), "{told}");
         }
     }
     for node in &mut nodes {
@@ -156,7 +156,7 @@ fn a_node_with_an_older_disk_ends_and_says_so_every_time() {
         let mut restored = backup.copy().begin_again();
         assert_eq!(restored.wait(3 * PATIENCE).code(), UNUSABLE, "{:?}", restored.log_lines());
         let told = restored.log_lines().join("\n");
-        assert!(told.contains("is older than what the cluster has") && told.contains("empty data directory"), "{told}");
+        assert!(told.contains("is older than the cluster's record") && told.contains("empty data directory"), "{told}");
         std::fs::remove_dir_all(backup.dir.join("data")).expect("it can be removed");
         std::fs::rename(restored.dir.join("data"), backup.dir.join("data")).expect("what it has left");
     }

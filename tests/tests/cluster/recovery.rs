@@ -127,7 +127,11 @@ fn nodes_that_were_declared_lost_are_not_let_in_again_with_their_old_disks() {
     let back: Vec<Broker> = crashed.into_iter().map(Crashed::begin_again).collect();
     for mut back in back {
         assert_eq!(back.wait(3 * PATIENCE).code(), UNUSABLE, "{:?}", back.log_lines());
-        assert!(back.log_lines().iter().any(|line| line.contains("declared this node lost")), "{:?}", back.log_lines());
+        assert!(
+            back.log_lines().iter().any(|line| line.contains("declared this node permanently lost")),
+            "{:?}",
+            back.log_lines()
+        );
     }
     publish_to_all(&left, "p", "at last");
     // Nor by a later process of the one that is left.

@@ -155,7 +155,7 @@ fn a_copy_of_a_nodes_directory_ends_when_the_node_has_been_started_more_often() 
     let output = command.arg("--config").arg(copy.dir.join("node.toml")).output().expect("it runs");
     let told = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(74), "{told}");
-    assert!(told.contains("runs already") && told.contains("--as-new-cluster"), "{told}");
+    assert!(told.contains("is already running") && told.contains("--as-new-cluster"), "{told}");
     wait_for(&seed, &["alive", "alive"]);
     wait_for(&again, &["alive", "alive"]);
 }

@@ -69,7 +69,7 @@ pub struct Life {
     /// How often the log's size is checked.
     pub purge_interval: Duration,
     /// Changes of a range that are gathered before a checkpoint.
-    pub overlay_bytes: usize,
+    pub buffer_bytes: usize,
     /// Changes of a range that the base gathers before it writes a table.
     pub memtable_bytes: u64,
 }
@@ -111,7 +111,7 @@ impl Life {
             log_file_bytes,
             purge_bytes: log_file_bytes * pick(&mut rng, &[1, 2, 4, 8]),
             purge_interval: Duration::from_millis(pick(&mut rng, &[3, 20, 100])),
-            overlay_bytes: pick(&mut rng, &[8 << 10, 64 << 10, 512 << 10, 4 << 20]),
+            buffer_bytes: pick(&mut rng, &[8 << 10, 64 << 10, 512 << 10, 4 << 20]),
             memtable_bytes: pick(&mut rng, &[64 << 10, 1 << 20, 16 << 20]),
             clients: if options.nodes == 1 && seed.is_multiple_of(3) { 3 + rng.below(40) as usize } else { 0 },
         };
@@ -143,7 +143,7 @@ impl Life {
                 reserve_bytes: 8 << 20,
                 ..FjallConfig::default()
             },
-            space: SpaceLimits { overlay_bytes: self.overlay_bytes, ..SpaceLimits::default() },
+            space: SpaceLimits { buffer_bytes: self.buffer_bytes, ..SpaceLimits::default() },
             replication: Replication {
                 raft: bifro_raft::Config {
                     election_timeout: Duration::from_millis(300),

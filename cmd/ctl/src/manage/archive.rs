@@ -4,6 +4,7 @@
 //! show.
 
 use crate::error::CtlError;
+use bifro_api_types::backup::{BAN_RECORDS, KEY_RECORDS};
 use ring::digest::{Context, SHA256};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
@@ -83,8 +84,8 @@ impl Contents {
                 Entry::Subscriptions { subscriptions } => self.subscriptions += subscriptions.len(),
                 Entry::Ended(_) => self.sessions = self.sessions.saturating_sub(1),
                 Entry::Retained(_) => self.retained += 1,
-                Entry::Record { key } if key.starts_with("key/") => self.keys += 1,
-                Entry::Record { key } if key.starts_with("ban/") => self.bans += 1,
+                Entry::Record { key } if key.starts_with(KEY_RECORDS) => self.keys += 1,
+                Entry::Record { key } if key.starts_with(BAN_RECORDS) => self.bans += 1,
                 Entry::Record { .. } => self.settings += 1,
             }
         }

@@ -1,6 +1,6 @@
 //! Cuts the pages of a backup into requests that pass a proxy with default settings.
 
-use bifro_api_types::backup::{Entry, RestoredPage};
+use bifro_api_types::backup::{Entry, KEY_RECORDS, RestoredPage};
 use serde::Serialize;
 
 /// Bytes of the entries in one request. By default, nginx refuses a body above 1 MiB.
@@ -33,7 +33,7 @@ fn split_entry(entry: Entry) -> Vec<Entry> {
 
 pub(super) fn split(page: RestoredPage) -> Vec<RestoredPage> {
     // A restore that began without a key cannot go on once one exists, so all keys go together.
-    if page.entries.iter().any(|entry| matches!(entry, Entry::Record { key, .. } if key.starts_with("key/"))) {
+    if page.entries.iter().any(|entry| matches!(entry, Entry::Record { key, .. } if key.starts_with(KEY_RECORDS))) {
         return vec![page];
     }
     let parts = grouped(page.entries.into_iter().flat_map(split_entry));

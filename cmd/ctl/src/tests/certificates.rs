@@ -100,7 +100,7 @@ fn a_ca_that_has_expired_makes_no_nodes() {
     fs::write(dir.0.join("ca.pem"), certificate.pem()).expect("writable");
     fs::write(dir.0.join("ca.key"), key.serialize_pem()).expect("writable");
     let told = certs(&["node", "--name", "n1"], &dir).expect_err("it has expired");
-    assert!(told.contains("ca.pem: has expired on Jan  1 ") && told.ends_with("; nothing was written"), "{told}");
+    assert!(told.contains("ca.pem: expired on Jan  1 ") && told.ends_with("; nothing was written"), "{told}");
     assert!(!dir.0.join("n1.pem").exists() && !dir.0.join("n1.key").exists());
 }
 

@@ -104,7 +104,7 @@ pub(in crate::api) async fn record(api: Arc<Api>) {
         if last_step.replace(step) != Some(step) {
             take_reading(&api, Timestamp(step * STEP_MS)).await;
             // Apart, because it waits for others.
-            tokio::spawn(survey_ranges(api.clone(), step));
+            tokio::spawn(record_ranges(api.clone(), step));
         }
         let (nodes, leaderless) = (nodes::page(&api.state().cluster).nodes, leaderless(&api));
         {
@@ -128,7 +128,7 @@ async fn take_reading(api: &Arc<Api>, at: Timestamp) {
 }
 
 /// Asks this node, and one other in turn, so that the cost does not grow with the cluster.
-async fn survey_ranges(api: Arc<Api>, turn: u64) {
+async fn record_ranges(api: Arc<Api>, turn: u64) {
     if api.state().cluster.handle().is_none() {
         return;
     }

@@ -9,7 +9,7 @@ use crate::api::locate::Located;
 use crate::api::refusals::Recall;
 use crate::api::selector::{self, address_of};
 use crate::api::shards::{DISCONNECTED_PER_TURN, Position};
-use crate::api::walk::{self, Found, Item, Over, Part, Step};
+use crate::api::walk::{self, Found, Item, Over, PageRequest, Part};
 use bifro_api_types::clients::{
     Client, ClientDetails, ClientName, ClientQuery, Disconnect, Refusal, RefusalQuery, Selector, route,
 };
@@ -85,7 +85,7 @@ async fn newest_refusals(api: &Arc<Api>, recall: Recall) -> (Vec<Refusal>, Vec<U
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct ListClients(Selector, Step);
+struct ListClients(Selector, PageRequest);
 
 impl Call for ListClients {
     type Answer = Found<Client>;

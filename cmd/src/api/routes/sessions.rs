@@ -7,7 +7,7 @@ use crate::api::calls::Call;
 use crate::api::message::{self, PREVIEW_BYTES, qos};
 use crate::api::selector::{self, ANY_TOPIC, address_of, session_key};
 use crate::api::shards::WRITE_TIMEOUT;
-use crate::api::walk::{self, ELECTION, Found, Item, Over, Part, RETRY_PAUSE, Step, no_leader};
+use crate::api::walk::{self, ELECTION, Found, Item, Over, PageRequest, Part, RETRY_PAUSE, no_leader};
 use bifro_api_types::clients::{ClientName, ClientQuery, Disconnect, Selector};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::messages::ShownMessage;
@@ -157,7 +157,7 @@ pub(super) async fn find_session(api: &Arc<Api>, name: &ClientName) -> Result<Op
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct ListSessions(Selector, Step);
+struct ListSessions(Selector, PageRequest);
 
 impl Call for ListSessions {
     type Answer = Found<Session>;

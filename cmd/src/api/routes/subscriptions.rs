@@ -7,7 +7,7 @@ use crate::api::calls::Call;
 use crate::api::locate::Located;
 use crate::api::message::qos;
 use crate::api::shards::{Position, WRITE_TIMEOUT};
-use crate::api::walk::{self, Found, Item, Over, Part, Step};
+use crate::api::walk::{self, Found, Item, Over, PageRequest, Part};
 use crate::api::{Api, selector};
 use bifro_api_types::clients::{ClientName, ClientQuery, Selector};
 use bifro_api_types::keys::Principal;
@@ -63,7 +63,7 @@ fn listed(
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct ListSubscriptions(Selector, Step);
+struct ListSubscriptions(Selector, PageRequest);
 
 impl Call for ListSubscriptions {
     type Answer = Found<Subscription>;

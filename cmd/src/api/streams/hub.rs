@@ -108,7 +108,7 @@ impl Merger {
     }
 
     /// Notes which nodes have come and gone. Returns the polls to begin.
-    fn survey(&mut self) -> Vec<(Member, Poll)> {
+    fn polls(&mut self) -> Vec<(Member, Poll)> {
         let (now, (members, _), is_first) = (self.now(), self.api.peers.members(), self.sources.is_empty());
         let is_absent = |(id, nonce): Process| !members.iter().any(|member| (member.id, member.nonce) == (id, nonce));
         for process in self.sources.keys().copied().filter(|&process| is_absent(process)).collect::<Vec<_>>() {
@@ -249,7 +249,7 @@ impl Merger {
                 _ = ticks.tick() => true,
                 Some((from, asked_at, answer)) = polls.next() => self.take(from, asked_at, answer),
             };
-            for (member, poll) in if is_due { self.survey() } else { Vec::new() } {
+            for (member, poll) in if is_due { self.polls() } else { Vec::new() } {
                 let api = self.api.clone();
                 polls.push(async move {
                     ((member.id, member.nonce), api.local.clock.now().as_micros(), api.call(&member, poll).await)

@@ -1,6 +1,6 @@
 //! AUTH [MQTT5-4.12]: the steps of an enhanced authentication, before CONNACK and again on a live connection.
 
-use super::connect::{Connecting, Step};
+use super::connect::{ConnectPhase, Connecting};
 use super::{Cx, Effect, Outbox, Session, Stage, Violation};
 use crate::packet::Auth;
 use crate::reason::Reason;
@@ -117,13 +117,13 @@ impl ReAuth {
 
 /// The client's next step of the exchange that CONNECT began [MQTT5-4.12.0-3].
 fn next_step(connecting: &mut Connecting, auth: &Auth<'_>) -> Result<AuthRequest, Violation> {
-    let Step::AwaitingAuth(state) = &mut connecting.step else { return Err(Violation::AuthUnexpected) };
+    let ConnectPhase::AwaitingAuth(state) = &mut connecting.step else { return Err(Violation::AuthUnexpected) };
     if auth.reason != Reason::CONTINUE_AUTHENTICATION {
         return Err(Violation::AuthUnexpected);
     }
     let state = core::mem::take(state);
     let request = with_step(&connecting.request, auth, Some(state))?;
-    connecting.step = Step::Authenticating;
+    connecting.step = ConnectPhase::Authenticating;
     Ok(request)
 }
 

@@ -1,6 +1,6 @@
 //! The end of a session, whichever side ends it: will, inbox, ownership, quotas, and exactly one `Close`.
 
-use super::connect::Step;
+use super::connect::ConnectPhase;
 use super::flags::Flag;
 use super::{Closed, Cx, Effect, Outbox, Session, Stage, Violation};
 use crate::codec::{DecodeError, encode};
@@ -285,7 +285,7 @@ impl Session {
     fn end(&mut self, cx: &Cx<'_>, ending: Ending, out: &mut Outbox<'_>) {
         match &mut self.stage {
             Stage::Closed => {}
-            Stage::Connecting(connecting) if connecting.step == Step::Attaching => {
+            Stage::Connecting(connecting) if connecting.step == ConnectPhase::Attaching => {
                 // An attach is in flight. `take_over` detaches cleanly when it completes.
                 connecting.ending.get_or_insert(ending);
             }
@@ -356,9 +356,9 @@ const fn in_connack(reason: Reason) -> (Reason, &'static str) {
         | Reason::BANNED
         | Reason::CONNECTION_RATE_EXCEEDED => (reason, ""),
         Reason::SESSION_TAKEN_OVER => {
-            (Reason::SERVER_UNAVAILABLE, "another connection with this client id came at the same moment")
+            (Reason::SERVER_UNAVAILABLE, "another connection with this client id arrived at the same moment")
         }
-        Reason::SERVER_SHUTTING_DOWN => (Reason::SERVER_UNAVAILABLE, "this node is about to end"),
+        Reason::SERVER_SHUTTING_DOWN => (Reason::SERVER_UNAVAILABLE, "this node is shutting down"),
         _ => (Reason::SERVER_UNAVAILABLE, ""),
     }
 }

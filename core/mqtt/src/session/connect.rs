@@ -13,7 +13,7 @@ use bifro_core::plugin::{AuthRequest, EnhancedAuth, Grant};
 /// What is remembered of a CONNECT until its CONNACK.
 #[derive(Debug)]
 pub(super) struct Connecting {
-    pub(super) step: Step,
+    pub(super) step: ConnectPhase,
     /// The authentication request. It keeps the secrets only for enhanced authentication.
     pub(super) request: AuthRequest,
     pub(super) will: Option<Box<Will>>,
@@ -37,7 +37,7 @@ pub(super) struct Connecting {
 
 /// What a CONNECT waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum ConnectPhase {
     /// The authentication chain.
     Authenticating,
     /// The client's next AUTH. Holds the provider's state.
@@ -53,7 +53,7 @@ pub(super) enum Step {
 impl Connecting {
     /// The client's next packet is due.
     pub(super) const fn awaits_client(&self) -> bool {
-        matches!(self.step, Step::AwaitingAuth(_))
+        matches!(self.step, ConnectPhase::AwaitingAuth(_))
     }
 
     /// The identity that the client claims.
@@ -121,7 +121,7 @@ fn connecting(cx: &Cx<'_>, origin: &Origin, connect: &Connect<'_>) -> Result<Con
         _ => u32::MAX, // [MQTT-3.1.2-4]
     };
     Ok(Connecting {
-        step: Step::Authenticating,
+        step: ConnectPhase::Authenticating,
         request,
         will: connect.will.as_ref().map(Will::parse).transpose()?.map(Box::new),
         grant: None,

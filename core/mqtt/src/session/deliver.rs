@@ -220,7 +220,7 @@ impl Session {
         // A message stored in an inbox is always queued, whatever its QoS.
         if out.congested && delivery.qos == QoS::AtMostOnce && delivery.seq.is_none() && !self.has_spare_room(cx) {
             if !core::mem::replace(&mut self.outbound.get_or_insert_default().has_dropped_qos0, true) {
-                let detail = "it reads too slowly: messages of QoS 0 are dropped; this is said once for a connection";
+                let detail = "it reads too slowly: messages of QoS 0 are dropped; this is logged once per connection";
                 self.limit_event(EventKind::Overflowed, detail, &Setting::Node("limits.write_high_water_bytes"), out);
             }
             return self.discard(cx, DropReason::ChannelError, message.view.topic, delivery, out);

@@ -1,6 +1,6 @@
 //! From the authentication result to CONNACK: identity, quotas, ownership of the client id, inbox.
 
-use super::connect::{Connecting, Step};
+use super::connect::{ConnectPhase, Connecting};
 use super::flags::Flag;
 use super::{Cx, Effect, Identity, InboxHandle, Outbox, Session, Stage, Violation};
 use crate::packet::{Auth, Packet};
@@ -22,7 +22,7 @@ impl Session {
         let Stage::Connecting(connecting) = &mut self.stage else {
             return self.handle_reauth(cx, outcome, out);
         };
-        if connecting.step != Step::Authenticating {
+        if connecting.step != ConnectPhase::Authenticating {
             return;
         }
         match outcome {
@@ -33,7 +33,7 @@ impl Session {
                     return self.fail(cx, Violation::AuthUnavailable, out);
                 };
                 let method = enhanced.method.clone();
-                connecting.step = Step::AwaitingAuth(state);
+                connecting.step = ConnectPhase::AwaitingAuth(state);
                 self.send_auth(Reason::CONTINUE_AUTHENTICATION, &method, data.as_deref(), out); // [MQTT5-4.12.0-2]
             }
             // [MQTT5-4.12.0-4]
@@ -68,7 +68,7 @@ impl Session {
             rules: core::mem::take(&mut grant.rules).into(),
             expires_at: grant.expires_at,
         });
-        connecting.step = Step::Identifying;
+        connecting.step = ConnectPhase::Identifying;
         connecting.grant = Some(grant);
         self.client = Some(client.clone());
         out.effects.push(Effect::Identify(Box::new(Identity { client })));
@@ -77,7 +77,7 @@ impl Session {
     /// Answer to [`Effect::Identify`]: the tenant is interned, and is passed as `cx.tenant` from now on.
     pub fn handle_identified(&mut self, cx: &Cx<'_>, tenant: TenantIdx, publisher: PublisherKey, out: &mut Outbox<'_>) {
         let Stage::Connecting(connecting) = &mut self.stage else { return };
-        if connecting.step != Step::Identifying {
+        if connecting.step != ConnectPhase::Identifying {
             return;
         }
         self.tenant = tenant;
@@ -129,7 +129,7 @@ impl Session {
     /// Derives the connection's limits from the client's request and the tenant's settings.
     fn adopt_settings(&mut self, settings: &TenantSettings) {
         let Stage::Connecting(connecting) = &mut self.stage else { return };
-        connecting.step = Step::Registering;
+        connecting.step = ConnectPhase::Registering;
         self.expiry_s = clamp_expiry(settings, connecting.expiry_asked_s);
         self.keep_alive_s = effective_keep_alive(settings, connecting.keep_alive_asked_s);
         // [MQTT5-3.3.4-9]: never more in flight than the client's Receive Maximum, down to 1.
@@ -145,10 +145,10 @@ impl Session {
     /// Answer to [`Effect::Register`].
     pub fn handle_registered(&mut self, cx: &Cx<'_>, out: &mut Outbox<'_>) {
         let Stage::Connecting(connecting) = &mut self.stage else { return };
-        if connecting.step != Step::Registering {
+        if connecting.step != ConnectPhase::Registering {
             return;
         }
-        connecting.step = Step::Attaching;
+        connecting.step = ConnectPhase::Attaching;
         // [MQTT5-3.1.2-5]: with Clean Start 0 and expiry 0, a session is resumed and ends with this connection.
         let resumes = self.version == Version::V5 && !connecting.clean_start;
         let attaches = !cx.tenant.settings.force_transient && (self.expiry_s > 0 || resumes);
@@ -164,7 +164,7 @@ impl Session {
     /// Answer to [`Effect::Attach`] or [`Effect::Discard`].
     pub fn handle_attached(&mut self, cx: &Cx<'_>, result: Result<Box<Attached>, PortError>, out: &mut Outbox<'_>) {
         let Stage::Connecting(connecting) = &mut self.stage else { return };
-        if connecting.step != Step::Attaching {
+        if connecting.step != ConnectPhase::Attaching {
             return;
         }
         let attached = match result {
@@ -176,7 +176,7 @@ impl Session {
                         Violation::InboxUnavailable
                     }
                 };
-                connecting.step = Step::Registering;
+                connecting.step = ConnectPhase::Registering;
                 return self.fail(cx, violation, out);
             }
             Err(_) => Box::default(),

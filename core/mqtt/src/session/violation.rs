@@ -99,7 +99,7 @@ violations! {
     /// [MQTT5-3.3.2-8] [MQTT5-3.3.2-9]
     AliasInvalid: TOPIC_ALIAS_INVALID, ProtocolViolation, "the topic alias is 0 or above Topic Alias Maximum";
     /// No topic, and an alias that is not set on this connection (section 3.3.2.3.4).
-    AliasUnknown: PROTOCOL_ERROR, ProtocolViolation, "the topic alias stands for nothing";
+    AliasUnknown: PROTOCOL_ERROR, ProtocolViolation, "the topic alias is not defined";
     /// Neither topic nor alias.
     TopicMissing: PROTOCOL_ERROR, ProtocolViolation, "PUBLISH with neither topic nor alias";
     /// [MQTT-3.3.2-2] [MQTT5-3.3.2-2]
@@ -129,7 +129,7 @@ violations! {
     /// Not even CONNACK fits the client's Maximum Packet Size [MQTT5-3.1.2-24].
     ConnAckTooLarge: PACKET_TOO_LARGE, OversizePacketDropped, "CONNACK does not fit the client's Maximum Packet Size";
     /// [MQTT-3.1.2-24] [MQTT5-3.1.2-22]
-    KeepAlive: KEEP_ALIVE_TIMEOUT, Idle, "nothing heard for one and a half Keep Alive";
+    KeepAlive: KEEP_ALIVE_TIMEOUT, Idle, "nothing received for 1.5 times the Keep Alive";
 }
 
 impl Violation {

@@ -17,7 +17,7 @@ use alloc::string::String;
 
 /// The result of [`step`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum Outcome {
     /// It matches.
     Match,
     /// No match. All later matches are at or after the target.
@@ -32,18 +32,18 @@ pub(super) fn first_candidate(filter: &str, target: &mut String) {
     push_literals(target, filter);
 }
 
-/// Examines `topic`; after [`Step::Seek`], `target` is larger than `topic`.
-pub(super) fn step(filter: &str, topic: &str, target: &mut String) -> Step {
+/// Examines `topic`; after [`Outcome::Seek`], `target` is larger than `topic`.
+pub(super) fn step(filter: &str, topic: &str, target: &mut String) -> Outcome {
     if topic.starts_with('$') && starts_with_wildcard(filter) {
         target.clear();
         target.push('%'); // the byte after $: skips the hidden topics [MQTT-4.7.2-1] [MQTT5-4.7.2-1]
-        return Step::Seek;
+        return Outcome::Seek;
     }
     let (mut start, mut rest, mut plus_end) = (0, filter, None);
     loop {
         let (wanted, after) = split_level(rest);
         if wanted == HASH && after.is_none() {
-            return Step::Match;
+            return Outcome::Match;
         }
         let end = topic[start..].find('/').map_or(topic.len(), |at| start + at);
         if wanted == PLUS {
@@ -52,7 +52,7 @@ pub(super) fn step(filter: &str, topic: &str, target: &mut String) -> Step {
             return seek_under_stem(rest, topic, start, plus_end, target);
         }
         match (after, end == topic.len()) {
-            (None, true) | (Some(HASH), true) => return Step::Match,
+            (None, true) | (Some(HASH), true) => return Outcome::Match,
             (None, false) => return seek_behind(topic, plus_end, target),
             (Some(after), true) => {
                 target.clear();
@@ -63,7 +63,7 @@ pub(super) fn step(filter: &str, topic: &str, target: &mut String) -> Step {
                     target.push('/');
                     push_literals(target, after);
                 }
-                return Step::Seek;
+                return Outcome::Seek;
             }
             (Some(after), false) => (rest, start) = (after, end + 1),
         }
@@ -71,30 +71,30 @@ pub(super) fn step(filter: &str, topic: &str, target: &mut String) -> Step {
 }
 
 /// The level of `topic` at `start` is not the literal that `rest` begins with.
-fn seek_under_stem(rest: &str, topic: &str, start: usize, plus_end: Option<usize>, target: &mut String) -> Step {
+fn seek_under_stem(rest: &str, topic: &str, start: usize, plus_end: Option<usize>, target: &mut String) -> Outcome {
     target.clear();
     target.push_str(&topic[..start]);
     let parent_matches = push_literals(target, rest);
     if target.as_str() > topic {
-        return Step::Seek;
+        return Outcome::Seek;
     }
     if parent_matches {
         // `a/#` matches `a` and `a/…`, but `a!` sorts between them.
         target.push('/');
         if target.as_str() > topic {
-            return Step::Seek;
+            return Outcome::Seek;
         }
     }
     seek_behind(topic, plus_end, target)
 }
 
 /// Skips the rest of the subtree under the last level matched by `+`.
-fn seek_behind(topic: &str, plus_end: Option<usize>, target: &mut String) -> Step {
-    let Some(end) = plus_end else { return Step::End };
+fn seek_behind(topic: &str, plus_end: Option<usize>, target: &mut String) -> Outcome {
+    let Some(end) = plus_end else { return Outcome::End };
     target.clear();
     target.push_str(&topic[..end]);
     target.push('0');
-    Step::Seek
+    Outcome::Seek
 }
 
 /// Appends the levels up to the first wildcard, with the separator before a `+`; true if it stopped at `/#`.

@@ -10,7 +10,7 @@
 //! distinct first level at most, regardless of the deeper levels. [`TopicTree::scan`] bounds them. Nothing recurses
 //! over levels.
 
-use super::seek::{Step, first_candidate, step};
+use super::seek::{Outcome, first_candidate, step};
 use alloc::boxed::Box;
 use alloc::collections::btree_map::{BTreeMap, Range};
 use alloc::string::String;
@@ -242,9 +242,9 @@ impl<'t, 'f, V, K: HasTopic> Walk<'t, 'f, V, K> {
     fn step(&mut self) -> Look<'t, V, K> {
         let Some((ByTopic(key), value)) = self.ahead.next() else { return Look::End };
         match step(self.filter, key.topic(), &mut self.target) {
-            Step::Match => return Look::Match(key, value),
-            Step::End => return Look::End,
-            Step::Seek => {}
+            Outcome::Match => return Look::Match(key, value),
+            Outcome::End => return Look::End,
+            Outcome::Seek => {}
         }
         // Often the next topic is the candidate, and no search is needed.
         if self.ahead.clone().next().is_some_and(|(next, _)| next.0.topic_bytes() < self.target.as_bytes()) {

@@ -38,7 +38,7 @@ fn batch() -> Vec<u8> {
     put(&forward, &mut batch);
     put(&Forward { group: None, unsynced: false, ..forward }, &mut batch);
     put_taken(&[1, 2, 3], &mut batch);
-    put_refused(4, Refusal::NoMember, &mut batch);
+    put_refused(4, ForwardError::NoMember, &mut batch);
     put(&Forward { group: None, origin: Some(ORIGIN), ..forward }, &mut batch);
     put_noted(5, true, &[RangeIdx(6), RangeIdx(700)], &mut batch);
     put_forget(6, &Over { origin: ORIGIN, others: [7, 800].into(), in_doubt: true }, &mut batch);
@@ -86,7 +86,7 @@ fn frames_are_read_as_they_were_written_and_expiry_is_what_is_left_of_it() {
     assert_eq!((plain.group, plain.unsynced), (None, false));
     let Frame::Taken(taken) = read() else { panic!("an answer") };
     assert_eq!(taken.iter().map(|publish| u64::from_le_bytes(*publish)).collect::<Vec<_>>(), [1, 2, 3]);
-    assert!(matches!(read(), Frame::Refused { publish: 4, refusal: Refusal::NoMember }));
+    assert!(matches!(read(), Frame::Refused { publish: 4, refusal: ForwardError::NoMember }));
     let Frame::Deliver(once) = read() else { panic!("a message") };
     assert_eq!((once.group, once.origin, once.message.payload), (None, Some(ORIGIN), &b"payload"[..]));
     let Frame::Noted { publish: 5, live: true, ranges } = read() else { panic!("an answer") };
@@ -155,7 +155,7 @@ fn a_silent_member_needs_no_code_that_older_nodes_do_not_know() {
         bytes_of(offer)
     };
     assert_eq!(offer(Standing::Silent), offer(Standing::Away));
-    let refusal = |standing| Refusal::Port(PortError::Declined(standing)).code();
+    let refusal = |standing| ForwardError::Port(PortError::Declined(standing)).code();
     assert_eq!(refusal(Standing::Silent), refusal(Standing::Busy));
 }
 
@@ -172,13 +172,16 @@ fn a_member_is_asked_how_it_stands_and_says_so() {
         let Some(Frame::Offer { forward, worst: read }) = next(&mut rest, NOW, &mut last) else { panic!("an offer") };
         assert_eq!((read, forward.group, forward.origin, forward.message.payload), (worst, group, origin, &b"x"[..]));
         assert_eq!(reread(&offer).expect("well formed").1, offer);
-        let declined = Refusal::Port(PortError::Declined(worst.max(Standing::Busy)));
+        let declined = ForwardError::Port(PortError::Declined(worst.max(Standing::Busy)));
         put_refused(2, declined, &mut refused);
         let refused = bytes_of(refused);
         let frame = next(&mut &refused[..], NOW, &mut Last::default());
         assert!(matches!(frame, Some(Frame::Refused { publish: 2, refusal }) if refusal == declined), "{frame:?}");
     }
-    assert_eq!(Refusal::of(Refusal::Port(PortError::Declined(Standing::Gone)).code()), Refusal::NoMember);
+    assert_eq!(
+        ForwardError::of(ForwardError::Port(PortError::Declined(Standing::Gone)).code()),
+        ForwardError::NoMember
+    );
 }
 
 #[test]

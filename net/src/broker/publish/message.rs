@@ -1,7 +1,7 @@
 //! What routers send each other: between the shards of a node, and between nodes.
 
 use super::shared::Offer;
-use crate::broker::frames::Refusal;
+use crate::broker::frames::ForwardError;
 use bifro_core::delivered::Over;
 use bifro_core::ids::{NodeIdx, PublisherKey, RangeIdx, ReqId, ShardId, TenantIdx};
 use bifro_core::inquiry::{Holder, Inquiry};
@@ -113,7 +113,7 @@ pub(crate) enum Target<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum NodeReply<'a> {
     /// Done, or refused.
-    Done(Result<(), Refusal>),
+    Done(Result<(), ForwardError>),
     /// Answers an inquiry: these groups have the publish.
     Found(&'a [u64]),
     /// Comes before `Done`: these ranges have noted the origin, and so have connections if `live` is set.

@@ -11,7 +11,7 @@ use super::routing::Publish;
 use super::shared::Offer;
 use super::{Driver, Effect, Forward, NodeReply, NodeRequest, PublishRef, Router, Target};
 use crate::broker::Mutation;
-use crate::broker::frames::Refusal;
+use crate::broker::frames::ForwardError;
 use bifro_core::delivered::Over;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId};
 use bifro_core::inquiry::Holder;
@@ -36,7 +36,7 @@ const _: () = assert!(
     "a link takes it, with the names of tenant and group"
 );
 
-const UNAVAILABLE: Refusal = Refusal::Port(PortError::Unavailable);
+const UNAVAILABLE: ForwardError = ForwardError::Port(PortError::Unavailable);
 
 /// For whom a message goes to a node.
 #[derive(Debug)]
@@ -241,19 +241,25 @@ impl Router {
         }
     }
 
-    fn finish_request(&mut self, node: NodeIdx, open: Open, result: Result<(), Refusal>, driver: &mut impl Driver) {
+    fn finish_request(
+        &mut self,
+        node: NodeIdx,
+        open: Open,
+        result: Result<(), ForwardError>,
+        driver: &mut impl Driver,
+    ) {
         match (open, result) {
-            (Open::Forward(id, _), Ok(()) | Err(Refusal::NoMember)) | (Open::Barrier(id), _) => {
+            (Open::Forward(id, _), Ok(()) | Err(ForwardError::NoMember)) | (Open::Barrier(id), _) => {
                 self.part_done(id, Ok(()), driver)
             }
             (Open::Forward(id, Receivers { ranges, has_others: false }), Err(UNAVAILABLE)) if !ranges.is_empty() => {
                 self.part_missed(id, &ranges, driver);
             }
-            (Open::Forward(id, _), Err(Refusal::Port(error))) => self.part_done(id, Err(error), driver),
+            (Open::Forward(id, _), Err(ForwardError::Port(error))) => self.part_done(id, Err(error), driver),
             (Open::Offer(mut offer), result) => {
                 let result = result.map_err(|refusal| match refusal {
-                    Refusal::NoMember => PortError::Declined(Standing::Gone),
-                    Refusal::Port(error) => error,
+                    ForwardError::NoMember => PortError::Declined(Standing::Gone),
+                    ForwardError::Port(error) => error,
                 });
                 offer.note_answer(node, result);
                 self.member_answered(offer, result, driver);
@@ -275,7 +281,7 @@ impl Router {
         }
         let sessions_go_on = driver.cluster().is_replicated && !Mutation::AcknowledgeForDeadNodes.is_planted();
         for (node, state) in dead {
-            self.abandon(node, state, if sessions_go_on { UNAVAILABLE } else { Refusal::NoMember }, driver);
+            self.abandon(node, state, if sessions_go_on { UNAVAILABLE } else { ForwardError::NoMember }, driver);
         }
     }
 
@@ -284,7 +290,7 @@ impl Router {
         let Some(state) = self.nodes.get_mut(&node) else { return };
         let state = std::mem::replace(state, Node { nonce: state.nonce, ..Node::default() });
         self.metrics.forwards_failed.add(state.open.len() as u64);
-        let refusal = if Mutation::AcknowledgeLostForwards.is_planted() { Refusal::NoMember } else { UNAVAILABLE };
+        let refusal = if Mutation::AcknowledgeLostForwards.is_planted() { ForwardError::NoMember } else { UNAVAILABLE };
         self.abandon(node, state, refusal, driver);
     }
 
@@ -318,13 +324,19 @@ impl Router {
     }
 
     /// Stops waiting for a node.
-    fn abandon(&mut self, node: NodeIdx, state: Node, refusal: Refusal, driver: &mut impl Driver) {
+    fn abandon(&mut self, node: NodeIdx, state: Node, refusal: ForwardError, driver: &mut impl Driver) {
         self.fail_requests(node, state.open.into_iter().collect(), refusal, driver);
         state.behind.into_values().for_each(|publish| self.caught_up(publish, driver));
     }
 
     /// Fails requests in the order in which they were sent.
-    fn fail_requests(&mut self, node: NodeIdx, mut lost: Vec<(u64, Open)>, refusal: Refusal, driver: &mut impl Driver) {
+    fn fail_requests(
+        &mut self,
+        node: NodeIdx,
+        mut lost: Vec<(u64, Open)>,
+        refusal: ForwardError,
+        driver: &mut impl Driver,
+    ) {
         lost.sort_unstable_by_key(|(number, _)| *number);
         for (_, open) in lost {
             self.finish_request(node, open, Err(refusal), driver);

@@ -8,7 +8,7 @@ use super::owed::Owed;
 use super::retry::Retry;
 use super::{Caller, Driver, Effect, NodeReply, PublishRef, Router};
 use crate::broker::Mutation;
-use crate::broker::frames::Refusal;
+use crate::broker::frames::ForwardError;
 use bifro_core::ids::{PublisherKey, ReqId, Slot};
 use bifro_core::ports::{PortError, StoredWill};
 use bifro_core::time::Instant;
@@ -253,13 +253,13 @@ impl Router {
                 if let Some(noted) = exchange.and_then(Exchange::noted) {
                     driver.apply(Effect::Reply(caller, noted));
                 }
-                driver.apply(Effect::Reply(caller, NodeReply::Done(result.map_err(Refusal::Port))));
+                driver.apply(Effect::Reply(caller, NodeReply::Done(result.map_err(ForwardError::Port))));
             }
         }
     }
 
     /// Refuses a forwarded message that no receiver has got, and forgets its publish.
-    pub(super) fn refuse_forwarded(&mut self, ack: &mut Ack, refusal: Refusal, driver: &mut impl Driver) {
+    pub(super) fn refuse_forwarded(&mut self, ack: &mut Ack, refusal: ForwardError, driver: &mut impl Driver) {
         let waiter = match std::mem::replace(ack, Ack::None) {
             Ack::None => None,
             Ack::Direct(waiter) => Some(waiter),

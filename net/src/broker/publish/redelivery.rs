@@ -125,7 +125,7 @@ impl Redeliveries {
                 return self.retries.push_back((driver.now() + RETRY_INTERVAL, redelivery));
             }
             let detail =
-                "a message that a member of a shared group has left is given up: no other one has confirmed it";
+                "a message is dropped: its receiver has left the shared group, and no other member has acknowledged it";
             redelivery.left.report_loss(detail, driver);
         }
         self.bytes -= redelivery.left.message.footprint_bytes();

@@ -13,7 +13,7 @@ use super::shards::send;
 use super::storing::MEMORY_BUDGET;
 use super::{Driver, Effect, PublishRef, Router, ServiceRequest};
 use crate::broker::Mutation;
-use crate::broker::frames::Refusal;
+use crate::broker::frames::ForwardError;
 use bifro_core::event::{Event as Report, EventKind, Setting};
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, Slot, TenantIdx};
 use bifro_core::inquiry::Holder;
@@ -134,7 +134,7 @@ impl Router {
         let group = matches.groups.iter().find(|group| group.filter == member.filter && group.group == member.group);
         let local = group.map(|group| members_here(group, &driver.cluster()));
         let Some(local) = local.filter(|local| !local.members.is_empty()) else {
-            return self.refuse_forwarded(&mut publish.ack, Refusal::NoMember, driver);
+            return self.refuse_forwarded(&mut publish.ack, ForwardError::NoMember, driver);
         };
         let terms = Terms { limit: Some(member.worst), is_forwarded: true };
         let part = self.open_part(&mut publish.ack, driver);

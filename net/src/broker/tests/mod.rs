@@ -318,7 +318,7 @@ impl Node {
         found.filter(|peer| peer.end.is_none()).expect("the driver speaks of connections that it has not closed")
     }
 
-    /// Turns until nothing is left to do, then looks at the drivers' books.
+    /// Turns until nothing is left to do, then checks the drivers' state.
     fn settle(&mut self) {
         let mut turns = 0;
         while (0..self.brokers.len()).fold(false, |worked, shard| self.turn(shard) | worked) {

@@ -50,7 +50,7 @@ fn the_event_of_a_closed_client_says_why_it_was_closed() {
     node.advance(Duration::from_secs(6));
     let closed = events.try_iter().find(|event| event.kind == EventKind::ByServer).expect("it is closed");
     assert_eq!(closed.client_id(), Some("p"));
-    assert!(closed.detail.starts_with("a publish was not taken over"), "{}", closed.detail);
+    assert!(closed.detail.starts_with("a publish failed: the connection is closed"), "{}", closed.detail);
 }
 
 #[test]

@@ -117,9 +117,10 @@ impl<T: Transport> Uplinks<T> {
         let Some((envelope, header)) = Envelope::open(&bytes) else {
             tracing::error!(
                 ?via,
-                "another node sent an envelope that this one cannot read; closing the link: do their versions differ?"
+                "another node sent an unreadable relayed frame, so the link is closed: check that the versions of the \
+                 nodes are compatible"
             );
-            return self.close_link(link, "what was sent cannot be read", broker);
+            return self.close_link(link, "a frame cannot be read", broker);
         };
         let batch = bytes.slice(header..);
         match envelope.hop {
@@ -203,7 +204,7 @@ impl<T: Transport> Uplinks<T> {
                 self.send_envelope(link, path, Kind::Opened, session, &[]);
             }
             Kind::Opened if self.is_requested(path, shard, (link, session)) => {
-                tracing::info!(node = %envelope.peer.0, "a node that cannot be reached is reached by way of another");
+                tracing::info!(node = %envelope.peer.0, "a node cannot be reached directly, so another node relays its traffic");
                 self.open_path(path, carrier, LinkVersion::FIRST, broker);
             }
             Kind::Close if self.is_requested(path, shard, (link, session)) => self.try_next_relay(path, broker.now),
@@ -211,7 +212,7 @@ impl<T: Transport> Uplinks<T> {
             Kind::Data if self.carriers.get(&path) == Some(&carrier) => {
                 match broker.receive_batch(path, &batch, work_max) {
                     Some(taken) => batch.advance(taken),
-                    None => return self.close_path(path, "what was sent cannot be read", broker),
+                    None => return self.close_path(path, "a frame cannot be read", broker),
                 }
                 if !batch.is_empty() {
                     let mut rest = Blocks::default();

@@ -103,7 +103,7 @@ fn a_certificate_does_not_stand_for_the_secret() {
 #[test]
 fn certificates_of_two_cas_are_refused_at_both_ends() {
     let reason = refused(Some(Ca::new().node()), Some(Ca::new().node()));
-    assert!(reason.contains("its certificate is not of the same CA"), "{reason}");
+    assert!(reason.contains("its certificate is from a different CA"), "{reason}");
 }
 
 /// Whoever calls trusts both, so that the one called has to refuse.
@@ -113,7 +113,7 @@ fn a_caller_of_another_ca_is_told_by_the_one_it_calls() {
     let mut trusting = other.issue(NODE);
     trusting.ca.bytes.extend_from_slice(ours.0.pem().as_bytes());
     let reason = refused(Some(Certificates::new(&trusting).expect("in order")), Some(ours.node()));
-    assert!(reason.contains("does not take this node's certificate, which is not of the same CA"), "{reason}");
+    assert!(reason.contains("rejects this node's certificate, which is from a different CA"), "{reason}");
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn no_certificate_is_refused_whoever_calls() {
     let reason = refused(None, Some(ca.node()));
     assert!(reason.contains("this node's certificate, which is missing"), "{reason}");
     let reason = refused(Some(ca.node()), None);
-    assert!(reason.contains("its certificate is not of the same CA"), "{reason}");
+    assert!(reason.contains("its certificate is from a different CA"), "{reason}");
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn a_certificate_of_the_ca_for_something_else_is_refused_whoever_calls() {
     for (wanted, caller) in [(of_a_client, true), (of_a_client, false), (for_servers, true)] {
         let (holder, node) = (Some(ca.holder(wanted)), Some(ca.node()));
         let reason = if caller { refused(holder, node) } else { refused(node, holder) };
-        assert!(reason.contains("is not that of a node"), "{reason}");
+        assert!(reason.contains("is not a node certificate"), "{reason}");
     }
 }
 
@@ -165,9 +165,9 @@ fn a_file_that_does_not_do_is_told_by_key_name_and_reason() {
     let leaf = String::from_utf8_lossy(&good.certificate.bytes).into_owned();
     assert_fault(
         &of_ca(&leaf),
-        "cluster.tls.ca = \"ca.pem\": has the certificate of CN=rcgen self signed cert, which is no CA",
+        "cluster.tls.ca = \"ca.pem\": has the certificate of CN=rcgen self signed cert, which is not a CA",
     );
-    assert_fault(&of_ca(&Ca::until(2001).0.pem()), "cluster.tls.ca = \"ca.pem\": has expired on Jan  1 ");
+    assert_fault(&of_ca(&Ca::until(2001).0.pem()), "cluster.tls.ca = \"ca.pem\": expired on Jan  1 ");
     assert_fault(&of_ca(&ca.0.pem()), "cluster.tls.certificate = \"node.pem\": was not issued by the CA in ca.pem");
 
     let of_node = |text: &str| ClusterPem { certificate: file("node.pem", text), ..good.clone() };
@@ -186,7 +186,7 @@ fn a_file_that_does_not_do_is_told_by_key_name_and_reason() {
 fn a_certificate_that_no_node_would_take_is_told_at_the_start() {
     let ca = Ca::new();
     for (wanted, expected) in [
-        (Wanted { years: (2000, 2001), ..NODE }, "has expired: make another"),
+        (Wanted { years: (2000, 2001), ..NODE }, "has expired: make a new one"),
         (Wanted { years: (2099, 2100), ..NODE }, "is not valid yet"),
         (Wanted { name: "node-1.example.com", ..NODE }, "is not for the name \"bifro-uring-node\""),
         (Wanted { uses: &NODE.uses[..1], ..NODE }, "must be for servers and for clients"),

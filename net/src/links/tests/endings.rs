@@ -65,7 +65,7 @@ fn a_peer_that_vanishes_is_noticed_within_the_idle_timeout() {
     let took = until_down(&mut two);
     let downs = two.downs();
     assert_eq!((downs.len(), downs[0].0, downs[0].1), (1, at_two, true));
-    assert!(downs[0].2.contains("not heard"), "{downs:?}");
+    assert!(downs[0].2.contains("silent for too long"), "{downs:?}");
     assert!(took <= limits::IDLE + 2 * TURN, "{took:?}");
 }
 

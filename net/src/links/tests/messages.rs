@@ -105,7 +105,7 @@ fn a_message_longer_than_the_peer_takes_ends_the_link() {
     for (downs, link) in [(pair.one.downs(), at_one), (pair.two.downs(), at_two)] {
         let [(down, was_up, reason)] = &downs[..] else { panic!("{downs:?}") };
         assert_eq!((*down, *was_up), (link, true));
-        assert!(reason.contains("a message of 1001 bytes was announced; at most 1000 are taken"), "{reason}");
+        assert!(reason.contains("a message of 1001 bytes was announced; the limit is 1000"), "{reason}");
     }
     assert_eq!(pair.one.links.send(at_one, Lane::Bulk, &[]), Err(SendError::NotUp));
 }

@@ -125,7 +125,7 @@ fn a_greeting_of_another_protocol_is_refused_at_its_header() {
         let mut raw = Raw::connected(&mut two);
         assert_eq!(raw.write(0, greeting), greeting.len());
         let reason = raw.until_closed(&mut two);
-        assert!(reason.contains("another protocol"), "{reason}");
+        assert!(reason.contains("does not speak bifro-links"), "{reason}");
         assert!(two.events.is_empty());
         assert_eq!(two.links.counters().handshakes_failed, 1);
     }

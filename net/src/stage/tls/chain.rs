@@ -82,8 +82,9 @@ fn warning(file: &PemFile, own: &X509Certificate<'_>) -> Option<String> {
     let name = if is_plain { name } else { "HOST" };
     let kind = if name.parse::<IpAddr>().is_ok() { "IP" } else { "DNS" };
     Some(format!(
-        "{}: {problem}, and many clients refuse it, though not those that use OpenSSL; a better one: `echo subjectAltName={kind}:{name} | \
-         openssl x509 -req -in server.csr -CA ca.crt -CAkey ca.key -CAcreateserial -days 365 -extfile /dev/stdin -out server.crt`",
+        "{}: {problem}, so many clients reject it, although OpenSSL does not; to make a better certificate, run `echo \
+         subjectAltName={kind}:{name} | openssl x509 -req -in server.csr -CA ca.crt -CAkey ca.key -CAcreateserial \
+         -days 365 -extfile /dev/stdin -out server.crt`",
         file.name
     ))
 }

@@ -86,7 +86,7 @@ fn check_list(
         let key = &authority.public_key().subject_public_key.data;
         let may_sign = authority.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.crl_sign()));
         fault = if !may_sign {
-            Some(format!("is of {}, whose certificate does not permit it to sign revocation lists", parsed.issuer()))
+            Some(format!("is from {}, whose certificate does not permit it to sign revocation lists", parsed.issuer()))
         } else if !algorithms.iter().any(|algorithm| algorithm.verify_signature(key, signed, signature).is_ok()) {
             Some(format!("is not signed by the {} of {}", parsed.issuer(), authorities.name))
         } else {

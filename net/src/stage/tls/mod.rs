@@ -151,7 +151,7 @@ impl fmt::Debug for TlsSession {
 }
 
 /// The outcome of one step of the state machine.
-enum Step {
+enum Progress {
     Continue,
     Idle,
     PeerClosed,
@@ -200,26 +200,26 @@ impl TlsSession {
                 }
                 Layer::Rustls(connection) => step(connection, input, net, &mut sink),
                 Layer::Own(records) => match records.receive(input, net) {
-                    Ok(None) => (0, Step::Idle),
+                    Ok(None) => (0, Progress::Idle),
                     Ok(Some((Received::Data(data), length))) => {
-                        (length, sink(data).map_or_else(Step::Failed, |()| Step::Continue))
+                        (length, sink(data).map_or_else(Progress::Failed, |()| Progress::Continue))
                     }
-                    Ok(Some((Received::CloseNotify, length))) => (length, Step::PeerClosed),
-                    Err(error) => (0, Step::Failed(error)),
+                    Ok(Some((Received::CloseNotify, length))) => (length, Progress::PeerClosed),
+                    Err(error) => (0, Progress::Failed(error)),
                 },
                 Layer::Unusable(error) => return Err(TlsError::Unusable((**error).clone()).into()),
             };
             used += consumed;
             match step {
-                Step::Continue => {}
-                Step::Idle => break Ok(()),
-                Step::PeerClosed => {
+                Progress::Continue => {}
+                Progress::Idle => break Ok(()),
+                Progress::PeerClosed => {
                     self.peer_closed = true;
                     // What follows close_notify is ignored (RFC 8446, 6.1).
                     used = self.pending.len();
                     break Ok(());
                 }
-                Step::Failed(error) => break Err(error),
+                Progress::Failed(error) => break Err(error),
             }
         };
         if let Some(start) = first_flight {
@@ -396,7 +396,7 @@ impl TlsSession {
             match status.state? {
                 ConnectionState::WriteTraffic(mut traffic) => return with(&mut traffic, net),
                 state => {
-                    if !matches!(transmit(state, net), Step::Continue) {
+                    if !matches!(transmit(state, net), Progress::Continue) {
                         return Err(TlsError::NotWritable);
                     }
                 }
@@ -411,20 +411,20 @@ fn step(
     input: &mut [u8],
     net: &mut Vec<u8>,
     sink: &mut impl FnMut(&[u8]) -> Result<(), StageError>,
-) -> (usize, Step) {
+) -> (usize, Progress) {
     let status = connection.process_tls_records(input);
     let mut discard = status.discard;
     let step = match status.state {
-        Err(error) => Step::Failed(TlsError::from(error).into()),
-        Ok(ConnectionState::PeerClosed) => Step::PeerClosed,
+        Err(error) => Progress::Failed(TlsError::from(error).into()),
+        Ok(ConnectionState::PeerClosed) => Progress::PeerClosed,
         Ok(ConnectionState::ReadTraffic(mut traffic)) => loop {
-            let Some(record) = traffic.next_record() else { break Step::Continue };
+            let Some(record) = traffic.next_record() else { break Progress::Continue };
             let outcome = record.map_err(TlsError::from).map_err(StageError::from).and_then(|record| {
                 discard += record.discard;
                 sink(record.payload)
             });
             if let Err(error) = outcome {
-                break Step::Failed(error);
+                break Progress::Failed(error);
             }
         },
         Ok(state) => transmit(state, net),
@@ -433,7 +433,7 @@ fn step(
 }
 
 /// Handles the states in which rustls has something to send; any other has to wait for the peer.
-fn transmit(state: ConnectionState<'_, '_, ServerConnectionData>, net: &mut Vec<u8>) -> Step {
+fn transmit(state: ConnectionState<'_, '_, ServerConnectionData>, net: &mut Vec<u8>) -> Progress {
     match state {
         ConnectionState::EncodeTlsData(mut data) => {
             let start = net.len();
@@ -441,18 +441,18 @@ fn transmit(state: ConnectionState<'_, '_, ServerConnectionData>, net: &mut Vec<
                 match data.encode(&mut net[start..]) {
                     Ok(written) => {
                         net.truncate(start + written);
-                        return Step::Continue;
+                        return Progress::Continue;
                     }
                     Err(EncodeError::InsufficientSize(error)) => net.resize(start + error.required_size, 0),
-                    Err(EncodeError::AlreadyEncoded) => return Step::Continue,
+                    Err(EncodeError::AlreadyEncoded) => return Progress::Continue,
                 }
             }
         }
         ConnectionState::TransmitTlsData(data) => {
             data.done();
-            Step::Continue
+            Progress::Continue
         }
-        _ => Step::Idle,
+        _ => Progress::Idle,
     }
 }
 

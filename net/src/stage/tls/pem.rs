@@ -24,19 +24,13 @@ pub struct PemFile {
 
 /// PEM labels that may appear in the wrong file, each with a description.
 const MIXED_UP: [(&str, &str); 7] = [
-    ("CERTIFICATE REQUEST-----", "a certificate request, of which a CA has yet to make a certificate"),
-    (
-        "TRUSTED CERTIFICATE-----",
-        "one in a form of OpenSSL's own, of which `openssl x509 -in FILE` makes the usual one",
-    ),
-    (
-        "OPENSSH PRIVATE KEY-----",
-        "a key in a form of OpenSSH's own, of which `ssh-keygen -p -m PEM -f FILE` makes the usual one",
-    ),
-    ("PRIVATE KEY-----", "a private key: have two files changed places?"),
+    ("CERTIFICATE REQUEST-----", "a certificate request, which a CA must sign first"),
+    ("TRUSTED CERTIFICATE-----", "one in OpenSSL's own format; convert it with `openssl x509 -in FILE`"),
+    ("OPENSSH PRIVATE KEY-----", "a key in OpenSSH's own format; convert it with `ssh-keygen -p -m PEM -f FILE`"),
+    ("PRIVATE KEY-----", "a private key: check whether two files are swapped"),
     ("PUBLIC KEY-----", "a public key"),
     ("X509 CRL-----", "a revocation list"),
-    ("CERTIFICATE-----", "a certificate: have two files changed places?"),
+    ("CERTIFICATE-----", "a certificate: check whether two files are swapped"),
 ];
 
 impl PemFile {
@@ -57,7 +51,8 @@ impl PemFile {
             return match x509_parser::parse_x509_certificate(&self.bytes) {
                 Ok(([], _)) => Ok(vec![CertificateDer::from(self.bytes.clone())]),
                 _ => Err(self.fault(format!(
-                    "is a binary file without a certificate in DER; if it is one of PKCS#12, `openssl pkcs12 -in {} -nodes` prints what is in it",
+                    "is a binary file without a certificate in DER; if it is a PKCS#12 file, `openssl pkcs12 -in {} \
+                     -nodes` prints its contents",
                     self.name
                 ))),
             };
@@ -77,8 +72,8 @@ impl PemFile {
         let text = String::from_utf8_lossy(&self.bytes);
         if text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") {
             return Err(self.fault(format!(
-                "is encrypted, and nobody is there to type its password when a server starts; `openssl pkey -in {} -out plain.key` \
-                 writes the key without one",
+                "is encrypted, and the broker cannot ask for a password; `openssl pkey -in {} -out plain.key` writes \
+                 the key without a password",
                 self.name
             )));
         }
@@ -93,7 +88,7 @@ impl PemFile {
         let mut authorities = RootCertStore::empty();
         for certificate in self.certificates()? {
             let added = authorities.add(certificate);
-            added.map_err(|error| self.fault(format!("has a certificate that cannot be an authority's ({error})")))?;
+            added.map_err(|error| self.fault(format!("has a certificate that cannot be used as a CA ({error})")))?;
         }
         Ok(authorities)
     }
@@ -133,7 +128,9 @@ impl PemFile {
 /// Formats a PEM error. The library's own message prints lines as lists of bytes.
 fn unreadable(error: &pem::Error) -> String {
     match error {
-        pem::Error::MissingSectionEnd { .. } => "its END line is missing; was all of the file copied?".to_owned(),
+        pem::Error::MissingSectionEnd { .. } => {
+            "its END line is missing; check that the whole file was copied".to_owned()
+        }
         pem::Error::IllegalSectionStart { line } => {
             format!("a BEGIN line is damaged: {:?}", String::from_utf8_lossy(line))
         }

@@ -9,9 +9,9 @@ use x509_parser::time::ASN1Time;
 const WARNED_BEFORE_S: i64 = 21 * 86_400;
 
 /// The remedy for a listener's files.
-const BY_RELOAD: &str = "put a new one there and send SIGHUP";
+const BY_RELOAD: &str = "replace the file and send SIGHUP";
 /// The remedy for a node's cluster certificate.
-const BY_RESTART: &str = "put a new one there and restart the node";
+const BY_RESTART: &str = "replace the file and restart the node";
 
 /// The validity period of a file's contents.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,12 +62,12 @@ impl Term {
                 format!("{file}: the revocation list is out of date since {ends}: {remedy}")
             }
             (true, _) => return None,
-            (false, ..0) => format!("{file}: the certificate has expired on {ends}, and clients refuse it: {remedy}"),
+            (false, ..0) => format!("{file}: the certificate expired on {ends}, and clients refuse it: {remedy}"),
             (false, _) if now_s < self.begins_s => {
-                format!("{file}: the certificate is valid from {} only: is the clock right?", date(self.begins_s))
+                format!("{file}: the certificate is not valid before {}: check the clock", date(self.begins_s))
             }
             (false, _) if left_s < warned_s => {
-                format!("{file}: the certificate ends on {ends}: {remedy}")
+                format!("{file}: the certificate expires on {ends}: {remedy}")
             }
             _ => return None,
         })
@@ -96,11 +96,11 @@ mod tests {
         for (life, silent, warned) in [(365, 21, 20), (90, 21, 20), (8, 2, 1)] {
             assert_eq!(told(life, silent), None, "{life} days");
             let remark = told(life, warned).expect("a warning");
-            assert!(remark.starts_with("s.pem: the certificate ends on 197"), "{remark}");
+            assert!(remark.starts_with("s.pem: the certificate expires on 197"), "{remark}");
         }
-        assert!(told(90, -1).expect("a warning").contains("has expired on 1970-04-01"));
+        assert!(told(90, -1).expect("a warning").contains("expired on 1970-04-01"));
         let early = Term::certificate("s.pem", DAY, 90 * DAY).remark(0).expect("a warning");
-        assert!(early.contains("valid from 1970-01-02 only"), "{early}");
+        assert!(early.contains("not valid before 1970-01-02"), "{early}");
     }
 
     #[test]

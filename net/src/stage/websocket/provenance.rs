@@ -69,7 +69,7 @@ fn foreign_origin(headers: &HeaderMap, config: &WsConfig) -> Option<String> {
 /// Returns a reason if a header shows that a proxy forwarded the request.
 fn forwarded_by_proxy(headers: &HeaderMap) -> Option<String> {
     let header = FORWARDING.iter().find(|header| headers.contains_key(**header))?;
-    Some(format!("a proxy has passed it on ({header}), which trust_forwarded_for does not name or believe"))
+    Some(format!("it comes through a proxy ({header}) that trust_forwarded_for does not trust"))
 }
 
 fn shown(text: &str) -> &str {

@@ -38,7 +38,7 @@ pub enum UpgradeRefusal {
     #[error("ws_origins does not list the web page")]
     Origin,
     /// Not an upgrade to WebSocket.
-    #[error("no upgrade to WebSocket asked for")]
+    #[error("the request is not a WebSocket upgrade")]
     NoUpgrade,
     /// Another version of WebSocket than 13.
     #[error("unsupported WebSocket version")]

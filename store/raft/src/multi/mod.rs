@@ -41,7 +41,7 @@ struct Member {
 
 /// A message that found no group or violated the protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum Undelivered {
     /// There is no such replica. If the sender is a leader or candidate, the host creates one, from the tombstone if
     /// any, because the node may have become a member whose vote is needed.
     NoReplica {
@@ -100,13 +100,13 @@ impl Multi {
     }
 
     /// Handles a batch from a peer. Appends undeliverable messages to `refused`.
-    pub fn handle_batch(&mut self, now: Instant, from: NodeId, batch: Batch, refused: &mut Vec<Refusal>) {
+    pub fn handle_batch(&mut self, now: Instant, from: NodeId, batch: Batch, refused: &mut Vec<Undelivered>) {
         for (range, message) in batch.into_messages() {
             match self.input(range) {
-                None => refused.push(Refusal::NoReplica { range, message }),
+                None => refused.push(Undelivered::NoReplica { range, message }),
                 Some(group) => {
                     if let Err(violation) = group.handle_message(now, from, message) {
-                        refused.push(Refusal::Violation { range, violation });
+                        refused.push(Undelivered::Violation { range, violation });
                     }
                 }
             }

@@ -62,8 +62,8 @@ impl Inbox {
                 continue;
             };
             if queued.held {
-                let detail = "a QoS 2 message that a member of a shared group has left is given up: \
-                              it was on its way to another member during a failure";
+                let detail = "a QoS 2 message is dropped: a failure occurred while it moved from one member of a shared group \
+                     to another";
                 let event = Event::of(EventKind::PubDistError, Some(&self.client), detail);
                 effects.push(InboxEffect::Event(event.on(message.message.topic())));
                 self.remove(seq, accounts);

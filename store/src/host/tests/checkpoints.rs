@@ -47,7 +47,7 @@ fn a_node_short_of_space_makes_checkpoints_at_once() {
 #[test]
 fn a_busy_range_has_a_part_of_the_memory_that_idle_ones_do_not_use() {
     let dir = tempfile::tempdir().expect("a directory");
-    let space = SpaceLimits { overlay_bytes: 10_000, ..SpaceLimits::default() };
+    let space = SpaceLimits { buffer_bytes: 10_000, ..SpaceLimits::default() };
     let mut rig = Rig::with_ranges(&dir, StoreConfig { space, ..config() }, 64);
     for key in 0..7 {
         let gate = rig.record(A, &[key], Some(&[0; 10_000]));

@@ -125,8 +125,8 @@ fn a_group_that_went_quiet_finds_another_leader_when_its_node_is_down() {
 #[test]
 fn a_new_leader_is_given_everything_page_by_page() {
     // From memory, and from a base.
-    for overlay_bytes in [usize::MAX, 20_000] {
-        let mut cluster = Cluster::new(3, 0, |settings| settings.space.overlay_bytes = overlay_bytes);
+    for buffer_bytes in [usize::MAX, 20_000] {
+        let mut cluster = Cluster::new(3, 0, |settings| settings.space.buffer_bytes = buffer_bytes);
         let leader = cluster.await_leader();
         for key in 0..10_000_u64 {
             cluster.record(leader, &key.to_be_bytes(), b"value");
@@ -144,6 +144,6 @@ fn a_new_leader_is_given_everything_page_by_page() {
         let loaded = cluster.seats[next].as_ref().map(|seat| seat.loaded.clone());
         assert_eq!(loaded.as_ref(), Some(&cluster.acknowledged));
         let is_all_hot = cluster.host(next).ranges[&RANGE].space.is_all_hot();
-        assert_eq!(is_all_hot, overlay_bytes == usize::MAX);
+        assert_eq!(is_all_hot, buffer_bytes == usize::MAX);
     }
 }

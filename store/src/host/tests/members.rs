@@ -45,8 +45,8 @@ fn a_learner_that_has_never_answered_has_no_lag_however_short_the_log() {
 
 #[test]
 fn a_node_that_founded_nothing_has_a_replica_when_it_is_spoken_to() {
-    for overlay_bytes in [usize::MAX, 4_096] {
-        let mut cluster = Cluster::new(3, 1, |settings| settings.space.overlay_bytes = overlay_bytes);
+    for buffer_bytes in [usize::MAX, 4_096] {
+        let mut cluster = Cluster::new(3, 1, |settings| settings.space.buffer_bytes = buffer_bytes);
         cluster.write(0..40, 300);
         assert!(is_gone(&cluster, 3));
         change(&mut cluster, &[0, 1, 2], &[3]);
@@ -66,7 +66,7 @@ fn a_node_that_founded_nothing_has_a_replica_when_it_is_spoken_to() {
 #[test]
 fn a_new_replica_is_filled_at_the_limit_but_a_voter_does_not_wait_for_it() {
     const BYTES_PER_S: u64 = 2_000;
-    let mut cluster = Cluster::new(3, 1, |settings| settings.space.overlay_bytes = 4_096);
+    let mut cluster = Cluster::new(3, 1, |settings| settings.space.buffer_bytes = 4_096);
     cluster.stop(2);
     cluster.write(0..40, 500);
     (0..2).for_each(|at| cluster.cells(at).set_move_limit(BYTES_PER_S));
@@ -86,8 +86,8 @@ fn a_new_replica_is_filled_at_the_limit_but_a_voter_does_not_wait_for_it() {
 
 #[test]
 fn a_removed_replica_goes_for_good_until_it_is_added_again() {
-    for overlay_bytes in [usize::MAX, 4_096] {
-        let mut cluster = Cluster::new(3, 1, |settings| settings.space.overlay_bytes = overlay_bytes);
+    for buffer_bytes in [usize::MAX, 4_096] {
+        let mut cluster = Cluster::new(3, 1, |settings| settings.space.buffer_bytes = buffer_bytes);
         cluster.write(0..20, 300);
         change(&mut cluster, &[0, 1, 2], &[3]);
         change(&mut cluster, &[1, 2, 3], &[]);
@@ -107,7 +107,7 @@ fn a_removed_replica_goes_for_good_until_it_is_added_again() {
 
 #[test]
 fn a_removal_that_a_crash_cuts_short_is_finished_at_the_start() {
-    let mut cluster = Cluster::new(3, 0, |settings| settings.space.overlay_bytes = 2_000);
+    let mut cluster = Cluster::new(3, 0, |settings| settings.space.buffer_bytes = 2_000);
     cluster.write(0..40, 300);
     let leader = cluster.await_leader();
     let removed = (leader + 1) % 3;

@@ -57,7 +57,7 @@ pub(super) fn settle(cluster: &mut Cluster) -> usize {
 fn run(seed: u64) {
     let mut rng = Prng::new(seed);
     let mut cluster = Cluster::new(3, 1, |settings| {
-        settings.space.overlay_bytes = 3_000;
+        settings.space.buffer_bytes = 3_000;
         settings.replication.chunk_bytes = 1_000;
         settings.replication.raft.tail_bytes_max = 2_000;
     });

@@ -18,7 +18,7 @@ fn small() -> StoreConfig {
         reserve_bytes: 0,
         ..WalConfig::default()
     };
-    StoreConfig { wal, space: SpaceLimits { overlay_bytes: 2_000, ..SpaceLimits::default() }, ..config() }
+    StoreConfig { wal, space: SpaceLimits { buffer_bytes: 2_000, ..SpaceLimits::default() }, ..config() }
 }
 
 /// The numbers and sizes of the log's files with this suffix, except those kept for reuse.

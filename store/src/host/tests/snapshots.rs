@@ -6,7 +6,7 @@ use std::time::Duration;
 /// A cluster with limits so small that checkpoints are frequent and a snapshot has many chunks.
 fn small() -> Cluster {
     Cluster::new(3, 0, |settings| {
-        settings.space.overlay_bytes = 4_096;
+        settings.space.buffer_bytes = 4_096;
         settings.replication.chunk_bytes = 1_000;
         settings.replication.raft.tail_bytes_max = 4_096;
     })

@@ -39,7 +39,7 @@ fn after_any_history_a_standby_equals_its_space() {
         eprintln!("seed {seed}");
         let mut rng = Prng::new(seed);
         let mut cluster = Cluster::new(3, 1, |settings| {
-            settings.space.overlay_bytes = 3_000;
+            settings.space.buffer_bytes = 3_000;
             settings.replication.chunk_bytes = 1_000;
             settings.replication.raft.tail_bytes_max = 2_000;
         });
@@ -71,7 +71,7 @@ fn after_any_history_a_standby_equals_its_space() {
 
 /// A rig whose base holds 100 records of [`A`].
 fn checkpointed(dir: &tempfile::TempDir) -> Rig {
-    let mut rig = Rig::open(dir, StoreConfig { space: SpaceLimits { overlay_bytes: 1, reads_max: 8 }, ..config() });
+    let mut rig = Rig::open(dir, StoreConfig { space: SpaceLimits { buffer_bytes: 1, reads_max: 8 }, ..config() });
     let gate = (0..100).map(|key| rig.record(A, &number(key), Some(b"old"))).last().expect("a hundred");
     rig.wait(A, gate);
     rig.turn_until(|rig| rig.host.held_bytes() == 0);

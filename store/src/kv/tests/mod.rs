@@ -32,7 +32,7 @@ fn the_base_on_disk_keeps_its_promises_over_restarts() {
 /// A shard's end whose jobs run when the test says so.
 fn stepped(base: Arc<dyn KvBase>) -> (KvEngine, KvShard) {
     let engine = KvEngine::stepped(base);
-    let shard = engine.shard(Arc::new(|| {}), SpaceLimits { overlay_bytes: 4096, reads_max: 4 });
+    let shard = engine.shard(Arc::new(|| {}), SpaceLimits { buffer_bytes: 4096, reads_max: 4 });
     (engine, shard)
 }
 
@@ -60,7 +60,7 @@ fn what_comes_and_goes_between_two_checkpoints_never_reaches_the_base() {
         space.delete(&number.to_be_bytes());
     }
     space.set_applied(2000);
-    assert_eq!(space.overlay_bytes(), 0, "nothing is left of them");
+    assert_eq!(space.buffer_bytes(), 0, "nothing is left of them");
     assert!(space.checkpoint(b"") && shard.metrics().kv_annihilated.read() == 1000);
     complete(&engine, &shard, &mut space);
     assert_eq!(conformance::everything(&base, SpaceId(1), 10).expect("read").len(), 1);
@@ -68,7 +68,7 @@ fn what_comes_and_goes_between_two_checkpoints_never_reaches_the_base() {
 }
 
 #[test]
-fn a_full_disk_keeps_the_overlay_and_the_checkpoint_is_tried_again() {
+fn a_full_disk_keeps_the_buffer_and_the_checkpoint_is_tried_again() {
     let base = MemoryBase::default();
     let (engine, shard) = stepped(Arc::new(base.clone()));
     let mut space = shard.open(SpaceId(1)).expect("opened");

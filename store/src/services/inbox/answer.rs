@@ -2,7 +2,7 @@
 
 use super::Caller;
 use super::request::RequestKey;
-use crate::services::wire::parts::{Inheritance, Queued, Refusal, Session};
+use crate::services::wire::parts::{Inheritance, Queued, Session, WirePortError};
 use crate::services::wire::{Conn, RemoteInbox};
 use bifro_core::ids::{ConnRef, InboxSeq, NodeIdx, RangeIdx, ReqId};
 use bifro_core::ports::{Attached, Completion, Cut, Given, InboxMessage, PortError, Subscribed};
@@ -107,11 +107,11 @@ impl InboxAnswer {
 /// the others.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(crate) enum WireAnswer {
-    Attached { req: u64, result: Result<Session, Refusal> },
+    Attached { req: u64, result: Result<Session, WirePortError> },
     Detached { req: u64 },
-    Subscribed { req: u64, result: Result<bool, Refusal> },
+    Subscribed { req: u64, result: Result<bool, WirePortError> },
     Unsubscribed { req: u64, existed: bool },
-    Done { req: u64, result: Result<(), Refusal> },
+    Done { req: u64, result: Result<(), WirePortError> },
     Found { req: u64, groups: Vec<u64>, given: Vec<(u64, u64)> },
     OriginsForgotten { token: u32, range: u16 },
     Lost { conn: Conn },

@@ -184,8 +184,8 @@ impl InboxClient {
         }
         tracing::warn!(
             ranges = ?due,
-            "no leader for too long: is a majority of the nodes that have their replicas alive, \
-             and reachable from here?"
+            "no leader for too long: check that a majority of the nodes with their replicas is alive, and reachable \
+             from this node"
         );
         let mut lost: Vec<_> = self.attachments.extract_if(|_, (range, _)| due.contains(range)).collect();
         sort_for_replay(&mut lost, |(slot, _)| *slot);

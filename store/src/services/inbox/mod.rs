@@ -25,7 +25,7 @@ pub(crate) use answer::{InboxAnswer, WireAnswer};
 pub(crate) use client::Leader;
 pub(crate) use envelope::{Caller, Envelope, LeaderRequest, receive_remote};
 pub(crate) use insertion::Insertion;
-pub(crate) use request::{InboxRequest, Step, WireRequest};
+pub(crate) use request::{ExchangeStep, InboxRequest, WireRequest};
 
 use super::context::{Context, Layout};
 use super::dist::DistService;

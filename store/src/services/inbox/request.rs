@@ -32,7 +32,7 @@ pub enum InboxRequest {
     /// Removes a subscription. Answered by `Unsubscribed`.
     Unsubscribe { req: ReqId, owner: OwnerRef, filter: Box<str> },
     /// A step of a QoS 2 exchange. Answered by `Done`, or by `Found` if it is an inquiry.
-    Step { req: ReqId, step: Step },
+    Step { req: ReqId, step: ExchangeStep },
     /// Forgets the origins of a resumed session's publishes. Answered by `OriginsForgotten`.
     ForgetOrigins { token: u32, origins: Arc<[Origin]> },
     /// The client has acknowledged these messages. Not answered.
@@ -41,7 +41,7 @@ pub enum InboxRequest {
 
 /// A step of a QoS 2 exchange.
 #[derive(Clone, Copy, Debug)]
-pub enum Step {
+pub enum ExchangeStep {
     /// All receivers have the publish.
     Receive(Origin),
     /// PUBREL has arrived.
@@ -126,12 +126,12 @@ impl InboxRequest {
             }
             Self::Unsubscribe { req, owner, filter } => table.unsubscribe(to(req), owner, &filter, effects),
             Self::Step { req, step } => match step {
-                Step::Receive(origin) => table.receive(to(req), origin, effects),
-                Step::Release(origin) => table.release(to(req), origin, effects),
-                Step::Forget(origin, in_doubt) => table.forget(now, to(req), origin, in_doubt, effects),
-                Step::Inquire(origin) => table.inquire(now, to(req), origin, effects),
-                Step::Give(origin, nonce) => table.note_given(to(req), origin, nonce, effects),
-                Step::Hold(owner, seq) => table.hold(to(req), owner, seq, effects),
+                ExchangeStep::Receive(origin) => table.receive(to(req), origin, effects),
+                ExchangeStep::Release(origin) => table.release(to(req), origin, effects),
+                ExchangeStep::Forget(origin, in_doubt) => table.forget(now, to(req), origin, in_doubt, effects),
+                ExchangeStep::Inquire(origin) => table.inquire(now, to(req), origin, effects),
+                ExchangeStep::Give(origin, nonce) => table.note_given(to(req), origin, nonce, effects),
+                ExchangeStep::Hold(owner, seq) => table.hold(to(req), owner, seq, effects),
             },
             Self::ForgetOrigins { token, origins } => {
                 table.forget_origins(now, to(ReqId(token.into())), &origins, effects);

@@ -1,6 +1,6 @@
 //! Limits how much one run of the [balancer](super::balancer) begins, so that clients go first.
 
-use super::placement::Step;
+use super::placement::Move;
 use bifro_raft::Membership;
 
 /// One run transfers this fraction of the shard's leaderships, plus one. Clients must reattach after a transfer, so
@@ -49,15 +49,15 @@ impl Allowance {
     }
 
     /// Returns whether a range with these members and sessions may take a step, and counts the step then.
-    pub(super) fn take(&mut self, step: &Step, current: &Membership, sessions: u64) -> bool {
+    pub(super) fn take(&mut self, step: &Move, current: &Membership, sessions: u64) -> bool {
         match step {
-            Step::Transfer(_) => {
+            Move::Transfer(_) => {
                 let is_allowed = self.sessions > 0 && take_one(&mut self.transfers);
                 self.sessions = self.sessions.saturating_sub(sessions);
                 is_allowed
             }
-            Step::Change(target) if spare_voters(target) < spare_voters(current) => self.may_weaken,
-            Step::Change(target) => {
+            Move::Change(target) if spare_voters(target) < spare_voters(current) => self.may_weaken,
+            Move::Change(target) => {
                 let begins_filling = current.learners.is_empty() && !target.learners.is_empty();
                 // The new replicas of a range that would not survive a failure never wait.
                 !begins_filling || spare_voters(current) == 0 || take_one(&mut self.fillings)
@@ -85,20 +85,20 @@ mod tests {
     }
 
     /// How many of 80 ranges may take the same step.
-    fn allowed(mut allowance: Allowance, current: &Membership, step: &Step, sessions: u64) -> usize {
+    fn allowed(mut allowance: Allowance, current: &Membership, step: &Move, sessions: u64) -> usize {
         (0..80).filter(|_| allowance.take(step, current, sessions)).count()
     }
 
     #[test]
     fn a_run_transfers_several_small_ranges_or_one_large() {
         let transferred =
-            |sessions| allowed(Allowance::new(80, 0), &members(3, 0), &Step::Transfer(NodeId(1)), sessions);
+            |sessions| allowed(Allowance::new(80, 0), &members(3, 0), &Move::Transfer(NodeId(1)), sessions);
         assert_eq!([0, 400, 4_000].map(transferred), [6, 3, 1]);
     }
 
     #[test]
     fn ranges_that_are_filling_leave_less_room_for_others() {
-        let begun = |filling| allowed(Allowance::new(80, filling), &members(3, 0), &Step::Change(members(3, 1)), 0);
+        let begun = |filling| allowed(Allowance::new(80, filling), &members(3, 0), &Move::Change(members(3, 1)), 0);
         assert_eq!([0, 5, 20].map(begun), [12, 7, 0]);
     }
 
@@ -107,7 +107,7 @@ mod tests {
         let steps = |(current, target)| {
             let mut allowance = Allowance::new(80, 0);
             allowance.forbid_weakening();
-            allowed(allowance, &members(current, 0), &Step::Change(members(target, 0)), 0)
+            allowed(allowance, &members(current, 0), &Move::Change(members(target, 0)), 0)
         };
         assert_eq!([(3, 2), (5, 3), (5, 4), (4, 3), (3, 3)].map(steps), [0, 0, 0, 80, 80]);
     }
@@ -117,7 +117,7 @@ mod tests {
         let steps = |current, target| {
             let mut allowance = Allowance::new(80, 0);
             allowance.forbid_filling();
-            allowed(allowance, &current, &Step::Change(target), 0)
+            allowed(allowance, &current, &Move::Change(target), 0)
         };
         assert_eq!(steps(members(3, 0), members(3, 1)), 0);
         assert_eq!(steps(members(3, 1), members(4, 0)), 80);

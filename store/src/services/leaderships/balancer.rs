@@ -5,7 +5,7 @@
 
 use super::LeadershipMessage;
 use super::allowance::Allowance;
-use super::placement::{LAG_MAX, Step, attainable, hosts, is_placed, next_step, preferred_leader, trusted_lag, wanted};
+use super::placement::{LAG_MAX, Move, attainable, hosts, is_placed, next_step, preferred_leader, trusted_lag, wanted};
 use super::warmth::{self, ColdNodes};
 use crate::host::Host;
 use crate::services::context::Context;
@@ -148,9 +148,9 @@ impl Balancer {
             let target = attainable(members, &wanted, &hosts, &nodes.spread, lives);
             let mut step = next_step(nodes.me, members, &target, &nodes.spread, lag, is_well);
             if step.is_none() && is_stable && !self.pinned.contains(&range) {
-                step = preferred_leader(nodes.me, members, &wanted, lag, is_well).map(Step::Transfer);
+                step = preferred_leader(nodes.me, members, &wanted, lag, is_well).map(Move::Transfer);
             }
-            let is_cold = |step: &Step| matches!(step, Step::Transfer(to) if self.cold.contains(now, *to));
+            let is_cold = |step: &Move| matches!(step, Move::Transfer(to) if self.cold.contains(now, *to));
             if let Some(step) = step.filter(|step| !is_cold(step) && allowance.take(step, members, sessions)) {
                 execute(host, now, id, &step);
             }
@@ -178,7 +178,7 @@ impl Balancer {
             if let Some((.., to)) = candidates.min()
                 && let Err(error) = host.transfer_leadership(now, id, to)
             {
-                tracing::debug!(range = %id, heir = %to, %error, "a range is not handed over");
+                tracing::debug!(range = %id, heir = %to, %error, "the leadership of a range could not be transferred");
             }
         }
     }
@@ -190,10 +190,10 @@ fn is_filling(host: &Host, nodes: &Nodes, id: RangeId) -> bool {
     host.membership(id).is_some_and(|members| members.learners.iter().any(is_behind))
 }
 
-fn execute(host: &mut Host, now: Instant, id: RangeId, step: &Step) {
+fn execute(host: &mut Host, now: Instant, id: RangeId, step: &Move) {
     let outcome = match step {
-        Step::Change(target) => host.change_membership(now, id, target.clone()).map_err(|error| error.to_string()),
-        Step::Transfer(to) => host.transfer_leadership(now, id, *to).map_err(|error| error.to_string()),
+        Move::Change(target) => host.change_membership(now, id, target.clone()).map_err(|error| error.to_string()),
+        Move::Transfer(to) => host.transfer_leadership(now, id, *to).map_err(|error| error.to_string()),
     };
     match outcome {
         Ok(()) => tracing::info!(range = %id, ?step, "replicas move"),

@@ -34,7 +34,7 @@ pub(super) fn receive_frame(cx: &mut Context, now: Instant, from: NodeId, bytes:
     if cx.host.as_mut().is_some_and(|host| host.receive(now, from, bytes).is_err()) {
         tracing::warn!(
             node = %from,
-            "a frame of another node's replicas cannot be understood; are both of versions that work together?"
+            "a replication frame from another node cannot be read; check that the versions of the nodes are compatible"
         );
     }
 }

@@ -10,7 +10,7 @@ pub(super) const LAG_MAX: u64 = 256;
 
 /// A leader's next step towards the desired placement of its range.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum Move {
     /// Propose these members.
     Change(Membership),
     /// Transfer the leadership, because this node loses its replica or another leader is preferred.
@@ -115,14 +115,14 @@ pub(super) fn next_step(
     spread: &Spread,
     lag: impl Fn(NodeId) -> Option<u64>,
     is_well: impl Fn(NodeId) -> bool,
-) -> Option<Step> {
+) -> Option<Move> {
     if current.is_joint() || wanted.is_empty() {
         return None;
     }
     let lives = |node: NodeId| node == me || lag(node).is_some();
-    let can_decide = |step: &Step| match step {
-        Step::Change(target) => 2 * target.voters.iter().filter(|node| lives(**node)).count() > target.voters.len(),
-        Step::Transfer(_) => true,
+    let can_decide = |step: &Move| match step {
+        Move::Change(target) => 2 * target.voters.iter().filter(|node| lives(**node)).count() > target.voters.len(),
+        Move::Transfer(_) => true,
     };
     step_towards(me, current, wanted, spread, &lag, &is_well).filter(can_decide)
 }
@@ -135,7 +135,7 @@ fn step_towards(
     spread: &Spread,
     lag: &impl Fn(NodeId) -> Option<u64>,
     is_well: &impl Fn(NodeId) -> bool,
-) -> Option<Step> {
+) -> Option<Move> {
     let lives = |node: NodeId| node == me || lag(node).is_some();
     let ready: Vec<NodeId> = (current.learners.iter().copied())
         .filter(|node| wanted.contains(node) && lag(*node).is_some_and(|lag| lag <= LAG_MAX))
@@ -150,17 +150,17 @@ fn step_towards(
             let successor = able.max_by_key(|&node| (is_well(node), std::cmp::Reverse(node)));
             let with_me = [&will_vote[..], &[me]].concat();
             return match successor {
-                Some(successor) if ready.is_empty() || crowds(&with_me) => Some(Step::Transfer(successor)),
+                Some(successor) if ready.is_empty() || crowds(&with_me) => Some(Move::Transfer(successor)),
                 // The leader remains a voter until the learners are promoted.
-                _ => Some(Step::Change(Membership::new(with_me, []))),
+                _ => Some(Move::Change(Membership::new(with_me, []))),
             };
         }
-        return Some(Step::Change(Membership::new(will_vote, [])));
+        return Some(Move::Change(Membership::new(will_vote, [])));
     }
     let voters = [&current.voters[..], &ready].concat();
     if !ready.is_empty() && !crowds(&voters) {
         let learners = current.learners.iter().copied().filter(|node| !ready.contains(node));
-        return Some(Step::Change(Membership::new(voters, learners)));
+        return Some(Move::Change(Membership::new(voters, learners)));
     }
     let missing: Vec<NodeId> = wanted.iter().copied().filter(|node| !current.contains(*node) && lives(*node)).collect();
     let stale = current.learners.iter().any(|node| !wanted.contains(node));
@@ -168,7 +168,7 @@ fn step_towards(
         return None;
     }
     let learners = current.learners.iter().copied().filter(|node| wanted.contains(node)).chain(missing);
-    Some(Step::Change(Membership::new(current.voters.iter().copied(), learners)))
+    Some(Move::Change(Membership::new(current.voters.iter().copied(), learners)))
 }
 
 #[cfg(test)]

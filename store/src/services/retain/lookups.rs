@@ -98,7 +98,7 @@ impl Lookups {
                 }
                 Operation::Find(filter) => {
                     let detail =
-                        "retained messages were not delivered: no node that has them (roles.retain) is reached";
+                        "retained messages were not delivered: no node that stores them (roles.retain) can be reached";
                     let event = Event::of(EventKind::MatchRetainError, None, detail).on(&filter);
                     cx.out.complete(Completion::Event(event));
                     cx.out.complete(Completion::Retained { req, messages: Vec::new(), rest: None });

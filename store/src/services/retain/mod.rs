@@ -221,10 +221,16 @@ impl RetainService {
         assert!(compared.all(|&node| cx.links.is_up(node)), "a comparison ends with its link");
     }
 
-    /// Whether no operation is open.
+    /// Whether no operation is open or planned.
     #[cfg(test)]
     pub(crate) fn is_idle(&self) -> bool {
-        let is_compared = self.comparisons.is_empty() && self.steps.is_empty() && self.repeat_at.is_none();
+        self.has_nothing_open() && self.repeat_at.is_none()
+    }
+
+    /// Whether no operation is open. A comparison may still be planned for later.
+    #[cfg(test)]
+    pub(crate) fn has_nothing_open(&self) -> bool {
+        let is_compared = self.comparisons.is_empty() && self.steps.is_empty();
         let is_answered = self.searches.is_empty() && self.lookups.is_empty() && self.requests.is_empty();
         is_compared && is_answered && self.replication.is_empty()
     }

@@ -13,7 +13,7 @@ use bifro_range::retain::Digests;
 use std::collections::BTreeMap;
 
 #[derive(Debug)]
-struct Step {
+struct OpenStep {
     /// Tells it from a step of the peer's previous link.
     id: u64,
     /// Shards that have not confirmed it.
@@ -23,14 +23,14 @@ struct Step {
 /// The steps that this shard has not answered, at most one for each peer.
 #[derive(Debug, Default)]
 pub(super) struct Steps {
-    open: BTreeMap<Peer, Step>,
+    open: BTreeMap<Peer, OpenStep>,
     last: u64,
 }
 
 impl Steps {
     pub(super) fn begin(&mut self, cx: &mut Context, peer: Peer) {
         self.last += 1;
-        self.open.insert(peer, Step { id: self.last, awaited: cx.layout.shards });
+        self.open.insert(peer, OpenStep { id: self.last, awaited: cx.layout.shards });
         report(cx, peer, Progress::Step(self.last));
     }
 

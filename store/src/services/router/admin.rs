@@ -57,12 +57,12 @@ impl RangeServices {
     /// Transfers the leadership to `to`. If that is this node, pins the range here instead.
     fn lead(&mut self, now: Instant, range: RangeIdx, to: NodeId) -> Result<(), String> {
         let (Some(leaderships), Some(host)) = (&mut self.leaderships, &mut self.cx.host) else {
-            return Err("this node is alone: nobody else can lead its ranges".to_owned());
+            return Err("this node is alone: no other node can lead its ranges".to_owned());
         };
         let (id, nodes) = (inbox_id(range), self.cx.links.nodes());
         let members = host.membership(id).ok_or_else(|| format!("{} has no replica of {id}", nodes.me))?;
         if !members.is_voter(to) {
-            return Err(format!("{to} is no voter of {id}: `bifroctl range show {id}` tells who is"));
+            return Err(format!("{to} is not a voter of {id}: `bifroctl range show {id}` lists the voters"));
         }
         let is_here = to == nodes.me;
         if !is_here && !nodes.lives(to) {
@@ -71,7 +71,7 @@ impl RangeServices {
         let is_well = if is_here { !host.is_impaired() } else { nodes.is_well(to) };
         if !is_well {
             return Err(format!(
-                "{to} is impaired, and would give {id} away at once: is its disk full, or does it stall?"
+                "{to} is impaired, and would give {id} away at once: check whether its disk is full or stalled"
             ));
         }
         leaderships.balancer_mut().set_pinned(range, is_here);
@@ -98,7 +98,7 @@ impl RangeServices {
             return Ok(());
         }
         if members.poll(|node| Some(node == me || nodes.lives(node))) == Poll::Won {
-            return Err(format!("{id} has a majority of its voters, as {me} sees it: a leader comes by itself"));
+            return Err(format!("{id} has a majority of its voters, as {me} sees it: they will elect a leader"));
         }
         // A new replica knows no terms, and the other nodes would ignore an announcement of a past one.
         host.force(now, id, Term(newest_term.max(leaderships.table().newest_term(range))))

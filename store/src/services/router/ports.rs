@@ -2,7 +2,7 @@
 
 use crate::services::RangeServices;
 use crate::services::dist::{self, Requester, Route};
-use crate::services::inbox::{InboxRequest, Insertion, Step, owner_ref};
+use crate::services::inbox::{ExchangeStep, InboxRequest, Insertion, owner_ref};
 use crate::services::links::Peer;
 use bifro_core::client::Client;
 use bifro_core::ids::{ConnRef, InboxSeq, NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
@@ -174,27 +174,27 @@ impl Inbox for RangeServices {
     }
 
     fn note_received(&mut self, now: Instant, req: ReqId, origin: Origin) {
-        self.ask(now, origin.inbox.0, InboxRequest::Step { req, step: Step::Receive(origin) });
+        self.ask(now, origin.inbox.0, InboxRequest::Step { req, step: ExchangeStep::Receive(origin) });
     }
 
     fn forget(&mut self, now: Instant, req: ReqId, range: RangeIdx, origin: Origin, in_doubt: bool) {
-        self.ask(now, range, InboxRequest::Step { req, step: Step::Forget(origin, in_doubt) });
+        self.ask(now, range, InboxRequest::Step { req, step: ExchangeStep::Forget(origin, in_doubt) });
     }
 
     fn inquire(&mut self, now: Instant, req: ReqId, range: RangeIdx, origin: Origin) {
-        self.ask(now, range, InboxRequest::Step { req, step: Step::Inquire(origin) });
+        self.ask(now, range, InboxRequest::Step { req, step: ExchangeStep::Inquire(origin) });
     }
 
     fn note_given(&mut self, now: Instant, req: ReqId, origin: Origin, nonce: u64) {
-        self.ask(now, origin.inbox.0, InboxRequest::Step { req, step: Step::Give(origin, nonce) });
+        self.ask(now, origin.inbox.0, InboxRequest::Step { req, step: ExchangeStep::Give(origin, nonce) });
     }
 
     fn release(&mut self, now: Instant, req: ReqId, origin: Origin) {
-        self.ask(now, origin.inbox.0, InboxRequest::Step { req, step: Step::Release(origin) });
+        self.ask(now, origin.inbox.0, InboxRequest::Step { req, step: ExchangeStep::Release(origin) });
     }
 
     fn hold(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, seq: InboxSeq) {
-        self.ask(now, owner.inbox.0, InboxRequest::Step { req, step: Step::Hold(owner_ref(&owner), seq) });
+        self.ask(now, owner.inbox.0, InboxRequest::Step { req, step: ExchangeStep::Hold(owner_ref(&owner), seq) });
     }
 
     fn has_will(&self, will: StoredWill) -> bool {

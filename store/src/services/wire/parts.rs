@@ -1,7 +1,7 @@
 //! The wire forms of the types inside inbox requests and answers. Each type is destructured completely, so a new field
 //! does not compile until it has a wire form.
 
-use crate::services::inbox::Step;
+use crate::services::inbox::ExchangeStep;
 use bifro_core::ids::{InboxSeq, RangeIdx, Slot};
 use bifro_core::message::QoS;
 use bifro_core::ports::{
@@ -87,7 +87,7 @@ impl From<Source> for Origin {
     }
 }
 
-/// A [`Step`].
+/// A [`ExchangeStep`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(crate) enum Exchange {
     Receive(Source),
@@ -98,45 +98,45 @@ pub(crate) enum Exchange {
     Hold(Owner, u64),
 }
 
-impl From<Step> for Exchange {
-    fn from(step: Step) -> Self {
+impl From<ExchangeStep> for Exchange {
+    fn from(step: ExchangeStep) -> Self {
         match step {
-            Step::Receive(origin) => Self::Receive(origin.into()),
-            Step::Release(origin) => Self::Release(origin.into()),
-            Step::Forget(origin, in_doubt) => Self::Forget(origin.into(), in_doubt),
-            Step::Inquire(origin) => Self::Inquire(origin.into()),
-            Step::Give(origin, nonce) => Self::Give { of: origin.into(), group: origin.group, nonce },
-            Step::Hold(owner, InboxSeq(seq)) => Self::Hold(owner.into(), seq),
+            ExchangeStep::Receive(origin) => Self::Receive(origin.into()),
+            ExchangeStep::Release(origin) => Self::Release(origin.into()),
+            ExchangeStep::Forget(origin, in_doubt) => Self::Forget(origin.into(), in_doubt),
+            ExchangeStep::Inquire(origin) => Self::Inquire(origin.into()),
+            ExchangeStep::Give(origin, nonce) => Self::Give { of: origin.into(), group: origin.group, nonce },
+            ExchangeStep::Hold(owner, InboxSeq(seq)) => Self::Hold(owner.into(), seq),
         }
     }
 }
 
 impl Exchange {
     /// None if the step is for an inbox of another range.
-    pub(crate) fn read(self, range: RangeIdx) -> Option<Step> {
+    pub(crate) fn read(self, range: RangeIdx) -> Option<ExchangeStep> {
         match self {
-            Self::Receive(of) if of.range == range.0 => Some(Step::Receive(of.into())),
-            Self::Release(of) if of.range == range.0 => Some(Step::Release(of.into())),
+            Self::Receive(of) if of.range == range.0 => Some(ExchangeStep::Receive(of.into())),
+            Self::Release(of) if of.range == range.0 => Some(ExchangeStep::Release(of.into())),
             Self::Give { of, group, nonce } if of.range == range.0 => {
-                Some(Step::Give(Origin { group, ..of.into() }, nonce))
+                Some(ExchangeStep::Give(Origin { group, ..of.into() }, nonce))
             }
             Self::Receive(_) | Self::Release(_) | Self::Give { .. } => None,
-            Self::Inquire(of) => Some(Step::Inquire(of.into())),
-            Self::Forget(of, in_doubt) => Some(Step::Forget(of.into(), in_doubt)),
-            Self::Hold(owner, seq) => Some(Step::Hold(owner.into(), InboxSeq(seq))),
+            Self::Inquire(of) => Some(ExchangeStep::Inquire(of.into())),
+            Self::Forget(of, in_doubt) => Some(ExchangeStep::Forget(of.into(), in_doubt)),
+            Self::Hold(owner, seq) => Some(ExchangeStep::Hold(owner.into(), InboxSeq(seq))),
         }
     }
 }
 
 /// A [`PortError`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub(crate) enum Refusal {
+pub(crate) enum WirePortError {
     QuotaExceeded,
     NotOwner,
     Unavailable,
 }
 
-impl From<PortError> for Refusal {
+impl From<PortError> for WirePortError {
     fn from(error: PortError) -> Self {
         match error {
             PortError::QuotaExceeded => Self::QuotaExceeded,
@@ -147,12 +147,12 @@ impl From<PortError> for Refusal {
     }
 }
 
-impl From<Refusal> for PortError {
-    fn from(refusal: Refusal) -> Self {
+impl From<WirePortError> for PortError {
+    fn from(refusal: WirePortError) -> Self {
         match refusal {
-            Refusal::QuotaExceeded => Self::QuotaExceeded,
-            Refusal::NotOwner => Self::NotOwner,
-            Refusal::Unavailable => Self::Unavailable,
+            WirePortError::QuotaExceeded => Self::QuotaExceeded,
+            WirePortError::NotOwner => Self::NotOwner,
+            WirePortError::Unavailable => Self::Unavailable,
         }
     }
 }

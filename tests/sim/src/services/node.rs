@@ -213,11 +213,11 @@ pub(crate) fn genesis(nodes: usize, ranges: u16, seed: u64) -> ClusterGenesis {
 }
 
 fn config(settings: &Settings) -> StoreConfig {
-    let Settings { overlay_bytes, kept_entries, chunk_bytes, .. } = *settings;
+    let Settings { buffer_bytes, kept_entries, chunk_bytes, .. } = *settings;
     StoreConfig {
         wal: WalConfig::default(),
         kv: FjallConfig::default(),
-        space: SpaceLimits { overlay_bytes, ..SpaceLimits::default() },
+        space: SpaceLimits { buffer_bytes, ..SpaceLimits::default() },
         replication: Replication { kept_entries, chunk_bytes, ..Replication::default() },
     }
 }

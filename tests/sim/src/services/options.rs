@@ -162,7 +162,7 @@ pub(crate) struct Settings {
     /// Mean interval between a publisher's publishes.
     pub(crate) pace: Duration,
     /// Bytes of changes at which a range asks for a checkpoint.
-    pub(crate) overlay_bytes: usize,
+    pub(crate) buffer_bytes: usize,
     /// Entries that stay in the log behind a checkpoint.
     pub(crate) kept_entries: u64,
     /// Size of a snapshot chunk.
@@ -183,7 +183,7 @@ impl Settings {
             listeners: rng.below(4) as usize,
             window: pick(rng, &[1, 4, 16]),
             pace: Duration::from_millis(pick(rng, &[40, 120, 400])),
-            overlay_bytes: pick(rng, &[2 << 10, 16 << 10, 1 << 20]),
+            buffer_bytes: pick(rng, &[2 << 10, 16 << 10, 1 << 20]),
             kept_entries: pick(rng, &[4, 64, 1_024]),
             chunk_bytes: pick(rng, &[256, 4 << 10, 512 << 10]),
         }

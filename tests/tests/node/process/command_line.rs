@@ -84,10 +84,7 @@ fn check_config_warns_of_what_will_keep_clients_away() {
     dir.write("node.toml", &format!("[[listener]]\nprotocol = \"tls\"\nbind = \"127.0.0.1:0\"\n{tls}"));
     let output = dir.run(&CHECK);
     let told = String::from_utf8_lossy(&output.stderr);
-    assert!(
-        output.status.success() && told.contains("server.pem: the certificate has expired on 2001-01-01"),
-        "{told}"
-    );
+    assert!(output.status.success() && told.contains("server.pem: the certificate expired on 2001-01-01"), "{told}");
 }
 
 #[test]

@@ -64,12 +64,12 @@ impl Scenario {
 
     /// Narrows the settings of a life to those under which the scenario takes seconds.
     pub(crate) fn adapt(self, life: Life) -> Life {
-        let (steps, log_file_bytes, overlay_bytes, memtable_bytes) = match self {
-            Self::DeletedGroups => (10, 32 << 10, life.overlay_bytes, life.memtable_bytes),
+        let (steps, log_file_bytes, buffer_bytes, memtable_bytes) = match self {
+            Self::DeletedGroups => (10, 32 << 10, life.buffer_bytes, life.memtable_bytes),
             Self::FailedFlush => (4, life.log_file_bytes, 64 << 10, 64 << 10),
             Self::DamagedEntry | Self::MissingFile => (2, 64 << 10, 4 << 20, life.memtable_bytes),
             Self::FullDisk | Self::Emptied => (1, 512 << 10, 64 << 10, 1 << 20),
-            Self::Retained => (1, 32 << 10, life.overlay_bytes, life.memtable_bytes),
+            Self::Retained => (1, 32 << 10, life.buffer_bytes, life.memtable_bytes),
             Self::IdleRange => (1, 128 << 10, 8 << 10, life.memtable_bytes),
             Self::FirstMinute => (2, 128 << 10, 8 << 10, life.memtable_bytes),
             Self::TornCheckpoint | Self::FullQuota => (12, 128 << 10, 64 << 10, life.memtable_bytes),
@@ -77,7 +77,7 @@ impl Scenario {
             Self::Counters => (2, 4 << 20, 512 << 10, life.memtable_bytes),
         };
         let (purge_bytes, purge_interval) = (2 * log_file_bytes, Duration::from_millis(3));
-        Life { steps, log_file_bytes, purge_bytes, purge_interval, overlay_bytes, memtable_bytes, clients: 0, ..life }
+        Life { steps, log_file_bytes, purge_bytes, purge_interval, buffer_bytes, memtable_bytes, clients: 0, ..life }
     }
 
     /// The fault of one process. The scenario schedules it after the start, so no start may be refused.

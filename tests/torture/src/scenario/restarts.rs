@@ -36,7 +36,7 @@ pub(super) fn wake_idle_range(site: &Site<'_>, rng: &mut Prng) -> Checked {
     let mut values = Vec::new();
     for _ in 0..3 {
         // The small values wait in the log. The large ones cause a checkpoint.
-        for bytes in [20, 2 * life.overlay_bytes as u64] {
+        for bytes in [20, 2 * life.buffer_bytes as u64] {
             for _ in 0..=rng.below(4) {
                 let value = noise(rng, bytes);
                 rig.put(IDLE, values.len() as u64, &value)?;

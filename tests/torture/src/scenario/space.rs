@@ -16,7 +16,7 @@ const MESSAGE_BYTES: u64 = 256 << 10;
 const MESSAGES: u64 = 176;
 /// The writer pauses while more than this waits for checkpoints.
 const PENDING_BYTES_MAX: u64 = 6 << 20;
-/// Of the backlog, at least this much reaches the tables. The rest may stay in overlays and memtables.
+/// Of the backlog, at least this much reaches the tables. The rest may stay in write buffers and memtables.
 const STORED_BYTES_MIN: u64 = 30 << 20;
 /// What an emptied node may keep in tables and log.
 const KEPT_BYTES_MAX: u64 = 20 << 20;

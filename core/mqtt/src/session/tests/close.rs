@@ -47,7 +47,7 @@ fn a_kicked_client_is_told_if_it_can_understand() {
 fn a_client_that_is_kicked_before_it_is_connected_is_told_why() {
     let mut rig = Rig::new(V5);
     rig.feed(&Packet::Connect(connect(V5)));
-    let why = "CONNACK 88 ReasonString=Str(\"another connection with this client id came at the same moment\")";
+    let why = "CONNACK 88 ReasonString=Str(\"another connection with this client id arrived at the same moment\")";
     assert_eq!(rig.close(Reason::SESSION_TAKEN_OVER), [why, "close Server(Reason(142))"]);
 }
 

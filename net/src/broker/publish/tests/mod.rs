@@ -8,7 +8,7 @@ mod routing;
 use super::message::Peer;
 use super::retry::RETRY_INTERVAL;
 use super::*;
-use crate::broker::frames::Refusal;
+use crate::broker::frames::ForwardError;
 use crate::links::LinkVersion;
 use bifro_core::client::Version;
 use bifro_core::ids::{NodeId, PublisherKey, RangeIdx, Slot, TenantIdx};

@@ -138,7 +138,7 @@ fn a_node_that_declines_is_not_asked_again_for_its_other_members() {
     let mut bench = Bench::new(group(&[other, INBOX]));
     bench.set_leads(&[THERE, THERE]);
     assert_eq!(bench.publish(1, AtLeastOnce), ["#2 node: forward m1"]);
-    assert_eq!(bench.reply(2, NodeReply::Done(Err(Refusal::NoMember))), NOTHING);
+    assert_eq!(bench.reply(2, NodeReply::Done(Err(ForwardError::NoMember))), NOTHING);
     assert_eq!(bench.wait(RETRY_INTERVAL), ["#3 node: forward m1"], "the members may have moved");
 }
 

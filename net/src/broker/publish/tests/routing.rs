@@ -220,7 +220,7 @@ fn an_mqtt_3_client_is_closed_at_the_deadline_of_a_refused_publish() {
     let mut bench = Bench::new(on_node());
     bench.driver.connected = Some(Version::V311);
     bench.publish(1, AtLeastOnce);
-    assert_eq!(bench.reply(2, NodeReply::Done(Err(Refusal::Port(PortError::QuotaExceeded)))), NOTHING);
+    assert_eq!(bench.reply(2, NodeReply::Done(Err(ForwardError::Port(PortError::QuotaExceeded)))), NOTHING);
     assert_eq!(bench.wait(DEADLINE / 2), NOTHING);
     bench.publish(2, AtLeastOnce);
     assert_eq!(bench.wait(DEADLINE / 2), ["close: unanswered", "refuse m1: Unavailable", "refuse m2: Unavailable"]);

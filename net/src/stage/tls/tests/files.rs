@@ -52,11 +52,11 @@ fn files_that_do_not_do_are_named_with_the_reason_and_the_remedy() {
     for (chain, expected) in [
         ("", "has no certificate in PEM: it is empty"),
         ("garbage", "has no certificate in PEM: there is none between BEGIN and END lines"),
-        (&key, "has no certificate, but a private key: have two files changed places?"),
+        (&key, "has no certificate, but a private key: check whether two files are swapped"),
         (&section("CERTIFICATE REQUEST", "AAAA"), "has no certificate, but a certificate request"),
         (&section("CERTIFICATE", "AAAA"), "has a certificate that cannot be read"),
         (&section("CERTIFICATE", "!"), "has no certificate in PEM: base64"),
-        (&chain[..100], "has no certificate in PEM: its END line is missing; was all of the file copied?"),
+        (&chain[..100], "has no certificate in PEM: its END line is missing; check that the whole file was copied"),
     ] {
         let told = fault(&source(chain, &key));
         assert!(told.starts_with(&format!("chain.pem: {expected}")), "{told}");
@@ -64,10 +64,10 @@ fn files_that_do_not_do_are_named_with_the_reason_and_the_remedy() {
     let traditional = "Proc-Type: 4,ENCRYPTED\nDEK-Info: AES-256-CBC,00\n\nAAAA";
     for (key, expected) in [
         ("", "has no private key in PEM: it is empty"),
-        (chain, "has no private key, but a certificate: have two files changed places?"),
+        (chain, "has no private key, but a certificate: check whether two files are swapped"),
         (&section("ENCRYPTED PRIVATE KEY", "AAAA"), "is encrypted"),
         (&section("RSA PRIVATE KEY", traditional), "is encrypted"),
-        (&section("OPENSSH PRIVATE KEY", "AAAA"), "has no private key, but a key in a form of OpenSSH's own"),
+        (&section("OPENSSH PRIVATE KEY", "AAAA"), "has no private key, but a key in OpenSSH's own format"),
         (&section("PRIVATE KEY", "AAAA"), "has a key that cannot be used"),
         (&other.key.serialize_pem(), "is not the key of the certificate in chain.pem"),
     ] {
@@ -127,7 +127,7 @@ fn a_certificate_that_some_clients_refuse_serves_the_others_and_the_operator_is_
     let old = load(&source(VERSION_1, VERSION_1_KEY)).expect("usable").remarks(NOW_S);
     let [remark] = &old[..] else { panic!("{old:?}") };
     assert!(
-        remark.starts_with("chain.pem: is a certificate of X.509 version 1, and many clients refuse it"),
+        remark.starts_with("chain.pem: is a certificate of X.509 version 1, so many clients reject it"),
         "{remark}"
     );
     assert!(remark.contains("`echo subjectAltName=DNS:meter-7 | openssl x509 -req "), "{remark}");
@@ -137,7 +137,7 @@ fn a_certificate_that_some_clients_refuse_serves_the_others_and_the_operator_is_
     assert_eq!(load(&source(&good.chain, &good.key.serialize_pem())).expect("usable").remarks(NOW_S), [""; 0]);
     let expired = authority.issue_until("localhost", 2001);
     let tls = load(&source(&expired.chain, &expired.key.serialize_pem())).expect("usable");
-    assert!(tls.remarks(NOW_S)[0].starts_with("chain.pem: the certificate has expired on 2001-01-01"));
+    assert!(tls.remarks(NOW_S)[0].starts_with("chain.pem: the certificate expired on 2001-01-01"));
     assert_eq!(tls.terms[0].certificate_ends_s(), Some(978_307_200));
 }
 
@@ -166,15 +166,15 @@ fn the_reason_of_a_refused_handshake_is_told_in_words() {
     assert!(old.starts_with("TLS: the certificate of CN=meter-7 is of X.509 version 1"), "{old}");
     assert!(old.contains("`echo extendedKeyUsage=clientAuth | openssl x509 -req "), "{old}");
     let expired = told(&mut with(&authority.issue_until("device", 2001)));
-    assert!(expired.ends_with(" has expired on 2001-01-01"), "{expired}");
+    assert!(expired.ends_with(" expired on 2001-01-01"), "{expired}");
     let foreign = told(&mut with(&Authority::new().issue("device")));
-    assert!(foreign.ends_with(" is not of an authority in client_ca"), "{foreign}");
+    assert!(foreign.ends_with(" was not issued by a CA in client_ca"), "{foreign}");
     let none = told(&mut TlsClient::new(authority.client(None, &TLS13), "localhost"));
-    assert_eq!(none, "TLS: the client has no certificate, and client_auth = \"required\" wants one");
+    assert_eq!(none, "TLS: the client has no certificate, but client_auth is \"required\"");
     let distrustful = told(&mut TlsClient::new(Authority::new().client(None, &TLS13), "localhost"));
-    assert!(distrustful.starts_with("TLS: the client does not take this listener's certificate"), "{distrustful}");
+    assert!(distrustful.starts_with("TLS: the client rejects this listener's certificate"), "{distrustful}");
     let plain = pipeline(&required).receive(CONNECT, &mut Vec::new(), &mut Vec::new()).expect_err("refused");
-    assert_eq!(plain.to_string(), "TLS: the client does not speak TLS, which this listener wants");
+    assert_eq!(plain.to_string(), "TLS: the client does not speak TLS, which this listener requires");
 }
 
 fn with_lists(authority: &Authority, lists: Vec<PemFile>, is_strict: bool) -> TlsSource {
@@ -229,7 +229,7 @@ fn clients_that_no_list_covers_are_refused_only_where_asked_to() {
     let list = || vec![pem("crl.pem", &below.revoke(&[&elsewhere], 2100).pem().expect("PEM"))];
     assert_eq!(judged(&stages(&with_lists(&ours, list(), false)), &ours, &device), None);
     let told = judged(&stages(&with_lists(&ours, list(), true)), &ours, &device).expect("refused");
-    assert!(told.contains("is in no revocation list's reach"), "{told}");
+    assert!(told.contains("is not covered by any revocation list"), "{told}");
 }
 
 #[test]

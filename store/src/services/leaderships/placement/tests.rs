@@ -28,7 +28,7 @@ fn next_step(
     wanted: &[NodeId],
     lag: impl Fn(NodeId) -> Option<u64>,
     is_well: impl Fn(NodeId) -> bool,
-) -> Option<Step> {
+) -> Option<Move> {
     super::next_step(me, current, wanted, &Spread::default(), lag, is_well)
 }
 
@@ -37,7 +37,7 @@ fn nodes(ids: impl IntoIterator<Item = u64>) -> Vec<NodeId> {
 }
 
 /// Executes steps until none is left. The leader may change. `dead` nodes never catch up.
-fn converge(mut members: Membership, all: &[NodeId], dead: &[NodeId]) -> (Membership, Vec<Step>) {
+fn converge(mut members: Membership, all: &[NodeId], dead: &[NodeId]) -> (Membership, Vec<Move>) {
     let mut me = members.voters[0];
     let mut steps = Vec::new();
     for _ in 0..20 {
@@ -48,11 +48,11 @@ fn converge(mut members: Membership, all: &[NodeId], dead: &[NodeId]) -> (Member
         };
         steps.push(step.clone());
         match step {
-            Step::Transfer(to) => {
+            Move::Transfer(to) => {
                 assert!(members.voters.contains(&to) && !dead.contains(&to), "{to:?}");
                 me = to;
             }
-            Step::Change(target) => {
+            Move::Change(target) => {
                 assert!(target.is_well_formed() && target != members, "{target:?}");
                 assert!(target.voters.contains(&me), "a leader does not vote itself out");
                 let learned: BTreeSet<_> = members.voters.iter().chain(&members.learners).collect();
@@ -100,7 +100,7 @@ fn a_newcomer_takes_the_place_of_a_dead_voter_and_of_no_other() {
             let mut steps = 0;
             let mut now = members.clone();
             while let Some(step) = step_of(leader, &now, &all, *dead) {
-                let Step::Change(target) = step else { panic!("nobody has to hand over: {step:?}") };
+                let Move::Change(target) = step else { panic!("nobody has to hand over: {step:?}") };
                 (now, steps) = (target, steps + 1);
                 assert!(steps < 5, "{now:?}");
             }
@@ -112,7 +112,7 @@ fn a_newcomer_takes_the_place_of_a_dead_voter_and_of_no_other() {
     }
 }
 
-fn step_of(me: NodeId, members: &Membership, hosts: &[NodeId], dead: NodeId) -> Option<Step> {
+fn step_of(me: NodeId, members: &Membership, hosts: &[NodeId], dead: NodeId) -> Option<Move> {
     let lives = |node: NodeId| node != dead;
     let target = attainable(members, &wanted(RANGE, hosts), hosts, lives);
     next_step(me, members, &target, |node| lives(node).then_some(0), |_| true)
@@ -154,7 +154,7 @@ fn a_node_that_is_to_go_gives_away_what_it_has_and_leads() {
         let leader = before.voters[0];
         let (members, steps) = converge(before, &hosts, &[]);
         assert!(is_placed(&members, &wanted(RANGE, &hosts)) && !members.contains(*going));
-        let transfers = steps.iter().filter(|step| matches!(step, Step::Transfer(_))).count();
+        let transfers = steps.iter().filter(|step| matches!(step, Move::Transfer(_))).count();
         assert_eq!(transfers, usize::from(*going == leader), "{steps:?}");
     }
     let left = wanted(RANGE, &nodes(1..=2));
@@ -168,13 +168,13 @@ fn a_node_that_is_to_go_gives_away_what_it_has_and_leads() {
 fn a_node_that_is_to_go_stays_while_it_is_needed_for_a_majority() {
     let members = Membership::new(nodes(1..=3), []);
     let lag = |node: NodeId| (node != NodeId(3)).then_some(0);
-    assert_eq!(next_step(NodeId(1), &members, &nodes([2, 3]), lag, |_| true), Some(Step::Transfer(NodeId(2))));
+    assert_eq!(next_step(NodeId(1), &members, &nodes([2, 3]), lag, |_| true), Some(Move::Transfer(NodeId(2))));
     assert_eq!(next_step(NodeId(2), &members, &nodes([2, 3]), lag, |_| true), None, "2 alone is no majority of two");
     let step = next_step(NodeId(2), &members, &nodes([2]), lag, |_| true);
-    assert_eq!(step, Some(Step::Change(Membership::new(nodes([2]), []))), "3 has been removed");
+    assert_eq!(step, Some(Move::Change(Membership::new(nodes([2]), []))), "3 has been removed");
     let four = Membership::new(nodes(1..=3), nodes([4]));
     let step = next_step(NodeId(2), &four, &nodes([2, 3, 4]), lag, |_| true);
-    assert_eq!(step, Some(Step::Change(Membership::new(nodes([2, 3, 4]), []))), "two of three live");
+    assert_eq!(step, Some(Move::Change(Membership::new(nodes([2, 3, 4]), []))), "two of three live");
 }
 
 #[test]
@@ -237,8 +237,8 @@ fn spread_over(range: RangeId, members: &mut Membership, hosts: &[NodeId], sprea
         let target = super::attainable(members, &super::wanted(range, hosts, spread), hosts, spread, lives);
         let lag = |node| lives(node).then(|| if caught_up.contains(&node) { 0 } else { u64::MAX });
         match super::next_step(me, members, &target, spread, lag, |_| true) {
-            Some(Step::Transfer(to)) => me = to,
-            Some(Step::Change(next)) => {
+            Some(Move::Transfer(to)) => me = to,
+            Some(Move::Change(next)) => {
                 let (before, after) = (spread.survives_a_zone(&members.voters), spread.survives_a_zone(&next.voters));
                 assert!(after || !before, "{members:?} becomes {next:?}");
                 made += next.learners.iter().filter(|&&node| !members.contains(node)).count();
@@ -319,7 +319,7 @@ fn a_learner_that_is_suspected_gets_no_vote() {
         let lag = |node| trusted_lag(&view, node, Some(0));
         super::next_step(NodeId(1), &members, &nodes(1..=3), &view.spread, lag, |_| true)
     };
-    assert_eq!(step(Vec::new()), Some(Step::Change(Membership::new(nodes(1..=3), []))));
+    assert_eq!(step(Vec::new()), Some(Move::Change(Membership::new(nodes(1..=3), []))));
     assert_eq!(step(nodes([3])), None);
 }
 

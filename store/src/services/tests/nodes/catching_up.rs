@@ -121,6 +121,7 @@ fn a_node_that_is_back_from_a_cut_answers_with_current_messages_only() {
         for answer in cluster.search_throughout(away) {
             assert_eq!(answer, all("new")[1..], "seed {seed}");
         }
+        assert!(cluster.nodes.iter().flat_map(|node| &node.shards).all(|services| services.retain.has_nothing_open()));
         cluster.pass(4 * COMPARISON_REPEAT_DELAY);
         assert!(cluster.nodes.iter().flat_map(|node| &node.shards).all(|services| services.retain.is_idle()));
     }

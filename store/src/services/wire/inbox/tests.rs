@@ -1,7 +1,7 @@
 //! Every field survives the round trip between nodes. Invalid input is refused and never panics.
 
 use super::*;
-use crate::services::inbox::{InboxRequest, Step};
+use crate::services::inbox::{ExchangeStep, InboxRequest};
 use crate::services::wire::Remote;
 use bifro_core::client::{Client, ClientInfo, Peer, Transport, Version};
 use bifro_core::ids::{ConnRef, InboxSeq, PublisherKey, ReqId, Slot, TenantIdx};
@@ -155,12 +155,12 @@ fn requests(node: NodeIdx, now: Instant) -> Vec<InboxRequest> {
         InboxRequest::Detach { req, owner, client, state: Box::default() },
         InboxRequest::Subscribe { req, owner, filter: "$oshare/g/a/#".into(), options: options(Some(id(1))) },
         InboxRequest::Unsubscribe { req, owner, filter: "a/#".into() },
-        step(Step::Receive(origin(RANGE))),
-        step(Step::Release(origin(RANGE))),
-        step(Step::Forget(origin(RangeIdx(0)), true)),
-        step(Step::Inquire(origin(RangeIdx(0)))),
-        step(Step::Give(Origin { group: u64::MAX, ..origin(RANGE) }, 7)),
-        step(Step::Hold(owner, InboxSeq(u64::MAX))),
+        step(ExchangeStep::Receive(origin(RANGE))),
+        step(ExchangeStep::Release(origin(RANGE))),
+        step(ExchangeStep::Forget(origin(RangeIdx(0)), true)),
+        step(ExchangeStep::Inquire(origin(RangeIdx(0)))),
+        step(ExchangeStep::Give(Origin { group: u64::MAX, ..origin(RANGE) }, 7)),
+        step(ExchangeStep::Hold(owner, InboxSeq(u64::MAX))),
         InboxRequest::ForgetOrigins { token: u32::MAX, origins: [origin(RangeIdx(0)), origin(RANGE)].into() },
         InboxRequest::Commit { owner, done: vec![InboxSeq(0), InboxSeq(u64::MAX)] },
         InboxRequest::Reattach { conn, owner, in_hand: in_hand() },
@@ -311,7 +311,7 @@ fn a_client_is_of_the_tenant_under_whose_name_it_comes() {
 #[test]
 fn a_step_of_an_inbox_in_another_range_is_refused() {
     let of = origin(RangeIdx(0));
-    for step in [Step::Receive(of), Step::Release(of), Step::Give(of, 1)] {
+    for step in [ExchangeStep::Receive(of), ExchangeStep::Release(of), ExchangeStep::Give(of, 1)] {
         assert!(read(write(InboxRequest::Step { req: REQ, step })).is_none());
     }
 }

@@ -22,7 +22,7 @@ const SLOT_BYTES: usize = 80;
 
 /// A layer.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Overlay {
+pub(super) struct WriteBuffer {
     slots: BTreeMap<Box<[u8]>, Slot>,
     bytes: usize,
 }
@@ -38,7 +38,7 @@ fn cost(key: &[u8], slot: &Slot) -> usize {
     SLOT_BYTES + key.len() + value
 }
 
-impl Overlay {
+impl WriteBuffer {
     /// Sets a key.
     pub(super) fn put(&mut self, key: &[u8], value: &[u8], below: Below) {
         let value: Box<[u8]> = value.into();
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn a_put_and_its_delete_annihilate_only_if_nothing_lies_below() {
-        let mut layer = Overlay::default();
+        let mut layer = WriteBuffer::default();
         layer.put(b"new", b"1", false);
         assert!(layer.delete(b"new", false));
         assert_eq!((layer.find(b"new"), layer.bytes(), layer.len()), (None, 0, 0));
@@ -135,7 +135,7 @@ mod tests {
 
     #[test]
     fn a_put_over_a_mark_covers_what_the_mark_covered() {
-        let mut layer = Overlay::default();
+        let mut layer = WriteBuffer::default();
         layer.delete(b"k", true);
         layer.put(b"k", b"2", false);
         assert!(!layer.delete(b"k", false));
@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn bytes_follow_the_contents() {
-        let mut layer = Overlay::default();
+        let mut layer = WriteBuffer::default();
         layer.put(b"a", &[0; 100], true);
         let small = layer.bytes();
         layer.put(b"a", &[0; 300], true);

@@ -4,20 +4,20 @@
 //! file's text, and built-in values get an empty one.
 
 use super::environment::Override;
-use super::keys::Step;
+use super::keys::Segment;
 use bifro_core::config::NodeConfig;
 use std::ops::Range;
 use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue};
 
 /// The spans given to variables.
-pub(super) struct Overlay<'t> {
+pub(super) struct Overrides<'t> {
     /// Each variable with its first offset, in ascending order.
     variables: Vec<(usize, &'t str)>,
     next_offset: usize,
 }
 
-impl<'t> Overlay<'t> {
+impl<'t> Overrides<'t> {
     pub(super) const fn after(text: &str) -> Self {
         Self { variables: Vec::new(), next_offset: text.len() + 1 }
     }
@@ -33,29 +33,31 @@ impl<'t> Overlay<'t> {
     /// An index leaves a gap, a name is ambiguous, or the file has another type on the way to the key.
     pub(super) fn apply(&mut self, root: &mut DeValue<'t>, change: Override<'t>) -> Result<(), String> {
         self.variables.push((self.next_offset, change.variable));
-        if let ([Step::Key(key), Step::Index(_), ..], DeValue::Table(tables)) = (change.steps.as_slice(), &mut *root) {
+        if let ([Segment::Key(key), Segment::Index(_), ..], DeValue::Table(tables)) =
+            (change.steps.as_slice(), &mut *root)
+        {
             // Only listeners are an array at the top. Indexes count the listeners that the node would otherwise have.
             tables.entry(Spanned::new(0..0, key.clone().into())).or_insert_with(default_listeners);
         }
         self.set(root, &change.steps, change.value)
     }
 
-    fn set(&mut self, parent: &mut DeValue<'t>, steps: &[Step], value: DeValue<'t>) -> Result<(), String> {
+    fn set(&mut self, parent: &mut DeValue<'t>, steps: &[Segment], value: DeValue<'t>) -> Result<(), String> {
         let Some((step, rest)) = steps.split_first() else { return self.fill(parent, value) };
         let empty = match rest.first() {
-            Some(Step::Index(_)) => DeValue::Array(DeArray::new()),
+            Some(Segment::Index(_)) => DeValue::Array(DeArray::new()),
             _ => DeValue::Table(DeTable::new()),
         };
         let span = self.next_span();
         let child = match (parent, step) {
-            (DeValue::Table(table), Step::Key(key) | Step::Name(key)) => {
-                let key = if matches!(step, Step::Name(_)) { spelling(table, key)? } else { key.clone() };
+            (DeValue::Table(table), Segment::Key(key) | Segment::Name(key)) => {
+                let key = if matches!(step, Segment::Name(_)) { spelling(table, key)? } else { key.clone() };
                 if rest.is_empty() && !value.is_table() {
                     table.remove(key.as_str());
                 }
                 table.entry(Spanned::new(span.clone(), key.into())).or_insert(Spanned::new(span, empty))
             }
-            (DeValue::Array(array), &Step::Index(index)) => {
+            (DeValue::Array(array), &Segment::Index(index)) => {
                 let length = array.len();
                 if index == length {
                     array.push(Spanned::new(span, empty));
@@ -74,13 +76,13 @@ impl<'t> Overlay<'t> {
         match value {
             DeValue::Table(table) => {
                 for (key, value) in table {
-                    self.set(target, &[Step::Key(key.into_inner().into_owned())], value.into_inner())?;
+                    self.set(target, &[Segment::Key(key.into_inner().into_owned())], value.into_inner())?;
                 }
             }
             DeValue::Array(array) => {
                 *target = DeValue::Array(DeArray::new());
                 for (index, value) in array.into_iter().enumerate() {
-                    self.set(target, &[Step::Index(index)], value.into_inner())?;
+                    self.set(target, &[Segment::Index(index)], value.into_inner())?;
                 }
             }
             scalar => *target = scalar,
