@@ -160,6 +160,17 @@ fn readiness_follows_the_phase() {
 }
 
 #[test]
+fn a_node_that_is_stopping_takes_no_ban() {
+    let state = state();
+    state.readiness.enter(Phase::Draining);
+    let ban = r#"{"kind":"client_id","value":"c"}"#;
+    let request =
+        format!("POST /api/v1/bans HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{ban}", ban.len());
+    let answer = exchange(&endpoint(state), request.as_bytes());
+    assert!(answer.starts_with("HTTP/1.1 503") && answer.contains("the node is stopping"), "{answer}");
+}
+
+#[test]
 fn health_names_the_shard_that_does_not_turn() {
     let state = state();
     let beats = state.beats.clone();

@@ -6,6 +6,7 @@
 
 use super::calls::{Call, Member};
 use super::{Api, clock, lock};
+use crate::cells::Phase;
 use crate::directory::Record;
 use axum::http::StatusCode;
 use bifro_api_types::{Problem, Unanswered};
@@ -101,6 +102,10 @@ impl Call for Fetch {
 
 /// Writes records on all live nodes. The others, which it returns, get them later.
 pub(super) async fn write(api: &Arc<Api>, mut records: Vec<Record>) -> Result<Vec<Unanswered>, Problem> {
+    // A node that has left its cluster would save the records only on its own disk.
+    if api.state().readiness.phase() == Phase::Draining {
+        return Err(Problem::unavailable("the node is stopping: use another node"));
+    }
     let me = api.local.node();
     api.directory.stamp(&mut records, me, clock::now()).map_err(|full| Problem::conflict(full.to_string()))?;
     let (saved, unanswered) = api.call_all(Merge { records }).await.split();
