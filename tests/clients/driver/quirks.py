@@ -8,11 +8,11 @@ PAHO_GO = (
     Quirk(Fault.UNCONFIRMED, "A publish that is being written fails when the connection breaks."),
     Quirk(
         Fault.REPEATED,
-        "After a reconnect, it sends PUBLISH again even if it has sent PUBREL. So a QoS 2 message can arrive twice.",
+        "A QoS 2 message can arrive twice: after a reconnect, the client resends PUBLISH even if it has sent PUBREL.",
         qos=(2,),
     ),
 )
-AUTOPAHO = (Quirk(Fault.UNCONFIRMED, "`Publish` fails while it is not connected, and after 10 s without an answer."),)
+AUTOPAHO = (Quirk(Fault.UNCONFIRMED, "`Publish` fails if the client is offline, or gets no answer within 10 s."),)
 PAHO_JAVA = (
     Quirk(
         Fault.UNCONFIRMED,
@@ -54,7 +54,7 @@ MOSQUITTO_BRIDGE = (
 
 NO_TOPIC_ALIASES = Need(
     "topic_alias_max = 0",
-    "With MQTT 5, it resends publishes with the topic aliases of the previous connection. The broker then "
-    "disconnects it after every reconnect, and so does mosquitto.",
+    "With MQTT 5, it resends publishes with the topic aliases of the previous connection. So both bifro-uring "
+    "and mosquitto disconnect the client after every reconnect.",
     version="5",
 )
