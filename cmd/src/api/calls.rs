@@ -82,19 +82,19 @@ impl Peers {
 
     /// Whether no other node is running or expected to return.
     pub(super) fn is_alone(&self) -> bool {
-        let Some(view) = self.local.state.cluster.handle().map(|handle| handle.view.get()) else { return true };
+        let Some(view) = self.local.state.cluster.view() else { return true };
         view.unseen.is_empty() && view.members.iter().all(|member| member.status == Status::Removed)
     }
 
     /// Whether this is a node of the cluster, in any state.
     pub(super) fn knows(&self, id: NodeId) -> bool {
-        let view = self.local.state.cluster.handle().map(|handle| handle.view.get());
+        let view = self.local.state.cluster.view();
         let is_member = view.iter().flat_map(|view| &view.members).any(|member| member.announcement.id == id);
         is_member || view.iter().flat_map(|view| &view.unseen).any(|peer| peer.id == id) || id == self.local.node()
     }
 
     pub(super) fn me(&self) -> Member {
-        let view = self.local.state.cluster.handle().map(|handle| handle.view.get());
+        let view = self.local.state.cluster.view();
         let keeps_retained = view.is_none_or(|view| view.me.duties.roles.has(Roles::RETAIN));
         Member { id: self.local.node(), nonce: self.local.nonce(), keeps_retained, remote: None }
     }
@@ -102,7 +102,7 @@ impl Peers {
     /// The live nodes in the order of their ids, this one included, and the dead ones that may be just cut off.
     pub(super) fn members(&self) -> (Vec<Member>, Vec<Unanswered>) {
         let (mut live, mut dead) = (vec![self.me()], Vec::new());
-        let view = self.local.state.cluster.handle().map(|handle| handle.view.get());
+        let view = self.local.state.cluster.view();
         for member in view.iter().flat_map(|view| &view.members) {
             let Announcement { id, nonce, duties, .. } = member.announcement;
             if member.status.is_present() {

@@ -59,7 +59,7 @@ impl Local {
 
     pub(super) fn node(&self) -> NodeId {
         // Other nodes call this one before its shards run.
-        let announced = || self.state.cluster.handle().map_or(NodeId(0), |handle| handle.view.get().me.id);
+        let announced = || self.state.cluster.view().map_or(NodeId(0), |view| view.me.id);
         self.process.get().map_or_else(announced, |process| process.node)
     }
 

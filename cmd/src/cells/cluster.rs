@@ -27,6 +27,11 @@ impl ClusterCell {
         self.0.get()
     }
 
+    /// The current members, once this node has joined a cluster.
+    pub(crate) fn view(&self) -> Option<Arc<bifro_cluster::View>> {
+        self.handle().map(|handle| handle.view.get())
+    }
+
     pub(crate) fn metrics(&self) -> Option<&Arc<UnderlayMetrics>> {
         self.0.get().map(|handle| &handle.metrics)
     }

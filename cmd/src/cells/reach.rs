@@ -95,7 +95,7 @@ impl Outage {
 impl AdminState {
     /// Notes which nodes have been replaced, if every range has a leader. Call it about once a second.
     pub(crate) fn note_replaced_nodes(&self) {
-        let Some(view) = self.cluster.handle().map(|handle| handle.view.get()) else { return };
+        let Some(view) = self.cluster.view() else { return };
         if self.unled().is_empty() {
             let evicted = view.members.iter().filter(|member| member.evicted);
             *self.readiness.reach.replaced() = Some(evicted.map(|member| member.announcement.id).collect());

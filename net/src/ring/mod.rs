@@ -218,7 +218,7 @@ impl Ring {
     /// Creates a ring that belongs to the calling thread.
     ///
     /// # Errors
-    /// A [`UringUnavailable`] of io_uring, which says what to change. `InvalidInput` if the number of buffers is not a
+    /// [`UringUnavailable`], which says what to change. `InvalidInput` if the number of buffers is not a
     /// power of two.
     pub fn new(config: RingConfig) -> io::Result<Self> {
         let sleeper = Sleeper::new(&config)?;

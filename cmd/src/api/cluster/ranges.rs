@@ -35,7 +35,7 @@ pub(crate) async fn page(api: &Arc<Api>) -> RangesPage {
     let silent = silent.iter().map(ToString::to_string).collect();
     let page =
         RangesPage { ranges: pages(replicas), silent, leaderless: leaderless(api), survives: None, moving: None };
-    let view = api.state().cluster.handle().map(|handle| handle.view.get()).filter(|view| view.cluster.is_some());
+    let view = api.state().cluster.view().filter(|view| view.cluster.is_some());
     let survives = view.map(|view| survival::of(&page, &survival::zones(&view)));
     RangesPage { survives, moving: moving::of(api, &page).await, ..page }
 }
