@@ -152,6 +152,27 @@ fn who_was_away_when_it_was_removed_is_told_later() {
 }
 
 #[test]
+fn a_replica_goes_although_it_has_a_later_membership_that_was_never_committed() {
+    let mut cluster = Cluster::new(3, 1, |_| {});
+    cluster.write(0..5, 10);
+    let old = cluster.await_leader();
+    cluster.cut_off(old);
+    for key in 0..8 {
+        cluster.record(old, &[key], b"lost");
+        cluster.round();
+    }
+    let (now, never) = (cluster.now, Membership::new(cluster.ids[..3].to_vec(), [cluster.ids[3]]));
+    cluster.host(old).change_membership(now, RANGE, never).expect("it leads");
+    cluster.until("another one leads", |cluster| cluster.leader().is_some_and(|at| at != old));
+    let rest: Vec<usize> = (0..3).filter(|at| *at != old).collect();
+    change(&mut cluster, &rest, &[]);
+    let since = |at| cluster.group(at).expect("a replica").members_since();
+    assert!(since(old) > since(rest[0]), "{:?} and {:?}", since(old), since(rest[0]));
+    cluster.net.cut.clear();
+    cluster.until("it is told", |cluster| is_gone(cluster, old));
+}
+
+#[test]
 fn a_leader_that_is_removed_hands_over_and_goes() {
     let mut cluster = Cluster::new(3, 0, |_| {});
     cluster.write(0..5, 10);
