@@ -6,13 +6,17 @@
 //! | [`admin`] | the HTTP endpoint: connections, TLS, probes, metrics |
 //! | `api` | the management API, its calls between nodes, streams and webhooks |
 //! | `cells` | what a running node shows of itself |
-//! | `directory` | the records that all nodes share: bans, keys, settings of tenants |
+//! | [`accounts`] | users, their rules, and the usage of tenants, which all nodes share |
+//! | `directory` | the other records that all nodes share: bans, keys, plans, settings of tenants |
 //! | `tenants` | merges the settings of a tenant from all sources |
 //! | [`logging`], [`selfcheck`], [`signals`], [`cli`] | the process and its machine |
 //! | [`config`] | loads, merges and checks the configuration |
 //! | [`acl`] | access rules |
+//! | `journal` | a file of records that survives a power cut |
 //! | [`auth`] | authentication |
+//! | `turns` | a semaphore that is fair to tenants |
 
+pub mod accounts;
 pub mod acl;
 pub mod admin;
 mod api;
@@ -21,8 +25,10 @@ mod cells;
 pub mod cli;
 pub mod config;
 mod directory;
+mod journal;
 pub mod logging;
 pub mod node;
 pub mod selfcheck;
 pub mod signals;
 mod tenants;
+mod turns;

@@ -154,6 +154,8 @@ pub enum SessionOp {
     Peek(InboxSeq, usize),
     /// End it, and close its connection.
     End,
+    /// As [`SessionOp::End`], and drop a will that waits for its delay.
+    Erase,
     /// Drop some of the waiting messages below this sequence number.
     Clear(InboxSeq),
     /// Add or replace subscriptions. Not while the client is connected: its connection has to do that.

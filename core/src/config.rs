@@ -188,6 +188,8 @@ pub struct AdminConfig {
     pub hosts: Vec<String>,
     /// Tenants with metrics of their own at most; the others are summed up as `other`.
     pub tenant_metrics_max: u32,
+    /// On `bind`, `/metrics` needs a key for the whole cluster, because it shows the names of tenants.
+    pub metrics_need_key: bool,
     /// Seconds without a heartbeat after which a shard is unhealthy. If it cannot be woken for as long again, the
     /// process exits.
     pub stall_s: u32,
@@ -229,6 +231,7 @@ impl Default for AdminConfig {
             monitoring_bind: None,
             hosts: Vec::new(),
             tenant_metrics_max: 100,
+            metrics_need_key: false,
             stall_s: 10,
             key_file: String::new(),
             sys_interval_s: 10,
@@ -359,6 +362,8 @@ impl Protocol {
 pub enum AuthMethod {
     /// Admits clients that send no credentials.
     Anonymous,
+    /// The users that the management API keeps.
+    Users,
     /// User names and password hashes from a file.
     PasswordFile,
     /// SCRAM-SHA-256 by enhanced authentication (MQTT 5.0), credentials in a file.

@@ -60,7 +60,7 @@ impl Histogram {
 pub struct TenantTraffic {
     /// Connected clients that have a persistent session.
     pub sessions_connected: Cell,
-    /// PUBLISH packets received.
+    /// Messages that the broker has accepted from clients and from the API.
     pub messages_received: Cell,
     /// PUBLISH packets sent.
     pub messages_sent: Cell,
@@ -133,7 +133,8 @@ metric_cells! {
              subscriber.";
         publish_timeouts: Counter, "QoS 1 and 2 publishes that their receivers did not accept in time.";
         order_timeouts: Counter, "Times that a packet or a new connection stopped waiting for an earlier packet, because a disk or another node was too slow.";
-        publish_rate_exceeded: Counter, "Publishes beyond a client's or tenant's publish rate.";
+        publish_rate_exceeded: Counter, "Publishes beyond a client's publish rate.";
+        clients_slowed: Counter, "Pauses in reading from a client, because its tenant has used up a rate.";
         dropped_qos0_slow: Counter, "QoS 0 messages dropped because the subscriber's connection was over its high-water mark.";
         dropped_queue_full: Counter, "Messages dropped because a session's queue was full.";
         dropped_oversize: Counter, "Messages not sent because they exceed the client's Maximum Packet Size.";

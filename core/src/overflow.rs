@@ -16,6 +16,8 @@ pub enum QueueLimit {
     Bytes(u64),
     /// `node.memory_budget_mib`.
     Memory,
+    /// `total_session_memory_bytes` of the tenant.
+    TenantMemory,
     /// `total_persistent_session_space_bytes` of the tenant.
     TenantSpace,
 }
@@ -27,6 +29,7 @@ impl QueueLimit {
             Self::Messages(_) => &Setting::Tenant("inbox_messages_max"),
             Self::Bytes(_) => &Setting::Tenant("inbox_bytes_max"),
             Self::Memory => &Setting::Node("node.memory_budget_mib"),
+            Self::TenantMemory => Resource::TotalSessionMemoryBytes.setting(),
             Self::TenantSpace => Resource::TotalPersistentSessionSpaceBytes.setting(),
         }
     }
@@ -49,6 +52,7 @@ impl fmt::Display for QueueLimit {
             Self::Messages(most) => write!(f, "inbox_messages_max = {most}"),
             Self::Bytes(most) => write!(f, "inbox_bytes_max = {most}"),
             Self::Memory => f.write_str("node.memory_budget_mib is used up"),
+            Self::TenantMemory => f.write_str("the tenant's total_session_memory_bytes is used up"),
             Self::TenantSpace => f.write_str("the tenant's total_persistent_session_space_bytes is used up"),
         }
     }

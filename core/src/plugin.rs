@@ -145,6 +145,8 @@ pub enum Refusal {
     ClientId,
     /// Banned: 0x8A.
     Banned,
+    /// The tenant has used up its rate of CONNECTs: 0x9F.
+    Rate,
     /// Authentication method not supported: 0x8C.
     BadMethod,
     /// The provider failed or ran out of time: 0x88 on the wire, the client may retry.

@@ -1,10 +1,12 @@
 //! Per-tenant settings (BifroMQ's `Setting` enum, with saner defaults) and resource quotas (its 21 resource types).
 
+mod quota;
+
+pub use quota::{Quota, RATE_PART_SCALE};
+
 use crate::event::Setting;
 use crate::limits::TOPIC_LEVELS_HARD_MAX;
-use crate::time::Instant;
 use alloc::string::String;
-use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use serde::{Deserialize, Serialize};
 
 /// The owner of a session, within its tenant.
@@ -18,11 +20,30 @@ pub enum SessionOwner {
     ClientId,
 }
 
+/// Where the quotas of a tenant hold.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum QuotaScope {
+    /// On each node by itself.
+    #[default]
+    Node,
+    /// For all nodes together.
+    Cluster,
+}
+
 /// Behaviour of the broker towards one tenant's clients. Every field is a key of `[tenant_defaults]` and
 /// `[tenant.NAME]`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TenantSettings {
+    /// Refuse all clients and API keys of the tenant. Its data stays.
+    pub suspended: bool,
+    /// The plan whose settings and quotas apply; empty = none.
+    pub plan: String,
+    /// Where the quotas hold.
+    pub quota_scope: QuotaScope,
+    /// Most users that the API keeps for the tenant; 0 = unlimited.
+    pub users_max: u32,
     /// Accept MQTT 3.1.
     pub mqtt_31_enabled: bool,
     /// Accept MQTT 3.1.1.
@@ -129,6 +150,10 @@ pub struct TenantSettings {
 impl Default for TenantSettings {
     fn default() -> Self {
         Self {
+            suspended: false,
+            plan: String::new(),
+            quota_scope: QuotaScope::Node,
+            users_max: 0,
             mqtt_31_enabled: true,
             mqtt_311_enabled: true,
             mqtt_5_enabled: true,
@@ -184,6 +209,7 @@ impl Default for TenantSettings {
 
 /// Key, lowest and highest value of every numeric setting and quota. They apply to `[tenant.NAME]` too.
 pub const TENANT_BOUNDS: &[(&str, i64, i64)] = &[
+    ("tenant_defaults.users_max", 0, U32_MAX),
     ("tenant_defaults.maximum_qos", 0, 2),
     ("tenant_defaults.topic_level_bytes_max", 1, 65_535),
     ("tenant_defaults.topic_levels_max", 1, TOPIC_LEVELS_HARD_MAX as i64),
@@ -315,132 +341,16 @@ resources! {
     TotalRetainMatchBytesPerSecond => total_retain_match_bytes_per_second, true;
 }
 
-const RESOURCES: usize = Resource::ALL.len();
-
-/// A tenant's limits and what is in use, counted over all shards. Only limited resources are touched on the data path,
-/// so an unlimited tenant costs no shared write there.
-#[derive(Debug)]
-pub struct Quota {
-    limits: [AtomicU64; RESOURCES],
-    /// Level in use; for rates the count within `second`.
-    used: [AtomicU64; RESOURCES],
-    /// The second a rate's count belongs to.
-    second: [AtomicU64; RESOURCES],
-    /// See [`Quota::take_refusal`].
-    has_refused: [AtomicBool; RESOURCES],
-}
-
-impl Quota {
-    /// A quota with nothing in use.
-    pub fn new(limits: &QuotaLimits) -> Self {
-        let quota = Self {
-            limits: [const { AtomicU64::new(0) }; RESOURCES],
-            used: [const { AtomicU64::new(0) }; RESOURCES],
-            has_refused: [const { AtomicBool::new(false) }; RESOURCES],
-            second: [const { AtomicU64::new(0) }; RESOURCES],
-        };
-        quota.set_limits(limits);
-        quota
-    }
-
-    /// Replaces the limits; what is in use stays.
-    pub fn set_limits(&self, limits: &QuotaLimits) {
-        for &resource in Resource::ALL {
-            self.limits[resource.index()].store(limits.limit(resource), Ordering::Relaxed);
-        }
-    }
-
-    /// The limit in force; 0 = unlimited.
-    pub fn limit(&self, resource: Resource) -> u64 {
-        self.limits[resource.index()].load(Ordering::Relaxed)
-    }
-
-    /// What is in use; for rates the count of the last second that saw any.
-    pub fn used(&self, resource: Resource) -> u64 {
-        self.used[resource.index()].load(Ordering::Relaxed)
-    }
-
-    /// Reserves `amount` of a level, or returns false and reserves nothing. Undo it with [`Quota::release`].
-    pub fn acquire(&self, resource: Resource, amount: u64) -> bool {
-        debug_assert!(!resource.is_rate());
-        let limit = self.limit(resource);
-        let used = &self.used[resource.index()];
-        let before = used.fetch_add(amount, Ordering::Relaxed);
-        let admitted = limit == 0 || before.saturating_add(amount) <= limit;
-        if !admitted {
-            used.fetch_sub(amount, Ordering::Relaxed);
-        }
-        self.note(resource, admitted)
-    }
-
-    fn note(&self, resource: Resource, admitted: bool) -> bool {
-        if !admitted {
-            self.has_refused[resource.index()].store(true, Ordering::Relaxed);
-        }
-        admitted
-    }
-
-    /// The key of the first resource in `among` that has refused a request, and clears that mark. Lets a caller that
-    /// only sees a quota error log which limit was reached.
-    pub fn take_refusal(&self, among: &[Resource]) -> Option<&'static Setting> {
-        among.iter().find(|one| self.has_refused[one.index()].swap(false, Ordering::Relaxed)).map(|one| one.setting())
-    }
-
-    /// Replaces `counted` with `held` in a level, ignoring the limit. For usage that can only be measured afterwards.
-    pub fn recount(&self, resource: Resource, counted: u64, held: u64) {
-        debug_assert!(!resource.is_rate());
-        let used = &self.used[resource.index()];
-        if held >= counted {
-            used.fetch_add(held - counted, Ordering::Relaxed);
-        } else {
-            used.fetch_sub(counted - held, Ordering::Relaxed);
-        }
-    }
-
-    /// Gives back `amount` of a level.
-    pub fn release(&self, resource: Resource, amount: u64) {
-        debug_assert!(!resource.is_rate());
-        self.used[resource.index()].fetch_sub(amount, Ordering::Relaxed);
-    }
-
-    /// Spends `amount` of a per-second rate; false if this second's share is used up. Unlimited rates are not counted.
-    pub fn spend(&self, resource: Resource, amount: u64, now: Instant) -> bool {
-        debug_assert!(resource.is_rate());
-        let limit = self.limit(resource);
-        if limit == 0 {
-            return true;
-        }
-        let (used, second) = (&self.used[resource.index()], &self.second[resource.index()]);
-        if second.swap(now.as_unix_secs(), Ordering::Relaxed) != now.as_unix_secs() {
-            used.store(0, Ordering::Relaxed);
-        }
-        self.note(resource, used.fetch_add(amount, Ordering::Relaxed).saturating_add(amount) <= limit)
+impl Resource {
+    /// Whether each node counts the whole cluster's use, because it has a copy of all retained messages.
+    pub const fn is_on_every_node(self) -> bool {
+        matches!(self, Self::TotalRetainMessageSpaceBytes | Self::TotalRetainTopics)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_level_is_refused_at_its_limit_and_free_again_after_release() {
-        let quota = Quota::new(&QuotaLimits { total_connections: 2, ..QuotaLimits::default() });
-        assert!(quota.acquire(Resource::TotalConnections, 2));
-        assert!(!quota.acquire(Resource::TotalConnections, 1));
-        assert_eq!(quota.used(Resource::TotalConnections), 2);
-        quota.release(Resource::TotalConnections, 1);
-        assert!(quota.acquire(Resource::TotalConnections, 1));
-        assert!(quota.acquire(Resource::TotalRetainTopics, 1 << 40), "no limit is no limit");
-    }
-
-    #[test]
-    fn a_rate_starts_anew_each_second() {
-        let quota = Quota::new(&QuotaLimits { total_connect_per_second: 1, ..QuotaLimits::default() });
-        let at = |secs: u64| Instant::from_micros(secs * 1_000_000);
-        assert!(quota.spend(Resource::TotalConnectPerSecond, 1, at(10)));
-        assert!(!quota.spend(Resource::TotalConnectPerSecond, 1, at(10)));
-        assert!(quota.spend(Resource::TotalConnectPerSecond, 1, at(11)));
-    }
 
     #[test]
     fn there_are_21_resources_as_in_bifromq() {

@@ -1,6 +1,8 @@
 //! A client of the management API, and `bifroctl` pointed at it.
 
-use crate::{Broker, PATIENCE, http, process};
+use crate::{Broker, Client, ConnectOptions, PATIENCE, http, process};
+use bifro_core::client::Version;
+use bifro_mqtt::reason::Reason;
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 use std::io::{BufRead, BufReader, Write};
@@ -140,6 +142,49 @@ impl Api {
         let output = self.command(arguments).output().expect("bifroctl runs");
         assert_eq!(output.status.code(), Some(code), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8_lossy(if code == 0 { &output.stdout } else { &output.stderr }).into_owned()
+    }
+}
+
+/// A TCP listener that admits the users of the API.
+pub const USERS_LISTENER: &str = "[[listener]]\nprotocol = \"tcp\"\nbind = \"127.0.0.1:0\"\nauth = [\"users\"]\n";
+
+/// A user of the API, with its password.
+#[derive(Clone, Debug)]
+pub struct Device {
+    /// Its user name in CONNECT.
+    pub login: String,
+    /// Its password.
+    pub secret: String,
+}
+
+impl Device {
+    /// Adds a user with a generated secret.
+    pub fn add(api: &Api, tenant: &str, user: &str) -> Self {
+        Self::of(&api.ok("POST /users", &json!({ "tenant": tenant, "user": user })))
+    }
+
+    /// Takes login and secret from an answer.
+    pub fn of(answer: &Value) -> Self {
+        let [login, secret] = ["login", "secret"].map(|field| answer[field].as_str().expect("a text").to_owned());
+        Self { login, secret }
+    }
+
+    /// Connects with these options.
+    ///
+    /// # Errors
+    /// The reason in CONNACK.
+    pub fn connect_with(&self, address: SocketAddr, options: ConnectOptions) -> Result<Client, Reason> {
+        let mut client = Client::open(address, options.version);
+        let credentials = Some((self.login.clone(), self.secret.clone()));
+        client.login(&ConnectOptions { credentials, ..options }).map(|_| client)
+    }
+
+    /// Connects by MQTT 5 with a clean session and an assigned client id.
+    ///
+    /// # Errors
+    /// The reason in CONNACK.
+    pub fn connect(&self, address: SocketAddr) -> Result<Client, Reason> {
+        self.connect_with(address, ConnectOptions::new(Version::V5, ""))
     }
 }
 

@@ -68,8 +68,10 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
 ];
 
 /// The modules of `bifro-node`, the lowest first. Each may use only those before it, so there is no import circle.
-const NODE_MODULES: [&str; 13] = [
+const NODE_MODULES: [&str; 16] = [
+    "turns",
     "auth",
+    "journal",
     "acl",
     "config",
     "cli",
@@ -78,6 +80,7 @@ const NODE_MODULES: [&str; 13] = [
     "logging",
     "tenants",
     "directory",
+    "accounts",
     "cells",
     "api",
     "admin",

@@ -30,6 +30,8 @@ pub const FORMAT: u32 = 1;
 pub struct BackupQuery {
     /// `next_cursor` of the page before.
     pub cursor: Option<String>,
+    /// Only what belongs to this tenant, without its API keys. Repeat it for each page.
+    pub tenant: Option<String>,
 }
 
 /// A page of a backup.
@@ -59,6 +61,11 @@ pub const KEY_RECORDS: &str = "key/";
 /// How the key of an [`Entry::Record`] begins if the record is a ban.
 pub const BAN_RECORDS: &str = "ban/";
 
+/// The same for a user, a list of rules, and the figures of usage.
+pub const USER_RECORDS: &str = "user/";
+pub const RULE_RECORDS: &str = "rules/";
+pub const USAGE_RECORDS: [&str; 2] = ["total/", "usage/"];
+
 /// An entry. Those of a session come in this order, so that a restored one gets no new message before its old ones.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
@@ -86,12 +93,25 @@ pub enum Entry {
         publisher: Identity,
         message: ShownMessage,
     },
-    /// A setting of a tenant, a ban or a key.
+    /// A setting of a tenant or a plan, a user, a list of rules, a figure of usage, a ban or a key.
     Record {
         key: String,
         value: Value,
         forget_at: Option<Timestamp>,
     },
+}
+
+impl Entry {
+    /// The tenant of a session or a message.
+    pub fn tenant(&self) -> Option<&str> {
+        match self {
+            Self::Session { client, .. } | Self::Retained { publisher: client, .. } => Some(&client.tenant),
+            Self::Messages { session, .. } | Self::Subscriptions { session, .. } | Self::Ended { session } => {
+                Some(&session.tenant)
+            }
+            Self::Record { .. } => None,
+        }
+    }
 }
 
 /// A client, as it was authenticated.

@@ -38,6 +38,9 @@ pub struct Ban {
     pub created_at: Timestamp,
     /// The name of the key.
     pub created_by: String,
+    /// A key for the whole cluster has made it. A key of the tenant can neither replace nor remove it.
+    #[serde(default)]
+    pub locked: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]

@@ -2,8 +2,8 @@
 
 use crate::request::Request;
 use crate::{
-    Access, Endpoint, PREFIX, Page, Problem, backup, bans, clients, cluster, keys, messages, ranges, retained,
-    sessions, status, streams, subscriptions, tenants,
+    Access, Endpoint, PREFIX, Page, Problem, backup, bans, clients, cluster, keys, messages, plans, ranges, retained,
+    rules, sessions, status, streams, subscriptions, tenants, usage, users,
 };
 use serde_json::{Value, json};
 use utoipa::openapi::path::Parameter;
@@ -61,7 +61,11 @@ impl Description {
     /// `name` is in camel case, and `doc` has the lines of a doc comment.
     pub(crate) fn add<E: Endpoint>(&mut self, tag: &str, name: &str, doc: &[&str]) {
         let mut paragraphs = doc.split(|line| line.is_empty()).map(|lines| lines.concat().trim().to_owned());
-        let media_type = if E::PATH.starts_with("/streams/") { "text/event-stream" } else { "application/json" };
+        let media_type = match E::PATH {
+            path if path.starts_with("/streams/") => "text/event-stream",
+            "/usage.csv" => "text/csv",
+            _ => "application/json",
+        };
         let mut operation = json!({
             "operationId": snake_case(name),
             "tags": [tag],
@@ -112,13 +116,17 @@ pub fn describe() -> Value {
     cluster::describe(&mut all, "cluster");
     keys::describe(&mut all, "keys");
     messages::describe(&mut all, "messages");
+    plans::describe(&mut all, "tenants");
     ranges::describe(&mut all, "cluster");
     retained::describe(&mut all, "retained");
+    rules::describe(&mut all, "users");
     sessions::describe(&mut all, "sessions");
     status::describe(&mut all, "status");
     streams::describe(&mut all, "streams");
     subscriptions::describe(&mut all, "subscriptions");
     tenants::describe(&mut all, "tenants");
+    usage::describe(&mut all, "tenants");
+    users::describe(&mut all, "users");
     let schemas: Value = all.schemas.into_iter().map(|(name, schema)| (name, json!(schema))).collect();
     let scheme = |name| json!({ "type": "http", "scheme": name });
     json!({

@@ -149,7 +149,10 @@ fn malformed(error: &serde_path_to_error::Error<impl std::fmt::Display>) -> Prob
     // For these, serde's path ends at the enclosing object.
     let named =
         ["missing field `", "duplicate field `"].iter().find_map(|start| detail.strip_prefix(start)?.split('`').next());
-    let problem = Problem::new(StatusCode::BAD_REQUEST, &detail);
+    // The value may be a password.
+    let is_secret = path.contains("password") || path.starts_with("users");
+    let expected = detail.rfind(", expected ").filter(|_| is_secret).map(|at| &detail[at + ", ".len()..]);
+    let problem = Problem::new(StatusCode::BAD_REQUEST, expected.unwrap_or(&detail));
     match (path.as_str(), named) {
         (".", None) => problem,
         (".", Some(field)) => problem.at(field),

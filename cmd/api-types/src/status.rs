@@ -72,6 +72,7 @@ pub struct QuotaUse {
     pub tenant: String,
     /// Such as `quota.total_connections`.
     pub key: String,
+    /// `all` if several nodes use a quota that holds for the whole cluster.
     pub node: String,
     pub used: u64,
     pub limit: u64,

@@ -9,7 +9,9 @@ use utoipa::{IntoParams, ToSchema};
 endpoints! {
     /// Show the figures of the whole cluster, or of one tenant.
     Overview: GET "/overview", Viewer, Query<TenantQuery> => Overview;
-    /// List the tenants that have settings, data or clients, in the order of their names.
+    /// Create a tenant. This fails if the name is in use.
+    CreateTenant: POST "/tenants", ClusterAdmin, Body<NewTenant> => Changed;
+    /// List the tenants that have settings, users, data or clients, in the order of their names.
     ListTenants: GET "/tenants", Viewer, Paged<Nothing> => Page<Tenant>;
     /// Show the settings and quotas of a tenant. Any name is a tenant; without a name, `default` is shown.
     ShowTenant: GET "/tenant", Viewer, Query<TenantQuery> => TenantDetails;
@@ -17,10 +19,19 @@ endpoints! {
     ///
     /// Nodes that have not answered get them later.
     SetTenant: PATCH "/tenant", ClusterAdmin, Body<TenantChange> => Changed;
+    /// Disconnect the clients of a tenant, and refuse them and its keys. Its data stays.
+    SuspendTenant: POST "/tenant/suspend", ClusterAdmin, Body<TenantName> => Changed;
+    /// End the suspension of a tenant.
+    ResumeTenant: POST "/tenant/resume", ClusterAdmin, Body<TenantName> => Changed;
+    /// Delete a tenant with its sessions, retained messages, users, rules, keys, bans, settings and usage.
+    ///
+    /// Repeat the request, on any node, until the answer says `done`. Until then the tenant is suspended.
+    DeleteTenant: DELETE "/tenant", ClusterAdmin, Query<TenantName> => TenantDeletion;
 }
 
-/// What there is now, and what has gone through the live nodes since they started.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, ToSchema)]
+/// What there is now, and what has gone through. For one tenant that is all its traffic; for the whole cluster it is the
+/// traffic of the live nodes since they started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Figures {
     /// Connected clients.
     pub clients: u64,
@@ -34,7 +45,7 @@ pub struct Figures {
     /// Retained messages.
     pub retained: u64,
     pub retained_bytes: u64,
-    /// PUBLISH packets from clients.
+    /// Messages accepted from clients and from the API.
     pub messages_received: u64,
     /// PUBLISH packets to clients.
     pub messages_sent: u64,
@@ -113,6 +124,53 @@ impl Totals {
 pub struct Tenant {
     pub name: String,
     pub figures: Figures,
+    #[serde(default)]
+    pub state: TenantState,
+    pub plan: Option<String>,
+    /// The users that the API keeps for it.
+    #[serde(default)]
+    pub users: u64,
+}
+
+/// Whether a tenant is served.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum TenantState {
+    #[default]
+    Active,
+    Suspended,
+    Deleting,
+}
+
+/// A tenant to create.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewTenant {
+    pub tenant: String,
+    /// Keys of `[tenant.NAME]`, such as `plan`.
+    #[serde(default)]
+    #[schema(value_type = HashMap<String, Value>)]
+    pub settings: Map<String, Value>,
+}
+
+/// One tenant.
+#[derive(Clone, Debug, Serialize, Deserialize, IntoParams, ToSchema)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct TenantName {
+    /// The name of the tenant.
+    pub tenant: String,
+}
+
+/// How far the deletion of a tenant has come.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct TenantDeletion {
+    /// Nothing is left, and the name is free.
+    pub done: bool,
+    /// What has held it up last.
+    pub waiting_for: Option<String>,
+    /// Nodes that drop their copy when they are back.
+    pub unanswered: Vec<Unanswered>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
@@ -130,9 +188,9 @@ pub struct Setting {
     pub key: String,
     /// The value in force on the node that answers.
     pub value: Value,
-    /// `api`, `webhook`, `tenant`, `tenant_defaults` or `default`; the first wins.
+    /// `api`, `webhook`, `tenant`, `plan`, `tenant_defaults` or `default`; the first wins.
     pub source: String,
-    /// For a quota, which applies to each node: the highest use on any node.
+    /// For a quota: the highest use on any node, or the use of all nodes if `quota_scope` is `cluster`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub used: Option<u64>,
 }
@@ -142,6 +200,12 @@ pub struct Setting {
 pub struct TenantDetails {
     pub name: String,
     pub figures: Figures,
+    #[serde(default)]
+    pub state: TenantState,
+    pub plan: Option<String>,
+    /// The users that the API keeps for it.
+    #[serde(default)]
+    pub users: u64,
     pub settings: Vec<Setting>,
     pub unanswered: Vec<Unanswered>,
 }

@@ -1,7 +1,7 @@
 //! `bifroctl`, the operator's tool: the management API, credential files, node certificates, cluster administration,
 //! migration from other brokers, and a simple MQTT client.
 //!
-//! Secrets are never written to standard output or error, except a new API key.
+//! Secrets are never written to standard output or error, except a new API key and the generated secrets of users.
 
 mod certs;
 mod cluster;

@@ -142,7 +142,7 @@ fn verify(console: &mut Console<'_>, account: &Account, from_stdin: bool) -> Res
     writeln!(console.notes, "{}: the password of {login:?} is right", account.file.display()).map_err(CtlError::output)
 }
 
-fn new_password(console: &mut Console<'_>, from_stdin: bool) -> Result<String, CtlError> {
+pub(crate) fn new_password(console: &mut Console<'_>, from_stdin: bool) -> Result<String, CtlError> {
     let password = if from_stdin {
         read_password(console.input)?
     } else {

@@ -65,22 +65,27 @@ impl RuleFile {
     pub(super) fn load(path: &Path) -> Result<Self, LoadError> {
         let mut file = Self::default();
         for (number, line) in source::read_lines(path, FILE_BYTES_MAX)? {
-            let mut rule = parse_rule(&line).map_err(|problem| LoadError::line(path, number, problem))?;
-            rule.line = number;
-            if file.rules.len() >= RULES_MAX {
-                return Err(LoadError::line(
-                    path,
-                    number,
-                    format!("more than {RULES_MAX} rules; use `%c`, `%u` or `%t`"),
-                ));
-            }
-            file.push(rule);
+            file.add(number, &line).map_err(|problem| LoadError::line(path, number, problem))?;
         }
         let doubts = file.rules.iter().filter_map(|one| Some((one.line, doubt(one.names(), &one.rule.pattern)?)));
         for (line, why) in doubts.take(WARNINGS_MAX) {
             tracing::warn!("{}:{line}: this rule may never apply: {why}", path.display());
         }
         Ok(file)
+    }
+
+    /// Appends the rule of one line, or says what is wrong with it.
+    pub(super) fn add(&mut self, number: usize, line: &str) -> Result<(), String> {
+        let rule = FileRule { line: number, ..parse_rule(line)? };
+        if self.rules.len() >= RULES_MAX {
+            return Err(format!("more than {RULES_MAX} rules; use `%c`, `%u` or `%t`"));
+        }
+        self.push(rule);
+        Ok(())
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.rules.len()
     }
 
     fn push(&mut self, rule: FileRule) {

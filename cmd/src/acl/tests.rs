@@ -297,8 +297,8 @@ fn walked(rules: &[Walked], client: &ClientInfo, action: Action, topic: &str) ->
     let names = [&*client.tenant, &*client.user, &*client.client_id];
     let is_for =
         |wanted: &[Option<&str>; 3]| wanted.iter().zip(names).all(|(wanted, name)| wanted.is_none_or(|w| w == name));
-    let verdict = rules.iter().filter(|(wanted, _)| is_for(wanted)).find_map(|(_, rule)| check.evaluate(rule));
-    verdict.unwrap_or_else(|| check.refused())
+    let decides = rules.iter().filter(|(wanted, _)| is_for(wanted)).find(|(_, rule)| check.applies(rule));
+    check.verdict(decides.map_or(Effect::Deny, |(_, rule)| rule.effect))
 }
 
 /// A rule, and the tenant, user and client it is for.

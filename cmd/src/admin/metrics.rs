@@ -25,8 +25,9 @@ use std::sync::atomic::Ordering;
 /// Each shard counts the same things here, so a sum would count them several times.
 const OF_THE_CLUSTER: [&str; 2] = ["ranges_unled", "nodes_unheard"];
 
-/// The label for the sum of all tenants that are not listed individually.
+/// The label for the sum of all tenants that are not listed individually, and the one if a tenant has that name.
 const OTHER: &str = "other";
+const OTHER_IF_TAKEN: &str = "$other";
 
 /// The page as of now.
 ///
@@ -55,7 +56,7 @@ pub(super) fn encode(
     if let Some(metrics) = state.cluster.metrics() {
         node.sub_registry_with_prefix("cluster").register_collector(Box::new(ClusterCollector(metrics.clone())));
     }
-    node.sub_registry_with_prefix("api").register_collector(Box::new(ApiCollector(api.metrics().clone())));
+    node.sub_registry_with_prefix("api").register_collector(Box::new(ApiCollector(api.current_metrics())));
     node.register_collector(Box::new(TrafficCollector::new(state, tenant_metrics_max)));
     node.register_collector(Box::new(EventCollector(state.clone())));
     node.register_collector(Box::new(state.certificates.clone()));
@@ -115,14 +116,12 @@ impl Collector for ApiCollector {
 
 type Tenants = Vec<(TenantName, Arc<Quota>)>;
 
-/// The tenants with series of their own, and the others. One that is called like their sum is part of it.
-fn split_tenants(state: &AdminState, max: usize) -> (Tenants, Tenants) {
+/// The tenants with series of their own, the others, and the label of their sum.
+fn split_tenants(state: &AdminState, max: usize) -> (Tenants, Tenants, &'static str) {
     let mut listed = state.tenants.tenants();
-    let mut others = listed.split_off(max.min(listed.len()));
-    if !others.is_empty() {
-        others.extend(listed.extract_if(.., |(name, _)| &**name == OTHER));
-    }
-    (listed, others)
+    let others = listed.split_off(max.min(listed.len()));
+    let label = if listed.iter().any(|(name, _)| &**name == OTHER) { OTHER_IF_TAKEN } else { OTHER };
+    (listed, others, label)
 }
 
 /// The traffic of the listed tenants, and of all others together.
@@ -131,10 +130,10 @@ struct TrafficCollector(Vec<(String, Vec<Arc<TenantTraffic>>)>);
 
 impl TrafficCollector {
     fn new(state: &AdminState, max: usize) -> Self {
-        let (listed, others) = split_tenants(state, max);
+        let (listed, others, label) = split_tenants(state, max);
         let mut rows: Vec<_> = listed.iter().map(|(name, _)| (name.to_string(), state.tenants.traffic(name))).collect();
         if !others.is_empty() {
-            rows.push((OTHER.to_owned(), others.iter().flat_map(|(name, _)| state.tenants.traffic(name)).collect()));
+            rows.push((label.to_owned(), others.iter().flat_map(|(name, _)| state.tenants.traffic(name)).collect()));
         }
         Self(rows)
     }
@@ -262,7 +261,7 @@ struct TenantCollector(Vec<(Cow<'static, str>, Vec<Share>)>);
 
 impl TenantCollector {
     fn new(state: &AdminState, max: usize) -> Self {
-        let (listed, others) = split_tenants(state, max);
+        let (listed, others, label) = split_tenants(state, max);
         let shares = |quota: &Quota| {
             Resource::ALL.iter().map(|&r| Share { used: quota.used(r), limit: quota.limit(r) }).collect()
         };
@@ -273,7 +272,7 @@ impl TenantCollector {
             used: others.iter().fold(0, |sum, (_, quota)| quota.used(r).saturating_add(sum)),
             limit: 0,
         };
-        rows.extend((!others.is_empty()).then(|| (Cow::Borrowed(OTHER), Resource::ALL.iter().map(sum).collect())));
+        rows.extend((!others.is_empty()).then(|| (Cow::Borrowed(label), Resource::ALL.iter().map(sum).collect())));
         Self(rows)
     }
 }

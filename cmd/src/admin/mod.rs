@@ -147,9 +147,11 @@ pub(crate) fn start_with(config: &AdminConfig, state: AdminState, api: Arc<Api>)
         runtime.spawn(Server { router, tls, connections_max, metrics: metrics.clone() }.run(listener));
         address
     };
-    let all = |address| serve("admin.bind", address, router(&context), tls.clone(), ADMIN_CONNECTIONS_MAX);
+    let all = |address| {
+        serve("admin.bind", address, router(&context, config.metrics_need_key), tls.clone(), ADMIN_CONNECTIONS_MAX)
+    };
     let monitoring = |address| {
-        let router = monitoring::routes().with_state(context.clone());
+        let router = monitoring::probes().merge(monitoring::metrics_route()).with_state(context.clone());
         serve("admin.monitoring_bind", address, router, None, MONITORING_CONNECTIONS_MAX)
     };
     let address = config.bind.map(all).transpose()?;
@@ -164,17 +166,18 @@ pub(crate) fn start_with(config: &AdminConfig, state: AdminState, api: Arc<Api>)
     Ok(AdminHandle { address, monitoring_address, tls, runtime: handle, stop: Some(stop), thread: Some(thread) })
 }
 
-fn router(context: &Arc<Context>) -> Router {
+fn router(context: &Arc<Context>, metrics_need_key: bool) -> Router {
     let api = &context.api;
-    let with_key = older::routes(api.clone()).merge(api::router(api.clone()));
+    let (mut with_key, mut open) = (older::routes(api.clone()).merge(api::router(api.clone())), monitoring::probes());
+    match metrics_need_key {
+        true => with_key = with_key.merge(monitoring::metrics_route()),
+        false => open = open.merge(monitoring::metrics_route()),
+    }
     let for_browsers = with_key
         .route_layer(from_fn_with_state(api.clone(), api::guard))
         .route("/dashboard/{*name}", get(api::dashboard_files::file))
         .route("/", get(index).options(async || ()));
-    for_browsers
-        .layer(from_fn_with_state(context.clone(), guard::guard))
-        .merge(monitoring::routes())
-        .with_state(context.clone())
+    for_browsers.layer(from_fn_with_state(context.clone(), guard::guard)).merge(open).with_state(context.clone())
 }
 
 async fn index(State(context): State<Arc<Context>>, headers: HeaderMap) -> impl IntoResponse {

@@ -1,4 +1,4 @@
-//! The probes and the metrics. They need no key, and never wait for the API.
+//! The probes and the metrics. They need no key and never wait for the API, unless `admin.metrics_need_key` is set.
 
 use super::{Context, exposition, metrics};
 use crate::cells::Phase;
@@ -9,10 +9,13 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use std::sync::Arc;
 
+pub(super) fn metrics_route() -> Router<Arc<Context>> {
+    Router::new().route("/metrics", get(metrics_page))
+}
+
 /// HAProxy checks with OPTIONS unless it is told otherwise.
-pub(super) fn routes() -> Router<Arc<Context>> {
+pub(super) fn probes() -> Router<Arc<Context>> {
     Router::new()
-        .route("/metrics", get(metrics_page))
         .route("/healthz", get(healthz).options(healthz))
         .route("/foundedz", get(foundedz).options(foundedz))
         .route("/readyz", get(readyz).options(readyz))

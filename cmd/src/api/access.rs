@@ -10,6 +10,7 @@ use super::{Connection, clock, lock};
 use crate::auth::LoadError;
 use crate::directory::keys::StoredKey;
 use crate::directory::{Directory, Record};
+use crate::tenants::Policies;
 use axum::http::{HeaderMap, StatusCode, header};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -70,7 +71,7 @@ pub(super) trait Permissions {
     /// The tenant of a single thing: the one asked for, else the key's, else the default tenant.
     fn tenant(&self, asked: Option<String>) -> Result<String, Problem> {
         let tenant = self.scope(asked)?.unwrap_or_else(|| DEFAULT_TENANT.to_owned());
-        crate::config::check_tenant_name(&tenant).map_err(|problem| Problem::invalid("tenant", problem))?;
+        bifro_core::tenant::check_name(&tenant).map_err(|problem| Problem::invalid("tenant", problem))?;
         Ok(tenant)
     }
 }
@@ -132,13 +133,14 @@ pub(super) struct Access {
     /// The hash of the key in `admin.key_file`.
     file: Option<String>,
     directory: Arc<Directory>,
+    policies: Arc<Policies>,
     /// When each key was last used here, by id.
     used_at: Mutex<BTreeMap<String, Timestamp>>,
 }
 
 impl Access {
-    pub(super) fn new(file: Option<String>, directory: Arc<Directory>) -> Self {
-        Self { file, directory, used_at: Mutex::default() }
+    pub(super) fn new(file: Option<String>, directory: Arc<Directory>, policies: Arc<Policies>) -> Self {
+        Self { file, directory, policies, used_at: Mutex::default() }
     }
 
     pub(super) const fn has_file(&self) -> bool {
@@ -159,10 +161,15 @@ impl Access {
         lock(&self.used_at).get(id).copied()
     }
 
+    fn is_suspended(&self, principal: &Principal) -> bool {
+        principal.tenant.as_ref().is_some_and(|tenant| self.policies.is_suspended(tenant))
+    }
+
     /// Whether a principal would still be let in. Streams ask again and again.
     pub(super) fn still_admits(&self, principal: &Principal) -> bool {
         match principal.id.as_deref() {
             None => !self.has_keys(),
+            Some(_) if self.is_suspended(principal) => false,
             Some(id) => id == FILE_KEY || self.directory.get::<StoredKey>(&StoredKey::record(id)).is_some(),
         }
     }
@@ -199,6 +206,7 @@ impl Access {
         let is_open = !has_keys && !self.directory.keys(|keys| keys.has_history);
         let needs_no_key = if is_api { is_local && !has_keys && key.is_none() } else { is_local || is_open };
         match owner {
+            Some(owner) if self.is_suspended(&owner) => Err(Problem::forbidden("the tenant of this key is suspended")),
             Some(owner) => Ok(owner),
             None if needs_no_key => Ok(admin(None, "without a key")),
             None if key.is_some() => Err(unauthorized("the key is wrong, or was revoked")),

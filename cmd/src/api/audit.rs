@@ -2,9 +2,12 @@
 
 use super::{clock, lock};
 use axum::http::{Method, StatusCode, Uri};
-use bifro_api_types::Problem;
 use bifro_api_types::keys::Principal;
+use bifro_api_types::{PREFIX, Problem};
+use serde::de::IgnoredAny;
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -40,7 +43,14 @@ impl Audit {
         status: StatusCode,
         problem: Option<&Problem>,
     ) {
-        let (request, body, status) = (format!("{method} {uri}"), summary(body), status.as_u16());
+        let is_about_users = uri.path().strip_prefix(PREFIX).is_some_and(|path| path.starts_with("/user"));
+        // A caller may have put a password anywhere, so only known fields are kept.
+        let (request, body) = if is_about_users && ![Method::GET, Method::DELETE].contains(method) {
+            (format!("{method} {}", uri.path()), summary_of_users(body))
+        } else {
+            (format!("{method} {uri}"), summary(body))
+        };
+        let status = status.as_u16();
         let (key, key_id, problem) = (&who.name, who.id.as_deref(), problem.map(|problem| &*problem.detail));
         // As strings, which the log escapes.
         let text = body.as_ref().map(Value::to_string);
@@ -74,6 +84,19 @@ fn summary(body: &[u8]) -> Option<Value> {
     let Some(mut value) = parsed else { return (!body.is_empty()).then(|| json!({ "bytes": body.len() })) };
     redact(&mut value);
     Some(value)
+}
+
+/// The harmless fields of a body that changes users. Of an import, only the number of users is kept.
+fn summary_of_users(body: &[u8]) -> Option<Value> {
+    const KEPT: [&str; 8] =
+        ["tenant", "user", "roles", "disabled", "generate_secret", "generate_secrets", "keep_old_s", "dry_run"];
+    let field = |(name, value): (String, &RawValue)| match &*name {
+        "users" => Some((name, serde_json::from_str::<Vec<IgnoredAny>>(value.get()).ok()?.len().into())),
+        "csv" => Some((name, json!({ "bytes": value.get().len() }))),
+        kept if KEPT.contains(&kept) => Some((name, summary(value.get().as_bytes())?)),
+        _ => None,
+    };
+    Some(serde_json::from_slice::<BTreeMap<String, &RawValue>>(body).ok()?.into_iter().filter_map(field).collect())
 }
 
 fn redact(value: &mut Value) {

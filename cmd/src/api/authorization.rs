@@ -1,31 +1,27 @@
 //! Asks `admin.authorization_url` whether a client may use a topic.
 
 use super::local::Local;
-use super::lock;
 use super::selector::address_of;
 use super::shards::SHARD_TIMEOUT;
 use super::walk::RETRY_PAUSE;
 use super::webhooks::Webhooks;
 use crate::auth::http_client::{CallError, body};
 use crate::cells::Phase;
+use crate::turns::FairTurns;
 use bifro_api_types::clients::Protocol;
 use bifro_core::client::Client;
 use bifro_core::ids::{ShardId, Slot};
 use bifro_core::plugin::Action;
-use bifro_core::tenant::TenantName;
 use bifro_mqtt::session::Question;
 use bifro_net::broker::{AdminCommand, Decisions, TopicService};
 use reqwest::{Method, Url};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Semaphore;
 
-/// Requests under way at most, and of these for one tenant, which must not starve the others. Further ones wait.
-const REQUESTS_MAX: usize = 64;
-const TENANT_REQUESTS_MAX: usize = 48;
+/// Requests under way for one tenant. Small tenants can have a quarter more. Further ones wait.
+const REQUESTS_MAX: u64 = 48;
 /// How long a client waits for an answer, its turn included.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes of an answer at most: enough for the most filters in a packet.
@@ -47,12 +43,7 @@ impl TopicService for Asker {
 /// Makes the shards ask, if there is a URL. Returns only when all of them do, so that no client is served without.
 pub(super) async fn start(webhooks: &Arc<Webhooks>) {
     let Some(url) = webhooks.service.authorization_url.clone() else { return };
-    let authorizer = Authorizer {
-        webhooks: webhooks.clone(),
-        url,
-        turns: Semaphore::new(REQUESTS_MAX),
-        tenant_turns: Mutex::default(),
-    };
+    let authorizer = Authorizer { webhooks: webhooks.clone(), url, turns: FairTurns::new(REQUESTS_MAX) };
     let asker = Arc::new(Asker { authorizer: Arc::new(authorizer), runtime: tokio::runtime::Handle::current() });
     let Local { shards, state, .. } = &*webhooks.local;
     while shards.ask_all(SHARD_TIMEOUT, |reply| AdminCommand::Authorize(asker.clone(), reply)).await.is_err() {
@@ -69,8 +60,7 @@ pub(super) async fn start(webhooks: &Arc<Webhooks>) {
 struct Authorizer {
     webhooks: Arc<Webhooks>,
     url: Url,
-    turns: Semaphore,
-    tenant_turns: Mutex<HashMap<TenantName, Arc<Semaphore>>>,
+    turns: FairTurns,
 }
 
 impl Authorizer {
@@ -90,9 +80,7 @@ impl Authorizer {
     }
 
     async fn ask(&self, client: &Client, Question { action, topics }: &Question) -> Result<Vec<bool>, CallError> {
-        let new = || Arc::new(Semaphore::new(TENANT_REQUESTS_MAX));
-        let own = lock(&self.tenant_turns).entry(client.tenant.clone()).or_insert_with(new).clone();
-        let _turn = (own.acquire().await, self.turns.acquire().await);
+        let _turn = self.turns.take(&client.tenant, 1).await;
         let request = json!({
             "tenant": &*client.tenant, "client_id": client.client_id, "user": client.user, "address": address_of(client),
             "protocol": Protocol::from(client.version), "topics": topics,

@@ -2,7 +2,10 @@
 //! travels as its name, a line break and JSON, so that releases can add calls and fields.
 
 use super::local::Local;
-use super::{Api, cluster, dashboard, figures, locate, refusals, replication, routes, streams, sys, walk};
+use super::{
+    Api, accounts, cluster, dashboard, deletion, figures, locate, quotas, refusals, replication, routes, streams, sys,
+    usage, walk,
+};
 use crate::cells::Phase;
 use bifro_api_types::{Problem, Unanswered};
 use bifro_cluster::{CALL_BYTES_MAX, CallError, CallHandler};
@@ -53,7 +56,8 @@ macro_rules! calls {
 fn all_calls() -> Vec<Served> {
     let of_cluster = [cluster::drain::calls(), cluster::moving::calls(), dashboard::recorder::calls()];
     let others = [figures::calls(), locate::calls(), refusals::calls(), replication::calls(), streams::calls()];
-    [of_cluster.concat(), others.concat(), routes::calls(), sys::calls(), walk::calls()].concat()
+    let of_tenants = [accounts::calls(), deletion::calls(), quotas::calls(), usage::calls()];
+    [of_cluster.concat(), of_tenants.concat(), others.concat(), routes::calls(), sys::calls(), walk::calls()].concat()
 }
 
 /// A live node.
@@ -147,6 +151,11 @@ pub(super) struct Answers<T> {
 }
 
 impl<T> Answers<T> {
+    /// The ids of the nodes that have answered.
+    pub(super) fn nodes(&self) -> Vec<String> {
+        self.answers.iter().map(|(member, _)| member.id.to_string()).collect()
+    }
+
     pub(super) fn split(self) -> (impl Iterator<Item = T>, Vec<Unanswered>) {
         (self.answers.into_iter().map(|(_, answer)| answer), self.unanswered)
     }

@@ -3,12 +3,15 @@
 use super::lock;
 use super::streams::STREAMS_MAX;
 use crate::config::ADMIN_CONNECTIONS_MAX;
+use crate::turns::{FairTurns, Turn};
+use axum::http::StatusCode;
 use bifro_api_types::Problem;
+use futures_util::future::OptionFuture;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
 /// Time limit for a whole request, including the response.
@@ -16,14 +19,20 @@ pub(crate) const CONNECTION_DEADLINE: Duration = Duration::from_secs(15);
 /// Requests that run at one time, and those that may wait for their turn.
 const RUNNING_MAX: usize = 64;
 const WAITING_MAX: usize = 320;
+/// Of these, the keys of one tenant can have this many, and those of small tenants a quarter more. So the platform
+/// always has room.
+const TENANTS_RUNNING_MAX: u64 = 32;
+const TENANTS_WAITING_MAX: u64 = 192;
 /// How long a request waits for its turn, or for room for its body.
 const WAIT_MAX: Duration = Duration::from_secs(10);
-/// Bytes of all large bodies together. A body of a restore may be larger, and then is the only one.
+/// Bytes of the large bodies of one tenant, or of the platform. A body of a restore may be larger, and uses all of it.
 const BODIES_BYTES_MAX: usize = 96 << 20;
 /// Bodies up to this size never wait, so a slow upload cannot hold back a ban.
 const SMALL_BODY_BYTES: usize = 64 << 10;
 /// Rankings that a node makes at one time. Each holds a counter for each client.
-const RANKINGS_MAX: usize = 8;
+const RANKINGS_MAX: u64 = 8;
+/// Passwords that a node hashes for the API at one time. Each takes a core, and 19 MiB.
+const HASHES_MAX: u64 = 1;
 
 const _: () = assert!(RUNNING_MAX + WAITING_MAX + STREAMS_MAX + 64 <= ADMIN_CONNECTIONS_MAX, "probes have room");
 
@@ -36,8 +45,11 @@ pub(crate) struct Connection {
     is_admitted: AtomicBool,
     is_stream: AtomicBool,
     /// When it is closed, and its place among the [`RUNNING_MAX`].
-    lease: Mutex<(Instant, Option<OwnedSemaphorePermit>)>,
+    lease: Mutex<(Instant, Option<Place>)>,
 }
+
+/// A place among all requests, and among those of tenants.
+type Place = (OwnedSemaphorePermit, Option<Turn>);
 
 impl Connection {
     pub(crate) fn new(peer: SocketAddr, own: Option<SocketAddr>) -> Self {
@@ -75,8 +87,11 @@ impl Connection {
 pub(super) struct Turns {
     running: Arc<Semaphore>,
     waiting: Semaphore,
-    body_bytes: Semaphore,
-    rankings: Semaphore,
+    tenants_running: FairTurns,
+    tenants_waiting: FairTurns,
+    body_bytes: FairTurns,
+    rankings: FairTurns,
+    pub(super) hashes: FairTurns,
     /// Held while this node decides on a drain.
     pub(super) drains: tokio::sync::Mutex<()>,
 }
@@ -86,37 +101,48 @@ impl Default for Turns {
         Self {
             running: Arc::new(Semaphore::new(RUNNING_MAX)),
             waiting: Semaphore::new(WAITING_MAX),
-            body_bytes: Semaphore::new(BODIES_BYTES_MAX),
-            rankings: Semaphore::new(RANKINGS_MAX),
+            tenants_running: FairTurns::new(TENANTS_RUNNING_MAX),
+            tenants_waiting: FairTurns::new(TENANTS_WAITING_MAX),
+            body_bytes: FairTurns::new(BODIES_BYTES_MAX as u64),
+            rankings: FairTurns::capped(RANKINGS_MAX),
+            hashes: FairTurns::new(HASHES_MAX),
             drains: tokio::sync::Mutex::default(),
         }
     }
 }
 
-async fn within<T, E>(wait: Duration, turn: impl Future<Output = Result<T, E>>) -> Option<T> {
-    timeout(wait, turn).await.ok()?.ok()
-}
-
 impl Turns {
     /// Waits until the connection's request may run. It keeps its place until the response is sent.
-    pub(super) async fn admit(&self, connection: &Connection) -> Result<(), Problem> {
+    pub(super) async fn admit(&self, connection: &Connection, tenant: Option<&str>) -> Result<(), Problem> {
         let busy = || {
             let detail =
                 format!("a node runs {RUNNING_MAX} requests at once, and {WAITING_MAX} more can wait: try again");
             Problem::unavailable(detail)
         };
+        let too_many =
+            || Problem::new(StatusCode::TOO_MANY_REQUESTS, "too many requests of this tenant wait: send fewer at once");
+        let tenant = tenant.map(Into::into);
+        let _share =
+            tenant.as_ref().map(|tenant| self.tenants_waiting.try_take(tenant).ok_or_else(too_many)).transpose()?;
         let _waiting = self.waiting.try_acquire().map_err(|_| busy())?;
         connection.is_admitted.store(true, Ordering::Relaxed);
-        let turn = within(WAIT_MAX, self.running.clone().acquire_owned()).await;
+        let place = async {
+            let own = OptionFuture::from(tenant.as_ref().map(|tenant| self.tenants_running.take(tenant, 1))).await;
+            Some((self.running.clone().acquire_owned().await.ok()?, own))
+        };
+        let turn = timeout(WAIT_MAX, place).await.ok().flatten();
         connection.is_admitted.store(turn.is_some(), Ordering::Relaxed);
         *lock(&connection.lease) = (Instant::now() + CONNECTION_DEADLINE, Some(turn.ok_or_else(busy)?));
         Ok(())
     }
 
     /// Waits until there is room for a body of this size.
-    pub(super) async fn reserve_body(&self, bytes: usize) -> Result<SemaphorePermit<'_>, Problem> {
-        let counted = if bytes <= SMALL_BODY_BYTES { 0 } else { bytes.min(BODIES_BYTES_MAX) };
-        within(WAIT_MAX, self.body_bytes.acquire_many(counted as u32)).await.ok_or_else(|| {
+    pub(super) async fn reserve_body(&self, bytes: usize, tenant: Option<&str>) -> Result<Option<Turn>, Problem> {
+        if bytes <= SMALL_BODY_BYTES {
+            return Ok(None);
+        }
+        let (tenant, counted) = (tenant.unwrap_or_default().into(), bytes.min(BODIES_BYTES_MAX) as u64);
+        timeout(WAIT_MAX, self.body_bytes.take(&tenant, counted)).await.map(Some).map_err(|_| {
             Problem::unavailable(format!(
                 "a node takes {} MiB of request bodies at once: try again",
                 BODIES_BYTES_MAX >> 20
@@ -124,9 +150,9 @@ impl Turns {
         })
     }
 
-    pub(super) async fn begin_ranking(&self) -> Result<SemaphorePermit<'_>, Problem> {
-        let busy = || Problem::unavailable(format!("a node makes {RANKINGS_MAX} rankings at once: try again"));
-        within(WAIT_MAX / 2, self.rankings.acquire()).await.ok_or_else(busy)
+    pub(super) async fn begin_ranking(&self, tenant: Option<&str>) -> Result<Turn, Problem> {
+        let busy = |_| Problem::unavailable(format!("a node makes {RANKINGS_MAX} rankings at once: try again"));
+        timeout(WAIT_MAX / 2, self.rankings.take(&tenant.unwrap_or_default().into(), 1)).await.map_err(busy)
     }
 }
 
@@ -139,7 +165,8 @@ mod tests {
     async fn requests_run_then_wait_and_then_are_refused() {
         let (turns, new) = (Turns::default(), || Connection::new(([127, 0, 0, 1], 1).into(), None));
         let connections: Vec<_> = (0..=RUNNING_MAX + WAITING_MAX).map(|_| new()).collect();
-        let mut requests: Vec<_> = connections.iter().map(|connection| Box::pin(turns.admit(connection))).collect();
+        let mut requests: Vec<_> =
+            connections.iter().map(|connection| Box::pin(turns.admit(connection, None))).collect();
         let mut outcomes = Vec::new();
         for request in &mut requests {
             outcomes.push(tokio::task::unconstrained(request).now_or_never().map(|outcome| outcome.is_ok()));
@@ -151,12 +178,30 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn one_tenant_leaves_room_for_others_and_all_leave_room_for_the_platform() {
+        let turns = Turns::default();
+        let connections = Vec::from_iter((0..2_000).map(|_| Connection::new(([127, 0, 0, 1], 1).into(), None)));
+        let (mut connections, mut waiting) = (connections.iter(), Vec::new());
+        let running = [Some("a"), Some("b"), Some("c"), Some("d"), Some("e"), None].map(|tenant| {
+            let requests = connections.by_ref().take(300).map(|connection| Box::pin(turns.admit(connection, tenant)));
+            let is_running = |mut request| {
+                let outcome = tokio::task::unconstrained(&mut request).now_or_never();
+                waiting.push(request);
+                outcome == Some(Ok(()))
+            };
+            requests.map(is_running).filter(|&is_running| is_running).count()
+        });
+        assert_eq!(running, [32, 4, 2, 1, 1, 24]);
+    }
+
+    #[tokio::test]
     async fn large_bodies_share_a_budget_and_small_ones_pass_them() {
         let turns = Turns::default();
-        let restore = turns.reserve_body(2 * BODIES_BYTES_MAX).await.expect("it is alone");
-        let mut large = Box::pin(turns.reserve_body(SMALL_BODY_BYTES + 1));
+        let restore = turns.reserve_body(2 * BODIES_BYTES_MAX, None).await.expect("it is alone");
+        let mut large = Box::pin(turns.reserve_body(SMALL_BODY_BYTES + 1, None));
         assert!(large.as_mut().now_or_never().is_none());
-        assert!(turns.reserve_body(SMALL_BODY_BYTES).now_or_never().is_some_and(|room| room.is_ok()));
+        assert!(turns.reserve_body(SMALL_BODY_BYTES, None).now_or_never().is_some_and(|room| room.is_ok()));
+        assert!(turns.reserve_body(1 << 20, Some("small")).now_or_never().is_some_and(|room| room.is_ok()));
         drop(restore);
         assert!(large.await.is_ok());
     }

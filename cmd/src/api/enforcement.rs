@@ -1,15 +1,16 @@
-//! Puts bans and the settings of tenants in force on this node's shards.
+//! Puts bans, settings of tenants and changes of users in force on this node's shards.
 
 use super::clock::{self, STEP_US};
 use super::local::Local;
 use super::shards::{DISCONNECTED_PER_TURN, SHARD_TIMEOUT};
-use crate::directory::{Directory, Record, SETTINGS, bans};
+use crate::accounts::Consequences;
+use crate::directory::{Directory, PLANS, Record, SETTINGS, bans};
 use crate::tenants::Overrides;
 use bifro_api_types::Problem;
 use bifro_core::admin::{SLICE_WORK, Scan, Selection};
 use bifro_core::client::ClientInfo;
 use bifro_mqtt::reason::Reason;
-use bifro_net::broker::{AdminCommand, ClientAction, Disconnection};
+use bifro_net::broker::{AdminCommand, ClientAction, Disconnection, RevokedUsers};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,9 +19,12 @@ use std::time::Duration;
 /// How often the cluster's time is read, and bans are ended.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The tenant of a record, if it is a setting.
-fn tenant_of(record: &Record) -> Option<String> {
-    Some(record.key.strip_prefix(SETTINGS)?.split_once('/')?.0.to_owned())
+/// The tenants, or the plans, of which there are settings among the records.
+fn names_in<'a>(prefix: &str, records: impl IntoIterator<Item = &'a Record>) -> BTreeSet<String> {
+    records
+        .into_iter()
+        .filter_map(|record| Some(record.key.strip_prefix(prefix)?.split_once('/')?.0.to_owned()))
+        .collect()
 }
 
 /// The clients of some tenants.
@@ -30,6 +34,16 @@ struct OfTenants(BTreeSet<String>);
 impl Selection for OfTenants {
     fn has_client(&self, client: &ClientInfo) -> bool {
         self.0.contains(&*client.tenant)
+    }
+}
+
+/// The clients of some users.
+#[derive(Debug)]
+struct OfUsers(Arc<RevokedUsers>);
+
+impl Selection for OfUsers {
+    fn has_client(&self, client: &ClientInfo) -> bool {
+        self.0.get(&client.tenant).is_some_and(|users| users.contains(&client.user))
     }
 }
 
@@ -45,7 +59,7 @@ impl Enforcer {
     /// Puts the stored settings in force. Call it before the shards start.
     pub(super) fn new(local: Arc<Local>, directory: Arc<Directory>) -> Self {
         let enforcer = Self { local, directory, owes_bans: AtomicBool::new(false) };
-        enforcer.load_tenants(enforcer.directory.read(SETTINGS, "", |records| records.filter_map(tenant_of).collect()));
+        enforcer.load(|prefix| enforcer.directory.read(prefix, "", |records| names_in(prefix, records)));
         enforcer
     }
 
@@ -57,23 +71,51 @@ impl Enforcer {
 
     /// Puts in force what these new records have changed.
     pub(super) async fn apply(&self, records: &[Record]) {
-        self.announce_tenants(self.load_tenants(records.iter().filter_map(tenant_of).collect())).await;
+        self.announce_tenants(self.load(|prefix| names_in(prefix, records))).await;
         if records.iter().any(|record| record.key.starts_with(bans::RECORDS)) {
             self.enforce_bans().await;
         }
     }
 
-    /// What the API has set for a tenant.
-    pub(super) fn overrides_of(&self, tenant: &str) -> Overrides {
-        let prefix = format!("{SETTINGS}{tenant}/");
+    /// Disconnects the clients that have lost their user, and applies new rules to the others.
+    pub(super) async fn apply_accounts(&self, Consequences { revoked, reruled, gone }: &Consequences) {
+        let mut outcome = self.recheck(reruled.clone()).await;
+        if !revoked.is_empty() {
+            let (users, why) = (Arc::new(revoked.clone()), "the user was deleted or disabled, or has a new password");
+            // A shard that does not answer in time still runs the command.
+            let _ = self.local.shards.ask_all(SHARD_TIMEOUT, |reply| AdminCommand::Revoke(users.clone(), reply)).await;
+            outcome = outcome.and(self.disconnect(Arc::new(OfUsers(users)), Reason::NOT_AUTHORIZED, why).await);
+        }
+        if !gone.is_empty() {
+            let tenants = Arc::new(OfTenants(gone.clone()));
+            outcome = outcome.and(self.disconnect(tenants, Reason::NOT_AUTHORIZED, "the tenant was deleted").await);
+        }
+        if let Err(Problem { detail: problem, .. }) = outcome {
+            tracing::warn!(
+                problem,
+                "a change of users or rules may apply to some clients only when they connect again"
+            );
+        }
+    }
+
+    /// What the API has set for a tenant, or for a plan.
+    pub(super) fn overrides_of(&self, prefix: &str, name: &str) -> Overrides {
+        let prefix = format!("{prefix}{name}/");
         let pair = |record: &Record| (record.key[prefix.len()..].to_owned(), record.value.clone());
         self.directory.read(&prefix, "", |records| records.map(pair).collect())
     }
 
-    /// Gives the policy what the records say of some tenants. Returns those of which the shards must be told.
-    fn load_tenants(&self, mut tenants: BTreeSet<String>) -> BTreeSet<String> {
-        tenants.retain(|tenant| self.local.policies.set(tenant, self.overrides_of(tenant), &self.local.registry));
-        tenants
+    /// Gives the policy what the records say of some plans and tenants, which `names` returns for their prefix. Returns
+    /// the tenants of which the shards must be told.
+    fn load(&self, names: impl Fn(&str) -> BTreeSet<String>) -> BTreeSet<String> {
+        let Local { policies, registry, .. } = &*self.local;
+        let mut changed = BTreeSet::new();
+        for plan in names(PLANS) {
+            changed.extend(policies.set_plan(&plan, self.overrides_of(PLANS, &plan), registry));
+        }
+        let is_changed = |tenant: &String| policies.set(tenant, self.overrides_of(SETTINGS, tenant), registry);
+        changed.extend(names(SETTINGS).into_iter().filter(is_changed));
+        changed
     }
 
     /// Makes all shards take a tenant from the registry.
@@ -83,23 +125,33 @@ impl Enforcer {
 
     /// Tells the shards of new settings, and applies them to connected clients.
     pub(super) async fn announce_tenants(&self, changed: BTreeSet<String>) {
-        if changed.is_empty() {
-            return;
-        }
         let mut outcome = Ok(());
         for tenant in &changed {
             outcome = outcome.and(self.introduce(tenant).await);
         }
-        let scan =
-            Scan { selection: Arc::new(OfTenants(changed)), from: 0, limit: SLICE_WORK, lists_subscriptions: false };
-        if let Err(problem) =
-            outcome.and(self.local.shards.for_each_client(scan, ClientAction::Recheck, |_, _| {}).await)
-        {
+        if let Err(problem) = outcome.and(self.recheck(changed).await) {
             tracing::warn!(
                 problem = problem.detail,
                 "new settings of a tenant may not apply to all its clients before a reload"
             );
         }
+    }
+
+    /// Applies the current settings and rules to the clients of some tenants.
+    async fn recheck(&self, tenants: BTreeSet<String>) -> Result<(), Problem> {
+        if tenants.is_empty() {
+            return Ok(());
+        }
+        let scan =
+            Scan { selection: Arc::new(OfTenants(tenants)), from: 0, limit: SLICE_WORK, lists_subscriptions: false };
+        self.local.shards.for_each_client(scan, ClientAction::Recheck, |_, _| {}).await
+    }
+
+    /// Disconnects clients without their wills.
+    async fn disconnect(&self, selection: Arc<dyn Selection>, reason: Reason, detail: &str) -> Result<(), Problem> {
+        let how = Disconnection { reason, detail: detail.into(), server_reference: None, publishes_will: false };
+        let scan = Scan { selection, from: 0, limit: DISCONNECTED_PER_TURN, lists_subscriptions: false };
+        self.local.shards.for_each_client(scan, ClientAction::Disconnect(Arc::new(how)), |_, _| {}).await
     }
 
     /// Gives the shards the bans in force, and disconnects the clients that they apply to.
@@ -108,14 +160,7 @@ impl Enforcer {
         let tell = |&shard: &usize| shards.tell(shard, AdminCommand::Bans(index.clone().map(|index| index as _)));
         let mut is_done = shards.all().filter(tell).count() == shards.all().len();
         if let Some(selection) = index {
-            let how = Disconnection {
-                reason: Reason::BANNED,
-                detail: "banned".into(),
-                server_reference: None,
-                publishes_will: false,
-            };
-            let scan = Scan { selection, from: 0, limit: DISCONNECTED_PER_TURN, lists_subscriptions: false };
-            is_done &= shards.for_each_client(scan, ClientAction::Disconnect(Arc::new(how)), |_, _| {}).await.is_ok();
+            is_done &= self.disconnect(selection, Reason::BANNED, "banned").await.is_ok();
         }
         self.owes_bans.fetch_or(!is_done, Ordering::Relaxed);
     }

@@ -1,13 +1,14 @@
 //! The figures of tenants, and of the whole cluster.
 
-use super::Api;
 use super::calls::Call;
 use super::local::Local;
+use super::{Api, usage};
 use bifro_api_types::tenants::{Figures, Totals};
 use bifro_api_types::{Problem, Unanswered};
 use bifro_core::metrics::{ShardMetrics, TenantTraffic};
-use bifro_core::settings::Resource;
+use bifro_core::settings::{QuotaScope, Resource};
 use bifro_core::tenant::TenantCtx;
+use bifro_net::broker::TenantPolicy;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -56,14 +57,24 @@ impl Call for Count {
             .iter()
             .map(|tenant| of_tenant(&api.local, tenant))
             .fold(Figures::default(), Figures::plus);
-        let named = |name: &String| {
-            api.local.registry.find(name).map(|tenant| of_tenant(&api.local, &tenant)).unwrap_or_default()
-        };
-        Ok(Counted { all, totals, tenants: self.tenants.iter().map(named).collect() })
+        Ok(Counted { all, totals, tenants: self.tenants.iter().map(|name| of_name(api, name)).collect() })
     }
 }
 
-/// The figures of a tenant on this node.
+/// The figures of a tenant on this node, with the traffic before its last start.
+pub(super) fn of_name(api: &Api, name: &str) -> Figures {
+    let running = api.local.registry.find(name).map(|tenant| of_tenant(&api.local, &tenant));
+    usage::with_earlier(api, name, running.unwrap_or_default())
+}
+
+/// The keys of a tenant's quotas against which the use of all nodes counts together.
+pub(super) fn summed_quotas(api: &Api, tenant: &str) -> Vec<String> {
+    let is_of_cluster = api.local.policies.policy(tenant).0.quota_scope == QuotaScope::Cluster;
+    let summed = Resource::ALL.iter().filter(|resource| is_of_cluster && !resource.is_on_every_node());
+    summed.map(|resource| format!("quota.{}", resource.key())).collect()
+}
+
+/// The figures of a tenant in this process.
 pub(super) fn of_tenant(local: &Local, tenant: &TenantCtx) -> Figures {
     let (used, shards) = (|resource| tenant.quota.used(resource), local.registry.traffic(tenant.idx));
     let sum = |read: fn(&TenantTraffic) -> u64| shards.iter().map(|shard| read(shard)).sum();
@@ -85,11 +96,14 @@ pub(super) fn of_tenant(local: &Local, tenant: &TenantCtx) -> Figures {
 /// The figures of all nodes together.
 pub(super) async fn count(api: &Arc<Api>, tenants: Vec<String>) -> (Counted, Vec<Unanswered>) {
     let none = Counted { tenants: vec![Figures::default(); tenants.len()], ..Counted::default() };
-    let (nodes, unanswered) = api.call_all(Count { tenants }).await.split();
+    let answers = api.call_all(Count { tenants: tenants.clone() }).await;
+    let (answered, (nodes, unanswered)) = (answers.nodes(), answers.split());
     let join = |sum: Counted, node: Counted| Counted {
         all: sum.all.join(node.all),
         totals: sum.totals.join(node.totals),
         tenants: sum.tenants.into_iter().zip(node.tenants).map(|(sum, node)| sum.join(node)).collect(),
     };
-    (nodes.fold(none, join), unanswered)
+    let mut sum = nodes.fold(none, join);
+    sum.tenants.iter_mut().zip(&tenants).for_each(|(sum, name)| *sum = usage::with_absent(api, name, *sum, &answered));
+    (sum, unanswered)
 }

@@ -4,16 +4,16 @@ use super::access::{Permissions, is_local};
 use super::connection::CONNECTION_DEADLINE;
 use super::{Api, Connection, lock, problem, replication};
 use crate::cells::Phase;
+use crate::turns::Turn;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
-use axum::http::{Method, StatusCode};
+use axum::http::{Method, StatusCode, Uri};
 use axum::middleware::Next;
 use axum::response::Response;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::{Access, PREFIX, Problem};
 use std::sync::Arc;
-use tokio::sync::SemaphorePermit;
 
 /// Bytes of a request's body: the largest payload of a cluster as base64, and some room.
 const BODY_BYTES_MAX: usize = 24 << 20;
@@ -34,16 +34,13 @@ pub(crate) async fn guard(State(api): State<Arc<Api>>, mut request: Request, nex
             return problem::response(refusal);
         }
     };
-    if let Err(refusal) = api.turns.admit(&connection).await {
+    if let Err(refusal) = api.turns.admit(&connection, who.tenant.as_deref()).await {
         metrics.requests_refused.add(1);
         return problem::response(refusal);
     }
     let allowed = allow(&api, &who, &connection, &request);
     request.extensions_mut().insert(who.clone());
-    // A backup changes nothing, but who has taken all data is worth a line.
-    let begins_backup =
-        request.uri().path().strip_prefix(PREFIX) == Some("/backup") && request.uri().query().is_none_or(str::is_empty);
-    if request.method().is_safe() && !begins_backup {
+    if request.method().is_safe() && !begins_export(request.uri()) {
         return run(allowed, request.map(|_| Body::empty()), next).await;
     }
     // On its own task, so that a caller who hangs up can neither cut a write in two nor escape the audit.
@@ -63,6 +60,18 @@ pub(crate) async fn guard(State(api): State<Arc<Api>>, mut request: Request, nex
         response
     });
     written.await.unwrap_or_else(|_| problem::response(Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "see the log")))
+}
+
+/// An export changes nothing, but who has taken data or hashes is worth a line in the audit log.
+fn begins_export(uri: &Uri) -> bool {
+    let mut query =
+        form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).filter(|(_, value)| !value.is_empty());
+    let is_export = match uri.path().strip_prefix(PREFIX) {
+        Some("/backup") => true,
+        Some("/users") => query.clone().any(|(name, _)| name == "with_hashes"),
+        _ => false,
+    };
+    is_export && query.all(|(name, _)| name != "cursor")
 }
 
 /// Each route of the API checks its own role. For the older routes that happens here.
@@ -91,17 +100,16 @@ async fn run(allowed: Result<(), Problem>, request: Request, next: Next) -> Resp
 }
 
 /// Returns the body, and its room among all bodies.
-async fn read_body<'a>(
-    api: &'a Api,
-    who: &Principal,
-    parts: &Parts,
-    body: Body,
-) -> Result<(Bytes, SemaphorePermit<'a>), Problem> {
+async fn read_body(api: &Api, who: &Principal, parts: &Parts, body: Body) -> Result<(Bytes, Option<Turn>), Problem> {
     let is_restore =
         parts.uri.path().strip_prefix(PREFIX) == Some("/restore") && who.require(Access::ClusterAdmin).is_ok();
     let most = if is_restore { RESTORED_BYTES_MAX } else { BODY_BYTES_MAX };
     let announced = body.size_hint().upper().map_or(most, |bytes| bytes.min(most as u64) as usize);
-    let room = api.turns.reserve_body(announced).await.inspect_err(|_| api.metrics().requests_refused.add(1))?;
+    let room = api
+        .turns
+        .reserve_body(announced, who.tenant.as_deref())
+        .await
+        .inspect_err(|_| api.metrics().requests_refused.add(1))?;
     let Ok(Ok(bytes)) = tokio::time::timeout(CONNECTION_DEADLINE, axum::body::to_bytes(body, most)).await else {
         api.metrics().requests_too_large.add(1);
         let detail = format!("the body is incomplete, or larger than {} MiB: send less at once", most >> 20);

@@ -3,6 +3,7 @@
 use super::ApiMetrics;
 use super::clock::ClusterClock;
 use super::shards::Shards;
+use crate::auth::AuthPlane;
 use crate::cells::AdminState;
 use crate::tenants::Policies;
 use bifro_api_types::Problem;
@@ -24,6 +25,7 @@ pub(crate) struct Process {
     pub(crate) nonce: u64,
     /// Protocol and address of each listener.
     pub(crate) listeners: Vec<(&'static str, String)>,
+    pub(crate) auth: AuthPlane,
 }
 
 #[derive(Debug)]
@@ -69,6 +71,14 @@ impl Local {
 
     pub(super) fn listeners(&self) -> &[(&'static str, String)] {
         self.process.get().map_or(&[], |process| &process.listeners)
+    }
+
+    /// Copies the load of authentication into the metrics.
+    pub(super) fn measure_logins(&self) {
+        let Some(usage) = self.process.get().map(|process| process.auth.usage()) else { return };
+        self.metrics.password_checks.set(usage.hashes_pending as u64);
+        self.metrics.password_checks_refused.set(usage.hashes_refused);
+        self.metrics.login_calls.set(usage.http_pending as u64);
     }
 
     pub(super) fn uptime(&self) -> Duration {

@@ -14,6 +14,13 @@ metric_cells! {
         client_scans: Counter, "Searches for one client that scanned all connections, because the session dict was incomplete.";
         calls_unanswered: Counter, "Calls that another node did not answer.";
         records: Gauge, "Bans, keys and settings of tenants that are kept, deleted ones included.";
+        records_refused: Counter, "Changes refused because there is no room for more bans, keys, settings, users or rules.";
+        users: Gauge, "Users that the management API keeps.";
+        accounts_bytes: Gauge, "Memory of users and their rules, deleted ones included.";
+        quota_rounds: Counter, "Rounds in which this node has divided the quotas that hold for the whole cluster.";
+        password_checks: Gauge, "Passwords that wait to be checked, or are being checked.";
+        password_checks_refused: Counter, "Logins refused because auth.hash_queue_max was reached.";
+        login_calls: Gauge, "Calls to auth.http that wait or are under way.";
         streams: Gauge, "Open streams of events.";
         streams_refused: Counter, "Streams refused because too many are open.";
         stream_events_dropped: Counter, "Events left out of streams: sampled away, or not read in time.";

@@ -9,6 +9,7 @@
 mod calls;
 
 mod access;
+mod accounts;
 mod audit;
 mod authorization;
 mod clock;
@@ -16,7 +17,9 @@ pub(crate) mod cluster;
 mod connection;
 mod cursors;
 mod dashboard;
+mod deletion;
 mod enforcement;
+mod fetched;
 mod figures;
 mod guard;
 mod local;
@@ -25,6 +28,7 @@ mod message;
 mod metrics;
 mod pace;
 pub(crate) mod problem;
+mod quotas;
 mod refusals;
 mod replication;
 mod routes;
@@ -33,6 +37,7 @@ mod shards;
 mod signer;
 mod streams;
 mod sys;
+mod usage;
 mod walk;
 mod webhooks;
 
@@ -46,6 +51,7 @@ pub(crate) use local::Process;
 pub(crate) use metrics::ApiMetrics;
 pub(crate) use routes::router;
 
+use crate::accounts::Accounts;
 use crate::auth::LoadError;
 use crate::cells::AdminState;
 use crate::config::Loaded;
@@ -60,7 +66,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// How long a stop waits for the webhook.
+/// How long a start or a stop waits for a web service, or for other nodes.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// The management API of a node.
@@ -71,9 +77,14 @@ pub(crate) struct Api {
     peers: calls::Peers,
     /// The records that all nodes share.
     directory: Arc<Directory>,
+    accounts: Arc<Accounts>,
+    writers: accounts::Writers,
     /// Puts those records in force.
     enforcer: Arc<enforcement::Enforcer>,
     freshness: replication::Freshness,
+    meter: usage::Meter,
+    quotas: quotas::Quotas,
+    deletions: deletion::Deletions,
     access: access::Access,
     audit: audit::Audit,
     turns: connection::Turns,
@@ -83,6 +94,8 @@ pub(crate) struct Api {
     sys: Arc<sys::Sys>,
     /// None if no webhook is configured.
     webhooks: Option<Arc<webhooks::Webhooks>>,
+    /// None without `admin.tenants_url`, and once its task runs.
+    fetched: Mutex<Option<fetched::Fetched>>,
 }
 
 impl std::fmt::Debug for Api {
@@ -106,20 +119,31 @@ impl Api {
         let eviction_grace_s = loaded.config.cluster.as_ref().map_or(0, |cluster| cluster.eviction_grace_s);
         let local = Arc::new(Local::new(state, registry, policies, clock));
         let directory = Arc::new(Directory::open(data_dir, clock::now())?);
-        let webhooks =
-            webhooks::Service::load(config)?.map(|service| webhooks::Webhooks::new(local.clone(), service, config));
+        let webhooks = webhooks::Service::load(config)?
+            .map(|service| Arc::new(webhooks::Webhooks::new(local.clone(), service, config)));
         Ok(Arc::new(Self {
             peers: calls::Peers::new(local.clone(), Duration::from_secs(eviction_grace_s.into())),
             enforcer: Arc::new(enforcement::Enforcer::new(local.clone(), directory.clone())),
+            accounts: Arc::new(Accounts::open(data_dir, clock::now())?),
+            writers: accounts::Writers::default(),
             freshness: replication::Freshness::default(),
-            access: access::Access::new(access::file_key(config)?, directory.clone()),
+            meter: usage::Meter::default(),
+            quotas: quotas::Quotas::default(),
+            deletions: deletion::Deletions::default(),
+            access: access::Access::new(access::file_key(config)?, directory.clone(), local.policies.clone()),
             audit: audit::Audit::new(data_dir),
             turns: connection::Turns::default(),
             cursors: cursors::Cursors::default(),
             history: dashboard::History::default(),
             streams: Arc::new(streams::Streams::new(local.clone())),
             sys: Arc::new(sys::Sys::new(local.clone(), config)),
-            webhooks: webhooks.map(Arc::new),
+            fetched: webhooks
+                .as_ref()
+                .map(|webhooks| fetched::Fetched::open(webhooks, data_dir))
+                .transpose()?
+                .flatten()
+                .into(),
+            webhooks,
             directory,
             local,
         }))
@@ -136,17 +160,26 @@ impl Api {
         self.local.start(process);
         if let Some(webhooks) = &self.webhooks {
             authorization::start(webhooks).await;
-            webhooks.start(&self.streams, &self.enforcer).await;
+            webhooks.start(&self.streams);
+        }
+        let fetched = lock(&self.fetched).take();
+        if let Some(fetched) = fetched {
+            fetched.start(self.enforcer.clone()).await;
         }
         sys::start(&self);
         self.streams.start().await;
         self.enforcer.start().await;
         replication::start(&self).await;
+        accounts::start(&self).await;
+        quotas::start(&self);
+        deletion::start(&self);
+        tokio::spawn(usage::measure(self.clone()));
         tokio::spawn(dashboard::recorder::record(self));
     }
 
-    /// Gives streams and the webhook a moment to take the last events.
+    /// Saves the usage, and gives streams and the webhook a moment to take the last events.
     pub(crate) async fn stop(self: Arc<Self>) {
+        let _ = tokio::time::timeout(PATIENCE, usage::save_all(&self)).await;
         self.streams.stop().await;
         if let Some(webhooks) = &self.webhooks {
             let _ = tokio::time::timeout(PATIENCE, webhooks.flush()).await;
@@ -157,10 +190,15 @@ impl Api {
     pub(crate) fn note(&self, event: &Event) {
         self.history.refusals.note(&self.local, event);
         self.history.reconnects.note(event);
+        self.quotas.note(event);
         self.sys.note(event);
         if let Some(webhooks) = &self.webhooks {
             webhooks.note(event);
         }
+    }
+
+    pub(crate) const fn accounts(&self) -> &Arc<Accounts> {
+        &self.accounts
     }
 
     pub(crate) fn state(&self) -> &AdminState {
@@ -169,6 +207,12 @@ impl Api {
 
     pub(crate) fn metrics(&self) -> &Arc<ApiMetrics> {
         &self.local.metrics
+    }
+
+    /// The metrics, with those that are measured only on demand.
+    pub(crate) fn current_metrics(&self) -> Arc<ApiMetrics> {
+        self.local.measure_logins();
+        self.local.metrics.clone()
     }
 
     /// An estimate of the sessions in ranges without a leader.

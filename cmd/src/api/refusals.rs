@@ -6,6 +6,7 @@ use super::{Api, clock, lock};
 use bifro_api_types::Problem;
 use bifro_api_types::clients::Refusal;
 use bifro_core::event::{Event, EventKind};
+use bifro_core::tenant::{DEFAULT_TENANT, claimed_by};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -61,13 +62,23 @@ pub(super) const fn is_refusal(kind: EventKind) -> bool {
     )
 }
 
+/// The tenant of a refusal. Before authentication it is the one that the user name claims.
+fn tenant_of(refusal: &Refusal) -> Option<&str> {
+    refusal.tenant.as_deref().or_else(|| claimed_by(refusal.user.as_deref()?))
+}
+
 impl Refusals {
+    pub(super) fn forget(&self, tenant: &str) {
+        lock(&self.generations).iter_mut().for_each(|all| all.retain(|_, refusal| tenant_of(refusal) != Some(tenant)));
+    }
+
     pub(super) fn note(&self, local: &Local, event: &Event) {
         let Some(client_id) = event.client_id().filter(|_| is_refusal(event.kind)) else { return };
         // A shard does not wait. A client that is refused comes again.
         let Ok(mut generations) = self.generations.try_lock() else { return };
         let ([newer, older], now) = (&mut *generations, clock::now());
-        let key = self.hasher.hash_one((event.tenant(), client_id));
+        let claimed = event.unauthenticated.as_ref().and_then(|client| claimed_by(client.user.as_deref()?));
+        let key = self.hasher.hash_one((event.tenant().or(claimed), client_id));
         let before = newer.get_mut(&key).filter(|before| before.kind == event.kind.name());
         let count = before.as_ref().map_or(1, |before| before.count + 1);
         if let Some(before) = before.filter(|before| {
@@ -103,7 +114,7 @@ impl Refusals {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Recall {
     pub(super) tenant: Option<String>,
-    /// Also clients that were not authenticated, and so belong to no tenant.
+    /// Also clients that were not authenticated, whichever tenant they have claimed.
     #[serde(rename = "with_strangers")]
     pub(super) with_unauthenticated: bool,
     pub(super) client_id: Option<String>,
@@ -115,10 +126,15 @@ impl Call for Recall {
 
     async fn run(self, api: &Arc<Api>) -> Result<Vec<Refusal>, Problem> {
         let client_id = self.client_id.as_deref().map(crate::logging::shown);
+        let book = api.accounts.book();
         let is_wanted = |refusal: &&Refusal| {
-            let is_of_tenant = match &refusal.tenant {
-                Some(tenant) => self.tenant.as_ref().is_none_or(|wanted| wanted == tenant),
-                None => self.with_unauthenticated,
+            let is_of_tenant = match (&refusal.tenant, self.tenant.as_deref()) {
+                (None, _) if self.with_unauthenticated => true,
+                (None, Some(DEFAULT_TENANT)) if tenant_of(refusal).is_none() => {
+                    refusal.user.as_ref().is_some_and(|user| book.user(DEFAULT_TENANT, user).is_some())
+                }
+                (_, Some(wanted)) => tenant_of(refusal) == Some(wanted),
+                (own, None) => own.is_some(),
             };
             is_of_tenant && client_id.is_none_or(|wanted| wanted == refusal.client_id)
         };

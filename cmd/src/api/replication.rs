@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 /// How often a node compares its records with another one.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(3);
 /// After a pause of this length, the other nodes may have declared this node dead and left it out of a write.
-const FROZEN_AFTER: Duration = Duration::from_secs(1);
+pub(super) const FROZEN_AFTER: Duration = Duration::from_secs(1);
 /// How long a request waits while the node catches up.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(2);
 
@@ -107,7 +107,10 @@ pub(super) async fn write(api: &Arc<Api>, mut records: Vec<Record>) -> Result<Ve
         return Err(Problem::unavailable("the node is stopping: use another node"));
     }
     let me = api.local.node();
-    api.directory.stamp(&mut records, me, clock::now()).map_err(|full| Problem::conflict(full.to_string()))?;
+    api.directory.stamp(&mut records, me, clock::now()).map_err(|full| {
+        api.metrics().records_refused.add(1);
+        Problem::conflict(full.to_string())
+    })?;
     let (saved, unanswered) = api.call_all(Merge { records }).await.split();
     match unanswered.iter().find(|of| of.node == Some(me.to_string())) {
         Some(own) if saved.count() == 0 => Err(Problem::new(StatusCode::INSUFFICIENT_STORAGE, &own.reason)),
@@ -158,7 +161,7 @@ async fn compare_with_all(api: Arc<Api>) {
     api.freshness.has_compared.fetch_or(api.peers.is_alone(), Relaxed);
 }
 
-async fn compare(api: &Arc<Api>, member: &Member) {
+pub(super) async fn compare(api: &Arc<Api>, member: &Member) {
     let mut from = Some(String::new());
     while let Some(key) = from {
         let (records, next) = match api.call(member, Fetch { digest: api.directory.digest(), from: key }).await {

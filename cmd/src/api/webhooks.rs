@@ -1,24 +1,21 @@
-//! Calls to a web service of the operator: events go to it in batches, and settings of tenants come from it.
+//! Calls to a web service of the operator, and the events that go to it in batches.
 
 use super::clock;
-use super::enforcement::Enforcer;
 use super::local::Local;
 use super::signer::Signer;
 use super::streams::{self, Spec, Stamped, Streams, Tap};
 use crate::auth::LoadError;
-use crate::auth::http_client::{CallError, Caller, body as read_body, parse_proxy, parse_url};
+use crate::auth::http_client::{CallError, Caller, parse_proxy, parse_url};
 use bifro_api_types::streams::StreamEvent;
 use bifro_core::config::AdminConfig;
 use bifro_core::event::{Event, EventKind};
 use reqwest::{Method, Response, Url};
-use serde::Deserialize;
-use serde_json::{Map, Value, json};
-use std::collections::BTreeMap;
+use serde_json::json;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
 /// How long the service may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,9 +24,6 @@ const BATCH_MAX: usize = 500;
 const BATCH_DELAY: Duration = Duration::from_millis(100);
 /// The first and the longest pause before a request is repeated.
 const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(30));
-/// Bytes of the settings of all tenants.
-const SETTINGS_BYTES_MAX: usize = 16 << 20;
-
 /// The web service.
 #[derive(Debug)]
 pub(super) struct Service {
@@ -37,7 +31,7 @@ pub(super) struct Service {
     signer: Signer,
     pub(super) authorization_url: Option<Url>,
     events_url: Option<Url>,
-    tenants_url: Option<Url>,
+    pub(super) tenants_url: Option<Url>,
 }
 
 impl Service {
@@ -72,13 +66,7 @@ impl Service {
     }
 }
 
-/// The answer of `admin.tenants_url`.
-#[derive(Deserialize)]
-struct FetchedTenants {
-    tenants: BTreeMap<String, Map<String, Value>>,
-}
-
-/// Sends events to the service, and fetches settings from it.
+/// Sends events to the service.
 #[derive(Debug)]
 pub(super) struct Webhooks {
     pub(super) local: Arc<Local>,
@@ -99,18 +87,12 @@ impl Webhooks {
         Self { local, service, config: config.clone(), kinds, tap, is_sending, requests }
     }
 
-    pub(super) async fn start(self: &Arc<Self>, streams: &Streams, enforcer: &Arc<Enforcer>) {
+    pub(super) fn start(self: &Arc<Self>, streams: &Streams) {
         if let Some(url) = self.service.events_url.clone() {
             let (tap, events) = streams.lasting_tap(Spec::Presence { tenant: None });
             // A node starts once.
             let _ = self.tap.set(tap);
             tokio::spawn(self.clone().send_events(url, events));
-        }
-        if let Some(url) = self.service.tenants_url.clone() {
-            let (fetched, first) = oneshot::channel();
-            tokio::spawn(self.clone().fetch_tenants(url, enforcer.clone(), fetched));
-            // Until the service answers, the file's settings apply.
-            let _ = tokio::time::timeout(super::PATIENCE, first).await;
         }
     }
 
@@ -186,46 +168,5 @@ impl Webhooks {
             pause = RETRY_PAUSES.1.min(2 * pause);
         }
         true
-    }
-
-    async fn fetch_tenants(self: Arc<Self>, url: Url, enforcer: Arc<Enforcer>, fetched: oneshot::Sender<()>) {
-        let (mut fetched, mut last) = (Some(fetched), Vec::new());
-        loop {
-            let body = match self.service.send(Method::GET, &url, &self.next_id(), "").await {
-                Ok(response) => read_body(response, SETTINGS_BYTES_MAX).await,
-                Err(error) => Err(error),
-            };
-            let applied = match body {
-                Ok(body) if body == last => Ok(()),
-                Ok(body) => self.apply_fetched(&enforcer, &body).await.map(|()| last = body),
-                Err(error) => Err(error.to_string()),
-            };
-            if let Err(error) = applied {
-                self.local.metrics.webhook_failures.add(1);
-                tracing::warn!(error, "admin.tenants_url returned no usable settings; the current settings stay");
-            }
-            drop(fetched.take());
-            tokio::time::sleep(Duration::from_secs(self.config.tenants_interval_s.into())).await;
-        }
-    }
-
-    /// Puts all settings in force, or none.
-    async fn apply_fetched(&self, enforcer: &Enforcer, body: &[u8]) -> Result<(), String> {
-        let FetchedTenants { tenants } = serde_json::from_slice(body).map_err(|error| error.to_string())?;
-        let mut checked = BTreeMap::new();
-        for (name, table) in tenants {
-            let mut overrides = crate::tenants::flatten(table);
-            overrides.retain(|_, value| !value.is_null());
-            self.local
-                .policies
-                .check_fetched(&name, &overrides)
-                .map_err(|(key, problem)| format!("tenant {name:?}: {key}: {problem}"))?;
-            checked.insert(name, overrides);
-            // There may be many thousands.
-            tokio::task::yield_now().await;
-        }
-        let changed = self.local.policies.set_fetched(checked, &self.local.registry);
-        enforcer.announce_tenants(changed.into_iter().collect()).await;
-        Ok(())
     }
 }

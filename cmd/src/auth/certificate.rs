@@ -2,9 +2,10 @@
 
 use super::chain::{Answer, Attempt, Call, Provider};
 use super::config::{CertificateConfig, CertificateField, TenantField};
-use super::name::{check_tenant, check_user};
+use super::name::check_user;
 use bifro_core::plugin::{Grant, Refusal};
 use bifro_core::tenant::TenantName;
+use bifro_core::tenant::check_name;
 use bifro_core::time::Instant;
 use std::sync::Arc;
 use x509_parser::certificate::X509Certificate;
@@ -99,7 +100,7 @@ fn tenant(certificate: &X509Certificate<'_>, field: TenantField) -> Result<Strin
         (Some(_), Some(_)) => return Err("more than one tenant"),
         (None, _) => return Err("no tenant"),
     };
-    check_tenant(&name).map_err(|_| "its name is not a valid tenant name")?;
+    check_name(&name).map_err(|_| "its name is not a valid tenant name")?;
     Ok(name)
 }
 

@@ -12,10 +12,12 @@
 use super::client_id::ClientIdRule;
 use super::config::ProviderKind;
 use super::pool::{HashPool, Slot};
+use super::users::UserSource;
 use bifro_core::ids::ReqId;
 use bifro_core::plugin::{AuthOutcome, AuthRequest, Grant, Refusal};
-use bifro_core::tenant::DEFAULT_TENANT;
+use bifro_core::tenant::{DEFAULT_TENANT, TenantCtx};
 use bifro_core::time::{Calendar, Instant};
+use bifro_net::broker::TenantRegistry;
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
@@ -45,6 +47,8 @@ pub(super) enum Answer {
     Refused(Refusal),
     /// This provider does not handle the step; try the next one.
     NotMine,
+    /// This provider is ready now; ask it once more.
+    Again,
 }
 
 /// How a provider produces its answer.
@@ -68,6 +72,13 @@ pub(super) trait Provider: Send + Sync + fmt::Debug {
     }
 }
 
+/// The parts of a running node that providers consult.
+#[derive(Debug)]
+pub(super) struct Tenancy {
+    pub(super) users: Arc<dyn UserSource>,
+    pub(super) registry: Arc<TenantRegistry>,
+}
+
 /// A step and what is known about it, shared by everything that works on it.
 #[derive(Debug)]
 pub(super) struct Call {
@@ -76,6 +87,8 @@ pub(super) struct Call {
     now: Instant,
     calendar: Calendar,
     taken: std::time::Instant,
+    tenancy: Option<Arc<Tenancy>>,
+    has_waited: AtomicBool,
     abandoned: AtomicBool,
     explanation: Mutex<String>,
 }
@@ -84,7 +97,28 @@ impl Call {
     /// A step that begins at `now`.
     pub(super) fn new(request: AuthRequest, now: Instant) -> Self {
         let (calendar, taken) = (Calendar::default(), std::time::Instant::now());
-        Self { request, now, calendar, taken, abandoned: AtomicBool::new(false), explanation: Mutex::default() }
+        let (has_waited, abandoned, explanation) = Default::default();
+        Self { request, now, calendar, taken, tenancy: None, has_waited, abandoned, explanation }
+    }
+
+    /// Sets the users and tenants of the node.
+    pub(super) fn within(self, tenancy: Option<Arc<Tenancy>>) -> Self {
+        Self { tenancy, ..self }
+    }
+
+    /// The users that the management API keeps.
+    pub(super) fn users(&self) -> Option<&dyn UserSource> {
+        Some(&*self.tenancy.as_ref()?.users)
+    }
+
+    /// A tenant that is known to have users. The node remembers each name, so never pass one that a client has made up.
+    pub(super) fn tenant(&self, name: &str) -> Option<Arc<TenantCtx>> {
+        self.tenancy.as_ref()?.registry.intern(&name.into())
+    }
+
+    /// True only once, so that [`Answer::Again`] cannot loop.
+    pub(super) fn waits_first_time(&self) -> bool {
+        !self.has_waited.swap(true, Ordering::Relaxed)
     }
 
     /// Sets the calendar for checking dates in credentials.
@@ -265,6 +299,10 @@ impl Run {
             Answer::Granted(grant) => return Some(AuthOutcome::Granted(grant)),
             Answer::Continue { data, state } => return Some(AuthOutcome::Continue { data: Some(data), state }),
             Answer::Refused(refusal) => refusal,
+            Answer::Again => {
+                self.next -= 1;
+                return None;
+            }
             Answer::NotMine => {
                 self.note_explanation("");
                 return None;

@@ -19,6 +19,8 @@ pub enum ProviderKind {
     Anonymous,
     /// User name and password against a file of hashes.
     PasswordFile,
+    /// User name and password against the users that the management API keeps.
+    Users,
     /// MQTT 5 enhanced authentication with SCRAM-SHA-256.
     Scram,
     /// JSON Web Tokens, in the password or by enhanced authentication.
@@ -34,6 +36,7 @@ impl fmt::Display for ProviderKind {
         f.write_str(match self {
             Self::Anonymous => "anonymous",
             Self::PasswordFile => "password_file",
+            Self::Users => "users",
             Self::Scram => "scram",
             Self::Jwt => "jwt",
             Self::Http => "http",
@@ -426,7 +429,7 @@ pub(super) fn within(key: &str, value: u32, min: u32, max: u32) -> Result<(), Lo
 
 pub(super) fn tenant(key: &str, name: Option<&str>) -> Result<(), LoadError> {
     match name {
-        Some(name) => super::name::check_tenant(name).map_err(|problem| LoadError::setting(key, problem)),
+        Some(name) => bifro_core::tenant::check_name(name).map_err(|problem| LoadError::setting(key, problem)),
         None => Ok(()),
     }
 }

@@ -34,6 +34,11 @@ const ITERATIONS_MAX: u32 = 5_000_000;
 /// Maximum bcrypt cost (the logarithm of its rounds), which takes a few seconds.
 const BCRYPT_COST_MAX: u32 = 16;
 
+/// Limits for the hashes that tenants bring, so that checking one delays other tenants by half a second at most.
+/// For Argon2 it is the memory in KiB times the passes.
+const SHARED_ARGON2_WORK_MAX: u32 = 256 << 10;
+const SHARED_ITERATIONS_MAX: u32 = 600_000;
+const SHARED_BCRYPT_COST_MAX: u32 = 13;
 /// What bcrypt reads of a password, in bytes.
 const BCRYPT_PASSWORD_BYTES: usize = 72;
 
@@ -115,6 +120,24 @@ impl PasswordHash {
             return Err(format!("a password hash with a part missing; {ADVICE}"));
         }
         Ok(Self { cost, salt: salt.into(), output })
+    }
+
+    /// As [`Self::parse`], for a hash that comes through the management API.
+    pub(crate) fn parse_shared(text: &str) -> Result<Self, String> {
+        let hash = Self::parse(text).map_err(|problem| problem.replace(ADVICE, "give the password instead"))?;
+        let is_too_slow = match &hash.cost {
+            Cost::Argon2id(_, params) => params.m_cost() * params.t_cost() > SHARED_ARGON2_WORK_MAX,
+            Cost::Pbkdf2(iterations) => iterations.get() > SHARED_ITERATIONS_MAX,
+            Cost::Bcrypt(cost) => *cost > SHARED_BCRYPT_COST_MAX,
+            Cost::Sha512 => false,
+        };
+        if is_too_slow {
+            return Err(format!(
+                "this hash takes too long to check. The limits are m × t = {SHARED_ARGON2_WORK_MAX} for Argon2id, \
+                 {SHARED_ITERATIONS_MAX} iterations for PBKDF2, and cost {SHARED_BCRYPT_COST_MAX} for bcrypt"
+            ));
+        }
+        Ok(hash)
     }
 
     /// Whether `password` matches. The time this takes depends on the cost.

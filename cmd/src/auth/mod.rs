@@ -24,6 +24,7 @@ mod permissions;
 mod pool;
 pub mod scram;
 pub mod source;
+pub(crate) mod users;
 mod webhook;
 
 #[cfg(any(test, feature = "testing"))]
@@ -36,22 +37,24 @@ pub use self::chain::Reply;
 pub use self::client_id::ClientIdRule;
 pub use self::config::{AuthConfig, ProviderKind};
 pub use self::error::LoadError;
+pub use self::users::generate_secret;
 pub(crate) use chain::NO_PROVIDER;
 
-use self::chain::{Call, Chain, Engines, Provider, Run};
+use self::chain::{Call, Chain, Engines, Provider, Run, Tenancy};
 use self::jwt::Issuers;
 use self::password::PasswordFile;
 use self::pool::HashPool;
 use self::scram::Scram;
+use self::users::{UserSource, Users};
 use self::webhook::Webhook;
 use bifro_core::ids::{ReqId, ShardId};
 use bifro_core::plugin::{AuthOutcome, AuthRequest, Authenticator};
 use bifro_core::tenant::DEFAULT_TENANT;
 use bifro_core::time::{Calendar, Instant};
-use bifro_net::broker::RevokedUsers;
+use bifro_net::broker::{RevokedUsers, TenantRegistry};
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Arc, PoisonError, RwLock, Weak};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock, Weak};
 
 /// The chain of each listener, by the listener's index.
 pub type ListenerChains = Vec<Vec<ProviderKind>>;
@@ -67,6 +70,7 @@ struct Shared {
     /// Read once per CONNECT, replaced at reload.
     current: RwLock<Arc<Providers>>,
     engines: Engines,
+    tenancy: OnceLock<Arc<Tenancy>>,
 }
 
 /// One load of the configuration.
@@ -74,6 +78,8 @@ struct Shared {
 struct Providers {
     chains: Vec<Arc<Chain>>,
     password: Option<Arc<PasswordFile>>,
+    /// It has no configuration, so a reload keeps it with its cache.
+    users: Arc<Users>,
     scram: Option<Arc<Scram>>,
     jwt: Option<Arc<Issuers>>,
     http: Option<Arc<Webhook>>,
@@ -109,7 +115,15 @@ impl AuthPlane {
         let pool = Arc::new(HashPool::start(config.hash_threads, config.hash_queue_max as usize)?);
         let engines = Engines { pool, runtime };
         let providers = Providers::load(config, listeners, &engines, None)?;
-        Ok(Self { shared: Arc::new(Shared { current: RwLock::new(Arc::new(providers)), engines }) })
+        let shared = Shared { current: RwLock::new(Arc::new(providers)), engines, tenancy: OnceLock::new() };
+        Ok(Self { shared: Arc::new(shared) })
+    }
+
+    /// Connects it to the users and the quotas of a node.
+    pub(crate) fn attached(self, users: Arc<dyn UserSource>, registry: Arc<TenantRegistry>) -> Self {
+        self.shared.tenancy.get_or_init(|| Arc::new(Tenancy { users, registry }));
+        self.shared.report_use_of_users();
+        self
     }
 
     /// Reloads the configuration and its files. Steps in progress finish with the old providers. Returns the users who
@@ -123,6 +137,7 @@ impl AuthPlane {
         let providers = Providers::load(config, listeners, &self.shared.engines, Some(&before))?;
         let revoked = before.revoked_by(&providers);
         *self.shared.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(providers);
+        self.shared.report_use_of_users();
         Ok(revoked)
     }
 
@@ -154,6 +169,11 @@ impl AuthPlane {
 }
 
 impl Shared {
+    fn report_use_of_users(&self) {
+        let is_in_use = self.providers().chains.iter().any(|chain| chain.kinds.contains(&ProviderKind::Users));
+        self.tenancy.get().into_iter().for_each(|tenancy| tenancy.users.set_in_use(is_in_use));
+    }
+
     fn providers(&self) -> Arc<Providers> {
         Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
     }
@@ -168,6 +188,10 @@ impl Providers {
     ) -> Result<Self, LoadError> {
         let password =
             optional(config.password_file.as_ref(), |config| PasswordFile::load(config, Arc::clone(&engines.pool)))?;
+        let users = match before {
+            Some(before) => before.users.clone(),
+            None => Arc::new(Users::new(Arc::clone(&engines.pool))?),
+        };
         let scram = optional(config.scram.as_ref(), Scram::load)?;
         let old_jwt = before.and_then(|before| before.jwt.as_deref());
         let jwt = Issuers::load(&config.jwt_tables(), &engines.runtime, old_jwt)?.map(Arc::new);
@@ -177,6 +201,7 @@ impl Providers {
             match kind {
                 ProviderKind::Anonymous => Some(Arc::new(anonymous::Anonymous::new(&config.anonymous, is_alone))),
                 ProviderKind::PasswordFile => password.clone().map(|provider| provider as _),
+                ProviderKind::Users => Some(users.clone()),
                 ProviderKind::Scram => scram.clone().map(|provider| provider as _),
                 ProviderKind::Jwt => jwt.clone().map(|provider| provider as _),
                 ProviderKind::Http => http.clone().map(|provider| provider as _),
@@ -193,7 +218,7 @@ impl Providers {
             }
             chains.push(Arc::new(chain));
         }
-        Ok(Self { chains, password, scram, jwt, http })
+        Ok(Self { chains, password, users, scram, jwt, http })
     }
 
     /// Users whose credentials are missing or different in `newer`.
@@ -251,7 +276,7 @@ impl Authenticator for ShardAuthenticator {
         let providers = self.shared.providers();
         // A listener without a chain admits nobody: an empty chain is exhausted at once.
         let chain = providers.chains.get(usize::from(request.listener)).cloned().unwrap_or_default();
-        let call = Arc::new(Call::new(request, now).dated_by(self.calendar));
+        let call = Arc::new(Call::new(request, now).dated_by(self.calendar).within(self.shared.tenancy.get().cloned()));
         let weak = Arc::downgrade(&call);
         let outcome = Run::new(chain, call, req, Arc::clone(&self.reply), self.shared.engines.clone()).start();
         if outcome.is_none() {

@@ -1,10 +1,9 @@
-//! Validates tenant and user names, and parses logins that combine the two.
+//! Validates user names, and parses logins.
 //!
 //! A login is `user`, or `tenant/user`: it is what a client sends as its user name, and the key of the credential
 //! files.
 
-/// Longest tenant name, in bytes: it becomes a metric label and is interned for the life of the process.
-const TENANT_BYTES_MAX: usize = 128;
+use bifro_core::tenant;
 
 /// Longest user name, in bytes: what MQTT can carry.
 const USER_BYTES_MAX: usize = 65_535;
@@ -28,27 +27,16 @@ pub fn parse_login(login: &str) -> Result<Login<'_>, String> {
         None => (None, login),
     };
     if let Some(tenant) = tenant {
-        check_tenant(tenant)?;
+        tenant::check_name(tenant)?;
+        if tenant.contains(':') {
+            return Err(format!("in a file, the tenant name {tenant:?} must contain no ':'"));
+        }
     }
     check_user(user)?;
     if user.contains(['/', ':']) {
         return Err(format!("the user name {user:?} must contain neither '/' nor ':'"));
     }
     Ok(Login { tenant, user })
-}
-
-/// Validates a tenant name.
-///
-/// # Errors
-/// What is wrong with it, as a sentence.
-pub(crate) fn check_tenant(name: &str) -> Result<(), String> {
-    if name.is_empty() || name.len() > TENANT_BYTES_MAX {
-        return Err(format!("a tenant name has 1 to {TENANT_BYTES_MAX} bytes, this one has {}", name.len()));
-    }
-    if name.contains(|c: char| c.is_control() || matches!(c, '/' | '+' | '#' | ':' | '$')) {
-        return Err(format!("the tenant name {name:?} must contain no '/', '+', '#', ':', '$' or control character"));
-    }
-    Ok(())
 }
 
 /// Validates a user name. Wildcards are allowed, because access rules never substitute a name that has them.
@@ -81,6 +69,6 @@ mod tests {
         for login in ["", "/alice", "acme/", "a/b/c", "a:b", "al\nice", "+/alice", "#/alice", "$x/alice"] {
             assert!(parse_login(login).is_err(), "{login:?}");
         }
-        assert!(check_tenant(&"t".repeat(129)).is_err());
+        assert!(tenant::check_name(&"t".repeat(129)).is_err());
     }
 }

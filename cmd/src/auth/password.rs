@@ -13,7 +13,7 @@ use super::name::parse_login;
 use super::pool::HashPool;
 use super::source;
 use bifro_core::plugin::{Grant, Refusal};
-use bifro_core::tenant::TenantName;
+use bifro_core::tenant::{DEFAULT_TENANT, TenantName};
 use ring::hmac;
 use std::collections::HashMap;
 use std::path::Path;
@@ -110,9 +110,10 @@ impl Provider for PasswordFile {
         if self.verified.answer(&key, call.now()).is_some() {
             return Attempt::Now(self.grant(username));
         }
-        let Some(slot) = self.pool.reserve() else {
-            call.explain("too many passwords wait to be verified: auth.hash_queue_max is reached, more auth.hash_threads would help");
-            return Attempt::Now(Answer::Refused(Refusal::Unavailable));
+        let tenant = self.entries.get(&**username).map(|entry| entry.tenant.as_deref().unwrap_or(DEFAULT_TENANT));
+        let slot = match self.pool.reserve_for(call, tenant) {
+            Ok(slot) => slot,
+            Err(refusal) => return Attempt::Now(Answer::Refused(refusal)),
         };
         let call = Arc::clone(call);
         let work = move || {

@@ -1,122 +1,167 @@
 //! The threads that verify passwords, and their bounded queue.
 //!
 //! A slot is reserved before a job is created, so a full pool refuses at once and never blocks. Each job checks whether
-//! its client has left.
+//! its client has left. Tenants share the slots fairly, and their jobs run in turn.
 
+use super::chain::Call;
 use super::error::LoadError;
+use crate::turns::{FairTurns, Turn};
+use bifro_core::lanes::Lanes;
+use bifro_core::plugin::Refusal;
+use bifro_core::tenant::TenantName;
+use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// A fixed number of threads and a bounded queue before them. The threads end when the pool and its last slot are gone.
+/// The right to submit one job; given back when the job is done, or when the slot is dropped.
+pub(super) type Slot = Turn;
+
+/// A fixed number of threads and a bounded queue before them. The threads end when the pool is gone.
 #[derive(Debug)]
 pub(super) struct HashPool {
-    jobs: Sender<(Slot, Job)>,
-    load: Arc<Load>,
-}
-
-#[derive(Debug)]
-struct Load {
-    taken: AtomicUsize,
-    slots: usize,
+    queue: Arc<Queue>,
+    slots: FairTurns,
     refused: AtomicU64,
 }
 
-/// The right to submit one job; given back when the job is done, or when the slot is dropped.
-#[derive(Debug)]
-pub(super) struct Slot {
-    load: Arc<Load>,
+#[derive(Default)]
+struct Queue {
+    waiting: Mutex<Waiting>,
+    changed: Condvar,
 }
 
-impl Drop for Slot {
-    fn drop(&mut self) {
-        self.load.taken.fetch_sub(1, Ordering::Relaxed);
+#[derive(Default)]
+struct Waiting {
+    jobs: Lanes<TenantName, (Slot, Job)>,
+    is_closed: bool,
+}
+
+impl fmt::Debug for Queue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Queue")
+    }
+}
+
+impl Queue {
+    fn lock(&self) -> MutexGuard<'_, Waiting> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn next(&self) -> Option<(Slot, Job)> {
+        let woken = self.changed.wait_while(self.lock(), |waiting| waiting.jobs.is_empty() && !waiting.is_closed);
+        woken.unwrap_or_else(PoisonError::into_inner).jobs.pop()
+    }
+
+    fn work(&self) {
+        while let Some((_slot, job)) = self.next() {
+            // A job that panics refuses its client when it is dropped. The thread continues.
+            if catch_unwind(AssertUnwindSafe(job)).is_err() {
+                tracing::error!("a password verification panicked; the client was refused");
+            }
+        }
     }
 }
 
 impl HashPool {
-    /// Starts `threads` threads; `slots` jobs at most wait or run.
+    /// Starts `threads` threads. One tenant can have `slots` jobs that wait or run.
     ///
     /// # Errors
     /// [`LoadError::Threads`].
     pub(super) fn start(threads: u16, slots: usize) -> Result<Self, LoadError> {
-        let (jobs, queue) = channel();
-        let queue = Arc::new(Mutex::new(queue));
+        let pool = Self { queue: Arc::default(), slots: FairTurns::new(slots as u64), refused: AtomicU64::new(0) };
         for index in 0..threads {
-            let queue = Arc::clone(&queue);
+            let queue = Arc::clone(&pool.queue);
             thread::Builder::new()
                 .name(format!("auth-hash-{index}"))
-                .spawn(move || work(&queue))
+                .spawn(move || queue.work())
                 .map_err(LoadError::Threads)?;
         }
-        let load = Load { taken: AtomicUsize::new(0), slots, refused: AtomicU64::new(0) };
-        Ok(Self { jobs, load: Arc::new(load) })
+        Ok(pool)
     }
 
-    /// A slot, or none if all are taken.
-    pub(super) fn reserve(&self) -> Option<Slot> {
-        let one_more = |taken| (taken < self.load.slots).then_some(taken + 1);
-        if self.load.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).is_err() {
-            self.load.refused.fetch_add(1, Ordering::Relaxed);
-            return None;
+    /// A slot, or none if the tenant has used up its share.
+    pub(super) fn reserve(&self, tenant: &str) -> Option<Slot> {
+        let slot = self.slots.try_take(&tenant.into());
+        self.refused.fetch_add(slot.is_none().into(), Ordering::Relaxed);
+        slot
+    }
+
+    /// A slot for a login. `tenant` is `None` for an unknown user: those have one share together.
+    pub(super) fn reserve_for(&self, call: &Call, tenant: Option<&str>) -> Result<Slot, Refusal> {
+        if tenant.and_then(|tenant| call.tenant(tenant)).is_some_and(|tenant| !tenant.quota.logins(call.now())) {
+            call.explain("the password was not checked: the tenant's quota.total_connect_per_second is reached");
+            return Err(Refusal::Rate);
         }
-        Some(Slot { load: Arc::clone(&self.load) })
+        self.reserve(tenant.unwrap_or_default()).ok_or_else(|| {
+            call.explain("too many passwords wait to be verified: auth.hash_queue_max is reached, more auth.hash_threads would help");
+            Refusal::Unavailable
+        })
     }
 
     /// Queues a job.
     pub(super) fn submit(&self, slot: Slot, job: impl FnOnce() + Send + 'static) {
-        // Sending fails only if every thread has died, which no job can cause. Dropping the job then refuses its
-        // client.
-        let _ = self.jobs.send((slot, Box::new(job)));
+        self.queue.lock().jobs.push(slot.tenant.clone(), (slot, Box::new(job)));
+        self.queue.changed.notify_one();
     }
 
     /// Jobs waiting or running.
     pub(super) fn taken(&self) -> usize {
-        self.load.taken.load(Ordering::Relaxed)
+        self.slots.taken() as usize
     }
 
     /// Failed reservations since the start.
     pub(super) fn refused(&self) -> u64 {
-        self.load.refused.load(Ordering::Relaxed)
+        self.refused.load(Ordering::Relaxed)
     }
 }
 
-fn work(queue: &Mutex<Receiver<(Slot, Job)>>) {
-    loop {
-        let next = queue.lock().unwrap_or_else(PoisonError::into_inner).recv();
-        let Ok((slot, job)) = next else { return };
-        // A job that panics refuses its client when it is dropped. The thread continues.
-        if catch_unwind(AssertUnwindSafe(job)).is_err() {
-            tracing::error!("a password verification panicked; the client was refused");
-        }
-        drop(slot);
+impl Drop for HashPool {
+    fn drop(&mut self) {
+        self.queue.lock().is_closed = true;
+        self.queue.changed.notify_all();
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::sync::mpsc::channel;
+
+    #[test]
+    fn a_tenant_that_fills_the_queue_delays_another_by_one_job() {
+        let (pool, (done, order)) = (HashPool::start(0, 8).expect("no threads"), channel());
+        for tenant in ["loud", "quiet"] {
+            while let Some(slot) = pool.reserve(tenant) {
+                let done = done.clone();
+                pool.submit(slot, move || done.send(tenant).expect("the test waits"));
+            }
+        }
+        let queue = pool.queue.clone();
+        drop(pool);
+        queue.work();
+        assert_eq!(Vec::from_iter(order.try_iter()), [&["loud", "quiet"][..], &["loud"; 7]].concat());
+    }
 
     #[test]
     fn what_waits_is_bounded_and_slots_come_back() {
         let pool = HashPool::start(1, 2).expect("threads");
         let (release, gate) = channel::<()>();
         let (done, finished) = channel::<()>();
-        let slot = pool.reserve().expect("first slot");
+        let slot = pool.reserve("a").expect("first slot");
         let first_done = done.clone();
         pool.submit(slot, move || {
             let _ = gate.recv();
             let _ = first_done.send(());
         });
-        let second = pool.reserve().expect("second slot");
-        assert!(pool.reserve().is_none(), "one runs, one is reserved");
+        let second = pool.reserve("a").expect("second slot");
+        assert!(pool.reserve("a").is_none(), "one runs, one is reserved");
         assert_eq!((pool.taken(), pool.refused()), (2, 1));
         drop(second);
-        let again = pool.reserve().expect("a slot given back");
+        let again = pool.reserve("a").expect("a slot given back");
         pool.submit(again, move || {
             let _ = done.send(());
         });
@@ -129,14 +174,14 @@ mod tests {
     fn a_panic_costs_neither_thread_nor_slot() {
         let pool = HashPool::start(1, 1).expect("threads");
         let (done, finished) = channel::<()>();
-        let slot = pool.reserve().expect("slot");
+        let slot = pool.reserve("a").expect("slot");
         pool.submit(slot, move || {
             let _keeps_channel_open = done;
             panic!("as the test wants");
         });
         assert!(finished.recv().is_err(), "the job is gone");
         let slot = loop {
-            match pool.reserve() {
+            match pool.reserve("a") {
                 Some(slot) => break slot,
                 None => thread::yield_now(),
             }

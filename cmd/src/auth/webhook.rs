@@ -23,12 +23,13 @@ use super::config::HttpConfig;
 use super::error::LoadError;
 use super::grant::{close_rules, push_rule};
 use super::http_client::{self, CallError, Caller, FailureLog};
-use super::name::{check_tenant, check_user};
+use super::name::check_user;
 use super::permissions::{self, Permission};
+use crate::turns::FairTurns;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bifro_core::plugin::{AuthRequest, Effect, Grant, Refusal, Rule};
-use bifro_core::tenant::TenantName;
+use bifro_core::tenant::{TenantName, check_name, claimed_by};
 use bifro_core::time::Instant as Date;
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use reqwest::{Response, StatusCode, Url};
@@ -37,7 +38,6 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 /// Largest answer, in bytes.
@@ -50,9 +50,9 @@ pub(super) struct Webhook {
     headers: HeaderMap,
     timeout: Duration,
     /// Calls under way or waiting.
-    admitted: Arc<Semaphore>,
+    admitted: FairTurns,
     /// Calls under way.
-    turns: Arc<Semaphore>,
+    turns: FairTurns,
     capacity: usize,
     cache: AnswerCache<Arc<Decision>>,
     ttl: Duration,
@@ -139,8 +139,8 @@ impl Webhook {
             url: http_client::parse_url("auth.http.url", &config.url)?,
             headers: headers(config)?,
             timeout,
-            admitted: Arc::new(Semaphore::new(capacity)),
-            turns: Arc::new(Semaphore::new(config.concurrency_max as usize)),
+            admitted: FairTurns::new(capacity as u64),
+            turns: FairTurns::capped(config.concurrency_max.into()),
             capacity,
             cache: AnswerCache::new(config.cache_entries_max)?,
             ttl: Duration::from_secs(config.cache_ttl_s.into()),
@@ -156,7 +156,7 @@ impl Webhook {
 
     /// Calls under way or waiting.
     pub(super) fn pending(&self) -> usize {
-        self.capacity - self.admitted.available_permits()
+        self.admitted.taken() as usize
     }
 
     async fn ask(&self, call: &Call, key: CacheKey) -> Answer {
@@ -178,9 +178,8 @@ impl Webhook {
 
     async fn call(&self, request: &AuthRequest) -> Result<Decision, CallError> {
         let deadline = Instant::now() + self.timeout;
-        // The semaphore is never closed. If it were, that would count as a timeout.
-        let turn = tokio::time::timeout_at(deadline, self.turns.acquire()).await;
-        let Ok(Ok(_turn)) = turn else { return Err(CallError::Busy(self.timeout)) };
+        let turn = tokio::time::timeout_at(deadline, self.turns.take(&claimed_tenant(request), 1)).await;
+        let Ok(_turn) = turn else { return Err(CallError::Busy(self.timeout)) };
         let question = Question::of(request);
         let asked = async {
             let post =
@@ -213,6 +212,11 @@ impl Webhook {
     }
 }
 
+/// Only the service knows the tenant. So calls are shared by the tenant in the user name, and all others count as one.
+fn claimed_tenant(request: &AuthRequest) -> TenantName {
+    request.username.as_deref().and_then(claimed_by).unwrap_or_default().into()
+}
+
 impl Provider for Webhook {
     fn attempt(self: Arc<Self>, call: &Arc<Call>) -> Attempt {
         if call.request.enhanced.is_some() {
@@ -222,7 +226,7 @@ impl Provider for Webhook {
         if let Some(decision) = self.cache.answer(&key, call.now()) {
             return Attempt::Now(decision.to_answer(call));
         }
-        let Ok(permit) = Arc::clone(&self.admitted).try_acquire_owned() else {
+        let Some(permit) = self.admitted.try_take(&claimed_tenant(&call.request)) else {
             call.explain(format!("{} calls are waiting already: see auth.http.queue_max", self.capacity));
             return Attempt::Now(Answer::Refused(Refusal::Unavailable));
         };
@@ -280,7 +284,7 @@ impl Decision {
         }
         let mut allowance = Allowance::plain(request);
         if let Some(tenant) = reply.tenant {
-            check_tenant(&tenant)?;
+            check_name(&tenant)?;
             allowance.tenant = Some(TenantName::from(tenant));
         }
         if let Some(user) = reply.user {

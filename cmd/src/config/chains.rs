@@ -8,6 +8,7 @@ pub(super) fn of(listener: &ListenerConfig, auth: &AuthConfig) -> Vec<ProviderKi
     let providers = |method: &AuthMethod| match method {
         AuthMethod::Anonymous => vec![ProviderKind::Anonymous],
         AuthMethod::PasswordFile => vec![ProviderKind::PasswordFile],
+        AuthMethod::Users => vec![ProviderKind::Users],
         AuthMethod::Scram => vec![ProviderKind::Scram],
         AuthMethod::Jwt => vec![ProviderKind::Jwt],
         AuthMethod::Http => vec![ProviderKind::Http],

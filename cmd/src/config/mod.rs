@@ -26,7 +26,6 @@ pub use environment::Environment;
 pub use error::{ConfigError, ConfigErrors};
 pub use lines::Lines;
 pub use reload::{Reload, diff};
-pub(crate) use tenants::check_tenant_name;
 
 use crate::acl::AclConfig;
 use crate::auth::{AuthConfig, ListenerChains, LoadError};

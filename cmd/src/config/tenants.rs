@@ -6,9 +6,6 @@ use bifro_core::config::TenantConfig;
 use std::collections::BTreeMap;
 use toml::de::DeTable;
 
-/// Longest tenant name, in bytes.
-const NAME_BYTES_MAX: usize = 128;
-
 /// Takes the tenants' tables out of the document: the defaults, and each named tenant with the defaults filled in.
 ///
 /// # Errors
@@ -22,23 +19,12 @@ pub(super) fn take(
     for (name, value) in tables {
         let name = name.into_inner();
         let path = format!("tenant.{name}");
-        check_tenant_name(&name).map_err(|problem| document.error(&path, problem))?;
+        bifro_core::tenant::check_name(&name).map_err(|problem| document.error(&path, problem))?;
         let table = document.expect_table(&path, value)?;
         let merged = merge(document, &path, defaults.clone(), table)?;
         tenants.insert(name.into_owned(), read(document, &path, merged)?);
     }
     Ok((read(document, "tenant_defaults", defaults)?, tenants))
-}
-
-/// A name replaces `%t` in access rules and becomes a metric label, so it must not contain topic syntax.
-pub(crate) fn check_tenant_name(name: &str) -> Result<(), String> {
-    if name.is_empty() || name.len() > NAME_BYTES_MAX {
-        return Err(format!("a tenant's name has 1 to {NAME_BYTES_MAX} bytes"));
-    }
-    if let Some(odd) = name.chars().find(|c| c.is_control() || c.is_whitespace() || "+#/$".contains(*c)) {
-        return Err(format!("a tenant's name may not contain {odd:?}"));
-    }
-    Ok(())
 }
 
 fn merge<'t>(

@@ -1,19 +1,19 @@
-//! What operators set: bans, keys, and settings of tenants. Every node has all of it, in memory and in a journal.
+//! What operators set: bans, keys, plans, settings of tenants. Every node has all of it, in memory and in a journal.
 //!
 //! A write updates the indexes of bans and keys in place, so its cost does not grow with the number of records.
 
 pub(crate) mod bans;
-mod journal;
 pub(crate) mod keys;
 mod records;
 
 pub(crate) use records::{REMEMBERED_FOR, Record, page};
 
 use crate::auth::LoadError;
+use crate::journal::Journal;
 use bans::{BanIndex, BanTable};
 use bifro_api_types::Timestamp;
+use bifro_core::fair;
 use bifro_core::ids::NodeId;
-use journal::{Change, Journal};
 use keys::KeyIndex;
 use records::Records;
 use serde::de::DeserializeOwned;
@@ -21,17 +21,28 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+/// The name of the journal in the data directory.
+const FILE: &str = "admin.jsonl";
+const IF_REMOVED: &str = "takes keys, bans and settings of tenants from the other nodes; if it is alone, they are lost";
 /// Records at most, deleted ones included. At the limit operators cannot add any; other nodes still can.
 const RECORDS_MAX: usize = 500_000;
+/// Of these, the keys of one tenant can write this many, and those of small tenants a quarter more.
+const TENANTS_RECORDS_MAX: u64 = 320_000;
 /// Additional room for keys, so that a revoked key can be replaced when bans have filled the directory.
 const KEYS_RESERVE: usize = 1_000;
 /// The beginning of the keys of tenants' settings. The tenant and the key of the setting follow.
 pub(crate) const SETTINGS: &str = "tenant/";
+/// The same for the settings of plans.
+pub(crate) const PLANS: &str = "plan/";
 
-/// A write would exceed [`RECORDS_MAX`].
+/// A write would exceed a limit.
 #[derive(Debug, thiserror::Error)]
-#[error("a cluster keeps at most {RECORDS_MAX} bans, keys and settings, and deleted ones count for 30 days")]
-pub(crate) struct Full;
+pub(crate) enum Full {
+    #[error("a cluster keeps at most {RECORDS_MAX} bans, keys and settings, and deleted ones count for 30 days")]
+    Cluster,
+    #[error("the tenant has used up its share of bans and keys; deleted bans count for 30 days")]
+    Tenant,
+}
 
 #[derive(Debug, Default)]
 struct Tables {
@@ -70,10 +81,10 @@ pub(crate) struct Directory {
 
 impl Directory {
     pub(crate) fn open(data_dir: Option<&Path>, now: Timestamp) -> Result<Self, LoadError> {
-        let (journal, stored) = data_dir.map(Journal::open).transpose()?.unzip();
-        let directory = Self { tables: Mutex::default(), journal: journal.map(|journal| Arc::new(journal.into())) };
-        directory.merge(stored.unwrap_or_default(), now);
-        Ok(directory)
+        let mut tables = Tables::default();
+        let take = |record: Record| _ = tables.merge(&record, now);
+        let journal = data_dir.map(|dir| Journal::open(dir.join(FILE), IF_REMOVED, take)).transpose()?;
+        Ok(Self { tables: tables.into(), journal: journal.map(|journal| Arc::new(journal.into())) })
     }
 
     fn tables(&self) -> MutexGuard<'_, Tables> {
@@ -146,7 +157,13 @@ impl Directory {
         let added = new.iter().filter(|record| known.get(&record.key).is_none()).count();
         let are_keys = new.iter().all(|record| record.key.starts_with(keys::StoredKey::RECORDS));
         if added > 0 && known.len() + added > RECORDS_MAX + if are_keys { KEYS_RESERVE } else { 0 } {
-            return Err(Full);
+            return Err(Full::Cluster);
+        }
+        if let Some((own, all)) = new.first().and_then(|record| Some(known.owned_by(record.owner.as_deref()?)))
+            && added > 0
+            && !fair::has_room(own, all, TENANTS_RECORDS_MAX)
+        {
+            return Err(Full::Tenant);
         }
         for record in new {
             let before = known.get(&record.key).map_or(0, |known| known.version.0);
@@ -174,11 +191,13 @@ impl Directory {
     pub(crate) async fn save(&self, new: Vec<Record>) -> io::Result<()> {
         let Some(journal) = self.journal.clone() else { return Ok(()) };
         let mut journal = journal.lock_owned().await;
-        let change = match journal.needs_all(self.len()) {
-            true => Change::Replace(self.tables().records.starting_at("").cloned().collect()),
-            false => Change::Append(new),
+        let all = || Vec::from_iter(self.tables().records.starting_at("").cloned());
+        let all = journal.needs_all(self.len()).then(all);
+        let write = move || match all {
+            Some(all) => journal.replace(all),
+            None => journal.append(&new),
         };
-        tokio::task::spawn_blocking(move || journal.write(&change)).await?
+        tokio::task::spawn_blocking(write).await?
     }
 }
 

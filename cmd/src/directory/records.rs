@@ -23,12 +23,21 @@ pub(crate) struct Record {
     pub(crate) value: Value,
     /// When all nodes drop it.
     pub(crate) forget_at: Option<Timestamp>,
+    /// The tenant whose key has written it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) owner: Option<String>,
 }
 
 impl Record {
     /// A record to write, which gives it its version.
     pub(crate) fn new(key: String, value: &impl Serialize, forget_at: Option<Timestamp>) -> Self {
-        Self { key, version: (0, 0), value: serde_json::to_value(value).expect("records are JSON"), forget_at }
+        let value = serde_json::to_value(value).expect("records are JSON");
+        Self { key, version: (0, 0), value, forget_at, owner: None }
+    }
+
+    /// Counts it towards the share of a tenant, if that tenant's key writes it.
+    pub(crate) fn by(self, owner: Option<String>) -> Self {
+        Self { owner, ..self }
     }
 
     /// A deletion is a record too, so that an old copy cannot revive what was deleted.
@@ -53,6 +62,9 @@ pub(super) struct Records {
     digest: u64,
     /// No record is forgotten before this time.
     first_forget_at: Option<Timestamp>,
+    /// The number of records that each owner has, and the sum of these.
+    owned: BTreeMap<String, u64>,
+    all_owned: u64,
 }
 
 impl Records {
@@ -68,6 +80,20 @@ impl Records {
         self.by_key.get(key)
     }
 
+    /// The number of records that a tenant owns, and that all tenants own.
+    pub(super) fn owned_by(&self, tenant: &str) -> (u64, u64) {
+        (self.owned.get(tenant).copied().unwrap_or(0), self.all_owned)
+    }
+
+    /// Counts a record that comes or goes.
+    fn count(&mut self, record: &Record, op: fn(u64, u64) -> u64) {
+        self.digest ^= record.digest();
+        if let Some(owner) = &record.owner {
+            let own = self.owned.entry(owner.clone()).or_default();
+            (*own, self.all_owned) = (op(*own, 1), op(self.all_owned, 1));
+        }
+    }
+
     pub(super) fn is_news(&self, record: &Record, now: Timestamp) -> bool {
         self.get(&record.key).map_or(!record.is_forgotten(now), |known| known.version < record.version)
     }
@@ -75,8 +101,8 @@ impl Records {
     /// Returns the record that it replaces.
     pub(super) fn insert(&mut self, record: Record) -> Option<Record> {
         self.first_forget_at = self.first_forget_at.into_iter().chain(record.forget_at).min();
-        self.digest ^= record.digest();
-        self.by_key.insert(record.key.clone(), record).inspect(|replaced| self.digest ^= replaced.digest())
+        self.count(&record, u64::wrapping_add);
+        self.by_key.insert(record.key.clone(), record).inspect(|replaced| self.count(replaced, u64::wrapping_sub))
     }
 
     /// Removes the records whose time has come, and returns them.
@@ -86,7 +112,7 @@ impl Records {
         }
         let forgotten: Vec<_> =
             self.by_key.extract_if(.., |_, record| record.is_forgotten(now)).map(|of| of.1).collect();
-        self.digest = forgotten.iter().fold(self.digest, |digest, record| digest ^ record.digest());
+        forgotten.iter().for_each(|record| self.count(record, u64::wrapping_sub));
         self.first_forget_at = self.by_key.values().filter_map(|record| record.forget_at).min();
         forgotten
     }

@@ -14,7 +14,8 @@ fn write(directory: &Directory, record: Record) {
 
 fn ban(kind: BanKind, value: &str, until: Option<u64>) -> Record {
     let (until, created_at, created_by) = (until.map(Timestamp), Timestamp(0), String::new());
-    let ban = Ban { tenant: None, kind, value: value.to_owned(), until, reason: None, created_at, created_by };
+    let ban =
+        Ban { tenant: None, kind, value: value.to_owned(), until, reason: None, created_at, created_by, locked: false };
     Record::new([bans::RECORDS, value].concat(), &ban, None)
 }
 

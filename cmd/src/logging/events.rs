@@ -6,6 +6,7 @@
 
 use super::reasons::Reasons;
 use super::repeats::{Repeated, Repeats, WINDOW};
+use crate::acl::AclAuthorizer;
 use bifro_core::config::{LogConfig, LogLevel};
 use bifro_core::event::{Event, EventKind};
 use std::net::SocketAddr;
@@ -78,6 +79,11 @@ impl EventLog {
     /// Sets the configuration that log lines refer to.
     pub fn explain_with(&self, reasons: Reasons) {
         *self.reasons.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(reasons);
+    }
+
+    /// The access rules in force.
+    pub(crate) fn acl(&self) -> Arc<AclAuthorizer> {
+        self.reasons.read().unwrap_or_else(PoisonError::into_inner).acl.clone()
     }
 
     fn write_line(&self, level: u8, event: &Event, detail: &str) {

@@ -12,7 +12,7 @@ pub struct Reasons {
     file: String,
     lines: Lines,
     listeners: Vec<String>,
-    acl: Arc<AclAuthorizer>,
+    pub(super) acl: Arc<AclAuthorizer>,
 }
 
 impl Reasons {

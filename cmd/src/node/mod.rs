@@ -137,13 +137,13 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     let Findings { backend, connections_fit, .. } = check_machine(&loaded, shards)?;
     let clock = Clock::start();
     let early = signals::start(exit_during_startup(logging.clone()))?;
-    let acl = Arc::new(AclAuthorizer::load(&loaded.acl)?);
-    logging.events().explain_with(listeners::reasons(&loaded, acl.clone()));
     let policies = Arc::new(Policies::of(&loaded));
     let tenants = Arc::new(TenantRegistry::new(policies.clone()));
     let state = admin_state(&loaded, shards, backend, &tenants, logging);
     let AdminState { metrics, beats, readiness, .. } = &state;
     let api = Api::new(&loaded, state.clone(), tenants.clone(), policies.clone(), clock)?;
+    let acl = Arc::new(AclAuthorizer::load(&loaded.acl)?.with(api.accounts().clone()));
+    logging.events().explain_with(listeners::reasons(&loaded, acl.clone()));
     // Start this before waiting for the cluster, so that liveness probes succeed meanwhile.
     let admin = admin::start_with(&loaded.config.admin, state.clone(), api.clone())?;
     let notifier = Notifier::start(metrics, beats)?;
@@ -154,6 +154,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     let settings = Arc::new(broker_settings(&loaded, shards, connections_fit, storage.seed(), nonce)?);
     certificates::watch(&loaded, &settings, &state.certificates, &admin)?;
     let auth = AuthPlane::new(&loaded.auth, &loaded.auth_chains(), admin.runtime().clone())?;
+    let auth = auth.attached(api.accounts().clone(), tenants.clone());
     let sockets = loaded.config.listener.iter().map(|listener| listeners::open(listener, shards));
     let sockets = sockets.collect::<Result<Vec<_>, _>>()?;
     let protocols = loaded.config.listener.iter().map(|listener| listeners::protocol_name(listener.protocol));
@@ -168,9 +169,10 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     let reloader = Reloader {
         loaded: loaded.clone(),
         settings,
-        auth,
+        auth: auth.clone(),
         tenants,
         policies,
+        accounts: api.accounts().clone(),
         senders: senders.clone(),
         admin: state.clone(),
         admin_tls: admin.tls().cloned(),
@@ -186,7 +188,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     let calls = api.clone().call_handler(admin.runtime().clone());
     let underlay = member.map(|member| member.join(&loaded, &process, &state.cluster, calls));
     storage.wait_for_leaders(metrics);
-    admin.run(api.clone().start(api::Process { node, nonce, listeners: listeners.clone() }));
+    admin.run(api.clone().start(api::Process { node, nonce, listeners: listeners.clone(), auth }));
     storage.admit_clients();
     readiness.enter(Phase::Ready);
     announce(&loaded, &listeners, &admin, underlay.as_ref(), shards, connections_fit, backend);

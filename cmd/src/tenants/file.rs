@@ -31,6 +31,11 @@ impl ConfiguredTenants {
         self.named.keys()
     }
 
+    /// The table of a tenant, or the defaults.
+    pub(super) fn table(&self, tenant: &str) -> &TenantConfig {
+        self.named.get(tenant).unwrap_or(&self.defaults)
+    }
+
     /// Caps the limits and returns the keys that were too high. An inherited default is reported once.
     fn bound_payloads(&mut self) -> Vec<String> {
         let defaults = self.defaults.settings.clone();
@@ -57,7 +62,7 @@ fn bound(table: &str, settings: &mut TenantSettings, inherited: Option<&TenantSe
 
 impl TenantPolicy for ConfiguredTenants {
     fn policy(&self, tenant: &str) -> (TenantSettings, QuotaLimits) {
-        let config = self.named.get(tenant).unwrap_or(&self.defaults);
+        let config = self.table(tenant);
         (config.settings.clone(), config.quota.clone())
     }
 }

@@ -1,4 +1,5 @@
-//! The settings of tenants from all sources: the file, above it `admin.tenants_url`, and above both the API.
+//! The settings of tenants from all sources. Each overrides those before it: `[tenant_defaults]`, the tenant's plan,
+//! `[tenant.NAME]`, `admin.tenants_url`, the API.
 
 mod file;
 
@@ -12,6 +13,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockW
 
 /// Values by their key in `[tenant.NAME]`, such as `maximum_qos` or `quota.total_connections`.
 pub(crate) type Overrides = BTreeMap<String, Value>;
+
+/// The API keeps these marks among the settings of a tenant. The first suspends it.
+pub(crate) const DELETING: &str = "deleting";
+pub(crate) const CREATED_AT: &str = "created_at";
 
 /// A key, and what is wrong with its value.
 type InvalidSetting = (String, String);
@@ -63,12 +68,39 @@ struct Layers {
     lines: Lines,
     fetched: BTreeMap<String, Overrides>,
     set: BTreeMap<String, Overrides>,
+    plans: BTreeMap<String, Overrides>,
+}
+
+impl Layers {
+    /// The value that the API or `admin.tenants_url` gives.
+    fn own(&self, tenant: &str, key: &str) -> Option<&Value> {
+        [&self.set, &self.fetched].into_iter().find_map(|layer| layer.get(tenant)?.get(key))
+    }
+
+    fn plan_of(&self, tenant: &str) -> &str {
+        self.own(tenant, "plan").and_then(Value::as_str).unwrap_or(&self.file.table(tenant).settings.plan)
+    }
+
+    /// The settings of a tenant's plan, except those in its own table.
+    fn planned(&self, tenant: &str) -> impl Iterator<Item = (&String, &Value)> {
+        let all = self.plans.get(self.plan_of(tenant)).into_iter().flatten();
+        all.filter(move |(key, _)| !self.lines.has(&format!("tenant.{tenant}.{key}")))
+    }
+
+    fn is_deleting(&self, tenant: &str) -> bool {
+        self.set.get(tenant).is_some_and(|set| set.contains_key(DELETING))
+    }
+
+    fn names(&self) -> impl Iterator<Item = &String> {
+        self.file.names().chain(self.fetched.keys()).chain(self.set.keys())
+    }
 }
 
 impl Policies {
     pub(crate) fn of(loaded: &Loaded) -> Self {
         let (file, lines) = (ConfiguredTenants::of(&loaded.config), loaded.lines.clone());
-        let layers = RwLock::new(Layers { file, lines, fetched: BTreeMap::new(), set: BTreeMap::new() });
+        let (fetched, set, plans) = Default::default();
+        let layers = RwLock::new(Layers { file, lines, fetched, set, plans });
         Self { layers, is_clustered: loaded.config.cluster.is_some(), updating: Mutex::default() }
     }
 
@@ -90,6 +122,42 @@ impl Policies {
         registry.refresh(tenant)
     }
 
+    /// Takes the settings of a plan. Returns the tenants of which the shards must be told.
+    pub(crate) fn set_plan(&self, plan: &str, overrides: Overrides, registry: &TenantRegistry) -> Vec<String> {
+        let _updating = self.update();
+        match overrides.is_empty() {
+            true => self.write().plans.remove(plan),
+            false => self.write().plans.insert(plan.to_owned(), overrides),
+        };
+        let on_plan = registry.all().into_iter().filter(|tenant| tenant.settings.plan == plan);
+        on_plan.map(|tenant| tenant.name.to_string()).filter(|name| registry.refresh(name)).collect()
+    }
+
+    pub(crate) fn plans(&self) -> BTreeMap<String, Overrides> {
+        self.read().plans.clone()
+    }
+
+    /// The plan of a tenant, if it has one.
+    pub(crate) fn plan_of(&self, tenant: &str) -> Option<String> {
+        Some(self.read().plan_of(tenant).to_owned()).filter(|plan| !plan.is_empty())
+    }
+
+    /// The tenants with settings of their own that have this plan.
+    pub(crate) fn on_plan(&self, plan: &str) -> BTreeSet<String> {
+        let layers = self.read();
+        layers.names().filter(|name| layers.plan_of(name) == plan).cloned().collect()
+    }
+
+    pub(crate) fn is_deleting(&self, tenant: &str) -> bool {
+        self.read().is_deleting(tenant)
+    }
+
+    pub(crate) fn is_suspended(&self, tenant: &str) -> bool {
+        let layers = self.read();
+        let own = layers.own(tenant, "suspended").and_then(Value::as_bool);
+        layers.is_deleting(tenant) || own.unwrap_or(layers.file.table(tenant).settings.suspended)
+    }
+
     /// Takes the answer of `admin.tenants_url`. Returns the tenants of which the shards must be told.
     pub(crate) fn set_fetched(&self, fetched: BTreeMap<String, Overrides>, registry: &TenantRegistry) -> Vec<String> {
         let _updating = self.update();
@@ -103,7 +171,6 @@ impl Policies {
 
     /// Checks what `admin.tenants_url` gives for a tenant.
     pub(crate) fn check_fetched(&self, tenant: &str, overrides: &Overrides) -> Result<(), InvalidSetting> {
-        config::check_tenant_name(tenant).map_err(|problem| ("its name".to_owned(), problem))?;
         check(&self.read().file.policy(tenant).0, overrides.clone())
     }
 
@@ -115,11 +182,22 @@ impl Policies {
         check(&layers.file.policy(tenant).0, all)
     }
 
+    /// Checks all settings of a plan.
+    pub(crate) fn check_plan(&self, overrides: Overrides) -> Result<(), InvalidSetting> {
+        if let Some(key) = ["plan", "suspended"].into_iter().find(|key| overrides.contains_key(*key)) {
+            return Err((key.to_owned(), "this is set for each tenant, not in a plan".to_owned()));
+        }
+        check(&self.read().file.table("").settings, overrides)
+    }
+
     /// The names of tenants that have settings of their own, unsorted and possibly repeated.
     pub(crate) fn names(&self, mut is_wanted: impl FnMut(&str) -> bool) -> Vec<String> {
-        let layers = self.read();
-        let all = layers.file.names().chain(layers.fetched.keys()).chain(layers.set.keys());
-        all.filter(|name| is_wanted(name)).cloned().collect()
+        self.read().names().filter(|name| is_wanted(name)).cloned().collect()
+    }
+
+    /// Whether a tenant has settings of its own.
+    pub(crate) fn knows(&self, tenant: &str) -> bool {
+        self.read().names().any(|name| name == tenant)
     }
 
     /// Every key of a tenant, its value in force, and the source of that.
@@ -132,6 +210,7 @@ impl Policies {
             key if has(&layers.set, key) => "api",
             key if has(&layers.fetched, key) => "webhook",
             key if layers.lines.has(&format!("tenant.{tenant}.{key}")) => "tenant",
+            key if layers.planned(tenant).any(|(planned, _)| planned == key) => "plan",
             key if layers.lines.has(&format!("tenant_defaults.{key}")) => "tenant_defaults",
             _ => "default",
         };
@@ -172,7 +251,8 @@ impl TenantPolicy for Policies {
     fn policy(&self, tenant: &str) -> (TenantSettings, QuotaLimits) {
         let layers = self.read();
         let (settings, quota) = layers.file.policy(tenant);
-        let mut overrides = layers.fetched.get(tenant).into_iter().chain(layers.set.get(tenant)).flatten().peekable();
+        let own = layers.fetched.get(tenant).into_iter().chain(layers.set.get(tenant)).flatten();
+        let mut overrides = layers.planned(tenant).chain(own).peekable();
         if overrides.peek().is_none() {
             return (settings, quota);
         }
@@ -188,6 +268,7 @@ impl TenantPolicy for Policies {
         }
         let (new_settings, new_quota) = nest(all);
         let mut settings = serde_json::from_value(new_settings.into()).unwrap_or(settings);
+        settings.suspended |= layers.is_deleting(tenant);
         settings.session_expiry_min_s = settings.session_expiry_min_s.min(settings.session_expiry_max_s);
         if self.is_clustered {
             settings.payload_bytes_max = settings.payload_bytes_max.min(FORWARDED_PAYLOAD_MAX);

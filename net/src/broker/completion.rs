@@ -8,7 +8,11 @@ use bifro_core::admin::Reply;
 use bifro_core::client::Client;
 use bifro_core::ids::{ConnRef, ReqId, Slot, TenantIdx};
 use bifro_core::plugin::AuthOutcome;
-use bifro_core::ports::{Attached, Completion, Cut, InboxMessage, InboxOwner, Matches, Out, PortError, Services};
+use bifro_core::ports::{
+    Attached, Completion, Cut, InboxMessage, InboxOwner, Matches, Out, PortError, RetainedMessage, RetainedRest,
+    Services,
+};
+use bifro_core::settings::Resource;
 use bifro_core::time::Instant;
 use bifro_mqtt::packet::PacketId;
 use bifro_mqtt::reason::Reason;
@@ -218,8 +222,7 @@ impl<S: Services> Broker<S> {
             Completion::InboxPush { conn, messages } => self.handle_push(conn, messages),
             Completion::Retained { req, messages, rest } => {
                 if let Some(Awaited::Retained(slot, token)) = self.services.requests.remove(&req) {
-                    self.clients
-                        .with_session(slot, |session, cx, out| session.handle_retained(cx, token, messages, rest, out));
+                    self.handle_retained(slot, token, messages, rest);
                 }
             }
             Completion::WillDue { client, will, stored } => self.will_due(&client, &will, stored),
@@ -238,6 +241,20 @@ impl<S: Services> Broker<S> {
             Some(Awaited::OperatorMatches(reply)) => reply.send(self.count_receivers(matches)),
             _ => self.route(Event::Matched(req, matches)),
         }
+    }
+
+    fn handle_retained(
+        &mut self,
+        slot: Slot,
+        token: Token,
+        page: Vec<RetainedMessage>,
+        rest: Option<Box<RetainedRest>>,
+    ) {
+        let bytes = page.iter().map(|retained| retained.message.footprint_bytes() as u64).sum();
+        self.clients.with_session(slot, |session, cx, out| {
+            cx.tenant.quota.charge(Resource::TotalRetainMatchBytesPerSecond, bytes, cx.now);
+            session.handle_retained(cx, token, page, rest, out);
+        });
     }
 
     fn handle_retain_set(&mut self, req: ReqId, result: Result<(), PortError>) {

@@ -45,7 +45,6 @@ impl<S: Services> Broker<S> {
                     Some(rest) => self.services.ask().find_more(self.now, req, &tenant, &filter, &rest),
                 }
             }
-            Effect::Refuse(token) => self.route(Event::Refused(slot, token)),
             Effect::PublishWill(will) => self.release_will(slot, will),
             Effect::Commit(done) => self.with_inbox(slot, |services, now, owner| services.commit(now, owner, done)),
             Effect::Reattach(in_hand) => {

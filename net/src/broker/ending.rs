@@ -86,6 +86,7 @@ impl<S: Services> Broker<S> {
                 let activity = conn.activity.to_mut();
                 activity.ending.is_taken_over = true;
                 // The next connection should not wait for a limit that it does not share.
+                self.clients.resumable.extend(activity.throttled_until.take().map(|_| slot));
                 if let Some(shaper) = &mut activity.shaper {
                     shaper.lift_inbound_limit();
                     self.clients.ring_ops.push_back(RingOp::Limit(slot, NonZeroU16::MAX));

@@ -11,6 +11,7 @@ use crate::limiter::ConnRefusal;
 use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::{PublisherKey, Slot, TenantIdx};
 use bifro_core::ports::Services;
+use bifro_core::settings::Resource;
 use bifro_mqtt::codec::{DecodeError, PLAIN_ACK_BYTES, decode, decode_oversize, decode_publish, plain_pubacks};
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
@@ -124,14 +125,26 @@ impl<S: Services> Broker<S> {
         if !partial.is_empty() {
             conn.session.handle_part(self.now);
         }
-        let is_large = partial.len() > PARTIAL_SPARED_BYTES;
+        let (is_large, tenant) = (partial.len() > PARTIAL_SPARED_BYTES, conn.session.tenant());
         conn.activity.to_mut().partial.put(partial);
         self.clients.recount(slot);
-        if is_large && self.clients.budget.is_overrun() {
-            self.clients.close(slot, Reason::SERVER_BUSY);
-            self.run_effects();
-            self.clients.recount(slot);
+        if is_large {
+            self.bound_partial(slot, tenant);
         }
+    }
+
+    /// Closes a connection in the middle of a large packet, if its tenant may use no more memory.
+    fn bound_partial(&mut self, slot: Slot, tenant: TenantIdx) {
+        let tenant = self.clients.tenants.ctx(tenant);
+        if tenant.quota.is_memory_at(100, 0) {
+            let event = Event::of(EventKind::OutOfTenantResource, None, "no memory is left for an unfinished packet");
+            let event = event.because_of(Resource::TotalSessionMemoryBytes.setting());
+            self.clients.with_session(slot, |session, cx, out| session.put_out(cx, Reason::QUOTA_EXCEEDED, event, out));
+        } else if self.clients.budget.is_overrun(tenant) {
+            self.clients.close(slot, Reason::SERVER_BUSY);
+        }
+        self.run_effects();
+        self.clients.recount(slot);
     }
 
     /// Decodes and handles packets until one is incomplete or the session blocks or ends. Returns the bytes consumed.
@@ -152,9 +165,13 @@ impl<S: Services> Broker<S> {
             }
             let (options, tenant, key) =
                 (conn.session.decode_options(), conn.session.tenant(), conn.session.publisher_key());
+            let may_wait = conn.session.is_subscribing();
+            if self.clients.tenants.ctx(tenant).quota.slows_clients() && self.clients.throttle(slot, bytes[at]) {
+                return at;
+            }
             let handled = match decode_publish(&bytes[at..], &options) {
                 Some((publish, length)) => {
-                    let (packet, may_wait) = (&Packet::Publish(publish), conn.session.is_subscribing());
+                    let packet = &Packet::Publish(publish);
                     (!(may_wait && self.must_wait(slot, packet)) && self.offer_packet(slot, tenant, key, packet))
                         .then_some(length)
                 }
@@ -229,7 +246,10 @@ impl<S: Services> Broker<S> {
         conn.activity.to_mut().partial.refuse(publish.packet_bytes - passed);
         self.metrics.packets_received.add(1);
         self.metrics.publishes_received.add(1);
-        self.clients.with_session(slot, |session, cx, out| session.handle_oversize(cx, &publish, out));
+        self.clients.with_session(slot, |session, cx, out| {
+            cx.tenant.quota.charge(Resource::TotalInboundBytesPerSecond, publish.packet_bytes as u64, cx.now);
+            session.handle_oversize(cx, &publish, out);
+        });
         self.run_effects();
         Some(passed)
     }
@@ -246,13 +266,17 @@ impl<S: Services> Broker<S> {
         self.clients.queue_effects(slot);
         if is_publish {
             self.metrics.publishes_received.add(1);
-            if self.clients.budget.is_starved() {
+            if self.clients.budget.is_starved(self.clients.tenants.ctx(tenant)) {
                 self.clients.pause_for_budget(slot);
             }
         }
         if let Some(request) = &request {
             let client = if request.retain { self.clients.identity(slot).map(|identity| identity.0) } else { None };
             let (view, waiter) = (&request.view(key), request.token.map(|token| (slot, token)));
+            // Other messages count when they are acknowledged.
+            if waiter.is_none() {
+                self.clients.outboxes.traffic.of(tenant).messages_received.add(1);
+            }
             if self.clients.observers.messages.is_some() {
                 let publisher = self.clients.conns.get(slot).and_then(|conn| conn.session.client());
                 self.clients.observe_message(tenant, publisher, view);

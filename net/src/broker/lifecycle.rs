@@ -82,6 +82,7 @@ impl<S: Services> Broker<S> {
             self.run_effects();
         }
         self.clients.handle_shaper(slot);
+        self.clients.end_throttle(slot);
         let Some(conn) = self.clients.conns.get(slot) else { return };
         if conn.session_due_at().is_some_and(|at| at <= self.now) {
             self.clients.with_session(slot, |session, cx, out| session.handle_timeout(cx, out));

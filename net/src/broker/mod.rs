@@ -271,7 +271,9 @@ impl<S: Services> Broker<S> {
 
     /// When the next turn is due even if nothing arrives.
     pub fn next_deadline(&self) -> Option<Instant> {
-        let drain = (self.is_draining() || self.is_evacuating()).then_some(self.now + drain::STEP);
+        // Another shard may free the memory of a tenant's quota, and does not wake this one.
+        let is_polling = self.is_draining() || self.is_evacuating() || !self.clients.starved.is_empty();
+        let drain = is_polling.then_some(self.now + drain::STEP);
         let clients = earlier(self.clients.wheel.next(), self.clients.slow.next_timeout());
         let clients = earlier(clients, self.endings.next_timeout());
         earlier(earlier(clients, drain), earlier(self.router.next_timeout(), self.services().next_timeout()))

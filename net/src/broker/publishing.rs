@@ -1,6 +1,6 @@
 //! Connects the [`Router`](super::publish::Router) to the rest of the shard: passes events in, carries effects out.
 
-use super::admin::Admin;
+use super::admin::{Admin, OperatorPublish};
 use super::clients::Clients;
 use super::completion::Port;
 use super::ending::Endings;
@@ -20,6 +20,9 @@ use bifro_mqtt::reason::Reason;
 use bifro_mqtt::session::{PublishToken, Published};
 use std::collections::VecDeque;
 use std::rc::Rc;
+
+/// Steps of a search for receivers that cost as much as one delivery.
+const MATCH_STEPS_PER_WORK: usize = 4;
 
 impl<S: Services> Broker<S> {
     /// Passes an event to the router.
@@ -81,7 +84,13 @@ struct ShardDriver<'a, S: Services> {
 
 impl<S: Services> ShardDriver<'_, S> {
     fn answer(&mut self, conn: Slot, token: PublishToken, outcome: Published) {
-        self.clients.with_session(conn, |session, cx, out| session.handle_published(cx, token, outcome, out));
+        let tenant = self.clients.with_session(conn, |session, cx, out| {
+            session.handle_published(cx, token, outcome, out);
+            session.tenant()
+        });
+        if let (Some(tenant), Published::Done { .. }) = (tenant, outcome) {
+            self.clients.outboxes.traffic.of(tenant).messages_received.add(1);
+        }
     }
 
     fn close_unanswered(&mut self, conn: Slot) {
@@ -97,7 +106,12 @@ impl<S: Services> ShardDriver<'_, S> {
     fn ask(&mut self, req: ReqId, request: ServiceRequest<'_>) {
         let (services, now) = (self.services.ask(), self.clients.now);
         match request {
-            ServiceRequest::Matches { tenant, topic } => services.request_matches(now, req, tenant, topic),
+            ServiceRequest::Matches { tenant, topic } => {
+                // Any shard may do the search, so its cost is estimated from the last ones.
+                self.clients.work +=
+                    self.clients.tenants.ctx(tenant).quota.match_steps() as usize / MATCH_STEPS_PER_WORK;
+                services.request_matches(now, req, tenant, topic);
+            }
             ServiceRequest::Group { tenant, filter, group } => services.request_group(now, req, tenant, filter, group),
             ServiceRequest::Retain { tenant, client, message } => {
                 services.set(now, req, self.clients.tenants.ctx(tenant), client, message);
@@ -130,7 +144,12 @@ impl<S: Services> Driver for ShardDriver<'_, S> {
             Effect::WaitFor { receiver, publish } => self.clients.wait_for(receiver, publish),
             Effect::Answer { conn, token, outcome } => self.answer(conn, token, outcome),
             Effect::AnswerOperator(req, outcome) => {
-                if let Some(reply) = self.admin.publishes.remove(&req) {
+                if let Some(OperatorPublish { tenant, bytes, reply }) = self.admin.publishes.remove(&req) {
+                    if matches!(outcome, Published::Done { .. }) {
+                        let traffic = self.clients.outboxes.traffic.of(tenant);
+                        traffic.messages_received.add(1);
+                        traffic.bytes_received.add(bytes);
+                    }
                     reply.send(outcome);
                 }
             }
@@ -167,8 +186,8 @@ impl<S: Services> Driver for ShardDriver<'_, S> {
         self.clients.tenants.ctx(tenant)
     }
 
-    fn is_memory_exhausted(&self) -> bool {
-        self.clients.budget.is_exhausted()
+    fn is_memory_exhausted(&self, tenant: TenantIdx) -> bool {
+        self.clients.budget.is_exhausted(self.tenant(tenant))
     }
 
     #[inline]

@@ -47,6 +47,11 @@ impl<S: Services> Broker<S> {
         }
         self.revocation.users.push(users.clone());
         self.revocation.admitted.clear();
+        self.revoke_asked(users);
+    }
+
+    /// Has these users checked when the authentication requests that are open now complete.
+    pub(super) fn revoke_asked(&mut self, users: &Arc<RevokedUsers>) {
         let Revocation { asked, .. } = &mut self.revocation;
         asked.retain(|req, _| self.services.requests.contains_key(req));
         for (req, _) in self.services.requests.iter().filter(|(_, awaited)| matches!(awaited, Awaited::Auth(_))) {

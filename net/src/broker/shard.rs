@@ -1,23 +1,24 @@
 //! The event loop of one shard, which connects the ring, the mesh and the [`Broker`].
 //!
 //! A turn handles input from each source up to a budget ([`TURN_WORK`]) and leaves the rest, in order, for the next
-//! turn. Newly received bytes come first, then bytes from connections that exceeded their share (the bulk queue), then
-//! messages from other shards. The bulk queue also waits while another shard is behind ([`MeshEnd::is_peer_behind`]),
-//! because all connections share the queues between shards.
+//! turn. Newly received bytes come first, then bytes that have [waited](shares), then messages from other shards.
 
-use super::clients::conn::{PauseReasons, RingOp};
+mod shares;
+
+use super::clients::conn::RingOp;
 use super::opening::{Gate, Opening};
 use super::uplinks::Uplinks;
 use super::{Broker, BrokerParts, Command, ShardMessage};
 use crate::clock::Clock;
 use crate::links::{Hello, Links};
 use crate::mesh::{Inlet, MeshEnd};
-use crate::ring::{BufferId, Event as RingEvent, Ring};
+use crate::ring::{Event as RingEvent, Ring};
 use crate::stage::proxy::ProxyError;
 use bifro_core::event::{Event, EventKind, Setting, Unauthenticated};
 use bifro_core::ids::{ShardId, Slot};
 use bifro_core::ports::Services;
 use bifro_core::time::{Instant, earlier};
+use shares::{BULK_WORK, Shares};
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
@@ -31,15 +32,8 @@ const MESH_CHUNK: usize = 64;
 const COMMANDS_PER_TURN: usize = 1_024;
 /// The work budget of a turn, in deliveries: a few milliseconds. Output goes to the ring at the end of the turn.
 pub(super) const TURN_WORK: usize = 32_768;
-/// The part of the budget for connections that exceed their share. Half a turn adds to every client's latency, and a
-/// larger budget would gain little: in a flood of 1 KiB messages, a turn's overhead measures 2 % of this much work.
-const BULK_WORK: usize = TURN_WORK / 4;
 /// Minimum number of waiting messages from other shards that a turn handles, unless they use half its budget first.
 const PEER_MESSAGES: usize = 128;
-/// Bytes received that count as much as one delivery.
-const BYTES_PER_WORK: usize = 8;
-/// Received bytes that are handled between two looks at the budget. Each small message may go to thousands.
-const SLICE_BYTES: u32 = 4 << 10;
 /// The cost of a new connection, in deliveries.
 const ACCEPT_WORK: usize = 64;
 /// Maximum number of closed connections handled in a turn, at about 20 µs each. When thousands close at once, the open
@@ -101,12 +95,7 @@ pub struct Shard<S: Services> {
     events: VecDeque<RingEvent>,
     /// Closed connections not yet handled, and whether each closed with an error.
     ended: VecDeque<(Slot, bool)>,
-    /// Received buffers of connections that have used up their share of a turn.
-    bulk: VecDeque<Input>,
-    /// The buffer in which the last turn used up its budget. It comes before `events`.
-    unfinished: Option<Input>,
-    /// The bulk queue is waiting for another shard or node to catch up.
-    bulk_waits: bool,
+    shares: Shares,
     peer_scratch: Vec<(ShardId, ShardMessage<S::Message>)>,
     /// Messages from other shards not yet handled.
     from_peers: VecDeque<(ShardId, ShardMessage<S::Message>)>,
@@ -117,14 +106,6 @@ pub struct Shard<S: Services> {
     /// Listeners that wait for the recovery.
     listeners: Vec<(u16, OwnedFd)>,
     opening: Opening,
-}
-
-/// A received buffer, and how much of it has been handled.
-struct Input {
-    slot: Slot,
-    buffer: BufferId,
-    len: u32,
-    handled: u32,
 }
 
 /// The outcome of a turn.
@@ -164,9 +145,7 @@ impl<S: Services> Shard<S> {
             ring_events: Vec::new(),
             events: VecDeque::new(),
             ended: VecDeque::new(),
-            bulk: VecDeque::new(),
-            unfinished: None,
-            bulk_waits: false,
+            shares: Shares::default(),
             peer_scratch: Vec::new(),
             from_peers: VecDeque::new(),
             overflow_bytes: 0,
@@ -209,13 +188,13 @@ impl<S: Services> Shard<S> {
         }
         self.end_reset_newcomers();
         self.events.extend(self.ring_events.drain(..));
-        let worked = !self.events.is_empty() || !self.ended.is_empty() || self.unfinished.is_some();
+        let worked = !self.events.is_empty() || !self.ended.is_empty() || self.shares.unfinished.is_some();
         let worked = self.broker.poll_services() || worked;
         self.handle_ring_events();
-        let handled = self.handle_bulk() | self.handle_peers() | self.handle_commands() | self.handle_uplinks();
+        let handled = self.handle_postponed() | self.handle_peers() | self.handle_commands() | self.handle_uplinks();
         let worked = worked || handled;
         // Events that wait may be any connection's input.
-        let is_behind = !self.events.is_empty() || self.unfinished.is_some();
+        let is_behind = !self.events.is_empty() || self.shares.unfinished.is_some();
         self.broker.end_read_empty(|slot| is_behind || self.ring.has_unread(slot));
         if worked && self.broker.flush_ahead() {
             self.queue_ring_ops();
@@ -303,7 +282,7 @@ impl<S: Services> Shard<S> {
 
     fn handle_ring_events(&mut self) {
         // Reserve a part of the budget for the bulk queue, so that it does not starve.
-        let most = if self.bulk.is_empty() { TURN_WORK } else { TURN_WORK - BULK_WORK };
+        let most = if self.shares.bulk.is_empty() { TURN_WORK } else { TURN_WORK - BULK_WORK };
         let mut ends = 0;
         while self.broker.clients.work < most {
             while ends < ENDS_PER_TURN
@@ -312,8 +291,8 @@ impl<S: Services> Shard<S> {
                 ends += 1;
                 if is_broken { self.broker.handle_broken(slot) } else { self.broker.handle_peer_ended(slot) }
             }
-            if let Some(input) = self.unfinished.take() {
-                self.unfinished = self.serve(input, most);
+            if let Some(input) = self.shares.unfinished.take() {
+                self.shares.unfinished = self.serve(input, most);
                 continue;
             }
             let Some(event) = self.events.pop_front() else { return };
@@ -322,9 +301,7 @@ impl<S: Services> Shard<S> {
                 RingEvent::AcceptFailed { listener, error } => {
                     self.wait_to_accept(listener, format!("connections cannot be accepted ({error})"));
                 }
-                RingEvent::Received { slot, buffer, len } => {
-                    self.received(Input { slot, buffer, len, handled: 0 }, most)
-                }
+                RingEvent::Received { slot, buffer, len } => self.received(slot, buffer, len, most),
                 RingEvent::Closed { slot, error } => self.ended.push_back((slot, error.is_some())),
                 RingEvent::Readable { token: _ } => {
                     if let Some(uplinks) = &mut self.uplinks {
@@ -334,71 +311,6 @@ impl<S: Services> Shard<S> {
                 RingEvent::Sent { slot, wire, error } => self.broker.handle_sent(slot, wire, error.as_ref()),
             }
         }
-    }
-
-    fn received(&mut self, input: Input, work_max: usize) {
-        let (slot, turn, share) = (input.slot, self.turn, self.broker.settings.turn_bytes_per_conn);
-        let Some(conn) = self.broker.clients.conns.get_mut(slot) else {
-            self.ring.recycle(input.buffer);
-            return;
-        };
-        let activity = conn.activity.to_mut();
-        if activity.turn != turn {
-            (activity.turn, activity.turn_bytes) = (turn, 0);
-        }
-        activity.turn_bytes = activity.turn_bytes.saturating_add(input.len);
-        if activity.bulk > 0 || activity.turn_bytes as usize > share {
-            activity.bulk += 1;
-            self.bulk.push_back(input);
-            self.broker.clients.pause(slot, PauseReasons::TURN);
-            return;
-        }
-        self.unfinished = self.serve(input, work_max);
-    }
-
-    /// Passes a buffer to the broker. Returns it if the turn has done `work_max` work before its end.
-    fn serve(&mut self, mut input: Input, work_max: usize) -> Option<Input> {
-        loop {
-            let end = input.len.min(input.handled + SLICE_BYTES);
-            let slice = &self.ring.buffer(&input.buffer, end)[input.handled as usize..];
-            self.broker.clients.work += slice.len() / BYTES_PER_WORK + 1;
-            self.broker.receive(input.slot, slice);
-            input.handled = end;
-            if end == input.len {
-                self.ring.recycle(input.buffer);
-                return None;
-            }
-            if self.broker.clients.work >= work_max {
-                return Some(input);
-            }
-        }
-    }
-
-    /// Serves the bulk queue in order of arrival. The queue waits while another shard is behind, so that bulk traffic
-    /// does not delay other clients' messages to that shard. Returns true if a buffer was served.
-    fn handle_bulk(&mut self) -> bool {
-        self.bulk_waits = !self.bulk.is_empty() && (self.mesh.is_peer_behind() || self.broker.remotes.is_node_behind());
-        if self.bulk_waits {
-            return false;
-        }
-        let most = TURN_WORK.min(self.broker.clients.work + BULK_WORK);
-        let mut worked = false;
-        while self.broker.clients.work < most {
-            let Some(input) = self.bulk.pop_front() else { break };
-            let slot = input.slot;
-            worked = true;
-            if let Some(rest) = self.serve(input, most) {
-                self.bulk.push_front(rest);
-                break;
-            }
-            let Some(conn) = self.broker.clients.conns.get_mut(slot) else { continue };
-            conn.activity.to_mut().bulk -= 1;
-            if conn.activity.bulk == 0 {
-                self.broker.clients.unpause(slot, PauseReasons::TURN);
-                self.broker.end_if_drained(slot);
-            }
-        }
-        worked
     }
 
     /// Handles messages from other shards. Returns true if there were any.
@@ -543,7 +455,7 @@ impl<S: Services> Shard<S> {
     }
 
     async fn park(&mut self) -> io::Result<()> {
-        if !self.mesh.prepare_park(self.bulk_waits && !self.broker.remotes.is_node_behind()) {
+        if !self.mesh.prepare_park(self.shares.bulk_waits && !self.broker.remotes.is_node_behind()) {
             return Ok(());
         }
         if self.inlet.is_empty() && self.broker.services().is_quiet() {

@@ -39,7 +39,7 @@ impl<S: Services> Broker<S> {
         let subscriber = Subscriber::new(slot, options, conn.session.publisher_key());
         let place = match existing {
             Some(place) => {
-                self.clients.change_fanout(|fanout, conns| {
+                self.clients.change_fanout(slot, |fanout, conns| {
                     if !fanout.replace(conns, place, slot, options) {
                         fanout.subscribe(conns, place, subscriber);
                     }
@@ -79,7 +79,7 @@ impl<S: Services> Broker<S> {
             subscribers: Vec::new(),
             route: Route::Adding(req, Vec::new()),
         };
-        let place = self.clients.change_fanout(|fanout, conns| {
+        let place = self.clients.change_fanout(subscriber.conn, |fanout, conns| {
             let place = fanout.create(entry);
             fanout.subscribe(conns, place, subscriber);
             place
@@ -103,7 +103,7 @@ impl<S: Services> Broker<S> {
         };
         if result.is_err() {
             for &(conn, _) in &waiting {
-                self.clients.change_fanout(|fanout, conns| fanout.unsubscribe(conns, place, conn));
+                self.clients.change_fanout(conn, |fanout, conns| fanout.unsubscribe(conns, place, conn));
             }
         }
         let result = result.map(|()| None);
@@ -131,7 +131,7 @@ impl<S: Services> Broker<S> {
             Some(group) => self.clients.fanout().find_member(slot, filter, group),
         };
         if let Some(place) = place {
-            let left = self.clients.change_fanout(|fanout, conns| fanout.unsubscribe(conns, place, slot));
+            let left = self.clients.change_fanout(slot, |fanout, conns| fanout.unsubscribe(conns, place, slot));
             self.end_entry(place, left);
         }
         self.clients.with_session(slot, |session, cx, out| session.handle_unsubscribed(cx, token, out));
@@ -189,7 +189,7 @@ impl<S: Services> Broker<S> {
 
     fn leave_listed(&mut self, slot: Slot, at: usize) {
         let Some((place, _)) = self.listed(slot, at) else { return };
-        let left = self.clients.change_fanout(|fanout, conns| fanout.remove(conns, slot, at));
+        let left = self.clients.change_fanout(slot, |fanout, conns| fanout.remove(conns, slot, at));
         self.end_entry(place, left);
     }
 }

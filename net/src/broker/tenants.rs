@@ -2,7 +2,7 @@
 
 use bifro_core::ids::TenantIdx;
 use bifro_core::metrics::TenantTraffic;
-use bifro_core::settings::{Quota, QuotaLimits, TenantSettings};
+use bifro_core::settings::{Quota, QuotaLimits, QuotaScope, TenantSettings};
 use bifro_core::tenant::{DEFAULT_TENANT, TenantCtx, TenantName};
 use hashbrown::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,15 +21,23 @@ struct Inner {
     policy: Arc<dyn TenantPolicy>,
     by_name: HashMap<TenantName, usize>,
     tenants: Vec<Arc<TenantCtx>>,
+    /// The nodes of the cluster. `None` on a standalone node.
+    nodes: Option<u64>,
     /// The counters of each shard that has had a client of the tenant.
     traffic: HashMap<TenantIdx, Vec<Arc<TenantTraffic>>>,
 }
 
 impl Inner {
+    /// The number of nodes that share the quotas of a tenant, if they hold for the whole cluster.
+    fn nodes_of(&self, settings: &TenantSettings) -> Option<u64> {
+        self.nodes.filter(|_| settings.quota_scope == QuotaScope::Cluster)
+    }
+
     fn apply_policy(&mut self, index: usize) {
         let old = &self.tenants[index];
         let (settings, limits) = self.policy.policy(&old.name);
         old.quota.set_limits(&limits);
+        old.quota.divide(self.nodes_of(&settings));
         let new = TenantCtx { idx: old.idx, name: old.name.clone(), settings, quota: old.quota.clone() };
         self.tenants[index] = Arc::new(new);
     }
@@ -42,7 +50,8 @@ pub struct TenantRegistry(Mutex<Inner>);
 impl TenantRegistry {
     /// A registry that knows the default tenant.
     pub fn new(policy: Arc<dyn TenantPolicy>) -> Self {
-        let inner = Inner { policy, by_name: HashMap::new(), tenants: Vec::new(), traffic: HashMap::new() };
+        let inner =
+            Inner { policy, by_name: HashMap::new(), tenants: Vec::new(), nodes: None, traffic: HashMap::new() };
         let registry = Self(Mutex::new(inner));
         let default = registry.intern(&DEFAULT_TENANT.into());
         debug_assert_eq!(default.map(|tenant| tenant.idx), Some(TenantIdx(0)));
@@ -60,12 +69,10 @@ impl TenantRegistry {
             return None;
         }
         let (settings, limits) = inner.policy.policy(name);
-        let tenant = Arc::new(TenantCtx {
-            idx: TenantIdx(u32::try_from(index).ok()?),
-            name: name.clone(),
-            settings,
-            quota: Arc::new(Quota::new(&limits)),
-        });
+        let quota = Arc::new(Quota::new(&limits));
+        quota.divide(inner.nodes_of(&settings));
+        let tenant =
+            Arc::new(TenantCtx { idx: TenantIdx(u32::try_from(index).ok()?), name: name.clone(), settings, quota });
         inner.by_name.insert(name.clone(), index);
         inner.tenants.push(tenant.clone());
         Some(tenant)
@@ -88,6 +95,20 @@ impl TenantRegistry {
     /// The traffic counters of a tenant, one set for each shard that has had a client of it.
     pub fn traffic(&self, tenant: TenantIdx) -> Vec<Arc<TenantTraffic>> {
         self.lock().traffic.get(&tenant).cloned().unwrap_or_default()
+    }
+
+    /// Sets the number of nodes in the cluster. A quota for the whole cluster begins as equal parts for them.
+    pub fn set_nodes(&self, nodes: u64) {
+        let mut inner = self.lock();
+        if inner.nodes.replace(nodes.max(1)) != inner.nodes {
+            inner.tenants.iter().for_each(|tenant| tenant.quota.divide(inner.nodes_of(&tenant.settings)));
+        }
+    }
+
+    /// The tenants whose quotas hold for the whole cluster.
+    pub fn divided(&self) -> Vec<Arc<TenantCtx>> {
+        let inner = self.lock();
+        inner.tenants.iter().filter(|tenant| inner.nodes_of(&tenant.settings).is_some()).cloned().collect()
     }
 
     /// Every tenant, in the order of their ids.
@@ -169,7 +190,7 @@ impl TenantTable {
 
     /// An empty table for this shard's traffic counters.
     pub(crate) fn traffic_table(&self) -> TrafficTable {
-        TrafficTable { registry: self.registry.clone(), cells: Vec::new() }
+        TrafficTable { registry: self.registry.clone(), cells: Vec::new(), tenants: 0 }
     }
 
     /// Remembers a tenant, or its new settings.
@@ -193,6 +214,8 @@ impl TenantTable {
 pub(crate) struct TrafficTable {
     registry: Arc<TenantRegistry>,
     cells: Vec<Option<Arc<TenantTraffic>>>,
+    /// The number of cells.
+    tenants: usize,
 }
 
 impl TrafficTable {
@@ -202,7 +225,23 @@ impl TrafficTable {
         if index >= self.cells.len() {
             self.cells.resize(index + 1, None);
         }
-        self.cells[index].get_or_insert_with(|| register(&self.registry, tenant))
+        self.cells[index].get_or_insert_with(|| {
+            self.tenants += 1;
+            register(&self.registry, tenant)
+        })
+    }
+
+    /// Whether the shard has had clients of several tenants.
+    pub(crate) const fn is_shared(&self) -> bool {
+        self.tenants > 1
+    }
+
+    /// Sets the counters of a tenant to zero.
+    pub(crate) fn reset(&self, tenant: TenantIdx) {
+        if let Some(Some(cells)) = self.cells.get(tenant.0 as usize) {
+            let TenantTraffic { messages_received, messages_sent, bytes_received, bytes_sent, .. } = &**cells;
+            [messages_received, messages_sent, bytes_received, bytes_sent].into_iter().for_each(|cell| cell.set(0));
+        }
     }
 }
 

@@ -204,6 +204,11 @@ impl Host {
         self.log.port.space()
     }
 
+    /// See [`WalPort::spare_bytes`](crate::wal::WalPort::spare_bytes).
+    pub fn spare_bytes(&self) -> Option<u64> {
+        self.log.port.spare_bytes()
+    }
+
     /// Whether the disk is stalled: a submitted batch has not become durable for several seconds.
     pub fn is_stalled(&self) -> bool {
         self.log.is_stalled()

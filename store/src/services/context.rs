@@ -9,6 +9,7 @@ use crate::wal::Space;
 use bifro_core::ids::{ConnRef, NodeIdx, RangeIdx, ShardId, Slot, TenantIdx, keyed_hash};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::ports::{Completion, Out, RemoteSend, Via};
+use bifro_core::settings::Resource;
 use bifro_core::tenant::TenantCtx;
 use bifro_range::dist::Spread;
 use std::collections::VecDeque;
@@ -43,6 +44,15 @@ impl Context {
     /// Whether the disk is so full that new messages must be refused. Operations that free space are still allowed.
     pub(crate) fn is_short_of_space(&self) -> bool {
         self.host.as_ref().is_some_and(|host| host.space() == Space::Short)
+    }
+
+    /// As [`Self::is_short_of_space`]. Shortly before that, a tenant is refused if it stores more than is left, so that
+    /// smaller tenants keep room.
+    #[inline]
+    pub(crate) fn is_short_of_space_for(&self, tenant: TenantIdx) -> bool {
+        let Some(spare) = self.host.as_ref().and_then(Host::spare_bytes) else { return false };
+        let is_large = self.tenants.get(tenant).is_some_and(|tenant| tenant.quota.stored_bytes() >= spare);
+        self.is_short_of_space() || is_large && self.tenants.has_other_than(tenant)
     }
 
     #[inline]
@@ -108,6 +118,14 @@ pub(crate) struct Tenants(Vec<Option<Arc<TenantCtx>>>);
 impl Tenants {
     pub(crate) fn get(&self, tenant: TenantIdx) -> Option<&Arc<TenantCtx>> {
         self.0.get(tenant.0 as usize)?.as_ref()
+    }
+
+    /// The default tenant always exists, so it counts only if it is in use.
+    fn has_other_than(&self, tenant: TenantIdx) -> bool {
+        let is_in_use = |other: &TenantCtx| {
+            other.idx != TenantIdx(0) || other.quota.used(Resource::TotalConnections) + other.quota.resting_bytes() > 0
+        };
+        self.0.iter().flatten().any(|other| other.idx != tenant && is_in_use(other))
     }
 
     pub(crate) fn set(&mut self, tenant: Arc<TenantCtx>) {

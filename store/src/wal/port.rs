@@ -170,6 +170,12 @@ impl WalPort {
         self.shared.space()
     }
 
+    /// The free bytes above the reserve. `None` while there are at least as many as the reserve itself.
+    pub fn spare_bytes(&self) -> Option<u64> {
+        let spare = self.shared.spare_bytes.load(Ordering::Relaxed);
+        (spare < self.shared.config.reserve_bytes || self.space() == Space::Short).then_some(spare)
+    }
+
     /// The last token given out.
     pub fn submitted(&self) -> Token {
         self.submitted

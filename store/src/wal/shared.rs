@@ -13,7 +13,7 @@ use crossbeam_queue::SegQueue;
 use protobuf::well_known_types::BytesValue;
 use raft_engine::{Engine, MessageExt};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// How the engine finds the index of an entry.
@@ -42,6 +42,8 @@ pub(super) struct Shared {
     pub(super) reads: SegQueue<ReadRequest>,
     /// Locked when a port is added, and by the writer once per turn; never on a shard's data path.
     lanes: Mutex<Vec<Arc<Lane>>>,
+    /// The free bytes above the reserve, as the writer has last seen them.
+    pub(super) spare_bytes: AtomicU64,
     short: AtomicBool,
     open: AtomicBool,
     stopping: AtomicBool,
@@ -60,6 +62,7 @@ impl Shared {
             purger: Parker::default(),
             reads: SegQueue::new(),
             lanes: Mutex::default(),
+            spare_bytes: AtomicU64::new(u64::MAX),
             short: AtomicBool::new(false),
             open: AtomicBool::new(false),
             stopping: AtomicBool::new(false),

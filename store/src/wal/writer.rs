@@ -125,6 +125,8 @@ impl Writer {
         let space = self.gauge.state();
         self.shared.metrics.wal_space_free_bytes.set(self.gauge.free());
         self.shared.metrics.wal_space_short.set(u64::from(space == Space::Short));
+        let spare_bytes = self.gauge.free().saturating_sub(self.shared.config.reserve_bytes);
+        self.shared.spare_bytes.store(spare_bytes, std::sync::atomic::Ordering::Relaxed);
         self.shared.set_space(space);
     }
 

@@ -24,6 +24,7 @@ mod roles;
 mod routes;
 mod standstill;
 mod storm;
+mod tenants;
 mod traffic;
 mod underlay;
 mod upgrade;

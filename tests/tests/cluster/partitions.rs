@@ -7,6 +7,7 @@ use bifro_core::message::QoS;
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
 use bifro_tests::PATIENCE;
+use bifro_tests::api::USERS_LISTENER;
 use bifro_tests::client::Client;
 use bifro_tests::cluster::LONG_QUEUES;
 use bifro_tests::http::metric_values;
@@ -42,7 +43,8 @@ impl Network {
         let mut command = Command::new(program.as_ref());
         command.env("BIFRO_CLUSTER", "bfrtest").env("BIFRO_CLUSTER_NETWORK", "10.78.0");
         command.env("BIFRO_URING", binaries().join("bifro-uring")).env("BIFROCTL", binaries().join("bifroctl"));
-        command.env("BIFRO_CLUSTER_SETTINGS", format!("{LONG_QUEUES}[store]\nranges = {RANGES}\n"));
+        let for_users = USERS_LISTENER.replace("127.0.0.1:0", "0.0.0.0:1884");
+        command.env("BIFRO_CLUSTER_SETTINGS", format!("{LONG_QUEUES}[store]\nranges = {RANGES}\n{for_users}"));
         command
     }
 

@@ -109,8 +109,9 @@ total_connections = 1
 total_persistent_sessions = 1
 [tenant.rare.quota]
 total_connect_per_second = 1
+[tenant.thrifty]
+payload_bytes_max = 64
 [tenant.thrifty.quota]
-total_inbound_bytes_per_second = 64
 total_transient_unsubscribe_per_second = 1
 [tenant.trusting]
 payload_format_validation = false

@@ -4,7 +4,7 @@
 //! show.
 
 use crate::error::CtlError;
-use bifro_api_types::backup::{BAN_RECORDS, KEY_RECORDS};
+use bifro_api_types::backup::{BAN_RECORDS, KEY_RECORDS, RULE_RECORDS, USAGE_RECORDS, USER_RECORDS};
 use ring::digest::{Context, SHA256};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
@@ -38,6 +38,7 @@ struct Line<'a> {
 struct Header {
     format: u32,
     began_at: String,
+    tenant: Option<String>,
 }
 
 fn chain(before: &str, data: &RawValue) -> String {
@@ -51,6 +52,9 @@ fn chain(before: &str, data: &RawValue) -> String {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(super) struct Contents {
     pub(super) began_at: String,
+    /// The only tenant in it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) tenant: Option<String>,
     sessions: usize,
     subscriptions: usize,
     queued: usize,
@@ -58,9 +62,21 @@ pub(super) struct Contents {
     settings: usize,
     bans: usize,
     pub(super) keys: usize,
+    users: usize,
+    rule_lists: usize,
+    usage_figures: usize,
 }
 
 impl Contents {
+    /// The last line of the file. As in release 0.2, all records but bans and keys count as settings there.
+    fn summary(&self) -> serde_json::Value {
+        let Self { began_at, sessions, subscriptions, queued, retained, bans, keys, .. } = self;
+        json!({
+            "began_at": began_at, "sessions": sessions, "subscriptions": subscriptions, "queued": queued, "retained": retained,
+            "settings": self.settings + self.users + self.rule_lists + self.usage_figures, "bans": bans, "keys": keys,
+        })
+    }
+
     /// Adds the entries of a page.
     pub(super) fn count(&mut self, page: &str) -> serde_json::Result<()> {
         #[derive(Deserialize)]
@@ -86,6 +102,11 @@ impl Contents {
                 Entry::Retained(_) => self.retained += 1,
                 Entry::Record { key } if key.starts_with(KEY_RECORDS) => self.keys += 1,
                 Entry::Record { key } if key.starts_with(BAN_RECORDS) => self.bans += 1,
+                Entry::Record { key } if key.starts_with(USER_RECORDS) => self.users += 1,
+                Entry::Record { key } if key.starts_with(RULE_RECORDS) => self.rule_lists += 1,
+                Entry::Record { key } if USAGE_RECORDS.iter().any(|prefix| key.starts_with(prefix)) => {
+                    self.usage_figures += 1
+                }
                 Entry::Record { .. } => self.settings += 1,
             }
         }
@@ -100,7 +121,11 @@ impl fmt::Display for Contents {
             f,
             "{sessions} sessions, {subscriptions} subscriptions, {queued} queued and {retained} retained messages, "
         )?;
-        write!(f, "{settings} settings, {bans} bans, {keys} keys")
+        write!(f, "{settings} settings, {bans} bans, {keys} keys")?;
+        match (self.users, self.rule_lists) {
+            (0, 0) => Ok(()),
+            (users, lists) => write!(f, ", {users} users, {lists} lists of rules"),
+        }
     }
 }
 
@@ -111,9 +136,11 @@ pub(super) struct Writer<W> {
 }
 
 impl<W: Write> Writer<W> {
-    pub(super) fn begin(to: W, began_at: &str) -> io::Result<Self> {
+    pub(super) fn begin(to: W, Contents { began_at, tenant, .. }: &Contents) -> io::Result<Self> {
         let mut writer = Self { to, checksum: String::new() };
-        writer.line(Kind::BifroUringBackup, &json!({ "format": FORMAT, "began_at": began_at }).to_string())?;
+        let mut header = json!({ "format": FORMAT, "began_at": began_at });
+        tenant.iter().for_each(|tenant| header["tenant"] = json!(tenant));
+        writer.line(Kind::BifroUringBackup, &header.to_string())?;
         Ok(writer)
     }
 
@@ -122,7 +149,7 @@ impl<W: Write> Writer<W> {
     }
 
     pub(super) fn end(mut self, contents: &Contents) -> io::Result<()> {
-        self.line(Kind::End, &json!(contents).to_string())?;
+        self.line(Kind::End, &contents.summary().to_string())?;
         self.to.flush()
     }
 
@@ -166,7 +193,7 @@ pub(super) fn read(
                     header.format
                 )));
             }
-            contents.began_at = header.began_at;
+            (contents.began_at, contents.tenant) = (header.began_at, header.tenant);
         }
         checksum = chain(&checksum, data);
         match kind {
@@ -178,7 +205,7 @@ pub(super) fn read(
                     .count(data.get())
                     .map_err(|error| refuse(&format!("a newer release has written this ({error})")))?;
             }
-            Kind::End if serde_json::from_str(data.get()).ok() != Some(json!(contents)) => return Err(damaged()),
+            Kind::End if serde_json::from_str(data.get()).ok() != Some(contents.summary()) => return Err(damaged()),
             Kind::End if from.fill_buf().is_ok_and(|rest| !rest.trim_ascii().is_empty()) => {
                 return Err(refuse("the backup ends here, and more follows: were two files joined?"));
             }
@@ -195,7 +222,7 @@ mod tests {
     #[test]
     fn any_change_and_any_cut_is_found_and_named_by_its_line() {
         let (mut file, mut contents) = (Vec::new(), Contents { began_at: "then".to_owned(), ..Contents::default() });
-        let mut writer = Writer::begin(&mut file, "then").expect("memory");
+        let mut writer = Writer::begin(&mut file, &contents).expect("memory");
         for page in [r#"{"entries":[{"session":{}}]}"#, r#"{"entries":[{"record":{"key":"ban/x"}}]}"#] {
             writer.page(page).expect("memory");
             contents.count(page).expect("a page");

@@ -2,7 +2,7 @@
 
 use super::archive::{self, Contents, Writer};
 use super::pages::split;
-use super::{Done, Shell};
+use super::{Done, Shell, persist};
 use crate::Console;
 use crate::endpoint::Endpoint;
 use crate::error::CtlError;
@@ -11,7 +11,7 @@ use bifro_api_types::backup::{BackupQuery, route};
 use bifro_api_types::keys::route::Whoami;
 use bifro_api_types::request::{Body, Nothing, Query};
 use bifro_api_types::tenants::TenantQuery;
-use bifro_api_types::tenants::route::Overview;
+use bifro_api_types::tenants::route::{Overview, ShowTenant};
 use clap::Args;
 use serde::Deserialize;
 use serde_json::json;
@@ -23,29 +23,11 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime};
-
-/// How long a page is tried again, which outlasts the restart of a node; and the pause between two attempts.
-const PATIENCE: Duration = Duration::from_secs(120);
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
-
-/// Sends a request until it succeeds, or fails for good.
-fn persist(progress: &mut Progress<'_>, send: impl Fn() -> Result<String, CtlError>) -> Result<String, CtlError> {
-    let began = Instant::now();
-    loop {
-        match send() {
-            Err(error) if error.is_temporary() && began.elapsed() < PATIENCE => {
-                progress.update(|| format!("waiting: {error}"))
-            }
-            outcome => return outcome,
-        }
-        std::thread::sleep(RETRY_PAUSE);
-    }
-}
+use std::time::SystemTime;
 
 #[derive(Debug, Args)]
 pub(crate) struct BackupArgs {
-    /// The file to write; `-` for standard output. It holds payloads, and the hashes of API keys.
+    /// The file to write; `-` for standard output. It holds payloads, and the hashes of passwords and API keys.
     file: PathBuf,
     /// Replace an existing file, once the new backup is complete.
     #[arg(long)]
@@ -54,12 +36,17 @@ pub(crate) struct BackupArgs {
 
 impl BackupArgs {
     pub(super) fn run(&self, shell: &mut Shell<'_, '_>) -> Done {
+        self.save(shell, None)
+    }
+
+    /// Saves one tenant, or all.
+    pub(super) fn save(&self, shell: &mut Shell<'_, '_>, tenant: Option<&str>) -> Done {
         // A wrong address or key is reported at once. The pages are complete or fail, whatever this answer lacks.
         shell.endpoint.send(Whoami, &Query(Nothing {}))?;
         let (Self { file, force }, Console { output, notes, .. }) = (self, &mut *shell.console);
         let mut progress = Progress::new(*notes);
         if file.as_os_str() == "-" {
-            let contents = copy(shell.endpoint, &mut progress, output, &CtlError::Output)?;
+            let contents = copy(shell.endpoint, tenant, &mut progress, output, &CtlError::Output)?;
             progress.note(&format!("saved: {contents}"));
             return Ok(());
         }
@@ -74,7 +61,7 @@ impl BackupArgs {
         remove_at_signal(partial.clone()).map_err(unwritable)?;
         let mut written =
             OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial).map_err(unwritable)?;
-        let saved = copy(shell.endpoint, &mut progress, &mut written, &unwritable).and_then(|contents| {
+        let saved = copy(shell.endpoint, tenant, &mut progress, &mut written, &unwritable).and_then(|contents| {
             let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
             let durable = written
                 .sync_all()
@@ -101,6 +88,7 @@ fn remove_at_signal(path: PathBuf) -> io::Result<()> {
 
 fn copy(
     endpoint: &Endpoint,
+    tenant: Option<&str>,
     progress: &mut Progress<'_>,
     to: &mut dyn Write,
     unwritable: &dyn Fn(io::Error) -> CtlError,
@@ -115,9 +103,10 @@ fn copy(
     }
     let mut contents = Contents::default();
     contents.began_at = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
-    let (mut writer, mut cursor) = (Writer::begin(to, &contents.began_at).map_err(unwritable)?, None);
+    contents.tenant = tenant.map(str::to_owned);
+    let (mut writer, mut cursor) = (Writer::begin(to, &contents).map_err(unwritable)?, None);
     loop {
-        let query = Query(BackupQuery { cursor });
+        let query = Query(BackupQuery { cursor, tenant: contents.tenant.clone() });
         let answer = persist(progress, || endpoint.send(route::ReadBackup, &query))?;
         let unreadable = |error| {
             endpoint.fault(format!("its backup is not understood ({error}): is this bifroctl older than the node?"))
@@ -145,13 +134,17 @@ fn read(file: &Path, take: impl FnMut(&str, &Contents) -> Done) -> Result<Conten
 pub(crate) struct RestoreArgs {
     /// The backup. It is checked before anything is restored.
     file: PathBuf,
-    /// Restore into a cluster that has data. What the backup has replaces what has the same name.
+    /// Restore into a cluster, or a tenant, that has data. What the backup has replaces what has the same name.
     #[arg(long)]
     force: bool,
 }
 
 impl RestoreArgs {
     pub(super) fn run(&self, shell: &mut Shell<'_, '_>) -> Done {
+        self.restore(shell, false)
+    }
+
+    pub(super) fn restore(&self, shell: &mut Shell<'_, '_>, needs_one_tenant: bool) -> Done {
         if self.file.exists() && !self.file.is_file() {
             return Err(CtlError::Usage(format!(
                 "{}: is read twice, so it must be a regular file",
@@ -159,12 +152,16 @@ impl RestoreArgs {
             )));
         }
         let whole = read(&self.file, |_, _| Ok(()))?;
-        let figures = shell.call(Overview, Query(TenantQuery { tenant: None }))?.figures;
-        if !self.force && (figures.sessions != 0 || figures.retained != 0) {
+        if needs_one_tenant && whole.tenant.is_none() {
+            let file = self.file.display();
             return Err(CtlError::Usage(format!(
-                "the cluster has {} sessions and {} retained messages, and nothing was restored; --force replaces those that the backup has too",
-                figures.sessions, figures.retained
+                "{file}: this is the backup of a whole cluster: use `bifroctl restore`"
             )));
+        }
+        // A wrong address or key is reported at once.
+        shell.endpoint.send(Whoami, &Query(Nothing {}))?;
+        if !self.force {
+            check_empty(shell, whole.tenant.as_deref())?;
         }
         shell.unanswered.clear();
         let mut progress = Progress::new(shell.console.notes);
@@ -185,8 +182,30 @@ impl RestoreArgs {
         if contents.keys > 0 {
             progress.note("the API keys of the backup are in force now");
         }
+        if let Some(tenant) = &contents.tenant {
+            super::plans::warn_if_missing(shell, tenant)?;
+        }
         shell.report(&contents, &format!("restored: {contents}"))
     }
+}
+
+/// Refuses a cluster, or a tenant, that has data.
+fn check_empty(shell: &mut Shell<'_, '_>, tenant: Option<&str>) -> Done {
+    let query = Query(TenantQuery { tenant: tenant.map(str::to_owned) });
+    let (whose, figures, users) = match tenant {
+        Some(tenant) => {
+            shell.call(ShowTenant, query).map(|of| (format!("the tenant {tenant:?}"), of.figures, of.users))?
+        }
+        None => ("the cluster".to_owned(), shell.call(Overview, query)?.figures, 0),
+    };
+    let has = match (figures.sessions, figures.retained, users) {
+        (0, 0, 0) => return Ok(()),
+        (0, 0, users) => format!("{users} users"),
+        (sessions, retained, _) => format!("{sessions} sessions and {retained} retained messages"),
+    };
+    Err(CtlError::Usage(format!(
+        "{whose} has {has}, and nothing was restored; --force replaces those that the backup has too"
+    )))
 }
 
 #[derive(Debug, Args)]

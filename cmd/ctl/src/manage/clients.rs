@@ -25,6 +25,7 @@ const REFUSALS: &[Column<Refusal>] = &[
     ("AT", |row| json!(row.at)),
     ("TENANT", |row| json!(row.tenant)),
     ("CLIENT", |row| json!(row.client_id)),
+    ("USER", |row| json!(row.user)),
     ("ADDRESS", |row| json!(row.address)),
     ("KIND", |row| json!(row.kind)),
     ("TIMES", |row| json!(row.count)),

@@ -8,13 +8,19 @@ mod keys;
 mod live;
 mod messages;
 mod pages;
+mod plans;
+mod rules;
 mod sessions;
 mod tenants;
 mod text;
+mod usage;
+mod user_import;
+mod users;
 
 use super::Console;
 use super::endpoint::{Admin, Endpoint};
 use super::error::CtlError;
+use super::progress::Progress;
 use bifro_api_types::request::{LIMIT_MAX, Paged, Paging};
 use bifro_api_types::{Changed, Endpoint as Route, Page, Unanswered};
 use bifro_node::logging::printable;
@@ -23,6 +29,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 use text::{Column, Table};
 
 type Done = Result<(), CtlError>;
@@ -43,8 +50,18 @@ pub(super) enum ManageCommand {
     Publish(With<messages::PublishArgs>),
     /// List, add or remove bans.
     Ban(With<bans::BanArgs>),
-    /// List tenants; show or change the settings of one.
+    /// List tenants; create, change, suspend, export or delete one.
     Tenants(With<tenants::TenantsArgs>),
+    /// List, change or delete plans: settings and quotas for many tenants.
+    Plans(With<plans::PlansArgs>),
+    /// List, add, change, delete, import or export the users of a tenant.
+    Users(With<users::UsersArgs>),
+    /// List, set or delete the access rules of a tenant, a role or a user.
+    Rules(With<rules::RulesArgs>),
+    /// Ask what the access rules allow.
+    Access(With<rules::AccessArgs>),
+    /// Show what tenants have used on each day.
+    Usage(With<usage::UsageArgs>),
     /// List, add or revoke API keys.
     Keys(With<keys::KeysArgs>),
     /// Follow clients that connect and disconnect.
@@ -95,6 +112,11 @@ impl ManageCommand {
             Self::Publish(with) => with.run(console, messages::PublishArgs::run),
             Self::Ban(with) => with.run(console, bans::BanArgs::run),
             Self::Tenants(with) => with.run(console, tenants::TenantsArgs::run),
+            Self::Plans(with) => with.run(console, plans::PlansArgs::run),
+            Self::Users(with) => with.run(console, users::UsersArgs::run),
+            Self::Rules(with) => with.run(console, rules::RulesArgs::run),
+            Self::Access(with) => with.run(console, rules::AccessArgs::run),
+            Self::Usage(with) => with.run(console, usage::UsageArgs::run),
             Self::Keys(with) => with.run(console, keys::KeysArgs::run),
             Self::Presence(with) => with.run(console, live::PresenceArgs::run),
             Self::Trace(with) => with.run(console, live::TraceArgs::run),
@@ -124,14 +146,23 @@ impl Shell<'_, '_> {
 
     /// Calls a route, and notes the parts of the cluster that its answer lacks.
     fn call<E: Route>(&mut self, route: E, request: E::Request) -> Result<E::Answer, CtlError> {
+        self.read(&self.endpoint.send(route, &request)?)
+    }
+
+    /// As [`Self::call`], for a request that may be repeated. It outlasts the restart of a node.
+    fn persist<E: Route>(&mut self, route: E, request: &E::Request) -> Result<E::Answer, CtlError> {
+        let answer = persist(&mut Progress::new(self.console.notes), || self.endpoint.send(route, request))?;
+        self.read(&answer)
+    }
+
+    fn read<T: DeserializeOwned>(&mut self, answer: &str) -> Result<T, CtlError> {
         #[derive(Deserialize)]
         struct Gaps {
             #[serde(default)]
             unanswered: Vec<Unanswered>,
         }
-        let answer = self.endpoint.send(route, &request)?;
-        self.unanswered.extend(self.parse::<Gaps>(&answer)?.unanswered.iter().map(|part| printable(&part.reason)));
-        self.parse(&answer)
+        self.unanswered.extend(self.parse::<Gaps>(answer)?.unanswered.iter().map(|part| printable(&part.reason)));
+        self.parse(answer)
     }
 
     fn print(&mut self, text: &str) -> Done {
@@ -198,6 +229,24 @@ impl Shell<'_, '_> {
             self.note("none");
         }
         Ok(())
+    }
+}
+
+/// How long a request is tried again, which outlasts the restart of a node; and the pause between two attempts.
+const PATIENCE: Duration = Duration::from_secs(120);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// Sends a request until it succeeds, or fails for good.
+fn persist(progress: &mut Progress<'_>, send: impl Fn() -> Result<String, CtlError>) -> Result<String, CtlError> {
+    let began = Instant::now();
+    loop {
+        match send() {
+            Err(error) if error.is_temporary() && began.elapsed() < PATIENCE => {
+                progress.update(|| format!("waiting: {error}"))
+            }
+            outcome => return outcome,
+        }
+        std::thread::sleep(RETRY_PAUSE);
     }
 }
 

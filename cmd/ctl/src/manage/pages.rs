@@ -7,7 +7,7 @@ use serde::Serialize;
 const PART_BYTES_MAX: usize = 1_000_000;
 
 /// Groups items in their order. An item that is too large by itself is alone in its group.
-fn grouped<T: Serialize>(items: impl IntoIterator<Item = T>) -> Vec<Vec<T>> {
+pub(super) fn grouped<T: Serialize>(items: impl IntoIterator<Item = T>) -> Vec<Vec<T>> {
     let (mut groups, mut room) = (Vec::<Vec<T>>::new(), 0);
     for item in items {
         let bytes = serde_json::to_vec(&item).expect("entries are JSON").len() + 1;

@@ -15,7 +15,7 @@ const KEPT: usize = 256;
 /// Routes whose use is traffic, not a change.
 const ROUTINE: [&str; 6] = ["/login", "/publish", "/publish/batch", "/subscriptions", "/backup", "/restore"];
 /// The fields that name what a request is about, the most telling first.
-const SUBJECTS: [&str; 8] = ["client_id", "value", "topic", "filter", "range", "node", "user", "tenant"];
+const SUBJECTS: [&str; 9] = ["client_id", "value", "topic", "filter", "range", "node", "user", "tenant", "plan"];
 /// A larger body is not searched for its subject.
 const BODY_BYTES_MAX: usize = 64 << 10;
 
@@ -36,6 +36,10 @@ fn push(changes: &mut VecDeque<Change>, what: What) {
         changes.pop_front();
     }
     changes.push_back(Change { at: clock::now(), what });
+}
+
+fn is_by(change: &Change, tenant: &str) -> bool {
+    matches!(&change.what, What::Request { key_tenant: Some(own), .. } if own == tenant)
 }
 
 fn state_of(node: &NodePage) -> &str {
@@ -83,14 +87,19 @@ impl Changes {
         let mut fields: Map<String, Value> = serde_json::from_slice(body).unwrap_or_default();
         fields.extend(query.map(|(name, value)| (name.into_owned(), value.into())));
         let dry_run = fields.get("dry_run").and_then(Value::as_str).unwrap_or("true");
-        let is_dry_run = path == "/retained" && !dry_run.eq_ignore_ascii_case("false");
+        let is_dry_run = path == "/retained" && !dry_run.eq_ignore_ascii_case("false")
+            || fields.get("dry_run") == Some(&true.into());
         // Only admins may know of keys.
-        if ROUTINE.contains(&path) || is_dry_run || path == "/keys" {
+        if ROUTINE.contains(&path) || method.is_safe() || is_dry_run || path == "/keys" {
             return;
         }
         let subject = SUBJECTS.iter().find_map(|name| fields.get(*name)?.as_str()).map(|text| shown(text).to_owned());
         let (by, key_tenant, request) = (who.name.clone(), who.tenant.clone(), format!("{method} {}", shown(path)));
         push(&mut self.requests, What::Request { by, key_tenant, request, subject });
+    }
+
+    pub(super) fn forget(&mut self, tenant: &str) {
+        self.requests.retain(|change| !is_by(change, tenant));
     }
 
     /// What other nodes have seen as well. None of it is for the keys of a tenant.
@@ -100,10 +109,7 @@ impl Changes {
 
     /// What only this node knows. The keys of a tenant see the requests of that tenant's keys.
     pub(in crate::api) fn own(&self, tenant: Option<&str>) -> impl Iterator<Item = &Change> {
-        self.leads.iter().chain(&self.requests).filter(move |change| {
-            tenant.is_none()
-                || matches!(&change.what, What::Request { key_tenant, .. } if key_tenant.as_deref() == tenant)
-        })
+        self.leads.iter().chain(&self.requests).filter(move |change| tenant.is_none_or(|tenant| is_by(change, tenant)))
     }
 }
 

@@ -24,3 +24,12 @@ pub(super) struct History {
     pub(super) changes: Mutex<changes::Changes>,
     pub(super) reconnects: reconnects::Reconnects,
 }
+
+impl History {
+    /// Drops what the next owner of a tenant's name could see.
+    pub(super) fn forget(&self, tenant: &str) {
+        self.refusals.forget(tenant);
+        super::lock(&self.changes).forget(tenant);
+        self.reconnects.forget(tenant);
+    }
+}

@@ -70,6 +70,11 @@ impl Reconnects {
         }
     }
 
+    pub(super) fn forget(&self, tenant: &str) {
+        let is_of_tenant = |slot: &&mut Slot| slot.name.as_ref().is_some_and(|name| name.0 == tenant);
+        lock(&self.slots).iter_mut().filter(is_of_tenant).for_each(|slot| *slot = Slot::default());
+    }
+
     /// The clients of one tenant or of all, in no order.
     pub(in crate::api) fn list(&self, only: Option<&str>, now: Timestamp) -> Vec<Reconnecting> {
         let found = |slot: &Slot| {

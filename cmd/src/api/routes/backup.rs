@@ -1,24 +1,28 @@
 //! Reads all that a cluster stores, page by page, while it runs.
 //!
-//! The order is that of a restore: settings of tenants, sessions, retained messages, quotas, bans, keys. Quotas come
-//! after the data, which may exceed them: they apply to each node, and may have been lowered. A page is complete or
-//! fails, and can be asked for again.
+//! The order is that of a restore: settings of plans and tenants, sessions, retained messages, quotas, users with
+//! rules and usage, bans, keys. Quotas come after the data, which may exceed them: they may apply to each node, or have
+//! been lowered. A page is complete or fails, and can be asked for again.
 
 use super::entries::{identity_of, subscribed_of};
 use super::retained::{retain_nodes, scan_retained};
 use super::sessions::{operate, scan_range, show_queued};
 use super::{Answer, Route, serve};
+use crate::accounts::{Book, Key};
+use crate::api::access::Permissions;
 use crate::api::calls::Call;
 use crate::api::selector::{self, session_key};
+use crate::api::usage::SaveUsage;
 use crate::api::walk::{self, PAGE_BYTES, PAGE_TIME, Part, no_leader};
-use crate::api::{Api, message};
+use crate::api::{Api, clock, message};
 use crate::directory::keys::StoredKey;
-use crate::directory::{self, Record, SETTINGS, bans};
+use crate::directory::{self, PLANS, Record, SETTINGS, bans};
 use bifro_api_types::Problem;
 use bifro_api_types::backup::{BackupPage, BackupQuery, Entry, FORMAT, Queued, route};
 use bifro_api_types::clients::{ClientName, Selector};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::Query;
+use bifro_api_types::tenants::TenantName;
 use bifro_core::admin::{SessionOp, SessionOutcome, SessionReport, Slice};
 use bifro_core::ids::{InboxSeq, Slot};
 use bifro_core::message::QoS;
@@ -46,6 +50,7 @@ enum Position {
     Sessions(Part, SessionOffset),
     Retained(ExportRetained),
     Quotas(String),
+    Accounts(String),
     Bans(String),
     Keys,
 }
@@ -55,6 +60,8 @@ enum Position {
 struct SessionOffset {
     at: u32,
     queue: Option<QueueOffset>,
+    /// Only the sessions of this tenant. Release 0.2 ignores that.
+    tenant: Option<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -101,10 +108,10 @@ impl Call for ExportSessions {
     type Answer = (Vec<Entry>, Option<SessionOffset>);
 
     async fn run(self, api: &Arc<Api>) -> Result<Self::Answer, Problem> {
-        let (Self(part, SessionOffset { at, queue: mut begun }), mut entries) = (self, Entries::new());
-        let mut from = Some(at);
+        let (Self(part, SessionOffset { at, queue: mut begun, tenant }), mut entries) = (self, Entries::new());
+        let (selector, mut from) = (Selector { tenant, ..Selector::default() }, Some(at));
         while let Some(at) = from {
-            let slice = scan_range(api, part, selector::scan(&Selector::default(), at, READ_AT_ONCE, true)).await?;
+            let slice = scan_range(api, part, selector::scan(&selector, at, READ_AT_ONCE, true)).await?;
             let first = slice.items.first().map(|session| session.slot);
             if let Some(gone) = begun.take_if(|begun| first != Some(Slot { index: at, generation: begun.generation })) {
                 entries.push(Entry::Ended { session: gone.session }, 0);
@@ -112,10 +119,10 @@ impl Call for ExportSessions {
             for session in slice.items {
                 let at = session.slot.index;
                 if entries.is_full() {
-                    return Ok((entries.all, Some(SessionOffset { at, queue: begun })));
+                    return Ok((entries.all, Some(SessionOffset { at, queue: begun, tenant: None })));
                 }
                 if let Some(rest) = export_session(api, session, begun.take(), &mut entries).await? {
-                    return Ok((entries.all, Some(SessionOffset { at, queue: Some(rest) })));
+                    return Ok((entries.all, Some(SessionOffset { at, queue: Some(rest), tenant: None })));
                 }
             }
             from = slice.next;
@@ -201,7 +208,13 @@ async fn export_retained(
     Ok((all.into_iter().map(|(.., entry)| entry).collect(), next))
 }
 
-async fn export_sessions(api: &Arc<Api>, from: Part, offset: SessionOffset) -> Result<(Vec<Entry>, Position), Problem> {
+async fn export_sessions(
+    api: &Arc<Api>,
+    from: Part,
+    offset: SessionOffset,
+    only: Option<&str>,
+) -> Answer<(Vec<Entry>, Position)> {
+    let retained = Position::Retained(ExportRetained { tenant: only.unwrap_or_default().to_owned(), topic: "".into() });
     let layout = walk::read_layout(api).await;
     // Without replicas, a silent node has sessions that no other has.
     if let Some(silent) = layout.unanswered.first().filter(|_| layout.hosts.is_empty()) {
@@ -213,25 +226,59 @@ async fn export_sessions(api: &Arc<Api>, from: Part, offset: SessionOffset) -> R
     }
     let mut parts = layout.parts.range(from..);
     let Some((&part, member)) = parts.next() else {
-        return Ok((Vec::new(), Position::Retained(ExportRetained::default())));
+        return Ok((Vec::new(), retained));
     };
-    let export = ExportSessions(part, if part == from { offset } else { SessionOffset::default() });
+    let offset = if part == from { offset } else { SessionOffset::default() };
+    let export = ExportSessions(part, SessionOffset { tenant: only.map(str::to_owned), ..offset });
     let (entries, rest) = api.call(member.as_ref().ok_or_else(|| layout.why_unled())?, export).await?;
     let next =
         rest.map(|offset| (part, offset)).or_else(|| parts.next().map(|(&part, _)| (part, SessionOffset::default())));
-    Ok((
-        entries,
-        next.map_or_else(
-            || Position::Retained(ExportRetained::default()),
-            |(part, offset)| Position::Sessions(part, offset),
-        ),
-    ))
+    Ok((entries, next.map_or(retained, |(part, offset)| Position::Sessions(part, offset))))
 }
 
 /// A page of the records below `prefix`, and the key of the next.
 fn export_records(api: &Api, prefix: &str, from: &str, is_wanted: fn(&str) -> bool) -> (Vec<Entry>, Option<String>) {
     let (records, next) = api.directory.read(prefix, from, directory::page);
     (records.into_iter().filter(|record| is_wanted(&record.key)).map(entry).collect(), next)
+}
+
+/// A page of the settings of one tenant, or of all plans and tenants.
+fn export_settings(
+    api: &Api,
+    from: &str,
+    only: Option<&str>,
+    is_wanted: fn(&str) -> bool,
+) -> (Vec<Entry>, Option<String>) {
+    if only.is_some() || from >= SETTINGS {
+        return export_records(api, &below(SETTINGS, only), from, is_wanted);
+    }
+    let (entries, next) = export_records(api, PLANS, from, is_wanted);
+    (entries, next.or_else(|| Some(SETTINGS.to_owned())))
+}
+
+fn below(prefix: &str, tenant: Option<&str>) -> String {
+    tenant.map_or_else(|| prefix.to_owned(), |tenant| format!("{prefix}{tenant}/"))
+}
+
+/// A page of users, rules and usage, and the key of the next.
+async fn export_accounts(api: &Arc<Api>, from: &str, only: Option<&str>) -> (Vec<Entry>, Option<String>) {
+    if from.is_empty() {
+        api.call_all(SaveUsage(only.map(str::to_owned))).await;
+    }
+    api.local.shards.pace().await;
+    let (book, mut entries) = (api.accounts.book(), Entries::new());
+    let prefixes = only.map_or_else(|| vec![String::new()], |tenant| Book::prefixes_of(tenant, clock::now()));
+    for stored in prefixes.iter().flat_map(|prefix| book.below(prefix, from)) {
+        if entries.is_full() {
+            return (entries.all, Some(stored.text().to_owned()));
+        }
+        if let Some(value) =
+            stored.value().filter(|_| !stored.is_deleted() && !matches!(stored.key(), Some(Key::Gone(_))))
+        {
+            entries.push(Entry::Record { key: stored.text().to_owned(), value, forget_at: None }, stored.bytes());
+        }
+    }
+    (entries.all, None)
 }
 
 fn is_quota(key: &str) -> bool {
@@ -280,33 +327,47 @@ impl Call for ExportRetained {
     }
 }
 
-async fn read_backup(api: Arc<Api>, _: Principal, Query(query): Query<BackupQuery>) -> Answer<BackupPage> {
-    let (entries, next) =
-        match api.cursors.read("backup", query.cursor.as_deref())?.unwrap_or(Position::Tenants(String::new())) {
-            Position::Tenants(from) => {
-                let (entries, rest) = export_records(&api, SETTINGS, &from, |key| !is_quota(key));
-                let first = Position::Sessions(Part::Range { range: 0, node: None }, SessionOffset::default());
-                (entries, Some(rest.map_or(first, Position::Tenants)))
-            }
-            Position::Sessions(part, offset) => {
-                export_sessions(&api, part, offset).await.map(|(entries, next)| (entries, Some(next)))?
-            }
-            Position::Retained(export) => {
-                let (entries, rest) = export_retained(&api, export).await?;
-                (entries, Some(rest.map_or(Position::Quotas(String::new()), Position::Retained)))
-            }
-            Position::Quotas(from) => {
-                let (entries, rest) = export_records(&api, SETTINGS, &from, is_quota);
-                (entries, Some(rest.map_or(Position::Bans(String::new()), Position::Quotas)))
-            }
-            Position::Bans(from) => {
-                let (entries, rest) = export_records(&api, bans::RECORDS, &from, |_| true);
-                (entries, Some(rest.map_or(Position::Keys, Position::Bans)))
-            }
-            // All on one page, because a restore that began without a key cannot go on once one exists.
-            Position::Keys => {
-                (api.directory.read(StoredKey::RECORDS, "", |keys| keys.cloned().map(entry).collect()), None)
-            }
-        };
+/// A page, and where the backup goes on. With `only`, it may still have sessions and messages of other tenants.
+async fn export(api: &Arc<Api>, position: Position, only: Option<&str>) -> Answer<(Vec<Entry>, Option<Position>)> {
+    Ok(match position {
+        Position::Tenants(from) => {
+            let (entries, rest) = export_settings(api, &from, only, |key| !is_quota(key));
+            let first = Position::Sessions(Part::Range { range: 0, node: None }, SessionOffset::default());
+            (entries, Some(rest.map_or(first, Position::Tenants)))
+        }
+        Position::Sessions(part, offset) => {
+            export_sessions(api, part, offset, only).await.map(|(entries, next)| (entries, Some(next)))?
+        }
+        Position::Retained(export) => {
+            let (entries, rest) = export_retained(api, export).await?;
+            let rest = rest.filter(|rest| only.is_none_or(|only| only == rest.tenant));
+            (entries, Some(rest.map_or(Position::Quotas(String::new()), Position::Retained)))
+        }
+        Position::Quotas(from) => {
+            let (entries, rest) = export_settings(api, &from, only, is_quota);
+            (entries, Some(rest.map_or(Position::Accounts(String::new()), Position::Quotas)))
+        }
+        Position::Accounts(from) => {
+            let (entries, rest) = export_accounts(api, &from, only).await;
+            (entries, Some(rest.map_or(Position::Bans(String::new()), Position::Accounts)))
+        }
+        Position::Bans(from) => {
+            let (entries, rest) = export_records(api, &below(bans::RECORDS, only), &from, |_| true);
+            // The keys of one tenant would lock everybody else out of a cluster that has no keys.
+            (entries, rest.map(Position::Bans).or(only.is_none().then_some(Position::Keys)))
+        }
+        // All on one page, because a restore that began without a key cannot go on once one exists.
+        Position::Keys => (api.directory.read(StoredKey::RECORDS, "", |keys| keys.cloned().map(entry).collect()), None),
+    })
+}
+
+async fn read_backup(api: Arc<Api>, who: Principal, Query(query): Query<BackupQuery>) -> Answer<BackupPage> {
+    let (only, position) = (who.checked_scope(query.tenant)?, api.cursors.read("backup", query.cursor.as_deref())?);
+    if let (Some(tenant), None) = (only.clone(), &position) {
+        super::tenants::existing(&api, &who, TenantName { tenant }).await?;
+    }
+    let (mut entries, next) =
+        export(&api, position.unwrap_or(Position::Tenants(String::new())), only.as_deref()).await?;
+    entries.retain(|entry| entry.tenant().zip(only.as_deref()).is_none_or(|(tenant, only)| tenant == only));
     Ok(BackupPage { format: FORMAT, entries, next_cursor: next.map(|next| api.cursors.write("backup", &next)) })
 }

@@ -61,6 +61,16 @@ async fn list_bans(api: Arc<Api>, who: Principal, Paged(query, paging): Paged<Ba
     })
 }
 
+fn check_unlocked(api: &Api, who: &Principal, key: &str) -> Result<(), Problem> {
+    let holds = |ban: Ban| ban.locked && ban.until.is_none_or(|until| until > clock::now());
+    if who.tenant.is_some() && api.directory.get(key).is_some_and(holds) {
+        return Err(Problem::forbidden(
+            "a key for the whole cluster has made this ban, and only such a key can change it",
+        ));
+    }
+    Ok(())
+}
+
 async fn add_ban(api: Arc<Api>, who: Principal, Body(new): Body<NewBan>) -> Answer<Changed> {
     let ((key, tenant, value), now) = (named(&who, new.tenant, new.kind, new.value)?, clock::now());
     check_text("reason", new.reason.as_deref())?;
@@ -72,9 +82,11 @@ async fn add_ban(api: Arc<Api>, who: Principal, Body(new): Body<NewBan>) -> Answ
         (_, Some(0)) => return Err(Problem::invalid("duration_s", "at least 1; leave it out for a ban without end")),
         (until, seconds) => until.or(seconds.map(|seconds| now.after(Duration::from_secs(seconds)))),
     };
-    let ban = Ban { tenant, kind: new.kind, value, until, reason: new.reason, created_at: now, created_by: who.name };
+    check_unlocked(&api, &who, &key)?;
+    let (kind, reason, locked) = (new.kind, new.reason, who.tenant.is_none());
+    let ban = Ban { tenant, kind, value, until, reason, created_at: now, created_by: who.name, locked };
     // It is remembered like a deletion, because it may have replaced a longer ban.
-    let record = Record::new(key, &ban, until.map(|until| until.after(REMEMBERED_FOR)));
+    let record = Record::new(key, &ban, until.map(|until| until.after(REMEMBERED_FOR))).by(who.tenant);
     Ok(Changed::of(1, replication::write(&api, vec![record]).await?))
 }
 
@@ -84,5 +96,6 @@ async fn remove_ban(api: Arc<Api>, who: Principal, Query(query): Query<BanQuery>
         let scope = tenant.map_or_else(|| "all tenants".to_owned(), |tenant| format!("the tenant {tenant:?}"));
         return Err(Problem::not_found(format!("there is no such ban of {value:?} for {scope}")));
     }
-    Ok(Changed::of(1, replication::write(&api, vec![Record::deletion(key, clock::now())]).await?))
+    check_unlocked(&api, &who, &key)?;
+    Ok(Changed::of(1, replication::write(&api, vec![Record::deletion(key, clock::now()).by(who.tenant)]).await?))
 }

@@ -106,7 +106,8 @@ async fn add_key(
             "the first key must have the role admin and no tenant: once one exists, nothing works without a key";
         return Err(Problem::conflict(detail).at("role"));
     }
-    let unanswered = replication::write(&api, vec![Record::new(StoredKey::record(id), &stored, None)]).await?;
+    let record = Record::new(StoredKey::record(id), &stored, None).by(who.tenant);
+    let unanswered = replication::write(&api, vec![record]).await?;
     Ok(CreatedKey { id: id.to_owned(), key, unanswered })
 }
 
@@ -123,7 +124,10 @@ async fn revoke_key(api: Arc<Api>, who: Principal, Query(KeyQuery { id }): Query
         ));
     }
     // It is never forgotten, so that no node can bring the key back, however long it was away.
-    Ok(Changed::of(1, replication::write(&api, vec![Record::new(StoredKey::record(&id), &(), None)]).await?))
+    Ok(Changed::of(
+        1,
+        replication::write(&api, vec![Record::new(StoredKey::record(&id), &(), None).by(who.tenant)]).await?,
+    ))
 }
 
 async fn whoami(_: Arc<Api>, who: Principal, _: Query<Nothing>) -> Answer<Principal> {

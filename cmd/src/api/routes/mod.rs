@@ -9,14 +9,21 @@ mod history;
 mod keys;
 mod login;
 mod messages;
+mod plans;
 mod restore;
 mod retained;
+mod rules;
 mod sessions;
 mod status;
 mod streams;
 mod subscriptions;
 mod tenants;
 mod top;
+mod usage;
+mod users;
+
+pub(super) use retained::erase_retained;
+pub(super) use sessions::{operate, scan_range};
 
 use super::access::Permissions;
 use super::calls::Served;
@@ -84,8 +91,9 @@ where
 fn routes() -> impl Iterator<Item = Route> {
     let of_clients = [bans::routes, clients::routes, sessions::routes, subscriptions::routes, top::routes];
     let of_data = [backup::routes, messages::routes, restore::routes, retained::routes, streams::routes];
-    let of_cluster = [cluster::routes, history::routes, keys::routes, login::routes, status::routes, tenants::routes];
-    of_clients.into_iter().chain(of_data).chain(of_cluster).flat_map(|routes| routes())
+    let of_cluster = [cluster::routes, history::routes, keys::routes, login::routes, status::routes];
+    let of_tenants = [plans::routes, rules::routes, tenants::routes, usage::routes, users::routes];
+    of_clients.into_iter().chain(of_data).chain(of_cluster).chain(of_tenants).flat_map(|routes| routes())
 }
 
 pub(super) fn calls() -> Vec<Served> {

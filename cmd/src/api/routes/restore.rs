@@ -4,12 +4,13 @@ use super::entries::{check_ids, client_of, subscription_of};
 use super::retained::retain;
 use super::sessions::operate;
 use super::{Answer, Route, serve};
+use crate::accounts::{self, Book, Key};
 use crate::api::calls::Call;
 use crate::api::selector::session_key;
 use crate::api::walk::{self, no_leader};
-use crate::api::{Api, message, replication};
+use crate::api::{Api, clock, message, replication};
 use crate::directory::keys::StoredKey;
-use crate::directory::{Record, SETTINGS, bans};
+use crate::directory::{PLANS, Record, SETTINGS, bans};
 use bifro_api_types::backup::{Entry, FORMAT, RestoredPage, route};
 use bifro_api_types::clients::ClientName;
 use bifro_api_types::keys::Principal;
@@ -19,12 +20,18 @@ use bifro_core::admin::{SessionOp, SessionOutcome};
 use bifro_core::ports::InboxMessage;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Commands that are sent to the shards at once. Their mailboxes hold several times as many.
 const SENT_AT_ONCE: usize = 2_048;
+
+/// How the keys of the directory's records begin. The other records are accounts.
+const IN_DIRECTORY: [&str; 4] = [SETTINGS, PLANS, bans::RECORDS, StoredKey::RECORDS];
+/// Bytes of the key of an account at most.
+const KEY_BYTES_MAX: usize = 4_096;
 
 calls! { Import = "import_sessions" }
 
@@ -119,6 +126,17 @@ impl Call for Import {
     }
 }
 
+/// The entry that restores a user, a list of rules or a figure. A figure that the cluster has stays, so it never falls.
+fn account_of(book: &Book, key: &str, value: &Value) -> Result<Option<accounts::Entry>, Problem> {
+    match Key::parse(key).filter(|_| key.len() <= KEY_BYTES_MAX) {
+        None | Some(Key::Gone(_)) => {
+            Err(Problem::invalid("key", "this is not a setting, a user, a list of rules, a ban or a key"))
+        }
+        Some(Key::Total { .. } | Key::Usage { .. }) if book.entry(key).is_some() => Ok(None),
+        Some(key) => Ok(Some(book.stamp(key, value, clock::now()))),
+    }
+}
+
 async fn restore(api: Arc<Api>, _: Principal, Body(page): Body<RestoredPage>) -> Answer<Changed> {
     if page.format != FORMAT {
         return Err(Problem::invalid(
@@ -127,6 +145,7 @@ async fn restore(api: Arc<Api>, _: Principal, Body(page): Body<RestoredPage>) ->
         ));
     }
     let (count, mut sessions, mut retained, mut records) = (page.entries.len(), Vec::new(), Vec::new(), Vec::new());
+    let (book, mut accounts) = (api.accounts.book(), Vec::new());
     for (at, entry) in page.entries.into_iter().enumerate() {
         let within = |problem: Problem| problem.within(&format!("entries[{at}]"));
         match entry {
@@ -134,10 +153,10 @@ async fn restore(api: Arc<Api>, _: Principal, Body(page): Body<RestoredPage>) ->
                 client_of(&publisher).map_err(within)?,
                 message::rebuild(&api.local.clock, &message).map_err(within)?,
             )),
+            Entry::Record { key, value, .. } if !IN_DIRECTORY.iter().any(|prefix| key.starts_with(prefix)) => {
+                accounts.extend(account_of(&book, &key, &value).map_err(within)?);
+            }
             Entry::Record { key, value, forget_at } => {
-                if ![SETTINGS, bans::RECORDS, StoredKey::RECORDS].iter().any(|prefix| key.starts_with(prefix)) {
-                    return Err(within(Problem::invalid("key", "this is not a setting, a ban or a key")));
-                }
                 let is_revoked_here = key.starts_with(StoredKey::RECORDS) && api.directory.is_deleted(&key);
                 if !is_revoked_here {
                     records.push(Record::new(key, &value, forget_at));
@@ -151,6 +170,9 @@ async fn restore(api: Arc<Api>, _: Principal, Body(page): Body<RestoredPage>) ->
     }
     for chunk in retained.chunks(SENT_AT_ONCE) {
         retain(&api, chunk.to_vec()).await?;
+    }
+    if !accounts.is_empty() {
+        crate::api::accounts::write(&api, accounts).await?;
     }
     Ok(Changed::of(count, if records.is_empty() { Vec::new() } else { replication::write(&api, records).await? }))
 }

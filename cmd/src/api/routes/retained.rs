@@ -135,9 +135,31 @@ pub(super) async fn retain(api: &Api, messages: Vec<(Client, Arc<Message>)>) -> 
     outcomes.try_for_each(|(outcome, (client, _))| outcome?.map_err(|error| api.local.refused(&client.tenant, error)))
 }
 
-async fn clear_retained(api: &Api, who: &Principal, tenant: &str, found: &[Retained]) -> Result<(), Problem> {
-    let empty = |topic: &str| (message::publisher(tenant, &who.name, topic), message::plain(topic, &[]));
+async fn clear_retained(api: &Api, by: &str, tenant: &str, found: &[Retained]) -> Result<(), Problem> {
+    let empty = |topic: &str| (message::publisher(tenant, by, topic), message::plain(topic, &[]));
     retain(api, found.iter().map(|retained| empty(&retained.message.topic)).collect()).await
+}
+
+/// Clears all that any node has of a tenant, as long as `goes_on`. Returns how many messages it has found.
+pub(in crate::api) async fn erase_retained(api: &Arc<Api>, tenant: &str, goes_on: &impl Fn() -> bool) -> Answer<usize> {
+    let mut count = 0;
+    for node in retain_nodes(api)? {
+        let mut next = Some(String::new());
+        while let Some(from) = next.filter(|_| goes_on()) {
+            let read = ReadRetained {
+                tenant: tenant.to_owned(),
+                filter: None,
+                from,
+                limit: DELETED_AT_ONCE,
+                payload_bytes_max: 0,
+            };
+            let found;
+            (found, next) = api.call(&node, read).await?;
+            clear_retained(api, "", tenant, &found).await?;
+            count += found.len();
+        }
+    }
+    Ok(count)
 }
 
 async fn find_retained(
@@ -200,7 +222,7 @@ async fn delete_matching(api: Arc<Api>, who: Principal, Query(query): Query<Dele
         let found;
         (found, next) = call_retain_node(&api, read).await?;
         if !dry_run {
-            clear_retained(&api, &who, &tenant, &found).await?;
+            clear_retained(&api, &who.name, &tenant, &found).await?;
         }
         count += found.len();
         topics.extend(found.into_iter().map(|retained| retained.message.topic).take(10 - topics.len()));
@@ -224,5 +246,5 @@ async fn set_retained(api: Arc<Api>, who: Principal, Body(mut new): Body<NewMess
 async fn delete_retained(api: Arc<Api>, who: Principal, Query(query): Query<TopicQuery>) -> Answer<Changed> {
     let tenant = who.tenant(query.tenant)?;
     let found = find_retained(&api, &tenant, query.topic, 0).await?;
-    clear_retained(&api, &who, &tenant, &[found]).await.map(|()| Changed::of(1, Vec::new()))
+    clear_retained(&api, &who.name, &tenant, &[found]).await.map(|()| Changed::of(1, Vec::new()))
 }

@@ -94,7 +94,7 @@ pub(super) fn show_queued(api: &Api, queued: &InboxMessage, bytes_max: usize) ->
 }
 
 /// One slice of the sessions of a range that this node serves.
-pub(super) async fn scan_range(api: &Api, part: Part, scan: Scan) -> Result<Slice<SessionReport>, Problem> {
+pub(in crate::api) async fn scan_range(api: &Api, part: Part, scan: Scan) -> Result<Slice<SessionReport>, Problem> {
     let Part::Range { range, .. } = part else { return Err(Problem::invalid("cursor", "it is of another list")) };
     api.local.shards.pace().await;
     let command = |reply| AdminCommand::Store(StoreCommand::Sessions(RangeIdx(range), scan, reply));
@@ -102,7 +102,7 @@ pub(super) async fn scan_range(api: &Api, part: Part, scan: Scan) -> Result<Slic
 }
 
 /// Sends an operation to the shards at once. The future gives the outcome of the one that serves the session.
-pub(super) fn operate(
+pub(in crate::api) fn operate(
     api: &Api,
     key: &SessionKey,
     op: &SessionOp,

@@ -46,6 +46,16 @@ fn keep_fullest(quotas: &mut Vec<QuotaUse>) {
     quotas.retain(|quota| known.len() < QUOTAS_MAX && known.insert((quota.tenant.clone(), quota.key.clone())));
 }
 
+/// Gives each quota that holds for the whole cluster the use of all nodes.
+fn sum_over_cluster(api: &Api, quotas: &mut [QuotaUse]) {
+    quotas.sort_by(|one, other| (&one.tenant, &one.key).cmp(&(&other.tenant, &other.key)));
+    for nodes in quotas.chunk_by_mut(|one, other| (&one.tenant, &one.key) == (&other.tenant, &other.key)) {
+        if nodes.len() > 1 && crate::api::figures::summed_quotas(api, &nodes[0].tenant).contains(&nodes[0].key) {
+            (nodes[0].used, nodes[0].node) = (nodes.iter().map(|node| node.used).sum(), "all".to_owned());
+        }
+    }
+}
+
 fn keep_most_restless(clients: &mut Vec<Reconnecting>) {
     clients.sort_by_key(|client| Reverse(client.connects));
     clients.truncate(RECONNECTING_MAX);
@@ -122,6 +132,7 @@ async fn status(api: &Arc<Api>, who: &Principal) -> Status {
     }
     let mut reconnecting: Vec<_> = series.into_values().filter(|one| one.connects >= RECONNECTS_MIN).collect();
     keep_most_restless(&mut reconnecting);
+    sum_over_cluster(api, &mut quotas);
     keep_fullest(&mut quotas);
     let nodes = nodes::page(&api.state().cluster).nodes;
     Status {

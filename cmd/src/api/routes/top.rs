@@ -39,7 +39,7 @@ impl Call for Rank {
     type Answer = Vec<Ranked>;
 
     async fn run(self, api: &Arc<Api>) -> Result<Vec<Ranked>, Problem> {
-        let _turn = api.turns.begin_ranking().await?;
+        let _turn = api.turns.begin_ranking(self.tenant.as_deref()).await?;
         let (by, limit) = (self.by.unwrap_or_default(), check_limit(self.limit)?);
         let scan = selector::scan(&Selector { tenant: self.tenant, ..Selector::default() }, 0, SLICE_WORK, false);
         let (mut before, mut seconds, began) = (HashMap::new(), 1.0, Instant::now());

@@ -51,6 +51,13 @@ pub(super) enum Spec {
 }
 
 impl Spec {
+    fn tenant(&self) -> Option<&str> {
+        match self {
+            Self::Presence { tenant } | Self::Trace { tenant, .. } => tenant.as_deref(),
+            Self::Tail { tenant, .. } => Some(tenant),
+        }
+    }
+
     const fn is_presence(&self) -> bool {
         matches!(self, Self::Presence { .. })
     }

@@ -18,6 +18,10 @@ use tokio::sync::watch;
 /// Open streams of a node, and of these the ones with keys of one tenant.
 pub(in crate::api) const STREAMS_MAX: usize = 64;
 const TENANT_STREAMS_MAX: usize = 8;
+/// The keys of all tenants together. The rest is for the platform.
+const TENANTS_STREAMS_MAX: usize = 48;
+/// Hubs outlive their readers for a while, so there may be this many for each stream.
+const HUBS_PER_STREAM: usize = 4;
 /// A stream without events gets a comment this often, so that both ends notice a dead connection.
 const HEARTBEAT: Duration = Duration::from_secs(5);
 /// Bytes that are written at once, roughly.
@@ -80,14 +84,18 @@ impl Drop for Reader {
 impl Streams {
     pub(in crate::api) fn admit_reader(&self, who: &Principal) -> Result<(), Problem> {
         let mut readers = lock(&self.readers);
-        let is_tenant_full =
-            who.tenant.is_some() && readers.get(&who.tenant).is_some_and(|&open| open >= TENANT_STREAMS_MAX);
-        // Hubs outlive their readers for a while.
-        if is_tenant_full || readers.values().sum::<usize>() >= STREAMS_MAX || lock(&self.hubs).len() >= 4 * STREAMS_MAX
-        {
+        let (hubs, all) = (lock(&self.hubs), readers.values().sum::<usize>());
+        let is_tenant_full = who.tenant.as_deref().is_some_and(|tenant| {
+            let open = |tenant| readers.get(tenant).copied().unwrap_or(0);
+            let (own, left) = (open(&who.tenant), TENANTS_STREAMS_MAX.saturating_sub(all - open(&None)));
+            let own_hubs = hubs.keys().filter(|spec| spec.tenant() == Some(tenant)).count();
+            // Each tenant leaves most of what is left to later ones.
+            own >= TENANT_STREAMS_MAX || 4 * own >= left || own_hubs >= HUBS_PER_STREAM * TENANT_STREAMS_MAX
+        });
+        if is_tenant_full || all >= STREAMS_MAX || hubs.len() >= HUBS_PER_STREAM * STREAMS_MAX {
             self.local.metrics.streams_refused.add(1);
             let detail = format!(
-                "a node serves {STREAMS_MAX} streams, and {TENANT_STREAMS_MAX} for the keys of one tenant: close one"
+                "a node serves {STREAMS_MAX} streams, and up to {TENANT_STREAMS_MAX} for the keys of one tenant: close one"
             );
             return Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, detail));
         }

@@ -7,10 +7,11 @@ use super::keys::Claims;
 use super::required;
 use crate::auth::config::JwtConfig;
 use crate::auth::grant::close_rules;
-use crate::auth::name::{check_tenant, check_user};
+use crate::auth::name::check_user;
 use crate::auth::permissions::{self, Permission};
 use bifro_core::plugin::{Action, AuthRequest, Effect, Grant, Rule};
 use bifro_core::tenant::TenantName;
+use bifro_core::tenant::check_name;
 use bifro_core::time::Instant;
 use serde_json::Value;
 use std::time::Duration;
@@ -43,7 +44,7 @@ pub(super) fn to_grant(
     let tenant = match &config.tenant_claim {
         Some(claim) => {
             let tenant = text(claims, claim)?;
-            check_tenant(tenant)?;
+            check_name(tenant)?;
             Some(TenantName::from(tenant))
         }
         None => config.tenant.as_deref().map(TenantName::from),

@@ -25,7 +25,7 @@ fn mistakes_in_an_issuer_are_told_with_line_and_key() {
     }
     for (keys, expected) in [
         ("issuer = ['x']", "issuer: `issuer_url` is the issuer"),
-        ("tenant = 'a/b'", "tenant: the tenant name"),
+        ("tenant = 'a/b'", "tenant: a tenant's name"),
         ("tenant = 'a'\ntenant_claim = 't'", "tenant: excludes `tenant_claim`"),
         ("leeway_s = 9999", "leeway_s: is 9999"),
         ("algorithms = ['none']", "algorithms: \"none\" is not a known algorithm"),

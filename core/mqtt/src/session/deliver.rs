@@ -280,7 +280,9 @@ impl Session {
         let settings = &cx.tenant.settings;
         loop {
             let queue = &mut self.outbound.get_or_insert_default().queue;
-            let memory = cx.over_budget.then_some(QueueLimit::Memory);
+            let is_own_limit = || cx.tenant.quota.is_memory_at(100, 0);
+            let memory =
+                cx.over_budget.then(|| if is_own_limit() { QueueLimit::TenantMemory } else { QueueLimit::Memory });
             let Some(limit) = memory.or_else(|| queue.limit(settings, bytes)) else { return true };
             let detail = queue.overflow(limit);
             let oldest = if settings.qos0_drop_oldest { queue.take_oldest_qos0() } else { None };

@@ -27,7 +27,7 @@ pub struct Cx<'a> {
     pub tenant: &'a TenantCtx,
     /// Checks permissions.
     pub authorizer: &'a dyn Authorizer,
-    /// The shard is over its memory budget: new CONNECTs are refused with 0x97 (3.x: 3), and queues take nothing more.
+    /// The tenant may use no more memory: new CONNECTs are refused with 0x97 (3.x: 3), and queues take nothing more.
     pub over_budget: bool,
 }
 
@@ -177,9 +177,6 @@ pub enum Effect {
         /// The cursor from the previous page, or `None` for the first page.
         rest: Option<Box<RetainedRest>>,
     },
-    /// A QoS 1 or 2 publish was refused, and only a disconnect can signal that. Close the connection when the client
-    /// may retry.
-    Refuse(PublishToken),
     /// Publish the will now.
     PublishWill(Arc<Message>),
     /// Remove these finished messages from the inbox.

@@ -112,6 +112,9 @@ impl Session {
 
     fn acquire_connection(&mut self, cx: &Cx<'_>) -> Result<(), Violation> {
         let quota = &cx.tenant.quota;
+        if cx.over_budget {
+            return Err(Violation::OverBudget);
+        }
         if !quota.spend(Resource::TotalConnectPerSecond, 1, cx.now) {
             return Err(Violation::ConnectRate);
         }
@@ -119,11 +122,14 @@ impl Session {
         if !quota.acquire(Resource::TotalSessionMemoryBytes, 0) {
             return Err(Violation::MemoryQuota);
         }
-        if !quota.acquire(Resource::TotalConnections, 1) {
-            return Err(Violation::ConnectionQuota);
-        }
-        self.flags.set(Flag::HoldsConnection, true);
+        // A tenant at its limit gets a second try after the takeover, which may free a connection.
+        self.flags.set(Flag::HoldsConnection, quota.acquire(Resource::TotalConnections, 1));
         Ok(())
+    }
+
+    /// Whether the client is connecting, and has asked to resume its session.
+    pub fn asks_to_resume(&self) -> bool {
+        matches!(&self.stage, Stage::Connecting(connecting) if !connecting.clean_start)
     }
 
     /// Derives the connection's limits from the client's request and the tenant's settings.
@@ -148,6 +154,10 @@ impl Session {
         if connecting.step != ConnectPhase::Registering {
             return;
         }
+        if !self.flags.has(Flag::HoldsConnection) && !cx.tenant.quota.acquire(Resource::TotalConnections, 1) {
+            return self.fail(cx, Violation::ConnectionQuota, out);
+        }
+        self.flags.set(Flag::HoldsConnection, true);
         connecting.step = ConnectPhase::Attaching;
         // [MQTT5-3.1.2-5]: with Clean Start 0 and expiry 0, a session is resumed and ends with this connection.
         let resumes = self.version == Version::V5 && !connecting.clean_start;
@@ -195,6 +205,9 @@ impl Session {
 /// The tenant's settings reject the CONNECT.
 fn admit(cx: &Cx<'_>, connecting: &Connecting) -> Result<(), Violation> {
     let settings = &cx.tenant.settings;
+    if settings.suspended {
+        return Err(Violation::Suspended);
+    }
     let enabled = match connecting.request.version {
         Version::V31 => settings.mqtt_31_enabled,
         Version::V311 => settings.mqtt_311_enabled,
@@ -217,6 +230,7 @@ pub(super) const fn refused(refusal: Refusal) -> Violation {
         Refusal::NotAuthorized => Violation::NotAdmitted,
         Refusal::ClientId => Violation::ClientIdDenied,
         Refusal::Banned => Violation::Banned,
+        Refusal::Rate => Violation::ConnectRate,
         Refusal::BadMethod => Violation::BadMethod,
         Refusal::Unavailable => Violation::AuthUnavailable,
     }

@@ -10,8 +10,7 @@
 //! specifies.
 //!
 //! A client above its publish rate is disconnected (MQTT 5: 0x96): a throttled client could not distinguish a limit
-//! from a slow server, and 3.x has no way to refuse a single message. A tenant above its bytes per second has its QoS 0
-//! dropped and the rest refused, since the single client may not be the one at fault.
+//! from a slow server, and 3.x has no way to refuse a single message.
 
 use super::ack_order::{Answer, Known, Ready, Release};
 use super::exchange::{PublishRequest, PublishToken, Published};
@@ -31,7 +30,6 @@ use bifro_core::client::Version;
 use bifro_core::event::{EventKind, Setting};
 use bifro_core::message::QoS;
 use bifro_core::ports::PortError;
-use bifro_core::settings::Resource;
 use core::time::Duration;
 
 /// A publish rate may be exceeded for as long as this, so that bursts of a second's worth pass.
@@ -52,8 +50,6 @@ enum Denial {
     Permission,
     /// The payload is not what its format indicator says.
     PayloadFormat,
-    /// The tenant's bytes per second are used up.
-    TenantRate,
     /// The topic is too long or has too many levels.
     Topic,
     /// The payload is too large. Holds its size in bytes.
@@ -318,10 +314,6 @@ impl Session {
         if !self.may_publish(cx, topic) {
             return Err(Denial::Permission);
         }
-        let bytes = (publish.payload.len() + publish.topic.len()) as u64;
-        if !cx.tenant.quota.spend(Resource::TotalInboundBytesPerSecond, bytes, cx.now) {
-            return Err(Denial::TenantRate);
-        }
         Ok(())
     }
 
@@ -335,20 +327,12 @@ impl Session {
         token: Option<PublishToken>,
         out: &mut Outbox<'_>,
     ) -> Result<(), Violation> {
-        // [MQTT-3.3.5-2]: 3.x allows only a positive acknowledgement or closing.
-        let swallowed = Answer::Send(Reason::SUCCESS);
-        let (answer, v3_answer, kind) = match denial {
+        let (answer, kind) = match denial {
             Denial::PayloadFormat if token.is_none() => return Err(Violation::PayloadFormat),
-            Denial::PayloadFormat => {
-                (Answer::Send(Reason::PAYLOAD_FORMAT_INVALID), Answer::Nothing, EventKind::BadPacket)
-            }
-            Denial::Permission => (Answer::Send(Reason::NOT_AUTHORIZED), swallowed, EventKind::PubActionDisallow),
-            Denial::TenantRate => {
-                out.tally.publish_rate_exceeded += 1;
-                (Answer::Send(Reason::QUOTA_EXCEEDED), Answer::Nothing, EventKind::Discard)
-            }
-            Denial::Topic => (Answer::Send(Reason::TOPIC_NAME_INVALID), swallowed, EventKind::InvalidTopic),
-            Denial::Payload(_) | Denial::Packet(_) => (Answer::TooLarge, swallowed, EventKind::OversizePublish),
+            Denial::PayloadFormat => (Answer::Send(Reason::PAYLOAD_FORMAT_INVALID), EventKind::BadPacket),
+            Denial::Permission => (Answer::Send(Reason::NOT_AUTHORIZED), EventKind::PubActionDisallow),
+            Denial::Topic => (Answer::Send(Reason::TOPIC_NAME_INVALID), EventKind::InvalidTopic),
+            Denial::Payload(_) | Denial::Packet(_) => (Answer::TooLarge, EventKind::OversizePublish),
         };
         let cut = topic.char_indices().nth(SHOWN_TOPIC_CHARS).filter(|_| matches!(denial, Denial::Topic));
         let shown = cut.map_or(topic, |(end, _)| &topic[..end]);
@@ -357,19 +341,13 @@ impl Session {
         event.setting = match denial {
             Denial::Permission => None,
             Denial::PayloadFormat => Some(&Setting::Tenant("payload_format_validation")),
-            Denial::TenantRate => Some(Resource::TotalInboundBytesPerSecond.setting()),
             Denial::Topic => topic_limit(cx, topic),
             Denial::Payload(_) | Denial::Packet(_) => Some(&Setting::Tenant("payload_bytes_max")),
         };
         out.event(event);
-        let Some(token) = token else { return Ok(()) };
-        let answer = if self.version == Version::V5 { answer } else { v3_answer };
-        if answer == Answer::Nothing {
-            // The client resends only after reconnecting. The publish stays unanswered, so the connection lasts until
-            // the driver closes it.
-            self.deferred_violation = Some(Violation::TenantRate);
-            out.effects.push(Effect::Refuse(token));
-        } else {
+        if let Some(token) = token {
+            // [MQTT-3.3.5-2]: 3.x allows only a positive acknowledgement or closing.
+            let answer = if self.version == Version::V5 { answer } else { Answer::Send(Reason::SUCCESS) };
             self.complete(cx, token, answer, out);
         }
         Ok(())
@@ -515,7 +493,6 @@ fn detail(cx: &Cx<'_>, denial: Denial, topic: &str) -> String {
             settings.topic_level_bytes_max
         ),
         Denial::PayloadFormat => Violation::PayloadFormat.detail().into(),
-        Denial::TenantRate => Violation::TenantRate.detail().into(),
         Denial::Permission => String::new(),
     }
 }

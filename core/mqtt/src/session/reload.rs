@@ -6,7 +6,8 @@
 
 use super::flags::Flag;
 use super::subscriptions::{Subscription, split_filter};
-use super::{Cx, Effect, Outbox, Session, Violation};
+use super::{Cx, Effect, Expulsion, Outbox, Session, Violation};
+use crate::reason::Reason;
 use bifro_core::event::EventKind;
 use bifro_core::plugin::Verdict;
 
@@ -14,6 +15,11 @@ impl Session {
     /// Rechecks every subscription after a reload of permissions or settings. The completions of the resulting effects
     /// are ignored.
     pub fn handle_reloaded(&mut self, cx: &Cx<'_>, out: &mut Outbox<'_>) {
+        if cx.tenant.settings.suspended && self.flags.has(Flag::Registered) {
+            let (reason, kind, detail) = (Reason::BANNED, EventKind::ByServer, Violation::Suspended.detail());
+            let expulsion = Expulsion { reason, kind, detail, server_reference: None, publishes_will: false };
+            return self.expel(cx, &expulsion, out);
+        }
         self.forget_permissions();
         // Queued and stored messages were accepted under the old permissions.
         let waits = self.outbound.as_deref().is_some_and(|outbound| outbound.queued_bytes() > 0);

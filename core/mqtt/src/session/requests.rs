@@ -13,7 +13,6 @@ use alloc::vec::Vec;
 use bifro_core::client::Version;
 use bifro_core::event::EventKind;
 use bifro_core::ports::{Cut, SubOptions};
-use bifro_core::settings::Resource;
 
 /// The driver stops reading at this many unanswered SUBSCRIBEs and UNSUBSCRIBEs.
 const PENDING_MAX: usize = 8;
@@ -182,14 +181,8 @@ impl Session {
         event.qos = Some(filter.options.qos);
         out.event(event);
         let is_subscribed = self.subscriptions.as_deref().is_some_and(|table| table.find(&filter.full).is_some());
-        if !filter.wants_retained || !is_subscribed {
-            return;
+        if filter.wants_retained && is_subscribed {
+            self.look_up(cx, filter, arrival, out);
         }
-        let rate = Resource::TotalRetainMatchPerSeconds;
-        if !cx.tenant.quota.spend(rate, 1, cx.now) {
-            let event = self.event_of(EventKind::MatchRetainError, "too many lookups per second");
-            return out.event(event.on(&filter.full).because_of(rate.setting()));
-        }
-        self.look_up(cx, filter, arrival, out);
     }
 }

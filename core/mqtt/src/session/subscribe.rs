@@ -17,7 +17,10 @@ use bifro_core::settings::Resource;
 use core::num::NonZeroU32;
 
 /// The quotas that a session checks before it subscribes.
-const QUOTAS: [Resource; 4] = [
+const QUOTAS: [Resource; 7] = [
+    Resource::TotalSessionMemoryBytes,
+    Resource::TotalRetainMatchPerSeconds,
+    Resource::TotalRetainMatchBytesPerSecond,
     Resource::TotalTransientSubscriptions,
     Resource::TotalSharedSubscriptions,
     Resource::TotalTransientSubscribePerSecond,
@@ -30,6 +33,7 @@ struct Admitted<'a> {
     options: SubOptions,
     /// A subscription with this full filter exists.
     replaces: bool,
+    wants_retained: bool,
 }
 
 impl Session {
@@ -118,7 +122,14 @@ impl Session {
         let replaces = table.is_some_and(|table| table.find(filter.filter).is_some());
         let is_full = table.is_some_and(|table| table.len() >= settings.subscriptions_per_session_max as usize);
         let exhausted = Err((Reason::QUOTA_EXCEEDED, EventKind::OutOfTenantResource));
-        if (!replaces && (is_full || cx.over_budget)) || !self.spend_subscribe(cx) {
+        let wants_retained = match filter.retain_handling {
+            _ if parsed.group.is_some() => false, // MQTT 5, section 4.8.2: none when a shared subscription is made
+            0 => true,                            // [MQTT-3.8.4-3] [MQTT5-3.3.1-9]
+            1 => !replaces,                       // [MQTT5-3.3.1-10]
+            _ => false,                           // [MQTT5-3.3.1-11]
+        };
+        let has_room = replaces || !is_full && !cx.over_budget && cx.tenant.quota.has_memory_for_filter();
+        if !has_room || !self.spend_subscribe(cx) || wants_retained && !spend_lookup(cx) {
             return exhausted;
         }
         if !replaces && !self.acquire_subscription(cx, parsed.group.is_some()) {
@@ -132,7 +143,7 @@ impl Session {
             subscription_id,
             check_deliveries,
         };
-        Ok(Admitted { parsed, options, replaces })
+        Ok(Admitted { parsed, options, replaces, wants_retained })
     }
 
     /// The key of the configuration that has refused a subscription with `reason`.
@@ -175,16 +186,10 @@ impl Session {
         request: &mut Request,
         out: &mut Outbox<'_>,
     ) {
-        let Admitted { parsed, options, replaces } = admitted;
+        let Admitted { parsed, options, replaces, wants_retained } = admitted;
         let token = self.take_token();
         // [MQTT-3.8.4-3] [MQTT5-3.8.4-3]: the same filter replaces the subscription.
         let previous = self.subscriptions.get_or_insert_default().set(filter.filter, options, Some(token));
-        let wants_retained = match filter.retain_handling {
-            _ if parsed.group.is_some() => false, // MQTT 5, section 4.8.2: none when a shared subscription is made
-            0 => true,                            // [MQTT-3.8.4-3] [MQTT5-3.3.1-9]
-            1 => previous.is_none(),              // [MQTT5-3.3.1-10]
-            _ => false,                           // [MQTT5-3.3.1-11]
-        };
         out.effects.push(Effect::Subscribe {
             token,
             full: filter.filter.into(),
@@ -261,4 +266,12 @@ impl Session {
 /// Written as a shared subscription, well-formed or not.
 fn is_share_syntax(full: &str) -> bool {
     full.starts_with("$share/") || full.starts_with("$oshare/")
+}
+
+/// Counts a lookup of retained messages. Above a rate, the next SUBSCRIBE waits. Far above it, the subscription is
+/// refused, because a client could not tell that retained messages are missing.
+fn spend_lookup(cx: &Cx<'_>) -> bool {
+    let quota = &cx.tenant.quota;
+    quota.borrow(Resource::TotalRetainMatchBytesPerSecond, 0, cx.now)
+        && quota.borrow(Resource::TotalRetainMatchPerSeconds, 1, cx.now)
 }

@@ -58,6 +58,8 @@ violations! {
     NotAdmitted: NOT_AUTHORIZED, NotAuthorizedClient, "not admitted";
     /// [MQTT5-3.1.3-8]
     ClientIdDenied: CLIENT_IDENTIFIER_NOT_VALID, IdentifierRejected, "the user may not have this client identifier";
+    /// The tenant is suspended.
+    Suspended: BANNED, NotAuthorizedClient, "the tenant is suspended";
     /// Banned.
     Banned: BANNED, NotAuthorizedClient, "banned";
     /// [MQTT5-4.12.0-1]
@@ -116,8 +118,6 @@ violations! {
     PayloadFormat: PAYLOAD_FORMAT_INVALID, ProtocolViolation, "the payload is not UTF-8";
     /// [MQTT5-3.3.4-7]
     ReceiveMaximum: RECEIVE_MAXIMUM_EXCEEDED, ExceedReceivingLimit, "more publishes in flight than Receive Maximum";
-    /// The tenant's bytes per second are used up, and only a disconnect can signal that.
-    TenantRate: QUOTA_EXCEEDED, OutOfTenantResource, "the tenant's bytes per second are used up";
     /// More publishes per second than allowed.
     PublishRate: MESSAGE_RATE_TOO_HIGH, ExceedPubRate, "too many publishes per second";
     /// The acknowledgement belongs to the other QoS.
@@ -152,7 +152,6 @@ impl Violation {
             },
             Self::ClientIdDenied => &Setting::Node("auth.client_id"),
             Self::AliasInvalid => &Setting::Tenant("topic_alias_max"),
-            Self::TenantRate => &Setting::Tenant("quota.total_inbound_bytes_per_second"),
             Self::PayloadTooLarge | Self::PacketTooLarge => &Setting::Tenant("payload_bytes_max"),
             Self::ReceiveMaximum => &Setting::Tenant("receive_maximum"),
             Self::PublishRate => &Setting::Tenant("publish_rate_max"),

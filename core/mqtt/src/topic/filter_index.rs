@@ -142,8 +142,10 @@ impl<V> FilterIndex<V> {
     }
 
     /// As [`FilterIndex::for_each_match`], without the filters that begin with a wildcard.
-    pub fn for_each_prefixed_match(&self, topic: &str, found: impl FnMut(&V)) {
-        _ = self.visit(topic, true, usize::MAX, found);
+    pub fn for_each_prefixed_match(&self, topic: &str, found: impl FnMut(&V)) -> usize {
+        match self.visit(topic, true, usize::MAX, found) {
+            Ok(visited) | Err(BudgetSpent { visited }) => visited,
+        }
     }
 
     /// As [`FilterIndex::for_each_match`], but visits `nodes_max` trie nodes at most, for work that must fit a turn.

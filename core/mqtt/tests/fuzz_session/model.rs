@@ -122,11 +122,7 @@ impl Model {
             disconnect_on_excess: random.below(3) == 0,
             ..TenantSettings::default()
         };
-        let limits = QuotaLimits {
-            total_transient_subscriptions: random.below(6),
-            total_inbound_bytes_per_second: random.below(4) * 50,
-            ..QuotaLimits::default()
-        };
+        let limits = QuotaLimits { total_transient_subscriptions: random.below(6), ..QuotaLimits::default() };
         Self {
             session: Session::new(origin, now),
             tenant: TenantCtx {
@@ -210,7 +206,6 @@ impl Model {
             Effect::Redeliver { .. } => assert!(!self.persistent),
             Effect::Applied(_) => unreachable!("no operator takes part"),
             Effect::Close(_) => self.closes += 1,
-            Effect::Refuse(token) => self.owed.push_back(Owed::Published(token)),
             Effect::PublishWill(_) | Effect::Reidentified(_) | Effect::Event(_) => {}
         }
     }

@@ -65,7 +65,7 @@ pub enum SubscriptionChange {
 
 impl<S: Services> Broker<S> {
     pub(super) fn scan_clients(&mut self, scan: &Scan, action: &ClientAction) -> Slice<ClientReport> {
-        let (conns, wants_connecting) = (&self.clients.conns, matches!(action, ClientAction::Disconnect(_)));
+        let (conns, wants_connecting) = (&self.clients.conns, !matches!(action, ClientAction::Report));
         let slice = scan.run(conns.bound(), |at, work| {
             let conn = conns.get(conns.at(at)?)?;
             let session = &conn.session;

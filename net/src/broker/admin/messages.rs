@@ -5,7 +5,7 @@ use crate::broker::completion::Awaited;
 use crate::broker::publish::Event;
 use bifro_core::admin::Reply;
 use bifro_core::client::Client;
-use bifro_core::ids::{NodeIdx, ShardId};
+use bifro_core::ids::{NodeIdx, ShardId, TenantIdx};
 use bifro_core::message::Message;
 use bifro_core::origins::group_id;
 use bifro_core::ports::{Matches, PortError, Services};
@@ -23,6 +23,13 @@ pub struct Receivers {
     pub groups: Vec<u64>,
 }
 
+/// A publish of an operator that has no answer yet.
+pub(in crate::broker) struct OperatorPublish {
+    pub(in crate::broker) tenant: TenantIdx,
+    pub(in crate::broker) bytes: u64,
+    pub(in crate::broker) reply: Reply<Published>,
+}
+
 impl<S: Services> Broker<S> {
     pub(super) fn publish_for_operator(&mut self, client: &Client, message: &Message, reply: Reply<Published>) {
         let view = &message.view();
@@ -33,7 +40,8 @@ impl<S: Services> Broker<S> {
             return reply.send(Published::Failed(PortError::QuotaExceeded));
         };
         let (req, tenant) = (self.services.next_id(), tenant.idx);
-        self.admin.publishes.insert(req, reply);
+        self.admin.publishes.insert(req, OperatorPublish { tenant, bytes, reply });
+        self.clients.budget.note_publish(tenant, bytes);
         self.clients.observe_message(tenant, Some(client), view);
         self.route(Event::OperatorPublish { tenant, view, retain_for: view.retain.then_some(client), req });
     }
@@ -44,8 +52,9 @@ impl<S: Services> Broker<S> {
         message: &Arc<Message>,
         reply: Reply<Result<(), PortError>>,
     ) {
-        let has_room = message.payload().is_empty() || !self.clients.budget.is_exhausted();
-        let Some(tenant) = self.intern_tenant(&client.tenant).filter(|_| has_room) else {
+        let tenant = self.intern_tenant(&client.tenant);
+        let Some(tenant) = tenant.filter(|of| message.payload().is_empty() || !self.clients.budget.is_exhausted(of))
+        else {
             return reply.send(Err(PortError::QuotaExceeded));
         };
         let req = self.services.expect(Awaited::OperatorRetain(reply));

@@ -6,9 +6,10 @@ mod messages;
 
 pub use connections::{ClientAction, ClientReport, Disconnection, SubscriptionChange};
 pub use decisions::{Decisions, TopicService};
+pub(super) use messages::OperatorPublish;
 pub use messages::Receivers;
 
-use super::{Broker, Observers};
+use super::{Broker, Observers, RevokedUsers};
 use bifro_core::admin::{Reply, Scan, Slice, StoreCommand};
 use bifro_core::client::{Client, ClientInfo};
 use bifro_core::ids::{ReqId, Slot};
@@ -47,6 +48,10 @@ pub enum AdminCommand {
     Receivers(TenantName, Box<str>, Reply<Receivers>),
     /// Take a tenant, or its new settings, from the registry.
     Tenant(TenantName, Reply<()>),
+    /// Set the traffic counters of a tenant to zero, because it is deleted.
+    ResetTraffic(TenantName, Reply<()>),
+    /// Refuse these users if their authentication is under way, because it may use their old credentials.
+    Revoke(Arc<RevokedUsers>, Reply<()>),
     /// Refuse these clients from now on.
     Bans(Option<Arc<dyn Bans>>),
     /// Ask this service about topics from now on.
@@ -68,7 +73,7 @@ pub(super) struct Admin {
     pub(super) topic_service: Option<Arc<dyn TopicService>>,
     /// Changes of subscriptions, which a session answers in order.
     changes: HashMap<Slot, VecDeque<Reply<Reason>>>,
-    pub(super) publishes: HashMap<ReqId, Reply<Published>>,
+    pub(super) publishes: HashMap<ReqId, OperatorPublish>,
 }
 
 impl<S: Services> Broker<S> {
@@ -84,6 +89,16 @@ impl<S: Services> Broker<S> {
                     self.services.ask().set_tenant(tenant);
                     reply.send(());
                 }
+            }
+            AdminCommand::ResetTraffic(name, reply) => {
+                if let Some(tenant) = self.clients.tenants.find(&name) {
+                    self.clients.outboxes.traffic.reset(tenant);
+                }
+                reply.send(());
+            }
+            AdminCommand::Revoke(users, reply) => {
+                self.revoke_asked(&users);
+                reply.send(());
             }
             AdminCommand::Bans(bans) => self.admin.bans = bans,
             AdminCommand::Authorize(service, reply) => {

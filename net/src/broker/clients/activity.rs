@@ -2,6 +2,7 @@
 
 use super::progress::Watch;
 use super::shaping::Shaper;
+use bifro_core::ids::TenantIdx;
 use bifro_core::sparse::Empty;
 use bifro_core::time::Instant;
 use bifro_mqtt::codec::packet_len;
@@ -18,13 +19,20 @@ pub(crate) struct Activity {
     pub(super) sending_bytes: u32,
     /// Bytes charged to the budget for this connection. Saturates at 4 GiB.
     pub(crate) accounted_bytes: u32,
-    /// Bytes counted against the tenant's quota of session memory.
-    pub(crate) quota_bytes: u64,
+    /// Bytes counted against the tenant's quota of session memory, and those of them that wait to be sent.
+    pub(crate) quota_bytes: u32,
+    pub(crate) quota_unsent_bytes: u32,
     /// Bytes received in the turn numbered `turn`.
     pub(crate) turn_bytes: u32,
     pub(crate) turn: u32,
-    /// Received buffers that wait in the bulk queue.
-    pub(crate) bulk: u32,
+    /// Received buffers that wait for a later turn, and whether they wait in the bulk queue.
+    pub(crate) postponed: u32,
+    pub(crate) is_bulk: bool,
+    /// The tenant in whose lane they wait. That is the default tenant if the first came before CONNECT was accepted.
+    pub(crate) lane: TenantIdx,
+    /// The next PUBLISH waits until then; see [`super::throttle`].
+    pub(crate) throttled_until: Option<Instant>,
+    pub(super) has_waited: bool,
     /// The one request the session's handshake waits for; requests are numbered from 1.
     pub(super) awaited: Option<NonZeroU64>,
     /// An alarm that is in the timer wheel behind the next one, so that it is not scheduled again and again.
@@ -63,9 +71,14 @@ const IDLE: Activity = Activity {
     sending_bytes: 0,
     accounted_bytes: 0,
     quota_bytes: 0,
+    quota_unsent_bytes: 0,
     turn_bytes: 0,
     turn: 0,
-    bulk: 0,
+    postponed: 0,
+    is_bulk: false,
+    lane: TenantIdx(0),
+    throttled_until: None,
+    has_waited: false,
     awaited: None,
     later_alarm: None,
     grace_until: None,
@@ -123,9 +136,14 @@ impl Empty for Activity {
             sending_bytes: 0,
             accounted_bytes: 0,
             quota_bytes: 0,
+            quota_unsent_bytes: _,
             turn_bytes: _,
             turn: _,
-            bulk: 0,
+            postponed: 0,
+            is_bulk: _,
+            lane: _,
+            throttled_until: None,
+            has_waited: _,
             awaited: None,
             later_alarm: None,
             grace_until: None,
@@ -178,6 +196,11 @@ struct Received {
 impl Partial {
     pub(crate) const fn is_empty(&self) -> bool {
         self.0.is_none()
+    }
+
+    /// Bytes received.
+    pub(crate) fn len(&self) -> usize {
+        self.0.as_ref().map_or(0, |received| received.bytes.len())
     }
 
     /// Allocated bytes.

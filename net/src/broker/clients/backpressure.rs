@@ -29,9 +29,11 @@ impl Clients {
         if self.starved.is_empty() {
             return;
         }
-        let (conns, is_relieved) = (&self.conns, self.budget.is_relieved());
-        let may_resume =
-            |slot: &mut Slot| is_relieved || conns.get(*slot).is_none_or(|conn| conn.session.awaits_acknowledgement());
+        let Self { conns, budget, tenants, .. } = self;
+        let is_free = |conn: &Conn| {
+            conn.session.awaits_acknowledgement() || budget.is_relieved(tenants.ctx(conn.session.tenant()))
+        };
+        let may_resume = |slot: &mut Slot| conns.get(*slot).is_none_or(is_free);
         for slot in self.starved.extract_if(.., may_resume).collect::<Vec<_>>() {
             self.unpause(slot, PauseReasons::BUDGET);
         }

@@ -203,7 +203,7 @@ impl Conn {
 
     /// Whether all received input that can be handled has been handled.
     pub(crate) fn is_drained(&self) -> bool {
-        self.activity.bulk == 0 && !self.paused.has(PauseReasons::BLOCKED)
+        self.activity.postponed == 0 && !self.paused.has(PauseReasons::BLOCKED)
     }
 
     /// When the session's next timer is due. `None` while reading is paused, because a keep-alive may be among the
@@ -219,7 +219,8 @@ impl Conn {
     #[inline]
     pub(crate) fn next_alarm(&mut self) -> Option<Instant> {
         let shaper = self.activity.shaper.as_deref().and_then(|shaper| earlier(shaper.receive_at, shaper.send_at));
-        let next = earlier(earlier(self.session_due_at(), self.activity.deadline.at()), shaper)?;
+        let waits = earlier(shaper, self.activity.throttled_until);
+        let next = earlier(earlier(self.session_due_at(), self.activity.deadline.at()), waits)?;
         if self.alarm.is_some_and(|alarm| alarm <= next) {
             return None;
         }

@@ -123,7 +123,7 @@ impl Clients {
     pub(super) fn may_fan_out(&self, tenant: TenantIdx, view: &MessageView<'_>, subscribers: usize) -> bool {
         let bytes = ((view.topic.len() + view.payload.len()) * subscribers) as u64;
         let quota = &self.tenants.ctx(tenant).quota;
-        let is_within = quota.spend(Resource::TotalTransientFanOutBytesPerSeconds, bytes, self.now);
+        let is_within = quota.borrow(Resource::TotalTransientFanOutBytesPerSeconds, bytes, self.now);
         if !is_within {
             self.report_fan_out(tenant, view.topic);
         }
@@ -195,8 +195,9 @@ impl Clients {
             seq: None,
             shared: shared.copied(),
         };
-        let over_budget = self.budget.is_overrun();
-        let cx = Cx { now: self.now, tenant: self.tenants.ctx(tenant), authorizer: &*self.authorizer, over_budget };
+        let tenant = self.tenants.ctx(tenant);
+        let cx =
+            Cx { now: self.now, tenant, authorizer: &*self.authorizer, over_budget: self.budget.is_overrun(tenant) };
         conn.congested = conn.congested || conn.outgoing_bytes() > self.budget.high_water_bytes();
         let (session, mut out) = self.outboxes.lend(conn);
         let delivered = session.deliver(&cx, fanout, &delivery, &mut out);

@@ -60,9 +60,10 @@ impl Clients {
     /// Removes a connection that the ring is about to close.
     pub(crate) fn forget(&mut self, slot: Slot) {
         let Some(mut conn) = self.conns.remove(slot) else { return };
-        self.budget.recount(&mut conn.activity.to_mut().accounted_bytes, 0);
-        let quota = &self.tenants.ctx(conn.session.tenant()).quota;
-        quota.recount(Resource::TotalSessionMemoryBytes, conn.activity.quota_bytes, 0);
+        let (tenant, activity) = (self.tenants.ctx(conn.session.tenant()), conn.activity.to_mut());
+        self.budget.recount(tenant.idx, &mut activity.accounted_bytes, 0);
+        tenant.quota.recount(Resource::TotalSessionMemoryBytes, activity.quota_bytes.into(), 0);
+        tenant.quota.recount_unsent(activity.quota_unsent_bytes.into(), 0);
         self.metrics.connections.sub(1);
         self.outboxes.wires.put(std::mem::take(&mut conn.activity.to_mut().wire));
     }

@@ -17,6 +17,7 @@ mod outboxes;
 mod pace;
 mod progress;
 mod shaping;
+mod throttle;
 
 use super::tenants::TenantTable;
 use super::{BrokerSettings, EventSink};
@@ -54,6 +55,8 @@ pub(crate) struct Clients {
     pub(super) now: Instant,
     /// No session times out before this.
     pub(super) excused_until: Instant,
+    /// When a slowed publisher was last reported.
+    slowed_at: Instant,
     pub(super) conns: ConnTable,
     /// Subscriptions of the sessions without an inbox.
     fanout: FanoutTable,
@@ -101,12 +104,13 @@ impl Clients {
         Self {
             now,
             excused_until: now,
+            slowed_at: Instant::default(),
             conns: ConnTable::default(),
             fanout: FanoutTable::default(),
             outboxes: Outboxes::new(settings.turn_bytes_per_conn, tenants.traffic_table()),
             tenants,
             authorizer,
-            budget: Budget::new(settings.shard_budget_bytes, settings.write_high_water_bytes),
+            budget: Budget::new(settings.shard_budget_bytes, settings.write_high_water_bytes, settings.shards),
             wheel: Wheel::new(now, TICK),
             effects: VecDeque::new(),
             dirty: Vec::new(),
@@ -133,9 +137,18 @@ impl Clients {
     }
 
     /// The only way to change subscriptions. A waiting burst first goes to those who subscribed when it was published.
-    pub(super) fn change_fanout<R>(&mut self, change: impl FnOnce(&mut FanoutTable, &mut ConnTable) -> R) -> R {
+    pub(super) fn change_fanout<R>(
+        &mut self,
+        of: Slot,
+        change: impl FnOnce(&mut FanoutTable, &mut ConnTable) -> R,
+    ) -> R {
         self.deliver_burst();
-        change(&mut self.fanout, &mut self.conns)
+        let before = self.fanout.bytes();
+        let result = change(&mut self.fanout, &mut self.conns);
+        if let Some(conn) = self.conns.get(of) {
+            self.tenants.ctx(conn.session.tenant()).quota.recount_filters(before as u64, self.fanout.bytes() as u64);
+        }
+        result
     }
 
     /// The state of an entry's route.
@@ -151,12 +164,9 @@ impl Clients {
     ) -> Option<R> {
         self.deliver_burst();
         let conn = self.conns.get_mut(slot)?;
-        let cx = Cx {
-            now: self.now,
-            tenant: self.tenants.ctx(conn.session.tenant()),
-            authorizer: &*self.authorizer,
-            over_budget: self.budget.is_exhausted(),
-        };
+        let tenant = self.tenants.ctx(conn.session.tenant());
+        let over_budget = self.budget.is_exhausted(tenant);
+        let cx = Cx { now: self.now, tenant, authorizer: &*self.authorizer, over_budget };
         conn.congested = conn.congested || conn.outgoing_bytes() > self.budget.high_water_bytes();
         let (session, mut out) = self.outboxes.lend(conn);
         let result = call(session, &cx, &mut out);
@@ -195,22 +205,22 @@ impl Clients {
             return None;
         }
         let conn = self.conns.get_mut(slot)?;
+        let tenant = self.tenants.ctx(conn.session.tenant());
         if let Packet::Publish(publish) = packet
             && conn.admitted
         {
             conn.has_sent_qos0 |= publish.qos == QoS::AtMostOnce;
             conn.traffic.publishes_received += 1;
-            self.outboxes.traffic.of(conn.session.tenant()).messages_received.add(1);
+            let bytes = (publish.topic.len() + publish.payload.len()) as u64;
+            tenant.quota.charge(Resource::TotalInboundBytesPerSecond, bytes, self.now);
+            self.budget.note_publish(tenant.idx, bytes);
         }
-        // A stored session's memory is freed only if its client can return.
-        let may_resume =
-            || matches!(packet, Packet::Connect(connect) if !connect.clean_start) && self.budget.admits_returning();
-        let cx = Cx {
-            now: self.now,
-            tenant: self.tenants.ctx(conn.session.tenant()),
-            authorizer: &*self.authorizer,
-            over_budget: self.budget.is_exhausted() && !may_resume(),
+        let over_budget = match packet {
+            // Its tenant is not known yet.
+            Packet::Connect(_) => self.budget.is_exhausted_for_all(),
+            _ => self.budget.is_exhausted(tenant),
         };
+        let cx = Cx { now: self.now, tenant, authorizer: &*self.authorizer, over_budget };
         conn.mark_dirty(&mut self.dirty);
         let (session, mut out) = self.outboxes.lend(conn);
         session.handle_packet(&cx, packet, &mut out)
@@ -223,9 +233,15 @@ impl Clients {
         if let Some(bytes) = conn.activity.shaper.as_ref().and_then(|shaper| shaper.receive_bytes_max()) {
             self.ring_ops.push_back(RingOp::Limit(slot, bytes));
         }
-        let cx = Cx { now: self.now, tenant, authorizer: &*self.authorizer, over_budget: self.budget.is_exhausted() };
+        let unidentified = self.tenants.ctx(conn.session.tenant()).idx;
+        self.budget.recount(unidentified, &mut conn.activity.to_mut().accounted_bytes, 0);
+        // A stored session's memory is freed only if its client can return.
+        let may_resume = conn.session.asks_to_resume() && self.budget.admits_returning(tenant);
+        let over_budget = self.budget.is_exhausted(tenant) && !may_resume;
+        let cx = Cx { now: self.now, tenant, authorizer: &*self.authorizer, over_budget };
         let (session, mut out) = self.outboxes.lend(conn);
         session.handle_identified(&cx, tenant.idx, key, &mut out);
+        self.recount(slot);
         self.queue_effects(slot);
     }
 
@@ -274,13 +290,20 @@ impl Clients {
     /// Updates the memory charged for a connection, in the shard's budget and in the tenant's quota if it has a limit.
     pub(crate) fn recount(&mut self, slot: Slot) {
         let Some(conn) = self.conns.get_mut(slot) else { return };
-        let held = conn.held_bytes();
-        self.budget.recount(&mut conn.activity.to_mut().accounted_bytes, held);
-        let quota = &self.tenants.ctx(conn.session.tenant()).quota;
-        if conn.session.is_connected() && quota.limit(Resource::TotalSessionMemoryBytes) != 0 {
-            let bytes = (conn.session.memory_bytes() + conn.session.queued_bytes()) as u64;
-            quota.recount(Resource::TotalSessionMemoryBytes, conn.activity.quota_bytes, bytes);
-            conn.activity.to_mut().quota_bytes = bytes;
+        let (held, tenant) = (conn.held_bytes(), self.tenants.ctx(conn.session.tenant()));
+        if held != u64::from(conn.activity.accounted_bytes) {
+            self.budget.recount(tenant.idx, &mut conn.activity.to_mut().accounted_bytes, held);
+        }
+        if conn.session.is_connected() && tenant.quota.limit(Resource::TotalSessionMemoryBytes) != 0 {
+            let unsent = conn.outgoing_bytes() + conn.session.queued_bytes();
+            let all = unsent + conn.activity.partial.len() + conn.session.memory_bytes();
+            let [unsent, all] = [unsent, all].map(|bytes| u32::try_from(bytes).unwrap_or(u32::MAX));
+            let activity = conn.activity.to_mut();
+            let counted = std::mem::replace(&mut activity.quota_bytes, all);
+            tenant.quota.recount(Resource::TotalSessionMemoryBytes, counted.into(), all.into());
+            tenant
+                .quota
+                .recount_unsent(std::mem::replace(&mut activity.quota_unsent_bytes, unsent).into(), unsent.into());
         }
     }
 

@@ -23,7 +23,6 @@ use bifro_core::client::Version;
 use bifro_core::ids::{ReqId, Slot};
 use bifro_core::ports::PortError;
 use bifro_core::time::{Instant, earlier};
-use bifro_mqtt::session::PublishToken;
 use hashbrown::{HashMap, HashSet};
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -135,12 +134,6 @@ impl Router {
         let is_done = pending.failed.is_none() && pending.exchange.as_ref().is_some_and(|exchange| exchange.is_noted());
         let is_done = is_done || Mutation::AcknowledgeAtDeadline.is_planted();
         self.answer(&pending, if is_done { Ok(()) } else { Err(PortError::Unavailable) }, driver);
-    }
-
-    /// A session has refused a publish of an MQTT 3 client.
-    pub(super) fn refuse(&mut self, conn: Slot, token: PublishToken, driver: &mut impl Driver) {
-        let id = self.enter(Waiter::Session(conn, token), None, driver);
-        self.part_done(id, Err(PortError::QuotaExceeded), driver);
     }
 
     /// Keeps a failed publish of an MQTT 3 client until its deadline. Returns false for any other.

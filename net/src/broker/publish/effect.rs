@@ -145,8 +145,8 @@ pub(crate) trait Driver {
     /// Name, settings and quota of a tenant.
     fn tenant(&self, tenant: TenantIdx) -> &TenantCtx;
 
-    /// Whether the memory budget is used up.
-    fn is_memory_exhausted(&self) -> bool;
+    /// Whether the memory budget is used up for this tenant.
+    fn is_memory_exhausted(&self, tenant: TenantIdx) -> bool;
 
     /// The cluster as the services see it.
     fn cluster(&self) -> ClusterView<'_>;

@@ -33,8 +33,6 @@ pub(crate) enum Event<'a> {
     Barrier(PublisherKey),
     /// An operator publishes, and waits for the answer whatever the QoS is.
     OperatorPublish { tenant: TenantIdx, view: &'a MessageView<'a>, retain_for: Option<&'a Client>, req: ReqId },
-    /// A session has refused a publish of an MQTT 3 client.
-    Refused(Slot, PublishToken),
     /// A member of a shared group has left this message behind.
     HandedBack(HandedBack),
     /// A session has attached to its inbox.
@@ -125,7 +123,6 @@ impl Router {
             Event::OperatorPublish { tenant, view, retain_for, req } => {
                 self.publish(tenant, view, retain_for, Ack::Direct(Waiter::Operator(req)), driver);
             }
-            Event::Refused(conn, token) => self.refuse(conn, token, driver),
             Event::HandedBack(left) => self.redeliveries.push(driver.now(), left),
             Event::Attached(attached) => self.forget_received(attached, driver),
             Event::Departing(departure) => self.departures.begin(departure, driver),

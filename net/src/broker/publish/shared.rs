@@ -212,7 +212,7 @@ impl Router {
         // A redelivery is in this shard's memory already.
         let is_redelivery =
             |publish: PublishRef| publish.shard == self.shard && self.redeliveries.is_offered(publish.id);
-        if driver.is_memory_exhausted() && !offer.publish.is_some_and(is_redelivery) {
+        if driver.is_memory_exhausted(offer.tenant) && !offer.publish.is_some_and(is_redelivery) {
             let detail = "a message for a persistent member of a shared group is refused";
             let report = Report::of(EventKind::ServerBusy, None, detail).on(offer.message.topic());
             driver.report(offer.tenant, report.because_of(MEMORY_BUDGET));

@@ -85,7 +85,7 @@ impl Router {
         let mut retaining =
             Retaining { tenant, client: client.clone(), message: message.clone(), publish: part, place: None };
         // An empty payload clears the topic, which frees memory.
-        if driver.is_memory_exhausted() && !message.payload().is_empty() {
+        if driver.is_memory_exhausted(tenant) && !message.payload().is_empty() {
             self.retained(&retaining, Err(PortError::QuotaExceeded), driver);
             return self.submit(publish, scope, driver);
         }
@@ -107,7 +107,7 @@ impl Router {
             Ok(()) => (EventKind::MsgRetained, format!("{} bytes retained", message.payload().len())),
         };
         let setting = match result {
-            Err(PortError::QuotaExceeded) if driver.is_memory_exhausted() => Some(MEMORY_BUDGET),
+            Err(PortError::QuotaExceeded) if driver.is_memory_exhausted(*tenant) => Some(MEMORY_BUDGET),
             Err(PortError::QuotaExceeded) => driver.tenant(*tenant).quota.take_refusal(&RETAIN_QUOTAS),
             _ => None,
         };
@@ -131,7 +131,7 @@ fn admit_fanout(
     let tenant = driver.tenant(tenant);
     let bytes = inboxes.saturating_mul(message.footprint_bytes() as u64);
     let exceeds = |value, limit| limit != 0 && value > limit;
-    if driver.is_memory_exhausted() {
+    if driver.is_memory_exhausted(tenant.idx) {
         return Err((EventKind::ServerBusy, MEMORY_BUDGET));
     }
     if exceeds(inboxes, tenant.settings.persistent_fanout_max.into()) {
@@ -140,7 +140,7 @@ fn admit_fanout(
     if exceeds(bytes, tenant.settings.persistent_fanout_bytes_max) {
         return Err((EventKind::PersistentFanoutBytesThrottled, &Setting::Tenant("persistent_fanout_bytes_max")));
     }
-    if !tenant.quota.spend(Resource::TotalPersistentFanOutBytesPerSeconds, bytes, driver.now()) {
+    if !tenant.quota.borrow(Resource::TotalPersistentFanOutBytesPerSeconds, bytes, driver.now()) {
         return Err((EventKind::OutOfTenantResource, Resource::TotalPersistentFanOutBytesPerSeconds.setting()));
     }
     Ok(())

@@ -374,24 +374,34 @@ fn half_packets_fill_the_memory_of_a_shard_and_no_more() {
 
 /// [MQTT-4.8.0-2]
 #[test]
-fn an_old_client_whose_tenant_has_used_up_its_bytes_is_closed_and_may_try_again() {
+fn a_tenant_that_has_used_up_its_bytes_is_read_more_slowly_and_loses_nothing() {
     let mut node = Node::new(Setup::default());
-    let client = node.client_with(0, Version::V311, "c", &[], 0);
+    let client = node.client_with(0, Version::V311, "c", &[], 1);
     let limits = QuotaLimits { total_inbound_bytes_per_second: 100, ..QuotaLimits::default() };
     node.registry.all().iter().for_each(|tenant| tenant.quota.set_limits(&limits));
-    node.publish(client, "t", &[b'x'; 80], Some(1));
-    node.publish(client, "t", &[b'x'; 80], Some(2));
-    node.publish(client, "t", b"x", Some(3));
-    node.advance(Duration::from_secs(4));
-    assert!(node.is_open(client));
-    node.advance(Duration::from_secs(2));
-    assert_eq!(node.hear(client), ["PUBACK 1 0x00 SUCCESS"], "what comes behind is repeated with it");
-    assert_eq!(node.peers[client].end, Some(End::Closed));
-    assert!(node.brokers[0].is_idle());
-    let again = node.client_with(0, Version::V311, "c", &[], 0);
-    node.publish(again, "t", &[b'x'; 80], Some(2));
+    node.publish(client, "t", &[b'x'; 450], Some(1));
+    node.publish(client, "t", b"x", Some(2));
     node.settle();
-    assert_eq!(node.hear(again), ["PUBACK 2 0x00 SUCCESS"]);
+    node.advance(Duration::from_millis(2_900));
+    assert_eq!(node.hear(client), ["PUBACK 1 0x00 SUCCESS"], "more than a second's worth passes");
+    assert!(node.peers[client].paused && node.is_open(client), "its silence does not count");
+    node.advance(Duration::from_secs(1));
+    assert_eq!(node.hear(client), ["PUBACK 2 0x00 SUCCESS"]);
+    assert!(!node.peers[client].paused);
+}
+
+#[test]
+fn at_the_quota_of_connections_a_device_still_replaces_its_own() {
+    let mut node = Node::new(Setup { shards: 2, ..Setup::default() });
+    let limits = QuotaLimits { total_connections: 1, ..QuotaLimits::default() };
+    node.registry.all().iter().for_each(|tenant| tenant.quota.set_limits(&limits));
+    let mut old = node.client(0, "c");
+    for shard in [0, 1] {
+        let new = node.client(shard, "c");
+        node.advance(Duration::from_secs(5));
+        assert!(node.is_open(new) && !node.is_open(old));
+        old = new;
+    }
 }
 
 #[test]

@@ -232,21 +232,22 @@ impl RoutePartition {
         }
     }
 
-    /// Answers the cache of `shard`, which is interested from now on.
+    /// Answers the cache of `shard`, which is interested from now on. Returns the steps that the search took.
     pub fn match_topic(
         &mut self,
         shard: ShardId,
         tenant: TenantIdx,
         question: Question,
         effects: &mut Vec<DistEffect>,
-    ) {
+    ) -> usize {
         let Question { topic, is_first, prefixes } = question;
         let TenantPartition { routes, interested } = self.tenant(tenant);
         interested.insert(shard);
-        let (matches, overflows) = routes.matches(&topic, is_first);
+        let (matches, overflows, steps) = routes.matches(&topic, is_first);
         let summaries = prefixes.into_iter().map(|length| (length, routes.summary(&topic[..length]))).collect();
         let answer = Box::new(Answer { topic, matches, overflows, summaries });
         effects.push(DistEffect::Matched { shard, tenant, answer });
+        steps
     }
 
     /// The members of one group. The result is not cached.

@@ -202,19 +202,19 @@ impl RouteTable {
     }
 
     /// All receivers of `topic` that are here, and the overflow shards of the others.
-    pub(super) fn matches(&self, topic: &str, with_leading_wildcards: bool) -> (Matches, Vec<ShardId>) {
+    pub(super) fn matches(&self, topic: &str, with_leading_wildcards: bool) -> (Matches, Vec<ShardId>, usize) {
         let (mut direct, mut groups, mut overflows) = (Vec::new(), Vec::new(), Vec::new());
         let found = |routes: &FilterRoutes| {
             direct.extend(routes.direct());
             groups.extend(routes.more.groups.iter().cloned());
             overflows.extend(routes.more.overflows.keys());
         };
-        if with_leading_wildcards {
-            self.index.for_each_match(topic, found);
+        let steps = if with_leading_wildcards {
+            self.index.for_each_match(topic, found)
         } else {
-            self.index.for_each_prefixed_match(topic, found);
-        }
-        (matches_of(direct, groups), overflows)
+            self.index.for_each_prefixed_match(topic, found)
+        };
+        (matches_of(direct, groups), overflows, steps)
     }
 
     /// The filters that have this prefix.

@@ -82,7 +82,7 @@ impl Driven {
 
     fn matched(&mut self, shard: u16, topic: &str) -> Vec<String> {
         self.run(|partition, effects| {
-            partition.match_topic(ShardId(shard), TENANT, Question::first(&topic.into()), effects)
+            partition.match_topic(ShardId(shard), TENANT, Question::first(&topic.into()), effects);
         })
     }
 

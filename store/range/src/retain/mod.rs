@@ -176,8 +176,8 @@ impl RetainTable {
             return Ok(());
         }
         let bytes = retained_bytes(message);
-        let within_rates = tenant.quota.spend(Resource::TotalRetainedMessagesPerSeconds, 1, now)
-            && tenant.quota.spend(Resource::TotalRetainedBytesPerSecond, bytes, now);
+        let within_rates = tenant.quota.borrow(Resource::TotalRetainedMessagesPerSeconds, 1, now)
+            && tenant.quota.borrow(Resource::TotalRetainedBytesPerSecond, bytes, now);
         if !within_rates {
             return Err(PortError::QuotaExceeded);
         }

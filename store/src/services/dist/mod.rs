@@ -238,7 +238,8 @@ impl DistService {
                 self.partition.forgotten(from, tenant, ack, interested, &mut effects);
             }
             DistMessage::MatchTopic { tenant, question } => {
-                self.partition.match_topic(from, tenant, question, &mut effects);
+                let steps = self.partition.match_topic(from, tenant, question, &mut effects);
+                cx.tenants.get(tenant).inspect(|tenant| tenant.quota.note_match(steps));
             }
             DistMessage::TopicMatched { tenant, answer } => self.take_answer(cx, from, tenant, *answer),
             DistMessage::MatchGroup { req, tenant, route } => {
@@ -268,7 +269,7 @@ impl DistService {
         let before = self.partition.routes();
         self.partition.add(requester, token, route.tenant, &route.filter, route.receiver, members_max, effects);
         let added = self.partition.routes() - before;
-        cx.metrics.route_bytes.add(route.bytes() * added);
+        count_route_bytes(cx, route.tenant, 0, route.bytes() * added);
         added > 0
     }
 
@@ -277,7 +278,7 @@ impl DistService {
         let before = self.partition.routes();
         self.partition.remove(route.tenant, &route.filter, route.receiver, effects);
         let removed = before - self.partition.routes();
-        cx.metrics.route_bytes.sub(route.bytes() * removed);
+        count_route_bytes(cx, route.tenant, route.bytes() * removed, 0);
         removed > 0
     }
 
@@ -331,6 +332,13 @@ pub(crate) fn request_group(cx: &mut Context, req: ReqId, tenant: TenantIdx, fil
     let to = cx.layout.spread().owner_of(tenant, filter).unwrap_or(cx.layout.shard);
     let route = Arc::new(RouteFilter::new(filter, Some(group)));
     cx.out.send(to, DistMessage::MatchGroup { req, tenant, route });
+}
+
+fn count_route_bytes(cx: &Context, tenant: TenantIdx, removed: u64, added: u64) {
+    cx.metrics.route_bytes.add(added.wrapping_sub(removed));
+    if let Some(tenant) = cx.tenants.get(tenant) {
+        tenant.quota.recount_filters(removed, added);
+    }
 }
 
 fn send_questions(cx: &mut Context, tenant: TenantIdx, questions: Questions) {

@@ -201,7 +201,7 @@ impl RetainService {
             RetainMessage::Find { req, range, find, is_later } => self.search(cx, now, to(req), range, *find, is_later),
             RetainMessage::FindAll { req, find } => self.search_all(cx, now, to(req), &find),
             RetainMessage::Found { req, ranges, messages, reached } => {
-                let Some(page) = self.searches.handle_found(cx, now, req, ranges, messages, reached) else { return };
+                let Some(page) = self.searches.handle_found(cx, req, ranges, messages, reached) else { return };
                 match remote_request_of(req) {
                     Some(key) => self.requests.answer_search(cx, now, key, page),
                     None => cx.out.complete(Completion::Retained { req, messages: page.messages, rest: page.rest }),

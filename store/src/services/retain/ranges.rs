@@ -142,7 +142,9 @@ impl RetainService {
         self.write(cx, range, |table, cx, effects| {
             let result = match cx.tenants.get(tenant) {
                 None => Err(PortError::Unavailable),
-                Some(_) if !message.payload().is_empty() && cx.is_short_of_space() => Err(PortError::QuotaExceeded),
+                Some(_) if !message.payload().is_empty() && cx.is_short_of_space_for(tenant) => {
+                    Err(PortError::QuotaExceeded)
+                }
                 Some(tenant) => table.set(now, tenant, publisher, message),
             };
             if result.is_ok()

@@ -8,9 +8,7 @@ use crate::services::context::Context;
 use bifro_core::event::{Event, EventKind, Setting};
 use bifro_core::ids::{RangeIdx, ReqId, ShardId, TenantIdx};
 use bifro_core::ports::{Completion, RetainedMessage, RetainedRest};
-use bifro_core::settings::Resource;
 use bifro_core::tenant::TenantCtx;
-use bifro_core::time::Instant;
 use bifro_range::retain::{Find, FindLimits, Reached};
 use hashbrown::HashMap;
 use std::sync::Arc;
@@ -72,7 +70,6 @@ impl Searches {
     pub(super) fn handle_found(
         &mut self,
         cx: &mut Context,
-        now: Instant,
         req: ReqId,
         ranges: usize,
         messages: Vec<RetainedMessage>,
@@ -93,7 +90,7 @@ impl Searches {
                 self.resume(cx, req, search.tenant, search.filter, &rest);
                 None
             }
-            next => Some(search.into_page(cx, now, next)),
+            next => Some(search.into_page(cx, next)),
         }
     }
 
@@ -149,31 +146,23 @@ impl Search {
         }
     }
 
-    /// Cuts the messages to the tenant's limits and rate. A page that was cut is the last one.
-    fn into_page(self, cx: &mut Context, now: Instant, next: Option<Cursor>) -> Page {
-        const RATE: Resource = Resource::TotalRetainMatchBytesPerSecond;
+    /// Cuts the messages to the tenant's limits. A page that was cut is the last one.
+    fn into_page(self, cx: &mut Context, next: Option<Cursor>) -> Page {
         let Self { tenant, filter, mut limits, mut messages, is_limited, .. } = self;
         let Some(tenant) = cx.tenants.get(tenant) else { return Page::default() };
-        let mut report = |setting| {
-            let detail = "retained messages are left out for a subscriber";
-            let event = Event::of(EventKind::OutOfTenantResource, None, detail);
-            cx.out.complete(Completion::Event(event.on(&filter).in_tenant(&tenant.name).because_of(setting)));
-        };
         let found = messages.len();
         let within_limits = messages.iter().take_while(|retained| limits.admit(retained)).count();
         if within_limits < found || is_limited {
-            report(match limits.left() {
+            let setting = match limits.left() {
                 (0, _) => &Setting::Tenant("retained_matches_max"),
                 _ => &Setting::Tenant("retained_match_bytes_max"),
-            });
+            };
+            let event =
+                Event::of(EventKind::OutOfTenantResource, None, "retained messages are left out for a subscriber");
+            cx.out.complete(Completion::Event(event.on(&filter).in_tenant(&tenant.name).because_of(setting)));
         }
-        let sizes = messages[..within_limits].iter().map(|retained| retained.message.footprint_bytes() as u64);
-        let within_rate = sizes.take_while(|&bytes| tenant.quota.spend(RATE, bytes, now)).count();
-        if within_rate < within_limits {
-            report(RATE.setting());
-        }
-        messages.truncate(within_rate);
-        let next = next.filter(|_| within_rate == found);
+        messages.truncate(within_limits);
+        let next = next.filter(|_| within_limits == found);
         Page {
             messages,
             rest: next.map(|(range, topic)| Box::new(RetainedRest { range, topic, within: limits.left() })),

@@ -124,24 +124,3 @@ fn quotas_hold_over_all_shards() {
     assert_eq!(sim.take_completed().iter().filter(refused).count(), 20);
     assert_eq!(find(&mut sim, ShardId(0), "#").len(), 10);
 }
-
-#[test]
-fn what_searches_find_has_a_rate() {
-    let bytes = message("a", "x", QoS::AtLeastOnce).footprint_bytes() as u64;
-    let limits = QuotaLimits {
-        total_retain_match_per_second: 1, // counted by sessions, not here once more
-        total_retain_match_bytes_per_second: 2 * bytes,
-        ..QuotaLimits::default()
-    };
-    let mut sim = Sim::with(8, 2, TenantSettings::default(), &limits);
-    for topic in ["a", "b", "c"] {
-        set(&mut sim, ShardId(0), topic, "x");
-    }
-    assert_eq!(find(&mut sim, ShardId(1), "#").len(), 2, "as many bytes as the second has");
-    sim.advance(1);
-    assert_eq!(find(&mut sim, ShardId(1), "a").len(), 1);
-    assert_eq!(find(&mut sim, ShardId(1), "a").len(), 1);
-    assert_eq!(find(&mut sim, ShardId(1), "a").len(), 0, "the bytes are used up");
-    sim.advance(1);
-    assert_eq!(find(&mut sim, ShardId(1), "a").len(), 1);
-}

@@ -18,6 +18,9 @@ fn operations(api: &Api, tenant: Option<&str>) -> Vec<(String, Value)> {
         "messages" => json!([{ "topic": "zenith-secret", "tenant": tenant }]),
         "settings" | "groups" => json!({}),
         "entries" => json!([]),
+        "scope" => json!("tenant"),
+        "action" => json!("publish"),
+        "rules" => json!([]),
         "format" => json!(1),
         "accept_loss" => json!(true),
         _ => json!("zenith-secret"),
@@ -57,11 +60,11 @@ fn no_operation_works_with_a_wrong_key_and_no_viewer_writes() {
     let forged = Api { key: admin.key.as_ref().map(|key| format!("{key}0")), ..admin.clone() };
     for (operation, mut fields) in operations(&admin, None) {
         assert_eq!([&open, &revoked, &forged].map(|api| api.call(&operation, &fields).0), [401; 3], "{operation}");
-        let is_for_admins = ["/keys", "/backup", "/restore", "/nodes/", "/ranges/", "PUT /traffic", "PATCH"]
-            .iter()
-            .any(|part| operation.contains(part));
-        fields["unknown"] = 1.into();
         let is_write = !operation.starts_with("GET") && !operation.ends_with("/login");
+        let names = |parts: &[&str]| parts.iter().any(|part| operation.contains(part));
+        let is_for_admins = names(&["/keys", "/backup", "/restore", "/nodes/", "/ranges/", "PUT /traffic"])
+            || is_write && names(&["/tenant", "/plan", "/user", "/rules"]);
+        fields["unknown"] = 1.into();
         // It has no body.
         let operation = operation.replace("POST /login", "POST /login?unknown=1");
         let expected =
@@ -97,18 +100,23 @@ fn the_key_of_a_tenant_neither_sees_nor_touches_another() {
     admin.ok("POST /bans", &json!({ "tenant": "zenith", "kind": "user", "value": "zenith-secret" }));
     assert!(crate::auth::login(broker.tcp(), zoe.version, "zenith-secret", Some(("zenith/zoe", "wrong"))).is_err());
     zoe.recv();
+    admin.ok("POST /users", &json!({ "tenant": "zenith", "user": "zenith-secret" }));
+    admin.ok("PUT /rules", &json!({ "tenant": "zenith", "scope": "tenant", "rules": ["allow all zenith-secret"] }));
+    assert!(
+        admin.ctl(&["usage", "--csv"], 0).contains("zenith") && !acme.ctl(&["usage", "--csv"], 0).contains("zenith")
+    );
     for (operation, fields) in operations(&admin, Some("zenith")) {
         if fields.to_string().contains("\"tenant\"") {
             assert_eq!(acme.call(&operation, &fields).0, 403, "{operation}");
         }
     }
-    let reads = operations(&admin, None)
-        .into_iter()
-        .filter(|(operation, _)| operation.starts_with("GET") && !operation.contains("/streams"));
+    let reads = operations(&admin, None).into_iter().filter(|(operation, _)| {
+        operation.starts_with("GET") && !operation.contains("/streams") && !operation.ends_with(".csv")
+    });
     for (operation, fields) in reads {
         let (status, answer) = acme.call(&operation, &fields);
         assert!(status != 200 || !answer.to_string().contains("zenith"), "{operation}: {answer}");
-        let is_of_cluster = ["/nodes", "/ranges", "/traffic", "/listeners", "/backup", "/history"]
+        let is_of_cluster = ["/nodes", "/ranges", "/traffic", "/listeners", "/backup", "/history", "/plans"]
             .iter()
             .any(|route| operation.ends_with(route));
         assert_eq!(status == 403, is_of_cluster, "{operation}");
@@ -126,6 +134,8 @@ fn the_key_of_a_tenant_neither_sees_nor_touches_another() {
         acme.call(&operation, &fields);
     }
     assert_eq!(admin.ok("GET /overview", &json!({ "tenant": "zenith" }))["figures"], before);
+    let of_zenith = json!({ "tenant": "zenith" });
+    assert_eq!(["/users", "/rules"].map(|route| admin.list(route, &of_zenith).len()), [1, 1]);
     assert_eq!(admin.column("/keys", &json!({}), "/name"), ["a", "root", "zenith-secret", "zenith-secret"]);
     let foreign = admin.list("/keys", &json!({})).into_iter().filter(|key| key["tenant"] != "acme");
     assert_eq!(

@@ -7,7 +7,9 @@ mod data;
 mod integrations;
 mod settings;
 mod streams;
+mod tenants;
 mod tls;
+mod users;
 
 use crate::auth::password_file;
 use bifro_core::client::Version;
@@ -24,7 +26,7 @@ path = "passwords"
 [[listener]]
 protocol = "tcp"
 bind = "127.0.0.1:0"
-auth = ["password_file", "anonymous"]
+auth = ["users", "password_file", "anonymous"]
 "#;
 
 /// A node on two shards with the users `alice`, `acme/ann` and `zenith/zoe`. `admin` are keys of `[admin]`.

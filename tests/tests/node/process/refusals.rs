@@ -72,21 +72,54 @@ fn whatever_a_tenants_limit_refuses_or_drops_is_logged_with_its_key() {
         "persistent_fanout_max",
         "shared_group_members_max",
         "retained_matches_max",
-        "quota.total_inbound_bytes_per_second",
-        "quota.total_transient_fan_out_bytes_per_second",
-        "quota.total_persistent_fan_out_bytes_per_second",
         "quota.total_persistent_session_space_bytes",
         "quota.total_transient_subscriptions",
         "quota.total_persistent_subscriptions",
         "quota.total_shared_subscriptions",
         "quota.total_retain_topics",
-        "quota.total_retain_match_bytes_per_second",
     ] {
         let broker = Broker::start(1, &format!("[tenant.default]\n{key} = 1\n"));
         do_a_bit_of_everything(&broker);
         let line = broker.wait_for_log(key, |line| line.contains(&format!(": tenant.default.{key}\"")));
         assert!(line.contains("node.toml:") && line.contains("\"tenant\":\"default\""), "{line}");
     }
+}
+
+#[test]
+fn each_rate_that_slows_publishers_down_is_logged_with_its_key_and_loses_nothing() {
+    for (rate, limit, clean) in [
+        ("inbound_bytes", 1_000, true),
+        ("transient_fan_out_bytes", 1_000, true),
+        ("persistent_fan_out_bytes", 1_000, false),
+        ("retained_bytes", 1_000, true),
+        ("retained_messages", 1, true),
+    ] {
+        let key = format!("quota.total_{rate}_per_second");
+        let broker = Broker::start(1, &format!("[tenant.default]\n{key} = {limit}\n"));
+        let options = ConnectOptions { clean, ..ConnectOptions::new(Version::V311, "subscriber") };
+        let mut subscriber = Client::connect_with(broker.tcp(), &options).0;
+        subscriber.subscribe("t", QoS::AtLeastOnce);
+        let mut publisher = Client::connect(broker.tcp(), Version::V5, "publisher");
+        for _ in 0..2 {
+            publisher.publish("t", &[b'x'; 1_200], QoS::AtLeastOnce, true);
+            assert!(matches!(publisher.recv().packet(), Packet::PubAck(ack) if !ack.reason.is_error()), "{key}");
+            subscriber.recv_publish();
+        }
+        broker.wait_for_log(&key, |line| line.contains("slowed down") && line.contains(&format!("default.{key}\"")));
+    }
+}
+
+#[test]
+fn above_the_rate_of_retained_lookups_a_subscriber_waits_and_gets_its_message() {
+    let broker = Broker::start(1, "[tenant.default.quota]\ntotal_retain_match_bytes_per_second = 1000\n");
+    let mut client = Client::connect(broker.tcp(), Version::V5, "c");
+    client.publish("t", &[b'x'; 1_200], QoS::AtLeastOnce, true);
+    client.recv();
+    for _ in 0..2 {
+        assert_eq!(client.subscribe("t", QoS::AtMostOnce), 0);
+        client.recv_publish();
+    }
+    assert!(broker.metric("bifro_clients_slowed_total") > 0.0);
 }
 
 #[test]

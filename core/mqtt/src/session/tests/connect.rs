@@ -172,7 +172,8 @@ fn a_shard_over_its_budget_and_a_tenant_over_its_quota_refuse() {
     assert!(rig.tenant.quota.acquire(Resource::TotalConnections, 1));
     rig.feed(&Packet::Connect(connect(V311)));
     rig.grant(Grant::default());
-    assert_eq!(rig.identified(), ["CONNACK 03", "close Refused(Reason(151))"]);
+    assert_eq!(rig.identified(), ["register"], "a takeover may free a connection");
+    assert_eq!(rig.registered(), ["CONNACK 03", "unregister", "close Refused(Reason(151))"]);
     assert_eq!(rig.tenant.quota.used(Resource::TotalConnections), 1, "what was not taken is not given back");
 }
 

@@ -8,7 +8,7 @@ use crate::session::Published;
 use bifro_core::client::Version::{V5, V311};
 use bifro_core::message::QoS::{AtLeastOnce, AtMostOnce, ExactlyOnce};
 use bifro_core::ports::PortError;
-use bifro_core::settings::{QuotaLimits, TenantSettings};
+use bifro_core::settings::TenantSettings;
 use std::string::String;
 use std::time::Duration;
 use std::vec::Vec;
@@ -391,19 +391,4 @@ fn publishes_beyond_the_rate_end_the_session_and_a_second_s_worth_may_come_at_on
     assert_eq!(rig.publish(AtMostOnce, 0, "a", "x"), ["route a x q0"]);
     assert!(rig.publish(AtMostOnce, 0, "a", "x")[0].starts_with("DISCONNECT 96"));
     assert_eq!(rig.tally.publish_rate_exceeded, 1);
-}
-
-#[test]
-fn a_tenant_over_its_bytes_per_second_drops_qos0_and_refuses_the_rest() {
-    let mut rig = v5();
-    rig.tenant.quota.set_limits(&QuotaLimits { total_inbound_bytes_per_second: 4, ..QuotaLimits::default() });
-    assert_eq!(rig.publish(AtMostOnce, 0, "a", "xyz"), ["route a xyz q0"]);
-    assert_eq!(rig.publish(AtMostOnce, 0, "a", "x"), [""; 0]);
-    assert_eq!(rig.publish(AtLeastOnce, 1, "a", "x"), ["PUBACK 1 97"]);
-    let mut rig = v311();
-    rig.tenant.quota.set_limits(&QuotaLimits { total_inbound_bytes_per_second: 1, ..QuotaLimits::default() });
-    assert_eq!(rig.publish(AtLeastOnce, 1, "a", "x"), ["refuse token=0"], "the end of the connection tells it");
-    assert!(!rig.session.wants_packets());
-    let lines = rig.published(0, Published::Failed(PortError::QuotaExceeded));
-    assert_eq!(lines, ["unregister", "close Server(Reason(151))"]);
 }

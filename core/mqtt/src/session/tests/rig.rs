@@ -439,7 +439,6 @@ fn line(effect: &Effect, shows_events: bool) -> Option<String> {
         Effect::FindRetained { token, filter, rest: Some(rest) } => {
             format!("find retained [{}] {filter} from {}", token.0, rest.topic)
         }
-        Effect::Refuse(token) => format!("refuse token={}", token.0),
         Effect::PublishWill(will) => format!("will {} q{}", will.topic(), will.view().qos as u8),
         Effect::Commit(done) => format!("commit {:?}", done.iter().map(|seq| seq.0).collect::<Vec<_>>()),
         Effect::Detach { state, .. } => {

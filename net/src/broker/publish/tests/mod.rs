@@ -116,7 +116,7 @@ impl Driver for Recorder {
         &self.tenant
     }
 
-    fn is_memory_exhausted(&self) -> bool {
+    fn is_memory_exhausted(&self, _: TenantIdx) -> bool {
         false
     }
 

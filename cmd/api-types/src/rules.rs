@@ -1,0 +1,104 @@
+//! Access rules of tenants, roles and users.
+
+use crate::request::{Body, Paged, Query};
+use crate::tenants::TenantQuery;
+use crate::{Changed, Page, Timestamp};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+endpoints! {
+    /// List the rules of a tenant, its roles and its users.
+    ListRules: GET "/rules", Viewer, Paged<TenantQuery> => Page<Rules>;
+    /// Replace one list of rules. It applies to connected clients too.
+    SetRules: PUT "/rules", Admin, Body<NewRules> => Changed;
+    /// Delete one list of rules.
+    DeleteRules: DELETE "/rules", Admin, Query<RulesQuery> => Changed;
+    /// Tell whether a client may publish or subscribe, and which rule decides.
+    ///
+    /// Rules that come with a client's token, and `admin.authorization_url`, are not considered.
+    CheckAccess: GET "/access/check", Viewer, Query<AccessQuery> => AccessDecision;
+}
+
+/// Whose rules they are. They are checked in this order. Only a key for the whole cluster can change `platform`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum RuleScope {
+    Platform,
+    User,
+    Role,
+    Tenant,
+}
+
+/// A list of rules.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Rules {
+    pub tenant: String,
+    pub scope: RuleScope,
+    /// The user or the role.
+    pub name: Option<String>,
+    pub rules: Vec<String>,
+    pub changed_at: Timestamp,
+}
+
+/// A list of rules to set.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewRules {
+    /// The tenant. Default: the key's, or `default`.
+    pub tenant: Option<String>,
+    pub scope: RuleScope,
+    /// The user or the role.
+    pub name: Option<String>,
+    /// Lines of a rule file, such as `allow publish devices/%u/#`.
+    pub rules: Vec<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct RulesQuery {
+    /// The tenant. Default: the key's, or `default`.
+    pub tenant: Option<String>,
+    /// Whose rules.
+    #[param(inline)]
+    pub scope: RuleScope,
+    /// The user or the role.
+    pub name: Option<String>,
+}
+
+/// What a client wants to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum AccessAction {
+    Publish,
+    Subscribe,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct AccessQuery {
+    /// The tenant. Default: the key's, or `default`.
+    pub tenant: Option<String>,
+    /// The user, without its tenant. Default: an anonymous client.
+    pub user: Option<String>,
+    /// The client id. Default: the user.
+    pub client_id: Option<String>,
+    /// The IP address of the client.
+    pub address: Option<String>,
+    /// What it wants to do.
+    #[param(inline)]
+    pub action: AccessAction,
+    /// A topic, or a filter to subscribe to.
+    pub topic: String,
+}
+
+/// What the rules say.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct AccessDecision {
+    pub allowed: bool,
+    /// The subscription is granted, but the client does not receive all of its topics.
+    pub partly: bool,
+    /// The rule, ban or setting that decides.
+    pub decided_by: String,
+}

@@ -1,0 +1,129 @@
+//! `bifroctl users import`: checks the whole file against the cluster, and only then sends it in parts.
+//!
+//! Hashes and secrets are made here. So a part can be repeated after a failure, and no secret is lost with an answer.
+
+use super::pages::grouped;
+use super::{Done, Shell};
+use crate::error::CtlError;
+use crate::progress::Progress;
+use bifro_api_types::request::Body;
+use bifro_api_types::users::{IMPORT_USERS_MAX, UserImport, UserRow, UsersImported, route};
+use bifro_node::accounts::sheet;
+use bifro_node::auth::hash::hash_password;
+use bifro_node::auth::{LoadError, generate_secret, source};
+use bifro_node::logging::printable;
+use clap::Args;
+use serde_json::json;
+use std::collections::HashSet;
+use std::fs::OpenOptions;
+use std::io::Write;
+use std::num::NonZero;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+/// Bytes of the file.
+const FILE_BYTES_MAX: usize = 1 << 30;
+/// Passwords that a thread hashes between two lines of progress.
+const HASHED_AT_ONCE: usize = 32;
+
+#[derive(Debug, Args)]
+pub(crate) struct ImportArgs {
+    /// A table with a header. Its columns are user, password, password_hash, roles, disabled and note. Only user is
+    /// required.
+    file: PathBuf,
+    /// Generate a secret for each new user that has no password, and write the secrets to this new CSV file.
+    #[arg(long, value_name = "FILE")]
+    generate_secrets: Option<PathBuf>,
+    /// Only check and count.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+impl ImportArgs {
+    pub(super) fn run(&self, shell: &mut Shell<'_, '_>, tenant: Option<&str>) -> Done {
+        let file = self.file.display();
+        let mut rows = sheet::read(source::read(&self.file, FILE_BYTES_MAX)?).map_err(|error| {
+            CtlError::Usage(printable(&format!("{file}:{}: {}; nothing was imported", error.line, error.problem)))
+        })?;
+        let asked = UserImport { tenant: tenant.map(str::to_owned), ..UserImport::default() };
+        // A wrong address or key is reported before the slow work.
+        let notice = shell.call(route::ImportUsers, Body(UserImport { dry_run: true, ..asked.clone() }))?.notice;
+        notice.iter().for_each(|notice| shell.note(&printable(notice)));
+        hash_all(&mut rows, &mut Progress::new(shell.console.notes))?;
+        let check = UserImport { dry_run: true, generate_secrets: self.generate_secrets.is_some(), ..asked.clone() };
+        let UsersImported { added, changed, room, secrets, .. } =
+            send(shell, &check, &rows).map_err(|error| match error {
+                CtlError::Problem { status, detail } => {
+                    let detail = detail.strip_prefix("line ").map_or(detail.clone(), |rest| format!("{file}:{rest}"));
+                    CtlError::Problem { status, detail: detail + "; nothing was imported" }
+                }
+                other => other,
+            })?;
+        if let Some(room) = room.filter(|&room| added > room) {
+            let problem = format!("{file} has {added} new users, and the tenant's users_max allows {room} more");
+            return Err(CtlError::Usage(problem + "; nothing was imported"));
+        }
+        let summary = json!({ "added": added, "changed": changed, "dry_run": self.dry_run });
+        if self.dry_run {
+            return shell
+                .report(&summary, &format!("nothing was changed; users to add: {added}, to change: {changed}"));
+        }
+        if let Some(path) = &self.generate_secrets {
+            generate(&mut rows, &secrets.into_iter().map(|new| new.user).collect(), path)?;
+        }
+        send(shell, &asked, &rows).inspect_err(|_| {
+            let first = self.generate_secrets.as_ref().map(|path| format!("import {}, and then ", path.display()));
+            shell.note(&format!("the import is incomplete: {}run it again", first.unwrap_or_default()));
+        })?;
+        shell.report(&summary, &format!("users added: {added}, changed: {changed}"))
+    }
+}
+
+/// Replaces passwords with their hashes, on all cores.
+fn hash_all(rows: &mut [UserRow], progress: &mut Progress<'_>) -> Result<(), LoadError> {
+    let mut plain: Vec<_> = rows.iter_mut().filter(|row| row.password.is_some()).collect();
+    let (count, at_once) = (plain.len(), std::thread::available_parallelism().map_or(1, NonZero::get) * HASHED_AT_ONCE);
+    let hash = |row: &mut &mut UserRow| {
+        hash_password(row.password.take().unwrap_or_default().as_bytes()).map(|hash| row.password_hash = Some(hash))
+    };
+    for (done, rows) in (0..).step_by(at_once).zip(plain.chunks_mut(at_once)) {
+        progress.update(|| format!("passwords hashed: {done} of {count}"));
+        std::thread::scope(|scope| {
+            let threads =
+                rows.chunks_mut(HASHED_AT_ONCE).map(|rows| scope.spawn(|| rows.iter_mut().try_for_each(hash)));
+            Vec::from_iter(threads).into_iter().try_for_each(|thread| thread.join().expect("hashing does not panic"))
+        })?;
+    }
+    Ok(())
+}
+
+/// Gives these users secrets, which are on the disk before any of them is in force.
+fn generate(rows: &mut [UserRow], users: &HashSet<String>, path: &Path) -> Done {
+    let mut table = sheet::row(&["user", "password"]);
+    for row in rows.iter_mut().filter(|row| users.contains(&row.user)) {
+        let (secret, hash) = generate_secret()?;
+        table += &sheet::row(&[&row.user, &secret]);
+        row.password_hash = Some(hash);
+    }
+    if path.exists() {
+        return Err(CtlError::Usage(format!(
+            "{}: exists already, and nothing was imported: name a new file",
+            path.display()
+        )));
+    }
+    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
+    file.and_then(|mut file| file.write_all(table.as_bytes()).and_then(|()| file.sync_all()))
+        .map_err(CtlError::file(path, "write it"))
+}
+
+/// Sends the rows in parts. Returns the sum of the answers.
+fn send(shell: &mut Shell<'_, '_>, asked: &UserImport, rows: &[UserRow]) -> Result<UsersImported, CtlError> {
+    let mut sum = UsersImported::default();
+    for part in rows.chunks(IMPORT_USERS_MAX).flat_map(grouped) {
+        let users = part.into_iter().cloned().collect();
+        let answer = shell.persist(route::ImportUsers, &Body(UserImport { users, ..asked.clone() }))?;
+        (sum.added, sum.changed, sum.room) = (sum.added + answer.added, sum.changed + answer.changed, answer.room);
+        sum.secrets.extend(answer.secrets);
+    }
+    Ok(sum)
+}

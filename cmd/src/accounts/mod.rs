@@ -1,0 +1,139 @@
+//! Users, their access rules, and the usage of tenants. Every node has all of it, in memory and in a journal.
+//!
+//! The newest version of an [`Entry`] wins, so nodes agree whatever the order of writes. A deletion is an entry too,
+//! and is never forgotten. So no node can bring a user back, however long it was away.
+//!
+//! Readers take the current [`Book`] without a lock. A writer changes a copy on a thread of its own, and then replaces
+//! the book. So shards never wait, and neither does the admin thread.
+//!
+//! These entries are apart from the [directory](crate::directory), because nodes of release 0.2 copy all of that.
+
+mod access;
+mod book;
+mod differences;
+mod entry;
+pub mod sheet;
+#[cfg(test)]
+mod tests;
+
+pub use access::check_rules;
+pub(crate) use book::{Book, Consequences, Summary, USAGE_DAYS, day_of};
+pub(crate) use differences::{Differences, Runs};
+pub(crate) use entry::{Entry, Key};
+
+use crate::auth::LoadError;
+use crate::auth::users::{StoredUser, UserSource};
+use crate::journal::Journal;
+use arc_swap::ArcSwap;
+use bifro_api_types::Timestamp;
+use futures_util::future::BoxFuture;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+use tokio::sync::watch;
+
+/// The name of the journal in the data directory.
+const FILE: &str = "accounts.jsonl";
+const IF_REMOVED: &str = "takes users, rules and usage from the other nodes; if it is alone, they are lost";
+/// How long a login waits while the node fetches what it has missed.
+const CATCH_UP_WAIT: Duration = Duration::from_secs(8);
+
+#[derive(Debug)]
+pub(crate) struct Accounts {
+    book: ArcSwap<Book>,
+    /// Held by the writer. None on a node without a disk.
+    journal: Arc<tokio::sync::Mutex<Option<Journal>>>,
+    has_disk: bool,
+    opened_at: Instant,
+    /// Until this many milliseconds after `opened_at`, the node cannot have missed a change.
+    current_for_ms: AtomicU64,
+    /// Signals that the node has all changes that it can get.
+    caught_up: watch::Sender<()>,
+    is_in_use: AtomicBool,
+}
+
+impl Accounts {
+    pub(crate) fn open(data_dir: Option<&Path>, now: Timestamp) -> Result<Self, LoadError> {
+        let mut book = Book::default();
+        let take = |entry: Entry| _ = book.merge(&entry, now, &mut Consequences::default());
+        let journal = data_dir.map(|dir| Journal::open(dir.join(FILE), IF_REMOVED, take)).transpose()?;
+        Ok(Self {
+            book: ArcSwap::from_pointee(book),
+            has_disk: journal.is_some(),
+            journal: Arc::new(journal.into()),
+            opened_at: Instant::now(),
+            current_for_ms: AtomicU64::new(u64::MAX),
+            caught_up: watch::Sender::new(()),
+            is_in_use: AtomicBool::new(false),
+        })
+    }
+
+    pub(crate) fn book(&self) -> Arc<Book> {
+        self.book.load_full()
+    }
+
+    pub(crate) const fn has_disk(&self) -> bool {
+        self.has_disk
+    }
+
+    /// Whether a listener of this node has the provider `users`.
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.is_in_use.load(Relaxed)
+    }
+
+    /// The node has all changes that it can get. Logins go on without a question for `lease`.
+    pub(crate) fn confirm(&self, lease: Duration) {
+        self.current_for_ms.store((self.opened_at.elapsed() + lease).as_millis() as u64, Relaxed);
+        self.caught_up.send_replace(());
+    }
+
+    /// The node may have missed changes. Logins wait for the next [`Self::confirm`].
+    pub(crate) fn doubt(&self) {
+        self.current_for_ms.store(0, Relaxed);
+    }
+
+    /// Puts entries in force and saves them. Returns what follows from the new ones, and whether they are on a disk.
+    /// After a failure, the next call saves them too.
+    pub(crate) async fn merge(
+        self: &Arc<Self>,
+        mut entries: Vec<Entry>,
+        now: Timestamp,
+    ) -> (Consequences, io::Result<bool>) {
+        let (accounts, mut journal) = (self.clone(), self.journal.clone().lock_owned().await);
+        let merging = tokio::task::spawn_blocking(move || {
+            let (mut book, mut consequences) = (Book::clone(&accounts.book()), Consequences::default());
+            book.outdated(now).iter().for_each(|entry| book.remove(entry));
+            entries.retain(|entry| book.merge(entry, now, &mut consequences));
+            accounts.book.store(Arc::new(book.clone()));
+            let saved = match &mut *journal {
+                None => Ok(false),
+                Some(journal) if journal.needs_all(book.len()) => journal.replace(book.starting_at("")).map(|()| true),
+                Some(journal) => journal.append(&entries).map(|()| true),
+            };
+            (consequences, saved)
+        });
+        merging.await.unwrap_or_else(|panic| (Consequences::default(), Err(panic.into())))
+    }
+}
+
+impl UserSource for Accounts {
+    fn user(&self, tenant: &str, user: &str) -> Option<StoredUser> {
+        self.book.load().user(tenant, user)
+    }
+
+    fn catching_up(&self) -> Option<BoxFuture<'static, bool>> {
+        if (self.opened_at.elapsed().as_millis() as u64) < self.current_for_ms.load(Relaxed) {
+            return None;
+        }
+        let mut caught_up = self.caught_up.subscribe();
+        Some(Box::pin(
+            async move { matches!(tokio::time::timeout(CATCH_UP_WAIT, caught_up.changed()).await, Ok(Ok(()))) },
+        ))
+    }
+
+    fn set_in_use(&self, is_in_use: bool) {
+        self.is_in_use.store(is_in_use, Relaxed);
+    }
+}

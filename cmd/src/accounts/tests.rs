@@ -1,0 +1,167 @@
+//! Books agree whatever the order of their entries, and rules apply in their order.
+
+use super::*;
+use crate::acl::{AclAuthorizer, AclConfig};
+use bifro_api_types::rules::RuleScope;
+use bifro_core::client::{ClientInfo, Transport, Version};
+use bifro_core::plugin::{Action, Authorizer, Verdict};
+use proptest::prelude::*;
+
+const NOW: Timestamp = Timestamp(1_900_000_000_000);
+
+fn user(hash: &str, roles: &[&str]) -> StoredUser {
+    StoredUser {
+        hash: hash.to_owned(),
+        roles: roles.iter().map(|&role| role.to_owned()).collect(),
+        ..StoredUser::default()
+    }
+}
+
+fn write(book: &mut Book, key: Key<'_>, value: &impl serde::Serialize) -> (Entry, Consequences) {
+    let (entry, mut consequences) = (book.stamp(key, value, NOW), Consequences::default());
+    assert!(book.merge(&entry, NOW, &mut consequences));
+    (entry, consequences)
+}
+
+/// Returns the number of entries that were sent.
+fn fetch(book: &mut Book, other: &Book) -> usize {
+    let (mut from, mut sent) = (Some(String::new()), 0);
+    while let Some(key) = from {
+        let Differences { entries, next } = other.differences(&book.runs(&key));
+        entries.iter().for_each(|entry| _ = book.merge(entry, NOW, &mut Consequences::default()));
+        assert!(next.as_ref().is_none_or(|next| *next > key), "it makes progress");
+        (from, sent) = (next, sent + entries.len());
+    }
+    sent
+}
+
+proptest! {
+    #[test]
+    fn two_books_agree_after_each_has_fetched_from_the_other(writes in prop::collection::vec((0..3_u8, 0..2_u8, 0..40_u8, 0..30_u8), 0..300)) {
+        let mut books = [Book::default(), Book::default()];
+        for (writer, tenant, name, what) in writes {
+            let (tenant, name, book) = (&*tenant.to_string(), &*name.to_string(), &mut books[usize::from(writer % 2)]);
+            let (entry, _) = match what {
+                0 => write(book, Key::Gone(tenant), &true),
+                1..8 => write(book, Key::User { tenant, name }, &()),
+                _ => write(book, Key::User { tenant, name }, &user(&what.to_string(), &[])),
+            };
+            if writer == 2 {
+                books[1].merge(&entry, NOW, &mut Consequences::default());
+            }
+        }
+        let [mut one, mut other] = books;
+        fetch(&mut one, &other);
+        fetch(&mut other, &one);
+        let contents = |book: &Book| serde_json::to_string(&Vec::from_iter(book.starting_at(""))).expect("JSON");
+        prop_assert_eq!((contents(&one), one.digest(), one.total()), (contents(&other), other.digest(), other.total()));
+        prop_assert_eq!(one.total().users, one.below("user/", "").filter(|entry| !entry.is_deleted()).count() as u64);
+    }
+}
+
+#[test]
+fn one_missed_write_costs_one_run() {
+    let mut book = Book::default();
+    (0..500).for_each(|n| _ = write(&mut book, Key::User { tenant: "t", name: &n.to_string() }, &user("h", &[])));
+    let mut behind = book.clone();
+    write(&mut book, Key::User { tenant: "t", name: "250" }, &());
+    assert_eq!((fetch(&mut behind, &book), behind.user("t", "250")), (4, None));
+}
+
+#[test]
+fn a_deleted_tenant_leaves_nothing_and_no_old_entry_returns() {
+    let mut book = Book::default();
+    let rules = Key::Rules { tenant: "t", scope: RuleScope::Role, name: "r" };
+    let old = [
+        write(&mut book, Key::User { tenant: "t", name: "u" }, &user("h", &[])).0,
+        write(&mut book, rules, &["allow all #"]).0,
+        write(&mut book, Key::Usage { day: day_of(NOW) - 5, tenant: "t", node: "n" }, &1).0,
+        write(&mut book, Key::Total { tenant: "t", node: "n" }, &1).0,
+    ];
+    write(&mut book, Key::User { tenant: "t2", name: "u" }, &user("h", &[]));
+    assert_eq!(write(&mut book, Key::Gone("t"), &true).1.gone, ["t".to_owned()].into());
+    assert!(!old.iter().any(|entry| book.merge(entry, NOW, &mut Consequences::default())));
+    assert_eq!(Vec::from_iter(book.starting_at("").map(Entry::text)), ["gone/t", "user/t2/u"]);
+    assert!(book.summary("t") == Summary::default() && book.list("t", RuleScope::Role, "r").is_none());
+    write(&mut book, Key::User { tenant: "t", name: "u" }, &user("next owner", &[]));
+}
+
+#[test]
+fn clients_are_disconnected_unless_their_password_still_works() {
+    let (mut book, key) = (Book::default(), Key::User { tenant: "t", name: "u" });
+    let mut change = |user: Option<StoredUser>| {
+        let (_, consequences) = write(&mut book, key, &user);
+        (!consequences.revoked.is_empty(), !consequences.reruled.is_empty())
+    };
+    assert_eq!(change(Some(user("a", &[]))), (false, false));
+    assert_eq!(change(Some(user("a", &["role"]))), (false, true));
+    assert_eq!(change(Some(StoredUser { old: Some(("a".to_owned(), NOW)), ..user("b", &["role"]) })), (false, false));
+    assert_eq!(change(Some(user("c", &["role"]))), (true, false));
+    assert_eq!(change(None), (true, false));
+}
+
+#[tokio::test]
+async fn format_1_is_read_and_written_and_old_usage_is_dropped() {
+    const RECORDED: &str = "{\"format\":1}\n[[\"usage/000001/t/n1\",5,{}],[\"user/t/a\",5,{\"h\":\"x\",\"r\":[\"r\"],\"d\":\"platform\"}]]\n";
+    let dir = tempfile::tempdir().expect("a directory");
+    std::fs::write(dir.path().join(FILE), RECORDED).expect("it can be written");
+    let accounts = Arc::new(Accounts::open(Some(dir.path()), Timestamp(0)).expect("format 1"));
+    let disabled = Some(crate::auth::users::DisabledBy::Platform);
+    assert_eq!(
+        (accounts.user("t", "a"), accounts.book().len()),
+        (Some(StoredUser { disabled, ..user("x", &["r"]) }), 2)
+    );
+    let deletion = accounts.book().stamp(Key::User { tenant: "t", name: "a" }, &(), NOW);
+    assert!(accounts.merge(vec![deletion], NOW).await.1.expect("it is saved"));
+    let written = std::fs::read_to_string(dir.path().join(FILE)).expect("it is there");
+    assert_eq!(written, format!("{RECORDED}[[\"user/t/a\",{},null]]\n", NOW.0));
+    assert_eq!(accounts.book().len(), 1);
+}
+
+#[test]
+fn rules_apply_in_their_order_and_a_tenant_cannot_lift_a_deny_of_the_platform_or_the_file() {
+    let (mut book, accounts) = (Book::default(), Arc::new(Accounts::open(None, NOW).expect("no file")));
+    for (tenant, scope, name, rules) in [
+        ("t", RuleScope::Platform, "", &["deny all fixed/#"][..]),
+        ("t", RuleScope::User, "ann", &["# her own", "deny publish a/ann", "allow all fixed/x"]),
+        ("t", RuleScope::Role, "meter", &["allow all a/#", "allow all secret/#"]),
+        ("t", RuleScope::Tenant, "", &["deny all a/#", "allow all b"]),
+        ("open", RuleScope::Platform, "", &["deny all fixed/#"]),
+    ] {
+        write(&mut book, Key::Rules { tenant, scope, name }, &rules);
+    }
+    write(&mut book, Key::User { tenant: "t", name: "ann" }, &user("h", &["unknown", "meter"]));
+    accounts.book.store(Arc::new(book));
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(&file, "deny all secret/x\nallow all public\n").expect("it can be written");
+    let load = |file| AclAuthorizer::load(&AclConfig { file }).expect("rules").with(accounts.clone());
+    let (alone, with_file) = (load(None), load(Some(file.path().to_owned())));
+    let client = |tenant: &str, user: &str| ClientInfo {
+        tenant: tenant.into(),
+        user: user.into(),
+        client_id: "c".into(),
+        version: Version::V5,
+        transport: Transport::Tcp,
+        peer: None,
+        rules: [].into(),
+        expires_at: None,
+    };
+    let (ann, bob, other) = (&client("t", "ann"), &client("t", "bob"), &client("open", "ann"));
+    for (acl, client, topic, verdict, by) in [
+        (&alone, ann, "fixed/x", Verdict::Denied, "the platform's rules, line 1: deny all fixed/#"),
+        (&alone, ann, "a/ann", Verdict::Denied, "the rules of the user \"ann\", line 2"),
+        (&alone, ann, "a/1", Verdict::Allowed, "the rules of the role \"meter\", line 1"),
+        (&alone, bob, "a/1", Verdict::Denied, "the tenant's rules, line 1"),
+        (&alone, bob, "b", Verdict::Allowed, "the tenant's rules, line 2"),
+        (&alone, bob, "c", Verdict::Denied, "no rule"),
+        (&alone, other, "c", Verdict::Allowed, ""),
+        (&with_file, ann, "secret/x", Verdict::Denied, ":1"),
+        (&with_file, ann, "secret/y", Verdict::Allowed, "the role"),
+        (&with_file, ann, "secret/#", Verdict::Partly, "the role"),
+        (&with_file, bob, "public", Verdict::Allowed, ":2"),
+    ] {
+        let action = if topic.contains('#') { Action::Subscribe } else { Action::Publish };
+        let explained = acl.explain(client, action, topic).unwrap_or_default();
+        assert!(acl.check(client, action, topic) == verdict && explained.contains(by), "{topic}: {explained}");
+    }
+}

@@ -1,0 +1,280 @@
+//! Keeps the [accounts](crate::accounts) of all nodes equal, and puts their changes in force.
+//!
+//! A write goes to the other nodes first, and fails unless it ends up on two disks. A node that has missed writes
+//! finds them by comparing: at its start, when another node appears, and every few seconds.
+//!
+//! A node that was frozen, or cut off from half of the nodes, makes logins wait until it has compared. While it is cut
+//! off, it admits the users that it knows.
+
+use super::calls::{Call, Member};
+use super::replication::{self, FROZEN_AFTER};
+use super::{Api, clock, deletion};
+use crate::accounts::{Book, Differences, Entry, Runs, Summary};
+use crate::auth::users::UserSource;
+use crate::cells::Phase;
+use axum::http::StatusCode;
+use bifro_api_types::{Problem, Unanswered};
+use bifro_core::fair;
+use bifro_core::ids::keyed_hash;
+use bifro_net::broker::TenantPolicy;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The memory for users and rules on each node. One tenant can have all of it, and small tenants a quarter more.
+const ACCOUNTS_BYTES_MAX: u64 = 1 << 30;
+/// How often a node looks for nodes that have appeared.
+const WATCH_INTERVAL: Duration = Duration::from_millis(250);
+/// How often it compares with one other node.
+const COMPARE_INTERVAL: Duration = Duration::from_secs(3);
+/// How long logins wait for a live node that does not answer.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
+
+calls! { Merge = "merge_accounts", Digest = "digest_accounts", Compare = "compare_accounts" }
+
+/// Gives a node entries. It answers when they are in force, and tells whether they are on a disk.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Merge(pub(super) Vec<Entry>);
+
+impl Call for Merge {
+    const TIMEOUT: Duration = Duration::from_secs(6);
+    const IS_SERVED_EARLY: bool = true;
+    type Answer = bool;
+
+    async fn run(self, api: &Arc<Api>) -> Result<bool, Problem> {
+        let (consequences, saved) = api.accounts.merge(self.0, clock::now()).await;
+        report_size(api);
+        if !matches!(api.state().readiness.phase(), Phase::Founding | Phase::Starting) {
+            api.enforcer.apply_accounts(&consequences).await;
+            for tenant in &consequences.gone {
+                deletion::forget(api, tenant).await;
+            }
+        }
+        saved.map_err(|error| {
+            tracing::error!(%error, "users, rules and usage cannot be saved in node.data_dir");
+            let detail = format!("this is in force, but {} could not save it ({error})", api.local.node());
+            Problem::new(StatusCode::INSUFFICIENT_STORAGE, detail)
+        })
+    }
+}
+
+fn report_size(api: &Api) {
+    let Summary { users, bytes, .. } = api.accounts.book().total();
+    api.metrics().users.set(users);
+    api.metrics().accounts_bytes.set(bytes);
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Digest {}
+
+impl Call for Digest {
+    const IS_SERVED_EARLY: bool = true;
+    type Answer = u64;
+
+    async fn run(self, api: &Arc<Api>) -> Result<u64, Problem> {
+        Ok(api.accounts.book().digest())
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Compare(Runs);
+
+impl Call for Compare {
+    const IS_SERVED_EARLY: bool = true;
+    type Answer = Differences;
+
+    async fn run(self, api: &Arc<Api>) -> Result<Differences, Problem> {
+        Ok(api.accounts.book().differences(&self.0))
+    }
+}
+
+/// Makes the writes for one tenant wait for each other, so that each reads what the one before has written.
+#[derive(Debug)]
+pub(super) struct Writers([tokio::sync::Mutex<()>; 256]);
+
+impl Default for Writers {
+    fn default() -> Self {
+        Self(std::array::from_fn(|_| tokio::sync::Mutex::default()))
+    }
+}
+
+/// A change of one tenant's entries. It holds the tenant's turn.
+pub(super) struct Writing<'a> {
+    api: &'a Arc<Api>,
+    tenant: &'a str,
+    pub(super) book: Arc<Book>,
+    _turn: tokio::sync::MutexGuard<'a, ()>,
+}
+
+impl<'a> Writing<'a> {
+    pub(super) async fn begin(api: &'a Arc<Api>, tenant: &'a str) -> Result<Self, Problem> {
+        if let Some(caught_up) = api.accounts.catching_up()
+            && !caught_up.await
+        {
+            return Err(Problem::unavailable("this node is fetching the changes that it has missed: try again"));
+        }
+        let _turn = api.writers.0[keyed_hash(0, &[tenant.as_bytes()]) as usize % api.writers.0.len()].lock().await;
+        Ok(Self { api, tenant, book: api.accounts.book(), _turn })
+    }
+
+    /// How many users the tenant may still add. `None` without a limit.
+    pub(super) fn room(&self) -> Option<u64> {
+        let most = self.api.local.policies.policy(self.tenant).0.users_max;
+        (most != 0).then(|| u64::from(most).saturating_sub(self.book.summary(self.tenant).users))
+    }
+
+    /// Checks the limits. Entries that add no user and no list always pass.
+    pub(super) fn check(&self, entries: &[Entry]) -> Result<(), Problem> {
+        let (mut added_users, mut added_bytes) = (0, 0);
+        for entry in entries {
+            let (before, now) =
+                (self.book.entry(entry.text()).map(Summary::of).unwrap_or_default(), Summary::of(entry));
+            added_users += now.users.saturating_sub(before.users);
+            // Disabling a user makes its entry a little longer.
+            added_bytes += now.bytes.saturating_sub(before.bytes + before.users * 32);
+        }
+        let (own, total) = (self.book.summary(self.tenant).bytes + added_bytes, self.book.total().bytes + added_bytes);
+        let detail = if self.api.local.policies.is_deleting(self.tenant) {
+            return Err(Problem::conflict("the tenant is being deleted"));
+        } else if let Some(room) = self.room().filter(|&room| added_users > room) {
+            format!("the tenant's users_max allows {room} more users: delete some, or have the limit raised")
+        } else if added_bytes > 0 && !fair::has_room(own, total, ACCOUNTS_BYTES_MAX) {
+            format!("the {} MiB for users and rules are used up: delete some", ACCOUNTS_BYTES_MAX >> 20)
+        } else {
+            return Ok(());
+        };
+        self.api.metrics().records_refused.add(1);
+        Err(Problem::conflict(detail))
+    }
+
+    pub(super) async fn commit(self, entries: Vec<Entry>) -> Result<Vec<Unanswered>, Problem> {
+        self.check(&entries)?;
+        write(self.api, entries).await
+    }
+}
+
+/// Gives entries to the other live nodes. Returns for each that has answered whether it has a disk.
+pub(super) async fn spread(api: &Arc<Api>, entries: &[Entry]) -> (Vec<bool>, Vec<Unanswered>) {
+    let (saved, unanswered) =
+        api.call_some(|node| (node != api.local.node()).then(|| Merge(entries.to_vec()))).await.split();
+    (saved.collect(), unanswered)
+}
+
+/// Writes entries on all live nodes. The others, which it returns, fetch them later.
+pub(super) async fn write(api: &Arc<Api>, entries: Vec<Entry>) -> Result<Vec<Unanswered>, Problem> {
+    if api.state().readiness.phase() == Phase::Draining {
+        return Err(Problem::unavailable("the node is stopping: use another node"));
+    }
+    let (saved, unanswered) = spread(api, &entries).await;
+    let elsewhere = saved.iter().filter(|&&is_on_disk| is_on_disk).count();
+    // A cluster that has fewer than two disks cannot do better.
+    let has_all = unanswered.is_empty() && (!saved.is_empty() || api.peers.is_alone());
+    let too_few = || {
+        let reasons = Vec::from_iter(unanswered.iter().map(|node| &*node.reason)).join("; ");
+        Problem::unavailable(format!(
+            "a change must be on the disks of two nodes ({reasons}). It may still take effect: repeat it when a second node is back"
+        ))
+    };
+    if elsewhere == 0 && !has_all {
+        return Err(too_few());
+    }
+    match Merge(entries).run(api).await {
+        _ if elsewhere >= 2 => Ok(unanswered),
+        Ok(is_on_disk) if is_on_disk || has_all => Ok(unanswered),
+        Ok(_) => Err(too_few()),
+        Err(problem) => Err(problem),
+    }
+}
+
+/// Fetches what another node has. Returns false if it has not answered.
+async fn compare(api: &Arc<Api>, member: &Member) -> bool {
+    let mut from = match api.call(member, Digest {}).await {
+        Ok(digest) => (digest != api.accounts.book().digest()).then(String::new),
+        Err(problem) => return problem.older_release,
+    };
+    while let Some(key) = from {
+        let Ok(Differences { entries, next }) = api.call(member, Compare(api.accounts.book().runs(&key))).await else {
+            return false;
+        };
+        if !entries.is_empty() {
+            // A failure to save is logged, and the next write saves all.
+            let _ = Merge(entries).run(api).await;
+        }
+        from = next;
+    }
+    true
+}
+
+/// Fetches what the other nodes have, however long that takes. Then it starts the regular comparisons.
+pub(super) async fn start(api: &Arc<Api>) {
+    report_size(api);
+    if api.state().seeds.is_none() {
+        return;
+    }
+    let mut watch = Watch { compared: BTreeSet::new(), may_be_behind: true, failing_since: None };
+    watch.look(api).await;
+    let (watched, comparing) = (api.clone(), api.clone());
+    tokio::spawn(async move {
+        loop {
+            let slept_at = Instant::now();
+            tokio::time::sleep(WATCH_INTERVAL).await;
+            if slept_at.elapsed() >= FROZEN_AFTER {
+                (watch.may_be_behind, watch.compared) = (true, BTreeSet::new());
+            }
+            watch.look(&watched).await;
+        }
+    });
+    tokio::spawn(async move {
+        for round in 0_usize.. {
+            tokio::time::sleep(COMPARE_INTERVAL).await;
+            let others = comparing.peers.others();
+            if let Some(other) = round.checked_rem(others.len()) {
+                compare(&comparing, &others[other]).await;
+            }
+        }
+    });
+}
+
+/// Decides whether logins may go on.
+struct Watch {
+    /// The live processes with which this node has compared since they appeared.
+    compared: BTreeSet<u64>,
+    /// The other nodes may have made changes without this one.
+    may_be_behind: bool,
+    failing_since: Option<Instant>,
+}
+
+impl Watch {
+    async fn look(&mut self, api: &Arc<Api>) {
+        let (live, dead) = api.peers.members();
+        let is_cut_off = live.len() <= dead.len();
+        self.may_be_behind |= is_cut_off;
+        self.compared.retain(|nonce| live.iter().any(|member| member.nonce == *nonce));
+        let new: Vec<_> =
+            api.peers.others().into_iter().filter(|member| !self.compared.contains(&member.nonce)).collect();
+        let gives_up = self.failing_since.is_some_and(|since| since.elapsed() >= SILENCE_MAX);
+        let mut has_failed = false;
+        for member in &new {
+            if !self.may_be_behind || gives_up {
+                let (api, member) = (api.clone(), member.clone());
+                tokio::spawn(async move { compare(&api, &member).await });
+            } else if compare(api, member).await {
+                // A suspension or a ban is in the directory.
+                replication::compare(api, member).await;
+            } else {
+                has_failed = true;
+                continue;
+            }
+            self.compared.insert(member.nonce);
+        }
+        if has_failed {
+            self.failing_since.get_or_insert_with(Instant::now);
+            return api.accounts.doubt();
+        }
+        self.failing_since = None;
+        self.may_be_behind &= is_cut_off || new.is_empty();
+        // The others may be back at any moment, so each login waits for the next look.
+        api.accounts.confirm(if is_cut_off { Duration::ZERO } else { FROZEN_AFTER });
+    }
+}

@@ -1,0 +1,130 @@
+//! Fetches the settings of tenants from `admin.tenants_url`.
+//!
+//! A wrong value costs only itself: its key keeps the value from before. The settings are saved, so that they also hold
+//! after a restart while the service is down.
+
+use super::enforcement::Enforcer;
+use super::webhooks::Webhooks;
+use crate::auth::LoadError;
+use crate::auth::http_client::body as read_body;
+use crate::journal::Journal;
+use crate::tenants::{Overrides, flatten};
+use reqwest::{Method, Url};
+use serde::Deserialize;
+use serde_json::{Map, Value};
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// The name of the file in the data directory.
+const FILE: &str = "tenants.jsonl";
+const IF_REMOVED: &str = "has the settings of admin.tenants_url as soon as that answers";
+/// Bytes of the settings of all tenants.
+const SETTINGS_BYTES_MAX: usize = 16 << 20;
+
+#[derive(Deserialize)]
+struct Answer {
+    tenants: BTreeMap<String, Map<String, Value>>,
+}
+
+#[derive(Debug)]
+pub(super) struct Fetched {
+    webhooks: Arc<Webhooks>,
+    url: Url,
+    current: BTreeMap<String, Overrides>,
+    /// None on a node without a disk.
+    journal: Option<Arc<Mutex<Journal>>>,
+}
+
+impl Fetched {
+    /// Puts the saved settings in force. `None` if there is no URL.
+    pub(super) fn open(webhooks: &Arc<Webhooks>, data_dir: Option<&Path>) -> Result<Option<Self>, LoadError> {
+        let Some(url) = webhooks.service.tenants_url.clone() else { return Ok(None) };
+        let mut current = BTreeMap::new();
+        let take = |(tenant, overrides)| drop(current.insert(tenant, overrides));
+        let journal = data_dir.map(|dir| Journal::open(dir.join(FILE), IF_REMOVED, take)).transpose()?;
+        webhooks.local.policies.set_fetched(current.clone(), &webhooks.local.registry);
+        Ok(Some(Self {
+            webhooks: webhooks.clone(),
+            url,
+            current,
+            journal: journal.map(|journal| Arc::new(journal.into())),
+        }))
+    }
+
+    /// Waits a moment for the first answer.
+    pub(super) async fn start(self, enforcer: Arc<Enforcer>) {
+        let (fetched, first) = oneshot::channel();
+        tokio::spawn(self.follow(enforcer, fetched));
+        let _ = tokio::time::timeout(super::PATIENCE, first).await;
+    }
+
+    async fn follow(mut self, enforcer: Arc<Enforcer>, fetched: oneshot::Sender<()>) {
+        let (webhooks, mut fetched, mut last) = (self.webhooks.clone(), Some(fetched), Vec::new());
+        loop {
+            let body = match webhooks.service.send(Method::GET, &self.url, &webhooks.next_id(), "").await {
+                Ok(response) => read_body(response, SETTINGS_BYTES_MAX).await,
+                Err(error) => Err(error),
+            };
+            let applied = match body {
+                Ok(body) if body == last => Ok(()),
+                Ok(body) => self.apply(&enforcer, &body).await.map(|()| last = body),
+                Err(error) => Err(error.to_string()),
+            };
+            if let Err(error) = applied {
+                webhooks.local.metrics.webhook_failures.add(1);
+                tracing::warn!(
+                    error,
+                    "admin.tenants_url returned unusable settings; the current ones stay in their place"
+                );
+            }
+            drop(fetched.take());
+            tokio::time::sleep(Duration::from_secs(webhooks.config.tenants_interval_s.into())).await;
+        }
+    }
+
+    /// Puts all that is right in force. Fails with the first thing that is not.
+    async fn apply(&mut self, enforcer: &Enforcer, body: &[u8]) -> Result<(), String> {
+        let Answer { tenants } = serde_json::from_slice(body).map_err(|error| error.to_string())?;
+        let (mut checked, mut problems) = (BTreeMap::new(), Vec::new());
+        for (name, table) in tenants {
+            let mut note = |key: &str, problem| problems.push(format!("tenant {name:?}: {key}: {problem}"));
+            match bifro_core::tenant::check_name(&name) {
+                Ok(()) => drop(checked.insert(name.clone(), self.usable(&name, flatten(table), note))),
+                Err(problem) => note("its name", problem),
+            }
+            // There may be many thousands.
+            tokio::task::yield_now().await;
+        }
+        if checked != self.current {
+            let local = &self.webhooks.local;
+            enforcer
+                .announce_tenants(local.policies.set_fetched(checked.clone(), &local.registry).into_iter().collect())
+                .await;
+            self.current = checked;
+            self.save().await;
+        }
+        problems.into_iter().next().map_or(Ok(()), Err)
+    }
+
+    /// Replaces each wrong value with the current one, or else leaves it out.
+    fn usable(&self, tenant: &str, mut new: Overrides, mut note: impl FnMut(&str, String)) -> Overrides {
+        let current = self.current.get(tenant).cloned().unwrap_or_default();
+        new.retain(|_, value| !value.is_null());
+        while let Err((key, problem)) = self.webhooks.local.policies.check_fetched(tenant, &new) {
+            note(&key, problem);
+            let Some(wrong) = new.remove(&key) else { return current };
+            new.extend(current.get(&key).filter(|&value| *value != wrong).map(|value| (key, value.clone())));
+        }
+        new
+    }
+
+    async fn save(&self) {
+        let (Some(journal), all) = (self.journal.clone(), self.current.clone()) else { return };
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || super::lock(&journal).replace(all)).await {
+            tracing::error!(%error, "the settings of admin.tenants_url cannot be saved in node.data_dir");
+        }
+    }
+}

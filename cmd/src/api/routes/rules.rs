@@ -1,0 +1,126 @@
+//! Access rules of tenants, roles and users, and the question what they allow.
+
+use super::{Answer, Route, serve};
+use crate::accounts::{Key, check_rules};
+use crate::api::access::Permissions;
+use crate::api::accounts::Writing;
+use crate::api::selector::ANY_TOPIC;
+use crate::api::{Api, clock};
+use bifro_api_types::keys::Principal;
+use bifro_api_types::request::{Body, Paged, Query};
+use bifro_api_types::rules::{
+    AccessAction, AccessDecision, AccessQuery, NewRules, RuleScope, Rules, RulesQuery, route,
+};
+use bifro_api_types::tenants::TenantQuery;
+use bifro_api_types::{Access, Changed, Page, Problem, Timestamp};
+use bifro_core::client::{ClientInfo, Peer, Transport, Version};
+use bifro_core::plugin::{Action, Authorizer, Verdict};
+use bifro_mqtt::topic::{ParsedFilter, check_name};
+use bifro_net::broker::{Bans, TenantPolicy};
+use std::sync::Arc;
+
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        serve(route::ListRules, list_rules),
+        serve(route::SetRules, set_rules),
+        serve(route::DeleteRules, delete_rules),
+        serve(route::CheckAccess, check_access),
+    ]
+}
+
+async fn list_rules(api: Arc<Api>, who: Principal, Paged(query, paging): Paged<TenantQuery>) -> Answer<Page<Rules>> {
+    let (book, prefix) = (api.accounts.book(), Key::of_rules(&who.tenant(query.tenant)?));
+    let from: String = api.cursors.read("rules", paging.cursor.as_deref())?.unwrap_or_default();
+    let (mut items, mut bytes) = (Vec::new(), 0);
+    for entry in book.below(&prefix, &from) {
+        if items.len() == paging.limit() || bytes >= crate::api::walk::PAGE_BYTES {
+            return Ok(Page {
+                items,
+                next_cursor: Some(api.cursors.write("rules", &entry.text())),
+                unanswered: Vec::new(),
+            });
+        }
+        bytes += entry.bytes();
+        if let (Some(Key::Rules { tenant, scope, name }), Some(rules)) = (entry.key(), entry.value()) {
+            let name = (!name.is_empty()).then(|| name.to_owned());
+            items.push(Rules { tenant: tenant.to_owned(), scope, name, rules, changed_at: Timestamp(entry.version()) });
+        }
+    }
+    Ok(Page { items, next_cursor: None, unanswered: Vec::new() })
+}
+
+/// The key of a list that `who` may change.
+fn key_of<'a>(who: &Principal, tenant: &'a str, scope: RuleScope, name: Option<&'a str>) -> Result<Key<'a>, Problem> {
+    if scope == RuleScope::Platform {
+        who.require(Access::ClusterAdmin).map_err(|problem| problem.at("scope"))?;
+    }
+    Ok(Key::Rules { tenant, scope, name: name.unwrap_or_default() })
+}
+
+async fn set_rules(api: Arc<Api>, who: Principal, Body(new): Body<NewRules>) -> Answer<Changed> {
+    let tenant = &who.tenant(new.tenant.clone())?;
+    let (key, count) = (key_of(&who, tenant, new.scope, new.name.as_deref())?, check_rules(&new)?);
+    let writing = Writing::begin(&api, tenant).await?;
+    let entry = writing.book.stamp(key, &new.rules, clock::now());
+    Ok(Changed::of(count, writing.commit(vec![entry]).await?))
+}
+
+async fn delete_rules(api: Arc<Api>, who: Principal, Query(query): Query<RulesQuery>) -> Answer<Changed> {
+    let tenant = &who.tenant(query.tenant)?;
+    let key = key_of(&who, tenant, query.scope, query.name.as_deref())?;
+    let writing = Writing::begin(&api, tenant).await?;
+    if writing.book.entry(&key.text()).is_none_or(|entry| entry.is_deleted()) {
+        return Err(Problem::not_found(format!("the tenant {tenant:?} has no such list of rules")));
+    }
+    let deletion = writing.book.stamp(key, &(), clock::now());
+    Ok(Changed::of(1, writing.commit(vec![deletion]).await?))
+}
+
+/// Why a client cannot connect at all.
+fn barrier(api: &Api, client: &ClientInfo) -> Option<String> {
+    if api.local.policies.is_suspended(&client.tenant) {
+        return Some("the tenant is suspended".to_owned());
+    }
+    if api.accounts.book().user(&client.tenant, &client.user).is_some_and(|user| user.disabled.is_some()) {
+        return Some("the user is disabled".to_owned());
+    }
+    api.directory.bans()?.of_client(client).map(str::to_owned)
+}
+
+async fn check_access(api: Arc<Api>, who: Principal, Query(query): Query<AccessQuery>) -> Answer<AccessDecision> {
+    let invalid = |error: bifro_mqtt::topic::TopicError| Problem::invalid("topic", error.to_string());
+    let (action, topic, is_shared) = match query.action {
+        AccessAction::Publish => check_name(&query.topic, &ANY_TOPIC).map(|()| (Action::Publish, &*query.topic, false)),
+        AccessAction::Subscribe => ParsedFilter::parse(&query.topic, &ANY_TOPIC)
+            .map(|parsed| (Action::Subscribe, parsed.filter, parsed.group.is_some())),
+    }
+    .map_err(invalid)?;
+    let ip = query.address.map(|address| address.parse()).transpose();
+    let ip = ip.map_err(|_| Problem::invalid("address", "expected an IP address, such as 10.0.0.7"))?;
+    let user = query.user.unwrap_or_default();
+    let client = ClientInfo {
+        tenant: who.tenant(query.tenant)?.into(),
+        client_id: query.client_id.unwrap_or_else(|| user.clone()).into(),
+        user: user.into(),
+        version: Version::V5,
+        transport: Transport::Tcp,
+        peer: ip.map(|ip| Peer { ip, port: 0 }),
+        rules: [].into(),
+        expires_at: None,
+    };
+    if let Some(decided_by) = barrier(&api, &client) {
+        return Ok(AccessDecision { allowed: false, partly: false, decided_by });
+    }
+    let acl = api.state().events.acl();
+    let (allowed, partly) = match acl.check(&client, action, topic) {
+        Verdict::Allowed => (true, false),
+        Verdict::Partly => (true, true),
+        Verdict::Beyond if !is_shared && api.local.policies.policy(&client.tenant).0.partial_subscription_enabled => {
+            let decided_by = "no rule allows the whole filter, but some allow a part of it".to_owned();
+            return Ok(AccessDecision { allowed: true, partly: true, decided_by });
+        }
+        Verdict::Beyond | Verdict::Denied => (false, false),
+    };
+    let open = || "no rules restrict this client".to_owned();
+    Ok(AccessDecision { allowed, partly, decided_by: acl.explain(&client, action, topic).unwrap_or_else(open) })
+}

@@ -1,0 +1,417 @@
+//! What a tenant uses of its limits on one node. All shards share these counters.
+
+use super::{QuotaLimits, Resource};
+use crate::event::Setting;
+use crate::limits::{INBOX_OVERHEAD_BYTES, RATE_DEBT_MAX};
+use crate::time::Instant;
+use core::sync::atomic::Ordering::Relaxed;
+use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
+use core::time::Duration;
+
+/// The [part](Quota::part) of a rate is counted in thousandths, so that many nodes can share a low rate.
+pub const RATE_PART_SCALE: u64 = 1_000;
+
+/// The part of a limit that is not divided among nodes.
+const WHOLE: u64 = u64::MAX;
+
+/// The rates that slow publishers down. The last two concern only retained messages.
+const PUBLISH_RATES: [Resource; 5] = [
+    Resource::TotalInboundBytesPerSecond,
+    Resource::TotalTransientFanOutBytesPerSeconds,
+    Resource::TotalPersistentFanOutBytesPerSeconds,
+    Resource::TotalRetainedMessagesPerSeconds,
+    Resource::TotalRetainedBytesPerSecond,
+];
+
+/// The rates that slow subscribers down.
+const LOOKUP_RATES: [Resource; 2] = [Resource::TotalRetainMatchPerSeconds, Resource::TotalRetainMatchBytesPerSecond];
+
+#[derive(Debug, Default)]
+struct Account {
+    /// 0 = unlimited.
+    limit: AtomicU64,
+    part: AtomicU64,
+    /// The level in use. For a rate, the count within `second`.
+    used: AtomicU64,
+    second: AtomicU64,
+    /// For a rate: all that was ever spent.
+    spent: AtomicU64,
+    /// For a rate: what was spent and has not drained yet, as of `drained_at_us`.
+    debt: AtomicU64,
+    drained_at_us: AtomicU64,
+    /// See [`Quota::take_refusal`].
+    has_refused: AtomicBool,
+    /// See [`Quota::take_demand`].
+    has_demand: AtomicBool,
+}
+
+impl Account {
+    /// The highest level on this node. `None` if there is no limit.
+    #[inline]
+    fn level_max(&self) -> Option<u64> {
+        let limit = self.limit.load(Relaxed);
+        (limit != 0).then(|| limit.min(self.part.load(Relaxed)))
+    }
+
+    /// The rate on this node, in thousandths. `None` if there is no limit.
+    #[inline]
+    fn rate(&self) -> Option<u64> {
+        let limit = self.limit.load(Relaxed);
+        (limit != 0).then(|| limit.saturating_mul(RATE_PART_SCALE).min(self.part.load(Relaxed)).max(1))
+    }
+
+    /// How long the debt and `more` take to drain.
+    fn owed(&self, rate: u64, more: u64, now: Instant) -> Duration {
+        const US_SCALED: u128 = 1_000_000 * RATE_PART_SCALE as u128;
+        let (since, now) = (self.drained_at_us.load(Relaxed), now.as_micros());
+        let (debt, rate) = (u128::from(self.debt.load(Relaxed)), u128::from(rate));
+        let drained = (rate * u128::from(now.saturating_sub(since)) / US_SCALED).min(debt);
+        // The time of a part of one unit is kept for the next call, or a low rate would never drain.
+        let until = if drained == debt { now } else { since + (drained * US_SCALED).div_ceil(rate) as u64 };
+        if until > since && self.drained_at_us.compare_exchange(since, until, Relaxed, Relaxed).is_ok() {
+            _ = self.debt.fetch_update(Relaxed, Relaxed, |debt| Some(debt.saturating_sub(drained as u64)));
+        }
+        let us = (debt - drained + u128::from(more)) * US_SCALED / rate;
+        Duration::from_micros(u64::try_from(us).unwrap_or(u64::MAX))
+    }
+
+    fn charge(&self, amount: u64, now: Instant) {
+        self.debt.fetch_add(amount, Relaxed);
+        self.spent.fetch_add(amount, Relaxed);
+        if self.second.swap(now.as_unix_secs(), Relaxed) != now.as_unix_secs() {
+            self.used.store(0, Relaxed);
+        }
+        self.used.fetch_add(amount, Relaxed);
+    }
+
+    fn note(&self, is_admitted: bool) -> bool {
+        if !is_admitted {
+            self.has_refused.store(true, Relaxed);
+            self.has_demand.store(true, Relaxed);
+        }
+        is_admitted
+    }
+}
+
+/// A tenant's limits and what is in use. A rate without a limit is not counted, so it costs no shared write.
+///
+/// A rate is a leaky bucket that holds one second's worth.
+#[derive(Debug, Default)]
+pub struct Quota {
+    accounts: [Account; Resource::ALL.len()],
+    /// One of [`PUBLISH_RATES`] or [`LOOKUP_RATES`] has a limit.
+    slows_clients: AtomicBool,
+    /// The memory of subscriptions and their routes.
+    filter_bytes: AtomicU64,
+    /// The part of the session memory that waits to be sent to clients.
+    unsent_bytes: AtomicU64,
+    /// See [`Quota::match_steps`].
+    match_steps: AtomicU32,
+    /// See [`Quota::logins`].
+    logins: Account,
+}
+
+impl Quota {
+    /// A quota with nothing in use.
+    pub fn new(limits: &QuotaLimits) -> Self {
+        let quota = Self::default();
+        quota.set_limits(limits);
+        quota.divide(None);
+        quota
+    }
+
+    #[inline]
+    const fn of(&self, resource: Resource) -> &Account {
+        &self.accounts[resource.index()]
+    }
+
+    /// Replaces the limits; what is in use stays.
+    pub fn set_limits(&self, limits: &QuotaLimits) {
+        for &resource in Resource::ALL {
+            self.of(resource).limit.store(limits.limit(resource), Relaxed);
+        }
+        self.logins.limit.store(limits.total_connect_per_second, Relaxed);
+        self.logins.part.store(WHOLE, Relaxed);
+        self.slows_clients
+            .store(PUBLISH_RATES.iter().chain(&LOOKUP_RATES).any(|&rate| limits.limit(rate) != 0), Relaxed);
+    }
+
+    /// Gives this node an equal part of each limit that has none yet. Without `nodes`, it gets the whole limits.
+    pub fn divide(&self, nodes: Option<u64>) {
+        for &resource in Resource::ALL {
+            let total = self.total(resource);
+            match nodes.filter(|_| total != 0 && !resource.is_on_every_node()) {
+                Some(nodes) => _ = self.of(resource).part.compare_exchange(WHOLE, total / nodes, Relaxed, Relaxed),
+                None => self.of(resource).part.store(WHOLE, Relaxed),
+            }
+        }
+    }
+
+    /// The limit in the unit of [`Self::part`].
+    pub fn total(&self, resource: Resource) -> u64 {
+        self.limit(resource).saturating_mul(if resource.is_rate() { RATE_PART_SCALE } else { 1 })
+    }
+
+    /// This node's part of a limit that holds for the whole cluster. `None` for any other limit.
+    pub fn part(&self, resource: Resource) -> Option<u64> {
+        Some(self.of(resource).part.load(Relaxed)).filter(|&part| part != WHOLE)
+    }
+
+    /// Changes a part. Does nothing if the limit is not divided.
+    pub fn set_part(&self, resource: Resource, part: u64) {
+        _ = self.of(resource).part.fetch_update(Relaxed, Relaxed, |old| (old != WHOLE).then_some(part.min(WHOLE - 1)));
+    }
+
+    /// Whether a client was refused or slowed down since the last call.
+    pub fn take_demand(&self, resource: Resource) -> bool {
+        self.of(resource).has_demand.swap(false, Relaxed)
+    }
+
+    /// The limit in force; 0 = unlimited.
+    #[inline]
+    pub fn limit(&self, resource: Resource) -> u64 {
+        self.of(resource).limit.load(Relaxed)
+    }
+
+    /// What is in use; for rates the count of the last second that saw any.
+    pub fn used(&self, resource: Resource) -> u64 {
+        self.of(resource).used.load(Relaxed)
+    }
+
+    /// All that was spent of a rate while it had a limit.
+    pub fn spent(&self, resource: Resource) -> u64 {
+        self.of(resource).spent.load(Relaxed)
+    }
+
+    /// Reserves `amount` of a level, or returns false and reserves nothing. Undo it with [`Quota::release`].
+    pub fn acquire(&self, resource: Resource, amount: u64) -> bool {
+        debug_assert!(!resource.is_rate());
+        let account = self.of(resource);
+        let before = account.used.fetch_add(amount, Relaxed);
+        let is_admitted = account.level_max().is_none_or(|most| before.saturating_add(amount) <= most);
+        if !is_admitted {
+            account.used.fetch_sub(amount, Relaxed);
+        }
+        account.note(is_admitted)
+    }
+
+    /// The key of the first resource in `among` that has refused a request, and clears that mark. Lets a caller that
+    /// only sees a quota error log which limit was reached.
+    pub fn take_refusal(&self, among: &[Resource]) -> Option<&'static Setting> {
+        among.iter().find(|one| self.of(**one).has_refused.swap(false, Relaxed)).map(|one| one.setting())
+    }
+
+    /// Replaces `counted` with `held` in a level, ignoring the limit. For usage that can only be measured afterwards.
+    pub fn recount(&self, resource: Resource, counted: u64, held: u64) {
+        debug_assert!(!resource.is_rate());
+        replace(&self.of(resource).used, counted, held);
+    }
+
+    /// Gives back `amount` of a level.
+    pub fn release(&self, resource: Resource, amount: u64) {
+        debug_assert!(!resource.is_rate());
+        self.of(resource).used.fetch_sub(amount, Relaxed);
+    }
+
+    /// Spends `amount` of a rate, or returns false and spends nothing. An empty bucket takes any amount.
+    pub fn spend(&self, resource: Resource, amount: u64, now: Instant) -> bool {
+        debug_assert!(resource.is_rate());
+        spend(self.of(resource), amount, now)
+    }
+
+    /// Spends `amount` of a rate, even beyond its limit. The next client must then wait for it.
+    #[inline]
+    pub fn charge(&self, resource: Resource, amount: u64, now: Instant) {
+        let account = self.of(resource);
+        if let Some(rate) = account.rate() {
+            account.owed(rate, 0, now);
+            account.charge(amount, now);
+        }
+    }
+
+    /// As [`Self::charge`], unless the rate is exceeded by [`RATE_DEBT_MAX`] already.
+    #[inline]
+    pub fn borrow(&self, resource: Resource, amount: u64, now: Instant) -> bool {
+        let account = self.of(resource);
+        let Some(rate) = account.rate() else { return true };
+        let is_admitted = account.owed(rate, 0, now) < RATE_DEBT_MAX;
+        if is_admitted {
+            account.charge(amount, now);
+        }
+        account.note(is_admitted)
+    }
+
+    /// How long it takes until the bucket of a rate has room again. `None` if it has room.
+    fn wait(&self, resource: Resource, now: Instant) -> Option<Duration> {
+        let account = self.of(resource);
+        let rate = account.rate()?;
+        let wait = account.owed(rate, 1, now).checked_sub(Duration::from_secs(1)).filter(|wait| !wait.is_zero());
+        let wait = wait.filter(|_| account.debt.load(Relaxed) > 0);
+        account.note(wait.is_none());
+        wait
+    }
+
+    /// Whether [`Self::publish_wait`] and [`Self::subscribe_wait`] are worth asking.
+    #[inline]
+    pub fn slows_clients(&self) -> bool {
+        self.slows_clients.load(Relaxed)
+    }
+
+    /// How long the next PUBLISH must wait, and for which rate.
+    pub fn publish_wait(&self, is_retained: bool, now: Instant) -> Option<(Duration, Resource)> {
+        self.longest_wait(if is_retained { &PUBLISH_RATES } else { &PUBLISH_RATES[..3] }, now)
+    }
+
+    /// The same for the next SUBSCRIBE.
+    pub fn subscribe_wait(&self, now: Instant) -> Option<(Duration, Resource)> {
+        self.longest_wait(&LOOKUP_RATES, now)
+    }
+
+    fn longest_wait(&self, rates: &[Resource], now: Instant) -> Option<(Duration, Resource)> {
+        rates.iter().filter_map(|&rate| Some((self.wait(rate, now)?, rate))).max_by_key(|(wait, _)| *wait)
+    }
+
+    /// Counts a login whose check is costly, at the rate of CONNECTs. It has a bucket of its own, so that wrong
+    /// passwords do not keep out clients that need no costly check.
+    pub fn logins(&self, now: Instant) -> bool {
+        spend(&self.logins, 1, now)
+    }
+
+    /// Replaces `counted` with `held` in the memory of subscriptions and their routes.
+    pub fn recount_filters(&self, counted: u64, held: u64) {
+        replace(&self.filter_bytes, counted, held);
+    }
+
+    /// Replaces `counted` with `held` in the part of the session memory that waits to be sent.
+    pub fn recount_unsent(&self, counted: u64, held: u64) {
+        replace(&self.unsent_bytes, counted, held);
+    }
+
+    /// The memory of retained messages, persistent sessions without their queues, and subscriptions.
+    pub fn resting_bytes(&self) -> u64 {
+        let sessions = self.used(Resource::TotalPersistentSessions) * INBOX_OVERHEAD_BYTES;
+        self.used(Resource::TotalRetainMessageSpaceBytes) + sessions + self.filter_bytes.load(Relaxed)
+    }
+
+    /// The bytes of queued and retained messages.
+    pub fn stored_bytes(&self) -> u64 {
+        self.used(Resource::TotalPersistentSessionSpaceBytes) + self.used(Resource::TotalRetainMessageSpaceBytes)
+    }
+
+    /// Whether the session memory is at `percent` of its limit, and unsent messages alone at `unsent_percent`.
+    #[inline]
+    pub fn is_memory_at(&self, percent: u64, unsent_percent: u64) -> bool {
+        let account = self.of(Resource::TotalSessionMemoryBytes);
+        let Some(most) = account.level_max() else { return false };
+        let is_at = |bytes: &AtomicU64, percent| bytes.load(Relaxed) * 100 >= most.saturating_mul(percent);
+        !account.note(!is_at(&account.used, percent) || !is_at(&self.unsent_bytes, unsent_percent))
+    }
+
+    /// Whether the session memory, together with that of subscriptions and routes, leaves room for a subscription.
+    pub fn has_memory_for_filter(&self) -> bool {
+        let account = self.of(Resource::TotalSessionMemoryBytes);
+        let held = account.used.load(Relaxed) + self.filter_bytes.load(Relaxed);
+        account.note(account.level_max().is_none_or(|most| held < most))
+    }
+
+    /// The steps that recent searches for the receivers of a topic have taken. 0 if they were cheap.
+    #[inline]
+    pub fn match_steps(&self) -> u32 {
+        self.match_steps.load(Relaxed)
+    }
+
+    /// Takes note of such a search. The figure rises at once, and falls slowly.
+    pub fn note_match(&self, steps: usize) {
+        const CHEAP_STEPS: u32 = 256;
+        let before = self.match_steps();
+        let steps = u32::try_from(steps).unwrap_or(u32::MAX).max(before - before / 8);
+        if steps >= CHEAP_STEPS || before != 0 {
+            self.match_steps.store(if steps < CHEAP_STEPS { 0 } else { steps }, Relaxed);
+        }
+    }
+}
+
+fn spend(account: &Account, amount: u64, now: Instant) -> bool {
+    let Some(rate) = account.rate() else { return true };
+    let is_admitted = account.owed(rate, amount, now) <= Duration::from_secs(1) || account.debt.load(Relaxed) == 0;
+    if is_admitted {
+        account.charge(amount, now);
+    }
+    account.note(is_admitted)
+}
+
+fn replace(counter: &AtomicU64, counted: u64, held: u64) {
+    if held != counted {
+        counter.fetch_add(held.wrapping_sub(counted), Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CONNECTS: Resource = Resource::TotalConnectPerSecond;
+    const INBOUND: Resource = Resource::TotalInboundBytesPerSecond;
+
+    fn at(ms: u64) -> Instant {
+        Instant::from_micros(1_700_000_000_000_000 + ms * 1_000)
+    }
+
+    #[test]
+    fn a_level_is_refused_at_its_limit_and_free_again_after_release() {
+        let quota = Quota::new(&QuotaLimits { total_connections: 2, ..QuotaLimits::default() });
+        assert!(quota.acquire(Resource::TotalConnections, 2));
+        assert!(!quota.acquire(Resource::TotalConnections, 1));
+        assert_eq!(quota.used(Resource::TotalConnections), 2);
+        quota.release(Resource::TotalConnections, 1);
+        assert!(quota.acquire(Resource::TotalConnections, 1));
+        assert!(quota.acquire(Resource::TotalRetainTopics, 1 << 40), "no limit is no limit");
+    }
+
+    #[test]
+    fn a_rate_admits_a_burst_of_one_second_and_then_its_rate_however_often_it_is_asked() {
+        let quota = Quota::new(&QuotaLimits { total_connect_per_second: 5, ..QuotaLimits::default() });
+        assert_eq!((0..9).filter(|_| quota.spend(CONNECTS, 1, at(0))).count(), 5);
+        assert_eq!((1..=10_000).filter(|&ms| quota.spend(CONNECTS, 1, at(ms))).count(), 50);
+    }
+
+    #[test]
+    fn more_than_a_seconds_worth_passes_and_the_next_waits_for_it() {
+        let quota = Quota::new(&QuotaLimits { total_inbound_bytes_per_second: 1_000, ..QuotaLimits::default() });
+        assert!(quota.spend(INBOUND, 4_999, at(0)));
+        assert_eq!(quota.publish_wait(false, at(1_000)), Some((Duration::from_secs(3), INBOUND)));
+        assert_eq!(quota.publish_wait(false, at(4_000)), None);
+        assert!(quota.borrow(INBOUND, 20_000, at(4_000)) && !quota.borrow(INBOUND, 1, at(4_000)));
+    }
+
+    #[test]
+    fn a_node_keeps_to_its_part_of_a_divided_limit() {
+        let limits = QuotaLimits {
+            total_connections: 10,
+            total_connect_per_second: 1,
+            total_retain_topics: 10,
+            ..QuotaLimits::default()
+        };
+        let quota = Quota::new(&limits);
+        quota.divide(Some(4));
+        let room = |level| (0..20).filter(|_| quota.acquire(level, 1)).count();
+        assert_eq!([Resource::TotalConnections, Resource::TotalRetainTopics].map(room), [2, 10]);
+        assert_eq!((0..12_000).filter(|&ms| quota.spend(CONNECTS, 1, at(ms))).count(), 3);
+        assert_eq!([(); 2].map(|()| quota.take_demand(CONNECTS)), [true, false]);
+        quota.set_part(Resource::TotalConnections, 5);
+        quota.divide(Some(4));
+        assert_eq!(room(Resource::TotalConnections), 3);
+        quota.divide(None);
+        assert_eq!(room(Resource::TotalConnections), 5);
+    }
+
+    #[test]
+    fn the_cost_of_matching_rises_at_once_and_fades() {
+        let quota = Quota::default();
+        quota.note_match(8_000);
+        quota.note_match(1);
+        assert_eq!(quota.match_steps(), 7_000);
+        (0..30).for_each(|_| quota.note_match(1));
+        assert_eq!(quota.match_steps(), 0);
+    }
+}
