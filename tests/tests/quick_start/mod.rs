@@ -1,5 +1,5 @@
-//! Runs the commands of README and "Getting started" in order, isolated in Linux namespaces. Only cargo is skipped,
-//! because the programs are already built.
+//! Runs the commands of README, "Getting started" and "Tenants" in order, isolated in Linux namespaces. Only cargo is
+//! skipped, because the programs are already built.
 
 use super::parts;
 use super::sources::root;
@@ -34,8 +34,8 @@ fn machine() -> Option<Command> {
     works.then(machine)
 }
 
-/// Types all commands of a page, with its configuration as node.toml, and returns what was to be seen.
-fn follow(page: &str) -> Option<String> {
+/// Types `first`, and then all commands of a page, with its configuration as node.toml. Returns what was to be seen.
+fn follow(page: &str, first: &str) -> Option<String> {
     let mut machine = machine()?;
     let text = fs::read_to_string(root().join(page)).expect("there is such a page");
     let (_, blocks) = parts(&text);
@@ -47,7 +47,8 @@ fn follow(page: &str) -> Option<String> {
     let dir = fresh_dir("Erste Schritte für alle");
     let write = |name: &str, text: &str| fs::write(dir.join(name), text).expect("the directory is ours");
     write("node.toml", &all("toml"));
-    write("typed", &all("sh"));
+    write("typed", &format!("{first}\n{}", all("sh")));
+    write("heard", "");
     symlink(root().join("tests/tests/quick_start/terminal.sh"), dir.join("cargo")).expect("the directory is ours");
     fs::create_dir(dir.join("scripts")).expect("the directory is ours");
     fs::copy(root().join("scripts/cluster.sh"), dir.join("scripts/cluster.sh")).expect("the directory is ours");
@@ -64,7 +65,7 @@ fn follow(page: &str) -> Option<String> {
 
 #[test]
 fn the_readme_leads_to_a_first_message() {
-    let Some(seen) = follow("README.md") else { return };
+    let Some(seen) = follow("README.md", "") else { return };
     assert!(seen.lines().any(|line| line == "greetings/world hello"), "{seen}");
 }
 
@@ -78,9 +79,25 @@ fn getting_started_works_as_typed() {
         bifro_tests::skip("a network for each node needs root");
         return;
     }
-    let Some(seen) = follow("docs/getting-started.md") else { return };
+    let Some(seen) = follow("docs/getting-started.md", "") else { return };
     let messages = ["greetings/world hello", "greetings/world hello from node 1", "for later", "state off"];
     for message in messages.into_iter().chain(["greetings/world still here"]) {
         assert!(seen.lines().any(|line| line == message), "{message:?} was not to be seen:\n{seen}");
     }
+}
+
+#[test]
+fn a_customers_life_works_as_typed() {
+    const PAGE: &str = "docs/tenants.md";
+    let Some(seen) = follow(PAGE, r#"cargo build --release; PATH="$PWD/target/release:$PATH""#) else { return };
+    let text = fs::read_to_string(root().join(PAGE)).expect("there is such a page");
+    let shown = parts(&text).1.into_iter().filter(|(language, _)| *language == "text").flat_map(|(_, lines)| lines);
+    let mut lines = seen.lines();
+    for expected in shown.chain(["tenants deleted: 1", "exit code 3"]) {
+        assert!(lines.any(|line| line == expected), "{expected:?} was not to be seen in its place:\n{seen}");
+    }
+    assert!(seen.lines().any(|line| line == "users added: 2, changed: 0"), "{seen}");
+    // Midnight may divide the messages between two rows.
+    let received = seen.lines().filter_map(|line| line.split_once(",acme,")?.1.split(',').next()?.parse::<u64>().ok());
+    assert_eq!(received.sum::<u64>(), 3, "{seen}");
 }
