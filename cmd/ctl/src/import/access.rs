@@ -2,10 +2,11 @@
 //!
 //! mosquitto can have a password file and an ACL for each listener. A node has one of each, and its rules can tell
 //! anonymous clients from users but not one listener from another. Files are therefore never merged: the first one
-//! wins, and a listener that needs another is left out.
+//! wins, and a listener that needs another is left out. The dynamic security plugin wins over files.
 
 use super::acl::{self, Acl};
 use super::conf::{Conf, Section};
+use super::dynamic::{self, Accounts, Plugin};
 use super::listener::Listener;
 use super::passwords::{self, Passwords};
 use super::plugins::Plugins;
@@ -34,6 +35,14 @@ const CONFLICT: &str = "listener left out: its users or ACL differ from another 
                         each; give both the same files and import again, or run a second node";
 const NARROWED: &str = "this listener had no ACL and now shares that of another; add rules for its clients to acl.conf";
 const DOLLAR: &str = "this listener had no ACL and now gets `allow all #`; add rules to acl.conf for any `$` topics";
+const NOT_DYNAMIC: &str = "listener left out: the users and rules of dynamic security would apply to it too; give all \
+                           listeners the same plugin and use_username_as_clientid, or run a second node";
+const STRANGERS: &str = "listener left out: here defaultACLAccess would also apply to certificates that name no user; \
+                         move the default access into a role and import again";
+
+/// Without it, a node would allow everything until its rules are imported.
+const CLOSED: &str = "# Keep this file: with it, what no rule allows is denied. See also `bifroctl rules`.\n\
+                      deny all $CONTROL/#\n";
 
 /// The access settings of one listener. The default admits nobody.
 #[derive(Debug, Default)]
@@ -43,6 +52,7 @@ pub(super) struct Access {
     pub(super) user_is_client_id: bool,
     passwords: Option<Passwords>,
     acl: Option<Acl>,
+    dynamic: Option<Plugin>,
 }
 
 /// What the transport of a listener establishes about a client.
@@ -85,11 +95,14 @@ impl Access {
                 acl.replace_client_id_with_user();
             }
         }
-        let names_users = access.acl.as_ref().is_some_and(Acl::names_users);
+        let names_users = access.acl.as_ref().is_some_and(Acl::names_users) || plugins.dynamic_file.is_some();
         locks.extend(subject.filter(|_| identity.is_none() && names_users).map(|line| (line, SUBJECT)));
         if !locks.is_empty() {
             locks.iter().for_each(|(line, advice)| line.note(report, advice));
             return Ok(access);
+        }
+        if let Some(line) = plugins.dynamic_file {
+            access.dynamic = Some(Plugin { at: line.at.clone(), file: conf.resolve(line)? });
         }
         let anonymous = section.boolean("listener_allow_anonymous")?.or(security.boolean("allow_anonymous")?);
         let anonymous = anonymous.unwrap_or(transport == Transport::LocalOnly);
@@ -99,7 +112,7 @@ impl Access {
         access.anonymous = anonymous && !access.user_is_client_id;
         if let Some(line) = security.take("password_file").or(plugins.password_file) {
             access.passwords = Some(passwords::read(&conf.resolve(line)?, report)?);
-        } else if !access.anonymous {
+        } else if !access.anonymous && access.dynamic.is_none() {
             report.note(at, if anonymous { ANY_NAME } else { NOBODY });
         } else if let Some(line) = acl_file.filter(|_| names_users) {
             line.note(report, UNVERIFIED);
@@ -109,7 +122,7 @@ impl Access {
 
     /// A locked listener admits nobody until users are added to its empty password file.
     const fn is_locked(&self) -> bool {
-        !self.anonymous && !self.certificate && self.passwords.is_none()
+        !self.anonymous && !self.certificate && self.passwords.is_none() && self.dynamic.is_none()
     }
 
     const fn has_users(&self) -> bool {
@@ -121,6 +134,7 @@ impl Access {
         let providers = [
             (ProviderKind::Certificate, self.certificate),
             (ProviderKind::PasswordFile, self.passwords.is_some() || self.is_locked()),
+            (ProviderKind::Users, self.dynamic.is_some() && !self.certificate),
             (ProviderKind::Anonymous, self.anonymous),
         ];
         providers.iter().filter(|(_, is_used)| *is_used).map(|(provider, _)| provider.to_string()).collect()
@@ -131,10 +145,31 @@ impl Access {
 pub(super) struct AccessFiles {
     pub(super) passwords: Option<String>,
     pub(super) acl: Option<String>,
+    pub(super) accounts: Option<Accounts>,
 }
 
 /// Chooses the node's files, and removes the listeners on which they would grant more than mosquitto did.
-pub(super) fn merge(listeners: &mut Vec<Listener<'_>>, report: &mut Report) -> AccessFiles {
+pub(super) fn merge(listeners: &mut Vec<Listener<'_>>, report: &mut Report) -> Result<AccessFiles, LoadError> {
+    let dynamic = |Listener { access, .. }: &Listener<'_>| Some((access.dynamic.clone()?, access.user_is_client_id));
+    let Some((plugin, user_is_client_id)) = listeners.iter().find_map(dynamic) else {
+        return Ok(merge_files(listeners, report));
+    };
+    let accounts = dynamic::translate(&plugin, user_is_client_id, report)?;
+    listeners.retain(|Listener { access, at, .. }| {
+        let has_plugin = access.dynamic.as_ref().is_some_and(|own| own.file == plugin.file);
+        let advice = match has_plugin && access.user_is_client_id == user_is_client_id {
+            true if access.certificate && accounts.allows_by_default => STRANGERS,
+            true => return true,
+            false => NOT_DYNAMIC,
+        };
+        report.withdraw(at, NOBODY);
+        report.note(at, advice);
+        false
+    });
+    Ok(AccessFiles { passwords: None, acl: Some(CLOSED.to_owned()), accounts: Some(accounts) })
+}
+
+fn merge_files(listeners: &mut Vec<Listener<'_>>, report: &mut Report) -> AccessFiles {
     let (mut passwords, mut anonymous_acl, mut user_acl) = (None, None, None);
     // A locked listener must not displace one that works.
     listeners.sort_by_key(|listener| listener.access.is_locked());
@@ -171,7 +206,7 @@ pub(super) fn merge(listeners: &mut Vec<Listener<'_>>, report: &mut Report) -> A
         )
     });
     let passwords = passwords.map(|users| users.iter().flat_map(|(user, hash)| [user, ":", hash, "\n"]).collect());
-    AccessFiles { passwords, acl }
+    AccessFiles { passwords, acl, accounts: None }
 }
 
 fn differ<T: PartialEq>(chosen: Option<&T>, wanted: Option<&T>) -> bool {

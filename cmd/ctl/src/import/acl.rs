@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// The only `$SYS` topics to which mosquitto lets clients publish.
-const BRIDGE_STATE: &str = "$SYS/broker/connection/+/state";
+pub(super) const BRIDGE_STATE: &str = "$SYS/broker/connection/+/state";
 
 /// The user name of anonymous clients in our rules.
 const ANONYMOUS: &str = "";
@@ -201,7 +201,7 @@ fn line(permission: Permission, user: Option<&str>, filter: &str) -> String {
     format!("{verdict}{condition} {}\n", quote(filter))
 }
 
-fn quote(word: &str) -> String {
+pub(super) fn quote(word: &str) -> String {
     if word.is_empty() || word.contains(|c: char| c == '"' || c.is_whitespace()) {
         return format!("\"{}\"", word.replace('\\', "\\\\").replace('"', "\\\""));
     }

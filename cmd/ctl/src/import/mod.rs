@@ -9,6 +9,7 @@ mod access;
 mod acl;
 mod advice;
 mod conf;
+mod dynamic;
 mod listener;
 mod node_toml;
 mod passwords;
@@ -39,6 +40,8 @@ pub(super) struct ImportArgs {
 #[derive(Debug, Subcommand)]
 enum ImportCommand {
     /// Write node.toml, acl.conf and passwords from a mosquitto.conf, and list the lines that have no counterpart.
+    ///
+    /// For the dynamic security plugin, also write users.csv and rules.jsonl.
     Mosquitto {
         /// The main configuration file of mosquitto.
         conf: PathBuf,
@@ -64,13 +67,14 @@ impl ImportArgs {
         let conf = Conf::read(conf, map)?;
         let mut report = Report::default();
         let mut listeners = listener::translate(&conf, &mut report)?;
-        let access = access::merge(&mut listeners, &mut report);
-        let settings = settings::translate(&conf, &listeners, &mut report)?;
+        let access = access::merge(&mut listeners, &mut report)?;
+        let settings = settings::translate(&conf, &listeners, access.accounts.as_ref(), &mut report)?;
         advice::report_unused(&conf, &mut report);
         if listeners.is_empty() {
             return Err(CtlError::Usage(format!("no listener can be imported; nothing was written\n{report}")));
         }
-        let files = node_toml::render(&listeners, access, &settings, &report);
+        let has_accounts = access.accounts.is_some();
+        let (files, admin_port) = node_toml::render(&listeners, access, &settings, &report);
         let mut created = Vec::new();
         if let Err(error) = write(out, &files, &mut created).and_then(|()| validate(out)) {
             for path in created {
@@ -82,9 +86,22 @@ impl ImportArgs {
         let names: Vec<_> = created.iter().map(|path| path.display().to_string()).collect();
         write!(console.output, "{report}").map_err(CtlError::output)?;
         let (names, listeners, notes) = (names.join(", "), listeners.len(), report.count());
-        writeln!(console.notes, "wrote {names}; listeners: {listeners}, notes to review: {notes}")
+        let steps = if has_accounts { next_steps(out, admin_port) } else { String::new() };
+        writeln!(console.notes, "wrote {names}; listeners: {listeners}, notes to review: {notes}{steps}")
             .map_err(CtlError::output)
     }
+}
+
+/// The rules come first, so that no user can log in before its rules are in force.
+fn next_steps(dir: &Path, admin_port: u16) -> String {
+    let commands = [("rules", node_toml::RULES), ("users", node_toml::USERS)].map(|(kind, name)| {
+        let mut path = dir.join(name).display().to_string();
+        if !path.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c)) {
+            path = format!("'{}'", path.replace('\'', r"'\''"));
+        }
+        format!("\n  bifroctl {kind} import {path} --url 127.0.0.1:{admin_port}")
+    });
+    format!("\nstart the node, and then run:{}", commands.concat())
 }
 
 fn write(dir: &Path, files: &[OutputFile], created: &mut Vec<PathBuf>) -> Result<(), CtlError> {

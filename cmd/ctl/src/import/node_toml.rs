@@ -10,17 +10,19 @@ use std::path::Path;
 use toml::Value;
 
 pub(super) const NAME: &str = "node.toml";
+pub(super) const USERS: &str = "users.csv";
+pub(super) const RULES: &str = "rules.jsonl";
 
 const PUBLIC: u32 = 0o644;
 const PRIVATE: u32 = 0o600;
 
-/// All output files.
+/// All output files, and the port of the admin endpoint.
 pub(super) fn render(
     listeners: &[Listener<'_>],
     access: AccessFiles,
     settings: &Settings,
     report: &Report,
-) -> Vec<OutputFile> {
+) -> (Vec<OutputFile>, u16) {
     let mut out = Writer::default();
     out.text += "# Imported from mosquitto. `bifro-uring --config node.toml --print-config` shows all other keys.\n";
     for listener in listeners {
@@ -42,6 +44,10 @@ pub(super) fn render(
         out.table("acl");
         out.file("file", OutputFile { name: "acl.conf".to_owned(), text, mode: PUBLIC });
     }
+    if let Some(accounts) = access.accounts {
+        out.files.push(OutputFile { name: RULES.to_owned(), text: accounts.rules, mode: PUBLIC });
+        out.files.push(OutputFile { name: USERS.to_owned(), text: accounts.users, mode: PRIVATE });
+    }
     let port = (ADMIN_PORT..=u16::MAX).find(|port| !out.ports.contains(port)).unwrap_or(0);
     out.table("admin");
     out.key("bind", format!("127.0.0.1:{port}"));
@@ -54,7 +60,7 @@ pub(super) fn render(
         out.text.extend(report.to_string().lines().flat_map(|note| ["# ", note, "\n"]));
     }
     out.files.insert(0, OutputFile { name: NAME.to_owned(), text: out.text, mode: PUBLIC });
-    out.files
+    (out.files, port)
 }
 
 #[derive(Default)]

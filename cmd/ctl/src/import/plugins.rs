@@ -1,5 +1,5 @@
 //! The plugins that apply to a listener. Those of mosquitto 2.1 for passwords and ACLs read the same files as the
-//! options `password_file` and `acl_file`.
+//! options `password_file` and `acl_file`. The dynamic security plugin can be translated only if it decides alone.
 
 use super::conf::{Conf, Directive, Section, split_word};
 use std::path::Path;
@@ -26,7 +26,8 @@ fn name_of(library: &str) -> Option<&str> {
 pub(super) struct Plugins<'c> {
     pub(super) password_file: Option<&'c Directive>,
     pub(super) acl_file: Option<&'c Directive>,
-    /// Unknown plugins, and those that would add a second file of a kind.
+    pub(super) dynamic_file: Option<&'c Directive>,
+    /// Unknown plugins, and those that would add a second source of users or rules.
     pub(super) untranslated: Vec<&'c Directive>,
 }
 
@@ -51,14 +52,18 @@ impl<'c> Plugins<'c> {
         } else {
             (line, line.value.as_str())
         };
+        let has = |option: &str| security.0.iter().any(|other| other.key == option);
+        let has_files = self.password_file.or(self.acl_file).is_some() || has("password_file") || has("acl_file");
         let (option, file) = match name_of(library)? {
             // These restrict nobody's access.
             PERSISTENCE | "mosquitto_sparkplug_aware" => return Some(()),
+            _ if self.dynamic_file.is_some() => return None,
+            "mosquitto_dynamic_security" if !has_files => ("config_file", &mut self.dynamic_file),
             "mosquitto_password_file" => ("password_file", &mut self.password_file),
             "mosquitto_acl_file" => ("acl_file", &mut self.acl_file),
             _ => return None,
         };
-        if file.is_some() || security.0.iter().any(|other| other.key == option) {
+        if file.is_some() || has(option) {
             return None;
         }
         *file = Some(conf.take_plugin_option(declaration, option)?);

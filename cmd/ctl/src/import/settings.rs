@@ -1,6 +1,7 @@
 //! Translates limits, persistence and the log level.
 
 use super::conf::{Conf, Directive, Section};
+use super::dynamic::Accounts;
 use super::listener::Listener;
 use super::plugins;
 use super::report::Report;
@@ -41,17 +42,28 @@ impl Settings {
     }
 }
 
-pub(super) fn translate(conf: &Conf, listeners: &[Listener<'_>], report: &mut Report) -> Result<Settings, LoadError> {
+pub(super) fn translate(
+    conf: &Conf,
+    listeners: &[Listener<'_>],
+    accounts: Option<&Accounts>,
+    report: &mut Report,
+) -> Result<Settings, LoadError> {
     let (mut settings, global) = (Settings::default(), &conf.global);
     let persists = global.boolean("persistence")?.unwrap_or(false) || plugins::persists(conf);
-    settings.set("store", "durability", if persists { "fsync" } else { "volatile" });
+    // A volatile node would forget its users at a restart.
+    settings.set("store", "durability", if persists || accounts.is_some() { "fsync" } else { "volatile" });
     settings.set("node", "data_dir", "data");
     settings.set(TENANTS, "qos0_queue_offline", global.boolean("queue_qos0_messages")?.unwrap_or(false));
     if let Some(available) = global.boolean("retain_available")? {
         settings.set(TENANTS, "retain_enabled", available);
     }
-    // use_username_as_clientid exists to keep users from taking over each other's sessions.
-    let by_user = listeners.iter().any(|listener| listener.access.user_is_client_id);
+    if let Some(accounts) = accounts {
+        settings.set(TENANTS, "partial_subscription_enabled", accounts.partial_subscriptions);
+        settings.set(TENANTS, "shared_subscription_enabled", accounts.shared_subscriptions);
+    }
+    // use_username_as_clientid and fixed client ids exist to keep users from taking over each other's sessions.
+    let by_user = listeners.iter().any(|listener| listener.access.user_is_client_id)
+        || accounts.is_some_and(|accounts| accounts.binds_client_ids);
     settings.set(TENANTS, "session_owner", if by_user { "user" } else { "client_id" });
     settings.set(TENANTS, "session_expiry_max_s", u32::MAX);
     if let Some(line) = global.take("persistent_client_expiration") {

@@ -119,7 +119,7 @@ fn observe(addresses: [SocketAddr; 3], cases: &[Case], version: Version) -> BTre
 }
 
 /// Records deliveries up to the next PUBACK or PINGRESP.
-fn await_response(id: &str, client: &mut Client, seen: &mut BTreeSet<String>) -> Reason {
+pub(super) fn await_response(id: &str, client: &mut Client, seen: &mut BTreeSet<String>) -> Reason {
     loop {
         match client.recv().packet() {
             Packet::Publish(publish) => {

@@ -1,6 +1,7 @@
 //! Moving from mosquitto: `bifroctl import mosquitto` and `bifroctl copy retained`.
 
 mod copy;
+mod dynamic;
 mod import;
 mod matrix;
 

@@ -1,0 +1,275 @@
+//! Translates the ACLs of the dynamic security plugin into first-match rules.
+//!
+//! mosquitto delivers a message if one list allows the subscription and another allows the topic. We have one list for
+//! both, so it holds the intersections of their filters. Where that is not exact, an allow is narrowed or a deny is
+//! widened. With first-match rules, neither can grant more.
+
+use super::file::{Acl, Defaults, Role, Source};
+use crate::import::acl::{BRIDGE_STATE, quote};
+use crate::import::report::{Location, Report};
+use bifro_mqtt::topic::{check_filter, filter_covers};
+use bifro_node::auth::LoadError;
+use bifro_node::auth::grant::PATTERN_LIMITS;
+use std::cmp::Reverse;
+
+const UNKNOWN: &str = "ACL left out: mosquitto ignores its acltype too; correct the type and import again";
+const UNSUBSCRIBE: &str = "ACL left out: here every client may unsubscribe; check that no client relies on the ban";
+const CONTROL: &str = "ACL left out: there are no $CONTROL topics; use `bifroctl users` and `bifroctl rules`";
+const SHARED: &str = "ACL left out: here rules apply to the filter after `$share/GROUP/`; allow that filter if needed";
+const LITERAL: &str = "its `%` is literal in mosquitto and would start a placeholder here; rename the topic. %c and %u \
+                       count only as whole levels, not in subscribeLiteral, and in a file of mosquitto 2.1, which has \
+                       the key changeIndex";
+const HIDES: &str = "this ban now withholds all topics of its filter, where mosquitto refused only certain \
+                     subscriptions; if clients need these topics, remove or narrow the rule in rules.jsonl";
+const NO_WILDCARDS: &str = "wildcards cannot be forbidden for one role, so its users lose the subscribe permissions \
+                            with wildcards from this role and later ones, and the default; set allowwildcardsubs to \
+                            true and import again, then see tenant_defaults.wildcard_subscription_enabled";
+const SHADOWS: &str = "here this ban also overrides later permissions for `$` topics; give these a higher priority and \
+                       import again";
+const NO_DOLLAR: &str = "imported without `$` topics, as in mosquitto 2.1; mosquitto 2.0 included them, so add rules \
+                         for those that clients need, such as `allow subscribe $SYS/#`";
+const DEPENDS: &str = "ACL left out in part: whether it overlaps a publishClientReceive ACL depends on %c or %u; add a \
+                       rule with `user=` or `client=` for the clients that need the common topics";
+
+/// An ACL, or the intersection of two.
+#[derive(Clone, Debug)]
+struct Entry {
+    allow: bool,
+    filter: String,
+    at: Location,
+}
+
+impl Entry {
+    /// Here, a leading wildcard matches `$` topics in a deny, but not in an allow.
+    fn reaches_dollar_topics(&self) -> bool {
+        !self.allow && self.filter.starts_with(['+', '#'])
+    }
+
+    /// The topics of this subscribe ACL that `filter` matches too.
+    fn within(&self, filter: &str, report: &mut Report) -> Option<Self> {
+        let is_wild = |level: &str| level.starts_with(['+', '#']);
+        let dollar_topics_are_hidden = filter.starts_with('$') && self.allow && is_wild(&self.filter);
+        if dollar_topics_are_hidden || self.filter.starts_with('$') && is_wild(filter) {
+            return None;
+        }
+        let (mut own, mut other, mut levels) = (self.filter.split('/'), filter.split('/'), Vec::new());
+        let mut depends_on_names = false;
+        loop {
+            match (own.next(), other.next()) {
+                (None, None) => break,
+                (Some("#"), level) => {
+                    levels.extend(level.into_iter().chain(other));
+                    break;
+                }
+                (level, Some("#")) => {
+                    levels.extend(level.into_iter().chain(own));
+                    break;
+                }
+                (Some("+"), Some(level)) | (Some(level), Some("+")) => levels.push(level),
+                (Some(level), Some(same)) if level == same => levels.push(level),
+                (Some(level), Some(unlike)) if is_placeholder(level) || is_placeholder(unlike) => {
+                    depends_on_names = true;
+                    levels.push(level);
+                }
+                _ => return None,
+            }
+        }
+        if depends_on_names && self.allow {
+            report.note(&self.at, DEPENDS);
+            return None;
+        }
+        Some(Self { filter: levels.join("/"), ..self.clone() }).filter(|entry| !entry.filter.is_empty())
+    }
+}
+
+fn is_placeholder(level: &str) -> bool {
+    matches!(level, "%c" | "%u")
+}
+
+/// What `%c` and `%u` mean in the file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Placeholders {
+    Literal,
+    Replaced,
+    /// With `use_username_as_clientid`.
+    BothForUser,
+}
+
+/// The ACLs of one role, each list in the order in which mosquitto checks it.
+#[derive(Debug)]
+pub(super) struct RoleAcls {
+    send: Vec<Entry>,
+    receive: Vec<Entry>,
+    subscribe: Vec<Entry>,
+    forbids_wildcards: bool,
+    at: Location,
+}
+
+impl RoleAcls {
+    pub(super) fn read(
+        role: &Role,
+        source: &Source,
+        placeholders: Placeholders,
+        report: &mut Report,
+    ) -> Result<Self, LoadError> {
+        let (at, forbids_wildcards) = (source.at(&role.rolename), role.allowwildcardsubs == Some(false));
+        if forbids_wildcards {
+            report.note(&at, NO_WILDCARDS);
+        }
+        let mut lists = Self { send: Vec::new(), receive: Vec::new(), subscribe: Vec::new(), forbids_wildcards, at };
+        let mut acls: Vec<_> = role.acls.iter().map(|acl| (acl.acltype.to_ascii_lowercase(), acl)).collect();
+        // Literals come before patterns, whatever their priority.
+        acls.sort_by_key(|(kind, acl)| (kind != "subscribeliteral", Reverse(acl.priority)));
+        for (kind, acl) in acls {
+            lists.add(&kind, acl, source.at(&acl.topic), placeholders, report)?;
+        }
+        Ok(lists)
+    }
+
+    fn add(
+        &mut self,
+        kind: &str,
+        acl: &Acl,
+        at: Location,
+        placeholders: Placeholders,
+        report: &mut Report,
+    ) -> Result<(), LoadError> {
+        let (topic, is_subscribe) = (&acl.topic.text, kind.starts_with("subscribe"));
+        let list = match kind {
+            "unsubscribeliteral" | "unsubscribepattern" if acl.allow => return Ok(()),
+            "unsubscribeliteral" | "unsubscribepattern" => Err(UNSUBSCRIBE),
+            _ if topic.starts_with("$CONTROL") => Err(CONTROL),
+            _ if topic.starts_with("$share") => Err(SHARED),
+            "publishclientsend" => Ok(&mut self.send),
+            "publishclientreceive" => Ok(&mut self.receive),
+            "subscribeliteral" | "subscribepattern" => Ok(&mut self.subscribe),
+            _ => Err(UNKNOWN),
+        };
+        let Ok(list) = list.inspect_err(|advice| report.note(&at, *advice)) else { return Ok(()) };
+        if check_filter(topic, &PATTERN_LIMITS).is_err() || topic.contains(char::is_control) {
+            return Err(at.error(format!("{topic:?} is not a topic filter; correct it or remove the ACL")));
+        }
+        let placeholders = if kind == "subscribeliteral" { Placeholders::Literal } else { placeholders };
+        let (filter, is_widened) = filter_of(topic, placeholders);
+        if is_widened {
+            let outcome = if acl.allow { "left out" } else { "widened to the whole topic level" };
+            report.note(&at, format!("ACL {outcome}: {LITERAL}"));
+        }
+        if is_subscribe && !acl.allow {
+            report.note(&at, HIDES);
+        } else if kind == "subscribepattern" && placeholders == Placeholders::Literal && topic == "#" {
+            report.note(&at, NO_DOLLAR);
+        }
+        let entry = Entry { allow: acl.allow, filter, at };
+        // mosquitto refuses all other writes to `$SYS`, whatever the file says.
+        let writes_sys = kind == "publishclientsend" && topic.starts_with("$SYS");
+        let entry = if writes_sys { entry.within(BRIDGE_STATE, report) } else { Some(entry) };
+        list.extend(entry.filter(|entry| !(is_widened && entry.allow)));
+        Ok(())
+    }
+
+    pub(super) fn limits_receiving(&self) -> bool {
+        self.receive.iter().any(|entry| !entry.allow)
+    }
+}
+
+/// Our filter for a topic of an ACL, and whether `+` stands for a level that we would misread as a placeholder.
+fn filter_of(topic: &str, placeholders: Placeholders) -> (String, bool) {
+    let mut is_widened = false;
+    let levels = topic.split('/').map(|level| match placeholders {
+        Placeholders::Replaced if is_placeholder(level) => level,
+        Placeholders::BothForUser if is_placeholder(level) => "%u",
+        _ if ["%c", "%u", "%t"].iter().any(|placeholder| level.contains(placeholder)) => {
+            is_widened = true;
+            "+"
+        }
+        _ => level,
+    });
+    (levels.collect::<Vec<_>>().join("/"), is_widened)
+}
+
+/// Our rules for the two actions.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Rules {
+    publish: Vec<Entry>,
+    subscribe: Vec<Entry>,
+}
+
+impl Rules {
+    /// The rules of a client with these roles. The rules [for the defaults](Self::of_defaults) must follow them.
+    pub(super) fn of_roles(roles: &[&RoleAcls], defaults: Defaults, report: &mut Report) -> Self {
+        let (mut subscribe, mut wildcard_ban) = (Vec::new(), None);
+        for role in roles {
+            wildcard_ban = wildcard_ban.or(role.forbids_wildcards.then_some(&role.at));
+            let is_usable =
+                |entry: &&Entry| wildcard_ban.is_none() || !(entry.allow && entry.filter.contains(['+', '#']));
+            subscribe.extend(role.subscribe.iter().filter(is_usable).cloned());
+        }
+        let mut receive: Vec<_> = roles.iter().flat_map(|role| &role.receive).collect();
+        while receive.pop_if(|last| last.allow == defaults.receive).is_some() {}
+        let mut read = Vec::new();
+        for entry in receive {
+            if entry.allow {
+                read.extend(subscribe.iter().filter_map(|other| other.within(&entry.filter, report)));
+            }
+            if !entry.allow || defaults.subscribe && wildcard_ban.is_none() {
+                read.push(entry.clone());
+            }
+        }
+        if defaults.receive {
+            read.extend(subscribe);
+            read.extend(wildcard_ban.filter(|_| defaults.subscribe).map(|at| fixed(false, "#", at)));
+        }
+        let publish = roles.iter().flat_map(|role| role.send.iter().cloned());
+        Self { publish: reachable(publish, report), subscribe: reachable(read, report) }
+    }
+
+    /// What every client may do if no other rule applies.
+    pub(super) fn of_defaults(defaults: Defaults, at: &Location) -> Self {
+        let allow = |is_allowed, filters: [&str; 2]| match is_allowed {
+            true => filters.map(|filter| fixed(true, filter, at)).into(),
+            false => Vec::new(),
+        };
+        Self {
+            publish: allow(defaults.send, ["#", BRIDGE_STATE]),
+            subscribe: allow(defaults.subscribe && defaults.receive, ["#", "$SYS/#"]),
+        }
+    }
+
+    /// The rules of these lists, one list after the other.
+    pub(super) fn chain(lists: &[&Self], report: &mut Report) -> Self {
+        Self {
+            publish: reachable(lists.iter().flat_map(|list| list.publish.iter().cloned()), report),
+            subscribe: reachable(lists.iter().flat_map(|list| list.subscribe.iter().cloned()), report),
+        }
+    }
+
+    /// The lines of the rules. `condition` is empty, or ends with a blank.
+    pub(super) fn render(&self, condition: &str) -> Vec<String> {
+        let publish = self.publish.iter().map(|entry| ("publish", entry));
+        let line = |(action, entry): (&str, &Entry)| {
+            format!("{} {action} {condition}{}", if entry.allow { "allow" } else { "deny" }, quote(&entry.filter))
+        };
+        publish.chain(self.subscribe.iter().map(|entry| ("subscribe", entry))).map(line).collect()
+    }
+}
+
+fn fixed(allow: bool, filter: &str, at: &Location) -> Entry {
+    Entry { allow, filter: filter.to_owned(), at: at.clone() }
+}
+
+/// Leaves out the entries that an earlier one covers.
+fn reachable(entries: impl IntoIterator<Item = Entry>, report: &mut Report) -> Vec<Entry> {
+    let mut kept = Vec::<Entry>::new();
+    for entry in entries {
+        if kept.iter().any(|earlier| filter_covers(&earlier.filter, &entry.filter)) {
+            continue;
+        }
+        if entry.allow && entry.filter.starts_with('$') {
+            let bans = kept.iter().filter(|earlier| earlier.reaches_dollar_topics());
+            bans.for_each(|ban| report.note(&ban.at, SHADOWS));
+        }
+        kept.push(entry);
+    }
+    kept
+}
