@@ -53,9 +53,19 @@ export async function get(path, query = {}) {
   return (await request(path, query, { signal: AbortSignal.timeout(TIMEOUT_MS) })).json();
 }
 
+/** The items of all pages of a list. @param {Path} path @param {Query} [query] @returns {Promise<any[]>} */
+export async function getAll(path, query = {}) {
+  let [items, cursor] = [[], undefined];
+  do {
+    const page = /** @type {any} */ (await get(path, { ...query, limit: 1_000, cursor }));
+    [items, cursor] = [items.concat(page.items), page.next_cursor];
+  } while (cursor);
+  return items;
+}
+
 /**
  * DELETE has its fields in the query, the others in the body.
- * @template {Path} P @template {"post" | "patch" | "delete"} M
+ * @template {Path} P @template {"post" | "put" | "patch" | "delete"} M
  * @param {M} method @param {P} path @param {Record<string, any>} fields
  * @returns {Promise<Reply<P, M>>}
  */

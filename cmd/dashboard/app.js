@@ -9,14 +9,18 @@ import { Client } from "./pages/client.js";
 import { Clients, Sessions } from "./pages/clients.js";
 import { Cluster } from "./pages/cluster.js";
 import { Overview } from "./pages/overview.js";
+import { Plans } from "./pages/plans.js";
 import { Ranges } from "./pages/ranges.js";
 import { Refusals } from "./pages/refusals.js";
 import { Retained } from "./pages/retained.js";
+import { Rules } from "./pages/rules.js";
 import { FirstKey, SignIn } from "./pages/sign-in.js";
 import { Tail } from "./pages/tail.js";
 import { Tenant } from "./pages/tenant.js";
 import { Tenants } from "./pages/tenants.js";
 import { Subscribers } from "./pages/topics.js";
+import { Usage } from "./pages/usage.js";
+import { Users } from "./pages/users.js";
 import { Badge, Brand, Failure, Id, Time } from "./parts/basics.js";
 import { Dialogs } from "./parts/dialog.js";
 import { html, render, useEffect, useErrorBoundary, useLayoutEffect, useMemo, useRef, useState } from "./preact.js";
@@ -24,7 +28,7 @@ import { href, useRoute } from "./route.js";
 import { Live, useLiveStatus } from "./status.js";
 import { visible } from "./text.js";
 
-/** Each page with its section. The first of a section opens it; one without a tab is about a single thing. */
+/** Each page with its section. The first of a section opens it; one with a subject is about a single thing. */
 const PAGES = [
   { name: "overview", section: "Overview", view: Overview },
   { name: "clients", section: "Clients", tab: "Connected", view: Clients },
@@ -35,8 +39,13 @@ const PAGES = [
   { name: "tail", section: "Topics", tab: "Tail and publish", view: Tail },
   { name: "subscribers", section: "Topics", tab: "Subscribers", view: Subscribers },
   { name: "retained", section: "Topics", tab: "Retained", view: Retained },
-  { name: "tenants", section: "Tenants", view: Tenants },
-  { name: "tenant", section: "Tenants", subject: "tenant", view: Tenant },
+  { name: "tenants", section: "Tenants", tab: "All tenants", view: Tenants },
+  { name: "usage", section: "Tenants", tab: "Usage", view: Usage },
+  { name: "plans", section: "Tenants", tab: "Plans", view: Plans },
+  { name: "tenant", section: "Tenants", subject: "tenant", tab: "Summary", view: Tenant },
+  { name: "users", section: "Tenants", subject: "tenant", tab: "Users", view: Users },
+  { name: "rules", section: "Tenants", subject: "tenant", tab: "Rules", view: Rules },
+  { name: "tenant-usage", section: "Tenants", subject: "tenant", tab: "Usage", view: Usage },
   { name: "cluster", section: "Cluster", tab: "Nodes", view: Cluster },
   { name: "ranges", section: "Cluster", tab: "Ranges", view: Ranges },
 ];
@@ -70,10 +79,11 @@ function Guarded({ view, parameters }) {
 
 function Frame({ themes }) {
   const [who, live, { page: name, parameters }] = [useWho(), useLiveStatus(), useRoute()];
-  const pages = PAGES.filter(({ section }) => section !== "Cluster" || !who.tenant);
+  const pages = PAGES.filter(({ name, section }) => !who.tenant || (section !== "Cluster" && name !== "plans"));
   const page = pages.find((one) => one.name === name) ?? pages[0];
   const subject = page.subject && (parameters[page.subject] ?? "");
-  const identity = JSON.stringify([page.name, page.subject && parameters]);
+  // The other parameters of a page with a tab are filters, and typing in a filter must not move the focus.
+  const identity = JSON.stringify([page.name, page.tab ? subject : page.subject && parameters]);
   const [heading, shown] = [useRef(/** @type {HTMLElement | null} */ (null)), useRef(identity)];
   useEffect(() => {
     document.title = `${subject ? visible(subject) : page.section} · bifro-uring`;
@@ -81,10 +91,11 @@ function Frame({ themes }) {
     if (shown.current !== identity) heading.current?.focus();
     shown.current = identity;
   }, [identity]);
-  const link = (one, text, isHere) =>
-    html`<a href=${href(one.name)} aria-current=${isHere ? "page" : undefined}>${text}</a>`;
+  const to = (one) => href(one.name, one.subject && subject ? { [one.subject]: subject } : {});
+  const link = (one, text, isHere) => html`<a href=${to(one)} aria-current=${isHere ? "page" : undefined}>${text}</a>`;
   const sections = pages.filter((one, index) => one.section !== pages[index - 1]?.section);
-  const tabs = page.tab && pages.filter((one) => one.tab && one.section === page.section);
+  const tabs =
+    page.tab && pages.filter((one) => one.tab && one.section === page.section && one.subject === page.subject);
   // The same node spares a page its rendering at each status, unless it shows the status.
   const content = useMemo(
     () => html`<${Guarded} key=${identity} view=${page.view} parameters=${parameters} />`,

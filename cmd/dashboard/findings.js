@@ -96,7 +96,8 @@ function* ofRanges(status, ranges) {
 function* ofTenants(status) {
   const full = status.quotas.filter(({ used, limit }) => quotaTone(used, limit) !== "good");
   for (const { tenant, key, node, used, limit } of full.slice(0, EACH_MAX)) {
-    const where = status.by_node.length + status.unanswered.length > 1 ? ` on node ${short(node)}` : "";
+    const isOfOneNode = node !== "all" && status.by_node.length + status.unanswered.length > 1;
+    const where = isOfOneNode ? ` on node ${short(node)}` : "";
     const use = `${share(key, used, limit)}${where}`;
     const text = html`
       Tenant <${Id} text=${tenant} /> is ${used >= limit ? "at" : "near"} its quota of ${words(key)}: ${use}

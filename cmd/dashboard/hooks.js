@@ -7,11 +7,12 @@ const ROLES = ["viewer", "operator", "admin"];
 
 export const Who = createContext(/** @type {Schema<"Principal">} */ ({}));
 
-/** The key that is signed in, and what it may do. */
+/** The key that is signed in, and what it may do. `mayManage` is about users and rules, also of its own tenant. */
 export function useWho() {
   const who = useContext(Who);
   const mayOperate = ROLES.indexOf(who.role) >= ROLES.indexOf("operator");
-  return { ...who, mayOperate, mayAdminister: who.role === "admin" && !who.tenant };
+  const mayManage = who.role === "admin";
+  return { ...who, mayOperate, mayManage, mayAdminister: mayManage && !who.tenant };
 }
 
 export function useIsVisible() {

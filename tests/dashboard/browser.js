@@ -95,8 +95,8 @@ export class Tab {
     await Promise.all([this.sees(outcome, this.page.locator(".toast")), this.button(verb, dialog).click()]);
   }
 
-  async download() {
-    const [file] = await Promise.all([this.page.waitForEvent("download"), this.button("Download CSV").first().click()]);
+  async download(button = "Download CSV") {
+    const [file] = await Promise.all([this.page.waitForEvent("download"), this.button(button).first().click()]);
     return readFileSync(await file.path(), "utf8");
   }
 

@@ -36,7 +36,7 @@ function passwordLine(user) {
   return `${user}:$6$${salt.toString("base64")}$${createHash("sha512").update(PASSWORD).update(salt).digest("base64")}\n`;
 }
 
-const configuration = (port, seeds) => `
+const configuration = (port, seeds, auth) => `
 [node]
 pin = false
 cores = 1
@@ -55,7 +55,7 @@ bind = "127.0.0.1:${port}"
 [[listener]]
 protocol = "tcp"
 bind = "127.0.0.1:${port + 1}"
-auth = ["password_file", "anonymous"]
+auth = ${JSON.stringify(auth)}
 [auth.password_file]
 path = "../passwords"
 [log.events]
@@ -71,8 +71,8 @@ export class Cluster {
   /** An admin's key, once there is one. */
   key = "";
 
-  /** @param {string} program @param {string} logs a directory */
-  constructor(program, logs) {
+  /** @param {string} program @param {string} logs a directory @param {string[]} auth providers of the listeners */
+  constructor(program, logs, auth = ["password_file", "anonymous"]) {
     // Below the ports that the kernel gives to clients.
     const base = 20_000 + 100 * randomInt(100);
     const ports = [base, base + 30, base + 60];
@@ -88,6 +88,7 @@ export class Cluster {
         configuration(
           port,
           ports.map((other) => `127.0.0.1:${other + 2}`),
+          auth,
         ),
       );
       const child = spawn(program, ["--config", "node.toml"], { cwd, stdio: ["ignore", log, log] });

@@ -3,12 +3,12 @@
 import assert from "node:assert/strict";
 import { fork } from "node:child_process";
 import { once } from "node:events";
-import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { Tab, launch } from "./browser.js";
-import { Cluster, PATIENCE_MS, until } from "./cluster.js";
+import { Cluster, until } from "./cluster.js";
 import { CROWD, HOSTILE, HOSTILE_TENANT, HOSTILE_USER, MARKUP, QUOTA, RESTLESS, WANTED } from "./names.js";
+import { story } from "./story.js";
 
 const [program, artifacts] = process.argv.slice(2);
 /** For how long the cost of an open page is measured. */
@@ -25,33 +25,7 @@ const isLoaded = once(load, "message");
 const tab = await Tab.open(browser, home.url, artifacts);
 const { page } = tab;
 const dialog = page.getByRole("dialog");
-let hasFailed = false;
-
-/** A test after which the page must have no fault. After a failure the rest would only wait in vain. */
-function step(name, /** @type {(context: import("node:test").TestContext) => Promise<unknown>} */ run) {
-  return test(name, { skip: hasFailed, timeout: 8 * PATIENCE_MS }, async (context) => {
-    hasFailed = true;
-    await run(context)
-      .catch(async (error) => {
-        await tab.shoot("failure");
-        throw error;
-      })
-      .finally(() => tab.faults.forEach((fault) => context.diagnostic(fault)));
-    assert.deepEqual(tab.faults, []);
-    tab.forget();
-    hasFailed = false;
-  });
-}
-
-/** Another person, with a new key. */
-async function guest(name, role, tenant) {
-  const { id, key } = await cluster.call("POST", "/keys", { name, role, tenant });
-  const other = await Tab.open(browser, home.url, artifacts);
-  await other.go();
-  await other.signIn(key);
-  await other.card("Health").waitFor();
-  return { other, id, key };
-}
+const { step, guest } = story(cluster, browser, tab);
 
 await step("a browser gets the page under a strict policy, and a program the routes", async () => {
   assert.match(await (await fetch(home.url)).text(), /^bifro-uring .*\/metrics/s);

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Tests the dashboard in headless Chromium, against three nodes with 10,000 clients. Needs Node.js and `chromium`.
+# Tests the dashboard in headless Chromium, against three nodes. Needs Node.js and `chromium`.
+# Usage: run.sh [tenants] [dashboard]. The first test manages tenants, and the second has 10,000 clients. Default: both.
 #
 #   BIFRO_BINARIES     where bifro-uring is (default: target/release)
 #   BIFRO_ARTIFACTS    screenshots and logs go to `dashboard` in it (default: target/artifacts)
@@ -11,8 +12,13 @@ cd "$(dirname "$0")/../.."
 program=$(realpath "${BIFRO_BINARIES:-target/release}/bifro-uring")
 artifacts=$(realpath -m "${BIFRO_ARTIFACTS:-target/artifacts}/dashboard")
 rm -rf "$artifacts"
-mkdir -p "$artifacts"
 tests/dashboard/install.sh
 ulimit -n "$(ulimit -Hn)"
 echo "screenshots and logs: $artifacts"
-exec node --test-reporter=spec tests/dashboard/dashboard.test.js "$program" "$artifacts"
+(($#)) || set -- tenants dashboard
+status=0
+for name; do
+    mkdir -p "$artifacts/$name"
+    node --test-reporter=spec "tests/dashboard/$name.test.js" "$program" "$artifacts/$name" || status=1
+done
+exit "$status"

@@ -3,7 +3,7 @@
 import { send } from "../api.js";
 import { words } from "../format.js";
 import { useWho } from "../hooks.js";
-import { Field, Id, Time, tenantLink } from "../parts/basics.js";
+import { Badge, Field, Id, Time, tenantLink } from "../parts/basics.js";
 import { ask, outcome } from "../parts/dialog.js";
 import { List, TenantSearch } from "../parts/list.js";
 import { html, useState } from "../preact.js";
@@ -94,7 +94,10 @@ export function Bans({ parameters }) {
     columns.push({
       name: "Action",
       style: "w1",
-      cell: (row) => html`<button onClick=${() => askToLift(row, reload)}>Lift</button>`,
+      cell: (row) =>
+        row.locked && who.tenant
+          ? html`<${Badge} tone="plain">locked<//>`
+          : html`<button onClick=${() => askToLift(row, reload)}>Lift</button>`,
     });
   return html`
     <div class="card">

@@ -1,4 +1,4 @@
-// One tenant: its figures, quotas, busiest clients and settings.
+// One tenant: its state, figures, quotas, busiest clients and settings.
 
 import { send } from "../api.js";
 import { quotaTone } from "../findings.js";
@@ -10,6 +10,7 @@ import { Table } from "../parts/table.js";
 import { html, useState } from "../preact.js";
 import { href } from "../route.js";
 import { MEASURES } from "./clients.js";
+import { Lifecycle } from "./lifecycle.js";
 
 const POLL_MS = 5_000;
 /** A ranking reads every client twice. */
@@ -19,12 +20,13 @@ const SOURCES = {
   api: "the API",
   webhook: "the webhook",
   tenant: "[tenant.NAME]",
+  plan: "the plan",
   tenant_defaults: "[tenant_defaults]",
   default: "default",
 };
 
 /** The keys for which 0 is no limit. */
-const UNLIMITED_AT_ZERO = /^quota\.|^publish_rate_max$|_per_s_max$|_fanout_|^retained_match/;
+const UNLIMITED_AT_ZERO = /^quota\.|^(publish_rate|users)_max$|_per_s_max$|_fanout_|^retained_match/;
 
 /** @param {Pick<Schema<"Setting">, "key" | "value">} setting */
 function shown({ key, value }) {
@@ -129,11 +131,13 @@ function TopTalkers({ tenant }) {
   `;
 }
 
-/** @type {import("../parts/table.js").Column<any>[]} */
-const QUOTA_COLUMNS = [
+/** @param {Schema<"Setting">[]} settings @returns {import("../parts/table.js").Column<any>[]} */
+const quotaColumns = (settings) => [
   { name: "Quota", cell: (row) => words(row.key) },
   {
-    name: "Highest usage on one node",
+    name: settings.some(({ key, value }) => key === "quota_scope" && value === "cluster")
+      ? "Usage on all nodes"
+      : "Highest usage on one node",
     cell: ({ key, used, value }) =>
       html`<${QuotaUse} name=${key} used=${used} limit=${value} tone=${quotaTone(used, value)} />`,
   },
@@ -171,13 +175,15 @@ export function Tenant({ parameters: { tenant } }) {
     },
   ];
   const quotas = settings.filter(({ key, value }) => key.startsWith("quota.") && value !== 0);
+  const columns = quotaColumns(settings);
   return html`
     <${Failure} problem=${problem} />
     <${Unanswered} of=${unanswered} />
+    <${Lifecycle} details=${answer} onDone=${reload} />
     <${Tiles} tiles=${tiles} />
     <div class="columns">
       <${Card} title="Quotas">
-        <${Table} label="Quota usage" columns=${QUOTA_COLUMNS} rows=${quotas} empty="This tenant has no quotas." />
+        <${Table} label="Quota usage" columns=${columns} rows=${quotas} empty="This tenant has no quotas." />
       <//>
       <${TopTalkers} tenant=${name} />
     </div>

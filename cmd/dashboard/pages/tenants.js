@@ -1,27 +1,31 @@
 // All tenants, and the quotas that are fullest.
 
 import { quotaTone } from "../findings.js";
-import { bytes, count, short, words } from "../format.js";
-import { Card, QuotaUse, tenantLink } from "../parts/basics.js";
+import { bytes, number, short, words } from "../format.js";
+import { useWho } from "../hooks.js";
+import { Card, Id, QuotaUse, tenantLink } from "../parts/basics.js";
 import { List } from "../parts/list.js";
 import { Table } from "../parts/table.js";
 import { html } from "../preact.js";
 import { useLive } from "../status.js";
+import { askToCreate, stateBadge } from "./lifecycle.js";
 
-const figure = (name, field, unit, style = "minor") => ({
+export const figure = (name, field, unit, style = "minor") => ({
   name,
   style: `w2 number ${style}`,
   cell: (row) => unit(row[field]),
   order: (row) => row[field],
 });
-const counted = (noun) => (value) => count(value, noun);
 
 const COLUMNS = [
   { name: "Tenant", style: "w3", cell: (row) => tenantLink(row.name), order: (row) => row.name },
-  figure("Connected", "clients", counted("client"), ""),
-  figure("Persistent", "sessions", counted("session")),
+  { name: "State", style: "w2", cell: stateBadge, order: (row) => row.state },
+  { name: "Plan", style: "w2 minor", cell: (row) => html`<${Id} text=${row.plan} />`, order: (row) => row.plan ?? "" },
+  figure("Users", "users", number),
+  figure("Clients", "clients", number, ""),
+  figure("Sessions", "sessions", number),
   figure("Queued", "queued_bytes", bytes),
-  figure("Retained", "retained", counted("message")),
+  figure("Retained", "retained", number),
   figure("Total received", "bytes_received", bytes),
   figure("Total sent", "bytes_sent", bytes),
 ];
@@ -39,7 +43,7 @@ const QUOTA_COLUMNS = [
   { name: "On node", style: "w1 minor", cell: (row) => short(row.node) },
 ];
 
-const flattened = (items) => items.map(({ name, figures }) => ({ name, ...figures }));
+const flattened = (items) => items.map(({ figures, ...tenant }) => ({ ...tenant, ...figures }));
 
 function Quotas() {
   return html`
@@ -53,9 +57,12 @@ function Quotas() {
   `;
 }
 
-export const Tenants = () => html`
-  <${Card} title="Highest quota usage"><${Quotas} /><//>
-  <${Card} title="All tenants">
-    <${List} path="/tenants" query=${{}} noun="tenant" columns=${COLUMNS} select=${flattened} />
-  <//>
-`;
+export function Tenants() {
+  const create = useWho().mayAdminister && html`<button onClick=${askToCreate}>Create a tenant</button>`;
+  return html`
+    <${Card} title="Highest quota usage"><${Quotas} /><//>
+    <${Card} title="All tenants" actions=${create}>
+      <${List} path="/tenants" query=${{}} noun="tenant" columns=${COLUMNS} select=${flattened} />
+    <//>
+  `;
+}

@@ -90,7 +90,7 @@ export const Field = ({ label, children, wide = false }) =>
   html`<label class="field ${wide ? "wide" : ""}"><span>${label}</span>${children}</label>`;
 
 /** A parameter of the page, which follows what is typed. */
-export function Search({ label, name, parameters, placeholder = "", wide = false, list = undefined }) {
+export function Search({ label, name, parameters, type = "search", placeholder = "", wide = false, list = undefined }) {
   const [value, input] = [parameters[name] ?? "", useRef(/** @type {HTMLInputElement | null} */ (null))];
   const typing = useRef({ timer: 0, sent: new Set() }).current;
   // The URL changes when a link is followed, and as an echo of typing, which may have gone on since.
@@ -109,7 +109,7 @@ export function Search({ label, name, parameters, placeholder = "", wide = false
   return html`
     <${Field} label=${label} wide=${wide}>
       <input
-        type="search"
+        type=${type}
         ref=${input}
         spellcheck=${false}
         autocapitalize="off"

@@ -27,7 +27,7 @@ export const notify = (/** @type {string} */ text) =>
 /**
  * Adds to a sentence the nodes that a write has not reached.
  * @param {string} text
- * @param {Schema<"Changed">} changed
+ * @param {Pick<Schema<"Changed">, "unanswered">} changed
  */
 export const outcome = (text, { unanswered }) =>
   unanswered.length

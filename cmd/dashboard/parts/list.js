@@ -1,11 +1,12 @@
 // A list of the API, read by its cursors as one scrolls. The tab holds a bounded part of it, however long it is.
 
-import { encode, get } from "../api.js";
+import { encode, get, getAll } from "../api.js";
 import { count, number } from "../format.js";
 import { useAnswer, useWho } from "../hooks.js";
 import { html, useEffect, useMemo, useState } from "../preact.js";
 import { download, visible } from "../text.js";
 import { Failure, Search, Unanswered } from "./basics.js";
+import { notify } from "./dialog.js";
 import { LongTable, sorted } from "./table.js";
 
 /** Rows that are held at a time. A button leads on to the next ones. */
@@ -57,8 +58,9 @@ class Rows {
  * @param {(items: any[]) => any[]} [_.select] picks or converts items
  * @param {(rows: any[]) => any[]} [_.arrange] makes the rows to show of those
  * @param {unknown} [_.version] another one reads the list again
+ * @param {string} [_.wholeFile] the name of a download that has all rows, not only the loaded ones
  */
-function Listing({ path, query, noun, columns, select = unchanged, arrange = unchanged, version }) {
+function Listing({ path, query, noun, columns, select = unchanged, arrange = unchanged, version, wholeFile }) {
   const [, setChanges] = useState(0);
   const [start, setStart] = useState({ cursor: /** @type {string | undefined} */ (undefined), skipped: 0 });
   const [order, setOrder] = useState(null);
@@ -81,6 +83,8 @@ function Listing({ path, query, noun, columns, select = unchanged, arrange = unc
       : " so far";
   const after = start.skipped ? ` after the first ${number(start.skipped)}` : "";
   const summary = count(found.length, noun) + after + extent;
+  const save = async () => download(wholeFile ?? `${noun}s`, wholeFile ? await getAll(path, query) : found);
+  const report = (problem) => notify(`The download failed: ${problem.message}`);
   return html`
     <div class="list">
       <${Failure} problem=${list.problem} />
@@ -97,7 +101,7 @@ function Listing({ path, query, noun, columns, select = unchanged, arrange = unc
           `
           }
           <button onClick=${() => setStart({ cursor: undefined, skipped: 0 })}>Refresh</button>
-          <button disabled=${!found.length} onClick=${() => download(`${noun}s`, found)}>Download CSV</button>
+          <button disabled=${!found.length} onClick=${() => save().catch(report)}>Download CSV</button>
         </div>
       </div>
       <${LongTable}

@@ -12,7 +12,7 @@ declare global {
   type Schema<Name extends keyof components["schemas"]> = components["schemas"][Name];
   /** A route, without /api/v1. */
   type Path = { [Full in keyof paths]: Full extends `/api/v1${infer Rest}` ? Rest : never }[keyof paths];
-  type Reply<P extends Path, Method extends "get" | "post" | "patch" | "delete" = "get"> = JsonOf<
+  type Reply<P extends Path, Method extends "get" | "post" | "put" | "patch" | "delete" = "get"> = JsonOf<
     paths[`/api/v1${P}`][Method]
   >;
   type Query = Record<string, string | number | boolean | null | undefined>;
