@@ -4,7 +4,7 @@ use crate::{Row, choose};
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::Packet;
 use bifro_tests::client::{AckKind, Client, ConnectOptions};
-use bifro_tests::cluster::{cluster, id, page, wait_for};
+use bifro_tests::cluster::{SECRET, cluster, free_address, id, page, table, wait_for};
 use bifro_tests::{Broker, PATIENCE};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -115,6 +115,20 @@ fn publish(publisher: &mut Client, topic: &str, payload: &[u8]) {
     publisher.publish(topic, payload, QoS::AtLeastOnce, false);
     let answer = publisher.recv_within(PATIENCE).flatten().expect("an answer");
     assert!(matches!(answer.packet(), Packet::PubAck(_)), "{answer:?}");
+}
+
+/// Starts three nodes with one shard each, which may run on any CPU. `config` begins in the table `[node]`.
+pub(crate) fn three_nodes(config: &str, files: &[(&str, &[u8])]) -> Vec<Broker> {
+    let (addresses, files) = ([(); 3].map(|()| free_address()), [files, &[("cluster.secret", SECRET)]].concat());
+    let config = |bind| format!("[node]\npin = false\n{config}{}", table(bind, &addresses, ""));
+    let nodes = Vec::from(addresses.map(|bind| Broker::begin_with(1, &config(bind), &files)).map(Broker::until_ready));
+    for node in &nodes {
+        wait_for(node, &["alive"; 3]);
+        node.wait_for_metric("bifro_links", |up| up == 4.0);
+        node.wait_for_metric("bifro_nodes_unheard", |unheard| unheard == 0.0);
+    }
+    until_led(&nodes);
+    nodes
 }
 
 /// Waits until every range has a leader and all its replicas.

@@ -1,5 +1,6 @@
 //! Pins processes to CPUs, and reads their CPU time.
 
+use bifro_tests::Broker;
 use std::time::Duration;
 
 /// User and system time of a process.
@@ -9,6 +10,11 @@ pub(crate) fn cpu_of(pid: u32) -> Duration {
     let fields: Vec<&str> = stat.rsplit(')').next().expect("a last part").split_whitespace().collect();
     let ticks: u64 = [11, 12].iter().map(|&at| fields[at].parse::<u64>().expect("a number")).sum();
     Duration::from_millis(ticks * 10)
+}
+
+/// User and system time of all these nodes.
+pub(crate) fn cpu_of_all(nodes: &[Broker]) -> Duration {
+    nodes.iter().map(|node| cpu_of(node.pid())).sum()
 }
 
 /// Starts something on CPU 0 and puts this thread on CPU 1, if there are two.

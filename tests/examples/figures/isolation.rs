@@ -1,7 +1,7 @@
 //! A subscriber that never reads and a publisher that floods: memory stays within the budget, and others barely notice.
 
 use crate::cpus::{cpu_of, pinned, unpin};
-use crate::{Row, choose};
+use crate::{Row, choose, neighbours, selected_rows};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::codec::encode;
@@ -48,12 +48,17 @@ impl Display for Layout {
 }
 
 pub(crate) fn measure() -> Vec<Row> {
+    let selected = selected_rows("isolation");
+    if !selected.is_empty() {
+        return neighbours::measure(&selected);
+    }
     let mut rows = Vec::new();
     for layout in [Layout::OneCore, Layout::SameShard, Layout::OtherShard] {
         for qos in [QoS::AtMostOnce, QoS::AtLeastOnce] {
             rows.extend(measure_on(layout, qos));
         }
     }
+    rows.extend(neighbours::measure(&[]));
     rows
 }
 
@@ -178,7 +183,7 @@ impl Display for Summary {
 
 /// Raises this thread's priority, so that latencies do not include waiting for the flooder to yield the CPU. This needs
 /// privileges. Without them, the control phase shows the size of that error.
-fn precede_others() {
+pub(crate) fn precede_others() {
     schedule(libc::SCHED_FIFO, 1);
 }
 
@@ -201,7 +206,7 @@ fn swallow(sink: &TcpListener) {
 }
 
 /// Stops the flooder even if the measurement panics.
-struct StopOnDrop<'f>(&'f AtomicBool);
+pub(crate) struct StopOnDrop<'f>(pub(crate) &'f AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {

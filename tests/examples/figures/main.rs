@@ -4,6 +4,8 @@
 //! The arguments name groups of figures; the default is all groups. `BIFRO_FIGURES_SHORT=1` uses fewer and shorter
 //! runs. Broker and generator are separate processes. If they are "pinned", the broker has CPU 0 and the generator
 //! CPU 1.
+//!
+//! `isolation:tenants` measures only the rows about noisy neighbours, and `isolation:NAME` only one of them.
 
 mod api;
 mod cluster;
@@ -16,11 +18,13 @@ mod generator;
 mod idle;
 mod isolation;
 mod memory;
+mod neighbours;
 mod ranges;
 mod replicated;
 mod rolling;
 mod straggler;
 mod syscalls;
+mod users;
 
 use std::time::Duration;
 
@@ -54,9 +58,14 @@ fn span() -> Duration {
     choose(Duration::from_secs(10), Duration::from_secs(3))
 }
 
+/// The rows of a group that the arguments select, as `GROUP:ROW`.
+fn selected_rows(group: &str) -> Vec<String> {
+    std::env::args().filter_map(|one| Some(one.strip_prefix(group)?.strip_prefix(':')?.to_owned())).collect()
+}
+
 fn main() {
     let wanted: Vec<String> = std::env::args().skip(1).collect();
-    let all: [(&str, Measure); 15] = [
+    let all: [(&str, Measure); 16] = [
         ("syscalls", syscalls::measure),
         ("isolation", isolation::measure),
         ("straggler", straggler::measure),
@@ -66,6 +75,7 @@ fn main() {
         ("queued", durable::queued),
         ("durable", durable::measure),
         ("api", api::measure),
+        ("users", users::measure),
         ("cluster", cluster::measure),
         ("ranges", ranges::measure),
         ("replicated", replicated::measure),
@@ -75,7 +85,7 @@ fn main() {
     ];
     let mut rows = Vec::new();
     for (name, measure) in all {
-        if wanted.is_empty() || wanted.iter().any(|one| one == name) {
+        if wanted.is_empty() || wanted.iter().any(|one| one.split(':').next() == Some(name)) {
             eprintln!("measuring: {name}");
             rows.extend(measure());
         }
