@@ -51,6 +51,11 @@ pub trait Selection: Send + Sync + fmt::Debug {
     /// Whether the client is selected, as far as its identity decides that.
     fn has_client(&self, client: &ClientInfo) -> bool;
 
+    /// Whether a clean session counts too if a range keeps its will.
+    fn has_kept_wills(&self) -> bool {
+        false
+    }
+
     /// Whether a client also needs a subscription for which [`Self::has_subscription`] holds.
     fn needs_subscription(&self) -> bool {
         false

@@ -2,7 +2,7 @@
 
 use crate::request::{Body, Paged, Query};
 use crate::tenants::TenantQuery;
-use crate::{Changed, Page, Timestamp};
+use crate::{Page, Timestamp, Unanswered};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -10,9 +10,9 @@ endpoints! {
     /// List the rules of a tenant, its roles and its users.
     ListRules: GET "/rules", Viewer, Paged<TenantQuery> => Page<Rules>;
     /// Replace one list of rules. It applies to connected clients too.
-    SetRules: PUT "/rules", Admin, Body<NewRules> => Changed;
+    SetRules: PUT "/rules", Admin, Body<NewRules> => RulesChanged;
     /// Delete one list of rules.
-    DeleteRules: DELETE "/rules", Admin, Query<RulesQuery> => Changed;
+    DeleteRules: DELETE "/rules", Admin, Query<RulesQuery> => RulesChanged;
     /// Tell whether a client may publish or subscribe, and which rule decides.
     ///
     /// Rules that come with a client's token, and `admin.authorization_url`, are not considered.
@@ -64,6 +64,17 @@ pub struct RulesQuery {
     pub scope: RuleScope,
     /// The user or the role.
     pub name: Option<String>,
+}
+
+/// A list has been set or deleted.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct RulesChanged {
+    /// The rules that were set, or the lists that were deleted.
+    pub count: usize,
+    /// What is probably not intended.
+    pub warnings: Vec<String>,
+    /// Nodes that get the change later.
+    pub unanswered: Vec<Unanswered>,
 }
 
 /// What a client wants to do.

@@ -21,7 +21,7 @@ endpoints! {
     ///
     /// Its clients are disconnected if it is disabled, or if its password is changed without `keep_old_s`.
     ChangeUser: PATCH "/user", Admin, Body<UserChange> => UserChanged;
-    /// Delete a user and its rules, and disconnect its clients. Its sessions stay until they expire.
+    /// Delete a user with its rules and its sessions, and disconnect its clients.
     DeleteUser: DELETE "/user", Admin, Query<UserQuery> => Changed;
 }
 

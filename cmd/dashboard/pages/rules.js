@@ -61,7 +61,7 @@ function askToSet({ tenant, scope, name, rules = [] }, onDone) {
         rules: text.trimEnd().split("\n"),
       });
       onDone();
-      return outcome(`Saved ${count(changed.count, "rule")}.`, changed);
+      return outcome([`Saved ${count(changed.count, "rule")}.`, ...changed.warnings].join(" "), changed);
     },
   });
 }

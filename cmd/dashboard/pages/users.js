@@ -170,7 +170,7 @@ function askToDelete({ tenant, user }, onDone) {
   ask({
     title: html`Delete <${Id} text=${user} />?`,
     body: html`
-      <p>This deletes the user and its rules, and disconnects its clients. Its sessions are kept until they expire.</p>
+      <p>This deletes the user with its rules and its sessions, and disconnects its clients.</p>
     `,
     verb: "Delete",
     run: async () => outcome(`Deleted ${user}.`, await send("delete", "/user", { tenant, user }).finally(onDone)),

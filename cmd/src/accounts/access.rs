@@ -10,11 +10,11 @@ use bifro_core::client::ClientInfo;
 /// Bytes of one list of rules.
 const LIST_BYTES_MAX: usize = 256 << 10;
 
-/// Checks a list and its name. Returns the number of its rules.
+/// Checks a list and its name. Returns the number of its rules, and warnings.
 ///
 /// # Errors
 /// What is wrong with it.
-pub fn check_rules(NewRules { scope, name, rules, .. }: &NewRules) -> Result<usize, Problem> {
+pub fn check_rules(NewRules { scope, name, rules, .. }: &NewRules) -> Result<(usize, Vec<String>), Problem> {
     match (scope, name) {
         (RuleScope::Platform | RuleScope::Tenant, None) => {}
         (RuleScope::User, Some(name)) => sheet::check_name(name).map_err(|problem| problem.at("name"))?,
@@ -28,7 +28,8 @@ pub fn check_rules(NewRules { scope, name, rules, .. }: &NewRules) -> Result<usi
         return Err(Problem::invalid("rules", detail));
     }
     let list = RuleList::parse(String::new(), rules.clone());
-    list.map(|list| list.len()).map_err(|(line, problem)| Problem::invalid("rules", format!("line {line}: {problem}")))
+    list.map(|list| (list.len(), list.warnings()))
+        .map_err(|(line, problem)| Problem::invalid("rules", format!("line {line}: {problem}")))
 }
 
 /// Parses the rules of an entry. Rules that this release cannot read deny everything.

@@ -37,7 +37,7 @@ pub(crate) struct Summary {
     pub(crate) bytes: u64,
     pub(super) lists: u64,
     /// Its lists that belong to a role or to the whole tenant.
-    pub(super) shared_lists: u64,
+    pub(crate) shared_lists: u64,
 }
 
 impl Summary {
@@ -162,7 +162,9 @@ impl Book {
             Key::Gone(tenant) => self.all_of(tenant, now).iter().map(Entry::version).max(),
             _ => self.entry(&text).map(Entry::version),
         };
-        Entry::new(&text, now.0.max(before.unwrap_or(0).max(self.gone_at(key.tenant())) + 1), value)
+        // Only one node writes a figure, so a counter is enough. Then a deletion that the node has missed voids it.
+        let now = if matches!(key, Key::Total { .. } | Key::Usage { .. }) { 0 } else { now.0 };
+        Entry::new(&text, now.max(before.unwrap_or(0).max(self.gone_at(key.tenant())) + 1), value)
     }
 
     /// Takes an entry if it is newer than what is known. Returns whether it was.

@@ -105,7 +105,7 @@ impl Entry {
         Self::of_json(key, version, &json).expect("names are checked for their length")
     }
 
-    /// Milliseconds of the wall clock, raised above the version before.
+    /// Above the version before. For users and rules it is the wall clock in milliseconds.
     pub(crate) fn version(&self) -> u64 {
         u64::from_le_bytes(*self.0.first_chunk().expect("it has a header"))
     }

@@ -120,7 +120,7 @@ impl Accounts {
 
 impl UserSource for Accounts {
     fn user(&self, tenant: &str, user: &str) -> Option<StoredUser> {
-        self.book.load().user(tenant, user)
+        Some(self.book.load()).filter(|book| book.total().users > 0)?.user(tenant, user)
     }
 
     fn catching_up(&self) -> Option<BoxFuture<'static, bool>> {

@@ -113,7 +113,8 @@ pub fn read(bytes: Vec<u8>) -> Result<Vec<UserRow>, NotText> {
     let is_padded = header.iter().any(|heading| heading.trim() != heading);
     let mut users = Vec::new();
     for (line, row) in rows(&text, separator).filter(|(line, row)| *line > header_line && *row != header) {
-        let user = read_row(&columns, &row, is_padded).map_err(|problem| NotText { line, problem })?;
+        let user =
+            read_row(&columns, &row, is_padded, separator.into()).map_err(|problem| NotText { line, problem })?;
         users.push(UserRow { line: Some(line as u64), ..user });
     }
     let mut lines = HashMap::with_capacity(users.len());
@@ -156,7 +157,12 @@ fn columns_of(header: &StringRecord) -> Result<Vec<Option<Column>>, String> {
     Ok(columns)
 }
 
-fn read_row(columns: &[Option<Column>], row: &StringRecord, is_padded: bool) -> Result<UserRow, String> {
+fn read_row(
+    columns: &[Option<Column>],
+    row: &StringRecord,
+    is_padded: bool,
+    separator: char,
+) -> Result<UserRow, String> {
     let mut user = UserRow::default();
     if columns.iter().skip(row.len()).any(Option::is_some) {
         return Err(format!("the row has {} cells, and the header has more: is it cut off, or no user?", row.len()));
@@ -167,16 +173,29 @@ fn read_row(columns: &[Option<Column>], row: &StringRecord, is_padded: bool) -> 
         match columns.get(at).copied().flatten() {
             None if text.is_empty() => {}
             None => return Err(format!("cell {} has no heading: put a cell with a separator in quotes", at + 1)),
+            // A quote that is not closed swallows the rows after it. A note may have lines that look like no row.
+            Some(column)
+                if text
+                    .split_once('\n')
+                    .is_some_and(|(_, rest)| column != Column::Ignored || rest.contains(separator)) =>
+            {
+                return Err(format!(
+                    "cell {} goes on in the next line: close its quote, or remove the line break",
+                    at + 1
+                ));
+            }
             Some(Column::Ignored) => {}
             _ if is_padded && text.starts_with('"') && !cell.starts_with('"') => {
                 return Err(format!("cell {} has a blank before its quote: remove the blank", at + 1));
             }
-            Some(Column::Password) if text.contains('\n') || !is_padded && !text.is_empty() && text != cell => {
-                return Err("the password has a line break, or a blank at one end: remove it".to_owned());
+            Some(Column::Password) if !is_padded && !text.is_empty() && text != cell => {
+                return Err("the password has a blank at one end: remove it".to_owned());
             }
-            Some(Column::Password) => user.password = filled(),
+            Some(Column::Password) => {
+                user.password = Some(read_text(text, "password")?.to_owned()).filter(|text| !text.is_empty())
+            }
             Some(Column::PasswordHash) => user.password_hash = filled(),
-            Some(Column::User) => user.user = read_name(text)?,
+            Some(Column::User) => user.user = unescape(read_text(text, "name")?).to_owned(),
             Some(Column::Roles) => {
                 let roles = unescape(text).split(separates_roles).filter(|role| !role.is_empty());
                 user.roles = Some(roles.map(str::to_owned).collect());
@@ -194,21 +213,24 @@ fn read_row(columns: &[Option<Column>], row: &StringRecord, is_padded: bool) -> 
     Ok(user)
 }
 
-fn read_name(cell: &str) -> Result<String, String> {
+/// Whether a cell looks like a long number that a spreadsheet has rounded.
+fn is_rounded(cell: &str) -> bool {
     let is_number =
         |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit() || b".,".contains(&byte));
-    if cell.split_once("E+").is_some_and(|(digits, exponent)| is_number(digits) && is_number(exponent)) {
-        return Err(format!(
-            "a spreadsheet has rounded the name {cell:?}: format the column as text, and enter it again"
-        ));
+    cell.split_once("E+").is_some_and(|(digits, exponent)| is_number(digits) && is_number(exponent))
+}
+
+fn read_text<'a>(cell: &'a str, what: &str) -> Result<&'a str, String> {
+    if is_rounded(cell) {
+        return Err(format!("a spreadsheet has rounded the {what}: format the column as text, and enter it again"));
     }
     // Exports write `="007"` to keep the zeros.
-    let quoted = cell.strip_prefix("=\"").and_then(|rest| rest.strip_suffix('"'));
-    Ok(quoted.unwrap_or_else(|| unescape(cell)).to_owned())
+    Ok(cell.strip_prefix("=\"").and_then(|rest| rest.strip_suffix('"')).unwrap_or(cell))
 }
 
 fn needs_escape(text: &str) -> bool {
-    text.trim_start_matches('\'').starts_with(FORMULA_STARTS)
+    let text = text.trim_start_matches('\'');
+    text.starts_with(FORMULA_STARTS) || is_rounded(text)
 }
 
 /// The reverse of what [`row`] does to a cell.
@@ -216,7 +238,7 @@ fn unescape(cell: &str) -> &str {
     cell.strip_prefix('\'').filter(|text| needs_escape(text)).unwrap_or(cell)
 }
 
-/// One row of CSV. A cell that a spreadsheet would run as a formula gets an apostrophe before it.
+/// One row of CSV. A cell that a spreadsheet would run as a formula, or take for a rounded number, gets an apostrophe before it.
 pub fn row<T: AsRef<str>>(cells: &[T]) -> String {
     let escaped = cells.iter().map(AsRef::as_ref).map(|text| match needs_escape(text) {
         true => Cow::Owned(format!("'{text}").into_bytes()),
@@ -265,7 +287,10 @@ mod tests {
             ("user,hunter2\n", "line 1: column 2 is unknown"),
             ("user,password\n\na,hunter2\n\n\na,x\n", "line 6: \"a\" is in line 3 too"),
             ("user,password\na,hunter2,3\n", "line 2: cell 3 has no heading"),
-            ("user,password\na,\"hunter2\nb,x\n", "line 2: the password has a line break"),
+            ("user,password\na,\"hunter2\nb,x\n", "line 2: cell 2 goes on in the next line"),
+            ("user,note\na,\"5 inch\nb,x\n", "line 2: cell 2 goes on in the next line"),
+            ("user,roles\na,\"meter\nb\n", "line 2: cell 2 goes on in the next line"),
+            ("user,password\na,1.23457E+11\n", "line 2: a spreadsheet has rounded the password"),
             ("user,password\na,hunter2 \n", "line 2: the password has"),
             ("user,password\nTotal\n", "line 2: the row has 1 cells"),
             ("user,password\n,hunter2\n", "line 2: user: a name has 1 to"),
@@ -280,7 +305,7 @@ mod tests {
 
     #[test]
     fn names_stay_text_and_come_back_as_they_were() {
-        let names = ["=1+1", "'=x", "'a", "@SUM(A1)", "a,\"b\";c", "-1", "=\"007\""];
+        let names = ["=1+1", "'=x", "'a", "@SUM(A1)", "a,\"b\";c", "-1", "=\"007\"", "1E+5"];
         let table = names.iter().fold(row(&["user", "roles"]), |table, name| table + &row(&[name, "-r"]));
         assert!(table.lines().all(|line| !line.trim_start_matches('"').starts_with(FORMULA_STARTS)), "{table}");
         let read = users(&table).expect("its own table");

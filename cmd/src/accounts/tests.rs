@@ -87,6 +87,14 @@ fn a_deleted_tenant_leaves_nothing_and_no_old_entry_returns() {
 }
 
 #[test]
+fn usage_that_a_node_saves_before_it_learns_of_a_deletion_is_void() {
+    let (mut book, away) = (Book::default(), Book::default());
+    write(&mut book, Key::Gone("t"), &true);
+    let late = away.stamp(Key::Total { tenant: "t", node: "n" }, &56, Timestamp(NOW.0 + 30_000));
+    assert!(!book.merge(&late, NOW, &mut Consequences::default()));
+}
+
+#[test]
 fn clients_are_disconnected_unless_their_password_still_works() {
     let (mut book, key) = (Book::default(), Key::User { tenant: "t", name: "u" });
     let mut change = |user: Option<StoredUser>| {

@@ -67,8 +67,7 @@ impl RuleFile {
         for (number, line) in source::read_lines(path, FILE_BYTES_MAX)? {
             file.add(number, &line).map_err(|problem| LoadError::line(path, number, problem))?;
         }
-        let doubts = file.rules.iter().filter_map(|one| Some((one.line, doubt(one.names(), &one.rule.pattern)?)));
-        for (line, why) in doubts.take(WARNINGS_MAX) {
+        for (line, why) in file.doubts() {
             tracing::warn!("{}:{line}: this rule may never apply: {why}", path.display());
         }
         Ok(file)
@@ -82,6 +81,11 @@ impl RuleFile {
         }
         self.push(rule);
         Ok(())
+    }
+
+    /// The first rules that are probably mistaken: their lines, and why.
+    pub(super) fn doubts(&self) -> impl Iterator<Item = (usize, &'static str)> {
+        self.rules.iter().filter_map(|one| Some((one.line, doubt(one.names(), &one.rule.pattern)?))).take(WARNINGS_MAX)
     }
 
     pub(super) fn len(&self) -> usize {

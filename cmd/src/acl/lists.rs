@@ -32,6 +32,11 @@ impl RuleList {
         self.rules.len()
     }
 
+    /// Names the rules that are valid, but probably mistaken.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        self.rules.doubts().map(|(line, why)| format!("line {line}: this rule may never apply: {why}")).collect()
+    }
+
     pub(super) fn describe(&self, place: u32) -> String {
         let number = self.rules.line_of(place);
         format!("{}, line {number}: {}", self.owner, self.lines[number - 1].trim())

@@ -9,7 +9,7 @@
 use super::calls::{Call, Member};
 use super::replication::{self, FROZEN_AFTER};
 use super::{Api, clock, deletion};
-use crate::accounts::{Book, Differences, Entry, Runs, Summary};
+use crate::accounts::{Book, Differences, Entry, Key, Runs, Summary};
 use crate::auth::users::UserSource;
 use crate::cells::Phase;
 use axum::http::StatusCode;
@@ -17,6 +17,7 @@ use bifro_api_types::{Problem, Unanswered};
 use bifro_core::fair;
 use bifro_core::ids::keyed_hash;
 use bifro_net::broker::TenantPolicy;
+use futures_util::future::OptionFuture;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -43,6 +44,9 @@ impl Call for Merge {
     type Answer = bool;
 
     async fn run(self, api: &Arc<Api>) -> Result<bool, Problem> {
+        // Usage must not be saved between a deletion and the reset of the counters.
+        let deletes = self.0.iter().any(|entry| matches!(entry.key(), Some(Key::Gone(_))));
+        let _saving = OptionFuture::from(deletes.then(|| api.meter.saving.lock())).await;
         let (consequences, saved) = api.accounts.merge(self.0, clock::now()).await;
         report_size(api);
         if !matches!(api.state().readiness.phase(), Phase::Founding | Phase::Starting) {
@@ -89,6 +93,40 @@ impl Call for Compare {
     }
 }
 
+/// The live nodes of a release that knows neither users nor suspensions nor plans.
+pub(super) async fn older_nodes(api: &Arc<Api>) -> Vec<Unanswered> {
+    let mut unanswered = api.call_all(Digest {}).await.unanswered;
+    unanswered.retain(|node| node.older_release);
+    unanswered
+}
+
+/// Runs a change of a tenant's users on one node, the *writer*. All nodes choose the same, so that two changes cannot
+/// undo each other. A node that is not ready answers `None`, and the next one takes over.
+pub(super) async fn at_writer<T, C: Call<Answer = Option<T>>>(
+    api: &Arc<Api>,
+    tenant: &str,
+    call: C,
+) -> Result<T, Problem> {
+    let mut live = api.peers.members().0;
+    live.sort_by_key(|member| keyed_hash(member.id.0, &[tenant.as_bytes()]));
+    for member in live {
+        let gone = async {
+            while api.peers.members().0.iter().any(|live| live.nonce == member.nonce) {
+                tokio::time::sleep(WATCH_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            answer = api.call(&member, call.clone()) => match answer {
+                Ok(Some(answer)) => return Ok(answer),
+                Err(problem) if !problem.older_release => return Err(problem),
+                _ => {}
+            },
+            () = gone => {}
+        }
+    }
+    Err(Problem::unavailable("no node is ready: try again"))
+}
+
 /// Makes the writes for one tenant wait for each other, so that each reads what the one before has written.
 #[derive(Debug)]
 pub(super) struct Writers([tokio::sync::Mutex<()>; 256]);
@@ -102,7 +140,7 @@ impl Default for Writers {
 /// A change of one tenant's entries. It holds the tenant's turn.
 pub(super) struct Writing<'a> {
     api: &'a Arc<Api>,
-    tenant: &'a str,
+    pub(super) tenant: &'a str,
     pub(super) book: Arc<Book>,
     _turn: tokio::sync::MutexGuard<'a, ()>,
 }

@@ -4,10 +4,13 @@
 //! mark it, which suspends it ─► sessions and retained messages ─► users, rules, usage ─► keys, bans, settings, the mark
 //! ```
 //! Every step can be repeated, and the mark goes last. So any node can go on with a deletion that was interrupted.
+//!
+//! Another node may finish first, and then the name may have a new owner. So before each step, a node asks a majority
+//! whether the deletion is still the same. Its own records may be old, because it may have been frozen.
 
-use super::calls::Call;
+use super::calls::{Answers, Call};
 use super::routes::{erase_retained, operate, scan_range};
-use super::selector::{self, session_key};
+use super::selector::session_key;
 use super::shards::SHARD_TIMEOUT;
 use super::walk::{self, Part, no_leader};
 use super::{Api, accounts, clock, lock, replication};
@@ -15,10 +18,11 @@ use crate::accounts::Key;
 use crate::directory::keys::StoredKey;
 use crate::directory::{Record, SETTINGS, bans};
 use crate::tenants::DELETING;
-use bifro_api_types::clients::{ClientName, Selector};
+use bifro_api_types::clients::ClientName;
 use bifro_api_types::tenants::TenantDeletion;
 use bifro_api_types::{Problem, Unanswered};
-use bifro_core::admin::{SLICE_WORK, SessionOp, SessionOutcome};
+use bifro_core::admin::{SLICE_WORK, Scan, Selection, SessionOp, SessionOutcome};
+use bifro_core::client::ClientInfo;
 use bifro_net::broker::AdminCommand;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -29,19 +33,87 @@ use tokio::sync::watch;
 
 /// How long a request waits for the end of the deletion.
 const ANSWER_WAIT: Duration = Duration::from_secs(8);
+/// How long the deletion of a user waits for the end of its sessions.
+const USER_WAIT: Duration = Duration::from_secs(3);
 /// The pause after a step has failed, and before the check that nothing has come late.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const SETTLE_PAUSE: Duration = Duration::from_millis(100);
 
-calls! { EraseSessions = "erase_sessions" }
+calls! { EraseSessions = "erase_sessions", ReadMark = "read_deletion_mark" }
 
 /// The deletions that this node works on.
 pub(super) type Deletions = Mutex<HashMap<String, watch::Receiver<TenantDeletion>>>;
 
+fn mark_of(tenant: &str) -> String {
+    format!("{SETTINGS}{tenant}/{DELETING}")
+}
+
+/// Asks a node for the version of a tenant's mark, if that mark is deleted.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct ReadMark(String);
+
+impl Call for ReadMark {
+    const IS_SERVED_EARLY: bool = true;
+    type Answer = Option<u64>;
+
+    async fn run(self, api: &Arc<Api>) -> Result<Option<u64>, Problem> {
+        Ok(api.directory.deleted_at(&mark_of(&self.0)))
+    }
+}
+
+/// Whose data is erased, and for how long.
+pub(super) struct Erasure<'a> {
+    api: &'a Arc<Api>,
+    pub(super) tenant: &'a str,
+    /// Only the sessions of this deleted user.
+    user: Option<&'a str>,
+    /// The version of the mark when this began.
+    mark: u64,
+}
+
+impl Erasure<'_> {
+    /// Whether the name is still without a new owner.
+    pub(super) async fn goes_on(&self) -> Result<bool, Problem> {
+        if let Some(user) = self.user {
+            return Ok(self.api.accounts.book().user(self.tenant, user).is_none());
+        }
+        let Answers { answers, unanswered } = self.api.call_all(ReadMark(self.tenant.to_owned())).await;
+        let is_over = answers.iter().any(|(_, deleted_at)| deleted_at.is_some_and(|at| at > self.mark));
+        match unanswered.first() {
+            Some(silent) if !is_over && unanswered.len() >= answers.len() => Err(Problem::unavailable(&silent.reason)),
+            _ => Ok(!is_over),
+        }
+    }
+}
+
+/// Ends the sessions of a deleted user, so that a later user of that name does not get them.
+pub(super) async fn erase_user(api: &Arc<Api>, tenant: String, user: String) -> Option<Unanswered> {
+    let (api, mut last) = (api.clone(), Problem::unavailable("it is under way"));
+    let (report, mut problems) = tokio::sync::mpsc::unbounded_channel();
+    tokio::spawn(async move {
+        while let Err(problem) =
+            erase_sessions(&Erasure { api: &api, tenant: &tenant, user: Some(&user), mark: 0 }).await
+        {
+            _ = report.send(problem);
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    });
+    let ended = async {
+        while let Some(problem) = problems.recv().await {
+            last = problem;
+        }
+    };
+    tokio::time::timeout(USER_WAIT, ended).await.err()?;
+    Some(Unanswered::new(
+        None,
+        Problem { detail: format!("the user's sessions are ended later: {}", last.detail), ..last },
+    ))
+}
+
 /// Begins a deletion or goes on with it, and waits for a while.
 pub(super) async fn delete(api: &Arc<Api>, tenant: String) -> Result<TenantDeletion, Problem> {
     if !api.local.policies.is_deleting(&tenant) {
-        replication::write(api, vec![Record::new(format!("{SETTINGS}{tenant}/{DELETING}"), &true, None)]).await?;
+        replication::write(api, vec![Record::new(mark_of(&tenant), &true, None)]).await?;
     }
     let mut progress = resume(api, tenant);
     let _ = tokio::time::timeout(ANSWER_WAIT, progress.wait_for(|progress| progress.done)).await;
@@ -59,9 +131,10 @@ fn resume(api: &Arc<Api>, tenant: String) -> watch::Receiver<TenantDeletion> {
     let begin = |tenant: &String| {
         let (api, tenant, (report, progress)) =
             (api.clone(), tenant.clone(), watch::channel(TenantDeletion::default()));
+        let mark = api.directory.version_of(&mark_of(&tenant));
         tokio::spawn(async move {
             let unanswered = loop {
-                match erase(&api, &tenant).await {
+                match erase(&Erasure { api: &api, tenant: &tenant, user: None, mark }).await {
                     Ok(unanswered) => break unanswered,
                     Err(problem) => report.send_modify(|progress| progress.waiting_for = Some(problem.detail)),
                 }
@@ -75,22 +148,18 @@ fn resume(api: &Arc<Api>, tenant: String) -> watch::Receiver<TenantDeletion> {
     deletions.entry(tenant).or_insert_with_key(begin).clone()
 }
 
-async fn erase(api: &Arc<Api>, tenant: &str) -> Result<Vec<Unanswered>, Problem> {
-    // Another node may finish first, and then the name may have a new owner.
-    let goes_on = || api.local.policies.is_deleting(tenant);
+async fn erase(erasure: &Erasure<'_>) -> Result<Vec<Unanswered>, Problem> {
+    let &Erasure { api, tenant, .. } = erasure;
     // What the last clients have sent may still be on its way, so the last pass must be a second one that finds nothing.
     for pass in 0.. {
-        if erase_sessions(api, tenant, &goes_on).await? + erase_retained(api, tenant, &goes_on).await? == 0 && pass > 0
-        {
+        if erase_sessions(erasure).await? + erase_retained(api, erasure).await? == 0 && pass > 0 {
             break;
         }
         tokio::time::sleep(SETTLE_PAUSE).await;
     }
-    if !goes_on() {
-        return Ok(Vec::new());
-    }
+    // Both are made before the question, so that they cannot hit what a new owner writes after it.
     let now = clock::now();
-    accounts::write(api, vec![api.accounts.book().stamp(Key::Gone(tenant), &true, now)]).await?;
+    let gone = api.accounts.book().stamp(Key::Gone(tenant), &true, now);
     // A revoked key is never forgotten.
     let keys = api.directory.keys(|keys| keys.ids_of(tenant));
     let mut records: Vec<_> = keys.iter().map(|id| Record::new(StoredKey::record(id), &(), None)).collect();
@@ -98,28 +167,49 @@ async fn erase(api: &Arc<Api>, tenant: &str) -> Result<Vec<Unanswered>, Problem>
         api.directory
             .read(&prefix, "", |all| records.extend(all.map(|record| Record::deletion(record.key.clone(), now))));
     }
-    replication::write(api, records).await
+    replication::stamp(api, &mut records)?;
+    if !erasure.goes_on().await? {
+        return Ok(Vec::new());
+    }
+    accounts::write(api, vec![gone]).await?;
+    replication::send(api, records).await
 }
 
-async fn erase_sessions(api: &Arc<Api>, tenant: &str, goes_on: &impl Fn() -> bool) -> Result<usize, Problem> {
+async fn erase_sessions(erasure: &Erasure<'_>) -> Result<usize, Problem> {
+    let (api, tenant, user) = (erasure.api, erasure.tenant.to_owned(), erasure.user.map(str::to_owned));
     let (layout, mut erased) = (walk::read_layout(api).await, 0);
     for (&part, member) in layout.parts.iter().filter(|(part, _)| matches!(part, Part::Range { .. })) {
         let (member, mut next) = (member.as_ref().ok_or_else(|| layout.why_unled())?, Some(0));
-        while let Some(from) = next.filter(|_| goes_on()) {
+        while let Some(from) = next {
+            if !erasure.goes_on().await? {
+                return Ok(0);
+            }
             let count;
-            (count, next) = api.call(member, EraseSessions { tenant: tenant.to_owned(), part, from }).await?;
+            (count, next) =
+                api.call(member, EraseSessions { tenant: tenant.clone(), user: user.clone(), part, from }).await?;
             erased += count;
         }
     }
     Ok(erased)
 }
 
-/// Ends the sessions of a tenant in one slice of a range, without their wills.
+/// Ends the sessions of a tenant or a user in one slice of a range, without their wills.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct EraseSessions {
     tenant: String,
+    user: Option<String>,
     part: Part,
     from: u32,
+}
+
+impl Selection for EraseSessions {
+    fn has_client(&self, client: &ClientInfo) -> bool {
+        *client.tenant == self.tenant && self.user.as_deref().is_none_or(|user| *client.user == *user)
+    }
+
+    fn has_kept_wills(&self) -> bool {
+        true
+    }
 }
 
 impl Call for EraseSessions {
@@ -128,8 +218,13 @@ impl Call for EraseSessions {
     type Answer = (usize, Option<u32>);
 
     async fn run(self, api: &Arc<Api>) -> Result<Self::Answer, Problem> {
-        let selector = Selector { tenant: Some(self.tenant.clone()), ..Selector::default() };
-        let slice = scan_range(api, self.part, selector::scan(&selector, self.from, SLICE_WORK, false)).await?;
+        let scan =
+            Scan { selection: Arc::new(self.clone()), from: self.from, limit: SLICE_WORK, lists_subscriptions: false };
+        let slice = scan_range(api, self.part, scan).await?;
+        // The caller may have been frozen since it has asked.
+        if self.user.is_none() && !api.local.policies.is_deleting(&self.tenant) {
+            return Err(Problem::unavailable(format!("{} does not know of the deletion yet", api.local.node())));
+        }
         let erasing = slice.items.iter().map(|session| {
             let (client_id, user) = (session.client.client_id.to_string(), Some(session.client.user.to_string()));
             let key = session_key(&api.local, &ClientName { tenant: self.tenant.clone(), client_id, user });

@@ -73,9 +73,13 @@ impl Local {
         self.process.get().map_or(&[], |process| &process.listeners)
     }
 
+    pub(super) fn auth(&self) -> Option<&AuthPlane> {
+        self.process.get().map(|process| &process.auth)
+    }
+
     /// Copies the load of authentication into the metrics.
     pub(super) fn measure_logins(&self) {
-        let Some(usage) = self.process.get().map(|process| process.auth.usage()) else { return };
+        let Some(usage) = self.auth().map(AuthPlane::usage) else { return };
         self.metrics.password_checks.set(usage.hashes_pending as u64);
         self.metrics.password_checks_refused.set(usage.hashes_refused);
         self.metrics.login_calls.set(usage.http_pending as u64);

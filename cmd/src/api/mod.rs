@@ -171,7 +171,7 @@ impl Api {
         self.enforcer.start().await;
         replication::start(&self).await;
         accounts::start(&self).await;
-        quotas::start(&self);
+        quotas::start(&self).await;
         deletion::start(&self);
         tokio::spawn(usage::measure(self.clone()));
         tokio::spawn(dashboard::recorder::record(self));

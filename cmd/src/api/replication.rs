@@ -102,15 +102,25 @@ impl Call for Fetch {
 
 /// Writes records on all live nodes. The others, which it returns, get them later.
 pub(super) async fn write(api: &Arc<Api>, mut records: Vec<Record>) -> Result<Vec<Unanswered>, Problem> {
+    stamp(api, &mut records)?;
+    send(api, records).await
+}
+
+/// The first half of [`write()`]: gives records their versions.
+pub(super) fn stamp(api: &Api, records: &mut [Record]) -> Result<(), Problem> {
+    api.directory.stamp(records, api.local.node(), clock::now()).map_err(|full| {
+        api.metrics().records_refused.add(1);
+        Problem::conflict(full.to_string())
+    })
+}
+
+/// The second half of [`write()`].
+pub(super) async fn send(api: &Arc<Api>, records: Vec<Record>) -> Result<Vec<Unanswered>, Problem> {
     // A node that has left its cluster would save the records only on its own disk.
     if api.state().readiness.phase() == Phase::Draining {
         return Err(Problem::unavailable("the node is stopping: use another node"));
     }
     let me = api.local.node();
-    api.directory.stamp(&mut records, me, clock::now()).map_err(|full| {
-        api.metrics().records_refused.add(1);
-        Problem::conflict(full.to_string())
-    })?;
     let (saved, unanswered) = api.call_all(Merge { records }).await.split();
     match unanswered.iter().find(|of| of.node == Some(me.to_string())) {
         Some(own) if saved.count() == 0 => Err(Problem::new(StatusCode::INSUFFICIENT_STORAGE, &own.reason)),

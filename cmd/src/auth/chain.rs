@@ -296,6 +296,10 @@ impl Run {
                 self.call.explain(format!("{:?} may not have this client id: see auth.client_id", grant.user));
                 Refusal::ClientId
             }
+            Answer::Granted(grant) if self.is_disabled(&grant) => {
+                self.call.explain("the user is disabled");
+                Refusal::NotAuthorized
+            }
             Answer::Granted(grant) => return Some(AuthOutcome::Granted(grant)),
             Answer::Continue { data, state } => return Some(AuthOutcome::Continue { data: Some(data), state }),
             Answer::Refused(refusal) => refusal,
@@ -310,6 +314,13 @@ impl Run {
         };
         self.note_explanation("refuses the client");
         Some(AuthOutcome::Refused(refusal, std::mem::take(&mut self.reasons).into()))
+    }
+
+    /// A user that the API has disabled stays out, whichever other provider knows it too.
+    fn is_disabled(&self, grant: &Grant) -> bool {
+        let users = self.call.users().filter(|_| self.chain.kinds.get(self.next - 1) != Some(&ProviderKind::Users));
+        let tenant = grant.tenant.as_deref().unwrap_or(DEFAULT_TENANT);
+        users.and_then(|users| users.user(tenant, &grant.user)).is_some_and(|user| user.disabled.is_some())
     }
 
     /// Records the last provider's explanation, or `otherwise` if it gave none.

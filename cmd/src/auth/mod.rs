@@ -154,6 +154,13 @@ impl AuthPlane {
         }
     }
 
+    /// Whether the password file or the SCRAM file has this user.
+    pub(crate) fn has_in_file(&self, tenant: &str, user: &str) -> bool {
+        let Providers { password, scram, .. } = &*self.shared.providers();
+        let has = |login: &str| password.iter().any(|file| file.has(login)) || scram.iter().any(|file| file.has(login));
+        has(&format!("{tenant}/{user}")) || tenant == DEFAULT_TENANT && has(user)
+    }
+
     /// How busy authentication is.
     pub fn usage(&self) -> AuthUsage {
         let providers = self.shared.providers();

@@ -88,6 +88,10 @@ impl PasswordFile {
         gone.map(|(_, entry)| (entry.tenant.clone(), entry.user.clone())).collect()
     }
 
+    pub(super) fn has(&self, login: &str) -> bool {
+        self.entries.contains_key(login)
+    }
+
     fn grant(&self, username: &str) -> Answer {
         match self.entries.get(username) {
             Some(entry) => Answer::Granted(Box::new(Grant {

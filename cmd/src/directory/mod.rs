@@ -106,8 +106,14 @@ impl Directory {
         T::deserialize(&self.tables().records.get(key)?.value).ok()
     }
 
-    pub(crate) fn is_deleted(&self, key: &str) -> bool {
-        self.tables().records.get(key).is_some_and(|record| record.value.is_null())
+    /// The time in the version of a record, or 0.
+    pub(crate) fn version_of(&self, key: &str) -> u64 {
+        self.tables().records.get(key).map_or(0, |record| record.version.0)
+    }
+
+    /// The same for a deletion.
+    pub(crate) fn deleted_at(&self, key: &str) -> Option<u64> {
+        self.tables().records.get(key).filter(|record| record.value.is_null()).map(|record| record.version.0)
     }
 
     /// Passes the records below `prefix` that are not deleted to `read`, in the order of their keys, from `from` on.

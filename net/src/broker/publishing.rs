@@ -21,9 +21,6 @@ use bifro_mqtt::session::{PublishToken, Published};
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-/// Steps of a search for receivers that cost as much as one delivery.
-const MATCH_STEPS_PER_WORK: usize = 4;
-
 impl<S: Services> Broker<S> {
     /// Passes an event to the router.
     #[inline(always)]
@@ -107,9 +104,8 @@ impl<S: Services> ShardDriver<'_, S> {
         let (services, now) = (self.services.ask(), self.clients.now);
         match request {
             ServiceRequest::Matches { tenant, topic } => {
-                // Any shard may do the search, so its cost is estimated from the last ones.
-                self.clients.work +=
-                    self.clients.tenants.ctx(tenant).quota.match_steps() as usize / MATCH_STEPS_PER_WORK;
+                // Any shard may do the search, so the last ones tell its cost. A step costs as much as a delivery.
+                self.clients.work += self.clients.tenants.ctx(tenant).quota.match_steps() as usize;
                 services.request_matches(now, req, tenant, topic);
             }
             ServiceRequest::Group { tenant, filter, group } => services.request_group(now, req, tenant, filter, group),

@@ -19,6 +19,7 @@ use super::publish::WillOf;
 use bifro_core::client::Client;
 use bifro_core::ids::{ConnRef, RangeIdx, Slot};
 use bifro_core::message::{Message, MessageView};
+use bifro_core::plugin::{Action, Verdict};
 use bifro_core::ports::{AttachTerms, Attached, DetachState, InHand, InboxOwner, PortError, Services, StoredWill};
 use hashbrown::HashMap;
 use std::sync::Arc;
@@ -101,8 +102,13 @@ impl<S: Services> Broker<S> {
         if is_overtaken && !(cluster.are_ranges_led && cluster.are_receivers_known()) {
             return;
         }
-        if let Some(tenant) = self.intern_tenant(&client.tenant) {
+        let Some(tenant) = self.intern_tenant(&client.tenant) else { return };
+        // Settings and rules may have changed while it waited.
+        let verdict = self.clients.authorizer.check(client, Action::Publish, will.topic());
+        if !tenant.settings.suspended && verdict == Verdict::Allowed {
             self.publish_will(tenant.idx, client, will, stored.map_or(WillOf::Deleted, WillOf::Session));
+        } else if let Some(stored) = stored {
+            self.services.ask().remove_will(self.clients.now, stored);
         }
     }
 

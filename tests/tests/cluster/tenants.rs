@@ -2,10 +2,12 @@
 
 use super::partitions::Network;
 use super::replication::{kept, until_replicated};
+use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::reason::Reason;
 use bifro_tests::api::{Api, Device, USERS_LISTENER};
 use bifro_tests::cluster::{cluster_with, wait_for};
+use bifro_tests::process::Crashed;
 use bifro_tests::{Broker, Client, ConnectOptions, PATIENCE};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
@@ -75,16 +77,50 @@ fn no_acknowledged_user_is_lost_with_any_one_node() {
         nodes.push(killed.restart());
         wait_for(&nodes[0], &["alive"; 3]);
     }
-    let crashed = Vec::from_iter(nodes.into_iter().map(Broker::crash));
-    for (gone, alone) in crashed.into_iter().enumerate() {
-        let alone = alone.restart();
-        assert_eq!(
-            Api::of(&alone).ok("GET /tenant", &json!({ "tenant": "acme" }))["users"],
-            3,
-            "only node {gone} runs"
-        );
-        assert!(devices.iter().all(|device| device.connect(door(&alone)).is_ok()));
+    // The node that has taken the last change stays away.
+    let mut crashed = Vec::from_iter(nodes.into_iter().map(Broker::crash));
+    let two = Vec::from_iter(crashed.drain(1..).map(Crashed::begin_again));
+    for node in Vec::from_iter(two.into_iter().map(Broker::until_ready)) {
+        assert_eq!(Vec::from_iter(devices.iter().filter_map(|device| device.connect(door(&node)).err())), []);
     }
+}
+
+#[test]
+fn changes_of_one_user_through_two_nodes_do_not_undo_each_other() {
+    let nodes = three_nodes();
+    let (one, other) = (Api::of(&nodes[0]), Api::of(&nodes[1]));
+    for tenant in (0..12).map(|n| format!("t{n}")) {
+        Device::add(&one, &tenant, "d");
+        std::thread::scope(|scope| {
+            scope.spawn(|| one.ok("PATCH /user", &json!({ "tenant": tenant, "user": "d", "disabled": true })));
+            other.ok("PATCH /user", &json!({ "tenant": tenant, "user": "d", "roles": ["r"] }));
+        });
+        let user = Api::of(&nodes[2]).ok("GET /user", &json!({ "tenant": tenant, "user": "d" }));
+        assert_eq!(json!([user["disabled"], user["roles"]]), json!([true, ["r"]]));
+    }
+}
+
+#[test]
+fn a_node_that_was_frozen_during_a_deletion_spares_the_next_owner() {
+    let nodes = three_nodes();
+    let (api, frozen, name) = (Api::of(&nodes[0]), Api::of(&nodes[2]), json!({ "tenant": "acme" }));
+    let will = Some(("will".to_owned(), b"old".to_vec(), QoS::AtLeastOnce, true, Vec::new()));
+    let (old, options) =
+        (Device::add(&api, "acme", "d"), ConnectOptions { will, ..ConnectOptions::new(Version::V5, "") });
+    let _clients = [(); 20].map(|()| old.connect_with(door(&nodes[2]), options.clone()).expect("its secret"));
+    let mut request = std::net::TcpStream::connect(frozen.address).expect("it listens");
+    std::io::Write::write_all(&mut request, frozen.request("DELETE /tenant", &name).as_bytes()).expect("it reads");
+    api.until("GET /tenant", &name, |tenant| tenant["state"] == "deleting" || tenant["users"] == 0);
+    nodes[2].signal(libc::SIGSTOP);
+    api.until("DELETE /tenant", &name, |deletion| deletion["done"] == true);
+    api.ok("POST /tenants", &name);
+    let heir = Device::add(&api, "acme", "d");
+    api.until("PUT /retained/message", &json!({ "tenant": "acme", "topic": "t", "payload": "new" }), |_| true);
+    nodes[2].signal(libc::SIGCONT);
+    frozen.until("GET /tenant", &name, |tenant| tenant["state"] == "active");
+    std::thread::sleep(Duration::from_secs(4));
+    assert_eq!(api.column("/retained", &name, "/message/topic"), ["t"]);
+    assert!(nodes.iter().all(|node| heir.connect(door(node)).is_ok()));
 }
 
 fn received(api: &Api) -> [Value; 2] {
@@ -139,9 +175,10 @@ fn a_quota_for_the_cluster_holds_wherever_the_clients_are_and_after_a_kill() {
     assert!(nodes.iter().all(|node| device.connect(door(node)).err() == Some(Reason::QUOTA_EXCEEDED)));
     clients.truncate(10);
     fill(&device, &nodes[1], &mut clients, 30);
-    let _lost = nodes.remove(0).crash();
+    let away = nodes.remove(0).crash();
     clients.drain(..10);
     fill(&device, &nodes[1], &mut clients, 30);
+    assert_eq!(device.connect(door(&away.restart())).err(), Some(Reason::QUOTA_EXCEEDED), "from its first client on");
 }
 
 #[test]

@@ -241,9 +241,9 @@ fn persist(progress: &mut Progress<'_>, send: impl Fn() -> Result<String, CtlErr
     let began = Instant::now();
     loop {
         match send() {
-            Err(error) if error.is_temporary() && began.elapsed() < PATIENCE => {
-                progress.update(|| format!("waiting: {error}"))
-            }
+            Err(error) if error.is_temporary() && began.elapsed() < PATIENCE => progress.update(|| {
+                format!("waiting up to {} s more: {error}", PATIENCE.saturating_sub(began.elapsed()).as_secs())
+            }),
             outcome => return outcome,
         }
         std::thread::sleep(RETRY_PAUSE);

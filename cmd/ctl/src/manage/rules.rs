@@ -3,15 +3,18 @@
 use super::text::Column;
 use super::{Done, Shell, flag};
 use crate::error::CtlError;
-use bifro_api_types::request::{Body, Query};
-use bifro_api_types::rules::{AccessQuery, NewRules, RuleScope, Rules, RulesQuery, route};
+use bifro_api_types::keys::route::Whoami;
+use bifro_api_types::request::{Body, Nothing, Query};
+use bifro_api_types::rules::{AccessQuery, NewRules, RuleScope, Rules, RulesChanged, RulesQuery, route};
 use bifro_api_types::tenants::TenantQuery;
 use bifro_node::accounts::check_rules;
 use bifro_node::auth::source;
 use bifro_node::logging::printable;
 use clap::{Args, Subcommand};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::json;
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
 /// Bytes of a file of rules.
@@ -60,7 +63,8 @@ enum RulesCommand {
     },
     /// Delete one list of rules.
     Delete(Whose),
-    /// Set all lists in a file, as `bifroctl rules --json` prints them. Other lists stay.
+    /// Set all lists in a file, as `bifroctl rules --json` prints them. Other lists stay. --tenant overrides the
+    /// tenant in the file.
     Import {
         /// The file.
         file: PathBuf,
@@ -86,37 +90,55 @@ impl RulesArgs {
                 let (scope, name) = whose.scope_and_name();
                 let text = file.as_ref().map(|file| source::read_text(file, FILE_BYTES_MAX)).transpose()?;
                 let rules = text.map_or_else(|| rules.clone(), |text| text.lines().map(str::to_owned).collect());
-                shell.change(route::SetRules, Body(NewRules { tenant, scope, name, rules }), "rules set")
+                let changed = shell.call(route::SetRules, Body(NewRules { tenant, scope, name, rules }))?;
+                report(shell, &changed, "rules set")
             }
             Some(RulesCommand::Delete(whose)) => {
                 let (scope, name) = whose.scope_and_name();
-                shell.change(route::DeleteRules, Query(RulesQuery { tenant, scope, name }), "lists deleted")
+                let changed = shell.call(route::DeleteRules, Query(RulesQuery { tenant, scope, name }))?;
+                report(shell, &changed, "lists deleted")
             }
             Some(RulesCommand::Import { file }) => import(shell, tenant.as_deref(), file),
         }
     }
 }
 
+fn report(shell: &mut Shell<'_, '_>, changed: &RulesChanged, what: &str) -> Done {
+    changed.warnings.iter().for_each(|warning| shell.note(&printable(warning)));
+    shell.report(changed, &format!("{what}: {}", changed.count))
+}
+
 fn import(shell: &mut Shell<'_, '_>, tenant: Option<&str>, file: &Path) -> Done {
     #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
     struct List {
+        tenant: Option<String>,
         scope: RuleScope,
         name: Option<String>,
         rules: Vec<String>,
+        #[serde(rename = "changed_at")]
+        _changed_at: Option<IgnoredAny>,
     }
-    let mut lists = Vec::new();
+    let (own, mut lists, mut lines) = (shell.call(Whoami, Query(Nothing {}))?.tenant, Vec::new(), HashMap::new());
     for (number, line) in source::read_lines(file, FILE_BYTES_MAX)? {
-        let refuse = |problem| {
-            CtlError::Usage(printable(&format!("{}:{number}: {problem}; nothing was imported", file.display())))
-        };
-        let List { scope, name, rules } = serde_json::from_str(&line).map_err(|error| refuse(error.to_string()))?;
-        let list = NewRules { tenant: tenant.map(str::to_owned), scope, name, rules };
-        check_rules(&list)
+        let here = |text: &str| printable(&format!("{}:{number}: {text}", file.display()));
+        let refuse = |problem: String| CtlError::Usage(here(&problem) + "; nothing was imported");
+        let List { tenant: named, scope, name, rules, .. } =
+            serde_json::from_str(&line).map_err(|error| refuse(error.to_string()))?;
+        let list = NewRules { tenant: tenant.map(str::to_owned).or(named).or(own.clone()), scope, name, rules };
+        let (_, warnings) = check_rules(&list)
             .map_err(|problem| refuse(format!("{}: {}", problem.field.unwrap_or_default(), problem.detail)))?;
-        lists.push(list);
+        warnings.iter().for_each(|warning| shell.note(&here(warning)));
+        if own.is_some() && list.tenant != own {
+            return Err(refuse("this list is for another tenant than the key: name yours with --tenant".to_owned()));
+        } else if let Some(first) = lines.insert((list.tenant.clone(), scope as u8, list.name.clone()), number) {
+            return Err(refuse(format!("this list is in line {first} too: join them")));
+        } else if own.is_some() && scope == RuleScope::Platform {
+            shell.note(&here("skipped, because only a key for the whole cluster can set the platform's rules"));
+        } else {
+            lists.push(list);
+        }
     }
-    // Only a key for the whole cluster may set that list, so it comes before any change.
-    lists.sort_by_key(|list| list.scope != RuleScope::Platform);
     let count = lists.len();
     lists.into_iter().try_for_each(|list| shell.persist(route::SetRules, &Body(list)).map(drop))?;
     shell.report(&json!({ "count": count }), &format!("lists set: {count}"))

@@ -86,7 +86,7 @@ enum UsersCommand {
     Disable(Named),
     /// Admit a disabled user again.
     Enable(Named),
-    /// Delete a user and its rules, and disconnect its clients.
+    /// Delete a user with its rules and its sessions, and disconnect its clients.
     Delete(Named),
     /// Add or change the users in a CSV file. If any line is wrong, nothing is imported.
     Import(ImportArgs),

@@ -30,6 +30,8 @@ const REST: u32 = 30;
 const DEMAND_LASTS: Duration = Duration::from_secs(2);
 /// The time over which the use of a rate is measured.
 const RATE_WINDOW: Duration = Duration::from_secs(1);
+/// How long a node waits for its first parts.
+const START_WAIT: Duration = Duration::from_secs(4);
 /// Rounds in a row: one to learn, one to shrink parts, and one to grow others.
 const ROUNDS_MAX: usize = 3;
 /// The leader of a range counts these. They are unknown while a range has no leader.
@@ -52,6 +54,8 @@ pub(super) struct Quotas {
     own: Mutex<Own>,
     refused: Notify,
     asked: Notify,
+    /// The processes among which this node has last divided the limits.
+    divided_among: Mutex<Vec<u64>>,
 }
 
 /// What this node knows of its own use.
@@ -155,21 +159,37 @@ struct AskForRound {}
 impl Call for AskForRound {
     const TIMEOUT: Duration = Duration::from_secs(1);
     const IS_SERVED_EARLY: bool = true;
-    type Answer = ();
+    /// The processes that have their parts.
+    type Answer = Vec<u64>;
 
-    async fn run(self, api: &Arc<Api>) -> Result<(), Problem> {
+    async fn run(self, api: &Arc<Api>) -> Result<Vec<u64>, Problem> {
         api.quotas.asked.notify_one();
-        Ok(())
+        Ok(lock(&api.quotas.divided_among).clone())
     }
 }
 
-/// Divides the limits equally at first, and then by use. Call it before clients are admitted.
-pub(super) fn start(api: &Arc<Api>) {
-    if api.state().seeds.is_some() {
-        api.local.registry.set_nodes(count_nodes(api));
-        tokio::spawn(report(api.clone()));
-        tokio::spawn(coordinate(api.clone()));
+/// Waits for this node's parts, because the other nodes may use all of a limit. Until then it has equal parts.
+pub(super) async fn start(api: &Arc<Api>) {
+    if api.state().seeds.is_none() {
+        return;
     }
+    api.local.registry.set_nodes(count_nodes(api));
+    tokio::spawn(report(api.clone()));
+    tokio::spawn(coordinate(api.clone()));
+    let divided = async {
+        loop {
+            let (live, dead) = api.peers.members();
+            if live.len() <= dead.len().max(1) {
+                break;
+            }
+            match api.call(&live[0], AskForRound {}).await {
+                Ok(processes) if processes.contains(&api.local.nonce()) => break,
+                Err(problem) if problem.older_release => break,
+                _ => tokio::time::sleep(INTERVAL_MIN).await,
+            }
+        }
+    };
+    let _ = tokio::time::timeout(START_WAIT, divided).await;
 }
 
 fn count_nodes(api: &Api) -> u64 {
@@ -205,7 +225,9 @@ async fn coordinate(api: Arc<Api>) {
             if has_changed {
                 coordinator.claims.clear();
             }
-            coordinator.run(&api).await;
+            if coordinator.run(&api).await {
+                lock(&api.quotas.divided_among).clone_from(&last);
+            }
             tokio::time::sleep(INTERVAL_MIN).await;
         } else if has_changed {
             coordinator.claims.clear();
@@ -224,7 +246,8 @@ struct Coordinator {
 }
 
 impl Coordinator {
-    async fn run(&mut self, api: &Arc<Api>) {
+    /// Returns false if a node has not answered.
+    async fn run(&mut self, api: &Arc<Api>) -> bool {
         let (coordinator, mut parts) = (api.local.nonce(), BTreeMap::<NodeId, Parts>::new());
         for _ in 0..ROUNDS_MAX {
             let live = api.peers.members().0.len();
@@ -244,14 +267,15 @@ impl Coordinator {
             self.is_unfinished =
                 self.claims.len() + answered.unanswered.iter().filter(|node| node.older_release).count() < live;
             if self.is_unfinished {
-                return;
+                return false;
             }
             parts = self.plan(are_ranges_led);
             self.is_unfinished = !self.changed.is_empty();
             if parts.is_empty() {
-                return;
+                break;
             }
         }
+        true
     }
 
     /// The parts that change. A tenant stays among the changed ones until its division is complete.

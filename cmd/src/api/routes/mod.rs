@@ -20,6 +20,7 @@ mod subscriptions;
 mod tenants;
 mod top;
 mod usage;
+mod user_writer;
 mod users;
 
 pub(super) use retained::erase_retained;
@@ -99,7 +100,7 @@ fn routes() -> impl Iterator<Item = Route> {
 pub(super) fn calls() -> Vec<Served> {
     let of_clients = [clients::calls, sessions::calls, subscriptions::calls, top::calls];
     let of_data = [backup::calls, messages::calls, restore::calls, retained::calls];
-    let of_cluster = [cluster::calls, history::calls, keys::calls, status::calls, tenants::calls];
+    let of_cluster = [cluster::calls, history::calls, keys::calls, status::calls, tenants::calls, user_writer::calls];
     of_clients.into_iter().chain(of_data).chain(of_cluster).flat_map(|calls| calls()).collect()
 }
 

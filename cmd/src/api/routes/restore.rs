@@ -157,7 +157,7 @@ async fn restore(api: Arc<Api>, _: Principal, Body(page): Body<RestoredPage>) ->
                 accounts.extend(account_of(&book, &key, &value).map_err(within)?);
             }
             Entry::Record { key, value, forget_at } => {
-                let is_revoked_here = key.starts_with(StoredKey::RECORDS) && api.directory.is_deleted(&key);
+                let is_revoked_here = key.starts_with(StoredKey::RECORDS) && api.directory.deleted_at(&key).is_some();
                 if !is_revoked_here {
                     records.push(Record::new(key, &value, forget_at));
                 }

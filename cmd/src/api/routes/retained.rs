@@ -5,6 +5,7 @@ use super::{Answer, Route, serve};
 use crate::api::Api;
 use crate::api::access::Permissions;
 use crate::api::calls::{Call, Member};
+use crate::api::deletion::Erasure;
 use crate::api::message::{self, PREVIEW_BYTES};
 use crate::api::selector::ANY_TOPIC;
 use crate::api::shards::WRITE_TIMEOUT;
@@ -140,12 +141,12 @@ async fn clear_retained(api: &Api, by: &str, tenant: &str, found: &[Retained]) -
     retain(api, found.iter().map(|retained| empty(&retained.message.topic)).collect()).await
 }
 
-/// Clears all that any node has of a tenant, as long as `goes_on`. Returns how many messages it has found.
-pub(in crate::api) async fn erase_retained(api: &Arc<Api>, tenant: &str, goes_on: &impl Fn() -> bool) -> Answer<usize> {
-    let mut count = 0;
+/// Clears all that any node has of a tenant. Returns how many messages it has found.
+pub(in crate::api) async fn erase_retained(api: &Arc<Api>, erasure: &Erasure<'_>) -> Answer<usize> {
+    let (tenant, mut count) = (erasure.tenant, 0);
     for node in retain_nodes(api)? {
         let mut next = Some(String::new());
-        while let Some(from) = next.filter(|_| goes_on()) {
+        while let Some(from) = next {
             let read = ReadRetained {
                 tenant: tenant.to_owned(),
                 filter: None,
@@ -155,6 +156,9 @@ pub(in crate::api) async fn erase_retained(api: &Arc<Api>, tenant: &str, goes_on
             };
             let found;
             (found, next) = api.call(&node, read).await?;
+            if !erasure.goes_on().await? {
+                return Ok(0);
+            }
             clear_retained(api, "", tenant, &found).await?;
             count += found.len();
         }

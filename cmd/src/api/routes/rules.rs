@@ -9,10 +9,10 @@ use crate::api::{Api, clock};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::{Body, Paged, Query};
 use bifro_api_types::rules::{
-    AccessAction, AccessDecision, AccessQuery, NewRules, RuleScope, Rules, RulesQuery, route,
+    AccessAction, AccessDecision, AccessQuery, NewRules, RuleScope, Rules, RulesChanged, RulesQuery, route,
 };
 use bifro_api_types::tenants::TenantQuery;
-use bifro_api_types::{Access, Changed, Page, Problem, Timestamp};
+use bifro_api_types::{Access, Page, Problem, Timestamp};
 use bifro_core::client::{ClientInfo, Peer, Transport, Version};
 use bifro_core::plugin::{Action, Authorizer, Verdict};
 use bifro_mqtt::topic::{ParsedFilter, check_name};
@@ -57,15 +57,15 @@ fn key_of<'a>(who: &Principal, tenant: &'a str, scope: RuleScope, name: Option<&
     Ok(Key::Rules { tenant, scope, name: name.unwrap_or_default() })
 }
 
-async fn set_rules(api: Arc<Api>, who: Principal, Body(new): Body<NewRules>) -> Answer<Changed> {
+async fn set_rules(api: Arc<Api>, who: Principal, Body(new): Body<NewRules>) -> Answer<RulesChanged> {
     let tenant = &who.tenant(new.tenant.clone())?;
-    let (key, count) = (key_of(&who, tenant, new.scope, new.name.as_deref())?, check_rules(&new)?);
+    let (key, (count, warnings)) = (key_of(&who, tenant, new.scope, new.name.as_deref())?, check_rules(&new)?);
     let writing = Writing::begin(&api, tenant).await?;
     let entry = writing.book.stamp(key, &new.rules, clock::now());
-    Ok(Changed::of(count, writing.commit(vec![entry]).await?))
+    Ok(RulesChanged { count, warnings, unanswered: writing.commit(vec![entry]).await? })
 }
 
-async fn delete_rules(api: Arc<Api>, who: Principal, Query(query): Query<RulesQuery>) -> Answer<Changed> {
+async fn delete_rules(api: Arc<Api>, who: Principal, Query(query): Query<RulesQuery>) -> Answer<RulesChanged> {
     let tenant = &who.tenant(query.tenant)?;
     let key = key_of(&who, tenant, query.scope, query.name.as_deref())?;
     let writing = Writing::begin(&api, tenant).await?;
@@ -73,7 +73,11 @@ async fn delete_rules(api: Arc<Api>, who: Principal, Query(query): Query<RulesQu
         return Err(Problem::not_found(format!("the tenant {tenant:?} has no such list of rules")));
     }
     let deletion = writing.book.stamp(key, &(), clock::now());
-    Ok(Changed::of(1, writing.commit(vec![deletion]).await?))
+    let (shared_before, unanswered) =
+        (writing.book.summary(tenant).shared_lists, writing.commit(vec![deletion]).await?);
+    let opens = shared_before > 0 && api.accounts.book().summary(tenant).shared_lists == 0;
+    let warning = "that was the last list of a role or the tenant. Now only acl.file and the platform restrict users without own rules";
+    Ok(RulesChanged { count: 1, warnings: Vec::from_iter(opens.then(|| warning.to_owned())), unanswered })
 }
 
 /// Why a client cannot connect at all.

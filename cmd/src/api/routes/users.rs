@@ -1,18 +1,17 @@
 //! Users: list, add, change, delete, import.
 
+use super::user_writer::{Change, generate, in_row, missing, write};
 use super::{Answer, Route, serve};
 use crate::accounts::{Entry, Key, sheet};
 use crate::api::access::Permissions;
-use crate::api::accounts::Writing;
-use crate::api::{Api, clock};
+use crate::api::{Api, clock, deletion};
 use crate::auth::hash::hash_password;
-use crate::auth::users::{DisabledBy, StoredUser, generate_secret, is_generated};
+use crate::auth::users::{DisabledBy, StoredUser, is_generated};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::{Body, Paged, Query};
-use bifro_api_types::rules::RuleScope;
 use bifro_api_types::users::{
-    GeneratedSecret, IMPORT_USERS_MAX, NewUser, User, UserChange, UserChanged, UserImport, UserQuery, UserRow,
-    UsersImported, UsersQuery, route,
+    IMPORT_USERS_MAX, NewUser, User, UserChange, UserChanged, UserImport, UserQuery, UserRow, UsersImported,
+    UsersQuery, route,
 };
 use bifro_api_types::{Access, Changed, Page, Problem, Timestamp};
 use bifro_core::tenant::DEFAULT_TENANT;
@@ -53,14 +52,6 @@ fn shown(entry: &Entry, with_hash: bool) -> Option<User> {
     })
 }
 
-fn missing(tenant: &str, name: &str) -> Problem {
-    Problem::not_found(format!("the tenant {tenant:?} has no user {name:?}")).at("user")
-}
-
-fn locked() -> Problem {
-    Problem::forbidden("a key for the whole cluster has disabled this user, and only such a key can undo that")
-}
-
 async fn list_users(api: Arc<Api>, who: Principal, Paged(query, paging): Paged<UsersQuery>) -> Answer<Page<User>> {
     let (tenant, with_hashes) = (who.tenant(query.tenant)?, query.with_hashes.unwrap_or(false));
     if with_hashes {
@@ -97,30 +88,6 @@ async fn hash(api: &Api, tenant: &str, row: &mut UserRow) -> Result<(), Problem>
     Ok(())
 }
 
-/// Gives a row the hash of a new secret, and returns the secret.
-fn generate(row: &mut UserRow) -> Result<String, Problem> {
-    let (secret, hash) = generate_secret().map_err(|error| Problem::unavailable(error.to_string()))?;
-    row.password_hash = Some(hash);
-    Ok(secret)
-}
-
-/// The user with the changes of a row, whose password is hashed.
-fn changed(who: &Principal, mut user: StoredUser, row: UserRow, keep_old: Duration) -> Result<StoredUser, Problem> {
-    let by = if who.tenant.is_some() { DisabledBy::Tenant } else { DisabledBy::Platform };
-    match row.disabled {
-        Some(true) => user.disabled = user.disabled.max(Some(by)),
-        Some(false) if user.disabled > Some(by) => return Err(locked().at("disabled")),
-        Some(false) => user.disabled = None,
-        None => {}
-    }
-    if let Some(hash) = row.password_hash.filter(|hash| *hash != user.hash) {
-        let old = std::mem::replace(&mut user.hash, hash);
-        user.old = (!keep_old.is_zero()).then(|| (old, clock::now().after(keep_old)));
-    }
-    user.roles = row.roles.unwrap_or(user.roles);
-    Ok(user)
-}
-
 /// Adds a user if `is_new`, and otherwise changes one.
 async fn write_user(api: &Arc<Api>, who: &Principal, change: UserChange, is_new: bool) -> Answer<UserChanged> {
     let UserChange { tenant, user, password, password_hash, generate_secret, keep_old_s, roles, disabled } = change;
@@ -136,23 +103,17 @@ async fn write_user(api: &Arc<Api>, who: &Principal, change: UserChange, is_new:
     }
     hash(api, tenant, &mut row).await?;
     let secret = (generate_secret || is_new && !has_password).then(|| generate(&mut row)).transpose()?;
-    let writing = Writing::begin(api, tenant).await?;
-    let before = match (writing.book.user(tenant, name), is_new) {
-        (Some(_), true) => return Err(Problem::conflict(format!("the tenant has a user {name:?} already")).at("user")),
-        (None, false) => return Err(missing(tenant, name)),
-        (before, _) => before.unwrap_or_default(),
-    };
-    let entry = writing.book.stamp(Key::User { tenant, name }, &changed(who, before, row, keep_old)?, clock::now());
-    let notice = notice(&writing, api, tenant);
-    let unanswered = writing.commit(vec![entry]).await?;
+    check_not_in_file(api, who, tenant, name)?;
+    let (notice, change) = (notice(api, tenant), Change::One { row, keep_old, is_new });
+    let unanswered = write(api, who, tenant, change).await?.unanswered;
     let login = if tenant == DEFAULT_TENANT { name.clone() } else { format!("{tenant}/{name}") };
     Ok(UserChanged { login, secret, notice, unanswered })
 }
 
 /// What the operator may not expect of a change of this tenant's users.
-fn notice(writing: &Writing<'_>, api: &Api, tenant: &str) -> Option<String> {
+fn notice(api: &Api, tenant: &str) -> Option<String> {
     let is_new =
-        tenant != DEFAULT_TENANT && writing.book.summary(tenant).bytes == 0 && !api.local.policies.knows(tenant);
+        tenant != DEFAULT_TENANT && api.accounts.book().summary(tenant).bytes == 0 && !api.local.policies.knows(tenant);
     if !api.accounts.is_in_use() {
         Some("no listener of this node asks for these users: add \"users\" to the list `auth` of a listener".to_owned())
     } else if !api.accounts.has_disk() && api.peers.is_alone() {
@@ -162,6 +123,16 @@ fn notice(writing: &Writing<'_>, api: &Api, tenant: &str) -> Option<String> {
             format!("the tenant {tenant:?} is new, and has the default settings: check that its name is right")
         })
     }
+}
+
+/// Otherwise a customer could give itself the sessions and the rights of a user that the platform has set up.
+fn check_not_in_file(api: &Api, who: &Principal, tenant: &str, user: &str) -> Result<(), Problem> {
+    if who.tenant.is_some() && api.local.auth().is_some_and(|auth| auth.has_in_file(tenant, user)) {
+        return Err(
+            Problem::conflict(format!("the platform has a user {user:?} in a file: choose another name")).at("user")
+        );
+    }
+    Ok(())
 }
 
 async fn add_user(api: Arc<Api>, who: Principal, Body(new): Body<NewUser>) -> Answer<UserChanged> {
@@ -175,24 +146,10 @@ async fn change_user(api: Arc<Api>, who: Principal, Body(change): Body<UserChang
 }
 
 async fn delete_user(api: Arc<Api>, who: Principal, Query(query): Query<UserQuery>) -> Answer<Changed> {
-    let (tenant, name) = (&who.tenant(query.tenant)?, &query.user);
-    let writing = Writing::begin(&api, tenant).await?;
-    let user = writing.book.user(tenant, name).ok_or_else(|| missing(tenant, name))?;
-    if who.tenant.is_some() && user.disabled == Some(DisabledBy::Platform) {
-        return Err(locked());
-    }
-    let keys = [Key::User { tenant, name }, Key::Rules { tenant, scope: RuleScope::User, name }];
-    let stored = keys.into_iter().filter(|key| writing.book.entry(&key.text()).is_some());
-    let deletions = stored.map(|key| writing.book.stamp(key, &(), clock::now())).collect();
-    Ok(Changed::of(1, writing.commit(deletions).await?))
-}
-
-/// Says which row of an import has a problem.
-fn in_row(at: usize, line: Option<u64>) -> impl Fn(Problem) -> Problem {
-    move |problem| match line {
-        Some(line) => Problem { detail: format!("line {line}: {}", problem.detail), field: None, ..problem },
-        None => problem.within(&format!("users[{at}]")),
-    }
+    let tenant = who.tenant(query.tenant)?;
+    let mut unanswered = write(&api, &who, &tenant, Change::Delete(query.user.clone())).await?.unanswered;
+    unanswered.extend(deletion::erase_user(&api, tenant, query.user).await);
+    Ok(Changed::of(1, unanswered))
 }
 
 fn checked_rows(users: Vec<UserRow>, csv: Option<String>) -> Result<Vec<UserRow>, Problem> {
@@ -221,36 +178,10 @@ fn checked_rows(users: Vec<UserRow>, csv: Option<String>) -> Result<Vec<UserRow>
 
 async fn import_users(api: Arc<Api>, who: Principal, Body(import): Body<UserImport>) -> Answer<UsersImported> {
     let (tenant, mut rows) = (&who.tenant(import.tenant)?, checked_rows(import.users, import.csv)?);
-    for row in &mut rows {
+    for (at, row) in rows.iter_mut().enumerate() {
+        check_not_in_file(&api, &who, tenant, &row.user).map_err(in_row(at, row.line))?;
         hash(&api, tenant, row).await?;
     }
-    let writing = Writing::begin(&api, tenant).await?;
-    let (mut outcome, mut entries) = (
-        UsersImported { room: writing.room(), notice: notice(&writing, &api, tenant), ..UsersImported::default() },
-        Vec::new(),
-    );
-    for (at, mut row) in rows.into_iter().enumerate() {
-        let (name, here) = (row.user.clone(), in_row(at, row.line));
-        let before = writing.book.user(tenant, &name);
-        if before.is_none() && row.password_hash.is_none() {
-            if !import.generate_secrets {
-                return Err(here(Problem::invalid("password", "a new user needs a password, or a generated secret")));
-            }
-            outcome.secrets.push(GeneratedSecret {
-                user: name.clone(),
-                secret: Some(generate(&mut row)?).filter(|_| !import.dry_run),
-            });
-        }
-        let user = changed(&who, before.clone().unwrap_or_default(), row, Duration::ZERO).map_err(here)?;
-        if before.as_ref() != Some(&user) {
-            *if before.is_some() { &mut outcome.changed } else { &mut outcome.added } += 1;
-            entries.push(writing.book.stamp(Key::User { tenant, name: &name }, &user, clock::now()));
-        }
-        // The admin thread has other work too.
-        tokio::task::coop::consume_budget().await;
-    }
-    if import.dry_run || entries.is_empty() {
-        return writing.check(&entries).map(|()| outcome);
-    }
-    Ok(UsersImported { unanswered: writing.commit(entries).await?, ..outcome })
+    let (notice, generate_secrets, dry_run) = (notice(&api, tenant), import.generate_secrets, import.dry_run);
+    Ok(UsersImported { notice, ..write(&api, &who, tenant, Change::Many { rows, generate_secrets, dry_run }).await? })
 }

@@ -96,6 +96,10 @@ impl ScramFile {
         identities.map(|identity| (identity.tenant, identity.user)).collect()
     }
 
+    pub(super) fn has(&self, login: &str) -> bool {
+        self.credentials.contains_key(login)
+    }
+
     /// The credential of `login`. An unknown login gets a plausible decoy that never authenticates.
     pub(super) fn credential_or_decoy(&self, login: &str) -> Credential {
         if let Some(credential) = self.credentials.get(login) {

@@ -51,6 +51,10 @@ impl Scram {
         self.file.revoked_by(newer.map(|newer| &newer.file))
     }
 
+    pub(super) fn has(&self, login: &str) -> bool {
+        self.file.has(login)
+    }
+
     fn answer(&self, enhanced: &EnhancedAuth) -> Answer {
         let message = enhanced.data.as_deref().and_then(|bytes| std::str::from_utf8(bytes).ok());
         let answer = match (&enhanced.state, message) {

@@ -26,7 +26,7 @@ impl InboxTable {
     /// One slice of the sessions.
     pub fn scan(&self, scan: &Scan) -> Slice<SessionReport> {
         scan.run(self.inboxes.bound(), |at, work| {
-            let inbox = self.inboxes.at(at).filter(|inbox| inbox.is_counted())?;
+            let inbox = self.inboxes.at(at).filter(|inbox| inbox.is_listed(scan.selection.has_kept_wills()))?;
             let subscriptions = inbox.subscriptions.iter().map(|(_, entry)| (&*entry.full, &entry.options));
             Some(inbox.report(scan.select(&inbox.client, subscriptions, work)?))
         })
@@ -36,17 +36,22 @@ impl InboxTable {
     ///
     /// # Errors
     /// There is none, or there are several.
-    pub fn locate(&self, SessionKey { tenant, client_id, user }: &SessionKey) -> Result<Slot, SessionOutcome> {
+    pub fn locate(&self, key: &SessionKey) -> Result<Slot, SessionOutcome> {
+        self.locate_among(key, false)
+    }
+
+    fn locate_among(&self, key: &SessionKey, with_kept_wills: bool) -> Result<Slot, SessionOutcome> {
+        let SessionKey { tenant, client_id, user } = key;
         let Some(user) = user else {
             // The index cannot find other users' sessions by their client id. A range has a few thousand.
             let is_named = |inbox: &Inbox| inbox.tenant == tenant.idx && inbox.client.client_id == *client_id;
-            let mut all = self.inboxes.iter().filter(|inbox| is_named(inbox) && inbox.is_counted());
+            let mut all = self.inboxes.iter().filter(|inbox| is_named(inbox) && inbox.is_listed(with_kept_wills));
             let first = all.next().ok_or(SessionOutcome::Missing)?;
             return all.next().map_or(Ok(first.slot), |_| Err(SessionOutcome::Ambiguous));
         };
         let named = |id: &str| {
             let found = self.index.find(&self.inboxes, tenant.idx, id);
-            found.filter(|inbox| inbox.is_counted() && inbox.client.user == *user)
+            found.filter(|inbox| inbox.is_listed(with_kept_wills) && inbox.client.user == *user)
         };
         named(&[&**client_id, user].join("\0"))
             .or_else(|| named(client_id))
@@ -66,7 +71,8 @@ impl InboxTable {
         op: SessionOp,
         effects: &mut Vec<InboxEffect>,
     ) -> SessionOutcome {
-        let inbox = self.locate(key).and_then(|slot| self.inboxes.occupant(slot).ok_or(SessionOutcome::Missing));
+        let slot = self.locate_among(key, matches!(op, SessionOp::Erase));
+        let inbox = slot.and_then(|slot| self.inboxes.occupant(slot).ok_or(SessionOutcome::Missing));
         let found = inbox.map(|inbox| (inbox, OwnerRef { inbox: inbox.slot, epoch: inbox.epoch }));
         match (op, found) {
             (SessionOp::Create(client, expires_at), _) => self.create(now, &key.tenant, &client, expires_at, effects),

@@ -52,6 +52,7 @@ fn the_key_of_a_tenant_manages_its_users_and_cannot_undo_what_the_platform_has_s
         WRONG
     );
     assert!(acme.list("/refusals", &json!({}))[0]["detail"].to_string().contains("another password"));
+    assert_eq!(acme.call("POST /users", &json!({ "user": "ann" })).0, 409, "it is in the password file");
     assert_eq!(acme.call("GET /users", &json!({ "with_hashes": true })).0, 403);
     assert!(!acme.ok("GET /users", &json!({})).to_string().contains("$secret$"));
 
@@ -73,6 +74,32 @@ fn the_key_of_a_tenant_manages_its_users_and_cannot_undo_what_the_platform_has_s
     ] {
         assert_eq!(acme.call(operation, &fields).0, 403, "{operation}");
     }
+}
+
+#[test]
+fn the_next_user_of_a_name_inherits_nothing_and_a_delayed_will_obeys_later_rules() {
+    let (broker, api) = node();
+    let [deleted, denied, allowed] = ["deleted", "denied", "allowed"].map(|user| Device::add(&api, "acme", user));
+    let mut watcher = connect(&broker, &of_user("acme/ann", ConnectOptions::new(Version::V5, "a")));
+    watcher.subscribe("will", QoS::AtMostOnce);
+    for (device, delay_s) in [(&deleted, 3), (&denied, 3), (&allowed, 4)] {
+        let will = Some((
+            "will".to_owned(),
+            device.login.clone().into(),
+            QoS::AtMostOnce,
+            false,
+            vec![0x18, 0, 0, 0, delay_s],
+        ));
+        let mut client =
+            device.connect_with(broker.tcp(), ConnectOptions { will, ..super::kept("c") }).expect("its secret");
+        client.subscribe("#", QoS::AtLeastOnce);
+    }
+    api.until("GET /tenant", &json!({ "tenant": "acme" }), |tenant| tenant["figures"]["clients"] == 1);
+    set_rules(&api, "platform", None, &["deny publish user=denied will"]);
+    api.ok("DELETE /user", &json!({ "tenant": "acme", "user": "deleted" }));
+    assert_eq!(api.column("/sessions", &json!({ "tenant": "acme" }), "/user"), ["allowed", "denied"]);
+    assert_eq!(text(&watcher.recv_publish()), "will=acme/allowed");
+    watcher.expect_silence();
 }
 
 #[test]
@@ -140,6 +167,15 @@ fn rules_are_checked_in_order_and_apply_to_connected_clients() {
     api.ctl(&["access", "check", "subscribe", "d/a", "--tenant", "acme", "--user", "d"], 0);
     api.ctl(&["access", "check", "subscribe", "d/a", "--tenant", "acme", "--user", "e"], 4);
     assert!(api.ctl(&["rules", "set", "allow all a", "allow b"], 1).contains("line 2"));
+    assert!(api.ctl(&["rules", "set", "deny all user=ann", "--tenant", "x", "--json"], 0).contains("may never apply"));
+
+    let (file, exported) =
+        (broker.dir.join("rules").display().to_string(), api.ctl(&["rules", "--tenant", "acme", "--json"], 0));
+    std::fs::write(&file, exported.repeat(2)).expect("a file");
+    assert!(api.ctl(&["rules", "import", &file], 1).contains("rules:5: this list is in line 1 too"));
+    std::fs::write(&file, exported).expect("a file");
+    assert_eq!(api.ctl(&["rules", "import", &file], 0), "lists set: 4\n");
+    assert_eq!(api.list("/rules", &json!({})), [] as [Value; 0], "they are for acme, not for the default tenant");
 }
 
 #[test]
