@@ -42,6 +42,6 @@ pub const TURN_BYTES_PER_CONN: usize = 64 << 10;
 /// be delivered again.
 pub const DELIVERED_MAX: usize = if cfg!(test) { 4 } else { 65_536 };
 
-/// A rate of a quota slows publishers down, but only those on its own node. If it is exceeded by this much all the same,
-/// further messages are refused or dropped.
+/// A rate of a quota slows publishers down, but only those on its own node. If it is exceeded by this much all the
+/// same, further messages are refused or dropped.
 pub const RATE_DEBT_MAX: core::time::Duration = core::time::Duration::from_secs(10);

@@ -29,8 +29,8 @@ endpoints! {
     DeleteTenant: DELETE "/tenant", ClusterAdmin, Query<TenantName> => TenantDeletion;
 }
 
-/// What there is now, and what has gone through. For one tenant that is all its traffic; for the whole cluster it is the
-/// traffic of the live nodes since they started.
+/// What there is now, and what has gone through. For one tenant that is all its traffic; for the whole cluster it is
+/// the traffic of the live nodes since they started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Figures {
     /// Connected clients.

@@ -238,7 +238,8 @@ fn unescape(cell: &str) -> &str {
     cell.strip_prefix('\'').filter(|text| needs_escape(text)).unwrap_or(cell)
 }
 
-/// One row of CSV. A cell that a spreadsheet would run as a formula, or take for a rounded number, gets an apostrophe before it.
+/// One row of CSV. A cell that a spreadsheet would run as a formula, or take for a rounded number, gets an apostrophe
+/// before it.
 pub fn row<T: AsRef<str>>(cells: &[T]) -> String {
     let escaped = cells.iter().map(AsRef::as_ref).map(|text| match needs_escape(text) {
         true => Cow::Owned(format!("'{text}").into_bytes()),

@@ -1,7 +1,8 @@
 //! Deletes a tenant with everything that it has.
 //!
 //! ```text
-//! mark it, which suspends it ─► sessions and retained messages ─► users, rules, usage ─► keys, bans, settings, the mark
+//! mark it, which suspends it ─► sessions and retained messages ─► users, rules, usage ─► keys, bans, settings, the
+//! mark
 //! ```
 //! Every step can be repeated, and the mark goes last. So any node can go on with a deletion that was interrupted.
 //!
@@ -38,6 +39,9 @@ const USER_WAIT: Duration = Duration::from_secs(3);
 /// The pause after a step has failed, and before the check that nothing has come late.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const SETTLE_PAUSE: Duration = Duration::from_millis(100);
+
+/// Ranges whose sessions are erased at one time.
+const RANGES_AT_ONCE: usize = 8;
 
 calls! { EraseSessions = "erase_sessions", ReadMark = "read_deletion_mark" }
 
@@ -150,7 +154,8 @@ fn resume(api: &Arc<Api>, tenant: String) -> watch::Receiver<TenantDeletion> {
 
 async fn erase(erasure: &Erasure<'_>) -> Result<Vec<Unanswered>, Problem> {
     let &Erasure { api, tenant, .. } = erasure;
-    // What the last clients have sent may still be on its way, so the last pass must be a second one that finds nothing.
+    // What the last clients have sent may still be on its way, so the last pass must be a second one that finds
+    // nothing.
     for pass in 0.. {
         if erase_sessions(erasure).await? + erase_retained(api, erasure).await? == 0 && pass > 0 {
             break;
@@ -177,17 +182,24 @@ async fn erase(erasure: &Erasure<'_>) -> Result<Vec<Unanswered>, Problem> {
 
 async fn erase_sessions(erasure: &Erasure<'_>) -> Result<usize, Problem> {
     let (api, tenant, user) = (erasure.api, erasure.tenant.to_owned(), erasure.user.map(str::to_owned));
-    let (layout, mut erased) = (walk::read_layout(api).await, 0);
-    for (&part, member) in layout.parts.iter().filter(|(part, _)| matches!(part, Part::Range { .. })) {
-        let (member, mut next) = (member.as_ref().ok_or_else(|| layout.why_unled())?, Some(0));
-        while let Some(from) = next {
-            if !erasure.goes_on().await? {
-                return Ok(0);
-            }
-            let count;
-            (count, next) =
-                api.call(member, EraseSessions { tenant: tenant.clone(), user: user.clone(), part, from }).await?;
+    // A range without sessions may still keep wills.
+    let (layout, mut erased) = (walk::read_layout_from(api, 0).await, 0);
+    let ranges = layout.parts.iter().filter(|(part, _)| matches!(part, Part::Range { .. }));
+    let pending: Option<Vec<_>> = ranges.map(|(&part, member)| Some((part, member.as_ref()?, 0))).collect();
+    let mut pending = pending.ok_or_else(|| layout.why_unled())?;
+    while !pending.is_empty() {
+        if !erasure.goes_on().await? {
+            return Ok(0);
+        }
+        let some = pending.split_off(pending.len().saturating_sub(RANGES_AT_ONCE));
+        let call = |&(part, member, from)| {
+            api.call(member, EraseSessions { tenant: tenant.clone(), user: user.clone(), part, from })
+        };
+        for (answer, &(part, member, _)) in join_all(Vec::from_iter(some.iter().map(call))).await.into_iter().zip(&some)
+        {
+            let (count, next) = answer?;
             erased += count;
+            pending.extend(next.map(|from| (part, member, from)));
         }
     }
     Ok(erased)

@@ -116,7 +116,7 @@ pub(super) fn no_leader() -> Problem {
 
 /// Who has which part.
 pub(super) struct Layout {
-    /// Ranges without sessions are left out. A range without a leader has no member.
+    /// Ranges without sessions are usually left out. A range without a leader has no member.
     pub(super) parts: BTreeMap<Part, Option<Member>>,
     /// The nodes that have replicated ranges.
     pub(super) hosts: Vec<Member>,
@@ -148,6 +148,11 @@ impl Over {
 }
 
 pub(super) async fn read_layout(api: &Arc<Api>) -> Layout {
+    read_layout_from(api, 1).await
+}
+
+/// The layout with the ranges that have at least `sessions_min` sessions.
+pub(super) async fn read_layout_from(api: &Arc<Api>, sessions_min: u64) -> Layout {
     let listed = api.call_all(ListParts {}).await;
     let ranges = listed.answers.iter().filter_map(|(_, node)| node.replicated).max().unwrap_or(0);
     let mut parts: BTreeMap<_, _> = (0..ranges).map(|range| (Part::Range { range, node: None }, None)).collect();
@@ -157,7 +162,7 @@ pub(super) async fn read_layout(api: &Arc<Api>) -> Layout {
         parts.extend((0..shards).map(|shard| (Part::Shard { node, shard }, Some(member.clone()))));
         for (range, sessions) in served {
             let part = Part::Range { range, node: replicated.is_none().then_some(node) };
-            if sessions == 0 {
+            if sessions < sessions_min {
                 parts.remove(&part)
             } else {
                 parts.insert(part, Some(member.clone()))

@@ -87,3 +87,13 @@ fn keys_have_room_beyond_the_limit_of_other_records() {
     let most = RECORDS_MAX + KEYS_RESERVE;
     assert_eq!([most, most + 1].map(|count| fits(StoredKey::RECORDS, count)), [true, false]);
 }
+
+#[test]
+fn the_keys_of_one_tenant_leave_records_to_other_tenants_and_to_the_platform() {
+    let (directory, by) =
+        (empty(), |owner: Option<&str>, n: u64| Record::new(n.to_string(), &(), None).by(owner.map(Into::into)));
+    directory.merge((0..TENANTS_RECORDS_MAX).map(|n| by(Some("loud"), n)).collect(), Timestamp(0));
+    let fits = |owner, n| directory.stamp(&mut [by(owner, n)], NodeId(1), Timestamp(0)).is_ok();
+    assert_eq!([Some("loud"), Some("quiet"), None].map(|owner| fits(owner, u64::MAX)), [false, true, true]);
+    assert!(fits(Some("loud"), 0), "it can still change what it has");
+}

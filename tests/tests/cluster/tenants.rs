@@ -50,20 +50,24 @@ fn a_user_that_is_deleted_while_a_node_is_down_or_frozen_is_refused_there_from_t
 }
 
 #[test]
-fn a_node_that_is_cut_off_admits_its_users_and_refuses_a_deleted_one_once_it_is_back() {
+fn a_node_that_is_cut_off_checks_secrets_and_refuses_a_deleted_one_once_it_is_back() {
     let Some(network) = Network::up(3) else { return };
     let address = |node: u32, port: u16| SocketAddr::from(([10, 78, 0, node as u8], port));
     let key = Some(network.ctl(1, &["keys", "add", "root", "--role", "admin"]).trim().to_owned());
     let api = |node| Api { address: address(node, 9091), key: key.clone(), headers: String::new() };
     let [deleted, stays] = ["a", "b"].map(|user| Device::add(&api(1), "acme", user));
+    let disabled = Device::of(&api(1).ok("POST /users", &json!({ "tenant": "acme", "user": "d", "disabled": true })));
     network.cut(&[1, 2], &[3]);
     network.wait_for(|node| if node == 3 { 1 } else { 2 }, |node| if node == 3 { 2 } else { 1 });
     api(1).ok("DELETE /user", &json!({ "tenant": "acme", "user": "a" }));
-    assert_eq!(stays.connect(address(3, 1884)).err(), None, "logins go on without a majority");
+    // A session needs a majority, but the check of a secret does not. Only the right one gets this code.
+    assert_eq!(disabled.connect(address(3, 1884)).err(), Some(Reason::NOT_AUTHORIZED));
     assert_eq!(api(3).call("POST /users", &json!({ "tenant": "acme", "user": "c" })).0, 503, "one disk is too few");
     network.script(&["heal"]);
     network.wait_for(|_| 3, |_| 0);
-    assert_eq!([&deleted, &stays].map(|device| device.connect(address(3, 1884)).err()), [UNKNOWN, None]);
+    assert_eq!(deleted.connect(address(3, 1884)).err(), UNKNOWN);
+    network.wait_for_replicas();
+    assert_eq!(stays.connect(address(3, 1884)).err(), None);
 }
 
 #[test]
@@ -80,8 +84,8 @@ fn no_acknowledged_user_is_lost_with_any_one_node() {
     // The node that has taken the last change stays away.
     let mut crashed = Vec::from_iter(nodes.into_iter().map(Broker::crash));
     let two = Vec::from_iter(crashed.drain(1..).map(Crashed::begin_again));
-    for node in Vec::from_iter(two.into_iter().map(Broker::until_ready)) {
-        assert_eq!(Vec::from_iter(devices.iter().filter_map(|device| device.connect(door(&node)).err())), []);
+    for node in &Vec::from_iter(two.into_iter().map(Broker::until_ready)) {
+        assert_eq!(Vec::from_iter(devices.iter().filter_map(|device| device.connect(door(node)).err())), []);
     }
 }
 
@@ -101,13 +105,24 @@ fn changes_of_one_user_through_two_nodes_do_not_undo_each_other() {
 }
 
 #[test]
-fn a_node_that_was_frozen_during_a_deletion_spares_the_next_owner() {
-    let nodes = three_nodes();
-    let (api, frozen, name) = (Api::of(&nodes[0]), Api::of(&nodes[2]), json!({ "tenant": "acme" }));
+fn the_wills_of_a_killed_node_do_not_reach_the_next_owner() {
+    let mut nodes = three_nodes();
+    let (api, name) = (Api::of(&nodes[0]), json!({ "tenant": "acme" }));
     let will = Some(("will".to_owned(), b"old".to_vec(), QoS::AtLeastOnce, true, Vec::new()));
     let (old, options) =
         (Device::add(&api, "acme", "d"), ConnectOptions { will, ..ConnectOptions::new(Version::V5, "") });
-    let _clients = [(); 20].map(|()| old.connect_with(door(&nodes[2]), options.clone()).expect("its secret"));
+    let _clients = [(); 40].map(|()| old.connect_with(door(&nodes[2]), options.clone()).expect("its secret"));
+    let _lost = nodes.remove(2).crash();
+    api.until("DELETE /tenant", &name, |deletion| deletion["done"] == true);
+    std::thread::sleep(Duration::from_secs(4));
+    assert_eq!(api.list("/retained", &name), [] as [Value; 0]);
+}
+
+#[test]
+fn a_node_that_was_frozen_during_a_deletion_spares_the_next_owner() {
+    let nodes = three_nodes();
+    let (api, frozen, name) = (Api::of(&nodes[0]), Api::of(&nodes[2]), json!({ "tenant": "acme" }));
+    Device::add(&api, "acme", "d");
     let mut request = std::net::TcpStream::connect(frozen.address).expect("it listens");
     std::io::Write::write_all(&mut request, frozen.request("DELETE /tenant", &name).as_bytes()).expect("it reads");
     api.until("GET /tenant", &name, |tenant| tenant["state"] == "deleting" || tenant["users"] == 0);

@@ -6,8 +6,10 @@ use bifro_core::client::Version::{V5, V311};
 use bifro_core::message::QoS::{AtLeastOnce, AtMostOnce};
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
+use bifro_tests::api::Api;
 use bifro_tests::process::{Crashed, binaries};
 use bifro_tests::{Broker, Client};
+use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -125,6 +127,30 @@ fn a_flipped_bit_in_a_checkpoint_is_told_and_the_node_does_not_start_on_half_its
     flip(&victim, middle);
     let broker = crashed.restart();
     assert_eq!(broker.metric("bifro_inbox_messages"), 20_000.0);
+}
+
+#[test]
+fn a_tenant_that_fills_the_disk_is_refused_while_a_small_one_still_has_room() {
+    let Some(disk) = Disk::sized("160M") else { return };
+    let broker = Broker::start_with(1, &disk.config("fsync", 40, ""), &[]);
+    let retain = |n: usize| {
+        let message = json!({ "tenant": "small", "topic": n.to_string(), "payload": "x" });
+        Api::of(&broker).call("PUT /retained/message", &message).0
+    };
+    assert_eq!(retain(0), 200);
+    let mut noise = 1_u64;
+    let mut publisher = Client::connect(broker.tcp(), V5, "large");
+    let is_refused = |n: &usize| {
+        // The log compresses what it can.
+        let random = |_| {
+            noise = noise.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            (noise >> 56) as u8
+        };
+        publisher.publish(&n.to_string(), &Vec::from_iter((0..64 << 10).map(random)), AtLeastOnce, true);
+        matches!(publisher.recv().packet(), Packet::PubAck(ack) if ack.reason == Reason::QUOTA_EXCEEDED)
+    };
+    assert!((0..3_000).find(is_refused).is_some_and(|stored| stored > 100));
+    assert_eq!((retain(1), broker.metric("bifro_wal_space_short")), (200, 0.0));
 }
 
 /// A full disk refuses what is new, with a reason, and lets everybody consume what there is.

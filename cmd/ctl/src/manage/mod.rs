@@ -242,7 +242,7 @@ fn persist(progress: &mut Progress<'_>, send: impl Fn() -> Result<String, CtlErr
     loop {
         match send() {
             Err(error) if error.is_temporary() && began.elapsed() < PATIENCE => progress.update(|| {
-                format!("waiting up to {} s more: {error}", PATIENCE.saturating_sub(began.elapsed()).as_secs())
+                format!("waiting: {error} (for up to {} s more)", PATIENCE.saturating_sub(began.elapsed()).as_secs())
             }),
             outcome => return outcome,
         }

@@ -1,7 +1,8 @@
 //! Slows down the clients of a tenant that has used up a rate of its quota.
 //!
-//! A PUBLISH or SUBSCRIBE waits before it is decoded, and the bytes behind it stay in the socket. So nothing is lost. A connection
-//! that has waited may send one packet even if others were faster, so all connections of the tenant get a turn.
+//! A PUBLISH or SUBSCRIBE waits before it is decoded, and the bytes behind it stay in the socket. So nothing is lost. A
+//! connection that has waited may send one packet even if others were faster, so all connections of the tenant get a
+//! turn.
 
 use super::Clients;
 use super::conn::PauseReasons;

@@ -372,7 +372,6 @@ fn half_packets_fill_the_memory_of_a_shard_and_no_more() {
     }
 }
 
-/// [MQTT-4.8.0-2]
 #[test]
 fn a_tenant_that_has_used_up_its_bytes_is_read_more_slowly_and_loses_nothing() {
     let mut node = Node::new(Setup::default());

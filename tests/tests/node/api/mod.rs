@@ -4,6 +4,7 @@ mod access;
 mod clients;
 mod ctl;
 mod data;
+mod fairness;
 mod integrations;
 mod settings;
 mod streams;
