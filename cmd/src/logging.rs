@@ -13,6 +13,7 @@ mod repeats;
 pub use events::EventLog;
 pub(crate) use events::{shown, shown_claim};
 pub use printable::printable;
+pub(crate) use reasons::Overridden;
 pub use reasons::Reasons;
 
 use bifro_core::config::{LogConfig, LogFormat, LogLevel};

@@ -6,6 +6,12 @@ use bifro_core::event::{Event, EventKind, Setting};
 use bifro_core::plugin::Action;
 use std::sync::Arc;
 
+/// Knows which settings of tenants do not come from the file.
+pub(crate) trait Overridden: Send + Sync + std::fmt::Debug {
+    /// What has set this key, unless it is the file.
+    fn by(&self, tenant: &str, key: &str) -> Option<String>;
+}
+
 /// The parts of the current configuration that events refer to.
 #[derive(Debug, Default)]
 pub struct Reasons {
@@ -13,12 +19,18 @@ pub struct Reasons {
     lines: Lines,
     listeners: Vec<String>,
     pub(super) acl: Arc<AclAuthorizer>,
+    overridden: Option<Arc<dyn Overridden>>,
 }
 
 impl Reasons {
     /// Builds it from the configuration, the listeners' names and the access rules.
     pub fn new(loaded: &Loaded, listeners: Vec<String>, acl: Arc<AclAuthorizer>) -> Self {
-        Self { file: loaded.source.to_string(), lines: loaded.lines.clone(), listeners, acl }
+        Self { file: loaded.source.to_string(), lines: loaded.lines.clone(), listeners, acl, overridden: None }
+    }
+
+    /// Adds the settings of tenants from other sources.
+    pub(crate) fn with(self, overridden: Arc<dyn Overridden>) -> Self {
+        Self { overridden: Some(overridden), ..self }
     }
 
     /// A listener's name.
@@ -48,6 +60,9 @@ impl Reasons {
                 vec![format!("listener[{listener}].{key}")]
             }
             Setting::Tenant(key) => {
+                if let Some(source) = event.tenant().and_then(|tenant| self.overridden.as_ref()?.by(tenant, key)) {
+                    return format!("{source}: {key}");
+                }
                 let own = event.tenant().map(|tenant| format!("tenant.{tenant}.{key}"));
                 own.into_iter().chain([format!("tenant_defaults.{key}")]).collect()
             }

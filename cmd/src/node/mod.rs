@@ -143,7 +143,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     let AdminState { metrics, beats, readiness, .. } = &state;
     let api = Api::new(&loaded, state.clone(), tenants.clone(), policies.clone(), clock)?;
     let acl = Arc::new(AclAuthorizer::load(&loaded.acl)?.with(api.accounts().clone()));
-    logging.events().explain_with(listeners::reasons(&loaded, acl.clone()));
+    logging.events().explain_with(listeners::reasons(&loaded, acl.clone()).with(policies.clone()));
     // Start this before waiting for the cluster, so that liveness probes succeed meanwhile.
     let admin = admin::start_with(&loaded.config.admin, state.clone(), api.clone())?;
     let notifier = Notifier::start(metrics, beats)?;

@@ -69,7 +69,7 @@ impl Reloader {
         let updating = self.policies.set_file(&next);
         let tenants = self.tenants.reload(self.policies.clone());
         logging.apply(&next.config.log);
-        logging.events().explain_with(listeners::reasons(&next, acl.clone()));
+        logging.events().explain_with(listeners::reasons(&next, acl.clone()).with(self.policies.clone()));
         let reload = Arc::new(Reload { authorizer: acl, tenants, revoked });
         for sender in &self.senders {
             send(sender, || Command::Reload(reload.clone()));

@@ -5,6 +5,7 @@ mod file;
 
 use self::file::ConfiguredTenants;
 use crate::config::{self, Lines, Loaded, Source};
+use crate::logging::Overridden;
 use bifro_core::settings::{QuotaLimits, TenantSettings};
 use bifro_net::broker::{FORWARDED_PAYLOAD_MAX, TenantPolicy, TenantRegistry};
 use serde_json::{Map, Value, json};
@@ -245,6 +246,21 @@ fn check(below: &TenantSettings, mut overrides: Overrides) -> Result<(), Invalid
     let text = toml::to_string(&json!({ "tenant_defaults": table })).expect("each value is one of TOML");
     let first = Loaded::parse(&text, Source::Defaults).err().and_then(|errors| errors.0.into_iter().next());
     first.map_or(Ok(()), |error| Err((error.key.trim_start_matches("tenant_defaults.").to_owned(), error.problem)))
+}
+
+impl Overridden for Policies {
+    fn by(&self, tenant: &str, key: &str) -> Option<String> {
+        let layers = self.read();
+        let sources = [(&layers.set, "the API"), (&layers.fetched, "admin.tenants_url")];
+        let own = sources.into_iter().find(|(layer, _)| layer.get(tenant).is_some_and(|of| of.contains_key(key)));
+        let plan = || {
+            layers
+                .planned(tenant)
+                .any(|(planned, _)| planned == key)
+                .then(|| format!("the plan {:?}", layers.plan_of(tenant)))
+        };
+        own.map(|(_, source)| source.to_owned()).or_else(plan)
+    }
 }
 
 impl TenantPolicy for Policies {

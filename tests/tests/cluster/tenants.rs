@@ -6,7 +6,7 @@ use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::reason::Reason;
 use bifro_tests::api::{Api, Device, USERS_LISTENER};
-use bifro_tests::cluster::{cluster_with, wait_for};
+use bifro_tests::cluster::{cluster_with, id, wait_for};
 use bifro_tests::process::Crashed;
 use bifro_tests::{Broker, Client, ConnectOptions, PATIENCE};
 use serde_json::{Value, json};
@@ -185,7 +185,7 @@ fn a_quota_for_the_cluster_holds_wherever_the_clients_are_and_after_a_kill() {
     api.ctl(&["tenants", "create", "acme", "quota_scope=cluster", "quota.total_connections=30"], 0);
     let (device, mut clients) = (Device::add(&api, "acme", "d"), Vec::new());
     // The first node divides the quota, and is killed.
-    nodes.sort_by_key(bifro_tests::cluster::id);
+    nodes.sort_by_key(|node| id(node)[1..].parse::<u64>().expect("a number"));
     fill(&device, &nodes[0], &mut clients, 30);
     assert!(nodes.iter().all(|node| device.connect(door(node)).err() == Some(Reason::QUOTA_EXCEEDED)));
     clients.truncate(10);
@@ -194,6 +194,7 @@ fn a_quota_for_the_cluster_holds_wherever_the_clients_are_and_after_a_kill() {
     clients.drain(..10);
     fill(&device, &nodes[1], &mut clients, 30);
     assert_eq!(device.connect(door(&away.restart())).err(), Some(Reason::QUOTA_EXCEEDED), "from its first client on");
+    nodes[1].wait_for_log("the source of the quota", |line| line.contains("the API: quota.total_connections"));
 }
 
 #[test]

@@ -54,8 +54,14 @@ pub(super) struct Quotas {
     own: Mutex<Own>,
     refused: Notify,
     asked: Notify,
-    /// The processes among which this node has last divided the limits.
-    divided_among: Mutex<Vec<u64>>,
+    divisions: Mutex<Divisions>,
+}
+
+/// How often a coordinator has divided the limits, and among which processes it did so last.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Divisions {
+    count: u64,
+    processes: Vec<u64>,
 }
 
 /// What this node knows of its own use.
@@ -159,12 +165,11 @@ struct AskForRound {}
 impl Call for AskForRound {
     const TIMEOUT: Duration = Duration::from_secs(1);
     const IS_SERVED_EARLY: bool = true;
-    /// The processes that have their parts.
-    type Answer = Vec<u64>;
+    type Answer = Divisions;
 
-    async fn run(self, api: &Arc<Api>) -> Result<Vec<u64>, Problem> {
+    async fn run(self, api: &Arc<Api>) -> Result<Divisions, Problem> {
         api.quotas.asked.notify_one();
-        Ok(lock(&api.quotas.divided_among).clone())
+        Ok(lock(&api.quotas.divisions).clone())
     }
 }
 
@@ -177,13 +182,19 @@ pub(super) async fn start(api: &Arc<Api>) {
     tokio::spawn(report(api.clone()));
     tokio::spawn(coordinate(api.clone()));
     let divided = async {
+        let mut first = None;
         loop {
             let (live, dead) = api.peers.members();
             if live.len() <= dead.len().max(1) {
                 break;
             }
             match api.call(&live[0], AskForRound {}).await {
-                Ok(processes) if processes.contains(&api.local.nonce()) => break,
+                // The division that was under way at the first question may have had no claims of this node.
+                Ok(Divisions { count, processes })
+                    if count >= *first.get_or_insert(count) + 2 && processes.contains(&api.local.nonce()) =>
+                {
+                    break;
+                }
                 Err(problem) if problem.older_release => break,
                 _ => tokio::time::sleep(INTERVAL_MIN).await,
             }
@@ -226,7 +237,8 @@ async fn coordinate(api: Arc<Api>) {
                 coordinator.claims.clear();
             }
             if coordinator.run(&api).await {
-                lock(&api.quotas.divided_among).clone_from(&last);
+                let divisions = &mut *lock(&api.quotas.divisions);
+                *divisions = Divisions { count: divisions.count + 1, processes: last.clone() };
             }
             tokio::time::sleep(INTERVAL_MIN).await;
         } else if has_changed {
