@@ -54,6 +54,11 @@ impl Summary {
         }
     }
 
+    /// Whether it has users or rules.
+    pub(crate) const fn has_any(self) -> bool {
+        self.users + self.lists > 0
+    }
+
     fn join(self, other: Self, op: fn(u64, u64) -> u64) -> Self {
         Self {
             users: op(self.users, other.users),
@@ -111,7 +116,7 @@ impl Book {
 
     /// The tenants that have users or rules.
     pub(crate) fn tenants(&self) -> impl Iterator<Item = &str> {
-        self.tenants.into_iter().filter(|(_, of)| of.users + of.lists > 0).map(|(name, _)| &**name)
+        self.tenants.into_iter().filter(|(_, of)| of.has_any()).map(|(name, _)| &**name)
     }
 
     /// A deleted entry is returned too.

@@ -66,9 +66,14 @@ const fn separates_roles(c: char) -> bool {
     c.is_whitespace() || matches!(c, ',' | ';' | '|')
 }
 
+/// Whether the name of a role may not contain this character.
+pub fn is_forbidden_in_role(c: char) -> bool {
+    c.is_control() || separates_roles(c)
+}
+
 /// Checks the name of a role.
 pub(crate) fn check_role(name: &str) -> Result<(), String> {
-    if name.is_empty() || name.len() > ROLE_BYTES_MAX || name.contains(|c: char| c.is_control() || separates_roles(c)) {
+    if name.is_empty() || name.len() > ROLE_BYTES_MAX || name.contains(is_forbidden_in_role) {
         return Err(format!("a role's name has 1 to {ROLE_BYTES_MAX} bytes, without blanks, ',', ';' and '|'"));
     }
     Ok(())

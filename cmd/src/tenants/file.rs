@@ -31,6 +31,10 @@ impl ConfiguredTenants {
         self.named.keys()
     }
 
+    pub(super) fn has_table(&self, tenant: &str) -> bool {
+        self.named.contains_key(tenant)
+    }
+
     /// The table of a tenant, or the defaults.
     pub(super) fn table(&self, tenant: &str) -> &TenantConfig {
         self.named.get(tenant).unwrap_or(&self.defaults)

@@ -72,7 +72,27 @@ struct Layers {
     plans: BTreeMap<String, Overrides>,
 }
 
+/// A source of settings besides the file.
+#[derive(Clone, Copy, Debug)]
+enum Override {
+    Api,
+    Fetched,
+    Plan,
+}
+
 impl Layers {
+    /// The source of a tenant's value, unless that is the file.
+    fn override_of(&self, tenant: &str, key: &str) -> Option<Override> {
+        let has = |layer: &BTreeMap<String, Overrides>| layer.get(tenant).is_some_and(|of| of.contains_key(key));
+        if has(&self.set) {
+            Some(Override::Api)
+        } else if has(&self.fetched) {
+            Some(Override::Fetched)
+        } else {
+            self.planned(tenant).any(|(planned, _)| planned == key).then_some(Override::Plan)
+        }
+    }
+
     /// The value that the API or `admin.tenants_url` gives.
     fn own(&self, tenant: &str, key: &str) -> Option<&Value> {
         [&self.set, &self.fetched].into_iter().find_map(|layer| layer.get(tenant)?.get(key))
@@ -198,22 +218,22 @@ impl Policies {
 
     /// Whether a tenant has settings of its own.
     pub(crate) fn knows(&self, tenant: &str) -> bool {
-        self.read().names().any(|name| name == tenant)
+        let Layers { file, fetched, set, .. } = &*self.read();
+        file.has_table(tenant) || fetched.contains_key(tenant) || set.contains_key(tenant)
     }
 
     /// Every key of a tenant, its value in force, and the source of that.
     pub(crate) fn explain(&self, tenant: &str) -> Vec<(String, Value, &'static str)> {
         let (settings, quota) = self.policy(tenant);
         let layers = self.read();
-        let has = |layer: &BTreeMap<String, Overrides>, key| layer.get(tenant).is_some_and(|of| of.contains_key(key));
         let values = values(&settings, &quota);
-        let source = |key| match key {
-            key if has(&layers.set, key) => "api",
-            key if has(&layers.fetched, key) => "webhook",
-            key if layers.lines.has(&format!("tenant.{tenant}.{key}")) => "tenant",
-            key if layers.planned(tenant).any(|(planned, _)| planned == key) => "plan",
-            key if layers.lines.has(&format!("tenant_defaults.{key}")) => "tenant_defaults",
-            _ => "default",
+        let source = |key: &str| match layers.override_of(tenant, key) {
+            Some(Override::Api) => "api",
+            Some(Override::Fetched) => "webhook",
+            Some(Override::Plan) => "plan",
+            None if layers.lines.has(&format!("tenant.{tenant}.{key}")) => "tenant",
+            None if layers.lines.has(&format!("tenant_defaults.{key}")) => "tenant_defaults",
+            None => "default",
         };
         values.iter().map(|(key, value)| (key.clone(), value.clone(), source(key))).collect()
     }
@@ -251,15 +271,11 @@ fn check(below: &TenantSettings, mut overrides: Overrides) -> Result<(), Invalid
 impl Overridden for Policies {
     fn by(&self, tenant: &str, key: &str) -> Option<String> {
         let layers = self.read();
-        let sources = [(&layers.set, "the API"), (&layers.fetched, "admin.tenants_url")];
-        let own = sources.into_iter().find(|(layer, _)| layer.get(tenant).is_some_and(|of| of.contains_key(key)));
-        let plan = || {
-            layers
-                .planned(tenant)
-                .any(|(planned, _)| planned == key)
-                .then(|| format!("the plan {:?}", layers.plan_of(tenant)))
-        };
-        own.map(|(_, source)| source.to_owned()).or_else(plan)
+        Some(match layers.override_of(tenant, key)? {
+            Override::Api => "the API".to_owned(),
+            Override::Fetched => "admin.tenants_url".to_owned(),
+            Override::Plan => format!("the plan {:?}", layers.plan_of(tenant)),
+        })
     }
 }
 

@@ -230,19 +230,15 @@ async fn coordinate(api: Arc<Api>) {
         let (live, dead) = api.peers.members();
         let processes = Vec::from_iter(live.iter().map(|member| member.nonce));
         let has_changed = std::mem::replace(&mut last, processes) != last;
+        let has_lost_claims = has_changed && !std::mem::take(&mut coordinator.claims).is_empty();
         if live[0].remote.is_some() || live.len() <= dead.len() {
             coordinator = Coordinator::default();
-        } else if is_asked || coordinator.is_unfinished || has_changed && !coordinator.claims.is_empty() {
-            if has_changed {
-                coordinator.claims.clear();
-            }
+        } else if is_asked || coordinator.is_unfinished || has_lost_claims {
             if coordinator.run(&api).await {
                 let divisions = &mut *lock(&api.quotas.divisions);
                 *divisions = Divisions { count: divisions.count + 1, processes: last.clone() };
             }
             tokio::time::sleep(INTERVAL_MIN).await;
-        } else if has_changed {
-            coordinator.claims.clear();
         }
     }
 }

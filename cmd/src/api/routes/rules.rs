@@ -76,7 +76,8 @@ async fn delete_rules(api: Arc<Api>, who: Principal, Query(query): Query<RulesQu
     let (shared_before, unanswered) =
         (writing.book.summary(tenant).shared_lists, writing.commit(vec![deletion]).await?);
     let opens = shared_before > 0 && api.accounts.book().summary(tenant).shared_lists == 0;
-    let warning = "that was the last list of a role or the tenant. Now only acl.file and the platform restrict users without own rules";
+    let warning = "the tenant and its roles have no rules now. For users without their own rules, only acl.file and \
+                   the platform's rules apply";
     Ok(RulesChanged { count: 1, warnings: Vec::from_iter(opens.then(|| warning.to_owned())), unanswered })
 }
 

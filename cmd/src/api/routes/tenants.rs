@@ -179,7 +179,7 @@ async fn set_tenant(api: Arc<Api>, who: Principal, Body(new): Body<TenantChange>
 /// Whether anything belongs to this name.
 async fn exists(api: &Arc<Api>, tenant: &str) -> bool {
     api.local.policies.knows(tenant)
-        || api.accounts.book().tenants().any(|name| name == tenant)
+        || api.accounts.book().summary(tenant).has_any()
         || api.directory.keys(|keys| !keys.ids_of(tenant).is_empty())
         || api.directory.read(&format!("{}{tenant}/", bans::RECORDS), "", |bans| bans.next().is_some())
         || figures::count(api, vec![tenant.to_owned()]).await.0.in_scope().0 != Figures::default()

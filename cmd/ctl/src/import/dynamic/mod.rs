@@ -155,7 +155,7 @@ impl<'t> Translation<'t> {
 
     /// Writes the list of a role, and returns the name that the role gets.
     fn add_role(&mut self, wanted: &str, rules: &Rules, at: &Location) -> String {
-        let mut stem = wanted.replace(|c: char| c.is_whitespace() || c.is_control() || ",;|".contains(c), "_");
+        let mut stem = wanted.replace(sheet::is_forbidden_in_role, "_");
         stem.truncate(stem.floor_char_boundary(ROLE_BYTES_MAX));
         let (mut name, mut number) = (stem.clone(), 1);
         while name.is_empty() || !self.names.insert(name.clone()) {
