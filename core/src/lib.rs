@@ -26,6 +26,7 @@ pub mod overflow;
 pub mod pace;
 pub mod plugin;
 pub mod ports;
+pub mod queue;
 pub mod ranges;
 pub mod rng;
 pub mod roles;

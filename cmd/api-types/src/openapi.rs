@@ -2,8 +2,8 @@
 
 use crate::request::Request;
 use crate::{
-    Access, Endpoint, PREFIX, Page, Problem, backup, bans, clients, cluster, keys, messages, plans, ranges, retained,
-    rules, sessions, status, streams, subscriptions, tenants, usage, users,
+    Access, Endpoint, PREFIX, Page, Problem, backup, bans, clients, cluster, connectors, keys, messages, plans, queues,
+    ranges, retained, rules, sessions, status, streams, subscriptions, tenants, usage, users,
 };
 use serde_json::{Value, json};
 use utoipa::openapi::path::Parameter;
@@ -127,6 +127,8 @@ pub fn describe() -> Value {
     tenants::describe(&mut all, "tenants");
     usage::describe(&mut all, "tenants");
     users::describe(&mut all, "users");
+    queues::describe(&mut all, "queues");
+    connectors::describe(&mut all, "connectors");
     let schemas: Value = all.schemas.into_iter().map(|(name, schema)| (name, json!(schema))).collect();
     let scheme = |name| json!({ "type": "http", "scheme": name });
     json!({

@@ -1,0 +1,205 @@
+//! Connectors, which carry messages to and from other systems.
+
+use crate::messages::NewMessage;
+use crate::queues::{Queue, QueueConfig, QueueDeletion, QueueName, QueuesQuery, WhenFull};
+use crate::request::{Body, Paged, Query};
+use crate::{Changed, Page};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use utoipa::ToSchema;
+
+endpoints! {
+    /// List the connectors, in the order of tenant and name.
+    ListConnectors: GET "/connectors", ClusterViewer, Paged<QueuesQuery> => Page<Connector>;
+    /// Show a connector.
+    ShowConnector: GET "/connector", ClusterViewer, Query<QueueName> => Connector;
+    /// Make or change a connector, with the queue of the same name.
+    ///
+    /// A secret that is sent as it was shown, as `********`, keeps its value.
+    SetConnector: PUT "/connector", ClusterAdmin, Body<ConnectorConfig> => Changed;
+    /// Delete a connector with its queue. One that has messages or dead letters needs `force`.
+    DeleteConnector: DELETE "/connector", ClusterAdmin, Query<QueueDeletion> => Changed;
+    /// Try the target of a connector, and show a message as it would be written. No message is sent.
+    TestConnector: POST "/connector/test", ClusterAdmin, Body<ConnectorTrial> => TrialResult;
+}
+
+/// What a connector talks to.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ConnectorKind {
+    #[default]
+    Http,
+    Kafka,
+    Mqtt,
+    Postgres,
+}
+
+impl ConnectorKind {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Http => "http",
+            Self::Kafka => "kafka",
+            Self::Mqtt => "mqtt",
+            Self::Postgres => "postgres",
+        }
+    }
+}
+
+/// A connector, as `[[connector]]` declares it. The manual explains templates, and which keys each kind has.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ConnectorConfig {
+    pub name: String,
+    pub kind: ConnectorKind,
+    /// The address of the target.
+    pub url: String,
+    /// Default: `default`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
+    /// The topic filters whose messages go to the target.
+    #[serde(default)]
+    pub filters: Vec<String>,
+    /// What comes in from the target: its topic filters (mqtt), or its topics (kafka).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub incoming: Vec<String>,
+    /// Keep the messages in the queue, and do not contact the target.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paused: bool,
+
+    /// As for a queue. A bridge has one partition.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partitions: Option<u8>,
+    /// As for a queue.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partition_by: Option<String>,
+    /// As for a queue.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_mib: Option<u32>,
+    #[serde(default)]
+    pub when_full: WhenFull,
+
+    /// How long the target may be silent. Default: 30.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeout_s: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub password: Option<String>,
+    /// A file with the password. Like all files, it is read again for each new connection.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub password_file: Option<String>,
+    /// The CAs that sign the target's certificate. Default: the public CAs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca_file: Option<String>,
+    /// A client certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cert_file: Option<String>,
+    /// Its key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_file: Option<String>,
+
+    /// http, kafka, mqtt: a template for what is sent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub body: Option<String>,
+    /// http, kafka: templates of further headers. Their values count as secrets.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub headers: BTreeMap<String, String>,
+    /// kafka, mqtt: a template for the target's topic.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub topic: Option<String>,
+    /// kafka, mqtt: the highest QoS (mqtt), or the QoS of what comes in (kafka).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub qos: Option<u8>,
+    /// kafka, mqtt: the name under which the target knows the connector. For Kafka it is also the consumer group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_id: Option<String>,
+
+    /// http: messages in one request. With more than 1, the body is a JSON array. Default: 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub batch: Option<u32>,
+    /// http: the secret that signs requests.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret: Option<String>,
+    /// http: a file with such secrets, one on each line.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret_file: Option<String>,
+
+    /// postgres: the table, optionally with its schema.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub table: Option<String>,
+    /// postgres: a template for each column.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub columns: BTreeMap<String, String>,
+
+    /// kafka: a template for the key of a record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// kafka: `plain`, `scram-sha-256` or `scram-sha-512`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sasl: Option<String>,
+    /// kafka: a template for the MQTT topic of what comes in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub incoming_topic: Option<String>,
+
+    /// mqtt: `5` or `3.1.1`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
+    /// mqtt: the beginning of topics on this side.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub local_prefix: Option<String>,
+    /// mqtt: what replaces it on the far side.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remote_prefix: Option<String>,
+    /// mqtt: whether retained messages stay retained. Default: true.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retain: Option<bool>,
+}
+
+impl ConnectorConfig {
+    /// The connector's queue.
+    pub fn queue(&self) -> QueueConfig {
+        // A bridge has one connection, and a connector that sends nothing needs a partition only to have a reader.
+        let needs_one = self.kind == ConnectorKind::Mqtt || self.filters.is_empty();
+        QueueConfig {
+            name: self.name.clone(),
+            tenant: self.tenant.clone(),
+            filters: self.filters.clone(),
+            partitions: self.partitions.or(needs_one.then_some(1)),
+            partition_by: self.partition_by.clone(),
+            max_mib: self.max_mib,
+            when_full: self.when_full,
+            ack_timeout_s: None,
+        }
+    }
+}
+
+/// A connector with its queue.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Connector {
+    /// Secrets are shown as `********`.
+    pub config: ConnectorConfig,
+    pub queue: Queue,
+}
+
+/// What to try: an existing connector, or a configuration that is not saved.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ConnectorTrial {
+    pub connector: Option<QueueName>,
+    pub config: Option<ConnectorConfig>,
+    /// The sample. Default: the first message of the backlog, or else one that matches the first filter.
+    pub message: Option<NewMessage>,
+}
+
+/// The outcome of a trial.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct TrialResult {
+    /// The node that has tried.
+    pub node: String,
+    /// What is wrong with the target. None if it is ready.
+    pub target_problem: Option<String>,
+    /// The sample as it would be written, without secrets.
+    pub sample: Option<String>,
+    /// Why the sample would become a dead letter.
+    pub sample_problem: Option<String>,
+}

@@ -1,0 +1,68 @@
+//! Passwords and certificates of a connector. Call these for each new connection, so that changed files take effect.
+
+use crate::{ConfigError, Fault};
+use bifro_api_types::connectors::ConnectorConfig;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ClientConfig, RootCertStore};
+use std::io::Read;
+use std::sync::Arc;
+
+/// Bytes of a file with secrets or certificates at most.
+const FILE_BYTES_MAX: u64 = 4 << 20;
+
+fn wrong(key: &str, file: &str, problem: impl std::fmt::Display) -> Fault {
+    Fault::Standing(format!("{key}: {file}: {problem}"))
+}
+
+/// The text of the file that `key` names.
+pub(crate) fn read(key: &str, file: &str) -> Result<String, Fault> {
+    let mut text = String::new();
+    let read = std::fs::File::open(file).and_then(|opened| opened.take(FILE_BYTES_MAX).read_to_string(&mut text));
+    read.map_err(|error| wrong(key, file, error))?;
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
+}
+
+/// `password`, or the first line of `password_file`.
+pub(crate) fn password(config: &ConnectorConfig) -> Result<Option<String>, Fault> {
+    match &config.password_file {
+        Some(file) => Ok(Some(read("password_file", file)?.lines().next().unwrap_or_default().to_owned())),
+        None => Ok(config.password.clone()),
+    }
+}
+
+fn certificates(key: &str, file: &str) -> Result<Vec<CertificateDer<'static>>, Fault> {
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(read(key, file)?.as_bytes()).collect();
+    all.ok().filter(|all| !all.is_empty()).ok_or_else(|| wrong(key, file, "it has no certificate in PEM format"))
+}
+
+/// Trusts `ca_file` or else the public CAs, and presents `cert_file` if there is one.
+pub(crate) fn tls(config: &ConnectorConfig) -> Result<ClientConfig, Fault> {
+    let mut roots = RootCertStore::empty();
+    match &config.ca_file {
+        None => roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned()),
+        Some(file) => _ = roots.add_parsable_certificates(certificates("ca_file", file)?),
+    }
+    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder = builder.with_safe_default_protocol_versions().expect("ring has them").with_root_certificates(roots);
+    let (Some(cert_file), Some(key_file)) = (&config.cert_file, &config.key_file) else {
+        return Ok(builder.with_no_client_auth());
+    };
+    let key = PrivateKeyDer::from_pem_slice(read("key_file", key_file)?.as_bytes())
+        .map_err(|_| wrong("key_file", key_file, "it has no unencrypted private key in PEM format"))?;
+    builder
+        .with_client_auth_cert(certificates("cert_file", cert_file)?, key)
+        .map_err(|error| wrong("key_file", key_file, format!("it is not the key of {cert_file} ({error})")))
+}
+
+/// Checks that the keys about credentials fit together.
+pub(crate) fn check(config: &ConnectorConfig) -> Result<(), ConfigError> {
+    if config.password.is_some() && config.password_file.is_some() {
+        return Err(ConfigError::new("password_file", "give password or password_file, not both"));
+    }
+    match (&config.cert_file, &config.key_file) {
+        (Some(_), None) => Err(ConfigError::new("cert_file", "a client certificate also needs key_file")),
+        (None, Some(_)) => Err(ConfigError::new("key_file", "a key also needs cert_file")),
+        _ => Ok(()),
+    }
+}
