@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Everything a change must pass, on a bare Debian with rustup's toolchain. It installs what is missing: packages with
-# apt-get (root or sudo), Python and JavaScript clients into the checkout, other clients and linters into ~/.cache.
+# apt-get (root or sudo), Python and JavaScript clients into the checkout, other clients, Kafka and linters
+# into ~/.cache.
 #
 #   scripts/ci.sh             everything
 #   scripts/ci.sh quick       format, clippy, unit tests, style and the conformance table
@@ -27,7 +28,7 @@ readonly PAHO_VERSION=2.2.0
 readonly RETRIED_MAX=5
 
 # Test programs that start brokers. Only their tests are run a second time.
-readonly PROCESS_TESTS='bench|cluster|conformance_suite|documents|durable|hostile|node|shards|tls_clients'
+readonly PROCESS_TESTS='bench|cluster|conformance_suite|connectors|documents|durable|hostile|node|shards|tls_clients'
 
 # Steps run in two processes, so their results meet in files.
 results=$(mktemp -d)
@@ -89,6 +90,9 @@ install_packages() {
     compgen -G '/usr/lib/*/faketime' >/dev/null || missing+=(libfaketime)
     command -v valgrind >/dev/null || missing+=(valgrind)
     command -v npm >/dev/null || missing+=(nodejs npm)
+    command -v mvn >/dev/null || missing+=(maven)
+    command -v java >/dev/null || missing+=(default-jre-headless)
+    compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || missing+=(postgresql)
     command -v mkfs.ext4 >/dev/null || missing+=(e2fsprogs)
     python3 -c 'import ensurepip, venv' 2>/dev/null || missing+=(python3 python3-venv)
     [ ${#missing[@]} -eq 0 ] && return 0
@@ -111,7 +115,7 @@ install_js_client() {
 }
 
 install_tools() {
-    install_packages && install_python_client && install_js_client
+    install_packages && install_python_client && install_js_client && scripts/kafka.sh >/dev/null
 }
 
 # The one build that all steps but `instructions` use. After it, neither steps nor tests wait for Cargo to build again.
