@@ -1,0 +1,102 @@
+//! The value of one column, in the text form that the server converts to the column's type.
+
+use crate::ConfigError;
+use crate::template::{Template, Value};
+use bifro_core::queue::Entry;
+use serde_json::value::RawValue;
+use std::borrow::Cow;
+
+/// PostgreSQL's limit.
+const ARRAY_DIMENSIONS_MAX: usize = 6;
+
+/// A value for the server. `None` is NULL.
+pub(super) type Cell<'a> = Option<Cow<'a, [u8]>>;
+
+/// What the type of a column expects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Form {
+    Text,
+    Bytes,
+    Json,
+    Array,
+}
+
+/// A column with its template.
+pub(super) struct Column {
+    pub(super) name: String,
+    /// The name for SQL.
+    pub(super) quoted: String,
+    /// If a type refuses its value for one message, it does so for all.
+    pub(super) is_uniform: bool,
+    template: Template,
+    /// The template has placeholders, and begins like a JSON object or array.
+    builds_json: bool,
+}
+
+impl Column {
+    pub(super) fn parse(name: &str, text: &str, tenant: &str) -> Result<Self, ConfigError> {
+        let key = format!("columns.{name}");
+        let (quoted, template) = (super::quoted(&key, name)?, Template::parse(&key, text, tenant)?);
+        let is_uniform = template.is_constant() || ["${id}", "${time}", "${time_ms}", "${tenant}"].contains(&text);
+        let builds_json = !template.is_constant() && text.trim_start().starts_with(['{', '[']);
+        Ok(Self { name: name.to_owned(), quoted, is_uniform, template, builds_json })
+    }
+
+    /// Fails with the reason for a dead letter.
+    pub(super) fn cell<'a>(&'a self, form: Form, entry: &Entry<'a>) -> Result<Cell<'a>, String> {
+        self.encode(form, entry).map_err(|reason| format!("column {}: {reason}", self.quoted))
+    }
+
+    fn encode<'a>(&'a self, form: Form, entry: &Entry<'a>) -> Result<Cell<'a>, String> {
+        let bytes: Cow<'_, [u8]> = if self.builds_json && matches!(form, Form::Json | Form::Array) {
+            let mut json = Vec::new();
+            self.template.render_json(entry, &mut json)?;
+            json.into()
+        } else {
+            match self.template.value(entry)? {
+                Value::Null => return Ok(None),
+                Value::Text(text) if form == Form::Json && !self.template.is_constant() => {
+                    serde_json::to_vec(&text).expect("a string is JSON").into()
+                }
+                Value::Text(Cow::Borrowed(text)) | Value::Json(Cow::Borrowed(text)) => text.as_bytes().into(),
+                Value::Text(Cow::Owned(text)) | Value::Json(Cow::Owned(text)) => text.into_bytes().into(),
+                Value::Bytes(bytes) => bytes.into(),
+            }
+        };
+        if form == Form::Bytes {
+            return Ok(Some(bytes));
+        }
+        let text = as_text(&bytes).ok_or("the value has a NUL or is not UTF-8, which only the type bytea can store")?;
+        if form == Form::Array && text.trim_start().starts_with('[') {
+            let literal = array_literal(text, 1).map_err(|error| format!("the value is not a JSON array: {error}"))?;
+            return Ok(Some(literal.into_bytes().into()));
+        }
+        Ok(Some(bytes))
+    }
+
+    /// The value for people. The column's type is not known here.
+    pub(super) fn sample(&self, entry: &Entry<'_>) -> Result<String, String> {
+        let form = if self.builds_json { Form::Json } else { Form::Bytes };
+        let Some(bytes) = self.cell(form, entry)? else { return Ok("NULL".to_owned()) };
+        Ok(match as_text(&bytes) {
+            Some(text) => format!("'{}'", text.replace('\'', "''")),
+            None => format!("'\\x{}'", String::from_iter(bytes.iter().map(|byte| format!("{byte:02x}")))),
+        })
+    }
+}
+
+fn as_text(bytes: &[u8]) -> Option<&str> {
+    str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'))
+}
+
+/// Writes a JSON array as PostgreSQL writes arrays.
+fn array_literal(json: &str, dimension: usize) -> serde_json::Result<String> {
+    let element = |text: &str| format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""));
+    let items = serde_json::from_str::<Vec<&RawValue>>(json)?.into_iter().map(|item| match item.get() {
+        "null" => Ok("NULL".to_owned()),
+        inner if inner.starts_with('[') && dimension < ARRAY_DIMENSIONS_MAX => array_literal(inner, dimension + 1),
+        string if string.starts_with('"') => serde_json::from_str::<String>(string).map(|text| element(&text)),
+        other => Ok(element(other)),
+    });
+    Ok(format!("{{{}}}", items.collect::<Result<Vec<_>, _>>()?.join(",")))
+}
