@@ -1,9 +1,70 @@
-//! The kind `mqtt`.
+//! The kind `mqtt`: a bridge to another broker, which is called the *far side*.
+//!
+//! ```text
+//! sink ──batch──► link: window ──────► wire ◄──► far side
+//!        inlet ◄──────  arrivals ◄──────┘
+//! ```
+//! One task, the [`link`], owns the one connection and the state of the session, which outlives connections.
 
-use crate::{ConfigError, Target};
+mod arrivals;
+mod dial;
+mod link;
+mod mapping;
+mod message;
+mod subscriptions;
+mod window;
+mod wire;
+
+use crate::{ConfigError, Context, Fault, Sink, Target};
 use bifro_api_types::connectors::ConnectorConfig;
+use bifro_core::ids::keyed_hash;
+use bifro_core::queue::Entry;
+use dial::{Dialer, Session};
+use futures_util::future::BoxFuture;
+use mapping::Mapping;
 use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
 
-pub(crate) fn target(_: &ConnectorConfig) -> Result<Arc<dyn Target>, ConfigError> {
-    Err(ConfigError::new("kind", "this build does not have it"))
+struct Bridge {
+    config: ConnectorConfig,
+    dialer: Dialer,
+    mapping: Mapping,
+}
+
+pub(crate) fn target(config: &ConnectorConfig) -> Result<Arc<dyn Target>, ConfigError> {
+    Ok(Arc::new(Bridge { config: config.clone(), dialer: Dialer::new(config)?, mapping: Mapping::new(config)? }))
+}
+
+fn now_us() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as u64)
+}
+
+impl Bridge {
+    /// Every broker must accept 23 letters and digits [MQTT-3.1.3-5]. The default has 21.
+    fn client_id(&self, cluster: u64) -> String {
+        let hash = keyed_hash(cluster, &[crate::target::tenant(&self.config).as_bytes(), self.config.name.as_bytes()]);
+        self.config.client_id.clone().unwrap_or_else(|| format!("bifro{hash:016x}"))
+    }
+}
+
+impl Target for Bridge {
+    fn open(self: Arc<Self>, context: Context) -> Box<dyn Sink> {
+        Box::new(link::open(self, context))
+    }
+
+    fn probe(&self) -> BoxFuture<'_, Result<(), Fault>> {
+        Box::pin(async {
+            // The bridge's own id would end the bridge's connection.
+            let client_id = format!("bifrotest{:014x}", now_us());
+            let (wire, _) = self.dialer.dial(self, Session { client_id: &client_id, is_persistent: false }).await?;
+            wire.close().await;
+            Ok(())
+        })
+    }
+
+    fn sample(&self, entry: &Entry<'_>) -> Result<String, String> {
+        let message = self.mapping.outgoing(entry)?;
+        let (qos, retained) = (message.qos as u8, if message.retain { ", retained" } else { "" });
+        Ok(format!("PUBLISH {} (QoS {qos}{retained})\n\n{}", message.topic, String::from_utf8_lossy(&message.payload)))
+    }
 }

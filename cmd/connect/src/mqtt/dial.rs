@@ -1,0 +1,267 @@
+//! From an address to an accepted CONNECT: TLS, the choice of a dialect, and the far side's limits.
+
+use super::Bridge;
+use super::wire::{PACKET_BYTES_MAX, Stream, Wire};
+use crate::{ConfigError, Fault, credentials, target};
+use bifro_api_types::connectors::ConnectorConfig;
+use bifro_core::client::Version;
+use bifro_core::message::QoS;
+use bifro_mqtt::codec::DecodeError;
+use bifro_mqtt::packet::{ConnAck, Connect, Packet};
+use bifro_mqtt::property::{Properties, PropertyId, PropertyWriter};
+use bifro_mqtt::reason::Reason;
+use rustls::pki_types::ServerName;
+use std::io;
+use std::os::fd::AsFd;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+const KEEP_ALIVE_S: u16 = 60;
+
+/// Messages that the far side may have in flight to the bridge.
+const RECEIVE_MAXIMUM: u16 = 1_024;
+
+/// Characters of a Reason String that an error quotes.
+const DETAIL_CHARACTERS_MAX: usize = 200;
+
+/// The return code of MQTT 3 for a protocol level that the broker does not know.
+const UNACCEPTABLE_VERSION: u8 = 1;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Dialect {
+    V5,
+    /// MQTT 3.1.1 with mosquitto's bridge flag, which stands for No Local and Retain As Published.
+    Flagged,
+    Plain,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Session<'a> {
+    pub(super) client_id: &'a str,
+    pub(super) is_persistent: bool,
+}
+
+/// What a CONNACK says.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Welcome {
+    pub(super) version: Version,
+    pub(super) has_session: bool,
+    pub(super) qos: QoS,
+    pub(super) retain: bool,
+    pub(super) packet_bytes: usize,
+    pub(super) receive_maximum: Option<u16>,
+    pub(super) keep_alive: Duration,
+}
+
+/// Why an attempt has failed.
+enum Refusal {
+    /// The far side says that it lacks the dialect.
+    Dialect,
+    /// It has not answered with a CONNACK. Some brokers refuse a dialect so, and a restart looks the same.
+    Unclear(String),
+    Other(Fault),
+}
+
+impl From<Fault> for Refusal {
+    fn from(fault: Fault) -> Self {
+        Self::Other(fault)
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Dialer {
+    /// Host and port.
+    address: String,
+    tls_name: Option<ServerName<'static>>,
+    /// In the order in which they are tried.
+    dialects: &'static [Dialect],
+}
+
+/// A reason code with the far side's own words.
+pub(super) fn explain(reason: Reason, properties: &Properties<'_>) -> String {
+    match properties.reason_string().or_else(|| properties.server_reference()) {
+        Some(text) => format!("{reason}, {:?}", String::from_iter(text.chars().take(DETAIL_CHARACTERS_MAX))),
+        None => reason.to_string(),
+    }
+}
+
+fn fits_a_packet(text: &str) -> bool {
+    text.len() <= u16::MAX.into() && !text.contains('\0')
+}
+
+impl Dialer {
+    pub(super) fn new(config: &ConnectorConfig) -> Result<Self, ConfigError> {
+        let wrong = || ConfigError::new("url", "write mqtt://HOST:PORT, or mqtts://HOST:PORT for TLS");
+        let url = reqwest::Url::parse(&config.url).map_err(|_| wrong())?;
+        if !url.username().is_empty() || url.password().is_some() {
+            return Err(ConfigError::new("url", "put the credentials into the keys user and password"));
+        }
+        let is_bare = matches!(url.path(), "" | "/") && url.query().is_none() && url.fragment().is_none();
+        let host = url.host_str().filter(|_| is_bare).ok_or_else(wrong)?;
+        let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
+        let (tls_name, port) = match url.scheme() {
+            "mqtt" => (None, 1883),
+            "mqtts" => (Some(name.map_err(|_| wrong())?), 8883),
+            _ => return Err(wrong()),
+        };
+        if tls_name.is_none() && (config.ca_file.is_some() || config.cert_file.is_some()) {
+            return Err(ConfigError::new("url", "certificates are used only with mqtts://"));
+        }
+        let dialects: &[Dialect] = match config.version.as_deref() {
+            None => &[Dialect::V5, Dialect::Flagged, Dialect::Plain],
+            Some("5") => &[Dialect::V5],
+            Some("3.1.1") => &[Dialect::Flagged, Dialect::Plain],
+            Some(_) => return Err(ConfigError::new("version", "allowed are \"5\" and \"3.1.1\"")),
+        };
+        for (key, text) in [("client_id", &config.client_id), ("user", &config.user)] {
+            if text.as_ref().is_some_and(|text| text.is_empty() || !fits_a_packet(text)) {
+                return Err(ConfigError::new(key, "allowed are 1 to 65535 bytes without NUL"));
+            }
+        }
+        // [MQTT-3.1.2-22]
+        let has_password = config.password.is_some() || config.password_file.is_some();
+        if has_password && config.user.is_none() && dialects != [Dialect::V5] {
+            return Err(ConfigError::new("user", "a password needs a user, unless version is \"5\""));
+        }
+        Ok(Self { address: format!("{host}:{}", url.port().unwrap_or(port)), tls_name, dialects })
+    }
+
+    /// Connects with the best dialect that the far side accepts.
+    pub(super) async fn dial(&self, bridge: &Bridge, session: Session<'_>) -> Result<(Wire, Welcome), Fault> {
+        let (timeout, address) = (target::timeout(&bridge.config), &self.address);
+        let (mut dialects, mut unclear, mut is_second_round) = (self.dialects.iter(), None, false);
+        let mut had_session = true;
+        while let Some(&dialect) = dialects.next() {
+            let attempt = tokio::time::timeout(timeout, self.attempt(&bridge.config, session, dialect)).await;
+            match attempt.map_err(|_| Fault::passing(format!("{address} has not answered within timeout_s")))? {
+                // The far side may only just have started, and accept the better dialect now.
+                Ok((wire, welcome)) if unclear.is_some() && !is_second_round => {
+                    // The next CONNACK will speak of the session that this attempt has made.
+                    had_session = welcome.has_session;
+                    wire.close().await;
+                    (dialects, unclear, is_second_round) = (self.dialects.iter(), None, true);
+                }
+                Ok((wire, welcome)) => {
+                    let Some(filter) = bridge.mapping.echo.as_ref().filter(|_| dialect == Dialect::Plain) else {
+                        return Ok((wire, Welcome { has_session: had_session && welcome.has_session, ..welcome }));
+                    };
+                    wire.close().await;
+                    return Err(Fault::Standing(format!(
+                        "{address} refuses the bridge flag of MQTT 3.1.1, so it would send back what goes out and \
+                         matches {filter:?}: use MQTT 5, or make `filters` and `incoming` not overlap"
+                    )));
+                }
+                Err(Refusal::Dialect) => {}
+                Err(Refusal::Unclear(cause)) => unclear = Some(cause),
+                Err(Refusal::Other(fault)) => return Err(fault),
+            }
+        }
+        Err(match unclear {
+            Some(cause) => Fault::passing(format!(
+                "{address} has not answered CONNECT ({cause}): if this lasts, check the port, TLS and `version`"
+            )),
+            None => Fault::Standing(format!("{address} refuses this version of MQTT: change or remove `version`")),
+        })
+    }
+
+    async fn attempt(
+        &self,
+        config: &ConnectorConfig,
+        session: Session<'_>,
+        dialect: Dialect,
+    ) -> Result<(Wire, Welcome), Refusal> {
+        let password = credentials::password(config)?;
+        if password.as_ref().is_some_and(|password| password.len() > u16::MAX.into()) {
+            return Err(Fault::Standing("the password is longer than the 65535 bytes of MQTT".to_owned()).into());
+        }
+        let version = if dialect == Dialect::V5 { Version::V5 } else { Version::V311 };
+        let mut wire = self.open(config, version).await?;
+        let mut properties = Vec::new();
+        PropertyWriter::new(&mut properties)
+            .u32(PropertyId::SessionExpiryInterval, if session.is_persistent { u32::MAX } else { 0 })
+            .u16(PropertyId::ReceiveMaximum, RECEIVE_MAXIMUM);
+        wire.queue(&Packet::Connect(Connect {
+            version,
+            bridge: dialect == Dialect::Flagged,
+            clean_start: !session.is_persistent,
+            keep_alive: KEEP_ALIVE_S,
+            properties: Properties::new(&properties),
+            client_id: session.client_id,
+            will: None,
+            username: config.user.as_deref(),
+            password: password.as_deref().map(str::as_bytes),
+        }));
+        let welcome = loop {
+            wire.transfer(true).await.map_err(|error| self.broken(&error))?;
+            match wire.packet() {
+                Ok(None) => {}
+                Ok(Some((Packet::ConnAck(ack), _))) => break self.welcome(&ack, version)?,
+                Err(DecodeError::ReasonUnknown { code: UNACCEPTABLE_VERSION }) => return Err(Refusal::Dialect),
+                Ok(Some(_)) | Err(_) => return Err(Refusal::Unclear("its answer is not a CONNACK".to_owned())),
+            }
+        };
+        Ok((wire, welcome))
+    }
+
+    async fn open(&self, config: &ConnectorConfig, version: Version) -> Result<Wire, Refusal> {
+        let failed = |error| Fault::passing(format!("cannot connect to {}: {error}", self.address));
+        let tcp = TcpStream::connect(&self.address).await.map_err(failed)?;
+        tcp.set_nodelay(true).map_err(failed)?;
+        let socket = tcp.as_fd().try_clone_to_owned().map_err(failed)?.into();
+        let stream: Box<dyn Stream> = match self.tls_name.clone() {
+            None => Box::new(tcp),
+            Some(name) => {
+                let connector = TlsConnector::from(Arc::new(credentials::tls(config)?));
+                Box::new(connector.connect(name, tcp).await.map_err(|error| self.broken(&error))?)
+            }
+        };
+        Ok(Wire::new(stream, socket, version))
+    }
+
+    fn broken(&self, error: &io::Error) -> Refusal {
+        match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
+            Some(error) => Refusal::Other(Fault::Standing(format!(
+                "TLS with {} has failed ({error}): check the host name, ca_file and cert_file",
+                self.address
+            ))),
+            None => Refusal::Unclear(error.kind().to_string()),
+        }
+    }
+
+    fn welcome(&self, ack: &ConnAck<'_>, version: Version) -> Result<Welcome, Refusal> {
+        let properties = &ack.properties;
+        // The return codes of MQTT 3.1.1 are in its table 3.1.
+        let reason = match ack.reason.0 {
+            UNACCEPTABLE_VERSION => Reason::UNSUPPORTED_PROTOCOL_VERSION,
+            2 => Reason::CLIENT_IDENTIFIER_NOT_VALID,
+            3 => Reason::SERVER_UNAVAILABLE,
+            4 => Reason::BAD_USER_NAME_OR_PASSWORD,
+            5 => Reason::NOT_AUTHORIZED,
+            _ => ack.reason,
+        };
+        let refusal = format!("{} refuses the connection ({})", self.address, explain(reason, properties));
+        let standing = |remedy| Err(Fault::Standing(format!("{refusal}: {remedy}")).into());
+        let keep_alive_s = properties.server_keep_alive().filter(|&seconds| seconds > 0).unwrap_or(KEEP_ALIVE_S);
+        match reason {
+            Reason::SUCCESS => Ok(Welcome {
+                version,
+                has_session: ack.session_present,
+                qos: properties.maximum_qos().unwrap_or(QoS::ExactlyOnce),
+                retain: properties.retain_available().unwrap_or(true),
+                packet_bytes: properties.maximum_packet_size().unwrap_or(u32::MAX).min(PACKET_BYTES_MAX) as usize,
+                receive_maximum: properties.receive_maximum(),
+                keep_alive: Duration::from_secs(keep_alive_s.into()),
+            }),
+            Reason::UNSUPPORTED_PROTOCOL_VERSION => Err(Refusal::Dialect),
+            Reason::CLIENT_IDENTIFIER_NOT_VALID => standing("set client_id"),
+            Reason::SERVER_MOVED => standing("change url"),
+            Reason::BAD_USER_NAME_OR_PASSWORD
+            | Reason::NOT_AUTHORIZED
+            | Reason::BANNED
+            | Reason::BAD_AUTHENTICATION_METHOD => standing("check user, password and the permissions there"),
+            _ => Err(Fault::passing(refusal).into()),
+        }
+    }
+}
