@@ -13,11 +13,13 @@ mod kafka;
 mod mqtt;
 mod postgres;
 mod reader;
+mod signer;
 mod target;
 mod template;
 
 pub use backoff::Backoff;
 pub use reader::{Deposed, Partition, claim, commit, read};
+pub use signer::Signer;
 pub use target::{ConfigError, Context, Fault, Inlet, Sink, Target};
 
 use bifro_api_types::connectors::ConnectorConfig;

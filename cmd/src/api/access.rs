@@ -24,7 +24,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 /// Characters of the shortest secret in a file.
-pub(super) const SECRET_CHARACTERS_MIN: usize = 16;
+const SECRET_CHARACTERS_MIN: usize = 16;
 
 /// The id of the key in `admin.key_file`.
 const FILE_KEY: &str = "key_file";

@@ -34,7 +34,6 @@ mod replication;
 mod routes;
 mod selector;
 mod shards;
-mod signer;
 mod streams;
 mod sys;
 mod usage;

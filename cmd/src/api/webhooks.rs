@@ -2,11 +2,11 @@
 
 use super::clock;
 use super::local::Local;
-use super::signer::Signer;
 use super::streams::{self, Spec, Stamped, Streams, Tap};
 use crate::auth::LoadError;
 use crate::auth::http_client::{CallError, Caller, parse_proxy, parse_url};
 use bifro_api_types::streams::StreamEvent;
+use bifro_connect::Signer;
 use bifro_core::config::AdminConfig;
 use bifro_core::event::{Event, EventKind};
 use reqwest::{Method, Response, Url};
@@ -24,6 +24,8 @@ const BATCH_MAX: usize = 500;
 const BATCH_DELAY: Duration = Duration::from_millis(100);
 /// The first and the longest pause before a request is repeated.
 const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(30));
+const SECRET_FILE_BYTES_MAX: usize = 4_096;
+
 /// The web service.
 #[derive(Debug)]
 pub(super) struct Service {
@@ -44,7 +46,7 @@ impl Service {
         if events_url.is_none() && tenants_url.is_none() && authorization_url.is_none() {
             return Ok(None);
         }
-        let signer = Signer::load(&config.webhook_secret_file)?;
+        let signer = load_signer(&config.webhook_secret_file)?;
         let ca_file = (!config.webhook_ca_file.is_empty()).then(|| Path::new(&config.webhook_ca_file));
         let proxy_url = Some(config.webhook_proxy_url.as_str()).filter(|url| !url.is_empty());
         let proxy = parse_proxy("admin.webhook_proxy_url", proxy_url)?;
@@ -55,7 +57,7 @@ impl Service {
     /// A repetition has the same `id`.
     pub(super) async fn send(&self, method: Method, url: &Url, id: &str, body: &str) -> Result<Response, CallError> {
         let time = (clock::now().0 / 1_000).to_string();
-        let signature = self.signer.sign(id, &time, body);
+        let signature = self.signer.sign(id, &time, body.as_bytes());
         let request = |client: &reqwest::Client| {
             let request = client.request(method.clone(), url.clone()).header("content-type", "application/json");
             let request = request.header("webhook-id", id).header("webhook-timestamp", &time);
@@ -64,6 +66,15 @@ impl Service {
         let response = self.caller.send(request).await?;
         if response.status().is_success() { Ok(response) } else { Err(CallError::Status(response.status().as_u16())) }
     }
+}
+
+fn load_signer(file: &str) -> Result<Signer, LoadError> {
+    const SETTING: &str = "admin.webhook_secret_file";
+    let text = bifro_net::files::read_text(Path::new(file), SECRET_FILE_BYTES_MAX)
+        .map_err(|fault| LoadError::setting(SETTING, format!("{file}: {}", fault.problem)))?;
+    let signer = Signer::parse(&text).map_err(|problem| LoadError::setting(SETTING, format!("{file} {problem}")))?;
+    signer.warn_of_text(SETTING);
+    Ok(signer)
 }
 
 /// Sends events to the service.

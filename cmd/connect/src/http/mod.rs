@@ -1,9 +1,214 @@
-//! The kind `http`.
+//! The kind `http`: one POST for each message, or for each batch of them.
 
-use crate::{ConfigError, Target};
+mod address;
+mod client;
+mod request;
+mod sink;
+
+use crate::template::{Body, Template};
+use crate::{ConfigError, Context, Fault, Signer, Sink, Target};
+use address::Address;
 use bifro_api_types::connectors::ConnectorConfig;
-use std::sync::Arc;
+use bifro_core::queue::Entry;
+use client::Client;
+use futures_util::future::BoxFuture;
+use reqwest::header::{AUTHORIZATION, HeaderName, HeaderValue};
+use std::sync::{Arc, Once};
 
-pub(crate) fn target(_: &ConnectorConfig) -> Result<Arc<dyn Target>, ConfigError> {
-    Err(ConfigError::new("kind", "this build does not have it"))
+/// Messages in one request at most.
+const BATCH_MAX: u32 = 10_000;
+
+/// Headers that the connector or its HTTP client sets.
+const OWN_HEADERS: [&str; 8] = [
+    "connection",
+    "content-length",
+    "host",
+    "idempotency-key",
+    "transfer-encoding",
+    "webhook-id",
+    "webhook-signature",
+    "webhook-timestamp",
+];
+
+/// A web service, and what it is sent.
+struct Service {
+    config: ConnectorConfig,
+    address: Address,
+    headers: Vec<(HeaderName, Template)>,
+    body: Option<Body>,
+    batch: usize,
+    /// Secrets are read again after each fault, but their form deserves only one warning.
+    warning: Once,
+}
+
+pub(crate) fn target(config: &ConnectorConfig) -> Result<Arc<dyn Target>, ConfigError> {
+    Ok(Arc::new(Service::new(config)?))
+}
+
+impl Service {
+    fn new(config: &ConnectorConfig) -> Result<Self, ConfigError> {
+        let (tenant, batch) = (crate::target::tenant(config), config.batch.unwrap_or(1));
+        if !(1..=BATCH_MAX).contains(&batch) {
+            return Err(ConfigError::new(
+                "batch",
+                format!("allowed is 1 to {BATCH_MAX}"),
+            ));
+        }
+        if let Some(secret) = &config.secret {
+            if config.secret_file.is_some() {
+                return Err(ConfigError::new(
+                    "secret_file",
+                    "give secret or secret_file, not both",
+                ));
+            }
+            Signer::parse(secret)
+                .map_err(|problem| ConfigError::new("secret", format!("it {problem}")))?;
+        }
+        let headers = config
+            .headers
+            .iter()
+            .map(|(name, value)| header(name, value, tenant));
+        let service = Self {
+            config: config.clone(),
+            address: Address::parse(&config.url, tenant)?,
+            headers: headers.collect::<Result<_, _>>()?,
+            body: config
+                .body
+                .as_deref()
+                .map(|text| Body::parse(text, tenant))
+                .transpose()?,
+            batch: batch as usize,
+            warning: Once::new(),
+        };
+        if batch > 1 && !service.has_constant_head() {
+            return Err(ConfigError::new(
+                "batch",
+                "with more than 1, url and headers cannot have placeholders",
+            ));
+        }
+        match service.user() {
+            Some(user) if user.contains(':') => Err(ConfigError::new(
+                "user",
+                "HTTP allows no colon in a user name",
+            )),
+            Some(_)
+                if service
+                    .headers
+                    .iter()
+                    .any(|(name, _)| name == AUTHORIZATION) =>
+            {
+                Err(ConfigError::new(
+                    "headers.authorization",
+                    "give this header or user and password, not both",
+                ))
+            }
+            _ => Ok(service),
+        }
+    }
+
+    /// Whether URL and headers are the same for all messages.
+    fn has_constant_head(&self) -> bool {
+        self.address.is_constant() && self.headers.iter().all(|(_, value)| value.is_constant())
+    }
+
+    /// The user for Basic authentication. It is empty if there is only a password.
+    fn user(&self) -> Option<&str> {
+        let Self {
+            config, address, ..
+        } = self;
+        let has_password = config.password.is_some()
+            || config.password_file.is_some()
+            || address.password.is_some();
+        config
+            .user
+            .as_deref()
+            .or(address.user.as_deref())
+            .or(has_password.then_some(""))
+    }
+}
+
+fn header(name: &str, value: &str, tenant: &str) -> Result<(HeaderName, Template), ConfigError> {
+    let key = &format!("headers.{name}");
+    let name = HeaderName::try_from(name)
+        .map_err(|_| ConfigError::new(key, "this is not the name of a header"))?;
+    if OWN_HEADERS.contains(&name.as_str()) {
+        return Err(ConfigError::new(
+            key,
+            "the connector sets this header itself: remove it",
+        ));
+    }
+    HeaderValue::try_from(value)
+        .map_err(|_| ConfigError::new(key, "a header cannot have control characters"))?;
+    Ok((name, Template::parse(key, value, tenant)?))
+}
+
+impl Target for Service {
+    fn open(self: Arc<Self>, _: Context) -> Box<dyn Sink> {
+        sink::open(self)
+    }
+
+    fn probe(&self) -> BoxFuture<'_, Result<(), Fault>> {
+        Box::pin(async { Client::new(self)?.probe(&self.address).await })
+    }
+
+    fn sample(&self, entry: &Entry<'_>) -> Result<String, String> {
+        Ok(self.request(std::slice::from_ref(entry))?.describe(self))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    /// A service with these keys besides the required ones.
+    pub(super) fn service(mut keys: Value) -> Result<Service, ConfigError> {
+        (keys["name"], keys["kind"]) = ("hook".into(), "http".into());
+        keys.as_object_mut()
+            .unwrap()
+            .entry("url")
+            .or_insert("http://service.test/in".into());
+        Service::new(&serde_json::from_value(keys).unwrap())
+    }
+
+    #[test]
+    fn mistakes_name_their_key_and_no_secret() {
+        for (keys, key) in [
+            (json!({ "url": "service.test/?hush" }), "url"),
+            (json!({ "url": "ftp://u:hush@service.test" }), "url"),
+            (json!({ "url": "http://${topic.1}.test/" }), "url"),
+            (json!({ "url": "http://service.test${topic}" }), "url"),
+            (json!({ "url": "http://service.test/a/../b?hush" }), "url"),
+            (json!({ "batch": 0 }), "batch"),
+            (
+                json!({ "batch": 2, "url": "http://service.test/${topic}" }),
+                "batch",
+            ),
+            (
+                json!({ "batch": 2, "headers": { "a": "${topic}" } }),
+                "batch",
+            ),
+            (json!({ "headers": { "a b": "hush" } }), "headers.a b"),
+            (json!({ "headers": { "a": "hush\n" } }), "headers.a"),
+            (json!({ "headers": { "Host": "hush" } }), "headers.Host"),
+            (
+                json!({ "headers": { "Authorization": "hush" }, "password": "hush" }),
+                "headers.authorization",
+            ),
+            (json!({ "user": "a:b" }), "user"),
+            (json!({ "secret": "hush" }), "secret"),
+            (
+                json!({ "secret": "hush", "secret_file": "a" }),
+                "secret_file",
+            ),
+        ] {
+            let error = service(keys.clone())
+                .err()
+                .unwrap_or_else(|| panic!("{keys} is accepted"));
+            assert!(
+                error.key == key && !error.problem.contains("hush"),
+                "{keys}: {error}"
+            );
+        }
+    }
 }

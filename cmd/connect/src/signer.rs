@@ -1,31 +1,29 @@
-//! Signs requests to webhooks as Standard Webhooks specifies: HMAC-SHA256 over id, time and body.
+//! Signs requests of webhooks and connectors as Standard Webhooks specifies: HMAC-SHA256 over id, time and body.
 //!
 //! The file has one secret on each line, and each of them signs, so a service can change its secret without a gap.
 
-use super::access::SECRET_CHARACTERS_MIN;
-use crate::auth::LoadError;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ring::hmac;
-use std::path::Path;
 
-const SETTING: &str = "admin.webhook_secret_file";
-const FILE_BYTES_MAX: usize = 4_096;
+/// A shorter secret could be guessed from a signature.
+const SECRET_CHARACTERS_MIN: usize = 16;
 /// Each secret costs one hash of every request. A rotation needs two.
 const SECRETS_MAX: usize = 4;
 
-/// The keys of `admin.webhook_secret_file`.
+/// The keys that sign the requests to one service.
 #[derive(Debug)]
-pub(super) struct Signer(Vec<hmac::Key>);
+pub struct Signer {
+    keys: Vec<hmac::Key>,
+    has_text: bool,
+}
 
 impl Signer {
-    pub(super) fn load(file: &str) -> Result<Self, LoadError> {
-        let text = bifro_net::files::read_text(Path::new(file), FILE_BYTES_MAX)
-            .map_err(|fault| LoadError::setting(SETTING, format!("{file}: {}", fault.problem)))?;
-        Self::parse(&text).map_err(|problem| LoadError::setting(SETTING, format!("{file} {problem}")))
-    }
-
-    fn parse(text: &str) -> Result<Self, String> {
+    /// Reads the secrets.
+    ///
+    /// # Errors
+    /// What is wrong, as the rest of a sentence that begins with the name of the file.
+    pub fn parse(text: &str) -> Result<Self, String> {
         let secrets: Vec<_> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
         if secrets.len() > SECRETS_MAX {
             return Err(format!("has {} secrets, but at most {SECRETS_MAX} are possible", secrets.len()));
@@ -38,27 +36,34 @@ impl Signer {
                  `echo whsec_$(openssl rand -base64 32)` makes one"
             ));
         }
-        Ok(Self(secrets.into_iter().map(key).collect()))
+        let key =
+            |secret: &&str| hmac::Key::new(hmac::HMAC_SHA256, decode(secret).as_deref().unwrap_or(secret.as_bytes()));
+        let has_text = secrets.iter().any(|secret| decode(secret).is_none());
+        Ok(Self { keys: secrets.iter().map(key).collect(), has_text })
+    }
+
+    /// Logs a warning if a secret of `setting` does not have the standard's form.
+    pub fn warn_of_text(&self, setting: &str) {
+        if self.has_text {
+            tracing::warn!(
+                "{setting}: a secret is not `whsec_` followed by padded Base64, so its text is the key. Standard \
+                 Webhooks libraries refuse its signatures; `echo whsec_$(openssl rand -base64 32)` makes a secret \
+                 for them"
+            );
+        }
     }
 
     /// The value of the header `webhook-signature`.
-    pub(super) fn sign(&self, id: &str, time: &str, body: &str) -> String {
-        let content = format!("{id}.{time}.{body}");
-        let sign = |key: &hmac::Key| format!("v1,{}", STANDARD.encode(hmac::sign(key, content.as_bytes())));
-        self.0.iter().map(sign).collect::<Vec<_>>().join(" ")
+    pub fn sign(&self, id: &str, time: &str, body: &[u8]) -> String {
+        let content = [id.as_bytes(), time.as_bytes(), body].join(&b'.');
+        let sign = |key: &hmac::Key| format!("v1,{}", STANDARD.encode(hmac::sign(key, &content)));
+        self.keys.iter().map(sign).collect::<Vec<_>>().join(" ")
     }
 }
 
 /// A secret in another form than the standard's is used as text, because existing services verify it so.
-fn key(secret: &str) -> hmac::Key {
-    let decoded = secret.strip_prefix("whsec_").and_then(|encoded| STANDARD.decode(encoded).ok());
-    if decoded.is_none() {
-        tracing::warn!(
-            "{SETTING}: a secret is not `whsec_` followed by padded Base64, so its text is the key. Standard Webhooks \
-             libraries refuse its signatures; `echo whsec_$(openssl rand -base64 32)` makes a secret for them"
-        );
-    }
-    hmac::Key::new(hmac::HMAC_SHA256, decoded.as_deref().unwrap_or(secret.as_bytes()))
+fn decode(secret: &str) -> Option<Vec<u8>> {
+    STANDARD.decode(secret.strip_prefix("whsec_")?).ok()
 }
 
 #[cfg(test)]
@@ -68,7 +73,7 @@ mod tests {
     const TEXT: &str = "0123456789abcdef";
 
     fn header(file: &str) -> Result<String, String> {
-        Signer::parse(file).map(|signer| signer.sign("id", "7", "{}"))
+        Signer::parse(file).map(|signer| signer.sign("id", "7", b"{}"))
     }
 
     fn signature(key: &str) -> String {

@@ -1,0 +1,241 @@
+//! Sends requests, and classifies what comes of them.
+//!
+//! No redirects, and no proxies from the environment: credentials go where the configuration says, and nowhere else.
+//! A fault never quotes an answer, because that may repeat the secrets of the request.
+
+use super::request::Request;
+use super::{Address, Service};
+use crate::{Fault, Signer, credentials};
+use reqwest::StatusCode;
+use reqwest::header::RETRY_AFTER;
+use std::error::Error;
+use std::time::{Duration, Instant, SystemTime};
+
+/// A connection is used again only if its answer was read to the end. A longer answer is not worth that.
+const ANSWER_BYTES_MAX: usize = 64 << 10;
+
+/// After this time, names are resolved and files are read again even without a fault.
+const LIFETIME: Duration = Duration::from_secs(300);
+
+/// Connections to a service, with the credentials as they were when it was made.
+pub(super) struct Client {
+    pool: reqwest::Client,
+    basic: Option<(String, Option<String>)>,
+    signer: Option<Signer>,
+    has_constant_head: bool,
+    made_at: Instant,
+}
+
+impl Client {
+    pub(super) fn new(service: &Service) -> Result<Self, Fault> {
+        let pool = reqwest::Client::builder()
+            .no_proxy()
+            .redirect(reqwest::redirect::Policy::none())
+            .tls_backend_preconfigured(credentials::tls(&service.config)?)
+            .timeout(crate::target::timeout(&service.config))
+            .user_agent("bifro-uring")
+            .build()
+            .map_err(|error| Fault::Standing(format!("no HTTP client can be made: {error}")))?;
+        let password =
+            credentials::password(&service.config)?.or_else(|| service.address.password.clone());
+        let basic = service.user().map(|user| (user.to_owned(), password));
+        let (signer, has_constant_head) = (signer(service)?, service.has_constant_head());
+        Ok(Self {
+            pool,
+            basic,
+            signer,
+            has_constant_head,
+            made_at: Instant::now(),
+        })
+    }
+
+    pub(super) fn is_fresh(&self) -> bool {
+        self.made_at.elapsed() < LIFETIME
+    }
+
+    /// Any answer will do. Only a POST could show more, and the service would take that for a message.
+    pub(super) async fn probe(&self, address: &Address) -> Result<(), Fault> {
+        self.pool
+            .head(&address.origin)
+            .send()
+            .await
+            .map(drop)
+            .map_err(failure)
+    }
+
+    pub(super) async fn post(
+        &self,
+        Request {
+            id,
+            url,
+            headers,
+            body,
+            ..
+        }: Request,
+    ) -> Result<(), Fault> {
+        let time = SystemTime::UNIX_EPOCH
+            .elapsed()
+            .unwrap_or_default()
+            .as_secs()
+            .to_string();
+        let mut post = self
+            .pool
+            .post(url)
+            .headers(headers)
+            .header("idempotency-key", &id);
+        post = post
+            .header("webhook-id", &id)
+            .header("webhook-timestamp", &time);
+        if let Some(signer) = &self.signer {
+            post = post.header("webhook-signature", signer.sign(&id, &time, &body));
+        }
+        if let Some((user, password)) = &self.basic {
+            post = post.basic_auth(user, password.as_ref());
+        }
+        let mut answer = post.body(body).send().await.map_err(failure)?;
+        let mut bytes = 0;
+        while bytes < ANSWER_BYTES_MAX
+            && let Ok(Some(chunk)) = answer.chunk().await
+        {
+            bytes += chunk.len();
+        }
+        let pause = answer
+            .headers()
+            .get(RETRY_AFTER)
+            .and_then(|value| pause(value.to_str().ok()?, SystemTime::now()));
+        verdict(answer.status(), pause, self.has_constant_head)
+    }
+}
+
+fn signer(service: &Service) -> Result<Option<Signer>, Fault> {
+    let (source, text) = match (&service.config.secret_file, &service.config.secret) {
+        (Some(file), _) => (
+            format!("secret_file: {file}"),
+            credentials::read("secret_file", file)?,
+        ),
+        (None, Some(secret)) => ("secret".to_owned(), secret.clone()),
+        (None, None) => return Ok(None),
+    };
+    let signer =
+        Signer::parse(&text).map_err(|problem| Fault::Standing(format!("{source} {problem}")))?;
+    service
+        .warning
+        .call_once(|| signer.warn_of_text(&format!("connector {}", service.config.name)));
+    Ok(Some(signer))
+}
+
+/// `Retry-After` has seconds or a date (RFC 9110, 10.2.3).
+fn pause(value: &str, now: SystemTime) -> Option<Duration> {
+    let until_date = || {
+        httpdate::parse_http_date(value)
+            .ok()?
+            .duration_since(now)
+            .ok()
+    };
+    value
+        .parse()
+        .ok()
+        .map(Duration::from_secs)
+        .or_else(until_date)
+}
+
+fn verdict(
+    status: StatusCode,
+    pause: Option<Duration>,
+    has_constant_head: bool,
+) -> Result<(), Fault> {
+    let answered = || format!("the service has answered {status}");
+    let standing = |remedy| Fault::Standing(format!("{}: {remedy}", answered()));
+    Err(match status.as_u16() {
+        200..300 => return Ok(()),
+        408 | 429 | 500..600 => Fault::Passing(answered(), pause),
+        400 | 413 | 415 | 422 => Fault::Bad(answered()),
+        // The URL or a header is too long. One message with a long topic must not hold the queue for ever.
+        414 | 431 if !has_constant_head => Fault::Bad(answered()),
+        300..400 => standing("redirects are not followed, so put the final address into url"),
+        401 | 403 => standing("check user, password, secret and headers"),
+        _ => standing("check url, and that the service takes POST there"),
+    })
+}
+
+/// Describes the innermost error. The outer ones only say that a request has failed.
+fn failure(error: reqwest::Error) -> Fault {
+    let error = error.without_url();
+    let mut cause: &(dyn Error + 'static) = &error;
+    while let Some(inner) = inner(cause) {
+        cause = inner;
+    }
+    match cause.downcast_ref() {
+        Some(rustls::Error::InvalidCertificate(_)) => Fault::Standing(format!(
+            "the service's certificate is refused ({cause}): check ca_file and the host in url"
+        )),
+        Some(_) => Fault::Standing(format!(
+            "TLS has failed ({cause}): check url, cert_file and key_file"
+        )),
+        None if error.is_builder() => Fault::Bad(format!("no request can be made of it: {cause}")),
+        None if error.is_timeout() => {
+            Fault::passing("the service has not answered within timeout_s")
+        }
+        None if error.is_connect() => {
+            Fault::passing(format!("no connection to the service: {cause}"))
+        }
+        None => Fault::passing(format!("no answer from the service: {cause}")),
+    }
+}
+
+/// An I/O error does not give the error that it wraps as its source.
+fn inner<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a (dyn Error + 'static)> {
+    match error.downcast_ref::<std::io::Error>() {
+        Some(error) => Some(error.get_ref()?),
+        None => error.source(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_status_has_its_kind_of_fault() {
+        let kind = |status, has_constant_head| match verdict(
+            StatusCode::from_u16(status).unwrap(),
+            None,
+            has_constant_head,
+        ) {
+            Ok(()) => "written",
+            Err(Fault::Passing(..)) => "passing",
+            Err(Fault::Standing(_)) => "standing",
+            Err(Fault::Bad(_) | Fault::BadAmong(_)) => "bad",
+        };
+        for (expected, statuses) in [
+            ("written", &[200, 202, 204][..]),
+            ("passing", &[408, 429, 500, 503]),
+            ("standing", &[301, 307, 401, 403, 404, 405, 409, 414, 431]),
+            ("bad", &[400, 413, 415, 422]),
+        ] {
+            assert!(
+                statuses
+                    .iter()
+                    .all(|&status| kind(status, true) == expected),
+                "{expected}"
+            );
+        }
+        assert_eq!([kind(414, false), kind(431, false)], ["bad"; 2]);
+    }
+
+    #[test]
+    fn retry_after_has_two_forms() {
+        let now = SystemTime::UNIX_EPOCH + Duration::from_secs(60);
+        let values = [
+            "7",
+            "Thu, 01 Jan 1970 00:01:30 GMT",
+            "Thu, 01 Jan 1970 00:00:30 GMT",
+            "-1",
+            "soon",
+        ];
+        assert_eq!(
+            values.map(|value| Some(pause(value, now)?.as_secs())),
+            [Some(7), Some(30), None, None, None]
+        );
+    }
+}

@@ -1,0 +1,7 @@
+//! Queues and connectors, with real processes and real targets.
+
+mod http;
+mod load;
+mod nodes;
+mod outages;
+mod proxy;

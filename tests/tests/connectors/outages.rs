@@ -1,0 +1,159 @@
+//! The scenario that every kind of connector must pass: three nodes under load, while one thing after another fails.
+//!
+//! `BIFRO_CUT_SECONDS=120` makes the cut of the network longer than its 3 s.
+
+use crate::load::{Load, Numbered};
+use crate::nodes::{self, items, number, until_empty, until_queue};
+use crate::proxy::Proxy;
+use bifro_core::message::QoS;
+use bifro_tests::api::Api;
+use bifro_tests::{Broker, cluster};
+use serde_json::{Value, json};
+use std::collections::{HashMap, HashSet};
+use std::time::{Duration, Instant};
+
+/// The name of the connector.
+const NAME: &str = "out";
+
+/// A message as the target has it.
+#[derive(Clone, Debug)]
+pub(crate) struct Arrival {
+    /// The topic on which it was published.
+    pub(crate) topic: String,
+    /// A decimal number.
+    pub(crate) payload: String,
+    /// The id of its entry.
+    pub(crate) id: String,
+}
+
+/// A running target. What it has acknowledged must survive `kill`.
+pub(crate) trait Target {
+    /// Whether it must have no message twice if publishers use QoS 2.
+    const IS_EXACTLY_ONCE: bool = false;
+
+    /// The keys of `[[connector]]` except `name`, `filters` and `timeout_s`. The `url` leads through the proxy.
+    fn keys(&self) -> String;
+    /// The proxy in front of it.
+    fn proxy(&self) -> &Proxy;
+    /// As by SIGKILL.
+    fn kill(&mut self);
+    /// Starts it again at the same address, and waits until it is ready.
+    fn start(&mut self);
+    /// As by SIGSTOP.
+    fn freeze(&mut self);
+    /// As by SIGCONT.
+    fn thaw(&mut self);
+    /// All that it has acknowledged on `load/#`, with duplicates, and in its order within each topic.
+    fn arrivals(&mut self) -> Vec<Arrival>;
+}
+
+/// Runs the scenario with publishers of this QoS, and checks what has arrived.
+pub(crate) fn run<T: Target>(target: &mut T, qos: QoS) {
+    let cut = Duration::from_secs(std::env::var("BIFRO_CUT_SECONDS").map_or(3, |text| text.parse().unwrap()));
+    let toml = format!("[[connector]]\nname = \"{NAME}\"\nfilters = [\"load/#\"]\ntimeout_s = 1\n{}\n", target.keys());
+    let mut nodes = nodes::three(&toml, &[]);
+    let (load, began) = (Load::start(&nodes, qos), Instant::now());
+    let recover = |node: &Broker, event: &str| {
+        let since = Instant::now();
+        until_caught_up(node);
+        eprintln!("{:.1?}: caught up {:.1?} after {event}", began.elapsed(), since.elapsed());
+    };
+    recover(&nodes[0], "the start");
+
+    target.kill();
+    until_noticed(&nodes[0]);
+    target.start();
+    recover(&nodes[0], "a restart of the target");
+
+    target.freeze();
+    until_noticed(&nodes[1]);
+    target.thaw();
+    recover(&nodes[1], "a freeze of the target");
+
+    target.proxy().cut();
+    std::thread::sleep(cut);
+    until_noticed(&nodes[2]);
+    target.proxy().mend();
+    recover(&nodes[2], "a cut");
+
+    let reader = first_partition(&nodes[0], "reader");
+    let victim = nodes.remove(nodes.iter().position(|node| cluster::id(node) == reader).expect("a node reads"));
+    load.direct_to(&nodes);
+    let crashed = victim.crash();
+    recover(&nodes[0], "a kill of the reader's node");
+    nodes.push(crashed.restart());
+    load.direct_to(&nodes);
+    nodes::until_replicated(&nodes);
+    recover(&nodes[2], "its restart");
+
+    move_leaders(&nodes);
+    recover(&nodes[0], "a move of the leaders");
+
+    let acknowledged = load.finish();
+    let queue = until_empty(&nodes[0], NAME);
+    assert_eq!((number(&queue, "dead_letters"), number(&queue, "dropped")), (0, 0), "{queue}");
+    let duplicates = check(&acknowledged, &target.arrivals(), qos);
+    eprintln!("{} acknowledged, {} queued, {duplicates} duplicates", acknowledged.len(), queue["received"]);
+    assert!(duplicates == 0 || !T::IS_EXACTLY_ONCE || qos != QoS::ExactlyOnce, "{duplicates} duplicates");
+}
+
+/// Waits until the status shows the outage, both as a fault and as lag.
+fn until_noticed(node: &Broker) {
+    until_queue(node, NAME, |queue| queue["problem"].is_string() && number(queue, "lag_ms") >= 1_000);
+}
+
+/// Waits until each partition has delivered all that it has now, and more. It fails if that makes no progress.
+fn until_caught_up(node: &Broker) {
+    let of_partitions =
+        |queue: &Value, field| Vec::from_iter(items(&queue["partitions"]).iter().map(|it| number(it, field)));
+    let delivered = |queue: &Value| {
+        let counts = of_partitions(queue, "received").into_iter().zip(of_partitions(queue, "messages"));
+        Vec::from_iter(counts.map(|(received, waiting)| received - waiting))
+    };
+    let mut queue = until_queue(node, NAME, |queue| queue["state"] == "running");
+    let goals = of_partitions(&queue, "received");
+    while let Some(behind) = delivered(&queue).iter().zip(&goals).position(|(done, goal)| *done < goal + 20) {
+        let before = delivered(&queue)[behind];
+        queue = until_queue(node, NAME, |queue| queue["state"] == "running" && delivered(queue)[behind] > before);
+    }
+}
+
+/// The `node` or the `reader` of the first partition.
+fn first_partition(node: &Broker, field: &str) -> String {
+    let queue =
+        until_queue(node, NAME, |queue| queue["state"] == "running" && queue["partitions"][0][field].is_string());
+    queue["partitions"][0][field].as_str().unwrap().to_owned()
+}
+
+/// Hands every range of sessions to the node after its leader.
+fn move_leaders(nodes: &[Broker]) {
+    let (api, ids) = (Api::of(&nodes[0]), Vec::from_iter(nodes.iter().map(cluster::id)));
+    let page = api.ok("GET /ranges", &json!({}));
+    for range in items(&page["ranges"]).iter().filter(|range| range["kind"] == "inbox") {
+        let leader = ids.iter().position(|id| range["leader"] == **id).unwrap_or_default();
+        let order = json!({ "range": range["range"], "node": ids[(leader + 1) % ids.len()] });
+        api.until("POST /ranges/lead", &order, |_| true);
+    }
+}
+
+/// Checks that nothing is lost or out of order, and that duplicates can be recognized. Returns their number.
+fn check(acknowledged: &[Numbered], arrivals: &[Arrival], qos: QoS) -> usize {
+    let promised: HashSet<&Numbered> = acknowledged.iter().collect();
+    let (mut ids, mut messages, mut latest) = (HashMap::new(), HashMap::new(), HashMap::new());
+    for arrival @ Arrival { topic, payload, id } in arrivals {
+        let message: Numbered = (topic.clone(), payload.parse().unwrap_or_else(|_| panic!("{arrival:?}")));
+        assert_eq!(*messages.entry(id).or_insert_with(|| message.clone()), message, "two messages have the id {id}");
+        if let Some(first) = ids.get(&message) {
+            assert!(*first == id || qos != QoS::ExactlyOnce, "{arrival:?} has come before with the id {first}");
+            continue;
+        }
+        if promised.contains(&message) {
+            let before = latest.insert(topic, message.1);
+            assert!(before < Some(message.1), "{arrival:?} has come after {before:?}");
+        }
+        ids.insert(message, id);
+    }
+    let lost = Vec::from_iter(acknowledged.iter().filter(|message| !ids.contains_key(message)));
+    assert!(lost.is_empty(), "{} of {} are lost, first {:?}", lost.len(), acknowledged.len(), lost[0]);
+    arrivals.len() - ids.len()
+}
