@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`node`] | starts the parts, connects them, and stops them |
 //! | [`admin`] | the HTTP endpoint: connections, TLS, probes, metrics |
-//! | `api` | the management API, its calls between nodes, streams and webhooks |
+//! | `api` | the management API, its calls between nodes, streams, webhooks and queues |
 //! | `cells` | what a running node shows of itself |
 //! | [`accounts`] | users, their rules, and the usage of tenants, which all nodes share |
 //! | `directory` | the other records that all nodes share: bans, keys, plans, settings of tenants |

@@ -6,6 +6,8 @@
 use crate::client::{Client, ClientInfo};
 use crate::ids::{InboxSeq, NodeId, RangeIdx, ShardId, Slot, TenantIdx};
 use crate::ports::{InboxMessage, PortError, RetainedMessage, SubOptions};
+use crate::queue::{PartitionId, PartitionOp, PartitionOutcome, PartitionReport};
+use crate::ranges::Placement;
 use crate::tenant::TenantCtx;
 use crate::time::Instant;
 use alloc::boxed::Box;
@@ -208,6 +210,17 @@ pub struct ServedRanges {
     pub served: Vec<(RangeIdx, u64)>,
 }
 
+/// The partitions of queues that a shard serves.
+#[derive(Debug)]
+pub struct ServedPartitions {
+    /// Tells the range of a partition.
+    pub placement: Placement,
+    /// The ranges that are served here.
+    pub served: Vec<RangeIdx>,
+    /// Their partitions.
+    pub partitions: Vec<PartitionReport>,
+}
+
 /// An operator's command to the services of a shard.
 #[derive(Debug)]
 pub enum StoreCommand {
@@ -217,6 +230,10 @@ pub enum StoreCommand {
     Sessions(RangeIdx, Scan, Reply<Option<Slice<SessionReport>>>),
     /// Operate on one session.
     Session(SessionKey, SessionOp, Reply<SessionOutcome>),
+    /// Report the partitions of queues.
+    Partitions(Reply<ServedPartitions>),
+    /// Operate on one partition. The shard must know the tenant.
+    Partition(Arc<TenantCtx>, PartitionId, PartitionOp, Reply<PartitionOutcome>),
     /// Look a client id up in the shard's part of the session dict, whatever its user. The answer is `None` if that
     /// part may be incomplete.
     Connections(SessionKey, Reply<Option<Vec<ConnectionPlace>>>),

@@ -180,6 +180,14 @@ impl InboxSeq {
     /// Messages of a durable inbox use packet identifiers from 1 to this. Higher ones are for all other messages.
     pub const PACKET_IDS: u16 = 32_767;
 
+    /// No inbox reaches this number.
+    pub const FIRST_TICKET: Self = Self(1 << 63);
+
+    /// Whether it is a *ticket*: it numbers a message that a queue has assigned to a worker, not one of an inbox.
+    pub const fn is_ticket(self) -> bool {
+        self.0 >= Self::FIRST_TICKET.0
+    }
+
     /// The message's packet identifier. It is derived from the sequence number because a crash loses the in-flight
     /// state, and a QoS 2 message must be resent with the same identifier [MQTT-4.3.3-1] [MQTT-4.4.0-1]. The inbox
     /// ensures that outstanding messages have distinct identifiers.
@@ -192,6 +200,9 @@ impl InboxSeq {
 impl PublisherKey {
     /// A key that belongs to no client: for messages the broker itself publishes.
     pub const NOBODY: Self = Self(0);
+
+    /// The key of the presence events for queues.
+    pub const PRESENCE: Self = Self(u64::MAX);
 }
 
 /// The key that identifies a client as a publisher, on every shard of this process.

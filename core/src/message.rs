@@ -39,6 +39,8 @@ pub struct MessageView<'a> {
     pub properties: &'a [u8],
     /// Application payload.
     pub payload: &'a [u8],
+    /// Who has sent it, as [`id_of_user`](crate::client::ClientInfo::id_of_user). Empty unless a queue may need it.
+    pub sender: &'a [u8],
     /// QoS the publisher used.
     pub qos: QoS,
     /// Retain flag as published.
@@ -55,16 +57,23 @@ impl MessageView<'_> {
     /// # Panics
     /// If the topic is longer than 65,535 bytes or the properties longer than 4 GiB, which no decoded packet can be.
     pub fn to_message(&self) -> Arc<Message> {
-        let mut body = alloc::vec::Vec::with_capacity(self.topic.len() + self.properties.len() + self.payload.len());
+        let trailer = if self.sender.is_empty() { 0 } else { self.sender.len() + size_of::<usize>() };
+        let bytes = self.topic.len() + self.properties.len() + self.payload.len() + trailer;
+        let mut body = alloc::vec::Vec::with_capacity(bytes);
         body.extend_from_slice(self.topic.as_bytes());
         body.extend_from_slice(self.properties);
         body.extend_from_slice(self.payload);
+        let has_sender = !self.sender.is_empty();
+        if has_sender {
+            body.extend_from_slice(self.sender);
+            body.extend_from_slice(&self.sender.len().to_le_bytes());
+        }
         Arc::new(Message {
             body: body.into_boxed_slice(),
             topic_len: u16::try_from(self.topic.len()).expect("a topic name has a two-byte length"),
             properties_len: u32::try_from(self.properties.len()).expect("properties fit a packet"),
             qos: self.qos,
-            retain: self.retain,
+            flags: u8::from(self.retain) * RETAIN + u8::from(has_sender) * SENDER,
             expiry_at: self.expiry_at,
             publisher: self.publisher,
         })
@@ -78,15 +87,21 @@ pub struct Message {
     properties_len: u32,
     topic_len: u16,
     qos: QoS,
-    retain: bool,
+    flags: u8,
     expiry_at: Option<Instant>,
     publisher: PublisherKey,
 }
 
+const RETAIN: u8 = 1;
+/// The body ends with the sender and its length. Messages without one pay nothing for it.
+const SENDER: u8 = 2;
+
 impl Message {
-    /// Bytes this message keeps allocated, for budgets and quotas.
-    pub const fn footprint_bytes(&self) -> usize {
-        self.body.len() + size_of::<Self>() + 2 * size_of::<usize>()
+    /// Bytes this message keeps allocated, for budgets and quotas. The sender does not count, because a session's
+    /// record lacks it, and the message must have the same size when it is read back.
+    #[inline]
+    pub fn footprint_bytes(&self) -> usize {
+        self.split_sender(&self.body).0.len() + size_of::<Self>() + 2 * size_of::<usize>()
     }
 
     /// The topic name.
@@ -108,20 +123,32 @@ impl Message {
 
     /// The payload.
     pub fn payload(&self) -> &[u8] {
-        &self.body[self.topic_len as usize + self.properties_len as usize..]
+        self.split_sender(&self.body[self.topic_len as usize + self.properties_len as usize..]).0
+    }
+
+    /// Splits the end of the body into payload and sender.
+    #[inline]
+    fn split_sender<'a>(&self, end: &'a [u8]) -> (&'a [u8], &'a [u8]) {
+        if self.flags & SENDER == 0 {
+            return (end, &[]);
+        }
+        let (both, length) = end.split_last_chunk().expect("the flag says so");
+        both.split_at(both.len() - usize::from_le_bytes(*length))
     }
 
     /// The borrowed view of this message.
     #[inline]
     pub fn view(&self) -> MessageView<'_> {
         let (topic, rest) = self.body.split_at(self.topic_len as usize);
-        let (properties, payload) = rest.split_at(self.properties_len as usize);
+        let (properties, end) = rest.split_at(self.properties_len as usize);
+        let (payload, sender) = self.split_sender(end);
         MessageView {
             topic: core::str::from_utf8(topic).expect("copied from a str"),
             properties,
             payload,
+            sender,
             qos: self.qos,
-            retain: self.retain,
+            retain: self.flags & RETAIN != 0,
             expiry_at: self.expiry_at,
             publisher: self.publisher,
         }

@@ -18,6 +18,7 @@ use crate::client::Client;
 use crate::ids::{ConnRef, NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use crate::message::{Message, QoS};
 use crate::nodes::Nodes;
+use crate::queue::Share;
 use crate::ranges::{RangeAnswer, RangeCommand};
 use crate::round::Standing;
 use crate::tenant::{TenantCtx, TenantName};
@@ -142,6 +143,26 @@ impl Matches {
     /// Whether there are no receivers.
     pub const fn is_empty(&self) -> bool {
         self.live.is_empty() && self.inboxes.is_empty() && self.nodes.is_empty() && self.groups.is_empty()
+    }
+
+    /// Whether the partition of a queue is among the receivers.
+    pub fn has_queue(&self) -> bool {
+        let mut places = self.inboxes.iter().flat_map(|(_, places)| places.iter());
+        places.any(|&(_, subscription)| Share::of_subscription(subscription).is_some())
+    }
+
+    /// Leaves out the partitions that do not get `topic`. All partitions of a queue subscribe to the same filters.
+    pub fn choose_partitions(&mut self, topic: &str) {
+        if !self.has_queue() {
+            return;
+        }
+        let is_meant = |(_, number): &(Slot, u32)| Share::of_subscription(*number).is_none_or(|share| share.has(topic));
+        for (_, places) in &mut self.inboxes {
+            if !places.iter().all(is_meant) {
+                *places = places.iter().copied().filter(is_meant).collect();
+            }
+        }
+        self.inboxes.retain(|(_, places)| !places.is_empty());
     }
 }
 

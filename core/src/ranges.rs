@@ -1,6 +1,6 @@
 //! Admin commands to ranges, and the reports that operators see.
 
-use crate::ids::{NodeId, RangeId};
+use crate::ids::{NodeId, RangeId, RangeIdx, keyed_hash};
 use alloc::string::String;
 use alloc::vec::Vec;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -93,5 +93,25 @@ impl RangeAnswer {
     pub fn join(&mut self, other: Self) {
         self.replicas.extend(other.replicas);
         self.refusal = self.refusal.take().or(other.refusal);
+    }
+}
+
+/// How names are spread over the ranges.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Placement {
+    /// The number of ranges.
+    pub ranges: u16,
+    /// The secret key of the hash.
+    pub seed: u64,
+}
+
+impl Placement {
+    /// The range of a client id, a topic or a partition.
+    #[inline]
+    pub fn range_of(self, tenant: &str, name: &str) -> RangeIdx {
+        if self.ranges == 1 {
+            return RangeIdx(0);
+        }
+        RangeIdx((keyed_hash(self.seed, &[tenant.as_bytes(), name.as_bytes()]) % u64::from(self.ranges)) as u16)
     }
 }

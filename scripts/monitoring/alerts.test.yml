@@ -1,4 +1,4 @@
-# For `promtool test rules`. Each alert must fire for the instance "bad" and stay silent for "good".
+# For `promtool test rules`. Each alert must fire for the instance or queue "bad" and stay silent for "good".
 rule_files: [alerts.yml]
 evaluation_interval: 1m
 tests:
@@ -215,3 +215,68 @@ tests:
       - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{alertname="BifroTenantNearQuota", instance="bad"}', value: 1}]
+
+  # The alert goes on when the leader moves.
+  - interval: 1m
+    input_series:
+      - {series: 'bifro_queue_held{job="bifro", queue="good"}', values: 0x19 1 0x10}
+      - {series: 'bifro_queue_held{job="bifro", instance="old", queue="bad"}', values: 1x19 stale}
+      - {series: 'bifro_queue_held{job="bifro", instance="new", queue="bad"}', values: _x20 1x10}
+    promql_expr_test:
+      - expr: count by (alertname, queue) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroQueueHeld", queue="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'bifro_queue_lag_seconds{job="bifro", queue="good"}', values: 290x30}
+      - {series: 'bifro_queue_lag_seconds{job="bifro", queue="bad"}', values: 0+60x30}
+    promql_expr_test:
+      - expr: count by (alertname, queue) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroQueueLagging", queue="bad"}', value: 1}]
+
+  # The queue "growing" is only 10 % full.
+  - interval: 1m
+    input_series:
+      - {series: 'bifro_queue_bytes{job="bifro", queue="good"}', values: 4000+10x30}
+      - {series: 'bifro_queue_bytes{job="bifro", queue="bad"}', values: 5100x30}
+      - {series: 'bifro_queue_bytes{job="bifro", queue="growing"}', values: 0+50x30}
+      - {series: 'bifro_queue_limit_bytes{job="bifro", queue="good"}', values: 10000x30}
+      - {series: 'bifro_queue_limit_bytes{job="bifro", queue="bad"}', values: 10000x30}
+      - {series: 'bifro_queue_limit_bytes{job="bifro", queue="growing"}', values: 10000x30}
+    promql_expr_test:
+      - expr: count by (alertname, queue) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="BifroQueueFilling", queue="bad"}', value: 1}
+          - {labels: '{alertname="BifroQueueFilling", queue="growing"}', value: 1}
+
+  - interval: 1m
+    input_series:
+      - {series: 'bifro_queue_refused_total{job="bifro", queue="good"}', values: 7x30}
+      - {series: 'bifro_queue_refused_total{job="bifro", queue="bad"}', values: 0+1x30}
+    promql_expr_test:
+      - expr: count by (alertname, queue) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroQueueRefusing", queue="bad"}', value: 1}]
+
+  # A new leader reports the old count, which is no new loss.
+  - interval: 1m
+    input_series:
+      - {series: 'bifro_queue_dropped_total{job="bifro", instance="old", queue="good"}', values: 7x17 stale}
+      - {series: 'bifro_queue_dropped_total{job="bifro", instance="new", queue="good"}', values: _x18 7x12}
+      - {series: 'bifro_queue_dropped_total{job="bifro", queue="bad"}', values: 0+1x30}
+    promql_expr_test:
+      - expr: count by (alertname, queue) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroQueueDropping", queue="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'bifro_queue_dead_letters{job="bifro", queue="good"}', values: 3x18 0x11}
+      - {series: 'bifro_queue_dead_letters{job="bifro", queue="bad"}', values: 1x30}
+    promql_expr_test:
+      - expr: count by (alertname, queue) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroQueueDeadLetters", queue="bad"}', value: 1}]

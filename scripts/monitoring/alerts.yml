@@ -127,7 +127,7 @@ groups:
         expr: increase(bifro_dropped_queue_full_total[5m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} drops messages of full queues"
+          summary: "{{ $labels.instance }} drops messages for clients whose queues are full"
           description: "The event `overflowed` in the log names the clients and the limit."
 
       - alert: BifroPublishesTimingOut
@@ -167,3 +167,52 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has a tenant above 90 % of a quota"
           description: "Raise {{ $labels.resource }} of tenant {{ $labels.tenant }}, or its clients will be refused."
+
+      # The alerts for queues leave out the instance, because the series of a partition move with its leader.
+      - alert: BifroQueueHeld
+        expr: max by (job, tenant, queue) (bifro_queue_held) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Queue {{ $labels.tenant }}/{{ $labels.queue }} is held by an error that needs a repair"
+          description: "`bifroctl queue show` names the error. Delivery goes on by itself after the repair."
+
+      - alert: BifroQueueLagging
+        expr: max by (job, tenant, queue) (bifro_queue_lag_seconds) > 300
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Queue {{ $labels.tenant }}/{{ $labels.queue }} has messages older than 5 minutes"
+          description: "Its target or its workers are away, paused or too slow: see `bifroctl queue show`."
+
+      - alert: BifroQueueFilling
+        expr: >-
+          max by (job, tenant, queue) (
+          bifro_queue_bytes / bifro_queue_limit_bytes > 0.5
+          or predict_linear(bifro_queue_bytes[30m], 4 * 3600) / bifro_queue_limit_bytes > 1)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Queue {{ $labels.tenant }}/{{ $labels.queue }} is half full, or will be full within four hours"
+          description: "Repair its target, add workers, or raise max_mib."
+
+      - alert: BifroQueueRefusing
+        expr: sum by (job, tenant, queue) (increase(bifro_queue_refused_total[5m])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Queue {{ $labels.tenant }}/{{ $labels.queue }} is full and refuses publishers"
+          description: "Raise max_mib, which needs no restart. Then repair its target, or add workers."
+
+      - alert: BifroQueueDropping
+        expr: sum by (job, tenant, queue) (increase(bifro_queue_dropped_total[5m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Queue {{ $labels.tenant }}/{{ $labels.queue }} is full and drops its oldest messages"
+          description: "Raise max_mib, which needs no restart. Then repair its target, or add workers."
+
+      - alert: BifroQueueDeadLetters
+        expr: sum by (job, tenant, queue) (bifro_queue_dead_letters) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Queue {{ $labels.tenant }}/{{ $labels.queue }} has dead letters"
+          description: "`bifroctl queue messages --dead` shows the reasons. Then replay or purge them."

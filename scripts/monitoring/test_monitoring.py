@@ -19,7 +19,7 @@ import yaml
 
 HERE = Path(__file__).parent
 VARIABLES = {"$job": "bifro-uring", "$node": ".*", "$__rate_interval": "1m"}
-# Some metrics exist only with a cluster, a certificate or a quota.
+# Some metrics exist only with a cluster, a certificate, a quota or a queue.
 NODE = """
 node.cores = 1
 store.ranges = 1
@@ -27,6 +27,9 @@ log.level = "error"
 admin.bind = "{admin}"
 cluster.bind = "127.0.0.1:0"
 tenant_defaults.quota.total_connections = 10
+[[queue]]
+name = "jobs"
+filters = ["jobs/#"]
 [[listener]]
 protocol = "tls"
 bind = "{mqtt}"
@@ -80,6 +83,7 @@ class Queries(unittest.TestCase):
         cls.start(f"bifroctl sub --insecure -H {mqtt} -t test")
         # A rate needs two samples.
         cls.wait_for("sum_over_time(bifro_sessions[1m]) >= 2")
+        cls.wait_for("count_over_time(bifro_queue_messages[1m]) >= 2")
 
     @classmethod
     def start(cls, command):

@@ -274,6 +274,7 @@ await step("the key of a tenant sees nothing of others", async () => {
     "Overview",
     "Clients",
     "Topics",
+    "Queues",
     "Tenants",
   ]);
   const answers = JSON.stringify([

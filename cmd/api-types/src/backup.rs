@@ -4,6 +4,7 @@ use crate::clients::{ClientName, Protocol};
 use crate::messages::ShownMessage;
 use crate::request::{Body, Query};
 use crate::{Changed, Timestamp};
+use bifro_core::queue::{Entries, LogKind};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::net::SocketAddr;
@@ -39,7 +40,7 @@ pub struct BackupQuery {
 pub struct BackupPage {
     /// The format of the entries.
     pub format: u32,
-    /// Objects with one field each: `session`, `messages`, `subscriptions`, `ended`, `retained` or `record`.
+    /// Objects with one field each: `session`, `messages`, `subscriptions`, `ended`, `retained`, `queue` or `record`.
     #[schema(value_type = Vec<serde_json::Value>)]
     pub entries: Vec<Entry>,
     /// None on the last page.
@@ -93,7 +94,8 @@ pub enum Entry {
         publisher: Identity,
         message: ShownMessage,
     },
-    /// A setting of a tenant or a plan, a user, a list of rules, a figure of usage, a ban or a key.
+    Queue(QueuedEntries),
+    /// A setting of a tenant or a plan, a queue or a connector, a user, a list of rules, a figure of usage, a ban or a key.
     Record {
         key: String,
         value: Value,
@@ -109,9 +111,22 @@ impl Entry {
             Self::Messages { session, .. } | Self::Subscriptions { session, .. } | Self::Ended { session } => {
                 Some(&session.tenant)
             }
+            Self::Queue(queued) => Some(&queued.tenant),
             Self::Record { .. } => None,
         }
     }
+}
+
+/// Some entries of a partition of a queue.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct QueuedEntries {
+    pub tenant: String,
+    /// The queue, the index, the number of partitions and the key's level, joined by `/`.
+    pub partition: String,
+    pub log: LogKind,
+    pub count: u64,
+    pub entries: Entries,
 }
 
 /// A client, as it was authenticated.

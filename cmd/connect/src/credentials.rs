@@ -43,6 +43,7 @@ pub(crate) fn tls(config: &ConnectorConfig) -> Result<ClientConfig, Fault> {
         None => roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned()),
         Some(file) => _ = roots.add_parsable_certificates(certificates("ca_file", file)?),
     }
+    #[expect(deprecated, reason = "ring has no post-quantum group")]
     let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
     let builder = builder.with_safe_default_protocol_versions().expect("ring has them").with_root_certificates(roots);
     let (Some(cert_file), Some(key_file)) = (&config.cert_file, &config.key_file) else {

@@ -4,6 +4,7 @@
 
 use super::AdminState;
 use super::process::Reading;
+use super::queue_metrics::QueueCollector;
 use crate::api::{Api, ApiMetrics};
 use bifro_cluster::UnderlayMetrics;
 use bifro_core::metrics::{BUCKETS_US, Histogram, Kind, ShardMetrics, TenantTraffic};
@@ -57,6 +58,7 @@ pub(super) fn encode(
         node.sub_registry_with_prefix("cluster").register_collector(Box::new(ClusterCollector(metrics.clone())));
     }
     node.sub_registry_with_prefix("api").register_collector(Box::new(ApiCollector(api.current_metrics())));
+    node.sub_registry_with_prefix("queue").register_collector(Box::new(QueueCollector(api.partitions())));
     node.register_collector(Box::new(TrafficCollector::new(state, tenant_metrics_max)));
     node.register_collector(Box::new(EventCollector(state.clone())));
     node.register_collector(Box::new(state.certificates.clone()));

@@ -15,6 +15,7 @@ mod metrics;
 mod monitoring;
 mod older;
 mod process;
+mod queue_metrics;
 mod server;
 #[cfg(test)]
 mod tests;

@@ -47,6 +47,9 @@ impl Audit {
         // A caller may have put a password anywhere, so only known fields are kept.
         let (request, body) = if is_about_users && ![Method::GET, Method::DELETE].contains(method) {
             (format!("{method} {}", uri.path()), summary_of_users(body))
+        } else if uri.path().strip_prefix(PREFIX).is_some_and(|path| path.starts_with("/connector")) {
+            let config = serde_json::from_slice(body).ok();
+            (format!("{method} {uri}"), config.map(|config| json!(crate::config::secrets::hide(&config))))
         } else {
             (format!("{method} {uri}"), summary(body))
         };

@@ -3,8 +3,8 @@
 
 use super::local::Local;
 use super::{
-    Api, accounts, cluster, dashboard, deletion, figures, locate, quotas, refusals, replication, routes, streams, sys,
-    usage, walk,
+    Api, accounts, cluster, dashboard, deletion, figures, locate, queues, quotas, refusals, replication, routes,
+    streams, sys, usage, walk,
 };
 use crate::cells::Phase;
 use bifro_api_types::{Problem, Unanswered};
@@ -56,7 +56,7 @@ macro_rules! calls {
 fn all_calls() -> Vec<Served> {
     let of_cluster = [cluster::drain::calls(), cluster::moving::calls(), dashboard::recorder::calls()];
     let others = [figures::calls(), locate::calls(), refusals::calls(), replication::calls(), streams::calls()];
-    let of_tenants = [accounts::calls(), deletion::calls(), quotas::calls(), usage::calls()];
+    let of_tenants = [accounts::calls(), deletion::calls(), queues::calls(), quotas::calls(), usage::calls()];
     [of_cluster.concat(), of_tenants.concat(), others.concat(), routes::calls(), sys::calls(), walk::calls()].concat()
 }
 

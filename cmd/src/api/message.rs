@@ -3,12 +3,14 @@
 use super::clock::ClusterClock;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bifro_api_types::Problem;
 use bifro_api_types::messages::{MessageProperties, NewMessage, ShownMessage, UserProperty};
+use bifro_api_types::queues::QueueEntry;
+use bifro_api_types::{Problem, Timestamp};
 use bifro_core::client::{Client, ClientInfo, Transport, Version};
 use bifro_core::ids::PublisherKey;
 use bifro_core::message::{Message, MessageView, QoS};
 use bifro_core::plugin::{Action, Effect, Rule};
+use bifro_core::queue::Entry;
 use bifro_core::settings::TenantSettings;
 use bifro_core::time::Instant;
 use bifro_mqtt::property::{Properties, PropertyId, PropertyWriter};
@@ -109,8 +111,17 @@ pub(super) fn build(new: NewMessage, settings: &TenantSettings, now: Instant) ->
     let properties = write_properties(&new.properties).map_err(|problem| problem.within("properties"))?;
     let expiry_at = new.expiry_s.map(|seconds| now + Duration::from_secs(seconds.into()));
     let (topic, retain, publisher) = (&new.topic, new.retain, OPERATOR);
-    Ok(MessageView { topic, properties: &properties, payload: &payload, qos, retain, expiry_at, publisher }
-        .to_message())
+    Ok(MessageView {
+        topic,
+        properties: &properties,
+        payload: &payload,
+        sender: &[],
+        qos,
+        retain,
+        expiry_at,
+        publisher,
+    }
+    .to_message())
 }
 
 /// No client has this key, but by a chance of one in 2^64.
@@ -119,7 +130,8 @@ const OPERATOR: PublisherKey = PublisherKey(0);
 /// A message of the broker itself, with QoS 0. An empty payload clears a retained message.
 pub(super) fn plain(topic: &str, payload: &[u8]) -> Arc<Message> {
     let (qos, publisher) = (QoS::AtMostOnce, OPERATOR);
-    MessageView { topic, properties: &[], payload, qos, retain: false, expiry_at: None, publisher }.to_message()
+    MessageView { topic, properties: &[], payload, sender: &[], qos, retain: false, expiry_at: None, publisher }
+        .to_message()
 }
 
 /// The identity under which an operator publishes to `topic`. Its own rule allows that, because the publisher of a
@@ -176,5 +188,22 @@ pub(super) fn rebuild(clock: &ClusterClock, shown: &ShownMessage) -> Result<Arc<
     let (qos, properties) = (qos(shown.qos)?, &write_properties(&shown.properties)?);
     let expiry_at = shown.expires_at.map(|date| clock.instant(date));
     let (topic, retain, publisher) = (&shown.topic, shown.retain, OPERATOR);
-    Ok(MessageView { topic, properties, payload, qos, retain, expiry_at, publisher }.to_message())
+    Ok(MessageView { topic, properties, payload, sender: &[], qos, retain, expiry_at, publisher }.to_message())
+}
+
+/// Shows an entry of a queue.
+pub(super) fn show_entry(clock: &ClusterClock, partition: u8, entry: &Entry<'_>) -> QueueEntry {
+    let Entry { topic, properties, payload, qos, retain, .. } = *entry;
+    let view =
+        MessageView { topic, properties, payload, sender: &[], qos, retain, expiry_at: None, publisher: OPERATOR };
+    let expires_at = entry.expires_at_us.map(|at| Timestamp(at / 1_000));
+    QueueEntry {
+        id: entry.id.to_string(),
+        partition,
+        received_at: Timestamp(entry.received_at_us / 1_000),
+        client_id: entry.client_id.to_owned(),
+        user: entry.user.to_owned(),
+        reason: (!entry.reason.is_empty()).then(|| entry.reason.to_owned()),
+        message: ShownMessage { expires_at, ..show(clock, &view, PREVIEW_BYTES) },
+    }
 }

@@ -14,7 +14,7 @@ metric_cells! {
         client_scans: Counter, "Searches for one client that scanned all connections, because the session dict was incomplete.";
         calls_unanswered: Counter, "Calls that another node did not answer.";
         records: Gauge, "Bans, keys and settings of tenants that are kept, deleted ones included.";
-        records_refused: Counter, "Changes refused because there is no room for more bans, keys, settings, users or rules.";
+        records_refused: Counter, "Changes refused for lack of room for bans, keys, settings, users, rules or queues.";
         users: Gauge, "Users that the management API keeps.";
         accounts_bytes: Gauge, "Memory of users and their rules, deleted ones included.";
         quota_rounds: Counter, "Rounds in which this node has divided the quotas that hold for the whole cluster.";

@@ -28,6 +28,7 @@ mod message;
 mod metrics;
 mod pace;
 pub(crate) mod problem;
+mod queues;
 mod quotas;
 mod refusals;
 mod replication;
@@ -48,6 +49,7 @@ pub(crate) use dashboard::files as dashboard_files;
 pub(crate) use guard::guard;
 pub(crate) use local::Process;
 pub(crate) use metrics::ApiMetrics;
+pub(crate) use queues::status::Status as PartitionStatus;
 pub(crate) use routes::router;
 
 use crate::accounts::Accounts;
@@ -56,7 +58,7 @@ use crate::cells::AdminState;
 use crate::config::Loaded;
 use crate::directory::Directory;
 use crate::tenants::Policies;
-use bifro_core::config::{AdminConfig, StoreDurability};
+use bifro_core::config::StoreDurability;
 use bifro_core::event::Event;
 use bifro_net::broker::TenantRegistry;
 use bifro_net::clock::Clock;
@@ -83,6 +85,7 @@ pub(crate) struct Api {
     freshness: replication::Freshness,
     meter: usage::Meter,
     quotas: quotas::Quotas,
+    queues: queues::Queues,
     deletions: deletion::Deletions,
     access: access::Access,
     audit: audit::Audit,
@@ -128,6 +131,7 @@ impl Api {
             freshness: replication::Freshness::default(),
             meter: usage::Meter::default(),
             quotas: quotas::Quotas::default(),
+            queues: queues::Queues::new(loaded)?,
             deletions: deletion::Deletions::default(),
             access: access::Access::new(access::file_key(config)?, directory.clone(), local.policies.clone()),
             audit: audit::Audit::new(data_dir),
@@ -148,8 +152,10 @@ impl Api {
         }))
     }
 
-    /// Checks the files of `[admin]`, as a start would.
-    pub(crate) fn check(config: &AdminConfig) -> Result<(), LoadError> {
+    /// Checks the files of `[admin]` and the queues, as a start would.
+    pub(crate) fn check(loaded: &Loaded) -> Result<(), LoadError> {
+        let config = &loaded.config.admin;
+        queues::Queues::check(loaded)?;
         access::file_key(config)?;
         webhooks::Service::load(config).map(drop)
     }
@@ -171,6 +177,7 @@ impl Api {
         replication::start(&self).await;
         accounts::start(&self).await;
         quotas::start(&self).await;
+        queues::start(&self).await;
         deletion::start(&self);
         tokio::spawn(usage::measure(self.clone()));
         tokio::spawn(dashboard::recorder::record(self));
@@ -198,6 +205,16 @@ impl Api {
 
     pub(crate) const fn accounts(&self) -> &Arc<Accounts> {
         &self.accounts
+    }
+
+    /// Puts the queues and connectors of a reloaded file in force.
+    pub(crate) fn reload_queues(&self, loaded: &Loaded) {
+        self.queues.set_file(loaded);
+    }
+
+    /// The partitions that this node leads.
+    pub(crate) fn partitions(&self) -> Arc<[PartitionStatus]> {
+        self.queues.statuses()
     }
 
     pub(crate) fn state(&self) -> &AdminState {

@@ -5,7 +5,7 @@
 //! after it was frozen, and every few seconds.
 
 use super::calls::{Call, Member};
-use super::{Api, clock, lock};
+use super::{Api, clock, lock, queues};
 use crate::cells::Phase;
 use crate::directory::Record;
 use axum::http::StatusCode;
@@ -74,6 +74,9 @@ impl Call for Merge {
         api.metrics().records.set(api.directory.len() as u64);
         // First in force, so that a stalled disk cannot delay a ban.
         api.enforcer.apply(&new).await;
+        if new.iter().any(|record| record.key.starts_with(queues::catalog::RECORDS)) {
+            api.queues.wake.notify_one();
+        }
         api.directory.save(new).await.map_err(|error| {
             tracing::error!(%error, "keys, bans and settings of tenants cannot be saved in node.data_dir");
             let detail =

@@ -52,6 +52,11 @@ struct History {
     loads: HashMap<&'static str, (u64, [f64; WINDOWS.len()])>,
 }
 
+/// A client id must stay one level of a topic, or a client could choose whom a message seems to be about.
+pub(super) fn as_level(client_id: &str) -> String {
+    client_id.replace('%', "%25").replace('/', "%2F").replace('+', "%2B").replace('#', "%23")
+}
+
 impl History {
     /// Topics below `$SYS/broker/` with their values. `totals` are given for the default tenant.
     fn advance(&mut self, now: Instant, of: Figures, uptime_s: u64, totals: Option<Totals>) -> Vec<(String, String)> {
@@ -199,8 +204,7 @@ impl Sys {
         if let Some(reason) = &event.reason {
             payload["reason"] = reason.as_str().into();
         }
-        // The id must stay one level, or a client could choose whom its message seems to be about.
-        let level = client_id.replace('%', "%25").replace('/', "%2F").replace('+', "%2B").replace('#', "%23");
+        let level = as_level(client_id);
         self.publish(tenant, &format!("brokers/{}/clients/{level}/{what}", event.node), &payload.to_string());
     }
 

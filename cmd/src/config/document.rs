@@ -147,6 +147,15 @@ impl<'t> Document<'t> {
         self.read(table)
     }
 
+    /// Takes some keys out of the tree and reads them as one table.
+    ///
+    /// # Errors
+    /// A key in them is unknown, mistyped or missing.
+    pub(super) fn take_keys<T: DeserializeOwned>(&mut self, names: &[&str]) -> Result<T, ConfigErrors> {
+        let table = names.iter().filter_map(|name| self.tree.remove_entry(*name)).collect();
+        self.read(table)
+    }
+
     /// `value`, found at `path`, as a table.
     ///
     /// # Errors

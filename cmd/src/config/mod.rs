@@ -14,9 +14,11 @@ mod lines;
 pub mod memory;
 mod overrides;
 mod print;
+pub(crate) mod queues;
 mod reload;
 mod roles;
 mod rules;
+pub(crate) mod secrets;
 mod tenants;
 #[cfg(test)]
 mod tests;
@@ -25,6 +27,7 @@ pub use bounds::bound;
 pub use environment::Environment;
 pub use error::{ConfigError, ConfigErrors};
 pub use lines::Lines;
+pub use queues::QueuesConfig;
 pub use reload::{Reload, diff};
 
 use crate::acl::AclConfig;
@@ -74,6 +77,8 @@ pub struct Loaded {
     pub auth: AuthConfig,
     /// `[acl]`: access rules.
     pub acl: AclConfig,
+    /// `[[queue]]` and `[[connector]]`.
+    pub queues: QueuesConfig,
     /// Where they came from; [`Loaded::load_again`] reads from there.
     pub source: Source,
     /// The variables that override the file at every load.
@@ -89,7 +94,7 @@ pub struct Loaded {
 }
 
 /// Every table a file may have.
-const TABLES: [&str; 12] = [
+const TABLES: [&str; 14] = [
     "node",
     "store",
     "cluster",
@@ -102,6 +107,8 @@ const TABLES: [&str; 12] = [
     "log",
     "tenant_defaults",
     "tenant",
+    "queue",
+    "connector",
 ];
 
 impl Loaded {
@@ -164,6 +171,7 @@ impl Loaded {
         let (tenant_defaults, tenant) = tenants::take(&mut document)?;
         let auth: AuthConfig = document.take("auth")?;
         let acl = document.take("acl")?;
+        let queues = QueuesConfig::take(&mut document)?;
         let mut config = NodeConfig { tenant_defaults, tenant, ..document.read_rest()? };
         admit_local_clients(&mut config);
         let roles = roles::apply(&document, &mut config);
@@ -179,6 +187,7 @@ impl Loaded {
             config,
             auth,
             acl,
+            queues,
             source,
             environment: environment.clone(),
             cores_flag: None,
@@ -225,8 +234,8 @@ impl Loaded {
         toml::to_string(&self.printed()).expect("every configuration is a TOML table: a test loads what this prints")
     }
 
-    const fn printed(&self) -> Printed<'_> {
-        Printed { config: &self.config, auth: &self.auth, acl: &self.acl }
+    fn printed(&self) -> Printed<'_> {
+        Printed { config: &self.config, auth: &self.auth, acl: &self.acl, queues: self.queues.without_secrets() }
     }
 
     /// Makes every path relative to the file's directory; absolute paths stay, and `~/` is the home directory.
@@ -246,7 +255,7 @@ impl Loaded {
         let AdminConfig { key_file, webhook_secret_file, webhook_ca_file, tls, .. } = &mut self.config.admin;
         let admin = [key_file, webhook_secret_file, webhook_ca_file].into_iter().filter(|path| !path.is_empty());
         let admin = admin.chain(tls.iter_mut().flat_map(files_of));
-        for path in node.chain(listeners).chain(admin) {
+        for path in node.chain(listeners).chain(admin).chain(self.queues.files()) {
             // Both parts are UTF-8 unless the directory is not; then the path stays as written rather than being
             // mangled.
             if let Some(joined) = resolve(base, Path::new(path)).to_str() {
@@ -267,6 +276,8 @@ struct Printed<'a> {
     config: &'a NodeConfig,
     auth: &'a AuthConfig,
     acl: &'a AclConfig,
+    #[serde(flatten)]
+    queues: QueuesConfig,
 }
 
 /// Adds the location to an error in `[auth]`.

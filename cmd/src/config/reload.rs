@@ -1,7 +1,7 @@
 //! Compares configurations at a reload. Most keys about tenants, logging and certificates take effect at once. The
 //! others need a restart and are reported.
 
-use super::{Loaded, Printed};
+use super::{Loaded, Printed, QueuesConfig};
 use crate::auth::AuthConfig;
 use bifro_core::config::{ListenerConfig, NodeConfig};
 use std::collections::BTreeMap;
@@ -16,15 +16,15 @@ pub struct Reload {
 }
 
 /// Compares the configuration in force with one just loaded. What files contain (certificates, access rules, passwords)
-/// is not compared: it is read again at each reload. `[auth]` and `[acl]` of the new one can be put in force as they
+/// is not compared: it is read again at each reload. `[auth]`, `[acl]` and the queues of the new one can be put in force as they
 /// are.
 pub fn diff(old: &Loaded, new: &Loaded) -> Reload {
     let wanted = without_tenants(&new.config);
     let mut config = with_live_keys(without_tenants(&old.config), &wanted);
     let AuthConfig { hash_threads, hash_queue_max, .. } = old.auth;
     let auth = AuthConfig { hash_threads, hash_queue_max, ..new.auth.clone() };
-    let now = leaves(&Printed { config: &config, auth: &auth, acl: &new.acl });
-    let wanted = leaves(&Printed { config: &wanted, auth: &new.auth, acl: &new.acl });
+    let now = leaves(&Printed { config: &config, auth: &auth, acl: &new.acl, queues: QueuesConfig::default() });
+    let wanted = leaves(&Printed { config: &wanted, auth: &new.auth, acl: &new.acl, queues: QueuesConfig::default() });
     let keys = now.keys().chain(wanted.keys());
     let mut needs_restart: Vec<String> = keys.filter(|&key| now.get(key) != wanted.get(key)).cloned().collect();
     needs_restart.sort_unstable();

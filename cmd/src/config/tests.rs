@@ -51,6 +51,7 @@ fn defaults() -> Loaded {
         config: NodeConfig::default(),
         auth: AuthConfig::default(),
         acl: AclConfig::default(),
+        queues: QueuesConfig::default(),
         source: Source::Defaults,
         environment: Environment::default(),
         cores_flag: None,

@@ -45,6 +45,11 @@ impl Record {
         Self::new(key, &Value::Null, Some(now.after(REMEMBERED_FOR)))
     }
 
+    /// The time in its version.
+    pub(crate) const fn written_at(&self) -> u64 {
+        self.version.0
+    }
+
     fn digest(&self) -> u64 {
         keyed_hash(self.version.0, &[&self.version.1.to_le_bytes(), self.key.as_bytes()])
     }

@@ -89,7 +89,7 @@ fn check_files(loaded: &Loaded) -> Result<(), StartError> {
         cluster::certificates(cluster)?;
     }
     AclAuthorizer::load(&loaded.acl)?;
-    Api::check(&loaded.config.admin)?;
+    Api::check(loaded)?;
     admin::load_certificates(&loaded.config.admin)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     AuthPlane::new(&loaded.auth, &loaded.auth_chains(), runtime.handle().clone())?;
@@ -172,7 +172,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
         auth: auth.clone(),
         tenants,
         policies,
-        accounts: api.accounts().clone(),
+        api: api.clone(),
         senders: senders.clone(),
         admin: state.clone(),
         admin_tls: admin.tls().cloned(),

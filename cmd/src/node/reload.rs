@@ -5,8 +5,8 @@
 //! log says which file and line.
 
 use super::listeners::{self, ListenerError};
-use crate::accounts::Accounts;
 use crate::acl::AclAuthorizer;
+use crate::api::Api;
 use crate::auth::AuthPlane;
 use crate::cells::{AdminState, load_tls};
 use crate::config::{self, Loaded};
@@ -31,7 +31,7 @@ pub(super) struct Reloader {
     pub(super) auth: AuthPlane,
     pub(super) tenants: Arc<TenantRegistry>,
     pub(super) policies: Arc<Policies>,
-    pub(super) accounts: Arc<Accounts>,
+    pub(super) api: Arc<Api>,
     pub(super) senders: Vec<InletSender<Command>>,
     pub(super) admin: AdminState,
     pub(super) admin_tls: Option<Arc<TlsCell>>,
@@ -55,7 +55,7 @@ impl Reloader {
         let next = Loaded { config: difference.config, ..new };
         let certificates = self.load_certificates(&next.config)?;
         let admin_tls = crate::admin::load_certificates(&next.config.admin)?;
-        let acl = Arc::new(AclAuthorizer::load(&next.acl)?.with(self.accounts.clone()));
+        let acl = Arc::new(AclAuthorizer::load(&next.acl)?.with(self.api.accounts().clone()));
         // The last step that can fail; it changes nothing if it does.
         let revoked = Arc::new(self.auth.reload(&next.auth, &next.auth_chains())?);
         for (index, certificate) in certificates {
@@ -81,6 +81,7 @@ impl Reloader {
         if let Some(storage) = self.admin.storage.get() {
             storage.set_move_limit(next.config.store.move_bytes_per_s());
         }
+        self.api.reload_queues(&next);
         wait_for_shards(&reload);
         self.loaded = next;
         Ok(difference.needs_restart)

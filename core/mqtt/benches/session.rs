@@ -108,8 +108,17 @@ fn publish(qos: QoS) -> Packet<'static> {
 
 fn message(qos: QoS) -> Arc<Message> {
     let publisher = PublisherKey(2);
-    MessageView { topic: TOPIC, properties: &[], payload: PAYLOAD, qos, retain: false, expiry_at: None, publisher }
-        .to_message()
+    MessageView {
+        topic: TOPIC,
+        properties: &[],
+        payload: PAYLOAD,
+        sender: &[],
+        qos,
+        retain: false,
+        expiry_at: None,
+        publisher,
+    }
+    .to_message()
 }
 
 fn session(criterion: &mut Criterion) {

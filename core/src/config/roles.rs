@@ -17,18 +17,20 @@ pub struct RolesConfig {
     pub session_dict: bool,
     /// The node has an admin endpoint.
     pub api: bool,
+    /// The node runs connectors.
+    pub connector: bool,
 }
 
 impl Default for RolesConfig {
     fn default() -> Self {
-        Self { mqtt: true, inbox: true, retain: true, session_dict: true, api: true }
+        Self { mqtt: true, inbox: true, retain: true, session_dict: true, api: true, connector: true }
     }
 }
 
 impl RolesConfig {
-    /// The enabled roles as a set.
+    /// The enabled roles as a set. A node announces its connectors one by one instead.
     pub fn roles(&self) -> Roles {
-        let Self { mqtt, inbox, retain, session_dict, api } = *self;
+        let Self { mqtt, inbox, retain, session_dict, api, connector: _ } = *self;
         let each = [
             (mqtt, Roles::MQTT),
             (inbox, Roles::INBOX),

@@ -5,8 +5,9 @@ use super::clients::conn::Conn;
 use super::completion::Awaited;
 use super::publish::{Departure, Event, HandedBack};
 use super::subscriptions::Subscription;
-use super::{Broker, ShardMessage};
-use bifro_core::ids::{ConnRef, NodeIdx, ReqId, Slot, publisher_key};
+use super::{Broker, ShardMessage, Worked};
+use bifro_core::event::{Event as Report, EventKind};
+use bifro_core::ids::{ConnRef, InboxSeq, NodeIdx, ReqId, Slot, publisher_key};
 use bifro_core::plugin::{AuthOutcome, AuthRequest};
 use bifro_core::ports::{AttachTerms, DetachState, InboxOwner, Origin, Services};
 use bifro_core::tenant::{TenantCtx, TenantName};
@@ -46,7 +47,8 @@ impl<S: Services> Broker<S> {
                 }
             }
             Effect::PublishWill(will) => self.release_will(slot, will),
-            Effect::Commit(done) => self.with_inbox(slot, |services, now, owner| services.commit(now, owner, done)),
+            Effect::Commit(done) => self.commit(slot, done),
+            Effect::TooLarge(ticket) => self.workers.finish(self.now, slot, &mut vec![ticket], Worked::TooLarge),
             Effect::Reattach(in_hand) => {
                 self.metrics.inboxes_moved.add(1);
                 self.with_inbox(slot, |services, now, owner| services.reattach(now, owner, in_hand));
@@ -73,8 +75,23 @@ impl<S: Services> Broker<S> {
             Effect::Unregister => self.release_client_id(slot),
             Effect::Reidentified(_) => self.clients.schedule(slot),
             Effect::Close(closed) => self.session_closed(slot, closed),
-            Effect::Event(event) => self.clients.report(event),
+            Effect::Event(event) => self.session_event(slot, event),
         }
+    }
+
+    fn commit(&mut self, slot: Slot, mut done: Vec<InboxSeq>) {
+        self.workers.finish(self.now, slot, &mut done, Worked::Taken);
+        if !done.is_empty() {
+            self.with_inbox(slot, |services, now, owner| services.commit(now, owner, done));
+        }
+    }
+
+    fn session_event(&mut self, slot: Slot, event: Report) {
+        if event.kind == EventKind::ClientConnected {
+            self.resume_worker(slot);
+            self.publish_presence(slot, None);
+        }
+        self.clients.report(event);
     }
 
     fn authenticate(&mut self, slot: Slot, request: AuthRequest) {
@@ -165,6 +182,7 @@ impl<S: Services> Broker<S> {
     /// Releases the client id now, unless the session is detaching from an inbox. Then it is released after the detach.
     fn release_client_id(&mut self, slot: Slot) {
         let Some((client, tenant)) = self.clients.identity(slot) else { return };
+        self.await_presence(slot);
         if self.clients.conns.get(slot).is_some_and(|conn| !conn.activity.ending.leaving) && !self.forget_will(slot) {
             let conn = self.conn_ref(slot);
             self.unregister((conn, client, tenant));
@@ -197,6 +215,8 @@ impl<S: Services> Broker<S> {
             self.leaving.push_back(slot);
         }
         self.abandon_changes(slot);
+        self.workers.remove(slot);
+        self.publish_presence(slot, Some(closed));
         self.clients.observe_end(slot, closed);
         self.clients.begin_closing(slot);
     }

@@ -45,8 +45,9 @@ pub(super) struct Endings {
     has_news: bool,
     /// In order. May also hold connections that have ended.
     deadlines: VecDeque<Deadline>,
-    /// Closed connections whose will is on its way, with their client id once nothing else holds it.
-    wills: HashMap<Slot, Option<ClientId>>,
+    /// Closed connections whose will or presence event is on its way: how many of these, and the client id once nothing
+    /// else holds it.
+    wills: HashMap<Slot, (u8, Option<ClientId>)>,
     will_deadlines: VecDeque<(Instant, Slot)>,
 }
 
@@ -61,18 +62,20 @@ impl Endings {
 
     /// The will of a closed connection is published.
     pub(super) fn await_will(&mut self, slot: Slot, now: Instant) {
-        self.wills.insert(slot, None);
+        self.wills.entry(slot).or_default().0 += 1;
         self.will_deadlines.push_back((now + ENDING_WAIT_MAX, slot));
     }
 
     /// That will is taken over, or has failed. Returns the client id if it has waited for this.
     pub(super) fn will_done(&mut self, slot: Slot) -> Option<ClientId> {
-        self.wills.remove(&slot).flatten()
+        let (left, _) = self.wills.get_mut(&slot)?;
+        *left -= 1;
+        if *left > 0 { None } else { self.wills.remove(&slot)?.1 }
     }
 
     /// Returns the client id if it can be released now. Otherwise it is kept until the will is done.
     pub(super) fn release(&mut self, id: ClientId) -> Option<ClientId> {
-        let Some(kept) = self.wills.get_mut(&id.0.slot) else { return Some(id) };
+        let Some((_, kept)) = self.wills.get_mut(&id.0.slot) else { return Some(id) };
         *kept = Some(id);
         None
     }

@@ -6,6 +6,10 @@
 //! payload ([`DELIVER_MORE`]). For the lifetime of a path, both ends keep the last reusable *head*: a message's frame
 //! without its payload.
 
+mod decode;
+
+pub(super) use decode::{Last, next, next_more};
+
 use crate::links::{Blocks, PREFIX_BYTES};
 use bifro_core::delivered::Over;
 use bifro_core::ids::{PublisherKey, RangeIdx, Slot};
@@ -49,10 +53,12 @@ const SERVICE_PART_BYTES: usize = if cfg!(test) { 4 } else { 1 << 20 };
 /// Message flag: the sender does not have the receiver's routes.
 const UNSYNCED: u8 = 1 << 3;
 const RETAIN: u8 = 1 << 2;
+/// The head ends with the sender. Since [`LinkVersion::QUEUES`](crate::links::LinkVersion::QUEUES).
+const SENDER: u8 = 1 << 4;
 /// No expiry.
 const NEVER: u64 = u64::MAX;
 /// Maximum size of a message frame, excluding strings, properties and payload.
-const FORWARD_FIXED_BYTES: usize = 80;
+const FORWARD_FIXED_BYTES: usize = 84;
 
 /// Why a node did not take a message over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -166,6 +172,11 @@ fn put_text(text: &str, block: &mut BytesMut) {
     block.put_slice(text.as_bytes());
 }
 
+fn put_bytes(bytes: &[u8], block: &mut BytesMut) {
+    block.put_u32_le(u32::try_from(bytes.len()).expect("they fit a packet"));
+    block.put_slice(bytes);
+}
+
 /// Appends a service message. `tenant` is empty if it concerns no tenant.
 pub(super) fn put_service(tenant: &str, mut bytes: &[u8], batch: &mut Blocks) {
     while let Some((part, rest)) = bytes.split_at_checked(SERVICE_PART_BYTES).filter(|(_, rest)| !rest.is_empty()) {
@@ -244,6 +255,7 @@ pub(super) fn put_forward(forward: &Forward<'_>, now: Instant, batch: &mut Block
 fn forward_bytes(forward: &Forward<'_>) -> usize {
     let message = &forward.message;
     let variable = forward.tenant.len() + message.topic.len() + message.properties.len() + message.payload.len();
+    let variable = variable + message.sender.len();
     FORWARD_FIXED_BYTES + variable + forward.group.map_or(0, |(filter, name, _)| filter.len() + name.len())
 }
 
@@ -274,15 +286,16 @@ pub(super) fn put_for_ranges(forward: &Forward<'_>, ranges: &[RangeIdx], now: In
     });
 }
 
-/// Whether later messages can reuse this message's head: it has no request number and no expiry.
+/// Whether later messages can reuse this message's head: it has no request number, no expiry and no sender.
 const fn has_reusable_head(forward: &Forward<'_>) -> bool {
-    forward.publish == 0 && forward.message.expiry_at.is_none()
+    forward.publish == 0 && forward.message.expiry_at.is_none() && forward.message.sender.is_empty()
 }
 
 /// QoS and flags of a message, as one byte.
 fn flags(forward: &Forward<'_>) -> u8 {
     let flag = |set: bool, flag: u8| if set { flag } else { 0 };
-    forward.message.qos as u8 | flag(forward.message.retain, RETAIN) | flag(forward.unsynced, UNSYNCED)
+    let MessageView { qos, retain, sender, .. } = forward.message;
+    qos as u8 | flag(retain, RETAIN) | flag(forward.unsynced, UNSYNCED) | flag(!sender.is_empty(), SENDER)
 }
 
 fn put_head(forward: &Forward<'_>, now: Instant, block: &mut BytesMut) {
@@ -302,8 +315,10 @@ fn put_head(forward: &Forward<'_>, now: Instant, block: &mut BytesMut) {
     block.put_u64_le(left.unwrap_or(NEVER));
     block.put_u64_le(message.publisher.0);
     put_text(message.topic, block);
-    block.put_u32_le(u32::try_from(message.properties.len()).expect("properties fit a packet"));
-    block.put_slice(message.properties);
+    put_bytes(message.properties, block);
+    if !message.sender.is_empty() {
+        put_bytes(message.sender, block);
+    }
 }
 
 /// Appends a [`Frame::Taken`].
@@ -409,186 +424,6 @@ fn put_origin(origin: &Origin, block: &mut BytesMut) {
     block.put_u16_le(*packet_id);
     block.put_u64_le(*nth);
     block.put_u64_le(*attempt);
-}
-
-fn origin(reader: &mut Reader<'_>) -> Option<Origin> {
-    let range = RangeIdx(reader.array().map(u16::from_le_bytes)?);
-    let mut half = || reader.array().map(u32::from_le_bytes);
-    let inbox = (range, Slot { index: half()?, generation: half()? });
-    let epoch = reader.number()?;
-    let packet_id = reader.array().map(u16::from_le_bytes)?;
-    Some(Origin { inbox, epoch, packet_id, nth: reader.number()?, group: 0, attempt: reader.number()? })
-}
-
-/// What is left to read.
-struct Reader<'a>(&'a [u8]);
-
-impl<'a> Reader<'a> {
-    fn take(&mut self, length: usize) -> Option<&'a [u8]> {
-        let (taken, rest) = self.0.split_at_checked(length)?;
-        self.0 = rest;
-        Some(taken)
-    }
-
-    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
-        self.take(N)?.try_into().ok()
-    }
-
-    fn byte(&mut self) -> Option<u8> {
-        self.array::<1>().map(|[byte]| byte)
-    }
-
-    fn number(&mut self) -> Option<u64> {
-        self.array().map(u64::from_le_bytes)
-    }
-
-    fn instant(&mut self) -> Option<Instant> {
-        self.number().map(Instant::from_micros)
-    }
-
-    fn text(&mut self) -> Option<&'a str> {
-        let length = u16::from_le_bytes(self.array()?);
-        std::str::from_utf8(self.take(length.into())?).ok()
-    }
-}
-
-/// The receiver's copy of the last reusable head, while a batch is decoded.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Last<'a> {
-    head: &'a [u8],
-    forward: Option<Forward<'a>>,
-}
-
-impl<'a> Last<'a> {
-    /// Restores the head saved from the previous batch. `head` is empty if there was none.
-    pub(super) fn of(head: &'a [u8]) -> Self {
-        // A reusable head has no expiry, so the time does not matter.
-        Self { head, forward: forward(&mut Reader(head), DELIVER, Instant::from_micros(0)) }
-    }
-
-    /// The bytes to save for the next batch.
-    pub(super) const fn head(&self) -> &'a [u8] {
-        self.head
-    }
-
-    fn note(&mut self, body: &'a [u8], forward: &Forward<'a>) {
-        if has_reusable_head(forward) {
-            self.head = &body[..body.len() - forward.message.payload.len()];
-            self.forward = Some(*forward);
-        }
-    }
-
-    /// The message with this head. Its payload is not kept between batches.
-    pub(super) const fn forward(&self) -> Option<&Forward<'a>> {
-        self.forward.as_ref()
-    }
-}
-
-/// Takes the next frame off a batch. Returns `None` if the batch is malformed.
-pub(super) fn next<'a>(batch: &mut &'a [u8], now: Instant, last: &mut Last<'a>) -> Option<Frame<'a>> {
-    let (length, rest) = batch.split_first_chunk::<PREFIX_BYTES>()?;
-    let (frame, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-    let (&kind, body) = frame.split_first()?;
-    *batch = rest;
-    let mut reader = Reader(body);
-    match kind {
-        SERVICE_PART => Some(Frame::ServicePart(body)),
-        SERVICE => Some(Frame::Service { tenant: reader.text()?, bytes: reader.0 }),
-        DELIVER => {
-            let forward = forward(&mut reader, DELIVER, now)?;
-            last.note(body, &forward);
-            Some(Frame::Deliver(forward))
-        }
-        DELIVER_MORE => Some(Frame::DeliverMore(body)),
-        kind @ (DELIVER_SHARED | DELIVER_ONCE | DELIVER_SHARED_ONCE) => {
-            forward(&mut reader, kind, now).map(Frame::Deliver)
-        }
-        OFFER => {
-            let worst = *STANDINGS.get(usize::from(reader.byte()?))?;
-            let kind = reader.byte().filter(|kind| matches!(*kind, DELIVER_SHARED | DELIVER_SHARED_ONCE))?;
-            forward(&mut reader, kind, now).map(|forward| Frame::Offer { forward, worst })
-        }
-        DELIVER_TO_RANGES => {
-            let count = usize::from(u16::from_le_bytes(reader.array()?));
-            let (ranges, _) = reader.take(2 * count)?.as_chunks();
-            forward(&mut reader, DELIVER, now).map(|forward| Frame::ForRanges { forward, ranges })
-        }
-        MISSED => {
-            Some(Frame::Missed { publish: reader.number()?, range: RangeIdx(u16::from_le_bytes(reader.array()?)) })
-        }
-        TAKEN => {
-            let (publishes, rest) = body.as_chunks();
-            rest.is_empty().then_some(Frame::Taken(publishes))
-        }
-        NOTED => {
-            let (publish, live, (ranges, rest)) = (reader.number()?, reader.byte()? != 0, reader.0.as_chunks());
-            rest.is_empty().then_some(Frame::Noted { publish, live, ranges })
-        }
-        FORGET => {
-            let (publish, origin) = (reader.number()?, origin(&mut reader)?);
-            let (in_doubt, (others, rest)) = (reader.byte()? != 0, reader.0.as_chunks());
-            let others = others.iter().map(|packet_id| u16::from_le_bytes(*packet_id)).collect();
-            rest.is_empty().then_some(Frame::Forget { publish, over: Over { origin, others, in_doubt } })
-        }
-        INQUIRE => {
-            let (publish, origin, content) = (reader.number()?, origin(&mut reader)?, reader.number()?);
-            reader.0.is_empty().then_some(Frame::Inquire { publish, inquiry: Inquiry { origin, content } })
-        }
-        FOUND => {
-            let (publish, (groups, rest)) = (reader.number()?, reader.0.as_chunks());
-            rest.is_empty().then_some(Frame::Found { publish, groups })
-        }
-        ASK_DATE => {
-            let asked_at = reader.instant()?;
-            reader.0.is_empty().then_some(Frame::AskDate { asked_at })
-        }
-        DATE => {
-            let (asked_at, date) = (reader.instant()?, reader.instant()?);
-            reader.0.is_empty().then_some(Frame::Date { asked_at, date })
-        }
-        PACED => Some(Frame::Paced { publish: reader.number()?, is_behind: reader.byte()? != 0 }),
-        BARRIER => Some(Frame::Barrier { publish: reader.number()?, publisher: PublisherKey(reader.number()?) }),
-        PROGRESS => Some(Frame::Progress { publish: reader.number()? }),
-        REFUSED => Some(Frame::Refused { publish: reader.number()?, refusal: ForwardError::of(reader.byte()?) }),
-        _ => None,
-    }
-}
-
-/// Takes the next frame off a batch if it is a bare payload, and returns the payload.
-pub(super) fn next_more<'a>(batch: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let (length, rest) = batch.split_first_chunk::<PREFIX_BYTES>()?;
-    let (frame, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-    let (_, payload) = frame.split_first().filter(|(kind, _)| **kind == DELIVER_MORE)?;
-    *batch = rest;
-    Some(payload)
-}
-
-fn forward<'a>(reader: &mut Reader<'a>, kind: u8, now: Instant) -> Option<Forward<'a>> {
-    let (publish, tenant) = (reader.number()?, reader.text()?);
-    let group = match kind {
-        DELIVER_SHARED | DELIVER_SHARED_ONCE => Some((reader.text()?, reader.text()?, reader.byte()? != 0)),
-        _ => None,
-    };
-    let origin = match kind {
-        DELIVER_ONCE | DELIVER_SHARED_ONCE => Some(origin(reader)?),
-        _ => None,
-    };
-    let flags = reader.byte()?;
-    let left = Some(reader.number()?).filter(|&left| left != NEVER);
-    let publisher = PublisherKey(reader.number()?);
-    let topic = reader.text().filter(|topic| !topic.is_empty())?;
-    let properties = u32::from_le_bytes(reader.array()?);
-    let properties = reader.take(properties as usize)?;
-    let message = MessageView {
-        topic,
-        properties,
-        payload: reader.0,
-        qos: QoS::from_bits(flags & 3)?,
-        retain: flags & RETAIN != 0,
-        expiry_at: left.map(|left| now + std::time::Duration::from_micros(left)),
-        publisher,
-    };
-    Some(Forward { publish, tenant, unsynced: flags & UNSYNCED != 0, group, origin, message })
 }
 
 #[cfg(test)]

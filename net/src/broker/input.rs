@@ -281,7 +281,11 @@ impl<S: Services> Broker<S> {
                 let publisher = self.clients.conns.get(slot).and_then(|conn| conn.session.client());
                 self.clients.observe_message(tenant, publisher, view);
             }
-            self.route(publish::Event::Publish { tenant, view, retain_for: client.as_ref(), waiter });
+            if self.queues.hooks.is_some() {
+                self.publish_with_sender(slot, view, request.token);
+            } else {
+                self.route(publish::Event::Publish { tenant, view, retain_for: client.as_ref(), waiter });
+            }
         }
         self.run_effects();
         true

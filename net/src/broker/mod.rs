@@ -37,6 +37,7 @@ mod order;
 mod peer;
 mod publish;
 mod publishing;
+mod queues;
 mod receiving;
 mod remotes;
 mod revocation;
@@ -46,6 +47,7 @@ mod subscriptions;
 mod tenants;
 mod uplinks;
 mod wills;
+mod workers;
 
 pub use admin::{
     AdminCommand, Bans, ClientAction, ClientReport, Decisions, Disconnection, Receivers, SubscriptionChange,
@@ -59,11 +61,13 @@ pub use mutation::Mutation;
 pub use opening::Gate;
 pub use peer::ShardMessage;
 pub use publish::{FORWARDED_PAYLOAD_MAX, PeerMessage};
+pub use queues::QueueHooks;
 pub use revocation::RevokedUsers;
 pub use settings::{BrokerSettings, ListenerSettings};
 pub use shard::{HEARTBEAT, Shard, ShardParts};
 pub use tenants::{TenantPolicy, TenantRegistry};
 pub use uplinks::Uplinks;
+pub use workers::{Assignment, Worked, WorkerReport};
 
 use bifro_core::event::Event;
 use bifro_core::ids::{NodeId, ShardId, Slot};
@@ -145,6 +149,8 @@ pub struct Broker<S: Services> {
     reload_at: Option<u32>,
     revocation: revocation::Revocation,
     admin: admin::Admin,
+    queues: queues::Queues,
+    workers: workers::Workers,
     // Buffers that are reused: timers that are due, and bytes that TLS or WebSocket have unwrapped.
     due: Vec<Slot>,
     app: Vec<u8>,
@@ -181,6 +187,8 @@ impl<S: Services> Broker<S> {
             reload_at: None,
             revocation: revocation::Revocation::default(),
             admin: admin::Admin::default(),
+            queues: queues::Queues::default(),
+            workers: workers::Workers::default(),
             due: Vec::new(),
             app: Vec::new(),
         }

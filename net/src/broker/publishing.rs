@@ -38,7 +38,7 @@ impl<S: Services> Broker<S> {
         self.metrics.wills_published.add(1);
         self.clients.report(Report::of(EventKind::WillDisted, Some(client), "will published").on(view.topic));
         self.clients.observe_message(tenant, Some(client), view);
-        self.route(Event::Will { tenant, view, client, of });
+        self.with_sender(client, view, |this, view| this.route(Event::Will { tenant, view, client, of }));
     }
 
     /// Releases the publishes whose slow receivers have made room in this turn.

@@ -46,7 +46,10 @@ impl Link {
     }
 
     fn put_forward(&mut self, now: Instant, number: u64, tenant: &str, forward: &Forward<'_>) {
-        let (message, origin) = (*forward.view, forward.origin);
+        let (mut message, origin) = (*forward.view, forward.origin);
+        if self.version < Some(LinkVersion::QUEUES) {
+            message.sender = &[];
+        }
         let mut frame = frames::Forward { publish: number, tenant, unsynced: false, group: None, origin, message };
         match forward.target {
             Target::Subscribers { unsynced } => frame.unsynced = unsynced,

@@ -6,6 +6,7 @@ use super::clients::fanout::{Entry, Route, Subscriber};
 use super::completion::Awaited;
 use bifro_core::ids::{ReqId, Slot, TenantIdx};
 use bifro_core::ports::{GroupName, PortError, Receiver, Services, SubOptions};
+use bifro_core::queue::WORKER_PREFIX;
 use bifro_mqtt::session::Token;
 use std::rc::Rc;
 
@@ -24,6 +25,9 @@ pub(super) struct Subscription {
 impl<S: Services> Broker<S> {
     pub(super) fn subscribe(&mut self, slot: Slot, subscription: Subscription) {
         let Some(conn) = self.clients.conns.get(slot) else { return };
+        if subscription.full.starts_with(WORKER_PREFIX) {
+            self.workers.add(slot);
+        }
         if conn.session.is_persistent() {
             let req = self.services.expect(Awaited::InboxSubscribe(slot, subscription.token));
             let (full, options) = (subscription.full, subscription.options);

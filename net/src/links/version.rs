@@ -28,10 +28,14 @@ impl LinkVersion {
     pub const LOAD: Self = Self(12);
     /// Adds barriers behind QoS 0 messages, and what a session passes to its next connection.
     pub const ORDER: Self = Self(13);
+    /// Adds the sender of a message, for queues.
+    pub const QUEUES: Self = Self(14);
+
     /// The version between two nodes of this release.
-    pub const NEWEST: Self = Self::ORDER;
+    pub const NEWEST: Self = Self::QUEUES;
     /// All versions that this release supports, newest first.
-    pub const SPOKEN: &[Self] = &[Self::ORDER, Self::LOAD, Self::DIGESTS, Self::PACE, Self::CLOCKS, Self::FIRST];
+    pub const SPOKEN: &[Self] =
+        &[Self::QUEUES, Self::ORDER, Self::LOAD, Self::DIGESTS, Self::PACE, Self::CLOCKS, Self::FIRST];
 
     /// What the services may send over a link of this version.
     pub(crate) fn dialect(self) -> Dialect {

@@ -149,6 +149,7 @@ fn shared_payloads_go_out_in_their_place() {
         topic: "t",
         properties: &[],
         payload: &[5; 10_000],
+        sender: &[],
         qos: QoS::AtMostOnce,
         retain: false,
         expiry_at: None,

@@ -73,6 +73,22 @@ pub const INBOX_FETCH_MESSAGES_MAX: usize = if cfg!(test) { 3 } else { 2 * INBOX
 /// Bytes read by one fetch, beside [`INBOX_FETCH_MESSAGES_MAX`]. A larger message is fetched alone.
 pub const INBOX_FETCH_BYTES_MAX: usize = 256 << 10;
 
+/// The size at which a chunk of a queue's log ends before the end of its turn.
+pub const CHUNK_BYTES: usize = if cfg!(test) { 200 } else { 64 << 10 };
+
+/// Chunks that one read of a queue's log returns at most.
+pub const BATCH_CHUNKS_MAX: usize = 2_048;
+
+/// Bytes at which that read ends.
+pub const BATCH_BYTES_MAX: usize = 1 << 20;
+
+/// Consumed chunks of one log that are deleted in one step.
+pub const CHUNKS_REMOVED_PER_STEP_MAX: u64 = if cfg!(test) { 4 } else { BATCH_CHUNKS_MAX as u64 };
+
+/// How far a backlog that drops its oldest entries may exceed its bound, because it must read them first. At the limit
+/// it refuses publishers.
+pub const DROPPING_EXCESS_BYTES_MAX: u64 = 64 << 20;
+
 /// Bytes a retained message costs beyond the message itself: its entry and its place in the index.
 pub const RETAINED_OVERHEAD_BYTES: u64 = 128;
 

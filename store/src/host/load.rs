@@ -1,4 +1,4 @@
-//! Loads all records of a range for the owner, page by page, without blocking.
+//! Loads the records of a range for the owner, page by page, without blocking.
 //!
 //! The next page is fetched only when the previous one has been taken, so at most one is in memory. The records
 //! of a warm [`Standby`] come from there, and all others from the space.
@@ -7,13 +7,19 @@ use super::change::Change;
 use super::shard::Host;
 use super::standby::Standby;
 use crate::kv::{KvError, Outcome, Page, Scan};
-use bifro_core::ids::RangeId;
+use bifro_core::ids::{RangeId, RangeKind};
+use bifro_range::inbox::UNLOADED_KEYS;
 
 /// The maximum number of pairs and bytes in a page.
 pub(super) const LOAD_PAGE: (usize, usize) = (4_096, 4 << 20);
 
 /// Ranges that are read at one time. The others wait, so that a node that has won many elections keeps its turns short.
 const LOADS_MAX: usize = 2;
+
+/// The key at which a load ends. The backlogs of queues stay on the disk.
+pub(super) fn end_of_load(range: RangeId) -> Option<Vec<u8>> {
+    matches!(range.parts(), Some((RangeKind::Inbox, _))).then(|| UNLOADED_KEYS.to_vec())
+}
 
 /// A load in progress.
 #[derive(Debug)]
@@ -72,7 +78,7 @@ impl Host {
             }
             let standby = range.standby.as_ref().filter(|standby| standby.is_warm());
             let mut borders = standby.map(Standby::keys).into_iter().flat_map(|keys| [keys.start, keys.end]);
-            load.to = borders.find(|border| **border > *load.from).map(<[u8]>::to_vec);
+            load.to = borders.find(|border| **border > *load.from).map(<[u8]>::to_vec).or_else(|| end_of_load(id));
             let (limit, bytes_max) = LOAD_PAGE;
             let scan = Scan { from: load.from.clone(), to: load.to.clone(), limit, bytes_max };
             if let Some(standby) = standby.filter(|standby| standby.keys().contains(&&*scan.from)) {
@@ -116,7 +122,7 @@ impl Host {
                 Change::LoadFailed { range: id, error }
             }
             Ok(Page { pairs, next }) => {
-                let next = next.or_else(|| range.load.take()?.to);
+                let next = next.or_else(|| range.load.take()?.to.filter(|to| to != UNLOADED_KEYS));
                 let is_last = next.is_none();
                 range.load = next.map(|from| Load { from, to: None, request: None, is_untaken: true });
                 Change::Loaded { range: id, pairs, is_last }

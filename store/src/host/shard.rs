@@ -4,7 +4,7 @@ use super::change::Change;
 use super::checkpoints::Checkpoints;
 use super::error::HostError;
 use super::frame::FrameWriter;
-use super::load::LOAD_PAGE;
+use super::load::{LOAD_PAGE, end_of_load};
 use super::log::Log;
 use super::moves::Moves;
 use super::offers::Offering;
@@ -166,8 +166,8 @@ impl Host {
         let mut from = Some(Vec::new());
         while let Some(first) = from {
             let (limit, bytes_max) = LOAD_PAGE;
-            let page =
-                self.kv.scan_now(&self.ranges[&range].space, &Scan { from: first, to: None, limit, bytes_max })?;
+            let scan = Scan { from: first, to: end_of_load(range), limit, bytes_max };
+            let page = self.kv.scan_now(&self.ranges[&range].space, &scan)?;
             for (key, value) in &page.pairs {
                 take(key, value).map_err(|source| HostError::Record { range, key: key.to_vec(), source })?;
             }

@@ -6,9 +6,10 @@ use super::mutation::Mutation;
 use super::wire::Remote;
 use crate::host::Host;
 use crate::wal::Space;
-use bifro_core::ids::{ConnRef, NodeIdx, RangeIdx, ShardId, Slot, TenantIdx, keyed_hash};
+use bifro_core::ids::{ConnRef, NodeIdx, RangeIdx, ShardId, Slot, TenantIdx};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::ports::{Completion, Out, RemoteSend, Via};
+use bifro_core::ranges::Placement;
 use bifro_core::settings::Resource;
 use bifro_core::tenant::TenantCtx;
 use bifro_range::dist::Spread;
@@ -82,11 +83,11 @@ impl Layout {
 
     /// The range of a client id or topic. It hashes the tenant's name, because its index differs in the next process.
     pub(crate) fn range_of(&self, tenant: &TenantCtx, name: &str) -> RangeIdx {
-        if self.ranges == 1 {
-            return RangeIdx(0);
-        }
-        let hash = keyed_hash(self.seed, &[tenant.name.as_bytes(), name.as_bytes()]);
-        RangeIdx((hash % u64::from(self.ranges)) as u16)
+        self.placement().range_of(&tenant.name, name)
+    }
+
+    pub(crate) const fn placement(&self) -> Placement {
+        Placement { ranges: self.ranges, seed: self.seed }
     }
 
     /// The shard that has a range.

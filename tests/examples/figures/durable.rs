@@ -9,6 +9,7 @@ use bifro_mqtt::reason::Reason;
 use bifro_tests::load::{Incoming, Sender, Swarm};
 use bifro_tests::process::DEFAULT_RANGES;
 use bifro_tests::{Broker, Client, ConnectOptions};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 const PAYLOAD_BYTES: usize = 256;
@@ -92,13 +93,13 @@ pub(crate) fn make_sessions(broker: &Broker, sessions: u32) {
 fn publish(broker: &Broker, sessions: u32, each: u32) -> f64 {
     let topics = (0..each).flat_map(move |_| 0..sessions).map(|n| format!("away/{n}"));
     let began = Instant::now();
-    let count = publish_all(broker, topics, QoS::AtLeastOnce);
+    let count = publish_all(broker.tcp(), topics, QoS::AtLeastOnce);
     count as f64 / began.elapsed().as_secs_f64()
 }
 
-fn publish_all(broker: &Broker, mut topics: impl Iterator<Item = String>, qos: QoS) -> u64 {
+pub(crate) fn publish_all(address: SocketAddr, mut topics: impl Iterator<Item = String>, qos: QoS) -> u64 {
     let payload = [b'x'; PAYLOAD_BYTES];
-    let mut swarm = Swarm::new(broker.tcp());
+    let mut swarm = Swarm::new(address);
     let mut keys = Vec::new();
     for n in 0..PUBLISHERS {
         keys.push(swarm.connect(&ConnectOptions::new(Version::V311, &format!("publisher-{n}"))));

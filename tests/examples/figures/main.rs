@@ -9,6 +9,7 @@
 
 mod api;
 mod cluster;
+mod connectors;
 mod cores;
 mod cpus;
 mod durable;
@@ -65,7 +66,7 @@ fn selected_rows(group: &str) -> Vec<String> {
 
 fn main() {
     let wanted: Vec<String> = std::env::args().skip(1).collect();
-    let all: [(&str, Measure); 16] = [
+    let all: [(&str, Measure); 18] = [
         ("syscalls", syscalls::measure),
         ("isolation", isolation::measure),
         ("straggler", straggler::measure),
@@ -74,6 +75,8 @@ fn main() {
         ("cores", cores::measure),
         ("queued", durable::queued),
         ("durable", durable::measure),
+        ("connectors", connectors::measure),
+        ("backlog", connectors::backlog),
         ("api", api::measure),
         ("users", users::measure),
         ("cluster", cluster::measure),

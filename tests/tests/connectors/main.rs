@@ -5,3 +5,5 @@ mod load;
 mod nodes;
 mod outages;
 mod proxy;
+mod queues;
+mod workers;

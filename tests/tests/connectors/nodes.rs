@@ -1,7 +1,6 @@
 //! Nodes with queues: starting them, publishing to them, and watching their queues.
 
 use bifro_core::client::Version;
-use bifro_mqtt::reason::Reason;
 use bifro_tests::api::Api;
 use bifro_tests::cluster::{self, SECRET};
 use bifro_tests::{Broker, Client, PATIENCE};
@@ -64,7 +63,8 @@ pub(crate) fn free_address() -> SocketAddr {
 pub(crate) fn publish<T: AsRef<str>, P: AsRef<[u8]>>(node: &Broker, messages: impl IntoIterator<Item = (T, P)>) {
     let mut client = Client::connect(node.tcp(), Version::V5, "publisher");
     for (topic, payload) in messages {
-        assert_eq!(client.publish_acked(topic.as_ref(), payload.as_ref()), Reason::SUCCESS, "{}", topic.as_ref());
+        let reason = client.publish_acked(topic.as_ref(), payload.as_ref());
+        assert!(!reason.is_error(), "{}: {reason:?}", topic.as_ref());
     }
     client.disconnect();
 }

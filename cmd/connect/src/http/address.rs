@@ -7,11 +7,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_e
 use reqwest::Url;
 
 /// All but the unreserved characters of RFC 3986.
-const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
-    .remove(b'-')
-    .remove(b'.')
-    .remove(b'_')
-    .remove(b'~');
+const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 pub(super) struct Address {
     /// Scheme, host and port.
@@ -24,11 +20,8 @@ pub(super) struct Address {
 impl Address {
     pub(super) fn parse(text: &str, tenant: &str) -> Result<Self, ConfigError> {
         let wrong = |problem: &str| ConfigError::new("url", problem);
-        let after_scheme = text
-            .strip_prefix("http://")
-            .or_else(|| text.strip_prefix("https://"));
-        let after_scheme =
-            after_scheme.ok_or_else(|| wrong("it must begin with http:// or https://"))?;
+        let after_scheme = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"));
+        let after_scheme = after_scheme.ok_or_else(|| wrong("it must begin with http:// or https://"))?;
         let rest = after_scheme.trim_start_matches(|character| !"/\\?#".contains(character));
         let base = &text[..text.len() - rest.len()];
         if base.contains("${") {
@@ -37,14 +30,11 @@ impl Address {
         if has_dot_segment(rest) {
             return Err(wrong("write its path without `.` and `..`"));
         }
-        let base =
-            Url::parse(base).map_err(|error| wrong(&format!("it is not a URL ({error})")))?;
+        let base = Url::parse(base).map_err(|error| wrong(&format!("it is not a URL ({error})")))?;
         let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
         Ok(Self {
             origin: base.origin().ascii_serialization(),
-            user: Some(base.username())
-                .filter(|user| !user.is_empty())
-                .map(decode),
+            user: Some(base.username()).filter(|user| !user.is_empty()).map(decode),
             password: base.password().map(decode),
             rest: Template::parse("url", rest, tenant)?,
         })
@@ -65,20 +55,14 @@ impl Address {
         if has_dot_segment(&rest) {
             return Err("a value would put `.` or `..` into the path of the URL".to_owned());
         }
-        Url::parse(&format!("{}{rest}", self.origin))
-            .map_err(|error| format!("its values make no URL: {error}"))
+        Url::parse(&format!("{}{rest}", self.origin)).map_err(|error| format!("its values make no URL: {error}"))
     }
 }
 
 /// No encoding protects such a segment: clients and servers resolve `%2E%2E` too.
 fn has_dot_segment(rest: &str) -> bool {
     let path = rest.split(['?', '#']).next().unwrap_or_default();
-    path.split(['/', '\\']).any(|segment| {
-        matches!(
-            &*percent_decode_str(segment).decode_utf8_lossy(),
-            "." | ".."
-        )
-    })
+    path.split(['/', '\\']).any(|segment| matches!(&*percent_decode_str(segment).decode_utf8_lossy(), "." | ".."))
 }
 
 #[cfg(test)]
@@ -86,57 +70,28 @@ mod tests {
     use super::*;
 
     fn url(template: &str, topic: &str, payload: &[u8]) -> Result<String, String> {
-        Address::parse(template, "t")
-            .unwrap()
-            .render(&Entry::new(topic, payload))
-            .map(String::from)
+        Address::parse(template, "t").unwrap().render(&Entry::new(topic, payload)).map(String::from)
     }
 
     #[test]
     fn values_stay_within_their_segment_or_parameter() {
-        let rendered = url(
-            "https://a.test:8/in/${topic}?p=${payload}&q",
-            "../b?c\\%2e",
-            b"\0\xff&#\r\n",
-        );
-        assert_eq!(
-            rendered.unwrap(),
-            "https://a.test:8/in/..%2Fb%3Fc%5C%252e?p=%00%FF%26%23%0D%0A&q"
-        );
-        assert_eq!(
-            url("http://[::1]?t=${topic}", "..", b"").unwrap(),
-            "http://[::1]/?t=.."
-        );
+        let rendered = url("https://a.test:8/in/${topic}?p=${payload}&q", "../b?c\\%2e", b"\0\xff&#\r\n");
+        assert_eq!(rendered.unwrap(), "https://a.test:8/in/..%2Fb%3Fc%5C%252e?p=%00%FF%26%23%0D%0A&q");
+        assert_eq!(url("http://[::1]?t=${topic}", "..", b"").unwrap(), "http://[::1]/?t=..");
     }
 
     #[test]
     fn dots_do_not_change_the_path() {
-        for (path, topic) in [
-            ("${topic}/b", ".."),
-            ("${topic}", "."),
-            ("${topic.1}${topic.2}", "./."),
-            ("%2e${topic}", "."),
-        ] {
-            assert!(
-                url(&format!("http://a.test/in/{path}"), topic, b"")
-                    .unwrap_err()
-                    .contains("`..`"),
-                "{path}"
-            );
+        for (path, topic) in
+            [("${topic}/b", ".."), ("${topic}", "."), ("${topic.1}${topic.2}", "./."), ("%2e${topic}", ".")]
+        {
+            assert!(url(&format!("http://a.test/in/{path}"), topic, b"").unwrap_err().contains("`..`"), "{path}");
         }
     }
 
     #[test]
     fn credentials_are_taken_out() {
-        let Address {
-            origin,
-            user,
-            password,
-            ..
-        } = Address::parse("http://a%40b:c%2Fd@e.test/in", "t").unwrap();
-        assert_eq!(
-            (&*origin, user.as_deref(), password.as_deref()),
-            ("http://e.test", Some("a@b"), Some("c/d"))
-        );
+        let Address { origin, user, password, .. } = Address::parse("http://a%40b:c%2Fd@e.test/in", "t").unwrap();
+        assert_eq!((&*origin, user.as_deref(), password.as_deref()), ("http://e.test", Some("a@b"), Some("c/d")));
     }
 }

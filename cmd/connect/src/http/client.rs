@@ -36,17 +36,10 @@ impl Client {
             .user_agent("bifro-uring")
             .build()
             .map_err(|error| Fault::Standing(format!("no HTTP client can be made: {error}")))?;
-        let password =
-            credentials::password(&service.config)?.or_else(|| service.address.password.clone());
+        let password = credentials::password(&service.config)?.or_else(|| service.address.password.clone());
         let basic = service.user().map(|user| (user.to_owned(), password));
         let (signer, has_constant_head) = (signer(service)?, service.has_constant_head());
-        Ok(Self {
-            pool,
-            basic,
-            signer,
-            has_constant_head,
-            made_at: Instant::now(),
-        })
+        Ok(Self { pool, basic, signer, has_constant_head, made_at: Instant::now() })
     }
 
     pub(super) fn is_fresh(&self) -> bool {
@@ -55,37 +48,13 @@ impl Client {
 
     /// Any answer will do. Only a POST could show more, and the service would take that for a message.
     pub(super) async fn probe(&self, address: &Address) -> Result<(), Fault> {
-        self.pool
-            .head(&address.origin)
-            .send()
-            .await
-            .map(drop)
-            .map_err(failure)
+        self.pool.head(&address.origin).send().await.map(drop).map_err(failure)
     }
 
-    pub(super) async fn post(
-        &self,
-        Request {
-            id,
-            url,
-            headers,
-            body,
-            ..
-        }: Request,
-    ) -> Result<(), Fault> {
-        let time = SystemTime::UNIX_EPOCH
-            .elapsed()
-            .unwrap_or_default()
-            .as_secs()
-            .to_string();
-        let mut post = self
-            .pool
-            .post(url)
-            .headers(headers)
-            .header("idempotency-key", &id);
-        post = post
-            .header("webhook-id", &id)
-            .header("webhook-timestamp", &time);
+    pub(super) async fn post(&self, Request { id, url, headers, body, .. }: Request) -> Result<(), Fault> {
+        let time = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().to_string();
+        let mut post = self.pool.post(url).headers(headers).header("idempotency-key", &id);
+        post = post.header("webhook-id", &id).header("webhook-timestamp", &time);
         if let Some(signer) = &self.signer {
             post = post.header("webhook-signature", signer.sign(&id, &time, &body));
         }
@@ -99,51 +68,29 @@ impl Client {
         {
             bytes += chunk.len();
         }
-        let pause = answer
-            .headers()
-            .get(RETRY_AFTER)
-            .and_then(|value| pause(value.to_str().ok()?, SystemTime::now()));
+        let pause = answer.headers().get(RETRY_AFTER).and_then(|value| pause(value.to_str().ok()?, SystemTime::now()));
         verdict(answer.status(), pause, self.has_constant_head)
     }
 }
 
 fn signer(service: &Service) -> Result<Option<Signer>, Fault> {
     let (source, text) = match (&service.config.secret_file, &service.config.secret) {
-        (Some(file), _) => (
-            format!("secret_file: {file}"),
-            credentials::read("secret_file", file)?,
-        ),
+        (Some(file), _) => (format!("secret_file: {file}"), credentials::read("secret_file", file)?),
         (None, Some(secret)) => ("secret".to_owned(), secret.clone()),
         (None, None) => return Ok(None),
     };
-    let signer =
-        Signer::parse(&text).map_err(|problem| Fault::Standing(format!("{source} {problem}")))?;
-    service
-        .warning
-        .call_once(|| signer.warn_of_text(&format!("connector {}", service.config.name)));
+    let signer = Signer::parse(&text).map_err(|problem| Fault::Standing(format!("{source} {problem}")))?;
+    service.warning.call_once(|| signer.warn_of_text(&format!("connector {}", service.config.name)));
     Ok(Some(signer))
 }
 
 /// `Retry-After` has seconds or a date (RFC 9110, 10.2.3).
 fn pause(value: &str, now: SystemTime) -> Option<Duration> {
-    let until_date = || {
-        httpdate::parse_http_date(value)
-            .ok()?
-            .duration_since(now)
-            .ok()
-    };
-    value
-        .parse()
-        .ok()
-        .map(Duration::from_secs)
-        .or_else(until_date)
+    let until_date = || httpdate::parse_http_date(value).ok()?.duration_since(now).ok();
+    value.parse().ok().map(Duration::from_secs).or_else(until_date)
 }
 
-fn verdict(
-    status: StatusCode,
-    pause: Option<Duration>,
-    has_constant_head: bool,
-) -> Result<(), Fault> {
+fn verdict(status: StatusCode, pause: Option<Duration>, has_constant_head: bool) -> Result<(), Fault> {
     let answered = || format!("the service has answered {status}");
     let standing = |remedy| Fault::Standing(format!("{}: {remedy}", answered()));
     Err(match status.as_u16() {
@@ -169,16 +116,10 @@ fn failure(error: reqwest::Error) -> Fault {
         Some(rustls::Error::InvalidCertificate(_)) => Fault::Standing(format!(
             "the service's certificate is refused ({cause}): check ca_file and the host in url"
         )),
-        Some(_) => Fault::Standing(format!(
-            "TLS has failed ({cause}): check url, cert_file and key_file"
-        )),
+        Some(_) => Fault::Standing(format!("TLS has failed ({cause}): check url, cert_file and key_file")),
         None if error.is_builder() => Fault::Bad(format!("no request can be made of it: {cause}")),
-        None if error.is_timeout() => {
-            Fault::passing("the service has not answered within timeout_s")
-        }
-        None if error.is_connect() => {
-            Fault::passing(format!("no connection to the service: {cause}"))
-        }
+        None if error.is_timeout() => Fault::passing("the service has not answered within timeout_s"),
+        None if error.is_connect() => Fault::passing(format!("no connection to the service: {cause}")),
         None => Fault::passing(format!("no answer from the service: {cause}")),
     }
 }
@@ -197,28 +138,20 @@ mod tests {
 
     #[test]
     fn each_status_has_its_kind_of_fault() {
-        let kind = |status, has_constant_head| match verdict(
-            StatusCode::from_u16(status).unwrap(),
-            None,
-            has_constant_head,
-        ) {
-            Ok(()) => "written",
-            Err(Fault::Passing(..)) => "passing",
-            Err(Fault::Standing(_)) => "standing",
-            Err(Fault::Bad(_) | Fault::BadAmong(_)) => "bad",
-        };
+        let kind =
+            |status, has_constant_head| match verdict(StatusCode::from_u16(status).unwrap(), None, has_constant_head) {
+                Ok(()) => "written",
+                Err(Fault::Passing(..)) => "passing",
+                Err(Fault::Standing(_)) => "standing",
+                Err(Fault::Bad(_) | Fault::BadAmong(_)) => "bad",
+            };
         for (expected, statuses) in [
             ("written", &[200, 202, 204][..]),
             ("passing", &[408, 429, 500, 503]),
             ("standing", &[301, 307, 401, 403, 404, 405, 409, 414, 431]),
             ("bad", &[400, 413, 415, 422]),
         ] {
-            assert!(
-                statuses
-                    .iter()
-                    .all(|&status| kind(status, true) == expected),
-                "{expected}"
-            );
+            assert!(statuses.iter().all(|&status| kind(status, true) == expected), "{expected}");
         }
         assert_eq!([kind(414, false), kind(431, false)], ["bad"; 2]);
     }
@@ -226,16 +159,7 @@ mod tests {
     #[test]
     fn retry_after_has_two_forms() {
         let now = SystemTime::UNIX_EPOCH + Duration::from_secs(60);
-        let values = [
-            "7",
-            "Thu, 01 Jan 1970 00:01:30 GMT",
-            "Thu, 01 Jan 1970 00:00:30 GMT",
-            "-1",
-            "soon",
-        ];
-        assert_eq!(
-            values.map(|value| Some(pause(value, now)?.as_secs())),
-            [Some(7), Some(30), None, None, None]
-        );
+        let values = ["7", "Thu, 01 Jan 1970 00:01:30 GMT", "Thu, 01 Jan 1970 00:00:30 GMT", "-1", "soon"];
+        assert_eq!(values.map(|value| Some(pause(value, now)?.as_secs())), [Some(7), Some(30), None, None, None]);
     }
 }

@@ -49,58 +49,30 @@ impl Service {
     fn new(config: &ConnectorConfig) -> Result<Self, ConfigError> {
         let (tenant, batch) = (crate::target::tenant(config), config.batch.unwrap_or(1));
         if !(1..=BATCH_MAX).contains(&batch) {
-            return Err(ConfigError::new(
-                "batch",
-                format!("allowed is 1 to {BATCH_MAX}"),
-            ));
+            return Err(ConfigError::new("batch", format!("allowed is 1 to {BATCH_MAX}")));
         }
         if let Some(secret) = &config.secret {
             if config.secret_file.is_some() {
-                return Err(ConfigError::new(
-                    "secret_file",
-                    "give secret or secret_file, not both",
-                ));
+                return Err(ConfigError::new("secret_file", "give secret or secret_file, not both"));
             }
-            Signer::parse(secret)
-                .map_err(|problem| ConfigError::new("secret", format!("it {problem}")))?;
+            Signer::parse(secret).map_err(|problem| ConfigError::new("secret", format!("it {problem}")))?;
         }
-        let headers = config
-            .headers
-            .iter()
-            .map(|(name, value)| header(name, value, tenant));
+        let headers = config.headers.iter().map(|(name, value)| header(name, value, tenant));
         let service = Self {
             config: config.clone(),
             address: Address::parse(&config.url, tenant)?,
             headers: headers.collect::<Result<_, _>>()?,
-            body: config
-                .body
-                .as_deref()
-                .map(|text| Body::parse(text, tenant))
-                .transpose()?,
+            body: config.body.as_deref().map(|text| Body::parse(text, tenant)).transpose()?,
             batch: batch as usize,
             warning: Once::new(),
         };
         if batch > 1 && !service.has_constant_head() {
-            return Err(ConfigError::new(
-                "batch",
-                "with more than 1, url and headers cannot have placeholders",
-            ));
+            return Err(ConfigError::new("batch", "with more than 1, url and headers cannot have placeholders"));
         }
         match service.user() {
-            Some(user) if user.contains(':') => Err(ConfigError::new(
-                "user",
-                "HTTP allows no colon in a user name",
-            )),
-            Some(_)
-                if service
-                    .headers
-                    .iter()
-                    .any(|(name, _)| name == AUTHORIZATION) =>
-            {
-                Err(ConfigError::new(
-                    "headers.authorization",
-                    "give this header or user and password, not both",
-                ))
+            Some(user) if user.contains(':') => Err(ConfigError::new("user", "HTTP allows no colon in a user name")),
+            Some(_) if service.headers.iter().any(|(name, _)| name == AUTHORIZATION) => {
+                Err(ConfigError::new("headers.authorization", "give this header or user and password, not both"))
             }
             _ => Ok(service),
         }
@@ -113,32 +85,19 @@ impl Service {
 
     /// The user for Basic authentication. It is empty if there is only a password.
     fn user(&self) -> Option<&str> {
-        let Self {
-            config, address, ..
-        } = self;
-        let has_password = config.password.is_some()
-            || config.password_file.is_some()
-            || address.password.is_some();
-        config
-            .user
-            .as_deref()
-            .or(address.user.as_deref())
-            .or(has_password.then_some(""))
+        let Self { config, address, .. } = self;
+        let has_password = config.password.is_some() || config.password_file.is_some() || address.password.is_some();
+        config.user.as_deref().or(address.user.as_deref()).or(has_password.then_some(""))
     }
 }
 
 fn header(name: &str, value: &str, tenant: &str) -> Result<(HeaderName, Template), ConfigError> {
     let key = &format!("headers.{name}");
-    let name = HeaderName::try_from(name)
-        .map_err(|_| ConfigError::new(key, "this is not the name of a header"))?;
+    let name = HeaderName::try_from(name).map_err(|_| ConfigError::new(key, "this is not the name of a header"))?;
     if OWN_HEADERS.contains(&name.as_str()) {
-        return Err(ConfigError::new(
-            key,
-            "the connector sets this header itself: remove it",
-        ));
+        return Err(ConfigError::new(key, "the connector sets this header itself: remove it"));
     }
-    HeaderValue::try_from(value)
-        .map_err(|_| ConfigError::new(key, "a header cannot have control characters"))?;
+    HeaderValue::try_from(value).map_err(|_| ConfigError::new(key, "a header cannot have control characters"))?;
     Ok((name, Template::parse(key, value, tenant)?))
 }
 
@@ -164,10 +123,7 @@ mod tests {
     /// A service with these keys besides the required ones.
     pub(super) fn service(mut keys: Value) -> Result<Service, ConfigError> {
         (keys["name"], keys["kind"]) = ("hook".into(), "http".into());
-        keys.as_object_mut()
-            .unwrap()
-            .entry("url")
-            .or_insert("http://service.test/in".into());
+        keys.as_object_mut().unwrap().entry("url").or_insert("http://service.test/in".into());
         Service::new(&serde_json::from_value(keys).unwrap())
     }
 
@@ -180,35 +136,18 @@ mod tests {
             (json!({ "url": "http://service.test${topic}" }), "url"),
             (json!({ "url": "http://service.test/a/../b?hush" }), "url"),
             (json!({ "batch": 0 }), "batch"),
-            (
-                json!({ "batch": 2, "url": "http://service.test/${topic}" }),
-                "batch",
-            ),
-            (
-                json!({ "batch": 2, "headers": { "a": "${topic}" } }),
-                "batch",
-            ),
+            (json!({ "batch": 2, "url": "http://service.test/${topic}" }), "batch"),
+            (json!({ "batch": 2, "headers": { "a": "${topic}" } }), "batch"),
             (json!({ "headers": { "a b": "hush" } }), "headers.a b"),
             (json!({ "headers": { "a": "hush\n" } }), "headers.a"),
             (json!({ "headers": { "Host": "hush" } }), "headers.Host"),
-            (
-                json!({ "headers": { "Authorization": "hush" }, "password": "hush" }),
-                "headers.authorization",
-            ),
+            (json!({ "headers": { "Authorization": "hush" }, "password": "hush" }), "headers.authorization"),
             (json!({ "user": "a:b" }), "user"),
             (json!({ "secret": "hush" }), "secret"),
-            (
-                json!({ "secret": "hush", "secret_file": "a" }),
-                "secret_file",
-            ),
+            (json!({ "secret": "hush", "secret_file": "a" }), "secret_file"),
         ] {
-            let error = service(keys.clone())
-                .err()
-                .unwrap_or_else(|| panic!("{keys} is accepted"));
-            assert!(
-                error.key == key && !error.problem.contains("hush"),
-                "{keys}: {error}"
-            );
+            let error = service(keys.clone()).err().unwrap_or_else(|| panic!("{keys} is accepted"));
+            assert!(error.key == key && !error.problem.contains("hush"), "{keys}: {error}");
         }
     }
 }

@@ -52,24 +52,14 @@ struct Message<'a> {
 impl<'a> Message<'a> {
     fn new(entry: &Entry<'a>, tenant: &'a str) -> Self {
         // As in the API: JSON would spend six bytes on each control character.
-        let is_text = |text: &&str| {
-            text.bytes()
-                .all(|byte| byte >= b' ' || b"\t\n\r".contains(&byte))
-        };
-        let (payload, properties) = (
-            str::from_utf8(entry.payload).ok().filter(is_text),
-            Properties::new(entry.properties),
-        );
-        let pair = |(name, value): (&str, &str)| UserProperty {
-            name: name.to_owned(),
-            value: value.to_owned(),
-        };
+        let is_text = |text: &&str| text.bytes().all(|byte| byte >= b' ' || b"\t\n\r".contains(&byte));
+        let (payload, properties) =
+            (str::from_utf8(entry.payload).ok().filter(is_text), Properties::new(entry.properties));
+        let pair = |(name, value): (&str, &str)| UserProperty { name: name.to_owned(), value: value.to_owned() };
         Self {
             id: entry.id.to_string(),
-            time: humantime::format_rfc3339_micros(
-                UNIX_EPOCH + Duration::from_micros(entry.received_at_us),
-            )
-            .to_string(),
+            time: humantime::format_rfc3339_micros(UNIX_EPOCH + Duration::from_micros(entry.received_at_us))
+                .to_string(),
             tenant,
             client_id: entry.client_id,
             user: entry.user,
@@ -80,9 +70,7 @@ impl<'a> Message<'a> {
                 payload_is_utf8: properties.payload_format() == Some(1),
                 content_type: properties.content_type().map(str::to_owned),
                 response_topic: properties.response_topic().map(str::to_owned),
-                correlation_data_base64: properties
-                    .correlation_data()
-                    .map(|data| STANDARD.encode(data)),
+                correlation_data_base64: properties.correlation_data().map(|data| STANDARD.encode(data)),
                 user_properties: properties.user_properties().map(pair).collect(),
             },
             payload,
@@ -98,22 +86,11 @@ impl Service {
         let (url, headers) = (self.address.render(first)?, self.headers(first)?);
         if self.batch == 1 {
             let body = self.body(first)?.into_owned();
-            return Ok(Request {
-                id: first.id.to_string(),
-                url,
-                headers,
-                body,
-                entries: 1,
-            });
+            return Ok(Request { id: first.id.to_string(), url, headers, body, entries: 1 });
         }
         let (mut body, mut count) = ([b"[", &*self.item(first)?].concat(), 1);
         // An entry that cannot be rendered ends the batch, and then is the first of the next one.
-        for item in entries
-            .iter()
-            .take(self.batch)
-            .skip(1)
-            .map_while(|entry| self.item(entry).ok())
-        {
+        for item in entries.iter().take(self.batch).skip(1).map_while(|entry| self.item(entry).ok()) {
             if body.len() + item.len() + ",]".len() > BATCH_BYTES_MAX {
                 break;
             }
@@ -122,21 +99,13 @@ impl Service {
             count += 1;
         }
         body.push(b']');
-        Ok(Request {
-            id: format!("{}_{}", first.id, entries[count - 1].id),
-            url,
-            headers,
-            body,
-            entries: count,
-        })
+        Ok(Request { id: format!("{}_{}", first.id, entries[count - 1].id), url, headers, body, entries: count })
     }
 
     fn body<'a>(&'a self, entry: &Entry<'a>) -> Result<Cow<'a, [u8]>, String> {
         let Some(body) = &self.body else {
             let message = Message::new(entry, crate::target::tenant(&self.config));
-            return Ok(serde_json::to_vec(&message)
-                .expect("it has only texts and numbers")
-                .into());
+            return Ok(serde_json::to_vec(&message).expect("it has only texts and numbers").into());
         };
         body.render(entry)
     }
@@ -157,25 +126,15 @@ impl Service {
 
     fn headers(&self, entry: &Entry<'_>) -> Result<HeaderMap, String> {
         let is_json = self.batch > 1 || self.has_json_body();
-        let content_type = if is_json {
-            "application/json"
-        } else {
-            "application/octet-stream"
-        };
-        let mut headers =
-            HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(content_type))]);
+        let content_type = if is_json { "application/json" } else { "application/octet-stream" };
+        let mut headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(content_type))]);
         for (name, template) in &self.headers {
             let mut text = Vec::new();
             template.render(entry, &mut text, |value, out| {
-                out.extend(
-                    percent_encode(value.as_bytes(), ENCODED_IN_HEADERS).flat_map(str::bytes),
-                );
+                out.extend(percent_encode(value.as_bytes(), ENCODED_IN_HEADERS).flat_map(str::bytes));
                 Ok(())
             })?;
-            headers.insert(
-                name,
-                HeaderValue::try_from(text).expect("the text was checked, and values are encoded"),
-            );
+            headers.insert(name, HeaderValue::try_from(text).expect("the text was checked, and values are encoded"));
         }
         Ok(headers)
     }
@@ -187,29 +146,12 @@ impl Request {
         const HIDDEN: &str = "********";
         let mut url = self.url.clone();
         url.set_query(self.url.query().map(|_| HIDDEN));
-        let mut lines = vec![
-            format!("POST {url}"),
-            format!("idempotency-key: {}", self.id),
-        ];
+        let mut lines = vec![format!("POST {url}"), format!("idempotency-key: {}", self.id)];
         for (name, value) in &self.headers {
-            let is_configured = service
-                .headers
-                .iter()
-                .any(|(configured, _)| configured == name);
-            lines.push(format!(
-                "{name}: {}",
-                value
-                    .to_str()
-                    .ok()
-                    .filter(|_| !is_configured)
-                    .unwrap_or(HIDDEN)
-            ));
+            let is_configured = service.headers.iter().any(|(configured, _)| configured == name);
+            lines.push(format!("{name}: {}", value.to_str().ok().filter(|_| !is_configured).unwrap_or(HIDDEN)));
         }
-        format!(
-            "{}\n\n{}",
-            lines.join("\n"),
-            String::from_utf8_lossy(&self.body)
-        )
+        format!("{}\n\n{}", lines.join("\n"), String::from_utf8_lossy(&self.body))
     }
 }
 
@@ -221,13 +163,7 @@ mod tests {
     use serde_json::json;
 
     fn entries<'a>(payloads: &[&'a [u8]]) -> Vec<Entry<'a>> {
-        let entry = |(number, payload)| Entry {
-            id: EntryId {
-                incarnation: 1,
-                number,
-            },
-            ..Entry::new("t", payload)
-        };
+        let entry = |(number, payload)| Entry { id: EntryId { incarnation: 1, number }, ..Entry::new("t", payload) };
         (0..).zip(payloads.iter().copied()).map(entry).collect()
     }
 
@@ -238,29 +174,18 @@ mod tests {
         let entries = entries(&[b"1", b"{}", b"3", b"4", b"5,6", b"7", &large, b"9"]);
         let request = |from: usize| service.request(&entries[from..]);
         let first = request(0).unwrap();
-        assert_eq!(
-            (&*first.body, first.id),
-            (
-                &b"[1,{},3]"[..],
-                format!("{}_{}", entries[0].id, entries[2].id)
-            )
-        );
+        assert_eq!((&*first.body, first.id), (&b"[1,{},3]"[..], format!("{}_{}", entries[0].id, entries[2].id)));
         assert_eq!([3, 5, 6].map(|from| request(from).unwrap().entries), [1; 3]);
         assert!(request(4).is_err_and(|reason| reason.contains("not JSON")));
     }
 
     #[test]
     fn a_sample_shows_no_secret() {
-        let keys = json!({ "url": "http://u:hush@a.test/${topic}?k=hush", "headers": { "k": "hush" }, "body": "${payload}" });
+        let keys =
+            json!({ "url": "http://u:hush@a.test/${topic}?k=hush", "headers": { "k": "hush" }, "body": "${payload}" });
         let service = service(keys).unwrap();
         let expected = "POST http://a.test/t?********\nidempotency-key: 0000000000000001-0000000000000000\n\
                         content-type: application/octet-stream\nk: ********\n\n21.5";
-        assert_eq!(
-            service
-                .request(&entries(&[b"21.5"]))
-                .unwrap()
-                .describe(&service),
-            expected
-        );
+        assert_eq!(service.request(&entries(&[b"21.5"])).unwrap().describe(&service), expected);
     }
 }

@@ -21,25 +21,14 @@ const ROUND: Duration = Duration::from_millis(250);
 
 pub(super) fn open(service: Arc<Service>) -> Box<dyn Sink> {
     match service.batch {
-        1 => Box::new(Singles {
-            service,
-            client: None,
-            settled: HashMap::new(),
-            fault: None,
-        }),
-        _ => Box::new(Batches {
-            service,
-            client: None,
-            unanswered: None,
-        }),
+        1 => Box::new(Singles { service, client: None, settled: HashMap::new(), fault: None }),
+        _ => Box::new(Batches { service, client: None, unanswered: None }),
     }
 }
 
 /// A sink gives its client back unless there was a fault. A new one resolves names and reads files again.
 fn take_client(kept: &mut Option<Client>, service: &Service) -> Result<Client, Fault> {
-    kept.take()
-        .filter(Client::is_fresh)
-        .map_or_else(|| Client::new(service), Ok)
+    kept.take().filter(Client::is_fresh).map_or_else(|| Client::new(service), Ok)
 }
 
 struct Singles {
@@ -54,26 +43,11 @@ struct Singles {
 impl Singles {
     /// Distributes the entries that are not settled, and forgets settled ones that have left the queue.
     fn lanes<'a>(&mut self, window: &'a [Entry<'a>]) -> [Vec<&'a Entry<'a>>; LANES] {
-        let level = self
-            .service
-            .config
-            .partition_by
-            .as_deref()
-            .and_then(|by| by.strip_prefix("topic.")?.parse().ok());
-        let share = Share {
-            partitions: 1,
-            key_level: level.unwrap_or(0),
-            index: 0,
-        };
-        self.settled = window
-            .iter()
-            .filter_map(|entry| self.settled.remove_entry(&entry.id))
-            .collect();
+        let level = self.service.config.partition_by.as_deref().and_then(|by| by.strip_prefix("topic.")?.parse().ok());
+        let share = Share { partitions: 1, key_level: level.unwrap_or(0), index: 0 };
+        self.settled = window.iter().filter_map(|entry| self.settled.remove_entry(&entry.id)).collect();
         let (mut lanes, mut lane_of_key) = ([const { Vec::new() }; LANES], HashMap::new());
-        for entry in window
-            .iter()
-            .filter(|entry| !self.settled.contains_key(&entry.id))
-        {
+        for entry in window.iter().filter(|entry| !self.settled.contains_key(&entry.id)) {
             let next = lane_of_key.len() % LANES;
             lanes[*lane_of_key.entry(share.key(entry.topic)).or_insert(next)].push(entry);
         }
@@ -82,33 +56,17 @@ impl Singles {
 
     /// Runs the lanes. Afterwards the first entry is settled, or there is a fault.
     async fn round(&mut self, window: &[Entry<'_>]) -> Result<(), Fault> {
-        let (client, lanes) = (
-            take_client(&mut self.client, &self.service)?,
-            self.lanes(window),
-        );
+        let (client, lanes) = (take_client(&mut self.client, &self.service)?, self.lanes(window));
         let (began, has_failed) = (Instant::now(), AtomicBool::new(false));
-        let outcomes = join_all(
-            lanes
-                .iter()
-                .map(|lane| run(&self.service, &client, lane, began, &has_failed)),
-        )
-        .await;
+        let outcomes = join_all(lanes.iter().map(|lane| run(&self.service, &client, lane, began, &has_failed))).await;
         let pause = |fault: &Fault| {
-            if let Fault::Passing(_, pause) = fault {
-                *pause
-            } else {
-                None
-            }
+            if let Fault::Passing(_, pause) = fault { *pause } else { None }
         };
         for (id, outcome) in outcomes.into_iter().flatten() {
             match outcome {
                 Ok(()) => _ = self.settled.insert(id, Ok(())),
                 Err(Fault::Bad(reason)) => _ = self.settled.insert(id, Err(reason)),
-                Err(fault)
-                    if self
-                        .fault
-                        .as_ref()
-                        .is_some_and(|kept| pause(kept) >= pause(&fault)) => {}
+                Err(fault) if self.fault.as_ref().is_some_and(|kept| pause(kept) >= pause(&fault)) => {}
                 Err(fault) => self.fault = Some(fault),
             }
         }
@@ -131,10 +89,7 @@ async fn run(
             Ok(request) => client.post(request).await,
             Err(reason) => Err(Fault::Bad(reason)),
         };
-        has_failed.fetch_or(
-            !matches!(outcome, Ok(()) | Err(Fault::Bad(_))),
-            Ordering::Relaxed,
-        );
+        has_failed.fetch_or(!matches!(outcome, Ok(()) | Err(Fault::Bad(_))), Ordering::Relaxed);
         outcomes.push((entry.id, outcome));
         if has_failed.load(Ordering::Relaxed) || began.elapsed() >= ROUND {
             break;
@@ -151,10 +106,7 @@ impl Sink for Singles {
                 self.round(&entries[..entries.len().min(WINDOW)]).await?;
             }
             self.settled[&entries[0].id].clone().map_err(Fault::Bad)?;
-            Ok(entries
-                .iter()
-                .take_while(|entry| self.settled.get(&entry.id) == Some(&Ok(())))
-                .count())
+            Ok(entries.iter().take_while(|entry| self.settled.get(&entry.id) == Some(&Ok(()))).count())
         })
     }
 }
@@ -171,14 +123,9 @@ impl Sink for Batches {
     fn write<'a>(&'a mut self, entries: &'a [Entry<'a>]) -> BoxFuture<'a, Result<usize, Fault>> {
         Box::pin(async move {
             let repeated = self.unanswered.filter(|(first, _)| *first == entries[0].id);
-            let entries = repeated
-                .and_then(|(_, length)| entries.get(..length))
-                .unwrap_or(entries);
+            let entries = repeated.and_then(|(_, length)| entries.get(..length)).unwrap_or(entries);
             let request = self.service.request(entries).map_err(Fault::Bad)?;
-            let (client, length) = (
-                take_client(&mut self.client, &self.service)?,
-                request.entries,
-            );
+            let (client, length) = (take_client(&mut self.client, &self.service)?, request.entries);
             self.unanswered = Some((entries[0].id, length));
             let outcome = match client.post(request).await {
                 Ok(()) => Ok(length),

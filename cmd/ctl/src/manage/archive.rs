@@ -87,6 +87,7 @@ impl Contents {
             Subscriptions { subscriptions: Vec<IgnoredAny> },
             Ended(IgnoredAny),
             Retained(IgnoredAny),
+            Queue { count: usize },
             Record { key: String },
         }
         #[derive(Deserialize)]
@@ -99,6 +100,7 @@ impl Contents {
                 Entry::Messages { messages } => self.queued += messages.len(),
                 Entry::Subscriptions { subscriptions } => self.subscriptions += subscriptions.len(),
                 Entry::Ended(_) => self.sessions = self.sessions.saturating_sub(1),
+                Entry::Queue { count } => self.queued += count,
                 Entry::Retained(_) => self.retained += 1,
                 Entry::Record { key } if key.starts_with(KEY_RECORDS) => self.keys += 1,
                 Entry::Record { key } if key.starts_with(BAN_RECORDS) => self.bans += 1,

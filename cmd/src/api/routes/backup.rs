@@ -1,16 +1,18 @@
 //! Reads all that a cluster stores, page by page, while it runs.
 //!
-//! The order is that of a restore: settings of plans and tenants, sessions, retained messages, quotas, users with
+//! The order is that of a restore: settings of plans and tenants, sessions, retained messages, queues, quotas, users with
 //! rules and usage, bans, keys. Quotas come after the data, which may exceed them: they may apply to each node, or have
 //! been lowered. A page is complete or fails, and can be asked for again.
 
 use super::entries::{identity_of, subscribed_of};
+use super::queue_backup::{LogOffset, export_declarations, export_entries};
 use super::retained::{retain_nodes, scan_retained};
 use super::sessions::{operate, scan_range, show_queued};
 use super::{Answer, Route, serve};
 use crate::accounts::{Book, Key};
 use crate::api::access::Permissions;
 use crate::api::calls::Call;
+use crate::api::queues::QueueKey;
 use crate::api::selector::{self, session_key};
 use crate::api::usage::SaveUsage;
 use crate::api::walk::{self, PAGE_BYTES, PAGE_TIME, Part, no_leader};
@@ -49,6 +51,8 @@ enum Position {
     Tenants(String),
     Sessions(Part, SessionOffset),
     Retained(ExportRetained),
+    Queues(QueueKey),
+    QueueEntries(Option<LogOffset>),
     Quotas(String),
     Accounts(String),
     Bans(String),
@@ -341,7 +345,15 @@ async fn export(api: &Arc<Api>, position: Position, only: Option<&str>) -> Answe
         Position::Retained(export) => {
             let (entries, rest) = export_retained(api, export).await?;
             let rest = rest.filter(|rest| only.is_none_or(|only| only == rest.tenant));
-            (entries, Some(rest.map_or(Position::Quotas(String::new()), Position::Retained)))
+            (entries, Some(rest.map_or(Position::Queues(QueueKey::default()), Position::Retained)))
+        }
+        Position::Queues(from) => {
+            let (entries, rest) = export_declarations(api, &from, only);
+            (entries, Some(rest.map_or(Position::QueueEntries(None), Position::Queues)))
+        }
+        Position::QueueEntries(offset) => {
+            let (entries, rest) = export_entries(api, offset, only).await?;
+            (entries, Some(if rest.is_some() { Position::QueueEntries(rest) } else { Position::Quotas(String::new()) }))
         }
         Position::Quotas(from) => {
             let (entries, rest) = export_settings(api, &from, only, is_quota);

@@ -4,12 +4,15 @@ mod backup;
 mod bans;
 mod clients;
 mod cluster;
+mod connectors;
 mod entries;
 mod history;
 mod keys;
 mod login;
 mod messages;
 mod plans;
+mod queue_backup;
+mod queues;
 mod restore;
 mod retained;
 mod rules;
@@ -23,6 +26,7 @@ mod usage;
 mod user_writer;
 mod users;
 
+pub(super) use queues::erase_queues;
 pub(super) use retained::erase_retained;
 pub(super) use sessions::{operate, scan_range};
 
@@ -94,12 +98,14 @@ fn routes() -> impl Iterator<Item = Route> {
     let of_data = [backup::routes, messages::routes, restore::routes, retained::routes, streams::routes];
     let of_cluster = [cluster::routes, history::routes, keys::routes, login::routes, status::routes];
     let of_tenants = [plans::routes, rules::routes, tenants::routes, usage::routes, users::routes];
-    of_clients.into_iter().chain(of_data).chain(of_cluster).chain(of_tenants).flat_map(|routes| routes())
+    let of_queues = [connectors::routes, queues::routes];
+    let all = of_clients.into_iter().chain(of_data).chain(of_cluster).chain(of_tenants).chain(of_queues);
+    all.flat_map(|routes| routes())
 }
 
 pub(super) fn calls() -> Vec<Served> {
     let of_clients = [clients::calls, sessions::calls, subscriptions::calls, top::calls];
-    let of_data = [backup::calls, messages::calls, restore::calls, retained::calls];
+    let of_data = [backup::calls, connectors::calls, messages::calls, restore::calls, retained::calls];
     let of_cluster = [cluster::calls, history::calls, keys::calls, status::calls, tenants::calls, user_writer::calls];
     of_clients.into_iter().chain(of_data).chain(of_cluster).flat_map(|calls| calls()).collect()
 }

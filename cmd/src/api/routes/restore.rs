@@ -1,6 +1,7 @@
 //! Writes the pages of a backup into a running cluster. A page may be repeated until the next one is sent.
 
 use super::entries::{check_ids, client_of, subscription_of};
+use super::queue_backup::{is_declaration, restore_entries, restored_declaration};
 use super::retained::retain;
 use super::sessions::operate;
 use super::{Answer, Route, serve};
@@ -62,7 +63,7 @@ fn restoring(api: &Api, entry: &Entry) -> Result<Option<(ClientName, SessionOp)>
             (session.clone(), SessionOp::Subscribe(all))
         }
         Entry::Ended { session } => (session.clone(), SessionOp::End),
-        Entry::Retained { .. } | Entry::Record { .. } => return Ok(None),
+        Entry::Retained { .. } | Entry::Queue(_) | Entry::Record { .. } => return Ok(None),
     }))
 }
 
@@ -153,6 +154,10 @@ async fn restore(api: Arc<Api>, _: Principal, Body(page): Body<RestoredPage>) ->
                 client_of(&publisher).map_err(within)?,
                 message::rebuild(&api.local.clock, &message).map_err(within)?,
             )),
+            Entry::Queue(queued) => restore_entries(&api, queued).await.map_err(within)?,
+            Entry::Record { key, value, .. } if is_declaration(&key) => {
+                records.push(restored_declaration(&api, key, &value).map_err(within)?);
+            }
             Entry::Record { key, value, .. } if !IN_DIRECTORY.iter().any(|prefix| key.starts_with(prefix)) => {
                 accounts.extend(account_of(&book, &key, &value).map_err(within)?);
             }

@@ -8,7 +8,7 @@ use crate::logging::{shown, shown_claim};
 use bifro_api_types::streams::{Kind, StreamEvent};
 use bifro_core::client::ClientInfo;
 use bifro_core::event::Event;
-use bifro_core::ids::PublisherKey;
+use bifro_core::ids::{PublisherKey, Slot};
 use bifro_core::message::MessageView;
 use bifro_mqtt::packet::{Ack, Packet};
 use bifro_mqtt::property::Properties;
@@ -32,7 +32,7 @@ fn code_name(code: Reason) -> String {
     code.to_string().rsplit(' ').next().unwrap_or_default().to_ascii_lowercase()
 }
 
-pub(super) fn why(closed: Closed) -> String {
+fn why(closed: Closed) -> String {
     match closed {
         Closed::ByClient => "client".to_owned(),
         Closed::Transport => "connection_lost".to_owned(),
@@ -112,6 +112,18 @@ pub(super) fn now(local: &Local, event: Kind, client: Option<&ClientInfo>) -> St
     }
 }
 
+/// A connection on a shard has begun, or has ended.
+pub(in crate::api) fn of_presence(
+    local: &Local,
+    client: &ClientInfo,
+    (shard, Slot { index, generation }): (usize, Slot),
+    end: Option<Closed>,
+) -> StreamEvent {
+    let connection = Some(format!("{:x}-{shard}-{index}-{generation}", local.nonce()));
+    let kind = if end.is_some() { Kind::Disconnected } else { Kind::Connected };
+    StreamEvent { connection, reason: end.map(why), ..now(local, kind, Some(client)) }
+}
+
 pub(in crate::api) fn logged(local: &Local, event: &Event) -> StreamEvent {
     local.state.events.describe(event, |line| StreamEvent {
         tenant: line.tenant.map(str::to_owned),
@@ -142,6 +154,7 @@ pub(super) fn of_packet(local: &Local, kind: Kind, client: Option<&ClientInfo>, 
                 topic,
                 properties,
                 payload,
+                sender: &[],
                 qos: publish.qos,
                 retain: publish.retain,
                 expiry_at,

@@ -1,6 +1,6 @@
 //! The end of a stream that runs on the shards: it picks events, samples them, and queues them for the admin thread.
 
-use super::event::{self, why};
+use super::event;
 use super::{Spec, Stamped, Streams};
 use crate::api::local::Local;
 use crate::api::lock;
@@ -8,7 +8,6 @@ use crate::api::message::{self, PREVIEW_BYTES};
 use crate::api::shards::SHARD_TIMEOUT;
 use bifro_api_types::streams::{Kind, StreamEvent};
 use bifro_core::client::ClientInfo;
-use bifro_core::ids::Slot;
 use bifro_mqtt::codec::{DecodeOptions, decode};
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::topic::filter_matches;
@@ -82,21 +81,14 @@ struct Taps {
 }
 
 impl Taps {
-    fn presence(&self, kind: Kind, client: &ClientInfo, Slot { index, generation }: Slot) -> StreamEvent {
-        let nonce = self.local.nonce();
-        let connection = Some(format!("{nonce:x}-{}-{index}-{generation}", self.shard));
-        StreamEvent { connection, ..event::now(&self.local, kind, Some(client)) }
-    }
-
     fn show_to(&self, tap: &Tap, observed: Observed<'_>) {
         let (local, traces) = (&*self.local, |client: &ClientInfo| tap.traces(Some(&client.tenant), &client.client_id));
         match observed {
-            Observed::Connected(client, slot) => tap.offer(local, || self.presence(Kind::Connected, client, slot)),
+            Observed::Connected(client, slot) => {
+                tap.offer(local, || event::of_presence(local, client, (self.shard, slot), None));
+            }
             Observed::Disconnected(client, slot, closed) => {
-                tap.offer(local, || StreamEvent {
-                    reason: Some(why(closed)),
-                    ..self.presence(Kind::Disconnected, client, slot)
-                });
+                tap.offer(local, || event::of_presence(local, client, (self.shard, slot), Some(closed)));
             }
             Observed::Received(Some(client), packet) if traces(client) => {
                 tap.offer(local, || event::of_packet(local, Kind::Received, Some(client), packet));

@@ -121,7 +121,9 @@ impl Session {
     ) -> Delivered {
         // A resent message is not checked again, because its identifier is already in use [MQTT5-4.4.0-1].
         if resumes.is_none() {
-            if (delivery.check || self.flags.has(Flag::ChecksAll)) && !self.may_receive(cx, message.view.topic) {
+            // A worker has the permission for its queue instead.
+            let is_checked = (delivery.check || self.flags.has(Flag::ChecksAll)) && !is_ticket(delivery.seq);
+            if is_checked && !self.may_receive(cx, message.view.topic) {
                 return self.discard(cx, DropReason::NoSubPermission, message.view.topic, delivery, out);
             }
             if message.is_expired() {
@@ -167,7 +169,7 @@ impl Session {
     /// The packet identifier for a message that is not known to have been sent before.
     fn new_packet_id(&mut self, seq: Option<InboxSeq>) -> PacketId {
         match seq {
-            Some(seq) if self.has_durable_inbox() => seq.packet_id(),
+            Some(seq) if self.has_durable_inbox() && !seq.is_ticket() => seq.packet_id(),
             _ => self.outbound.get_or_insert_default().peek_id(),
         }
     }
@@ -183,7 +185,7 @@ impl Session {
         is_new_id: bool,
     ) {
         let rule = resend_rule(self.version, &cx.tenant.settings);
-        let is_given = self.has_durable_inbox() && delivery.seq.is_some();
+        let is_given = self.has_durable_inbox() && delivery.seq.is_some_and(|seq| !seq.is_ticket());
         let may_be_given_back = self.inbox.is_none() && delivery.shared.is_some();
         let outbound = self.outbound.get_or_insert_default();
         if is_new_id && !is_given {
@@ -305,7 +307,10 @@ impl Session {
         out: &mut Outbox<'_>,
     ) -> Delivered {
         out.tally.dropped(reason);
-        out.commit(delivery.seq);
+        match delivery.seq {
+            Some(seq) if seq.is_ticket() && reason == DropReason::Oversize => out.effects.push(Effect::TooLarge(seq)),
+            seq => out.commit(seq),
+        }
         if let Some(requests) = self.requests.as_deref_mut() {
             requests.lookups.held.note_dropped(topic);
         }
@@ -365,6 +370,10 @@ impl Session {
             out.effects.push(Effect::Redeliver { filter: shared.filter.clone(), group: shared.group.clone(), message });
         }
     }
+}
+
+fn is_ticket(seq: Option<InboxSeq>) -> bool {
+    seq.is_some_and(InboxSeq::is_ticket)
 }
 
 /// How to resend on a live connection: never for MQTT 5 [MQTT5-4.4.0-1].

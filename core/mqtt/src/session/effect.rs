@@ -181,6 +181,8 @@ pub enum Effect {
     PublishWill(Arc<Message>),
     /// Remove these finished messages from the inbox.
     Commit(Vec<InboxSeq>),
+    /// The message with this ticket is larger than the worker takes.
+    TooLarge(InboxSeq),
     /// Report the received messages to the inbox's new leader.
     Reattach(InHand),
     /// PUBREC has arrived for a message of a durable inbox: store that in the inbox, then call

@@ -55,6 +55,7 @@ mod unsubscribe;
 mod validate;
 mod violation;
 mod will;
+mod worker;
 
 #[cfg(test)]
 mod tests;

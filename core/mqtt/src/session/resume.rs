@@ -126,7 +126,7 @@ impl Session {
         let in_flight = outbound.in_flight.iter().filter_map(|message| message.seq);
         let waiting = outbound.queue.iter().filter_map(|queued| queued.seq);
         let held = self.requests.iter().flat_map(|requests| requests.lookups.held_seqs());
-        InHand { seqs: in_flight.chain(waiting).chain(held).collect(), next }
+        InHand { seqs: in_flight.chain(waiting).chain(held).filter(|seq| !seq.is_ticket()).collect(), next }
     }
 
     /// Fills `state` for the session's next connection. Returns the QoS 2 publishes that are still being routed.
@@ -139,6 +139,7 @@ impl Session {
         for message in outbound.in_flight {
             let released = message.awaits == Awaits::Completion;
             let left = match (message.seq, message.kept) {
+                (Some(seq), _) if seq.is_ticket() => continue,
                 (Some(seq), _) => Left::Stored(seq),
                 (None, Some(kept)) => Left::Unstored(Box::new(unstored(*kept, message.awaits))),
                 (None, None) => continue,
@@ -153,7 +154,7 @@ impl Session {
         for queued in outbound.queue.into_items().rev() {
             match (queued.resumes, queued.seq) {
                 (Some(packet_id), Some(seq)) => resent.push((packet_id, false, Left::Stored(seq))),
-                (None, Some(_)) if has_unstored => _ = newer.insert(key(&queued)),
+                (None, Some(seq)) if has_unstored && !seq.is_ticket() => _ = newer.insert(key(&queued)),
                 (None, None) if (queued.qos != QoS::AtMostOnce || queued.exempt) && !newer.contains(&key(&queued)) => {
                     state.waiting.push(queued.into_inbox_message())
                 }

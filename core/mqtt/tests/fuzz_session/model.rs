@@ -201,6 +201,7 @@ impl Model {
                 assert!(self.persistent && self.registers == 1, "an inbox is left before the client id is given up");
                 assert!(state.in_flight.len() <= 64);
             }
+            Effect::TooLarge(_) => unreachable!("the model assigns no work"),
             Effect::Commit(done) => assert!(self.persistent && !done.is_empty()),
             Effect::Reattach(_) => assert!(self.persistent),
             Effect::Redeliver { .. } => assert!(!self.persistent),
@@ -410,6 +411,7 @@ impl Model {
             topic: self.pick(&TOPICS[..5]),
             properties: &[],
             payload: &payload,
+            sender: &[],
             qos: self.qos(),
             retain: false,
             expiry_at: self.chance(5).then(|| self.now + Duration::from_secs(2)),

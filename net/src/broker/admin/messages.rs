@@ -43,7 +43,10 @@ impl<S: Services> Broker<S> {
         self.admin.publishes.insert(req, OperatorPublish { tenant, bytes, reply });
         self.clients.budget.note_publish(tenant, bytes);
         self.clients.observe_message(tenant, Some(client), view);
-        self.route(Event::OperatorPublish { tenant, view, retain_for: view.retain.then_some(client), req });
+        let retain_for = view.retain.then_some(client);
+        self.with_sender(client, view, |this, view| {
+            this.route(Event::OperatorPublish { tenant, view, retain_for, req })
+        });
     }
 
     pub(super) fn retain_for_operator(

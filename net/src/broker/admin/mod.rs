@@ -9,7 +9,7 @@ pub use decisions::{Decisions, TopicService};
 pub(super) use messages::OperatorPublish;
 pub use messages::Receivers;
 
-use super::{Broker, Observers, RevokedUsers};
+use super::{Assignment, Broker, Observers, QueueHooks, RevokedUsers, WorkerReport};
 use bifro_core::admin::{Reply, Scan, Slice, StoreCommand};
 use bifro_core::client::{Client, ClientInfo};
 use bifro_core::ids::{ReqId, Slot};
@@ -62,6 +62,14 @@ pub enum AdminCommand {
     Calendar(Reply<Calendar>),
     /// Show traffic to these observers from now on.
     Observe(Observers, Reply<()>),
+    /// From now on there are queues, or none.
+    Queues(Option<Arc<dyn QueueHooks>>, Reply<()>),
+    /// Report the workers of queues.
+    Workers(Reply<Vec<WorkerReport>>),
+    /// Give messages to a worker.
+    Assign(Assignment),
+    /// Disconnect a worker if it has acknowledged nothing for this long.
+    DismissIfSilent(Slot, std::time::Duration),
     /// A command for the services.
     Store(StoreCommand),
 }
@@ -111,6 +119,13 @@ impl<S: Services> Broker<S> {
                 self.clients.observers = observers;
                 reply.send(());
             }
+            AdminCommand::Queues(hooks, reply) => {
+                self.queues.hooks = hooks;
+                reply.send(());
+            }
+            AdminCommand::Workers(reply) => reply.send(self.list_workers()),
+            AdminCommand::Assign(assignment) => self.assign(assignment),
+            AdminCommand::DismissIfSilent(conn, timeout) => self.dismiss_if_silent(conn, timeout),
             AdminCommand::Store(command) => self.services.ask().administer(self.now, command),
         }
         self.run_effects();

@@ -18,6 +18,7 @@ fn message(payload: &[u8]) -> MessageView<'_> {
         topic: "a/b",
         properties: &[1, 1],
         payload,
+        sender: &[],
         qos: QoS::ExactlyOnce,
         retain: true,
         expiry_at: Some(NOW + Duration::from_millis(1_500)),

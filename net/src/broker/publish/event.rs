@@ -29,6 +29,8 @@ pub(crate) enum Event<'a> {
     },
     /// The will of a client is due.
     Will { tenant: TenantIdx, view: &'a MessageView<'a>, client: &'a Client, of: WillOf },
+    /// A presence event for queues. It waits as long as a will does, but keeps its order behind retries.
+    Presence { tenant: TenantIdx, view: &'a MessageView<'a>, of: WillOf },
     /// The next packet of this publisher must not overtake its QoS 0 messages.
     Barrier(PublisherKey),
     /// An operator publishes, and waits for the answer whatever the QoS is.
@@ -119,6 +121,7 @@ impl Router {
                 self.publish(tenant, view, retain_for, ack, driver);
             }
             Event::Will { tenant, view, client, of } => self.publish_will(tenant, view, client, of, driver),
+            Event::Presence { tenant, view, of } => self.publish_presence(tenant, view, of, driver),
             Event::Barrier(publisher) => self.line_up_barrier(publisher, None, driver),
             Event::OperatorPublish { tenant, view, retain_for, req } => {
                 self.publish(tenant, view, retain_for, Ack::Direct(Waiter::Operator(req)), driver);

@@ -85,7 +85,7 @@ pub(super) struct Node {
 
 /// Whether no other node would accept the message.
 pub(super) const fn is_too_large(view: &MessageView<'_>) -> bool {
-    view.topic.len() + view.properties.len() + view.payload.len() > FORWARD_BYTES_MAX
+    view.topic.len() + view.properties.len() + view.payload.len() + view.sender.len() > FORWARD_BYTES_MAX
 }
 
 impl Router {
@@ -134,6 +134,12 @@ impl Router {
             return self.fail_part(&mut publish.ack, error, driver);
         }
         self.metrics.forwarded.add(1);
+        let anonymous;
+        let mut view = view;
+        if !view.sender.is_empty() && driver.cluster().are_ranges_known && !matches.has_queue() {
+            anonymous = MessageView { sender: &[], ..*view };
+            view = &anonymous;
+        }
         let unsynced = driver.cluster().unsynced.contains(&node);
         let mut forward = Forward { tenant, view, target: Target::Subscribers { unsynced }, origin: None };
         let Some(id) = self.open_part(&mut publish.ack, driver) else {

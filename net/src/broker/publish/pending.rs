@@ -33,7 +33,7 @@ pub(crate) enum WillOf {
     Connection(Slot),
     /// A session that stores it until it is published.
     Session(StoredWill),
-    /// A session that has been deleted.
+    /// A session that has been deleted, or anything else that does not wait for it.
     Deleted,
 }
 

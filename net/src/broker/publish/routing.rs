@@ -10,7 +10,7 @@ use super::shared::MemberOf;
 use super::{Caller, Driver, Forward, Router, Target};
 use crate::broker::Mutation;
 use bifro_core::client::Client;
-use bifro_core::ids::{NodeIdx, RangeIdx, TenantIdx};
+use bifro_core::ids::{NodeIdx, PublisherKey, RangeIdx, TenantIdx};
 use bifro_core::message::{Message, MessageView, QoS};
 use bifro_core::ports::{GroupName, Matches};
 use std::rc::Rc;
@@ -129,6 +129,17 @@ impl Router {
         }
     }
 
+    pub(super) fn publish_presence(
+        &mut self,
+        tenant: TenantIdx,
+        view: &MessageView<'_>,
+        of: WillOf,
+        driver: &mut impl Driver,
+    ) {
+        let mut publish = Publish { tenant, view, owned: None, ack: Ack::Direct(Waiter::Will(of)) };
+        self.submit(&mut publish, &Scope::Will(of), driver);
+    }
+
     /// Routes a message of another node among this node's subscribers. It goes to no third node.
     pub(super) fn route_forwarded(&mut self, caller: Caller, forward: &Forward<'_>, driver: &mut impl Driver) {
         let waiter = Waiter::Node(caller);
@@ -161,6 +172,9 @@ impl Router {
         match *scope {
             Scope::Cluster(local) if !matches!(publish.ack, Ack::None) && self.retries.blocks(publish) => {
                 self.queue_behind_retries(publish, local, driver);
+            }
+            Scope::Will(_) if publish.view.publisher == PublisherKey::PRESENCE && self.retries.blocks(publish) => {
+                self.queue_behind_retries(publish, LocalConns::Include, driver);
             }
             _ => self.route(publish, scope, matches, driver),
         }

@@ -158,6 +158,7 @@ fn recover_will(node: &mut Node) {
         topic: "will",
         properties: &[],
         payload: b"bye",
+        sender: &[],
         qos: QoS::AtLeastOnce,
         retain: false,
         expiry_at: None,

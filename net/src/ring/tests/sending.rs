@@ -12,6 +12,7 @@ fn wire_with_cuts(cuts: usize, payload: usize) -> (Wire, Vec<u8>) {
         topic: "t",
         properties: &[],
         payload: &payload,
+        sender: &[],
         qos: QoS::AtMostOnce,
         retain: false,
         expiry_at: None,

@@ -202,7 +202,7 @@ impl MatchCache {
     /// # Panics
     /// If this cache has not asked for it.
     pub fn answered(&mut self, tenant: TenantIdx, partition: ShardId, answer: Answer) -> Progress {
-        let Answer { topic, matches, overflows, summaries } = answer;
+        let Answer { topic, mut matches, overflows, summaries } = answer;
         let (id, key) = (self.area(tenant), TenantKey { tenant, name: topic });
         let area = &mut self.areas[id];
         for (length, summary) in summaries {
@@ -221,6 +221,7 @@ impl MatchCache {
             }
         }
         area.asked -= 1;
+        parts.as_deref_mut().map_or(&mut matches, |parts| &mut parts.merged).choose_partitions(&key.name);
         let (matches, late) = match parts {
             None => (self.remember(key, id, matches), None),
             Some(parts) if area.merging.remove(&key.name).is_some() => (self.remember(key, id, parts.merged), None),

@@ -13,6 +13,8 @@
 //! | held, slot, sequence | PUBREC has arrived for that message, or its ended session has offered it to its group |
 //! | given, slot, packet id, group | the process about to deliver to a member without an inbox ([`Given`]) |
 //! | origin, publisher slot, packet id | epoch and number of a QoS 2 publish stored here ([`Origin`]) |
+//! | partition, slot | the bound, the reader's epoch and the positions of a queue's partition |
+//! | chunk, slot, log, number | entries of that partition; not loaded |
 //!
 //! A message of QoS 0 has no record: it may be lost.
 
@@ -48,10 +50,13 @@ pub(super) enum Kind {
     Held = 7,
     Origin = 8,
     Given = 9,
+    Partition = 10,
+    Chunk = 255,
 }
 
 impl Kind {
-    const ALL: [Self; 9] = [
+    /// Those that are loaded.
+    const ALL: [Self; 10] = [
         Self::Counter,
         Self::Message,
         Self::Session,
@@ -61,6 +66,7 @@ impl Kind {
         Self::Held,
         Self::Origin,
         Self::Given,
+        Self::Partition,
     ];
 
     /// # Errors
@@ -73,6 +79,9 @@ impl Kind {
 
 /// The keys of sessions and subscriptions. They are most of a range's records, and unlike queues they rarely change.
 pub const SESSION_KEYS: Range<&[u8]> = &[Kind::Session as u8]..&[Kind::Queued as u8];
+
+/// The records from this key on are not loaded into a table: they are the backlogs of queues.
+pub const UNLOADED_KEYS: &[u8] = &[Kind::Chunk as u8];
 
 pub(super) type Key = SmallVec<[u8; 24]>;
 

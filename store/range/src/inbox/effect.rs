@@ -108,6 +108,17 @@ pub enum InboxEffect {
         /// The exclusive end key.
         to: Vec<u8>,
     },
+    /// Read the chunks of a queue's log in `first..end`, limited by
+    /// [`BATCH_CHUNKS_MAX`](crate::limits::BATCH_CHUNKS_MAX) and [`BATCH_BYTES_MAX`](crate::limits::BATCH_BYTES_MAX),
+    /// and pass them to [`InboxTable::chunks_read`](super::InboxTable::chunks_read).
+    ReadChunks {
+        /// The requester.
+        to: ReplyTo,
+        /// First key.
+        first: Vec<u8>,
+        /// The exclusive end key.
+        end: Vec<u8>,
+    },
     /// A connection no longer owns its session, because it is considered lost with its node or was taken over. It must
     /// close if it is still open.
     Lost {

@@ -75,7 +75,7 @@ impl Inbox {
 
     /// As [`Self::is_counted`], but optionally also an inbox that only keeps the will of a clean session.
     pub(super) fn is_listed(&self, with_kept_wills: bool) -> bool {
-        (with_kept_wills || !self.keeps_only_a_will) && !self.has_ended()
+        (with_kept_wills || !self.keeps_only_a_will) && !self.has_ended() && !self.is_partition()
     }
 
     /// Runs one step of the deletion. Returns true if nothing is left.

@@ -2,6 +2,7 @@
 
 use super::accounts::Accounts;
 use super::effect::InboxEffect;
+use super::partition::Takers;
 use super::queue::{Resident, SharedSources, Stored};
 use super::queued_bytes;
 use super::session::{Inbox, Presence};
@@ -18,6 +19,7 @@ use bifro_core::origins::Seen;
 use bifro_core::overflow::{Overflow, QueueLimit};
 use bifro_core::pace::Window;
 use bifro_core::ports::{InboxMessage, Origin, PortError};
+use bifro_core::queue::Share;
 use bifro_core::round::Standing;
 use bifro_core::settings::TenantSettings;
 use bifro_core::tenant::TenantCtx;
@@ -41,7 +43,7 @@ impl InboxTable {
     ///
     /// For QoS 1 and 2, the tenant's quota must have room for all inboxes. Otherwise none stores the message, and the
     /// answer is [`PortError::QuotaExceeded`]. An inbox at its own limit applies its overflow rule, which is not an
-    /// error.
+    /// error. A full partition of a queue refuses the whole insertion.
     ///
     /// A duplicate with the same `origin` succeeds without being stored [MQTT-4.3.3-2] [MQTT5-4.3.3-10]. A stale copy
     /// that arrives after its publisher has moved on gets [`PortError::NotOwner`].
@@ -63,6 +65,14 @@ impl InboxTable {
         }
         let view = message.view();
         let mut sorted: SmallVec<[(Slot, u32); 8]> = SmallVec::from_slice(places);
+        let mut takers = Takers::new();
+        if !self.partitions.all.is_empty() {
+            sorted.retain(|(_, subscription)| Share::of_subscription(*subscription).is_none());
+            match self.takers(now, places, &view) {
+                Ok(all) => takers = all,
+                Err(event) => return refuse(to, event.in_tenant(&tenant.name), effects),
+            }
+        }
         sorted.sort_unstable();
         let mut deliveries: SmallVec<[(Slot, Delivery); 4]> = SmallVec::new();
         for same_inbox in sorted.chunk_by(|(one, _), (other, _)| one == other) {
@@ -70,35 +80,35 @@ impl InboxTable {
             let Some(inbox) = self.inboxes.occupant(slot).filter(|inbox| !inbox.has_ended()) else { continue };
             deliveries.extend(inbox.merge(same_inbox, &view).map(|delivery| (slot, delivery)));
         }
-        let result = self.reserve_all(&deliveries, queued_bytes(message));
-        if result.is_ok() {
-            let kept = deliveries.iter().filter(|(_, delivery)| delivery.qos != QoS::AtMostOnce).count();
-            let stored = self.accounts.place_message(message, kept);
-            let (window, receivers) = (Window::of(&tenant.settings), deliveries.len());
-            let mut behind: SmallVec<[(usize, Slot); 4]> = SmallVec::new();
-            for (slot, delivery) in deliveries {
-                let Some(inbox) = self.inboxes.occupant_mut(slot) else { continue };
-                inbox.accept(now, &tenant.settings, delivery, message, stored, &mut self.accounts, effects);
-                inbox.update_accounts(&mut self.accounts);
-                if inbox.deadline != inbox.next_deadline() {
-                    self.set_deadline(slot);
-                }
-                behind.extend(self.lag(now, &window, slot, effects));
-            }
-            self.accounts.release_place(stored);
-            if kept > 0 {
-                self.keep_pace(now, to, window, (&mut behind[..], receivers), effects);
-            }
-            if let Some(origin) = origin.filter(|_| kept > 0) {
-                self.accounts.put_origin(&origin);
-            }
-        } else {
+        if self.reserve_all(&deliveries, queued_bytes(message)).is_err() {
             let detail = "a message could not be queued: the tenant's persistent space is used up";
             let event = Event::of(EventKind::OutOfTenantResource, None, detail).on(view.topic);
-            let event = event.in_tenant(&tenant.name).because_of(QueueLimit::TenantSpace.setting());
-            effects.push(InboxEffect::Event(event));
+            return refuse(to, event.in_tenant(&tenant.name).because_of(QueueLimit::TenantSpace.setting()), effects);
         }
-        effects.push(InboxEffect::Inserted { to, result });
+        let kept = deliveries.iter().filter(|(_, delivery)| delivery.qos != QoS::AtMostOnce).count();
+        let stored = self.accounts.place_message(message, kept);
+        let (window, receivers) = (Window::of(&tenant.settings), deliveries.len());
+        let mut behind: SmallVec<[(usize, Slot); 4]> = SmallVec::new();
+        for (slot, delivery) in deliveries {
+            let Some(inbox) = self.inboxes.occupant_mut(slot) else { continue };
+            inbox.accept(now, &tenant.settings, delivery, message, stored, &mut self.accounts, effects);
+            inbox.update_accounts(&mut self.accounts);
+            if inbox.deadline != inbox.next_deadline() {
+                self.set_deadline(slot);
+            }
+            behind.extend(self.lag(now, &window, slot, effects));
+        }
+        self.accounts.release_place(stored);
+        if kept > 0 {
+            self.keep_pace(now, to, window, (&mut behind[..], receivers), effects);
+        }
+        if !takers.is_empty() {
+            self.append_to(now, &takers, &view, effects);
+        }
+        if let Some(origin) = origin.filter(|_| kept + takers.len() > 0) {
+            self.accounts.put_origin(&origin);
+        }
+        effects.push(InboxEffect::Inserted { to, result: Ok(()) });
     }
 
     /// The standing of a shared group's member if it is worse than `worst`, in which case the member declines the
@@ -139,6 +149,11 @@ impl InboxTable {
         }
         Ok(())
     }
+}
+
+#[cold]
+fn refuse(to: ReplyTo, why: Event, effects: &mut Vec<InboxEffect>) {
+    effects.extend([InboxEffect::Event(why), InboxEffect::Inserted { to, result: Err(PortError::QuotaExceeded) }]);
 }
 
 impl Inbox {

@@ -2,6 +2,7 @@
 
 use super::accounts::{Kind, PresenceRecord};
 use super::effect::InboxEffect;
+use super::partition::{Owner, Partition};
 use super::queue::{Queued, Resident, SharedSources, Stage, Stored};
 use super::retired::Retired;
 use super::session::{Inbox, Presence};
@@ -109,6 +110,11 @@ impl Loader {
                 let (slot, packet_id) = (key.slot()?, u16::from_be_bytes(key.take()?));
                 let given = Given { group: u64::from_be_bytes(key.take()?), nonce: value.u64()? };
                 self.inbox(slot)?.activity.to_mut().given.push((packet_id, given));
+            }
+            Kind::Partition | Kind::Chunk => {
+                let slot = key.slot()?;
+                let owner = self.table.inboxes.occupant(slot).and_then(Owner::of);
+                self.table.partitions.restore(slot, Partition::read(slot, owner, &mut value)?);
             }
         }
         if !key.0.is_empty() {

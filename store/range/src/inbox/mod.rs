@@ -28,8 +28,11 @@ mod index;
 mod insert;
 mod leadership;
 mod load;
+mod log;
 mod pace;
 mod paging;
+mod partition;
+mod partition_ops;
 mod queue;
 mod retired;
 mod routes;
@@ -40,9 +43,10 @@ mod table;
 mod tests;
 mod will;
 
-pub use accounts::SESSION_KEYS;
+pub use accounts::{SESSION_KEYS, UNLOADED_KEYS};
 pub use effect::InboxEffect;
 pub use load::Loader;
+pub use partition_ops::{Pending, Reading};
 pub use retired::Retired;
 pub use routes::InboxRoute;
 pub use table::{InboxTable, OwnerRef, Totals};
@@ -50,6 +54,6 @@ pub use table::{InboxTable, OwnerRef, Totals};
 use bifro_core::message::Message;
 
 /// The size charged to the inbox and the tenant's quota for a queued message, whether or not it is in memory.
-pub const fn queued_bytes(message: &Message) -> u64 {
+pub fn queued_bytes(message: &Message) -> u64 {
     message.footprint_bytes() as u64 + crate::limits::QUEUED_OVERHEAD_BYTES
 }

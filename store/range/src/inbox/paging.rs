@@ -39,6 +39,9 @@ impl InboxTable {
         records: impl Iterator<Item = (&'a [u8], &'a [u8])>,
         effects: &mut Vec<InboxEffect>,
     ) -> Result<(), RecordError> {
+        if self.partitions.all.contains_key(&inbox) {
+            return self.trim_fetched(now, inbox, records, effects);
+        }
         let Some(inbox) = self.inboxes.occupant_mut(inbox) else { return Ok(()) };
         let Some(wanted) = inbox.activity.to_mut().fetching.take() else { return Ok(()) };
         if !inbox.has_owner() {

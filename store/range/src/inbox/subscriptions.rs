@@ -7,6 +7,7 @@ use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
 use bifro_core::ports::{PortError, SubOptions, Subscribed};
+use bifro_core::queue::Share;
 use hashbrown::HashMap;
 
 /// Up to this many subscriptions are searched one by one. Most sessions have few, and an index takes 200 bytes.
@@ -94,6 +95,15 @@ impl Subscriptions {
         self.push(place, Subscription::new(full, target, options, Vec::new()));
     }
 
+    /// The next place is at least `first`.
+    pub(super) fn number_from(&mut self, first: u32) {
+        self.next = self.next.max(first);
+    }
+
+    pub(super) fn are_all_added(&self) -> bool {
+        self.iter().all(|(_, subscription)| matches!(subscription.route, Route::Added))
+    }
+
     /// No route is pending any more.
     pub(super) fn set_all_added(&mut self) {
         self.ordered.iter_mut().filter_map(|(_, one)| one.as_mut()).for_each(|one| one.route = Route::Added);
@@ -108,7 +118,7 @@ impl Subscriptions {
     /// Adds a subscription to a filter that has none, its route pending, and returns its place.
     ///
     /// # Errors
-    /// After 2^32 subscriptions the session has no places left.
+    /// The session has no places left: the next would belong to a partition, or to another one.
     pub(super) fn add(
         &mut self,
         full: &str,
@@ -117,7 +127,8 @@ impl Subscriptions {
         request: (ReplyTo, Subscribed),
     ) -> Result<u32, PortError> {
         let place = self.next;
-        self.next = place.checked_add(1).ok_or(PortError::QuotaExceeded)?;
+        let is_own = |next: &u32| Share::of_subscription(*next) == Share::of_subscription(place);
+        self.next = place.checked_add(1).filter(is_own).ok_or(PortError::QuotaExceeded)?;
         self.push(place, Subscription::new(full, target, options, vec![request]));
         Ok(place)
     }

@@ -4,6 +4,7 @@ use super::accounts::{Accounts, PresenceRecord};
 use super::effect::InboxEffect;
 use super::index::Index;
 use super::load::PushHistory;
+use super::partition::Partitions;
 use super::session::{Inbox, Presence};
 use super::subscriptions::{Route, Waiting};
 use crate::changes::Changes;
@@ -69,6 +70,7 @@ pub struct InboxTable {
     pub(super) is_replicated: bool,
     /// Publishers that wait for slow clients.
     pub(super) pace: Pace<ReplyTo>,
+    pub(super) partitions: Partitions,
 }
 
 impl InboxTable {
@@ -86,6 +88,7 @@ impl InboxTable {
             dates_read_by: None,
             is_replicated: false,
             pace: Pace::default(),
+            partitions: Partitions::default(),
         }
     }
 
@@ -165,9 +168,9 @@ impl InboxTable {
             let mut inbox = Inbox::new(slot, tenant.idx, client.clone(), publisher, quota, epoch, presence);
             (inbox.keeps_only_a_will, inbox.is_apart) = (keeps_only_a_will, is_apart);
             self.index.insert(&inbox);
+            self.accounts.totals.inboxes += u64::from(inbox.is_counted());
             inbox
         });
-        self.accounts.totals.inboxes += u64::from(!keeps_only_a_will);
         self.accounts.put_counter(slot.generation);
         slot
     }
@@ -434,7 +437,7 @@ impl InboxTable {
 
     /// When [`InboxTable::handle_timeout`] must be called next.
     pub fn next_timeout(&self) -> Option<Instant> {
-        let next = earlier(self.deadlines.next(), self.pace.next_timeout());
+        let next = earlier(earlier(self.deadlines.next(), self.pace.next_timeout()), self.partitions.sweep_at);
         if self.redated.is_empty() && self.dates_read_by.is_none() { next } else { Some(Instant::default()) }
     }
 
@@ -442,6 +445,7 @@ impl InboxTable {
     /// sessions, and of fewer if they are large.
     pub fn handle_timeout(&mut self, now: Instant, effects: &mut Vec<InboxEffect>) {
         self.redate(now);
+        self.partitions.handle_timeout(now);
         self.release_stalled(now, effects);
         let mut held = 0;
         for _ in 0..SESSIONS_EXPIRED_PER_CALL_MAX {

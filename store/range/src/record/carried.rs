@@ -74,6 +74,7 @@ mod tests {
             topic: "a/b",
             properties: &[1, 1],
             payload: b"payload",
+            sender: &[],
             qos: QoS::ExactlyOnce,
             retain: true,
             expiry_at,

@@ -30,6 +30,7 @@ fn encoded() -> Vec<u8> {
         topic: "a/b",
         properties: &[1, 2],
         payload: b"payload",
+        sender: &[],
         qos: QoS::ExactlyOnce,
         retain: true,
         expiry_at: Some(Instant::from_micros(7)),

@@ -126,7 +126,7 @@ pub struct RetainTable {
 }
 
 /// The size charged to the tenant's quota for a retained message.
-pub const fn retained_bytes(message: &Message) -> u64 {
+pub fn retained_bytes(message: &Message) -> u64 {
     message.footprint_bytes() as u64 + RETAINED_OVERHEAD_BYTES
 }
 

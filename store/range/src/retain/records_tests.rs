@@ -69,6 +69,7 @@ impl Driven {
             topic,
             properties: &[],
             payload,
+            sender: &[],
             qos: QoS::AtLeastOnce,
             retain: true,
             expiry_at: expiry_at.map(at),

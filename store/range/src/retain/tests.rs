@@ -18,8 +18,17 @@ fn at(secs: u64) -> Instant {
 
 fn message(topic: &str, payload: &str, expiry_at: Option<Instant>) -> Arc<Message> {
     let (payload, publisher) = (payload.as_bytes(), PublisherKey(1));
-    MessageView { topic, properties: &[], payload, qos: QoS::AtLeastOnce, retain: true, expiry_at, publisher }
-        .to_message()
+    MessageView {
+        topic,
+        properties: &[],
+        payload,
+        sender: &[],
+        qos: QoS::AtLeastOnce,
+        retain: true,
+        expiry_at,
+        publisher,
+    }
+    .to_message()
 }
 
 pub(super) fn publisher() -> Client {

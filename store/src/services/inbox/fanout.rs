@@ -160,7 +160,16 @@ mod tests {
 
     fn insertion(range: u16, publisher: u64, sessions: usize, payload: &[u8]) -> Insertion {
         let (qos, publisher) = (QoS::AtLeastOnce, PublisherKey(publisher));
-        let view = MessageView { topic: "t", properties: &[], payload, qos, retain: false, expiry_at: None, publisher };
+        let view = MessageView {
+            topic: "t",
+            properties: &[],
+            payload,
+            sender: &[],
+            qos,
+            retain: false,
+            expiry_at: None,
+            publisher,
+        };
         let (range, places, message) = (RangeIdx(range), vec![(SLOT, 0); sessions].into(), view.to_message());
         Insertion { req: ReqId(0), range, tenant: TenantIdx(0), places, message, origin: None, worst: None }
     }

@@ -17,6 +17,7 @@ mod client;
 mod envelope;
 mod fanout;
 mod insertion;
+mod partitions;
 mod ranges;
 mod request;
 mod resumption;
@@ -52,6 +53,7 @@ pub(crate) struct InboxService {
     resumptions: Resumptions,
     fanouts: fanout::Fanouts,
     commands: admin::Commands,
+    operations: partitions::Operations,
     /// The routes of sessions loaded at startup. They are added in the first turn, when all tenants are known.
     recovered: Vec<(RangeIdx, InboxEffect)>,
     /// The tables of past leaderships that are not freed yet. At most one for each range.
@@ -74,6 +76,7 @@ impl InboxService {
             resumptions: Resumptions::default(),
             fanouts: fanout::Fanouts::default(),
             commands: admin::Commands::default(),
+            operations: partitions::Operations::default(),
             recovered: Vec::new(),
             retired: VecDeque::new(),
             dropped_reported: (0, 0),
@@ -193,6 +196,9 @@ impl InboxService {
         let caller @ Caller { node, shard, announcement } = caller.into();
         if announcement == admin::OPERATOR {
             return self.commands.answered(&answer);
+        }
+        if announcement == partitions::PARTITION {
+            return self.operations.answered(&answer);
         }
         if self.client.is_none() {
             return cx.out.send(shard, Envelope::Answer(answer));

@@ -2,6 +2,7 @@
 
 use super::admin::PEEK;
 use super::insertion::{refuse_unled, send_caught_up, send_inserted};
+use super::partitions::{PARTITION, read_chunks};
 use super::{Caller, Envelope, InboxAnswer, InboxService};
 use crate::host::{Host, HostError, ReadDone};
 use crate::kv::Scan;
@@ -27,6 +28,14 @@ impl Machine for InboxTable {
 
     fn changes(&mut self) -> Option<&mut Changes> {
         self.changes()
+    }
+
+    fn has_changes(&mut self) -> bool {
+        Self::has_changes(self)
+    }
+
+    fn seal(&mut self) {
+        self.seal();
     }
 
     fn next_timeout(&self) -> Option<Instant> {
@@ -104,6 +113,7 @@ impl InboxService {
         let at = cx.layout.local(range);
         self.terms[at] = None;
         self.commands.abandon(range);
+        self.operations.abandon(range);
         // Held effects include removals of routes that the table has already dropped. They would leak otherwise.
         let mut effects: Vec<_> = self.ranges[at].take_held().collect();
         self.update_metrics(&cx.metrics);
@@ -236,6 +246,7 @@ impl InboxService {
                 let mut result = Ok(());
                 match inbox {
                     Slot { index: PEEK, generation: command } => result = self.peeked(cx, command, records),
+                    Slot { index: PARTITION, generation: operation } => result = self.chunks_read(cx, operation, pairs),
                     _ => self.call(cx, dist, range, |table, _, out| result = table.fetched(now, inbox, records, out)),
                 }
                 if let (Err(error), Some(host)) = (result, &cx.host) {
@@ -305,6 +316,7 @@ impl InboxService {
             InboxEffect::Behind { to } => cx.out.send(to.shard, Envelope::Behind { req: to.req }),
             InboxEffect::CaughtUp { to } => send_caught_up(cx, to),
             InboxEffect::Fetch { inbox, from, to } => fetch(cx, range, inbox, from, to),
+            InboxEffect::ReadChunks { to, first, end } => read_chunks(cx, range, to, first, end),
             InboxEffect::AddRoute { tenant, route: filter, receiver } => {
                 if let Receiver::Inbox { inbox, subscription, .. } = receiver {
                     let requester = Requester::Inbox { range, inbox, subscription };

@@ -25,6 +25,14 @@ pub(crate) trait Machine {
     /// The changed records that were not taken yet; none if nothing is stored.
     fn changes(&mut self) -> Option<&mut Changes>;
 
+    /// Whether there are such records, or [`Self::seal`] would add some.
+    fn has_changes(&mut self) -> bool {
+        self.changes().is_some_and(|changes| !changes.is_empty())
+    }
+
+    /// Adds the records that are written once for each batch of changes.
+    fn seal(&mut self) {}
+
     /// The machine's next timeout.
     fn next_timeout(&self) -> Option<Instant>;
 }
@@ -50,7 +58,7 @@ impl<M: Machine> Range<M> {
     #[inline]
     pub(crate) fn next_gate(&mut self, host: &Host) -> Gate {
         let recorded = host.recorded(self.id());
-        let has_changed = self.machine.changes().is_some_and(|changes| !changes.is_empty());
+        let has_changed = self.machine.has_changes();
         // Changes that the host does not have yet go into its next entry.
         if has_changed { Gate(recorded.0 + 1) } else { recorded }
     }
@@ -103,6 +111,7 @@ impl<M: Machine> Range<M> {
     /// Hands the turn's changes to the host.
     fn record(&mut self, host: &mut Host) {
         let id = self.id();
+        self.machine.seal();
         if let Some(changes) = self.machine.changes().filter(|changes| !changes.is_empty()) {
             host.record(id, changes.take());
         }

@@ -102,7 +102,7 @@ impl<M: Machine, const N: usize> RangeSet<M, N> {
     fn recount(&mut self) {
         self.touched.retain(|&at| {
             let machine = &mut self.ranges[at].machine;
-            let is_touched = machine.changes().is_some_and(|changes| !changes.is_empty());
+            let is_touched = machine.has_changes();
             let timeout = machine.next_timeout().map(|timeout| timeout.max(self.served_at));
             let now = Counted { timeout, figures: (self.figures_of)(machine), is_touched };
             let before = std::mem::replace(&mut self.counted[at], now);

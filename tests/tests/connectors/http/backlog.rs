@@ -17,49 +17,21 @@ use std::time::{Duration, Instant};
 fn a_full_backlog_refuses_publishers_and_loses_nothing() {
     let mut service = Service::new();
     service.kill();
-    let node = nodes::one(
-        &hook(&url(service.address), "partitions = 1\nmax_mib = 1"),
-        &[],
-    );
-    let (mut client, payload) = (
-        Client::connect(node.tcp(), Version::V5, "new"),
-        |n: usize| format!("{n:010000}"),
-    );
-    let mut answers = (0..200).map(|n| {
-        (
-            n,
-            client.publish_acked("telemetry/a", payload(n).as_bytes()),
-        )
-    });
-    let (taken, reason) = answers
-        .find(|(_, reason)| reason.is_error())
-        .expect("2 MB do not fit");
-    assert!(
-        (100..110).contains(&taken) && reason == Reason::QUOTA_EXCEEDED,
-        "{taken} {reason}"
-    );
-    assert_eq!(
-        client.publish_exactly_once("telemetry/a", b"refused"),
-        Reason::QUOTA_EXCEEDED
-    );
+    let node = nodes::one(&hook(&url(service.address), "partitions = 1\nmax_mib = 1"), &[]);
+    let (mut client, payload) = (Client::connect(node.tcp(), Version::V5, "new"), |n: usize| format!("{n:010000}"));
+    let mut answers = (0..200).map(|n| (n, client.publish_acked("telemetry/a", payload(n).as_bytes())));
+    let (taken, reason) = answers.find(|(_, reason)| reason.is_error()).expect("2 MB do not fit");
+    assert!((100..110).contains(&taken) && reason == Reason::QUOTA_EXCEEDED, "{taken} {reason}");
+    assert_eq!(client.publish_exactly_once("telemetry/a", b"refused"), Reason::QUOTA_EXCEEDED);
     assert!(!client.publish_acked("elsewhere", b"taken").is_error());
-    let queue = until_queue(&node, HOOK, |queue| {
-        queue["state"] == "retrying" && number(queue, "refused") >= 2
-    });
-    assert!(
-        queue["messages"] == taken && number(&queue, "full_percent") >= 100,
-        "{queue}"
-    );
+    let queue = until_queue(&node, HOOK, |queue| queue["state"] == "retrying" && number(queue, "refused") >= 2);
+    assert!(queue["messages"] == taken && number(&queue, "full_percent") >= 100, "{queue}");
 
     let node = node.crash().restart();
-    until_queue(&node, HOOK, |queue| {
-        queue["state"] == "retrying" && queue["messages"] == taken
-    });
-    for (version, qos) in [
-        (Version::V311, QoS::AtLeastOnce),
-        (Version::V311, QoS::ExactlyOnce),
-        (Version::V31, QoS::AtLeastOnce),
-    ] {
+    until_queue(&node, HOOK, |queue| queue["state"] == "retrying" && queue["messages"] == taken);
+    for (version, qos) in
+        [(Version::V311, QoS::AtLeastOnce), (Version::V311, QoS::ExactlyOnce), (Version::V31, QoS::AtLeastOnce)]
+    {
         let mut client = Client::connect(node.tcp(), version, "old");
         client.publish("telemetry/a", b"refused", qos, false);
         client.expect_closed();
@@ -68,11 +40,7 @@ fn a_full_backlog_refuses_publishers_and_loses_nothing() {
     assert_eq!(until_empty(&node, HOOK)["dropped"], 0);
     publish(&node, [("telemetry/a", payload(taken))]);
     until_empty(&node, HOOK);
-    assert!(
-        service.payloads().into_iter().eq((0..=taken).map(payload)),
-        "{} arrived",
-        service.payloads().len()
-    );
+    assert!(service.payloads().into_iter().eq((0..=taken).map(payload)), "{} arrived", service.payloads().len());
 }
 
 /// A target that does not answer delays neither its own publishers, nor other topics, tenants and connectors.
@@ -80,51 +48,33 @@ fn a_full_backlog_refuses_publishers_and_loses_nothing() {
 fn nobody_else_notices_a_slow_target() {
     let (slow, quick) = (Service::new(), Service::new());
     slow.set_frozen(true);
-    let node = nodes::one(
-        &format!(
-            "{USERS_LISTENER}{}",
-            hook(&url(slow.address), "timeout_s = 600")
-        ),
-        &[],
-    );
+    let node = nodes::one(&format!("{USERS_LISTENER}{}", hook(&url(slow.address), "timeout_s = 600")), &[]);
     let api = Api::of(&node);
     api.ok("POST /tenants", &json!({ "tenant": "acme" }));
-    let config = json!({ "name": HOOK, "tenant": "acme", "kind": "http", "filters": ["telemetry/#"], "url": url(quick.address) });
+    let config = json!({
+        "name": HOOK, "tenant": "acme", "kind": "http", "filters": ["telemetry/#"], "url": url(quick.address),
+    });
     api.ok("PUT /connector", &config);
     publish(&node, (0..200).map(|n| (format!("telemetry/{n}"), "waits")));
 
     let neighbour = Client::connect(node.tcp(), Version::V5, "neighbour");
-    let foreigner = Device::add(&api, "acme", "meter")
-        .connect(node.nth_address("tcp", 1))
-        .unwrap();
+    let foreigner = Device::add(&api, "acme", "meter").connect(node.nth_address("tcp", 1)).unwrap();
     for (mut client, topic) in [(neighbour, "elsewhere"), (foreigner, "telemetry/a")] {
         client.subscribe(topic, QoS::AtMostOnce);
         let mut round_trip = |_| {
             let began = Instant::now();
             client.publish(topic, b"passes", QoS::AtLeastOnce, false);
-            let is_refusal =
-                |packet: Packet<'_>| matches!(packet, Packet::PubAck(ack) if ack.reason.is_error());
-            assert!(
-                ![client.recv(), client.recv()]
-                    .iter()
-                    .any(|received| is_refusal(received.packet()))
-            );
+            let is_refusal = |packet: Packet<'_>| matches!(packet, Packet::PubAck(ack) if ack.reason.is_error());
+            assert!(![client.recv(), client.recv()].iter().any(|received| is_refusal(received.packet())));
             began.elapsed()
         };
         let mut times = Vec::from_iter((0..20).map(&mut round_trip));
         times.sort_unstable();
         // Not all: the CPUs are shared with other tests.
-        assert!(
-            times[times.len() / 4] < Duration::from_millis(100),
-            "{topic}: {times:?}"
-        );
+        assert!(times[times.len() / 4] < Duration::from_millis(100), "{topic}: {times:?}");
     }
-    nodes::until("the other connector has delivered", || {
-        quick.payloads() == ["passes"; 20]
-    });
-    until_queue(&node, HOOK, |queue| {
-        queue["messages"] == 200 && number(queue, "lag_ms") > 0
-    });
+    nodes::until("the other connector has delivered", || quick.payloads() == ["passes"; 20]);
+    until_queue(&node, HOOK, |queue| queue["messages"] == 200 && number(queue, "lag_ms") > 0);
     slow.set_frozen(false);
     until_empty(&node, HOOK);
     assert_eq!(slow.payloads(), ["waits"; 200]);

@@ -17,63 +17,32 @@ use std::time::{Duration, SystemTime};
 fn bad_messages_become_dead_letters_and_the_rest_of_their_batch_is_written() {
     for batch in [1, 50] {
         let service = Service::new();
-        service.answer(
-            |request| match request.messages().contains(&json!({ "n": -1 })) {
-                _ if request.body.len() > 1_000 => 413,
-                true => 422,
-                false => 200,
-            },
-        );
+        service.answer(|request| match request.messages().contains(&json!({ "n": -1 })) {
+            _ if request.body.len() > 1_000 => 413,
+            true => 422,
+            false => 200,
+        });
         let keys = format!("paused = true\nbatch = {batch}\nbody = '{{\"n\":${{json.n}}}}'");
         let node = nodes::one(&hook(&url(service.address), &keys), &[]);
         let mut payloads = Vec::from_iter((0..20).map(|n| json!({ "n": n }).to_string()));
         payloads.insert(3, json!({ "n": -1 }).to_string());
         payloads.insert(9, json!({ "n": "large".repeat(300) }).to_string());
         payloads.insert(15, "text".to_owned());
-        publish(
-            &node,
-            payloads.iter().map(|payload| ("telemetry/a", payload)),
-        );
+        publish(&node, payloads.iter().map(|payload| ("telemetry/a", payload)));
         reconfigure(&node, "paused = true", "");
         until_empty(&node, HOOK);
-        assert_eq!(
-            service.messages(),
-            Vec::from_iter((0..20).map(|n| json!({ "n": n })))
-        );
-        let reasons = Vec::from_iter(
-            dead_letters(&node, HOOK)
-                .iter()
-                .map(|dead| text(dead, "reason")),
-        );
+        assert_eq!(service.messages(), Vec::from_iter((0..20).map(|n| json!({ "n": n }))));
+        let reasons = Vec::from_iter(dead_letters(&node, HOOK).iter().map(|dead| text(dead, "reason")));
         let causes = ["422", "413", "not JSON"];
-        assert!(
-            reasons.len() == 3
-                && reasons
-                    .iter()
-                    .zip(causes)
-                    .all(|(it, cause)| it.contains(cause)),
-            "{reasons:?}"
-        );
+        assert!(reasons.len() == 3 && reasons.iter().zip(causes).all(|(it, cause)| it.contains(cause)), "{reasons:?}");
         let requests = service.requests();
-        assert!(
-            requests
-                .iter()
-                .any(|request| request.status == 200 && request.messages().len() > 1)
-                == (batch > 1)
-        );
-        assert!(
-            batch > 1 || requests.len() == 22,
-            "{} requests",
-            requests.len()
-        );
+        assert!(requests.iter().any(|request| request.status == 200 && request.messages().len() > 1) == (batch > 1));
+        assert!(batch > 1 || requests.len() == 22, "{} requests", requests.len());
 
         service.answer(|_| 200);
         Api::of(&node).ok("POST /queue/replay", &json!({ "name": HOOK }));
         assert_eq!(until_empty(&node, HOOK)["dead_letters"], 1);
-        assert_eq!(
-            (service.messages().len(), &service.messages()[20]),
-            (22, &json!({ "n": -1 }))
-        );
+        assert_eq!((service.messages().len(), &service.messages()[20]), (22, &json!({ "n": -1 })));
     }
 }
 
@@ -83,34 +52,19 @@ fn a_standing_fault_holds_the_queue_until_it_is_repaired() {
     let (service, elsewhere) = (Service::new(), Service::new());
     let location = format!("location: {}\r\n", url(elsewhere.address));
     service.answer_with_headers(move |_| (307, location.clone()));
-    let toml = hook(
-        &format!("{}?token=hush", url(service.address)),
-        "user = \"me\"\npassword_file = \"password\"",
-    );
+    let toml = hook(&format!("{}?token=hush", url(service.address)), "user = \"me\"\npassword_file = \"password\"");
     let node = nodes::one(&toml, &[("password", b"hush\n")]);
     publish(&node, [("telemetry/a", "1"), ("telemetry/a", "2")]);
     until_state(&node, HOOK, "held", "redirects are not followed");
     service.answer(|_| 404);
     until_state(&node, HOOK, "held", "404");
     let expected = format!("Basic {}", STANDARD.encode("me:new"));
-    service.answer(move |request| {
-        if request.headers["authorization"] == expected {
-            200
-        } else {
-            401
-        }
-    });
+    service.answer(move |request| if request.headers["authorization"] == expected { 200 } else { 401 });
     let queue = until_state(&node, HOOK, "held", "401");
-    assert!(
-        queue["messages"] == 2 && queue["dead_letters"] == 0 && !queue.to_string().contains("hush"),
-        "{queue}"
-    );
+    assert!(queue["messages"] == 2 && queue["dead_letters"] == 0 && !queue.to_string().contains("hush"), "{queue}");
     std::fs::write(node.dir.join("password"), "new\n").unwrap();
     until_empty(&node, HOOK);
-    assert_eq!(
-        (service.payloads(), elsewhere.requests().len()),
-        (vec!["1".to_owned(), "2".to_owned()], 0)
-    );
+    assert_eq!((service.payloads(), elsewhere.requests().len()), (vec!["1".to_owned(), "2".to_owned()], 0));
     assert!(!node.log_lines().concat().contains("hush"));
 }
 
@@ -118,21 +72,10 @@ fn a_standing_fault_holds_the_queue_until_it_is_repaired() {
 #[test]
 fn what_is_written_behind_a_fault_is_not_repeated() {
     let service = Service::new();
-    service.answer(|request| {
-        if request.json()["payload"] == "0" {
-            500
-        } else {
-            200
-        }
-    });
+    service.answer(|request| if request.json()["payload"] == "0" { 500 } else { 200 });
     let node = nodes::one(&hook(&url(service.address), "partitions = 1"), &[]);
-    publish(
-        &node,
-        (0..4).map(|n| (format!("telemetry/{}", n % 3), n.to_string())),
-    );
-    until("the other keys have arrived", || {
-        service.payloads().len() >= 2
-    });
+    publish(&node, (0..4).map(|n| (format!("telemetry/{}", n % 3), n.to_string())));
+    until("the other keys have arrived", || service.payloads().len() >= 2);
     let attempts = service.requests().len();
     until("it has tried again", || service.requests().len() > attempts);
     assert_eq!(until_state(&node, HOOK, "retrying", "500")["messages"], 4);
@@ -151,29 +94,13 @@ fn retry_after_is_obeyed_in_both_forms() {
         service.answer_with_headers(move |_| {
             // A date loses the fraction of its second.
             let date = httpdate::fmt_http_date(SystemTime::now() + PAUSE + Duration::from_secs(1));
-            let value = if status == 429 {
-                PAUSE.as_secs().to_string()
-            } else {
-                date
-            };
-            (
-                if is_first.swap(false, Ordering::Relaxed) {
-                    status
-                } else {
-                    200
-                },
-                format!("retry-after: {value}\r\n"),
-            )
+            let value = if status == 429 { PAUSE.as_secs().to_string() } else { date };
+            (if is_first.swap(false, Ordering::Relaxed) { status } else { 200 }, format!("retry-after: {value}\r\n"))
         });
         publish(&node, [("telemetry/a", "1")]);
         until_empty(&node, HOOK);
-        let [.., refused, taken] = &service.requests()[..] else {
-            panic!("{:?}", service.requests())
-        };
-        assert!(
-            refused.status == status && taken.at >= refused.at + PAUSE,
-            "{refused:?} {taken:?}"
-        );
+        let [.., refused, taken] = &service.requests()[..] else { panic!("{:?}", service.requests()) };
+        assert!(refused.status == status && taken.at >= refused.at + PAUSE, "{refused:?} {taken:?}");
     }
 }
 
@@ -190,17 +117,12 @@ fn a_request_without_an_answer_is_repeated_with_the_same_key() {
         publish(&node, (0..10).map(|n| ("telemetry/a", n.to_string())));
         service.set_frozen(false);
         until_empty(&node, HOOK);
-        let [lost, repeated, ..] = &service.requests()[..] else {
-            panic!("{:?}", service.requests())
-        };
+        let [lost, repeated, ..] = &service.requests()[..] else { panic!("{:?}", service.requests()) };
         assert_eq!(
             (&lost.headers["idempotency-key"], lost.json()),
             (&repeated.headers["idempotency-key"], repeated.json())
         );
-        assert_eq!(
-            service.payloads()[lost.messages().len()..],
-            Vec::from_iter((0..10).map(|n| n.to_string()))
-        );
+        assert_eq!(service.payloads()[lost.messages().len()..], Vec::from_iter((0..10).map(|n| n.to_string())));
         assert_eq!(proxy.swallowed(), 1);
     }
 }
@@ -211,10 +133,7 @@ fn a_changed_certificate_and_a_changed_address_take_effect() {
     let (mut service, [old, new]) = (Service::new(), ["old", "new"].map(Authority::new));
     service.present(&old.issue("service", &["localhost"], false));
     let first_url = format!("https://localhost:{}/in", service.address.port());
-    let node = nodes::one(
-        &hook(&first_url, "ca_file = \"ca.pem\""),
-        &[("ca.pem", old.pem().as_bytes())],
-    );
+    let node = nodes::one(&hook(&first_url, "ca_file = \"ca.pem\""), &[("ca.pem", old.pem().as_bytes())]);
     publish(&node, [("telemetry/a", "1")]);
     until_empty(&node, HOOK);
 
@@ -232,8 +151,5 @@ fn a_changed_certificate_and_a_changed_address_take_effect() {
     let moved = Service::new();
     reconfigure(&node, &first_url, &url(moved.address));
     until_empty(&node, HOOK);
-    assert_eq!(
-        [service.payloads(), moved.payloads()],
-        [&["1", "2"][..], &["3"]]
-    );
+    assert_eq!([service.payloads(), moved.payloads()], [&["1", "2"][..], &["3"]]);
 }

@@ -16,9 +16,7 @@ const HOOK: &str = "hook";
 
 /// The smallest configuration, and further keys.
 fn hook(url: &str, keys: &str) -> String {
-    format!(
-        "[[connector]]\nname = \"{HOOK}\"\nkind = \"http\"\nfilters = [\"telemetry/#\"]\nurl = \"{url}\"\n{keys}\n"
-    )
+    format!("[[connector]]\nname = \"{HOOK}\"\nkind = \"http\"\nfilters = [\"telemetry/#\"]\nurl = \"{url}\"\n{keys}\n")
 }
 
 fn url(address: std::net::SocketAddr) -> String {
@@ -26,10 +24,7 @@ fn url(address: std::net::SocketAddr) -> String {
 }
 
 fn text(object: &Value, field: &str) -> String {
-    object[field]
-        .as_str()
-        .unwrap_or_else(|| panic!("no text {field} in {object}"))
-        .to_owned()
+    object[field].as_str().unwrap_or_else(|| panic!("no text {field} in {object}")).to_owned()
 }
 
 struct Remote {
@@ -41,21 +36,13 @@ struct Remote {
 impl Remote {
     fn new(batch: u32) -> Self {
         let service = Service::new();
-        Self {
-            proxy: Proxy::to(service.address),
-            service,
-            batch,
-        }
+        Self { proxy: Proxy::to(service.address), service, batch }
     }
 }
 
 impl Target for Remote {
     fn keys(&self) -> String {
-        format!(
-            "kind = \"http\"\nurl = \"{}\"\nbatch = {}",
-            url(self.proxy.address),
-            self.batch
-        )
+        format!("kind = \"http\"\nurl = \"{}\"\nbatch = {}", url(self.proxy.address), self.batch)
     }
 
     fn proxy(&self) -> &Proxy {
@@ -79,11 +66,8 @@ impl Target for Remote {
     }
 
     fn arrivals(&mut self) -> Vec<Arrival> {
-        let arrival = |it: &Value| Arrival {
-            topic: text(it, "topic"),
-            payload: text(it, "payload"),
-            id: text(it, "id"),
-        };
+        let arrival =
+            |it: &Value| Arrival { topic: text(it, "topic"), payload: text(it, "payload"), id: text(it, "id") };
         self.service.messages().iter().map(arrival).collect()
     }
 }

@@ -63,11 +63,7 @@ pub(super) struct Service {
 
 impl Service {
     pub(super) fn new() -> Self {
-        let mut service = Self {
-            address: free_address(),
-            state: Arc::default(),
-            acceptor: None,
-        };
+        let mut service = Self { address: free_address(), state: Arc::default(), acceptor: None };
         service.start();
         service
     }
@@ -76,22 +72,11 @@ impl Service {
         let (listener, state) = (TcpListener::bind(self.address).unwrap(), self.state.clone());
         state.is_killed.store(false, SeqCst);
         self.acceptor = Some(std::thread::spawn(move || {
-            for stream in listener
-                .incoming()
-                .flatten()
-                .take_while(|_| !state.is_killed.load(SeqCst))
-            {
-                state
-                    .connections
-                    .lock()
-                    .unwrap()
-                    .push(stream.try_clone().unwrap());
+            for stream in listener.incoming().flatten().take_while(|_| !state.is_killed.load(SeqCst)) {
+                state.connections.lock().unwrap().push(stream.try_clone().unwrap());
                 let (tls, state) = (state.tls.lock().unwrap().clone(), state.clone());
                 std::thread::spawn(move || match tls {
-                    Some(tls) => state.serve(StreamOwned::new(
-                        ServerConnection::new(tls).unwrap(),
-                        stream,
-                    )),
+                    Some(tls) => state.serve(StreamOwned::new(ServerConnection::new(tls).unwrap(), stream)),
                     None => state.serve(stream),
                 });
             }
@@ -107,12 +92,7 @@ impl Service {
         // This wakes the thread that accepts.
         let _ = TcpStream::connect(self.address);
         acceptor.join().unwrap();
-        self.state
-            .connections
-            .lock()
-            .unwrap()
-            .drain(..)
-            .for_each(|stream| _ = stream.shutdown(Shutdown::Both));
+        self.state.connections.lock().unwrap().drain(..).for_each(|stream| _ = stream.shutdown(Shutdown::Both));
     }
 
     /// A frozen service handles its requests only after the thaw, whether or not the client still waits.
@@ -124,26 +104,16 @@ impl Service {
     pub(super) fn present(&self, identity: &Identity) {
         let chain = vec![CertificateDer::from_pem_slice(identity.certificate.as_bytes()).unwrap()];
         let key = PrivateKeyDer::from_pem_slice(identity.key.as_bytes()).unwrap();
-        let builder = ServerConfig::builder_with_provider(provider())
-            .with_safe_default_protocol_versions()
-            .unwrap();
-        *self.state.tls.lock().unwrap() = Some(
-            builder
-                .with_no_client_auth()
-                .with_single_cert(chain, key)
-                .unwrap()
-                .into(),
-        );
+        let builder = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().unwrap();
+        *self.state.tls.lock().unwrap() =
+            Some(builder.with_no_client_auth().with_single_cert(chain, key).unwrap().into());
     }
 
     pub(super) fn answer(&self, status: impl Fn(&Request) -> u16 + Send + Sync + 'static) {
         self.answer_with_headers(move |request| (status(request), String::new()));
     }
 
-    pub(super) fn answer_with_headers(
-        &self,
-        rule: impl Fn(&Request) -> (u16, String) + Send + Sync + 'static,
-    ) {
+    pub(super) fn answer_with_headers(&self, rule: impl Fn(&Request) -> (u16, String) + Send + Sync + 'static) {
         *self.state.rule.lock().unwrap() = Some(Arc::new(rule));
     }
 
@@ -154,19 +124,12 @@ impl Service {
 
     /// The messages that it has answered with 200.
     pub(super) fn messages(&self) -> Vec<Value> {
-        self.requests()
-            .iter()
-            .filter(|request| request.status == 200)
-            .flat_map(Request::messages)
-            .collect()
+        self.requests().iter().filter(|request| request.status == 200).flat_map(Request::messages).collect()
     }
 
     /// Their payloads, if they have the default body.
     pub(super) fn payloads(&self) -> Vec<String> {
-        self.messages()
-            .iter()
-            .map(|message| message["payload"].as_str().unwrap().to_owned())
-            .collect()
+        self.messages().iter().map(|message| message["payload"].as_str().unwrap().to_owned()).collect()
     }
 }
 
@@ -187,10 +150,7 @@ impl State {
             }
             let rule = self.rule.lock().unwrap().clone();
             let (status, headers) = rule.map_or((200, String::new()), |rule| rule(&request));
-            self.requests
-                .lock()
-                .unwrap()
-                .push(Request { status, ..request });
+            self.requests.lock().unwrap().push(Request { status, ..request });
             let answer = format!("HTTP/1.1 {status} Status\r\n{headers}content-length: 0\r\n\r\n");
             stream.get_mut().write_all(answer.as_bytes()).ok()?;
         }
@@ -198,28 +158,11 @@ impl State {
 }
 
 fn read(stream: &mut impl BufRead) -> Option<Request> {
-    let mut lines = stream
-        .lines()
-        .map_while(Result::ok)
-        .take_while(|line| !line.is_empty());
+    let mut lines = stream.lines().map_while(Result::ok).take_while(|line| !line.is_empty());
     let line = lines.next()?.strip_suffix(" HTTP/1.1")?.to_owned();
-    let header = |line: String| {
-        line.split_once(": ")
-            .map(|(name, value)| (name.to_lowercase(), value.to_owned()))
-    };
+    let header = |line: String| line.split_once(": ").map(|(name, value)| (name.to_lowercase(), value.to_owned()));
     let headers: HashMap<_, _> = lines.map(header).collect::<Option<_>>()?;
-    let mut body = vec![
-        0;
-        headers
-            .get("content-length")
-            .map_or(0, |length| length.parse().unwrap())
-    ];
+    let mut body = vec![0; headers.get("content-length").map_or(0, |length| length.parse().unwrap())];
     stream.read_exact(&mut body).ok()?;
-    Some(Request {
-        line,
-        headers,
-        body,
-        at: SystemTime::now(),
-        status: 0,
-    })
+    Some(Request { line, headers, body, at: SystemTime::now(), status: 0 })
 }

@@ -52,7 +52,8 @@ async fn until<T>(mut found: impl FnMut() -> Option<T>) -> T {
 
 fn message(topic: &str, payload: &[u8]) -> Arc<Message> {
     let (qos, publisher) = (QoS::AtLeastOnce, PublisherKey(1));
-    MessageView { topic, properties: &[], payload, qos, retain: false, expiry_at: None, publisher }.to_message()
+    MessageView { topic, properties: &[], payload, sender: &[], qos, retain: false, expiry_at: None, publisher }
+        .to_message()
 }
 
 /// The identity of a client.

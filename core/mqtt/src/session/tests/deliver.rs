@@ -219,6 +219,7 @@ fn message_view() -> &'static MessageView<'static> {
         topic: "a",
         properties: &[],
         payload: b"2",
+        sender: &[],
         qos: AtLeastOnce,
         retain: false,
         expiry_at: None,

@@ -340,6 +340,7 @@ pub(super) fn message(topic: &str, payload: &str, qos: QoS) -> Arc<Message> {
         topic,
         properties: &[],
         payload: payload.as_bytes(),
+        sender: &[],
         qos,
         retain: false,
         expiry_at: None,
@@ -440,6 +441,7 @@ fn line(effect: &Effect, shows_events: bool) -> Option<String> {
             format!("find retained [{}] {filter} from {}", token.0, rest.topic)
         }
         Effect::PublishWill(will) => format!("will {} q{}", will.topic(), will.view().qos as u8),
+        Effect::TooLarge(ticket) => format!("too large {}", ticket.0),
         Effect::Commit(done) => format!("commit {:?}", done.iter().map(|seq| seq.0).collect::<Vec<_>>()),
         Effect::Detach { state, .. } => {
             let text = |message: &InboxMessage| String::from_utf8_lossy(message.message.payload()).into_owned();

@@ -264,7 +264,7 @@ impl Bench {
 
 fn view(payload: &str, qos: QoS) -> MessageView<'_> {
     let (payload, publisher) = (payload.as_bytes(), PublisherKey(1));
-    MessageView { topic: "t", properties: &[], payload, qos, retain: false, expiry_at: None, publisher }
+    MessageView { topic: "t", properties: &[], payload, sender: &[], qos, retain: false, expiry_at: None, publisher }
 }
 
 fn origin() -> Origin {

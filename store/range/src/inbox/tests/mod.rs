@@ -5,6 +5,7 @@ mod durable;
 mod leadership;
 mod lifecycle;
 mod operating;
+mod partitions;
 mod queueing;
 mod rest;
 mod subscribing;
@@ -69,7 +70,8 @@ fn message(payload: &str, qos: QoS) -> Arc<Message> {
 
 fn message_with(payload: &str, qos: QoS, expiry_at: Option<Instant>, publisher: PublisherKey) -> Arc<Message> {
     let payload = payload.as_bytes();
-    MessageView { topic: "a/b", properties: &[], payload, qos, retain: true, expiry_at, publisher }.to_message()
+    MessageView { topic: "a/b", properties: &[], payload, sender: &[], qos, retain: true, expiry_at, publisher }
+        .to_message()
 }
 
 /// A one-line summary of an effect.
@@ -98,6 +100,7 @@ fn line(effect: &InboxEffect) -> String {
             format!("push {} {}", conn.slot.index, each.collect::<Vec<_>>().join(" "))
         }
         InboxEffect::Fetch { inbox, .. } => format!("fetch for {inbox}"),
+        InboxEffect::ReadChunks { .. } => "read chunks".into(),
         InboxEffect::Lost { conn, .. } => format!("lost {}", conn.slot.index),
         InboxEffect::AddRoute { route, .. } => format!("add route {}", route.filter),
         InboxEffect::RemoveRoute { route, .. } => format!("remove route {}", route.filter),

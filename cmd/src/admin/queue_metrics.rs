@@ -1,0 +1,59 @@
+//! The metrics of the partitions that this node leads.
+
+use crate::api::PartitionStatus;
+use bifro_api_types::queues::QueueState;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
+use prometheus_client::metrics::MetricType;
+use std::cmp::Reverse;
+use std::fmt;
+use std::sync::Arc;
+
+/// Partitions with series. Beyond this, those that need attention least are left out.
+const LISTED_MAX: usize = 1_000;
+
+type Column = (&'static str, &'static str, fn(&PartitionStatus) -> f64);
+
+const GAUGES: [Column; 7] = [
+    ("messages", "Messages in the backlog of a queue's partition", |it| it.shown.messages as f64),
+    ("bytes", "Bytes of these messages", |it| it.shown.bytes as f64),
+    ("limit_bytes", "The partition's part of max_mib", |it| it.shown.bytes_max as f64),
+    ("lag_seconds", "Age of the oldest message of the backlog", |it| it.lag_ms() as f64 / 1e3),
+    ("dead_letters", "Dead letters of the partition", |it| it.shown.dead_letters as f64),
+    ("held", "1 while an error that needs a repair stops delivery", |it| (it.shown.state == QueueState::Held).into()),
+    ("retrying", "1 while a passing error stops delivery", |it| (it.shown.state == QueueState::Retrying).into()),
+];
+
+const COUNTERS: [Column; 3] = [
+    ("received", "Messages that the partition has stored", |it| it.shown.received as f64),
+    ("dropped", "Messages that the partition has dropped because it was full", |it| it.shown.dropped as f64),
+    ("refused", "Publishes that the partition has refused because it was full", |it| it.shown.refused as f64),
+];
+
+#[derive(Debug)]
+pub(super) struct QueueCollector(pub(super) Arc<[PartitionStatus]>);
+
+impl Collector for QueueCollector {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let mut listed = Vec::from_iter(self.0.iter());
+        listed.sort_by_key(|it| Reverse((it.shown.state == QueueState::Held, it.shown.bytes + it.shown.dead_letters)));
+        listed.truncate(LISTED_MAX);
+        // While a queue changes its layout, two partitions may have the same labels.
+        listed.sort_by_key(|it| (it.names(), it.shown.index));
+        listed.dedup_by_key(|it| (it.names(), it.shown.index));
+        let gauges = GAUGES.iter().map(|column| (MetricType::Gauge, column));
+        for (kind, (name, help, read)) in gauges.chain(COUNTERS.iter().map(|column| (MetricType::Counter, column))) {
+            let mut metric = encoder.encode_descriptor(name, help, None, kind)?;
+            for status in &listed {
+                let ((tenant, queue), partition) = (status.names(), status.shown.index.to_string());
+                let labels = [("tenant", tenant), ("queue", queue), ("partition", &partition)];
+                let mut series = metric.encode_family(&labels)?;
+                match kind {
+                    MetricType::Counter => series.encode_counter::<NoLabelSet, _, f64>(&read(status), None)?,
+                    _ => series.encode_gauge(&read(status))?,
+                }
+            }
+        }
+        Ok(())
+    }
+}

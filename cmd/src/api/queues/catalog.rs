@@ -1,0 +1,130 @@
+//! Which queues there are. Every declaration is a record of the [directory](crate::directory), so all nodes know it.
+//!
+//! | key | value |
+//! |---|---|
+//! | `queue/TENANT/NAME/api` | what the API has set |
+//! | `queue/TENANT/NAME/NODE` | what the file of that node has, without secrets |
+//!
+//! Only a node withdraws its own declaration, so a queue goes on while the node that declares it is away. A withdrawn
+//! declaration is `false`. Of several declarations of one queue, the newest holds.
+
+use crate::api::{Api, clock};
+use crate::config::queues::{Definition, Shape};
+use crate::config::secrets;
+use crate::directory::{REMEMBERED_FOR, Record};
+use bifro_api_types::queues::DeclaredIn;
+use bifro_core::ids::NodeId;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+pub(in crate::api) const RECORDS: &str = "queue/";
+
+/// The last part of the key of what the API has set.
+pub(in crate::api) const BY_API: &str = "api";
+
+/// Names a queue in the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub(in crate::api) struct QueueKey {
+    pub(in crate::api) tenant: String,
+    pub(in crate::api) name: String,
+}
+
+impl QueueKey {
+    pub(in crate::api) fn of(shape: &Shape) -> Self {
+        Self { tenant: shape.tenant.clone(), name: shape.config.name.clone() }
+    }
+
+    /// The queue and the author of a record.
+    pub(in crate::api) fn parse(record: &str) -> Option<(Self, &str)> {
+        let (rest, author) = record.strip_prefix(RECORDS)?.rsplit_once('/')?;
+        let (tenant, name) = rest.rsplit_once('/')?;
+        Some((Self { tenant: tenant.to_owned(), name: name.to_owned() }, author))
+    }
+
+    pub(in crate::api) fn record(&self, author: &str) -> String {
+        format!("{RECORDS}{}/{}/{author}", self.tenant, self.name)
+    }
+}
+
+/// The record that withdraws a declaration. Unlike a deletion, it can be read, and so is evidence.
+pub(in crate::api) fn withdrawal(record: String) -> Record {
+    Record::new(record, &false, Some(clock::now().after(REMEMBERED_FOR)))
+}
+
+/// The declaration that holds.
+#[derive(Clone, Debug)]
+pub(in crate::api) struct Declared {
+    pub(in crate::api) definition: Definition,
+    pub(in crate::api) shape: Shape,
+    pub(in crate::api) declared_in: DeclaredIn,
+}
+
+/// What the records say about one queue.
+#[derive(Clone, Debug, Default)]
+pub(in crate::api) struct Known {
+    pub(in crate::api) declared: Option<Declared>,
+    /// The API and the nodes that declare it.
+    pub(in crate::api) authors: Vec<String>,
+    /// The newest version of any of its records.
+    pub(super) revision: u64,
+}
+
+/// All queues, at one state of the directory.
+#[derive(Debug, Default)]
+pub(in crate::api) struct Catalog {
+    pub(super) digest: Option<u64>,
+    pub(in crate::api) queues: BTreeMap<QueueKey, Known>,
+}
+
+impl Catalog {
+    pub(super) fn read(api: &Api) -> Self {
+        let digest = Some(api.directory.digest());
+        let mut records: Vec<_> = api.directory.read(RECORDS, "", |all| all.cloned().collect());
+        records.sort_by_key(Record::written_at);
+        // What a node has declared while it was alone does not hold in a cluster, and the other way round.
+        let is_alone = api.state().seeds.is_none();
+        let counts = |author: &str| author.parse().map_or(true, |node: NodeId| (node == NodeId(0)) == is_alone);
+        let mut queues = BTreeMap::<_, Known>::new();
+        for record in &records {
+            let Some((key, author)) = QueueKey::parse(&record.key) else { continue };
+            let known = queues.entry(key).or_default();
+            known.revision = record.written_at();
+            if let Ok(definition) = Definition::deserialize(&record.value)
+                && let Ok(shape) = definition.shape()
+                && counts(author)
+            {
+                let declared_in = if author == BY_API { DeclaredIn::Api } else { DeclaredIn::File };
+                known.declared = Some(Declared { definition, shape, declared_in });
+                known.authors.push(author.to_owned());
+            }
+        }
+        Self { digest, queues }
+    }
+
+    pub(in crate::api) fn get(&self, key: &QueueKey) -> Option<&Declared> {
+        self.queues.get(key)?.declared.as_ref()
+    }
+
+    pub(in crate::api) fn declared(&self) -> impl Iterator<Item = (&QueueKey, &Declared)> {
+        self.queues.iter().filter_map(|(key, known)| Some((key, known.declared.as_ref()?)))
+    }
+
+    /// The records that make this node's declarations equal to its file.
+    pub(super) fn differences(&self, api: &Api, file: &BTreeMap<QueueKey, Definition>) -> Vec<Record> {
+        let me = api.local.node().to_string();
+        let is_withdrawn = |(key, known): &(&QueueKey, &Known)| known.authors.contains(&me) && !file.contains_key(key);
+        let withdrawn = self.queues.iter().filter(is_withdrawn).map(|(key, _)| withdrawal(key.record(&me)));
+        let changed = file.iter().filter_map(|(key, definition)| {
+            let (record, shown) = (key.record(&me), without_secrets(definition));
+            (api.directory.get(&record).as_ref() != Some(&shown)).then(|| Record::new(record, &shown, None))
+        });
+        withdrawn.chain(changed).collect()
+    }
+}
+
+pub(in crate::api) fn without_secrets(definition: &Definition) -> Definition {
+    match definition {
+        Definition::Connector(config) => Definition::Connector(secrets::hide(config).into()),
+        queue @ Definition::Queue(_) => queue.clone(),
+    }
+}

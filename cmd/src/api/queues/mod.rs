@@ -1,0 +1,222 @@
+//! Queues and connectors on a node. The partitions themselves are in the ranges; see [`bifro_core::queue`].
+//!
+//! ```text
+//! file, API ─► catalog ─► upkeep: declares partitions ─► readers: one for each partition ─► a connector, or workers
+//! ```
+//! All of it happens in rounds. Each round reads the catalog and the partitions that this node leads, and repairs what
+//! differs. So a change of leader, a restart and a change of the configuration need no code of their own.
+
+pub(super) mod catalog;
+mod inlet;
+mod partitions;
+mod presence;
+mod readers;
+pub(super) mod status;
+mod upkeep;
+mod workers;
+
+pub(super) use catalog::QueueKey;
+pub(super) use partitions::{PartitionKey, operate};
+pub(super) use upkeep::establish;
+
+use super::calls::Served;
+use super::shards::SHARD_TIMEOUT;
+use super::{Api, lock, replication};
+use crate::auth::LoadError;
+use crate::cells::Phase;
+use crate::config::Loaded;
+use crate::config::queues::Definition;
+use bifro_api_types::Problem;
+use bifro_api_types::queues::DeclaredIn;
+use bifro_core::config::StoreDurability;
+use bifro_core::ranges::Placement;
+use bifro_net::broker::{AdminCommand, QueueHooks};
+use catalog::Catalog;
+use futures_util::{StreamExt, stream};
+use partitions::Led;
+use status::{Condition, Status};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// The time between two rounds, and that time while there is no queue.
+const ROUND: Duration = Duration::from_millis(500);
+const IDLE_ROUND: Duration = Duration::from_secs(10);
+
+pub(super) const NEEDS_DISK: &str =
+    "a queue is kept on disk, so it cannot be used with --volatile or store.durability = \"volatile\"";
+
+pub(super) fn calls() -> Vec<Served> {
+    [partitions::calls(), readers::calls(), status::calls(), upkeep::calls(), workers::calls()].concat()
+}
+
+/// What a node keeps for queues.
+#[derive(Default)]
+pub(super) struct Queues {
+    /// What this node's file declares.
+    file: Mutex<Arc<BTreeMap<QueueKey, Definition>>>,
+    pub(super) runs_connectors: bool,
+    catalog: Mutex<Arc<Catalog>>,
+    /// What the shards were told of [`presence::tenants`].
+    hooks: tokio::sync::Mutex<Option<BTreeSet<String>>>,
+    placement: OnceLock<Placement>,
+    readers: readers::Readers,
+    workers: workers::Workers,
+    /// The readers of the partitions that this node leads.
+    conditions: Mutex<HashMap<PartitionKey, Condition>>,
+    /// Those partitions in the last round.
+    statuses: Mutex<Arc<[Status]>>,
+    /// Begins the next round at once.
+    pub(super) wake: Notify,
+}
+
+impl Queues {
+    pub(super) fn new(loaded: &Loaded) -> Result<Self, LoadError> {
+        Self::check(loaded)?;
+        let queues = Self { runs_connectors: loaded.config.roles.connector, ..Self::default() };
+        queues.set_file(loaded);
+        Ok(queues)
+    }
+
+    pub(super) fn check(loaded: &Loaded) -> Result<(), LoadError> {
+        let has_no_disk =
+            loaded.config.store.durability == StoreDurability::Volatile && loaded.config.cluster.is_none();
+        if has_no_disk && loaded.queues.definitions().next().is_some() {
+            return Err(LoadError::setting("store.durability", NEEDS_DISK));
+        }
+        Ok(())
+    }
+
+    pub(super) fn set_file(&self, loaded: &Loaded) {
+        let keyed = |definition: Definition| Some((QueueKey::of(&definition.shape().ok()?), definition));
+        *lock(&self.file) = Arc::new(loaded.queues.definitions().filter_map(keyed).collect());
+        self.wake.notify_one();
+    }
+
+    pub(super) fn statuses(&self) -> Arc<[Status]> {
+        lock(&self.statuses).clone()
+    }
+}
+
+pub(super) fn random() -> u64 {
+    bifro_store::host::random().expect("the kernel has given random numbers at the start")
+}
+
+/// The catalog as of now.
+pub(super) fn catalog(api: &Api) -> Arc<Catalog> {
+    let mut catalog = lock(&api.queues.catalog);
+    if catalog.digest != Some(api.directory.digest()) {
+        *catalog = Arc::new(Catalog::read(api));
+    }
+    catalog.clone()
+}
+
+/// The definition with its secrets, if this node may read the queue.
+pub(super) fn own_definition(api: &Api, key: &QueueKey) -> Option<Definition> {
+    let catalog = catalog(api);
+    let declared = catalog.get(key).filter(|_| api.state().readiness.phase() != Phase::Draining)?;
+    match &declared.definition {
+        Definition::Connector(config) if config.paused || !api.queues.runs_connectors => None,
+        Definition::Connector(_) if declared.declared_in == DeclaredIn::File => own_file(api, key),
+        definition => Some(definition.clone()),
+    }
+}
+
+pub(super) fn own_file(api: &Api, key: &QueueKey) -> Option<Definition> {
+    lock(&api.queues.file).get(key).cloned()
+}
+
+/// Runs a task on the threads of connectors.
+pub(super) async fn on_connector_thread<T: Send + 'static>(
+    api: &Api,
+    task: impl Future<Output = T> + Send + 'static,
+) -> Result<T, Problem> {
+    let outcome = api.queues.readers.runtime(api).spawn(task).await;
+    outcome.map_err(|_| Problem::unavailable("the connector has failed: see the log"))
+}
+
+/// A node of an earlier release would exit when it became the leader of a range with a partition.
+pub(super) fn check_release(api: &Api) -> Result<(), Problem> {
+    let view = api.state().cluster.view();
+    let mut members = view.iter().flat_map(|view| &view.members).filter(|it| it.status != bifro_swim::Status::Removed);
+    match members.find(|member| !member.announcement.duties.has_range_routes()) {
+        Some(older) => Err(Problem::conflict(format!(
+            "{} runs an older release, which has no queues: upgrade or remove it",
+            older.announcement.id
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Tells the shards whether there are queues, and for which tenants they publish presence events.
+async fn install_hooks(api: &Api, catalog: &Catalog) {
+    let (mut told, tenants) = (api.queues.hooks.lock().await, presence::tenants(catalog));
+    if *told != tenants {
+        let hooks = tenants.clone().map(|it| Arc::new(presence::Hooks(api.local.clone(), it)) as Arc<dyn QueueHooks>);
+        if api.local.shards.ask_all(SHARD_TIMEOUT, |reply| AdminCommand::Queues(hooks.clone(), reply)).await.is_ok() {
+            *told = tenants;
+        }
+    }
+}
+
+/// Makes this node's declarations equal to its file. Returns the queues of the file.
+async fn declare_file(api: &Arc<Api>) -> Arc<BTreeMap<QueueKey, Definition>> {
+    let file = lock(&api.queues.file).clone();
+    let records = catalog(api).differences(api, &file);
+    if !records.is_empty()
+        && let Err(Problem { detail: problem, .. }) = replication::write(api, records).await
+    {
+        tracing::error!(problem, "the queues of the configuration cannot be declared");
+    }
+    file
+}
+
+/// Returns when the queues of the file get messages, or after some seconds. Call it before clients are admitted.
+pub(super) async fn start(api: &Arc<Api>) {
+    let file = declare_file(api).await;
+    install_hooks(api, &catalog(api)).await;
+    let mut outcomes = stream::iter(Vec::from_iter(file.keys().map(async |key| (key, establish(api, key).await))))
+        .buffer_unordered(upkeep::AT_ONCE);
+    while let Some((QueueKey { tenant, name: queue }, outcome)) = outcomes.next().await {
+        if let Err(Problem { detail: problem, .. }) = outcome {
+            tracing::warn!(
+                tenant,
+                queue,
+                problem,
+                "a queue is not ready; if it is new, it gets no messages until then"
+            );
+            break;
+        }
+    }
+    tokio::spawn(run_rounds(api.clone()));
+}
+
+async fn run_rounds(api: Arc<Api>) {
+    let mut file = Arc::default();
+    let mut digest = None;
+    while api.state().readiness.phase() != Phase::Draining {
+        let has_news = !Arc::ptr_eq(&file, &lock(&api.queues.file)) || digest != catalog(&api).digest;
+        if has_news {
+            digest = catalog(&api).digest;
+            file = declare_file(&api).await;
+        }
+        let is_idle = round(&api).await;
+        let _ = tokio::time::timeout(if is_idle { IDLE_ROUND } else { ROUND }, api.queues.wake.notified()).await;
+    }
+    api.queues.readers.stop();
+}
+
+/// Returns true if there is nothing to look after.
+async fn round(api: &Arc<Api>) -> bool {
+    let catalog = catalog(api);
+    install_hooks(api, &catalog).await;
+    let Ok(led) = Led::read(api).await else { return false };
+    workers::run(api, &catalog).await;
+    readers::run(api, &catalog, &led).await;
+    *lock(&api.queues.statuses) = led.partitions.iter().map(|(key, report)| Status::of(api, key, report)).collect();
+    if upkeep::run(api, &catalog, &led).await {
+        api.queues.wake.notify_one();
+    }
+    catalog.declared().next().is_none() && led.partitions.is_empty() && api.queues.readers.is_empty()
+}

@@ -1,0 +1,142 @@
+//! Operations on partitions, on this node and on others.
+
+use super::QueueKey;
+use crate::api::Api;
+use crate::api::calls::{Call, Member};
+use crate::api::shards::{SHARD_TIMEOUT, WRITE_TIMEOUT};
+use crate::api::walk::{ELECTION, RETRY_PAUSE, no_leader};
+use bifro_api_types::Problem;
+use bifro_core::admin::StoreCommand;
+use bifro_core::ids::RangeIdx;
+use bifro_core::queue::{PartitionId, PartitionOp, PartitionOutcome, PartitionReport};
+use bifro_core::ranges::Placement;
+use bifro_net::broker::AdminCommand;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+calls! { OnPartition = "on_partition", IsLeading = "leads_partition" }
+
+/// Names a partition in the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub(in crate::api) struct PartitionKey {
+    pub(in crate::api) tenant: String,
+    pub(in crate::api) id: PartitionId,
+}
+
+impl PartitionKey {
+    pub(in crate::api) fn queue(&self) -> QueueKey {
+        QueueKey { tenant: self.tenant.clone(), name: self.id.queue.clone() }
+    }
+
+    fn range(&self, placement: Placement) -> RangeIdx {
+        placement.range_of(&self.tenant, &self.id.to_string())
+    }
+}
+
+/// The ranges that this node serves, and their partitions.
+#[derive(Debug)]
+pub(super) struct Led {
+    placement: Placement,
+    ranges: BTreeSet<RangeIdx>,
+    pub(super) partitions: BTreeMap<PartitionKey, PartitionReport>,
+}
+
+impl Led {
+    pub(super) async fn read(api: &Api) -> Result<Self, Problem> {
+        let command = |reply| AdminCommand::Store(StoreCommand::Partitions(reply));
+        let shards = api.local.shards.ask_all(SHARD_TIMEOUT, command).await?;
+        let placement = *api.queues.placement.get_or_init(|| shards[0].placement);
+        let ranges = shards.iter().flat_map(|shard| shard.served.iter().copied()).collect();
+        let keyed = |it: PartitionReport| (PartitionKey { tenant: it.tenant.to_string(), id: it.id.clone() }, it);
+        let partitions = shards.into_iter().flat_map(|shard| shard.partitions).map(keyed).collect();
+        Ok(Self { placement, ranges, partitions })
+    }
+
+    /// Whether the partition belongs here, even if it does not exist yet.
+    pub(super) fn is_home_of(&self, partition: &PartitionKey) -> bool {
+        self.ranges.contains(&partition.range(self.placement))
+    }
+}
+
+/// An operation on a partition of the node that gets the call.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct OnPartition(pub(super) PartitionKey, pub(super) PartitionOp);
+
+impl Call for OnPartition {
+    const TIMEOUT: Duration = WRITE_TIMEOUT.saturating_add(Duration::from_secs(1));
+    type Answer = PartitionOutcome;
+
+    async fn run(self, api: &Arc<Api>) -> Result<PartitionOutcome, Problem> {
+        let Self(partition, op) = self;
+        let placement = match api.queues.placement.get() {
+            Some(placement) => *placement,
+            None => Led::read(api).await?.placement,
+        };
+        if matches!(op, PartitionOp::Declare(..) | PartitionOp::Restore(..)) {
+            super::check_release(api)?;
+            api.enforcer.introduce(&partition.tenant).await?;
+        }
+        let Some(tenant) = api.local.registry.find(&partition.tenant) else { return Ok(PartitionOutcome::Missing) };
+        let shard = partition.range(placement).index() % api.local.shards.all().len();
+        let command = |reply| AdminCommand::Store(StoreCommand::Partition(tenant, partition.id, op, reply));
+        api.local.shards.ask(shard, WRITE_TIMEOUT, command).await
+    }
+}
+
+/// Asks a node whether it serves the range of a partition.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct IsLeading(PartitionKey);
+
+impl Call for IsLeading {
+    type Answer = bool;
+
+    async fn run(self, api: &Arc<Api>) -> Result<bool, Problem> {
+        Ok(Led::read(api).await?.is_home_of(&self.0))
+    }
+}
+
+async fn find_leader(api: &Arc<Api>, partition: &PartitionKey) -> Option<Member> {
+    let ask = |member: Member| async { (api.call(&member, IsLeading(partition.clone())).await, member) };
+    let mut answers: FuturesUnordered<_> = api.peers.members().0.into_iter().map(ask).collect();
+    while let Some((answer, member)) = answers.next().await {
+        if answer == Ok(true) {
+            return Some(member);
+        }
+    }
+    None
+}
+
+/// Runs an operator's operation on whichever node leads the partition.
+pub(in crate::api) async fn operate(
+    api: &Arc<Api>,
+    partition: &PartitionKey,
+    op: PartitionOp,
+) -> Result<PartitionOutcome, Problem> {
+    let began = Instant::now();
+    while began.elapsed() < ELECTION {
+        if let Some(leader) = find_leader(api, partition).await {
+            match api.call(&leader, OnPartition(partition.clone(), op.clone())).await? {
+                PartitionOutcome::Elsewhere => {}
+                outcome => return check(outcome),
+            }
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+    Err(no_leader())
+}
+
+/// Turns refusals into problems.
+pub(super) fn check(outcome: PartitionOutcome) -> Result<PartitionOutcome, Problem> {
+    match outcome {
+        PartitionOutcome::Elsewhere => Err(no_leader()),
+        PartitionOutcome::Volatile => Err(Problem::conflict(super::NEEDS_DISK)),
+        PartitionOutcome::Full => {
+            Err(Problem::conflict("the queue's max_mib or a quota of the tenant is reached, or a disk is nearly full"))
+        }
+        outcome => Ok(outcome),
+    }
+}

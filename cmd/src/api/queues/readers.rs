@@ -1,0 +1,226 @@
+//! Which node reads a partition, and the readers of this node.
+//!
+//! The leader of a partition chooses its reader: itself if it can run the connector, and otherwise the first node that
+//! can. It repeats the choice in every round, and a reader ends when it is no longer chosen. That only keeps the nodes
+//! from competing. What makes a second reader harmless is the epoch that each reader claims from the partition.
+
+use super::catalog::Catalog;
+use super::inlet::Publisher;
+use super::partitions::{Led, OnPartition, PartitionKey};
+use super::status::Condition;
+use super::workers::WorkerSink;
+use crate::api::calls::{Call, Member};
+use crate::api::{Api, lock};
+use crate::config::queues::Definition;
+use crate::config::secrets;
+use bifro_api_types::Problem;
+use bifro_api_types::connectors::ConnectorConfig;
+use bifro_api_types::queues::QueueState;
+use bifro_connect::{Context, Deposed, Fault, Inlet, Partition, Sink};
+use bifro_core::ids::{NodeId, keyed_hash};
+use bifro_core::queue::{PartitionOp, PartitionOutcome};
+use futures_util::{StreamExt, stream};
+use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant};
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+
+/// How long a reader goes on after another node has last chosen it.
+const LEASE: Duration = Duration::from_secs(10);
+
+/// Shards for each thread that runs readers.
+const SHARDS_PER_THREAD: usize = 4;
+
+calls! { RunReader = "run_reader" }
+
+/// The parts of a reader that can have a fault.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Part {
+    Writes,
+    Target,
+    Inlet,
+}
+
+/// A partition, as a reader on this node reaches it.
+pub(super) struct Link {
+    pub(super) api: Arc<Api>,
+    pub(super) partition: PartitionKey,
+    leader: Member,
+    faults: Mutex<[Option<Fault>; 3]>,
+}
+
+impl Link {
+    /// Logs a fault when it is new, so that an outage does not fill the log.
+    pub(super) fn set_fault(&self, part: Part, fault: Option<Fault>) {
+        let (before, PartitionKey { tenant, id }) =
+            (std::mem::replace(&mut lock(&self.faults)[part as usize], fault.clone()), &self.partition);
+        let (queue, partition) = (&id.queue, id.share.index);
+        let text = |fault: &Option<Fault>| fault.as_ref().map(Fault::to_string);
+        match (text(&before), text(&fault), &fault) {
+            (before, now, _) if before == now => {}
+            (_, None, _) => tracing::info!(tenant, queue, partition, "the queue is delivered again"),
+            (_, problem, Some(Fault::Standing(_))) => {
+                tracing::error!(tenant, queue, partition, problem, "the queue is held until this is repaired");
+            }
+            (_, problem, _) => tracing::warn!(tenant, queue, partition, problem, "delivery has failed, and is retried"),
+        }
+    }
+
+    fn condition(&self) -> Condition {
+        let state_of = |fault: &Fault| match fault {
+            Fault::Standing(_) => QueueState::Held,
+            _ => QueueState::Retrying,
+        };
+        let worst = lock(&self.faults).iter().flatten().map(|fault| (state_of(fault), fault.to_string())).max();
+        let (state, problem) = worst.unzip();
+        Condition { reader: Some(self.api.local.node().0), state: state.unwrap_or_default(), problem }
+    }
+}
+
+impl Partition for Link {
+    async fn run(&self, op: PartitionOp) -> Option<PartitionOutcome> {
+        self.api.call(&self.leader, OnPartition(self.partition.clone(), op)).await.ok()
+    }
+
+    fn report(&self, fault: Option<Fault>) {
+        self.set_fault(Part::Writes, fault);
+    }
+}
+
+struct Reader {
+    link: Arc<Link>,
+    definition: Definition,
+    chosen_at: Instant,
+    task: JoinHandle<Result<(), Deposed>>,
+}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// The readers of this node, and their threads.
+#[derive(Default)]
+pub(super) struct Readers {
+    running: Mutex<HashMap<PartitionKey, Reader>>,
+    runtime: OnceLock<Handle>,
+}
+
+impl Readers {
+    /// The threads start with the first reader, and end with the process.
+    pub(super) fn runtime(&self, api: &Api) -> &Handle {
+        self.runtime.get_or_init(|| {
+            let mut builder = tokio::runtime::Builder::new_multi_thread();
+            builder.worker_threads(api.local.shards.all().len().div_ceil(SHARDS_PER_THREAD)).thread_name("connector");
+            Box::leak(Box::new(builder.enable_all().build().expect("a thread can be started"))).handle().clone()
+        })
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        lock(&self.running).is_empty()
+    }
+
+    pub(super) fn stop(&self) {
+        lock(&self.running).clear();
+    }
+}
+
+fn open(link: &Arc<Link>, epoch: u64, config: &ConnectorConfig) -> Result<Box<dyn Sink>, Fault> {
+    let target = secrets::check_revealed(config).and_then(|()| bifro_connect::target(config));
+    let target = target.map_err(|error| Fault::Standing(error.to_string()))?;
+    let brings_in = link.partition.id.share.index == 0 && !config.incoming.is_empty();
+    let inlet = brings_in.then(|| Arc::new(Publisher::new(link.clone(), epoch)) as Arc<dyn Inlet>);
+    let cluster = link.api.queues.placement.get().map_or(0, |placement| keyed_hash(placement.seed, &[b"connectors"]));
+    let link = link.clone();
+    Ok(target.open(Context { cluster, inlet, report: Arc::new(move |fault| link.set_fault(Part::Target, fault)) }))
+}
+
+async fn read(link: Arc<Link>, definition: Definition) -> Result<(), Deposed> {
+    let epoch = bifro_connect::claim(&*link).await?;
+    let sink = match definition.connector() {
+        Some(config) => open(&link, epoch, config),
+        None => Ok(Box::new(WorkerSink::new(link.clone())) as _),
+    };
+    match sink {
+        Ok(mut sink) => bifro_connect::read(&*link, epoch, &mut *sink).await.map(|never| match never {}),
+        Err(fault) => {
+            link.report(Some(fault));
+            std::future::pending().await
+        }
+    }
+}
+
+/// The leader of a partition chooses a node as its reader. The answer is `None` if the node cannot read it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct RunReader {
+    partition: PartitionKey,
+    leader: u64,
+}
+
+impl Call for RunReader {
+    const TIMEOUT: Duration = Duration::from_secs(2);
+    type Answer = Option<Condition>;
+
+    async fn run(self, api: &Arc<Api>) -> Result<Option<Condition>, Problem> {
+        let Some(definition) = super::own_definition(api, &self.partition.queue()) else { return Ok(None) };
+        let (readers, leader) = (&api.queues.readers, NodeId(self.leader));
+        let mut running = lock(&readers.running);
+        if let Some(reader) = running.get_mut(&self.partition)
+            && (reader.link.leader.id, &reader.definition) == (leader, &definition)
+            && !reader.task.is_finished()
+        {
+            reader.chosen_at = Instant::now();
+            return Ok(Some(reader.link.condition()));
+        }
+        let Some(leader) = api.peers.members().0.into_iter().find(|member| member.id == leader) else {
+            return Ok(None);
+        };
+        let link =
+            Arc::new(Link { api: api.clone(), partition: self.partition.clone(), leader, faults: Mutex::default() });
+        running.remove(&self.partition);
+        let (task, condition) = (readers.runtime(api).spawn(read(link.clone(), definition.clone())), link.condition());
+        running.insert(self.partition, Reader { link, definition, chosen_at: Instant::now(), task });
+        Ok(Some(condition))
+    }
+}
+
+/// Asks the reader of the last round first. If that fails, it asks this node, and then the others in an order that
+/// spreads the partitions over them.
+async fn choose(api: &Arc<Api>, catalog: &Catalog, partition: &PartitionKey, mut members: Vec<&Member>) -> Condition {
+    let key = partition.queue();
+    match catalog.get(&key).map(|declared| declared.definition.connector()) {
+        Some(Some(connector)) if connector.paused => return Condition::idle(QueueState::Paused, None),
+        Some(Some(_)) => {}
+        Some(None) if !api.queues.workers.of(&key).is_empty() => members.retain(|member| member.remote.is_none()),
+        Some(None) | None => return Condition::idle(QueueState::Waiting, None),
+    }
+    let (before, name) =
+        (lock(&api.queues.conditions).get(partition).and_then(|it| it.reader), partition.id.to_string());
+    let rank = |member: &Member| keyed_hash(member.id.0, &[key.tenant.as_bytes(), name.as_bytes()]);
+    members.sort_by_cached_key(|member| (member.remote.is_some(), Some(member.id.0) != before, rank(member)));
+    for member in members {
+        let call = RunReader { partition: partition.clone(), leader: api.local.node().0 };
+        if let Ok(Some(condition)) = api.call(member, call).await {
+            return condition;
+        }
+    }
+    let problem = "no live node can run the connector: one needs roles.connector, and the connector in its file";
+    Condition::idle(QueueState::Held, Some(problem.to_owned()))
+}
+
+/// One round: chooses the readers of the partitions that this node leads, and ends readers that were not chosen.
+pub(super) async fn run(api: &Arc<Api>, catalog: &Catalog, led: &Led) {
+    let (began, members) = (Instant::now(), api.peers.members().0);
+    let choice = async |key: &PartitionKey| (key.clone(), choose(api, catalog, key, members.iter().collect()).await);
+    let choices: Vec<_> = led.partitions.keys().map(choice).collect();
+    let conditions = stream::iter(choices).buffer_unordered(super::upkeep::AT_ONCE).collect().await;
+    *lock(&api.queues.conditions) = conditions;
+    lock(&api.queues.readers.running).retain(|partition, reader| {
+        let is_current = super::own_definition(api, &partition.queue()).as_ref() == Some(&reader.definition);
+        let is_remote = reader.link.leader.remote.is_some();
+        is_current && (reader.chosen_at >= began || is_remote && reader.chosen_at.elapsed() < LEASE)
+    });
+}

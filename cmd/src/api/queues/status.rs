@@ -1,0 +1,156 @@
+//! What operators see of queues.
+
+use super::QueueKey;
+use super::catalog::Declared;
+use super::partitions::{Led, PartitionKey};
+use crate::api::calls::Call;
+use crate::api::{Api, clock, lock};
+use bifro_api_types::queues::{DeclaredIn, Queue, QueuePartition, QueueState};
+use bifro_api_types::{Problem, Timestamp, Unanswered};
+use bifro_core::ids::NodeId;
+use bifro_core::queue::{PartitionReport, Position};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+calls! { ReportPartitions = "report_partitions" }
+
+/// How the reader of a partition is doing.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Condition {
+    pub(super) reader: Option<u64>,
+    pub(super) state: QueueState,
+    pub(super) problem: Option<String>,
+}
+
+impl Condition {
+    /// Without a reader.
+    pub(super) const fn idle(state: QueueState, problem: Option<String>) -> Self {
+        Self { reader: None, state, problem }
+    }
+}
+
+/// A partition, as its leader reports it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Status {
+    pub(in crate::api) key: PartitionKey,
+    pub(crate) shown: QueuePartition,
+    /// The ends of the backlog and of the dead letters.
+    pub(in crate::api) tails: [Position; 2],
+}
+
+impl Status {
+    pub(super) fn of(api: &Api, key: &PartitionKey, report: &PartitionReport) -> Self {
+        let condition = lock(&api.queues.conditions).get(key).cloned();
+        let Condition { reader, state, problem } = condition.unwrap_or(Condition::idle(QueueState::Waiting, None));
+        let PartitionReport { backlog, dead_letters, dropped, refused, .. } = *report;
+        let shown = QueuePartition {
+            index: key.id.share.index,
+            node: api.local.node().to_string(),
+            reader: reader.map(|node| NodeId(node).to_string()),
+            state,
+            problem,
+            messages: backlog.messages(),
+            bytes: backlog.bytes(),
+            bytes_max: report.terms.bytes_max,
+            oldest_at: (backlog.messages() > 0).then_some(Timestamp(backlog.oldest_at_us / 1_000)),
+            dead_letters: dead_letters.messages(),
+            received: backlog.tail.messages,
+            dropped,
+            refused,
+        };
+        Self { key: key.clone(), shown, tails: [backlog.tail, dead_letters.tail] }
+    }
+
+    /// Its tenant and its queue.
+    pub(crate) fn names(&self) -> (&str, &str) {
+        (&self.key.tenant, &self.key.id.queue)
+    }
+
+    /// The age of the oldest message.
+    pub(crate) fn lag_ms(&self) -> u64 {
+        self.shown.oldest_at.map_or(0, |at| clock::now().since(at).as_millis() as u64)
+    }
+}
+
+/// Asks a node for the partitions that it leads: of one tenant or all, and of one queue or all.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct ReportPartitions(Option<String>, Option<String>);
+
+impl ReportPartitions {
+    fn has(&self, tenant: &str, name: &str) -> bool {
+        self.0.as_ref().is_none_or(|only| only == tenant) && self.1.as_ref().is_none_or(|only| only == name)
+    }
+}
+
+impl Call for ReportPartitions {
+    type Answer = Vec<Status>;
+
+    async fn run(self, api: &Arc<Api>) -> Result<Vec<Status>, Problem> {
+        let led = Led::read(api).await?;
+        let selected = led.partitions.iter().filter(|(key, _)| self.has(&key.tenant, &key.id.queue));
+        Ok(selected.map(|(key, report)| Status::of(api, key, report)).collect())
+    }
+}
+
+/// The queues that are declared or have a partition.
+#[derive(Debug)]
+pub(in crate::api) struct Survey {
+    pub(in crate::api) queues: BTreeMap<QueueKey, Vec<Status>>,
+    pub(in crate::api) unanswered: Vec<Unanswered>,
+}
+
+pub(in crate::api) async fn survey(api: &Arc<Api>, tenant: Option<String>, name: Option<String>) -> Survey {
+    let (call, catalog) = (ReportPartitions(tenant, name), super::catalog(api));
+    let declared = catalog.declared().map(|(key, _)| key).filter(|key| call.has(&key.tenant, &key.name));
+    let mut queues: BTreeMap<_, _> = declared.map(|key| (key.clone(), Vec::new())).collect();
+    let (nodes, mut unanswered) = api.call_all(call).await.split();
+    // A deposed leader may not know yet. It has received no more than its successor.
+    let mut all: Vec<_> = nodes.flatten().collect();
+    all.sort_by(|one, other| (&one.key, other.tails).cmp(&(&other.key, one.tails)));
+    all.dedup_by(|one, other| one.key == other.key);
+    all.into_iter().for_each(|status| queues.entry(status.key.queue()).or_default().push(status));
+    unanswered.retain(|silent| !silent.older_release);
+    Survey { queues, unanswered }
+}
+
+/// Why the partitions of a declared queue are not all there.
+pub(in crate::api) fn incomplete(api: &Api, declared: &Declared, partitions: &[Status]) -> Option<String> {
+    let found = partitions.iter().filter(|status| declared.shape.has(status.key.id.share)).count();
+    let missing = usize::from(declared.shape.first.partitions).checked_sub(found).filter(|&missing| missing > 0)?;
+    Some(super::check_release(api).map_or_else(
+        |problem| problem.detail,
+        |()| format!("{missing} partitions have no leader, or are not made yet: see `bifroctl range list`"),
+    ))
+}
+
+pub(in crate::api) fn show(api: &Api, key: &QueueKey, partitions: &[Status], unanswered: &[Unanswered]) -> Queue {
+    let catalog = super::catalog(api);
+    let (declared, shown) = (catalog.get(key), partitions.iter().map(|status| &status.shown));
+    let sum = |of: fn(&QueuePartition) -> u64| shown.clone().map(of).sum();
+    let missing =
+        declared.and_then(|it| incomplete(api, it, partitions)).map(|why| (QueueState::Unavailable, Some(why)));
+    let worst = shown.clone().map(|partition| (partition.state, partition.problem.clone())).chain(missing).max();
+    let (state, problem) = worst.unwrap_or_default();
+    let percent = |partition: &QueuePartition| (100 * partition.bytes).checked_div(partition.bytes_max);
+    Queue {
+        tenant: key.tenant.clone(),
+        name: key.name.clone(),
+        declared_in: declared.map_or(DeclaredIn::Nowhere, |declared| declared.declared_in),
+        config: declared.map(|declared| declared.shape.config.clone()),
+        connector: declared.and_then(|declared| declared.definition.connector()).map(|connector| connector.kind),
+        state,
+        problem,
+        messages: sum(|partition| partition.messages),
+        bytes: sum(|partition| partition.bytes),
+        full_percent: shown.clone().filter_map(percent).max().unwrap_or(0).min(100) as u32,
+        lag_ms: partitions.iter().map(Status::lag_ms).max().unwrap_or(0),
+        dead_letters: sum(|partition| partition.dead_letters),
+        received: sum(|partition| partition.received),
+        dropped: sum(|partition| partition.dropped),
+        refused: sum(|partition| partition.refused),
+        workers: api.queues.workers.of(key).len(),
+        partitions: shown.clone().cloned().collect(),
+        unanswered: unanswered.to_vec(),
+    }
+}

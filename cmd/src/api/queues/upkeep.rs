@@ -1,0 +1,125 @@
+//! Makes the partitions that this node leads agree with the catalog.
+//!
+//! Nothing here deletes a message. A partition that is no longer declared is closed, its reader empties it, and then it
+//! is pruned.
+
+use super::QueueKey;
+use super::catalog::{Catalog, Known};
+use super::partitions::{Led, OnPartition, PartitionKey, check};
+use crate::api::Api;
+use crate::api::calls::Call;
+use crate::api::walk::{RETRY_PAUSE, no_leader};
+use bifro_api_types::Problem;
+use bifro_core::queue::{PartitionOp, PartitionReport, Terms};
+use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long a start or a request waits until a queue has all its partitions.
+const DECLARATION_WAIT: Duration = Duration::from_secs(6);
+
+/// Operations that are under way at one time.
+pub(super) const AT_ONCE: usize = 64;
+
+calls! { DeclareQueue = "declare_queue" }
+
+/// The partitions of a queue that belong here, with their terms.
+fn wanted<'a>(known: &'a Known, led: &'a Led) -> impl Iterator<Item = (PartitionKey, Terms)> {
+    known.declared.iter().flat_map(move |declared| {
+        let partitions =
+            declared.shape.partitions().map(|id| PartitionKey { tenant: declared.shape.tenant.clone(), id });
+        let terms = || Terms { revision: known.revision, ..declared.shape.terms.clone() };
+        partitions.filter(|partition| led.is_home_of(partition)).map(move |partition| (partition, terms()))
+    })
+}
+
+async fn declare(api: &Arc<Api>, partition: PartitionKey, terms: Terms) -> Result<(), Problem> {
+    let op = PartitionOp::Declare(terms, super::random());
+    OnPartition(partition, op).run(api).await.and_then(check).map(drop)
+}
+
+/// Declares the partitions of a queue that a node leads, if it knows this revision. It answers with their indexes.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct DeclareQueue(QueueKey, u64);
+
+impl Call for DeclareQueue {
+    const IS_SERVED_EARLY: bool = true;
+    type Answer = Vec<u8>;
+
+    async fn run(self, api: &Arc<Api>) -> Result<Vec<u8>, Problem> {
+        let catalog = super::catalog(api);
+        super::install_hooks(api, &catalog).await;
+        let Some(known) = catalog.queues.get(&self.0).filter(|known| known.revision >= self.1) else {
+            return Ok(Vec::new());
+        };
+        let declare = async |(partition, terms): (PartitionKey, Terms)| {
+            // The second declaration removes old filters, now that the new ones are in place.
+            declare(api, partition.clone(), terms.clone()).await?;
+            declare(api, partition.clone(), terms).await.map(|()| partition.id.share.index)
+        };
+        let led = Led::read(api).await?;
+        let declared = join_all(Vec::from_iter(wanted(known, &led).map(declare))).await;
+        api.queues.wake.notify_one();
+        declared.into_iter().collect()
+    }
+}
+
+/// Returns when all partitions of a queue have its terms, so that it gets every message from now on.
+pub(in crate::api) async fn establish(api: &Arc<Api>, key: &QueueKey) -> Result<(), Problem> {
+    let (catalog, began, mut done) = (super::catalog(api), Instant::now(), BTreeSet::new());
+    let Some(Known { declared: Some(declared), revision, .. }) = catalog.queues.get(key) else { return Ok(()) };
+    loop {
+        let members = api.peers.members().0;
+        let calls = members.iter().map(|member| api.call(member, DeclareQueue(key.clone(), *revision)));
+        let mut problem = no_leader();
+        for answer in join_all(Vec::from_iter(calls)).await {
+            match answer {
+                Ok(indexes) => done.extend(indexes),
+                Err(refusal) if refusal.is_temporary() => problem = refusal,
+                Err(refusal) => return Err(refusal),
+            }
+        }
+        if done.len() == usize::from(declared.shape.first.partitions) {
+            return Ok(());
+        }
+        if began.elapsed() >= DECLARATION_WAIT {
+            return Err(problem);
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Closes or prunes a partition that its queue no longer has. That needs evidence, because this node may merely lack a
+/// record.
+async fn retire(api: &Arc<Api>, catalog: &Catalog, partition: &PartitionKey, report: &PartitionReport) {
+    let (key, is_closed) = (partition.queue(), report.terms.filters.is_empty());
+    let Some(known) = catalog.queues.get(&key).filter(|known| known.revision >= report.terms.revision) else { return };
+    let op = match &known.declared {
+        Some(declared) if declared.shape.has(partition.id.share) => return,
+        _ if is_closed && report.backlog.messages() + report.dead_letters.messages() > 0 => return,
+        _ if is_closed => PartitionOp::Prune,
+        // The partitions of the new layout take over first.
+        _ if establish(api, &key).await.is_ok() => PartitionOp::Close,
+        _ => return,
+    };
+    // It is tried again in the next round.
+    let _ = OnPartition(partition.clone(), op).run(api).await;
+}
+
+/// One round. Returns whether it has declared a partition.
+pub(super) async fn run(api: &Arc<Api>, catalog: &Catalog, led: &Led) -> bool {
+    let is_due = |(partition, terms): &(PartitionKey, Terms)| {
+        led.partitions
+            .get(partition)
+            .is_none_or(|report| report.terms.revision <= terms.revision && report.terms != *terms)
+    };
+    let due = catalog.queues.values().flat_map(|known| wanted(known, led)).filter(is_due);
+    let declarations: Vec<_> = due.map(|(partition, terms)| declare(api, partition, terms)).collect();
+    let outcomes: Vec<_> = stream::iter(declarations).buffer_unordered(AT_ONCE).collect().await;
+    let retirements: Vec<_> = led.partitions.iter().map(|(key, report)| retire(api, catalog, key, report)).collect();
+    stream::iter(retirements).buffer_unordered(AT_ONCE).count().await;
+    outcomes.iter().any(Result::is_ok)
+}

@@ -1,0 +1,170 @@
+//! Connectors: declare, list, try and delete them.
+
+use super::queues::{declare, delete, find, invalid, missing, named, page, read};
+use super::{Answer, Route, serve};
+use crate::api::access::Permissions;
+use crate::api::calls::Call;
+use crate::api::queues::{self, QueueKey, status};
+use crate::api::{Api, clock, message};
+use crate::config::queues::Definition;
+use crate::config::secrets;
+use bifro_api_types::connectors::{Connector, ConnectorConfig, ConnectorTrial, TrialResult, route};
+use bifro_api_types::keys::Principal;
+use bifro_api_types::queues::{DeclaredIn, Queue, QueueDeletion, QueueName, QueuesQuery};
+use bifro_api_types::request::{Body, Paged, Query};
+use bifro_api_types::{Changed, Page, Problem};
+use bifro_core::queue::{Entries, Entry, LogKind, Position};
+use bifro_net::broker::TenantPolicy;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a trial waits for the target. The HTTP connection has a little longer.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
+
+calls! { TryConnector = "try_connector" }
+
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        serve(route::ListConnectors, list_connectors),
+        serve(route::ShowConnector, show_connector),
+        serve(route::SetConnector, set_connector),
+        serve(route::DeleteConnector, delete_connector),
+        serve(route::TestConnector, test_connector),
+    ]
+}
+
+/// As it is declared: without secrets if that is in a file.
+pub(super) fn declared(api: &Api, key: &QueueKey) -> Option<ConnectorConfig> {
+    queues::catalog(api).get(key)?.definition.connector().cloned()
+}
+
+fn shown(api: &Api, key: &QueueKey, queue: Queue) -> Option<Connector> {
+    Some(Connector { config: secrets::hide(&declared(api, key)?), queue })
+}
+
+async fn list_connectors(
+    api: Arc<Api>,
+    who: Principal,
+    Paged(query, paging): Paged<QueuesQuery>,
+) -> Answer<Page<Connector>> {
+    page(&api, who.checked_scope(query.tenant)?, &paging, |key, queue| shown(&api, key, queue)).await
+}
+
+async fn show_connector(api: Arc<Api>, who: Principal, Query(query): Query<QueueName>) -> Answer<Connector> {
+    let key = named(&who, query.tenant, query.name)?;
+    declared(&api, &key).ok_or_else(|| missing("connector", &key))?;
+    let (partitions, unanswered) = find(&api, &key).await?;
+    shown(&api, &key, status::show(&api, &key, &partitions, &unanswered)).ok_or_else(|| missing("connector", &key))
+}
+
+/// Fills in the tenant, and the secrets that are sent as they were shown.
+fn complete(api: &Api, who: &Principal, mut config: ConnectorConfig) -> Answer<ConnectorConfig> {
+    let key = named(who, config.tenant.take(), config.name.clone())?;
+    if let Some(before) = declared(api, &key) {
+        secrets::reveal(&mut config, &before);
+    }
+    secrets::check_revealed(&config).map_err(invalid)?;
+    Ok(ConnectorConfig { tenant: Some(key.tenant), ..config })
+}
+
+async fn set_connector(api: Arc<Api>, who: Principal, Body(config): Body<ConnectorConfig>) -> Answer<Changed> {
+    declare(&api, &who, Definition::Connector(complete(&api, &who, config)?.into())).await
+}
+
+async fn delete_connector(api: Arc<Api>, who: Principal, Query(query): Query<QueueDeletion>) -> Answer<Changed> {
+    let key = named(&who, query.tenant, query.name)?;
+    // What is left of a connector that is no longer declared may be deleted too.
+    if queues::catalog(&api).get(&key).is_some_and(|declared| declared.definition.connector().is_none()) {
+        return Err(missing("connector", &key));
+    }
+    delete(&api, &who, &key, query.force).await
+}
+
+/// Tries a configuration, or else the connector in the node's file. The answer is `None` if the node cannot run it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct TryConnector {
+    key: QueueKey,
+    config: Option<ConnectorConfig>,
+    sample: Entries,
+}
+
+impl Call for TryConnector {
+    const TIMEOUT: Duration = PROBE_TIMEOUT.saturating_add(Duration::from_secs(1));
+    type Answer = Option<TrialResult>;
+
+    async fn run(self, api: &Arc<Api>) -> Result<Option<TrialResult>, Problem> {
+        let config = self.config.or_else(|| queues::own_file(api, &self.key)?.connector().cloned());
+        let Some(config) = config.filter(|_| api.queues.runs_connectors) else { return Ok(None) };
+        let target = secrets::check_revealed(&config).and_then(|()| bifro_connect::target(&config)).map_err(invalid)?;
+        let sample = self.sample.iter().next().map(|entry| target.sample(&entry));
+        let probe = async move {
+            match tokio::time::timeout(PROBE_TIMEOUT, target.probe()).await {
+                Ok(outcome) => outcome.err().map(|fault| fault.to_string()),
+                Err(_) => Some(format!("the target has not answered within {} s", PROBE_TIMEOUT.as_secs())),
+            }
+        };
+        Ok(Some(TrialResult {
+            node: api.local.node().to_string(),
+            target_problem: queues::on_connector_thread(api, probe).await?,
+            sample_problem: sample.clone().and_then(Result::err),
+            sample: sample.and_then(Result::ok),
+        }))
+    }
+}
+
+/// The first entry of the backlog, if it can be read.
+async fn first_entry(api: &Arc<Api>, key: &QueueKey) -> Option<Entries> {
+    let partition = find(api, key).await.ok()?.0.into_iter().find(|status| status.shown.messages > 0)?;
+    let batch = read(api, &partition.key, LogKind::Backlog, Position::default()).await.ok()??;
+    Some(batch.iter().take(1).map(|(entry, _)| entry).collect())
+}
+
+fn made_up(entry: Entry<'_>) -> Entry<'_> {
+    Entry { received_at_us: clock::now().0 * 1_000, client_id: "sample-device", ..entry }
+}
+
+async fn test_connector(api: Arc<Api>, who: Principal, Body(trial): Body<ConnectorTrial>) -> Answer<TrialResult> {
+    let (key, config, is_in_file) = match (trial.connector, trial.config) {
+        (None, Some(config)) => {
+            let config = complete(&api, &who, config)?;
+            (QueueKey::of(&Definition::Connector(config.clone().into()).check().map_err(invalid)?), config, false)
+        }
+        (Some(name), None) => {
+            let key = named(&who, name.tenant, name.name)?;
+            let is_in_file = queues::catalog(&api).get(&key).is_some_and(|it| it.declared_in == DeclaredIn::File);
+            let config = declared(&api, &key).ok_or_else(|| missing("connector", &key))?;
+            (key, config, is_in_file)
+        }
+        _ => return Err(Problem::invalid("connector", "give either connector or config")),
+    };
+    let sample = match trial.message {
+        Some(new) => {
+            let message = message::build(new, &api.local.policies.policy(&key.tenant).0, api.local.clock.now());
+            let message = message.map_err(|problem| problem.within("message"))?;
+            let view = message.view();
+            let entry = Entry::new(view.topic, view.payload);
+            Entries::from_iter([made_up(Entry {
+                properties: view.properties,
+                qos: view.qos,
+                retain: view.retain,
+                ..entry
+            })])
+        }
+        None => first_entry(&api, &key).await.unwrap_or_else(|| {
+            let topic = config.filters.first().map(|filter| filter.replace(['+', '#'], "sample"));
+            topic.iter().map(|topic| made_up(Entry::new(topic, br#"{"value":21.5}"#))).collect()
+        }),
+    };
+    let (call, mut members) =
+        (TryConnector { key, config: (!is_in_file).then_some(config), sample }, api.peers.members().0);
+    members.sort_by_key(|member| member.remote.is_some());
+    for member in members {
+        if let Some(result) = api.call(&member, call.clone()).await? {
+            return Ok(result);
+        }
+    }
+    Err(Problem::conflict(
+        "no live node can run the connector: one needs roles.connector, and the connector in its file",
+    ))
+}

@@ -1,0 +1,110 @@
+//! The part of backups that has queues: what the API has declared, and the entries of all partitions.
+//!
+//! Entries keep their ids. So a target that stores its position skips those that it has written since the backup.
+
+use super::queues::read;
+use super::{Answer, connectors};
+use crate::api::Api;
+use crate::api::queues::catalog::{BY_API, RECORDS, without_secrets};
+use crate::api::queues::status::{self, survey};
+use crate::api::queues::{self, PartitionKey, QueueKey, operate};
+use crate::config::queues::Definition;
+use crate::config::secrets;
+use crate::directory::Record;
+use bifro_api_types::Problem;
+use bifro_api_types::backup::{Entry, QueuedEntries};
+use bifro_core::queue::{LogKind, PartitionId, PartitionOp, Position};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+/// Declarations on one page.
+const DECLARATIONS_PER_PAGE: usize = 200;
+
+/// Where a backup goes on in a log, and where that log ended when the backup reached it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct LogOffset {
+    partition: PartitionKey,
+    kind: LogKind,
+    from: Position,
+    end: Position,
+}
+
+/// A page of what the API has declared, without secrets, and the queue at which the next page begins.
+pub(super) fn export_declarations(api: &Api, from: &QueueKey, only: Option<&str>) -> (Vec<Entry>, Option<QueueKey>) {
+    let catalog = queues::catalog(api);
+    let keys =
+        catalog.queues.range(from..).map(|(key, _)| key).filter(|key| only.is_none_or(|only| key.tenant == only));
+    let mut declared = keys.filter_map(|key| Some((key, api.directory.get::<Definition>(&key.record(BY_API))?)));
+    let entry = |(key, definition): (&QueueKey, _)| Entry::Record {
+        key: key.record(BY_API),
+        value: json!(without_secrets(&definition)),
+        forget_at: None,
+    };
+    let entries = declared.by_ref().take(DECLARATIONS_PER_PAGE).map(entry).collect();
+    (entries, declared.next().map(|(key, _)| key.clone()))
+}
+
+/// The first log behind `after` that has entries.
+async fn next_log(api: &Arc<Api>, after: Option<LogOffset>, only: Option<&str>) -> Answer<Option<LogOffset>> {
+    let (found, catalog) = (survey(api, only.map(str::to_owned), None).await.queues, queues::catalog(api));
+    // While a node has an older release, there are no partitions.
+    let incomplete = |(key, partitions): (_, &Vec<_>)| status::incomplete(api, catalog.get(key)?, partitions);
+    if let Some(why) = found.iter().find_map(incomplete).filter(|_| queues::check_release(api).is_ok()) {
+        return Err(Problem::unavailable(why));
+    }
+    let logs = found.into_values().flatten().flat_map(|status| {
+        let counts = [(LogKind::Backlog, status.shown.messages), (LogKind::DeadLetters, status.shown.dead_letters)];
+        counts.into_iter().filter(|(_, count)| *count > 0).map(move |(kind, _)| {
+            let (partition, end) = (status.key.clone(), status.tails[kind as usize]);
+            LogOffset { partition, kind, from: Position::default(), end }
+        })
+    });
+    let place = |log: &LogOffset| (log.partition.clone(), log.kind as usize);
+    Ok(logs.filter(|log| Some(place(log)) > after.as_ref().map(place)).min_by_key(place))
+}
+
+/// A page of entries, and where the backup goes on. It begins with `None`.
+pub(super) async fn export_entries(
+    api: &Arc<Api>,
+    offset: Option<LogOffset>,
+    only: Option<&str>,
+) -> Answer<(Vec<Entry>, Option<LogOffset>)> {
+    if let Some(log) = offset.clone().filter(|log| log.from.messages < log.end.messages)
+        && let Some(batch) = read(api, &log.partition, log.kind, log.from).await?
+    {
+        let (mut from, PartitionKey { tenant, id }) = (batch.from, &log.partition);
+        let entries = batch.iter().inspect(|(_, behind)| from = *behind).map(|(entry, _)| entry).collect();
+        let (tenant, partition, count) = (tenant.clone(), id.to_string(), from.messages - batch.from.messages);
+        let entry = Entry::Queue(QueuedEntries { tenant, partition, log: log.kind, count, entries });
+        return Ok((vec![entry], Some(LogOffset { from, ..log })));
+    }
+    Ok((Vec::new(), next_log(api, offset, only).await?))
+}
+
+pub(super) fn is_declaration(record: &str) -> bool {
+    record.starts_with(RECORDS)
+}
+
+/// The record that restores a declaration. A connector that exists keeps its secrets.
+pub(super) fn restored_declaration(api: &Api, record: String, value: &Value) -> Answer<Record> {
+    let mut definition =
+        Definition::deserialize(value).map_err(|error| Problem::invalid("value", error.to_string()))?;
+    let key = QueueKey::of(&definition.shape().map_err(|error| super::queues::invalid(error).within("value"))?);
+    if key.record(BY_API) != record {
+        return Err(Problem::invalid("key", "this is not the key of the queue in the value"));
+    }
+    queues::check_release(api)?;
+    if let (Definition::Connector(config), Some(before)) = (&mut definition, connectors::declared(api, &key)) {
+        secrets::reveal(config, &before);
+    }
+    Ok(Record::new(record, &definition, None))
+}
+
+pub(super) async fn restore_entries(api: &Arc<Api>, queued: QueuedEntries) -> Answer<()> {
+    let QueuedEntries { tenant, partition, log, entries, .. } = queued;
+    let id =
+        PartitionId::parse(&partition).ok_or_else(|| Problem::invalid("partition", "there is no such partition"))?;
+    bifro_core::tenant::check_name(&tenant).map_err(|problem| Problem::invalid("tenant", problem))?;
+    operate(api, &PartitionKey { tenant, id }, PartitionOp::Restore(log, entries, queues::random())).await.map(drop)
+}

@@ -1,0 +1,94 @@
+//! Keeps the secrets of a connector out of everything that shows its configuration.
+
+use bifro_api_types::connectors::ConnectorConfig;
+use bifro_connect::ConfigError;
+
+/// Stands for a secret.
+const HIDDEN: &str = "********";
+
+/// Hides the password and the query. A password may contain any character, so it ends at the last `@`.
+fn hide_in_url(url: &str) -> String {
+    let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
+    let (credentials, place) = match rest.rsplit_once('@') {
+        Some((credentials, _)) if credentials.contains('?') => return format!("{scheme}://{HIDDEN}"),
+        Some((credentials, place)) => match credentials.split_once(':') {
+            Some((user, _)) => (format!("{user}:{HIDDEN}@"), place),
+            // A web service may take a token as the user.
+            None if scheme.starts_with("http") => (format!("{HIDDEN}@"), place),
+            None => (format!("{credentials}@"), place),
+        },
+        None => (String::new(), rest),
+    };
+    match place.split_once('?') {
+        Some((path, query)) if !query.split('&').all(|pair| pair.starts_with("sslmode=")) => {
+            format!("{scheme}://{credentials}{path}?{HIDDEN}")
+        }
+        _ => format!("{scheme}://{credentials}{place}"),
+    }
+}
+
+/// A copy to show.
+pub(crate) fn hide(config: &ConnectorConfig) -> ConnectorConfig {
+    let mut shown = ConnectorConfig { url: hide_in_url(&config.url), ..config.clone() };
+    let secrets = shown.password.iter_mut().chain(&mut shown.secret).chain(shown.headers.values_mut());
+    secrets.for_each(|secret| HIDDEN.clone_into(secret));
+    shown
+}
+
+/// Puts back the secrets that are sent as they were shown.
+pub(crate) fn reveal(config: &mut ConnectorConfig, before: &ConnectorConfig) {
+    if config.url == hide_in_url(&before.url) {
+        config.url.clone_from(&before.url);
+    }
+    let headers = config.headers.iter_mut().map(|(name, value)| (Some(value), before.headers.get(name)));
+    let others =
+        [(config.password.as_mut(), before.password.as_ref()), (config.secret.as_mut(), before.secret.as_ref())];
+    for (secret, before) in headers.chain(others).filter_map(|(secret, before)| secret.zip(before)) {
+        if secret == HIDDEN {
+            secret.clone_from(before);
+        }
+    }
+}
+
+/// Refuses a configuration that still has a hidden secret, as one from a backup does.
+pub(crate) fn check_revealed(config: &ConnectorConfig) -> Result<(), ConfigError> {
+    let headers = config.headers.values().map(|value| ("headers", Some(value)));
+    let others =
+        [("url", Some(&config.url)), ("password", config.password.as_ref()), ("secret", config.secret.as_ref())];
+    match headers.chain(others).find(|(_, value)| value.is_some_and(|value| value.contains(HIDDEN))) {
+        Some((key, _)) => Err(ConfigError::new(key, format!("it has {HIDDEN} in place of its secret: set it again"))),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn urls_show_no_secret() {
+        for (url, shown) in [
+            ("postgres://app:p@ss/w:d@db/x?sslmode=require", "postgres://app:********@db/x?sslmode=require"),
+            ("postgres://app@db/x?password=p", "postgres://app@db/x?********"),
+            ("https://token@host/in", "https://********@host/in"),
+            ("https://host/in?token=a@b", "https://********"),
+            ("kafka://a:9092,b:9092", "kafka://a:9092,b:9092"),
+        ] {
+            assert_eq!(hide_in_url(url), shown);
+        }
+    }
+
+    #[test]
+    fn what_was_shown_can_be_sent_back() {
+        let config = ConnectorConfig {
+            url: "https://u:p@host/in".into(),
+            secret: Some("s".into()),
+            headers: [("a".into(), "b".into())].into(),
+            ..ConnectorConfig::default()
+        };
+        let mut shown = hide(&config);
+        assert_eq!(check_revealed(&shown).map_err(|error| error.key), Err("headers".to_owned()));
+        reveal(&mut shown, &config);
+        assert_eq!((check_revealed(&shown), shown), (Ok(()), config));
+    }
+}

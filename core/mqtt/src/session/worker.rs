@@ -1,0 +1,46 @@
+//! A session as the worker of a queue.
+//!
+//! A queue's messages travel like those of an inbox, but with a [ticket](InboxSeq::is_ticket) as their sequence number.
+//! So the session never drops one for lack of room, commits each when the client has it, and keeps none at its end.
+
+use super::exchange::Delivery;
+use super::{Cx, Outbox, Session};
+use crate::codec::Fanout;
+use alloc::sync::Arc;
+use bifro_core::ids::InboxSeq;
+use bifro_core::message::{Message, QoS};
+use bifro_core::plugin::Verdict;
+use bifro_core::queue::WORKER_PREFIX;
+
+impl Session {
+    /// The names of the queues that the client has subscribed to, and may read.
+    pub fn queues(&self) -> impl Iterator<Item = &str> {
+        let all = self.subscriptions.iter().flat_map(|table| table.iter());
+        let allowed = all.filter(|subscription| !subscription.options.check_deliveries);
+        allowed.filter_map(|subscription| subscription.full.strip_prefix(WORKER_PREFIX))
+    }
+
+    /// Delivers messages with the tickets from `first` on, through the subscription `full`. Returns false, and does
+    /// nothing, if the client does not have that subscription or may not use it.
+    pub fn deliver_work(
+        &mut self,
+        cx: &Cx<'_>,
+        full: &str,
+        first: InboxSeq,
+        messages: &[Arc<Message>],
+        out: &mut Outbox<'_>,
+    ) -> bool {
+        let subscription = self.subscriptions.as_deref().and_then(|table| table.find(full));
+        let is_allowed = self.is_connected() && self.subscribe_verdict(cx, full) == Verdict::Allowed;
+        let Some(options) = subscription.map(|it| it.options).filter(|_| is_allowed) else { return false };
+        // QoS 2 would bind a message to this client, and another worker must be able to take over.
+        let (qos, subscription_ids) = (options.qos.min(QoS::AtLeastOnce), options.subscription_id.as_slice());
+        for (ticket, message) in (first.0..).zip(messages) {
+            let seq = Some(InboxSeq(ticket));
+            let delivery = Delivery { qos, retain: false, subscription_ids, check: false, seq, shared: None };
+            self.enqueue(cx, &mut Fanout::of(message, cx.now), &delivery, out);
+        }
+        self.send_queued(cx, out);
+        true
+    }
+}

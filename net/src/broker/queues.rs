@@ -1,0 +1,92 @@
+//! What a shard adds while the cluster has queues: the senders of messages, and presence events.
+//!
+//! A presence event is published like a will. So it waits for a leader instead of being dropped, and a client id is not
+//! released before the end of its connection is stored. The events of one client are thus in order, on whichever nodes
+//! it connects.
+
+use super::Broker;
+use super::publish::{Event, WillOf};
+use bifro_core::client::ClientInfo;
+use bifro_core::ids::{PublisherKey, ShardId, Slot};
+use bifro_core::message::{MessageView, QoS};
+use bifro_core::ports::Services;
+use bifro_mqtt::session::{Closed, PublishToken};
+use std::sync::Arc;
+
+/// Words the presence events that queues want. It runs on the shards, so it must neither block nor lock.
+pub trait QueueHooks: Send + Sync + std::fmt::Debug {
+    /// Whether a queue of the tenant takes presence events.
+    fn wants_presence(&self, tenant: &str) -> bool;
+
+    /// The topic and the payload that say that a connection has begun, or how it has ended.
+    fn presence(&self, client: &ClientInfo, conn: (ShardId, Slot), end: Option<Closed>) -> (String, Vec<u8>);
+}
+
+/// What a shard keeps for queues.
+#[derive(Debug, Default)]
+pub(super) struct Queues {
+    /// `None` while there is no queue.
+    pub(super) hooks: Option<Arc<dyn QueueHooks>>,
+    /// A buffer for [`MessageView::sender`].
+    sender: Vec<u8>,
+}
+
+impl<S: Services> Broker<S> {
+    /// Calls `route` with a message that names its sender, if there are queues.
+    #[inline(never)]
+    pub(super) fn with_sender(
+        &mut self,
+        client: &ClientInfo,
+        view: &MessageView<'_>,
+        route: impl FnOnce(&mut Self, &MessageView<'_>),
+    ) {
+        if self.queues.hooks.is_none() {
+            return route(self, view);
+        }
+        let mut sender = std::mem::take(&mut self.queues.sender);
+        sender.clear();
+        [&*client.client_id, "\0", &*client.user].iter().for_each(|part| sender.extend_from_slice(part.as_bytes()));
+        route(self, &MessageView { sender: &sender, ..*view });
+        self.queues.sender = sender;
+    }
+
+    /// Routes a client's publish with its sender.
+    #[inline(never)]
+    pub(super) fn publish_with_sender(&mut self, slot: Slot, view: &MessageView<'_>, token: Option<PublishToken>) {
+        let Some((client, tenant)) = self.clients.identity(slot) else { return };
+        let (retain_for, waiter) = (view.retain.then_some(&client), token.map(|token| (slot, token)));
+        self.with_sender(&client, view, |this, view| this.route(Event::Publish { tenant, view, retain_for, waiter }));
+    }
+
+    fn presence_hooks(&self, slot: Slot) -> Option<Arc<dyn QueueHooks>> {
+        let hooks = self.queues.hooks.as_ref()?;
+        let client = self.clients.conns.get(slot).filter(|conn| conn.admitted)?.session.client()?;
+        hooks.wants_presence(&client.tenant).then(|| hooks.clone())
+    }
+
+    /// Keeps the client id of a closing connection until its end is published.
+    pub(super) fn await_presence(&mut self, slot: Slot) {
+        if self.presence_hooks(slot).is_some() {
+            self.endings.await_will(slot, self.now);
+        }
+    }
+
+    pub(super) fn publish_presence(&mut self, slot: Slot, end: Option<Closed>) {
+        let Some(hooks) = self.presence_hooks(slot) else { return };
+        let Some((client, tenant)) = self.clients.identity(slot) else { return };
+        let (topic, payload) = &hooks.presence(&client, (self.shard, slot), end);
+        let (qos, publisher) = (QoS::AtLeastOnce, PublisherKey::PRESENCE);
+        let view = MessageView {
+            topic,
+            properties: &[],
+            payload,
+            sender: &[],
+            qos,
+            retain: false,
+            expiry_at: None,
+            publisher,
+        };
+        let of = if end.is_some() { WillOf::Connection(slot) } else { WillOf::Deleted };
+        self.with_sender(&client, &view, |this, view| this.route(Event::Presence { tenant, view, of }));
+    }
+}

@@ -1,0 +1,301 @@
+//! What readers and operators do to [partitions](super::partition).
+
+use super::effect::InboxEffect;
+use super::partition::{Owner, Partition};
+use super::session::Presence;
+use super::table::{InboxTable, OwnerRef};
+use crate::changes::Changes;
+use crate::key::ReplyTo;
+use crate::record::RecordError;
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use bifro_core::client::{ClientInfo, Transport, Version};
+use bifro_core::ids::Slot;
+use bifro_core::message::QoS;
+use bifro_core::ports::SubOptions;
+use bifro_core::queue::{
+    Batch, Entries, Entry, LogKind, PartitionId, PartitionOp, PartitionOutcome, PartitionReport, Position, Terms,
+};
+use bifro_core::tenant::TenantCtx;
+use bifro_core::time::Instant;
+
+const OPTIONS: SubOptions = SubOptions {
+    qos: QoS::ExactlyOnce,
+    no_local: false,
+    retain_as_published: true,
+    subscription_id: None,
+    check_deliveries: false,
+};
+
+/// When and how an operation is answered.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Pending {
+    /// With this outcome, after this many [`InboxEffect::Done`] and [`InboxEffect::Subscribed`].
+    Answers(usize, PartitionOutcome),
+    /// By [`InboxTable::chunks_read`], after an [`InboxEffect::ReadChunks`].
+    Chunks(Reading),
+}
+
+/// A read of a log that is under way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Reading {
+    slot: Slot,
+    kind: LogKind,
+    from: Position,
+}
+
+/// Answers when all earlier changes are durable.
+fn done(to: ReplyTo, outcome: PartitionOutcome, effects: &mut Vec<InboxEffect>) -> Pending {
+    effects.push(InboxEffect::Done { to, result: Ok(()) });
+    Pending::Answers(1, outcome)
+}
+
+fn nothing(from: Position) -> PartitionOutcome {
+    PartitionOutcome::Batch(Box::new(Batch { from, chunks: Vec::new() }))
+}
+
+impl InboxTable {
+    /// The partitions of the table.
+    pub fn partitions(&self) -> impl Iterator<Item = PartitionReport> {
+        self.partitions.all.iter().filter_map(|(slot, partition)| {
+            let &Partition { bytes_max, drops_oldest, revision, dropped, refused, .. } = partition;
+            Some(PartitionReport {
+                tenant: self.inboxes.occupant(*slot)?.client.tenant.clone(),
+                id: partition.owner.as_ref()?.id.clone(),
+                terms: Terms { filters: self.filters(*slot), bytes_max, drops_oldest, revision },
+                backlog: partition.backlog.state,
+                dead_letters: partition.dead_letters.state,
+                dropped,
+                refused,
+            })
+        })
+    }
+
+    /// Sorted.
+    fn filters(&self, slot: Slot) -> Vec<String> {
+        let subscriptions = self.inboxes.occupant(slot).into_iter().flat_map(|inbox| inbox.subscriptions.iter());
+        let mut filters: Vec<_> = subscriptions.map(|(_, subscription)| subscription.full.to_string()).collect();
+        filters.sort_unstable();
+        filters
+    }
+
+    /// Begins an operation on a partition.
+    pub fn operate(
+        &mut self,
+        now: Instant,
+        to: ReplyTo,
+        tenant: &TenantCtx,
+        id: &PartitionId,
+        op: PartitionOp,
+        effects: &mut Vec<InboxEffect>,
+    ) -> Pending {
+        let found = self.index.find(&self.inboxes, tenant.idx, &format!("\0{id}")).map(|inbox| inbox.slot);
+        let slot = match (found, &op) {
+            (Some(slot), _) => slot,
+            _ if !self.accounts.is_durable() => return done(to, PartitionOutcome::Volatile, effects),
+            (None, PartitionOp::Declare(_, incarnation) | PartitionOp::Restore(.., incarnation)) => {
+                self.create_partition(tenant, id, *incarnation)
+            }
+            (None, _) => return done(to, PartitionOutcome::Missing, effects),
+        };
+        let partition = &self.partitions.all[&slot];
+        let is_empty = partition.backlog.state.messages() + partition.dead_letters.state.messages() == 0;
+        let outcome = match op {
+            PartitionOp::Next(epoch) | PartitionOp::Commit(epoch, ..) if epoch != partition.epoch => {
+                PartitionOutcome::Fenced
+            }
+            PartitionOp::Next(_) => return self.read(to, slot, None, effects),
+            PartitionOp::Read(kind, from) => return self.read(to, slot, Some((kind, from)), effects),
+            PartitionOp::Declare(terms, _) if (1..partition.revision).contains(&terms.revision) => {
+                PartitionOutcome::Done(0)
+            }
+            PartitionOp::Declare(terms, _) => return self.declare(now, to, slot, id, &terms, effects),
+            PartitionOp::Close => {
+                self.keep_filters(to, slot, &[], effects);
+                PartitionOutcome::Done(0)
+            }
+            PartitionOp::Prune if !is_empty || !self.filters(slot).is_empty() => PartitionOutcome::Full,
+            op @ (PartitionOp::Delete | PartitionOp::Prune) => {
+                self.end(now, slot, effects);
+                self.change_logs(now, slot, op, effects)
+            }
+            op => self.change_logs(now, slot, op, effects),
+        };
+        done(to, outcome, effects)
+    }
+
+    fn create_partition(&mut self, tenant: &TenantCtx, id: &PartitionId, incarnation: u64) -> Slot {
+        let client = Arc::new(ClientInfo {
+            tenant: tenant.name.clone(),
+            user: id.to_string().into(),
+            client_id: "".into(),
+            version: Version::V5,
+            transport: Transport::Tcp,
+            peer: None,
+            rules: Box::default(),
+            expires_at: None,
+        });
+        let slot = self.open(tenant, &client, true, false, Presence::Detached { expires_at: None, will: None });
+        self.put_detached(slot);
+        let owner = self.inboxes.occupant(slot).and_then(Owner::of);
+        self.partitions.restore(slot, Partition::new(slot, owner, incarnation));
+        slot
+    }
+
+    fn declare(
+        &mut self,
+        now: Instant,
+        to: ReplyTo,
+        slot: Slot,
+        id: &PartitionId,
+        terms: &Terms,
+        effects: &mut Vec<InboxEffect>,
+    ) -> Pending {
+        if let (Some(partition), Some(changes)) = (self.partitions.change(now, slot), &mut self.accounts.changes) {
+            (partition.bytes_max, partition.drops_oldest) = (terms.bytes_max, terms.drops_oldest);
+            partition.revision = terms.revision;
+            partition.trim(slot, changes, effects);
+        }
+        if let Some(inbox) = self.inboxes.occupant_mut(slot) {
+            inbox.subscriptions.number_from(*id.share.subscriptions().start());
+            let owner = OwnerRef { inbox: slot, epoch: inbox.epoch };
+            terms.filters.iter().for_each(|filter| self.subscribe(to, owner, filter, OPTIONS, effects));
+        }
+        // A new filter may cover an old one, and its route is not in place yet. So a later declaration removes the old.
+        if self.inboxes.occupant(slot).is_some_and(|inbox| inbox.subscriptions.are_all_added()) {
+            self.keep_filters(to, slot, &terms.filters, effects);
+        }
+        effects.push(InboxEffect::Done { to, result: Ok(()) });
+        Pending::Answers(terms.filters.len() + 1, PartitionOutcome::Done(0))
+    }
+
+    fn keep_filters(&mut self, to: ReplyTo, slot: Slot, kept: &[String], effects: &mut Vec<InboxEffect>) {
+        let Some(epoch) = self.inboxes.occupant(slot).map(|inbox| inbox.epoch) else { return };
+        for filter in self.filters(slot).iter().filter(|filter| !kept.contains(filter)) {
+            self.unsubscribe(to, OwnerRef { inbox: slot, epoch }, filter, effects);
+        }
+    }
+
+    /// Reads a log from a place on. Without a place, it reads the backlog for the reader.
+    fn read(
+        &mut self,
+        to: ReplyTo,
+        slot: Slot,
+        place: Option<(LogKind, Position)>,
+        effects: &mut Vec<InboxEffect>,
+    ) -> Pending {
+        let (Some(partition), Some(changes)) = (self.partitions.all.get_mut(&slot), &mut self.accounts.changes) else {
+            return done(to, PartitionOutcome::Missing, effects);
+        };
+        let (kind, from) = place.unwrap_or((LogKind::Backlog, Position::default()));
+        let log = partition.log(kind);
+        log.seal(changes);
+        // A place of an earlier partition with this name may be anywhere.
+        let from = if log.has_before(from) { from } else { log.state.head };
+        if from.messages < log.state.tail.messages {
+            let (first, end) = log.keys(from);
+            effects.push(InboxEffect::ReadChunks { to, first, end });
+            return Pending::Chunks(Reading { slot, kind, from });
+        }
+        if place.is_some() {
+            return done(to, nothing(from), effects);
+        }
+        partition.wake(effects);
+        partition.waiter = Some(to);
+        Pending::Answers(1, nothing(from))
+    }
+
+    /// The answer to [`InboxEffect::ReadChunks`]: records, in the order of their keys.
+    ///
+    /// # Errors
+    /// If the first entry is missing. The range is damaged then.
+    pub fn chunks_read(
+        &mut self,
+        Reading { slot, kind, from }: Reading,
+        records: impl Iterator<Item = (impl AsRef<[u8]>, Vec<u8>)>,
+    ) -> Result<PartitionOutcome, RecordError> {
+        Ok(match self.partitions.all.get_mut(&slot) {
+            Some(partition) => PartitionOutcome::Batch(Box::new(partition.log(kind).batch(from, records)?)),
+            None => PartitionOutcome::Missing,
+        })
+    }
+
+    fn change_logs(
+        &mut self,
+        now: Instant,
+        slot: Slot,
+        op: PartitionOp,
+        effects: &mut Vec<InboxEffect>,
+    ) -> PartitionOutcome {
+        let now_us = self.accounts.calendar.date(now).as_micros();
+        let (Some(partition), Some(changes)) = (self.partitions.change(now, slot), &mut self.accounts.changes) else {
+            return PartitionOutcome::Missing;
+        };
+        let outcome = match op {
+            PartitionOp::Claim => {
+                // An epoch is not used again if the range goes back to older data, or the partition is made anew.
+                partition.epoch = now_us.max(partition.epoch + 1);
+                PartitionOutcome::Claimed(partition.epoch)
+            }
+            PartitionOp::Commit(_, upto, dead) => return partition.commit(now_us, upto, &dead, changes),
+            PartitionOp::Clear(kind) => PartitionOutcome::Done(partition.log(kind).clear(changes)),
+            PartitionOp::Replay(letters) => partition.replay(now_us, &letters, changes),
+            PartitionOp::Restore(kind, entries, _) => {
+                PartitionOutcome::Done(entries.iter().map(|it| partition.log(kind).append(&it, changes)).count() as u64)
+            }
+            _ => {
+                partition.owner = None;
+                PartitionOutcome::Done(partition.backlog.clear(changes) + partition.dead_letters.clear(changes))
+            }
+        };
+        partition.wake(effects);
+        outcome
+    }
+}
+
+impl Partition {
+    fn commit(
+        &mut self,
+        now_us: u64,
+        upto: Option<Position>,
+        dead: &Entries,
+        changes: &mut Changes,
+    ) -> PartitionOutcome {
+        // A repetition, or the entries were dropped meanwhile.
+        if upto.is_some_and(|upto| !self.backlog.has_before(upto)) {
+            return PartitionOutcome::Done(0);
+        }
+        for (nth, mut letter) in dead.iter().enumerate() {
+            if nth == 0 && self.dead_letters.state.bytes() >= self.bytes_max {
+                return PartitionOutcome::Full;
+            }
+            if letter.is_incoming {
+                (letter.id, letter.received_at_us) = (self.take_id(now_us), now_us);
+            }
+            self.dead_letters.append(&letter, changes);
+        }
+        PartitionOutcome::Done(upto.map_or(0, |upto| self.backlog.consume(upto)))
+    }
+
+    /// A letter that came from the target was never in the backlog, so it stays a dead letter.
+    fn replay(&mut self, now_us: u64, letters: &Batch, changes: &mut Changes) -> PartitionOutcome {
+        if self.is_full() {
+            return PartitionOutcome::Full;
+        }
+        let (mut replayed, is_first) = (0, letters.from == self.dead_letters.state.head);
+        for (letter, behind) in letters.iter().filter(|_| is_first) {
+            self.dead_letters.consume(behind);
+            if letter.is_incoming {
+                self.dead_letters.append(&letter, changes);
+            } else {
+                let id = self.take_id(now_us);
+                self.backlog.append(&Entry { id, reason: "", ..letter }, changes);
+                replayed += 1;
+            }
+        }
+        PartitionOutcome::Done(replayed)
+    }
+}

@@ -1,0 +1,104 @@
+//! Operations on the partitions of queues that this shard serves.
+//!
+//! Like an [operator's commands](super::admin), they come from another thread of this node. If the leadership ends
+//! first, they are answered with [`PartitionOutcome::Elsewhere`], and may still take effect.
+
+use super::{Caller, InboxAnswer, InboxService};
+use crate::kv::{Pair, Scan};
+use crate::services::context::Context;
+use crate::services::dist::DistService;
+use crate::services::ranges::inbox_id;
+use bifro_core::admin::{Reply, ServedPartitions};
+use bifro_core::ids::{NodeIdx, RangeIdx, ReqId};
+use bifro_core::queue::{PartitionId, PartitionOp, PartitionOutcome};
+use bifro_core::tenant::TenantCtx;
+use bifro_core::time::Instant;
+use bifro_range::ReplyTo;
+use bifro_range::inbox::Pending;
+use bifro_range::limits::{BATCH_BYTES_MAX, BATCH_CHUNKS_MAX};
+use bifro_range::record::RecordError;
+use std::collections::BTreeMap;
+
+/// Marks these operations in a [`Caller`], and their reads in the upper half of a token.
+pub(super) const PARTITION: u32 = u32::MAX - 1;
+
+/// The operations that have no answer yet.
+#[derive(Debug, Default)]
+pub(super) struct Operations {
+    open: BTreeMap<u32, (RangeIdx, Pending, Reply<PartitionOutcome>)>,
+    last: u32,
+}
+
+impl Operations {
+    /// Takes an answer of a table.
+    pub(super) fn answered(&mut self, answer: &InboxAnswer) {
+        let (id, is_refused) = match *answer {
+            InboxAnswer::Subscribed { req, result } => (req.0 as u32, result.is_err()),
+            InboxAnswer::Done { req, .. } => (req.0 as u32, false),
+            _ => return,
+        };
+        let Some((_, Pending::Answers(left, _), _)) = self.open.get_mut(&id) else { return };
+        *left -= 1;
+        if (*left == 0 || is_refused)
+            && let Some((_, Pending::Answers(_, outcome), reply)) = self.open.remove(&id)
+        {
+            reply.send(if is_refused { PartitionOutcome::Full } else { outcome });
+        }
+    }
+
+    /// Ends the operations on a range whose leadership has ended.
+    pub(super) fn abandon(&mut self, range: RangeIdx) {
+        for (_, (.., reply)) in self.open.extract_if(.., |_, (of, ..)| *of == range) {
+            reply.send(PartitionOutcome::Elsewhere);
+        }
+    }
+}
+
+/// Reads chunks for the operation of `to`.
+pub(super) fn read_chunks(cx: &mut Context, range: RangeIdx, to: ReplyTo, first: Vec<u8>, end: Vec<u8>) {
+    let scan = Scan { from: first, to: Some(end), limit: BATCH_CHUNKS_MAX, bytes_max: BATCH_BYTES_MAX };
+    if let Some(host) = &mut cx.host {
+        host.read(inbox_id(range), u64::from(PARTITION) << 32 | to.req.0, scan);
+    }
+}
+
+impl InboxService {
+    pub(crate) fn served_partitions(&self, cx: &Context) -> ServedPartitions {
+        let served: Vec<_> = cx.layout.local_ranges().filter(|&range| self.serves(cx, range)).collect();
+        let partitions = served.iter().flat_map(|&range| self.table(cx, range).partitions()).collect();
+        ServedPartitions { placement: cx.layout.placement(), served, partitions }
+    }
+
+    pub(crate) fn operate(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        dist: &mut DistService,
+        (tenant, id): (&TenantCtx, &PartitionId),
+        op: PartitionOp,
+        reply: Reply<PartitionOutcome>,
+    ) {
+        let range = cx.layout.range_of(tenant, &id.to_string());
+        if !self.serves_here(cx, range) {
+            return reply.send(PartitionOutcome::Elsewhere);
+        }
+        if matches!(op, PartitionOp::Restore(..)) && cx.is_short_of_space() {
+            return reply.send(PartitionOutcome::Full);
+        }
+        self.operations.last = self.operations.last.wrapping_add(1);
+        let caller = Caller { node: NodeIdx::HERE, shard: cx.layout.shard, announcement: PARTITION };
+        let (to, mut effects) = (caller.reply_to(ReqId(self.operations.last.into())), Vec::new());
+        let pending = self.ranges[cx.layout.local(range)].machine.operate(now, to, tenant, id, op, &mut effects);
+        self.operations.open.insert(self.operations.last, (range, pending, reply));
+        self.call(cx, dist, range, |_, _, gated| gated.append(&mut effects));
+    }
+
+    /// Answers an operation with the chunks that were read for it.
+    pub(super) fn chunks_read(&mut self, cx: &Context, id: u32, pairs: Vec<Pair>) -> Result<(), RecordError> {
+        if let Some((range, Pending::Chunks(reading), reply)) = self.operations.open.remove(&id) {
+            let records = pairs.into_iter().map(|(key, value)| (key, value.into_vec()));
+            reply.send(self.ranges[cx.layout.local(range)].machine.chunks_read(reading, records)?);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,97 @@
+// Queues in Chromium, against three nodes and a web service. The tests are one story, and run in order: see run.sh.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer } from "node:http";
+import { text } from "node:stream/consumers";
+import { Tab, launch } from "./browser.js";
+import { Cluster, until } from "./cluster.js";
+import { attempt, subscribe } from "./mqtt.js";
+import { MARKUP } from "./names.js";
+import { story } from "./story.js";
+
+const [program, artifacts] = process.argv.slice(2);
+
+/** The status with which the web service answers, and the payloads that it has taken. */
+const target = { status: 404, payloads: /** @type {string[]} */ ([]) };
+const service = createServer(async (request, response) => {
+  const body = await text(request);
+  if (target.status === 200) target.payloads.push(JSON.parse(body).payload);
+  response.writeHead(target.status).end();
+});
+await once(service.listen(0, "127.0.0.1"), "listening");
+const { port } = /** @type {import("node:net").AddressInfo} */ (service.address());
+
+const cluster = new Cluster(program, artifacts);
+const [home, second] = cluster.nodes;
+const [browser] = await Promise.all([launch(), cluster.ready()]);
+cluster.key = (await cluster.call("POST", "/keys", { name: "admin", role: "admin" })).key;
+const tab = await Tab.open(browser, home.url, artifacts);
+const { page } = tab;
+const { step, guest } = story(cluster, browser, tab);
+
+const publish = (topic, payload) => cluster.call("POST", "/publish", { topic, payload, qos: 1 });
+const untilQueue = (name, isWanted) =>
+  until(`the queue ${name}`, async () => isWanted(await cluster.call("GET", `/queue?name=${name}`)));
+
+await step("the list shows which queue is held and why, and which is filling up", async () => {
+  await cluster.call("PUT", "/queue", { name: "jobs", filters: ["jobs/#"], partitions: 1, max_mib: 1 });
+  await cluster.call("PUT", "/queue", { name: "idle", filters: ["idle/#"] });
+  const url = `http://127.0.0.1:${port}/in`;
+  await cluster.call("PUT", "/connector", { name: "hook", kind: "http", filters: ["telemetry/#"], url });
+  for (let round = 0; round < 8; round++) await publish("jobs/a", "x".repeat(65_536));
+  await publish(`telemetry/${MARKUP}`, MARKUP);
+  (await attempt(second.mqtt, "worker"))?.write(subscribe("$queue/idle", 1));
+  await untilQueue("hook", ({ state }) => state === "held");
+  await untilQueue("idle", ({ workers, state }) => workers === 1 && state === "running");
+
+  await tab.go();
+  await tab.signIn(cluster.key);
+  await tab.sees("admin set the connector hook");
+  await page.getByRole("link", { name: "Queues", exact: true }).click();
+  await tab.sees(/held1.*http.*404/, tab.rows("hook"));
+  await tab.sees(/waiting850 %\d+ s00 workers/, tab.rows("jobs"));
+  await tab.sees(/running.*1 worker/, tab.rows("idle"));
+  await tab.inspect("queues");
+});
+
+await step("a queue shows its partitions, and its dead letters with their reasons", async () => {
+  await page.getByRole("link", { name: "hook" }).click();
+  await tab.sees("404", page.getByRole("alert"));
+  await tab.sees("telemetry/#", tab.card("Summary"));
+  assert.equal(await tab.card("Partitions").locator("tbody tr").count(), 4);
+  assert.equal(await tab.button("Replay").count(), 0);
+  await tab.inspect("queue-held");
+
+  target.status = 422;
+  await tab.sees("422", tab.rows(MARKUP));
+  await tab.sees("Staterunning", tab.card("Summary"));
+  await tab.inspect("queue");
+  await tab.button(`telemetry/${MARKUP}`).click();
+  await tab.sees(/Reason.*422.*onerror/, page.getByRole("dialog"));
+  await tab.button("Close").click();
+});
+
+await step("a viewer and the key of a tenant cannot replay what a connector has refused", async () => {
+  for (const [role, tenant] of [["viewer"], ["admin", "default"]]) {
+    const { other } = await guest(`other-${role}`, role, tenant);
+    await other.go("queue", { name: "hook" });
+    await other.sees("Dead letters1", other.card("Summary"));
+    assert.equal(await other.button("Replay").count(), 0);
+    assert.deepEqual(other.faults, []);
+    await other.page.context().close();
+  }
+});
+
+await step("a replay delivers the dead letters", async () => {
+  target.status = 200;
+  await tab.button("Replay").click();
+  await tab.confirm("end of the backlog", "Replay", "Replayed 1 message");
+  await tab.sees(/0 dead letters/, tab.card("Dead letters"));
+  await untilQueue("hook", ({ messages }) => messages === 0);
+  assert.deepEqual(target.payloads, [MARKUP]);
+});
+
+cluster.stop();
+service.close().closeAllConnections();
+await browser.close();

@@ -1,0 +1,191 @@
+//! Queues as operators declare, change and delete them.
+
+use crate::nodes::{self, items, number, publish, reconfigure, until, until_empty, until_queue, until_state};
+use crate::workers::{JOBS, job, jobs, work, worker};
+use bifro_core::client::Version;
+use bifro_core::message::QoS;
+use bifro_mqtt::reason::Reason;
+use bifro_tests::api::{Api, Device, USERS_LISTENER};
+use bifro_tests::cluster::{self, SECRET};
+use bifro_tests::{Broker, Client, release};
+use serde_json::{Value, json};
+
+fn declaration() -> Value {
+    json!({ "name": "jobs", "filters": ["jobs/#"] })
+}
+
+fn messages(api: &Api, tenant: &str) -> u64 {
+    number(&api.ok("GET /queue", &json!({ "tenant": tenant, "name": "jobs" })), "messages")
+}
+
+#[test]
+fn a_queue_gets_every_message_from_the_answer_on() {
+    let nodes = nodes::three("", &[]);
+    let (api, name) = (Api::of(&nodes[0]), json!({ "name": "jobs" }));
+    api.ok("PUT /queue", &declaration());
+    nodes.iter().for_each(|node| publish(node, jobs(0..10)));
+    let listed = api.list("/queue/messages", &json!({ "name": "jobs", "limit": 7 }));
+    assert!(listed.len() == 30 && listed.iter().all(|entry| entry["client_id"] == "publisher"), "{listed:?}");
+
+    Api::of(&nodes[1]).ok("PUT /queue", &json!({ "name": "jobs", "filters": ["tasks/#", "tasks/+"] }));
+    publish(&nodes[2], [("jobs/1", "1"), ("tasks/1", "2")]);
+    assert_eq!(messages(&api, "default"), 31);
+    assert_eq!(api.refusal("PUT /queue", &json!({ "name": "jobs", "filters": ["a"], "partitions": 2 })).0, 409);
+    assert_eq!(api.refusal("DELETE /queue", &name), (409, "force".to_owned()));
+    assert_eq!(api.ok("DELETE /queue/messages", &name)["count"], 31);
+    api.ok("DELETE /queue", &name);
+    nodes.iter().for_each(|node| assert_eq!(Api::of(node).refusal("GET /queue", &name).0, 404));
+}
+
+#[test]
+fn a_full_queue_refuses_and_never_acknowledges() {
+    let node = nodes::one(&format!("{JOBS}max_mib = 1\npartitions = 1\n"), &[]);
+    let (mut client, payload) = (Client::connect(node.tcp(), Version::V5, "new"), "7".repeat(100_000));
+    let reasons = Vec::from_iter((0..13).map(|_| client.publish_acked("jobs/a", payload.as_bytes())));
+    assert_eq!(reasons, [[Reason::SUCCESS; 11].as_slice(), &[Reason::QUOTA_EXCEEDED; 2]].concat());
+    let mut old = Client::connect(node.tcp(), Version::V311, "old");
+    old.publish("jobs/a", b"8", QoS::AtLeastOnce, false);
+    old.expect_closed();
+    client.publish("jobs/a", b"9", QoS::AtMostOnce, false);
+    let queue = until_queue(&node, "jobs", |queue| queue["dropped"] == 1);
+    assert!(queue["messages"] == 11 && queue["full_percent"] == 100 && number(&queue, "refused") >= 3, "{queue}");
+
+    worker(&node, Version::V5, "worker").recv_publishes(11);
+    until_queue(&node, "jobs", |queue| queue["messages"] == 0);
+    assert_eq!(client.publish_acked("jobs/a", b"10"), Reason::SUCCESS);
+}
+
+#[test]
+fn a_full_queue_can_drop_and_count_its_oldest_messages() {
+    let node = nodes::one(&format!("{JOBS}max_mib = 1\npartitions = 1\nwhen_full = \"drop_oldest\"\n"), &[]);
+    publish(&node, (0..300).map(|number| ("jobs/a", format!("{number:010000}"))));
+    let dropped = number(&until_queue(&node, "jobs", |queue| number(queue, "bytes") <= 1 << 20), "dropped") as u32;
+    let kept = worker(&node, Version::V5, "worker").recv_publishes(300 - dropped as usize);
+    assert!(kept.len() > 90 && kept.iter().map(|it| job(it).1).eq(dropped..300), "{dropped} are dropped");
+}
+
+#[test]
+fn a_queue_that_leaves_the_file_keeps_what_it_has() {
+    let node = nodes::one(JOBS, &[]);
+    publish(&node, jobs(0..20));
+    assert_eq!(Api::of(&node).refusal("PUT /queue", &declaration()).0, 409);
+    reconfigure(&node, JOBS, "# none\n");
+    until_queue(&node, "jobs", |queue| queue["declared_in"] == "nowhere");
+    let mut client = Client::connect(node.tcp(), Version::V5, "late");
+    let mut is_closed = |(topic, _): (String, _)| client.publish_acked(&topic, b"0") == Reason::NO_MATCHING_SUBSCRIBERS;
+    until("it is closed", || jobs(0..10).all(&mut is_closed));
+    let kept = messages(&Api::of(&node), "default");
+
+    // The partitions of the old layout are read until they are empty.
+    reconfigure(&node, "# none\n", &format!("{JOBS}partitions = 2\n"));
+    let mut heir = [worker(&node, Version::V5, "heir")];
+    let taken = heir[0].recv_publishes(kept as usize);
+    assert!((0..20).all(|number| taken.iter().any(|it| job(it).1 == number)));
+    until_queue(&node, "jobs", |queue| items(&queue["partitions"]).len() == 2 && queue["state"] == "running");
+    publish(&node, jobs(20..40));
+    work(&mut heir, 20);
+}
+
+#[test]
+fn tenants_have_their_own_queues_and_name_no_target() {
+    let node = Broker::start_with(2, USERS_LISTENER, &[]);
+    let admin = Api::of(&node).with_new_key("root", "admin", None);
+    let mut devices = ["acme", "other"].map(|tenant| Device::add(&admin, tenant, "d").connect(node.tcp()).unwrap());
+    let [acme, other] = ["acme", "other"].map(|tenant| admin.with_new_key(tenant, "admin", Some(tenant)));
+    [&acme, &other].iter().for_each(|key| _ = key.ok("PUT /queue", &declaration()));
+    assert_eq!(devices[0].publish_acked("jobs/1", b"1"), Reason::SUCCESS);
+    devices[1].subscribe("$queue/jobs", QoS::AtLeastOnce);
+    other.until("GET /queue", &json!({ "name": "jobs" }), |queue| queue["state"] == "running");
+    devices[1].expect_silence();
+    assert_eq!((messages(&admin, "acme"), messages(&admin, "other")), (1, 0));
+    assert_eq!(other.column("/queues", &json!({}), "/tenant"), ["other"]);
+    assert_eq!(other.refusal("GET /queue/messages", &json!({ "tenant": "acme", "name": "jobs" })).0, 403);
+
+    let hook =
+        json!({ "name": "hook", "kind": "http", "filters": ["#"], "url": "http://127.0.0.1:9/", "paused": true });
+    assert_eq!(acme.refusal("PUT /connector", &hook).0, 403);
+    assert_eq!(acme.refusal("POST /connector/test", &json!({ "config": hook })).0, 403);
+
+    let nth = |nth: u32| json!({ "name": format!("q{nth}"), "filters": ["q"], "partitions": 1 });
+    (1..100).for_each(|at| _ = acme.ok("PUT /queue", &nth(at)));
+    assert_eq!(acme.refusal("PUT /queue", &nth(100)).0, 409);
+    admin.until("DELETE /tenant", &json!({ "tenant": "acme" }), |_| true);
+    admin.until("GET /queues", &json!({}), |page| items(&page["items"]).len() == 1);
+}
+
+#[test]
+fn no_answer_no_log_and_no_backup_has_a_secret() {
+    let url = format!("http://{}/in?token=hush", nodes::free_address());
+    let secret = "whsec_hushhushhushhushhushhushhushhush";
+    let filed = format!("[[connector]]\nname = \"filed\"\nkind = \"http\"\nfilters = [\"a\"]\nurl = \"{url}\"\n");
+    let node = nodes::one(&format!("{filed}secret = \"{secret}\"\n"), &[]);
+    let (api, name) = (Api::of(&node), json!({ "name": "hook" }));
+    let mut hook = json!({ "name": "hook", "kind": "http", "filters": ["a"], "url": url, "secret": secret });
+    (hook["user"], hook["password"], hook["headers"]) = (json!("u"), json!("hush"), json!({ "X-Key": "hush" }));
+    api.ok("PUT /connector", &hook);
+    api.ok("PUT /connector", &api.ok("GET /connector", &name)["config"]);
+    publish(&node, [("a", "1")]);
+    ["hook", "filed"].iter().for_each(|name| _ = until_state(&node, name, "retrying", ""));
+
+    let routes = ["/connectors", "/queues", "/changes", "/status"];
+    let answers = routes.map(|route| api.ok(&format!("GET {route}"), &json!({})).to_string());
+    let trial = api.ok("POST /connector/test", &json!({ "connector": name })).to_string();
+    let audit = std::fs::read_to_string(node.dir.join("data/audit.log")).unwrap();
+    for text in answers.into_iter().chain([trial, audit, api.ctl(&["backup", "-"], 0)]).chain(node.log_lines()) {
+        assert!(!text.contains("hush"), "{text}");
+    }
+}
+
+#[test]
+fn a_backup_has_queues_with_their_messages_and_ids() {
+    let (old, new) = (nodes::one("", &[]), nodes::one("", &[]));
+    Api::of(&old).ok("PUT /queue", &declaration());
+    publish(&old, jobs(0..300));
+    let file = old.dir.join("backup").to_string_lossy().into_owned();
+    Api::of(&old).ctl(&["backup", &file], 0);
+    Api::of(&new).ctl(&["restore", &file], 0);
+    let [before, after] = [&old, &new].map(|node| Api::of(node).list("/queue/messages", &json!({ "name": "jobs" })));
+    assert!(before.len() == 300 && before == after);
+    publish(&new, jobs(300..310));
+    work(&mut [worker(&new, Version::V5, "worker")], 310);
+}
+
+#[test]
+fn only_a_node_with_the_role_reads_for_a_connector() {
+    let (far_side, seeds) = (nodes::one("", &[]), [cluster::free_address()]);
+    let mut subscriber = Client::connect(far_side.tcp(), Version::V5, "subscriber");
+    subscriber.subscribe("jobs/#", QoS::AtLeastOnce);
+    let store = cluster::node(seeds[0], &seeds, "[roles]\nconnector = false\n", SECRET);
+    let url = format!("mqtt://{}", far_side.tcp());
+    Api::of(&store).ok("PUT /connector", &json!({ "name": "out", "kind": "mqtt", "filters": ["jobs/#"], "url": url }));
+    publish(&store, jobs(0..50));
+    until_state(&store, "out", "held", "roles.connector");
+
+    let reader = cluster::node(cluster::free_address(), &seeds, "[roles]\ninbox = false\n", SECRET);
+    assert!(subscriber.recv_publishes(50).iter().map(|it| job(it).1).eq(0..50));
+    let partition = &until_empty(&store, "out")["partitions"][0];
+    assert!(partition["node"] == cluster::id(&store) && partition["reader"] == cluster::id(&reader), "{partition}");
+}
+
+#[test]
+fn a_node_without_a_disk_has_no_queues() {
+    let node = nodes::one("[store]\ndurability = \"volatile\"\n", &[]);
+    let (status, problem) = Api::of(&node).call("PUT /queue", &declaration());
+    assert!(status == 409 && problem["detail"].as_str().unwrap().contains("on disk"), "{problem}");
+}
+
+#[test]
+fn queues_wait_until_the_last_node_is_upgraded() {
+    let Some(program) = release::released() else { return };
+    let mut nodes = release::three(&program);
+    let ours = bifro_tests::process::binaries().join("bifro-uring");
+    for upgraded in 1..=3 {
+        let node = nodes.remove(0).stop().restart_as(&ours);
+        nodes.push(node);
+        release::until_served(&nodes);
+        let (status, answer) = Api::of(&nodes[2]).call("PUT /queue", &declaration());
+        assert_eq!(status, if upgraded < 3 { 409 } else { 200 }, "{answer}");
+    }
+    publish(&nodes[0], jobs(0..20));
+    work(&mut [worker(&nodes[1], Version::V5, "worker")], 20);
+}

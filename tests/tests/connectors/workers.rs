@@ -1,0 +1,169 @@
+//! Workers: ordinary MQTT clients that read a queue.
+
+use crate::nodes::{self, dead_letters, items, number, publish, until_empty, until_queue};
+use bifro_core::client::Version;
+use bifro_core::message::QoS;
+use bifro_mqtt::codec::AckKind;
+use bifro_mqtt::packet::Packet;
+use bifro_mqtt::property::{PropertyId, PropertyWriter};
+use bifro_mqtt::reason::Reason;
+use bifro_tests::api::Api;
+use bifro_tests::client::Received;
+use bifro_tests::{Broker, Client, ConnectOptions, PATIENCE, cluster};
+use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+pub(crate) const JOBS: &str = "[[queue]]\nname = \"jobs\"\nfilters = [\"jobs/#\"]\n";
+
+pub(crate) fn worker(node: &Broker, version: Version, client_id: &str) -> Client {
+    let mut client = Client::connect(node.tcp(), version, client_id);
+    assert_eq!(client.subscribe("$queue/jobs", QoS::AtLeastOnce), 1);
+    client
+}
+
+/// The topic, and the number that is the payload.
+pub(crate) fn job(received: &Received) -> (String, u32) {
+    let Packet::Publish(publish) = received.packet() else { panic!("not a PUBLISH: {received:?}") };
+    (publish.topic.to_owned(), str::from_utf8(publish.payload).unwrap().parse().unwrap())
+}
+
+/// Jobs with these numbers, on ten topics.
+pub(crate) fn jobs(numbers: std::ops::Range<u32>) -> impl Iterator<Item = (String, String)> {
+    numbers.map(|number| (format!("jobs/{}", number % 10), number.to_string()))
+}
+
+/// Lets workers take jobs until they have `count` different ones. Returns how many each has taken.
+pub(crate) fn work(workers: &mut [Client], count: usize) -> Vec<usize> {
+    let (mut taken, mut seen, mut latest) = (vec![0; workers.len()], BTreeSet::new(), BTreeMap::new());
+    let began = Instant::now();
+    while seen.len() < count {
+        assert!(began.elapsed() < 3 * PATIENCE, "{} of {count} have come", seen.len());
+        for (worker, taken) in workers.iter_mut().zip(&mut taken) {
+            while let Some(received) = worker.recv_within(Duration::from_millis(2)) {
+                let received = received.expect("the worker stays connected");
+                let (topic, number) = job(&received);
+                if seen.insert(number) {
+                    assert!(latest.insert(topic, number) < Some(number), "{number} is late");
+                }
+                *taken += 1;
+                let Packet::Publish(publish) = received.packet() else { unreachable!() };
+                worker.ack(AckKind::PubAck, publish.packet_id.unwrap());
+            }
+        }
+    }
+    taken
+}
+
+fn has_text(received: &Received, text: &str) -> bool {
+    received.bytes().windows(text.len()).any(|window| window == text.as_bytes())
+}
+
+#[test]
+fn the_backlog_survives_a_kill_and_waits_for_the_first_worker() {
+    let node = nodes::one(JOBS, &[]);
+    publish(&node, jobs(0..500));
+    let node = node.crash().restart();
+    let queue = until_queue(&node, "jobs", |queue| queue["messages"] == 500 && queue["state"] == "waiting");
+    assert!(number(&queue, "lag_ms") > 0 && items(&queue["partitions"]).len() == 4, "{queue}");
+    let entry = &Api::of(&node).list("/queue/messages", &json!({ "name": "jobs" }))[0];
+    assert_eq!(entry["client_id"], "publisher");
+
+    let mut client = worker(&node, Version::V5, "worker");
+    let received = client.recv_publishes(500);
+    assert_eq!(BTreeSet::from_iter(received.iter().map(|it| job(it).1)), BTreeSet::from_iter(0..500));
+    let first = received.iter().find(|it| entry["message"]["payload"] == job(it).1.to_string()).unwrap();
+    for text in [&entry["id"], &entry["client_id"], &entry["received_at"]] {
+        assert!(has_text(first, text.as_str().unwrap()), "{text} is not in {first:?}");
+    }
+    assert_eq!(until_empty(&node, "jobs")["lag_ms"], 0);
+    let node = node.crash().restart();
+    until_queue(&node, "jobs", |queue| queue["received"] == 500 && queue["messages"] == 0);
+}
+
+#[test]
+fn workers_of_all_versions_and_nodes_share_the_jobs_in_order() {
+    let nodes = nodes::three(JOBS, &[]);
+    let places = nodes.iter().zip([Version::V31, Version::V311, Version::V5]);
+    let mut workers = Vec::from_iter(places.map(|(node, version)| worker(node, version, &format!("{version:?}"))));
+    nodes.iter().for_each(|node| _ = until_queue(node, "jobs", |queue| queue["workers"] == 3));
+    publish(&nodes[1], jobs(0..600));
+    let taken = work(&mut workers, 600);
+    assert!(taken.iter().all(|&count| count > 0) && taken.iter().sum::<usize>() == 600, "{taken:?}");
+    until_empty(&nodes[2], "jobs");
+}
+
+/// As an autoscaled worker does. It has a persistent session, which must keep nothing.
+#[test]
+fn what_a_worker_leaves_behind_goes_to_the_others() {
+    let node = nodes::one(JOBS, &[]);
+    let options = ConnectOptions { clean: false, ..ConnectOptions::new(Version::V311, "leaver") };
+    let (mut leaver, _) = Client::connect_with(node.tcp(), &options);
+    leaver.subscribe("$queue/jobs", QoS::ExactlyOnce);
+    publish(&node, jobs(0..200));
+    job(&leaver.recv());
+    drop(leaver);
+    assert_eq!(work(&mut [worker(&node, Version::V5, "heir")], 200), [200]);
+    until_queue(&node, "jobs", |queue| queue["messages"] == 0 && queue["workers"] == 0);
+
+    let (mut resumed, _) = Client::connect_with(node.tcp(), &options);
+    publish(&node, jobs(200..201));
+    assert_eq!(job(&resumed.recv_publish()).1, 200);
+    resumed.expect_silence();
+}
+
+#[test]
+fn a_worker_that_acknowledges_nothing_is_disconnected() {
+    let node = nodes::one(&format!("{JOBS}ack_timeout_s = 1\n"), &[]);
+    let mut stuck = worker(&node, Version::V5, "stuck");
+    publish(&node, jobs(0..1));
+    job(&stuck.recv());
+    let mut other = worker(&node, Version::V5, "other");
+    stuck.expect_disconnect(Reason::QUOTA_EXCEEDED);
+    assert_eq!(job(&other.recv_publish()).1, 0);
+    until_empty(&node, "jobs");
+}
+
+#[test]
+fn jobs_go_on_when_the_node_of_a_worker_and_of_a_partition_is_killed() {
+    let mut nodes = nodes::three(JOBS, &[]);
+    publish(&nodes[0], jobs(0..300));
+    let leader = until_queue(&nodes[0], "jobs", |queue| queue["messages"] == 300)["partitions"][0]["node"].clone();
+    let victim = nodes.remove(nodes.iter().position(|node| leader == cluster::id(node)).unwrap());
+    let mut doomed = worker(&victim, Version::V5, "doomed");
+    job(&doomed.recv());
+    let _crashed = victim.crash();
+    work(&mut [worker(&nodes[0], Version::V5, "heir")], 300);
+    until_empty(&nodes[1], "jobs");
+}
+
+#[test]
+fn a_job_that_is_too_large_is_a_dead_letter_and_can_be_replayed() {
+    let node = nodes::one(JOBS, &[]);
+    let mut options = ConnectOptions::new(Version::V5, "small");
+    PropertyWriter::new(&mut options.properties).u32(PropertyId::MaximumPacketSize, 500);
+    let (mut small, _) = Client::connect_with(node.tcp(), &options);
+    small.subscribe("$queue/jobs", QoS::AtLeastOnce);
+    publish(&node, [("jobs/a", format!("{:01000}", 1)), ("jobs/a", "2".to_owned())]);
+    assert_eq!(job(&small.recv_publish()).1, 2);
+    assert_eq!(until_empty(&node, "jobs")["dead_letters"], 1);
+    assert!(dead_letters(&node, "jobs")[0]["reason"].as_str().unwrap().contains("Maximum Packet Size"));
+    small.disconnect();
+    until_queue(&node, "jobs", |queue| queue["workers"] == 0);
+
+    assert_eq!(Api::of(&node).ok("POST /queue/replay", &json!({ "name": "jobs" }))["count"], 1);
+    let mut large = worker(&node, Version::V5, "large");
+    assert_eq!(job(&large.recv_publish()).1, 1);
+    assert_eq!(until_empty(&node, "jobs")["dead_letters"], 0);
+}
+
+#[test]
+fn without_such_a_queue_the_topic_is_an_ordinary_one() {
+    let node = nodes::one(&JOBS.replace("\"jobs\"", "\"other\""), &[]);
+    let mut subscribers = ["a", "b"].map(|client_id| worker(&node, Version::V5, client_id));
+    publish(&node, [("jobs/1", "1"), ("$queue/jobs", "2")]);
+    for subscriber in &mut subscribers {
+        assert_eq!(job(&subscriber.recv_publish()), ("$queue/jobs".to_owned(), 2));
+        subscriber.expect_silence();
+    }
+}
