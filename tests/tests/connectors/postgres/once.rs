@@ -1,0 +1,147 @@
+//! Each entry makes exactly one row, whatever fails or is repeated.
+
+use super::server::Server;
+use super::{NAME, config, connector};
+use crate::nodes::{self, publish, reconfigure, until_empty, until_queue, until_state};
+use crate::outages;
+use bifro_core::message::QoS;
+use bifro_tests::Broker;
+use bifro_tests::api::Api;
+use serde_json::json;
+use std::ops::Range;
+
+const READINGS: &str = "table = 'readings'\ncolumns.value = '${payload}'";
+
+/// A table whose commits wait until `gate` has a row.
+const GATED: &str = "
+    CREATE TABLE readings (value int); CREATE TABLE gate ();
+    CREATE FUNCTION wait() RETURNS trigger LANGUAGE plpgsql AS
+        'BEGIN WHILE NOT EXISTS (TABLE gate) LOOP PERFORM pg_sleep(0.02); END LOOP; RETURN NULL; END';
+    CREATE CONSTRAINT TRIGGER wait AFTER INSERT ON readings INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION wait()";
+
+const OPEN_GATE: &str = "INSERT INTO gate DEFAULT VALUES";
+
+const COUNT: &str = "SELECT count(*), count(DISTINCT value) FROM readings";
+
+fn until_waiting(server: &Server, event: &str) {
+    server.until_sql(&format!("SELECT count(*) > 0 FROM pg_stat_activity WHERE wait_event = '{event}'"), "t");
+}
+
+fn publish_numbers(node: &Broker, numbers: Range<u32>) {
+    publish(node, numbers.map(|number| (format!("t/{}", number % 10), number.to_string())));
+}
+
+fn back_up(node: &Broker) -> String {
+    let file = node.dir.join("backup").to_string_lossy().into_owned();
+    Api::of(node).ctl(&["backup", &file], 0);
+    file
+}
+
+/// Three nodes lose no message and write none twice, while the server, the network and a node fail.
+#[test]
+fn outages_lose_and_repeat_nothing() {
+    let Some(mut server) = Server::new() else { return };
+    server.sql(
+        "SET synchronous_commit = on; CREATE TABLE mqtt_messages (arrival serial, id text, time timestamptz,
+        tenant text, client_id text, topic text, qos int, retain bool, payload bytea)",
+    );
+    outages::run(&mut server, QoS::ExactlyOnce);
+}
+
+/// If the answer to a commit is lost, the batch is sent again and makes no second row.
+#[test]
+fn a_lost_answer_makes_one_row() {
+    let Some(server) = Server::new() else { return };
+    server.sql(GATED);
+    let node = nodes::one(&connector(&server.url("admin"), READINGS), &[]);
+    publish_numbers(&node, 0..1);
+    until_waiting(&server, "PgSleep");
+    server.proxy.cut();
+    server.sql(OPEN_GATE);
+    server.until_sql(COUNT, "1|1");
+    until_queue(&node, NAME, |queue| queue["messages"] == 1);
+    server.proxy.close_all();
+    server.proxy.mend();
+    until_empty(&node, NAME);
+    assert_eq!(server.sql(COUNT), "1|1");
+    assert_eq!(server.sql("SELECT previous = number FROM bifro_positions"), "t", "the entry was sent twice");
+}
+
+/// A reader that freezes while it has the lock does not hold up a second reader of the same entries.
+#[test]
+fn a_frozen_reader_does_not_block_another() {
+    let Some(server) = Server::new() else { return };
+    server.sql(GATED);
+    let toml = connector(&server.url("admin"), &format!("timeout_s = 600\npartitions = 1\n{READINGS}"));
+    let (old, new) = (nodes::one(&toml, &[]), nodes::one(&toml, &[]));
+    publish_numbers(&old, 0..20);
+    until_waiting(&server, "PgSleep");
+    let backup = back_up(&old);
+    old.signal(libc::SIGSTOP);
+    Api::of(&new).ctl(&["restore", &backup], 0);
+    until_waiting(&server, "transactionid");
+    server.sql(OPEN_GATE);
+    until_empty(&new, NAME);
+    assert_eq!(server.sql(COUNT), "20|20");
+    old.signal(libc::SIGCONT);
+    until_empty(&old, NAME);
+    assert_eq!(server.sql(COUNT), "20|20");
+}
+
+/// A server that takes too long for a batch gets smaller ones, and publishers are not slowed down meanwhile.
+#[test]
+fn a_slow_server_gets_smaller_batches() {
+    let Some(server) = Server::new() else { return };
+    server.sql("CREATE TABLE readings (value int, slow text DEFAULT pg_sleep(0.1))");
+    let keys = format!("paused = true\ntimeout_s = 1\npartitions = 1\n{READINGS}");
+    let node = nodes::one(&connector(&server.url("admin"), &keys), &[]);
+    publish_numbers(&node, 0..12);
+    reconfigure(&node, "paused = true", "");
+    until_state(&node, NAME, "retrying", "PostgreSQL");
+    publish_numbers(&node, 12..14);
+    assert_eq!(until_empty(&node, NAME)["dead_letters"], 0);
+    assert_eq!(server.sql(COUNT), "14|14");
+}
+
+/// A restored backlog that was already written makes no row, and no new message is taken for an old one.
+#[test]
+fn a_restored_backup_repeats_and_skips_nothing() {
+    let Some(server) = Server::new() else { return };
+    server.sql("CREATE TABLE readings (value int)");
+    let toml = connector(&server.url("admin"), &format!("paused = true\n{READINGS}"));
+    let old = nodes::one(&toml, &[]);
+    publish_numbers(&old, 0..50);
+    let backup = back_up(&old);
+    publish_numbers(&old, 50..70);
+    reconfigure(&old, "paused = true", "");
+    until_empty(&old, NAME);
+    assert_eq!(server.sql(COUNT), "70|70");
+
+    // Its batches have the old entries twice, with new ones between and behind them.
+    let new = nodes::one(&toml, &[]);
+    Api::of(&new).ctl(&["restore", &backup], 0);
+    publish_numbers(&new, 70..80);
+    Api::of(&new).ctl(&["restore", &backup, "--force"], 0);
+    publish_numbers(&new, 80..90);
+    until_queue(&new, NAME, |queue| queue["messages"] == 120);
+    reconfigure(&new, "paused = true", "");
+    until_empty(&new, NAME);
+    assert_eq!(server.sql(COUNT), "90|90");
+}
+
+/// The positions of a deleted connector do not hide the messages of a new one with the same name.
+#[test]
+fn a_recreated_connector_is_not_skipped() {
+    let Some(server) = Server::new() else { return };
+    server.sql("CREATE TABLE readings (value int)");
+    let node = nodes::one("", &[]);
+    let config = config(&server.url("admin"), json!({ "table": "readings", "columns": { "value": "${payload}" } }));
+    for numbers in [0..30, 30..40] {
+        Api::of(&node).ok("PUT /connector", &config);
+        publish_numbers(&node, numbers);
+        until_empty(&node, NAME);
+        Api::of(&node).ok("DELETE /connector", &json!({ "name": NAME }));
+    }
+    assert_eq!(server.sql(COUNT), "40|40");
+    server.until_sql("SELECT count(*) FROM pg_stat_activity WHERE application_name = 'bifro-uring db'", "0");
+}
