@@ -10,6 +10,7 @@ import { Clients, Sessions } from "./pages/clients.js";
 import { Cluster } from "./pages/cluster.js";
 import { Overview } from "./pages/overview.js";
 import { Plans } from "./pages/plans.js";
+import { Queue, Queues } from "./pages/queues.js";
 import { Ranges } from "./pages/ranges.js";
 import { Refusals } from "./pages/refusals.js";
 import { Retained } from "./pages/retained.js";
@@ -21,7 +22,7 @@ import { Tenants } from "./pages/tenants.js";
 import { Subscribers } from "./pages/topics.js";
 import { Usage } from "./pages/usage.js";
 import { Users } from "./pages/users.js";
-import { Badge, Brand, Failure, Id, Time } from "./parts/basics.js";
+import { Badge, Brand, Failure, asId, asTime, nothing } from "./parts/basics.js";
 import { Dialogs } from "./parts/dialog.js";
 import { html, render, useEffect, useErrorBoundary, useLayoutEffect, useMemo, useRef, useState } from "./preact.js";
 import { href, useRoute } from "./route.js";
@@ -39,6 +40,8 @@ const PAGES = [
   { name: "tail", section: "Topics", tab: "Tail and publish", view: Tail },
   { name: "subscribers", section: "Topics", tab: "Subscribers", view: Subscribers },
   { name: "retained", section: "Topics", tab: "Retained", view: Retained },
+  { name: "queues", section: "Queues", view: Queues },
+  { name: "queue", section: "Queues", subject: "name", view: Queue },
   { name: "tenants", section: "Tenants", tab: "All tenants", view: Tenants },
   { name: "usage", section: "Tenants", tab: "Usage", view: Usage },
   { name: "plans", section: "Tenants", tab: "Plans", view: Plans },
@@ -115,7 +118,7 @@ function Frame({ themes }) {
         Retrying: ${live.problem.message}.${
           live.status &&
           html`
-          ${" "}This page shows data from <${Time} at=${live.status.at} />.
+          ${" "}This page shows data from ${asTime(live.status.at)}.
         `
         }
       </p>`
@@ -125,7 +128,7 @@ function Frame({ themes }) {
           ${
             page.subject
               ? html`
-            <span class="muted">${page.section.slice(0, -1)}</span> <${Id} text=${subject} />
+            <span class="muted">${page.section.slice(0, -1)}</span> ${asId(subject)}
           `
               : page.section
           }
@@ -137,11 +140,11 @@ function Frame({ themes }) {
         `
         }
       </div>
-      <${Live.Provider} value=${live}>${live.status ? content : html`<p class="empty">Loading…</p>`}<//>
+      <${Live.Provider} value=${live}>${live.status ? content : nothing()}<//>
     </main>
     <footer>
       <span>${live.status && `bifro-uring ${live.status.version}, node ${short(live.status.node)}`}</span>
-      <span><${Id} text=${who.name} />: ${who.role}${who.tenant && html` of <${Id} text=${who.tenant} />`}</span>
+      <span>${asId(who.name)}: ${who.role}${who.tenant && html` of ${asId(who.tenant)}`}</span>
       <button onClick=${themes.next}>Theme: ${themes.theme}</button>
       ${who.id && html`<button onClick=${signOut}>Sign out</button>`}
     </footer>

@@ -1,7 +1,18 @@
 // Says in words what is wrong, the worst first, each with the way to its cause.
 
-import { between, cause, count, duration, messageRate, number, share, short, words } from "./format.js";
-import { Id } from "./parts/basics.js";
+import {
+  between,
+  cause,
+  count,
+  duration,
+  keepsReconnecting,
+  messageRate,
+  number,
+  share,
+  short,
+  words,
+} from "./format.js";
+import { asId } from "./parts/basics.js";
 import { html } from "./preact.js";
 import { href } from "./route.js";
 
@@ -100,7 +111,7 @@ function* ofTenants(status) {
     const where = isOfOneNode ? ` on node ${short(node)}` : "";
     const use = `${share(key, used, limit)}${where}`;
     const text = html`
-      Tenant <${Id} text=${tenant} /> is ${used >= limit ? "at" : "near"} its quota of ${words(key)}: ${use}
+      Tenant ${asId(tenant)} is ${used >= limit ? "at" : "near"} its quota of ${words(key)}: ${use}
     `;
     yield { level: "warn", text, link: "Tenant", to: href("tenant", { tenant }) };
   }
@@ -116,9 +127,8 @@ function* ofTenants(status) {
 
 /** @param {Schema<"Status">} status @param {Point | undefined} rates @returns {Generator<Finding>} */
 function* ofClients(status, rates) {
-  for (const { tenant, client_id, connects, since } of status.reconnecting.slice(0, EACH_MAX)) {
-    const series = `${count(connects, "connection")} in ${between(since, status.at)}`;
-    const text = html`Client <${Id} text=${client_id} /> keeps reconnecting: ${series}`;
+  for (const { tenant, client_id, ...series } of status.reconnecting.slice(0, EACH_MAX)) {
+    const text = html`Client ${asId(client_id)} ${keepsReconnecting(series, status.at)}`;
     yield { level: "warn", text, link: "Client", to: href("client", { tenant, client_id }) };
   }
   for (const [kind, { last_minute }] of Object.entries(status.cluster?.refusals ?? {})) {

@@ -9,6 +9,8 @@ export const number = (/** @type {number} */ value) => (Math.abs(value) < 10 ? F
 /** @param {number} value @param {string} noun in the singular */
 export const count = (value, noun) => `${number(value)}${NBSP}${noun}${value === 1 ? "" : "s"}`;
 
+export const counted = (noun) => (/** @type {number} */ value) => count(value, noun);
+
 export function bytes(/** @type {number} */ value) {
   const power = Math.min(5, Math.floor(Math.log2(Math.max(1, value)) / 10));
   return `${number(value / 1024 ** power)}${NBSP}${["B", "KiB", "MiB", "GiB", "TiB", "PiB"][power]}`;
@@ -26,6 +28,9 @@ export function duration(/** @type {number} */ seconds) {
 /** The time from one timestamp to another. Both are the broker's, since the reader's clock may be wrong. */
 export const between = (/** @type {string} */ from, /** @type {string} */ to) =>
   duration((Date.parse(to) - Date.parse(from)) / 1000);
+
+export const keepsReconnecting = ({ connects, since }, /** @type {string} */ now) =>
+  `keeps reconnecting: ${count(connects, "connection")} in ${between(since, now)}`;
 
 /** A time in the reader's zone, and in UTC. The first has a date unless it is today. @param {string | number} at */
 export function times(at, withMs = false) {
@@ -67,7 +72,7 @@ const UNITS = [
     filter: /filters/,
     time: /times/,
     message: /messages|maximum|matches/,
-  }).map(([noun, keys]) => /** @type {[RegExp, (value: number) => string]} */ ([keys, (value) => count(value, noun)])),
+  }).map(([noun, keys]) => /** @type {[RegExp, (value: number) => string]} */ ([keys, counted(noun)])),
 ];
 
 /** A value of a setting or quota, with its unit. @param {string} key @param {number} value */

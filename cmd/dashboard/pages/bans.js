@@ -3,10 +3,11 @@
 import { send } from "../api.js";
 import { words } from "../format.js";
 import { useWho } from "../hooks.js";
-import { Badge, Field, Id, Time, tenantLink } from "../parts/basics.js";
+import { Badge, Field, asId, asTime, tenantLink } from "../parts/basics.js";
 import { ask, outcome } from "../parts/dialog.js";
-import { List, TenantSearch } from "../parts/list.js";
-import { html, useState } from "../preact.js";
+import { List, TenantSearch, useActions } from "../parts/list.js";
+import { column } from "../parts/table.js";
+import { html } from "../preact.js";
 
 const DURATIONS = [
   [3600, "1 hour"],
@@ -29,10 +30,10 @@ export function askToBan({ tenant, client_id }, onDone) {
     <${Field} label="Client id, user or address"><input name="value" required /><//>
   `;
   ask({
-    title: client_id ? html`Ban <${Id} text=${client_id} />?` : "Add a ban",
+    title: client_id ? html`Ban ${asId(client_id)}?` : "Add a ban",
     body: html`
       <p>
-        The ban applies to ${tenant ? html`the tenant <${Id} text=${tenant} />` : "all tenants"} on all nodes. Matching
+        The ban applies to ${tenant ? html`the tenant ${asId(tenant)}` : "all tenants"} on all nodes. Matching
         clients are disconnected, and are refused until the ban ends. Their wills are not published. Their persistent
         sessions are kept.
       </p>
@@ -62,48 +63,43 @@ export function askToBan({ tenant, client_id }, onDone) {
 /** @param {Schema<"Ban">} ban */
 function askToLift({ tenant, kind, value }, onDone) {
   ask({
-    title: html`Lift the ban on <${Id} text=${value} />?`,
+    title: html`Lift the ban on ${asId(value)}?`,
     body: html`<p>Clients with this ${words(kind)} can connect again immediately.</p>`,
     verb: "Lift the ban",
-    run: async () => {
-      const changed = await send("delete", "/bans", { tenant, kind, value });
-      onDone();
-      return outcome(`Lifted the ban on ${value}.`, changed);
-    },
+    run: async () =>
+      outcome(`Lifted the ban on ${value}.`, await send("delete", "/bans", { tenant, kind, value }).finally(onDone)),
   });
 }
 
 export function Bans({ parameters }) {
-  const [who, [version, setVersion]] = [useWho(), useState({})];
-  const [tenant, reload] = [who.tenant ?? parameters.tenant, () => setVersion({})];
-  /** @type {import("../parts/table.js").Column<Schema<"Ban">>[]} */
+  const [who, { version, button }] = [useWho(), useActions()];
+  const tenant = who.tenant ?? parameters.tenant;
+  /** @type {Columns<Schema<"Ban">>} */
   const columns = [
-    { name: "Banned", style: "w3", cell: (row) => html`<${Id} text=${row.value} />`, order: (row) => row.value },
-    { name: "Kind", style: "w1", cell: (row) => words(row.kind), order: (row) => row.kind },
+    column("Banned", "w3", "value", asId),
+    column("Kind", "w1", "kind", words),
     { name: "Tenant", style: "w1 minor", cell: (row) => (row.tenant ? tenantLink(row.tenant) : "all") },
     {
       name: "Until",
       style: "w4 minor",
-      cell: (row) => (row.until ? html`<${Time} at=${row.until} />` : "permanent"),
+      cell: (row) => (row.until ? asTime(row.until) : "permanent"),
       order: (row) => row.until ?? "z",
     },
-    { name: "Reason", style: "w2 minor", cell: (row) => html`<${Id} text=${row.reason} />` },
-    { name: "Added by", style: "w1 minor", cell: (row) => html`<${Id} text=${row.created_by} />` },
+    column("Reason", "w2 minor", "reason", asId),
+    column("Added by", "w1 minor", "created_by", asId),
   ];
   if (who.mayOperate)
     columns.push({
       name: "Action",
       style: "w1",
       cell: (row) =>
-        row.locked && who.tenant
-          ? html`<${Badge} tone="plain">locked<//>`
-          : html`<button onClick=${() => askToLift(row, reload)}>Lift</button>`,
+        row.locked && who.tenant ? html`<${Badge} tone="plain">locked<//>` : button("Lift", askToLift, row),
     });
   return html`
     <div class="card">
       <div class="filters">
         <${TenantSearch} parameters=${parameters} />
-        ${who.mayOperate && html`<button onClick=${() => askToBan({ tenant }, reload)}>Add a ban</button>`}
+        ${who.mayOperate && button("Add a ban", askToBan, { tenant })}
       </div>
       <${List} path="/bans" query=${{ tenant }} noun="ban" ...${{ columns, version }} />
     </div>

@@ -1,14 +1,14 @@
 // One client: its connection, session, subscriptions and queue, its traffic and its packets.
 
 import { send } from "../api.js";
-import { between, byteRate, bytes, cause, count, duration, messageRate, short, words } from "../format.js";
+import { byteRate, bytes, cause, count, duration, keepsReconnecting, messageRate, short, words } from "../format.js";
 import { useAnswer, useWho } from "../hooks.js";
-import { Badge, Card, Facts, Failure, Field, Id, Time, Unanswered, tenantLink } from "../parts/basics.js";
+import { Badge, Card, Facts, Failure, Field, Unanswered, asId, asTime, nothing, tenantLink } from "../parts/basics.js";
 import { Chart } from "../parts/chart.js";
 import { ask, outcome } from "../parts/dialog.js";
 import { Feed, TIME_COLUMN } from "../parts/feed.js";
 import { List } from "../parts/list.js";
-import { MessageDetails, flags, preview } from "../parts/message.js";
+import { flags, messageLink, preview } from "../parts/message.js";
 import { html, useEffect, useRef, useState } from "../preact.js";
 import { extended, ratesBetween, useLive } from "../status.js";
 import { askToBan } from "./bans.js";
@@ -16,8 +16,7 @@ import { SUBSCRIPTION_COLUMNS } from "./topics.js";
 
 const POLL_MS = 3_000;
 
-const time = (at) => at && html`<${Time} at=${at} />`;
-const id = (text) => text && html`<${Id} text=${text} />`;
+const id = (text) => text && asId(text);
 
 /** @param {Schema<"StreamEvent">} event */
 function details({ packet, message, reason, decided_by, topic, address }) {
@@ -44,14 +43,8 @@ const TRACE_COLUMNS = [
   { name: "Details", style: "w5", cell: details },
 ];
 
-/** @param {Schema<"Message">} message */
-function queuedTopic(message) {
-  const open = () => ask({ title: "Queued message", body: html`<${MessageDetails} message=${message} />` });
-  return html`<button class="link" onClick=${open}>${id(message.topic)}</button>`;
-}
-
 const QUEUE_COLUMNS = [
-  { name: "Topic", style: "w3", cell: queuedTopic },
+  { name: "Topic", style: "w3", cell: (message) => messageLink("Queued message", message) },
   { name: "Payload", style: "w3", cell: preview },
 ];
 
@@ -122,22 +115,22 @@ const connectionFacts = (client) => [
   ["Node", short(client.node)],
   ["Protocol", `MQTT ${client.protocol} over ${client.transport}`],
   ["Keep-alive", client.keep_alive_s ? duration(client.keep_alive_s) : "none"],
-  ["Connected at", time(client.connected_at)],
-  ["Last packet at", time(client.last_packet_at)],
+  ["Connected at", asTime(client.connected_at)],
+  ["Last packet at", asTime(client.last_packet_at)],
   ["Received from client", `${count(client.messages_received, "message")}, ${bytes(client.bytes_received)}`],
   ["Sent to client", `${count(client.messages_sent, "message")}, ${bytes(client.bytes_sent)}`],
   ["Not acknowledged", count(client.in_flight, "message")],
   ["Waiting to be sent", `${count(client.queued, "message")}, ${bytes(client.queued_bytes + client.unsent_bytes)}`],
   ["Will topic", id(client.will_topic)],
-  ["Credentials expire at", time(client.credentials_expire_at)],
+  ["Credentials expire at", asTime(client.credentials_expire_at)],
 ];
 
 /** @param {Schema<"Session">} session @returns {[string, unknown][]} */
 const sessionFacts = (session) => [
   ["Persistent session", `on ${short(session.node)}, ${count(session.subscriptions, "subscription")}`],
   ["Queued", `${count(session.queued, "message")}, ${bytes(session.queued_bytes)}`],
-  ["Oldest message queued at", time(session.oldest_at)],
-  ["Session expires at", time(session.expires_at)],
+  ["Oldest message queued at", asTime(session.oldest_at)],
+  ["Session expires at", asTime(session.expires_at)],
 ];
 
 /** @param {{ refusal: Schema<"Refusal"> }} _ */
@@ -150,7 +143,7 @@ const LastRefusal = ({ refusal }) => html`
         ["Decided by", id(refusal.decided_by)],
         ["Topic", id(refusal.topic)],
         ["Address", refusal.address],
-        ["Time", time(refusal.at)],
+        ["Time", asTime(refusal.at)],
         ["In a row", count(refusal.count, "time")],
       ]}
     />
@@ -185,15 +178,8 @@ function Traffic({ details }) {
 function Reconnects({ name }) {
   const { reconnecting, at } = useLive().status;
   const series = reconnecting.find(({ tenant, client_id }) => tenant === name.tenant && client_id === name.client_id);
-  return (
-    series &&
-    html`
-      <p class="notice warn">
-        This client keeps reconnecting: ${count(series.connects, "connection")} in ${between(series.since, at)}. See the
-        live trace for the reason.
-      </p>
-    `
-  );
+  const text = series && `This client ${keepsReconnecting(series, at)}. See the live trace for the reason.`;
+  return text && html`<p class="notice warn">${text}</p>`;
 }
 
 export function Client({ parameters: { tenant, client_id = "", user } }) {
@@ -216,7 +202,7 @@ export function Client({ parameters: { tenant, client_id = "", user } }) {
     <${Unanswered} of=${answer?.unanswered} />
     <${Reconnects} name=${name} />
     <${Card} title="Connection and session" actions=${actions}>
-      ${answer || isUnknown ? html`<${Facts} facts=${facts} />` : html`<p class="empty">Loading…</p>`}
+      ${answer || isUnknown ? html`<${Facts} facts=${facts} />` : nothing()}
     <//>
     ${answer?.last_refusal && html`<${LastRefusal} refusal=${answer.last_refusal} />`}
     <${Card} title="Live trace">
@@ -242,7 +228,7 @@ export function Client({ parameters: { tenant, client_id = "", user } }) {
                 version=${subscriptions}
               />
             `
-            : html`<p class="empty">None.</p>`
+            : nothing("None.")
         }
       <//>
       <${Card} title="Queue">
@@ -251,7 +237,7 @@ export function Client({ parameters: { tenant, client_id = "", user } }) {
             ? html`
           <${List} path="/session/queue" query=${name} noun="message" columns=${QUEUE_COLUMNS} />
         `
-            : html`<p class="empty">Empty.</p>`
+            : nothing("Empty.")
         }
       <//>
     </div>

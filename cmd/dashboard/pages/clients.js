@@ -1,8 +1,9 @@
 // The lists of connected clients and of persistent sessions.
 
-import { between, byteRate, bytes, count, messageRate, short } from "../format.js";
-import { Badge, Choice, Id, Search, Time, clientLink, tenantLink } from "../parts/basics.js";
+import { byteRate, bytes, counted, keepsReconnecting, messageRate, short } from "../format.js";
+import { Badge, Choice, Search, asId, asTime, clientLink, tenantLink } from "../parts/basics.js";
 import { List, TenantSearch } from "../parts/list.js";
+import { column } from "../parts/table.js";
 import { html, useMemo } from "../preact.js";
 import { useLive } from "../status.js";
 
@@ -12,18 +13,26 @@ export const MEASURES = {
   messages_sent: ["Receives most", messageRate],
   bytes_received: ["Sends most bytes", byteRate],
   bytes_sent: ["Receives most bytes", byteRate],
-  backlog: ["Largest backlog", (value) => count(value, "message")],
+  backlog: ["Largest backlog", counted("message")],
 };
 
-/** @type {import("../parts/table.js").Column<Schema<"Client"> | Schema<"Session">>[]} */
+export const CLIENT_ID = { ...column("Client id", "w4", "client_id"), cell: clientLink };
+export const CONNECTED = {
+  name: "Client",
+  style: "w2 minor",
+  cell: ({ connected }) =>
+    html`<${Badge} tone=${connected ? "good" : "plain"}>${connected ? "connected" : "offline"}<//>`,
+};
+
+/** @type {Columns<Schema<"Client"> | Schema<"Session">>} */
 const NAMES = [
-  { name: "Client id", style: "w4", cell: clientLink, order: (row) => row.client_id },
-  { name: "Tenant", style: "w1", cell: (row) => tenantLink(row.tenant), order: (row) => row.tenant },
-  { name: "User", style: "w1 minor", cell: (row) => html`<${Id} text=${row.user} />`, order: (row) => row.user },
-  { name: "Node", style: "w1 minor", cell: (row) => short(row.node), order: (row) => row.node },
+  CLIENT_ID,
+  column("Tenant", "w1", "tenant", tenantLink),
+  column("User", "w1 minor", "user", asId),
+  column("Node", "w1 minor", "node", short),
 ];
 
-/** @type {import("../parts/table.js").Column<Schema<"Client">>[]} */
+/** @type {Columns<Schema<"Client">>} */
 const CLIENTS = [
   ...NAMES,
   {
@@ -32,38 +41,18 @@ const CLIENTS = [
     cell: (row) => row.address ?? row.transport,
     order: (row) => row.address ?? "",
   },
-  {
-    name: "Connected at",
-    style: "w3 minor",
-    cell: (row) => html`<${Time} at=${row.connected_at} />`,
-    order: (row) => row.connected_at,
-  },
-  {
-    name: "Received",
-    style: "w1 number minor",
-    cell: (row) => bytes(row.bytes_received),
-    order: (row) => row.bytes_received,
-  },
-  { name: "Sent", style: "w1 number minor", cell: (row) => bytes(row.bytes_sent), order: (row) => row.bytes_sent },
+  column("Connected at", "w3 minor", "connected_at", asTime),
+  column("Received", "w1 number minor", "bytes_received", bytes),
+  column("Sent", "w1 number minor", "bytes_sent", bytes),
 ];
 
-/** @type {import("../parts/table.js").Column<Schema<"Session">>[]} */
+/** @type {Columns<Schema<"Session">>} */
 const SESSIONS = [
   ...NAMES,
-  { name: "Queued", style: "w2 number", cell: (row) => count(row.queued, "message"), order: (row) => row.queued },
-  { name: "Size", style: "w1 number minor", cell: (row) => bytes(row.queued_bytes), order: (row) => row.queued_bytes },
-  {
-    name: "Client",
-    style: "w2 minor",
-    cell: (row) =>
-      html`<${Badge} tone=${row.connected ? "good" : "plain"}>${row.connected ? "connected" : "offline"}<//>`,
-  },
-  {
-    name: "Expires",
-    style: "w4 minor",
-    cell: (row) => row.expires_at && html`<${Time} at=${row.expires_at} />`,
-    order: (row) => row.expires_at ?? "",
-  },
+  column("Queued", "w2 number", "queued", counted("message")),
+  column("Size", "w1 number minor", "queued_bytes", bytes),
+  CONNECTED,
+  column("Expires", "w4 minor", "expires_at", asTime),
 ];
 
 function Filters({ parameters, children }) {
@@ -87,12 +76,7 @@ function Filters({ parameters, children }) {
 /** These are seldom connected when the list is read, so they stand above it. */
 function Reconnecting() {
   const { reconnecting, at } = useLive().status;
-  const item = (one) =>
-    html`
-      <li>
-        ${clientLink(one)} keeps reconnecting: ${count(one.connects, "connection")} in ${between(one.since, at)}
-      </li>
-    `;
+  const item = (one) => html`<li>${clientLink(one)} ${keepsReconnecting(one, at)}</li>`;
   return reconnecting.length > 0 && html`<ul class="notice warn">${reconnecting.map(item)}</ul>`;
 }
 
@@ -106,7 +90,7 @@ function Ranking({ parameters: { by, tenant, id_prefix = "", user, node } }) {
     [id_prefix, user, node],
   );
   const columns = [
-    CLIENTS[0],
+    CLIENT_ID,
     { name, style: "w2 number", cell: (row) => unit(row.value), order: (row) => row.value },
     ...CLIENTS.slice(1, -2),
   ];

@@ -125,7 +125,7 @@ export function Cluster() {
     return html`<${Badge} tone=${tone}>${word}<//>`;
   };
   const rate = (node) => byNode.get(node.id)?.messages_received_per_s;
-  /** @type {import("../parts/table.js").Column<Node>[]} */
+  /** @type {Columns<Node>} */
   const columns = [
     {
       name: "Node",

@@ -3,7 +3,7 @@
 import { getAll, send } from "../api.js";
 import { bytes, count, short } from "../format.js";
 import { useWho } from "../hooks.js";
-import { Badge, Facts, Failure, Field, Id, Text } from "../parts/basics.js";
+import { Badge, Facts, Failure, Field, Text, asId } from "../parts/basics.js";
 import { ask, outcome } from "../parts/dialog.js";
 import { html, useEffect, useLayoutEffect, useState } from "../preact.js";
 import { href } from "../route.js";
@@ -54,7 +54,7 @@ export function askToCreate() {
 /** @param {Schema<"TenantDetails">} details */
 function askToSuspend({ name: tenant, figures }, onDone) {
   ask({
-    title: html`Suspend <${Id} text=${tenant} />?`,
+    title: html`Suspend ${asId(tenant)}?`,
     body: html`
       <p>
         This disconnects ${count(figures.clients, "client")}. All nodes refuse the tenant's clients and API keys until
@@ -69,7 +69,7 @@ function askToSuspend({ name: tenant, figures }, onDone) {
 /** @param {Schema<"TenantDetails">} details */
 function askToResume({ name: tenant }, onDone) {
   ask({
-    title: html`Resume <${Id} text=${tenant} />?`,
+    title: html`Resume ${asId(tenant)}?`,
     body: html`<p>The tenant's clients can connect again, and its API keys work again.</p>`,
     verb: "Resume",
     isHarmless: true,
@@ -108,7 +108,7 @@ async function deleteTenant(tenant, progress) {
 function askToDelete({ name: tenant, figures, users = 0 }, onDone) {
   const progress = {};
   ask({
-    title: html`Delete <${Id} text=${tenant} />?`,
+    title: html`Delete ${asId(tenant)}?`,
     body: html`
       <p>This disconnects ${count(figures.clients, "client")}, and cannot be undone. It deletes on all nodes:</p>
       <ul>
@@ -135,7 +135,7 @@ export function Lifecycle({ details, onDone }) {
   const button = (verb, question) => html`<button onClick=${() => question(details, onDone)}>${verb}</button>`;
   const facts = [
     ["State", stateBadge(details)],
-    ["Plan", html`<${Id} text=${plan} />`],
+    ["Plan", asId(plan)],
     ["Users", html`<a href=${href("users", { tenant })}>${count(users, "user")}</a>`],
   ];
   const actions = html`

@@ -1,12 +1,12 @@
 // Is it healthy, what goes through it, who is refused, and what has changed.
 
 import { examine } from "../findings.js";
-import { byteRate, bytes, cause, count, messageRate, number } from "../format.js";
+import { byteRate, bytes, cause, count, counted, messageRate, number } from "../format.js";
 import { useAnswer } from "../hooks.js";
 import { Card, Tiles } from "../parts/basics.js";
 import { Changes } from "../parts/changes.js";
 import { Chart } from "../parts/chart.js";
-import { Table } from "../parts/table.js";
+import { Table, column } from "../parts/table.js";
 import { html } from "../preact.js";
 import { href } from "../route.js";
 import { useLive } from "../status.js";
@@ -48,8 +48,8 @@ function ClusterRefusals({ counts }) {
   const rows = Object.entries(counts).map(([kind, count]) => ({ kind, ...count }));
   const columns = [
     causeColumn,
-    { name: "Last minute", style: "number", cell: (row) => count(row.last_minute, "time") },
-    { name: "Last hour", style: "number", cell: (row) => count(row.last_hour, "time") },
+    column("Last minute", "number", "last_minute", counted("time")),
+    column("Last hour", "number", "last_hour", counted("time")),
   ];
   rows.sort((one, other) => other.last_hour - one.last_hour);
   return html`
@@ -65,47 +65,31 @@ function TenantRefusals() {
   const rows =
     items &&
     [...counts].map(([kind, clients]) => ({ kind, clients })).sort((one, other) => other.clients - one.clients);
-  const columns = [causeColumn, { name: "Clients", style: "number", cell: (row) => count(row.clients, "client") }];
+  const columns = [causeColumn, column("Clients", "number", "clients", counted("client"))];
   return html`<${Table} label="Causes" style="wrap" ...${{ columns, rows }} empty="No recent refusals." />`;
 }
+
+/** The tiles that the cluster and a tenant both have. @param {Schema<"Figures">} figures */
+export const tilesOf = (figures, query = {}) => [
+  ["Connected", count(figures.clients, "client"), count(figures.subscriptions, "subscription"), href("clients", query)],
+  ["Persistent", count(figures.sessions, "session"), `${bytes(figures.queued_bytes)} queued`, href("sessions", query)],
+  ["Retained", count(figures.retained, "message"), bytes(figures.retained_bytes), href("retained", query)],
+];
 
 export function Overview() {
   const { status, curve } = useLive();
   const [{ figures, cluster }, now] = [status, curve.at(-1)];
   const rate = (name, format) => (now ? format(now[name] ?? 0) : "…");
-  const tiles = [
-    {
-      name: "Connected",
-      value: count(figures.clients, "client"),
-      note: count(figures.subscriptions, "subscription"),
-      to: href("clients"),
-    },
-    {
-      name: "Received",
-      value: rate("messages_received_per_s", messageRate),
-      note: rate("bytes_received_per_s", byteRate),
-      to: href("clients", { by: "messages_received" }),
-    },
-    {
-      name: "Sent",
-      value: rate("messages_sent_per_s", messageRate),
-      note: rate("bytes_sent_per_s", byteRate),
-      to: href("clients", { by: "messages_sent" }),
-    },
-    {
-      name: "Persistent",
-      // Only leaders count their sessions.
-      value: cluster?.leaderless ? "unknown" : count(figures.sessions, "session"),
-      note: cluster?.leaderless ? "some ranges have no leader" : `${bytes(figures.queued_bytes)} queued`,
-      to: href("sessions"),
-    },
-    {
-      name: "Retained",
-      value: count(figures.retained, "message"),
-      note: bytes(figures.retained_bytes),
-      to: href("retained"),
-    },
+  const traffic = (name, way) => [
+    name,
+    rate(`messages_${way}_per_s`, messageRate),
+    rate(`bytes_${way}_per_s`, byteRate),
+    href("clients", { by: `messages_${way}` }),
   ];
+  const [connected, persistent, retained] = tilesOf(figures);
+  // Only leaders count their sessions.
+  if (cluster?.leaderless) persistent.splice(1, 2, "unknown", "some ranges have no leader");
+  const tiles = [connected, traffic("Received", "received"), traffic("Sent", "sent"), persistent, retained];
   const connects = cluster && now && html`<span class="muted">${number(now.connects_per_s)} connects/s</span>`;
   const messages = [
     ["messages_received_per_s", "Received"],
@@ -117,7 +101,7 @@ export function Overview() {
     <div class="columns">
       <${Card} title="Messages"><${Chart} points=${curve} lines=${messages} unit=${messageRate} /><//>
       <${Card} title="Connections" actions=${connects}>
-        <${Chart} points=${curve} lines=${[["clients", "Connected"]]} unit=${(value) => count(value, "client")} />
+        <${Chart} points=${curve} lines=${[["clients", "Connected"]]} unit=${counted("client")} />
       <//>
       <${Card} title="Refusals by cause">
         ${cluster ? html`<${ClusterRefusals} counts=${cluster.refusals} />` : html`<${TenantRefusals} />`}

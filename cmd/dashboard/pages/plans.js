@@ -1,12 +1,13 @@
 // Plans: settings and quotas that many tenants share.
 
 import { getAll, send } from "../api.js";
-import { count } from "../format.js";
+import { count, counted } from "../format.js";
 import { useWho } from "../hooks.js";
-import { Field, Id, Text } from "../parts/basics.js";
-import { ask, outcome } from "../parts/dialog.js";
-import { List } from "../parts/list.js";
-import { html, useState } from "../preact.js";
+import { Field, asId } from "../parts/basics.js";
+import { ask, linesLink, outcome } from "../parts/dialog.js";
+import { List, useActions } from "../parts/list.js";
+import { column } from "../parts/table.js";
+import { html } from "../preact.js";
 
 const linesOf = (settings) => Object.entries(settings).map(([key, value]) => `${key} = ${JSON.stringify(value)}`);
 
@@ -41,7 +42,7 @@ function changesOf(old, /** @type {string} */ text) {
 /** Changes a plan, or without a name adds one. */
 function askToSet({ name, settings = {}, tenants = 0 }, onDone) {
   ask({
-    title: name ? html`Change the plan <${Id} text=${name} />` : "Add a plan",
+    title: name ? html`Change the plan ${asId(name)}` : "Add a plan",
     body: html`
       <p>
         ${name && `The change applies at once to ${count(tenants, "tenant")}. `}A plan has the same keys as the
@@ -77,7 +78,7 @@ function askToSet({ name, settings = {}, tenants = 0 }, onDone) {
 /** @param {Schema<"Plan">} plan */
 function askToDelete({ name: plan }, onDone) {
   ask({
-    title: html`Delete the plan <${Id} text=${plan} />?`,
+    title: html`Delete the plan ${asId(plan)}?`,
     body: html`<p>This cannot be undone. It fails if a tenant still has the plan.</p>`,
     verb: "Delete",
     run: async () => outcome(`Deleted the plan ${plan}.`, await send("delete", "/plan", { plan }).finally(onDone)),
@@ -85,24 +86,17 @@ function askToDelete({ name: plan }, onDone) {
 }
 
 /** @param {Schema<"Plan">} plan */
-function settingsOf({ name, settings }) {
-  const lines = linesOf(settings);
-  const body = html`<pre tabindex="0">${lines.map((line) => html`<${Text} text=${line} />${"\n"}`)}</pre>`;
-  const show = () => ask({ title: html`The plan <${Id} text=${name} />`, body });
-  return html`<button class="link" onClick=${show}><${Id} text=${lines.join("; ")} /></button>`;
-}
+const settingsOf = ({ name, settings }) => linesLink(html`The plan ${asId(name)}`, linesOf(settings));
 
-/** @type {import("../parts/table.js").Column<Schema<"Plan">>[]} */
+/** @type {Columns<Schema<"Plan">>} */
 const COLUMNS = [
-  { name: "Plan", style: "w2", cell: (row) => html`<${Id} text=${row.name} />`, order: (row) => row.name },
-  { name: "Used by", style: "w1", cell: (row) => count(row.tenants, "tenant"), order: (row) => row.tenants },
+  column("Plan", "w2", "name", asId),
+  column("Used by", "w1", "tenants", counted("tenant")),
   { name: "Settings", style: "w5", cell: settingsOf },
 ];
 
 export function Plans() {
-  const [who, [version, setVersion]] = [useWho(), useState({})];
-  const button = (verb, question, row) =>
-    html`<button onClick=${() => question(row, () => setVersion({}))}>${verb}</button>`;
+  const [who, { version, button }] = [useWho(), useActions()];
   const actions = (row) => html`${button("Change", askToSet, row)} ${button("Delete", askToDelete, row)}`;
   const columns = who.mayAdminister ? [...COLUMNS, { name: "Action", style: "w2", cell: actions }] : COLUMNS;
   return html`

@@ -6,7 +6,7 @@ import { bytes, count, number, short } from "../format.js";
 import { useAnswer, useWho } from "../hooks.js";
 import { Badge, Choice, Failure, Field, Unanswered } from "../parts/basics.js";
 import { ask } from "../parts/dialog.js";
-import { LongTable, sorted } from "../parts/table.js";
+import { LongTable, column, sorted } from "../parts/table.js";
 import { html, useState } from "../preact.js";
 import { useLive } from "../status.js";
 
@@ -58,9 +58,9 @@ function replicas({ voters, outgoing, learners, replicas }) {
   });
 }
 
-/** @type {import("../parts/table.js").Column<Range>[]} */
+/** @type {Columns<Range>} */
 const COLUMNS = [
-  { name: "Range", style: "w1", cell: (row) => row.range, order: (row) => row.range },
+  column("Range", "w1", "range"),
   {
     name: "Health",
     style: "w3",
@@ -72,7 +72,7 @@ const COLUMNS = [
       `,
     order: (row) => row.health,
   },
-  { name: "Leader", style: "w1 minor", cell: (row) => short(row.leader ?? "none"), order: (row) => row.leader ?? "" },
+  column("Leader", "w1 minor", "leader", (node) => short(node ?? "none")),
   { name: "Replicas", style: "w4 minor", cell: replicas },
   {
     name: "Holds",

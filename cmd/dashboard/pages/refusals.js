@@ -1,24 +1,20 @@
 // The last refusal of recent clients.
 
-import { cause, count } from "../format.js";
-import { Choice, Id, Search, Time, clientLink, tenantLink } from "../parts/basics.js";
+import { cause, counted } from "../format.js";
+import { Choice, Search, asId, asTime, clientLink } from "../parts/basics.js";
 import { List, TenantSearch } from "../parts/list.js";
+import { TENANT, column } from "../parts/table.js";
 import { html, useMemo } from "../preact.js";
 import { useLive } from "../status.js";
 
-/** @type {import("../parts/table.js").Column<Schema<"Refusal">>[]} */
+/** @type {Columns<Schema<"Refusal">>} */
 const COLUMNS = [
-  {
-    name: "Client id",
-    style: "w3",
-    cell: ({ tenant, client_id }) => clientLink({ tenant, client_id }),
-    order: (row) => row.client_id,
-  },
-  { name: "Tenant", style: "w1 minor", cell: (row) => tenantLink(row.tenant), order: (row) => row.tenant ?? "" },
-  { name: "Cause", style: "w4", cell: (row) => cause(row.kind), order: (row) => row.kind },
-  { name: "Detail", style: "w3 minor", cell: (row) => html`<${Id} text=${row.detail} />` },
-  { name: "In a row", style: "w1 number minor", cell: (row) => count(row.count, "time"), order: (row) => row.count },
-  { name: "Last refused at", style: "w3 minor", cell: (row) => html`<${Time} at=${row.at} />`, order: (row) => row.at },
+  { ...column("Client id", "w3", "client_id"), cell: ({ tenant, client_id }) => clientLink({ tenant, client_id }) },
+  TENANT,
+  column("Cause", "w4", "kind", cause),
+  column("Detail", "w3 minor", "detail", asId),
+  column("In a row", "w1 number minor", "count", counted("time")),
+  column("Last refused at", "w3 minor", "at", asTime),
 ];
 
 export function Refusals({ parameters }) {

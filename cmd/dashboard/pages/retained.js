@@ -3,7 +3,7 @@
 import { get, send } from "../api.js";
 import { bytes, count } from "../format.js";
 import { useWho } from "../hooks.js";
-import { Id, Search } from "../parts/basics.js";
+import { Search, asId } from "../parts/basics.js";
 import { ask, notify } from "../parts/dialog.js";
 import { List, TenantSearch } from "../parts/list.js";
 import { MessageDetails, preview } from "../parts/message.js";
@@ -54,7 +54,7 @@ async function read(tenant, topic) {
   const { message, client_id } = await get("/retained/message", { tenant, topic });
   ask({
     title: "Retained message",
-    body: html`<${MessageDetails} message=${message} facts=${[["Published by", html`<${Id} text=${client_id} />`]]} />`,
+    body: html`<${MessageDetails} message=${message} facts=${[["Published by", asId(client_id)]]} />`,
   });
 }
 
@@ -74,7 +74,7 @@ async function askToDelete(tenant, { path, leaf }, onDone) {
   const target = leaf ? path : `${path}+/#`;
   const matching = leaf ? 1 : await sweep(tenant, target, true);
   ask({
-    title: html`Delete ${!leaf && "everything below "}<${Id} text=${path} />?`,
+    title: html`Delete ${!leaf && "everything below "}${asId(path)}?`,
     body: html`
       <p>
         This deletes ${count(matching, "retained message")} on all nodes, and cannot be undone. Subscribers are not
@@ -107,11 +107,11 @@ export function Retained({ parameters }) {
     const onClick = () => (branch ? setChosen(new Map(chosen).set(path, !isOpen)) : read(tenant, path).catch(report));
     return html`
       <button class="link twig" style=${{ "--depth": depth }} aria-expanded=${isOpen} onClick=${onClick}>
-        <${Id} text=${name} />
+        ${asId(name)}
       </button>
     `;
   };
-  /** @type {import("../parts/table.js").Column<Row>[]} */
+  /** @type {Columns<Row>} */
   const columns = [
     { name: "Topic", style: "w4", cell: name },
     {
@@ -125,7 +125,7 @@ export function Retained({ parameters }) {
       style: "w1 number minor",
       cell: ({ leaf, branch }) => bytes(leaf?.payload_bytes ?? branch?.bytes ?? 0),
     },
-    { name: "Published by", style: "w2 minor", cell: ({ leaf }) => leaf && html`<${Id} text=${leaf.client_id} />` },
+    { name: "Published by", style: "w2 minor", cell: ({ leaf }) => leaf && asId(leaf.client_id) },
   ];
   // A filter may hide messages of a branch.
   const isWhole = ({ path }) => !filter || (filter.endsWith("#") && path.startsWith(filter.slice(0, -1)));

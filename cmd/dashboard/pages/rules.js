@@ -3,15 +3,16 @@
 import { send } from "../api.js";
 import { count } from "../format.js";
 import { useAnswer, useWho } from "../hooks.js";
-import { Card, Failure, Field, Id, Text } from "../parts/basics.js";
-import { ask, outcome, useSubmit } from "../parts/dialog.js";
-import { List } from "../parts/list.js";
+import { Card, Failure, Field, Text, asId } from "../parts/basics.js";
+import { ask, linesLink, outcome, useSubmit } from "../parts/dialog.js";
+import { List, useActions } from "../parts/list.js";
+import { column } from "../parts/table.js";
 import { html, useState } from "../preact.js";
 
 /** In the order in which their rules are checked. */
 const SCOPES = ["platform", "user", "role", "tenant"];
 
-const owner = ({ scope, name = null }) => html`the ${scope} ${name && html`<${Id} text=${name} />`}`;
+const owner = (list) => html`the ${list.scope} ${list.name && asId(list.name)}`;
 
 function OwnerChoice() {
   const [who, [scope, setScope]] = [useWho(), useState("tenant")];
@@ -76,26 +77,11 @@ function askToDelete({ tenant, scope, name }, onDone) {
   });
 }
 
-function show(row) {
-  const line = (rule) => html`<${Text} text=${rule} />${"\n"}`;
-  ask({ title: html`The rules of ${owner(row)}`, body: html`<pre tabindex="0">${row.rules.map(line)}</pre>` });
-}
-
-/** @type {import("../parts/table.js").Column<Schema<"Rules">>[]} */
+/** @type {Columns<Schema<"Rules">>} */
 const COLUMNS = [
   { name: "Rules of", style: "w1", cell: (row) => row.scope, order: (row) => SCOPES.indexOf(row.scope) },
-  {
-    name: "Name",
-    style: "w2",
-    cell: (row) => row.name && html`<${Id} text=${row.name} />`,
-    order: (row) => row.name ?? "",
-  },
-  {
-    name: "Rules",
-    style: "w5",
-    cell: (row) =>
-      html`<button class="link" onClick=${() => show(row)}><${Id} text=${row.rules.join("; ")} /></button>`,
-  },
+  column("Name", "w2", "name", (name) => name && asId(name)),
+  { name: "Rules", style: "w5", cell: (row) => linesLink(html`The rules of ${owner(row)}`, row.rules) },
 ];
 
 /** @param {Schema<"AccessDecision">} decision */
@@ -131,9 +117,7 @@ function AccessCheck({ tenant, version }) {
 }
 
 export function Rules({ parameters: { tenant } }) {
-  const [who, [version, setVersion]] = [useWho(), useState({})];
-  const button = (verb, question, row) =>
-    html`<button onClick=${() => question(row, () => setVersion({}))}>${verb}</button>`;
+  const [who, { version, button }] = [useWho(), useActions()];
   const actions = (row) =>
     (row.scope !== "platform" || who.mayAdminister) &&
     html`${button("Change", askToSet, row)} ${button("Delete", askToDelete, row)}`;

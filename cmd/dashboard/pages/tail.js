@@ -3,30 +3,28 @@
 import { send } from "../api.js";
 import { bytes, count } from "../format.js";
 import { useWho } from "../hooks.js";
-import { Card, Failure, Field, Id, Search, Time } from "../parts/basics.js";
-import { ask, notify, useSubmit } from "../parts/dialog.js";
+import { Card, Failure, Field, Search, asId, asTime, nothing } from "../parts/basics.js";
+import { notify, useSubmit } from "../parts/dialog.js";
 import { Feed, TIME_COLUMN } from "../parts/feed.js";
 import { TenantSearch } from "../parts/list.js";
-import { MessageDetails, flags, preview } from "../parts/message.js";
+import { flags, messageLink, preview } from "../parts/message.js";
 import { html } from "../preact.js";
 
 /** @param {Schema<"StreamEvent">} event */
 function topic({ message, at, client_id, reason, event }) {
   if (!message) return html`<span class="muted">${reason ?? event}</span>`;
-  const facts = [
-    ["Published by", html`<${Id} text=${client_id} />`],
-    ["Time", html`<${Time} at=${at} withMs />`],
-  ];
-  const open = () => ask({ title: "Message", body: html`<${MessageDetails} ...${{ message, facts }} />` });
-  return html`<button class="link" onClick=${open}><${Id} text=${message.topic} /></button>`;
+  return messageLink("Message", message, [
+    ["Published by", asId(client_id)],
+    ["Time", asTime(at, true)],
+  ]);
 }
 
-/** @type {import("../parts/table.js").Column<import("../parts/feed.js").FeedEvent>[]} */
+/** @type {Columns<import("../parts/feed.js").FeedEvent>} */
 const COLUMNS = [
   TIME_COLUMN,
   { name: "Topic", style: "w3", cell: topic },
   { name: "Payload", style: "w4", cell: ({ message }) => message && preview(message) },
-  { name: "Publisher", style: "w2 minor", cell: ({ client_id }) => html`<${Id} text=${client_id} />` },
+  { name: "Publisher", style: "w2 minor", cell: ({ client_id }) => asId(client_id) },
   {
     name: "Delivery",
     style: "w2 minor",
@@ -61,7 +59,7 @@ function Publish({ tenant }) {
         <${Failure} problem=${problem} />
         <div class="actions">
           <label><input type="checkbox" name="retain" /> Retain</label>
-          <button class="primary" aria-disabled=${isBusy}>Publish to the tenant <${Id} text=${tenant} /></button>
+          <button class="primary" aria-disabled=${isBusy}>Publish to the tenant ${asId(tenant)}</button>
         </div>
       </form>
     <//>
@@ -89,7 +87,7 @@ export function Tail({ parameters }) {
               empty="The next message will appear here."
             />
           `
-          : html`<p class="empty">Enter a filter to see messages as they are published.</p>`
+          : nothing("Enter a filter to see messages as they are published.")
       }
     <//>
     ${who.mayOperate && html`<${Publish} tenant=${query.tenant} />`}

@@ -4,13 +4,25 @@ import { send } from "../api.js";
 import { quotaTone } from "../findings.js";
 import { amount, bytes, count, words } from "../format.js";
 import { useAnswer, useWho } from "../hooks.js";
-import { Badge, Card, Failure, Field, Id, QuotaUse, Tiles, Unanswered, clientLink } from "../parts/basics.js";
+import {
+  Badge,
+  Card,
+  Failure,
+  Field,
+  QuotaUse,
+  Tiles,
+  Unanswered,
+  asId,
+  clientLink,
+  nothing,
+} from "../parts/basics.js";
 import { ask, outcome } from "../parts/dialog.js";
-import { Table } from "../parts/table.js";
+import { Table, column } from "../parts/table.js";
 import { html, useState } from "../preact.js";
 import { href } from "../route.js";
 import { MEASURES } from "./clients.js";
 import { Lifecycle } from "./lifecycle.js";
+import { tilesOf } from "./overview.js";
 
 const POLL_MS = 5_000;
 /** A ranking reads every client twice. */
@@ -31,7 +43,7 @@ const UNLIMITED_AT_ZERO = /^quota\.|^(publish_rate|users)_max$|_per_s_max$|_fano
 /** @param {Pick<Schema<"Setting">, "key" | "value">} setting */
 function shown({ key, value }) {
   if (typeof value === "number") return value === 0 && UNLIMITED_AT_ZERO.test(key) ? "unlimited" : amount(key, value);
-  return html`<${Id} text=${String(value)} />`;
+  return asId(String(value));
 }
 
 /** The broker judges the value, as it judges the file. What is no number goes as it was typed, and is refused there. */
@@ -48,7 +60,7 @@ function askToSet(tenant, { key, value: old }, isReset, onDone) {
       : html`<input name="text" defaultValue=${String(old)} autofocus />`;
   const effect = isReset ? "This restores the configured value" : "This overrides the configured value";
   ask({
-    title: html`${isReset ? "Reset" : "Change"} a setting of <${Id} text=${tenant} />`,
+    title: html`${isReset ? "Reset" : "Change"} a setting of ${asId(tenant)}`,
     body: html`
       <p>
         ${effect} on all nodes. The change survives restarts. It also applies to connected clients, as far as MQTT
@@ -79,7 +91,7 @@ function Settings({ tenant, settings, onDone }) {
         ${verb}
       </button>
     `;
-  /** @type {import("../parts/table.js").Column<Schema<"Setting">>[]} */
+  /** @type {Columns<Schema<"Setting">>} */
   const columns = [
     { name: "Key", cell: (row) => html`<code>${row.key}</code>` },
     { name: "Value", cell: shown },
@@ -115,7 +127,7 @@ function TopTalkers({ tenant }) {
   const [by, setBy] = useState("messages_received");
   const { answer, problem } = useAnswer("/clients/top", { tenant, by, limit: 10 }, { everyMs: RANKING_MS });
   const columns = [
-    { name: "Client id", style: "w4", cell: (row) => clientLink(row.client) },
+    column("Client id", "w4", "client", clientLink),
     { name: "Current value", style: "w2 number", cell: (row) => MEASURES[by][1](row.value) },
   ];
   const choice = html`
@@ -131,7 +143,7 @@ function TopTalkers({ tenant }) {
   `;
 }
 
-/** @param {Schema<"Setting">[]} settings @returns {import("../parts/table.js").Column<any>[]} */
+/** @param {Schema<"Setting">[]} settings @returns {Columns<any>} */
 const quotaColumns = (settings) => [
   { name: "Quota", cell: (row) => words(row.key) },
   {
@@ -145,34 +157,12 @@ const quotaColumns = (settings) => [
 
 export function Tenant({ parameters: { tenant } }) {
   const { answer, problem, reload } = useAnswer("/tenant", { tenant }, { everyMs: POLL_MS });
-  if (!answer) return problem ? html`<${Failure} problem=${problem} />` : html`<p class="empty">Loading…</p>`;
+  if (!answer) return problem ? html`<${Failure} problem=${problem} />` : nothing();
   const { name, figures, settings, unanswered } = answer;
-  const to = (page) => href(page, { tenant: name });
+  const received = [count(figures.messages_received, "message"), bytes(figures.bytes_received)];
   const tiles = [
-    {
-      name: "Connected",
-      value: count(figures.clients, "client"),
-      note: count(figures.subscriptions, "subscription"),
-      to: to("clients"),
-    },
-    {
-      name: "Persistent",
-      value: count(figures.sessions, "session"),
-      note: `${bytes(figures.queued_bytes)} queued`,
-      to: to("sessions"),
-    },
-    {
-      name: "Retained",
-      value: count(figures.retained, "message"),
-      note: bytes(figures.retained_bytes),
-      to: to("retained"),
-    },
-    {
-      name: "Total received",
-      value: count(figures.messages_received, "message"),
-      note: bytes(figures.bytes_received),
-      to: to("tail"),
-    },
+    ...tilesOf(figures, { tenant: name }),
+    ["Total received", ...received, href("tail", { tenant: name })],
   ];
   const quotas = settings.filter(({ key, value }) => key.startsWith("quota.") && value !== 0);
   const columns = quotaColumns(settings);

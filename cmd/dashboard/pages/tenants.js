@@ -3,24 +3,19 @@
 import { quotaTone } from "../findings.js";
 import { bytes, number, short, words } from "../format.js";
 import { useWho } from "../hooks.js";
-import { Card, Id, QuotaUse, tenantLink } from "../parts/basics.js";
+import { Card, QuotaUse, asId, tenantLink } from "../parts/basics.js";
 import { List } from "../parts/list.js";
-import { Table } from "../parts/table.js";
+import { Table, column } from "../parts/table.js";
 import { html } from "../preact.js";
 import { useLive } from "../status.js";
 import { askToCreate, stateBadge } from "./lifecycle.js";
 
-export const figure = (name, field, unit, style = "minor") => ({
-  name,
-  style: `w2 number ${style}`,
-  cell: (row) => unit(row[field]),
-  order: (row) => row[field],
-});
+export const figure = (name, field, unit, style = "minor") => column(name, `w2 number ${style}`, field, unit);
 
 const COLUMNS = [
-  { name: "Tenant", style: "w3", cell: (row) => tenantLink(row.name), order: (row) => row.name },
+  column("Tenant", "w3", "name", tenantLink),
   { name: "State", style: "w2", cell: stateBadge, order: (row) => row.state },
-  { name: "Plan", style: "w2 minor", cell: (row) => html`<${Id} text=${row.plan} />`, order: (row) => row.plan ?? "" },
+  column("Plan", "w2 minor", "plan", asId),
   figure("Users", "users", number),
   figure("Clients", "clients", number, ""),
   figure("Sessions", "sessions", number),
@@ -30,17 +25,17 @@ const COLUMNS = [
   figure("Total sent", "bytes_sent", bytes),
 ];
 
-/** @type {import("../parts/table.js").Column<Schema<"QuotaUse">>[]} */
+/** @type {Columns<Schema<"QuotaUse">>} */
 const QUOTA_COLUMNS = [
-  { name: "Tenant", style: "w3", cell: (row) => tenantLink(row.tenant) },
-  { name: "Quota", style: "w2 minor", cell: (row) => words(row.key) },
+  column("Tenant", "w3", "tenant", tenantLink),
+  column("Quota", "w2 minor", "key", words),
   {
     name: "Usage",
     style: "w5",
     cell: ({ key, used, limit }) =>
       html`<${QuotaUse} name=${key} tone=${quotaTone(used, limit)} ...${{ used, limit }} />`,
   },
-  { name: "On node", style: "w1 minor", cell: (row) => short(row.node) },
+  column("On node", "w1 minor", "node", short),
 ];
 
 const flattened = (items) => items.map(({ figures, ...tenant }) => ({ ...tenant, ...figures }));

@@ -1,8 +1,10 @@
 // Who subscribes to a topic.
 
-import { Badge, Id, Search, clientLink, tenantLink } from "../parts/basics.js";
+import { Search, asId } from "../parts/basics.js";
 import { List, TenantSearch } from "../parts/list.js";
+import { TENANT, column } from "../parts/table.js";
 import { html } from "../preact.js";
+import { CLIENT_ID, CONNECTED } from "./clients.js";
 
 /** @param {Schema<"Subscription">} row */
 const options = (row) =>
@@ -10,24 +12,14 @@ const options = (row) =>
     .filter(Boolean)
     .join(", ");
 
-/** @type {import("../parts/table.js").Column<Schema<"Subscription">>[]} */
+/** @type {Columns<Schema<"Subscription">>} */
 export const SUBSCRIPTION_COLUMNS = [
-  { name: "Filter", style: "w4", cell: (row) => html`<${Id} text=${row.filter} />`, order: (row) => row.filter },
+  column("Filter", "w4", "filter", asId),
   { name: "Options", style: "w2 minor", cell: options, order: (row) => row.qos },
 ];
 
-/** @type {import("../parts/table.js").Column<Schema<"Subscription">>[]} */
-const COLUMNS = [
-  { name: "Client id", style: "w4", cell: clientLink, order: (row) => row.client_id },
-  { name: "Tenant", style: "w1 minor", cell: (row) => tenantLink(row.tenant), order: (row) => row.tenant },
-  ...SUBSCRIPTION_COLUMNS,
-  {
-    name: "Client",
-    style: "w2 minor",
-    cell: (row) =>
-      html`<${Badge} tone=${row.connected ? "good" : "plain"}>${row.connected ? "connected" : "offline"}<//>`,
-  },
-];
+/** @type {Columns<Schema<"Subscription">>} */
+const COLUMNS = [CLIENT_ID, TENANT, ...SUBSCRIPTION_COLUMNS, CONNECTED];
 
 export function Subscribers({ parameters }) {
   const { tenant, topic } = parameters;

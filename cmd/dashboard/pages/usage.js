@@ -1,16 +1,16 @@
 // What one tenant, or each, has used by day.
 
-import { bytes, count, duration } from "../format.js";
-import { Search, tenantLink } from "../parts/basics.js";
+import { bytes, counted, duration } from "../format.js";
+import { Search } from "../parts/basics.js";
 import { List } from "../parts/list.js";
+import { TENANT, column } from "../parts/table.js";
 import { html } from "../preact.js";
 import { figure } from "./tenants.js";
 
 const DAY_S = 86_400;
-const messages = (value) => count(value, "message");
+const messages = counted("message");
 
-const DAY = { name: "Day (UTC)", style: "w2", cell: (row) => row.day, order: (row) => row.day };
-const TENANT = { name: "Tenant", style: "w2", cell: (row) => tenantLink(row.tenant), order: (row) => row.tenant };
+const DAY = column("Day (UTC)", "w2", "day");
 const FIGURES = [
   figure("Messages received", "messages_received", messages, ""),
   figure("Messages sent", "messages_sent", messages),
@@ -22,7 +22,7 @@ const FIGURES = [
 
 export function Usage({ parameters }) {
   const { tenant, from, to } = parameters;
-  const columns = tenant ? [DAY, ...FIGURES] : [DAY, TENANT, ...FIGURES];
+  const columns = tenant ? [DAY, ...FIGURES] : [DAY, { ...TENANT, style: "w2" }, ...FIGURES];
   return html`
     <div class="card">
       <div class="filters">

@@ -3,10 +3,11 @@
 import { send } from "../api.js";
 import { count } from "../format.js";
 import { useWho } from "../hooks.js";
-import { Badge, Field, Id, Search, Text, Time } from "../parts/basics.js";
+import { Badge, Field, Search, Text, asId, asTime } from "../parts/basics.js";
 import { ask, outcome } from "../parts/dialog.js";
-import { List } from "../parts/list.js";
-import { html, useState } from "../preact.js";
+import { List, useActions } from "../parts/list.js";
+import { column } from "../parts/table.js";
+import { html } from "../preact.js";
 import { download } from "../text.js";
 
 const KEEP_OLD = [
@@ -32,11 +33,11 @@ const rolesOf = (/** @type {string} */ text) => text.split(/[\s,;|]+/).filter(Bo
 function showLogin({ login, secret, notice }) {
   if (!secret && !notice) return;
   ask({
-    title: html`The login of <${Id} text=${login} />`,
+    title: html`The login of ${asId(login)}`,
     body: html`
       ${secret && html`<p><b>Save this secret. It will not be shown again.</b></p>`}
       <dl class="stack">
-        <div><dt>MQTT user name</dt><dd><${Id} text=${login} /></dd></div>
+        <div><dt>MQTT user name</dt><dd>${asId(login)}</dd></div>
         ${secret && html`<div><dt>MQTT password</dt><dd><code class="secret">${secret}</code></dd></div>`}
       </dl>
       ${notice && html`<p class="notice warn">It cannot log in yet, because <${Text} text=${notice} />.</p>`}
@@ -122,7 +123,7 @@ async function change({ tenant, user }, fields, done, onDone) {
 /** @param {Schema<"User">} row */
 function askForSecret(row, onDone) {
   ask({
-    title: html`Replace the secret of <${Id} text=${row.user} />?`,
+    title: html`Replace the secret of ${asId(row.user)}?`,
     body: html`
       <p>If the old secret no longer works, the user's clients are disconnected.</p>
       ${passwordField()}
@@ -143,7 +144,7 @@ function askForSecret(row, onDone) {
 /** @param {Schema<"User">} row */
 function askForRoles(row, onDone) {
   ask({
-    title: html`Change the roles of <${Id} text=${row.user} />`,
+    title: html`Change the roles of ${asId(row.user)}`,
     body: html`<p>The rules of these roles apply to the user, also while it is connected.</p>${rolesField(row.roles)}`,
     verb: "Save",
     isHarmless: true,
@@ -157,7 +158,7 @@ function askToSwitch(row, onDone) {
     ? ["Enable", "Its clients can connect again immediately."]
     : ["Disable", "Its clients are disconnected, and are refused until you enable it. Its sessions are kept."];
   ask({
-    title: html`${verb} <${Id} text=${row.user} />?`,
+    title: html`${verb} ${asId(row.user)}?`,
     body: html`<p>${effect}</p>`,
     verb,
     isHarmless: row.disabled,
@@ -168,7 +169,7 @@ function askToSwitch(row, onDone) {
 /** @param {Schema<"User">} row */
 function askToDelete({ tenant, user }, onDone) {
   ask({
-    title: html`Delete <${Id} text=${user} />?`,
+    title: html`Delete ${asId(user)}?`,
     body: html`
       <p>This deletes the user with its rules and its sessions, and disconnects its clients.</p>
     `,
@@ -179,28 +180,22 @@ function askToDelete({ tenant, user }, onDone) {
 
 const stateOf = ({ locked, disabled }) => (locked ? "locked" : disabled ? "disabled" : "enabled");
 
-/** @type {import("../parts/table.js").Column<Schema<"User">>[]} */
+/** @type {Columns<Schema<"User">>} */
 const COLUMNS = [
-  { name: "User", style: "w3", cell: (row) => html`<${Id} text=${row.user} />`, order: (row) => row.user },
+  column("User", "w3", "user", asId),
   {
     name: "State",
     style: "w1",
     cell: (row) => html`<${Badge} tone=${row.disabled ? "warn" : "good"}>${stateOf(row)}<//>`,
     order: stateOf,
   },
-  { name: "Roles", style: "w2 minor", cell: (row) => html`<${Id} text=${row.roles.join(" ")} />` },
+  { name: "Roles", style: "w2 minor", cell: (row) => asId(row.roles.join(" ")) },
   { name: "Login with", style: "w1 minor", cell: (row) => (row.generated ? "secret" : "password") },
-  {
-    name: "Old secret works until",
-    style: "w3 minor",
-    cell: (row) => row.old_password_until && html`<${Time} at=${row.old_password_until} />`,
-  },
+  column("Old secret works until", "w3 minor", "old_password_until", asTime),
 ];
 
 export function Users({ parameters }) {
-  const [{ tenant, prefix }, who, [version, setVersion]] = [parameters, useWho(), useState({})];
-  const button = (verb, question, subject) =>
-    html`<button onClick=${() => question(subject, () => setVersion({}))}>${verb}</button>`;
+  const [{ tenant, prefix }, who, { version, button }] = [parameters, useWho(), useActions()];
   const actions = (row) => html`
     ${button("New secret", askForSecret, row)} ${button("Roles", askForRoles, row)}${" "}
     ${

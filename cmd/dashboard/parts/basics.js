@@ -15,11 +15,8 @@ export const Brand = () =>
 /** Text with its hidden characters spelled out. @param {{ text: string }} _ */
 export const Text = ({ text }) => pieces(text).map((piece, index) => (index % 2 ? html`<mark>${piece}</mark>` : piece));
 
-/**
- * An identifier that somebody else has chosen. Its writing direction ends with it.
- * @param {{ text?: string | null }} _
- */
-export function Id({ text }) {
+/** An identifier that somebody else has chosen. Its writing direction ends with it. */
+export function asId(/** @type {string | null | undefined} */ text) {
   if (!text) return html`<span class="muted">none</span>`;
   const cut = text.length > SHOWN_MAX ? `${text.slice(0, SHOWN_MAX)}…` : text;
   return html`<bdi class="id" dir="ltr" title=${visible(cut)}><${Text} text=${cut} /></bdi>`;
@@ -27,16 +24,20 @@ export function Id({ text }) {
 
 /** @param {{ tenant?: string | null, client_id: string, user?: string | null }} client */
 export function clientLink({ tenant, client_id, user }) {
-  return html`<a href=${href("client", { tenant, client_id, user })}><${Id} text=${client_id} /></a>`;
+  return html`<a href=${href("client", { tenant, client_id, user })}>${asId(client_id)}</a>`;
 }
 
 export const tenantLink = (/** @type {string | null | undefined} */ tenant) =>
-  tenant ? html`<a href=${href("tenant", { tenant })}><${Id} text=${tenant} /></a>` : html`<${Id} />`;
+  tenant ? html`<a href=${href("tenant", { tenant })}>${asId(tenant)}</a>` : asId(tenant);
 
-export function Time({ at, withMs = false }) {
+export function asTime(at, withMs = false) {
+  if (!at) return null;
   const { local, utc } = times(at, withMs);
   return html`<time datetime=${new Date(at).toISOString()}><span>${local}</span> <small>${utc}</small></time>`;
 }
+
+/** Stands in for content that is not there. */
+export const nothing = (text = "Loading…") => html`<p class="empty">${text}</p>`;
 
 export const Badge = ({ tone, children }) => html`<span class="badge ${tone}">${children}</span>`;
 
@@ -52,11 +53,11 @@ export const Facts = ({ facts }) => html`
   <dl class="facts">${facts.map(([name, value]) => value && html`<div><dt>${name}</dt><dd>${value}</dd></div>`)}</dl>
 `;
 
-/** @param {{ tiles: { name: string, value: string, note: string, to: string }[] }} _ */
+/** @param {{ tiles: string[][] }} _ */
 export const Tiles = ({ tiles }) => html`
   <div class="tiles">
     ${tiles.map(
-      ({ name, value, note, to }) => html`
+      ([name, value, note, to]) => html`
       <a class="card" href=${to}><span>${name}</span><b>${value}</b><small>${note}</small></a>
     `,
     )}

@@ -5,7 +5,7 @@ import { count, short } from "../format.js";
 import { html } from "../preact.js";
 import { href } from "../route.js";
 import { useLive } from "../status.js";
-import { Card, Id, Time } from "./basics.js";
+import { Card, asId, asTime, nothing } from "./basics.js";
 
 const HOUR_MS = 3_600_000;
 const SHOWN_MAX = 100;
@@ -20,6 +20,12 @@ const REQUESTS = {
   "PUT /retained/message": ["set the retained message of", "retained"],
   "DELETE /retained/message": ["deleted the retained message of", "retained"],
   "DELETE /retained": ["deleted the retained messages of", "retained"],
+  "PUT /queue": ["set the queue", "queues"],
+  "DELETE /queue": ["deleted the queue", "queues"],
+  "DELETE /queue/messages": ["purged the queue", "queues"],
+  "POST /queue/replay": ["replayed the dead letters of", "queues"],
+  "PUT /connector": ["set the connector", "queues"],
+  "DELETE /connector": ["deleted the connector", "queues"],
   "PATCH /tenant": ["changed settings of the tenant", "tenants"],
   "POST /tenants": ["created the tenant", "tenants"],
   "POST /tenant/suspend": ["suspended the tenant", "tenants"],
@@ -63,9 +69,9 @@ function describe(what) {
     case "leads":
       return [`Node ${short(what.node)} became the leader of ${count(what.ranges, "range")}`, "plain", "ranges"];
     default: {
-      const [verb, page] = REQUESTS[what.request] ?? [html`sent <${Id} text=${what.request} />`, "cluster"];
+      const [verb, page] = REQUESTS[what.request] ?? [html`sent ${asId(what.request)}`, "cluster"];
       const subject = what.subject && (page === "cluster" ? short(what.subject) : what.subject);
-      return [html`<${Id} text=${what.by} /> ${verb} ${subject && html`<${Id} text=${subject} />`}`, "info", page];
+      return [html`${asId(what.by)} ${verb} ${subject && asId(subject)}`, "info", page];
     }
   }
 }
@@ -78,15 +84,12 @@ export function Changes({ only = () => true }) {
   );
   const item = ({ at, what }) => {
     const [text, tone, page] = describe(what);
-    return html`<li class=${tone}><a href=${href(page)}>${text}</a><${Time} at=${at} /></li>`;
+    return html`<li class=${tone}><a href=${href(page)}>${text}</a>${asTime(at)}</li>`;
   };
+  const shown = recent?.slice(0, SHOWN_MAX).map(item);
   return html`
     <${Card} title="Changes in the last hour">
-      ${
-        recent?.length
-          ? html`<ol class="changes">${recent.slice(0, SHOWN_MAX).map(item)}</ol>`
-          : html`<p class="empty">${recent ? "Nothing has changed." : "Loading…"}</p>`
-      }
+      ${recent?.length ? html`<ol class="changes">${shown}</ol>` : nothing(recent && "Nothing has changed.")}
     <//>
   `;
 }

@@ -3,7 +3,7 @@
 
 import { short } from "../format.js";
 import { html, useEffect, useLayoutEffect, useRef, useState } from "../preact.js";
-import { Failure, Text } from "./basics.js";
+import { Failure, Text, asId } from "./basics.js";
 
 const NOTICE_MS = 8_000;
 
@@ -33,6 +33,13 @@ export const outcome = (text, { unanswered }) =>
   unanswered.length
     ? `${text} Unreachable nodes: ${unanswered.map(({ node, reason }) => short(node ?? reason)).join(", ")}.`
     : text;
+
+/** Lines joined in a button, which shows them one below the other. @param {string[]} lines */
+export function linesLink(title, lines) {
+  const line = (text) => html`<${Text} text=${text} />${"\n"}`;
+  const open = () => ask({ title, body: html`<pre tabindex="0">${lines.map(line)}</pre>` });
+  return html`<button class="link" onClick=${open}>${asId(lines.join("; "))}</button>`;
+}
 
 /** Runs an action when a form is submitted, once at a time, and keeps its failure. */
 export function useSubmit(/** @type {(fields: Record<string, any>) => Promise<unknown>} */ run) {

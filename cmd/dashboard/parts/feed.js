@@ -4,7 +4,7 @@ import { count } from "../format.js";
 import { useStream } from "../hooks.js";
 import { html, useEffect, useRef, useState } from "../preact.js";
 import { download } from "../text.js";
-import { Badge, Failure, Time, Unanswered } from "./basics.js";
+import { Badge, Failure, Unanswered, asTime } from "./basics.js";
 import { Table } from "./table.js";
 
 const EVENTS_MAX = 200;
@@ -14,7 +14,7 @@ const DRAW_MS = 250;
 /** @typedef {Schema<"StreamEvent"> & { number: number }} FeedEvent */
 
 /** @type {import("./table.js").Column<FeedEvent>} */
-export const TIME_COLUMN = { name: "Time", style: "w3 stamp", cell: ({ at }) => html`<${Time} at=${at} withMs />` };
+export const TIME_COLUMN = { name: "Time", style: "w3 stamp", cell: ({ at }) => asTime(at, true) };
 
 /** Give it another `key` for another stream. */
 export function Feed({ name, path, query, columns, empty }) {

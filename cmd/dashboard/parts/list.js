@@ -54,7 +54,7 @@ class Rows {
  * @param {Path} _.path
  * @param {Query} _.query
  * @param {string} _.noun what a row is
- * @param {import("./table.js").Column<any>[]} _.columns
+ * @param {Columns<any>} _.columns
  * @param {(items: any[]) => any[]} [_.select] picks or converts items
  * @param {(rows: any[]) => any[]} [_.arrange] makes the rows to show of those
  * @param {unknown} [_.version] another one reads the list again
@@ -121,6 +121,14 @@ const unchanged = (rows) => rows;
 /** Another query is another list, which begins at its top. @param {Parameters<typeof Listing>[0]} properties */
 export const List = (properties) =>
   html`<${Listing} key=${properties.path + encode(properties.query)} ...${properties} />`;
+
+/** The `version` of a list, and buttons whose questions renew it when they are done. */
+export function useActions() {
+  const [version, setVersion] = useState({});
+  const button = (verb, question, subject) =>
+    html`<button onClick=${() => question(subject, () => setVersion({}))}>${verb}</button>`;
+  return { version, button };
+}
 
 /** The parameter `tenant`, with the known ones as suggestions. A tenant's key has no choice. */
 export function TenantSearch({ parameters, placeholder = "all" }) {

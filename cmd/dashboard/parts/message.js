@@ -2,7 +2,8 @@
 
 import { bytes } from "../format.js";
 import { html } from "../preact.js";
-import { Facts, Id, Text, Time } from "./basics.js";
+import { Facts, Text, asId, asTime } from "./basics.js";
+import { ask } from "./dialog.js";
 
 /** Characters of a payload that are shown. More would stall the tab. */
 const SHOWN_MAX = 65_536;
@@ -15,23 +16,29 @@ function hex(base64, most) {
 
 /** @param {Schema<"Message">} message */
 export function preview({ payload, payload_base64 }) {
-  if (payload_base64) return html`<span class="muted">hex</span> <${Id} text=${hex(payload_base64, 48)} />`;
-  return payload ? html`<${Id} text=${payload} />` : html`<span class="muted">empty</span>`;
+  if (payload_base64) return html`<span class="muted">hex</span> ${asId(hex(payload_base64, 48))}`;
+  return payload ? asId(payload) : html`<span class="muted">empty</span>`;
 }
 
 /** @param {Schema<"Message">} message */
 export const flags = ({ qos, retain }) => `QoS ${qos}${retain ? ", retain" : ""}`;
 
+/** The topic of a message, as a button that shows the whole. */
+export function messageLink(title, message, facts) {
+  const open = () => ask({ title, body: html`<${MessageDetails} ...${{ message, facts }} />` });
+  return html`<button class="link" onClick=${open}>${asId(message.topic)}</button>`;
+}
+
 /** @param {{ message: Schema<"Message">, facts?: [string, unknown][] }} _ */
 export function MessageDetails({ message, facts = [] }) {
   const { topic, payload, payload_base64, payload_bytes, truncated, expires_at, properties } = message;
   const text = payload ?? hex(payload_base64 ?? "", SHOWN_MAX);
-  const id = (value) => value && html`<${Id} text=${value} />`;
+  const id = (value) => value && asId(value);
   const own = [
     ["Topic", id(topic)],
     ["Delivery", flags(message)],
     ["Size", `${bytes(payload_bytes)}${truncated || text.length > SHOWN_MAX ? " (only the beginning is shown)" : ""}`],
-    ["Expires", expires_at && html`<${Time} at=${expires_at} />`],
+    ["Expires", asTime(expires_at)],
     ["Content type", id(properties.content_type)],
     ["Response topic", id(properties.response_topic)],
     ["Correlation data (base64)", id(properties.correlation_data_base64)],

@@ -1,6 +1,7 @@
 // Tables. Only the rows in sight of a long one exist in the document.
 
 import { html, useEffect, useState } from "../preact.js";
+import { nothing, tenantLink } from "./basics.js";
 
 /** The height of a row of a long table, as in style.css. */
 const ROW_PX = 36;
@@ -15,6 +16,21 @@ const MARGIN = 10;
  * @property {(row: T) => string | number} [order] makes it sortable
  * @property {string} [style] classes: `number`, `minor` (not on narrow screens), and a width from `w1` to `w4`
  */
+
+/**
+ * A sortable column that shows one field.
+ * @template [T=any]
+ * @param {string} name @param {string} style @param {NoInfer<keyof T>} field @param {(value: any) => unknown} [show]
+ * @returns {Column<T>}
+ */
+export const column = (name, style, field, show = String) => ({
+  name,
+  style,
+  cell: (row) => show(row[field]),
+  order: (row) => /** @type {any} */ (row[field]) ?? "",
+});
+
+export const TENANT = column("Tenant", "w1 minor", "tenant", tenantLink);
 
 /** @typedef {{ name: string, sign: number }} Order */
 
@@ -45,7 +61,7 @@ const cells = (columns, row) => columns.map(({ cell, style }) => html`<td class=
 
 /** A short table. `rows` is undefined while they load. */
 export function Table({ label, columns, rows, empty = "None.", identify = undefined, style = "" }) {
-  if (!rows?.length) return html`<p class="empty">${rows ? empty : "Loading…"}</p>`;
+  if (!rows?.length) return rows ? nothing(empty) : nothing();
   return html`
     <div class="table ${style}" role="group" aria-label=${label} tabindex="0">
       <table>

@@ -4,7 +4,7 @@ import { describeState } from "../findings.js";
 import { count, short, times } from "../format.js";
 import { html } from "../preact.js";
 import { useLive } from "../status.js";
-import { Time } from "./basics.js";
+import { asTime } from "./basics.js";
 
 const HOUR_MS = 3_600_000;
 
@@ -43,7 +43,7 @@ export function Timeline() {
   return html`
     <ul class="timeline">${status.cluster?.nodes.map(lane)}</ul>
     <p class="scale muted">
-      <${Time} at=${begin} /><span class="minor">◆ became the leader of ranges</span><${Time} at=${end} />
+      ${asTime(begin)}<span class="minor">◆ became the leader of ranges</span>${asTime(end)}
     </p>
   `;
 }

@@ -34,6 +34,7 @@ const FILES: &[(&str, &str)] = files![
     "pages/lifecycle.js",
     "pages/overview.js",
     "pages/plans.js",
+    "pages/queues.js",
     "pages/ranges.js",
     "pages/refusals.js",
     "pages/retained.js",
