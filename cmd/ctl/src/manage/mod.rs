@@ -4,11 +4,13 @@ mod archive;
 mod backup;
 mod bans;
 mod clients;
+mod connectors;
 mod keys;
 mod live;
 mod messages;
 mod pages;
 mod plans;
+mod queues;
 mod rules;
 mod sessions;
 mod tenants;
@@ -48,6 +50,12 @@ pub(super) enum ManageCommand {
     Retained(With<messages::RetainedArgs>),
     /// Publish a message as an operator, without an MQTT connection.
     Publish(With<messages::PublishArgs>),
+    /// List queues; show, set, read, purge, replay or delete one.
+    #[command(alias = "queues")]
+    Queue(With<queues::QueueArgs>),
+    /// List connectors; show, set, test, pause, resume or delete one.
+    #[command(alias = "connectors")]
+    Connector(With<connectors::ConnectorArgs>),
     /// List, add or remove bans.
     Ban(With<bans::BanArgs>),
     /// List tenants; create, change, suspend, export or delete one.
@@ -110,6 +118,8 @@ impl ManageCommand {
             Self::Subs(with) => with.run(console, sessions::SubsArgs::run),
             Self::Retained(with) => with.run(console, messages::RetainedArgs::run),
             Self::Publish(with) => with.run(console, messages::PublishArgs::run),
+            Self::Queue(with) => with.run(console, queues::QueueArgs::run),
+            Self::Connector(with) => with.run(console, connectors::ConnectorArgs::run),
             Self::Ban(with) => with.run(console, bans::BanArgs::run),
             Self::Tenants(with) => with.run(console, tenants::TenantsArgs::run),
             Self::Plans(with) => with.run(console, plans::PlansArgs::run),

@@ -3,7 +3,7 @@
 mod backlog;
 mod faults;
 mod requests;
-mod service;
+pub(crate) mod service;
 
 use crate::outages::{self, Arrival, Target};
 use crate::proxy::Proxy;

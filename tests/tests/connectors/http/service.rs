@@ -16,24 +16,24 @@ use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime};
 
 #[derive(Clone, Debug)]
-pub(super) struct Request {
+pub(crate) struct Request {
     /// Such as `POST /in`.
-    pub(super) line: String,
+    pub(crate) line: String,
     /// By their names in lower case.
-    pub(super) headers: HashMap<String, String>,
-    pub(super) body: Vec<u8>,
-    pub(super) at: SystemTime,
+    pub(crate) headers: HashMap<String, String>,
+    pub(crate) body: Vec<u8>,
+    pub(crate) at: SystemTime,
     /// The status of its answer.
-    pub(super) status: u16,
+    pub(crate) status: u16,
 }
 
 impl Request {
-    pub(super) fn json(&self) -> Value {
+    pub(crate) fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap()
     }
 
     /// The one message of the body, or those of a batch.
-    pub(super) fn messages(&self) -> Vec<Value> {
+    pub(crate) fn messages(&self) -> Vec<Value> {
         match self.json() {
             Value::Array(messages) => messages,
             message => vec![message],
@@ -55,20 +55,20 @@ struct State {
 }
 
 /// It answers 200 until it has a rule.
-pub(super) struct Service {
-    pub(super) address: SocketAddr,
+pub(crate) struct Service {
+    pub(crate) address: SocketAddr,
     state: Arc<State>,
     acceptor: Option<JoinHandle<()>>,
 }
 
 impl Service {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let mut service = Self { address: free_address(), state: Arc::default(), acceptor: None };
         service.start();
         service
     }
 
-    pub(super) fn start(&mut self) {
+    pub(crate) fn start(&mut self) {
         let (listener, state) = (TcpListener::bind(self.address).unwrap(), self.state.clone());
         state.is_killed.store(false, SeqCst);
         self.acceptor = Some(std::thread::spawn(move || {
@@ -84,7 +84,7 @@ impl Service {
     }
 
     /// Closes its port and its connections.
-    pub(super) fn kill(&mut self) {
+    pub(crate) fn kill(&mut self) {
         let Some(acceptor) = self.acceptor.take() else {
             return;
         };
@@ -96,12 +96,12 @@ impl Service {
     }
 
     /// A frozen service handles its requests only after the thaw, whether or not the client still waits.
-    pub(super) fn set_frozen(&self, is_frozen: bool) {
+    pub(crate) fn set_frozen(&self, is_frozen: bool) {
         self.state.is_frozen.store(is_frozen, SeqCst);
     }
 
     /// New connections use TLS with this certificate.
-    pub(super) fn present(&self, identity: &Identity) {
+    pub(crate) fn present(&self, identity: &Identity) {
         let chain = vec![CertificateDer::from_pem_slice(identity.certificate.as_bytes()).unwrap()];
         let key = PrivateKeyDer::from_pem_slice(identity.key.as_bytes()).unwrap();
         let builder = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().unwrap();
@@ -109,26 +109,26 @@ impl Service {
             Some(builder.with_no_client_auth().with_single_cert(chain, key).unwrap().into());
     }
 
-    pub(super) fn answer(&self, status: impl Fn(&Request) -> u16 + Send + Sync + 'static) {
+    pub(crate) fn answer(&self, status: impl Fn(&Request) -> u16 + Send + Sync + 'static) {
         self.answer_with_headers(move |request| (status(request), String::new()));
     }
 
-    pub(super) fn answer_with_headers(&self, rule: impl Fn(&Request) -> (u16, String) + Send + Sync + 'static) {
+    pub(crate) fn answer_with_headers(&self, rule: impl Fn(&Request) -> (u16, String) + Send + Sync + 'static) {
         *self.state.rule.lock().unwrap() = Some(Arc::new(rule));
     }
 
     /// All requests, in the order of their answers.
-    pub(super) fn requests(&self) -> Vec<Request> {
+    pub(crate) fn requests(&self) -> Vec<Request> {
         self.state.requests.lock().unwrap().clone()
     }
 
     /// The messages that it has answered with 200.
-    pub(super) fn messages(&self) -> Vec<Value> {
+    pub(crate) fn messages(&self) -> Vec<Value> {
         self.requests().iter().filter(|request| request.status == 200).flat_map(Request::messages).collect()
     }
 
     /// Their payloads, if they have the default body.
-    pub(super) fn payloads(&self) -> Vec<String> {
+    pub(crate) fn payloads(&self) -> Vec<String> {
         self.messages().iter().map(|message| message["payload"].as_str().unwrap().to_owned()).collect()
     }
 }
