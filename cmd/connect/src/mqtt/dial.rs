@@ -12,6 +12,7 @@ use bifro_mqtt::property::{Properties, PropertyId, PropertyWriter};
 use bifro_mqtt::reason::Reason;
 use rustls::pki_types::ServerName;
 use std::io;
+use std::mem::take;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,10 +38,27 @@ enum Dialect {
     Plain,
 }
 
-#[derive(Clone, Copy)]
-pub(super) struct Session<'a> {
-    pub(super) client_id: &'a str,
-    pub(super) is_persistent: bool,
+/// The session on the far side. An attempt that is not used can still replace a lost session by an empty one, which the
+/// next CONNACK then calls present.
+pub(super) struct Session {
+    client_id: String,
+    is_persistent: bool,
+    /// Such an attempt has been told that the session is lost.
+    is_lost: bool,
+    /// For each dialect, the CONNECTs without an answer since the last connection.
+    unanswered: [u64; 3],
+}
+
+impl Session {
+    pub(super) const fn new(client_id: String, is_persistent: bool) -> Self {
+        Self { client_id, is_persistent, is_lost: false, unanswered: [0; 3] }
+    }
+
+    fn resume(&mut self, welcome: Welcome, dialect: Dialect) -> Welcome {
+        let has_session = !take(&mut self.is_lost);
+        let is_certain = take(&mut self.unanswered)[dialect as usize] == 0;
+        Welcome { has_session, has_subscriptions: has_session && is_certain, ..welcome }
+    }
 }
 
 /// What a CONNACK says.
@@ -48,6 +66,8 @@ pub(super) struct Session<'a> {
 pub(super) struct Welcome {
     pub(super) version: Version,
     pub(super) has_session: bool,
+    /// It is certainly the session of the last connection.
+    pub(super) has_subscriptions: bool,
     pub(super) qos: QoS,
     pub(super) retain: bool,
     pub(super) packet_bytes: usize,
@@ -129,23 +149,20 @@ impl Dialer {
     }
 
     /// Connects with the best dialect that the far side accepts.
-    pub(super) async fn dial(&self, bridge: &Bridge, session: Session<'_>) -> Result<(Wire, Welcome), Fault> {
+    pub(super) async fn dial(&self, bridge: &Bridge, session: &mut Session) -> Result<(Wire, Welcome), Fault> {
         let (timeout, address) = (target::timeout(&bridge.config), &self.address);
         let (mut dialects, mut unclear, mut is_second_round) = (self.dialects.iter(), None, false);
-        let mut had_session = true;
         while let Some(&dialect) = dialects.next() {
             let attempt = tokio::time::timeout(timeout, self.attempt(&bridge.config, session, dialect)).await;
             match attempt.map_err(|_| Fault::passing(format!("{address} has not answered within timeout_s")))? {
                 // The far side may only just have started, and accept the better dialect now.
-                Ok((wire, welcome)) if unclear.is_some() && !is_second_round => {
-                    // The next CONNACK will speak of the session that this attempt has made.
-                    had_session = welcome.has_session;
+                Ok((wire, _)) if unclear.is_some() && !is_second_round => {
                     wire.close().await;
                     (dialects, unclear, is_second_round) = (self.dialects.iter(), None, true);
                 }
                 Ok((wire, welcome)) => {
                     let Some(filter) = bridge.mapping.echo.as_ref().filter(|_| dialect == Dialect::Plain) else {
-                        return Ok((wire, Welcome { has_session: had_session && welcome.has_session, ..welcome }));
+                        return Ok((wire, session.resume(welcome, dialect)));
                     };
                     wire.close().await;
                     return Err(Fault::Standing(format!(
@@ -169,7 +186,7 @@ impl Dialer {
     async fn attempt(
         &self,
         config: &ConnectorConfig,
-        session: Session<'_>,
+        session: &mut Session,
         dialect: Dialect,
     ) -> Result<(Wire, Welcome), Refusal> {
         let password = credentials::password(config)?;
@@ -188,21 +205,24 @@ impl Dialer {
             clean_start: !session.is_persistent,
             keep_alive: KEEP_ALIVE_S,
             properties: Properties::new(&properties),
-            client_id: session.client_id,
+            client_id: &session.client_id,
             will: None,
             username: config.user.as_deref(),
             password: password.as_deref().map(str::as_bytes),
         }));
+        session.unanswered[dialect as usize] += 1;
         let welcome = loop {
             wire.transfer(true).await.map_err(|error| self.broken(&error))?;
             match wire.packet() {
                 Ok(None) => {}
-                Ok(Some((Packet::ConnAck(ack), _))) => break self.welcome(&ack, version)?,
-                Err(DecodeError::ReasonUnknown { code: UNACCEPTABLE_VERSION }) => return Err(Refusal::Dialect),
+                Ok(Some((Packet::ConnAck(ack), _))) => break self.welcome(&ack, version),
+                Err(DecodeError::ReasonUnknown { code: UNACCEPTABLE_VERSION }) => break Err(Refusal::Dialect),
                 Ok(Some(_)) | Err(_) => return Err(Refusal::Unclear("its answer is not a CONNACK".to_owned())),
             }
         };
-        Ok((wire, welcome))
+        session.unanswered[dialect as usize] -= 1;
+        session.is_lost |= welcome.as_ref().is_ok_and(|welcome| !welcome.has_session);
+        Ok((wire, welcome?))
     }
 
     async fn open(&self, config: &ConnectorConfig, version: Version) -> Result<Wire, Refusal> {
@@ -248,6 +268,7 @@ impl Dialer {
             Reason::SUCCESS => Ok(Welcome {
                 version,
                 has_session: ack.session_present,
+                has_subscriptions: ack.session_present,
                 qos: properties.maximum_qos().unwrap_or(QoS::ExactlyOnce),
                 retain: properties.retain_available().unwrap_or(true),
                 packet_bytes: properties.maximum_packet_size().unwrap_or(u32::MAX).min(PACKET_BYTES_MAX) as usize,

@@ -156,9 +156,9 @@ struct Link {
 impl Link {
     async fn run(mut self) {
         let (bridge, mut backoff) = (self.bridge.clone(), Backoff::default());
-        let client_id = &bridge.client_id(self.context.cluster);
+        let mut session = Session::new(bridge.client_id(self.context.cluster), true);
         loop {
-            let fault = match bridge.dialer.dial(&bridge, Session { client_id, is_persistent: true }).await {
+            let fault = match bridge.dialer.dial(&bridge, &mut session).await {
                 Err(fault) => fault,
                 Ok((wire, far)) => {
                     let since = Instant::now();
@@ -205,7 +205,7 @@ impl Link {
         let (now, bridge) = (Instant::now(), self.bridge.clone());
         let far = Welcome { qos: far.qos.min(bridge.mapping.qos), ..far };
         self.arrivals.connected(far.has_session);
-        self.subscriptions.connected(far.has_session);
+        self.subscriptions.connected(far.has_subscriptions);
         self.subscriptions.send(&bridge.mapping, &far, now, &mut wire.unsent);
         self.window.connected(&far, &mut wire.unsent);
         (self.context.report)(self.subscriptions.fault());

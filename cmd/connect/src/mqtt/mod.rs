@@ -55,8 +55,8 @@ impl Target for Bridge {
     fn probe(&self) -> BoxFuture<'_, Result<(), Fault>> {
         Box::pin(async {
             // The bridge's own id would end the bridge's connection.
-            let client_id = format!("bifrotest{:014x}", now_us());
-            let (wire, _) = self.dialer.dial(self, Session { client_id: &client_id, is_persistent: false }).await?;
+            let mut session = Session::new(format!("bifrotest{:014x}", now_us()), false);
+            let (wire, _) = self.dialer.dial(self, &mut session).await?;
             wire.close().await;
             Ok(())
         })

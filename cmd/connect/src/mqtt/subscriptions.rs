@@ -79,9 +79,9 @@ impl Subscriptions {
         Self { filters, asked_at: None, searched_at: None, unsubacks_due: 0 }
     }
 
-    pub(super) fn connected(&mut self, has_session: bool) {
+    pub(super) fn connected(&mut self, are_kept: bool) {
         (self.asked_at, self.unsubacks_due) = (None, 0);
-        for (stage, _) in self.filters.iter_mut().filter(|(stage, _)| !has_session || *stage == Stage::Asked) {
+        for (stage, _) in self.filters.iter_mut().filter(|(stage, _)| !are_kept || *stage == Stage::Asked) {
             *stage = Stage::Due;
         }
     }

@@ -40,7 +40,7 @@ const STRIKES_OF_SUSPECT: u32 = 4;
 /// Refusals without a cause from which on each is a strike. They take minutes, since they usually mean "not now".
 const VAGUE_REFUSALS_MAX: u32 = 60;
 
-/// A suspect of this size may fill a batch alone, so it can be bad although no other message has passed.
+/// A few suspects of this size fill a batch, so one can be bad although no other message has passed.
 const LARGE_BYTES: usize = 128 << 10;
 
 /// What the end of a connection says about the messages in flight.
@@ -212,8 +212,9 @@ impl Window {
     fn strike(&mut self, at: usize) -> bool {
         self.slots[at].strikes += 1;
         let slot = &self.slots[at];
-        let is_lone_and_large = self.slots.len() == 1 && slot.message.payload.len() >= LARGE_BYTES;
-        slot.strikes > STRIKES_OF_SUSPECT && (self.is_overtaken(at) || is_lone_and_large)
+        let has_no_witness = || self.slots.iter().all(|other| other.strikes >= STRIKES_OF_SUSPECT);
+        let is_large = slot.message.payload.len() >= LARGE_BYTES;
+        slot.strikes > STRIKES_OF_SUSPECT && (self.is_overtaken(at) || is_large && has_no_witness())
     }
 
     fn is_overtaken(&self, at: usize) -> bool {
