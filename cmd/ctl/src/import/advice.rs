@@ -1,6 +1,6 @@
 //! The options of mosquitto 2.0 and 2.1: what each applies to, and what to tell the user if it is not translated.
 
-use self::Scope::{DefaultListener, Global, Listener, Security};
+use self::Scope::{Bridge, DefaultListener, Global, Listener, Security};
 use super::conf::Conf;
 use super::report::Report;
 
@@ -14,6 +14,8 @@ pub(super) enum Scope {
     DefaultListener,
     /// The current listener with `per_listener_settings true`, otherwise all listeners.
     Security,
+    /// The latest `connection`.
+    Bridge,
 }
 
 /// For options that are translated wherever they have an effect.
@@ -63,19 +65,32 @@ const OPTIONS: &[(Scope, &str, &str)] = &[
         "option of a plugin; see the note on the `plugin` line",
     ),
     (
-        Global,
-        "connection",
-        "this broker opens no bridges; configure the bridge on the remote broker, or keep a mosquitto that bridges \
-         to both",
+        Bridge,
+        "connection address addresses topic cleansession notifications clientid username password remote_clientid \
+         remote_username remote_password bridge_cafile bridge_capath bridge_certfile bridge_keyfile bridge_identity \
+         bridge_psk bridge_insecure bridge_outgoing_retain bridge_protocol_version bridge_tls_use_os_certs",
+        "not imported: it has no effect in this place, or its bridge is left out",
     ),
     (
-        Global,
-        "address addresses bridge_* cleansession clientid idle_timeout keepalive_interval local_cleansession \
-         local_clientid local_password local_username notification_topic notifications notifications_local_only \
-         password remote_clientid remote_password remote_username restart_timeout round_robin start_type threshold \
-         topic try_private username",
-        "option of a bridge; see the note on the `connection` line",
+        Bridge,
+        "local_cleansession local_clientid local_password local_username",
+        "not needed: a connector runs inside the node, and does not log in there",
     ),
+    (
+        Bridge,
+        "notification_topic notifications_local_only",
+        "the state is not published on a topic; see `bifroctl connector` and the metrics",
+    ),
+    (
+        Bridge,
+        "idle_timeout restart_timeout round_robin start_type threshold",
+        "a connector is always connected, and reconnects within seconds; to stop it, set paused = true",
+    ),
+    (Bridge, "keepalive_interval", "Keep Alive is 60 s; timeout_s sets how long the far side may be silent"),
+    (Bridge, "try_private", "not needed: the bridge flag is tried, and dropped if the far side refuses it"),
+    (Bridge, "bridge_attempt_unsubscribe", "not needed: a subscription that `incoming` lacks is always ended"),
+    (Bridge, "bridge_alpn", "a connector sends no ALPN; use a port of the far side that needs none, such as 8883"),
+    (Bridge, "bridge_*", "a connector has no such setting; check that the far side accepts it without"),
     (
         Global,
         "persistence_file persistence_location",

@@ -1,4 +1,4 @@
-//! Reads mosquitto.conf and its included files, and assigns each option to the broker or to a listener.
+//! Reads mosquitto.conf and its included files, and assigns each option to the broker, a listener or a bridge.
 
 use super::advice::{self, Scope};
 use super::report::{Location, Report, read_lines};
@@ -87,7 +87,7 @@ impl Directive {
     }
 }
 
-/// The options of the broker or of one listener.
+/// The options of the broker, of one listener or of one bridge.
 #[derive(Debug, Default)]
 pub(super) struct Section(pub(super) Vec<Directive>);
 
@@ -120,6 +120,8 @@ pub(super) struct Conf {
     /// Listener options that precede the first `listener` line of their file.
     pub(super) default_listener: Section,
     pub(super) listeners: Vec<Section>,
+    /// Each begins with its `connection` line.
+    pub(super) bridges: Vec<Section>,
     per_listener_settings: bool,
     last_plugin: Option<Location>,
     maps: Vec<PathMap>,
@@ -148,6 +150,7 @@ impl Conf {
                     current = Some(self.listeners.len());
                     self.listeners.push(Section(vec![line]));
                 }
+                "connection" => self.bridges.push(Section(vec![line])),
                 _ => self.add(line, scope, current)?,
             }
         }
@@ -157,6 +160,7 @@ impl Conf {
     fn add(&mut self, line: Directive, scope: Scope, current: Option<usize>) -> Result<(), LoadError> {
         let section = match (scope, current) {
             (Scope::Global, _) => &mut self.global,
+            (Scope::Bridge, _) => self.bridges.last_mut().unwrap_or(&mut self.global),
             (Scope::Security, _) if !self.per_listener_settings => &mut self.global,
             (Scope::DefaultListener, _) | (_, None) => &mut self.default_listener,
             (_, Some(index)) => &mut self.listeners[index],
@@ -232,7 +236,7 @@ impl Conf {
 
     /// The lines that have been neither translated nor reported.
     pub(super) fn unused(&self) -> impl Iterator<Item = &Directive> {
-        let sections = [&self.global, &self.default_listener].into_iter().chain(&self.listeners);
+        let sections = [&self.global, &self.default_listener].into_iter().chain(&self.listeners).chain(&self.bridges);
         sections.flat_map(|section| &section.0).filter(|line| !line.used.get())
     }
 }

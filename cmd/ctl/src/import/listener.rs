@@ -49,12 +49,13 @@ pub(super) struct Tls {
     pub(super) key: PathBuf,
     pub(super) requires_tls_13: bool,
     /// Present if clients need a certificate.
-    pub(super) client_ca: Option<ClientCa>,
+    pub(super) client_ca: Option<Authorities>,
     pub(super) crl: Option<PathBuf>,
 }
 
-/// The authorities that sign client certificates.
-pub(super) enum ClientCa {
+/// The authorities that sign the certificates of clients, or of a bridge's far side.
+#[derive(Clone)]
+pub(super) enum Authorities {
     File(PathBuf),
     /// PEM text collected from `capath` and `cafile`.
     Bundle(String),
@@ -226,21 +227,27 @@ fn tls(conf: &Conf, section: &Section, websockets: bool, report: &mut Report) ->
     }
     let Some(required) = section.enabled("require_certificate")? else { return Ok(Some(tls)) };
     required.note(report, "imported; client certificates must be X.509 version 3, so reissue any of version 1");
-    let resolve = |key| section.take(key).map(|line| conf.resolve(line)).transpose();
     // mosquitto does not pass capath to its WebSocket library.
     let capath = if websockets { None } else { section.take("capath") };
-    tls.client_ca = Some(match (resolve("cafile")?, capath) {
-        (cafile, Some(capath)) => {
-            capath.note(report, "its certificates are copied into the file in client_ca; add future ones there");
-            let files = conf.list_dir(capath)?.into_iter().filter(|path| has_hashed_name(path)).chain(cafile);
-            let texts: Result<Vec<_>, _> = files.map(|path| source::read_text(&path, FILE_BYTES_MAX)).collect();
-            ClientCa::Bundle(texts?.join("\n"))
-        }
-        (Some(cafile), None) => ClientCa::File(cafile),
-        (None, None) => return Err(required.at.error("require_certificate needs a cafile; add one")),
-    });
-    tls.crl = resolve("crlfile")?;
+    let client_ca = authorities(conf, section.take("cafile"), capath, report)?;
+    tls.client_ca = Some(client_ca.ok_or_else(|| required.at.error("require_certificate needs a cafile; add one"))?);
+    tls.crl = section.take("crlfile").map(|line| conf.resolve(line)).transpose()?;
     Ok(Some(tls))
+}
+
+/// The authorities that a file and a directory name.
+pub(super) fn authorities(
+    conf: &Conf,
+    cafile: Option<&Directive>,
+    capath: Option<&Directive>,
+    report: &mut Report,
+) -> Result<Option<Authorities>, LoadError> {
+    let cafile = cafile.map(|line| conf.resolve(line)).transpose()?;
+    let Some(capath) = capath else { return Ok(cafile.map(Authorities::File)) };
+    capath.note(report, "its certificates are copied into one file beside node.toml; add future ones there");
+    let files = conf.list_dir(capath)?.into_iter().filter(|path| has_hashed_name(path)).chain(cafile);
+    let texts: Result<Vec<_>, _> = files.map(|path| source::read_text(&path, FILE_BYTES_MAX)).collect();
+    Ok(Some(Authorities::Bundle(texts?.join("\n"))))
 }
 
 /// In a `capath`, OpenSSL trusts only the names that `openssl rehash` creates, such as `1a2b3c4d.0`.

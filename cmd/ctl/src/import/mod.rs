@@ -8,6 +8,7 @@
 mod access;
 mod acl;
 mod advice;
+mod bridges;
 mod conf;
 mod dynamic;
 mod listener;
@@ -68,13 +69,15 @@ impl ImportArgs {
         let mut report = Report::default();
         let mut listeners = listener::translate(&conf, &mut report)?;
         let access = access::merge(&mut listeners, &mut report)?;
-        let settings = settings::translate(&conf, &listeners, access.accounts.as_ref(), &mut report)?;
+        let connectors = bridges::translate(&conf, &mut report)?;
+        let (accounts, has_queues) = (access.accounts.as_ref(), !connectors.is_empty());
+        let settings = settings::translate(&conf, &listeners, accounts, has_queues, &mut report)?;
         advice::report_unused(&conf, &mut report);
         if listeners.is_empty() {
             return Err(CtlError::Usage(format!("no listener can be imported; nothing was written\n{report}")));
         }
         let has_accounts = access.accounts.is_some();
-        let (files, admin_port) = node_toml::render(&listeners, access, &settings, &report);
+        let (files, admin_port) = node_toml::render(&listeners, access, &settings, connectors, &report);
         let mut created = Vec::new();
         if let Err(error) = write(out, &files, &mut created).and_then(|()| validate(out)) {
             for path in created {

@@ -2,7 +2,8 @@
 
 use super::OutputFile;
 use super::access::AccessFiles;
-use super::listener::{ClientCa, Endpoint, Listener, Tls};
+use super::bridges::Connector;
+use super::listener::{Authorities, Endpoint, Listener, Tls};
 use super::report::Report;
 use super::settings::Settings;
 use crate::server::ADMIN_PORT;
@@ -21,6 +22,7 @@ pub(super) fn render(
     listeners: &[Listener<'_>],
     access: AccessFiles,
     settings: &Settings,
+    connectors: Vec<Connector>,
     report: &Report,
 ) -> (Vec<OutputFile>, u16) {
     let mut out = Writer::default();
@@ -55,6 +57,7 @@ pub(super) fn render(
         out.table(table);
         keys.iter().for_each(|(key, value)| out.key(key, value.clone()));
     }
+    connectors.into_iter().for_each(|connector| out.connector(connector));
     if report.count() > 0 {
         out.text += "\n# To review:\n";
         out.text.extend(report.to_string().lines().flat_map(|note| ["# ", note, "\n"]));
@@ -123,6 +126,27 @@ impl Writer {
         }
     }
 
+    fn connector(&mut self, Connector { at, name, keys, password, ca }: Connector) {
+        self.text += &format!("\n# {}\n[[connector]]\n", at.to_string().escape_debug());
+        self.key("name", name.as_str());
+        keys.into_iter().for_each(|(key, value)| self.key(key, value));
+        if let Some(password) = password {
+            let file = OutputFile { name: format!("{name}.password"), text: password + "\n", mode: PRIVATE };
+            self.file("password_file", file);
+        }
+        if let Some(ca) = ca {
+            self.authorities("ca_file", ca, format!("{name}.ca.pem"));
+        }
+    }
+
+    /// A bundle is written to the file `name`.
+    fn authorities(&mut self, key: &str, authorities: Authorities, name: String) {
+        match authorities {
+            Authorities::File(path) => self.key(key, path.display().to_string()),
+            Authorities::Bundle(text) => self.file(key, OutputFile { name, text, mode: PUBLIC }),
+        }
+    }
+
     fn tls(&mut self, tls: &Tls) {
         let text = |path: &Path| path.display().to_string();
         self.text += "[listener.tls]\n";
@@ -131,14 +155,8 @@ impl Writer {
         if tls.requires_tls_13 {
             self.key("min_version", "1.3");
         }
-        match &tls.client_ca {
-            None => return,
-            Some(ClientCa::File(path)) => self.key("client_ca", text(path)),
-            Some(ClientCa::Bundle(pem)) => {
-                let name = format!("client-ca-{}.pem", self.files.len() + 1);
-                self.file("client_ca", OutputFile { name, text: pem.clone(), mode: PUBLIC });
-            }
-        }
+        let Some(client_ca) = tls.client_ca.clone() else { return };
+        self.authorities("client_ca", client_ca, format!("client-ca-{}.pem", self.files.len() + 1));
         self.key("client_auth", "required");
         if let Some(crl) = &tls.crl {
             self.key("crl", vec![text(crl)]);

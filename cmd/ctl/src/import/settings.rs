@@ -46,12 +46,17 @@ pub(super) fn translate(
     conf: &Conf,
     listeners: &[Listener<'_>],
     accounts: Option<&Accounts>,
+    has_queues: bool,
     report: &mut Report,
 ) -> Result<Settings, LoadError> {
     let (mut settings, global) = (Settings::default(), &conf.global);
     let persists = global.boolean("persistence")?.unwrap_or(false) || plugins::persists(conf);
-    // A volatile node would forget its users at a restart.
-    settings.set("store", "durability", if persists || accounts.is_some() { "fsync" } else { "volatile" });
+    // A volatile node would forget its users at a restart, and cannot have queues.
+    settings.set(
+        "store",
+        "durability",
+        if persists || accounts.is_some() || has_queues { "fsync" } else { "volatile" },
+    );
     settings.set("node", "data_dir", "data");
     settings.set(TENANTS, "qos0_queue_offline", global.boolean("queue_qos0_messages")?.unwrap_or(false));
     if let Some(available) = global.boolean("retain_available")? {

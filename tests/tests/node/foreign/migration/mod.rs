@@ -1,5 +1,6 @@
 //! Moving from mosquitto: `bifroctl import mosquitto` and `bifroctl copy retained`.
 
+mod bridges;
 mod copy;
 mod dynamic;
 mod import;
