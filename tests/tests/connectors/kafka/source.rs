@@ -1,0 +1,166 @@
+//! Records that come in from Kafka.
+
+use super::server::{Kafka, PARTITIONS};
+use super::{connector, login};
+use crate::nodes::{self, dead_letters, number, publish, reconfigure, until, until_queue, until_state};
+use bifro_core::client::Version;
+use bifro_core::message::QoS;
+use bifro_mqtt::packet::Packet;
+use bifro_tests::api::Api;
+use bifro_tests::{Broker, Client, PATIENCE, cluster};
+use krafka::Record;
+use krafka::admin::{AclOperation, AclResourceType};
+use serde_json::json;
+use std::ops::Range;
+use std::time::Instant;
+
+/// A queue that keeps what comes in.
+const KEPT: &str = "[[queue]]\nname = \"kept\"\nfilters = [\"kafka/#\"]\npartitions = 1\n";
+
+fn numbered(topic: &str, numbers: Range<u32>) -> Vec<Record> {
+    numbers.map(|number| Record::new(topic, number.to_string()).key((number % 7).to_string())).collect()
+}
+
+/// Checks that the queue has each number below `count` once, in order within its key.
+fn assert_kept(node: &Broker, count: u32) {
+    until_queue(node, "kept", |queue| number(queue, "messages") >= count.into());
+    let entries = Api::of(node).list("/queue/messages", &json!({ "name": "kept" }));
+    let mut numbers =
+        Vec::from_iter(entries.iter().map(|it| it["message"]["payload"].as_str().unwrap().parse().unwrap()));
+    let mut expected = Vec::from_iter(0..count);
+    [&mut numbers, &mut expected].into_iter().for_each(|all| all.sort_by_key(|number: &u32| number % 7));
+    assert_eq!(numbers, expected);
+}
+
+fn subscriber(node: &Broker, filter: &str) -> Client {
+    let mut client = Client::connect(node.tcp(), Version::V5, "subscriber");
+    client.subscribe(filter, QoS::ExactlyOnce);
+    client
+}
+
+/// Key and headers become properties, and can name the topic. A record that cannot be published is a dead letter, and
+/// an aborted one is left out.
+#[test]
+fn records_become_messages() {
+    let Some(kafka) = Kafka::shared() else { return };
+    kafka.create("orders", &[]);
+    let keys = "incoming = [\"orders\"]\nincoming_topic = \"${topic}/${property.kafka-key}\"";
+    let node = nodes::one(&connector("orders", kafka.open, keys), &[]);
+    let mut client = subscriber(&node, "orders/#");
+    let record = |key: &'static [u8], value: &'static [u8]| Record::new("orders", value).key(key).partition(0);
+    let full = record(b"a/b", b"\0\xff").header("unit", "C").header("binary", &b"\xff"[..]).header("nul", "\0");
+    kafka.write([full, record(b"\xff", b"binary key"), record(b"a/#", b"wildcard")]);
+    kafka.with(async |kafka| {
+        let producer = kafka.producer().build_transactional("orders").await?;
+        producer.begin()?;
+        _ = producer.send(record(b"a", b"aborted")).await?;
+        producer.abort().await
+    });
+    kafka.write([record(b"gone", b"").without_value()]);
+
+    let received = client.recv_publishes(2);
+    let [Packet::Publish(full), Packet::Publish(tombstone)] = [0, 1].map(|at| received[at].packet()) else { panic!() };
+    assert_eq!((full.topic, full.payload, full.qos), ("orders/a/b", &b"\0\xff"[..], QoS::AtLeastOnce));
+    assert_eq!(
+        Vec::from_iter(full.properties.all.user_properties()),
+        [("kafka-id", "orders/0/0"), ("kafka-key", "a/b"), ("unit", "C"), ("bifro-via", "bifro.default.orders")]
+    );
+    assert_eq!((tombstone.topic, tombstone.payload), ("orders/gone", &b""[..]));
+    until_queue(&node, "orders", |queue| queue["dead_letters"] == 2);
+    let letters = dead_letters(&node, "orders");
+    assert!(["binary key", "wildcard"].iter().all(|text| letters.iter().any(|it| it["message"]["payload"] == *text)));
+}
+
+/// A backlog is not committed while the broker refuses its messages, so it is still there after a crash.
+#[test]
+fn only_published_records_are_committed() {
+    let Some(kafka) = Kafka::shared() else { return };
+    kafka.create("backlog", &[]);
+    kafka.write(numbered("backlog", 0..100));
+    let full = "[[queue]]\nname = \"full\"\nfilters = [\"kafka/#\"]\npartitions = 1\nmax_mib = 1\n";
+    let source = connector("backlog", kafka.open, "incoming = [\"backlog\"]\nclient_id = \"ours\"\npaused = true");
+    let node = nodes::one(&format!("{full}{source}"), &[]);
+    let mut filler = Client::connect(node.tcp(), Version::V5, "filler");
+    for bytes in [60_000, 1_000, 0] {
+        while !filler.publish_acked("kafka/filler", &vec![0; bytes]).is_error() {}
+    }
+    let refused = number(&until_queue(&node, "full", |queue| number(queue, "refused") >= 3), "refused");
+    reconfigure(&node, "paused = true", "");
+    until_queue(&node, "full", |queue| number(queue, "refused") > refused);
+    assert_eq!(kafka.committed("ours"), 0);
+
+    let node = node.crash().restart();
+    let waiting = number(&until_queue(&node, "full", |queue| number(queue, "messages") > 0), "messages");
+    reconfigure(&node, "max_mib = 1", "max_mib = 2");
+    until("all is committed", || kafka.committed("ours") == 100);
+    until_queue(&node, "full", |queue| number(queue, "messages") >= waiting + 100);
+}
+
+/// Three nodes bring each record in once. Another node goes on within seconds when the reader's node is killed.
+#[test]
+fn a_cluster_reads_once_and_survives_its_reader() {
+    let Some(kafka) = Kafka::shared() else { return };
+    kafka.create("once", &[]);
+    let mut nodes = nodes::three(&format!("{KEPT}{}", connector("once", kafka.open, "incoming = [\"once\"]")), &[]);
+    kafka.write(numbered("once", 0..200));
+    until("all is committed", || kafka.committed("bifro.default.once") == 200);
+    assert_kept(&nodes[0], 200);
+
+    let queue = until_queue(&nodes[0], "once", |queue| queue["partitions"][0]["reader"].is_string());
+    let reader = nodes.iter().position(|node| queue["partitions"][0]["reader"] == cluster::id(node)).unwrap();
+    let (_crashed, killed_at) = (nodes.remove(reader).crash(), Instant::now());
+    kafka.write(numbered("once", 200..400));
+    until("the rest is committed", || kafka.committed("bifro.default.once") == 400);
+    assert!(killed_at.elapsed() < 2 * PATIENCE, "{:?}", killed_at.elapsed());
+    assert_kept(&nodes[0], 400);
+}
+
+/// A missing topic or permission is shown, and repeats no message. Partitions that are added later are read too.
+#[test]
+fn a_source_waits_for_its_topic_and_permissions() {
+    let Some(kafka) = Kafka::shared() else { return };
+    let (topic, group) = (AclResourceType::Topic, AclResourceType::Group);
+    kafka.allow(topic, "guarded", AclOperation::Describe);
+    kafka.allow(group, "bifro.default.guarded", AclOperation::Describe);
+    let source = connector("guarded", kafka.login, &format!("incoming = [\"guarded\"]\n{}", login("scram-sha-256")));
+    let node = nodes::one(&format!("{KEPT}{source}"), &[]);
+    until_state(&node, "guarded", "held", "does not exist");
+    kafka.create("guarded", &[]);
+    kafka.write(numbered("guarded", 0..20));
+    until_state(&node, "guarded", "held", "allow Read");
+    kafka.allow(topic, "guarded", AclOperation::Read);
+    until_state(&node, "guarded", "held", "group bifro.default.guarded: permission denied");
+    kafka.allow(group, "bifro.default.guarded", AclOperation::Read);
+    until_state(&node, "guarded", "running", "");
+    assert_kept(&node, 20);
+
+    let grown = [("guarded", PARTITIONS + 1)];
+    kafka.with(async |kafka| {
+        kafka.admin().create_partitions(grown, Default::default()).await?.remove("guarded").unwrap()
+    });
+    let count = || kafka.with(async |kafka| kafka.producer().build().await?.partitions_for("guarded").await).len();
+    until("Kafka has the partition", || count() > PARTITIONS as usize);
+    kafka.write([Record::new("guarded", "20").partition(PARTITIONS)]);
+    assert_kept(&node, 21);
+}
+
+/// A connector that reads what it writes brings a message back once. With two connectors, the second round ends as a
+/// dead letter.
+#[test]
+fn a_topic_that_is_written_and_read_does_not_loop() {
+    let Some(kafka) = Kafka::shared() else { return };
+    ["echo", "round"].into_iter().for_each(|topic| kafka.create(topic, &[]));
+    let toml = [
+        connector("echo", kafka.open, "filters = [\"a\", \"kafka/echo\"]\nincoming = [\"echo\"]"),
+        connector("round", kafka.open, "filters = [\"b\", \"kafka/round\"]"),
+        connector("back", kafka.open, "incoming = [\"round\"]"),
+    ];
+    let node = nodes::one(&format!("{KEPT}{}", toml.concat()), &[]);
+    publish(&node, [("a", "0"), ("b", "1")]);
+    until("the echo is committed", || kafka.committed("bifro.default.echo") == 1);
+    until_queue(&node, "back", |queue| queue["dead_letters"] == 1);
+    assert!(dead_letters(&node, "back")[0]["reason"].as_str().unwrap().contains("loop"));
+    assert_kept(&node, 2);
+    assert_eq!(nodes::until_empty(&node, "echo")["received"], 1);
+    assert_eq!((kafka.read("echo").len(), kafka.read("round").len()), (1, 2));
+}
