@@ -116,14 +116,18 @@ fn a_cluster_sends_messages_once_and_presence_events_in_order() {
     let service = Service::new();
     let toml = hook(&url(service.address), "").replace("\"telemetry/#\"", "\"telemetry/#\", \"$SYS/presence/#\"");
     let nodes = nodes::three(&toml, &[]);
+    let mut left_open = Vec::new();
     for turn in 0..CONNECTIONS {
         let mut device = Client::connect(nodes[turn / 2 % 3].tcp(), Version::V5, "device");
         assert!(!device.publish_acked(&format!("telemetry/{turn}"), b"reading").is_error());
-        // Otherwise the socket is closed without DISCONNECT, and the next CONNECT races with that.
-        if turn % 3 == 0 {
-            device.disconnect();
+        // The next connection finds this one ended, closing, or still open.
+        match turn % 3 {
+            0 => device.disconnect(),
+            1 => drop(device),
+            _ => left_open.push(device),
         }
     }
+    drop(left_open);
     until("all has arrived", || service.messages().len() >= 3 * CONNECTIONS);
     until_empty(&nodes[0], HOOK);
     let (events, readings): (Vec<_>, Vec<_>) =
