@@ -13,7 +13,7 @@
 //! | [`retain::RetainTable`] | retained messages | tenant, topic |
 #![no_std]
 extern crate alloc;
-#[cfg(test)]
+#[cfg(any(test, feature = "mutations"))]
 extern crate std;
 
 pub mod changes;

@@ -44,6 +44,8 @@ mod sync;
 mod tests;
 mod wire;
 
+#[cfg(feature = "mutations")]
+pub use bifro_range::inbox::Mutation as QueueMutation;
 pub use leaderships::FindTenant;
 pub use leases::LeaseCells;
 pub use message::Message;

@@ -4,7 +4,7 @@
 use bifro_net::broker::Mutation as BrokerMutation;
 use bifro_raft::Mutation;
 use bifro_sim::{Failure, Options, minimise, scripts, services, simulate};
-use bifro_store::services::Mutation as ServicesMutation;
+use bifro_store::services::{Mutation as ServicesMutation, QueueMutation};
 use std::fmt::Debug;
 
 /// Virtual minutes of each seed; even seeds have three nodes, odd ones five.
@@ -112,6 +112,35 @@ fn missed<M: Copy + Debug>(mutations: &[M], plant: impl Fn(&mut services::Option
 #[test]
 fn every_mistake_planted_in_the_services_is_found() {
     assert_eq!(missed(&ServicesMutation::ALL, |options, mutation| options.mutation = Some(mutation)), []);
+}
+
+/// Words of the check that must find a mistake, and a seed as in [`known_seed`]. Other seeds must have its bound.
+const fn finder(mutation: QueueMutation) -> (&'static str, u64) {
+    match mutation {
+        QueueMutation::SkipFence => ("a fenced reader commits", 0),
+        QueueMutation::CommitAtOnce => ("a commit is undone", 4),
+        QueueMutation::CommitToTail | QueueMutation::DropDeadLetters => ("was acknowledged, and is lost", 1),
+        QueueMutation::LeaveChunkOpen => ("entry of a queue", 3),
+        QueueMutation::AcknowledgeWhenFull => ("drops instead of refusing", 1),
+        QueueMutation::IgnoreBound => ("a full partition has taken more", 1),
+        QueueMutation::NumberByClock => ("names two entries", 0),
+        QueueMutation::QueueWithoutNote => ("is queued a second time", 7),
+        QueueMutation::RepeatDeadLetters => ("is a dead letter a second time", 3),
+    }
+}
+
+#[test]
+fn every_mistake_planted_in_queues_is_found_by_its_invariant() {
+    let is_missed = |&mutation: &QueueMutation| {
+        let (words, known) = finder(mutation);
+        let (bound, queue_mutation) = (services::Bound::of(known), Some(mutation));
+        let options = services::Options { has_queue: true, queue_mutation, ..services::Options::new(3, 1) };
+        let seeds = std::iter::once(known).chain(0..SERVICES_SEEDS).filter(|&seed| services::Bound::of(seed) == bound);
+        let mut failures = seeds.filter_map(|seed| services::simulate(seed, &options).err());
+        let found = failures.find(|failure| failure.violation.contains(words));
+        found.inspect(|failure| eprintln!("{mutation:?}: {failure}")).is_none()
+    };
+    assert_eq!(Vec::from_iter(QueueMutation::ALL.into_iter().filter(is_missed)), []);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Simulates the services with a few seeds, as part of every test run. `scripts/ci.sh` runs more.
 
-use bifro_sim::services::{Kind, Options, Report, Script, costs, simulate};
+use bifro_sim::services::{Kind, Options, QueueReport, Report, Script, costs, simulate};
 
 /// Runs these seeds; all must pass.
 fn run(seeds: std::ops::Range<u64>, options: &Options) -> Report {
@@ -20,6 +20,16 @@ fn three_nodes_keep_their_promises_and_everything_that_can_happen_does() {
     let never: Vec<_> = report.counts().into_iter().filter(|(_, count)| *count == 0).collect();
     assert_eq!(never, [("lost zones", 0)], "all faults and work were meant to happen, but three nodes have no zones");
     assert_eq!(report.episodes, 6);
+}
+
+#[test]
+fn a_queue_keeps_its_promises_and_everything_that_can_happen_to_it_does() {
+    let (options, mut total) = (Options { has_queue: true, ..Options::new(3, 1) }, QueueReport::default());
+    // One seed for each kind of bound.
+    for seed in 2..5 {
+        total.add(&simulate(seed, &options).unwrap_or_else(|failure| panic!("{failure}")).queue);
+    }
+    assert!(total.counts().iter().all(|(_, count)| *count > 0), "something has never happened:\n{total}");
 }
 
 #[test]

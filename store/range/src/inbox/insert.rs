@@ -2,6 +2,7 @@
 
 use super::accounts::Accounts;
 use super::effect::InboxEffect;
+use super::mutation::Mutation;
 use super::partition::Takers;
 use super::queue::{Resident, SharedSources, Stored};
 use super::queued_bytes;
@@ -105,7 +106,8 @@ impl InboxTable {
         if !takers.is_empty() {
             self.append_to(now, &takers, &view, effects);
         }
-        if let Some(origin) = origin.filter(|_| kept + takers.len() > 0) {
+        let is_queued = !takers.is_empty() && !Mutation::QueueWithoutNote.is_planted();
+        if let Some(origin) = origin.filter(|_| kept > 0 || is_queued) {
             self.accounts.put_origin(&origin);
         }
         effects.push(InboxEffect::Inserted { to, result: Ok(()) });

@@ -6,6 +6,7 @@
 use super::accounts::{Kind, key};
 use super::effect::InboxEffect;
 use super::log::Log;
+use super::mutation::Mutation;
 use super::session::Inbox;
 use super::table::InboxTable;
 use crate::changes::Changes;
@@ -115,7 +116,7 @@ impl Partition {
     /// stored a position skips nothing new.
     pub(super) fn take_id(&mut self, now_us: u64) -> EntryId {
         let id = EntryId { number: self.next.number.max(now_us), ..self.next };
-        self.next.number = id.number + 1;
+        self.next.number = if Mutation::NumberByClock.is_planted() { id.number } else { id.number + 1 };
         id
     }
 
@@ -226,7 +227,9 @@ impl InboxTable {
             partition.is_changed = false;
             partition.charge();
             for log in [&mut partition.backlog, &mut partition.dead_letters] {
-                log.seal(changes);
+                if !Mutation::LeaveChunkOpen.is_planted() {
+                    log.seal(changes);
+                }
                 log.sweep(changes);
             }
             let key = key(Kind::Partition, Some(slot), &[]);
@@ -262,7 +265,7 @@ impl InboxTable {
             let Some(partition) = self.partitions.all.get_mut(&slot).filter(|_| is_new) else { continue };
             let Some(owner) = partition.owner.as_ref().filter(|it| it.connector != message.publisher) else { continue };
             let bytes = (message.topic.len() + message.payload.len()) as u64;
-            let limit = if partition.is_full() {
+            let limit = if partition.is_full() && !Mutation::IgnoreBound.is_planted() {
                 &Setting::Node("max_mib")
             } else if owner.quota.acquire(SPACE, bytes) {
                 // The logs are charged when they are sealed.
@@ -272,7 +275,7 @@ impl InboxTable {
             } else {
                 QueueLimit::TenantSpace.setting()
             };
-            if message.qos != QoS::AtMostOnce {
+            if message.qos != QoS::AtMostOnce && !Mutation::AcknowledgeWhenFull.is_planted() {
                 partition.refused += 1;
                 let detail = alloc::format!("a message is refused: the queue {:?} has no room", owner.id.queue);
                 return Err(Event::of(EventKind::OutOfTenantResource, None, detail)

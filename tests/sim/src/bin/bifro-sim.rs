@@ -65,10 +65,13 @@ struct Services {
     /// A scenario to run instead of random episodes: one-of-three, two-of-five, beyond-a-cut, beyond-a-hiccup
     #[arg(long, value_parser = script)]
     script: Option<services::Script>,
+    /// Add a queue with its readers. By seed, it has room, refuses publishers when full, or drops its oldest entries
+    #[arg(long, conflicts_with = "script")]
+    queue: bool,
     /// Go on after a violation, and count them
     #[arg(long)]
     go_on: bool,
-    /// A mistake to plant in the broker or the services, by its name in their `mutation.rs`
+    /// A mistake to plant in the broker, the services or the queue, by its name in their `mutation.rs`
     #[cfg(feature = "mutations")]
     #[arg(long)]
     plant: Option<String>,
@@ -145,25 +148,27 @@ fn run_raft(Raft { seeds, minutes, nodes, without }: Raft) -> ExitCode {
 }
 
 fn run_services(arguments: Services) -> ExitCode {
-    let Services { seeds, episodes, nodes, without, script, go_on, .. } = arguments;
+    let Services { seeds, episodes, nodes, without, script, queue, go_on, .. } = arguments;
     if seeds.narrate_from.is_some() {
         // Interleave the services' log with the narration.
         tracing_subscriber::fmt().with_max_level(LevelFilter::DEBUG).without_time().with_writer(std::io::stderr).init();
     }
     let mut options = services::Options::new(nodes as usize, episodes);
     (options.without, options.script, options.narrate_from) = (without, script, seeds.narrate_from);
+    options.has_queue = queue;
     #[cfg(feature = "mutations")]
     if let Some(name) = arguments.plant.filter(|name| !options.plant(name)) {
         eprintln!("there is no such mistake: {name}");
         return ExitCode::from(2);
     }
     let (begin, mut total, mut traces) = (Instant::now(), services::Report::default(), 0_u64);
-    let (mut seconds, mut failures) = (0, 0);
+    let (mut of_queue, mut seconds, mut failures) = (services::QueueReport::default(), 0, 0);
     for seed in seeds.all() {
         match services::simulate(seed, &options) {
             Ok(passed) => {
                 total.add(&passed.report);
                 traces = traces.rotate_left(1) ^ passed.trace;
+                of_queue.add(&passed.queue);
                 seconds += passed.seconds;
             }
             Err(failure) if go_on => {
@@ -177,6 +182,9 @@ fn run_services(arguments: Services) -> ExitCode {
         }
     }
     print!("{total}");
+    if queue {
+        print!("{of_queue}");
+    }
     conclude(seeds, traces, seconds, begin);
     if failures > 0 {
         println!("{failures} violations");

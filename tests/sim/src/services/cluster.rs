@@ -10,6 +10,7 @@ use super::messages::{ConnId, MIXED, SESSIONS, ToClient, ToServer};
 use super::node::{self, Node};
 use super::options::{CLIENTS_STOP_AFTER, EPISODE, FAULTY, FOUNDERS_MAX, Kind, Options, Settings, Weather};
 use super::publisher::Publisher;
+use super::queues::{Bound, QueueEvent, Queues};
 use super::report::Report;
 use super::shard::{Outputs, Shard};
 use super::subscriber::Subscriber;
@@ -101,6 +102,8 @@ pub(crate) enum Event {
     Listener {
         index: usize,
     },
+    /// See [`super::queues`].
+    Queue(Box<QueueEvent>),
     /// A node starts.
     Start {
         node: usize,
@@ -152,6 +155,7 @@ pub(crate) struct Simulation {
     pub(crate) subscribers: Vec<Subscriber>,
     pub(crate) publishers: Vec<Publisher>,
     pub(crate) listeners: Vec<Listener>,
+    pub(crate) queues: Queues,
     /// What the clients of a script have received, and when.
     pub(super) heard: BTreeMap<ConnId, Vec<(Moment, ToClient)>>,
     pub(crate) checks: Checks,
@@ -172,6 +176,11 @@ impl Simulation {
     pub(crate) fn new(seed: u64, options: Options) -> Self {
         let mut settings = Settings::random(&mut rng_of(seed, &options).derive(1));
         settings.ranges *= options.nodes.div_ceil(FOUNDERS_MAX) as u16;
+        if options.has_queue {
+            // Sessions may get a refused message twice, which their invariants forbid. More clients only cost time.
+            let subscribers = if Bound::of(seed) == Bound::Refuses { 0 } else { settings.subscribers.min(2) };
+            settings = Settings { subscribers, members: 0, listeners: 0, ..settings };
+        }
         Self::with_settings(seed, options, settings)
     }
 
@@ -204,6 +213,10 @@ impl Simulation {
         (0..groups.len()).for_each(|index| world.queue.at(Moment(1), Event::Subscriber { index }));
         (0..publishers).for_each(|index| world.queue.at(Moment(2), Event::Publisher { index }));
         (0..listeners).for_each(|index| world.queue.at(Moment(3), Event::Listener { index }));
+        let bound = world.options.has_queue.then_some(Bound::of(seed));
+        if bound.is_some() {
+            world.queue.at(Moment(4), Event::Queue(Box::new(QueueEvent::Round)));
+        }
         Self {
             genesis: node::genesis(world.options.nodes.min(FOUNDERS_MAX), ranges, draws.next_u64()),
             world,
@@ -215,6 +228,7 @@ impl Simulation {
             subscribers: groups.into_iter().enumerate().map(|(index, group)| Subscriber::new(index, group)).collect(),
             publishers: (0..publishers).map(|index| Publisher::random(index, &mut callers)).collect(),
             listeners: (0..listeners).map(|_| Listener::default()).collect(),
+            queues: Queues::new(bound, rng.derive(6)),
             boots: 0,
             faulty: false,
             heals_at: Moment(0),
@@ -286,6 +300,7 @@ impl Simulation {
             Event::Subscriber { index } => self.subscriber_acts(index),
             Event::Publisher { index } => self.publisher_acts(index),
             Event::Listener { index } => self.listener_acts(index),
+            Event::Queue(event) => self.handle_queue_event(*event),
             Event::Start { node } => self.start(node),
             Event::Fault => self.fault(),
             Event::Flap => self.flap_once(),
@@ -355,6 +370,7 @@ impl Simulation {
         // The output leaves at once. The cost delays the next turn, and whatever arrives meanwhile piles up.
         self.nodes[node].stalled_until[index] = now + self.world.weather.work * outputs.work as u32;
         self.hand_over(place, outputs, links);
+        self.take_queue_answers();
         self.begin_storing(node);
         if has_stopped {
             return self.shard_stopped(place);

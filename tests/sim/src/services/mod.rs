@@ -5,6 +5,7 @@
 //!   Queue ── event ─► Simulation ─┬─► Shard ─┬─► Broker ─► RangeServices ─► Host ─► storage, in steps
 //!                        ▲        │          └─► Uplinks ─► Endpoint ─► links
 //!                        │        ├─► Swim ─► Nodes ─► Shard
+//!                        │        ├─► the readers of a queue ─► Shard, invariants
 //!                        │        └─► Subscriber, Publisher, Listener ─► invariants
 //!                        └─ after healing ─► invariants::liveness
 //! ```
@@ -27,12 +28,14 @@ mod node;
 pub mod options;
 mod order;
 mod publisher;
+mod queues;
 mod report;
 mod scripts;
 mod shard;
 mod subscriber;
 
 pub use options::{Kind, Options};
+pub use queues::{Bound, Report as QueueReport};
 pub use report::Report;
 pub use scripts::Script;
 
@@ -48,6 +51,8 @@ pub type Failure = failure::Failure<Options>;
 pub struct Passed {
     /// Counts of faults and operations.
     pub report: Report,
+    /// Counts of the queue, if the run has one.
+    pub queue: QueueReport,
     /// A hash of the run's events.
     pub trace: u64,
     /// The run's length in virtual seconds.
@@ -61,6 +66,8 @@ pub struct Passed {
 pub fn simulate(seed: u64, options: &Options) -> Result<Passed, Box<Failure>> {
     #[cfg(feature = "mutations")]
     bifro_net::broker::Mutation::plant(options.broker_mutation);
+    #[cfg(feature = "mutations")]
+    bifro_store::services::QueueMutation::plant(options.queue_mutation);
     let mut simulation = match options.script {
         Some(script) => script.cluster(seed, options),
         None => Simulation::new(seed, options.clone()),
@@ -72,6 +79,7 @@ pub fn simulate(seed: u64, options: &Options) -> Result<Passed, Box<Failure>> {
     match catch_unwind(AssertUnwindSafe(run)) {
         Ok(()) => Ok(Passed {
             report: simulation.world.report.clone(),
+            queue: simulation.queues.report.clone(),
             trace: simulation.world.trace.hash(),
             seconds: simulation.now().0 / 1_000_000,
         }),
@@ -95,11 +103,12 @@ impl RunOptions for Options {
     }
 
     fn command(&self, seed: u64) -> String {
-        let Self { nodes, episodes, without, script, .. } = self;
+        let Self { nodes, episodes, without, script, has_queue, .. } = self;
         if let Some(script) = script {
             return format!("bifro-sim services --seed {seed} --script {}", script.name());
         }
         let without = failure::without(without.iter().map(|kind| kind.name()));
-        format!("bifro-sim services --seed {seed} --nodes {nodes} --episodes {episodes}{without}")
+        let queue = if *has_queue { " --queue" } else { "" };
+        format!("bifro-sim services --seed {seed} --nodes {nodes} --episodes {episodes}{queue}{without}")
     }
 }

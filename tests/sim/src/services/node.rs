@@ -52,6 +52,7 @@ pub(crate) struct Process {
     /// Unique among all processes. Events scheduled by an earlier process are ignored.
     pub(crate) boot: u64,
     pub(crate) shards: Vec<Shard>,
+    pub(crate) tenants: Arc<TenantRegistry>,
     /// Set once it is asked to stop.
     pub(crate) stop_by: Option<Moment>,
     pub(crate) swim: Swim,
@@ -146,6 +147,7 @@ impl Node {
         self.process = Some(Process {
             boot,
             shards,
+            tenants,
             stop_by: None,
             swim,
             met_at: now + Config::default().eviction_grace,

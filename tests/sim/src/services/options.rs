@@ -43,6 +43,8 @@ pub struct Options {
     pub without: Vec<Kind>,
     /// Runs instead of the episodes, and chooses the number of nodes itself.
     pub script: Option<Script>,
+    /// The publishers also feed a queue, which readers carry to a target.
+    pub has_queue: bool,
     /// Print every event to standard error from this virtual second on.
     pub narrate_from: Option<u64>,
     /// A bug to inject into the services of every shard.
@@ -51,6 +53,9 @@ pub struct Options {
     /// A bug to inject into every broker.
     #[cfg(feature = "mutations")]
     pub broker_mutation: Option<bifro_net::broker::Mutation>,
+    /// A bug to inject into every partition of the queue.
+    #[cfg(feature = "mutations")]
+    pub queue_mutation: Option<bifro_store::services::QueueMutation>,
 }
 
 impl Options {
@@ -60,7 +65,9 @@ impl Options {
         self.mutation = bifro_store::services::Mutation::ALL.into_iter().find(|known| format!("{known:?}") == name);
         self.broker_mutation =
             bifro_net::broker::Mutation::ALL.iter().copied().find(|known| format!("{known:?}") == name);
-        self.mutation.is_some() || self.broker_mutation.is_some()
+        self.queue_mutation =
+            bifro_store::services::QueueMutation::ALL.into_iter().find(|known| format!("{known:?}") == name);
+        self.mutation.is_some() || self.broker_mutation.is_some() || self.queue_mutation.is_some()
     }
 
     /// Applies the selected mutation, if any.
@@ -85,11 +92,14 @@ impl Options {
             episodes,
             without: Vec::new(),
             script: None,
+            has_queue: false,
             narrate_from: None,
             #[cfg(feature = "mutations")]
             mutation: None,
             #[cfg(feature = "mutations")]
             broker_mutation: None,
+            #[cfg(feature = "mutations")]
+            queue_mutation: None,
         }
     }
 }

@@ -173,6 +173,10 @@ impl Simulation {
         let released = publisher.releasing.keys().map(|&packet_id| ToServer::Release { packet_id });
         let again = publisher.unacknowledged.iter().map(|sent| sent.packet(publisher.sets_dup));
         let packets: Vec<ToServer> = released.chain(again).collect();
+        if self.queues.may_refuse() {
+            // A client may never learn of a refusal, and later messages may have found room.
+            publisher.waits_for().for_each(|mark| self.checks.delivery.given_up(mark));
+        }
         self.world.report.published_again += publisher.unacknowledged.len() as u64;
         packets.into_iter().for_each(|packet| self.send_to_server(conn, packet));
     }
@@ -221,7 +225,7 @@ impl Simulation {
         }
         self.world.report.refused += 1;
         let at = self.checks.delivery.published_at(mark);
-        let since = self.seen.led_since.filter(|since| at > Some(*since));
+        let since = self.seen.led_since.filter(|since| at > Some(*since) && !self.queues.may_refuse());
         assert!(since.is_none(), "{mark:?}, published at {at:?}, is refused, and all is well since {since:?}");
         self.checks.delivery.refused(mark);
     }

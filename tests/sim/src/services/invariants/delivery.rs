@@ -105,6 +105,15 @@ impl Delivery {
         }
     }
 
+    /// The messages that were acknowledged.
+    pub(crate) fn all_acknowledged(&self) -> impl Iterator<Item = Mark> {
+        self.sent.iter().filter(|(_, sent)| sent.is_acknowledged).map(|(mark, _)| *mark)
+    }
+
+    pub(crate) fn is_given_up(&self, mark: Mark) -> bool {
+        self.sent.get(&mark).is_some_and(|sent| sent.is_given_up)
+    }
+
     /// Records that a node could not complete the publish in time.
     pub(crate) fn given_up(&mut self, mark: Mark) {
         if let Some(sent) = self.sent.get_mut(&mark) {

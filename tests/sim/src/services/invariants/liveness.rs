@@ -1,5 +1,5 @@
 //! Liveness after healing: all nodes see each other alive, every range has one leader known to all, every publish is
-//! answered and delivered, and all nodes have the same retained messages.
+//! answered and delivered, the queue has drained, and all nodes have the same retained messages.
 
 use super::super::cluster::Simulation;
 use super::super::messages::{ConnId, Mark};
@@ -136,6 +136,7 @@ impl Simulation {
             && self.missed_by_listener().is_none()
             && self.queued() == 0
             && self.leftover().is_none()
+            && self.left_in_queue().is_none()
     }
 
     /// Finds a message that a client without a session missed.
@@ -145,6 +146,9 @@ impl Simulation {
 
     fn what_is_left(&self) -> String {
         self.checks.delivery.check_all_received();
+        if let Some(left) = self.left_in_queue() {
+            return left;
+        }
         let unanswered: Vec<Mark> = self.publishers.iter().flat_map(|publisher| publisher.waits_for()).collect();
         let away = self.subscribers.iter().filter(|subscriber| !subscriber.is_live()).count();
         self.describe_shards();

@@ -4,6 +4,7 @@ pub(crate) mod delivery;
 pub(crate) mod groups;
 pub(crate) mod liveness;
 pub(crate) mod owners;
+pub(crate) mod queue;
 mod resending;
 mod retained;
 
