@@ -105,6 +105,10 @@ function* ofRanges(status, ranges) {
 
 /** @param {Schema<"Status">} status @returns {Generator<Finding>} */
 function* ofTenants(status) {
+  for (const { tenant, name, trouble } of status.queues.slice(0, EACH_MAX)) {
+    const text = `Queue ${name} is ${words(trouble)}`;
+    yield { level: "warn", text, link: "Queue", to: href("queue", { tenant, name }) };
+  }
   const full = status.quotas.filter(({ used, limit }) => quotaTone(used, limit) !== "good");
   for (const { tenant, key, node, used, limit } of full.slice(0, EACH_MAX)) {
     const isOfOneNode = node !== "all" && status.by_node.length + status.unanswered.length > 1;

@@ -85,8 +85,8 @@ pub(crate) fn warnings() -> impl tracing::Subscriber + Send + Sync {
 fn targets(level: LogLevel) -> Targets {
     let own = level_filter(level);
     let foreign = if level == LogLevel::Trace { own } else { own.min(LevelFilter::WARN) };
-    // The Kafka client warns at every retry. A connector reports such a fault once.
-    let kafka = if level == LogLevel::Trace { own } else { own.min(LevelFilter::ERROR) };
+    // The Kafka client logs an error at every retry. A connector reports such a fault once.
+    let kafka = if level == LogLevel::Trace { own } else { LevelFilter::OFF };
     Targets::new().with_default(foreign).with_target("krafka", kafka).with_target("bifro", own)
 }
 

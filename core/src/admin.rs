@@ -6,7 +6,7 @@
 use crate::client::{Client, ClientInfo};
 use crate::ids::{InboxSeq, NodeId, RangeIdx, ShardId, Slot, TenantIdx};
 use crate::ports::{InboxMessage, PortError, RetainedMessage, SubOptions};
-use crate::queue::{PartitionId, PartitionOp, PartitionOutcome, PartitionReport};
+use crate::queue::{PartitionId, PartitionOp, PartitionOutcome, PartitionReport, QueueSelector};
 use crate::ranges::Placement;
 use crate::tenant::TenantCtx;
 use crate::time::Instant;
@@ -230,8 +230,8 @@ pub enum StoreCommand {
     Sessions(RangeIdx, Scan, Reply<Option<Slice<SessionReport>>>),
     /// Operate on one session.
     Session(SessionKey, SessionOp, Reply<SessionOutcome>),
-    /// Report the partitions of queues.
-    Partitions(Reply<ServedPartitions>),
+    /// Report partitions of queues.
+    Partitions(QueueSelector, Reply<ServedPartitions>),
     /// Operate on one partition. The shard must know the tenant.
     Partition(Arc<TenantCtx>, PartitionId, PartitionOp, Reply<PartitionOutcome>),
     /// Look a client id up in the shard's part of the session dict, whatever its user. The answer is `None` if that

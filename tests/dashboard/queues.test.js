@@ -48,6 +48,7 @@ await step("the list shows which queue is held and why, and which is filling up"
   await tab.go();
   await tab.signIn(cluster.key);
   await tab.sees("admin set the connector hook");
+  await tab.sees("Queue hook is held");
   await page.getByRole("link", { name: "Queues", exact: true }).click();
   await tab.sees(/held1.*http.*404/, tab.rows("hook"));
   await tab.sees(/waiting850 %\d+ s00 workers/, tab.rows("jobs"));

@@ -95,7 +95,8 @@ pub enum Entry {
         message: ShownMessage,
     },
     Queue(QueuedEntries),
-    /// A setting of a tenant or a plan, a queue or a connector, a user, a list of rules, a figure of usage, a ban or a key.
+    /// A setting of a tenant or a plan, a queue or a connector, a user, a list of rules, a figure of usage, a ban or a
+    /// key.
     Record {
         key: String,
         value: Value,

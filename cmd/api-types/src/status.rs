@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
 endpoints! {
-    /// Show what may need attention: nodes, leaderless ranges, full quotas, refusals, and clients that keep
+    /// Show what may need attention: nodes, leaderless ranges, full quotas, queues, refusals, and clients that keep
     /// reconnecting.
     ShowStatus: GET "/status", Viewer, Query<Nothing> => Status;
     /// Follow the status: one event at once, and then one every two seconds.
@@ -38,6 +38,10 @@ pub struct Status {
     pub quotas: Vec<QuotaUse>,
     /// The 20 clients with the longest series of at least 5 connections.
     pub reconnecting: Vec<Reconnecting>,
+    /// Up to 20 queues that need attention.
+    #[serde(default)]
+    #[schema(required)]
+    pub queues: Vec<TroubledQueue>,
     /// The time of the newest item of `/changes`.
     pub changed_at: Option<Timestamp>,
     pub cluster: Option<ClusterStatus>,
@@ -88,6 +92,26 @@ pub struct Reconnecting {
     pub connects: u64,
     /// When the series began.
     pub since: Timestamp,
+}
+
+/// A queue that needs attention.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+pub struct TroubledQueue {
+    pub tenant: String,
+    pub name: String,
+    pub trouble: QueueTrouble,
+}
+
+/// What is wrong with a queue. Earlier ones are worse.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum QueueTrouble {
+    /// Somebody must repair its target.
+    Held,
+    /// A partition has 90 % of its bound.
+    NearlyFull,
+    /// Its target fails, and a message has waited for a minute.
+    Stalled,
 }
 
 /// How often clients were refused for one cause.

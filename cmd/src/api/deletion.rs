@@ -1,8 +1,8 @@
 //! Deletes a tenant with everything that it has.
 //!
 //! ```text
-//! mark it, which suspends it ─► sessions, retained messages, queues ─► users, rules, usage ─► keys, bans, settings, the
-//! mark
+//! mark it, which suspends it ─► sessions, retained messages, queues ─► users, rules, usage ─► keys, bans, settings,
+//! the mark
 //! ```
 //! Every step can be repeated, and the mark goes last. So any node can go on with a deletion that was interrupted.
 //!

@@ -16,8 +16,8 @@ pub struct Reload {
 }
 
 /// Compares the configuration in force with one just loaded. What files contain (certificates, access rules, passwords)
-/// is not compared: it is read again at each reload. `[auth]`, `[acl]` and the queues of the new one can be put in force as they
-/// are.
+/// is not compared: it is read again at each reload. `[auth]`, `[acl]` and the queues of the new one can be put in
+/// force as they are.
 pub fn diff(old: &Loaded, new: &Loaded) -> Reload {
     let wanted = without_tenants(&new.config);
     let mut config = with_live_keys(without_tenants(&old.config), &wanted);

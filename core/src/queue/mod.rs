@@ -161,6 +161,22 @@ impl LogState {
     }
 }
 
+/// Selects queues. The default selects all.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct QueueSelector {
+    /// Only those of this tenant.
+    pub tenant: Option<String>,
+    /// Only those with this name.
+    pub name: Option<String>,
+}
+
+impl QueueSelector {
+    /// Whether it has a queue.
+    pub fn has(&self, tenant: &str, name: &str) -> bool {
+        self.name.as_ref().is_none_or(|only| only == name) && self.tenant.as_ref().is_none_or(|only| only == tenant)
+    }
+}
+
 /// A partition, as its leader reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionReport {

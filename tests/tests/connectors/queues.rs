@@ -1,18 +1,14 @@
 //! Queues as operators declare, change and delete them.
 
 use crate::nodes::{self, items, number, publish, reconfigure, until, until_empty, until_queue, until_state};
-use crate::workers::{JOBS, job, jobs, work, worker};
+use crate::workers::{JOBS, declaration, job, jobs, work, worker};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::reason::Reason;
 use bifro_tests::api::{Api, Device, USERS_LISTENER};
 use bifro_tests::cluster::{self, SECRET};
-use bifro_tests::{Broker, Client, release};
-use serde_json::{Value, json};
-
-fn declaration() -> Value {
-    json!({ "name": "jobs", "filters": ["jobs/#"] })
-}
+use bifro_tests::{Broker, Client};
+use serde_json::json;
 
 fn messages(api: &Api, tenant: &str) -> u64 {
     number(&api.ok("GET /queue", &json!({ "tenant": tenant, "name": "jobs" })), "messages")
@@ -49,6 +45,7 @@ fn a_full_queue_refuses_and_never_acknowledges() {
     client.publish("jobs/a", b"9", QoS::AtMostOnce, false);
     let queue = until_queue(&node, "jobs", |queue| queue["dropped"] == 1);
     assert!(queue["messages"] == 11 && queue["full_percent"] == 100 && number(&queue, "refused") >= 3, "{queue}");
+    Api::of(&node).until("GET /status", &json!({}), |status| status["queues"][0]["trouble"] == "nearly_full");
 
     worker(&node, Version::V5, "worker").recv_publishes(11);
     until_queue(&node, "jobs", |queue| queue["messages"] == 0);
@@ -172,20 +169,4 @@ fn a_node_without_a_disk_has_no_queues() {
     let node = nodes::one("[store]\ndurability = \"volatile\"\n", &[]);
     let (status, problem) = Api::of(&node).call("PUT /queue", &declaration());
     assert!(status == 409 && problem["detail"].as_str().unwrap().contains("on disk"), "{problem}");
-}
-
-#[test]
-fn queues_wait_until_the_last_node_is_upgraded() {
-    let Some(program) = release::released() else { return };
-    let mut nodes = release::three(&program);
-    let ours = bifro_tests::process::binaries().join("bifro-uring");
-    for upgraded in 1..=3 {
-        let node = nodes.remove(0).stop().restart_as(&ours);
-        nodes.push(node);
-        release::until_served(&nodes);
-        let (status, answer) = Api::of(&nodes[2]).call("PUT /queue", &declaration());
-        assert_eq!(status, if upgraded < 3 { 409 } else { 200 }, "{answer}");
-    }
-    publish(&nodes[0], jobs(0..20));
-    work(&mut [worker(&nodes[1], Version::V5, "worker")], 20);
 }

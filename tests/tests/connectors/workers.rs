@@ -10,11 +10,16 @@ use bifro_mqtt::reason::Reason;
 use bifro_tests::api::Api;
 use bifro_tests::client::Received;
 use bifro_tests::{Broker, Client, ConnectOptions, PATIENCE, cluster};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 pub(crate) const JOBS: &str = "[[queue]]\nname = \"jobs\"\nfilters = [\"jobs/#\"]\n";
+
+/// The same for the API.
+pub(crate) fn declaration() -> Value {
+    json!({ "name": "jobs", "filters": ["jobs/#"] })
+}
 
 pub(crate) fn worker(node: &Broker, version: Version, client_id: &str) -> Client {
     let mut client = Client::connect(node.tcp(), version, client_id);

@@ -14,6 +14,7 @@ use crate::config::secrets;
 use crate::directory::{REMEMBERED_FOR, Record};
 use bifro_api_types::queues::DeclaredIn;
 use bifro_core::ids::NodeId;
+use bifro_core::queue::QueueSelector;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -43,6 +44,12 @@ impl QueueKey {
 
     pub(in crate::api) fn record(&self, author: &str) -> String {
         format!("{RECORDS}{}/{}/{author}", self.tenant, self.name)
+    }
+}
+
+impl From<QueueKey> for QueueSelector {
+    fn from(key: QueueKey) -> Self {
+        Self { tenant: Some(key.tenant), name: Some(key.name) }
     }
 }
 

@@ -29,6 +29,7 @@ use crate::config::queues::Definition;
 use bifro_api_types::Problem;
 use bifro_api_types::queues::DeclaredIn;
 use bifro_core::config::StoreDurability;
+use bifro_core::queue::QueueSelector;
 use bifro_core::ranges::Placement;
 use bifro_net::broker::{AdminCommand, QueueHooks};
 use catalog::Catalog;
@@ -211,7 +212,7 @@ async fn run_rounds(api: Arc<Api>) {
 async fn round(api: &Arc<Api>) -> bool {
     let catalog = catalog(api);
     install_hooks(api, &catalog).await;
-    let Ok(led) = Led::read(api).await else { return false };
+    let Ok(led) = Led::read(api, QueueSelector::default()).await else { return false };
     workers::run(api, &catalog).await;
     readers::run(api, &catalog, &led).await;
     *lock(&api.queues.statuses) = led.partitions.iter().map(|(key, report)| Status::of(api, key, report)).collect();

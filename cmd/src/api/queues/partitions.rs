@@ -8,7 +8,7 @@ use crate::api::walk::{ELECTION, RETRY_PAUSE, no_leader};
 use bifro_api_types::Problem;
 use bifro_core::admin::StoreCommand;
 use bifro_core::ids::RangeIdx;
-use bifro_core::queue::{PartitionId, PartitionOp, PartitionOutcome, PartitionReport};
+use bifro_core::queue::{PartitionId, PartitionOp, PartitionOutcome, PartitionReport, QueueSelector};
 use bifro_core::ranges::Placement;
 use bifro_net::broker::AdminCommand;
 use futures_util::StreamExt;
@@ -46,8 +46,8 @@ pub(super) struct Led {
 }
 
 impl Led {
-    pub(super) async fn read(api: &Api) -> Result<Self, Problem> {
-        let command = |reply| AdminCommand::Store(StoreCommand::Partitions(reply));
+    pub(super) async fn read(api: &Api, which: QueueSelector) -> Result<Self, Problem> {
+        let command = |reply| AdminCommand::Store(StoreCommand::Partitions(which.clone(), reply));
         let shards = api.local.shards.ask_all(SHARD_TIMEOUT, command).await?;
         let placement = *api.queues.placement.get_or_init(|| shards[0].placement);
         let ranges = shards.iter().flat_map(|shard| shard.served.iter().copied()).collect();
@@ -74,7 +74,7 @@ impl Call for OnPartition {
         let Self(partition, op) = self;
         let placement = match api.queues.placement.get() {
             Some(placement) => *placement,
-            None => Led::read(api).await?.placement,
+            None => Led::read(api, partition.queue().into()).await?.placement,
         };
         if matches!(op, PartitionOp::Declare(..) | PartitionOp::Restore(..)) {
             super::check_release(api)?;
@@ -95,7 +95,7 @@ impl Call for IsLeading {
     type Answer = bool;
 
     async fn run(self, api: &Arc<Api>) -> Result<bool, Problem> {
-        Ok(Led::read(api).await?.is_home_of(&self.0))
+        Ok(Led::read(api, self.0.queue().into()).await?.is_home_of(&self.0))
     }
 }
 

@@ -6,12 +6,15 @@ use super::partitions::{Led, PartitionKey};
 use crate::api::calls::Call;
 use crate::api::{Api, clock, lock};
 use bifro_api_types::queues::{DeclaredIn, Queue, QueuePartition, QueueState};
+use bifro_api_types::status::{QueueTrouble, TroubledQueue};
 use bifro_api_types::{Problem, Timestamp, Unanswered};
 use bifro_core::ids::NodeId;
-use bifro_core::queue::{PartitionReport, Position};
+use bifro_core::queue::{PartitionReport, Position, QueueSelector};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+const STALLED_AFTER_MS: u64 = 60_000;
 
 calls! { ReportPartitions = "report_partitions" }
 
@@ -67,29 +70,32 @@ impl Status {
         (&self.key.tenant, &self.key.id.queue)
     }
 
+    pub(in crate::api) fn trouble(&self) -> Option<TroubledQueue> {
+        let trouble = match self.shown.state {
+            QueueState::Held => QueueTrouble::Held,
+            _ if self.shown.bytes > self.shown.bytes_max / 10 * 9 => QueueTrouble::NearlyFull,
+            QueueState::Retrying if self.lag_ms() >= STALLED_AFTER_MS => QueueTrouble::Stalled,
+            _ => return None,
+        };
+        Some(TroubledQueue { tenant: self.key.tenant.clone(), name: self.key.id.queue.clone(), trouble })
+    }
+
     /// The age of the oldest message.
     pub(crate) fn lag_ms(&self) -> u64 {
         self.shown.oldest_at.map_or(0, |at| clock::now().since(at).as_millis() as u64)
     }
 }
 
-/// Asks a node for the partitions that it leads: of one tenant or all, and of one queue or all.
+/// Asks a node for partitions that it leads.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct ReportPartitions(Option<String>, Option<String>);
-
-impl ReportPartitions {
-    fn has(&self, tenant: &str, name: &str) -> bool {
-        self.0.as_ref().is_none_or(|only| only == tenant) && self.1.as_ref().is_none_or(|only| only == name)
-    }
-}
+struct ReportPartitions(QueueSelector);
 
 impl Call for ReportPartitions {
     type Answer = Vec<Status>;
 
     async fn run(self, api: &Arc<Api>) -> Result<Vec<Status>, Problem> {
-        let led = Led::read(api).await?;
-        let selected = led.partitions.iter().filter(|(key, _)| self.has(&key.tenant, &key.id.queue));
-        Ok(selected.map(|(key, report)| Status::of(api, key, report)).collect())
+        let led = Led::read(api, self.0).await?;
+        Ok(led.partitions.iter().map(|(key, report)| Status::of(api, key, report)).collect())
     }
 }
 
@@ -100,11 +106,11 @@ pub(in crate::api) struct Survey {
     pub(in crate::api) unanswered: Vec<Unanswered>,
 }
 
-pub(in crate::api) async fn survey(api: &Arc<Api>, tenant: Option<String>, name: Option<String>) -> Survey {
-    let (call, catalog) = (ReportPartitions(tenant, name), super::catalog(api));
-    let declared = catalog.declared().map(|(key, _)| key).filter(|key| call.has(&key.tenant, &key.name));
+pub(in crate::api) async fn survey(api: &Arc<Api>, which: QueueSelector) -> Survey {
+    let catalog = super::catalog(api);
+    let declared = catalog.declared().map(|(key, _)| key).filter(|key| which.has(&key.tenant, &key.name));
     let mut queues: BTreeMap<_, _> = declared.map(|key| (key.clone(), Vec::new())).collect();
-    let (nodes, mut unanswered) = api.call_all(call).await.split();
+    let (nodes, mut unanswered) = api.call_all(ReportPartitions(which)).await.split();
     // A deposed leader may not know yet. It has received no more than its successor.
     let mut all: Vec<_> = nodes.flatten().collect();
     all.sort_by(|one, other| (&one.key, other.tails).cmp(&(&other.key, one.tails)));

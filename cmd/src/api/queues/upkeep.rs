@@ -60,7 +60,7 @@ impl Call for DeclareQueue {
             declare(api, partition.clone(), terms.clone()).await?;
             declare(api, partition.clone(), terms).await.map(|()| partition.id.share.index)
         };
-        let led = Led::read(api).await?;
+        let led = Led::read(api, self.0.into()).await?;
         let declared = join_all(Vec::from_iter(wanted(known, &led).map(declare))).await;
         api.queues.wake.notify_one();
         declared.into_iter().collect()

@@ -1,8 +1,8 @@
 //! Reads all that a cluster stores, page by page, while it runs.
 //!
-//! The order is that of a restore: settings of plans and tenants, sessions, retained messages, queues, quotas, users with
-//! rules and usage, bans, keys. Quotas come after the data, which may exceed them: they may apply to each node, or have
-//! been lowered. A page is complete or fails, and can be asked for again.
+//! The order is that of a restore: settings of plans and tenants, sessions, retained messages, queues, quotas, users
+//! with rules and usage, bans, keys. Quotas come after the data, which may exceed them: they may apply to each node, or
+//! have been lowered. A page is complete or fails, and can be asked for again.
 
 use super::entries::{identity_of, subscribed_of};
 use super::queue_backup::{LogOffset, export_declarations, export_entries};

@@ -13,7 +13,7 @@ use crate::config::secrets;
 use crate::directory::Record;
 use bifro_api_types::Problem;
 use bifro_api_types::backup::{Entry, QueuedEntries};
-use bifro_core::queue::{LogKind, PartitionId, PartitionOp, Position};
+use bifro_core::queue::{LogKind, PartitionId, PartitionOp, Position, QueueSelector};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -45,9 +45,9 @@ pub(super) fn export_declarations(api: &Api, from: &QueueKey, only: Option<&str>
     (entries, declared.next().map(|(key, _)| key.clone()))
 }
 
-/// The first log behind `after` that has entries.
-async fn next_log(api: &Arc<Api>, after: Option<LogOffset>, only: Option<&str>) -> Answer<Option<LogOffset>> {
-    let (found, catalog) = (survey(api, only.map(str::to_owned), None).await.queues, queues::catalog(api));
+/// The first log behind `after` that has entries, among the selected queues.
+async fn next_log(api: &Arc<Api>, after: Option<&LogOffset>, which: QueueSelector) -> Answer<Option<LogOffset>> {
+    let (found, catalog) = (survey(api, which).await.queues, queues::catalog(api));
     // While a node has an older release, there are no partitions.
     let incomplete = |(key, partitions): (_, &Vec<_>)| status::incomplete(api, catalog.get(key)?, partitions);
     if let Some(why) = found.iter().find_map(incomplete).filter(|_| queues::check_release(api).is_ok()) {
@@ -61,7 +61,7 @@ async fn next_log(api: &Arc<Api>, after: Option<LogOffset>, only: Option<&str>) 
         })
     });
     let place = |log: &LogOffset| (log.partition.clone(), log.kind as usize);
-    Ok(logs.filter(|log| Some(place(log)) > after.as_ref().map(place)).min_by_key(place))
+    Ok(logs.filter(|log| Some(place(log)) > after.map(place)).min_by_key(place))
 }
 
 /// A page of entries, and where the backup goes on. It begins with `None`.
@@ -79,7 +79,16 @@ pub(super) async fn export_entries(
         let entry = Entry::Queue(QueuedEntries { tenant, partition, log: log.kind, count, entries });
         return Ok((vec![entry], Some(LogOffset { from, ..log })));
     }
-    Ok((Vec::new(), next_log(api, offset, only).await?))
+    // A survey of all queues is costly, so it comes last.
+    let own = offset.iter().flat_map(|log| {
+        [log.partition.queue().into(), QueueSelector { tenant: Some(log.partition.tenant.clone()), name: None }]
+    });
+    for which in Vec::from_iter(own.chain([QueueSelector { tenant: only.map(str::to_owned), name: None }])) {
+        if let Some(next) = next_log(api, offset.as_ref(), which).await? {
+            return Ok((Vec::new(), Some(next)));
+        }
+    }
+    Ok((Vec::new(), None))
 }
 
 pub(super) fn is_declaration(record: &str) -> bool {

@@ -14,7 +14,7 @@ use bifro_api_types::queues::{Queue, QueueConfig, QueueDeletion, QueueEntry, Que
 use bifro_api_types::request::{Body, Paged, Paging, Query};
 use bifro_api_types::{Changed, Page, Problem, Unanswered};
 use bifro_connect::ConfigError;
-use bifro_core::queue::{Batch, LogKind, PartitionOp, PartitionOutcome, Position};
+use bifro_core::queue::{Batch, LogKind, PartitionOp, PartitionOutcome, Position, QueueSelector};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -52,7 +52,7 @@ pub(super) fn missing(what: &str, QueueKey { tenant, name }: &QueueKey) -> Probl
 
 /// The partitions of a queue that exists.
 pub(super) async fn find(api: &Arc<Api>, key: &QueueKey) -> Answer<(Vec<Status>, Vec<Unanswered>)> {
-    let Survey { mut queues, unanswered } = survey(api, Some(key.tenant.clone()), Some(key.name.clone())).await;
+    let Survey { mut queues, unanswered } = survey(api, key.clone().into()).await;
     Ok((queues.remove(key).ok_or_else(|| missing("queue", key))?, unanswered))
 }
 
@@ -80,7 +80,7 @@ pub(super) async fn page<T>(
     item: impl Fn(&QueueKey, Queue) -> Option<T>,
 ) -> Answer<Page<T>> {
     let from: QueueKey = api.cursors.read("queues", paging.cursor.as_deref())?.unwrap_or_default();
-    let Survey { queues, unanswered } = survey(api, tenant, None).await;
+    let Survey { queues, unanswered } = survey(api, QueueSelector { tenant, name: None }).await;
     let mut all = queues.range(from..).filter_map(|(key, it)| Some((key, item(key, status::show(api, key, it, &[]))?)));
     let items = all.by_ref().take(paging.limit()).map(|(_, item)| item).collect();
     Ok(Page { items, next_cursor: all.next().map(|(key, _)| api.cursors.write("queues", key)), unanswered })
@@ -203,8 +203,8 @@ pub(in crate::api) async fn erase_queues(api: &Arc<Api>, tenant: &str) -> Answer
     if !records.is_empty() {
         replication::write(api, records).await?;
     }
-    let (Survey { queues: found, .. }, catalog) =
-        (survey(api, Some(tenant.to_owned()), None).await, queues::catalog(api));
+    let found = survey(api, QueueSelector { tenant: Some(tenant.to_owned()), name: None }).await.queues;
+    let catalog = queues::catalog(api);
     let mut erased = 0;
     for (key, partitions) in found {
         // A queue that a file declares would be made again at once.

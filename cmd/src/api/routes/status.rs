@@ -7,12 +7,14 @@ use crate::api::cluster::nodes;
 use crate::api::dashboard::recorder;
 use crate::api::figures::Count;
 use crate::api::streams::EVENT_STREAM_HEADERS;
-use crate::api::{Api, Connection, clock, lock};
+use crate::api::{Api, Connection, PartitionStatus, clock, lock};
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::{Nothing, Query};
-use bifro_api_types::status::{ClusterStatus, NodeFigures, QuotaUse, Reconnecting, RefusalCount, Status, route};
+use bifro_api_types::status::{
+    ClusterStatus, NodeFigures, QuotaUse, Reconnecting, RefusalCount, Status, TroubledQueue, route,
+};
 use bifro_api_types::tenants::Figures;
 use bifro_api_types::{Problem, Timestamp};
 use bifro_core::settings::Resource;
@@ -26,9 +28,10 @@ use std::time::Duration;
 
 /// Time between two events of the stream.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// Quotas, and reconnecting clients, in an answer.
+/// Quotas, reconnecting clients, and queues in an answer.
 const QUOTAS_MAX: usize = 100;
 const RECONNECTING_MAX: usize = 20;
+const QUEUES_MAX: usize = 20;
 /// Connections in a series, over all nodes, from which a client is listed.
 const RECONNECTS_MIN: u64 = 5;
 
@@ -61,6 +64,14 @@ fn keep_most_restless(clients: &mut Vec<Reconnecting>) {
     clients.truncate(RECONNECTING_MAX);
 }
 
+/// Keeps each queue once, with its worst trouble.
+fn keep_worst(queues: &mut Vec<TroubledQueue>) {
+    queues.sort();
+    queues.dedup_by(|one, other| (&one.tenant, &one.name) == (&other.tenant, &other.name));
+    queues.sort_by_key(|queue| queue.trouble);
+    queues.truncate(QUEUES_MAX);
+}
+
 /// Asks a node for its part of the status: of one tenant, or of all.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Examine {
@@ -72,6 +83,8 @@ struct Examined {
     figures: NodeFigures,
     quotas: Vec<QuotaUse>,
     reconnecting: Vec<Reconnecting>,
+    #[serde(default)]
+    queues: Vec<TroubledQueue>,
     refusals: BTreeMap<String, RefusalCount>,
     changed_at: Option<Timestamp>,
 }
@@ -88,10 +101,13 @@ impl Call for Examine {
         let mut reconnecting = api.history.reconnects.list(tenant, at);
         keep_most_restless(&mut reconnecting);
         let (quotas, refusals) = (quotas_in_use(api, tenant), recorder::recent_refusals(api));
+        let mut queues = Vec::from_iter(api.partitions().iter().filter_map(PartitionStatus::trouble));
+        queues.retain(|queue| tenant.is_none_or(|only| only == queue.tenant));
+        keep_worst(&mut queues);
         let changes = lock(&api.history.changes);
         let changed_at = changes.seen(tenant).chain(changes.own(tenant)).map(|change| change.at).max();
         let figures = NodeFigures { node, at, figures, connects, dropped };
-        Ok(Examined { figures, quotas, reconnecting, refusals, changed_at })
+        Ok(Examined { figures, quotas, reconnecting, queues, refusals, changed_at })
     }
 }
 
@@ -114,11 +130,12 @@ fn quotas_in_use(api: &Api, only: Option<&str>) -> Vec<QuotaUse> {
 
 async fn status(api: &Arc<Api>, who: &Principal) -> Status {
     let (nodes, unanswered) = api.call_all(Examine { tenant: who.tenant.clone() }).await.split();
-    let (mut by_node, mut quotas, mut changed_at) = (Vec::new(), Vec::new(), None);
+    let (mut by_node, mut quotas, mut queues, mut changed_at) = (Vec::new(), Vec::new(), Vec::new(), None);
     let (mut series, mut refusals) = (BTreeMap::new(), BTreeMap::<_, RefusalCount>::new());
     for node in nodes {
         by_node.push(node.figures);
         quotas.extend(node.quotas);
+        queues.extend(node.queues);
         changed_at = changed_at.max(node.changed_at);
         for part in node.reconnecting {
             let name = (part.tenant.clone(), part.client_id.clone());
@@ -134,6 +151,7 @@ async fn status(api: &Arc<Api>, who: &Principal) -> Status {
     keep_most_restless(&mut reconnecting);
     sum_over_cluster(api, &mut quotas);
     keep_fullest(&mut quotas);
+    keep_worst(&mut queues);
     let nodes = nodes::page(&api.state().cluster).nodes;
     Status {
         node: api.local.node().to_string(),
@@ -143,6 +161,7 @@ async fn status(api: &Arc<Api>, who: &Principal) -> Status {
         by_node,
         quotas,
         reconnecting,
+        queues,
         changed_at,
         cluster: who.tenant.is_none().then(|| ClusterStatus { nodes, leaderless: recorder::leaderless(api), refusals }),
         unanswered,

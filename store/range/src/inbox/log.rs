@@ -108,7 +108,7 @@ impl Log {
         let first = batch.iter().next().map(|(entry, _)| entry.received_at_us);
         match first {
             None if from < self.state.head => return Ok(Batch { from: self.state.head, chunks: Vec::new() }),
-            None => return Err(RecordError::Value("missing: an entry of a queue")),
+            None => return Err(RecordError::Value("entry of a queue")),
             Some(received_at_us) if from == self.state.head => self.state.oldest_at_us = received_at_us,
             Some(_) => {}
         }

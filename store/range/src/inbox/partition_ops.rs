@@ -1,6 +1,7 @@
 //! What readers and operators do to [partitions](super::partition).
 
 use super::effect::InboxEffect;
+use super::mutation::Mutation;
 use super::partition::{Owner, Partition};
 use super::session::Presence;
 use super::table::{InboxTable, OwnerRef};
@@ -17,7 +18,8 @@ use bifro_core::ids::Slot;
 use bifro_core::message::QoS;
 use bifro_core::ports::SubOptions;
 use bifro_core::queue::{
-    Batch, Entries, Entry, LogKind, PartitionId, PartitionOp, PartitionOutcome, PartitionReport, Position, Terms,
+    Batch, Entries, Entry, LogKind, PartitionId, PartitionOp, PartitionOutcome, PartitionReport, Position,
+    QueueSelector, Terms,
 };
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
@@ -58,13 +60,14 @@ fn nothing(from: Position) -> PartitionOutcome {
 }
 
 impl InboxTable {
-    /// The partitions of the table.
-    pub fn partitions(&self) -> impl Iterator<Item = PartitionReport> {
+    /// The selected partitions of the table.
+    pub fn partitions(&self, which: &QueueSelector) -> impl Iterator<Item = PartitionReport> {
         self.partitions.all.iter().filter_map(|(slot, partition)| {
             let &Partition { bytes_max, drops_oldest, revision, dropped, refused, .. } = partition;
-            Some(PartitionReport {
-                tenant: self.inboxes.occupant(*slot)?.client.tenant.clone(),
-                id: partition.owner.as_ref()?.id.clone(),
+            let (tenant, id) = (&self.inboxes.occupant(*slot)?.client.tenant, &partition.owner.as_ref()?.id);
+            which.has(tenant, &id.queue).then(|| PartitionReport {
+                tenant: tenant.clone(),
+                id: id.clone(),
                 terms: Terms { filters: self.filters(*slot), bytes_max, drops_oldest, revision },
                 backlog: partition.backlog.state,
                 dead_letters: partition.dead_letters.state,
@@ -103,10 +106,9 @@ impl InboxTable {
         };
         let partition = &self.partitions.all[&slot];
         let is_empty = partition.backlog.state.messages() + partition.dead_letters.state.messages() == 0;
+        let is_fenced = |epoch| epoch != partition.epoch && !Mutation::SkipFence.is_planted();
         let outcome = match op {
-            PartitionOp::Next(epoch) | PartitionOp::Commit(epoch, ..) if epoch != partition.epoch => {
-                PartitionOutcome::Fenced
-            }
+            PartitionOp::Next(epoch) | PartitionOp::Commit(epoch, ..) if is_fenced(epoch) => PartitionOutcome::Fenced,
             PartitionOp::Next(_) => return self.read(to, slot, None, effects),
             PartitionOp::Read(kind, from) => return self.read(to, slot, Some((kind, from)), effects),
             PartitionOp::Declare(terms, _) if (1..partition.revision).contains(&terms.revision) => {
@@ -252,6 +254,7 @@ impl InboxTable {
             }
         };
         partition.wake(effects);
+        partition.trim(slot, changes, effects);
         outcome
     }
 }
@@ -265,11 +268,14 @@ impl Partition {
         changes: &mut Changes,
     ) -> PartitionOutcome {
         // A repetition, or the entries were dropped meanwhile.
-        if upto.is_some_and(|upto| !self.backlog.has_before(upto)) {
+        if upto.is_some_and(|upto| !self.backlog.has_before(upto)) && !Mutation::RepeatDeadLetters.is_planted() {
             return PartitionOutcome::Done(0);
         }
         for (nth, mut letter) in dead.iter().enumerate() {
             if nth == 0 && self.dead_letters.state.bytes() >= self.bytes_max {
+                if Mutation::DropDeadLetters.is_planted() {
+                    break;
+                }
                 return PartitionOutcome::Full;
             }
             if letter.is_incoming {
@@ -277,14 +283,15 @@ impl Partition {
             }
             self.dead_letters.append(&letter, changes);
         }
+        if Mutation::CommitToTail.is_planted() {
+            return PartitionOutcome::Done(self.backlog.clear(changes));
+        }
         PartitionOutcome::Done(upto.map_or(0, |upto| self.backlog.consume(upto)))
     }
 
-    /// A letter that came from the target was never in the backlog, so it stays a dead letter.
+    /// It may exceed the bound, because the reader of a full backlog may be waiting for room among the dead letters. A
+    /// letter that came from the target was never in the backlog, so it stays a dead letter.
     fn replay(&mut self, now_us: u64, letters: &Batch, changes: &mut Changes) -> PartitionOutcome {
-        if self.is_full() {
-            return PartitionOutcome::Full;
-        }
         let (mut replayed, is_first) = (0, letters.from == self.dead_letters.state.head);
         for (letter, behind) in letters.iter().filter(|_| is_first) {
             self.dead_letters.consume(behind);

@@ -10,11 +10,11 @@ use crate::services::dist::DistService;
 use crate::services::ranges::inbox_id;
 use bifro_core::admin::{Reply, ServedPartitions};
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId};
-use bifro_core::queue::{PartitionId, PartitionOp, PartitionOutcome};
+use bifro_core::queue::{PartitionId, PartitionOp, PartitionOutcome, QueueSelector};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 use bifro_range::ReplyTo;
-use bifro_range::inbox::Pending;
+use bifro_range::inbox::{Mutation, Pending};
 use bifro_range::limits::{BATCH_BYTES_MAX, BATCH_CHUNKS_MAX};
 use bifro_range::record::RecordError;
 use std::collections::BTreeMap;
@@ -63,9 +63,9 @@ pub(super) fn read_chunks(cx: &mut Context, range: RangeIdx, to: ReplyTo, first:
 }
 
 impl InboxService {
-    pub(crate) fn served_partitions(&self, cx: &Context) -> ServedPartitions {
+    pub(crate) fn served_partitions(&self, cx: &Context, which: &QueueSelector) -> ServedPartitions {
         let served: Vec<_> = cx.layout.local_ranges().filter(|&range| self.serves(cx, range)).collect();
-        let partitions = served.iter().flat_map(|&range| self.table(cx, range).partitions()).collect();
+        let partitions = served.iter().flat_map(|&range| self.table(cx, range).partitions(which)).collect();
         ServedPartitions { placement: cx.layout.placement(), served, partitions }
     }
 
@@ -88,8 +88,12 @@ impl InboxService {
         self.operations.last = self.operations.last.wrapping_add(1);
         let caller = Caller { node: NodeIdx::HERE, shard: cx.layout.shard, announcement: PARTITION };
         let (to, mut effects) = (caller.reply_to(ReqId(self.operations.last.into())), Vec::new());
+        let is_hasty = Mutation::CommitAtOnce.is_planted() && matches!(op, PartitionOp::Commit(..));
         let pending = self.ranges[cx.layout.local(range)].machine.operate(now, to, tenant, id, op, &mut effects);
-        self.operations.open.insert(self.operations.last, (range, pending, reply));
+        match pending {
+            Pending::Answers(_, outcome) if is_hasty => reply.send(outcome),
+            pending => _ = self.operations.open.insert(self.operations.last, (range, pending, reply)),
+        }
         self.call(cx, dist, range, |_, _, gated| gated.append(&mut effects));
     }
 

@@ -231,7 +231,7 @@ impl Services for RangeServices {
                 reply.send(self.dict.find(cx, now, &key).filter(|_| self.leases.unsynced().is_empty()));
             }
             StoreCommand::Retained(scan, reply) => reply.send(self.retain.list(cx, now, &scan)),
-            StoreCommand::Partitions(reply) => reply.send(self.inbox.served_partitions(cx)),
+            StoreCommand::Partitions(which, reply) => reply.send(self.inbox.served_partitions(cx, &which)),
             StoreCommand::Partition(tenant, id, op, reply) => {
                 self.inbox.operate(cx, now, &mut self.dist, (&tenant, &id), op, reply);
                 self.run_local(now);

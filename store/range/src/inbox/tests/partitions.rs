@@ -7,7 +7,9 @@ use alloc::string::ToString;
 use bifro_core::ports::{Origin, PortError};
 use bifro_core::queue::PartitionOp::{self, Claim, Clear, Close, Commit, Declare, Delete, Next, Prune, Read, Replay};
 use bifro_core::queue::PartitionOutcome::{self, Done, Fenced, Full, Missing};
-use bifro_core::queue::{Batch, Entries, Entry, LogKind, PartitionId, Position, Share, Terms, connector_key};
+use bifro_core::queue::{
+    Batch, Entries, Entry, LogKind, PartitionId, Position, QueueSelector, Share, Terms, connector_key,
+};
 
 /// The size of an entry with a payload of three bytes.
 const ENTRY_BYTES: u64 = 64;
@@ -184,7 +186,7 @@ fn a_full_backlog_refuses_and_drops_only_qos_0() {
     let mut rig = Rig::new(terms(3, false));
     assert_eq!(rig.publish(0..5), 3);
     assert_eq!(rig.insert(&[message("009", QoS::AtMostOnce)], None), [Ok(())]);
-    let report = rig.table.partitions().next().unwrap();
+    let report = rig.table.partitions(&QueueSelector::default()).next().unwrap();
     assert_eq!((report.refused, report.dropped, payloads(&rig.next())), (2, 1, vec![0, 1, 2]));
     assert_eq!((rig.run(Clear(LogKind::Backlog)), rig.publish(5..6)), (Done(3), 1));
 }
@@ -202,7 +204,8 @@ fn the_quota_of_the_tenant_bounds_a_backlog() {
 fn a_backlog_can_drop_its_oldest_entries() {
     let mut rig = Rig::new(terms(16, true));
     assert_eq!(rig.publish(0..100), 100);
-    let (kept, dropped) = (payloads(&rig.next()), rig.table.partitions().next().unwrap().dropped);
+    let (kept, dropped) =
+        (payloads(&rig.next()), rig.table.partitions(&QueueSelector::default()).next().unwrap().dropped);
     assert_eq!(kept, Vec::from_iter(dropped as u32..100));
     assert!((15..=16).contains(&kept.len()), "{kept:?}");
 }
@@ -236,8 +239,7 @@ fn a_dead_letter_is_kept_once_and_replayed_as_a_new_entry() {
     assert_eq!(rig.run(commit), Full, "dead letters have a bound too");
     let letters = rig.batch(Read(LogKind::DeadLetters, Position::default()));
     assert_eq!(Vec::from_iter(letters.iter().map(|(it, _)| (it.id, it.reason.to_string()))), [(id, "bad".into())]);
-    assert_eq!(rig.run(Replay(letters.clone())), Full);
-    rig.run(Declare(terms(9, false), 0));
+    assert_eq!(rig.publish(2..3), 0, "the backlog is full too, so only a replay can free the reader");
     assert_eq!([rig.run(Replay(letters.clone())), rig.run(Replay(letters))], [Done(1), Done(0)]);
     let batch = rig.next();
     assert_eq!(payloads(&batch), [1, 0]);
@@ -249,7 +251,7 @@ fn an_old_filter_goes_only_when_the_new_one_is_in_place() {
     let mut rig = Rig::new(terms(9, false));
     let mut declare = |filter: &str, revision| {
         rig.run(Declare(Terms { filters: vec![filter.into()], revision, ..terms(9, false) }, 0));
-        rig.table.partitions().next().unwrap().terms.filters.join(" ")
+        rig.table.partitions(&QueueSelector::default()).next().unwrap().terms.filters.join(" ")
     };
     assert_eq!([declare("#", 6), declare("#", 6), declare("outdated", 5)], ["# +/b a/#", "#", "#"]);
 }
