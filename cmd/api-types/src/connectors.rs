@@ -200,6 +200,8 @@ pub struct TrialResult {
     pub target_problem: Option<String>,
     /// The sample as it would be written, without secrets.
     pub sample: Option<String>,
-    /// Why the sample would become a dead letter.
+    /// Why the sample would not reach the target.
     pub sample_problem: Option<String>,
+    /// No sample was given, and the backlog has none. So a problem of the sample may mean nothing.
+    pub is_sample_made_up: bool,
 }

@@ -24,6 +24,8 @@ endpoints! {
     PurgeQueue: DELETE "/queue/messages", Admin, Query<QueueLog> => Changed;
     /// Move the dead letters of a queue to the end of its backlog. They get new ids.
     ReplayQueue: POST "/queue/replay", Operator, Body<QueueName> => Changed;
+    /// Give up the first message of each partition that is held or retrying. It becomes a dead letter.
+    SkipMessage: POST "/queue/skip", Operator, Body<QueueName> => Changed;
 }
 
 /// What a full queue does.
@@ -130,7 +132,7 @@ pub struct Queue {
     pub connector: Option<ConnectorKind>,
     /// The worst state of a partition.
     pub state: QueueState,
-    /// The error of that partition.
+    /// The error of that partition, or else a warning.
     pub problem: Option<String>,
     pub messages: u64,
     pub bytes: u64,

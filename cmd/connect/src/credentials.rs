@@ -17,10 +17,21 @@ fn wrong(key: &str, file: &str, problem: impl std::fmt::Display) -> Fault {
 
 /// The text of the file that `key` names.
 pub(crate) fn read(key: &str, file: &str) -> Result<String, Fault> {
-    let mut text = String::new();
-    let read = std::fs::File::open(file).and_then(|opened| opened.take(FILE_BYTES_MAX).read_to_string(&mut text));
+    let mut bytes = Vec::new();
+    let read = std::fs::File::open(file).and_then(|opened| opened.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
     read.map_err(|error| wrong(key, file, error))?;
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+    bifro_core::text::decode(bytes).map_err(|_| wrong(key, file, "it is not text: save it as UTF-8"))
+}
+
+/// Reads the files that a connector names.
+///
+/// # Errors
+/// If one cannot be read.
+pub fn check_files(config: &ConnectorConfig) -> Result<(), Fault> {
+    let ConnectorConfig { password_file, secret_file, ca_file, cert_file, key_file, .. } = config;
+    let keys = ["password_file", "secret_file", "ca_file", "cert_file", "key_file"];
+    let mut files = keys.into_iter().zip([password_file, secret_file, ca_file, cert_file, key_file]);
+    files.try_for_each(|(key, file)| file.as_ref().map_or(Ok(()), |file| read(key, file).map(drop)))
 }
 
 /// `password`, or the first line of `password_file`.

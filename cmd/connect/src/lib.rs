@@ -18,9 +18,10 @@ mod target;
 mod template;
 
 pub use backoff::Backoff;
+pub use credentials::check_files;
 pub use reader::{Deposed, Partition, claim, commit, read};
 pub use signer::Signer;
-pub use target::{ConfigError, Context, Fault, Inlet, Sink, Target};
+pub use target::{CONNECTOR_CLIENT_PREFIX, ConfigError, Context, Fault, Inlet, Sink, Target};
 
 use bifro_api_types::connectors::ConnectorConfig;
 use bifro_api_types::connectors::ConnectorKind::{self, Http, Kafka, Mqtt, Postgres};

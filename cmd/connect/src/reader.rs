@@ -57,7 +57,10 @@ pub async fn commit(
     let (mut backoff, dead) = (Backoff::default(), Entries::from_iter(dead.iter().copied()));
     loop {
         match partition.run(PartitionOp::Commit(epoch, upto, dead.clone())).await {
-            Some(PartitionOutcome::Done(_)) => return Ok(()),
+            Some(PartitionOutcome::Done(_)) => {
+                partition.report(None);
+                return Ok(());
+            }
             Some(PartitionOutcome::Full) => {
                 let reason = "there is no room for more dead letters: replay or purge them, or raise max_mib";
                 partition.report(Some(Fault::Standing(reason.to_owned())));
@@ -74,7 +77,7 @@ pub async fn commit(
 /// # Errors
 /// When the reader is deposed. Nothing else ends it.
 pub async fn read(partition: &impl Partition, epoch: u64, sink: &mut dyn Sink) -> Result<Infallible, Deposed> {
-    let mut backoff = Backoff::default();
+    let (mut backoff, mut is_held) = (Backoff::default(), false);
     loop {
         let batch = match partition.run(PartitionOp::Next(epoch)).await {
             Some(PartitionOutcome::Batch(batch)) => batch,
@@ -85,8 +88,16 @@ pub async fn read(partition: &impl Partition, epoch: u64, sink: &mut dyn Sink) -
             }
         };
         let (entries, positions): (Vec<_>, Vec<_>) = batch.iter().unzip();
-        let pause = match write(partition, epoch, sink, &entries, &positions, &mut backoff).await? {
-            Some(pause) => pause,
+        // One entry may be the cause. Small writes get up to it, so that it is the first and can be skipped.
+        let at_once = if is_held { 1 } else { entries.len() };
+        let fault = write(partition, epoch, sink, (&entries, &positions), at_once, &mut backoff).await?;
+        is_held = matches!(fault, Some(Fault::Standing(_)));
+        let pause = match fault {
+            Some(fault) => {
+                let asked = if let Fault::Passing(_, Some(asked)) = fault { asked } else { Duration::ZERO };
+                partition.report(Some(fault));
+                backoff.pause().max(asked.min(ASKED_PAUSE_MAX))
+            }
             None if (1..LARGE_BATCH).contains(&entries.len()) => LINGER,
             None => continue,
         };
@@ -94,17 +105,17 @@ pub async fn read(partition: &impl Partition, epoch: u64, sink: &mut dyn Sink) -
     }
 }
 
-/// Writes and commits a batch. After a fault it returns the pause, and the batch is read again. So the reader notices
-/// if it is deposed, or if the backlog was purged.
+/// Writes and commits a batch. It returns at a fault, and the batch is read again. So the reader notices if it is
+/// deposed, or if the backlog was purged.
 async fn write(
     partition: &impl Partition,
     epoch: u64,
     sink: &mut dyn Sink,
-    entries: &[Entry<'_>],
-    positions: &[Position],
+    (entries, positions): (&[Entry<'_>], &[Position]),
+    mut at_once: usize,
     backoff: &mut Backoff,
-) -> Result<Option<Duration>, Deposed> {
-    let (mut done, mut at_once) = (0, entries.len());
+) -> Result<Option<Fault>, Deposed> {
+    let mut done = 0;
     while done < entries.len() {
         let rest = &entries[done..entries.len().min(done + at_once)];
         match sink.write(rest).await {
@@ -121,14 +132,9 @@ async fn write(
                 commit(partition, epoch, Some(positions[done]), &[Entry { reason, ..rest[0] }]).await?;
                 done += 1;
             }
-            Err(fault) => {
-                let asked = if let Fault::Passing(_, Some(asked)) = fault { asked } else { Duration::ZERO };
-                partition.report(Some(fault));
-                return Ok(Some(backoff.pause().max(asked.min(ASKED_PAUSE_MAX))));
-            }
+            Err(fault) => return Ok(Some(fault)),
         }
         backoff.reset();
-        partition.report(None);
     }
     Ok(None)
 }

@@ -57,6 +57,11 @@ pub trait Target: Send + Sync {
     /// Connects and checks what can be checked, without writing a message and without disturbing open sinks.
     fn probe(&self) -> BoxFuture<'_, Result<(), Fault>>;
 
+    /// Why the target would refuse an entry, if it can say so without keeping it.
+    fn rehearse<'a>(&'a self, _: &'a Entry<'a>) -> BoxFuture<'a, Option<String>> {
+        Box::pin(async { None })
+    }
+
     /// An entry as it would be written, for people and without secrets.
     ///
     /// # Errors
@@ -84,6 +89,9 @@ pub struct Context {
     /// Reports the fault of a sink's own task, or its end. The reader reports the faults of writes.
     pub report: Arc<dyn Fn(Option<Fault>) + Send + Sync>,
 }
+
+/// The sender of what a connector brings in has this prefix and the connector's name as its client id.
+pub const CONNECTOR_CLIENT_PREFIX: &str = "$connector/";
 
 /// Takes the messages that a connector brings in.
 pub trait Inlet: Send + Sync {

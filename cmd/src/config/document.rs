@@ -184,9 +184,13 @@ impl<'t> Document<'t> {
         T::deserialize(toml::de::Deserializer::from(Spanned::new(0..0, table))).map_err(|error| {
             let span = error.span().unwrap_or_default();
             let key = self.key_at(&span).map_or_else(String::new, |entry| entry.path.clone());
-            // The parser's message includes the value, and header values are secrets.
-            let problem =
-                if key.contains(".headers") { "write headers = { Name = \"value\" }" } else { error.message() };
+            // The parser's message includes the value, which may be a secret.
+            let is_mistyped = error.message().starts_with("invalid type");
+            let problem = match key.rsplit('.').next() {
+                _ if key.contains(".headers") => "write headers = { Name = \"value\" }",
+                Some("password" | "secret") if is_mistyped => "write the value in quotes",
+                _ => error.message(),
+            };
             self.error_at(&span, key, problem.to_owned()).into()
         })
     }

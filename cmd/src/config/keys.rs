@@ -9,8 +9,6 @@ use std::collections::BTreeMap;
 pub(super) const PREFIX: &str = "BIFRO_";
 /// Separates the levels of a key in a variable's name.
 pub(super) const SEPARATOR: &str = "__";
-/// The only table whose values are secrets. All other secrets are in files that a key names.
-const HEADERS: &str = "auth.http.headers";
 /// Suffix of a variable that names the file with a header's value.
 const FILE_SUFFIX: &str = "_FILE";
 
@@ -98,7 +96,9 @@ impl Keys {
                 }
                 (Kind::Table, table) if table.ends_with(".required_claims") => (Segment::named(part), Kind::Text),
                 (Kind::Table, "log.events") => (Segment::Key(key), Kind::Text),
-                (Kind::Table, HEADERS) => {
+                (Kind::Table, "connector.columns") => (Segment::named(part), Kind::Text),
+                // Their values are secrets.
+                (Kind::Table, "auth.http.headers" | "connector.headers") => {
                     let (name, kind) =
                         part.strip_suffix(FILE_SUFFIX).map_or((part, Kind::Text), |name| (name, Kind::TextFile));
                     (Segment::Name(name.to_ascii_lowercase().replace('_', "-")), kind)

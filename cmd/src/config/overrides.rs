@@ -35,8 +35,9 @@ impl<'t> Overrides<'t> {
         self.variables.push((self.next_offset, change.variable));
         if let ([Segment::Key(key), Segment::Index(_), ..], DeValue::Table(tables)) =
             (change.steps.as_slice(), &mut *root)
+            && key == "listener"
         {
-            // Only listeners are an array at the top. Indexes count the listeners that the node would otherwise have.
+            // Indexes count the listeners that the node would otherwise have.
             tables.entry(Spanned::new(0..0, key.clone().into())).or_insert_with(default_listeners);
         }
         self.set(root, &change.steps, change.value)

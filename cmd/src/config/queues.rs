@@ -133,6 +133,12 @@ impl Definition {
     }
 }
 
+/// The paths that a connector names.
+pub(crate) fn files_of(config: &mut ConnectorConfig) -> impl Iterator<Item = &mut String> {
+    let ConnectorConfig { password_file, secret_file, ca_file, cert_file, key_file, .. } = config;
+    [password_file, secret_file, ca_file, cert_file, key_file].into_iter().flatten()
+}
+
 /// The queues and connectors of a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -169,10 +175,7 @@ impl QueuesConfig {
     }
 
     pub(super) fn files(&mut self) -> impl Iterator<Item = &mut String> {
-        self.connector.iter_mut().flat_map(|config| {
-            let ConnectorConfig { password_file, secret_file, ca_file, cert_file, key_file, .. } = config;
-            [password_file, secret_file, ca_file, cert_file, key_file].into_iter().flatten()
-        })
+        self.connector.iter_mut().flat_map(files_of)
     }
 
     pub(super) fn without_secrets(&self) -> Self {
@@ -182,7 +185,7 @@ impl QueuesConfig {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::{Loaded, Source};
+    use crate::config::{Environment, Loaded, Source};
 
     const HOOK: &str = "[[connector]]\nname = \"hook\"\nkind = \"http\"\nfilters = [\"t/#\"]\nurl = \"http://h/in\"\n";
 
@@ -207,9 +210,30 @@ mod tests {
     }
 
     #[test]
+    fn variables_declare_queues_and_set_keys_of_connectors() {
+        let variables = Environment::of(&[
+            ("BIFRO_QUEUE__0__NAME", "jobs"),
+            ("BIFRO_QUEUE__0__FILTERS", "[\"j/#\"]"),
+            ("BIFRO_CONNECTOR__0__NAME", "db"),
+            ("BIFRO_CONNECTOR__0__KIND", "postgres"),
+            ("BIFRO_CONNECTOR__0__FILTERS", "[\"t/#\"]"),
+            ("BIFRO_CONNECTOR__0__URL", "postgres://u@db/d"),
+            ("BIFRO_CONNECTOR__0__PASSWORD", "4242"),
+            ("BIFRO_CONNECTOR__0__TABLE", "t"),
+            ("BIFRO_CONNECTOR__0__COLUMNS__DEVICE", "${topic.2}"),
+        ]);
+        let queues = Loaded::load_with(Source::Defaults, &variables).expect("they are in order").queues;
+        let connector = &queues.connector[0];
+        assert_eq!((&*queues.queue[0].name, connector.password.as_deref()), ("jobs", Some("4242")));
+        assert_eq!(connector.columns["device"], "${topic.2}");
+    }
+
+    #[test]
     fn the_printed_configuration_has_no_secret() {
         let text = format!("{HOOK}user = \"u\"\npassword = \"hush\"\nheaders = {{ Authorization = \"hush\" }}");
         let printed = Loaded::parse(&text, Source::Defaults).expect("it is in order").to_annotated_toml();
         assert!(printed.contains("[[connector]]") && !printed.contains("hush"), "{printed}");
+        let errors = Loaded::parse(&format!("{HOOK}password = 4242"), Source::Defaults).expect_err("it has no quotes");
+        assert!(!errors.to_string().contains("4242"), "{errors}");
     }
 }

@@ -6,9 +6,18 @@ use bifro_connect::ConfigError;
 /// Stands for a secret.
 const HIDDEN: &str = "********";
 
-/// Hides the password and the query. A password may contain any character, so it ends at the last `@`.
+/// A segment of a path with this many bytes may be a token, as in the webhooks of chat services.
+const TOKEN_BYTES_MIN: usize = 20;
+
+fn hide_in_path(place: &str) -> String {
+    let is_token = |at, segment: &str| at > 0 && segment.len() >= TOKEN_BYTES_MIN && !segment.contains("${");
+    Vec::from_iter(place.split('/').enumerate().map(|(at, it)| if is_token(at, it) { HIDDEN } else { it })).join("/")
+}
+
+/// Hides the password, tokens and the query. A password may contain any character, so it ends at the last `@`.
 fn hide_in_url(url: &str) -> String {
-    let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
+    let is_scheme = |(scheme, _): &(&str, &str)| scheme.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    let Some((scheme, rest)) = url.split_once("://").filter(is_scheme) else { return HIDDEN.to_owned() };
     let (credentials, place) = match rest.rsplit_once('@') {
         Some((credentials, _)) if credentials.contains('?') => return format!("{scheme}://{HIDDEN}"),
         Some((credentials, place)) => match credentials.split_once(':') {
@@ -19,12 +28,12 @@ fn hide_in_url(url: &str) -> String {
         },
         None => (String::new(), rest),
     };
-    match place.split_once('?') {
-        Some((path, query)) if !query.split('&').all(|pair| pair.starts_with("sslmode=")) => {
-            format!("{scheme}://{credentials}{path}?{HIDDEN}")
-        }
-        _ => format!("{scheme}://{credentials}{place}"),
+    let (path, query) = place.split_at(place.find('?').unwrap_or(place.len()));
+    let path = if scheme.starts_with("http") { hide_in_path(path) } else { path.to_owned() };
+    if query.split(['?', '&']).skip(1).all(|pair| pair.starts_with("sslmode=")) {
+        return format!("{scheme}://{credentials}{path}{query}");
     }
+    format!("{scheme}://{credentials}{path}?{HIDDEN}")
 }
 
 /// A copy to show.
@@ -72,6 +81,8 @@ mod tests {
             ("postgres://app@db/x?password=p", "postgres://app@db/x?********"),
             ("https://token@host/in", "https://********@host/in"),
             ("https://host/in?token=a@b", "https://********"),
+            ("https://chat/hooks/T1/0123456789abcdefghij/${topic}", "https://chat/hooks/T1/********/${topic}"),
+            ("host=db password=a://b", "********"),
             ("kafka://a:9092,b:9092", "kafka://a:9092,b:9092"),
         ] {
             assert_eq!(hide_in_url(url), shown);

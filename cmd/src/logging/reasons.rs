@@ -54,6 +54,8 @@ impl Reasons {
 
     fn place_of(&self, setting: Setting, event: &Event) -> String {
         let keys = match setting {
+            // The API may have set it, so it has no place in the file.
+            Setting::Node(key @ "max_mib") => return format!("the queue's {key}"),
             Setting::Node(key) => vec![key.to_owned()],
             Setting::Listener(key) => {
                 let listener = event.unauthenticated.as_ref().map_or(0, |unauthenticated| unauthenticated.listener);

@@ -6,7 +6,7 @@
 use super::Broker;
 use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::{InboxSeq, Slot};
-use bifro_core::message::Message;
+use bifro_core::message::{Message, QoS};
 use bifro_core::ports::Services;
 use bifro_core::queue::WORKER_PREFIX;
 use bifro_core::tenant::TenantName;
@@ -55,6 +55,8 @@ pub struct WorkerReport {
     pub queue: String,
     /// Its slot.
     pub conn: Slot,
+    /// Its subscription has QoS 1 or 2.
+    pub acknowledges: bool,
 }
 
 /// An assignment that the worker has not finished.
@@ -119,6 +121,9 @@ impl<S: Services> Broker<S> {
                 tenant: tenant.clone(),
                 queue: queue.into(),
                 conn,
+                acknowledges: session.subscriptions().any(|(full, options)| {
+                    full.strip_prefix(WORKER_PREFIX) == Some(queue) && options.qos != QoS::AtMostOnce
+                }),
             }));
         }
         reports

@@ -119,7 +119,9 @@ fn a_test_shows_the_sample_and_fails_if_anything_is_wrong() {
     let passed = ctl(&node, r#"connector test good --topic t/a --payload {"n":47}"#, 0);
     ["good: the target is ready", r#"{"n":47}"#].iter().for_each(|part| assert_has(&passed, part));
     let bad_sample = output_of_failure(&node, "connector test good --topic t/a --payload text");
-    assert_has(&bad_sample, "good: the sample would be a dead letter");
+    assert_has(&bad_sample, "good: the sample would not arrive");
+    assert_has(&output_of_failure(&node, r#"connector test good --topic other --payload {"n":1}"#), "no filter");
+    assert_has(&ctl(&node, "connector test good", 0), "made up");
     ctl(&node, "connector test other", 3);
     ctl(&node, "connector test good --payload text", 2);
 

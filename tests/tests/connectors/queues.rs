@@ -1,5 +1,6 @@
 //! Queues as operators declare, change and delete them.
 
+use crate::http::service::Service;
 use crate::nodes::{self, items, number, publish, reconfigure, until, until_empty, until_queue, until_state};
 use crate::workers::{JOBS, declaration, job, jobs, work, worker};
 use bifro_core::client::Version;
@@ -68,6 +69,7 @@ fn a_queue_that_leaves_the_file_keeps_what_it_has() {
     assert_eq!(Api::of(&node).refusal("PUT /queue", &declaration()).0, 409);
     reconfigure(&node, JOBS, "# none\n");
     until_queue(&node, "jobs", |queue| queue["declared_in"] == "nowhere");
+    node.wait_for_log("a warning", |line| line.contains("no longer declared"));
     let mut client = Client::connect(node.tcp(), Version::V5, "late");
     let mut is_closed = |(topic, _): (String, _)| client.publish_acked(&topic, b"0") == Reason::NO_MATCHING_SUBSCRIBERS;
     until("it is closed", || jobs(0..10).all(&mut is_closed));
@@ -143,6 +145,7 @@ fn a_backup_has_queues_with_their_messages_and_ids() {
     Api::of(&new).ctl(&["restore", &file], 0);
     let [before, after] = [&old, &new].map(|node| Api::of(node).list("/queue/messages", &json!({ "name": "jobs" })));
     assert!(before.len() == 300 && before == after);
+    assert!(Api::of(&new).ctl(&["restore", &file], 1).contains("messages in the queue"));
     publish(&new, jobs(300..310));
     work(&mut [worker(&new, Version::V5, "worker")], 310);
 }
@@ -169,4 +172,58 @@ fn a_node_without_a_disk_has_no_queues() {
     let node = nodes::one("[store]\ndurability = \"volatile\"\n", &[]);
     let (status, problem) = Api::of(&node).call("PUT /queue", &declaration());
     assert!(status == 409 && problem["detail"].as_str().unwrap().contains("on disk"), "{problem}");
+}
+
+/// Right after a kill, some partitions have no leader. A backup and a deletion must not overlook them.
+#[test]
+fn no_partition_is_overlooked_during_an_election() {
+    let declared = format!("{JOBS}partitions = 16\n");
+    let mut nodes = nodes::three(&declared, &[]);
+    publish(&nodes[0], (0..160).map(|number| (format!("jobs/{number}"), "x")));
+    nodes.iter().for_each(|node| reconfigure(node, &declared, ""));
+    let leader = until_queue(&nodes[0], "jobs", |it| it["declared_in"] == "nowhere")["partitions"][0]["node"].clone();
+    let _crashed = nodes.remove(nodes.iter().position(|node| leader == cluster::id(node)).unwrap()).crash();
+    let (api, name) = (Api::of(&nodes[0]), json!({ "name": "jobs" }));
+    assert_eq!(api.until("DELETE /queue/messages", &name, |_| true)["count"], 160);
+}
+
+/// Only a node whose file has the newest declaration may read, and a removed node declares nothing.
+#[test]
+fn the_files_of_nodes_may_differ_for_a_while() {
+    let (old, new) = (Service::new(), Service::new());
+    let hook = format!(
+        "[[connector]]\nname = \"hook\"\nkind = \"http\"\nfilters = [\"jobs/#\"]\nurl = \"http://{}\"\n",
+        old.address
+    );
+    let mut nodes = nodes::three(&hook, &[]);
+    reconfigure(&nodes[2], &old.address.to_string(), &new.address.to_string());
+    let changed = cluster::id(&nodes[2]);
+    until_queue(&nodes[0], "hook", |queue| items(&queue["partitions"]).iter().all(|it| it["reader"] == changed));
+    publish(&nodes[0], jobs(0..40));
+    until_empty(&nodes[0], "hook");
+    until_state(&nodes[0], "hook", "running", "declared in different ways");
+    assert_eq!((old.requests().len(), new.requests().len()), (0, 40));
+
+    let _crashed = nodes.remove(2).crash();
+    Api::of(&nodes[0]).until("POST /nodes/remove", &json!({ "node": changed, "lost": true }), |_| true);
+    until_queue(&nodes[1], "hook", |queue| queue["state"] == "running" && queue["problem"].is_null());
+    publish(&nodes[0], jobs(0..1));
+    until("the remaining files hold", || !old.requests().is_empty());
+}
+
+/// The partitions of the backup are read beside the new ones, and have room for dead letters.
+#[test]
+fn a_backup_is_restored_into_another_layout() {
+    let service = Service::new();
+    service.answer(|request| if request.json()["payload"] == "7" { 400 } else { 200 });
+    let hook = |keys| {
+        format!("{}kind = \"http\"\nurl = \"http://{}\"\n{keys}", JOBS.replace("queue", "connector"), service.address)
+    };
+    let (old, new) = (nodes::one(&hook("paused = true"), &[]), nodes::one(&hook("partitions = 2"), &[]));
+    publish(&old, jobs(0..40));
+    let file = old.dir.join("backup").to_string_lossy().into_owned();
+    Api::of(&old).ctl(&["backup", &file], 0);
+    Api::of(&new).ctl(&["restore", &file], 0);
+    until_queue(&new, "jobs", |queue| queue["messages"] == 0 && queue["dead_letters"] == 1);
+    assert_eq!(service.messages().len(), 39);
 }

@@ -77,10 +77,11 @@ fn the_backlog_survives_a_kill_and_waits_for_the_first_worker() {
     let mut client = worker(&node, Version::V5, "worker");
     let received = client.recv_publishes(500);
     assert_eq!(BTreeSet::from_iter(received.iter().map(|it| job(it).1)), BTreeSet::from_iter(0..500));
-    let first = received.iter().find(|it| entry["message"]["payload"] == job(it).1.to_string()).unwrap();
+    let first = received.iter().find(|it| entry["message"]["payload"] == *job(it).1.to_string()).unwrap();
     for text in [&entry["id"], &entry["client_id"], &entry["received_at"]] {
         assert!(has_text(first, text.as_str().unwrap()), "{text} is not in {first:?}");
     }
+    assert!(has_text(first, "bifro-user"), "it must hide one that an anonymous publisher has set");
     assert_eq!(until_empty(&node, "jobs")["lag_ms"], 0);
     let node = node.crash().restart();
     until_queue(&node, "jobs", |queue| queue["received"] == 500 && queue["messages"] == 0);
@@ -171,4 +172,28 @@ fn without_such_a_queue_the_topic_is_an_ordinary_one() {
         assert_eq!(job(&subscriber.recv_publish()), ("$queue/jobs".to_owned(), 2));
         subscriber.expect_silence();
     }
+}
+
+#[test]
+fn a_worker_without_acknowledgements_is_reported() {
+    let node = nodes::one(JOBS, &[]);
+    let mut careless = Client::connect(node.tcp(), Version::V311, "careless");
+    careless.subscribe("$queue/jobs", QoS::AtMostOnce);
+    nodes::until_state(&node, "jobs", "running", "QoS 0");
+    node.wait_for_log("a warning", |line| line.contains("WARN") && line.contains("QoS 0"));
+    publish(&node, jobs(0..1));
+    assert_eq!(job(&careless.recv_publish()).1, 0);
+    until_empty(&node, "jobs");
+}
+
+#[test]
+fn a_purge_also_ends_the_batch_of_the_reader() {
+    let node = nodes::one(&format!("{JOBS}partitions = 1\n"), &[]);
+    publish(&node, jobs(0..300));
+    let mut client = worker(&node, Version::V5, "worker");
+    client.recv_publish();
+    Api::of(&node).ok("DELETE /queue/messages", &json!({ "name": "jobs" }));
+    publish(&node, jobs(300..301));
+    let purged = std::iter::repeat_with(|| job(&client.recv_publish()).1).take_while(|&number| number < 300);
+    assert!(purged.count() < 64);
 }

@@ -35,6 +35,8 @@ struct Source {
     inlet: Arc<dyn Inlet>,
     report: Arc<dyn Fn(Option<Fault>) + Send + Sync>,
     backoff: Backoff,
+    /// As of the last connection.
+    layout: Layout,
     /// The next record of each partition.
     offsets: Offsets,
     /// Published records are not committed yet. The next connection begins with that, so they do not come in again.
@@ -47,7 +49,7 @@ pub(super) async fn run(
     report: Arc<dyn Fn(Option<Fault>) + Send + Sync>,
 ) {
     let (backoff, offsets) = (Backoff::default(), Offsets::new());
-    let mut source = Source { target, inlet, report, backoff, offsets, owes_commit: false };
+    let mut source = Source { target, inlet, report, backoff, layout: Layout::new(), offsets, owes_commit: false };
     loop {
         if let Err(fault) = source.read().await {
             (source.report)(Some(fault));
@@ -72,6 +74,7 @@ impl Source {
         let kafka = self.target.client.connect(false).await?;
         let admin = kafka.admin();
         let layout = self.survey(&admin).await?;
+        self.rewind_new_topics(&layout);
         if self.owes_commit {
             self.commit(&admin).await?;
         }
@@ -81,6 +84,18 @@ impl Source {
         let outcome = self.consume(&consumer, &admin, &layout).await;
         _ = self.target.client.ask("cannot close the consumer", consumer.close()).await;
         outcome
+    }
+
+    /// A topic that was created again is read from its beginning. The old offsets would skip its first records.
+    fn rewind_new_topics(&mut self, layout: &Layout) {
+        let before = std::mem::replace(&mut self.layout, layout.clone());
+        for ((topic, &(id, partitions)), (old_id, _)) in self.target.incoming.topics.iter().zip(layout).zip(before) {
+            if id != old_id {
+                self.offsets.retain(|partition, _| partition.topic != *topic);
+                self.offsets.extend((0..partitions).map(|at| (TopicPartition::new(topic, at), 0)));
+                self.owes_commit = true;
+            }
+        }
     }
 
     async fn consumer(&self, kafka: &Kafka, layout: &Layout) -> krafka::Result<Consumer> {

@@ -2,12 +2,13 @@
 
 use super::arrivals::Arrivals;
 use super::dial::{Session, Welcome, explain};
+use super::mapping::has_returned;
 use super::message::Message;
 use super::subscriptions::Subscriptions;
 use super::window::{Blame, Window};
 use super::wire::{Transfer, Wire};
 use super::{Bridge, now_us};
-use crate::{Backoff, Context, Fault, Sink, target};
+use crate::{Backoff, CONNECTOR_CLIENT_PREFIX, Context, Fault, Sink, target};
 use bifro_core::queue::{Entry, EntryId};
 use bifro_mqtt::codec::{AckKind, DecodeError};
 use bifro_mqtt::packet::{Disconnect, Packet};
@@ -47,6 +48,7 @@ struct Caller {
 
 pub(super) struct BridgeSink {
     bridge: Arc<Bridge>,
+    client_id: String,
     writes: mpsc::Sender<Write>,
     /// The entries in the window. The reader offers them again after a fault, and their exchanges go on.
     offered: VecDeque<EntryId>,
@@ -56,6 +58,7 @@ pub(super) struct BridgeSink {
 
 pub(super) fn open(bridge: Arc<Bridge>, context: Context) -> BridgeSink {
     let ((writes, receiver), mut task) = (mpsc::channel(1), JoinSet::new());
+    let client_id = bridge.client_id(context.cluster);
     let link = Link {
         window: Window::default(),
         arrivals: Arrivals::new(context.inlet.clone()),
@@ -67,7 +70,18 @@ pub(super) fn open(bridge: Arc<Bridge>, context: Context) -> BridgeSink {
         caller: None,
     };
     task.spawn(link.run());
-    BridgeSink { bridge, writes, offered: VecDeque::new(), _task: task }
+    BridgeSink { bridge, client_id, writes, offered: VecDeque::new(), _task: task }
+}
+
+impl BridgeSink {
+    /// An application may copy properties into its answer, so only what a connector has brought back is a loop.
+    fn outgoing(&self, entry: &Entry<'_>) -> Result<Message, String> {
+        let is_by_connector = entry.client_id.starts_with(CONNECTOR_CLIENT_PREFIX) || entry.client_id == self.client_id;
+        if is_by_connector && has_returned(entry) {
+            return Err("this is a loop: the message has come back, so use one bridge for both directions".to_owned());
+        }
+        self.bridge.mapping.outgoing(entry)
+    }
 }
 
 impl Sink for BridgeSink {
@@ -79,7 +93,7 @@ impl Sink for BridgeSink {
             }
             let new = entries.get(self.offered.len()..).unwrap_or_default();
             self.offered.extend(new.iter().map(|entry| entry.id));
-            let messages = new.iter().map(|entry| self.bridge.mapping.outgoing(entry)).collect();
+            let messages = new.iter().map(|entry| self.outgoing(entry)).collect();
             let (reply, answer) = oneshot::channel();
             let caller = Caller { entries: entries.len(), since: Instant::now(), reply };
             _ = self.writes.send(Write { replaces, messages, caller }).await;
@@ -247,8 +261,9 @@ impl Link {
                 Packet::PubComp(ack) => is_progress = self.window.acknowledged(AckKind::PubComp, &ack, out),
                 // The bridge allows no topic aliases.
                 Packet::Publish(publish) if !publish.topic.is_empty() => {
-                    if !self.arrivals.receive(&publish, mapping, now_us) {
-                        self.subscriptions.end_cause_of(publish.topic, connection.far.version, now, out);
+                    let is_wanted = self.arrivals.receive(&publish, mapping, now_us);
+                    if !is_wanted || self.subscriptions.is_suspect(&publish) {
+                        self.subscriptions.end_cause_of(publish.topic, mapping, connection.far.version, now, out);
                     }
                 }
                 Packet::PubRel(ack) => self.arrivals.release(ack.packet_id, out),

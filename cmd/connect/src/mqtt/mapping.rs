@@ -63,6 +63,13 @@ fn check_incoming(incoming: &[String], remote_prefix: &str) -> Result<(), Config
     Ok(())
 }
 
+/// Whether a message has gone out before, from the same partition.
+pub(super) fn has_returned(entry: &Entry<'_>) -> bool {
+    let incarnation = |id: &str| u64::from_str_radix(id.split_once('-')?.0, 16).ok();
+    let mut properties = Properties::new(entry.properties).user_properties();
+    properties.any(|(name, id)| name == ID_PROPERTY && incarnation(id) == Some(entry.id.incarnation))
+}
+
 /// A filter for all topics that a template can make.
 fn filter_of(template: &str) -> String {
     let Some((constant, _)) = template.split_once("${") else { return template.to_owned() };
@@ -80,6 +87,9 @@ impl Mapping {
             None => Ok([&remote_prefix, behind("filters", filter, "local_prefix", &local_prefix)?].concat()),
         };
         let outgoing = config.filters.iter().map(far_filter).collect::<Result<Vec<_>, ConfigError>>()?;
+        if outgoing.iter().any(|filter| filter.starts_with("$SYS/")) {
+            return Err(ConfigError::new("filters", "brokers refuse messages on $SYS/: set remote_prefix or topic"));
+        }
         let topic = config.topic.as_ref().map(|text| Template::parse("topic", text, tenant)).transpose()?;
         if config.topic.as_ref().is_some_and(|text| text.is_empty() || text.contains(['+', '#', '\0'])) {
             return Err(ConfigError::new("topic", "it cannot be empty, or contain + or #"));
@@ -178,6 +188,7 @@ mod tests {
             (serde_json::json!({ "incoming": ["$share/g/a"] }), "incoming"),
             (serde_json::json!({ "remote_prefix": "+/" }), "remote_prefix"),
             (serde_json::json!({ "topic": "a/#" }), "topic"),
+            (serde_json::json!({ "filters": ["$SYS/presence/#"] }), "filters"),
             (serde_json::json!({ "qos": 3 }), "qos"),
         ] {
             assert_eq!(mapping(keys).unwrap_err().key, key);

@@ -7,13 +7,15 @@ use super::mapping::{INCOMING_MAX, Mapping};
 use super::window::QOS_1_IDS;
 use crate::Fault;
 use bifro_core::client::Version;
+use bifro_core::ids::keyed_hash;
 use bifro_mqtt::codec::encode;
 use bifro_mqtt::packet::{
-    Packet, PacketId, SubAck, Subscribe, SubscribeFilter, SubscribeFilters, Unsubscribe, UnsubscribeFilters,
+    Packet, PacketId, Publish, SubAck, Subscribe, SubscribeFilter, SubscribeFilters, Unsubscribe, UnsubscribeFilters,
 };
 use bifro_mqtt::property::Properties;
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::topic::filter_matches;
+use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
 /// The packet identifier for the first filter. The others follow.
@@ -29,6 +31,9 @@ const LEVELS_MAX: usize = 10;
 
 /// And if it has no more `+` than this. A search then names fewer than 1,000 filters.
 const PLUSES_MAX: usize = 3;
+
+/// Topics that are searched because a message has come twice. Many devices repeat their payloads.
+const SUSPECTS_MAX: usize = 256;
 
 /// Filters in one UNSUBSCRIBE. Some brokers take no more.
 const FILTERS_IN_PACKET: usize = 8;
@@ -50,6 +55,9 @@ pub(super) struct Subscriptions {
     asked_at: Option<Instant>,
     searched_at: Option<Instant>,
     unsubacks_due: usize,
+    /// A hash of the last message, and the topics that have been searched.
+    last: u64,
+    searched: HashSet<String>,
 }
 
 /// The filters that match a topic, within the limits above.
@@ -76,11 +84,11 @@ fn filters_for(topic: &str) -> Vec<String> {
 impl Subscriptions {
     pub(super) fn new(mapping: &Mapping) -> Self {
         let filters = vec![(Stage::Due, None); mapping.incoming.len()];
-        Self { filters, asked_at: None, searched_at: None, unsubacks_due: 0 }
+        Self { filters, asked_at: None, searched_at: None, unsubacks_due: 0, last: 0, searched: HashSet::new() }
     }
 
     pub(super) fn connected(&mut self, are_kept: bool) {
-        (self.asked_at, self.unsubacks_due) = (None, 0);
+        (self.asked_at, self.unsubacks_due, self.last) = (None, 0, 0);
         for (stage, _) in self.filters.iter_mut().filter(|(stage, _)| !are_kept || *stage == Stage::Asked) {
             *stage = Stage::Due;
         }
@@ -133,17 +141,37 @@ impl Subscriptions {
         };
     }
 
-    /// Ends the subscription that has brought a topic which `incoming` does not match.
+    /// Whether a message may be a second copy, for a removed filter that overlaps a current one.
+    pub(super) fn is_suspect(&mut self, publish: &Publish<'_>) -> bool {
+        let hash = keyed_hash(0, &[publish.topic.as_bytes(), publish.payload]);
+        std::mem::replace(&mut self.last, hash) == hash
+            && !publish.dup
+            && self.searched.len() < SUSPECTS_MAX
+            && !self.searched.contains(publish.topic)
+            && self.filters.iter().all(|(stage, _)| *stage == Stage::Granted)
+    }
+
+    /// Ends the subscriptions that match a topic, except those of `incoming`.
     ///
     /// MQTT cannot list subscriptions, and a new session would lose what the far side has queued. So this names each
-    /// filter that can be the cause. None of them is in `incoming`, since they all match the topic.
-    pub(super) fn end_cause_of(&mut self, topic: &str, version: Version, now: Instant, out: &mut Vec<u8>) {
+    /// filter that can be the cause.
+    pub(super) fn end_cause_of(
+        &mut self,
+        topic: &str,
+        mapping: &Mapping,
+        version: Version,
+        now: Instant,
+        out: &mut Vec<u8>,
+    ) {
         if self.unsubacks_due > 0 || self.searched_at.is_some_and(|at| now < at + PAUSE) {
             return;
         }
         self.searched_at = Some(now);
+        self.searched.extend(mapping.wants(topic).then(|| topic.to_owned()));
+        let mut causes = filters_for(topic);
+        causes.retain(|filter| !mapping.incoming.contains(filter));
         let (ids, mut scratch) = ((FIRST_UNSUBSCRIBE_ID..=u16::MAX).filter_map(PacketId::new), Vec::new());
-        for (filters, packet_id) in filters_for(topic).chunks(FILTERS_IN_PACKET).zip(ids) {
+        for (filters, packet_id) in causes.chunks(FILTERS_IN_PACKET).zip(ids) {
             let filters = UnsubscribeFilters::encode(filters.iter().map(String::as_str), &mut scratch);
             let properties = Properties::default();
             encode(&Packet::Unsubscribe(Unsubscribe { packet_id, properties, filters }), version, out);

@@ -74,6 +74,10 @@ fn quoted(key: &str, name: &str) -> Result<String, ConfigError> {
 }
 
 impl Postgres {
+    async fn try_rows(&self, entries: &[Entry<'_>]) -> Result<(), Fault> {
+        tokio::time::timeout(self.timeout, session::probe(self, entries)).await.map_err(|_| self.silence())?
+    }
+
     fn silence(&self) -> Fault {
         let seconds = self.timeout.as_secs();
         Fault::passing(format!("PostgreSQL has not answered in {seconds} s: check the server and the network"))
@@ -86,7 +90,11 @@ impl Target for Postgres {
     }
 
     fn probe(&self) -> BoxFuture<'_, Result<(), Fault>> {
-        Box::pin(async { tokio::time::timeout(self.timeout, session::probe(self)).await.map_err(|_| self.silence())? })
+        Box::pin(self.try_rows(&[]))
+    }
+
+    fn rehearse<'a>(&'a self, entry: &'a Entry<'a>) -> BoxFuture<'a, Option<String>> {
+        Box::pin(async { self.try_rows(std::slice::from_ref(entry)).await.err().map(|fault| fault.to_string()) })
     }
 
     fn sample(&self, entry: &Entry<'_>) -> Result<String, String> {
@@ -145,6 +153,7 @@ mod tests {
         for (config, expected) in [
             (config("host=db user=u password=hunter2", None, &[]), "url: write it as"),
             (config("postgres://u:x@hunter2@db/d", None, &[]), "url: write it as"),
+            (config("postgres://u:x@hunter2/y@db/d", None, &[]), "url: write it as"),
             (config("postgres://u:hunter2@db:x/d", None, &[]), "url: write it as"),
             (config("postgres://u@db/d?password=hunter2", None, &[]), "url: its parameters can be"),
             (config("postgres://db/d", None, &[]), "user: "),

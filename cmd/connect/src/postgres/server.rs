@@ -48,11 +48,13 @@ fn parse_url(url: &str) -> Result<(Config, Option<&str>), ConfigError> {
             }
         }
     }
-    let is_host = |host: &Host| !matches!(host, Host::Tcp(name) if name.is_empty() || name.contains('@'));
+    let is_host = |host: &Host| !matches!(host, Host::Tcp(name) if name.is_empty());
     let has_hosts = |settings: &Config| !settings.get_hosts().is_empty() && settings.get_hosts().iter().all(is_host);
     let has_scheme = url.starts_with("postgres://") || url.starts_with("postgresql://");
+    // With a second `@`, a piece of the password would be taken for the host.
+    let is_clear = address.matches('@').count() <= 1;
     match format!("{address}?{}", others.join("&")).parse() {
-        Ok(settings) if has_scheme && has_hosts(&settings) => Ok((settings, sslmode)),
+        Ok(settings) if has_scheme && is_clear && has_hosts(&settings) => Ok((settings, sslmode)),
         _ => {
             let form =
                 "postgres://USER:PASSWORD@HOST:PORT/DATABASE, with special characters encoded, such as %40 for @";

@@ -50,10 +50,10 @@ async fn create(client: &Client, table: &str, columns: &str) -> Result<(), Error
     client.batch_execute(&sql).await
 }
 
-/// Does all that a write does, without rows, and takes it back.
-pub(super) async fn probe(target: &Postgres) -> Result<(), Fault> {
+/// Does all that a write does, and takes it back.
+pub(super) async fn probe(target: &Postgres, entries: &[Entry<'_>]) -> Result<(), Fault> {
     let Session { connection: Connection { ref client, .. }, ref insert, .. } = Session::begin(target).await?;
-    insert.write(client, &insert.rows(target, &[]).map_err(Fault::Standing)?).await.map_err(faults::of)?;
+    insert.write(client, &insert.rows(target, entries).map_err(Fault::Standing)?).await.map_err(faults::of)?;
     client.batch_execute("ROLLBACK").await.map_err(faults::of)
 }
 

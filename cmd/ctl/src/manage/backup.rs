@@ -9,7 +9,9 @@ use crate::error::CtlError;
 use crate::progress::Progress;
 use bifro_api_types::backup::{BackupQuery, route};
 use bifro_api_types::keys::route::Whoami;
-use bifro_api_types::request::{Body, Nothing, Query};
+use bifro_api_types::queues::QueuesQuery;
+use bifro_api_types::queues::route::ListQueues;
+use bifro_api_types::request::{Body, Nothing, Paged, Paging, Query};
 use bifro_api_types::tenants::TenantQuery;
 use bifro_api_types::tenants::route::{Overview, ShowTenant};
 use clap::Args;
@@ -189,6 +191,20 @@ impl RestoreArgs {
     }
 }
 
+fn first_filled_queue(shell: &mut Shell<'_, '_>, tenant: Option<&str>) -> Option<String> {
+    let mut cursor = None;
+    loop {
+        let query = Paged(QueuesQuery { tenant: tenant.map(str::to_owned) }, Paging { cursor, limit: None });
+        // A node of an older release has no such route, and no queues.
+        let page = shell.call(ListQueues, query).ok()?;
+        let filled = page.items.into_iter().find(|queue| queue.messages + queue.dead_letters > 0);
+        if filled.is_some() || page.next_cursor.is_none() {
+            return filled.map(|queue| queue.name);
+        }
+        cursor = page.next_cursor;
+    }
+}
+
 /// Refuses a cluster, or a tenant, that has data.
 fn check_empty(shell: &mut Shell<'_, '_>, tenant: Option<&str>) -> Done {
     let query = Query(TenantQuery { tenant: tenant.map(str::to_owned) });
@@ -199,7 +215,10 @@ fn check_empty(shell: &mut Shell<'_, '_>, tenant: Option<&str>) -> Done {
         None => ("the cluster".to_owned(), shell.call(Overview, query)?.figures, 0),
     };
     let has = match (figures.sessions, figures.retained, users) {
-        (0, 0, 0) => return Ok(()),
+        (0, 0, 0) => match first_filled_queue(shell, tenant) {
+            Some(name) => format!("messages in the queue {name:?}, which a restore would add to"),
+            None => return Ok(()),
+        },
         (0, 0, users) => format!("{users} users"),
         (sessions, retained, _) => format!("{sessions} sessions and {retained} retained messages"),
     };

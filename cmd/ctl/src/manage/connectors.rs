@@ -142,7 +142,8 @@ impl ConnectorArgs {
             let mut line = json!(result);
             line["name"] = json!(name);
             shell.report(&line, &describe(&name, &result))?;
-            failed.extend(result.target_problem.or(result.sample_problem).map(|_| name));
+            let sample_problem = result.sample_problem.filter(|_| !result.is_sample_made_up);
+            failed.extend(result.target_problem.or(sample_problem).map(|_| name));
         }
         if failed.is_empty() { Ok(()) } else { Err(CtlError::Usage(format!("the test failed: {}", failed.join(", ")))) }
     }
@@ -164,12 +165,16 @@ impl Trial {
     }
 }
 
-fn describe(name: &str, TrialResult { node, target_problem, sample, sample_problem }: &TrialResult) -> String {
+fn describe(name: &str, result: &TrialResult) -> String {
+    let TrialResult { node, target_problem, sample, sample_problem, is_sample_made_up } = result;
     let mut lines = vec![match target_problem {
         Some(problem) => format!("{name}: node {node} cannot use the target: {problem}"),
         None => format!("{name}: the target is ready for node {node}"),
     }];
-    lines.extend(sample_problem.iter().map(|problem| format!("{name}: the sample would be a dead letter: {problem}")));
+    lines.extend(sample_problem.iter().map(|problem| format!("{name}: the sample would not arrive: {problem}")));
+    if *is_sample_made_up && sample_problem.is_some() {
+        lines.push(format!("{name}: that sample is made up: try a real one with --topic and --payload"));
+    }
     if let Some(sample) = sample {
         lines.push(format!("{name}: the sample would be written as"));
         lines.extend(sample.lines().map(|line| format!("  {line}")));

@@ -105,6 +105,11 @@ enum QueueCommand {
         /// The queue.
         name: String,
     },
+    /// Move the first message of each partition that is held or retrying to the dead letters.
+    Skip {
+        /// The queue.
+        name: String,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -185,6 +190,7 @@ impl QueueArgs {
             QueueCommand::Replay { name } => {
                 shell.change(route::ReplayQueue, Body(named(name)), "dead letters replayed")
             }
+            QueueCommand::Skip { name } => shell.change(route::SkipMessage, Body(named(name)), "messages skipped"),
         }
     }
 }

@@ -5,11 +5,11 @@
 //! | `queue/TENANT/NAME/api` | what the API has set |
 //! | `queue/TENANT/NAME/NODE` | what the file of that node has, without secrets |
 //!
-//! Only a node withdraws its own declaration, so a queue goes on while the node that declares it is away. A withdrawn
-//! declaration is `false`. Of several declarations of one queue, the newest holds.
+//! Until a node is removed, only that node withdraws its declaration, so a queue goes on while the node is away. A
+//! withdrawn declaration is `false`. Of several declarations of one queue, the newest holds.
 
 use crate::api::{Api, clock};
-use crate::config::queues::{Definition, Shape};
+use crate::config::queues::{Definition, Shape, files_of};
 use crate::config::secrets;
 use crate::directory::{REMEMBERED_FOR, Record};
 use bifro_api_types::queues::DeclaredIn;
@@ -72,8 +72,10 @@ pub(in crate::api) struct Known {
     pub(in crate::api) declared: Option<Declared>,
     /// The API and the nodes that declare it.
     pub(in crate::api) authors: Vec<String>,
+    /// Their declarations are not all [alike](is_alike).
+    pub(super) is_disputed: bool,
     /// The newest version of any of its records.
-    pub(super) revision: u64,
+    pub(in crate::api) revision: u64,
 }
 
 /// All queues, at one state of the directory.
@@ -101,6 +103,7 @@ impl Catalog {
                 && counts(author)
             {
                 let declared_in = if author == BY_API { DeclaredIn::Api } else { DeclaredIn::File };
+                known.is_disputed |= known.declared.as_ref().is_some_and(|it| !is_alike(&it.definition, &definition));
                 known.declared = Some(Declared { definition, shape, declared_in });
                 known.authors.push(author.to_owned());
             }
@@ -116,17 +119,36 @@ impl Catalog {
         self.queues.iter().filter_map(|(key, known)| Some((key, known.declared.as_ref()?)))
     }
 
-    /// The records that make this node's declarations equal to its file.
+    /// The records that make this node's declarations equal to its file, and withdraw those of removed nodes.
     pub(super) fn differences(&self, api: &Api, file: &BTreeMap<QueueKey, Definition>) -> Vec<Record> {
-        let me = api.local.node().to_string();
-        let is_withdrawn = |(key, known): &(&QueueKey, &Known)| known.authors.contains(&me) && !file.contains_key(key);
-        let withdrawn = self.queues.iter().filter(is_withdrawn).map(|(key, _)| withdrawal(key.record(&me)));
+        let (me, removed) = (api.local.node().to_string(), removed_nodes(api));
+        let all = self.queues.iter().flat_map(|(key, known)| known.authors.iter().map(move |author| (key, author)));
+        let gone = all.filter(|(key, author)| removed.contains(author) || **author == me && !file.contains_key(key));
+        let withdrawn = gone.map(|(key, author)| withdrawal(key.record(author)));
         let changed = file.iter().filter_map(|(key, definition)| {
             let (record, shown) = (key.record(&me), without_secrets(definition));
             (api.directory.get(&record).as_ref() != Some(&shown)).then(|| Record::new(record, &shown, None))
         });
         withdrawn.chain(changed).collect()
     }
+}
+
+pub(super) fn removed_nodes(api: &Api) -> Vec<String> {
+    let view = api.state().cluster.view();
+    let removed = view.iter().flat_map(|view| &view.members).filter(|it| it.status == bifro_swim::Status::Removed);
+    removed.map(|member| member.announcement.id.to_string()).collect()
+}
+
+/// Whether two declarations differ at most in secrets and paths, which each node has of its own.
+pub(super) fn is_alike(one: &Definition, other: &Definition) -> bool {
+    let shared = |definition| {
+        let mut shared = without_secrets(definition);
+        if let Definition::Connector(config) = &mut shared {
+            files_of(config).for_each(String::clear);
+        }
+        shared
+    };
+    shared(one) == shared(other)
 }
 
 pub(in crate::api) fn without_secrets(definition: &Definition) -> Definition {

@@ -1,10 +1,11 @@
 //! Publishes what a connector brings in.
 
 use super::readers::{Link, Part};
+use super::status::full_queue;
 use crate::api::message;
 use crate::api::shards::WRITE_TIMEOUT;
 use bifro_api_types::Timestamp;
-use bifro_connect::{Backoff, Fault, Inlet};
+use bifro_connect::{Backoff, CONNECTOR_CLIENT_PREFIX, Fault, Inlet};
 use bifro_core::client::{Client, ClientInfo};
 use bifro_core::message::{Message, MessageView, QoS};
 use bifro_core::queue::{Entry, connector_key};
@@ -26,7 +27,7 @@ pub(super) struct Publisher {
 }
 
 fn sender(link: &Link, topic: &str) -> Client {
-    let client_id = format!("$connector/{}", link.partition.id.queue).into();
+    let client_id = format!("{CONNECTOR_CLIENT_PREFIX}{}", link.partition.id.queue).into();
     Arc::new(ClientInfo { client_id, ..(*message::publisher(&link.partition.tenant, "", topic)).clone() })
 }
 
@@ -77,6 +78,16 @@ impl Publisher {
         (done, fault.map(|cause| Fault::passing(format!("a message that has come in is not accepted yet: {cause}"))))
     }
 
+    /// Why a message would be refused. Queues are asked only after a failure.
+    async fn obstacle(&self, topic: &str, has_failed: bool) -> Option<Fault> {
+        let Link { api, partition, .. } = &*self.link;
+        if api.local.policies.policy(&partition.tenant).0.suspended {
+            return Some(Fault::Standing("nothing comes in while the tenant is suspended".to_owned()));
+        }
+        let full = if has_failed { full_queue(api, &partition.queue(), topic).await } else { None };
+        full.map(|name| Fault::passing(format!("what comes in waits, because the queue {name:?} is full")))
+    }
+
     async fn publish_all(&self, entries: &[Entry<'_>]) {
         let settings = self.link.api.local.policies.policy(&self.link.partition.tenant).0;
         let mut messages = Vec::with_capacity(entries.len());
@@ -93,10 +104,13 @@ impl Publisher {
             }
         }
         let (mut rest, mut at_once, mut backoff) = (&messages[..], SENT_AT_ONCE, Backoff::default());
-        while !rest.is_empty() {
-            let (done, fault) = self.send(&rest[..at_once.min(rest.len())]).await;
-            // Other subscribers get each attempt, so only one message is tried until it passes.
-            (rest, at_once) = (&rest[done..], if fault.is_some() { 1 } else { SENT_AT_ONCE });
+        // Other receivers get each attempt. So after a fault, one message is tried, and only when it can pass.
+        while let [(_, next), ..] = rest {
+            let (done, fault) = match self.obstacle(next.view().topic, at_once == 1).await {
+                None => self.send(&rest[..at_once.min(rest.len())]).await,
+                obstacle => (0, obstacle),
+            };
+            (rest, at_once) = (&rest[done..], if fault.is_some() { 1 } else { SENT_AT_ONCE.min(2 * at_once) });
             let pause = fault.as_ref().map(|_| backoff.pause());
             self.link.set_fault(Part::Inlet, fault);
             if let Some(pause) = pause {

@@ -28,6 +28,7 @@ use crate::config::Loaded;
 use crate::config::queues::Definition;
 use bifro_api_types::Problem;
 use bifro_api_types::queues::DeclaredIn;
+use bifro_connect::Fault;
 use bifro_core::config::StoreDurability;
 use bifro_core::queue::QueueSelector;
 use bifro_core::ranges::Placement;
@@ -44,6 +45,9 @@ use tokio::sync::Notify;
 /// The time between two rounds, and that time while there is no queue.
 const ROUND: Duration = Duration::from_millis(500);
 const IDLE_ROUND: Duration = Duration::from_secs(10);
+
+pub(super) const NEEDS_READER: &str =
+    "no live node can run the connector: one needs roles.connector, and the newest declaration in its file";
 
 pub(super) const NEEDS_DISK: &str =
     "a queue is kept on disk, so it cannot be used with --volatile or store.durability = \"volatile\"";
@@ -86,6 +90,10 @@ impl Queues {
         if has_no_disk && loaded.queues.definitions().next().is_some() {
             return Err(LoadError::setting("store.durability", NEEDS_DISK));
         }
+        for (at, config) in loaded.queues.connector.iter().enumerate().filter(|_| loaded.config.roles.connector) {
+            let unreadable = |fault: Fault| LoadError::setting(format!("connector[{at}]"), fault.to_string());
+            bifro_connect::check_files(config).map_err(unreadable)?;
+        }
         Ok(())
     }
 
@@ -124,8 +132,10 @@ pub(super) fn own_definition(api: &Api, key: &QueueKey) -> Option<Definition> {
     }
 }
 
+/// What this node's file declares, unless a newer declaration differs.
 pub(super) fn own_file(api: &Api, key: &QueueKey) -> Option<Definition> {
-    lock(&api.queues.file).get(key).cloned()
+    let (catalog, own) = (catalog(api), lock(&api.queues.file).get(key).cloned()?);
+    catalog::is_alike(&catalog.get(key)?.definition, &own).then_some(own)
 }
 
 /// Runs a task on the threads of connectors.
@@ -194,13 +204,11 @@ pub(super) async fn start(api: &Arc<Api>) {
 }
 
 async fn run_rounds(api: Arc<Api>) {
-    let mut file = Arc::default();
-    let mut digest = None;
+    let (mut file, mut known) = (Arc::default(), None);
     while api.state().readiness.phase() != Phase::Draining {
-        let has_news = !Arc::ptr_eq(&file, &lock(&api.queues.file)) || digest != catalog(&api).digest;
-        if has_news {
-            digest = catalog(&api).digest;
-            file = declare_file(&api).await;
+        let now = Some((catalog(&api).digest, catalog::removed_nodes(&api)));
+        if known != now || !Arc::ptr_eq(&file, &lock(&api.queues.file)) {
+            (known, file) = (now, declare_file(&api).await);
         }
         let is_idle = round(&api).await;
         let _ = tokio::time::timeout(if is_idle { IDLE_ROUND } else { ROUND }, api.queues.wake.notified()).await;

@@ -41,7 +41,7 @@ impl PartitionKey {
 #[derive(Debug)]
 pub(super) struct Led {
     placement: Placement,
-    ranges: BTreeSet<RangeIdx>,
+    pub(super) ranges: BTreeSet<RangeIdx>,
     pub(super) partitions: BTreeMap<PartitionKey, PartitionReport>,
 }
 

@@ -30,6 +30,9 @@ use tokio::task::JoinHandle;
 /// How long a reader goes on after another node has last chosen it.
 const LEASE: Duration = Duration::from_secs(10);
 
+/// How often a reader logs that it makes dead letters.
+const LETTER_LOG_INTERVAL: Duration = Duration::from_secs(60);
+
 /// Shards for each thread that runs readers.
 const SHARDS_PER_THREAD: usize = 4;
 
@@ -49,6 +52,7 @@ pub(super) struct Link {
     pub(super) partition: PartitionKey,
     leader: Member,
     faults: Mutex<[Option<Fault>; 3]>,
+    letter_logged_at: Mutex<Option<Instant>>,
 }
 
 impl Link {
@@ -68,6 +72,16 @@ impl Link {
         }
     }
 
+    /// The reason is left out, because it may quote the payload.
+    fn log_dead_letter(&self) {
+        let mut logged_at = lock(&self.letter_logged_at);
+        if logged_at.is_none_or(|at| at.elapsed() >= LETTER_LOG_INTERVAL) {
+            let (tenant, queue) = (&self.partition.tenant, &self.partition.id.queue);
+            tracing::warn!(tenant, queue, "a message is a dead letter: `bifroctl queue messages NAME --dead` says why");
+            *logged_at = Some(Instant::now());
+        }
+    }
+
     fn condition(&self) -> Condition {
         let state_of = |fault: &Fault| match fault {
             Fault::Standing(_) => QueueState::Held,
@@ -81,7 +95,12 @@ impl Link {
 
 impl Partition for Link {
     async fn run(&self, op: PartitionOp) -> Option<PartitionOutcome> {
-        self.api.call(&self.leader, OnPartition(self.partition.clone(), op)).await.ok()
+        let has_letters = matches!(&op, PartitionOp::Commit(.., letters) if letters.iter().next().is_some());
+        let outcome = self.api.call(&self.leader, OnPartition(self.partition.clone(), op)).await.ok();
+        if has_letters && matches!(outcome, Some(PartitionOutcome::Done(_))) {
+            self.log_dead_letter();
+        }
+        outcome
     }
 
     fn report(&self, fault: Option<Fault>) {
@@ -178,8 +197,9 @@ impl Call for RunReader {
         let Some(leader) = api.peers.members().0.into_iter().find(|member| member.id == leader) else {
             return Ok(None);
         };
+        let (faults, letter_logged_at) = Default::default();
         let link =
-            Arc::new(Link { api: api.clone(), partition: self.partition.clone(), leader, faults: Mutex::default() });
+            Arc::new(Link { api: api.clone(), partition: self.partition.clone(), leader, faults, letter_logged_at });
         running.remove(&self.partition);
         let (task, condition) = (readers.runtime(api).spawn(read(link.clone(), definition.clone())), link.condition());
         running.insert(self.partition, Reader { link, definition, chosen_at: Instant::now(), task });
@@ -207,8 +227,7 @@ async fn choose(api: &Arc<Api>, catalog: &Catalog, partition: &PartitionKey, mut
             return condition;
         }
     }
-    let problem = "no live node can run the connector: one needs roles.connector, and the connector in its file";
-    Condition::idle(QueueState::Held, Some(problem.to_owned()))
+    Condition::idle(QueueState::Held, Some(super::NEEDS_READER.to_owned()))
 }
 
 /// One round: chooses the readers of the partitions that this node leads, and ends readers that were not chosen.

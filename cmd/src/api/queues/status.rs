@@ -3,18 +3,28 @@
 use super::QueueKey;
 use super::catalog::Declared;
 use super::partitions::{Led, PartitionKey};
+use super::workers::QOS_0;
 use crate::api::calls::Call;
+use crate::api::walk::{ELECTION, RETRY_PAUSE, no_leader};
 use crate::api::{Api, clock, lock};
 use bifro_api_types::queues::{DeclaredIn, Queue, QueuePartition, QueueState};
 use bifro_api_types::status::{QueueTrouble, TroubledQueue};
 use bifro_api_types::{Problem, Timestamp, Unanswered};
 use bifro_core::ids::NodeId;
-use bifro_core::queue::{PartitionReport, Position, QueueSelector};
+use bifro_core::queue::{PartitionReport, Position, QueueSelector, Terms};
+use bifro_mqtt::topic::filter_matches;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Instant;
 
 const STALLED_AFTER_MS: u64 = 60_000;
+
+pub(super) const UNDECLARED: &str =
+    "the queue is no longer declared: it takes no messages, and keeps its backlog until you declare or delete it";
+
+const DISPUTED: &str =
+    "it is declared in different ways, and the latest change holds: make the files of all nodes equal";
 
 calls! { ReportPartitions = "report_partitions" }
 
@@ -86,16 +96,17 @@ impl Status {
     }
 }
 
-/// Asks a node for partitions that it leads.
+/// Asks a node for the ranges that it leads, and for partitions in them.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct ReportPartitions(QueueSelector);
 
 impl Call for ReportPartitions {
-    type Answer = Vec<Status>;
+    type Answer = (Vec<u16>, Vec<Status>);
 
-    async fn run(self, api: &Arc<Api>) -> Result<Vec<Status>, Problem> {
+    async fn run(self, api: &Arc<Api>) -> Result<Self::Answer, Problem> {
         let led = Led::read(api, self.0).await?;
-        Ok(led.partitions.iter().map(|(key, report)| Status::of(api, key, report)).collect())
+        let partitions = led.partitions.iter().map(|(key, report)| Status::of(api, key, report));
+        Ok((led.ranges.iter().map(|range| range.0).collect(), partitions.collect()))
     }
 }
 
@@ -104,6 +115,8 @@ impl Call for ReportPartitions {
 pub(in crate::api) struct Survey {
     pub(in crate::api) queues: BTreeMap<QueueKey, Vec<Status>>,
     pub(in crate::api) unanswered: Vec<Unanswered>,
+    /// Every range has answered, so no partition is missing.
+    is_whole: bool,
 }
 
 pub(in crate::api) async fn survey(api: &Arc<Api>, which: QueueSelector) -> Survey {
@@ -111,17 +124,49 @@ pub(in crate::api) async fn survey(api: &Arc<Api>, which: QueueSelector) -> Surv
     let declared = catalog.declared().map(|(key, _)| key).filter(|key| which.has(&key.tenant, &key.name));
     let mut queues: BTreeMap<_, _> = declared.map(|key| (key.clone(), Vec::new())).collect();
     let (nodes, mut unanswered) = api.call_all(ReportPartitions(which)).await.split();
+    let (ranges, all): (Vec<_>, Vec<_>) = nodes.unzip();
+    let answered = BTreeSet::from_iter(ranges.into_iter().flatten()).len();
+    let is_whole = api.queues.placement.get().is_some_and(|placement| answered == usize::from(placement.ranges));
     // A deposed leader may not know yet. It has received no more than its successor.
-    let mut all: Vec<_> = nodes.flatten().collect();
+    let mut all = Vec::from_iter(all.into_iter().flatten());
     all.sort_by(|one, other| (&one.key, other.tails).cmp(&(&other.key, one.tails)));
     all.dedup_by(|one, other| one.key == other.key);
     all.into_iter().for_each(|status| queues.entry(status.key.queue()).or_default().push(status));
     unanswered.retain(|silent| !silent.older_release);
-    Survey { queues, unanswered }
+    Survey { queues, unanswered, is_whole }
+}
+
+/// As [`survey`], for a request that must miss no partition. Any range may have one of an earlier declaration.
+pub(in crate::api) async fn survey_whole(
+    api: &Arc<Api>,
+    which: QueueSelector,
+) -> Result<BTreeMap<QueueKey, Vec<Status>>, Problem> {
+    let began = Instant::now();
+    loop {
+        let found = survey(api, which.clone()).await;
+        // A node of an older release does not answer, and has no partitions.
+        if found.is_whole || super::check_release(api).is_err() {
+            return Ok(found.queues);
+        }
+        if began.elapsed() >= ELECTION {
+            return Err(no_leader());
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// The name of a queue that would refuse a message now. The queue of `sender` does not get it.
+pub(super) async fn full_queue(api: &Arc<Api>, sender: &QueueKey, topic: &str) -> Option<String> {
+    let which = QueueSelector { tenant: Some(sender.tenant.clone()), name: None };
+    let (found, catalog) = (survey(api, which).await.queues, super::catalog(api));
+    let wants = |terms: &Terms| !terms.drops_oldest && terms.filters.iter().any(|it| filter_matches(it, topic));
+    let refuses = |status: &Status| status.key.id.share.has(topic) && status.shown.bytes >= status.shown.bytes_max;
+    let mut full = found.into_iter().filter(|(key, partitions)| key != sender && partitions.iter().any(refuses));
+    full.find(|(key, _)| catalog.get(key).is_some_and(|it| wants(&it.shape.terms))).map(|(key, _)| key.name)
 }
 
 /// Why the partitions of a declared queue are not all there.
-pub(in crate::api) fn incomplete(api: &Api, declared: &Declared, partitions: &[Status]) -> Option<String> {
+fn incomplete(api: &Api, declared: &Declared, partitions: &[Status]) -> Option<String> {
     let found = partitions.iter().filter(|status| declared.shape.has(status.key.id.share)).count();
     let missing = usize::from(declared.shape.first.partitions).checked_sub(found).filter(|&missing| missing > 0)?;
     Some(super::check_release(api).map_or_else(
@@ -137,7 +182,13 @@ pub(in crate::api) fn show(api: &Api, key: &QueueKey, partitions: &[Status], una
     let missing =
         declared.and_then(|it| incomplete(api, it, partitions)).map(|why| (QueueState::Unavailable, Some(why)));
     let worst = shown.clone().map(|partition| (partition.state, partition.problem.clone())).chain(missing).max();
-    let (state, problem) = worst.unwrap_or_default();
+    let ((state, problem), workers) = (worst.unwrap_or_default(), api.queues.workers.of(key));
+    let warnings = [
+        (declared.is_none(), UNDECLARED),
+        (workers.iter().any(|worker| !worker.acknowledges), QOS_0),
+        (catalog.queues.get(key).is_some_and(|known| known.is_disputed), DISPUTED),
+    ];
+    let problem = problem.or_else(|| warnings.iter().find(|(applies, _)| *applies).map(|it| it.1.to_owned()));
     let percent = |partition: &QueuePartition| (100 * partition.bytes).checked_div(partition.bytes_max);
     Queue {
         tenant: key.tenant.clone(),
@@ -155,7 +206,7 @@ pub(in crate::api) fn show(api: &Api, key: &QueueKey, partitions: &[Status], una
         received: sum(|partition| partition.received),
         dropped: sum(|partition| partition.dropped),
         refused: sum(|partition| partition.refused),
-        workers: api.queues.workers.of(key).len(),
+        workers: workers.len(),
         partitions: shown.clone().cloned().collect(),
         unanswered: unanswered.to_vec(),
     }

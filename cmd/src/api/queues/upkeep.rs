@@ -6,6 +6,7 @@
 use super::QueueKey;
 use super::catalog::{Catalog, Known};
 use super::partitions::{Led, OnPartition, PartitionKey, check};
+use super::status::UNDECLARED;
 use crate::api::Api;
 use crate::api::calls::Call;
 use crate::api::walk::{RETRY_PAUSE, no_leader};
@@ -99,12 +100,20 @@ async fn retire(api: &Arc<Api>, catalog: &Catalog, partition: &PartitionKey, rep
     let Some(known) = catalog.queues.get(&key).filter(|known| known.revision >= report.terms.revision) else { return };
     let op = match &known.declared {
         Some(declared) if declared.shape.has(partition.id.share) => return,
+        // It needs room for dead letters until it is empty. A restored one has no bound yet.
+        Some(declared) if is_closed && report.terms.bytes_max < declared.shape.terms.bytes_max => {
+            let terms = Terms { bytes_max: declared.shape.terms.bytes_max, ..report.terms.clone() };
+            PartitionOp::Declare(terms, super::random())
+        }
         _ if is_closed && report.backlog.messages() + report.dead_letters.messages() > 0 => return,
         _ if is_closed => PartitionOp::Prune,
         // The partitions of the new layout take over first.
         _ if establish(api, &key).await.is_ok() => PartitionOp::Close,
         _ => return,
     };
+    if matches!(op, PartitionOp::Close) && known.declared.is_none() && partition.id.share.index == 0 {
+        tracing::warn!(tenant = key.tenant, queue = key.name, "{UNDECLARED}");
+    }
     // It is tried again in the next round.
     let _ = OnPartition(partition.clone(), op).run(api).await;
 }

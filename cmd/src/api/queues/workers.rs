@@ -35,13 +35,17 @@ const WORK_WAIT: Duration = Duration::from_secs(1);
 
 calls! { AnnounceWorkers = "announce_workers", Work = "work" }
 
-/// Where a worker is connected.
+pub(super) const QOS_0: &str =
+    "a worker has subscribed with QoS 0, so what it has not handled is lost when it ends: use QoS 1";
+
+/// A worker, and where it is connected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Worker {
     node: u64,
     shard: usize,
     index: u32,
     generation: u32,
+    pub(super) acknowledges: bool,
 }
 
 type Reports = UnboundedReceiver<(usize, Worked)>;
@@ -76,8 +80,11 @@ impl Call for AnnounceWorkers {
     type Answer = ();
 
     async fn run(self, api: &Arc<Api>) -> Result<(), Problem> {
-        lock(&api.queues.workers.known).insert(self.0, (Instant::now(), self.1.into_iter().collect()));
-        api.queues.wake.notify_one();
+        let now = ByQueue::from_iter(self.1);
+        let before = lock(&api.queues.workers.known).insert(self.0, (Instant::now(), now.clone()));
+        if before.is_none_or(|(_, before)| before != now) {
+            api.queues.wake.notify_one();
+        }
         Ok(())
     }
 }
@@ -94,7 +101,13 @@ pub(super) async fn run(api: &Arc<Api>, catalog: &Catalog) {
         let (key, Slot { index, generation }) =
             (QueueKey { tenant: report.tenant.to_string(), name: report.queue }, report.conn);
         if catalog.get(&key).is_some_and(|declared| declared.definition.connector().is_none()) {
-            here.entry(key).or_default().push(Worker { node, shard, index, generation });
+            here.entry(key).or_default().push(Worker {
+                node,
+                shard,
+                index,
+                generation,
+                acknowledges: report.acknowledges,
+            });
         }
     }
     let is_due = match lock(known).get(&node) {
@@ -102,6 +115,10 @@ pub(super) async fn run(api: &Arc<Api>, catalog: &Catalog) {
         None => !here.is_empty(),
     };
     if is_due {
+        let has_qos_0 = |workers: &[Worker]| workers.iter().any(|worker| !worker.acknowledges);
+        for (key, _) in here.iter().filter(|(key, now)| has_qos_0(now) && !has_qos_0(&api.queues.workers.of(key))) {
+            tracing::warn!(tenant = key.tenant, queue = key.name, "{QOS_0}");
+        }
         let api = api.clone();
         tokio::spawn(async move { drop(api.call_all(AnnounceWorkers(node, here.into_iter().collect())).await) });
     }
@@ -131,7 +148,9 @@ fn message_of(api: &Api, entry: &Entry<'_>) -> Arc<Message> {
     let added =
         [("bifro-id", &*id), ("bifro-time", &time), ("bifro-client-id", entry.client_id), ("bifro-user", entry.user)];
     let mut properties = entry.properties.to_vec();
-    for (name, value) in added.into_iter().filter(|(_, value)| (1..=u16::MAX.into()).contains(&value.len())) {
+    // Even an empty one is added, so that the last of each name is never the publisher's.
+    for (name, value) in added {
+        let value = &value[..value.floor_char_boundary(u16::MAX.into())];
         PropertyWriter::new(&mut properties).pair(PropertyId::UserProperty, name, value);
     }
     let expiry_at = entry.expires_at_us.map(|at| api.local.clock.instant(Timestamp(at / 1_000)));

@@ -1,6 +1,7 @@
 //! Connectors: declare, list, try and delete them.
 
-use super::queues::{declare, delete, find, invalid, missing, named, page, read};
+use super::queue_messages::read;
+use super::queues::{check_author, declare, delete, find, invalid, missing, named, page};
 use super::{Answer, Route, serve};
 use crate::api::access::Permissions;
 use crate::api::calls::Call;
@@ -14,10 +15,12 @@ use bifro_api_types::queues::{DeclaredIn, Queue, QueueDeletion, QueueName, Queue
 use bifro_api_types::request::{Body, Paged, Query};
 use bifro_api_types::{Changed, Page, Problem};
 use bifro_core::queue::{Entries, Entry, LogKind, Position};
+use bifro_mqtt::topic::filter_matches;
 use bifro_net::broker::TenantPolicy;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
 
 /// How long a trial waits for the target. The HTTP connection has a little longer.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
@@ -69,6 +72,7 @@ fn complete(api: &Api, who: &Principal, mut config: ConnectorConfig) -> Answer<C
 }
 
 async fn set_connector(api: Arc<Api>, who: Principal, Body(config): Body<ConnectorConfig>) -> Answer<Changed> {
+    check_author(&api, &named(&who, config.tenant.clone(), config.name.clone())?)?;
     declare(&api, &who, Definition::Connector(complete(&api, &who, config)?.into())).await
 }
 
@@ -87,6 +91,7 @@ struct TryConnector {
     key: QueueKey,
     config: Option<ConnectorConfig>,
     sample: Entries,
+    is_sample_made_up: bool,
 }
 
 impl Call for TryConnector {
@@ -94,22 +99,31 @@ impl Call for TryConnector {
     type Answer = Option<TrialResult>;
 
     async fn run(self, api: &Arc<Api>) -> Result<Option<TrialResult>, Problem> {
-        let config = self.config.or_else(|| queues::own_file(api, &self.key)?.connector().cloned());
+        let Self { key, config, sample, is_sample_made_up } = self;
+        let config = config.or_else(|| queues::own_file(api, &key)?.connector().cloned());
         let Some(config) = config.filter(|_| api.queues.runs_connectors) else { return Ok(None) };
         let target = secrets::check_revealed(&config).and_then(|()| bifro_connect::target(&config)).map_err(invalid)?;
-        let sample = self.sample.iter().next().map(|entry| target.sample(&entry));
-        let probe = async move {
-            match tokio::time::timeout(PROBE_TIMEOUT, target.probe()).await {
+        let node = api.local.node().to_string();
+        let trial = async move {
+            let (entry, deadline) = (sample.iter().next(), Instant::now() + PROBE_TIMEOUT);
+            let target_problem = match timeout_at(deadline, target.probe()).await {
                 Ok(outcome) => outcome.err().map(|fault| fault.to_string()),
                 Err(_) => Some(format!("the target has not answered within {} s", PROBE_TIMEOUT.as_secs())),
-            }
+            };
+            let shown = entry.as_ref().map(|entry| target.sample(entry));
+            let sample_problem = match entry.zip(shown.clone()) {
+                Some((entry, _)) if !config.filters.iter().any(|filter| filter_matches(filter, entry.topic)) => {
+                    Some(format!("no filter matches the topic {:?}", entry.topic))
+                }
+                Some((_, Err(reason))) => Some(reason),
+                Some((entry, _)) if target_problem.is_none() => {
+                    timeout_at(deadline, target.rehearse(&entry)).await.unwrap_or_default()
+                }
+                _ => None,
+            };
+            TrialResult { node, target_problem, sample: shown.and_then(Result::ok), sample_problem, is_sample_made_up }
         };
-        Ok(Some(TrialResult {
-            node: api.local.node().to_string(),
-            target_problem: queues::on_connector_thread(api, probe).await?,
-            sample_problem: sample.clone().and_then(Result::err),
-            sample: sample.and_then(Result::ok),
-        }))
+        queues::on_connector_thread(api, trial).await.map(Some)
     }
 }
 
@@ -120,7 +134,7 @@ async fn first_entry(api: &Arc<Api>, key: &QueueKey) -> Option<Entries> {
     Some(batch.iter().take(1).map(|(entry, _)| entry).collect())
 }
 
-fn made_up(entry: Entry<'_>) -> Entry<'_> {
+fn just_received(entry: Entry<'_>) -> Entry<'_> {
     Entry { received_at_us: clock::now().0 * 1_000, client_id: "sample-device", ..entry }
 }
 
@@ -138,33 +152,29 @@ async fn test_connector(api: Arc<Api>, who: Principal, Body(trial): Body<Connect
         }
         _ => return Err(Problem::invalid("connector", "give either connector or config")),
     };
-    let sample = match trial.message {
+    let real = match trial.message {
         Some(new) => {
             let message = message::build(new, &api.local.policies.policy(&key.tenant).0, api.local.clock.now());
             let message = message.map_err(|problem| problem.within("message"))?;
             let view = message.view();
             let entry = Entry::new(view.topic, view.payload);
-            Entries::from_iter([made_up(Entry {
-                properties: view.properties,
-                qos: view.qos,
-                retain: view.retain,
-                ..entry
-            })])
+            let entry = Entry { properties: view.properties, qos: view.qos, retain: view.retain, ..entry };
+            Some(Entries::from_iter([just_received(entry)]))
         }
-        None => first_entry(&api, &key).await.unwrap_or_else(|| {
-            let topic = config.filters.first().map(|filter| filter.replace(['+', '#'], "sample"));
-            topic.iter().map(|topic| made_up(Entry::new(topic, br#"{"value":21.5}"#))).collect()
-        }),
+        None => first_entry(&api, &key).await,
     };
-    let (call, mut members) =
-        (TryConnector { key, config: (!is_in_file).then_some(config), sample }, api.peers.members().0);
+    let is_sample_made_up = real.is_none();
+    let sample = real.unwrap_or_else(|| {
+        let topic = config.filters.first().map(|filter| filter.replace(['+', '#'], "sample"));
+        topic.iter().map(|topic| just_received(Entry::new(topic, br#"{"value":21.5}"#))).collect()
+    });
+    let call = TryConnector { key, config: (!is_in_file).then_some(config), sample, is_sample_made_up };
+    let mut members = api.peers.members().0;
     members.sort_by_key(|member| member.remote.is_some());
     for member in members {
         if let Some(result) = api.call(&member, call.clone()).await? {
             return Ok(result);
         }
     }
-    Err(Problem::conflict(
-        "no live node can run the connector: one needs roles.connector, and the connector in its file",
-    ))
+    Err(Problem::conflict(queues::NEEDS_READER))
 }

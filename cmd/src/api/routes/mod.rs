@@ -12,6 +12,7 @@ mod login;
 mod messages;
 mod plans;
 mod queue_backup;
+mod queue_messages;
 mod queues;
 mod restore;
 mod retained;
@@ -98,7 +99,7 @@ fn routes() -> impl Iterator<Item = Route> {
     let of_data = [backup::routes, messages::routes, restore::routes, retained::routes, streams::routes];
     let of_cluster = [cluster::routes, history::routes, keys::routes, login::routes, status::routes];
     let of_tenants = [plans::routes, rules::routes, tenants::routes, usage::routes, users::routes];
-    let of_queues = [connectors::routes, queues::routes];
+    let of_queues = [connectors::routes, queues::routes, queue_messages::routes];
     let all = of_clients.into_iter().chain(of_data).chain(of_cluster).chain(of_tenants).chain(of_queues);
     all.flat_map(|routes| routes())
 }

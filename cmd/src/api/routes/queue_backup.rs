@@ -2,11 +2,11 @@
 //!
 //! Entries keep their ids. So a target that stores its position skips those that it has written since the backup.
 
-use super::queues::read;
+use super::queue_messages::read;
 use super::{Answer, connectors};
 use crate::api::Api;
 use crate::api::queues::catalog::{BY_API, RECORDS, without_secrets};
-use crate::api::queues::status::{self, survey};
+use crate::api::queues::status::survey_whole;
 use crate::api::queues::{self, PartitionKey, QueueKey, operate};
 use crate::config::queues::Definition;
 use crate::config::secrets;
@@ -47,12 +47,7 @@ pub(super) fn export_declarations(api: &Api, from: &QueueKey, only: Option<&str>
 
 /// The first log behind `after` that has entries, among the selected queues.
 async fn next_log(api: &Arc<Api>, after: Option<&LogOffset>, which: QueueSelector) -> Answer<Option<LogOffset>> {
-    let (found, catalog) = (survey(api, which).await.queues, queues::catalog(api));
-    // While a node has an older release, there are no partitions.
-    let incomplete = |(key, partitions): (_, &Vec<_>)| status::incomplete(api, catalog.get(key)?, partitions);
-    if let Some(why) = found.iter().find_map(incomplete).filter(|_| queues::check_release(api).is_ok()) {
-        return Err(Problem::unavailable(why));
-    }
+    let found = survey_whole(api, which).await?;
     let logs = found.into_values().flatten().flat_map(|status| {
         let counts = [(LogKind::Backlog, status.shown.messages), (LogKind::DeadLetters, status.shown.dead_letters)];
         counts.into_iter().filter(|(_, count)| *count > 0).map(move |(kind, _)| {

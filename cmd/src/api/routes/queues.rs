@@ -1,29 +1,24 @@
-//! Queues: declare, list, read, purge, replay and delete them.
+//! Queues: declare, list and delete them.
 
 use super::{Answer, Route, serve};
 use crate::api::access::Permissions;
-use crate::api::message::show_entry;
 use crate::api::queues::catalog::{BY_API, withdrawal};
-use crate::api::queues::status::{self, Status, Survey, survey};
-use crate::api::queues::{self, PartitionKey, QueueKey, operate};
+use crate::api::queues::status::{self, Status, Survey, survey, survey_whole};
+use crate::api::queues::{self, QueueKey, operate};
 use crate::api::{Api, replication};
 use crate::config::queues::{Definition, check_queue_name};
 use crate::directory::Record;
 use bifro_api_types::keys::Principal;
-use bifro_api_types::queues::{Queue, QueueConfig, QueueDeletion, QueueEntry, QueueLog, QueueName, QueuesQuery, route};
+use bifro_api_types::queues::{Queue, QueueConfig, QueueDeletion, QueueName, QueuesQuery, route};
 use bifro_api_types::request::{Body, Paged, Paging, Query};
 use bifro_api_types::{Changed, Page, Problem, Unanswered};
 use bifro_connect::ConfigError;
-use bifro_core::queue::{Batch, LogKind, PartitionOp, PartitionOutcome, Position, QueueSelector};
+use bifro_core::queue::{LogKind, PartitionOp, PartitionOutcome, QueueSelector};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 /// Queues and connectors that the API declares in a cluster, and that the keys of a tenant declare for it.
 const QUEUES_MAX: usize = 20_000;
 const TENANTS_QUEUES_MAX: usize = 100;
-
-/// How long one request replays dead letters.
-const REPLAY_TIME: Duration = Duration::from_secs(8);
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -31,9 +26,6 @@ pub(super) fn routes() -> Vec<Route> {
         serve(route::ShowQueue, show_queue),
         serve(route::SetQueue, set_queue),
         serve(route::DeleteQueue, delete_queue),
-        serve(route::ReadQueue, read_queue),
-        serve(route::PurgeQueue, purge_queue),
-        serve(route::ReplayQueue, replay_queue),
     ]
 }
 
@@ -52,15 +44,13 @@ pub(super) fn missing(what: &str, QueueKey { tenant, name }: &QueueKey) -> Probl
 
 /// The partitions of a queue that exists.
 pub(super) async fn find(api: &Arc<Api>, key: &QueueKey) -> Answer<(Vec<Status>, Vec<Unanswered>)> {
-    let Survey { mut queues, unanswered } = survey(api, key.clone().into()).await;
+    let Survey { mut queues, unanswered, .. } = survey(api, key.clone().into()).await;
     Ok((queues.remove(key).ok_or_else(|| missing("queue", key))?, unanswered))
 }
 
 /// As [`find`], for a request that must reach all partitions.
-async fn find_whole(api: &Arc<Api>, key: &QueueKey) -> Answer<Vec<Status>> {
-    let (partitions, _) = find(api, key).await?;
-    let missing = queues::catalog(api).get(key).and_then(|declared| status::incomplete(api, declared, &partitions));
-    missing.map_or(Ok(partitions), |why| Err(Problem::unavailable(why)))
+pub(super) async fn find_whole(api: &Arc<Api>, key: &QueueKey) -> Answer<Vec<Status>> {
+    survey_whole(api, key.clone().into()).await?.remove(key).ok_or_else(|| missing("queue", key))
 }
 
 /// The error of a connector may name its target, which is not for the keys of a tenant.
@@ -80,7 +70,7 @@ pub(super) async fn page<T>(
     item: impl Fn(&QueueKey, Queue) -> Option<T>,
 ) -> Answer<Page<T>> {
     let from: QueueKey = api.cursors.read("queues", paging.cursor.as_deref())?.unwrap_or_default();
-    let Survey { queues, unanswered } = survey(api, QueueSelector { tenant, name: None }).await;
+    let Survey { queues, unanswered, .. } = survey(api, QueueSelector { tenant, name: None }).await;
     let mut all = queues.range(from..).filter_map(|(key, it)| Some((key, item(key, status::show(api, key, it, &[]))?)));
     let items = all.by_ref().take(paging.limit()).map(|(_, item)| item).collect();
     Ok(Page { items, next_cursor: all.next().map(|(key, _)| api.cursors.write("queues", key)), unanswered })
@@ -96,10 +86,20 @@ async fn show_queue(api: Arc<Api>, who: Principal, Query(query): Query<QueueName
     Ok(for_key(&who, status::show(&api, &key, &partitions, &unanswered)))
 }
 
+/// The API does not change what a file declares.
+pub(super) fn check_author(api: &Api, key: &QueueKey) -> Answer<()> {
+    let catalog = queues::catalog(api);
+    match catalog.queues.get(key).and_then(|known| known.authors.iter().find(|author| *author != BY_API)) {
+        Some(node) => Err(Problem::conflict(format!("the configuration file of {node} declares it: change it there"))),
+        None => Ok(()),
+    }
+}
+
 /// Whether the API may replace what is declared now.
 fn check_replacement(api: &Api, who: &Principal, key: &QueueKey, new: &Definition) -> Answer<()> {
+    check_author(api, key)?;
     let catalog = queues::catalog(api);
-    let Some((known, old)) = catalog.queues.get(key).and_then(|known| Some((known, known.declared.as_ref()?))) else {
+    let Some(old) = catalog.get(key) else {
         let own = catalog.declared().filter(|(other, _)| other.tenant == key.tenant).count();
         if catalog.declared().count() >= QUEUES_MAX || who.tenant.is_some() && own >= TENANTS_QUEUES_MAX {
             api.metrics().records_refused.add(1);
@@ -109,12 +109,10 @@ fn check_replacement(api: &Api, who: &Principal, key: &QueueKey, new: &Definitio
         }
         return Ok(());
     };
-    let problem = if let Some(node) = known.authors.iter().find(|author| *author != BY_API) {
-        format!("the configuration file of {node} declares it: change it there")
-    } else if old.definition.connector().is_some() != new.connector().is_some() {
-        "a queue and a connector of one tenant cannot have the same name".to_owned()
+    let problem = if old.definition.connector().is_some() != new.connector().is_some() {
+        "a queue and a connector of one tenant cannot have the same name"
     } else if !new.shape().is_ok_and(|shape| old.shape.has(shape.first)) {
-        "partitions and partition_by cannot be changed, because that would break the order: use a new name".to_owned()
+        "partitions and partition_by cannot be changed, because that would break the order: use a new name"
     } else {
         return Ok(());
     };
@@ -142,17 +140,20 @@ async fn set_queue(api: Arc<Api>, who: Principal, Body(mut config): Body<QueueCo
     declare(&api, &who, Definition::Queue(config)).await
 }
 
-/// Only the platform decides what a connector delivers.
-fn check_owner(api: &Api, who: &Principal, key: &QueueKey) -> Answer<()> {
-    let is_connector = queues::catalog(api).get(key).is_some_and(|declared| declared.definition.connector().is_some());
-    if is_connector && who.tenant.is_some() {
-        return Err(Problem::forbidden("this is the queue of a connector: it needs a key for the whole cluster"));
+/// Only the platform decides what a connector delivers. What has left a file may have been a connector.
+pub(super) fn check_owner(api: &Api, who: &Principal, key: &QueueKey) -> Answer<()> {
+    let is_platforms = queues::catalog(api).queues.get(key).is_some_and(|known| match &known.declared {
+        Some(declared) => declared.definition.connector().is_some(),
+        None => known.revision > api.directory.version_of(&key.record(BY_API)),
+    });
+    if is_platforms && who.tenant.is_some() {
+        return Err(Problem::forbidden("this queue belongs to the platform: it needs a key for the whole cluster"));
     }
     Ok(())
 }
 
 /// Runs an operation on partitions, and counts the entries that it has concerned.
-async fn on_each(api: &Arc<Api>, partitions: &[Status], op: PartitionOp) -> Answer<usize> {
+pub(super) async fn on_each(api: &Arc<Api>, partitions: &[Status], op: PartitionOp) -> Answer<usize> {
     let mut count = 0;
     for partition in partitions {
         if let PartitionOutcome::Done(entries) = operate(api, &partition.key, op.clone()).await? {
@@ -162,7 +163,7 @@ async fn on_each(api: &Arc<Api>, partitions: &[Status], op: PartitionOp) -> Answ
     Ok(count)
 }
 
-/// A node that is gone for good cannot withdraw its declaration, so `force` does that too.
+/// `force` also withdraws the declarations of nodes that are down.
 pub(super) async fn delete(api: &Arc<Api>, who: &Principal, key: &QueueKey, force: bool) -> Answer<Changed> {
     check_owner(api, who, key)?;
     let authors = queues::catalog(api).queues.get(key).map(|known| known.authors.clone()).unwrap_or_default();
@@ -173,7 +174,7 @@ pub(super) async fn delete(api: &Arc<Api>, who: &Principal, key: &QueueKey, forc
             "the configuration file of {node} declares it: remove it there, or use force if that node is gone"
         )));
     }
-    let partitions = if force { find(api, key).await?.0 } else { find_whole(api, key).await? };
+    let partitions = find_whole(api, key).await?;
     let held: u64 = partitions.iter().map(|it| it.shown.messages + it.shown.dead_letters).sum();
     if held > 0 && !force {
         let detail = format!("the queue has {held} messages or dead letters, which only force deletes");
@@ -203,7 +204,7 @@ pub(in crate::api) async fn erase_queues(api: &Arc<Api>, tenant: &str) -> Answer
     if !records.is_empty() {
         replication::write(api, records).await?;
     }
-    let found = survey(api, QueueSelector { tenant: Some(tenant.to_owned()), name: None }).await.queues;
+    let found = survey_whole(api, QueueSelector { tenant: Some(tenant.to_owned()), name: None }).await?;
     let catalog = queues::catalog(api);
     let mut erased = 0;
     for (key, partitions) in found {
@@ -213,77 +214,4 @@ pub(in crate::api) async fn erase_queues(api: &Arc<Api>, tenant: &str) -> Answer
         erased += on_each(api, &partitions, op).await?;
     }
     Ok(erased)
-}
-
-/// Entries of a log from a place on. `None` at its end.
-pub(super) async fn read(
-    api: &Arc<Api>,
-    partition: &PartitionKey,
-    kind: LogKind,
-    mut from: Position,
-) -> Answer<Option<Batch>> {
-    loop {
-        match operate(api, partition, PartitionOp::Read(kind, from)).await? {
-            PartitionOutcome::Batch(batch) if !batch.chunks.is_empty() => return Ok(Some(*batch)),
-            // The reader has consumed what was to be read.
-            PartitionOutcome::Batch(batch) if batch.from != from => from = batch.from,
-            _ => return Ok(None),
-        }
-    }
-}
-
-const fn log_of(query: &QueueLog) -> LogKind {
-    if query.dead { LogKind::DeadLetters } else { LogKind::Backlog }
-}
-
-async fn read_queue(api: Arc<Api>, who: Principal, Paged(query, paging): Paged<QueueLog>) -> Answer<Page<QueueEntry>> {
-    let (kind, key) = (log_of(&query), named(&who, query.tenant, query.name)?);
-    let cursor: Option<(PartitionKey, Position)> = api.cursors.read("queue_messages", paging.cursor.as_deref())?;
-    let (mut items, partitions) = (Vec::new(), find_whole(&api, &key).await?);
-    for Status { key: partition, tails, .. } in &partitions {
-        let mut from = match &cursor {
-            Some((first, _)) if partition < first => continue,
-            Some((first, from)) if partition == first => *from,
-            _ => Position::default(),
-        };
-        while from < tails[kind as usize]
-            && let Some(batch) = read(&api, partition, kind, from).await?
-        {
-            for (entry, behind) in batch.iter() {
-                if items.len() == paging.limit() {
-                    let next_cursor = Some(api.cursors.write("queue_messages", &(partition, from)));
-                    return Ok(Page { items, next_cursor, unanswered: Vec::new() });
-                }
-                items.push(show_entry(&api.local.clock, partition.id.share.index, &entry));
-                from = behind;
-            }
-        }
-    }
-    Ok(Page { items, next_cursor: None, unanswered: Vec::new() })
-}
-
-async fn purge_queue(api: Arc<Api>, who: Principal, Query(query): Query<QueueLog>) -> Answer<Changed> {
-    let (kind, key) = (log_of(&query), named(&who, query.tenant, query.name)?);
-    check_owner(&api, &who, &key)?;
-    Ok(Changed::of(on_each(&api, &find_whole(&api, &key).await?, PartitionOp::Clear(kind)).await?, Vec::new()))
-}
-
-/// Stops at the letters that there were at its start, because a replayed message may come back at once.
-async fn replay_queue(api: Arc<Api>, who: Principal, Body(name): Body<QueueName>) -> Answer<Changed> {
-    let (key, began, mut count) = (named(&who, name.tenant, name.name)?, Instant::now(), 0);
-    check_owner(&api, &who, &key)?;
-    for Status { key: partition, tails: [_, end], .. } in find_whole(&api, &key).await? {
-        while let Some(mut letters) = read(&api, &partition, LogKind::DeadLetters, Position::default()).await?
-            && letters.from.chunk < end.chunk
-        {
-            if began.elapsed() >= REPLAY_TIME {
-                return Err(Problem::unavailable(format!("{count} dead letters are replayed: try again for the rest")));
-            }
-            letters.chunks.truncate((end.chunk - letters.from.chunk) as usize);
-            if let PartitionOutcome::Done(replayed) = operate(&api, &partition, PartitionOp::Replay(letters)).await? {
-                count += replayed as usize;
-            }
-        }
-    }
-    Ok(Changed::of(count, Vec::new()))
 }

@@ -204,3 +204,49 @@ fn a_cluster_is_one_bridge() {
     until_empty(&nodes[0], NAME);
     assert_eq!(before(&mut here, "t/end="), ["t/queued="]);
 }
+
+/// mosquitto sends a copy for each matching subscription, and the session still has the old one.
+#[test]
+fn a_removed_filter_that_overlaps_the_new_one_stops_making_copies() {
+    let Some(far) = Mosquitto::start("", &[]) else { return };
+    let node = edge(far.address, "incoming = [\"in/a\"]");
+    far.until_logged(SUBSCRIBED, 1);
+    reconfigure(&node, "in/a", "in/#");
+    far.until_logged(SUBSCRIBED, 2);
+    let mut here = watch(node.tcp(), "#");
+    send_all(far.address, &["in/a=first", "in/b=end"]);
+    assert!(!before(&mut here, "in/b=end").is_empty());
+    far.until_logged("Sending UNSUBACK to bifro", 2);
+    send_all(far.address, &["in/a=once", "in/b=end"]);
+    assert_eq!(before(&mut here, "in/b=end"), ["in/a=once"]);
+}
+
+/// One bridge for each direction makes a loop, which ends in its second round.
+#[test]
+fn a_message_that_another_bridge_brings_back_is_a_dead_letter() {
+    let Some(far) = Mosquitto::start("", &[]) else { return };
+    let back = connector(far.address, "incoming = [\"a/#\"]").replace(NAME, "back");
+    let node = edge(far.address, &format!("filters = [\"a/#\"]\n{back}"));
+    far.until_logged(SUBSCRIBED, 1);
+    send_all(node.tcp(), &["a/b=1"]);
+    nodes::until_queue(&node, NAME, |queue| queue["dead_letters"] == 1 && queue["received"] == 2);
+    assert_dead(&node, &[("a/b", "loop")]);
+}
+
+/// While one queue refuses what comes in, the other receivers do not get it again and again.
+#[test]
+fn what_comes_in_waits_for_room_without_repetitions() {
+    let Some(far) = Mosquitto::start("", &[]) else { return };
+    let full = "[[queue]]\nname = \"full\"\nfilters = [\"in/#\"]\nmax_mib = 1\npartitions = 1";
+    let node = edge(far.address, &format!("incoming = [\"in/#\"]\n{full}"));
+    far.until_logged(SUBSCRIBED, 1);
+    nodes::publish(&node, [("in/large", vec![0; 1 << 20])]);
+    let mut here = watch(node.tcp(), "#");
+    send_all(far.address, &["in/a=1"]);
+    until_state(&node, NAME, "retrying", "\"full\" is full");
+    assert_eq!(text(&here.recv_publish()), "in/a=1");
+    assert!(here.recv_within(std::time::Duration::from_secs(1)).is_none());
+    Api::of(&node).ok("DELETE /queue/messages", &json!({ "name": "full" }));
+    nodes::until_queue(&node, "full", |queue| queue["received"] == 2);
+    until_empty(&node, NAME);
+}

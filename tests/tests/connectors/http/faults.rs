@@ -153,3 +153,34 @@ fn a_changed_certificate_and_a_changed_address_take_effect() {
     until_empty(&node, HOOK);
     assert_eq!([service.payloads(), moved.payloads()], [&["1", "2"][..], &["3"]]);
 }
+
+/// A service that does not know one device holds the queue. The operator skips its message, and the others arrive.
+#[test]
+fn a_message_that_holds_the_queue_can_be_skipped() {
+    let service = Service::new();
+    service.answer(|request| if request.messages().contains(&json!(3)) { 404 } else { 200 });
+    let node = nodes::one(&hook(&url(service.address), "paused = true\nbatch = 50\nbody = '${json}'"), &[]);
+    publish(&node, (0..9).map(|n| ("telemetry/a", n.to_string())));
+    reconfigure(&node, "paused = true", "");
+    nodes::until_queue(&node, HOOK, |queue| queue["state"] == "held" && queue["messages"] == 6);
+    Api::of(&node).until("GET /status", &json!({}), |status| status["queues"][0]["trouble"] == "held");
+    assert!(Api::of(&node).ctl(&["queue", "skip", HOOK], 0).contains("skipped: 1"));
+    until_empty(&node, HOOK);
+    assert_eq!(json!(service.messages()), json!([0, 1, 2, 4, 5, 6, 7, 8]));
+    assert_eq!(dead_letters(&node, HOOK)[0]["message"]["payload"], "3");
+}
+
+/// A queue that drops its oldest messages must not do so for a replay.
+#[test]
+fn a_replay_that_would_drop_messages_is_refused() {
+    let service = Service::new();
+    service.answer(|_| 422);
+    let keys = "max_mib = 1\npartitions = 1\nwhen_full = \"drop_oldest\"";
+    let (node, large) = (nodes::one(&hook(&url(service.address), keys), &[]), [("telemetry/a", vec![b'x'; 600_000])]);
+    publish(&node, large.clone());
+    nodes::until_queue(&node, HOOK, |queue| queue["dead_letters"] == 1);
+    node.wait_for_log("a warning", |line| line.contains("is a dead letter"));
+    service.answer(|_| 503);
+    publish(&node, large);
+    assert_eq!(Api::of(&node).refusal("POST /queue/replay", &json!({ "name": HOOK })).0, 409);
+}

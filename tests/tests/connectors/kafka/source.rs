@@ -164,3 +164,21 @@ fn a_topic_that_is_written_and_read_does_not_loop() {
     assert_eq!(nodes::until_empty(&node, "echo")["received"], 1);
     assert_eq!((kafka.read("echo").len(), kafka.read("round").len()), (1, 2));
 }
+
+/// The offsets of the old topic must not skip the first records of the new one.
+#[test]
+fn a_topic_that_is_created_again_is_read_from_its_beginning() {
+    let Some(kafka) = Kafka::shared() else { return };
+    kafka.create("again", &[]);
+    let node = nodes::one(&connector("again", kafka.open, &format!("incoming = [\"again\"]\n{KEPT}")), &[]);
+    kafka.write(numbered("again", 0..30));
+    assert_kept(&node, 30);
+    kafka
+        .with(async |kafka| kafka.admin().delete_topics(["again"], Default::default()).await?.remove("again").unwrap());
+    kafka.create("again", &[]);
+    kafka.write(numbered("again", 30..100));
+    until("all records have come in", || {
+        let entries = Api::of(&node).list("/queue/messages", &json!({ "name": "kept" }));
+        (30..100).all(|number| entries.iter().any(|it| it["message"]["payload"] == *number.to_string()))
+    });
+}

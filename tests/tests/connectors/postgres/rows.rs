@@ -109,3 +109,18 @@ fn a_bad_message_does_not_stop_its_batch() {
     until_queue(&node, NAME, |queue| queue["messages"] == 0 && queue["dead_letters"] == bad.len() - 1);
     assert_eq!(server.sql("SELECT n FROM readings ORDER BY arrival"), format!("{written}\n-1"));
 }
+
+/// A trial tries its sample against the types and constraints of the table, and leaves no row.
+#[test]
+fn a_trial_finds_a_value_that_does_not_fit() {
+    let Some(server) = Server::new() else { return };
+    server.sql("CREATE TABLE readings (celsius float8 CHECK (celsius < 100))");
+    let keys = json!({ "table": "readings", "columns": { "celsius": "${payload}" } });
+    let (node, config) = (nodes::one("", &[]), super::config(&server.url("admin"), keys));
+    for (payload, fits) in [("21.5", true), ("21,5", false), ("200", false)] {
+        let trial = json!({ "config": config, "message": { "topic": "t/a", "payload": payload } });
+        let result = Api::of(&node).ok("POST /connector/test", &trial);
+        assert!(result["target_problem"].is_null() && result["sample_problem"].is_null() == fits, "{result}");
+    }
+    assert_eq!(server.sql("SELECT count(*) FROM readings"), "0");
+}
