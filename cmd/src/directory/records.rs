@@ -50,7 +50,7 @@ impl Record {
         self.version.0
     }
 
-    fn digest(&self) -> u64 {
+    pub(crate) fn digest(&self) -> u64 {
         keyed_hash(self.version.0, &[&self.version.1.to_le_bytes(), self.key.as_bytes()])
     }
 

@@ -97,14 +97,15 @@ fn publish(broker: &Broker, sessions: u32, each: u32) -> f64 {
     count as f64 / began.elapsed().as_secs_f64()
 }
 
-pub(crate) fn publish_all(address: SocketAddr, mut topics: impl Iterator<Item = String>, qos: QoS) -> u64 {
+pub(crate) fn publish_all(address: SocketAddr, topics: impl Iterator<Item = String>, qos: QoS) -> u64 {
     let payload = [b'x'; PAYLOAD_BYTES];
     let mut swarm = Swarm::new(address);
     let mut keys = Vec::new();
     for n in 0..PUBLISHERS {
         keys.push(swarm.connect(&ConnectOptions::new(Version::V311, &format!("publisher-{n}"))));
     }
-    let (mut sent, mut acknowledged, mut exhausted) = (0_u64, 0_u64, false);
+    let mut topics = topics.peekable();
+    let (mut sent, mut acknowledged, mut exhausted) = (0_u64, 0_u64, topics.peek().is_none());
     let mut send = |sender: &mut Sender| match topics.next() {
         Some(topic) => {
             let id = sender.packet_id();

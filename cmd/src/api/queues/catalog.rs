@@ -17,6 +17,7 @@ use bifro_core::ids::NodeId;
 use bifro_core::queue::QueueSelector;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 pub(in crate::api) const RECORDS: &str = "queue/";
 
@@ -76,31 +77,29 @@ pub(in crate::api) struct Known {
     pub(super) is_disputed: bool,
     /// The newest version of any of its records.
     pub(in crate::api) revision: u64,
+    /// A digest of its records.
+    stamp: u64,
 }
 
 /// All queues, at one state of the directory.
 #[derive(Debug, Default)]
 pub(in crate::api) struct Catalog {
     pub(super) digest: Option<u64>,
-    pub(in crate::api) queues: BTreeMap<QueueKey, Known>,
+    pub(in crate::api) queues: BTreeMap<QueueKey, Arc<Known>>,
 }
 
-impl Catalog {
-    pub(super) fn read(api: &Api) -> Self {
-        let digest = Some(api.directory.digest());
-        let mut records: Vec<_> = api.directory.read(RECORDS, "", |all| all.cloned().collect());
-        records.sort_by_key(Record::written_at);
+impl Known {
+    fn of(api: &Api, mut records: Vec<&Record>, stamp: u64) -> Self {
         // What a node has declared while it was alone does not hold in a cluster, and the other way round.
         let is_alone = api.state().seeds.is_none();
         let counts = |author: &str| author.parse().map_or(true, |node: NodeId| (node == NodeId(0)) == is_alone);
-        let mut queues = BTreeMap::<_, Known>::new();
-        for record in &records {
-            let Some((key, author)) = QueueKey::parse(&record.key) else { continue };
-            let known = queues.entry(key).or_default();
+        let mut known = Self { stamp, ..Self::default() };
+        records.sort_by_key(|record| record.written_at());
+        for record in records {
             known.revision = record.written_at();
-            if let Ok(definition) = Definition::deserialize(&record.value)
+            if let Some((_, author)) = record.key.rsplit_once('/').filter(|(_, author)| counts(author))
+                && let Ok(definition) = Definition::deserialize(&record.value)
                 && let Ok(shape) = definition.shape()
-                && counts(author)
             {
                 let declared_in = if author == BY_API { DeclaredIn::Api } else { DeclaredIn::File };
                 known.is_disputed |= known.declared.as_ref().is_some_and(|it| !is_alike(&it.definition, &definition));
@@ -108,6 +107,26 @@ impl Catalog {
                 known.authors.push(author.to_owned());
             }
         }
+        known
+    }
+}
+
+impl Catalog {
+    /// The catalog as of now. Only queues whose records have changed are parsed again.
+    pub(super) fn renewed(&self, api: &Api) -> Self {
+        let digest = Some(api.directory.digest());
+        let queues = api.directory.read(RECORDS, "", |all| {
+            let mut records = BTreeMap::<_, Vec<_>>::new();
+            for (key, record) in all.filter_map(|record| Some((QueueKey::parse(&record.key)?.0, record))) {
+                records.entry(key).or_default().push(record);
+            }
+            let renew = |(key, records): (QueueKey, Vec<&Record>)| {
+                let stamp = records.iter().fold(0, |stamp, record| stamp ^ record.digest());
+                let kept = self.queues.get(&key).filter(|known| known.stamp == stamp).cloned();
+                (key, kept.unwrap_or_else(|| Arc::new(Known::of(api, records, stamp))))
+            };
+            records.into_iter().map(renew).collect()
+        });
         Self { digest, queues }
     }
 

@@ -46,6 +46,12 @@ use tokio::sync::Notify;
 const ROUND: Duration = Duration::from_millis(500);
 const IDLE_ROUND: Duration = Duration::from_secs(10);
 
+/// A round visits every partition that this node leads. With thousands of them, rounds are rarer, whatever happens.
+const REST_PER_PARTITION: Duration = Duration::from_micros(500);
+
+/// It is well below the time for which other nodes remember readers and workers.
+const REST_MAX: Duration = Duration::from_secs(4);
+
 pub(super) const NEEDS_READER: &str =
     "no live node can run the connector: one needs roles.connector, and the newest declaration in its file";
 
@@ -116,7 +122,7 @@ pub(super) fn random() -> u64 {
 pub(super) fn catalog(api: &Api) -> Arc<Catalog> {
     let mut catalog = lock(&api.queues.catalog);
     if catalog.digest != Some(api.directory.digest()) {
-        *catalog = Arc::new(Catalog::read(api));
+        *catalog = Arc::new(catalog.renewed(api));
     }
     catalog.clone()
 }
@@ -211,7 +217,10 @@ async fn run_rounds(api: Arc<Api>) {
             (known, file) = (now, declare_file(&api).await);
         }
         let is_idle = round(&api).await;
-        let _ = tokio::time::timeout(if is_idle { IDLE_ROUND } else { ROUND }, api.queues.wake.notified()).await;
+        let rest = (REST_PER_PARTITION * api.queues.statuses().len() as u32).min(REST_MAX);
+        tokio::time::sleep(rest).await;
+        let left = if is_idle { IDLE_ROUND } else { ROUND.saturating_sub(rest) };
+        let _ = tokio::time::timeout(left, api.queues.wake.notified()).await;
     }
     api.queues.readers.stop();
 }

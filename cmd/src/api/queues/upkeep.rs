@@ -71,7 +71,8 @@ impl Call for DeclareQueue {
 /// Returns when all partitions of a queue have its terms, so that it gets every message from now on.
 pub(in crate::api) async fn establish(api: &Arc<Api>, key: &QueueKey) -> Result<(), Problem> {
     let (catalog, began, mut done) = (super::catalog(api), Instant::now(), BTreeSet::new());
-    let Some(Known { declared: Some(declared), revision, .. }) = catalog.queues.get(key) else { return Ok(()) };
+    let known = catalog.queues.get(key).map(Arc::as_ref);
+    let Some(Known { declared: Some(declared), revision, .. }) = known else { return Ok(()) };
     loop {
         let members = api.peers.members().0;
         let calls = members.iter().map(|member| api.call(member, DeclareQueue(key.clone(), *revision)));
