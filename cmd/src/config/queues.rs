@@ -230,7 +230,7 @@ mod tests {
 
     #[test]
     fn the_printed_configuration_has_no_secret() {
-        let text = format!("{HOOK}user = \"u\"\npassword = \"hush\"\nheaders = {{ Authorization = \"hush\" }}");
+        let text = format!("{HOOK}user = \"u\"\npassword = \"hush\"\nheaders = {{ X-Key = \"hush\" }}");
         let printed = Loaded::parse(&text, Source::Defaults).expect("it is in order").to_annotated_toml();
         assert!(printed.contains("[[connector]]") && !printed.contains("hush"), "{printed}");
         let errors = Loaded::parse(&format!("{HOOK}password = 4242"), Source::Defaults).expect_err("it has no quotes");

@@ -94,7 +94,7 @@ fn everything() -> Loaded {
     all.config.cluster = Some(every_cluster_key());
     // The providers' sections are spelt out by what they print once required and optional keys are given.
     let optional = load(&uncommented_reference()).expect("the optional keys are in order");
-    all.auth = optional.auth;
+    (all.auth, all.queues) = (optional.auth, optional.queues);
     let jwt = all.auth.jwt.as_mut().expect("the reference shows [auth.jwt]");
     for file in [&mut jwt.secret_file, &mut jwt.public_key_file, &mut jwt.jwks_file] {
         *file = Some(PathBuf::new());
@@ -168,6 +168,7 @@ fn what_is_printed_loads_as_the_same() {
         if let Some(http) = &mut loaded.auth.http {
             http.headers.clear();
         }
+        loaded.queues.connector.iter_mut().for_each(|connector| connector.headers.clear());
         let again = load(&loaded.to_toml()).unwrap_or_else(|errors| panic!("{errors}\n{}", loaded.to_toml()));
         assert!(again == loaded, "not what was printed: {}", again.to_toml());
     }

@@ -112,7 +112,8 @@ fn reread(mut bytes: &[u8]) -> Option<(String, Vec<u8>)> {
     let mut head = Sent::default();
     put_forward(&unawaited(b"before"), NOW, &mut Blocks::default(), &mut head);
     let frame = next(&mut bytes, NOW, &mut Last::default()).filter(|_| bytes.is_empty())?;
-    let (meaning, mut again) = (format!("{frame:?}"), Blocks::default());
+    // The recordings are older than the sender, and have none.
+    let (meaning, mut again) = (format!("{frame:?}").replace(" sender: [],", ""), Blocks::default());
     match frame {
         Frame::Service { tenant, bytes } => put_service(tenant, bytes, &mut again),
         Frame::ServicePart(part) => super::frame(SERVICE_PART, part.len(), &mut again, |block| block.put_slice(part)),

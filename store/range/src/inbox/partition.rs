@@ -254,16 +254,17 @@ impl InboxTable {
         places: &[(Slot, u32)],
         message: &MessageView<'_>,
     ) -> Result<Takers, Event> {
-        let mut takers = Takers::new();
+        let (mut takers, mut seen) = (Takers::new(), Takers::new());
         // Only the broker says who is connected.
         if message.topic.starts_with(PRESENCE_PREFIX) && message.publisher != PublisherKey::PRESENCE {
             return Ok(takers);
         }
         for &(slot, subscription) in places {
             let is_meant = Share::of_subscription(subscription).is_some_and(|share| share.has(message.topic));
-            let is_new = is_meant && !takers.contains(&slot) && self.has_subscription(slot, subscription);
+            let is_new = is_meant && !seen.contains(&slot) && self.has_subscription(slot, subscription);
             let Some(partition) = self.partitions.all.get_mut(&slot).filter(|_| is_new) else { continue };
             let Some(owner) = partition.owner.as_ref().filter(|it| it.connector != message.publisher) else { continue };
+            seen.push(slot);
             let bytes = (message.topic.len() + message.payload.len()) as u64;
             let limit = if partition.is_full() && !Mutation::IgnoreBound.is_planted() {
                 &Setting::Node("max_mib")
