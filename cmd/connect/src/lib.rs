@@ -4,7 +4,7 @@
 //! partition ──batch──► reader ──entries──► sink of a kind ──► target
 //!     ▲──────commit──────┘                      └──► inlet: messages that come in
 //! ```
-//! A kind implements [`Target`] and [`Sink`], and is listed in [`target`].
+//! A kind implements [`Target`] and [`Sink`], and is listed in [`target()`].
 
 mod backoff;
 mod credentials;

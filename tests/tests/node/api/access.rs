@@ -18,6 +18,7 @@ fn operations(api: &Api, tenant: Option<&str>) -> Vec<(String, Value)> {
         "messages" => json!([{ "topic": "zenith-secret", "tenant": tenant }]),
         "settings" | "groups" => json!({}),
         "entries" => json!([]),
+        "filters" => json!(["zenith-secret"]),
         "scope" => json!("tenant"),
         "action" => json!("publish"),
         "rules" => json!([]),
@@ -63,12 +64,13 @@ fn no_operation_works_with_a_wrong_key_and_no_viewer_writes() {
         let is_write = !operation.starts_with("GET") && !operation.ends_with("/login");
         let names = |parts: &[&str]| parts.iter().any(|part| operation.contains(part));
         let is_for_admins = names(&["/keys", "/backup", "/restore", "/nodes/", "/ranges/", "PUT /traffic"])
-            || is_write && names(&["/tenant", "/plan", "/user", "/rules"]);
+            || is_write && names(&["/tenant", "/plan", "/user", "/rules", "/connector", "PUT /queue", "DELETE /queue"]);
+        let is_for_operators = is_write || operation == "GET /queue/messages";
         fields["unknown"] = 1.into();
         // It has no body.
         let operation = operation.replace("POST /login", "POST /login?unknown=1");
-        let expected =
-            [is_write || is_for_admins, is_for_admins, false].map(|is_denied| if is_denied { 403 } else { 400 });
+        let expected = [is_for_operators || is_for_admins, is_for_admins, false]
+            .map(|is_denied| if is_denied { 403 } else { 400 });
         assert_eq!([&viewer, &operator, &admin].map(|api| api.call(&operation, &fields).0), expected, "{operation}");
     }
     assert_eq!(stream.within(2 * PATIENCE), Err(RecvTimeoutError::Disconnected), "a stream ends with its key");
@@ -118,7 +120,8 @@ fn the_key_of_a_tenant_neither_sees_nor_touches_another() {
         assert!(status != 200 || !answer.to_string().contains("zenith"), "{operation}: {answer}");
         let is_of_cluster = ["/nodes", "/ranges", "/traffic", "/listeners", "/backup", "/history", "/plans"]
             .iter()
-            .any(|route| operation.ends_with(route));
+            .any(|route| operation.ends_with(route))
+            || operation.contains("/connector");
         assert_eq!(status == 403, is_of_cluster, "{operation}");
     }
     let overview = acme.ok("GET /overview", &json!({}));

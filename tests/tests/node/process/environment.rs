@@ -54,6 +54,7 @@ fn flatten(name: &str, value: &Value, variables: &mut Vec<(String, String)>) {
 #[test]
 fn every_key_of_the_reference_can_be_set_by_a_variable() {
     let reference = include_str!("../../../../cmd/node.toml").replace("Authorization", "authorization");
+    let reference = reference.replace("X-Site", "x-site");
     let lines =
         reference.lines().map(|line| line.strip_prefix('#').filter(|rest| !rest.starts_with(' ')).unwrap_or(line));
     let from_file = values(&lines.collect::<Vec<_>>().join("\n"), &[]);
