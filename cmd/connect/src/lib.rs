@@ -19,6 +19,7 @@ mod template;
 
 pub use backoff::Backoff;
 pub use credentials::check_files;
+pub use http::read_properties;
 pub use reader::{Deposed, Partition, claim, commit, read};
 pub use signer::Signer;
 pub use target::{CONNECTOR_CLIENT_PREFIX, ConfigError, Context, Fault, Inlet, Sink, Target};

@@ -6,6 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use bifro_api_types::messages::{MessageProperties, NewMessage, ShownMessage, UserProperty};
 use bifro_api_types::queues::QueueEntry;
 use bifro_api_types::{Problem, Timestamp};
+use bifro_connect::read_properties;
 use bifro_core::client::{Client, ClientInfo, Transport, Version};
 use bifro_core::ids::PublisherKey;
 use bifro_core::message::{Message, MessageView, QoS};
@@ -22,17 +23,6 @@ use std::time::Duration;
 pub(super) const PREVIEW_BYTES: usize = 4_096;
 /// Bytes of all properties together: the room that a packet has for them.
 const PROPERTIES_BYTES_MAX: usize = 65_535;
-
-fn read_properties(properties: Properties<'_>) -> MessageProperties {
-    let pair = |(name, value): (&str, &str)| UserProperty { name: name.to_owned(), value: value.to_owned() };
-    MessageProperties {
-        payload_is_utf8: properties.payload_format() == Some(1),
-        content_type: properties.content_type().map(str::to_owned),
-        response_topic: properties.response_topic().map(str::to_owned),
-        correlation_data_base64: properties.correlation_data().map(|data| STANDARD.encode(data)),
-        user_properties: properties.user_properties().map(pair).collect(),
-    }
-}
 
 fn write_properties(properties: &MessageProperties) -> Result<Vec<u8>, Problem> {
     let correlation = properties.correlation_data_base64.as_deref().map(|data| decode("correlation_data_base64", data));

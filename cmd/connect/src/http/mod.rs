@@ -5,6 +5,8 @@ mod client;
 mod request;
 mod sink;
 
+pub use request::read_properties;
+
 use crate::template::{Body, Template};
 use crate::{ConfigError, Context, Fault, Signer, Sink, Target};
 use address::Address;

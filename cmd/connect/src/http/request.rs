@@ -31,6 +31,18 @@ pub(super) struct Request {
     pub(super) entries: usize,
 }
 
+/// Properties as the API and the default body show them.
+pub fn read_properties(properties: Properties<'_>) -> MessageProperties {
+    let pair = |(name, value): (&str, &str)| UserProperty { name: name.to_owned(), value: value.to_owned() };
+    MessageProperties {
+        payload_is_utf8: properties.payload_format() == Some(1),
+        content_type: properties.content_type().map(str::to_owned),
+        response_topic: properties.response_topic().map(str::to_owned),
+        correlation_data_base64: properties.correlation_data().map(|data| STANDARD.encode(data)),
+        user_properties: properties.user_properties().map(pair).collect(),
+    }
+}
+
 /// The default body.
 #[derive(Serialize)]
 struct Message<'a> {
@@ -53,9 +65,7 @@ impl<'a> Message<'a> {
     fn new(entry: &Entry<'a>, tenant: &'a str) -> Self {
         // As in the API: JSON would spend six bytes on each control character.
         let is_text = |text: &&str| text.bytes().all(|byte| byte >= b' ' || b"\t\n\r".contains(&byte));
-        let (payload, properties) =
-            (str::from_utf8(entry.payload).ok().filter(is_text), Properties::new(entry.properties));
-        let pair = |(name, value): (&str, &str)| UserProperty { name: name.to_owned(), value: value.to_owned() };
+        let payload = str::from_utf8(entry.payload).ok().filter(is_text);
         Self {
             id: entry.id.to_string(),
             time: humantime::format_rfc3339_micros(UNIX_EPOCH + Duration::from_micros(entry.received_at_us))
@@ -66,13 +76,7 @@ impl<'a> Message<'a> {
             topic: entry.topic,
             qos: entry.qos as u8,
             retain: entry.retain,
-            properties: MessageProperties {
-                payload_is_utf8: properties.payload_format() == Some(1),
-                content_type: properties.content_type().map(str::to_owned),
-                response_topic: properties.response_topic().map(str::to_owned),
-                correlation_data_base64: properties.correlation_data().map(|data| STANDARD.encode(data)),
-                user_properties: properties.user_properties().map(pair).collect(),
-            },
+            properties: read_properties(Properties::new(entry.properties)),
             payload,
             payload_base64: payload.is_none().then(|| STANDARD.encode(entry.payload)),
         }
