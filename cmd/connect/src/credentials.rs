@@ -11,6 +11,18 @@ use std::sync::Arc;
 /// Bytes of a file with secrets or certificates at most.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
+/// Stands for a secret.
+pub const HIDDEN: &str = "********";
+
+/// A segment of a path with this many bytes may be a token, as in the webhooks of chat services.
+const TOKEN_BYTES_MIN: usize = 20;
+
+/// Hides the segments that may be tokens. The first one is the host, or empty.
+pub fn hide_in_path(place: &str) -> String {
+    let is_token = |at, segment: &str| at > 0 && segment.len() >= TOKEN_BYTES_MIN && !segment.contains("${");
+    Vec::from_iter(place.split('/').enumerate().map(|(at, it)| if is_token(at, it) { HIDDEN } else { it })).join("/")
+}
+
 fn wrong(key: &str, file: &str, problem: impl std::fmt::Display) -> Fault {
     Fault::Standing(format!("{key}: {file}: {problem}"))
 }

@@ -18,7 +18,7 @@ mod target;
 mod template;
 
 pub use backoff::Backoff;
-pub use credentials::check_files;
+pub use credentials::{HIDDEN, check_files, hide_in_path};
 pub use http::read_properties;
 pub use reader::{Deposed, Partition, claim, commit, read};
 pub use signer::Signer;

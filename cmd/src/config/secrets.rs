@@ -1,18 +1,7 @@
 //! Keeps the secrets of a connector out of everything that shows its configuration.
 
 use bifro_api_types::connectors::ConnectorConfig;
-use bifro_connect::ConfigError;
-
-/// Stands for a secret.
-const HIDDEN: &str = "********";
-
-/// A segment of a path with this many bytes may be a token, as in the webhooks of chat services.
-const TOKEN_BYTES_MIN: usize = 20;
-
-fn hide_in_path(place: &str) -> String {
-    let is_token = |at, segment: &str| at > 0 && segment.len() >= TOKEN_BYTES_MIN && !segment.contains("${");
-    Vec::from_iter(place.split('/').enumerate().map(|(at, it)| if is_token(at, it) { HIDDEN } else { it })).join("/")
-}
+use bifro_connect::{ConfigError, HIDDEN, hide_in_path};
 
 /// Hides the password, tokens and the query. A password may contain any character, so it ends at the last `@`.
 fn hide_in_url(url: &str) -> String {

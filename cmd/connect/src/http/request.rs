@@ -1,6 +1,7 @@
 //! Turns entries into a request. Errors are the reasons of dead letters.
 
 use super::Service;
+use crate::{HIDDEN, hide_in_path};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bifro_api_types::messages::{MessageProperties, UserProperty};
@@ -145,10 +146,10 @@ impl Service {
 }
 
 impl Request {
-    /// The request for people. The query and the values of configured headers may be secrets.
+    /// The request for people. The path, the query and the values of configured headers may be secrets.
     pub(super) fn describe(&self, service: &Service) -> String {
-        const HIDDEN: &str = "********";
         let mut url = self.url.clone();
+        url.set_path(&hide_in_path(self.url.path()));
         url.set_query(self.url.query().map(|_| HIDDEN));
         let mut lines = vec![format!("POST {url}"), format!("idempotency-key: {}", self.id)];
         for (name, value) in &self.headers {
@@ -191,5 +192,8 @@ mod tests {
         let expected = "POST http://a.test/t?********\nidempotency-key: 0000000000000001-0000000000000000\n\
                         content-type: application/octet-stream\nk: ********\n\n21.5";
         assert_eq!(service.request(&entries(&[b"21.5"])).unwrap().describe(&service), expected);
+        let chat = super::super::tests::service(json!({ "url": "http://a.test/hooks/hushhushhushhushhush" })).unwrap();
+        let sample = chat.request(&entries(&[b"1"])).unwrap().describe(&chat);
+        assert!(sample.starts_with("POST http://a.test/hooks/********\n"), "{sample}");
     }
 }

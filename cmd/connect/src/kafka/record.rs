@@ -107,7 +107,7 @@ impl Outgoing {
         let text = |bytes: &Option<Bytes>| String::from_utf8_lossy(bytes.as_deref().unwrap_or(b"(none)")).into_owned();
         let headers = String::from_iter(record.headers.iter().map(|(name, value)| {
             let is_secret = self.headers.iter().any(|(configured, _)| configured == name);
-            format!("{name}: {}\n", if is_secret { "********".to_owned() } else { text(value) })
+            format!("{name}: {}\n", if is_secret { crate::HIDDEN.to_owned() } else { text(value) })
         }));
         Ok(format!("topic {}, key {}\n{headers}\n{}", record.topic, text(&record.key), text(&record.value)))
     }
