@@ -351,6 +351,8 @@ fi
 if [ -e "$results/failed" ]; then
     while read -r name; do
         printf '\n=== the end of %s, which failed\n' "$name"
+        # Cargo goes on after a failed test program, so the end of its output may not show the cause.
+        grep -aE -B 3 -A 8 ' panicked at |^error: test failed|^Caused by:' "$results/$name.log" | tail -n 120
         tail -n 40 "$results/$name.log"
     done <"$results/failed"
 fi

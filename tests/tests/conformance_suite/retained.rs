@@ -13,7 +13,8 @@ use bifro_tests::Client;
 fn retain(client: &mut Client, topic: &str, payload: &[u8], qos: QoS) {
     client.publish(topic, payload, qos, true);
     match qos {
-        QoS::AtMostOnce => client.expect_silence(),
+        // A client's packets take effect in order.
+        QoS::AtMostOnce => _ = client.publish_acked("retained-barrier", b""),
         QoS::AtLeastOnce => drop(client.recv()),
         QoS::ExactlyOnce => {
             let received = client.recv();
