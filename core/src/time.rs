@@ -40,6 +40,15 @@ impl Instant {
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_micros(self.as_micros().saturating_sub(earlier.as_micros()))
     }
+
+    /// The first multiple of `period` after this moment. Timers that use it fire together, whenever they were set.
+    ///
+    /// # Panics
+    /// If `period` is less than a microsecond.
+    #[must_use]
+    pub fn next_tick(self, period: Duration) -> Self {
+        self - Duration::from_micros(self.as_micros() % period.as_micros() as u64) + period
+    }
 }
 
 impl Default for Instant {

@@ -76,8 +76,13 @@ impl Group {
     }
 
     pub(super) fn arm_leader_timers(&mut self) {
-        self.timers.set(Timer::Heartbeat, self.now + self.config.heartbeat);
+        self.arm_heartbeat();
         self.arm_quorum_check();
+    }
+
+    /// All groups of a shard beat at the same moments, so that their heartbeats share one frame for each peer.
+    fn arm_heartbeat(&mut self) {
+        self.timers.set(Timer::Heartbeat, self.now.next_tick(self.config.heartbeat));
     }
 
     fn arm_quorum_check(&mut self) {
@@ -87,7 +92,7 @@ impl Group {
     pub(super) fn handle_heartbeat_timeout(&mut self) {
         let Some(leader) = self.leader_state() else { return };
         leader.beat = true;
-        self.timers.set(Timer::Heartbeat, self.now + self.config.heartbeat);
+        self.arm_heartbeat();
     }
 
     /// Steps down if no quorum has replied recently, so that clients look for another leader (dissertation, 6.2).

@@ -1,7 +1,7 @@
 //! Ends a turn: converts pending output into effects, each message with the write that it depends on.
 
-use super::Group;
 use super::durable::PendingWrite;
+use super::{Group, State};
 use crate::effect::{Effect, LogWrite};
 use crate::message::{Body, Message};
 use crate::types::WriteId;
@@ -48,7 +48,9 @@ impl Group {
         self.hand_out_appliable();
         out.append(&mut self.events);
         self.answer_reads(out);
-        self.log.evict(self.config.tail_bytes_max, self.config.pending_bytes_max);
+        // Only peers need applied entries.
+        let is_alone = matches!(&self.state, State::Leader(leader) if leader.peers.is_empty());
+        self.log.evict(if is_alone { 0 } else { self.config.tail_bytes_max }, self.config.pending_bytes_max);
     }
 
     fn announce_role(&mut self, out: &mut Vec<Effect>) {

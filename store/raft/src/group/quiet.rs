@@ -29,7 +29,9 @@ impl Group {
             // All groups that the node led wake now, so spread out their elections.
             let timeout = self.config.election_timeout.as_micros() as u64;
             let delay = Duration::from_micros(self.rng.below(timeout));
-            self.arm_election_in(delay);
+            // A candidate votes for itself, so it must not campaign while the leader's lease may rest on its promise.
+            let promised = self.last_contact.map(|at| (at + self.config.election_timeout).since(now));
+            self.arm_election_in(promised.unwrap_or_default() + delay);
         }
     }
 

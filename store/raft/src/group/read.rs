@@ -30,9 +30,7 @@ impl Group {
         self.advance(now);
         let waiting = self.confirmed_reads.len();
         let committed = self.log.committed();
-        let has_lease = self.has_lease();
-        let alone = self.members.current().is_sole_voter(self.identity.node);
-        let certain = has_lease || alone || self.is_planted(Mutation::ReadWithoutQuorum);
+        let certain = self.has_lease(self.now) || self.is_planted(Mutation::ReadWithoutQuorum);
         let State::Leader(leader) = &mut self.state else {
             return Err(ReadError::NotLeader { leader: self.leader });
         };
@@ -51,11 +49,14 @@ impl Group {
         Ok(())
     }
 
-    /// Whether the lease is valid.
-    fn has_lease(&self) -> bool {
+    /// Whether this replica leads, and no other can have been elected by `now`.
+    pub fn has_lease(&self, now: Instant) -> bool {
         let State::Leader(leader) = &self.state else { return false };
+        if self.members.current().is_sole_voter(self.identity.node) {
+            return true;
+        }
         let Some((_, began)) = leader.confirmed else { return false };
-        let running = self.now.since(began) < self.config.lease() || self.is_planted(Mutation::EternalLease);
+        let running = now.since(began) < self.config.lease() || self.is_planted(Mutation::EternalLease);
         self.config.lease_reads && running && !leader.lease_forfeited
     }
 

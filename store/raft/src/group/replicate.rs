@@ -24,6 +24,8 @@ struct Sender<'a> {
     config: &'a Config,
     log: &'a Log,
     learners: &'a [NodeId],
+    /// The entry of the current membership.
+    members_since: Index,
     outgoing: &'a mut Vec<Outgoing>,
     events: &'a mut Vec<Effect>,
     fetches: &'a mut Vec<(FetchId, FetchFor)>,
@@ -70,6 +72,7 @@ impl Group {
             config: &self.config,
             log: &self.log,
             learners: &self.members.current().learners,
+            members_since: self.members.since(),
             outgoing: &mut self.outgoing,
             events: &mut self.events,
             fetches: &mut self.fetches,
@@ -193,8 +196,10 @@ impl Sender<'_> {
             self.append(to, peer, entries);
             sent_nothing = false;
         }
-        let has_new_commit = peer.commit_sent < self.log.committed().min(peer.next.previous());
-        if sent_nothing && (has_new_commit || peer.in_doubt) {
+        // A follower answers nobody, so the next append or heartbeat is early enough to tell it of other commits.
+        let known_committed = self.log.committed().min(peer.next.previous());
+        let has_new_members = peer.commit_sent < self.members_since && self.members_since <= known_committed;
+        if sent_nothing && (has_new_members || peer.in_doubt) {
             peer.in_doubt = false;
             peer.commit_sent = self.log.committed();
             self.send_append(to, prev, Vec::new());

@@ -175,3 +175,17 @@ fn a_leader_that_hears_no_quorum_gives_up() {
     assert_eq!(rig.group.leader(), None);
     assert!(!rig.poll().iter().any(|effect| matches!(effect, Effect::Persist { log: LogWrite::Append(_), .. })));
 }
+
+#[test]
+fn a_follower_of_a_dead_node_does_not_campaign_during_the_lease() {
+    let mut rig = Rig::follower(&[1]);
+    let (commit, round) = (crate::Index(1), Round(1));
+    rig.receive(N2, 1, Body::Append { prev: LogId::new(1, 1), entries: alloc::vec![], commit, round });
+    rig.receive(N2, 1, Body::Heartbeat { commit, round, quiesce: true });
+    let promised_until = rig.now + rig.group.config.election_timeout;
+    rig.group.handle_node_down(rig.now, N2);
+    while rig.group.role() == Role::Follower {
+        rig.time_out();
+    }
+    assert!(rig.now >= promised_until);
+}
