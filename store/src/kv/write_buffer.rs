@@ -1,8 +1,13 @@
 //! One layer of a range's changes in memory: an ordered map in which a put and its delete annihilate if nothing lies
 //! below.
 
+use smallvec::SmallVec;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::ops::Bound;
+
+/// The keys of sessions and messages are inside the map's nodes, so a search follows no pointers.
+type Key = SmallVec<[u8; 24]>;
 
 /// The state of a key in a layer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,13 +22,13 @@ enum Slot {
     Gone,
 }
 
-/// Bytes a key costs beside itself and its value: the map's node, the slot, two allocations.
+/// Bytes a key costs beside itself and its value: its place in the map's node, and the allocation.
 const SLOT_BYTES: usize = 80;
 
 /// A layer.
 #[derive(Clone, Debug, Default)]
 pub(super) struct WriteBuffer {
-    slots: BTreeMap<Box<[u8]>, Slot>,
+    slots: BTreeMap<Key, Slot>,
     bytes: usize,
 }
 
@@ -41,44 +46,34 @@ fn cost(key: &[u8], slot: &Slot) -> usize {
 impl WriteBuffer {
     /// Sets a key.
     pub(super) fn put(&mut self, key: &[u8], value: &[u8], below: Below) {
-        let value: Box<[u8]> = value.into();
-        match self.slots.get_mut(key) {
-            Some(slot) => {
-                self.bytes -= cost(key, slot);
+        let slot = self.slots.entry(Key::from_slice(key));
+        let covers = match &slot {
+            Entry::Occupied(old) => {
+                self.bytes -= cost(key, old.get());
                 // The new value still shadows whatever the old slot did.
-                let covers = !matches!(slot, Slot::Put { covers: false, .. });
-                *slot = Slot::Put { value, covers };
-                self.bytes += cost(key, slot);
+                !matches!(old.get(), Slot::Put { covers: false, .. })
             }
-            None => self.set(key, Slot::Put { value, covers: below }),
-        }
+            Entry::Vacant(_) => below,
+        };
+        self.bytes += cost(key, slot.insert_entry(Slot::Put { value: value.into(), covers }).get());
     }
 
     /// Deletes a key. True if it annihilated a put.
     pub(super) fn delete(&mut self, key: &[u8], below: Below) -> bool {
-        match self.slots.get_mut(key) {
-            Some(Slot::Put { covers: false, .. }) => {
-                let slot = self.slots.remove(key).expect("just found");
-                self.bytes -= cost(key, &slot);
-                true
+        let slot = match self.slots.entry(Key::from_slice(key)) {
+            Entry::Occupied(old) => {
+                self.bytes -= cost(key, old.get());
+                if matches!(old.get(), Slot::Put { covers: false, .. }) {
+                    old.remove();
+                    return true;
+                }
+                Entry::Occupied(old)
             }
-            Some(slot) => {
-                self.bytes -= cost(key, slot);
-                *slot = Slot::Gone;
-                self.bytes += cost(key, slot);
-                false
-            }
-            None if below => {
-                self.set(key, Slot::Gone);
-                false
-            }
-            None => false,
-        }
-    }
-
-    fn set(&mut self, key: &[u8], slot: Slot) {
-        self.bytes += cost(key, &slot);
-        self.slots.insert(key.into(), slot);
+            Entry::Vacant(_) if !below => return false,
+            vacant => vacant,
+        };
+        self.bytes += cost(key, slot.insert_entry(Slot::Gone).get());
+        false
     }
 
     /// `None`: this layer does not know the key. `Some(None)`: it is gone.

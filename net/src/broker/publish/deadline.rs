@@ -13,6 +13,7 @@
 //! the rate `node.drain_per_s`. If a publish succeeds before its turn, the connection stays. A refused publish also
 //! waits for its deadline, or its client would be back with the same message at once.
 
+use super::by_request::ByRequest;
 use super::event::Awaited;
 use super::pending::{Ack, Pending, Waiter};
 use super::routing::Scope;
@@ -49,7 +50,7 @@ impl Deadlines {
         earlier(self.queue.front().map(|(at, _)| *at), (!self.overdue.is_empty()).then_some(self.close_at))
     }
 
-    pub(super) fn push(&mut self, at: Instant, id: ReqId, pending: &HashMap<ReqId, Pending>) {
+    pub(super) fn push(&mut self, at: Instant, id: ReqId, pending: &ByRequest<Pending>) {
         if self.queue.len() >= 2 * pending.len() + STALE_DEADLINES_MAX {
             self.queue.retain(|(_, id)| pending.contains_key(id));
         }
@@ -57,7 +58,7 @@ impl Deadlines {
     }
 
     #[cfg(any(test, feature = "simulation"))]
-    pub(super) fn validate(&self, pending: &HashMap<ReqId, Pending>) {
+    pub(super) fn validate(&self, pending: &ByRequest<Pending>) {
         assert!(self.queue.iter().is_sorted_by_key(|(at, _)| at));
         let timed = self.queue.iter().map(|(_, id)| id).chain(&self.overdue).filter(|id| pending.contains_key(*id));
         assert_eq!(timed.count(), pending.len(), "every pending publish has one deadline");

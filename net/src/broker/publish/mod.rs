@@ -18,6 +18,7 @@
 //!   missing, that holds for each topic.
 
 mod barrier;
+mod by_request;
 mod choice;
 mod deadline;
 mod delivered;
@@ -53,11 +54,11 @@ pub(super) use redelivery::HandedBack;
 
 use super::BrokerSettings;
 use bifro_core::delivered::Delivered;
-use bifro_core::ids::{NodeIdx, ReqId, ShardId};
+use bifro_core::ids::{NodeIdx, ShardId};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::rng::Prng;
 use bifro_core::time::{Instant, earlier};
-use hashbrown::HashMap;
+use by_request::ByRequest;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -75,7 +76,7 @@ pub(super) struct Router {
     metrics: Arc<ShardMetrics>,
     rng: Prng,
     /// Publishes whose publisher waits for an answer.
-    pending: HashMap<ReqId, pending::Pending>,
+    pending: ByRequest<pending::Pending>,
     deadlines: deadline::Deadlines,
     lines: line::Lines,
     trails: barrier::Trails,
@@ -87,7 +88,7 @@ pub(super) struct Router {
     /// QoS 2 publishes that connections of this shard have received.
     delivered: Delivered,
     /// Open requests to the services.
-    requests: HashMap<ReqId, event::Awaited>,
+    requests: ByRequest<event::Awaited>,
     /// Open requests to each other live node.
     nodes: BTreeMap<NodeIdx, nodes::Node>,
     /// Answers for each shard, gathered during the turn.
@@ -102,7 +103,7 @@ impl Router {
             settings,
             metrics,
             rng,
-            pending: HashMap::new(),
+            pending: ByRequest::default(),
             deadlines: deadline::Deadlines::default(),
             lines: line::Lines::default(),
             trails: barrier::Trails::default(),
@@ -112,7 +113,7 @@ impl Router {
             redeliveries: redelivery::Redeliveries::default(),
             departures: departure::Departures::default(),
             delivered: Delivered::default(),
-            requests: HashMap::new(),
+            requests: ByRequest::default(),
             nodes: BTreeMap::new(),
         }
     }

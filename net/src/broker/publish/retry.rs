@@ -11,6 +11,7 @@
 //! Later ones that were routed already cannot overtake it either. They fail with it, or the same leaders have taken
 //! them: a new leader stores nothing that was sent before the sender knew of its leadership.
 
+use super::by_request::ByRequest;
 use super::event::Awaited;
 use super::pending::{Ack, Pending, Waiter};
 use super::routing::{LocalConns, Publish, Scope};
@@ -125,7 +126,7 @@ impl Retries {
     }
 
     /// Takes the first publish of a queue, unless its place is only reserved. Drops those that have expired.
-    fn pop(&mut self, key: &OrderingKey, pending: &HashMap<ReqId, Pending>) -> Option<(ReqId, Retry)> {
+    fn pop(&mut self, key: &OrderingKey, pending: &ByRequest<Pending>) -> Option<(ReqId, Retry)> {
         let queue = self.queues.get_mut(key)?;
         loop {
             let next =

@@ -11,7 +11,7 @@ use super::*;
 use crate::broker::frames::ForwardError;
 use crate::links::LinkVersion;
 use bifro_core::client::Version;
-use bifro_core::ids::{NodeId, PublisherKey, RangeIdx, Slot, TenantIdx};
+use bifro_core::ids::{NodeId, PublisherKey, RangeIdx, ReqId, Slot, TenantIdx};
 use bifro_core::message::{MessageView, QoS};
 use bifro_core::nodes::Nodes;
 use bifro_core::ports::{ClusterView, Matches, Origin, PortError, StoredWill, Via};
