@@ -116,6 +116,21 @@ impl Message {
         &self.body[..self.topic_len as usize]
     }
 
+    /// The QoS that the publisher used.
+    pub const fn qos(&self) -> QoS {
+        self.qos
+    }
+
+    /// The retain flag as published.
+    pub const fn retain(&self) -> bool {
+        self.flags & RETAIN != 0
+    }
+
+    /// Who published it.
+    pub const fn publisher(&self) -> PublisherKey {
+        self.publisher
+    }
+
     /// When the message expires, if it does.
     pub const fn expiry_at(&self) -> Option<Instant> {
         self.expiry_at
@@ -148,7 +163,7 @@ impl Message {
             payload,
             sender,
             qos: self.qos,
-            retain: self.flags & RETAIN != 0,
+            retain: self.retain(),
             expiry_at: self.expiry_at,
             publisher: self.publisher,
         }

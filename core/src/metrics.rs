@@ -157,6 +157,7 @@ metric_cells! {
         subscription_bytes: Gauge, "Memory of the subscriptions of transient sessions, without their routes.";
         inboxes: Gauge, "Persistent sessions held.";
         inbox_messages: Gauge, "Messages queued in persistent sessions.";
+        inbox_writes_spared: Counter, "QoS 1 messages for persistent sessions that were not written, because their client acknowledged them first.";
         inbox_bytes: Gauge, "Bytes of messages queued in persistent sessions.";
         inbox_resident_bytes: Gauge, "Bytes of queued messages that are in memory. Messages for offline sessions are only on disk.";
         store_held_bytes: Gauge, "Bytes of changes in memory that are not in the key-value base yet.";

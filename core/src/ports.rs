@@ -485,6 +485,9 @@ pub trait Services: SessionDict + Dist + Inbox + Retain {
     /// if there is something to drain.
     fn begin_turn(&mut self, now: Instant) -> bool;
 
+    /// The shard has had no input until `now`. It has no effects.
+    fn note_idle(&mut self, now: Instant);
+
     /// Takes a message from the services of another shard.
     fn receive(&mut self, now: Instant, from: ShardId, message: Self::Message);
 

@@ -101,6 +101,12 @@ pub const FANOUT_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// Leaders stay where they are for this long after such a report.
 pub const FANOUT_REPORT_LASTS: Duration = Duration::from_secs(2);
 
+/// The default of `store.ack_wait_ms`. A client in the same data centre is faster, and a sync takes about as long.
+pub const ACK_WAIT: Duration = Duration::from_millis(2);
+
+/// The deletion of a consumed message waits this long at most for another write of its range.
+pub const DELETIONS_POSTPONED_MAX: Duration = Duration::from_millis(100);
+
 /// An append that found no space, or a checkpoint that failed, is retried after this time.
 pub const STORAGE_RETRY: Duration = Duration::from_millis(200);
 

@@ -17,6 +17,7 @@ const NODE_BOUNDS: &[(&str, i64, i64)] = &[
     ("store.replicas", 3, 5),
     ("store.move_mib_per_s", 1, 1 << 20),
     ("store.checkpoint_mib", 16, 1 << 20),
+    ("store.ack_wait_ms", 0, 50),
     ("cluster.probe_interval_ms", 50, 60_000),
     ("cluster.eviction_grace_s", 1, 86_400),
     ("admin.tenant_metrics_max", 0, 10_000),

@@ -56,6 +56,7 @@ pub(super) struct Storage {
     /// The node's id, if it is in a cluster.
     member: Option<NodeId>,
     roles: Roles,
+    ack_wait: Duration,
     leases: Arc<LeaseCells>,
     pub(super) gate: Arc<Gate>,
     recovery: Recovery,
@@ -126,6 +127,7 @@ impl Storage {
             shards,
             member,
             roles,
+            ack_wait: Duration::from_millis(loaded.config.store.ack_wait_ms.into()),
             leases: LeaseCells::new(shards),
             gate: Arc::new(Gate::new(shards.into())),
             recovery: Recovery::new(shards),
@@ -177,7 +179,7 @@ impl Storage {
             None => RangeServices::durable(placement, node, wake, exit_process(), now, &*tenant)
                 .map(|services| if self.was_member { services.with_tombstones(node.genesis().node) } else { services }),
         };
-        self.recovery.finish(services).map(|services| services.with_roles(self.roles))
+        self.recovery.finish(services).map(|services| services.with_roles(self.roles).with_ack_wait(self.ack_wait))
     }
 
     /// Waits until every shard has recovered.

@@ -112,6 +112,10 @@ impl<S: Services> Port<S> {
         self.asked |= self.services.begin_turn(now);
     }
 
+    pub(super) fn note_idle(&mut self, now: Instant) {
+        self.services.note_idle(now);
+    }
+
     /// Calls [`Services::poll`] and records whether there is output to drain.
     pub(super) fn poll(&mut self, now: Instant) -> bool {
         let worked = self.services.poll(now);

@@ -110,7 +110,7 @@ pub struct BrokerParts<S: Services> {
 /// Everything of a shard except its I/O.
 ///
 /// A turn is these calls, in this order. Time never goes back.
-/// 1. [`Self::begin_turn`], [`Self::set_clock`] if it is due, [`Self::poll_services`].
+/// 1. [`Self::begin_turn`], [`Self::note_idle`] and [`Self::set_clock`] if they are due, [`Self::poll_services`].
 /// 2. What has come in: [`Self::open`], [`Self::receive`], the `handle_*` methods, [`Uplinks::turn`], and last
 ///    [`Self::end_read_empty`].
 /// 3. If latency matters: [`Self::flush_ahead`], [`Self::next_ring_op`].
@@ -206,6 +206,11 @@ impl<S: Services> Broker<S> {
         self.router.begin_turn();
         self.services.begin_turn(now);
         self.run_effects();
+    }
+
+    /// The shard has had no input from its last turn until this one.
+    pub fn note_idle(&mut self) {
+        self.services.note_idle(self.now);
     }
 
     const fn set_now(&mut self, now: Instant) {

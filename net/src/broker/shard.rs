@@ -88,6 +88,8 @@ pub struct Shard<S: Services> {
     beat: Box<dyn Fn()>,
     /// When the clock was last read, or the last sleep was to end.
     expected_at: Instant,
+    /// The last turn had nothing to do.
+    was_idle: bool,
     /// Number of the turn.
     turn: u32,
     ring_events: Vec<RingEvent>,
@@ -141,6 +143,7 @@ impl<S: Services> Shard<S> {
             clock: parts.clock,
             beat: parts.beat,
             expected_at: now,
+            was_idle: false,
             turn: 0,
             ring_events: Vec::new(),
             events: VecDeque::new(),
@@ -164,7 +167,10 @@ impl<S: Services> Shard<S> {
             match self.turn()? {
                 // Other tasks of the executor get their turn here, once a millisecond.
                 Turn::Worked => self.ring.park(Some(Duration::ZERO)).await?,
-                Turn::Idle => self.park().await?,
+                Turn::Idle => {
+                    self.was_idle = true;
+                    self.park().await?;
+                }
                 Turn::Drained => {
                     self.ring.turn(&mut self.ring_events)?;
                     return Ok(());
@@ -180,6 +186,9 @@ impl<S: Services> Shard<S> {
         // Read the clock after receiving, so that no input is handled at a time earlier than it was sent.
         let now = self.read_clock();
         self.broker.begin_turn(now);
+        if std::mem::take(&mut self.was_idle) {
+            self.broker.note_idle();
+        }
         if self.broker.is_clock_due() {
             self.broker.set_clock(self.clock.calendar());
         }

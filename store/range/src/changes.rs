@@ -14,7 +14,11 @@ const DELETE: u8 = 3;
 
 /// A buffer of encoded changes.
 #[derive(Debug, Default)]
-pub struct Changes(Vec<u8>);
+pub struct Changes {
+    bytes: Vec<u8>,
+    /// How many of the bytes need no entry of their own.
+    postponed: usize,
+}
 
 /// One change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,17 +42,42 @@ pub enum Change<'a> {
 impl Changes {
     /// An empty buffer.
     pub const fn new() -> Self {
-        Self(Vec::new())
+        Self { bytes: Vec::new(), postponed: 0 }
     }
 
     /// Whether there are no changes.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.bytes.is_empty()
+    }
+
+    /// Whether there are changes that must be written now. The postponed ones are written with them.
+    pub fn is_due(&self) -> bool {
+        self.bytes.len() > self.postponed
+    }
+
+    /// Whether some changes wait for a later one.
+    pub const fn is_postponed(&self) -> bool {
+        self.postponed > 0
+    }
+
+    /// Lets all changes so far wait for the next one, or for [`Self::hasten`]. No effect waits for them meanwhile.
+    pub const fn postpone(&mut self) {
+        self.postponed = self.bytes.len();
+    }
+
+    /// Makes the postponed changes due.
+    pub const fn hasten(&mut self) {
+        self.postponed = 0;
     }
 
     /// The encoded size in bytes.
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.bytes.len()
+    }
+
+    /// Makes room for about `bytes` more, so that a large record does not grow the buffer step by step.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.bytes.reserve(bytes);
     }
 
     /// Sets a key to what `value` appends. `fresh` claims that the key is absent.
@@ -57,11 +86,11 @@ impl Changes {
     /// If key or value is too long for its length field. The machines limit both.
     pub fn put(&mut self, key: &[u8], fresh: bool, value: impl FnOnce(&mut Vec<u8>)) {
         self.begin(if fresh { PUT_FRESH } else { PUT }, key);
-        let length_at = self.0.len();
-        self.0.extend_from_slice(&[0; 4]);
-        value(&mut self.0);
-        let len = u32::try_from(self.0.len() - length_at - 4).expect("a record is far smaller than 4 GiB");
-        self.0[length_at..length_at + 4].copy_from_slice(&len.to_le_bytes());
+        let length_at = self.bytes.len();
+        self.bytes.extend_from_slice(&[0; 4]);
+        value(&mut self.bytes);
+        let len = u32::try_from(self.bytes.len() - length_at - 4).expect("a record is far smaller than 4 GiB");
+        self.bytes[length_at..length_at + 4].copy_from_slice(&len.to_le_bytes());
     }
 
     /// Removes a key.
@@ -74,14 +103,14 @@ impl Changes {
 
     fn begin(&mut self, kind: u8, key: &[u8]) {
         let len = u16::try_from(key.len()).expect("keys are shorter than 64 KiB");
-        self.0.push(kind);
-        self.0.extend_from_slice(&len.to_le_bytes());
-        self.0.extend_from_slice(key);
+        self.bytes.push(kind);
+        self.bytes.extend_from_slice(&len.to_le_bytes());
+        self.bytes.extend_from_slice(key);
     }
 
     /// Takes the encoded changes and leaves the buffer empty.
     pub fn take(&mut self) -> Vec<u8> {
-        core::mem::take(&mut self.0)
+        core::mem::take(self).bytes
     }
 
     /// The changes in `bytes`, in order. The iterator ends after the first error.

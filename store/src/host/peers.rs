@@ -2,6 +2,7 @@
 
 use super::change::{Change, Malformed};
 use super::frame::{self, Part};
+use super::range::HostedRange;
 use super::shard::Host;
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::time::Instant;
@@ -92,6 +93,12 @@ impl Host {
     /// See [`Group::prefer_as_first_leader`].
     pub fn prefer_as_first_leader(&mut self, now: Instant, range: RangeId) {
         self.with_group(range, |group| group.prefer_as_first_leader(now));
+    }
+
+    /// Whether this node leads a range, and no other node can have been elected by `now`.
+    pub fn has_lease(&self, now: Instant, range: RangeId) -> bool {
+        self.multi.group(range).is_some_and(|group| group.has_lease(now))
+            && self.ranges.get(&range).is_some_and(HostedRange::is_known_to_lead)
     }
 
     /// The known leader of a range.

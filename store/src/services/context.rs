@@ -12,7 +12,9 @@ use bifro_core::ports::{Completion, Out, RemoteSend, Via};
 use bifro_core::ranges::Placement;
 use bifro_core::settings::Resource;
 use bifro_core::tenant::TenantCtx;
+use bifro_core::timing::ACK_WAIT;
 use bifro_range::dist::Spread;
+use bifro_range::inbox::AckWait;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -24,6 +26,7 @@ pub(crate) struct Context {
     pub(crate) out: Outbox,
     /// The storage; none if nothing is stored.
     pub(crate) host: Option<Host>,
+    pub(crate) ack_wait: AckWait,
     pub(crate) metrics: Arc<ShardMetrics>,
     pub(crate) mutation: Option<Mutation>,
 }
@@ -37,6 +40,7 @@ impl Context {
             links: Links::new(layout.shards),
             out,
             host: None,
+            ack_wait: AckWait { limit: ACK_WAIT, ..AckWait::default() },
             metrics,
             mutation: None,
         }

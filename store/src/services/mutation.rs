@@ -25,12 +25,22 @@ pub enum Mutation {
     StoreWithoutNote,
     /// A QoS 2 step is confirmed to a connection that has lost its session.
     ConfirmStepsOfOthers,
+    /// A leader without a lease pushes and answers without a write.
+    GoAheadWithoutLease,
+    /// A QoS 2 message is pushed before it is durable.
+    SendQos2Ahead,
+    /// A message that goes ahead of the disk overtakes those that wait for it.
+    OvertakeHeldPushes,
+    /// A message is answered although it is neither written nor acknowledged.
+    AnswerUnwritten,
+    /// An unwritten message is answered before the deletion of earlier ones is durable.
+    AnswerBeforeDeletions,
 }
 
 #[cfg(feature = "mutations")]
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 15] = [
         Self::RouteWithoutLease,
         Self::VouchWithoutQuorum,
         Self::GrantWithoutVoters,
@@ -41,6 +51,11 @@ impl Mutation {
         Self::ConfirmLostInsertions,
         Self::StoreWithoutNote,
         Self::ConfirmStepsOfOthers,
+        Self::GoAheadWithoutLease,
+        Self::SendQos2Ahead,
+        Self::OvertakeHeldPushes,
+        Self::AnswerUnwritten,
+        Self::AnswerBeforeDeletions,
     ];
 }
 

@@ -65,17 +65,19 @@ const SERVICES_SEEDS: u64 = 120;
 /// messages between shards or nodes shifts these seeds, and `--nocapture` shows the new ones.
 fn known_seed(name: &str) -> u64 {
     match name {
-        "SkipNoting" | "ForwardWithoutOrigin" | "StoreWithoutNote" | "AdmitWhileDraining" => 1,
-        "RetryNewestFirst" | "StopWithConnections" => 2,
-        "MatchNewestFirst" | "AcknowledgeInsteadOfRetry" | "ConfirmOnLeader" => 3,
-        "RouteBeforeRetaining" | "ConfirmWithoutQuorum" => 5,
-        "GrantWithoutVoters" | "IgnoreKicks" | "SkipInquiry" => 6,
+        "SkipNoting" | "AdmitWhileDraining" | "AnswerAtOnce" | "RouteBeforeRetaining" => 1,
+        "RetryNewestFirst" | "IgnoreKicks" | "StoreWithoutNote" | "AnswerBeforeDeletions" => 2,
+        "AcknowledgeInsteadOfRetry" | "ConfirmOnLeader" | "ConfirmWithoutQuorum" | "ForwardWithoutOrigin" => 3,
+        "MatchNewestFirst" => 4,
+        "StopWithConnections" => 6,
+        "AcknowledgeAtDeadline" | "SkipInquiry" | "SendQos2Ahead" => 8,
         "RouteUnsynced" => 9,
-        "OvertakeRetries" | "AcknowledgeLostForwards" => 12,
-        "DeliverRepetitions" | "ConfirmStepsOfOthers" => 18,
-        "AcknowledgeAtDeadline" => 21,
+        "OvertakeRetries" => 12,
+        "DeliverRepetitions" => 18,
+        "AcknowledgeLostForwards" | "ConfirmLostInsertions" => 19,
+        "GrantWithoutVoters" => 24,
         "GiveWithoutNote" => 49,
-        "ConfirmLostInsertions" => 50,
+        "ConfirmStepsOfOthers" => 52,
         _ => 0,
     }
 }
@@ -91,6 +93,11 @@ fn script(name: &str) -> Option<services::Script> {
         "SubscribeAlone" => Some(services::Script::BeyondAHiccup),
         "PassLookups" | "PassSubscribe" | "RouteBeforeRetaining" => Some(services::Script::InOrder),
         "OweOneRange" | "AcknowledgeForDeadNodes" => Some(services::Script::OneOfThree),
+        "GoAheadWithoutLease"
+        | "AnswerUnwritten"
+        | "AnswerBeforeDeletions"
+        | "SendQos2Ahead"
+        | "OvertakeHeldPushes" => Some(services::Script::AheadOfTheDisk),
         "SkipUnledRanges" => Some(services::Script::TwoOfFive),
         _ => None,
     }
@@ -118,14 +125,14 @@ fn every_mistake_planted_in_the_services_is_found() {
 const fn finder(mutation: QueueMutation) -> (&'static str, u64) {
     match mutation {
         QueueMutation::SkipFence => ("a fenced reader commits", 0),
-        QueueMutation::CommitAtOnce => ("a commit is undone", 4),
+        QueueMutation::CommitAtOnce => ("a commit is undone", 7),
         QueueMutation::CommitToTail | QueueMutation::DropDeadLetters => ("was acknowledged, and is lost", 1),
-        QueueMutation::LeaveChunkOpen => ("entry of a queue", 3),
-        QueueMutation::AcknowledgeWhenFull => ("drops instead of refusing", 1),
-        QueueMutation::IgnoreBound => ("a full partition has taken more", 1),
-        QueueMutation::NumberByClock => ("names two entries", 0),
-        QueueMutation::QueueWithoutNote => ("is queued a second time", 7),
-        QueueMutation::RepeatDeadLetters => ("is a dead letter a second time", 3),
+        QueueMutation::LeaveChunkOpen => ("entry of a queue", 6),
+        QueueMutation::AcknowledgeWhenFull => ("drops instead of refusing", 4),
+        QueueMutation::IgnoreBound => ("a full partition has taken more", 4),
+        QueueMutation::NumberByClock => ("names two entries", 3),
+        QueueMutation::QueueWithoutNote => ("is queued a second time", 4),
+        QueueMutation::RepeatDeadLetters => ("is a dead letter a second time", 12),
     }
 }
 

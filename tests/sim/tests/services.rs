@@ -85,6 +85,11 @@ fn packets_take_effect_in_order_while_nothing_fails() {
 }
 
 #[test]
+fn messages_that_go_ahead_of_the_disk_outlive_a_kill() {
+    assert!(run(0..8, &Options { script: Some(Script::AheadOfTheDisk), ..Options::new(3, 1) }).spared > 0);
+}
+
+#[test]
 fn no_side_of_a_cut_acknowledges_past_a_subscription_of_the_other() {
     for (script, seeds) in [(Script::BeyondACut, 0..18), (Script::BeyondAHiccup, 0..3)] {
         assert!(run(seeds, &Options { script: Some(script), ..Options::new(3, 1) }).acknowledged > 0);

@@ -241,6 +241,9 @@ impl Accounts {
         if stored == Stored::Nowhere {
             return;
         }
+        if stored == Stored::Inline {
+            changes.reserve(resident.message.message.footprint_bytes());
+        }
         let key = key(Kind::Queued, Some(slot), &seq.0.to_be_bytes());
         changes.put(&key, true, |out| write_queued(&mut Writer::dated(out, self.calendar), resident, stored));
         if let Stored::Shared(number) = stored {

@@ -220,6 +220,7 @@ impl InboxTable {
         let Some(inbox) = self.inboxes.occupant_mut(slot) else { return SessionOutcome::Missing };
         // Earlier messages are missing: a client has taken them, or their command was lost.
         let Some(present) = inbox.queue.len().checked_sub(place) else { return SessionOutcome::Connected };
+        inbox.write_unwritten(&mut self.accounts, effects);
         let mut new = messages.into_iter().skip(present);
         let count = new.len();
         let is_complete = new.all(|message| inbox.adopt(now, message, &mut self.accounts).is_some());

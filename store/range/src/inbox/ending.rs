@@ -27,6 +27,7 @@ impl InboxTable {
         let range = self.range();
         let Some(inbox) = self.inboxes.occupant_mut(slot) else { return };
         self.index.remove(inbox);
+        inbox.give_up_waiting(&mut self.accounts, effects);
         if let Presence::Detached { will: Some((_, will)), .. } = &inbox.presence {
             // The will is published when the session ends, if not before [MQTT5-3.1.2-8] [MQTT5-3.1.3-9].
             effects.push(InboxEffect::WillDue { client: inbox.client.clone(), will: will.clone(), stored: None });

@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 use bifro_core::event::{DropReason, Event, EventKind};
 use bifro_core::ids::Slot;
 use bifro_core::limits::INBOX_PUSH_WINDOW;
-use bifro_core::message::{Message, MessageView, QoS};
+use bifro_core::message::{Message, QoS};
 use bifro_core::origins::Seen;
 use bifro_core::overflow::{Overflow, QueueLimit};
 use bifro_core::pace::Window;
@@ -30,12 +30,21 @@ use smallvec::SmallVec;
 
 /// One message for one inbox, all its matching subscriptions taken together.
 #[derive(Debug)]
-struct Delivery {
-    qos: QoS,
+pub(super) struct Delivery {
+    pub(super) qos: QoS,
     retain: bool,
     subscription_ids: SmallVec<[NonZeroU32; 1]>,
     check: bool,
     shared: SharedSources,
+}
+
+impl Delivery {
+    /// The message as the inbox queues it.
+    #[inline]
+    pub(super) fn of(self, message: &Arc<Message>) -> (InboxMessage, SharedSources) {
+        let Self { qos, retain, subscription_ids, check: check_delivery, shared } = self;
+        (InboxMessage { seq: None, message: message.clone(), qos, retain, subscription_ids, check_delivery }, shared)
+    }
 }
 
 impl InboxTable {
@@ -64,12 +73,11 @@ impl InboxTable {
             Seen::Before => return effects.push(InboxEffect::Inserted { to, result: Ok(()) }),
             Seen::Late => return effects.push(InboxEffect::Inserted { to, result: Err(PortError::NotOwner) }),
         }
-        let view = message.view();
         let mut sorted: SmallVec<[(Slot, u32); 8]> = SmallVec::from_slice(places);
         let mut takers = Takers::new();
         if !self.partitions.all.is_empty() {
             sorted.retain(|(_, subscription)| Share::of_subscription(*subscription).is_none());
-            match self.takers(now, places, &view) {
+            match self.takers(now, places, &message.view()) {
                 Ok(all) => takers = all,
                 Err(event) => return refuse(to, event.in_tenant(&tenant.name), effects),
             }
@@ -79,11 +87,11 @@ impl InboxTable {
         for same_inbox in sorted.chunk_by(|(one, _), (other, _)| one == other) {
             let slot = same_inbox[0].0;
             let Some(inbox) = self.inboxes.occupant(slot).filter(|inbox| !inbox.has_ended()) else { continue };
-            deliveries.extend(inbox.merge(same_inbox, &view).map(|delivery| (slot, delivery)));
+            deliveries.extend(inbox.merge(same_inbox, message).map(|delivery| (slot, delivery)));
         }
         if self.reserve_all(&deliveries, queued_bytes(message)).is_err() {
             let detail = "a message could not be queued: the tenant's persistent space is used up";
-            let event = Event::of(EventKind::OutOfTenantResource, None, detail).on(view.topic);
+            let event = Event::of(EventKind::OutOfTenantResource, None, detail).on(message.topic());
             return refuse(to, event.in_tenant(&tenant.name).because_of(QueueLimit::TenantSpace.setting()), effects);
         }
         let kept = deliveries.iter().filter(|(_, delivery)| delivery.qos != QoS::AtMostOnce).count();
@@ -104,7 +112,7 @@ impl InboxTable {
             self.keep_pace(now, to, window, (&mut behind[..], receivers), effects);
         }
         if !takers.is_empty() {
-            self.append_to(now, &takers, &view, effects);
+            self.append_to(now, &takers, &message.view(), effects);
         }
         let is_queued = !takers.is_empty() && !Mutation::QueueWithoutNote.is_planted();
         if let Some(origin) = origin.filter(|_| kept > 0 || is_queued) {
@@ -160,13 +168,14 @@ fn refuse(to: ReplyTo, why: Event, effects: &mut Vec<InboxEffect>) {
 
 impl Inbox {
     /// Merges the subscriptions at `places` into one delivery. `None` if none of them wants the message.
-    fn merge(&self, places: &[(Slot, u32)], message: &MessageView<'_>) -> Option<Delivery> {
+    #[inline]
+    pub(super) fn merge(&self, places: &[(Slot, u32)], message: &Message) -> Option<Delivery> {
         let mut merged: Option<Delivery> = None;
         for &(_, place) in places {
             let Some(subscription) = self.subscriptions.at(place) else { continue };
             let options = &subscription.options;
             // No Local: a client does not receive its own messages [MQTT5-3.8.3-3].
-            if options.no_local && message.publisher == self.publisher {
+            if options.no_local && message.publisher() == self.publisher {
                 continue;
             }
             let delivery = merged.get_or_insert_with(|| Delivery {
@@ -178,9 +187,9 @@ impl Inbox {
             });
             // The maximum QoS of all that match [MQTT-3.3.5-1] [MQTT5-3.3.4-2], no more than was granted
             // [MQTT5-4.8.2-3].
-            delivery.qos = delivery.qos.max(options.qos.min(message.qos));
+            delivery.qos = delivery.qos.max(options.qos.min(message.qos()));
             // [MQTT5-3.3.1-12] [MQTT5-3.3.1-13] [MQTT-3.3.1-9]
-            delivery.retain |= options.retain_as_published && message.retain;
+            delivery.retain |= options.retain_as_published && message.retain();
             // Each matching subscription adds its identifier, equal ones repeated [MQTT5-3.3.4-3] [MQTT5-3.3.4-4].
             delivery.subscription_ids.extend(options.subscription_id);
             delivery.check &= options.check_deliveries;
@@ -210,9 +219,8 @@ impl Inbox {
             accounts.totals.dropped_expired += 1;
             return;
         }
-        let Delivery { qos, retain, subscription_ids, check, shared } = delivery;
-        let inbox_message =
-            InboxMessage { seq: None, message: message.clone(), qos, retain, subscription_ids, check_delivery: check };
+        let qos = delivery.qos;
+        let (inbox_message, shared) = delivery.of(message);
         if qos == QoS::AtMostOnce {
             match self.presence {
                 Presence::Attached(conn, announcement, _) if self.passes_qos0() => {
@@ -238,6 +246,9 @@ impl Inbox {
             self.overflow(settings, limit, &inbox_message, accounts, effects);
             return;
         }
+        if qos != QoS::AtMostOnce {
+            self.write_unwritten(accounts, effects);
+        }
         self.store(now, inbox_message, shared, stored, accounts);
         self.queue.begin_silence(now);
         self.push(now, accounts, effects);
@@ -261,7 +272,7 @@ impl Inbox {
     }
 
     /// The limit that adding `bytes` would exceed.
-    fn limit(&self, settings: &TenantSettings, bytes: u64) -> Option<QueueLimit> {
+    pub(super) fn limit(&self, settings: &TenantSettings, bytes: u64) -> Option<QueueLimit> {
         QueueLimit::reached(settings, self.queue.len(), self.queue.bytes(), bytes)
     }
 

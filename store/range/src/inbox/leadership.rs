@@ -32,6 +32,7 @@ impl InboxTable {
                 continue;
             }
             let Some(terms) = terms.take() else { continue };
+            inbox.give_up_waiting(&mut self.accounts, effects);
             inbox.lose_owner(terms, Some(if may_reattach { now + REATTACH_WITHIN } else { now }));
             inbox.update_accounts(&mut self.accounts);
             self.release_pace(slot, effects);
@@ -73,6 +74,7 @@ impl InboxTable {
             && let Presence::Attached(attached, known, terms) = &mut inbox.presence
             && let Some(terms) = terms.take_if(|_| *attached == conn && *known < announcement)
         {
+            inbox.give_up_waiting(&mut self.accounts, effects);
             inbox.lose_owner(terms, Some(now));
         }
         let Some(inbox) = found.filter(|inbox| matches!(inbox.presence, Presence::Expected { .. })) else {

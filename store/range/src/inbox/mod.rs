@@ -11,6 +11,7 @@
 //! ```
 //! Invariants:
 //! - A session has at most one owner. Every attach takes a new epoch; a request with an older one changes nothing.
+//! - A publisher is answered when its message is durable, or when the client has acknowledged it ([`ahead`]).
 //! - A message that was stored for a session stays until its owner commits it, it expires before its delivery began, a
 //!   named overflow rule drops it (counted), or the session ends.
 //! - When a session ends, it releases exactly the quota that it has acquired.
@@ -18,6 +19,8 @@
 
 mod accounts;
 mod admin;
+mod ahead;
+mod commit;
 mod dates;
 mod effect;
 mod ending;
@@ -45,6 +48,7 @@ mod tests;
 mod will;
 
 pub use accounts::{SESSION_KEYS, UNLOADED_KEYS};
+pub use ahead::{AckWait, PushedAhead};
 pub use effect::InboxEffect;
 pub use load::Loader;
 pub use mutation::Mutation;

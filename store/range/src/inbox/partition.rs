@@ -212,7 +212,7 @@ pub(super) type Takers = SmallVec<[Slot; 2]>;
 impl InboxTable {
     /// Whether there are changes for the storage, including those that [`Self::seal`] adds.
     pub fn has_changes(&self) -> bool {
-        self.accounts.changes.as_ref().is_some_and(|changes| !changes.is_empty()) || !self.partitions.changed.is_empty()
+        self.accounts.changes.as_ref().is_some_and(Changes::is_due) || !self.partitions.changed.is_empty()
     }
 
     /// Adds the open chunks and the records of changed partitions to the changes. Call it before they are taken.

@@ -35,7 +35,7 @@ pub(super) enum Stage {
 /// Where the payload of a queued message is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stored {
-    /// In memory only.
+    /// In memory only: it has QoS 0, or is [not written yet](super::ahead).
     Nowhere,
     /// In the record of its queue entry.
     Inline,
@@ -113,6 +113,8 @@ pub(super) struct Content {
     expiry_hint: Option<Instant>,
     /// See [`Backlog::silent_since`].
     silent_since: Option<Instant>,
+    /// Messages that the owner has from an earlier leader, which never wrote them. They occupy packet identifiers.
+    lost: Vec<InboxSeq>,
 }
 
 impl Empty for Content {
@@ -126,6 +128,7 @@ impl Empty for Content {
         bytes: 0,
         expiry_hint: None,
         silent_since: None,
+        lost: Vec::new(),
     };
 
     fn is_empty(&self) -> bool {
@@ -219,10 +222,13 @@ impl Queue {
         self.content.entries.get(&seq)
     }
 
+    pub(super) fn entry_mut(&mut self, seq: InboxSeq) -> Option<&mut Queued> {
+        self.content.get_mut()?.entries.get_mut(&seq)
+    }
+
     /// Records PUBREC. Returns false if it was recorded already, or there is no such QoS 2 message.
     pub(super) fn hold(&mut self, seq: InboxSeq) -> bool {
-        let queued = self.content.get_mut().and_then(|content| content.entries.get_mut(&seq));
-        let queued = queued.filter(|queued| queued.qos == QoS::ExactlyOnce);
+        let queued = self.entry_mut(seq).filter(|queued| queued.qos == QoS::ExactlyOnce);
         queued.is_some_and(|queued| !core::mem::replace(&mut queued.held, true))
     }
 
@@ -254,6 +260,25 @@ impl Queue {
         seq
     }
 
+    /// Whether the next message could be pushed at once.
+    pub(super) fn can_push_next(&self, window: usize) -> bool {
+        !self.has_backlog() && self.outstanding() < window && self.has_own_packet_id(self.end())
+    }
+
+    /// Appends a message that has no record, as pushed. Requires [`Self::can_push_next`]. Returns what to push.
+    pub(super) fn store_pushed(
+        &mut self,
+        now: Instant,
+        mut message: InboxMessage,
+        shared: SharedSources,
+    ) -> (InboxSeq, InboxMessage) {
+        let seq = self.end();
+        message.seq = Some(seq);
+        let queued = Queued::new(Some(now), Resident { message: message.clone(), shared }, Stored::Nowhere);
+        self.append(seq, Queued { stage: Stage::Pushed, ..queued }).cursor = seq.0 + 1;
+        (seq, message)
+    }
+
     /// Appends a message with the given sequence number, which must be the highest.
     pub(super) fn put(
         &mut self,
@@ -263,21 +288,23 @@ impl Queue {
         shared: SharedSources,
         stored: Stored,
     ) {
-        let content = self.content.to_mut();
-        self.next = seq.0 + 1;
         message.seq = Some(seq);
-        let (qos, expiry_at, bytes) = (message.qos, message.message.expiry_at(), queued_bytes(&message.message));
-        content.bytes += bytes;
-        content.expiry_hint = earlier(content.expiry_hint, expiry_at);
+        let is_qos0 = message.qos == QoS::AtMostOnce;
+        let content = self.append(seq, Queued::new(at, Resident { message, shared }, stored));
         content.waiting += 1;
-        if qos == QoS::AtMostOnce {
+        if is_qos0 {
             content.waiting_qos0.insert(seq);
         }
-        let resident = Some(Box::new(Resident { message, shared }));
-        let bytes = u32::try_from(bytes).expect("a message has less than 4 GiB");
-        let queued_s = at.map_or(0, |at| at.as_unix_secs() as u32);
-        let queued = Queued { resident, stored, expiry_at, queued_s, bytes, qos, stage: Stage::Waiting, held: false };
+    }
+
+    #[inline]
+    fn append(&mut self, seq: InboxSeq, queued: Queued) -> &mut Content {
+        self.next = seq.0 + 1;
+        let content = self.content.to_mut();
+        content.bytes += u64::from(queued.bytes);
+        content.expiry_hint = earlier(content.expiry_hint, queued.expiry_at);
         content.entries.insert(seq, queued);
+        content
     }
 
     /// Pushes waiting messages until `window` are outstanding. Moves expired ones to `expired` [MQTT5-3.3.2-5].
@@ -290,13 +317,10 @@ impl Queue {
         messages: &mut Vec<InboxMessage>,
         expired: &mut Vec<(InboxSeq, Queued)>,
     ) {
-        let oldest = self.content.entries.first_key_value().map_or(0, |(seq, _)| seq.0);
-        // The sequence numbers of different leaders are far apart.
-        let is_near = |seq: &InboxSeq| seq.0 - oldest < u64::from(InboxSeq::PACKET_IDS);
         while self.content.waiting > 0 && self.outstanding() < window {
             let mut rest = self.content.entries.range(InboxSeq(self.content.cursor)..);
             let found = rest.find(|(_, queued)| queued.stage == Stage::Waiting).map(|(&seq, _)| seq);
-            let Some(seq) = found.filter(|seq| is_near(seq) || self.has_own_packet_id(*seq)) else { break };
+            let Some(seq) = found.filter(|seq| self.has_own_packet_id(*seq)) else { break };
             let content = self.content.to_mut();
             let Some(queued) = content.entries.get_mut(&seq) else { break };
             if is_expired(queued, now) {
@@ -315,6 +339,7 @@ impl Queue {
 
     pub(super) fn remove(&mut self, seq: InboxSeq) -> Option<Queued> {
         let content = self.content.get_mut()?;
+        content.lost.retain(|lost| *lost != seq);
         let queued = content.entries.remove(&seq)?;
         content.bytes -= u64::from(queued.bytes);
         if queued.resident.is_none() {
@@ -366,6 +391,7 @@ impl Queue {
     /// Returns pushed messages to the waiting state after the owner has gone, except those `sent` to the client.
     pub(super) fn rewind(&mut self, sent: impl Iterator<Item = InboxSeq>) {
         let Some(content) = self.content.get_mut() else { return };
+        content.lost.clear();
         // The queue may be long, but outstanding messages are usually at its front.
         let outstanding = content.entries.len() - content.waiting;
         let handed_out = content.entries.iter_mut().filter(|(_, queued)| queued.stage != Stage::Waiting);
@@ -459,14 +485,24 @@ impl Queue {
         let done: Vec<InboxSeq> = pushed.filter(|seq| !held.contains(seq)).collect();
         let done = done.into_iter().filter_map(|seq| self.remove(seq).map(|queued| (seq, queued))).collect();
         self.rewind(core::iter::empty());
-        held.into_iter().for_each(|seq| self.hand_out(seq, Stage::Pushed));
+        for seq in held {
+            self.hand_out(seq, Stage::Pushed);
+            if self.entry(seq).is_none() {
+                self.content.to_mut().lost.push(seq);
+            }
+        }
         done
     }
 
-    /// Whether no earlier message in the queue has the same packet identifier.
+    /// Whether no earlier message has the same packet identifier.
     fn has_own_packet_id(&self, seq: InboxSeq) -> bool {
+        let Content { entries, lost, .. } = &*self.content;
+        let differs = |other: &InboxSeq| other.packet_id() != seq.packet_id();
+        // The sequence numbers of different leaders are far apart.
+        let is_near = |(oldest, _): (&InboxSeq, _)| seq.0 - oldest.0 < u64::from(InboxSeq::PACKET_IDS);
         // Do not stop at the cursor: after a rewind it is before the messages in flight.
-        self.content.entries.range(..seq).all(|(other, _)| other.packet_id() != seq.packet_id())
+        lost.iter().all(differs)
+            && (entries.first_key_value().is_none_or(is_near) || entries.range(..seq).all(|(other, _)| differs(other)))
     }
 
     /// # Panics
@@ -489,6 +525,14 @@ impl Queue {
 }
 
 impl Queued {
+    fn new(at: Option<Instant>, resident: Resident, stored: Stored) -> Self {
+        let InboxMessage { ref message, qos, .. } = resident.message;
+        let bytes = u32::try_from(queued_bytes(message)).expect("a message has less than 4 GiB");
+        let (expiry_at, queued_s) = (message.expiry_at(), at.map_or(0, |at| at.as_unix_secs() as u32));
+        let resident = Some(Box::new(resident));
+        Self { resident, stored, expiry_at, queued_s, bytes, qos, stage: Stage::Waiting, held: false }
+    }
+
     /// When it was queued, if this table did that.
     pub(super) fn queued_at(&self) -> Option<Instant> {
         (self.queued_s > 0).then(|| Instant::from_micros(u64::from(self.queued_s) * 1_000_000))

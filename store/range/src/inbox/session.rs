@@ -1,6 +1,7 @@
 //! One persistent session.
 
 use super::accounts::{Accounts, PresenceRecord, is_kept};
+use super::ahead::Ahead;
 use super::effect::InboxEffect;
 use super::handover::Overtaken;
 use super::queue::{Queue, Queued, SharedSources, Stored};
@@ -102,6 +103,8 @@ pub(super) struct Activity {
     pub(super) charged: u64,
     /// The will is due and waits for its receivers. The session does not expire meanwhile. See [`super::will`].
     pub(super) is_will_waiting: bool,
+    /// Set once the connection has got a message ahead of the disk.
+    pub(super) ahead: Option<Box<Ahead>>,
     /// This session's share of the totals.
     counted: Counted,
 }
@@ -117,6 +120,7 @@ impl Empty for Activity {
         overflow: None,
         charged: 0,
         is_will_waiting: false,
+        ahead: None,
         counted: Counted { messages: 0, bytes: 0, resident_bytes: 0 },
     };
 
@@ -131,10 +135,12 @@ impl Empty for Activity {
             overflow,
             charged,
             is_will_waiting,
+            ahead,
             counted,
         } = self;
         let has_exchanges = !received_qos2.is_empty() || !given.is_empty() || !in_flight.is_empty();
-        let has_queue = fetching.is_some() || overflow.is_some() || *charged != 0 || counted.messages != 0;
+        let has_queue =
+            ahead.is_some() || fetching.is_some() || overflow.is_some() || *charged != 0 || counted.messages != 0;
         !has_exchanges && !has_queue && !is_will_waiting && lookups.is_empty() && overtaken.is_empty()
     }
 }

@@ -71,6 +71,8 @@ pub struct InboxTable {
     /// Publishers that wait for slow clients.
     pub(super) pace: Pace<ReplyTo>,
     pub(super) partitions: Partitions,
+    /// Valid while deletions are postponed.
+    pub(super) postponed_until: Instant,
 }
 
 impl InboxTable {
@@ -89,6 +91,7 @@ impl InboxTable {
             is_replicated: false,
             pace: Pace::default(),
             partitions: Partitions::default(),
+            postponed_until: Instant::default(),
         }
     }
 
@@ -210,6 +213,7 @@ impl InboxTable {
         let (range, durable) = (self.range, self.accounts.is_durable());
         let epoch = self.take_epoch();
         let Some(inbox) = self.inboxes.occupant_mut(slot) else { return };
+        inbox.give_up_waiting(&mut self.accounts, effects);
         inbox.epoch = epoch;
         inbox.client = client.clone();
         inbox.has_loaded_dates = false;
@@ -286,6 +290,7 @@ impl InboxTable {
             // The owner is already considered lost, or this is a retry after a leader change.
             Some(inbox) if matches!(inbox.presence, Presence::Detached { .. }) => {}
             Some(inbox) if inbox.epoch == owner.epoch => {
+                inbox.give_up_waiting(&mut self.accounts, effects);
                 if matches!(inbox.presence, Presence::Expected { .. }) {
                     inbox.reclaim(&state.in_hand, &mut self.accounts);
                 }
@@ -414,22 +419,6 @@ impl InboxTable {
         }
     }
 
-    /// Deletes messages that the client has acknowledged, and refills the push window.
-    pub fn commit(&mut self, now: Instant, owner: OwnerRef, done: &[InboxSeq], effects: &mut Vec<InboxEffect>) {
-        let Some(inbox) = self.inboxes.occupant_mut(owner.inbox).filter(|inbox| inbox.epoch == owner.epoch) else {
-            return;
-        };
-        for &seq in done {
-            inbox.remove(seq, &mut self.accounts);
-        }
-        inbox.queue.restart_silence(now);
-        inbox.push(now, &mut self.accounts, effects);
-        inbox.end_overflow(false, effects);
-        inbox.update_accounts(&mut self.accounts);
-        self.set_deadline(owner.inbox);
-        self.advance_pace(owner.inbox, effects);
-    }
-
     /// Whether `owner` is from the session's latest attach.
     pub fn is_owned(&self, owner: OwnerRef) -> bool {
         self.inboxes.occupant(owner.inbox).is_some_and(|inbox| inbox.epoch == owner.epoch)
@@ -438,6 +427,7 @@ impl InboxTable {
     /// When [`InboxTable::handle_timeout`] must be called next.
     pub fn next_timeout(&self) -> Option<Instant> {
         let next = earlier(earlier(self.deadlines.next(), self.pace.next_timeout()), self.partitions.sweep_at);
+        let next = earlier(next, self.deletions_due_at());
         if self.redated.is_empty() && self.dates_read_by.is_none() { next } else { Some(Instant::default()) }
     }
 
@@ -445,6 +435,7 @@ impl InboxTable {
     /// sessions, and of fewer if they are large.
     pub fn handle_timeout(&mut self, now: Instant, effects: &mut Vec<InboxEffect>) {
         self.redate(now);
+        self.hasten_deletions(now);
         self.partitions.handle_timeout(now);
         self.release_stalled(now, effects);
         let mut held = 0;
@@ -498,6 +489,13 @@ impl InboxTable {
         }
     }
 
+    /// Makes new messages begin at `first` in all sessions.
+    pub fn number_from(&mut self, first: InboxSeq) {
+        for slot in self.slots() {
+            self.inboxes.occupant_mut(slot).into_iter().for_each(|inbox| inbox.queue.skip_to(first));
+        }
+    }
+
     /// The slots of all sessions, in order.
     pub(super) fn slots(&self) -> Vec<Slot> {
         self.inboxes.iter().map(|inbox| inbox.slot).collect()
@@ -541,6 +539,9 @@ impl InboxTable {
             assert_eq!(found.map(|found| found.slot), Some(inbox.slot));
             assert_eq!(inbox.deadline, inbox.next_deadline(), "a session's deadline is the one that was set");
             inbox.queue.validate();
+            if self.accounts.is_durable() {
+                inbox.validate_ahead();
+            }
             sessions += u64::from(inbox.is_counted());
             messages += inbox.queue.len() as u64;
             bytes += inbox.queue.bytes();

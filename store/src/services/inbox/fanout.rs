@@ -147,7 +147,7 @@ impl Fanouts {
 }
 
 fn publisher_of(insertion: &Insertion) -> (RangeIdx, PublisherKey) {
-    (insertion.range, insertion.message.view().publisher)
+    (insertion.range, insertion.message.publisher())
 }
 
 #[cfg(test)]

@@ -98,7 +98,10 @@ impl InboxService {
             // Nothing has changed, so the answer need not wait for the disk.
             return send_inserted(cx, to, Err(PortError::Declined(standing)));
         }
-        let is_refused = message.view().qos != QoS::AtMostOnce && cx.is_short_of_space_for(*tenant);
+        let is_refused = message.qos() != QoS::AtMostOnce && cx.is_short_of_space_for(*tenant);
+        if !is_refused && self.store_ahead(cx, now, dist, to, insertion) {
+            return;
+        }
         self.call(cx, dist, *range, |table, cx, effects| match cx.tenants.get(*tenant) {
             Some(tenant) if !is_refused => table.insert(now, to, tenant, places, message, origin, effects),
             Some(_) => refuse_for_space(to, message, effects),

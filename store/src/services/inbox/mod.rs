@@ -12,6 +12,7 @@
 //! [`answer`] only if [`InboxAnswer::Done`] is not enough.
 
 mod admin;
+mod ahead;
 mod answer;
 mod client;
 mod envelope;
@@ -31,6 +32,7 @@ pub(crate) use request::{ExchangeStep, InboxRequest, WireRequest};
 use super::context::{Context, Layout};
 use super::dist::DistService;
 use super::links::Peer;
+use super::mutation::Mutation;
 use super::ranges::RangeSet;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, Slot};
 use bifro_core::ports::{Completion, DetachState, InHand, InboxOwner};
@@ -52,6 +54,8 @@ pub(crate) struct InboxService {
     return_paths: envelope::ReturnPaths,
     resumptions: Resumptions,
     fanouts: fanout::Fanouts,
+    /// Oldest first.
+    unwritten: VecDeque<ahead::Unwritten>,
     commands: admin::Commands,
     operations: partitions::Operations,
     /// The routes of sessions loaded at startup. They are added in the first turn, when all tenants are known.
@@ -75,6 +79,7 @@ impl InboxService {
             return_paths: envelope::ReturnPaths::default(),
             resumptions: Resumptions::default(),
             fanouts: fanout::Fanouts::default(),
+            unwritten: VecDeque::new(),
             commands: admin::Commands::default(),
             operations: partitions::Operations::default(),
             recovered: Vec::new(),
@@ -163,9 +168,7 @@ impl InboxService {
     ) {
         let sender = Caller { node: NodeIdx::HERE, shard: from, announcement: 0 };
         match envelope {
-            Envelope::Request { range, request } => {
-                self.call(cx, dist, range, |table, cx, effects| request.apply(table, cx, now, sender, effects));
-            }
+            Envelope::Request { range, request } => self.execute(cx, now, dist, sender, range, request),
             Envelope::Answer(answer) => self.deliver(cx, answer),
             Envelope::ToLeader(request) => {
                 let LeaderRequest { caller, range, term, request } = *request;
@@ -174,7 +177,7 @@ impl InboxService {
                 }
                 // A caller with another term learns of the new leader and retries.
                 if self.terms[cx.layout.local(range)] == Some(term) {
-                    self.call(cx, dist, range, |table, cx, effects| request.apply(table, cx, now, caller, effects));
+                    self.execute(cx, now, dist, caller, range, request);
                 }
             }
             Envelope::FromLeader { caller, answer } if caller.node == NodeIdx::HERE => {
@@ -189,6 +192,22 @@ impl InboxService {
             Envelope::Behind { req } => cx.out.complete(Completion::InboxBehind { req }),
             Envelope::CaughtUp { reqs } => cx.out.complete(Completion::InboxCaughtUp { reqs }),
         }
+    }
+
+    fn execute(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        dist: &mut DistService,
+        caller: Caller,
+        range: RangeIdx,
+        request: InboxRequest,
+    ) {
+        if cx.is_planted(Mutation::AnswerBeforeDeletions) && matches!(request, InboxRequest::Commit { .. }) {
+            request.apply(&mut self.ranges[cx.layout.local(range)].machine, cx, now, caller, &mut self.effects);
+            return self.carry_out(cx, dist, range);
+        }
+        self.call(cx, dist, range, |table, cx, effects| request.apply(table, cx, now, caller, effects));
     }
 
     /// Sends an answer from a range here towards its caller.

@@ -9,12 +9,12 @@ use crate::kv::Scan;
 use crate::services::context::Context;
 use crate::services::dist::{DistService, Requester, Route};
 use crate::services::mutation::Mutation;
-use crate::services::ranges::{Machine, inbox_id, inbox_range};
+use crate::services::ranges::{Machine, first_seq, inbox_id, inbox_range};
 use bifro_core::ids::{RangeIdx, RangeKind, Slot};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::ports::{Completion, PortError, Receiver, Subscribed};
 use bifro_core::tenant::TenantCtx;
-use bifro_core::time::{Calendar, Instant};
+use bifro_core::time::{Calendar, Instant, earlier};
 use bifro_range::ReplyTo;
 use bifro_range::changes::Changes;
 use bifro_range::inbox::{InboxEffect, InboxTable, Loader, Retired, Totals};
@@ -28,6 +28,11 @@ impl Machine for InboxTable {
 
     fn changes(&mut self) -> Option<&mut Changes> {
         self.changes()
+    }
+
+    fn may_be_passed(effect: &InboxEffect) -> bool {
+        use InboxEffect::{Behind, CaughtUp, Event, Inserted};
+        matches!(effect, Inserted { .. } | Behind { .. } | CaughtUp { .. } | Event(_))
     }
 
     fn has_changes(&mut self) -> bool {
@@ -69,7 +74,11 @@ impl InboxService {
     ) -> Result<(), HostError> {
         let mut loader = Loader::new(InboxTable::durable(range, cx.layout.seed));
         host.for_each(inbox_id(range), |key, value| loader.load(key, value, find_tenant))?;
-        self.ranges[cx.layout.local(range)].machine = loader.finish(now, None, &mut self.effects);
+        let mut table = loader.finish(now, None, &mut self.effects);
+        // Some clients acknowledge a lost message on their next connection, although MQTT does not provide for it. If
+        // numbers began at 0 again, a new message would often have that packet identifier.
+        table.number_from(first_seq(host.term(inbox_id(range)).unwrap_or_default()));
+        self.ranges[cx.layout.local(range)].machine = table;
         self.recovered.extend(self.effects.drain(..).map(|effect| (range, effect)));
         Ok(())
     }
@@ -116,6 +125,7 @@ impl InboxService {
         self.operations.abandon(range);
         // Held effects include removals of routes that the table has already dropped. They would leak otherwise.
         let mut effects: Vec<_> = self.ranges[at].take_held().collect();
+        self.abandon_unwritten(cx, range, &mut effects);
         self.update_metrics(&cx.metrics);
         let table = self.replace_table(cx, range, InboxTable::new(range, cx.layout.seed));
         self.dropped_reported.0 -= table.totals().dropped_full;
@@ -176,16 +186,17 @@ impl InboxService {
     }
 
     /// The first timeout of a range. Due at once if a fan-out can run, or a table is to be freed.
-    pub(crate) fn next_timeout(&self) -> Option<Instant> {
+    pub(crate) fn next_timeout(&self, cx: &Context) -> Option<Instant> {
         if self.fanouts.is_due() || !self.retired.is_empty() {
             Some(Instant::default())
         } else {
-            self.ranges.next_timeout()
+            earlier(self.ranges.next_timeout(), self.next_write(cx))
         }
     }
 
     pub(crate) fn handle_timeout(&mut self, cx: &mut Context, now: Instant, dist: &mut DistService) {
         self.continue_fanouts(cx, now, dist);
+        self.write_overdue(cx, now, dist);
         self.retired.pop_front_if(|(_, table)| table.free_some());
         for range in self.ranges.due(now) {
             self.call(cx, dist, range, |table, _, effects| table.handle_timeout(now, effects));
@@ -271,7 +282,7 @@ impl InboxService {
     }
 
     /// Carries out the effects in the scratch space.
-    fn carry_out(&mut self, cx: &mut Context, dist: &mut DistService, range: RangeIdx) {
+    pub(super) fn carry_out(&mut self, cx: &mut Context, dist: &mut DistService, range: RangeIdx) {
         if self.effects.is_empty() {
             return;
         }

@@ -3,6 +3,7 @@
 //! Every request must be safe to repeat, because it is sent again when the leader changes.
 
 use super::Caller;
+use super::ahead::may_go_ahead;
 use crate::services::context::Context;
 use crate::services::wire::parts::{Exchange, Lookup, Options, Owner, Source, State, Terms};
 use crate::services::wire::{Conn, is_filter};
@@ -136,7 +137,14 @@ impl InboxRequest {
             Self::ForgetOrigins { token, origins } => {
                 table.forget_origins(now, to(ReqId(token.into())), &origins, effects);
             }
-            Self::Commit { owner, done } => table.commit(now, owner, &done, effects),
+            Self::Commit { owner, done } => {
+                // The process may have stood still between reading the clock and pushing. This turn is a later one.
+                if !may_go_ahead(cx, now, table.range()) {
+                    table.give_up_waiting(owner.inbox, effects);
+                }
+                let spared = table.commit(now, &cx.ack_wait, owner, &done, effects);
+                cx.metrics.inbox_writes_spared.add(spared as u64);
+            }
         }
     }
 

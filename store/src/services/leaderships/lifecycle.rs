@@ -17,9 +17,9 @@ use crate::fatal::Fatal;
 use crate::kv::Pair;
 use crate::services::context::{Context, Layout};
 use crate::services::inbox::InboxService;
-use crate::services::ranges::inbox_id;
+use crate::services::ranges::{first_seq, inbox_id};
 use crate::services::sort_for_replay;
-use bifro_core::ids::{InboxSeq, RangeIdx};
+use bifro_core::ids::RangeIdx;
 use bifro_core::ports::Completion;
 use bifro_core::tenant::{TenantCtx, TenantName};
 use bifro_core::time::Instant;
@@ -196,9 +196,4 @@ impl Lifecycle {
     pub(super) fn describe(&self) -> String {
         format!("stages {:?}", self.stages)
     }
-}
-
-/// The first sequence number that the leader of a term assigns. Leaders of earlier terms never reach it.
-const fn first_seq(term: u64) -> InboxSeq {
-    InboxSeq(term << 40)
 }

@@ -1,4 +1,4 @@
-//! A range on its shard: a state machine whose effects wait until its changes are durable. So nothing is answered that
+//! A range on its shard: a state machine whose effects wait until its changes are durable. So nothing is confirmed that
 //! a crash could undo.
 
 mod set;
@@ -6,7 +6,7 @@ mod set;
 pub(crate) use set::RangeSet;
 
 use crate::host::{Gate, Host};
-use bifro_core::ids::{RangeId, RangeIdx, RangeKind};
+use bifro_core::ids::{InboxSeq, RangeId, RangeIdx, RangeKind};
 use bifro_core::time::Instant;
 use bifro_range::changes::Changes;
 use std::collections::VecDeque;
@@ -25,9 +25,14 @@ pub(crate) trait Machine {
     /// The changed records that were not taken yet; none if nothing is stored.
     fn changes(&mut self) -> Option<&mut Changes>;
 
-    /// Whether there are such records, or [`Self::seal`] would add some.
+    /// Whether an effect is for a publisher or an operator, so that what is for a session may overtake it.
+    fn may_be_passed(_: &Self::Effect) -> bool {
+        false
+    }
+
+    /// Whether such records are due, or [`Self::seal`] would add some.
     fn has_changes(&mut self) -> bool {
-        self.changes().is_some_and(|changes| !changes.is_empty())
+        self.changes().is_some_and(|changes| changes.is_due())
     }
 
     /// Adds the records that are written once for each batch of changes.
@@ -43,11 +48,13 @@ pub(crate) struct Range<M: Machine> {
     pub(crate) idx: RangeIdx,
     pub(crate) machine: M,
     held: VecDeque<(Gate, M::Effect)>,
+    /// The held effects from this position on [may be passed](Machine::may_be_passed).
+    passable_from: usize,
 }
 
 impl<M: Machine> Range<M> {
     const fn new(idx: RangeIdx, machine: M) -> Self {
-        Self { idx, machine, held: VecDeque::new() }
+        Self { idx, machine, held: VecDeque::new(), passable_from: 0 }
     }
 
     fn id(&self) -> RangeId {
@@ -65,10 +72,25 @@ impl<M: Machine> Range<M> {
 
     /// Holds `effects` back while a change is not durable or earlier effects are held. Otherwise leaves them in place.
     pub(crate) fn gate(&mut self, host: &Host, effects: &mut Vec<M::Effect>) {
+        if effects.is_empty() {
+            return;
+        }
         let gate = self.next_gate(host);
-        if gate > host.applied(self.id()) || !self.held.is_empty() {
+        if !self.held.is_empty() || gate > host.applied(self.id()) {
+            if let Some(last) = effects.iter().rposition(|effect| !M::may_be_passed(effect)) {
+                self.passable_from = self.held.len() + last + 1;
+            }
             self.held.extend(effects.drain(..).map(|effect| (gate, effect)));
         }
+    }
+
+    /// Takes an effect that depends on no change. It waits only for the effects that it may not pass. Returns it if
+    /// there are none.
+    pub(crate) fn pass(&mut self, effect: M::Effect) -> Option<M::Effect> {
+        let Some(last) = self.passable_from.checked_sub(1) else { return Some(effect) };
+        self.held.insert(self.passable_from, (self.held[last].0, effect));
+        self.passable_from += 1;
+        None
     }
 
     /// Moves the held effects whose changes are now durable into `effects`.
@@ -76,6 +98,7 @@ impl<M: Machine> Range<M> {
         let applied = host.applied(self.id());
         while let Some((_, effect)) = self.held.pop_front_if(|(gate, _)| *gate <= applied) {
             effects.push(effect);
+            self.passable_from = self.passable_from.saturating_sub(1);
         }
     }
 
@@ -86,6 +109,7 @@ impl<M: Machine> Range<M> {
 
     /// Removes and returns all held effects. They will never run, because the leadership has ended.
     pub(crate) fn take_held(&mut self) -> impl Iterator<Item = M::Effect> {
+        self.passable_from = 0;
         std::mem::take(&mut self.held).into_iter().map(|(_, effect)| effect)
     }
 
@@ -112,7 +136,7 @@ impl<M: Machine> Range<M> {
     fn record(&mut self, host: &mut Host) {
         let id = self.id();
         self.machine.seal();
-        if let Some(changes) = self.machine.changes().filter(|changes| !changes.is_empty()) {
+        if let Some(changes) = self.machine.changes().filter(|changes| changes.is_due()) {
             host.record(id, changes.take());
         }
     }
@@ -126,4 +150,9 @@ pub(crate) fn inbox_id(range: RangeIdx) -> RangeId {
 /// The inbox range of a Raft group; none if the group is of another kind.
 pub(crate) fn inbox_range(id: RangeId) -> Option<RangeIdx> {
     id.parts().filter(|(kind, _)| *kind == RangeKind::Inbox).map(|(_, range)| range)
+}
+
+/// The first sequence number that the leader of a term assigns. Leaders of earlier terms never reach it.
+pub(crate) const fn first_seq(term: u64) -> InboxSeq {
+    InboxSeq(term << 40)
 }

@@ -59,6 +59,10 @@ impl Services for RangeServices {
         have_expired || has_answered
     }
 
+    fn note_idle(&mut self, now: Instant) {
+        self.cx.ack_wait.idle_at = now;
+    }
+
     fn receive(&mut self, now: Instant, from: ShardId, message: Message) {
         self.dispatch(now, from, message);
         self.run_local(now);
@@ -125,6 +129,7 @@ impl Services for RangeServices {
             ranges.end_turn();
             self.run_local(now);
         }
+        self.inbox.forget_answered(&self.cx);
         self.update_metrics();
         self.turn.is_touched = self.has_loaded();
         self.turn.ranges_due_at = self.ranges_timeout();
@@ -380,7 +385,7 @@ impl RangeServices {
     /// The first timeout of a range or of the host.
     fn ranges_timeout(&self) -> Option<Instant> {
         let host = self.cx.host.as_ref().and_then(Host::next_timeout);
-        earlier(host, earlier(self.inbox.next_timeout(), self.retain.ranges().next_timeout()))
+        earlier(host, earlier(self.inbox.next_timeout(&self.cx), self.retain.ranges().next_timeout()))
     }
 
     fn update_metrics(&mut self) {

@@ -24,6 +24,7 @@ use bifro_genesis::ClusterGenesis;
 use bifro_raft::Membership;
 use bifro_range::inbox::SESSION_KEYS;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The place of a shard in its node.
 #[derive(Clone, Debug)]
@@ -135,6 +136,13 @@ impl RangeServices {
         let mut services = Self::new(placement, genesis.ranges, genesis.seed);
         services.follow_leaders(tenant, fatal, cells);
         services
+    }
+
+    /// Sets `store.ack_wait_ms`.
+    #[must_use]
+    pub const fn with_ack_wait(mut self, limit: Duration) -> Self {
+        self.cx.ack_wait.limit = limit;
+        self
     }
 
     /// From now on, inbox ranges are wherever their announced leaders are.

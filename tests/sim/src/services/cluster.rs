@@ -358,6 +358,7 @@ impl Simulation {
         }
         let turning = &mut process.shards[index];
         let inquired = turning.metrics.publishes_inquired.read();
+        let spared = turning.metrics.inbox_writes_spared.read();
         let outputs = turning.turn(clock);
         // A check looks at every peer, and every peer causes turns. So large clusters are checked less often.
         if self.world.report.turns.is_multiple_of(self.world.options.nodes.div_ceil(FOUNDERS_MAX).pow(2) as u64) {
@@ -365,6 +366,7 @@ impl Simulation {
         }
         self.world.report.turns += 1;
         self.world.report.inquired += turning.metrics.publishes_inquired.read() - inquired;
+        self.world.report.spared += turning.metrics.inbox_writes_spared.read() - spared;
         let links = std::mem::take(&mut turning.uplinks.transport_mut().outputs);
         let (next, has_stopped) = (turning.next_turn(clock), turning.has_stopped);
         // The output leaves at once. The cost delays the next turn, and whatever arrives meanwhile piles up.

@@ -12,6 +12,7 @@
 //! A run is a sequence of episodes. Each injects faults for [`options::FAULTY`] and then heals them all. The cluster
 //! must then recover within fixed deadlines.
 
+mod ahead;
 mod broker;
 mod cluster;
 mod connections;

@@ -25,6 +25,8 @@ counters! {
     shared: "messages of groups",
     /// Inquiries about which groups already have a message.
     inquired: "questions of which groups have a publish",
+    /// Messages that their client acknowledged before they were written.
+    spared: "messages that were never written",
     /// Connections of sessions.
     connects: "connections of sessions",
     /// SUBSCRIBE and UNSUBSCRIBE requests.

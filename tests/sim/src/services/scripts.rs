@@ -10,7 +10,9 @@ use bifro_core::client::Version;
 use std::time::Duration;
 
 /// Long enough for a healthy cluster to elect its leaders and to sync.
-const STABILISATION: Duration = Duration::from_secs(6);
+pub(super) const STABILISATION: Duration = Duration::from_secs(6);
+/// The publisher in a mark whose message no client of a script acknowledges.
+pub(super) const IGNORED: u32 = u32::MAX;
 
 /// Time between two publishes of a client.
 const PACE: Duration = Duration::from_millis(50);
@@ -35,16 +37,19 @@ pub enum Script {
     BeyondAHiccup,
     /// Nothing fails. Packets take effect in order, and retained and live messages are one sequence.
     InOrder,
+    /// All nodes are killed while messages go ahead of the disk. None is lost, and no older one comes last.
+    AheadOfTheDisk,
 }
 
 impl Script {
     /// Every script, with its name on the command line.
-    pub const ALL: [(Self, &'static str); 5] = [
+    pub const ALL: [(Self, &'static str); 6] = [
         (Self::OneOfThree, "one-of-three"),
         (Self::TwoOfFive, "two-of-five"),
         (Self::BeyondACut, "beyond-a-cut"),
         (Self::BeyondAHiccup, "beyond-a-hiccup"),
         (Self::InOrder, "in-order"),
+        (Self::AheadOfTheDisk, "ahead-of-the-disk"),
     ];
 
     /// Its name on the command line.
@@ -62,6 +67,7 @@ impl Script {
             Self::BeyondACut => (5, 10),
             Self::BeyondAHiccup => (3, 1),
             Self::InOrder => (3, 6),
+            Self::AheadOfTheDisk => (if seed % 4 == 3 { 1 } else { 3 }, 1),
         };
         Simulation::with_settings(seed, Options { nodes, ..options.clone() }, Settings::without_clients(seed, ranges))
     }
@@ -74,6 +80,7 @@ impl Script {
             Self::BeyondACut => subscribe_beyond_a_cut(simulation, persistent(seed), 2 * STABILISATION),
             Self::BeyondAHiccup => subscribe_beyond_a_cut(simulation, Login::transient(ConnId(0)), HICCUP),
             Self::InOrder => super::order::packets_take_effect_in_order(simulation),
+            Self::AheadOfTheDisk => super::ahead::acknowledged_messages_outlive_a_kill(simulation),
         }
     }
 }
@@ -197,7 +204,9 @@ fn persistent(number: u64) -> Login {
 impl Simulation {
     /// Records a packet for a client of a script, and acknowledges a message.
     pub(super) fn script_receives(&mut self, conn: ConnId, what: ToClient) {
-        if let ToClient::Message { packet_id: packet_id @ 1.., .. } = what {
+        if let ToClient::Message { packet_id: packet_id @ 1.., mark } = what
+            && mark.publisher != IGNORED
+        {
             self.send_to_server(conn, ToServer::Acknowledge { packet_id, once: false });
         }
         let now = self.now();
@@ -208,7 +217,7 @@ impl Simulation {
         self.heard.get(&conn)?.iter().find(|(_, packet)| is_it(packet)).map(|(at, _)| *at)
     }
 
-    fn acknowledged_at(&self, conn: ConnId, mark: Mark) -> Option<Moment> {
+    pub(super) fn acknowledged_at(&self, conn: ConnId, mark: Mark) -> Option<Moment> {
         self.heard_at(conn, |packet| matches!(packet, ToClient::Published(of, true) if *of == mark))
     }
 

@@ -92,6 +92,9 @@ impl Shard {
     pub(crate) fn turn(&mut self, now: Instant) -> Outputs {
         let timeouts = self.metrics.publish_timeouts.read();
         self.broker.begin_turn(now);
+        if self.inputs.clients.is_empty() && self.inputs.mesh.is_empty() {
+            self.broker.note_idle();
+        }
         if self.broker.is_clock_due() {
             self.broker.set_clock(Calendar::default());
         }

@@ -3,6 +3,7 @@
 
 use super::Shards;
 use super::history::{History, Numbered, Operation, RETAINED_TOPICS};
+use super::shards::Acknowledging;
 use crate::seat::Shared;
 use bifro_core::client::{Client, ClientInfo, Transport, Version};
 use bifro_core::ids::{ConnRef, NodeIdx, PublisherKey, ReqId, ShardId, Slot, TenantIdx};
@@ -102,6 +103,7 @@ impl<'a> Device<'a> {
         match operation {
             Operation::Subscribe => self.subscribe().await?,
             Operation::Publish => self.publish().await?,
+            Operation::PublishConnected => self.publish_connected().await?,
             Operation::Take => self.read_queue(true).await?,
             Operation::Discard => {
                 drop(self.ask(|s, now, req, tenant| s.discard(now, req, &self.client, tenant)).await?)
@@ -145,12 +147,29 @@ impl<'a> Device<'a> {
     }
 
     async fn publish(&self) -> Result<(), String> {
-        let payload = self.history.queue.iter().flatten().last().expect("it was just queued");
-        let message = message(&self.client.client_id, &payload.bytes());
+        let message = message(&self.client.client_id, &self.newest().bytes());
         for (range, places) in &self.receivers().await?.inboxes {
             self.ask(|s, now, req, tenant| s.insert(now, req, tenant.idx, (*range, places), &message, None)).await?;
         }
         Ok(())
+    }
+
+    /// The first copy shows that the client is prompt, the second is never written, and the third after a wait.
+    async fn publish_connected(&mut self) -> Result<(), String> {
+        let attached = self.attach().await?;
+        let owner = self.owner(&attached);
+        let (client, number) = (self.client.clone(), self.newest().0);
+        let acknowledging = Acknowledging { client, inbox: owner.inbox, epoch: owner.epoch, number };
+        self.shards.borrow_mut().acknowledging.insert(self.conn, acknowledging);
+        self.publish().await?;
+        self.publish().await?;
+        self.shards.borrow_mut().acknowledging.remove(&self.conn);
+        self.publish().await?;
+        self.detach(owner).await
+    }
+
+    fn newest(&self) -> Numbered {
+        *self.history.queue.iter().flatten().last().expect("it was just queued")
     }
 
     /// Matches the client's topic. The only receiver must be its session, if it has one.

@@ -16,6 +16,8 @@ pub(super) enum Operation {
     Subscribe,
     /// Queues the last message.
     Publish,
+    /// As `Publish`, while the client is connected. It acknowledges two copies at once, and leaves the third.
+    PublishConnected,
     /// Acknowledges what is before the first message. One always stays: it shows that all before it have come.
     Take,
     /// Ends the session.
@@ -85,9 +87,9 @@ impl History {
                 queue.drain(..=self.rng.below(queue.len() as u64 - 1) as usize);
                 Operation::Take
             }
-            _ => {
+            drawn => {
                 queue.push_back(payload);
-                Operation::Publish
+                if drawn < 40 { Operation::PublishConnected } else { Operation::Publish }
             }
         }
     }

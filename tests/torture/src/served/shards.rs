@@ -1,8 +1,10 @@
 //! The services of all shards of a node, and the mesh between them.
 
+use super::history::Numbered;
 use crate::seat::time;
-use bifro_core::ids::{ConnRef, ReqId, ShardId, TenantIdx};
-use bifro_core::ports::{Completion, InboxMessage, Out, Services};
+use bifro_core::client::Client;
+use bifro_core::ids::{ConnRef, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
+use bifro_core::ports::{Completion, Inbox, InboxMessage, InboxOwner, Out, Services};
 use bifro_core::settings::{Quota, QuotaLimits, TenantSettings};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
@@ -22,6 +24,24 @@ pub struct Shards {
     last_req: u64,
     pub(super) answers: HashMap<ReqId, Completion>,
     pub(super) pushed: HashMap<ConnRef, VecDeque<InboxMessage>>,
+    pub(super) acknowledging: HashMap<ConnRef, Acknowledging>,
+}
+
+/// A connection that acknowledges the copies of one message as soon as they are pushed.
+pub(super) struct Acknowledging {
+    pub(super) client: Client,
+    pub(super) inbox: (RangeIdx, Slot),
+    pub(super) epoch: u64,
+    pub(super) number: u64,
+}
+
+impl Acknowledging {
+    fn commit(&self, services: &mut RangeServices, now: Instant, conn: ConnRef, pushed: &[InboxMessage]) {
+        let copies = pushed.iter().filter(|it| Numbered::number_in(it.message.payload()) == self.number);
+        let Self { ref client, inbox, epoch, .. } = *self;
+        let owner = InboxOwner { conn, client, tenant: TenantIdx(0), inbox, epoch };
+        services.commit(now, owner, copies.filter_map(|copy| copy.seq).collect());
+    }
 }
 
 /// The tenant of all clients, with an unused quota.
@@ -47,7 +67,8 @@ impl Shards {
         };
         let services = (0..shards).map(open).collect::<Result<_, HostError>>()?;
         let mesh = (0..shards).map(|_| Vec::new()).collect();
-        Ok(Self { services, mesh, tenant, began, last_req: 0, answers: HashMap::new(), pushed: HashMap::new() })
+        let (answers, pushed, acknowledging) = Default::default();
+        Ok(Self { services, mesh, tenant, began, last_req: 0, answers, pushed, acknowledging })
     }
 
     pub(super) fn count(&self) -> usize {
@@ -75,6 +96,9 @@ impl Shards {
         for (shard, services) in (0..).map(ShardId).zip(&mut self.services) {
             let (now, mut out) = (time(self.began), Out::default());
             services.begin_turn(now);
+            if self.mesh[shard.index()].is_empty() {
+                services.note_idle(now);
+            }
             worked |= services.poll(now);
             for (from, message) in self.mesh[shard.index()].drain(..) {
                 services.receive(now, from, message);
@@ -97,7 +121,12 @@ impl Shards {
                     | Completion::Inserted { req, .. }
                     | Completion::RetainSet { req, .. }
                     | Completion::Retained { req, .. } => drop(self.answers.insert(req, completion)),
-                    Completion::InboxPush { conn, messages } => self.pushed.entry(conn).or_default().extend(messages),
+                    Completion::InboxPush { conn, messages } => {
+                        if let Some(acknowledging) = self.acknowledging.get(&conn) {
+                            acknowledging.commit(services, now, conn, &messages);
+                        }
+                        self.pushed.entry(conn).or_default().extend(messages);
+                    }
                     _ => {}
                 }
             }

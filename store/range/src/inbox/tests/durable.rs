@@ -1,5 +1,6 @@
 //! Durable inboxes: exact record changes, and sessions that survive a restart.
 
+mod ahead;
 mod ending;
 mod exchanges;
 mod wills;
@@ -183,7 +184,7 @@ impl Kept {
             return vec![];
         }
         let done: Vec<InboxSeq> = pushed.remove(0).seq.into_iter().collect();
-        self.run(|kept, effects| kept.table.commit(kept.now, owner, &done, effects))
+        self.run(|kept, effects| _ = kept.table.commit(kept.now, &AckWait::default(), owner, &done, effects))
     }
 
     fn hold_first(&mut self, who: u32) -> Vec<String> {
@@ -315,7 +316,7 @@ fn what_was_pushed_when_the_process_ended_comes_back_in_flight_under_its_identif
     kept.hold_first(1);
     let done = kept.pushed["c1"][2].seq.expect("stored");
     let owner = kept.owner(1).expect("attached");
-    kept.run(|kept, effects| kept.table.commit(kept.now, owner, &[done], effects));
+    kept.run(|kept, effects| _ = kept.table.commit(kept.now, &AckWait::default(), owner, &[done], effects));
     kept.received(1, 77, false);
     let (mut kept, lines) = kept.recovered();
     assert_eq!(lines, ["add route a/#"]);

@@ -204,7 +204,7 @@ impl Driven {
 
     fn commit(&mut self, seqs: &[u64]) -> Vec<String> {
         let (owner, done) = (self.owner(), seqs.iter().map(|&seq| InboxSeq(seq)).collect::<Vec<_>>());
-        self.run(|this, effects| this.table.commit(this.now, owner, &done, effects))
+        self.run(|this, effects| _ = this.table.commit(this.now, &AckWait::default(), owner, &done, effects))
     }
 
     fn timeout(&mut self, secs: u64) -> Vec<String> {

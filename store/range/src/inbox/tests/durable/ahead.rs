@@ -1,0 +1,145 @@
+//! Messages that go ahead of the disk, and postponed deletions.
+
+use super::*;
+
+const WAIT: AckWait = AckWait { limit: Duration::from_millis(2), idle_at: Instant::from_micros(0) };
+const ANSWER: &str = "inserted Ok(())";
+
+impl Kept {
+    /// Returns the effects, after `push` or `push unwritten`. There are none if the message cannot go ahead.
+    fn ahead(&mut self, payload: &str) -> Vec<String> {
+        let (place, message, mut effects) = (self.places[0], message(payload, QoS::AtLeastOnce), vec![]);
+        let pushed = self.table.insert_ahead(self.now, TO, &self.tenant.settings, place, &message, &mut effects);
+        let push = pushed.map(|it| if it.unwritten.is_some() { "push unwritten" } else { "push" }.to_owned());
+        push.into_iter().chain(self.run(|_, all| all.append(&mut effects))).collect()
+    }
+
+    /// Acknowledges a message, and leaves the changes in the table.
+    fn acknowledge(&mut self, wait: &AckWait, seq: u64) -> Vec<String> {
+        let (owner, mut effects) = (self.owner(0).unwrap(), vec![]);
+        self.table.commit(self.now, wait, owner, &[InboxSeq(seq)], &mut effects);
+        self.table.validate();
+        effects.iter().map(line).collect()
+    }
+
+    /// The number of messages that a crash would leave.
+    fn stored(&self) -> u64 {
+        self.recovered().0.table.totals().messages
+    }
+}
+
+/// A session whose client has acknowledged message 0 at once. The deletion is postponed.
+fn prompt() -> Kept {
+    let mut kept = Kept::new();
+    kept.attach(0, true);
+    kept.subscribe(0, "a/b", QOS2);
+    assert_eq!(kept.ahead("first"), ["push", ANSWER], "nothing is known of the client");
+    assert_eq!(kept.acknowledge(&WAIT, 0), [""; 0]);
+    kept
+}
+
+#[test]
+fn what_a_prompt_client_acknowledges_is_answered_in_order_and_never_written() {
+    let mut kept = prompt();
+    assert_eq!([kept.ahead("a"), kept.ahead("b")], [["push unwritten"]; 2]);
+    assert_eq!(kept.acknowledge(&WAIT, 2), [""; 0], "the earlier message could still be repeated");
+    assert_eq!(kept.acknowledge(&WAIT, 1), [ANSWER; 2]);
+    assert!(kept.table.changes().unwrap().is_empty());
+    assert_eq!(kept.table.totals().messages, 0);
+}
+
+#[test]
+fn a_deletion_waits_for_its_timer() {
+    let mut kept = prompt();
+    assert!(!kept.table.has_changes());
+    let due = kept.table.next_timeout().unwrap();
+    assert_eq!(due, kept.now + bifro_core::timing::DELETIONS_POSTPONED_MAX);
+    kept.table.handle_timeout(due, &mut vec![]);
+    assert!(kept.table.has_changes());
+    assert_eq!(kept.table.next_timeout(), None);
+}
+
+#[test]
+fn the_answer_for_an_unwritten_message_waits_for_earlier_deletions() {
+    let (mut kept, message) = (prompt(), message("a", QoS::AtLeastOnce));
+    kept.table.insert_ahead(kept.now, TO, &kept.tenant.settings, kept.places[0], &message, &mut vec![]).unwrap();
+    assert!(!kept.table.has_changes());
+    assert_eq!(kept.acknowledge(&WAIT, 1), [ANSWER]);
+    assert!(kept.table.has_changes());
+}
+
+#[test]
+fn with_a_backlog_deletions_are_written_before_more_is_pushed() {
+    let mut kept = Kept { tenant: tenant(1_000), ..Kept::new() };
+    kept.attach(0, true);
+    kept.subscribe(0, "a/b", QOS1);
+    (0..128).for_each(|_| assert_eq!(kept.ahead("x"), ["push", ANSWER]));
+    assert_eq!(kept.ahead("y"), [""; 0], "the window is full");
+    kept.insert("y", QoS::AtLeastOnce, None);
+    assert_eq!(kept.acknowledge(&WAIT, 0), ["push 0 128:y"]);
+    assert!(kept.table.has_changes());
+}
+
+#[test]
+fn a_client_that_was_late_gets_written_messages_until_it_is_prompt_again() {
+    let mut kept = prompt();
+    kept.ahead("a");
+    let inbox = kept.places[0].0;
+    assert!(kept.table.is_unwritten(inbox, InboxSeq(1)));
+    assert_eq!(kept.run(|kept, effects| kept.table.give_up_waiting(inbox, effects)), [ANSWER]);
+    assert_eq!((kept.stored(), kept.table.is_unwritten(inbox, InboxSeq(1))), (1, false));
+    assert_eq!(kept.ahead("b"), ["push", ANSWER]);
+    kept.acknowledge(&AckWait { idle_at: kept.now + WAIT.limit, ..WAIT }, 2);
+    assert_eq!(kept.ahead("c"), ["push", ANSWER]);
+    kept.acknowledge(&WAIT, 3);
+    assert_eq!(kept.ahead("d"), ["push unwritten"]);
+}
+
+#[test]
+fn a_busy_shard_waits_longer_but_not_for_ever() {
+    let is_over = |after_ms| WAIT.is_over(at(1) + Duration::from_millis(after_ms), at(1));
+    assert_eq!([is_over(99), is_over(100)], [false, true]);
+    assert!(AckWait::default().is_over(at(1), at(1)));
+}
+
+#[test]
+fn unwritten_messages_are_written_before_a_later_one_and_when_the_connection_ends() {
+    type Cause = fn(&mut Kept) -> Vec<String>;
+    let causes: [(Cause, u64); 4] = [
+        (|kept| kept.insert("b", QoS::ExactlyOnce, None), 2),
+        (|kept| kept.detach(0, 100), 1),
+        (|kept| kept.attach(0, false), 1),
+        (|kept| kept.attach(0, true), 0),
+    ];
+    for (cause, stored) in causes {
+        let mut kept = prompt();
+        kept.ahead("a");
+        assert_eq!(kept.stored(), 0);
+        assert_eq!((cause(&mut kept)[0].as_str(), kept.stored()), (ANSWER, stored));
+    }
+}
+
+#[test]
+fn a_new_leader_avoids_the_packet_identifier_of_a_lost_message() {
+    let mut kept = prompt();
+    kept.ahead("lost");
+    let first = InboxSeq(1 + u64::from(InboxSeq::PACKET_IDS));
+    let (owner, (mut next, _)) = (kept.owner(0).unwrap(), kept.loaded(Some(first)));
+    let in_hand = InHand { seqs: vec![InboxSeq(1)], next: InboxSeq(2) };
+    next.run(|next, effects| next.table.reattach(next.now, (conn(0), 1), owner, &in_hand, effects));
+    next.owners.insert(name(0), owner);
+    assert_eq!(next.ahead("new"), [""; 0]);
+    assert_eq!(next.insert("new", QoS::AtLeastOnce, None), [ANSWER]);
+    assert_eq!(next.acknowledge(&WAIT, 1), [format!("push 0 {}:new", first.0)]);
+}
+
+#[test]
+fn a_commit_before_the_reattach_does_not_leave_an_older_message_alone() {
+    let mut kept = prompt();
+    kept.insert("newer", QoS::AtLeastOnce, None);
+    kept.insert("newest", QoS::AtLeastOnce, None);
+    let (mut next, _) = kept.loaded(Some(InboxSeq(1 << 40)));
+    next.owners.insert(name(0), kept.owner(0).unwrap());
+    next.acknowledge(&WAIT, 2);
+    assert_eq!(next.table.totals().messages, 2);
+}
