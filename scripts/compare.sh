@@ -2,6 +2,7 @@
 # Compares this broker with Debian's mosquitto, with FlashMQ if that is in PATH, and with a loop that only copies, side
 # by side on this machine (bench/compare.toml). Arguments go to `bifro-bench compare`, for example:
 #   scripts/compare.sh --tls --only pair-q0-w100 --json result.json
+#   scripts/compare.sh --config bench/durable.toml      persistent sessions, on one node and on three
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

@@ -87,6 +87,9 @@ pub struct Report {
     pub target_cpus: f64,
     /// Messages received (in `conn`: connections made) per second of the target's CPU time.
     pub received_per_cpu_s: f64,
+    /// The share of all messages of the run that the broker wrote to its disk, where `compare` can tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub synced_percent: Option<f64>,
     /// The target before the run.
     pub target_before: Usage,
     /// The target at the end of the measured time.

@@ -63,6 +63,11 @@ impl Target {
         Client::connect(self.broker.tcp(), Version::V311, client_id)
     }
 
+    fn persistent(&self, client_id: &str) -> Client {
+        let options = ConnectOptions { clean: false, ..ConnectOptions::new(Version::V311, client_id) };
+        Client::connect_with(self.broker.tcp(), &options).0
+    }
+
     fn secure(&self, client_id: &str) -> Client {
         connect_by_tls(self.broker.address("tls"), &client_config(&self.authority, None), client_id)
     }
@@ -81,6 +86,26 @@ const WAYS: &[Way] = &[
     Way { name: "tls_handshake", windows: 50, per_window: 1, prepare: handshake },
 ];
 
+/// Persistent sessions on a disk, with `store.ack_wait_ms` so long that no message is written.
+const SPARED: &[Way] = &[
+    Way { name: "spared_w100", windows: 50, per_window: WINDOW as usize, prepare: persistent::<WINDOW> },
+    Way { name: "spared_w1", windows: 300, per_window: 1, prepare: persistent::<1> },
+];
+
+/// The same without a wait, so that every message is written.
+const WRITTEN: &[Way] = &[
+    Way { name: "written_w100", windows: 50, per_window: WINDOW as usize, prepare: persistent::<WINDOW> },
+    Way { name: "written_w1", windows: 300, per_window: 1, prepare: persistent::<1> },
+    Way { name: "backlog", windows: 50, per_window: WINDOW as usize, prepare: stored },
+];
+
+/// The keys of `[store]` for each broker, and its paths. Nothing is synced, so that the disk's speed does not count.
+const BROKERS: [(&str, &[Way]); 3] = [
+    ("durability = \"volatile\"", WAYS),
+    ("durability = \"os\"\nack_wait_ms = 50", SPARED),
+    ("durability = \"os\"\nack_wait_ms = 0", WRITTEN),
+];
+
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let update = arguments.iter().any(|argument| argument == "--update");
@@ -88,7 +113,7 @@ fn main() -> ExitCode {
     let record = Path::new(env!("CARGO_MANIFEST_DIR")).join("../bench/instructions.toml");
     let before: BTreeMap<String, u64> = toml::from_str(&std::fs::read_to_string(&record).unwrap_or_default())
         .unwrap_or_else(|error| panic!("{}: {error}", record.display()));
-    let counted = count(keep.map(Path::new));
+    let counted: Vec<_> = BROKERS.iter().flat_map(|(store, ways)| count(store, ways, keep.map(Path::new))).collect();
     if update {
         write(&record, &counted);
         return ExitCode::SUCCESS;
@@ -114,9 +139,10 @@ fn main() -> ExitCode {
 
 fn write(record: &Path, counted: &[(&'static str, u64)]) {
     let mut text = String::from(
-        "# Instructions in user space per message delivered (pair, fan-out), per message stored for an absent session, and per\n\
-         # connection that comes and goes: one shard, epoll, release build, 256 B, windows of 100 or as named. A handshake is\n\
-         # a full one of TLS 1.3 with P-256. scripts/instructions.sh checks and updates.\n",
+        "# Instructions in user space per message delivered (pair, fan-out, spared, written), per message stored for an absent\n\
+         # session (stored, backlog), and per connection that comes and goes: one shard, epoll, release build, 256 B, windows of\n\
+         # 100 or as named. Spared, written and backlog use the disk. A handshake is a full one of TLS 1.3 with P-256.\n\
+         # scripts/instructions.sh checks and updates.\n",
     );
     for (name, instructions) in counted {
         text += &format!("{name} = {instructions}\n");
@@ -124,13 +150,13 @@ fn write(record: &Path, counted: &[(&'static str, u64)]) {
     std::fs::write(record, text).expect("the record can be written");
 }
 
-/// Measures all paths in one broker under callgrind.
-fn count(keep: Option<&Path>) -> Vec<(&'static str, u64)> {
-    let target = start();
+/// Measures paths in one broker under callgrind.
+fn count(store: &str, ways: &[Way], keep: Option<&Path>) -> Vec<(&'static str, u64)> {
+    let target = start(store);
     let broker = &target.broker;
     let mut dumps = 0;
     let mut counted = Vec::new();
-    for Way { name, windows, per_window, prepare } in WAYS {
+    for Way { name, windows, per_window, prepare } in ways {
         let mut window = prepare(&target);
         (0..WARM_UP).for_each(|_| window());
         control(broker, "--zero");
@@ -147,10 +173,10 @@ fn count(keep: Option<&Path>) -> Vec<(&'static str, u64)> {
 }
 
 /// Starts the broker under callgrind. It uses epoll, because valgrind lets no thread run while another one is inside
-/// `io_uring_enter`. Nothing is kept on disk, so that the count does not depend on its speed.
-fn start() -> Target {
-    let config = "[node]\nio = \"epoll\"\n[[listener]]\nprotocol = \"tcp\"\nbind = \"127.0.0.1:0\"\nauth = [\"anonymous\"]\n[store]\n\
-         durability = \"volatile\"\n[tenant_defaults]\ninbox_messages_max = 100000\nsend_maximum = 1000\nreceive_maximum = 1000\n[log.events]\n\
+/// `io_uring_enter`.
+fn start(store: &str) -> Target {
+    let config = "[node]\nio = \"epoll\"\n[[listener]]\nprotocol = \"tcp\"\nbind = \"127.0.0.1:0\"\nauth = [\"anonymous\"]\n\
+         [tenant_defaults]\ninbox_messages_max = 100000\nsend_maximum = 1000\nreceive_maximum = 1000\n[log.events]\n\
          client_connected = \"off\"\nby_client = \"off\"\nchannel_error = \"off\"\n";
     let (authority, dir) = (Authority::new("instructions"), fresh_dir("instructions"));
     let identity = authority.issue("broker", &["localhost"], false);
@@ -160,7 +186,7 @@ fn start() -> Target {
         "[[listener]]\nprotocol = \"tls\"\nbind = \"127.0.0.1:0\"\nauth = [\"anonymous\"]\ntls = {{ certificate = '{0}', key = '{0}' }}\n",
         pem.display()
     );
-    let broker = Broker::start_under(TOOL, 1, &format!("{config}{tls}"));
+    let broker = Broker::start_under(TOOL, 1, &format!("{config}{tls}[store]\n{store}\n"));
     std::fs::remove_dir_all(dir).expect("the broker has read it");
     Target { broker, authority }
 }
@@ -220,6 +246,10 @@ fn pair<const QOS: u8, const IN_FLIGHT: u16>(target: &Target) -> Window {
     exchange(|id| target.plain(id), &format!("pair/{QOS}"), qos, IN_FLIGHT)
 }
 
+fn persistent<const IN_FLIGHT: u16>(target: &Target) -> Window {
+    exchange(|id| target.persistent(id), &format!("persistent/{IN_FLIGHT}"), QoS::AtLeastOnce, IN_FLIGHT)
+}
+
 fn secure_pair(target: &Target) -> Window {
     exchange(|id| target.secure(id), "secure", QoS::AtMostOnce, WINDOW)
 }
@@ -254,8 +284,7 @@ fn fanout(target: &Target) -> Window {
 }
 
 fn stored(target: &Target) -> Window {
-    let options = ConnectOptions { clean: false, ..ConnectOptions::new(Version::V311, "stored/subscriber") };
-    let (mut subscriber, _) = Client::connect_with(target.broker.tcp(), &options);
+    let mut subscriber = target.persistent("stored/subscriber");
     subscriber.subscribe("stored", QoS::AtLeastOnce);
     subscriber.disconnect();
     let mut publisher = target.plain("stored/publisher");

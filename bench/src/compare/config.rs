@@ -6,6 +6,8 @@ use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::SocketAddr;
+use std::num::NonZeroU8;
+use std::ops::Range;
 use std::time::Duration;
 
 /// The configuration file.
@@ -74,7 +76,11 @@ impl Config {
     fn check_ports(&self) -> Result<(), String> {
         let mut users = BTreeMap::new();
         for broker @ Broker { name, .. } in &self.brokers {
-            for port in [broker.port].into_iter().chain(broker.tls_port.filter(|&port| port != broker.port)) {
+            for port in broker
+                .nodes()
+                .map(|node| broker.address(node, false).port())
+                .chain(broker.tls_port.filter(|&port| port != broker.port))
+            {
                 if let Some(other) = users.insert(port, name) {
                     return Err(format!("{other} and {name} have port {port}, but `repeats` runs both at once"));
                 }
@@ -97,9 +103,9 @@ fn choose<T>(kind: &str, items: &mut Vec<T>, name: fn(&T) -> &String, chosen: &[
     Ok(())
 }
 
-/// How to start a broker. In command and configuration `{port}`, `{tls_port}`, `{dir}` (a fresh directory), `{config}`
-/// (its configuration file) and `{bin}` (the directory of this program) are replaced. The directory holds `cert.pem`
-/// and `key.pem`, a self-signed certificate for P-256.
+/// How to start a broker. In command and configuration `{port}`, `{tls_port}`, `{admin_port}`, `{node}`, `{dir}` (a
+/// fresh directory), `{config}` (its configuration file) and `{bin}` (the directory of this program) are replaced. The
+/// directory holds `cert.pem` and `key.pem`, a self-signed certificate for P-256, and `secret` for a cluster.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Broker {
@@ -111,6 +117,10 @@ pub struct Broker {
     pub port: u16,
     /// Port on which it is to take TLS.
     pub tls_port: Option<u16>,
+    /// Port of the metrics of bifro-uring, which tell the share of the messages that it has written.
+    pub admin_port: Option<u16>,
+    /// Processes of a cluster. They are numbered from 0, and each adds its number to the ports.
+    pub nodes: Option<NonZeroU8>,
     /// It is left out if its program is not installed.
     #[serde(default)]
     pub optional: bool,
@@ -134,8 +144,16 @@ impl Broker {
         (tls && self.tls_port.is_none()).then(|| "it has no tls_port".to_owned())
     }
 
-    pub(super) fn address(&self, tls: bool) -> SocketAddr {
-        ([127, 0, 0, 1], self.tls_port.filter(|_| tls).unwrap_or(self.port)).into()
+    pub(super) fn nodes(&self) -> Range<u16> {
+        0..self.nodes.map_or(1, |nodes| nodes.get().into())
+    }
+
+    pub(super) fn address(&self, node: u16, tls: bool) -> SocketAddr {
+        ([127, 0, 0, 1], self.tls_port.filter(|_| tls).unwrap_or(self.port).saturating_add(node)).into()
+    }
+
+    pub(super) fn admin_address(&self, node: u16) -> Option<SocketAddr> {
+        Some(([127, 0, 0, 1], self.admin_port?.saturating_add(node)).into())
     }
 }
 

@@ -4,7 +4,8 @@ use super::{Broker, CompareError, Config, Scenario, failed};
 use crate::proc::pin;
 use crate::report::Report;
 use std::fs;
-use std::io;
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -17,28 +18,69 @@ const LOG_LINES: usize = 20;
 /// How long a broker may take to listen, and to end.
 const BROKER_WAIT: Duration = Duration::from_secs(15);
 
-/// A running broker, stopped when dropped.
+/// The processes of a running broker.
 pub(super) struct Running {
-    child: Child,
-    dir: PathBuf,
+    nodes: Vec<Node>,
 }
 
 impl Running {
     pub(super) fn start(broker: &Broker, cpus: &[usize], tls: bool) -> Result<Self, CompareError> {
+        let secret = format!("{:032x}", RandomState::new().hash_one(0));
+        let start = |node| Node::start(broker, node, cpus, tls, &secret);
+        let mut nodes: Vec<Node> = broker.nodes().map(start).collect::<Result<_, _>>()?;
+        for (number, node) in broker.nodes().zip(&mut nodes) {
+            node.wait_until_listening(broker, broker.address(number, tls), broker.admin_address(number))?;
+        }
+        Ok(Self { nodes })
+    }
+
+    /// Runs `scenario` against the broker, which must survive it.
+    pub(super) fn run(
+        &mut self,
+        config: &Config,
+        broker: &Broker,
+        scenario: &Scenario,
+    ) -> Result<Report, CompareError> {
+        let before = writes_spared(broker);
+        let report = drive(config, broker, scenario, self);
+        self.nodes.iter_mut().try_for_each(|node| node.check_alive(broker, &scenario.name))?;
+        let report = report?;
+        let spared = writes_spared(broker).zip(before).map(|(after, before)| after - before);
+        let received = report.findings.received.max(1) as f64;
+        let is_stored = scenario.run.contains("--persistent") || scenario.run.starts_with("session");
+        let synced_percent = spared.filter(|_| is_stored).map(|spared| 100.0 * (1.0 - spared / received));
+        Ok(Report { synced_percent, ..report })
+    }
+}
+
+/// One process, stopped when dropped.
+struct Node {
+    child: Child,
+    dir: PathBuf,
+}
+
+impl Node {
+    fn start(broker: &Broker, node: u16, cpus: &[usize], tls: bool, secret: &str) -> Result<Self, CompareError> {
         // Otherwise another server would get the load, and the figures would be its own.
-        if let Some(taken) = [broker.address(false), broker.address(tls)].into_iter().find(is_listening) {
+        if let Some(taken) = [broker.address(node, false), broker.address(node, tls)].into_iter().find(is_listening) {
             return Err(CompareError::PortTaken(broker.name.clone(), taken.port()));
         }
-        let dir = std::env::temp_dir().join(format!("bifro-compare-{}-{}", std::process::id(), broker.name));
+        let dir = std::env::temp_dir().join(format!("bifro-compare-{}-{}-{node}", std::process::id(), broker.name));
         fs::create_dir_all(&dir).map_err(failed(format!("{}", dir.display())))?;
         write_certificate(&dir).map_err(failed("the broker's certificate"))?;
+        fs::write(dir.join("secret"), secret).map_err(failed("the cluster's secret"))?;
         let config = dir.join("broker.conf");
         let bin = std::env::current_exe().map_err(failed("this binary"))?.with_file_name("");
-        let fill = |text: &str| {
-            let text = text.replace("{port}", &broker.port.to_string()).replace("{bin}", &bin.to_string_lossy());
-            let text = text.replace("{tls_port}", &broker.address(true).port().to_string());
-            text.replace("{dir}", &dir.to_string_lossy()).replace("{config}", &config.to_string_lossy())
-        };
+        let values = [
+            ("{port}", broker.address(node, false).port().to_string()),
+            ("{tls_port}", broker.address(node, true).port().to_string()),
+            ("{admin_port}", broker.admin_address(node).map_or(0, |address| address.port()).to_string()),
+            ("{node}", node.to_string()),
+            ("{bin}", bin.display().to_string()),
+            ("{dir}", dir.display().to_string()),
+            ("{config}", config.display().to_string()),
+        ];
+        let fill = |text: &str| values.iter().fold(text.to_owned(), |text, (name, value)| text.replace(name, value));
         fs::write(&config, fill(&broker.config)).map_err(failed(format!("{}", config.display())))?;
         let log = fs::File::create(dir.join("log")).map_err(failed("the broker's log"))?;
         let program = fill(broker.command.first().map_or("", String::as_str));
@@ -48,15 +90,18 @@ impl Running {
         let cpus = cpus.to_vec();
         // SAFETY: between fork and exec only sched_setaffinity is called, on memory the child has its own copy of.
         unsafe { command.pre_exec(move || pin(&cpus)) };
-        let child = command.spawn().map_err(failed(program))?;
-        let mut running = Self { child, dir };
-        running.wait_until_listening(broker, broker.address(tls))?;
-        Ok(running)
+        Ok(Self { child: command.spawn().map_err(failed(program))?, dir })
     }
 
-    fn wait_until_listening(&mut self, broker: &Broker, address: SocketAddr) -> Result<(), CompareError> {
+    /// With an `admin` address, it also waits until the node is ready.
+    fn wait_until_listening(
+        &mut self,
+        broker: &Broker,
+        address: SocketAddr,
+        admin: Option<SocketAddr>,
+    ) -> Result<(), CompareError> {
         let deadline = Instant::now() + BROKER_WAIT;
-        while !is_listening(&address) {
+        while !is_listening(&address) || admin.is_some_and(|admin| get(admin, "/readyz").is_none()) {
             self.check_alive(broker, "its start")?;
             if Instant::now() > deadline {
                 return Err(CompareError::NotListening(broker.name.clone(), address.port()));
@@ -73,24 +118,32 @@ impl Running {
         let log = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n");
         Err(CompareError::Ended { broker: broker.name.clone(), scenario: during.to_owned(), status, log })
     }
-
-    /// Runs `scenario` against the broker, which must survive it.
-    pub(super) fn run(
-        &mut self,
-        config: &Config,
-        broker: &Broker,
-        scenario: &Scenario,
-    ) -> Result<Report, CompareError> {
-        let report = drive(config, broker, scenario, self);
-        self.check_alive(broker, &scenario.name).and(report)
-    }
 }
 
-impl Drop for Running {
+impl Drop for Node {
     fn drop(&mut self) {
         end(&mut self.child, libc::SIGTERM);
         let _ = fs::remove_dir_all(&self.dir);
     }
+}
+
+/// The answer to an HTTP request, if it has the status 200.
+fn get(address: SocketAddr, path: &str) -> Option<String> {
+    let (mut stream, mut answer) = (TcpStream::connect(address).ok()?, String::new());
+    stream.set_read_timeout(Some(BROKER_WAIT)).ok()?;
+    stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes()).ok()?;
+    stream.read_to_string(&mut answer).ok()?;
+    (answer.split(' ').nth(1) == Some("200")).then_some(answer)
+}
+
+/// The messages that the nodes have not written so far. `None` if the broker does not tell.
+fn writes_spared(broker: &Broker) -> Option<f64> {
+    let of_node = |node| {
+        let metrics = get(broker.admin_address(node)?, "/metrics")?;
+        let lines = metrics.lines().filter(|line| line.starts_with("bifro_inbox_writes_spared_total"));
+        lines.map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum::<Option<f64>>()
+    };
+    broker.nodes().map(of_node).sum()
 }
 
 fn is_listening(address: &SocketAddr) -> bool {
@@ -106,9 +159,10 @@ fn write_certificate(dir: &Path) -> io::Result<()> {
 /// System calls of `broker` per message received in `scenario`: a run of its own, since tracing slows the broker down.
 pub(super) fn count_system_calls(config: &Config, broker: &Broker, scenario: &Scenario) -> Result<f64, CompareError> {
     let running = Running::start(broker, &config.broker_cpus, config.tls)?;
-    let summary = running.dir.join("strace");
+    let summary = running.nodes[0].dir.join("strace");
     let mut strace = Command::new("strace");
-    strace.args(["-c", "-f", "-p", &running.child.id().to_string(), "-o"]).arg(&summary);
+    strace.args(["-c", "-f", "-o"]).arg(&summary);
+    strace.args(running.nodes.iter().map(|node| format!("--attach={}", node.child.id())));
     let mut strace = strace.stderr(Stdio::null()).spawn().map_err(failed("strace"))?;
     let report = drive(config, broker, scenario, &running);
     end(&mut strace, libc::SIGINT);
@@ -139,17 +193,19 @@ fn end(child: &mut Child, signal: i32) {
 
 /// Runs the generator against a broker that listens.
 fn drive(config: &Config, broker: &Broker, scenario: &Scenario, running: &Running) -> Result<Report, CompareError> {
-    let json = running.dir.join("result.json");
+    let json = running.nodes[0].dir.join("result.json");
     let cpus: Vec<String> = config.generator_cpus.iter().map(ToString::to_string).collect();
     let exe = std::env::current_exe().map_err(failed("this binary"))?;
     let mut command = Command::new(exe);
     command.args(scenario.run.split_whitespace());
     let tls = config.tls && !broker.is_plain;
-    command.args(["--target", &broker.address(tls).to_string()]);
+    for (number, node) in broker.nodes().zip(&running.nodes) {
+        let (address, pid) = (broker.address(number, tls).to_string(), node.child.id().to_string());
+        command.args(["--target", &address, "--target-pid", &pid]);
+    }
     if tls {
         command.args(["--tls", "--insecure"]);
     }
-    command.args(["--target-pid", &running.child.id().to_string()]);
     command.args(["--cores", &cpus.len().to_string(), "--cpus", &cpus.join(",")]);
     command.args(["--duration", &scenario.duration_s.unwrap_or(config.duration_s).to_string()]);
     command.args(["--warm-up", &scenario.warm_up_s.unwrap_or(config.warm_up_s).to_string(), "--json"]).arg(&json);

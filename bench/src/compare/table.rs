@@ -65,7 +65,13 @@ pub(super) fn put_scenario(
             format!("{:.1}", median(&values))
         });
         let failed = results[name].iter().filter(|report| !report.is_good()).count();
-        put_row(table, name, medians.chain((failed > 0).then(|| format!("{failed} runs FAILED a check"))));
+        let synced: Vec<f64> = results[name].iter().filter_map(|report| report.synced_percent).collect();
+        let synced = (!synced.is_empty()).then(|| format!("{:.1} % synced", median(&synced)));
+        put_row(
+            table,
+            name,
+            medians.chain(synced).chain((failed > 0).then(|| format!("{failed} runs FAILED a check"))),
+        );
     }
     let Some((first, others)) = config.brokers.split_first() else { return };
     for other in others {

@@ -1,7 +1,10 @@
-//! `bifro-limit ADDRESS`: the least that a broker must do for the loads `pair`, `fanout` and `conn` of `bifro-bench`.
+//! `bifro-limit ADDRESS [FILE]`: the least that a broker must do for the loads `pair`, `fanout` and `conn` of
+//! `bifro-bench`.
 //!
 //! It runs the loop of one shard on the broker's ring, and only copies packets. Its time goes to the kernel and the
 //! ring. What the broker needs beyond that is the price of sessions, routing and limits.
+//!
+//! With a file, it appends the PUBLISH packets of each turn and syncs them, before it sends anything.
 #![expect(clippy::print_stdout, reason = "it says where it listens")]
 
 mod relay;
@@ -12,20 +15,22 @@ use bifro_net::cores::{ExecutorsConfig, spawn_executors};
 use bifro_net::ring::{Backend, Event, Ring, RingConfig, listener_tcp};
 use relay::Relay;
 use std::error::Error;
-use std::io;
+use std::fs::File;
+use std::io::{self, Write};
 use std::net::TcpListener;
 use std::os::fd::OwnedFd;
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let address = std::env::args().nth(1).ok_or("usage: bifro-limit ADDRESS")?.parse()?;
+    let address = std::env::args().nth(1).ok_or("usage: bifro-limit ADDRESS [FILE]")?.parse()?;
     let listener = TcpListener::from(listener_tcp(address, 4096, false)?);
     println!("listening on {}", listener.local_addr()?);
+    let log = std::env::args().nth(2).map(File::create).transpose()?;
     let backend = Backend::available()[0];
     let config = ExecutorsConfig { backend, shards: 1, pin: None, name: "limit".into() };
     let executors = spawn_executors(&config, move |_| {
-        let listener = listener.try_clone();
+        let (listener, log) = (listener.try_clone(), log.as_ref().map(File::try_clone).transpose());
         async move {
-            let result = async { serve(backend, listener?.into()).await }.await;
+            let result = async { serve(backend, listener?.into(), log?).await }.await;
             result.expect("the ring works and descriptors suffice");
         }
     })?;
@@ -34,14 +39,20 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 /// Serves until an error occurs.
-async fn serve(backend: Backend, listener: OwnedFd) -> io::Result<()> {
+async fn serve(backend: Backend, listener: OwnedFd, mut log: Option<File>) -> io::Result<()> {
     let mut ring = Ring::new(RingConfig { backend, ..RingConfig::default() })?;
     ring.listen(listener, 0);
     let (mut relay, mut events, mut spare) = (Relay::default(), Vec::new(), Vec::new());
+    relay.published = log.is_some().then(Vec::new);
     loop {
         ring.turn(&mut events)?;
         for event in events.drain(..) {
             handle(&mut ring, &mut relay, &mut spare, event)?;
+        }
+        if let (Some(log), Some(published)) = (&mut log, relay.published.as_mut().filter(|it| !it.is_empty())) {
+            log.write_all(published)?;
+            log.sync_data()?;
+            published.clear();
         }
         while let Some((slot, out)) = relay.next_output() {
             if ring.is_open(slot) && !ring.is_sending(slot) && !out.is_empty() {

@@ -51,6 +51,8 @@ pub(crate) struct Relay {
     outputs: Outputs,
     topics: HashMap<Vec<u8>, usize>,
     subscribers: Vec<Vec<Slot>>,
+    /// The PUBLISH packets of this turn, if they are stored.
+    pub(crate) published: Option<Vec<u8>>,
 }
 
 impl Relay {
@@ -111,6 +113,9 @@ impl Relay {
                 if packet[0] & 0b110 != 0 {
                     let &[high, low] = rest.first_chunk()?;
                     self.outputs.put(slot, &[0x40, 2, high, low]);
+                }
+                if let Some(published) = &mut self.published {
+                    published.extend_from_slice(packet);
                 }
                 let topic = self.topic_of(slot, name);
                 self.subscribers[topic].iter().for_each(|&to| self.outputs.put(to, packet));
