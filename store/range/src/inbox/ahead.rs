@@ -121,6 +121,17 @@ impl InboxTable {
         Some(PushedAhead { push: InboxEffect::Push { conn, announcement, messages: vec![message] }, unwritten })
     }
 
+    /// Numbers new messages apart from those that a crash may have lost. Some clients acknowledge a lost message on
+    /// their next connection, and a new one should not have its packet identifier.
+    ///
+    /// A queue leaves a gap behind its last message. An empty one has no trace of its numbers, and begins at `first`.
+    pub fn skip_lost_numbers(&mut self, first: InboxSeq) {
+        for slot in self.slots() {
+            let Some(Inbox { queue, .. }) = self.inboxes.occupant_mut(slot) else { continue };
+            queue.skip_to(if queue.len() == 0 { first } else { InboxSeq(queue.end().0 + INBOX_PUSH_WINDOW as u64) });
+        }
+    }
+
     /// Whether the publisher of this message still waits for the client.
     pub fn is_unwritten(&self, inbox: Slot, seq: InboxSeq) -> bool {
         let oldest = self.inboxes.occupant(inbox).and_then(|inbox| inbox.activity.ahead.as_ref()?.unwritten.front());

@@ -18,7 +18,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::client::{Client, ClientInfo};
 use bifro_core::event::{Event, EventKind};
-use bifro_core::ids::{ConnRef, InboxSeq, NodeIdx, RangeIdx, Slot, publisher_key};
+use bifro_core::ids::{ConnRef, NodeIdx, RangeIdx, Slot, publisher_key};
 use bifro_core::pace::Pace;
 use bifro_core::ports::{AttachTerms, Attached, DetachState, PortError, Receiver, SubOptions, Subscribed};
 use bifro_core::settings::{Resource, SessionOwner};
@@ -486,13 +486,6 @@ impl InboxTable {
         }
         if let Some(at) = next {
             self.deadlines.set(at, slot);
-        }
-    }
-
-    /// Makes new messages begin at `first` in all sessions.
-    pub fn number_from(&mut self, first: InboxSeq) {
-        for slot in self.slots() {
-            self.inboxes.occupant_mut(slot).into_iter().for_each(|inbox| inbox.queue.skip_to(first));
         }
     }
 

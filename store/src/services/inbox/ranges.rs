@@ -75,9 +75,7 @@ impl InboxService {
         let mut loader = Loader::new(InboxTable::durable(range, cx.layout.seed));
         host.for_each(inbox_id(range), |key, value| loader.load(key, value, find_tenant))?;
         let mut table = loader.finish(now, None, &mut self.effects);
-        // Some clients acknowledge a lost message on their next connection, although MQTT does not provide for it. If
-        // numbers began at 0 again, a new message would often have that packet identifier.
-        table.number_from(first_seq(host.term(inbox_id(range)).unwrap_or_default()));
+        table.skip_lost_numbers(first_seq(host.term(inbox_id(range)).unwrap_or_default()));
         self.ranges[cx.layout.local(range)].machine = table;
         self.recovered.extend(self.effects.drain(..).map(|effect| (range, effect)));
         Ok(())

@@ -143,3 +143,14 @@ fn a_commit_before_the_reattach_does_not_leave_an_older_message_alone() {
     next.acknowledge(&WAIT, 2);
     assert_eq!(next.table.totals().messages, 2);
 }
+
+#[test]
+fn after_a_restart_a_new_message_has_the_identifier_of_neither_a_lost_nor_a_queued_one() {
+    let mut kept = prompt();
+    kept.insert("queued", QoS::AtLeastOnce, None);
+    kept.ahead("lost");
+    let (mut next, _) = kept.recovered();
+    next.table.skip_lost_numbers(InboxSeq(1 + u64::from(InboxSeq::PACKET_IDS)));
+    next.attach(0, false);
+    assert_eq!(next.insert("new", QoS::AtLeastOnce, None), ["push 0 130:new", ANSWER]);
+}
