@@ -2,7 +2,8 @@
 //! random run hardly ever does.
 
 use super::cluster::Simulation;
-use super::messages::{ConnId, FILTERS, Login, Mark, TOPICS, ToClient, ToServer};
+use super::messages::{ConnId, FILTERS, Login, Mark, TOPICS, ToServer};
+use super::order::index;
 use super::scripts::{IGNORED, STABILISATION};
 use bifro_core::client::Version;
 use std::time::Duration;
@@ -57,16 +58,12 @@ fn qos_2_waits_for_the_disk(simulation: &mut Simulation) {
     assert!(simulation.messages(again).contains(&sent[0]), "a QoS 2 message was sent before it was durable");
 }
 
-fn index(names: &[&str]) -> usize {
-    names.iter().position(|name| *name == "c").expect("both lists have it")
-}
-
 impl Simulation {
     /// Connects both clients to random nodes, and wakes the session's range.
     fn pair(&mut self) -> Pair {
         let [home, other] = [0; 2].map(|_| self.world.rng.below(self.nodes.len() as u64) as usize);
         let session = self.log_in(home, Login::persistent("session".into(), Version::V5));
-        self.send_to_server(session, ToServer::Subscribe(index(&FILTERS)));
+        self.send_to_server(session, ToServer::Subscribe(index(&FILTERS, "c")));
         let sender = self.log_in(other, Login::transient(session));
         self.run_for(2 * SETTLING);
         Pair { session, sender }
@@ -74,7 +71,7 @@ impl Simulation {
 
     fn publish_as(&mut self, pair: &Pair, publisher: u32, once: bool) -> Mark {
         self.world.report.published += 1;
-        let mark = Mark { publisher, topic: index(&TOPICS) as u32, seq: self.world.report.published as u32, once };
+        let mark = Mark { publisher, topic: index(&TOPICS, "c") as u32, seq: self.world.report.published as u32, once };
         let exactly_once = ToServer::PublishOnce { mark, packet_id: 1, is_repeated: false };
         self.send_to_server(pair.sender, if once { exactly_once } else { ToServer::Publish(mark) });
         mark
@@ -100,10 +97,5 @@ impl Simulation {
         (0..self.nodes.len()).for_each(|node| self.kill(node));
         (0..self.nodes.len()).for_each(|node| self.start(node));
         self.run_for(2 * STABILISATION);
-    }
-
-    fn messages(&self, conn: ConnId) -> Vec<Mark> {
-        let packets = self.heard.get(&conn).into_iter().flatten();
-        packets.filter_map(|(_, it)| if let ToClient::Message { mark, .. } = it { Some(*mark) } else { None }).collect()
     }
 }

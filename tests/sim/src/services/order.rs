@@ -15,7 +15,7 @@ const SETTLING: Duration = Duration::from_secs(1);
 const DEVICE: u32 = 0;
 const ASKER: u32 = 1;
 
-fn index(names: &[&str], name: &str) -> usize {
+pub(super) fn index(names: &[&str], name: &str) -> usize {
     names.iter().position(|other| *other == name).expect("the list has it")
 }
 
@@ -81,11 +81,15 @@ impl Simulation {
         3 * round + 1
     }
 
-    fn messages_from(&self, publisher: u32, conn: ConnId) -> Vec<Mark> {
+    pub(super) fn messages(&self, conn: ConnId) -> Vec<Mark> {
         let marks = self.heard.get(&conn).into_iter().flatten().filter_map(|(_, packet)| match packet {
             ToClient::Message { mark, .. } => Some(*mark),
             _ => None,
         });
-        marks.filter(|mark| mark.publisher == publisher).collect()
+        marks.collect()
+    }
+
+    fn messages_from(&self, publisher: u32, conn: ConnId) -> Vec<Mark> {
+        self.messages(conn).into_iter().filter(|mark| mark.publisher == publisher).collect()
     }
 }
