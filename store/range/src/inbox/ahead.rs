@@ -8,7 +8,7 @@
 //! A client is *prompt* if it has acknowledged a message within the [`AckWait`], and has not missed that time since. So
 //! publishers do not wait in vain for a device on a slow network.
 //!
-//! A crash or a new leader loses the unwritten messages. Their publishers have no answer, and repeat them.
+//! A crash or a new leader loses the unwritten messages. Their publishers have no answer, so they can repeat them.
 //!
 //! Invariants:
 //! - The publishers of one session are answered in the order of its queue. Otherwise an older message could be repeated
