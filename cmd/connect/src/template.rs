@@ -227,6 +227,25 @@ impl Template {
         })
     }
 
+    /// An MQTT topic. Only `${topic}` may have levels. Otherwise a publisher could choose where its message goes.
+    pub(crate) fn render_topic(&self, entry: &Entry<'_>) -> Result<String, String> {
+        let mut topic = String::new();
+        for piece in &self.0 {
+            match piece {
+                Piece::Text(text) => topic.push_str(text),
+                Piece::Placeholder(placeholder) => {
+                    let value = placeholder.value(entry)?;
+                    let text = value.as_text()?;
+                    if text.contains('/') && placeholder.field != Field::Topic {
+                        return Err("a value for one level of the topic contains /".to_owned());
+                    }
+                    topic.push_str(text);
+                }
+            }
+        }
+        Ok(topic)
+    }
+
     /// The whole template as one value. A single placeholder keeps its type, and anything else is text.
     pub(crate) fn value<'a>(&'a self, entry: &Entry<'a>) -> Result<Value<'a>, String> {
         match &self.0[..] {

@@ -123,21 +123,11 @@ impl Mapping {
     }
 
     fn far_topic(&self, entry: &Entry<'_>) -> Result<String, String> {
-        let Some(template) = &self.topic else {
-            let rest = entry.topic.strip_prefix(&self.local_prefix);
-            return Ok([&self.remote_prefix, rest.ok_or("its topic does not begin with local_prefix")?].concat());
-        };
-        let mut topic = Vec::new();
-        template.render(entry, &mut topic, |value, out| {
-            // Only `${topic}` has levels. With any other value, a publisher could choose a place on the far side.
-            let text = value.as_text()?;
-            if text.contains('/') && !std::ptr::eq(text, entry.topic) {
-                return Err("a value for one level of the topic contains /".to_owned());
-            }
-            out.extend_from_slice(text.as_bytes());
-            Ok(())
-        })?;
-        Ok(String::from_utf8(topic).expect("all pieces are text"))
+        if let Some(template) = &self.topic {
+            return template.render_topic(entry);
+        }
+        let rest = entry.topic.strip_prefix(&self.local_prefix).ok_or("its topic does not begin with local_prefix")?;
+        Ok([&self.remote_prefix, rest].concat())
     }
 
     fn properties(&self, entry: &Entry<'_>) -> Vec<u8> {
@@ -212,5 +202,7 @@ mod tests {
         for payload in [&b"a/b"[..], b"#", b"+", b"\0", b"\xff"] {
             assert!(topic(payload).is_err(), "{payload:?}");
         }
+        let both = "a/b";
+        assert!(mapping.outgoing(&Entry::new(both, both.as_bytes())).is_err(), "a payload is never the topic");
     }
 }
