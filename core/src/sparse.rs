@@ -17,6 +17,11 @@ pub trait Empty: Default + 'static {
 pub struct Sparse<T>(Option<Box<T>>);
 
 impl<T: Empty> Sparse<T> {
+    /// An empty value.
+    pub const fn new() -> Self {
+        Self(None)
+    }
+
     /// The value, to change it.
     #[inline]
     pub fn to_mut(&mut self) -> &mut T {

@@ -6,6 +6,7 @@
 
 use crate::record::RecordError;
 use alloc::vec::Vec;
+use bifro_core::time::Instant;
 
 /// Kinds of operations.
 const PUT: u8 = 1;
@@ -16,8 +17,8 @@ const DELETE: u8 = 3;
 #[derive(Debug, Default)]
 pub struct Changes {
     bytes: Vec<u8>,
-    /// How many of the bytes need no entry of their own.
-    postponed: usize,
+    /// How many of the bytes need no entry of their own, and until when.
+    postponed: Option<(usize, Instant)>,
 }
 
 /// One change.
@@ -42,7 +43,7 @@ pub enum Change<'a> {
 impl Changes {
     /// An empty buffer.
     pub const fn new() -> Self {
-        Self { bytes: Vec::new(), postponed: 0 }
+        Self { bytes: Vec::new(), postponed: None }
     }
 
     /// Whether there are no changes.
@@ -52,22 +53,22 @@ impl Changes {
 
     /// Whether there are changes that must be written now. The postponed ones are written with them.
     pub fn is_due(&self) -> bool {
-        self.bytes.len() > self.postponed
+        self.bytes.len() > self.postponed.map_or(0, |(bytes, _)| bytes)
     }
 
-    /// Whether some changes wait for a later one.
-    pub const fn is_postponed(&self) -> bool {
-        self.postponed > 0
+    /// When the owner must call [`Self::hasten`].
+    pub fn postponed_until(&self) -> Option<Instant> {
+        self.postponed.map(|(_, until)| until)
     }
 
-    /// Lets all changes so far wait for the next one, or for [`Self::hasten`]. No effect waits for them meanwhile.
-    pub const fn postpone(&mut self) {
-        self.postponed = self.bytes.len();
+    /// Lets all changes so far wait for the next one. No effect waits for them meanwhile. An earlier deadline stays.
+    pub fn postpone(&mut self, until: Instant) {
+        self.postponed = Some((self.bytes.len(), self.postponed_until().unwrap_or(until)));
     }
 
     /// Makes the postponed changes due.
     pub const fn hasten(&mut self) {
-        self.postponed = 0;
+        self.postponed = None;
     }
 
     /// The encoded size in bytes.

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | counter | generation of the newest session |
 //! | message, number | a message that several sessions have queued |
-//! | session, slot | client, epoch, expiry, will, and the messages in flight at the detach |
+//! | session, slot | client, epoch, expiry, will, messages in flight at the detach, [first unused number](numbers) |
 //! | subscription, slot, subscription | filter and options |
 //! | queued, slot, sequence | delivery options; the message itself, if no other session has it |
 //! | received, slot, packet id | a QoS 2 publish of the session's client, not released |
@@ -18,8 +18,9 @@
 //!
 //! A message of QoS 0 has no record: it may be lost.
 
+use super::numbers;
 use super::queue::{Queued, Resident, SharedSources, Stored};
-use super::session::Inbox;
+use super::session::{Inbox, Presence, Terms};
 use super::subscriptions::Subscription;
 use super::table::Totals;
 use crate::changes::Changes;
@@ -115,15 +116,6 @@ pub(super) struct SharedMessage {
     pub(super) message: Arc<Message>,
 }
 
-/// Whether a session had an owner when its record was written, and what applies after a restart.
-#[derive(Clone, Debug)]
-pub(super) enum PresenceRecord {
-    /// It had an owner. The expiry interval and the will delay start when the loss of the owner is noticed.
-    Attached { expiry_s: u32, will: Option<FutureWill> },
-    /// It had no owner.
-    Detached { expires_at: Option<Instant>, will: Option<(Instant, Arc<Message>)> },
-}
-
 /// The totals and pending record changes of a table.
 #[derive(Debug, Default)]
 pub(super) struct Accounts {
@@ -149,7 +141,7 @@ impl Accounts {
         changes.put(&key(Kind::Counter, None, &[]), false, |out| Writer::begin(out).u32(generation));
     }
 
-    pub(super) fn put_session(&mut self, inbox: &Inbox, presence: &PresenceRecord) {
+    pub(super) fn put_session(&mut self, inbox: &Inbox) {
         let Some(changes) = &mut self.changes else { return };
         changes.put(&key(Kind::Session, Some(inbox.slot), &[]), false, |out| {
             let mut writer = Writer::dated(out, self.calendar);
@@ -159,9 +151,10 @@ impl Accounts {
                 write_client(&mut writer, &inbox.client);
             }
             writer.u64(inbox.epoch);
-            write_presence(&mut writer, presence);
-            writer.count(inbox.activity.in_flight.len());
-            for &(packet_id, _, seq) in &inbox.activity.in_flight {
+            write_presence(&mut writer, &inbox.presence);
+            let unused = numbers::entry(inbox.first_unused());
+            writer.count(inbox.activity.in_flight.len() + unused.iter().len());
+            for &(packet_id, _, seq) in inbox.activity.in_flight.iter().chain(&unused) {
                 writer.u16(packet_id.get());
                 writer.u64(seq.0);
             }
@@ -344,10 +337,11 @@ fn key_of_origin((range, slot, packet_id, group): OriginKey) -> Key {
     key(Kind::Origin, Some(slot), if group == 0 { &rest[..4] } else { &rest })
 }
 
-fn write_presence(writer: &mut Writer<'_>, presence: &PresenceRecord) {
+fn write_presence(writer: &mut Writer<'_>, presence: &Presence) {
     let micros = |span: Duration| u64::try_from(span.as_micros()).unwrap_or(u64::MAX);
     match presence {
-        PresenceRecord::Attached { expiry_s, will } => {
+        Presence::Attached(_, _, terms) | Presence::Expected { terms, .. } => {
+            let Terms { expiry_s, will, .. } = &**terms;
             writer.u8(0);
             writer.u32(*expiry_s);
             writer.u8(u8::from(will.is_some()));
@@ -358,7 +352,7 @@ fn write_presence(writer: &mut Writer<'_>, presence: &PresenceRecord) {
                 write_message(writer, message);
             }
         }
-        PresenceRecord::Detached { expires_at, will } => {
+        Presence::Detached { expires_at, will } => {
             writer.u8(1);
             writer.maybe_instant(*expires_at);
             writer.u8(u8::from(will.is_some()));

@@ -19,6 +19,7 @@
 //! **Packet identifiers.** A receiver keeps no session state for QoS 1, and QoS 2 is sent only when it is durable. So
 //! after a crash, no message is taken for a duplicate. A connection that outlives its leader may still have lost
 //! messages in flight. It reports them, and the new leader uses their identifiers only when they are acknowledged.
+//! [`numbers`](super::numbers) protects a client that acknowledges a lost message on its next connection.
 
 use super::accounts::Accounts;
 use super::effect::InboxEffect;
@@ -36,6 +37,7 @@ use bifro_core::limits::INBOX_PUSH_WINDOW;
 use bifro_core::message::{Message, QoS};
 use bifro_core::pace::{Backlog, Window};
 use bifro_core::settings::TenantSettings;
+use bifro_core::sparse::{Empty, Sparse};
 use bifro_core::time::Instant;
 use core::time::Duration;
 
@@ -82,11 +84,19 @@ pub(super) struct Ahead {
     has_postponed: bool,
 }
 
+impl Empty for Ahead {
+    const EMPTY: &Self = &Self { unwritten: VecDeque::new(), is_prompt: false, probe: None, has_postponed: false };
+
+    fn is_empty(&self) -> bool {
+        self.unwritten.is_empty() && !self.is_prompt && self.probe.is_none() && !self.has_postponed
+    }
+}
+
 impl InboxTable {
     /// As [`Self::insert`], for a QoS 1 message and one subscription. The table must be durable, and no other node may
     /// lead its range.
     ///
-    /// Returns `None`, and changes nothing, unless the client can be sent the message now.
+    /// Returns `None` unless the client can be sent the message now. The caller must use [`Self::insert`] then.
     pub fn insert_ahead(
         &mut self,
         now: Instant,
@@ -103,13 +113,13 @@ impl InboxTable {
             return None;
         }
         let delivery = inbox.merge(&[place], message).filter(|delivery| delivery.qos != QoS::AtMostOnce)?;
-        if !inbox.reserve(bytes) {
+        if inbox.renew_numbers(&mut self.accounts) || !inbox.reserve(bytes) {
             return None;
         }
         let (message, shared) = delivery.of(message);
         let (seq, message) = inbox.queue.store_pushed(now, message, shared);
         inbox.queue.begin_silence(now);
-        let ahead = inbox.activity.to_mut().ahead.get_or_insert_default();
+        let ahead = inbox.activity.to_mut().ahead.to_mut();
         let unwritten = ahead.is_prompt.then_some(seq);
         if ahead.is_prompt {
             ahead.unwritten.push_back((seq, to));
@@ -121,20 +131,9 @@ impl InboxTable {
         Some(PushedAhead { push: InboxEffect::Push { conn, announcement, messages: vec![message] }, unwritten })
     }
 
-    /// Numbers new messages apart from those that a crash may have lost. Some clients acknowledge a lost message on
-    /// their next connection, and a new one should not have its packet identifier.
-    ///
-    /// A queue leaves a gap behind its last message. An empty one has no trace of its numbers, and begins at `first`.
-    pub fn skip_lost_numbers(&mut self, first: InboxSeq) {
-        for slot in self.slots() {
-            let Some(Inbox { queue, .. }) = self.inboxes.occupant_mut(slot) else { continue };
-            queue.skip_to(if queue.len() == 0 { first } else { InboxSeq(queue.end().0 + INBOX_PUSH_WINDOW as u64) });
-        }
-    }
-
     /// Whether the publisher of this message still waits for the client.
     pub fn is_unwritten(&self, inbox: Slot, seq: InboxSeq) -> bool {
-        let oldest = self.inboxes.occupant(inbox).and_then(|inbox| inbox.activity.ahead.as_ref()?.unwritten.front());
+        let oldest = self.inboxes.occupant(inbox).and_then(|inbox| inbox.activity.ahead.unwritten.front());
         oldest.is_some_and(|(oldest, _)| *oldest <= seq)
     }
 
@@ -169,7 +168,7 @@ impl Inbox {
     /// Writes the unwritten messages. Call it before a later one is stored.
     #[inline]
     pub(super) fn write_unwritten(&mut self, accounts: &mut Accounts, effects: &mut Vec<InboxEffect>) {
-        while let Some((seq, to)) = self.ahead().and_then(|ahead| ahead.unwritten.pop_front()) {
+        while let Some((seq, to)) = self.activity.get_mut().and_then(|it| it.ahead.get_mut()?.unwritten.pop_front()) {
             self.write(seq, to, accounts, effects);
         }
     }
@@ -178,7 +177,7 @@ impl Inbox {
     pub(super) fn give_up_waiting(&mut self, accounts: &mut Accounts, effects: &mut Vec<InboxEffect>) {
         self.write_unwritten(accounts, effects);
         if let Some(activity) = self.activity.get_mut() {
-            activity.ahead = None;
+            activity.ahead = Sparse::new();
         }
     }
 
@@ -191,7 +190,7 @@ impl Inbox {
         has_deleted: bool,
         effects: &mut Vec<InboxEffect>,
     ) -> (usize, bool) {
-        let Some(ahead) = self.activity.get_mut().and_then(|activity| activity.ahead.as_deref_mut()) else {
+        let Some(ahead) = self.activity.get_mut().and_then(|activity| activity.ahead.get_mut()) else {
             return (0, false);
         };
         let (queue, before) = (&self.queue, effects.len());
@@ -206,17 +205,14 @@ impl Inbox {
         (answered, answered > 0 && core::mem::take(&mut ahead.has_postponed))
     }
 
-    fn ahead(&mut self) -> Option<&mut Ahead> {
-        self.activity.get_mut()?.ahead.as_deref_mut()
-    }
-
     /// # Panics
     /// If an invariant does not hold.
     pub(super) fn validate_ahead(&self) {
-        let ahead = self.activity.ahead.as_deref();
-        assert!(ahead.is_none() || self.has_owner(), "only a connected session has unwritten messages");
-        assert!(ahead.is_none_or(|ahead| ahead.is_prompt || ahead.unwritten.is_empty()));
-        let is_waited_for = |seq| ahead.is_some_and(|ahead| ahead.unwritten.iter().any(|(of, _)| *of == seq));
+        let ahead = &self.activity.ahead;
+        assert!(ahead.is_empty() || self.has_owner(), "only a connected session has unwritten messages");
+        assert!(ahead.is_prompt || ahead.unwritten.is_empty());
+        assert!(ahead.unwritten.iter().all(|(seq, _)| *seq < self.first_unused()), "only reserved numbers go ahead");
+        let is_waited_for = |seq| ahead.unwritten.iter().any(|(of, _)| *of == seq);
         let mut kept = self.queue.iter().filter(|(_, queued)| queued.qos != QoS::AtMostOnce);
         assert!(
             kept.all(|(seq, queued)| (queued.stored == Stored::Nowhere) == is_waited_for(seq)),

@@ -41,10 +41,7 @@ impl InboxTable {
             if was_due || are_awaited || inbox.queue.has_backlog() {
                 changes.hasten();
             } else if has_deleted {
-                if !changes.is_postponed() {
-                    self.postponed_until = now.next_tick(DELETIONS_POSTPONED_MAX);
-                }
-                changes.postpone();
+                changes.postpone(now.next_tick(DELETIONS_POSTPONED_MAX));
             }
         }
         inbox.queue.restart_silence(now);
@@ -58,11 +55,13 @@ impl InboxTable {
 
     /// When postponed deletions are written at the latest. All ranges use the same moments, and so share the sync.
     pub(super) fn deletions_due_at(&self) -> Option<Instant> {
-        self.accounts.changes.as_ref().is_some_and(Changes::is_postponed).then_some(self.postponed_until)
+        self.accounts.changes.as_ref()?.postponed_until()
     }
 
     pub(super) fn hasten_deletions(&mut self, now: Instant) {
-        if let Some(changes) = self.accounts.changes.as_mut().filter(|_| self.postponed_until <= now) {
+        if let Some(changes) = self.accounts.changes.as_mut()
+            && changes.postponed_until().is_some_and(|until| until <= now)
+        {
             changes.hasten();
         }
     }

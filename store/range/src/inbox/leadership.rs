@@ -1,15 +1,15 @@
 //! Handles leader changes and lost links in a table: lost owners, reattaching owners, and the end of a leadership.
 
+use super::accounts::Accounts;
 use super::effect::InboxEffect;
 use super::load::PushHistory;
 use super::pace::release_waiters;
 use super::retired::Retired;
 use super::session::{Inbox, Presence};
 use super::table::{InboxTable, OwnerRef};
-use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bifro_core::ids::{ConnRef, NodeIdx, Slot};
-use bifro_core::ports::{FutureWill, InHand};
+use bifro_core::ports::InHand;
 use bifro_core::time::Instant;
 use bifro_core::timing::REATTACH_WITHIN;
 use core::time::Duration;
@@ -26,14 +26,11 @@ impl InboxTable {
     ) {
         for slot in self.slots() {
             let Some(inbox) = self.inboxes.occupant_mut(slot) else { continue };
-            let Presence::Attached(conn, announcement, terms) = &mut inbox.presence else { continue };
-            let (conn, announcement) = (*conn, *announcement);
-            if !is_lost(conn) {
+            let Presence::Attached(conn, announcement, _) = inbox.presence else { continue };
+            if conn.node == NodeIdx::HERE || !is_lost(conn) {
                 continue;
             }
-            let Some(terms) = terms.take() else { continue };
-            inbox.give_up_waiting(&mut self.accounts, effects);
-            inbox.lose_owner(terms, Some(if may_reattach { now + REATTACH_WITHIN } else { now }));
+            inbox.lose_owner(if may_reattach { now + REATTACH_WITHIN } else { now }, &mut self.accounts, effects);
             inbox.update_accounts(&mut self.accounts);
             self.release_pace(slot, effects);
             if may_reattach {
@@ -71,21 +68,18 @@ impl InboxTable {
         let mut found = self.inboxes.occupant_mut(owner.inbox).filter(|inbox| inbox.epoch == owner.epoch);
         // The new link may be faster than the report that the old one has ended.
         if let Some(inbox) = &mut found
-            && let Presence::Attached(attached, known, terms) = &mut inbox.presence
-            && let Some(terms) = terms.take_if(|_| *attached == conn && *known < announcement)
+            && conn.node != NodeIdx::HERE
+            && matches!(inbox.presence, Presence::Attached(owner, known, _) if owner == conn && known < announcement)
         {
-            inbox.give_up_waiting(&mut self.accounts, effects);
-            inbox.lose_owner(terms, Some(now));
+            inbox.lose_owner(now, &mut self.accounts, effects);
         }
         let Some(inbox) = found.filter(|inbox| matches!(inbox.presence, Presence::Expected { .. })) else {
             effects.push(InboxEffect::Lost { conn, announcement });
             return;
         };
         inbox.queue.restart_silence(now);
-        let before = core::mem::replace(&mut inbox.presence, Presence::Attached(conn, announcement, None));
-        if let Presence::Expected { terms, .. } = before {
-            inbox.presence = Presence::Attached(conn, announcement, (conn.node != NodeIdx::HERE).then_some(terms));
-        }
+        let terms = inbox.presence.take_terms().expect("an owner was expected");
+        inbox.presence = Presence::Attached(conn, announcement, terms);
         inbox.reclaim(in_hand, &mut self.accounts);
         let before = effects.len();
         inbox.push(now, &mut self.accounts, effects);
@@ -114,17 +108,18 @@ impl Inbox {
     /// Stops waiting for the owner, and treats it as disconnected at `now`.
     pub(super) fn give_up_owner(&mut self, now: Instant) {
         if let Presence::Expected { terms, .. } = &mut self.presence {
-            let (expiry_s, will) = (terms.0, terms.1.take());
+            let (expiry_s, will) = (terms.expiry_s, terms.will.take());
             let expires_at = (expiry_s != u32::MAX).then(|| now + Duration::from_secs(expiry_s.into()));
             self.presence = Presence::Detached { expires_at, will: will.map(|will| will.due(now)) };
         }
     }
 
     /// Waits for the owner to reattach. If a new connection attaches instead, all messages that may have reached the
-    /// client are resent. `until` is `None` if the owner was attached to an earlier table.
-    pub(super) fn lose_owner(&mut self, terms: Box<(u32, Option<FutureWill>)>, until: Option<Instant>) {
-        let history = if until.is_some() { PushHistory::Table } else { PushHistory::Unknown };
-        self.presence = Presence::Expected { until, terms };
-        self.restore(history);
+    /// client are resent.
+    fn lose_owner(&mut self, until: Instant, accounts: &mut Accounts, effects: &mut Vec<InboxEffect>) {
+        self.give_up_waiting(accounts, effects);
+        let terms = self.presence.take_terms().expect("it had an owner");
+        self.presence = Presence::Expected { until: Some(until), terms };
+        self.restore(PushHistory::Table);
     }
 }

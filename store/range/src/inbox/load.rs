@@ -1,11 +1,12 @@
 //! Rebuilds a table from its records. The caller passes them in key order, and a final call restores the sessions.
 
-use super::accounts::{Kind, PresenceRecord};
+use super::accounts::Kind;
 use super::effect::InboxEffect;
+use super::numbers;
 use super::partition::{Owner, Partition};
 use super::queue::{Queued, Resident, SharedSources, Stage, Stored};
 use super::retired::Retired;
-use super::session::{Inbox, Presence};
+use super::session::{Inbox, Presence, Terms};
 use super::table::InboxTable;
 use crate::dist::RouteFilter;
 use crate::record::{Reader, RecordError, read_client, read_message};
@@ -32,7 +33,8 @@ pub struct Loader {
     table: InboxTable,
     last_generation: u32,
     messages: HashMap<u64, Arc<Message>>,
-    presences: Vec<(Slot, PresenceRecord)>,
+    /// Each with its first unused number.
+    sessions: Vec<(Slot, InboxSeq)>,
 }
 
 /// The part of a key after its kind.
@@ -57,7 +59,7 @@ impl<'a> Key<'a> {
 impl Loader {
     /// Loads into `table`, which must be empty.
     pub fn new(table: InboxTable) -> Self {
-        Self { table, last_generation: 0, messages: HashMap::new(), presences: Vec::new() }
+        Self { table, last_generation: 0, messages: HashMap::new(), sessions: Vec::new() }
     }
 
     /// Loads the next record. `tenant` finds a tenant by its name.
@@ -140,11 +142,15 @@ impl Loader {
     ) -> Result<(), RecordError> {
         let client = read_client(value)?;
         let epoch = value.u64()?;
-        let presence = read_presence(value)?;
+        let mut presence = read_presence(value)?;
         let mut in_flight = Vec::new();
         for _ in 0..value.count()? {
             let packet_id = NonZeroU16::new(value.u16()?).ok_or(RecordError::Value("packet identifier"))?;
             in_flight.push((packet_id, false, InboxSeq(value.u64()?)));
+        }
+        let first_unused = numbers::take_entry(&mut in_flight);
+        if let Presence::Expected { terms, .. } = &mut presence {
+            terms.reserved_to = first_unused;
         }
         let tenant = tenant(&client.tenant);
         let table = &mut self.table;
@@ -154,15 +160,14 @@ impl Loader {
             Some((client_id, _)) => (Arc::new(client.entered_as(client_id)), true),
             None => (client, false),
         };
-        // A placeholder until `finish` sets the real presence.
-        let detached = Presence::Detached { expires_at: None, will: None };
-        let mut inbox = Inbox::new(slot, tenant.idx, client, publisher, tenant.quota.clone(), epoch, detached);
+        let mut inbox = Inbox::new(slot, tenant.idx, client, publisher, tenant.quota.clone(), epoch, presence);
         inbox.is_apart = is_apart;
         if !in_flight.is_empty() {
             inbox.activity.to_mut().in_flight = in_flight;
         }
         // This also matches a session resumed with expiry 0, which differs by having subscriptions.
-        inbox.keeps_only_a_will = matches!(&presence, PresenceRecord::Attached { expiry_s: 0, will: Some(_) });
+        inbox.keeps_only_a_will =
+            matches!(&inbox.presence, Presence::Expected { terms, .. } if terms.expiry_s == 0 && terms.will.is_some());
         let is_counted = inbox.is_counted();
         table.index.insert(&inbox);
         if is_known || !table.inboxes.restore(slot, inbox) {
@@ -171,7 +176,7 @@ impl Loader {
         tenant.quota.recount(Resource::TotalPersistentSessions, 0, u64::from(is_counted));
         table.accounts.totals.inboxes += u64::from(is_counted);
         table.last_epoch = table.last_epoch.max(epoch);
-        self.presences.push((slot, presence));
+        self.sessions.push((slot, first_unused));
         Ok(())
     }
 
@@ -197,11 +202,10 @@ impl Loader {
             }
             accounts.count_reader(number);
         }
-        let presence = self.presences.binary_search_by_key(&slot, |(of, _)| *of).ok().map(|at| &self.presences[at].1);
-        let was_attached = matches!(presence, Some(PresenceRecord::Attached { .. }));
         let Resident { message, shared } = resident;
         let is_exactly_once = message.qos == QoS::ExactlyOnce;
         let inbox = self.inbox(slot)?;
+        let was_attached = matches!(inbox.presence, Presence::Expected { .. });
         let is_early = inbox.queue.len() < INBOX_PUSH_WINDOW && (was_attached || is_exactly_once);
         let may_be_in_flight = is_early || inbox.activity.in_flight.iter().any(|(_, _, one)| *one == seq);
         inbox.queue.put(seq, None, message, shared, stored);
@@ -214,33 +218,25 @@ impl Loader {
 
     /// Restores the sessions after the last record, and emits their routes. The timer handles wills and expiry.
     ///
-    /// `first` is the first sequence number for new messages. It must exceed those of all earlier leaders, so that an
+    /// `first` is the lowest sequence number for new messages. It must exceed those of all earlier leaders, so that an
     /// owner can report which messages it has. With `first`, sessions that had an owner wait for it to reattach,
     /// counted from [`InboxTable::expect_owners`]. Without it, they are treated as disconnected at `now`.
     ///
     /// With `first`, the caller takes the routes from [`InboxTable::routes`]. Without it, effects add them.
     pub fn finish(self, now: Instant, first: Option<InboxSeq>, effects: &mut Vec<InboxEffect>) -> InboxTable {
-        let Self { mut table, last_generation, messages, presences } = self;
+        let Self { mut table, last_generation, messages, sessions } = self;
         let range = table.range();
         table.is_replicated = first.is_some();
         table.inboxes.restored(last_generation);
         table.accounts.last_shared = messages.keys().copied().max().unwrap_or(0);
-        for (slot, presence) in presences {
+        for (slot, first_unused) in sessions {
             let Some(inbox) = table.inboxes.occupant_mut(slot) else { continue };
-            let was_attached = matches!(presence, PresenceRecord::Attached { .. });
-            match presence {
-                PresenceRecord::Attached { expiry_s, will } => {
-                    inbox.lose_owner(Box::new((expiry_s, will)), None);
-                }
-                PresenceRecord::Detached { expires_at, will } => {
-                    inbox.presence = Presence::Detached { expires_at, will };
-                    inbox.has_loaded_dates = true;
-                    inbox.restore(PushHistory::Record);
-                }
-            }
-            match first {
-                Some(first) => inbox.queue.skip_to(first),
-                None => inbox.give_up_owner(now),
+            let was_attached = matches!(inbox.presence, Presence::Expected { .. });
+            inbox.has_loaded_dates = !was_attached;
+            inbox.restore(if was_attached { PushHistory::Unknown } else { PushHistory::Record });
+            inbox.queue.skip_to(numbers::leap(inbox.queue.end().max(first_unused), first.unwrap_or_default()));
+            if first.is_none() {
+                inbox.give_up_owner(now);
             }
             inbox.recount();
             inbox.update_accounts(&mut table.accounts);
@@ -360,7 +356,8 @@ fn read_options(value: &mut Reader<'_>) -> Result<SubOptions, RecordError> {
     })
 }
 
-fn read_presence(value: &mut Reader<'_>) -> Result<PresenceRecord, RecordError> {
+/// The owner of a stored session is expected to reattach.
+fn read_presence(value: &mut Reader<'_>) -> Result<Presence, RecordError> {
     match value.u8()? {
         0 => {
             let expiry_s = value.u32()?;
@@ -373,12 +370,12 @@ fn read_presence(value: &mut Reader<'_>) -> Result<PresenceRecord, RecordError> 
             } else {
                 None
             };
-            Ok(PresenceRecord::Attached { expiry_s, will })
+            Ok(Presence::Expected { until: None, terms: Box::new(Terms { expiry_s, will, reserved_to: InboxSeq(0) }) })
         }
         1 => {
             let expires_at = value.maybe_instant()?;
             let will = if value.flag()? { Some((value.instant()?, read_message(value)?)) } else { None };
-            Ok(PresenceRecord::Detached { expires_at, will })
+            Ok(Presence::Detached { expires_at, will })
         }
         _ => Err(RecordError::Value("presence")),
     }

@@ -33,6 +33,7 @@ mod leadership;
 mod load;
 mod log;
 mod mutation;
+mod numbers;
 mod pace;
 mod paging;
 mod partition;

@@ -1,6 +1,6 @@
 //! One persistent session.
 
-use super::accounts::{Accounts, PresenceRecord, is_kept};
+use super::accounts::{Accounts, is_kept};
 use super::ahead::Ahead;
 use super::effect::InboxEffect;
 use super::handover::Overtaken;
@@ -25,18 +25,25 @@ use bifro_core::sparse::{Empty, Sparse};
 use bifro_core::time::Instant;
 use core::num::NonZeroU16;
 
+/// What the record of a session says while it has an owner. It applies if the owner vanishes without detaching.
+#[derive(Debug)]
+pub(super) struct Terms {
+    pub(super) expiry_s: u32,
+    pub(super) will: Option<FutureWill>,
+    /// The end of the [reserved numbers](super::numbers).
+    pub(super) reserved_to: InboxSeq,
+}
+
 /// Whether the session has an owner.
 #[derive(Debug)]
 pub(super) enum Presence {
-    /// The owning connection and its announcement number for this leader. A remote owner may vanish without detaching,
-    /// so its expiry interval and will are kept too.
-    Attached(ConnRef, u32, Option<Box<(u32, Option<FutureWill>)>>),
+    /// The owning connection, and its announcement number for this leader.
+    Attached(ConnRef, u32, Box<Terms>),
     /// The owner may reattach, after a leader change or a lost link.
     Expected {
         /// The deadline. `None` until the grace period starts.
         until: Option<Instant>,
-        /// The expiry interval and will that apply if it does not reattach.
-        terms: Box<(u32, Option<FutureWill>)>,
+        terms: Box<Terms>,
     },
     /// No owner. The expiry and will timers are running.
     Detached {
@@ -44,6 +51,16 @@ pub(super) enum Presence {
         expires_at: Option<Instant>,
         will: Option<(Instant, Arc<Message>)>,
     },
+}
+
+impl Presence {
+    /// Takes the terms out of a presence that is about to be replaced.
+    pub(super) fn take_terms(&mut self) -> Option<Box<Terms>> {
+        match core::mem::replace(self, Self::Detached { expires_at: None, will: None }) {
+            Self::Attached(_, _, terms) | Self::Expected { terms, .. } => Some(terms),
+            Self::Detached { .. } => None,
+        }
+    }
 }
 
 /// The size of a queue.
@@ -103,8 +120,7 @@ pub(super) struct Activity {
     pub(super) charged: u64,
     /// The will is due and waits for its receivers. The session does not expire meanwhile. See [`super::will`].
     pub(super) is_will_waiting: bool,
-    /// Set once the connection has got a message ahead of the disk.
-    pub(super) ahead: Option<Box<Ahead>>,
+    pub(super) ahead: Sparse<Ahead>,
     /// This session's share of the totals.
     counted: Counted,
 }
@@ -120,7 +136,7 @@ impl Empty for Activity {
         overflow: None,
         charged: 0,
         is_will_waiting: false,
-        ahead: None,
+        ahead: Sparse::new(),
         counted: Counted { messages: 0, bytes: 0, resident_bytes: 0 },
     };
 
@@ -140,7 +156,7 @@ impl Empty for Activity {
         } = self;
         let has_exchanges = !received_qos2.is_empty() || !given.is_empty() || !in_flight.is_empty();
         let has_queue =
-            ahead.is_some() || fetching.is_some() || overflow.is_some() || *charged != 0 || counted.messages != 0;
+            ahead.is_allocated() || fetching.is_some() || overflow.is_some() || *charged != 0 || counted.messages != 0;
         !has_exchanges && !has_queue && !is_will_waiting && lookups.is_empty() && overtaken.is_empty()
     }
 }
@@ -267,16 +283,6 @@ impl Inbox {
     pub(super) fn hold(&mut self, seq: InboxSeq, accounts: &mut Accounts) {
         if self.queue.hold(seq) {
             accounts.put_held(self.slot, seq);
-        }
-    }
-
-    /// The presence to store for a detached session. `None` if it has or expects an owner.
-    pub(super) fn presence_record(&self) -> Option<PresenceRecord> {
-        match &self.presence {
-            Presence::Attached(..) | Presence::Expected { .. } => None,
-            Presence::Detached { expires_at, will } => {
-                Some(PresenceRecord::Detached { expires_at: *expires_at, will: will.clone() })
-            }
         }
     }
 

@@ -1,11 +1,12 @@
 //! All persistent sessions of one partition.
 
-use super::accounts::{Accounts, PresenceRecord};
+use super::accounts::Accounts;
 use super::effect::InboxEffect;
 use super::index::Index;
 use super::load::PushHistory;
+use super::numbers::reserve_from;
 use super::partition::Partitions;
-use super::session::{Inbox, Presence};
+use super::session::{Inbox, Presence, Terms};
 use super::subscriptions::{Route, Waiting};
 use crate::changes::Changes;
 use crate::deadlines::Deadlines;
@@ -18,7 +19,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::client::{Client, ClientInfo};
 use bifro_core::event::{Event, EventKind};
-use bifro_core::ids::{ConnRef, NodeIdx, RangeIdx, Slot, publisher_key};
+use bifro_core::ids::{ConnRef, InboxSeq, RangeIdx, Slot, publisher_key};
 use bifro_core::pace::Pace;
 use bifro_core::ports::{AttachTerms, Attached, DetachState, PortError, Receiver, SubOptions, Subscribed};
 use bifro_core::settings::{Resource, SessionOwner};
@@ -71,8 +72,6 @@ pub struct InboxTable {
     /// Publishers that wait for slow clients.
     pub(super) pace: Pace<ReplyTo>,
     pub(super) partitions: Partitions,
-    /// Valid while deletions are postponed.
-    pub(super) postponed_until: Instant,
 }
 
 impl InboxTable {
@@ -91,7 +90,6 @@ impl InboxTable {
             is_replicated: false,
             pace: Pace::default(),
             partitions: Partitions::default(),
-            postponed_until: Instant::default(),
         }
     }
 
@@ -146,9 +144,10 @@ impl InboxTable {
             effects.push(InboxEffect::Attached { to, result: Err(PortError::QuotaExceeded) });
             return;
         }
-        let slot = self.open(tenant, client, is_apart, keeps_only_a_will, attached_by(conn, to.announcement, &terms));
+        let presence = attached_by(conn, to.announcement, terms, InboxSeq(0));
+        let slot = self.open(tenant, client, is_apart, keeps_only_a_will, presence);
         let epoch = self.last_epoch;
-        self.put_attached(slot, terms);
+        self.put_session(slot);
         let durable = self.accounts.is_durable();
         let attached =
             Attached { inbox: Some((self.range, slot)), epoch, durable, is_apart, will, ..Attached::default() };
@@ -217,7 +216,8 @@ impl InboxTable {
         inbox.epoch = epoch;
         inbox.client = client.clone();
         inbox.has_loaded_dates = false;
-        let before = core::mem::replace(&mut inbox.presence, attached_by(conn, to.announcement, &terms));
+        let presence = attached_by(conn, to.announcement, terms, inbox.queue.end());
+        let before = core::mem::replace(&mut inbox.presence, presence);
         if let Presence::Attached(owner, announcement, _) = before
             && owner != conn
         {
@@ -243,15 +243,7 @@ impl InboxTable {
         inbox.update_accounts(&mut self.accounts);
         self.release_pace(slot, effects);
         self.set_deadline(slot);
-        self.put_attached(slot, terms);
-    }
-
-    /// Writes the record of a session that has an owner.
-    fn put_attached(&mut self, slot: Slot, terms: AttachTerms) {
-        if let Some(inbox) = self.inboxes.occupant(slot) {
-            let AttachTerms { expiry_s, will, .. } = terms;
-            self.accounts.put_session(inbox, &PresenceRecord::Attached { expiry_s, will });
-        }
+        self.put_session(slot);
     }
 
     /// Ends the client's session, if any, because a transient one begins. An unknown tenant has no sessions.
@@ -503,11 +495,17 @@ impl InboxTable {
         self.range
     }
 
-    /// Writes the record of a session that has no owner.
+    /// Writes the record of a session.
+    pub(super) fn put_session(&mut self, slot: Slot) {
+        if let Some(inbox) = self.inboxes.occupant(slot) {
+            self.accounts.put_session(inbox);
+        }
+    }
+
+    /// As [`Self::put_session`], unless the session has or expects an owner.
     pub(super) fn put_detached(&mut self, slot: Slot) {
-        let Some(inbox) = self.inboxes.occupant(slot) else { return };
-        if let Some(presence) = inbox.presence_record() {
-            self.accounts.put_session(inbox, &presence);
+        if self.inboxes.occupant(slot).is_some_and(|inbox| matches!(inbox.presence, Presence::Detached { .. })) {
+            self.put_session(slot);
         }
     }
 
@@ -550,7 +548,7 @@ fn answer(waiting: Waiting, effects: &mut Vec<InboxEffect>) {
     effects.extend(waiting.into_iter().map(|(to, answer)| InboxEffect::Subscribed { to, result: Ok(answer) }));
 }
 
-fn attached_by(conn: ConnRef, announcement: u32, terms: &AttachTerms) -> Presence {
-    let may_be_lost = conn.node != NodeIdx::HERE;
-    Presence::Attached(conn, announcement, may_be_lost.then(|| Box::new((terms.expiry_s, terms.will.clone()))))
+fn attached_by(conn: ConnRef, announcement: u32, terms: AttachTerms, next: InboxSeq) -> Presence {
+    let AttachTerms { expiry_s, will, .. } = terms;
+    Presence::Attached(conn, announcement, Box::new(Terms { expiry_s, will, reserved_to: reserve_from(next) }))
 }

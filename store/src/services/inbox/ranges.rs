@@ -9,7 +9,7 @@ use crate::kv::Scan;
 use crate::services::context::Context;
 use crate::services::dist::{DistService, Requester, Route};
 use crate::services::mutation::Mutation;
-use crate::services::ranges::{Machine, first_seq, inbox_id, inbox_range};
+use crate::services::ranges::{Machine, inbox_id, inbox_range};
 use bifro_core::ids::{RangeIdx, RangeKind, Slot};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::ports::{Completion, PortError, Receiver, Subscribed};
@@ -74,9 +74,7 @@ impl InboxService {
     ) -> Result<(), HostError> {
         let mut loader = Loader::new(InboxTable::durable(range, cx.layout.seed));
         host.for_each(inbox_id(range), |key, value| loader.load(key, value, find_tenant))?;
-        let mut table = loader.finish(now, None, &mut self.effects);
-        table.skip_lost_numbers(first_seq(host.term(inbox_id(range)).unwrap_or_default()));
-        self.ranges[cx.layout.local(range)].machine = table;
+        self.ranges[cx.layout.local(range)].machine = loader.finish(now, None, &mut self.effects);
         self.recovered.extend(self.effects.drain(..).map(|effect| (range, effect)));
         Ok(())
     }

@@ -152,7 +152,7 @@ pub(crate) fn inbox_range(id: RangeId) -> Option<RangeIdx> {
     id.parts().filter(|(kind, _)| *kind == RangeKind::Inbox).map(|(_, range)| range)
 }
 
-/// The first sequence number that the leader of a term assigns. Leaders of earlier terms never reach it.
+/// The lowest sequence number that the leader of a term assigns. Leaders of earlier terms never reach it.
 pub(crate) const fn first_seq(term: u64) -> InboxSeq {
     InboxSeq(term << 40)
 }

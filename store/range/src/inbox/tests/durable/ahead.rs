@@ -1,6 +1,7 @@
 //! Messages that go ahead of the disk, and postponed deletions.
 
 use super::*;
+use crate::inbox::numbers::RESERVED;
 
 const WAIT: AckWait = AckWait { limit: Duration::from_millis(2), idle_at: Instant::from_micros(0) };
 const ANSWER: &str = "inserted Ok(())";
@@ -121,16 +122,16 @@ fn unwritten_messages_are_written_before_a_later_one_and_when_the_connection_end
 
 #[test]
 fn a_new_leader_avoids_the_packet_identifier_of_a_lost_message() {
-    let mut kept = prompt();
-    kept.ahead("lost");
-    let first = InboxSeq(1 + u64::from(InboxSeq::PACKET_IDS));
+    let kept = prompt();
+    // The client has kept a message for a whole cycle of identifiers.
+    let (lost, first) = (InboxSeq(RESERVED), InboxSeq(RESERVED + u64::from(InboxSeq::PACKET_IDS)));
     let (owner, (mut next, _)) = (kept.owner(0).unwrap(), kept.loaded(Some(first)));
-    let in_hand = InHand { seqs: vec![InboxSeq(1)], next: InboxSeq(2) };
+    let in_hand = InHand { seqs: vec![lost], next: InboxSeq(lost.0 + 1) };
     next.run(|next, effects| next.table.reattach(next.now, (conn(0), 1), owner, &in_hand, effects));
     next.owners.insert(name(0), owner);
     assert_eq!(next.ahead("new"), [""; 0]);
     assert_eq!(next.insert("new", QoS::AtLeastOnce, None), [ANSWER]);
-    assert_eq!(next.acknowledge(&WAIT, 1), [format!("push 0 {}:new", first.0)]);
+    assert_eq!(next.acknowledge(&WAIT, lost.0), [format!("push 0 {}:new", first.0)]);
 }
 
 #[test]
@@ -144,13 +145,54 @@ fn a_commit_before_the_reattach_does_not_leave_an_older_message_alone() {
     assert_eq!(next.table.totals().messages, 2);
 }
 
+/// The number of the next message, after the client has connected again.
+fn number_after(mut kept: Kept) -> InboxSeq {
+    kept.attach(0, false);
+    kept.insert("new", QoS::AtLeastOnce, None);
+    kept.pushed[&name(0)].last().and_then(|pushed| pushed.seq).unwrap()
+}
+
 #[test]
-fn after_a_restart_a_new_message_has_the_identifier_of_neither_a_lost_nor_a_queued_one() {
+fn after_a_crash_the_identifiers_continue_behind_those_of_lost_messages() {
+    // The last one would lose the message with the identifier 1.
+    for lost in [1, RESERVED - 1, RESERVED + 1, u64::from(InboxSeq::PACKET_IDS)] {
+        let mut kept = prompt();
+        for seq in 1..=lost {
+            let may_go_ahead = !kept.ahead("x").is_empty();
+            assert_eq!(may_go_ahead, seq % RESERVED != 0, "the first number of a reservation waits for the disk");
+            if !may_go_ahead {
+                kept.insert("x", QoS::AtLeastOnce, None);
+            }
+            if seq < lost {
+                kept.acknowledge(&WAIT, seq);
+            }
+        }
+        let expected = InboxSeq((lost + 1).next_multiple_of(RESERVED));
+        assert_eq!(number_after(kept.recovered().0), expected);
+        assert_eq!(number_after(kept.recovered().0.recovered().0), expected, "a second crash changes nothing");
+        let with_new_leader = number_after(kept.loaded(Some(InboxSeq(1 << 40))).0);
+        assert_eq!((with_new_leader.0 >> 40, with_new_leader.packet_id()), (1, expected.packet_id()));
+    }
+}
+
+#[test]
+fn a_session_that_was_offline_skips_no_numbers() {
     let mut kept = prompt();
-    kept.insert("queued", QoS::AtLeastOnce, None);
-    kept.ahead("lost");
-    let (mut next, _) = kept.recovered();
-    next.table.skip_lost_numbers(InboxSeq(1 + u64::from(InboxSeq::PACKET_IDS)));
-    next.attach(0, false);
-    assert_eq!(next.insert("new", QoS::AtLeastOnce, None), ["push 0 130:new", ANSWER]);
+    kept.detach(0, 100);
+    assert_eq!(number_after(kept.recovered().0), InboxSeq(1));
+}
+
+#[test]
+fn a_new_reservation_keeps_the_will() {
+    let mut kept = Kept::new();
+    let will = FutureWill { delay: Duration::ZERO, expiry: None, message: message("gone", QoS::AtLeastOnce) };
+    kept.attach_with(0, AttachTerms { clean_start: true, expiry_s: 100, will: Some(will) });
+    kept.subscribe(0, "a/b", QOS1);
+    let (owner, (mut next, _)) = (kept.owner(0).unwrap(), kept.loaded(Some(InboxSeq(1 << 40))));
+    next.run(|next, effects| next.table.reattach(next.now, (conn(0), 1), owner, &InHand::default(), effects));
+    assert_eq!(next.ahead("x"), [""; 0], "a new leader has no numbers yet");
+    assert_eq!(next.ahead("x"), ["push", ANSWER]);
+    let (mut last, _) = next.recovered();
+    let due = last.run(|last, effects| last.table.handle_timeout(last.now, effects));
+    assert!(due.iter().any(|effect| effect.contains("gone")), "{due:?}");
 }
