@@ -1,6 +1,6 @@
 //! Dispatches each completion of the ports to its requester.
 
-use super::ending::ClientId;
+use super::ending::LastStep;
 use super::publish::{Departure, Event, HandedBack};
 use super::tenants::TenantTable;
 use super::{Broker, Mutation, Receivers};
@@ -95,16 +95,18 @@ impl<S: Services> Port<S> {
         req
     }
 
-    /// Detaches a session from its inbox. Its client id is released afterwards.
-    pub(super) fn detach(&mut self, now: Instant, departure: Departure) {
-        let Departure { conn, client, tenant, inbox, epoch, state, .. } = departure;
-        let req = self.expect(Awaited::Leave { conn, client: client.clone(), tenant });
-        self.ask().detach(now, req, InboxOwner { conn, client: &client, tenant, inbox, epoch }, state);
-    }
-
-    /// Releases a client id.
-    pub(super) fn unregister(&mut self, now: Instant, (conn, client, tenant): &ClientId, tenants: &TenantTable) {
-        self.ask().unregister(now, *conn, client, tenants.ctx(*tenant));
+    /// Detaches a closed connection from its inbox, or releases its client id. The release follows a detach.
+    pub(super) fn leave(&mut self, now: Instant, step: LastStep, tenants: &TenantTable) {
+        match step {
+            LastStep::Detach(departure) => {
+                let Departure { conn, client, tenant, inbox, epoch, state, .. } = *departure;
+                let req = self.expect(Awaited::Leave { conn, client: client.clone(), tenant });
+                self.ask().detach(now, req, InboxOwner { conn, client: &client, tenant, inbox, epoch }, state);
+            }
+            LastStep::ReleaseClientId(conn, client, tenant) => {
+                self.ask().unregister(now, conn, &client, tenants.ctx(tenant));
+            }
+        }
     }
 
     /// Calls [`Services::begin_turn`] and records whether there is output to drain.
@@ -326,15 +328,10 @@ impl<S: Services> Broker<S> {
                 self.handshake_answered(slot);
                 self.clients.with_session(slot, |session, cx, out| session.handle_attached(cx, empty, out));
             }
-            Some(Awaited::Leave { conn, client, tenant }) => self.unregister((conn, client, tenant)),
+            Some(Awaited::Leave { conn, client, tenant }) => {
+                self.leave_after_will(conn.slot, LastStep::ReleaseClientId(conn, client, tenant));
+            }
             _ => {}
-        }
-    }
-
-    /// Releases the client id of a closed connection, now or after its will.
-    pub(super) fn unregister(&mut self, id: ClientId) {
-        if let Some(id) = self.endings.release(id) {
-            self.services.unregister(self.now, &id, &self.clients.tenants);
         }
     }
 

@@ -3,6 +3,7 @@
 use super::admission::Stage;
 use super::clients::conn::Conn;
 use super::completion::Awaited;
+use super::ending::LastStep;
 use super::publish::{Departure, Event, HandedBack};
 use super::subscriptions::Subscription;
 use super::{Broker, ShardMessage, Worked};
@@ -182,10 +183,12 @@ impl<S: Services> Broker<S> {
     /// Releases the client id now, unless the session is detaching from an inbox. Then it is released after the detach.
     fn release_client_id(&mut self, slot: Slot) {
         let Some((client, tenant)) = self.clients.identity(slot) else { return };
+        let has_inbox = self.clients.conns.get(slot).is_some_and(|conn| conn.activity.ending.leaving);
+        let is_detaching = has_inbox || self.forget_will(slot);
         self.await_presence(slot);
-        if self.clients.conns.get(slot).is_some_and(|conn| !conn.activity.ending.leaving) && !self.forget_will(slot) {
+        if !is_detaching {
             let conn = self.conn_ref(slot);
-            self.unregister((conn, client, tenant));
+            self.leave_after_will(slot, LastStep::ReleaseClientId(conn, client, tenant));
         }
     }
 

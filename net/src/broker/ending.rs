@@ -3,15 +3,17 @@
 //! ```text
 //! taken over, or a send fails ──► the socket is read empty ─┐
 //!                   the peer has closed or reset its side ──┴─► its packets take effect ──► the session ends
-//!                                                    the client id is released ◄── its will is taken over ◄─┘
+//!                     the client id is released ◄── it detaches from its inbox ◄── its will is taken over ◄─┘
 //! ```
 //! So a DISCONNECT that has arrived always counts [MQTT-3.14.4-3], and a will never follows a message of the next
-//! connection. A wait ends after [`ENDING_WAIT_MAX`] without progress. A connection that is taken over has
-//! [`TAKEN_OVER_WAIT_MAX`] in all, because its client may still be sending.
+//! connection. The detach deletes the stored will, so an earlier detach would let a crash lose the will.
+//!
+//! A wait ends after [`ENDING_WAIT_MAX`] without progress. A connection that is taken over has [`TAKEN_OVER_WAIT_MAX`]
+//! in all, because its client may still be sending.
 
 use super::Broker;
 use super::clients::conn::{ConnTable, PauseReasons, RingOp};
-use super::publish::Event;
+use super::publish::{Departure, Event};
 use bifro_core::client::Client;
 use bifro_core::ids::{ConnRef, Slot, TenantIdx};
 use bifro_core::ports::Services;
@@ -22,8 +24,12 @@ use hashbrown::HashMap;
 use std::collections::VecDeque;
 use std::num::NonZeroU16;
 
-/// A client id that a closed connection has to release.
-pub(super) type ClientId = (ConnRef, Client, TenantIdx);
+/// A step of a closed connection that must follow its will.
+#[derive(Debug)]
+pub(super) enum LastStep {
+    Detach(Box<Departure>),
+    ReleaseClientId(ConnRef, Client, TenantIdx),
+}
 
 /// The next look at a connection that is ending.
 #[derive(Debug)]
@@ -45,9 +51,8 @@ pub(super) struct Endings {
     has_news: bool,
     /// In order. May also hold connections that have ended.
     deadlines: VecDeque<Deadline>,
-    /// Closed connections whose will or presence event is on its way: how many of these, and the client id once nothing
-    /// else holds it.
-    wills: HashMap<Slot, (u8, Option<ClientId>)>,
+    /// Closed connections whose will or presence event is on its way: how many of these, and the step that waits.
+    wills: HashMap<Slot, (u8, Option<LastStep>)>,
     will_deadlines: VecDeque<(Instant, Slot)>,
 }
 
@@ -66,17 +71,17 @@ impl Endings {
         self.will_deadlines.push_back((now + ENDING_WAIT_MAX, slot));
     }
 
-    /// That will is taken over, or has failed. Returns the client id if it has waited for this.
-    pub(super) fn will_done(&mut self, slot: Slot) -> Option<ClientId> {
+    /// That will is taken over, or has failed. Returns the step that has waited for this.
+    pub(super) fn will_done(&mut self, slot: Slot) -> Option<LastStep> {
         let (left, _) = self.wills.get_mut(&slot)?;
         *left -= 1;
         if *left > 0 { None } else { self.wills.remove(&slot)?.1 }
     }
 
-    /// Returns the client id if it can be released now. Otherwise it is kept until the will is done.
-    pub(super) fn release(&mut self, id: ClientId) -> Option<ClientId> {
-        let Some((_, kept)) = self.wills.get_mut(&id.0.slot) else { return Some(id) };
-        *kept = Some(id);
+    /// Returns the step if it can be taken now. Otherwise it is kept until the will is done.
+    pub(super) fn after_will(&mut self, slot: Slot, step: LastStep) -> Option<LastStep> {
+        let Some((_, kept)) = self.wills.get_mut(&slot) else { return Some(step) };
+        *kept = Some(step);
         None
     }
 }
@@ -184,6 +189,13 @@ impl<S: Services> Broker<S> {
         self.run_effects();
     }
 
+    /// Takes a step of a closed connection, now or after its will.
+    pub(super) fn leave_after_will(&mut self, slot: Slot, step: LastStep) {
+        if let Some(step) = self.endings.after_will(slot, step) {
+            self.services.leave(self.now, step, &self.clients.tenants);
+        }
+    }
+
     /// Ends the waits that have taken too long.
     pub(super) fn expire_endings(&mut self) {
         let now = self.now;
@@ -201,9 +213,9 @@ impl<S: Services> Broker<S> {
         while let Some((_, slot)) =
             self.endings.will_deadlines.pop_front_if(|(at, slot)| *at <= now || !self.endings.wills.contains_key(slot))
         {
-            if let Some(id) = self.endings.will_done(slot) {
+            if let Some(step) = self.endings.will_done(slot) {
                 self.metrics.order_timeouts.add(1);
-                self.services.unregister(now, &id, &self.clients.tenants);
+                self.services.leave(now, step, &self.clients.tenants);
             }
         }
     }

@@ -3,7 +3,7 @@
 use super::admin::{Admin, OperatorPublish};
 use super::clients::Clients;
 use super::completion::Port;
-use super::ending::Endings;
+use super::ending::{Endings, LastStep};
 use super::publish::{Caller, Driver, Effect, Event, LinkState, PublishRef, Qos2Publish, ServiceRequest, WillOf};
 use super::remotes::Remotes;
 use super::{Broker, ShardMessage};
@@ -151,12 +151,16 @@ impl<S: Services> Driver for ShardDriver<'_, S> {
             }
             Effect::CloseTakenOver(conn) => self.clients.close(conn, Reason::SESSION_TAKEN_OVER),
             Effect::CloseUnanswered(conn) => self.close_unanswered(conn),
-            Effect::Detach(departure) => self.services.detach(self.clients.now, *departure),
+            Effect::Detach(departure) => {
+                if let Some(step) = self.endings.after_will(departure.conn.slot, LastStep::Detach(departure)) {
+                    self.services.leave(self.clients.now, step, &self.clients.tenants);
+                }
+            }
             Effect::RemoveWill(will) => self.services.ask().remove_will(self.clients.now, will),
             Effect::RemoveHandedBack(message) => self.services.ask().remove_handed_back(self.clients.now, message),
             Effect::WillDone(conn) => {
-                if let Some(id) = self.endings.will_done(conn) {
-                    self.services.unregister(self.clients.now, &id, &self.clients.tenants);
+                if let Some(step) = self.endings.will_done(conn) {
+                    self.services.leave(self.clients.now, step, &self.clients.tenants);
                 }
             }
             Effect::Resume(conn) => self.clients.resumable.push(conn),

@@ -15,7 +15,8 @@
 
 use super::Broker;
 use super::completion::Awaited;
-use super::publish::WillOf;
+use super::ending::LastStep;
+use super::publish::{Departure, WillOf};
 use bifro_core::client::Client;
 use bifro_core::ids::{ConnRef, RangeIdx, Slot};
 use bifro_core::message::{Message, MessageView};
@@ -80,7 +81,10 @@ impl<S: Services> Broker<S> {
 
     /// Reattaches to the inbox of a connection's will, if it has one, after a change of leader.
     pub(super) fn will_moved(&mut self, conn: ConnRef) {
-        self.with_kept_will(conn.slot, |services, now, owner| services.reattach(now, owner, InHand::default()));
+        let Some(&(inbox, epoch)) = self.wills.places.get(&conn.slot) else { return };
+        let Some((client, tenant)) = self.clients.identity(conn.slot) else { return };
+        let owner = InboxOwner { conn: self.conn_ref(conn.slot), client: &client, tenant, inbox, epoch };
+        self.services.ask().reattach(self.now, owner, InHand::default());
     }
 
     /// Publishes the will of a closing connection, or leaves that to the leader of its inbox.
@@ -134,25 +138,12 @@ impl<S: Services> Broker<S> {
     /// Ends the inbox of a closed connection's will. The client id is released afterwards. Returns false if no will
     /// was stored.
     pub(super) fn forget_will(&mut self, slot: Slot) -> bool {
-        let (Some((client, tenant)), true) = (self.clients.identity(slot), self.wills.places.contains_key(&slot))
-        else {
-            return false;
-        };
-        let conn = self.conn_ref(slot);
-        let req = self.services.expect(Awaited::Leave { conn, client, tenant });
+        let Some((client, tenant)) = self.clients.identity(slot) else { return false };
+        let Some((inbox, epoch)) = self.wills.places.remove(&slot) else { return false };
         let state = DetachState { will: self.wills.take_for_leader(slot), ..DetachState::default() };
-        self.with_kept_will(slot, |services, now, owner| services.detach(now, req, owner, state));
-        self.wills.places.remove(&slot);
+        let departure =
+            Departure { conn: self.conn_ref(slot), client, tenant, inbox, epoch, state, undecided: Vec::new() };
+        self.leave_after_will(slot, LastStep::Detach(Box::new(departure)));
         true
-    }
-
-    fn with_kept_will(&mut self, slot: Slot, call: impl FnOnce(&mut S, bifro_core::time::Instant, InboxOwner<'_>)) {
-        let (Some(&(inbox, epoch)), Some((client, tenant))) =
-            (self.wills.places.get(&slot), self.clients.identity(slot))
-        else {
-            return;
-        };
-        let owner = InboxOwner { conn: self.conn_ref(slot), client: &client, tenant, inbox, epoch };
-        call(self.services.ask(), self.now, owner);
     }
 }

@@ -2,8 +2,10 @@
 
 use bifro_core::client::Version::{V5, V311};
 use bifro_core::message::QoS;
+use bifro_mqtt::codec::AckKind;
 use bifro_mqtt::packet::Packet;
 use bifro_tests::{Broker, Client, ConnectOptions};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Longer than a range expects the connections of an earlier process.
@@ -32,6 +34,38 @@ fn the_will_of_a_client_without_a_session_outlives_a_killed_broker() {
         .collect();
     told.sort_unstable();
     assert_eq!(told, ["gone/new", "gone/old"]);
+}
+
+#[test]
+fn a_kill_while_connections_break_loses_no_will() {
+    const CLIENTS: usize = 60;
+    let mut broker = Broker::start(2, "");
+    let watcher = super::persistent(V311, "watcher");
+    let (mut client, _) = Client::connect_with(broker.tcp(), &watcher);
+    client.subscribe("gone/#", QoS::AtLeastOnce);
+    client.disconnect();
+    let mut missing = BTreeSet::new();
+    for round in 0..8 {
+        let connect = |number| {
+            let id = format!("{round}-{number}");
+            missing.insert(format!("gone/{id}"));
+            let will = Some((format!("gone/{id}"), Vec::new(), QoS::AtLeastOnce, false, Vec::new()));
+            let options = ConnectOptions { will, clean: number % 2 == 0, ..ConnectOptions::new(V311, &id) };
+            Client::connect_with(broker.tcp(), &options).0
+        };
+        for client in (0..CLIENTS).map(connect).collect::<Vec<_>>() {
+            drop(client);
+            std::thread::sleep(Duration::from_micros(100));
+        }
+        broker = broker.crash().restart();
+    }
+    let (mut client, _) = Client::connect_with(broker.tcp(), &watcher);
+    while !missing.is_empty() {
+        let received = client.recv_within(MISSED).flatten().unwrap_or_else(|| panic!("lost: {missing:?}"));
+        let Packet::Publish(publish) = received.packet() else { panic!("not a publish: {received:?}") };
+        missing.remove(publish.topic);
+        client.ack(AckKind::PubAck, publish.packet_id.expect("QoS 1"));
+    }
 }
 
 #[test]
