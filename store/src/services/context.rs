@@ -42,7 +42,7 @@ impl Context {
             host: None,
             ack_wait: AckWait { limit: ACK_WAIT, ..AckWait::default() },
             metrics,
-            mutation: None,
+            mutation: Mutation::from_environment(),
         }
     }
 

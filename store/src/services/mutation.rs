@@ -1,5 +1,5 @@
-//! Bugs that can be injected, to show that the simulator finds them. They need the feature `mutations`, which only the
-//! simulator's tests turn on. Without it, every check for one is `false` at compile time.
+//! Bugs that can be injected, to show that the simulator, the torture and the soak find them. They need the feature
+//! `mutations`, which is off by default. Without it, every check for one is `false` at compile time.
 
 /// An injectable bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +57,19 @@ impl Mutation {
         Self::AnswerUnwritten,
         Self::AnswerBeforeDeletions,
     ];
+
+    /// The mutation that `BIFRO_PLANTED` names, for tests that run real programs.
+    pub(crate) fn from_environment() -> Option<Self> {
+        let name = std::env::var("BIFRO_PLANTED").ok()?;
+        Some(Self::ALL.into_iter().find(|it| format!("{it:?}") == name).expect("BIFRO_PLANTED names a mutation"))
+    }
+}
+
+#[cfg(not(feature = "mutations"))]
+impl Mutation {
+    pub(crate) const fn from_environment() -> Option<Self> {
+        None
+    }
 }
 
 #[cfg(feature = "mutations")]

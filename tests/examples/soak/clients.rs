@@ -21,6 +21,12 @@ const PUBLISHERS: u32 = 8;
 const PRESENT: u32 = 2;
 /// Subscribers that connect intermittently and receive only from the slower publishers.
 const PASSING: u32 = 4;
+/// The number of one more publisher, which uses only QoS 1. So its messages go ahead of the disk.
+const COMMANDER: u32 = PUBLISHERS;
+/// The number of its only subscriber. That one acknowledges at once, until it hangs and forgets what it receives.
+const DEVICE: u32 = PRESENT + PASSING;
+/// When the device hangs, and when it gives up the connection, both counted from CONNACK.
+const HANGS_AFTER: (Duration, Duration) = (Duration::from_millis(1_500), Duration::from_secs(6));
 /// Maximum number of unacknowledged messages.
 const WINDOW: usize = 40;
 /// Maximum lead of the fastest publisher over the permanent subscribers, in messages. Without a limit their queues stay
@@ -166,22 +172,26 @@ struct Flight {
 struct Publisher {
     session: Session,
     /// Its streams, each with the next sequence number.
-    streams: [(Stream, u32); 2],
+    streams: Vec<(Stream, u32)>,
     in_flight: VecDeque<Flight>,
     /// Between two messages.
     interval: Duration,
     due: Instant,
 }
 
+fn streams_of(publisher: u32) -> impl Iterator<Item = Stream> {
+    let levels = [QoS::AtLeastOnce, QoS::ExactlyOnce].into_iter().take(if publisher == COMMANDER { 1 } else { 2 });
+    levels.map(move |qos| Stream { publisher, qos })
+}
+
 impl Publisher {
     fn new(number: u32) -> Self {
-        let stream = |qos| (Stream { publisher: number, qos }, 0);
         Self {
             session: Session::new(format!("publisher-{number}")),
-            streams: [stream(QoS::AtLeastOnce), stream(QoS::ExactlyOnce)],
+            streams: streams_of(number).map(|stream| (stream, 0)).collect(),
             in_flight: VecDeque::new(),
-            // The first sends as fast as it can, the last one a message in five seconds.
-            interval: [0, 2, 10, 30, 100, 400, 1_500, 5_000].map(Duration::from_millis)[number as usize % 8],
+            // The first sends as fast as it can.
+            interval: [0, 2, 10, 30, 100, 400, 1_500, 5_000, 20].map(Duration::from_millis)[number as usize],
             due: Instant::now(),
         }
     }
@@ -261,34 +271,44 @@ struct Subscriber {
     unreleased: HashSet<PacketId>,
     /// For an intermittent subscriber, when it next connects or disconnects.
     passing: Option<Instant>,
+    /// For the device, when it has connected.
+    greeted_at: Option<Instant>,
     is_subscribed: bool,
 }
 
 impl Subscriber {
     fn new(number: u32) -> Self {
-        let is_passing = number >= PRESENT;
-        let publishers = if is_passing { 2..PUBLISHERS } else { 0..PUBLISHERS };
-        let streams = publishers.clone().flat_map(|publisher| {
-            [QoS::AtLeastOnce, QoS::ExactlyOnce].map(|qos| (Stream { publisher, qos }, Heard::default()))
-        });
+        let (publishers, is_passing) = match number {
+            0..PRESENT => (0..PUBLISHERS, false),
+            PRESENT..DEVICE => (2..PUBLISHERS, true),
+            DEVICE.. => (COMMANDER..COMMANDER + 1, false),
+        };
+        let streams = publishers.clone().flat_map(streams_of).map(|stream| (stream, Heard::default()));
         Self {
             session: Session::new(format!("subscriber-{number}")),
             filters: publishers.map(|publisher| format!("soak/{publisher}/+")).collect(),
             heard: streams.collect(),
             unreleased: HashSet::new(),
             passing: is_passing.then(Instant::now),
+            greeted_at: (number == DEVICE).then(Instant::now),
             is_subscribed: false,
         }
+    }
+
+    fn is_device_connected_for(&self, time: Duration) -> bool {
+        self.session.is_connected && self.greeted_at.is_some_and(|at| at.elapsed() > time)
     }
 
     fn handle(&mut self, sender: &mut Sender, packet: &Packet<'_>) -> Result<(), String> {
         match packet {
             Packet::ConnAck(ack) => {
+                self.greeted_at = self.greeted_at.map(|_| Instant::now());
                 if self.session.greeted(ack.reason.0 != 0, ack.session_present)? && !self.is_subscribed {
                     sender.subscribe(self.filters.iter().map(|filter| (&**filter, QoS::ExactlyOnce)));
                 }
             }
             Packet::SubAck(_) => self.is_subscribed = true,
+            Packet::Publish(_) if self.is_device_connected_for(HANGS_AFTER.0) => {}
             Packet::Publish(publish) => {
                 let name = &self.session.options.client_id;
                 let (stream, seq) =
@@ -355,8 +375,8 @@ pub(crate) fn run(fleet: &Fleet, seed: u64) -> Result<Totals, String> {
     let mut crowd = Crowd {
         // Each connection names its broker.
         swarm: Swarm::new(SocketAddr::from(([127, 0, 0, 1], 0))),
-        publishers: (0..PUBLISHERS).map(Publisher::new).collect(),
-        subscribers: (0..PRESENT + PASSING).map(Subscriber::new).collect(),
+        publishers: (0..=COMMANDER).map(Publisher::new).collect(),
+        subscribers: (0..=DEVICE).map(Subscriber::new).collect(),
         owners: HashMap::new(),
         rng: Prng::new(seed),
         acknowledged: Instant::now(),
@@ -412,6 +432,10 @@ impl Crowd {
                     subscriber.session.attempted = Instant::now() + Duration::from_millis(time);
                 }
             }
+            if let Some(key) = subscriber.session.key.filter(|_| subscriber.is_device_connected_for(HANGS_AFTER.1)) {
+                swarm.cut(key);
+                subscriber.session.closed();
+            }
             let key = subscriber.session.tend(swarm, &up, rng);
             owners.extend(key.map(|key| (key, publishers.len() + number)));
         }
@@ -457,7 +481,7 @@ impl Crowd {
         if let Some(publisher) = self.publishers.iter().find(|publisher| !publisher.in_flight.is_empty()) {
             return Some(format!("{} waits for {:?}", publisher.session.options.client_id, publisher.in_flight[0]));
         }
-        let sent: BTreeMap<Stream, u32> = self.publishers.iter().flat_map(|publisher| publisher.streams).collect();
+        let sent: BTreeMap<Stream, u32> = self.publishers.iter().flat_map(|it| it.streams.iter().copied()).collect();
         self.subscribers.iter().find_map(|subscriber| {
             let (stream, heard) = subscriber.heard.iter().find(|(stream, heard)| heard.next != sent[stream])?;
             let (name, topic, next, sent) =
@@ -472,8 +496,8 @@ impl Crowd {
             messages: self
                 .publishers
                 .iter()
-                .flat_map(|publisher| publisher.streams)
-                .map(|(_, next)| u64::from(next))
+                .flat_map(|publisher| &publisher.streams)
+                .map(|(_, next)| u64::from(*next))
                 .sum(),
             bytes: fleet.bytes(),
             received: heard().map(|heard| u64::from(heard.next)).sum(),

@@ -113,21 +113,23 @@ fn is_present(hello: Packet<'_>) -> bool {
 /// Restarts nodes until the time is up. Panics if a node fails to start or has lost state.
 ///
 /// # Errors
-/// If the cluster does not stabilise.
+/// If the cluster does not stabilise, or if the run has not tested messages that are never written.
 pub(crate) fn weather(fleet: &Fleet, plan: Plan) -> Result<Curve, String> {
     let (begin, mut rng) = (Instant::now(), Prng::new(plan.seed ^ 0x50a4));
     // Queues must hold the messages that arrive while a subscriber reconnects.
-    let queues =
-        format!("{DEFAULT_RANGES}{LONG_QUEUES}inbox_bytes_max = {}\nmqtt_3_qos2_send_maximum = 64\n", 1_u64 << 30);
-    let mut nodes = if plan.nodes == 1 { vec![Broker::start(2, &queues)] } else { cluster_with(plan.nodes, &queues) };
+    let queues = format!("{LONG_QUEUES}inbox_bytes_max = {}\nmqtt_3_qos2_send_maximum = 64\n", 1_u64 << 30);
+    // All clients share one busy thread, so they seldom acknowledge within the default time.
+    let config = format!("{DEFAULT_RANGES}ack_wait_ms = 50\n{queues}");
+    let mut nodes = if plan.nodes == 1 { vec![Broker::start(2, &config)] } else { cluster_with(plan.nodes, &config) };
     settle(&nodes)?;
     let mut kept = Kept::begin(&nodes[0]);
     (0..).zip(&nodes).for_each(|(at, node)| fleet.set(at, Some(node.tcp())));
-    let mut curve = Curve::begin();
+    let (mut curve, mut has_spared) = (Curve::begin(), false);
     while begin.elapsed() < plan.time && !fleet.has_failed() {
         disturb(&nodes, &mut rng);
         std::thread::sleep(Duration::from_millis(2_000 + rng.below(6_000)));
         kept.change(&nodes[rng.below(plan.nodes as u64) as usize], &mut rng);
+        has_spared |= nodes.iter().any(|node| node.metric("bifro_inbox_writes_spared_total") > 0.0);
         let at = rng.below(plan.nodes as u64) as usize;
         // The other nodes continue without this one, sometimes for a gigabyte of traffic.
         let is_long = curve.restarts() % LONG_ABSENCE_EVERY == 2;
@@ -152,7 +154,7 @@ pub(crate) fn weather(fleet: &Fleet, plan: Plan) -> Result<Curve, String> {
     while !fleet.is_done() {
         std::thread::sleep(Duration::from_millis(50));
     }
-    Ok(curve)
+    if has_spared || fleet.has_failed() { Ok(curve) } else { Err("every message was written".to_owned()) }
 }
 
 /// Occasionally makes the clock jump, or pauses one node of a cluster.

@@ -3,7 +3,6 @@
 //! A write also proves that this node still leads the range. A deposed leader could otherwise serve the old connection
 //! of a session that has a new one elsewhere. So nothing goes ahead without Raft's leader lease.
 
-use super::insertion::send_inserted;
 use super::{InboxService, Insertion};
 use crate::services::context::Context;
 use crate::services::dist::DistService;
@@ -53,16 +52,15 @@ impl InboxService {
         let range = &mut self.ranges[cx.layout.local(idx)];
         let pushed = range.machine.insert_ahead(now, to, &tenant.settings, place, message, &mut self.effects);
         let Some(PushedAhead { push, unwritten }) = pushed else { return false };
-        if let Some(seq) = unwritten {
+        if unwritten.is_some() && cx.is_planted(Mutation::AnswerUnwritten) {
+            self.effects.push(InboxEffect::Inserted { to, result: Ok(()) });
+        } else if let Some(seq) = unwritten {
             self.unwritten.push_back(Unwritten { range: idx, inbox: place.0, seq, since: now });
         } else if let Some(host) = &mut cx.host {
             range.gate(host, &mut self.effects);
             range.record_if_large(host);
         }
         self.effects.extend(if cx.is_planted(Mutation::OvertakeHeldPushes) { Some(push) } else { range.pass(push) });
-        if unwritten.is_some() && cx.is_planted(Mutation::AnswerUnwritten) {
-            send_inserted(cx, to, Ok(()));
-        }
         self.carry_out(cx, dist, idx);
         true
     }

@@ -154,7 +154,8 @@ impl<'a> Device<'a> {
         Ok(())
     }
 
-    /// The first copy shows that the client is prompt, the second is never written, and the third after a wait.
+    /// The first copy shows that the client is prompt, the second is never written, and the third after a wait. The
+    /// client stays connected, because a detach would write the third copy in any case.
     async fn publish_connected(&mut self) -> Result<(), String> {
         let attached = self.attach().await?;
         let owner = self.owner(&attached);
@@ -164,8 +165,7 @@ impl<'a> Device<'a> {
         self.publish().await?;
         self.publish().await?;
         self.shards.borrow_mut().acknowledging.remove(&self.conn);
-        self.publish().await?;
-        self.detach(owner).await
+        self.publish().await
     }
 
     fn newest(&self) -> Numbered {

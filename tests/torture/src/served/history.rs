@@ -16,7 +16,7 @@ pub(super) enum Operation {
     Subscribe,
     /// Queues the last message.
     Publish,
-    /// As `Publish`, while the client is connected. It acknowledges two copies at once, and leaves the third.
+    /// As `Publish`, after the client has connected. It acknowledges two copies at once, and leaves the third.
     PublishConnected,
     /// Acknowledges what is before the first message. One always stays: it shows that all before it have come.
     Take,
