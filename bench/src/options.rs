@@ -273,6 +273,9 @@ pub struct SessionOptions {
     /// Messages queued for each; brokers bound their queues.
     #[arg(long, default_value_t = 500)]
     pub messages: u32,
+    /// Publishers, each with its share of the sessions. As many sessions are drained at once.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    pub publishers: u32,
     /// Options common to all loads.
     #[command(flatten)]
     pub load: LoadOptions,

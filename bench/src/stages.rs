@@ -3,15 +3,17 @@
 
 use crate::check::{Findings, Flow};
 use crate::client::Client;
+use crate::connect::ConnectError;
 use crate::frames::PublishImage;
 use crate::options::{LoadOptions, RetainOptions, SessionOptions, TakeoverOptions};
 use crate::proc;
 use crate::progress::latency_histogram;
 use crate::report::{Latency, Report};
+use futures_util::future::try_join_all;
 use std::error::Error;
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 type Outcome = Result<Report, Box<dyn Error>>;
 
@@ -126,34 +128,88 @@ fn put_clear(version: bifro_core::client::Version, topic: &str, out: &mut Vec<u8
 /// If the broker cannot be reached or does not answer.
 pub fn session(options: &SessionOptions, stop: &AtomicBool) -> Outcome {
     on_this_thread(&options.load, async {
-        let load = &options.load;
-        let (version, qos) = (load.version(), load.quality());
-        let name = |index: u32| format!("bench-{}-session-{index}", load.seed);
-        let topic = |index: u32| format!("bench/{}/session/{index}", load.seed);
-        for index in 0..options.sessions {
-            // Discard any old session with this name first.
-            Client::connect(load, name(index), true, &[], u64::from(index)).await?.disconnect().await?;
-            let filter = [topic(index)];
-            Client::connect(load, name(index), false, &filter, u64::from(index)).await?.disconnect().await?;
-        }
-        let mut publisher = Client::connect(load, format!("bench-{}-session-pub", load.seed), true, &[], 0).await?;
+        let lanes = || (0..options.publishers).map(|number| Lane { options, number });
+        try_join_all(lanes().map(Lane::subscribe)).await?;
         let begin = Instant::now();
-        for index in 0..options.sessions {
-            let image = PublishImage::new(version, &topic(index), qos, false, load.payload, index);
+        try_join_all(lanes().map(Lane::fill)).await?;
+        let queued_s = begin.elapsed().as_secs_f64();
+        let drained = try_join_all(lanes().map(|lane| lane.drain(stop))).await?;
+        let (mut findings, mut latency) = (Findings::default(), latency_histogram());
+        for (found, took) in drained.iter().flatten() {
+            findings.add(found);
+            latency.saturating_record(took.as_nanos() as u64);
+        }
+        let drained_s = drained.iter().map(|lane| lane.iter().map(|(_, took)| took.as_secs_f64()).sum());
+        let lost = |found: &Findings| u64::from(options.messages).saturating_sub(found.received - found.duplicates);
+        Ok(Report {
+            scenario: "session".into(),
+            connections: latency.len(),
+            published_per_s: f64::from(options.sessions) * f64::from(options.messages) / queued_s,
+            received_per_s: findings.received as f64 / drained_s.fold(f64::MIN_POSITIVE, f64::max),
+            latency: Latency::from(&latency),
+            findings,
+            lost: drained.iter().flatten().map(|(found, _)| lost(found)).sum(),
+            is_interrupted: stop.load(Ordering::Relaxed),
+            ..Report::default()
+        })
+    })
+}
+
+/// One publisher of `session` and its share of the sessions, which it serves one after the other.
+#[derive(Clone, Copy)]
+struct Lane<'a> {
+    options: &'a SessionOptions,
+    number: u32,
+}
+
+impl Lane<'_> {
+    fn sessions(self) -> impl Iterator<Item = u32> {
+        (self.number..self.options.sessions).step_by(self.options.publishers as usize)
+    }
+
+    fn topic(self, index: u32) -> String {
+        format!("bench/{}/session/{index}", self.options.load.seed)
+    }
+
+    async fn connect(self, index: u32, clean: bool, filters: &[String]) -> Result<Client, ConnectError> {
+        let load = &self.options.load;
+        Client::connect(load, format!("bench-{}-session-{index}", load.seed), clean, filters, index.into()).await
+    }
+
+    async fn subscribe(self) -> Result<(), Box<dyn Error>> {
+        for index in self.sessions() {
+            // Discard any old session with this name first.
+            self.connect(index, true, &[]).await?.disconnect().await?;
+            self.connect(index, false, &[self.topic(index)]).await?.disconnect().await?;
+        }
+        Ok(())
+    }
+
+    async fn fill(self) -> Result<(), Box<dyn Error>> {
+        let (load, messages) = (&self.options.load, u64::from(self.options.messages));
+        let name = format!("bench-{}-session-pub-{}", load.seed, self.number);
+        let mut publisher = Client::connect(load, name, true, &[], self.number.into()).await?;
+        for index in self.sessions() {
+            let topic = self.topic(index);
+            let image = PublishImage::new(load.version(), &topic, load.quality(), false, load.payload, index);
             let mut sent = 0;
-            while sent < u64::from(options.messages) {
-                let end = (sent + window(&publisher, load)).min(u64::from(options.messages));
+            while sent < messages {
+                let end = (sent + window(&publisher, load)).min(messages);
                 let mut frames = Vec::new();
                 (sent..end).for_each(|sequence| image.put(sequence, 0, &mut frames));
-                publisher.publish(frames, qos, end - sent).await?;
+                publisher.publish(frames, load.quality(), end - sent).await?;
                 sent = end;
             }
         }
-        let queued_s = begin.elapsed().as_secs_f64();
-        let (mut findings, mut latency, mut drained_s, mut lost) = (Findings::default(), latency_histogram(), 0.0, 0);
-        for index in 0..options.sessions {
+        Ok(())
+    }
+
+    /// Returns what each session has received, and how long that took.
+    async fn drain(self, stop: &AtomicBool) -> Result<Vec<(Findings, Duration)>, Box<dyn Error>> {
+        let mut drained = Vec::new();
+        for index in self.sessions().take_while(|_| !stop.load(Ordering::Relaxed)) {
             let (begin, mut flow, mut strays) = (Instant::now(), Flow::default(), 0);
-            let mut subscriber = Client::connect(load, name(index), false, &[], u64::from(index)).await?;
+            let mut subscriber = self.connect(index, false, &[]).await?;
             let each = &mut |stamp: crate::frames::Stamp| {
                 if stamp.publisher == index {
                     flow.record(stamp.sequence);
@@ -161,31 +217,14 @@ pub fn session(options: &SessionOptions, stop: &AtomicBool) -> Outcome {
                     strays += 1;
                 }
             };
-            // Messages that miss the timeout are counted as lost below.
-            let _ = subscriber.receive(u64::from(options.messages), each).await;
-            latency.saturating_record(begin.elapsed().as_nanos() as u64);
-            drained_s += begin.elapsed().as_secs_f64();
+            // Messages that miss the timeout count as lost.
+            let _ = subscriber.receive(self.options.messages.into(), each).await;
+            drained.push((Findings { strays, ..flow.findings() }, begin.elapsed()));
             subscriber.disconnect().await?;
-            let found = flow.findings();
-            lost += u64::from(options.messages).saturating_sub(found.received - found.duplicates);
-            findings.add(&Findings { strays, ..found });
-            Client::connect(load, name(index), true, &[], u64::from(index)).await?.disconnect().await?;
-            if stop.load(Ordering::Relaxed) {
-                break;
-            }
+            self.connect(index, true, &[]).await?.disconnect().await?;
         }
-        Ok(Report {
-            scenario: "session".into(),
-            connections: latency.len(),
-            published_per_s: f64::from(options.sessions) * f64::from(options.messages) / queued_s,
-            received_per_s: findings.received as f64 / f64::max(drained_s, f64::MIN_POSITIVE),
-            latency: Latency::from(&latency),
-            findings,
-            lost,
-            is_interrupted: stop.load(Ordering::Relaxed),
-            ..Report::default()
-        })
-    })
+        Ok(drained)
+    }
 }
 
 /// `takeover`.

@@ -179,6 +179,18 @@ pub struct Scenario {
     pub without: Vec<String>,
 }
 
+impl Scenario {
+    /// A fleet has its own options for time, and its own result.
+    pub(super) fn is_fleet(&self) -> bool {
+        self.run.starts_with("fleet")
+    }
+
+    /// Whether its subscribers have persistent sessions.
+    pub(super) fn is_persistent(&self) -> bool {
+        self.run.contains("--persistent") || self.run.starts_with("session") || self.is_fleet()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -190,7 +202,8 @@ mod tests {
             config.brokers.iter().map(|broker| broker.name.as_str()).collect::<Vec<_>>(),
             ["bifro-uring", "flashmq", "mosquitto", "limit"]
         );
-        for scenario in &config.scenarios {
+        let durable: Config = toml::from_str(include_str!("../../durable.toml")).expect("valid");
+        for scenario in config.scenarios.iter().chain(&durable.scenarios) {
             let words = ["bifro-bench"].into_iter().chain(scenario.run.split_whitespace());
             assert!(<crate::options::Cli as clap::Parser>::try_parse_from(words).is_ok(), "{}", scenario.name);
         }

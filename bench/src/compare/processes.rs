@@ -3,6 +3,7 @@
 use super::{Broker, CompareError, Config, Scenario, failed};
 use crate::proc::pin;
 use crate::report::Report;
+use serde::Deserialize;
 use std::fs;
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Read, Write};
@@ -47,8 +48,8 @@ impl Running {
         let report = report?;
         let spared = writes_spared(broker).zip(before).map(|(after, before)| after - before);
         let received = report.findings.received.max(1) as f64;
-        let is_stored = scenario.run.contains("--persistent") || scenario.run.starts_with("session");
-        let synced_percent = spared.filter(|_| is_stored).map(|spared| 100.0 * (1.0 - spared / received));
+        let synced_percent =
+            spared.filter(|_| scenario.is_persistent()).map(|spared| 100.0 * (1.0 - spared / received));
         Ok(Report { synced_percent, ..report })
     }
 }
@@ -206,9 +207,12 @@ fn drive(config: &Config, broker: &Broker, scenario: &Scenario, running: &Runnin
     if tls {
         command.args(["--tls", "--insecure"]);
     }
-    command.args(["--cores", &cpus.len().to_string(), "--cpus", &cpus.join(",")]);
-    command.args(["--duration", &scenario.duration_s.unwrap_or(config.duration_s).to_string()]);
-    command.args(["--warm-up", &scenario.warm_up_s.unwrap_or(config.warm_up_s).to_string(), "--json"]).arg(&json);
+    if !scenario.is_fleet() {
+        command.args(["--cores", &cpus.len().to_string(), "--cpus", &cpus.join(",")]);
+        command.args(["--duration", &scenario.duration_s.unwrap_or(config.duration_s).to_string()]);
+        command.args(["--warm-up", &scenario.warm_up_s.unwrap_or(config.warm_up_s).to_string()]);
+    }
+    command.arg("--json").arg(&json);
     let generator_cpus = config.generator_cpus.clone();
     // SAFETY: as for the broker. The coordinating thread is to stay off the broker's CPU too.
     unsafe { command.pre_exec(move || pin(&generator_cpus)) };
@@ -216,7 +220,9 @@ fn drive(config: &Config, broker: &Broker, scenario: &Scenario, running: &Runnin
     let text = fs::read(&json).unwrap_or_default();
     // A later run without a result must not find this one.
     let _ = fs::remove_file(&json);
-    serde_json::from_slice(&text).map_err(|_| CompareError::NoResult {
+    let part = if scenario.is_fleet() { "/calm" } else { "" };
+    let result = serde_json::from_slice::<serde_json::Value>(&text).ok();
+    result.and_then(|result| Report::deserialize(result.pointer(part)?).ok()).ok_or_else(|| CompareError::NoResult {
         scenario: scenario.name.clone(),
         broker: broker.name.clone(),
         reason: String::from_utf8_lossy(&output.stderr).into_owned(),

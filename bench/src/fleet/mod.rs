@@ -13,7 +13,10 @@ mod traffic;
 pub use options::{Effect, Event, EventError, FleetOptions};
 pub use report::FleetReport;
 
+use crate::check::Findings;
 use crate::connect::ConnectError;
+use crate::proc::{self, Usage};
+use crate::report::Report;
 use ledger::Group;
 use report::{Course, HEADING, Row};
 use std::io;
@@ -93,10 +96,14 @@ impl Run {
         let mut report = FleetReport::default();
         say(HEADING);
         self.count_elections().await;
+        let before = self.usage();
         self.traffic.start();
         let calm = Event { name: "no event".to_owned(), effect: Effect::Wait(self.options.watch) };
         for event in std::iter::once(&calm).chain(&self.options.events) {
             let (row, outcome) = self.watch(event).await;
+            if report.events.is_empty() {
+                report.calm = self.rates_since_start(before);
+            }
             say(&row.to_string());
             report.events.push(row);
             if let Err(error) = outcome {
@@ -115,7 +122,31 @@ impl Run {
         self.until(self.options.patience, || Group::ALL.into_iter().all(has_arrived)).await;
         report.groups = Group::ALL.map(|group| self.course(group, end)).into();
         report.strays = self.traffic.strays.get();
+        if !report.is_good() {
+            report.calm.failures.push(report.checks());
+        }
         report
+    }
+
+    fn usage(&self) -> Usage {
+        proc::of_all(&self.options.target_pids, proc::usage)
+    }
+
+    fn rates_since_start(&self, before: Usage) -> Report {
+        let (measured_s, cpu_s) = (self.traffic.now().as_secs_f64(), self.usage().cpu_s - before.cpu_s);
+        let received = |group| self.traffic.ledger.borrow().tally(group).received;
+        let all = Group::ALL.map(received).iter().sum::<u64>() as f64;
+        Report {
+            scenario: "fleet".into(),
+            measured_s,
+            received_per_s: all / measured_s,
+            received_per_cpu_s: if cpu_s > 0.0 { all / cpu_s } else { 0.0 },
+            findings: Findings {
+                received: received(Group::Commands) + received(Group::Telemetry),
+                ..Findings::default()
+            },
+            ..Report::default()
+        }
     }
 
     /// Makes `event` happen, and watches until the cluster has recovered.

@@ -2,7 +2,7 @@
 
 use super::ledger::{Group, Tally};
 use crate::page;
-use crate::report::grouped;
+use crate::report::{Report, grouped};
 use serde::Serialize;
 use std::fmt::{self, Display, Formatter};
 
@@ -97,6 +97,9 @@ pub(super) struct Course {
 #[derive(Debug, Default, Serialize)]
 pub struct FleetReport {
     pub(super) cost: Cost,
+    /// The rates of all groups before the first event, for `compare`. Its findings count only the messages for
+    /// persistent sessions.
+    pub(super) calm: Report,
     pub(super) events: Vec<Row>,
     pub(super) groups: Vec<Course>,
     pub(super) strays: u64,
