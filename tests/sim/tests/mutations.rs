@@ -66,17 +66,18 @@ const SERVICES_SEEDS: u64 = 120;
 fn known_seed(name: &str) -> u64 {
     match name {
         "SkipNoting" | "AdmitWhileDraining" | "AnswerAtOnce" | "RouteBeforeRetaining" => 1,
-        "RetryNewestFirst" | "IgnoreKicks" | "StoreWithoutNote" | "AnswerBeforeDeletions" => 2,
+        "RetryNewestFirst" | "AnswerBeforeDeletions" => 2,
         "AcknowledgeInsteadOfRetry" | "ConfirmOnLeader" | "ConfirmWithoutQuorum" | "ForwardWithoutOrigin" => 3,
+        "StoreWithoutNote" => 3,
         "MatchNewestFirst" => 4,
         "StopWithConnections" => 6,
-        "AcknowledgeAtDeadline" | "SkipInquiry" | "SendQos2Ahead" => 8,
+        "SkipInquiry" => 7,
+        "AcknowledgeAtDeadline" | "SendQos2Ahead" => 8,
         "RouteUnsynced" => 9,
-        "OvertakeRetries" => 12,
+        "OvertakeRetries" | "GiveWithoutNote" => 12,
         "DeliverRepetitions" => 18,
         "AcknowledgeLostForwards" | "ConfirmLostInsertions" => 19,
         "GrantWithoutVoters" => 24,
-        "GiveWithoutNote" => 49,
         "ConfirmStepsOfOthers" => 52,
         _ => 0,
     }
