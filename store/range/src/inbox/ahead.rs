@@ -209,7 +209,7 @@ impl Inbox {
     /// If an invariant does not hold.
     pub(super) fn validate_ahead(&self) {
         let ahead = &self.activity.ahead;
-        assert!(ahead.is_empty() || self.has_owner(), "only a connected session has unwritten messages");
+        assert!(!ahead.is_allocated() || self.has_owner(), "only a connected session has unwritten messages");
         assert!(ahead.is_prompt || ahead.unwritten.is_empty());
         assert!(ahead.unwritten.iter().all(|(seq, _)| *seq < self.first_unused()), "only reserved numbers go ahead");
         let is_waited_for = |seq| ahead.unwritten.iter().any(|(of, _)| *of == seq);

@@ -129,7 +129,7 @@ fn a_new_leader_avoids_the_packet_identifier_of_a_lost_message() {
     let in_hand = InHand { seqs: vec![lost], next: InboxSeq(lost.0 + 1) };
     next.run(|next, effects| next.table.reattach(next.now, (conn(0), 1), owner, &in_hand, effects));
     next.owners.insert(name(0), owner);
-    assert_eq!(next.ahead("new"), [""; 0]);
+    assert_eq!([next.ahead("new"), next.ahead("new")], [[""; 0]; 2], "a reservation would explain only the first");
     assert_eq!(next.insert("new", QoS::AtLeastOnce, None), [ANSWER]);
     assert_eq!(next.acknowledge(&WAIT, lost.0), [format!("push 0 {}:new", first.0)]);
 }
@@ -173,6 +173,16 @@ fn after_a_crash_the_identifiers_continue_behind_those_of_lost_messages() {
         let with_new_leader = number_after(kept.loaded(Some(InboxSeq(1 << 40))).0);
         assert_eq!((with_new_leader.0 >> 40, with_new_leader.packet_id()), (1, expected.packet_id()));
     }
+}
+
+#[test]
+fn after_a_restart_a_new_message_has_the_identifier_of_neither_a_lost_nor_a_queued_one() {
+    let mut kept = prompt();
+    kept.insert("queued", QoS::AtLeastOnce, None);
+    kept.ahead("lost");
+    let (mut next, _) = kept.recovered();
+    next.attach(0, false);
+    assert_eq!(next.insert("new", QoS::AtLeastOnce, None), ["push 0 5000:new", ANSWER]);
 }
 
 #[test]
