@@ -3,9 +3,9 @@
 from .faults import Fault, Need, Quirk
 
 AIOMQTT = (Quirk(Fault.UNCONFIRMED, "Calls of `publish` that are in progress fail when the connection breaks."),)
-NODE_RED = (Quirk(Fault.UNCONFIRMED, 'While it is not connected, "mqtt out" drops messages without an error.'),)
+NODE_RED = (Quirk(Fault.UNCONFIRMED, 'The "mqtt out" node drops messages without an error while it is disconnected.'),)
 PAHO_GO = (
-    Quirk(Fault.UNCONFIRMED, "A publish that is being written fails when the connection breaks."),
+    Quirk(Fault.UNCONFIRMED, "A publish fails if the connection breaks while the client is sending it."),
     Quirk(
         Fault.REPEATED,
         "A QoS 2 message can arrive twice: after a reconnect, the client resends PUBLISH even if it has sent PUBREL.",
@@ -16,7 +16,7 @@ AUTOPAHO = (Quirk(Fault.UNCONFIRMED, "`Publish` fails if the client is offline, 
 PAHO_JAVA = (
     Quirk(
         Fault.UNCONFIRMED,
-        "`publish` throws while it is not connected. Sometimes it never reconnects, also with mosquitto. "
+        "`publish` throws while the client is offline. Sometimes the client never reconnects, even to mosquitto. "
         "So the test tries this client up to four times.",
     ),
     Quirk(
@@ -29,7 +29,7 @@ PAHO_JAVA = (
 MOSQUITTO_TOOLS = (
     Quirk(
         Fault.LOST,
-        "If the connection breaks while a QoS 2 message is in flight, that message is sometimes not printed.",
+        "If the connection breaks while a QoS 2 message is in flight, `mosquitto_sub` sometimes does not print it.",
         versions=("3.1.1",),
         qos=(2,),
     ),
@@ -44,17 +44,17 @@ MOSQUITTO_TOOLS = (
 MOSQUITTO_BRIDGE = (
     Quirk(
         Fault.UNUSABLE,
-        "With MQTT 5, it sets no Session Expiry Interval, so its session ends with its connection.",
+        "With MQTT 5, the bridge sets no Session Expiry Interval, so its session ends with its connection.",
         checks=("session",),
         versions=("5",),
     ),
-    Quirk(Fault.LOST, "It misses the messages that are published before it subscribes again.", versions=("5",)),
+    Quirk(Fault.LOST, "After a disconnect, it misses all messages until it subscribes again.", versions=("5",)),
     Quirk(Fault.UNUSABLE, "With QoS 2, it may also close the new connection.", versions=("5",), qos=(2,)),
 )
 
 NO_TOPIC_ALIASES = Need(
     "topic_alias_max = 0",
-    "With MQTT 5, it resends publishes with the topic aliases of the previous connection. So both bifro-uring "
-    "and mosquitto disconnect the client after every reconnect.",
+    "With MQTT 5, the client resends publishes with the topic aliases of the previous connection. "
+    "So both bifro-uring and mosquitto disconnect the client after every reconnect.",
     version="5",
 )
