@@ -73,14 +73,14 @@ DIFFERENCES = (
     ),
     Difference(
         "A message matches several filters of one client.",
-        "MQTT 5: one copy for each filter. MQTT 3: one copy, with the QoS of any of the filters.",
+        "MQTT 5: one copy for each filter. MQTT 3: one copy, whose QoS may come from any of the filters.",
         "One copy, with the highest QoS of the filters.",
         explains_ours=_is_one_best_copy,
     ),
     Difference(
         "A QoS 2 message has no subscribers (MQTT 5).",
         "PUBREC has the code 0x00.",
-        "PUBREC has the code 0x10, like PUBACK.",
+        "PUBREC has the code 0x10 (no matching subscribers).",
         explains_ours=_is_unheard_qos2,
     ),
     Difference(
@@ -92,7 +92,7 @@ DIFFERENCES = (
     Difference(
         "A retained message is published just after a SUBACK, while the broker still reads the retained messages.",
         "The subscriber receives the previous value, and then the new message as a live message.",
-        "The new message may also arrive as the retained message, instead of the previous value.",
+        "The subscriber may miss the previous value, and receive the new message twice: as retained and as live.",
         explains_ours=lambda finding: finding.rule == "retained-newer",
     ),
     # `Target.awaits_close` keeps mosquitto out of this case, so there is no finding to explain.
