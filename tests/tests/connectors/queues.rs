@@ -113,6 +113,26 @@ fn tenants_have_their_own_queues_and_name_no_target() {
 }
 
 #[test]
+fn a_tenant_cannot_take_over_a_backlog_that_has_left_the_file() {
+    let node = nodes::one(JOBS, &[]);
+    publish(&node, jobs(0..20));
+    reconfigure(&node, JOBS, "# none\n");
+    until_queue(&node, "jobs", |queue| queue["declared_in"] == "nowhere");
+    let admin = Api::of(&node).with_new_key("root", "admin", None);
+    let (tenant, name) = (admin.with_new_key("own", "admin", Some("default")), json!({ "name": "jobs" }));
+    assert_eq!(tenant.refusal("PUT /queue", &declaration()).0, 403);
+    for route in ["DELETE /queue", "DELETE /queue/messages", "POST /queue/replay", "POST /queue/skip"] {
+        assert_eq!(tenant.refusal(route, &name).0, 403, "{route}");
+        assert_eq!(tenant.refusal(route, &json!({ "name": "unknown" })).0, 404, "{route}");
+    }
+    assert_eq!(messages(&tenant, "default"), 20);
+
+    admin.ok("DELETE /queue", &json!({ "tenant": "default", "name": "jobs", "force": true }));
+    tenant.ok("PUT /queue", &declaration());
+    assert_eq!(messages(&tenant, "default"), 0);
+}
+
+#[test]
 fn no_answer_no_log_and_no_backup_has_a_secret() {
     let url = format!("http://{}/in?token=hush", nodes::free_address());
     let secret = "whsec_hushhushhushhushhushhushhushhush";

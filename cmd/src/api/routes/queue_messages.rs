@@ -1,6 +1,6 @@
 //! The messages of queues: read, purge, replay and skip them.
 
-use super::queues::{check_owner, find_whole, named, on_each};
+use super::queues::{find_own, find_whole, named, on_each};
 use super::{Answer, Route, serve};
 use crate::api::Api;
 use crate::api::message::show_entry;
@@ -75,8 +75,7 @@ async fn read_queue(api: Arc<Api>, who: Principal, Paged(query, paging): Paged<Q
 
 async fn purge_queue(api: Arc<Api>, who: Principal, Query(query): Query<QueueLog>) -> Answer<Changed> {
     let (kind, key) = (log_of(&query), named(&who, query.tenant, query.name)?);
-    check_owner(&api, &who, &key)?;
-    let partitions = find_whole(&api, &key).await?;
+    let partitions = find_own(&api, &who, &key).await?;
     let count = on_each(&api, &partitions, PartitionOp::Clear(kind)).await?;
     if kind == LogKind::Backlog {
         // The readers start again, without the batches and the faults that they have.
@@ -88,9 +87,8 @@ async fn purge_queue(api: Arc<Api>, who: Principal, Query(query): Query<QueueLog
 /// Stops at the letters that there were at its start, because a replayed message may come back at once.
 async fn replay_queue(api: Arc<Api>, who: Principal, Body(name): Body<QueueName>) -> Answer<Changed> {
     let (key, began, mut count) = (named(&who, name.tenant, name.name)?, Instant::now(), 0);
-    check_owner(&api, &who, &key)?;
     let drops_oldest = queues::catalog(&api).get(&key).is_some_and(|declared| declared.shape.terms.drops_oldest);
-    for Status { key: partition, shown, tails: [_, end] } in find_whole(&api, &key).await? {
+    for Status { key: partition, shown, tails: [_, end] } in find_own(&api, &who, &key).await? {
         while let Some(mut letters) = read(&api, &partition, LogKind::DeadLetters, Position::default()).await?
             && letters.from.chunk < end.chunk
         {
@@ -123,8 +121,7 @@ async fn skip_first(api: &Arc<Api>, partition: &PartitionKey) -> Answer<u64> {
 
 async fn skip_message(api: Arc<Api>, who: Principal, Body(name): Body<QueueName>) -> Answer<Changed> {
     let (key, mut count) = (named(&who, name.tenant, name.name)?, 0);
-    check_owner(&api, &who, &key)?;
-    for Status { key: partition, shown, .. } in find_whole(&api, &key).await? {
+    for Status { key: partition, shown, .. } in find_own(&api, &who, &key).await? {
         if matches!(shown.state, QueueState::Held | QueueState::Retrying) {
             count += skip_first(&api, &partition).await?;
         }

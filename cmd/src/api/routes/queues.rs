@@ -126,6 +126,12 @@ pub(super) async fn declare(api: &Arc<Api>, who: &Principal, definition: Definit
     if api.state().storage.get().is_none() && api.peers.is_alone() {
         return Err(Problem::conflict(queues::NEEDS_DISK));
     }
+    // A declaration takes over the backlog that is left under its name.
+    if let Err(refusal) = check_owner(api, who, &key)
+        && survey_whole(api, key.clone().into()).await?.contains_key(&key)
+    {
+        return Err(refusal);
+    }
     let record = Record::new(key.record(BY_API), &definition, None).by(who.tenant.clone());
     let unanswered = replication::write(api, vec![record]).await?;
     queues::establish(api, &key).await.map_err(|problem| Problem {
@@ -140,9 +146,10 @@ async fn set_queue(api: Arc<Api>, who: Principal, Body(mut config): Body<QueueCo
     declare(&api, &who, Definition::Queue(config)).await
 }
 
-/// Only the platform decides what a connector delivers. What has left a file may have been a connector.
-pub(super) fn check_owner(api: &Api, who: &Principal, key: &QueueKey) -> Answer<()> {
-    let is_platforms = queues::catalog(api).queues.get(key).is_some_and(|known| match &known.declared {
+/// Only the platform decides what a connector delivers. A queue that is not declared may have been a connector, unless
+/// its newest record shows that the API has deleted it.
+fn check_owner(api: &Api, who: &Principal, key: &QueueKey) -> Answer<()> {
+    let is_platforms = queues::catalog(api).queues.get(key).is_none_or(|known| match &known.declared {
         Some(declared) => declared.definition.connector().is_some(),
         None => known.revision > api.directory.version_of(&key.record(BY_API)),
     });
@@ -150,6 +157,13 @@ pub(super) fn check_owner(api: &Api, who: &Principal, key: &QueueKey) -> Answer<
         return Err(Problem::forbidden("this queue belongs to the platform: it needs a key for the whole cluster"));
     }
     Ok(())
+}
+
+/// As [`find_whole`], for a request that changes what the queue holds.
+pub(super) async fn find_own(api: &Arc<Api>, who: &Principal, key: &QueueKey) -> Answer<Vec<Status>> {
+    let partitions = find_whole(api, key).await?;
+    check_owner(api, who, key)?;
+    Ok(partitions)
 }
 
 /// Runs an operation on partitions, and counts the entries that it has concerned.
@@ -165,7 +179,7 @@ pub(super) async fn on_each(api: &Arc<Api>, partitions: &[Status], op: Partition
 
 /// `force` also withdraws the declarations of nodes that are down.
 pub(super) async fn delete(api: &Arc<Api>, who: &Principal, key: &QueueKey, force: bool) -> Answer<Changed> {
-    check_owner(api, who, key)?;
+    let partitions = find_own(api, who, key).await?;
     let authors = queues::catalog(api).queues.get(key).map(|known| known.authors.clone()).unwrap_or_default();
     let is_live = |author: &str| api.peers.members().0.iter().any(|member| member.id.to_string() == author);
     let may_override = force && who.tenant.is_none();
@@ -174,7 +188,6 @@ pub(super) async fn delete(api: &Arc<Api>, who: &Principal, key: &QueueKey, forc
             "the configuration file of {node} declares it: remove it there, or use force if that node is gone"
         )));
     }
-    let partitions = find_whole(api, key).await?;
     let held: u64 = partitions.iter().map(|it| it.shown.messages + it.shown.dead_letters).sum();
     if held > 0 && !force {
         let detail = format!("the queue has {held} messages or dead letters, which only force deletes");
