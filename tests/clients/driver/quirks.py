@@ -55,6 +55,7 @@ MOSQUITTO_BRIDGE = (
 NO_TOPIC_ALIASES = Need(
     "topic_alias_max = 0",
     "With MQTT 5, the client resends publishes with the topic aliases of the previous connection. "
-    "So both bifro-uring and mosquitto disconnect the client after every reconnect.",
+    "This is a protocol error, so both bifro-uring and mosquitto disconnect the client after every reconnect. "
+    "The tests avoid this by disabling aliases with `topic_alias_max = 0`.",
     version="5",
 )
