@@ -1,6 +1,6 @@
 //! `auth.client_id`: which client ids a user may connect with.
 //!
-//! Any user may use an id that the broker assigned. The client needs it to reconnect, and no access rule can name it.
+//! Any user may use an id that the broker assigned. The client needs it to reconnect, and nobody can guess it.
 
 use bifro_core::plugin::AuthRequest;
 use serde::{Deserialize, Serialize};
