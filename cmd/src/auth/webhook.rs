@@ -11,7 +11,7 @@
 //! the client's user name is used. `expires_at` is in seconds since the epoch. Where `acl` is present it is complete:
 //! what it does not allow is denied; see `permissions`.
 //!
-//! Services written for EMQX may answer with `expire_at`, `client_attrs` and `is_superuser` (which allows everything),
+//! Services written for EMQX may answer with `expire_at`, `client_attrs` and `is_superuser` (which allows `#`),
 //! or without a body: status 204 allows, 401 and 403 deny.
 //!
 //! Any other status, a missing or unknown field, or a timeout refuses the client as `Unavailable`. An unknown field is
