@@ -21,6 +21,8 @@ const BODY_BYTES_MAX: usize = 24 << 20;
 /// Bytes of a part of a backup, which may hold the largest payload of a node without a cluster.
 const RESTORED_BYTES_MAX: usize = 512 << 20;
 
+const STARTING: &str = "the node is starting: try again";
+
 /// Authenticates a request, waits for its turn, and audits it if it writes.
 pub(crate) async fn guard(State(api): State<Arc<Api>>, mut request: Request, next: Next) -> Response {
     let (metrics, is_api) = (api.metrics(), request.uri().path().starts_with(PREFIX));
@@ -29,6 +31,8 @@ pub(crate) async fn guard(State(api): State<Arc<Api>>, mut request: Request, nex
     replication::until_current(&api).await;
     let who = match api.access.authenticate(&connection, request.headers(), is_api) {
         Ok(who) => who,
+        // The key may be one that this node has not fetched yet.
+        Err(_) if is_api && is_starting(&api) => return problem::response(Problem::unavailable(STARTING)),
         Err(refusal) => {
             metrics.requests_unauthorized.add(1);
             return problem::response(refusal);
@@ -74,13 +78,17 @@ fn begins_export(uri: &Uri) -> bool {
     is_export && query.all(|(name, _)| name != "cursor")
 }
 
+fn is_starting(api: &Api) -> bool {
+    matches!(api.state().readiness.phase(), Phase::Founding | Phase::Starting)
+}
+
 /// Each route of the API checks its own role. For the older routes that happens here.
 fn allow(api: &Api, who: &Principal, connection: &Connection, request: &Request) -> Result<(), Problem> {
     let (is_api, is_safe) = (request.uri().path().starts_with(PREFIX), request.method().is_safe());
     // A new node does not know yet whether its cluster has keys.
     let may_need_key = !is_safe && who.id.is_none() && !is_local(connection, request.headers());
-    if (is_api || may_need_key) && matches!(api.state().readiness.phase(), Phase::Founding | Phase::Starting) {
-        return Err(Problem::unavailable("the node is starting: try again"));
+    if (is_api || may_need_key) && is_starting(api) {
+        return Err(Problem::unavailable(STARTING));
     }
     let makes_key = request.method() == Method::POST && request.uri().path().strip_prefix(PREFIX) == Some("/keys");
     if (makes_key || may_need_key) && !api.freshness.has_compared() {

@@ -3,7 +3,9 @@
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::Packet;
+use bifro_tests::api::Api;
 use bifro_tests::{Broker, Client, process};
+use serde_json::json;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 
@@ -74,4 +76,6 @@ fn health_tells_a_ready_node_from_a_waiting_and_a_dead_one() {
         assert!(std::time::Instant::now() < deadline, "a node that waits for its cluster is alive");
     }
     assert_eq!(health(&admin, &["--ready"]), Some(1));
+    let api = Api { address: admin.parse().unwrap(), key: Some("unknown".to_owned()), headers: String::new() };
+    assert_eq!(api.call("GET /whoami", &json!({})).0, 503, "a node that waits cannot know that a key is wrong");
 }
