@@ -133,6 +133,23 @@ fn a_tenant_cannot_take_over_a_backlog_that_has_left_the_file() {
 }
 
 #[test]
+fn a_connector_in_a_file_does_not_take_the_queue_of_its_name() {
+    let node = nodes::one("# none\n", &[]);
+    let (api, name) = (Api::of(&node), json!({ "name": "jobs" }));
+    api.ok("PUT /queue", &declaration());
+    publish(&node, jobs(0..20));
+    let url = format!("http://{}/", nodes::free_address());
+    let filed = format!("[[connector]]\nname = \"jobs\"\nkind = \"http\"\nfilters = [\"a\"]\nurl = \"{url}\"\n");
+    reconfigure(&node, "# none\n", &filed);
+    node.wait_for_log("an error", |line| line.contains("a queue has the same name"));
+    assert_eq!(api.refusal("GET /connector", &name).0, 404);
+    assert_eq!(messages(&api, "default"), 20);
+
+    api.ok("DELETE /queue", &json!({ "name": "jobs", "force": true }));
+    until("the connector is declared", || api.call("GET /connector", &name).0 == 200);
+}
+
+#[test]
 fn no_answer_no_log_and_no_backup_has_a_secret() {
     let url = format!("http://{}/in?token=hush", nodes::free_address());
     let secret = "whsec_hushhushhushhushhushhushhushhush";

@@ -138,13 +138,21 @@ impl Catalog {
         self.queues.iter().filter_map(|(key, known)| Some((key, known.declared.as_ref()?)))
     }
 
+    /// Whether a file's connector has the name of a queue that the API has made. The connector is not declared then,
+    /// because it would carry that queue's backlog away.
+    pub(super) fn is_name_taken(&self, key: &QueueKey, filed: &Definition) -> bool {
+        let is_apis_queue = |it: &Declared| it.declared_in == DeclaredIn::Api && it.definition.connector().is_none();
+        filed.connector().is_some() && self.get(key).is_some_and(is_apis_queue)
+    }
+
     /// The records that make this node's declarations equal to its file, and withdraw those of removed nodes.
     pub(super) fn differences(&self, api: &Api, file: &BTreeMap<QueueKey, Definition>) -> Vec<Record> {
         let (me, removed) = (api.local.node().to_string(), removed_nodes(api));
         let all = self.queues.iter().flat_map(|(key, known)| known.authors.iter().map(move |author| (key, author)));
         let gone = all.filter(|(key, author)| removed.contains(author) || **author == me && !file.contains_key(key));
         let withdrawn = gone.map(|(key, author)| withdrawal(key.record(author)));
-        let changed = file.iter().filter_map(|(key, definition)| {
+        let free = file.iter().filter(|(key, definition)| !self.is_name_taken(key, definition));
+        let changed = free.filter_map(|(key, definition)| {
             let (record, shown) = (key.record(&me), without_secrets(definition));
             (api.directory.get(&record).as_ref() != Some(&shown)).then(|| Record::new(record, &shown, None))
         });

@@ -209,12 +209,26 @@ pub(super) async fn start(api: &Arc<Api>) {
     tokio::spawn(run_rounds(api.clone()));
 }
 
+fn log_taken_names(catalog: &Catalog, file: &BTreeMap<QueueKey, Definition>) {
+    for (QueueKey { tenant, name }, _) in file.iter().filter(|(key, filed)| catalog.is_name_taken(key, filed)) {
+        tracing::error!(
+            tenant,
+            connector = name,
+            "a connector does not run, because a queue has the same name: rename the connector, or delete the queue"
+        );
+    }
+}
+
 async fn run_rounds(api: Arc<Api>) {
     let (mut file, mut known) = (Arc::default(), None);
     while api.state().readiness.phase() != Phase::Draining {
         let now = Some((catalog(&api).digest, catalog::removed_nodes(&api)));
-        if known != now || !Arc::ptr_eq(&file, &lock(&api.queues.file)) {
+        let is_reloaded = !Arc::ptr_eq(&file, &lock(&api.queues.file));
+        if known != now || is_reloaded {
             (known, file) = (now, declare_file(&api).await);
+        }
+        if is_reloaded {
+            log_taken_names(&catalog(&api), &file);
         }
         let is_idle = round(&api).await;
         let rest = (REST_PER_PARTITION * api.queues.statuses().len() as u32).min(REST_MAX);

@@ -185,7 +185,8 @@ pub(super) async fn delete(api: &Arc<Api>, who: &Principal, key: &QueueKey, forc
     let may_override = force && who.tenant.is_none();
     if let Some(node) = authors.iter().find(|author| *author != BY_API && (is_live(author) || !may_override)) {
         return Err(Problem::conflict(format!(
-            "the configuration file of {node} declares it: remove it there, or use force if that node is gone"
+            "the configuration file of {node} declares it: remove it there; force works only while that node is down, \
+             and needs a key for the whole cluster"
         )));
     }
     let held: u64 = partitions.iter().map(|it| it.shown.messages + it.shown.dead_letters).sum();
