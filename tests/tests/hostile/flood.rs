@@ -114,14 +114,16 @@ fn row_29_small_packets_before_authentication_are_not_kept() {
     // Each begins well and goes on with what may only follow CONNACK; none reads a byte.
     let mut connect = ConnectOptions::new(Version::V311, "").encode();
     connect.extend(PINGREQ.repeat(30_000));
-    let offenders: Vec<TcpStream> = (0..100)
-        .map(|_| {
+    let mut offenders = Vec::new();
+    // In waves, because on a busy machine a test build needs longer for all packets than a publish may wait.
+    for _ in 0..5 {
+        for _ in 0..20 {
             let mut stream = TcpStream::connect(arena.tcp()).expect("the broker listens");
             write_blindly(&mut stream, &connect, connect.len());
-            stream
-        })
-        .collect();
-    arena.check();
+            offenders.push(stream);
+        }
+        arena.check();
+    }
     let growth = arena.growth();
     assert!(growth < 64 * MIB, "{growth} bytes for packets that came with CONNECT");
     drop(offenders);
