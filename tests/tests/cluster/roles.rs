@@ -6,8 +6,8 @@ use bifro_core::client::Version;
 use bifro_mqtt::reason::Reason;
 use bifro_tests::client::{Client, ConnectOptions};
 use bifro_tests::cluster::{SECRET, free_address, page, table, wait_for};
+use bifro_tests::foreign::{is_here, on_path};
 use bifro_tests::{Broker, PATIENCE};
-use std::io::Write;
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -92,8 +92,7 @@ fn hears(at: &Broker, from: &Broker, topic: &str) -> String {
 
 #[test]
 fn six_processes_of_different_roles_serve_mosquittos_clients_like_one() {
-    if Command::new("mosquitto_pub").arg("--help").output().is_err() {
-        let _ = writeln!(std::io::stderr(), "not run: mosquitto_pub and mosquitto_sub are not here");
+    if !is_here("mosquitto-clients", on_path("mosquitto_pub") && on_path("mosquitto_sub")) {
         return;
     }
     let mut cluster = Workloads::start();
