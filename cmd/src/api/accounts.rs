@@ -49,7 +49,7 @@ impl Call for Merge {
         let _saving = OptionFuture::from(deletes.then(|| api.meter.saving.lock())).await;
         let (consequences, saved) = api.accounts.merge(self.0, clock::now()).await;
         report_size(api);
-        if !matches!(api.state().readiness.phase(), Phase::Founding | Phase::Starting) {
+        if !api.state().readiness.is_starting() {
             api.enforcer.apply_accounts(&consequences).await;
             for tenant in &consequences.gone {
                 deletion::forget(api, tenant).await;

@@ -6,7 +6,6 @@ use super::{
     Api, accounts, cluster, dashboard, deletion, figures, locate, queues, quotas, refusals, replication, routes,
     streams, sys, usage, walk,
 };
-use crate::cells::Phase;
 use bifro_api_types::{Problem, Unanswered};
 use bifro_cluster::{CALL_BYTES_MAX, CallError, CallHandler};
 use bifro_core::ids::NodeId;
@@ -212,7 +211,7 @@ impl Api {
 
 pub(super) fn serve<'a, C: Call>(api: &'a Arc<Api>, json: &'a [u8]) -> BoxFuture<'a, Result<Vec<u8>, Problem>> {
     Box::pin(async move {
-        if !C::IS_SERVED_EARLY && matches!(api.state().readiness.phase(), Phase::Founding | Phase::Starting) {
+        if !C::IS_SERVED_EARLY && api.state().readiness.is_starting() {
             return Err(Problem::unavailable(format!("{} is starting", api.local.node())));
         }
         let call: C = serde_json::from_slice(json).map_err(|error| unreadable(&error))?;

@@ -3,7 +3,6 @@
 use super::access::{Permissions, is_local};
 use super::connection::CONNECTION_DEADLINE;
 use super::{Api, Connection, lock, problem, replication};
-use crate::cells::Phase;
 use crate::turns::Turn;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{Request, State};
@@ -32,7 +31,9 @@ pub(crate) async fn guard(State(api): State<Arc<Api>>, mut request: Request, nex
     let who = match api.access.authenticate(&connection, request.headers(), is_api) {
         Ok(who) => who,
         // The key may be one that this node has not fetched yet.
-        Err(_) if is_api && is_starting(&api) => return problem::response(Problem::unavailable(STARTING)),
+        Err(_) if is_api && api.state().readiness.is_starting() => {
+            return problem::response(Problem::unavailable(STARTING));
+        }
         Err(refusal) => {
             metrics.requests_unauthorized.add(1);
             return problem::response(refusal);
@@ -78,16 +79,12 @@ fn begins_export(uri: &Uri) -> bool {
     is_export && query.all(|(name, _)| name != "cursor")
 }
 
-fn is_starting(api: &Api) -> bool {
-    matches!(api.state().readiness.phase(), Phase::Founding | Phase::Starting)
-}
-
 /// Each route of the API checks its own role. For the older routes that happens here.
 fn allow(api: &Api, who: &Principal, connection: &Connection, request: &Request) -> Result<(), Problem> {
     let (is_api, is_safe) = (request.uri().path().starts_with(PREFIX), request.method().is_safe());
     // A new node does not know yet whether its cluster has keys.
     let may_need_key = !is_safe && who.id.is_none() && !is_local(connection, request.headers());
-    if (is_api || may_need_key) && is_starting(api) {
+    if (is_api || may_need_key) && api.state().readiness.is_starting() {
         return Err(Problem::unavailable(STARTING));
     }
     let makes_key = request.method() == Method::POST && request.uri().path().strip_prefix(PREFIX) == Some("/keys");

@@ -80,4 +80,9 @@ impl Readiness {
             _ => Phase::Draining,
         }
     }
+
+    /// Whether the node still waits for its cluster or its data.
+    pub(crate) fn is_starting(&self) -> bool {
+        matches!(self.phase(), Phase::Founding | Phase::Starting)
+    }
 }
