@@ -8,8 +8,11 @@ use bifro_core::message::QoS;
 use bifro_mqtt::reason::Reason;
 use bifro_tests::api::{Api, Device, USERS_LISTENER};
 use bifro_tests::cluster::{self, SECRET};
-use bifro_tests::{Broker, Client};
+use bifro_tests::{Broker, Client, PATIENCE};
 use serde_json::json;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::time::Duration;
 
 fn messages(api: &Api, tenant: &str) -> u64 {
     number(&api.ok("GET /queue", &json!({ "tenant": tenant, "name": "jobs" })), "messages")
@@ -132,6 +135,52 @@ fn a_tenant_cannot_take_over_a_backlog_that_has_left_the_file() {
     assert_eq!(messages(&tenant, "default"), 0);
 }
 
+/// The requests begin one after another, so that the node freezes with them at different steps.
+#[test]
+fn late_requests_of_a_tenant_leave_a_connector_of_the_same_name_alone() {
+    let nodes = nodes::three("", &[]);
+    let admin = Api::of(&nodes[0]).with_new_key("root", "admin", None);
+    let tenant = Api { address: nodes[1].address("admin"), ..admin.with_new_key("own", "admin", Some("default")) };
+    let names = Vec::from_iter((0..12).map(|nth| format!("q{nth}")));
+    let queue = |name: &str| json!({ "name": name, "filters": ["mine"] });
+    let forced = |name: &str| json!({ "tenant": "default", "name": name, "force": true });
+    names.iter().for_each(|name| _ = tenant.ok("PUT /queue", &queue(name)));
+
+    let send = |(nth, name): (usize, &String)| {
+        let request = match nth % 3 {
+            0 => tenant.request("PUT /queue", &queue(name)),
+            1 => tenant.request("DELETE /queue", &forced(name)),
+            _ => tenant.request("DELETE /queue/messages", &json!({ "name": name })),
+        };
+        let mut connection = TcpStream::connect(tenant.address).unwrap();
+        connection.write_all(request.as_bytes()).unwrap();
+        std::thread::sleep(Duration::from_micros(500));
+        connection
+    };
+    let connections = Vec::from_iter(names.iter().enumerate().map(send));
+    nodes[1].signal(libc::SIGSTOP);
+    [0, 2].iter().for_each(|&at| _ = cluster::wait_for(&nodes[at], &["alive", "alive", "dead"]));
+    let url = format!("http://{}/", nodes::free_address());
+    for name in &names {
+        until("the queue is gone", || matches!(admin.call("DELETE /queue", &forced(name)).0, 200 | 404));
+        let connector = json!({ "tenant": "default", "name": name, "kind": "http", "filters": ["jobs/#"], "url": url });
+        admin.until("PUT /connector", &connector, |_| true);
+    }
+    publish(&nodes[0], jobs(0..3));
+
+    nodes[1].signal(libc::SIGCONT);
+    for mut connection in connections {
+        connection.set_read_timeout(Some(3 * PATIENCE)).unwrap();
+        connection.read_to_end(&mut Vec::new()).unwrap();
+    }
+    for name in &names {
+        let shown = admin.until("GET /queue", &json!({ "tenant": "default", "name": name }), |queue| {
+            queue["state"] != "unavailable"
+        });
+        assert!(shown["connector"] == "http" && shown["messages"] == 3, "{shown}");
+    }
+}
+
 #[test]
 fn a_connector_in_a_file_does_not_take_the_queue_of_its_name() {
     let node = nodes::one("# none\n", &[]);
@@ -147,6 +196,7 @@ fn a_connector_in_a_file_does_not_take_the_queue_of_its_name() {
 
     api.ok("DELETE /queue", &json!({ "name": "jobs", "force": true }));
     until("the connector is declared", || api.call("GET /connector", &name).0 == 200);
+    assert_eq!(messages(&api, "default"), 0);
 }
 
 #[test]

@@ -134,6 +134,11 @@ impl Catalog {
         self.queues.get(key)?.declared.as_ref()
     }
 
+    /// The [revision](Known::revision) of a queue, or 0 if it has no record.
+    pub(in crate::api) fn revision(&self, key: &QueueKey) -> u64 {
+        self.queues.get(key).map_or(0, |known| known.revision)
+    }
+
     pub(in crate::api) fn declared(&self) -> impl Iterator<Item = (&QueueKey, &Declared)> {
         self.queues.iter().filter_map(|(key, known)| Some((key, known.declared.as_ref()?)))
     }

@@ -16,7 +16,7 @@ mod upkeep;
 mod workers;
 
 pub(super) use catalog::QueueKey;
-pub(super) use partitions::{PartitionKey, operate};
+pub(super) use partitions::{PartitionKey, change, operate};
 pub(super) use upkeep::establish;
 
 use super::calls::Served;
@@ -57,6 +57,8 @@ pub(super) const NEEDS_READER: &str =
 
 pub(super) const NEEDS_DISK: &str =
     "a queue is kept on disk, so it cannot be used with --volatile or store.durability = \"volatile\"";
+
+pub(super) const OVERTAKEN: &str = "another request has changed the queue in the meantime: check it, and try again";
 
 pub(super) fn calls() -> Vec<Served> {
     [partitions::calls(), readers::calls(), status::calls(), upkeep::calls(), workers::calls()].concat()
@@ -246,7 +248,8 @@ async fn round(api: &Arc<Api>) -> bool {
     let Ok(led) = Led::read(api, QueueSelector::default()).await else { return false };
     workers::run(api, &catalog).await;
     readers::run(api, &catalog, &led).await;
-    *lock(&api.queues.statuses) = led.partitions.iter().map(|(key, report)| Status::of(api, key, report)).collect();
+    let statuses = led.partitions.iter().map(|(key, report)| Status::of(api, &catalog, key, report));
+    *lock(&api.queues.statuses) = statuses.collect();
     if upkeep::run(api, &catalog, &led).await {
         api.queues.wake.notify_one();
     }

@@ -1,6 +1,7 @@
 //! Operations on partitions, on this node and on others.
 
 use super::QueueKey;
+use super::status::Status;
 use crate::api::Api;
 use crate::api::calls::{Call, Member};
 use crate::api::shards::{SHARD_TIMEOUT, WRITE_TIMEOUT};
@@ -18,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-calls! { OnPartition = "on_partition", IsLeading = "leads_partition" }
+calls! { OnPartition = "on_partition", ChangePartition = "change_partition", IsLeading = "leads_partition" }
 
 /// Names a partition in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -87,6 +88,24 @@ impl Call for OnPartition {
     }
 }
 
+/// As [`OnPartition`], unless the queue was declared after this revision.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct ChangePartition(OnPartition, u64);
+
+impl Call for ChangePartition {
+    const TIMEOUT: Duration = OnPartition::TIMEOUT;
+    type Answer = PartitionOutcome;
+
+    async fn run(self, api: &Arc<Api>) -> Result<PartitionOutcome, Problem> {
+        let (Self(call, revision), catalog) = (self, super::catalog(api));
+        let key = call.0.queue();
+        if catalog.get(&key).is_some() && catalog.revision(&key) > revision {
+            return Err(Problem::conflict(super::OVERTAKEN));
+        }
+        call.run(api).await
+    }
+}
+
 /// Asks a node whether it serves the range of a partition.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct IsLeading(PartitionKey);
@@ -116,10 +135,27 @@ pub(in crate::api) async fn operate(
     partition: &PartitionKey,
     op: PartitionOp,
 ) -> Result<PartitionOutcome, Problem> {
+    call_leader(api, partition, OnPartition(partition.clone(), op)).await
+}
+
+/// As [`operate`], for a change. A request can be delayed for any time, so its queue's name may be in use again.
+pub(in crate::api) async fn change(
+    api: &Arc<Api>,
+    found: &Status,
+    op: PartitionOp,
+) -> Result<PartitionOutcome, Problem> {
+    call_leader(api, &found.key, ChangePartition(OnPartition(found.key.clone(), op), found.revision)).await
+}
+
+async fn call_leader(
+    api: &Arc<Api>,
+    partition: &PartitionKey,
+    call: impl Call<Answer = PartitionOutcome>,
+) -> Result<PartitionOutcome, Problem> {
     let began = Instant::now();
     while began.elapsed() < ELECTION {
         if let Some(leader) = find_leader(api, partition).await {
-            match api.call(&leader, OnPartition(partition.clone(), op.clone())).await? {
+            match api.call(&leader, call.clone()).await? {
                 PartitionOutcome::Elsewhere => {}
                 outcome => return check(outcome),
             }

@@ -1,7 +1,7 @@
 //! What operators see of queues.
 
 use super::QueueKey;
-use super::catalog::Declared;
+use super::catalog::{Catalog, Declared};
 use super::partitions::{Led, PartitionKey};
 use super::workers::QOS_0;
 use crate::api::calls::Call;
@@ -50,10 +50,12 @@ pub(crate) struct Status {
     pub(crate) shown: QueuePartition,
     /// The ends of the backlog and of the dead letters.
     pub(in crate::api) tails: [Position; 2],
+    /// The revision of its queue in the leader's catalog.
+    pub(in crate::api) revision: u64,
 }
 
 impl Status {
-    pub(super) fn of(api: &Api, key: &PartitionKey, report: &PartitionReport) -> Self {
+    pub(super) fn of(api: &Api, catalog: &Catalog, key: &PartitionKey, report: &PartitionReport) -> Self {
         let condition = lock(&api.queues.conditions).get(key).cloned();
         let Condition { reader, state, problem } = condition.unwrap_or(Condition::idle(QueueState::Waiting, None));
         let PartitionReport { backlog, dead_letters, dropped, refused, .. } = *report;
@@ -72,7 +74,8 @@ impl Status {
             dropped,
             refused,
         };
-        Self { key: key.clone(), shown, tails: [backlog.tail, dead_letters.tail] }
+        let revision = catalog.revision(&key.queue());
+        Self { key: key.clone(), shown, tails: [backlog.tail, dead_letters.tail], revision }
     }
 
     /// Its tenant and its queue.
@@ -105,7 +108,8 @@ impl Call for ReportPartitions {
 
     async fn run(self, api: &Arc<Api>) -> Result<Self::Answer, Problem> {
         let led = Led::read(api, self.0).await?;
-        let partitions = led.partitions.iter().map(|(key, report)| Status::of(api, key, report));
+        let catalog = super::catalog(api);
+        let partitions = led.partitions.iter().map(|(key, report)| Status::of(api, &catalog, key, report));
         Ok((led.ranges.iter().map(|range| range.0).collect(), partitions.collect()))
     }
 }

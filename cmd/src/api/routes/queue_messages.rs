@@ -5,7 +5,7 @@ use super::{Answer, Route, serve};
 use crate::api::Api;
 use crate::api::message::show_entry;
 use crate::api::queues::status::Status;
-use crate::api::queues::{self, PartitionKey, operate};
+use crate::api::queues::{self, PartitionKey, change, operate};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::queues::{QueueEntry, QueueLog, QueueName, QueueState, route};
 use bifro_api_types::request::{Body, Paged, Query};
@@ -88,8 +88,9 @@ async fn purge_queue(api: Arc<Api>, who: Principal, Query(query): Query<QueueLog
 async fn replay_queue(api: Arc<Api>, who: Principal, Body(name): Body<QueueName>) -> Answer<Changed> {
     let (key, began, mut count) = (named(&who, name.tenant, name.name)?, Instant::now(), 0);
     let drops_oldest = queues::catalog(&api).get(&key).is_some_and(|declared| declared.shape.terms.drops_oldest);
-    for Status { key: partition, shown, tails: [_, end] } in find_own(&api, &who, &key).await? {
-        while let Some(mut letters) = read(&api, &partition, LogKind::DeadLetters, Position::default()).await?
+    for partition in find_own(&api, &who, &key).await? {
+        let Status { shown, tails: [_, end], .. } = &partition;
+        while let Some(mut letters) = read(&api, &partition.key, LogKind::DeadLetters, Position::default()).await?
             && letters.from.chunk < end.chunk
         {
             if drops_oldest && shown.bytes + end.bytes.saturating_sub(letters.from.bytes) > shown.bytes_max {
@@ -99,7 +100,7 @@ async fn replay_queue(api: Arc<Api>, who: Principal, Body(name): Body<QueueName>
                 return Err(Problem::unavailable(format!("{count} dead letters are replayed: try again for the rest")));
             }
             letters.chunks.truncate((end.chunk - letters.from.chunk) as usize);
-            if let PartitionOutcome::Done(replayed) = operate(&api, &partition, PartitionOp::Replay(letters)).await? {
+            if let PartitionOutcome::Done(replayed) = change(&api, &partition, PartitionOp::Replay(letters)).await? {
                 count += replayed as usize;
             }
         }
@@ -108,12 +109,12 @@ async fn replay_queue(api: Arc<Api>, who: Principal, Body(name): Body<QueueName>
 }
 
 /// Does what a reader does with a bad message. That deposes the real reader, which starts again in the next round.
-async fn skip_first(api: &Arc<Api>, partition: &PartitionKey) -> Answer<u64> {
-    let PartitionOutcome::Claimed(epoch) = operate(api, partition, PartitionOp::Claim).await? else { return Ok(0) };
-    let batch = read(api, partition, LogKind::Backlog, Position::default()).await?.unwrap_or_default();
+async fn skip_first(api: &Arc<Api>, partition: &Status) -> Answer<u64> {
+    let PartitionOutcome::Claimed(epoch) = change(api, partition, PartitionOp::Claim).await? else { return Ok(0) };
+    let batch = read(api, &partition.key, LogKind::Backlog, Position::default()).await?.unwrap_or_default();
     let Some((entry, behind)) = batch.iter().next() else { return Ok(0) };
     let letter = Entries::from_iter([Entry { reason: "an operator has skipped it", ..entry }]);
-    match operate(api, partition, PartitionOp::Commit(epoch, Some(behind), letter)).await? {
+    match change(api, partition, PartitionOp::Commit(epoch, Some(behind), letter)).await? {
         PartitionOutcome::Done(count) => Ok(count),
         _ => Err(Problem::unavailable("the reader has started again: try again")),
     }
@@ -121,8 +122,8 @@ async fn skip_first(api: &Arc<Api>, partition: &PartitionKey) -> Answer<u64> {
 
 async fn skip_message(api: Arc<Api>, who: Principal, Body(name): Body<QueueName>) -> Answer<Changed> {
     let (key, mut count) = (named(&who, name.tenant, name.name)?, 0);
-    for Status { key: partition, shown, .. } in find_own(&api, &who, &key).await? {
-        if matches!(shown.state, QueueState::Held | QueueState::Retrying) {
+    for partition in find_own(&api, &who, &key).await? {
+        if matches!(partition.shown.state, QueueState::Held | QueueState::Retrying) {
             count += skip_first(&api, &partition).await?;
         }
     }

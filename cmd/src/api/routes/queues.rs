@@ -4,7 +4,7 @@ use super::{Answer, Route, serve};
 use crate::api::access::Permissions;
 use crate::api::queues::catalog::{BY_API, withdrawal};
 use crate::api::queues::status::{self, Status, Survey, survey, survey_whole};
-use crate::api::queues::{self, QueueKey, operate};
+use crate::api::queues::{self, QueueKey, change};
 use crate::api::{Api, replication};
 use crate::config::queues::{Definition, check_queue_name};
 use crate::directory::Record;
@@ -119,21 +119,37 @@ fn check_replacement(api: &Api, who: &Principal, key: &QueueKey, new: &Definitio
     Err(Problem::conflict(problem))
 }
 
+/// Gives records their versions. That happens before the survey, so that a declaration which the survey has missed is
+/// newer and wins, however late the records arrive.
+fn stamped(api: &Api, who: &Principal, records: impl IntoIterator<Item = Record>) -> Answer<Vec<Record>> {
+    let mut records = Vec::from_iter(records.into_iter().map(|record| record.by(who.tenant.clone())));
+    replication::stamp(api, &mut records)?;
+    Ok(records)
+}
+
+/// Refuses records that another request has overtaken. Two records of one node must never have the same version.
+async fn send_stamped(api: &Arc<Api>, records: Vec<Record>) -> Answer<Vec<Unanswered>> {
+    if records.iter().any(|record| api.directory.version_of(&record.key) >= record.written_at()) {
+        return Err(Problem::conflict(queues::OVERTAKEN));
+    }
+    replication::send(api, records).await
+}
+
 pub(super) async fn declare(api: &Arc<Api>, who: &Principal, definition: Definition) -> Answer<Changed> {
     let key = QueueKey::of(&definition.check().map_err(invalid)?);
     queues::check_release(api)?;
-    check_replacement(api, who, &key, &definition)?;
     if api.state().storage.get().is_none() && api.peers.is_alone() {
         return Err(Problem::conflict(queues::NEEDS_DISK));
     }
+    let records = stamped(api, who, [Record::new(key.record(BY_API), &definition, None)])?;
     // A declaration takes over the backlog that is left under its name.
-    if let Err(refusal) = check_owner(api, who, &key)
-        && survey_whole(api, key.clone().into()).await?.contains_key(&key)
-    {
-        return Err(refusal);
-    }
-    let record = Record::new(key.record(BY_API), &definition, None).by(who.tenant.clone());
-    let unanswered = replication::write(api, vec![record]).await?;
+    let found = match who.tenant {
+        Some(_) => survey_whole(api, key.clone().into()).await?.remove(&key),
+        None => None,
+    };
+    check_replacement(api, who, &key, &definition)?;
+    found.map_or(Ok(()), |partitions| check_owner(api, who, &key, &partitions))?;
+    let unanswered = send_stamped(api, records).await?;
     queues::establish(api, &key).await.map_err(|problem| Problem {
         detail: format!("the queue is declared, but does not get all its messages yet: {}", problem.detail),
         ..problem
@@ -148,12 +164,19 @@ async fn set_queue(api: Arc<Api>, who: Principal, Body(mut config): Body<QueueCo
 
 /// Only the platform decides what a connector delivers. A queue that is not declared may have been a connector, unless
 /// its newest record shows that the API has deleted it.
-fn check_owner(api: &Api, who: &Principal, key: &QueueKey) -> Answer<()> {
-    let is_platforms = queues::catalog(api).queues.get(key).is_none_or(|known| match &known.declared {
+fn check_owner(api: &Api, who: &Principal, key: &QueueKey, partitions: &[Status]) -> Answer<()> {
+    if who.tenant.is_none() {
+        return Ok(());
+    }
+    let catalog = queues::catalog(api);
+    if partitions.iter().any(|partition| partition.revision > catalog.revision(key)) {
+        return Err(Problem::unavailable("this node does not have the newest declaration of the queue yet: try again"));
+    }
+    let is_platforms = catalog.queues.get(key).is_none_or(|known| match &known.declared {
         Some(declared) => declared.definition.connector().is_some(),
         None => known.revision > api.directory.version_of(&key.record(BY_API)),
     });
-    if is_platforms && who.tenant.is_some() {
+    if is_platforms {
         return Err(Problem::forbidden("this queue belongs to the platform: it needs a key for the whole cluster"));
     }
     Ok(())
@@ -162,7 +185,7 @@ fn check_owner(api: &Api, who: &Principal, key: &QueueKey) -> Answer<()> {
 /// As [`find_whole`], for a request that changes what the queue holds.
 pub(super) async fn find_own(api: &Arc<Api>, who: &Principal, key: &QueueKey) -> Answer<Vec<Status>> {
     let partitions = find_whole(api, key).await?;
-    check_owner(api, who, key)?;
+    check_owner(api, who, key, &partitions)?;
     Ok(partitions)
 }
 
@@ -170,7 +193,7 @@ pub(super) async fn find_own(api: &Arc<Api>, who: &Principal, key: &QueueKey) ->
 pub(super) async fn on_each(api: &Arc<Api>, partitions: &[Status], op: PartitionOp) -> Answer<usize> {
     let mut count = 0;
     for partition in partitions {
-        if let PartitionOutcome::Done(entries) = operate(api, &partition.key, op.clone()).await? {
+        if let PartitionOutcome::Done(entries) = change(api, partition, op.clone()).await? {
             count += entries as usize;
         }
     }
@@ -179,11 +202,16 @@ pub(super) async fn on_each(api: &Arc<Api>, partitions: &[Status], op: Partition
 
 /// `force` also withdraws the declarations of nodes that are down.
 pub(super) async fn delete(api: &Arc<Api>, who: &Principal, key: &QueueKey, force: bool) -> Answer<Changed> {
+    let declaring_nodes = || {
+        let authors = queues::catalog(api).queues.get(key).map(|known| known.authors.clone());
+        authors.into_iter().flatten().filter(|author| author != BY_API)
+    };
+    let withdrawn = declaring_nodes().chain([BY_API.to_owned()]);
+    let records = stamped(api, who, withdrawn.map(|author| withdrawal(key.record(&author))))?;
     let partitions = find_own(api, who, key).await?;
-    let authors = queues::catalog(api).queues.get(key).map(|known| known.authors.clone()).unwrap_or_default();
     let is_live = |author: &str| api.peers.members().0.iter().any(|member| member.id.to_string() == author);
     let may_override = force && who.tenant.is_none();
-    if let Some(node) = authors.iter().find(|author| *author != BY_API && (is_live(author) || !may_override)) {
+    if let Some(node) = declaring_nodes().find(|node| is_live(node) || !may_override) {
         return Err(Problem::conflict(format!(
             "the configuration file of {node} declares it: remove it there; force works only while that node is down, \
              and needs a key for the whole cluster"
@@ -194,11 +222,19 @@ pub(super) async fn delete(api: &Arc<Api>, who: &Principal, key: &QueueKey, forc
         let detail = format!("the queue has {held} messages or dead letters, which only force deletes");
         return Err(Problem::conflict(detail).at("force"));
     }
-    let records = authors.iter().map(String::as_str).filter(|author| *author != BY_API).chain([BY_API]);
-    let records = records.map(|author| withdrawal(key.record(author)).by(who.tenant.clone())).collect();
-    let unanswered = replication::write(api, records).await?;
-    // Without force, a message that has come just now stays, and so does its partition.
-    on_each(api, &partitions, if force { PartitionOp::Delete } else { PartitionOp::Close }).await?;
+    // A connector in a file may be waiting for the name, and must not get the backlog.
+    if force {
+        on_each(api, &partitions, PartitionOp::Delete).await?;
+    }
+    let unanswered = send_stamped(api, records).await?;
+    // Without force, a message that has come just now stays, and so does its partition. With force, a round may have
+    // made a partition again. A leader refuses for good only if a new declaration has taken the name.
+    let op = if force { PartitionOp::Delete } else { PartitionOp::Close };
+    if let Err(problem) = on_each(api, &partitions, op).await
+        && problem.is_temporary()
+    {
+        return Err(problem);
+    }
     if !force {
         let _ = on_each(api, &partitions, PartitionOp::Prune).await;
     }
