@@ -139,7 +139,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     let early = signals::start(exit_during_startup(logging.clone()))?;
     let policies = Arc::new(Policies::of(&loaded));
     let tenants = Arc::new(TenantRegistry::new(policies.clone()));
-    let state = admin_state(&loaded, shards, backend, &tenants, logging);
+    let state = admin_state(&loaded, shards, backend, &tenants, logging, clock);
     let AdminState { metrics, beats, readiness, .. } = &state;
     let api = Api::new(&loaded, state.clone(), tenants.clone(), policies.clone(), clock)?;
     let acl = Arc::new(AclAuthorizer::load(&loaded.acl)?.with(api.accounts().clone()));
@@ -218,11 +218,12 @@ fn admin_state(
     backend: Backend,
     tenants: &Arc<TenantRegistry>,
     logging: &Logging,
+    clock: Clock,
 ) -> AdminState {
     AdminState {
         backend,
         metrics: (0..shards).map(|_| Arc::default()).collect(),
-        beats: (0..shards).map(|_| Arc::default()).collect(),
+        beats: (0..shards).map(|_| Arc::new(ShardBeat::new(clock))).collect(),
         tenants: Arc::new(Registered(tenants.clone())),
         readiness: Arc::default(),
         events: logging.events().clone(),
@@ -398,7 +399,7 @@ fn spawn_shards(
             });
             let parts = ShardParts {
                 broker: BrokerParts { shard, settings, metrics, events, services, authenticator, authorizer, tenants },
-                beat: Box::new(move || beat.beat()),
+                beat: Box::new(move |now| beat.beat_at(now)),
                 mesh,
                 inlet,
                 links,

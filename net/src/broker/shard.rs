@@ -59,8 +59,8 @@ const UPLINKS: u16 = 0;
 pub struct ShardParts<S: Services> {
     /// The parts of its broker.
     pub broker: BrokerParts<S>,
-    /// Called in each turn, to show that the shard is alive.
-    pub beat: Box<dyn Fn()>,
+    /// Called with the time of each turn, to show that the shard is alive.
+    pub beat: Box<dyn Fn(Instant)>,
     /// Its end of the mesh.
     pub mesh: MeshEnd<ShardMessage<S::Message>>,
     /// Commands from other threads.
@@ -85,7 +85,7 @@ pub struct Shard<S: Services> {
     uplinks: Option<Uplinks<Links>>,
     inlet: Inlet<Command>,
     clock: Clock,
-    beat: Box<dyn Fn()>,
+    beat: Box<dyn Fn(Instant)>,
     /// When the clock was last read, or the last sleep was to end.
     expected_at: Instant,
     /// The last turn had nothing to do.
@@ -180,11 +180,11 @@ impl<S: Services> Shard<S> {
     }
 
     fn turn(&mut self) -> io::Result<Turn> {
-        (self.beat)();
         self.turn_ring()?;
         self.turn = self.turn.wrapping_add(1);
         // Read the clock after receiving, so that no input is handled at a time earlier than it was sent.
         let now = self.read_clock();
+        (self.beat)(now);
         self.broker.begin_turn(now);
         if std::mem::take(&mut self.was_idle) {
             self.broker.note_idle();
