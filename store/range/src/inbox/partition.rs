@@ -108,8 +108,16 @@ impl Partition {
     /// Whether the backlog takes no more. That does not depend on the next message, so a small one cannot overtake a
     /// large one, and any size fits at some time.
     pub(super) const fn is_full(&self) -> bool {
-        let excess = if self.drops_oldest { DROPPING_EXCESS_BYTES_MAX } else { 0 };
-        self.backlog.state.bytes() >= self.bytes_max.saturating_add(excess)
+        match self.drops_oldest {
+            true => self.must_drop_above(self.bytes_max.saturating_add(DROPPING_EXCESS_BYTES_MAX)),
+            false => self.backlog.state.bytes() >= self.bytes_max,
+        }
+    }
+
+    /// Whether the oldest entry must go, so that the backlog shrinks to `bytes`. The newest entry always stays, or a
+    /// message that is larger than the bound could never be read.
+    const fn must_drop_above(&self, bytes: u64) -> bool {
+        self.drops_oldest && self.backlog.state.bytes() > bytes && self.backlog.state.messages() > 1
     }
 
     /// Numbers follow the clock. So none is used twice if the range goes back to older data, and a target that has
@@ -127,7 +135,7 @@ impl Partition {
 
     /// Starts to drop the oldest entries, if that is due.
     pub(super) fn trim(&mut self, slot: Slot, changes: &mut Changes, effects: &mut Vec<InboxEffect>) {
-        if self.drops_oldest && self.backlog.state.bytes() > self.bytes_max && !self.is_trimming {
+        if self.must_drop_above(self.bytes_max) && !self.is_trimming {
             self.backlog.seal(changes);
             let (from, to) = self.backlog.keys(self.backlog.state.head);
             self.is_trimming = true;
@@ -337,11 +345,11 @@ impl InboxTable {
         // The reader may have moved the head meanwhile.
         let (first, _) = partition.backlog.keys(state.head);
         let mut records = records.skip_while(|(key, _)| **key < *first).peekable();
-        if partition.drops_oldest && state.bytes() > partition.bytes_max && records.peek().is_some() {
+        if partition.must_drop_above(partition.bytes_max) && records.peek().is_some() {
             let batch = partition.backlog.batch(state.head, records.map(|(key, value)| (key, value.to_vec())))?;
             for (entry, behind) in batch.iter() {
                 partition.backlog.state.oldest_at_us = entry.received_at_us;
-                if partition.backlog.state.bytes() <= kept_max {
+                if !partition.must_drop_above(kept_max) {
                     break;
                 }
                 partition.dropped += partition.backlog.consume(behind);

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::changes::{Change, Changes};
+use crate::limits::DROPPING_EXCESS_BYTES_MAX;
 use alloc::collections::BTreeMap;
 use alloc::string::ToString;
 use bifro_core::ports::{Origin, PortError};
@@ -208,6 +209,19 @@ fn a_backlog_can_drop_its_oldest_entries() {
         (payloads(&rig.next()), rig.table.partitions(&QueueSelector::default()).next().unwrap().dropped);
     assert_eq!(kept, Vec::from_iter(dropped as u32..100));
     assert!((15..=16).contains(&kept.len()), "{kept:?}");
+}
+
+#[test]
+fn the_newest_entry_stays_even_if_it_is_larger_than_the_bound() {
+    for bytes in [17 * ENTRY_BYTES, 17 * ENTRY_BYTES + DROPPING_EXCESS_BYTES_MAX] {
+        let (mut rig, large) = (Rig::new(terms(16, true)), "0".repeat(bytes as usize) + "7");
+        assert_eq!(rig.publish(0..3), 3);
+        assert_eq!(rig.insert(&[message(&large, QoS::AtLeastOnce)], None), [Ok(())]);
+        assert_eq!(payloads(&rig.next()), [7]);
+        assert_eq!(rig.publish(8..9), 1, "it does not block the partition");
+        let report = rig.table.partitions(&QueueSelector::default()).next().unwrap();
+        assert_eq!((report.backlog.messages(), report.dropped), (1, 4));
+    }
 }
 
 #[test]
