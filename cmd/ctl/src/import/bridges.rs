@@ -105,6 +105,13 @@ pub(super) fn translate(conf: &Conf, report: &mut Report) -> Result<Vec<Connecto
         let (shared, ca) = shared_keys(conf, section, address, report)?;
         let last = |keys: [&str; 2]| keys.into_iter().filter_map(|key| section.take(key)).max_by_key(|line| &line.at);
         let (user, client_id) = (last(["remote_username", "username"]), last(["remote_clientid", "clientid"]));
+        if let Some(line) = client_id {
+            line.note(
+                report,
+                "the connector uses the same id, so it and the bridge would disconnect each other; while mosquitto \
+                 runs, set paused = true",
+            );
+        }
         let password = user.and_then(|_| last(["remote_password", "password"])).map(|line| line.value.clone());
         for (route, number) in routes(section, report)?.iter().zip(1..) {
             let mut keys = shared.clone();

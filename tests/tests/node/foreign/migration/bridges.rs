@@ -22,7 +22,8 @@ fn bridges_are_translated_and_their_passwords_stay_private() {
     site.write_certificates();
     let outcome = site.import();
     let notes = [":2: address: only the first", ":11: topic: a connector has one `qos`", ":12: topic: its prefixes"];
-    outcome.assert(true, &[&notes[..], &[":13: bridge_alpn: ", ":17: bridge_outgoing_retain: "]].concat());
+    let more = [":8: remote_clientid: the connector uses", ":13: bridge_alpn: ", ":17: bridge_outgoing_retain: "];
+    outcome.assert(true, &[notes, more].concat());
     let dir = site.0.display();
     let cloud = format!(
         "kind = 'mqtt'\nurl = 'mqtts://cloud.example.com:8883'\nca_file = '{dir}/ca.pem'\n\
