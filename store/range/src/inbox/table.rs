@@ -283,7 +283,8 @@ impl InboxTable {
             Some(inbox) if matches!(inbox.presence, Presence::Detached { .. }) => {}
             Some(inbox) if inbox.epoch == owner.epoch => {
                 inbox.give_up_waiting(&mut self.accounts, effects);
-                if matches!(inbox.presence, Presence::Expected { .. }) {
+                // Commits may have been lost with the owner's former link, whose end is not always reported yet.
+                if !matches!(inbox.presence, Presence::Attached(_, known, _) if known >= to.announcement) {
                     inbox.reclaim(&state.in_hand, &mut self.accounts);
                 }
                 // A durable inbox has recorded each of them on receipt.

@@ -233,6 +233,16 @@ fn a_connection_that_leaves_while_it_is_expected_leaves_what_it_has_in_hand() {
 }
 
 #[test]
+fn a_detach_over_a_newer_link_makes_up_for_commits_that_the_old_link_lost() {
+    let mut led = Led::by(of_node(3));
+    let in_hand = InHand { seqs: vec![], next: InboxSeq(1) };
+    let state = DetachState { in_hand, expiry_s: 100, ..DetachState::default() };
+    let (owner, to) = (led.owner, ReplyTo { announcement: TO.announcement + 1, ..TO });
+    led.run(|led, effects| led.table.detach(at(4), to, owner, &client("c"), state, effects));
+    assert_eq!(led.table.totals().messages, 1, "it is done with the first, and never got the second");
+}
+
+#[test]
 fn messages_of_two_leaders_with_one_packet_identifier_are_not_both_outstanding() {
     let mut queue = Queue::default();
     let stored = Stored::Inline;
