@@ -51,13 +51,21 @@ async fn metrics_page(
     }
 }
 
-async fn healthz(State(context): State<Arc<Context>>) -> (StatusCode, String) {
+/// A line for each stalled shard, if there is one.
+fn stalled_shards(context: &Context) -> Option<String> {
     let silences = context.state.beats.iter().map(|beat| beat.silence()).enumerate();
-    let stalled: String = silences
+    let lines: Vec<_> = silences
         .filter(|(_, silence)| *silence >= context.stall)
-        .map(|(shard, silence)| format!("shard {shard} has been stalled for {} s\n", silence.as_secs()))
+        .map(|(shard, silence)| format!("shard {shard} has been stalled for {} s", silence.as_secs()))
         .collect();
-    if stalled.is_empty() { (StatusCode::OK, "ok\n".to_owned()) } else { (StatusCode::SERVICE_UNAVAILABLE, stalled) }
+    (!lines.is_empty()).then(|| lines.join("\n"))
+}
+
+async fn healthz(State(context): State<Arc<Context>>) -> (StatusCode, String) {
+    match stalled_shards(&context) {
+        None => (StatusCode::OK, "ok\n".to_owned()),
+        Some(stalled) => (StatusCode::SERVICE_UNAVAILABLE, stalled + "\n"),
+    }
 }
 
 async fn foundedz(State(context): State<Arc<Context>>) -> (StatusCode, String) {
@@ -78,7 +86,7 @@ async fn readyz(State(context): State<Arc<Context>>) -> (StatusCode, String) {
         Phase::Founding => "waits for its cluster: /foundedz says more".to_owned(),
         Phase::Starting => "starting".to_owned(),
         Phase::Ready if context.state.cluster.is_draining() => "draining: clients are sent to other nodes".to_owned(),
-        Phase::Ready => match context.state.why_out_of_reach() {
+        Phase::Ready => match stalled_shards(&context).or_else(|| context.state.why_out_of_reach()) {
             None => return (StatusCode::OK, "ready\n".to_owned()),
             Some(why) => why,
         },

@@ -171,16 +171,19 @@ fn a_node_that_is_stopping_takes_no_ban() {
 }
 
 #[test]
-fn health_names_the_shard_that_does_not_turn() {
+fn health_and_readiness_name_the_shard_that_does_not_turn() {
     let state = state();
+    state.readiness.enter(Phase::Ready);
     let beats = state.beats.clone();
     assert_eq!(get(&endpoint(state.clone()), "/healthz").0, "200");
     // A bound of zero makes any silence too long, so that the test need not wait.
     let strict = start(&AdminConfig { stall_s: 0, ..config() }, state).expect("a free port on loopback");
     beats[1].beat();
-    let (status, body) = get(&strict, "/healthz");
-    assert_eq!(status, "503");
-    assert!(body.contains("shard 1 has been stalled for"), "{body}");
+    for probe in ["/healthz", "/readyz"] {
+        let (status, body) = get(&strict, probe);
+        assert_eq!(status, "503", "{probe}");
+        assert!(body.contains("shard 1 has been stalled for"), "{probe}: {body}");
+    }
 }
 
 #[test]
