@@ -85,8 +85,8 @@ pub const BATCH_BYTES_MAX: usize = 1 << 20;
 /// Consumed chunks of one log that are deleted in one step.
 pub const CHUNKS_REMOVED_PER_STEP_MAX: u64 = if cfg!(test) { 4 } else { BATCH_CHUNKS_MAX as u64 };
 
-/// How far a backlog that drops its oldest entries may exceed its bound, because it must read them first. At the limit
-/// it refuses publishers.
+/// How far a backlog that drops its oldest entries may exceed its bound, because it must read them first. Above the
+/// limit it refuses publishers.
 pub const DROPPING_EXCESS_BYTES_MAX: u64 = 64 << 20;
 
 /// Bytes a retained message costs beyond the message itself: its entry and its place in the index.

@@ -66,10 +66,10 @@ impl InboxTable {
         effects: &mut Vec<InboxEffect>,
     ) {
         let mut found = self.inboxes.occupant_mut(owner.inbox).filter(|inbox| inbox.epoch == owner.epoch);
-        // The new link may be faster than the report that the old one has ended.
         if let Some(inbox) = &mut found
             && conn.node != NodeIdx::HERE
-            && matches!(inbox.presence, Presence::Attached(owner, known, _) if owner == conn && known < announcement)
+            && matches!(inbox.presence, Presence::Attached(owner, ..) if owner == conn)
+            && inbox.presence.is_stale(announcement)
         {
             inbox.lose_owner(now, &mut self.accounts, effects);
         }

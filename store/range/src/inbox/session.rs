@@ -54,6 +54,12 @@ pub(super) enum Presence {
 }
 
 impl Presence {
+    /// Whether the owner has attached over a link that is older than `announcement`. That link has ended, but a request
+    /// over the new link can arrive before the report of the end.
+    pub(super) const fn is_stale(&self, announcement: u32) -> bool {
+        matches!(self, Self::Attached(_, known, _) if *known < announcement)
+    }
+
     /// Takes the terms out of a presence that is about to be replaced.
     pub(super) fn take_terms(&mut self) -> Option<Box<Terms>> {
         match core::mem::replace(self, Self::Detached { expires_at: None, will: None }) {

@@ -283,8 +283,8 @@ impl InboxTable {
             Some(inbox) if matches!(inbox.presence, Presence::Detached { .. }) => {}
             Some(inbox) if inbox.epoch == owner.epoch => {
                 inbox.give_up_waiting(&mut self.accounts, effects);
-                // Commits may have been lost with the owner's former link, whose end is not always reported yet.
-                if !matches!(inbox.presence, Presence::Attached(_, known, _) if known >= to.announcement) {
+                // Commits may have been lost with the owner's former link.
+                if matches!(inbox.presence, Presence::Expected { .. }) || inbox.presence.is_stale(to.announcement) {
                     inbox.reclaim(&state.in_hand, &mut self.accounts);
                 }
                 // A durable inbox has recorded each of them on receipt.
