@@ -33,6 +33,14 @@ fn a_queue_keeps_its_promises_and_everything_that_can_happen_to_it_does() {
 }
 
 #[test]
+fn the_checks_allow_what_a_full_queue_may_do() {
+    // An MQTT 3 publisher is refused round after round. Then a queue drops the first copy of a repeated message.
+    for seed in [7_012, 8_015] {
+        assert_eq!(run(seed..seed + 1, &Options { has_queue: true, ..Options::new(3, 1) }).episodes, 1);
+    }
+}
+
+#[test]
 fn five_nodes_keep_their_promises() {
     assert_eq!(run(0..1, &Options::new(5, 1)).episodes, 1);
 }

@@ -1,5 +1,6 @@
 //! How the simulated brokers are configured.
 
+use super::options::PUBLISH_DEADLINE;
 use bifro_core::client::{ClientInfo, Transport};
 use bifro_core::ids::ReqId;
 use bifro_core::plugin::{Action, AuthOutcome, AuthRequest, Authenticator, Authorizer, Verdict};
@@ -51,7 +52,7 @@ pub(super) fn settings(shards: u16, seed: u64, nonce: u64) -> BrokerSettings {
         listeners: vec![listener],
         write_high_water_bytes: 1 << 20,
         stall_deadline: Duration::from_secs(30),
-        publish_deadline: Duration::from_secs(10),
+        publish_deadline: PUBLISH_DEADLINE,
         shard_budget_bytes: 1 << 30,
         turn_bytes_per_conn: 64 << 10,
         drain_per_s: 20,

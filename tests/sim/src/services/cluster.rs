@@ -8,7 +8,7 @@ use super::links::{Link, Place};
 use super::listener::Listener;
 use super::messages::{ConnId, MIXED, SESSIONS, ToClient, ToServer};
 use super::node::{self, Node};
-use super::options::{CLIENTS_STOP_AFTER, EPISODE, FAULTY, FOUNDERS_MAX, Kind, Options, Settings, Weather};
+use super::options::{CLIENTS_STOP_AFTER, FAULTY, FOUNDERS_MAX, Kind, Options, Settings, Weather};
 use super::publisher::Publisher;
 use super::queues::{Bound, QueueEvent, Queues};
 use super::report::Report;
@@ -256,11 +256,11 @@ impl Simulation {
         self.world.queue.at(healed, Event::Heal);
         self.world.queue.at(healed + CLIENTS_STOP_AFTER, Event::Quiesce);
         self.world.queue.at(healed + CHECK_INTERVAL, Event::CheckLiveness { healed });
-        while self.world.queue.now() < begin + EPISODE && !self.seen.all {
+        // The liveness check panics at its deadlines.
+        while !self.seen.all {
             let event = self.world.queue.pop().expect("nodes always look again");
             self.handle_event(event);
         }
-        assert!(self.seen.all, "what had to be true was looked at");
         self.world.report.episodes += 1;
     }
 

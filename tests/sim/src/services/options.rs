@@ -23,8 +23,8 @@ pub const CLIENTS_STOP_AFTER: Duration = Duration::from_secs(32);
 /// Deadline after healing for all publishes to be answered, all messages delivered and all queues empty.
 pub const DRAINED_WITHIN: Duration = Duration::from_secs(45);
 
-/// Virtual length of an episode.
-pub const EPISODE: Duration = Duration::from_secs(90);
+/// How long a broker lets a publish wait.
+pub const PUBLISH_DEADLINE: Duration = Duration::from_secs(10);
 
 /// So many nodes found a cluster at most. A larger one has zones, and its other nodes join later.
 pub const FOUNDERS_MAX: usize = 5;
@@ -37,7 +37,7 @@ pub const ZONES: usize = 3;
 pub struct Options {
     /// Nodes of the cluster.
     pub nodes: usize,
-    /// Episodes, of [`EPISODE`] each.
+    /// Episodes. Each has faults for [`FAULTY`], and ends when the cluster has recovered.
     pub episodes: u64,
     /// Kinds of fault that are left out.
     pub without: Vec<Kind>,

@@ -4,13 +4,14 @@
 use super::super::cluster::Simulation;
 use super::super::messages::{ConnId, Mark};
 use super::super::node::Process;
-use super::super::options::{DRAINED_WITHIN, LED_WITHIN, MEMBERS_WITHIN};
+use super::super::options::{DRAINED_WITHIN, LED_WITHIN, MEMBERS_WITHIN, PUBLISH_DEADLINE};
 use super::super::publisher::Publisher;
 use super::super::shard::Shard;
 use crate::queue::Moment;
 use bifro_core::ports::Services;
 use bifro_swim::Status;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 /// The liveness conditions met since the episode healed.
 #[derive(Clone, Copy, Debug, Default)]
@@ -45,18 +46,26 @@ impl Simulation {
             }
             assert!(seen.led || since < LED_WITHIN, "{} after {LED_WITHIN:?}", lacking.unwrap_or_default());
         }
+        let within = self.drained_within();
         if seen.led && !self.clients_begin && !seen.drained {
             seen.drained = self.is_drained();
-            assert!(seen.drained || since < DRAINED_WITHIN, "{} after {DRAINED_WITHIN:?}", self.what_is_left());
+            assert!(seen.drained || since < within, "{} after {within:?}", self.what_is_left());
         } else if seen.drained && !seen.all {
             let differing = self.compare_retained();
             seen.all = differing.is_none();
-            assert!(seen.all || since < DRAINED_WITHIN, "{} after {DRAINED_WITHIN:?}", differing.unwrap_or_default());
+            assert!(seen.all || since < within, "{} after {within:?}", differing.unwrap_or_default());
         }
         if seen.drained && !seen.all {
             self.read_retained();
         }
         self.seen = seen;
+    }
+
+    /// A refused MQTT 3 publisher is disconnected at the deadline of its publish, and then resends its whole window. A
+    /// small queue may take only one of these messages in each round.
+    fn drained_within(&self) -> Duration {
+        let rounds = if self.queues.may_refuse() { self.world.settings.window } else { 0 };
+        DRAINED_WITHIN + PUBLISH_DEADLINE * rounds as u32
     }
 
     fn processes(&self) -> impl Iterator<Item = (usize, &Process)> {
