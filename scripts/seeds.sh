@@ -10,7 +10,10 @@ readonly MINUTES=${1:-120} FIRST=${2:-$(($(date +%s) * 1000))}
 CORES=$(nproc)
 readonly CORES BATCH=10
 # Most time goes to the services, which have the most states.
-readonly KINDS=('services --nodes 3' 'services --nodes 5' '--nodes 3' 'services --nodes 4' 'services --nodes 3 --episodes 2' '--nodes 5')
+readonly KINDS=(
+    'services --nodes 3' 'services --nodes 5' '--nodes 3' 'services --nodes 3 --queue'
+    'services --nodes 4' 'services --nodes 3 --episodes 2' '--nodes 5' 'services --nodes 4 --episodes 2 --queue'
+)
 
 if [ -z "${BIFRO_BINARIES:-}" ]; then
     cargo build --quiet --release --locked -p bifro-sim
