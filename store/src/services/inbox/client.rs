@@ -4,6 +4,7 @@
 //! A request and its answer use the caller's own link, so they fail together. If the leader changes first, the request
 //! goes to the next one. It carries the term, and only the leader of that term executes it. So each leader executes it
 //! at most once, and the last execution counts. Answers and pushes are accepted from the current leader only.
+//! A [perishable](InboxRequest::perishable_req) request fails instead of waiting for the next leader.
 //!
 //! # Connections
 //! ```text
@@ -90,6 +91,9 @@ impl InboxClient {
             if has_given_up && let Some(req) = request.connect_req() {
                 return refuse_connect(cx, req);
             }
+            if let Some(req) = request.perishable_req() {
+                return refuse_step(cx, req);
+            }
         }
         // A request that expects no answer is not kept: a message whose commit is lost is pushed again.
         if let Some(key) = request.key(range) {
@@ -149,6 +153,11 @@ impl InboxClient {
 
     pub(super) fn set_leader(&mut self, cx: &mut Context, now: Instant, range: RangeIdx, leader: Option<Leader>) {
         self.leaders[range.index()] = leader;
+        self.pending.retain(|_, (of, request)| {
+            let Some(req) = request.perishable_req().filter(|_| *of == range) else { return true };
+            refuse_step(cx, req);
+            false
+        });
         let affected =
             self.attachments.iter_mut().filter(|(_, (of, state))| *of == range && *state != Attachment::Moved);
         let Some(leader) = leader else {
@@ -215,4 +224,8 @@ impl InboxClient {
 
 fn refuse_connect(cx: &mut Context, req: ReqId) {
     cx.out.complete(Completion::Attached { req, result: Err(PortError::Unavailable) });
+}
+
+fn refuse_step(cx: &mut Context, req: ReqId) {
+    cx.out.complete(Completion::InboxDone { req, result: Err(PortError::Unavailable) });
 }

@@ -97,6 +97,15 @@ impl InboxRequest {
         }
     }
 
+    /// The request's id, if it must not wait for a later leader. A leader refuses a stale [`ExchangeStep::Give`] by
+    /// fences that are only in its memory, and only for a short time.
+    pub(super) const fn perishable_req(&self) -> Option<ReqId> {
+        match self {
+            Self::Step { req, step: ExchangeStep::Give(..) } => Some(*req),
+            _ => None,
+        }
+    }
+
     /// Executes the request.
     pub(super) fn apply(
         self,

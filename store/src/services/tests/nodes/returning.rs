@@ -5,7 +5,7 @@ use crate::services::inbox::{Caller, Envelope, InboxAnswer, InboxRequest, Leader
 use crate::services::leaderships::{LeadershipMessage, Leaderships};
 use crate::services::wire::Remote;
 use bifro_core::nodes::Member;
-use bifro_core::ports::{InHand, Inbox, InboxOwner};
+use bifro_core::ports::{InHand, Inbox, InboxOwner, Origin, PortError};
 use bifro_core::roles::Duties;
 
 /// Node 0 with one shard, and node 1 with two, which tracks the leaders of `ranges` ranges.
@@ -258,6 +258,40 @@ fn a_connection_owns_its_inbox_again_only_when_the_next_leader_has_said_so() {
     assert!(!owns(&cluster), "nobody leads");
     answer(&mut cluster, 2, push());
     assert!(!owns(&cluster), "what the last leader said is worth nothing any more");
+}
+
+/// Otherwise a node that was cut off gives its member a QoS 2 message that another member has got meanwhile.
+#[test]
+fn a_later_leader_is_not_asked_whether_a_group_member_may_get_a_message() {
+    let mut cluster = two_nodes(1);
+    cluster.link((1, 0, 0));
+    cluster.run_until_idle();
+    let origin = Origin::new((RangeIdx(0), slot(0)), 0, 1, 1);
+    let announce = |cluster: &mut Cluster, term| {
+        let leads = Remote::Leads { range: 0, term }.encode();
+        cluster.call(1, ShardId(0), |services, now, _| services.receive_remote(now, Via::To(idx(0)), None, &leads));
+    };
+    let give = |cluster: &mut Cluster, req| {
+        cluster.call(1, ShardId(0), |services, now, _| services.note_given(now, ReqId(req), origin, 1));
+    };
+    let refused = |cluster: &mut Cluster| {
+        Vec::from_iter(cluster.completed(1).into_iter().filter_map(|completion| match completion {
+            Completion::InboxDone { req, result: Err(PortError::Unavailable) } => Some(req.0),
+            _ => None,
+        }))
+    };
+    announce(&mut cluster, 1);
+    give(&mut cluster, 1);
+    cluster.call(1, ShardId(0), |services, now, _| services.release(now, ReqId(9), origin));
+    assert_eq!(refused(&mut cluster), [0; 0], "the leader may still answer");
+    announce(&mut cluster, 2);
+    assert_eq!(refused(&mut cluster), [1], "other steps go to the next leader");
+    give(&mut cluster, 2);
+    cluster.cut((1, 0, 0));
+    cluster.notice((1, 0, 0));
+    assert_eq!(refused(&mut cluster), [2], "the leader is lost");
+    give(&mut cluster, 3);
+    assert_eq!(refused(&mut cluster), [3], "nobody leads");
 }
 
 /// Otherwise an acknowledged message could miss a session that subscribed under a later leader, which has just died.
