@@ -131,7 +131,7 @@ const LONG: Duration = Duration::from_secs(30);
 /// Polls the base for failure. Once its worker has died, a commit may block forever, and an idle node would not notice.
 fn watch(queues: &Queues, base: &dyn KvBase, fatal: &Fatal) {
     let (mut job, mut since, mut patience) = (0, Instant::now(), LONG);
-    while !queues.stopping.load(Ordering::Acquire) {
+    while !queues.stopped.load(Ordering::Acquire) {
         if let Err(error) = base.check() {
             return fatal(&format!("{error}; {}", error.advice()));
         }
@@ -146,7 +146,7 @@ fn watch(queues: &Queues, base: &dyn KvBase, fatal: &Fatal) {
                  respond"
             );
         }
-        queues.watch.sleep(WATCH_INTERVAL, || queues.stopping.load(Ordering::Acquire));
+        queues.watch.sleep(WATCH_INTERVAL, || queues.stopped.load(Ordering::Acquire));
     }
 }
 
@@ -166,7 +166,10 @@ struct Queues {
     /// Counts the beginnings and the ends of the committer's jobs: odd while it is at one.
     committing: AtomicU64,
     watch: Parker,
+    /// Each runner ends when its queue is empty.
     stopping: AtomicBool,
+    /// The runners have ended, so the watchdog may end too.
+    stopped: AtomicBool,
 }
 
 /// Runs jobs, on threads of its own or step by step. Dropping it finishes what is queued.
@@ -174,12 +177,13 @@ pub struct JobRunner {
     queues: Arc<Queues>,
     base: Arc<dyn KvBase>,
     threads: Vec<JoinHandle<()>>,
+    watchdog: Option<JoinHandle<()>>,
 }
 
 impl JobRunner {
     /// Without threads: [`Self::step`] runs the jobs.
     pub(super) fn stepped(base: Arc<dyn KvBase>) -> Self {
-        Self { queues: Arc::default(), base, threads: Vec::new() }
+        Self { queues: Arc::default(), base, threads: Vec::new(), watchdog: None }
     }
 
     /// Starts a thread each for reads, commits and transfers, and a watchdog.
@@ -193,7 +197,7 @@ impl JobRunner {
         runner.start("kv-transfer", |queues| &queues.transfers)?;
         let (queues, base) = (runner.queues.clone(), runner.base.clone());
         let watch = move || watch(&queues, &*base, &fatal);
-        runner.threads.push(std::thread::Builder::new().name("kv-watch".to_owned()).spawn(watch)?);
+        runner.watchdog = Some(std::thread::Builder::new().name("kv-watch".to_owned()).spawn(watch)?);
         Ok(runner)
     }
 
@@ -260,11 +264,14 @@ impl Drop for JobRunner {
         self.queues.reads.parker.ring();
         self.queues.commits.parker.ring();
         self.queues.transfers.parker.ring();
-        self.queues.watch.ring();
         for thread in self.threads.drain(..) {
             // Jobs catch their own panics, and no caller is left to report another to.
             let _ended = thread.join();
         }
+        // The watchdog ends last, because the base may fail during the last jobs and block one of them forever.
+        self.queues.stopped.store(true, Ordering::Release);
+        self.queues.watch.ring();
+        let _ended = self.watchdog.take().map(JoinHandle::join);
     }
 }
 

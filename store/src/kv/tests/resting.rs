@@ -1,6 +1,7 @@
 //! A space at rest gives back what it does not need.
 
 use super::*;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 
 const SPACE: SpaceId = SpaceId(1);
 
@@ -136,9 +137,7 @@ fn journals_go_once_all_spaces_rest() {
 fn a_base_whose_worker_ends_says_so() {
     let dir = tempfile::tempdir().expect("a directory");
     let base = fjall(dir.path());
-    let (said, heard) = std::sync::mpsc::channel();
-    let fatal: Fatal = Arc::new(move |reason| drop(said.send(reason.to_owned())));
-    let engine = KvEngine::new(Arc::new(base.clone()), fatal).expect("threads");
+    let (engine, heard) = watched(&base);
     let data = || base.inner.place(SPACE).expect("there").data;
     // Tables are merged when there are eight.
     for round in 0..20_u8 {
@@ -153,9 +152,56 @@ fn a_base_whose_worker_ends_says_so() {
             std::thread::yield_now();
         }
     }
+    assert_failure_is_heard(&heard);
+    drop(engine);
+}
+
+/// fjall holds a commit back while four memtables wait for their flush, and for ever if its worker ends meanwhile.
+#[test]
+fn a_worker_that_ends_while_the_engine_stops_is_noticed() {
+    use fjall::AbstractTree;
+    let dir = tempfile::tempdir().expect("a directory");
+    let base = fjall(dir.path());
+    let (engine, heard) = watched(&base);
+    commit(&base, 0..1, Some(b"value"), 1, false);
+    let data = base.inner.place(SPACE).expect("there").data;
+    let flushing = data.tree.get_flush_lock();
+    for _ in 0..4 {
+        commit(&base, 0..1, Some(b"value"), 1, false);
+        assert!(data.rotate_memtable().expect("sealed"));
+    }
+    let mut space = engine.shard(Arc::new(|| {}), SpaceLimits::default()).open(SPACE).expect("opened");
+    space.put(b"last", b"value");
+    space.set_applied(2);
+    assert!(space.checkpoint(b""));
+    while !data.contains_key(b"last").expect("read") {
+        std::thread::yield_now();
+    }
+    let stopping = std::thread::spawn(move || drop(engine));
+    let early = heard.recv_timeout(std::time::Duration::from_millis(200));
+    assert_eq!(early, Err(RecvTimeoutError::Timeout), "the watchdog still runs, and the base still works");
+
+    let (tables, away) = (data.path().join("tables"), dir.path().join("away"));
+    std::fs::rename(&tables, &away).expect("moved");
+    drop(flushing);
+    assert_failure_is_heard(&heard);
+
+    // A node has exited by now. Here the commit needs a flush to end.
+    std::fs::rename(&away, &tables).expect("moved");
+    data.tree.flush_active_memtable(0).expect("flushed");
+    stopping.join().expect("stopped");
+}
+
+/// An engine, and the reasons for which it would end the process.
+fn watched(base: &FjallBase) -> (KvEngine, Receiver<String>) {
+    let (said, heard) = std::sync::mpsc::channel();
+    let fatal: Fatal = Arc::new(move |reason| drop(said.send(reason.to_owned())));
+    (KvEngine::new(Arc::new(base.clone()), fatal).expect("threads"), heard)
+}
+
+fn assert_failure_is_heard(heard: &Receiver<String>) {
     let reason = heard.recv_timeout(std::time::Duration::from_secs(20)).expect("it is told");
     assert!(reason.contains("key-value base failed") && reason.contains("start the node again"), "{reason}");
-    drop(engine);
 }
 
 fn damage_tables(keyspace: &Path) {
