@@ -53,7 +53,7 @@ struct Raft {
 struct Services {
     #[command(flatten)]
     seeds: Seeds,
-    /// Episodes of each, of a virtual minute and a half
+    /// Episodes of each. An episode has 40 virtual seconds of faults, then the recovery
     #[arg(long, default_value_t = 1)]
     episodes: u64,
     /// Nodes of the cluster, 1 to 200. More than 5 are in three zones, and join after the first 5

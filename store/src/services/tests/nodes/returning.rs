@@ -8,6 +8,12 @@ use bifro_core::nodes::Member;
 use bifro_core::ports::{InHand, Inbox, InboxOwner, Origin, PortError};
 use bifro_core::roles::Duties;
 
+/// Node 1 hears that `leader` leads range 0.
+fn announce(cluster: &mut Cluster, leader: NodeIdx, term: u64) {
+    let leads = Remote::Leads { range: 0, term }.encode();
+    cluster.call(1, ShardId(0), |services, now, _| services.receive_remote(now, Via::To(leader), None, &leads));
+}
+
 /// Node 0 with one shard, and node 1 with two, which tracks the leaders of `ranges` ranges.
 fn two_nodes(ranges: u16) -> Cluster {
     let mut cluster = Cluster::new(1, 2);
@@ -176,8 +182,7 @@ fn a_peer_follows_a_leadership_when_it_has_acknowledged_it_and_a_successor_fails
         assert_eq!([0, 1].map(|range| services.cluster().lead(RangeIdx(range)).announced_here <= followed), expected);
         cluster.call(1, ShardId(0), |services, now, _| services.receive_remote(now, via, None, &follows));
     }
-    let announcement = Remote::Leads { range: 0, term: 2 }.encode();
-    cluster.call(1, ShardId(0), |services, now, _| services.receive_remote(now, Via::To(idx(0)), None, &announcement));
+    announce(&mut cluster, idx(0), 2);
     let lost = cluster.completed(1).into_iter().filter_map(|completion| match completion {
         Completion::LeaderLost { node, range } => Some((node, range)),
         _ => None,
@@ -235,17 +240,13 @@ fn a_connection_owns_its_inbox_again_only_when_the_next_leader_has_said_so() {
         cluster.call(1, ShardId(0), |services, now, _| services.receive_remote(now, Via::To(idx(0)), None, &bytes));
     };
     let push = || InboxAnswer::Push { conn, messages: Vec::new() };
-    let announcement = |cluster: &mut Cluster, term| {
-        let leads = Remote::Leads { range: 0, term }.encode();
-        cluster.call(1, ShardId(0), |services, now, _| services.receive_remote(now, Via::To(idx(0)), None, &leads));
-    };
     let owns = |cluster: &Cluster| cluster.nodes[1].shards[0].owns_inbox(conn.slot);
-    announcement(&mut cluster, 1);
+    announce(&mut cluster, idx(0), 1);
     let attach = InboxRequest::Attach { req, conn, tenant: TENANT, client: client.clone(), terms: Default::default() };
     cluster.call(1, ShardId(0), |services, now, _| services.inbox.ask(&mut services.cx, now, range, attach));
     answer(&mut cluster, 1, InboxAnswer::Attached { req, result: Ok(Box::default()) });
     assert!(owns(&cluster));
-    announcement(&mut cluster, 2);
+    announce(&mut cluster, idx(0), 2);
     assert!(!owns(&cluster), "another one leads");
     let owner = InboxOwner { conn, client: &client, tenant: TENANT, inbox: (range, slot(0)), epoch: 0 };
     cluster.call(1, ShardId(0), |services, now, _| services.reattach(now, owner, InHand::default()));
@@ -267,10 +268,6 @@ fn a_later_leader_is_not_asked_whether_a_group_member_may_get_a_message() {
     cluster.link((1, 0, 0));
     cluster.run_until_idle();
     let origin = Origin::new((RangeIdx(0), slot(0)), 0, 1, 1);
-    let announce = |cluster: &mut Cluster, term| {
-        let leads = Remote::Leads { range: 0, term }.encode();
-        cluster.call(1, ShardId(0), |services, now, _| services.receive_remote(now, Via::To(idx(0)), None, &leads));
-    };
     let give = |cluster: &mut Cluster, req| {
         cluster.call(1, ShardId(0), |services, now, _| services.note_given(now, ReqId(req), origin, 1));
     };
@@ -280,11 +277,11 @@ fn a_later_leader_is_not_asked_whether_a_group_member_may_get_a_message() {
             _ => None,
         }))
     };
-    announce(&mut cluster, 1);
+    announce(&mut cluster, idx(0), 1);
     give(&mut cluster, 1);
     cluster.call(1, ShardId(0), |services, now, _| services.release(now, ReqId(9), origin));
     assert_eq!(refused(&mut cluster), [0; 0], "the leader may still answer");
-    announce(&mut cluster, 2);
+    announce(&mut cluster, idx(0), 2);
     assert_eq!(refused(&mut cluster), [1], "other steps go to the next leader");
     give(&mut cluster, 2);
     cluster.cut((1, 0, 0));
@@ -301,24 +298,18 @@ fn a_node_that_announces_what_it_led_before_another_is_not_counted_on_also_when_
     set_peer_alive(&mut cluster, 0, true);
     cluster.link((1, 0, 0));
     cluster.run_until_idle();
-    let announcement = |cluster: &mut Cluster, of: u16, term| {
-        cluster.call(1, ShardId(0), |services, now, _| {
-            let leads = Remote::Leads { range: 0, term }.encode();
-            services.receive_remote(now, Via::To(NodeIdx(of)), None, &leads);
-        });
-    };
     let is_complete = |cluster: &Cluster| cluster.nodes[1].shards[0].cluster().are_ranges_led;
-    announcement(&mut cluster, idx(0).0, 2);
+    announce(&mut cluster, idx(0), 2);
     assert!(is_complete(&cluster));
     cluster.cut((1, 0, 0));
     cluster.notice((1, 0, 0));
     assert!(!is_complete(&cluster));
-    announcement(&mut cluster, idx(0).0, 1);
+    announce(&mut cluster, idx(0), 1);
     assert!(!is_complete(&cluster), "of a process that was there when a later term was heard");
     cluster.links.insert((1, 0, 8), Link::default());
-    announcement(&mut cluster, idx(8).0, 1);
+    announce(&mut cluster, idx(8), 1);
     assert!(is_complete(&cluster), "of one that came later: nobody else knew of the term");
-    announcement(&mut cluster, idx(0).0, 3);
+    announce(&mut cluster, idx(0), 3);
     assert!(is_complete(&cluster));
 }
 
