@@ -138,12 +138,23 @@ fn what_a_member_without_a_session_had_goes_to_nobody_else_when_it_dies_with_the
     let packet_ids: Vec<_> = publishers.into_iter().enumerate().map(publish).collect();
     // If the paused node leads all their sessions, nothing comes until another one does.
     let (mut early, since) = (vec![Vec::new(); members.len()], Instant::now());
-    while early[..2].iter().all(Vec::is_empty) {
-        assert!(since.elapsed() < Duration::from_secs(10), "some members are on the publishers' node");
-        for (member, had) in members.iter_mut().zip(&mut early) {
-            had.extend(payloads(member, Duration::from_millis(100)));
+    // Returns whether anything came.
+    let mut read = |early: &mut [Vec<String>]| {
+        let mut has_come = false;
+        for (member, had) in members.iter_mut().zip(early) {
+            let came = payloads(member, Duration::from_millis(100));
+            has_come |= !came.is_empty();
+            had.extend(came);
         }
+        has_come
+    };
+    // Wait for a pause: a message that the node has recorded as given, but has not sent yet, would die with it.
+    while read(&mut early) || early[..2].iter().all(Vec::is_empty) {
+        assert!(since.elapsed() < Duration::from_secs(10), "some members are on the publishers' node");
     }
+    // The node may have sent more since its members were read.
+    nodes[0].signal(libc::SIGSTOP);
+    read(&mut early[..2]);
     drop(nodes.remove(0).crash());
     nodes[1].signal(libc::SIGCONT);
 

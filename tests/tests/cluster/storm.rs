@@ -81,7 +81,7 @@ fn connect(world: &World, n: usize, options: &ConnectOptions, rng: &mut Prng) ->
 pub(crate) struct Sent {
     pub(crate) messages: u64,
     disconnects: u32,
-    /// The longest that a message took, with all that was in the way.
+    /// The longest that a message took on one connection. The time that a node needs to restart is not included.
     worst: Duration,
 }
 
@@ -106,6 +106,7 @@ fn publisher(n: usize, world: &World) -> Sent {
             _ => {
                 seen.disconnects += 1;
                 client = connect(world, n, &options, &mut rng);
+                begun = Instant::now();
             }
         }
     }
