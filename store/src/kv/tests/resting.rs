@@ -156,7 +156,7 @@ fn a_base_whose_worker_ends_says_so() {
     drop(engine);
 }
 
-/// fjall holds a commit back while four memtables wait for their flush, and for ever if its worker ends meanwhile.
+/// fjall holds a commit back while four memtables wait for their flush, and forever if its worker ends meanwhile.
 #[test]
 fn a_worker_that_ends_while_the_engine_stops_is_noticed() {
     use fjall::AbstractTree;
@@ -174,7 +174,9 @@ fn a_worker_that_ends_while_the_engine_stops_is_noticed() {
     space.put(b"last", b"value");
     space.set_applied(2);
     assert!(space.checkpoint(b""));
+    let patience = std::time::Instant::now() + std::time::Duration::from_secs(20);
     while !data.contains_key(b"last").expect("read") {
+        assert!(std::time::Instant::now() < patience, "the checkpoint is never written");
         std::thread::yield_now();
     }
     let stopping = std::thread::spawn(move || drop(engine));
