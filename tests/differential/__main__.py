@@ -73,9 +73,11 @@ class _Search:
             for _ in range(AT_ONCE):
                 group.create_task(keep_playing(group))
         brokers.check()
-        for line in brokers.disturbances():
-            print(f"note: {line}")
+        # Reports play more scripts. They are long, and CI may show only the end of the output.
+        notes = brokers.disturbances()
         await self._report(mosquitto)
+        for line in notes:
+            print(f"note: {line}")
         brokers.check()
 
     async def _try(self, seed: int, mosquitto: Target, targets: list[Target]) -> None:

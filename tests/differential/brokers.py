@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
+from http import HTTPStatus
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import TypeVar
@@ -36,7 +37,7 @@ SETUPS = {"one-shard": Setup(1, 1), "four-shards": Setup(1, 4), "three-nodes": S
 
 
 class BrokerError(Exception):
-    """A broker has not started, or has ended by itself."""
+    """A broker has not started, has refused a request, or has ended by itself."""
 
 
 class _Process:
@@ -98,11 +99,36 @@ def _ports(node: _Process) -> dict[str, int] | None:
     return {entry["protocol"]: int(entry["address"].rpartition(":")[2]) for entry in listeners}
 
 
-def _metric(admin_port: int, name: str) -> float:
+def _request(admin_port: int, path: str, body: dict[str, str] | None = None) -> str:
+    """A POST if there is a body, else a GET."""
     with closing(HTTPConnection(HOST, admin_port, timeout=START_TIMEOUT_S)) as connection:
-        connection.request("GET", "/metrics")
-        lines = connection.getresponse().read().decode().splitlines()
+        if body is None:
+            connection.request("GET", path)
+        else:
+            connection.request("POST", path, json.dumps(body), {"Content-Type": "application/json"})
+        response = connection.getresponse()
+        text = response.read().decode()
+    if response.status != HTTPStatus.OK:
+        raise BrokerError(f"{path} has answered {response.status}: {text}")
+    return text
+
+
+def _metric(admin_port: int, name: str) -> float:
+    lines = _request(admin_port, "/metrics").splitlines()
     return sum(float(line.split()[-1]) for line in lines if line.startswith((f"{name} ", f"{name}{{")))
+
+
+def _leaders(admin_port: int) -> dict[str, str] | None:
+    """The leader of each range of sessions, once all have one."""
+    ranges = json.loads(_request(admin_port, "/api/v1/ranges"))["ranges"]
+    leaders = {one["range"]: one["leader"] for one in ranges if one["kind"] == "inbox" and one["leader"]}
+    return leaders if len(leaders) == RANGES else None
+
+
+def _pin_leaders(node: _Process, admin_port: int) -> None:
+    """The balancer may move a leader 30 s after the start. A move can lose QoS 0 messages, which the rules forbid."""
+    for name, leader in node.wait_for("leaders", lambda: _leaders(admin_port)).items():
+        _request(admin_port, "/api/v1/ranges/lead", {"range": name, "node": leader})
 
 
 class Brokers(ExitStack):
@@ -162,6 +188,8 @@ limits = {{ publish_deadline_ms = 60000 }}
         nodes = [self._start(f"{name}-{n}", command, configuration + table) for n, table in enumerate(tables, 1)]
         ports = [self._await_node(node, setup) for node in nodes]
         self._admin_ports[name] = [of_node["admin"] for of_node in ports]
+        if setup.nodes > 1:
+            _pin_leaders(nodes[0], ports[0]["admin"])
         return Target(name, tuple(of_node["tcp"] for of_node in ports))
 
     def _cluster_tables(self, setup: Setup) -> list[str]:
