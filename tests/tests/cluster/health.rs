@@ -34,22 +34,26 @@ fn readiness_in_outage(node: &Broker) -> (u16, String) {
 
 /// Five nodes with sessions, of which two voters of `inbox:0` are killed and evicted. Returns the others.
 pub(crate) fn three_of_five() -> Vec<Broker> {
+    (0..10).find_map(|_| try_three_of_five()).expect("some cluster keeps most ranges without two voters of inbox:0")
+}
+
+/// None if the others would be no quorum. Replicas are placed by the random ids of the nodes, so that happens.
+fn try_three_of_five() -> Option<Vec<Broker>> {
     let nodes = cluster_with(5, "eviction_grace_s = 3\n");
     until_replicated(&nodes);
     leave_sessions(&nodes[0], SESSIONS);
     assert_eq!(nodes[0].metric_by_shard("bifro_sessions_unled"), [0.0]);
     let ranges = list(&nodes[0], &["--kind", "inbox"]);
     let voters: Vec<_> = ranges.iter().map(|range| range["voters"].as_array().expect("a list")).collect();
-    // The others must keep most ranges. With so few ranges, that is not true of every pair.
     let pairs = [[0, 1], [0, 2], [1, 2]].map(|pair| pair.map(|at| &voters[0][at]));
     let lost = |pair: &[_; 2]| voters.iter().filter(|of| pair.iter().all(|&voter| of.contains(voter))).count();
-    let pair = pairs.into_iter().min_by_key(lost).expect("three pairs");
+    let pair = pairs.into_iter().find(|pair| 2 * lost(pair) < ranges.len())?;
     let (killed, left): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| pair.contains(&&id(node).into()));
     killed.into_iter().for_each(|node| drop(node.crash()));
     for node in &left {
         wait_for(node, &["alive", "alive", "alive", "evicted", "evicted"]);
     }
-    left
+    Some(left)
 }
 
 #[test]
