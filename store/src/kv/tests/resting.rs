@@ -21,16 +21,24 @@ fn commit(base: &FjallBase, keys: std::ops::Range<u32>, value: Option<&[u8]>, ap
     try_commit(base, keys, value, applied, rests).expect("committed");
 }
 
+/// Waits for a condition. False if it does not hold within 20 s.
+fn becomes_true(condition: impl Fn() -> bool) -> bool {
+    let patience = std::time::Instant::now() + std::time::Duration::from_secs(20);
+    while !condition() {
+        if std::time::Instant::now() >= patience {
+            return false;
+        }
+        std::thread::yield_now();
+    }
+    true
+}
+
 /// Bytes in the tables of the space, once everything is in tables.
 fn held(base: &FjallBase) -> u64 {
     let data = base.inner.place(SPACE).expect("there").data;
     data.rotate_memtable_and_wait().expect("flushed");
     // It waits only if there was something to rotate.
-    let patience = std::time::Instant::now() + std::time::Duration::from_secs(20);
-    while data.sealed_memtable_count() > 0 {
-        assert!(std::time::Instant::now() < patience, "a memtable is never flushed");
-        std::thread::yield_now();
-    }
+    assert!(becomes_true(|| data.sealed_memtable_count() == 0), "a memtable is never flushed");
     super::super::reclaim::held_bytes(&data)
 }
 
@@ -125,11 +133,7 @@ fn journals_go_once_all_spaces_rest() {
             Commit { changes: Box::new([].into_iter()), bytes: 0, applied: state.applied, meta: b"", rests: true };
         base.commit(space, commit).expect("committed");
     }
-    let patience = std::time::Instant::now() + std::time::Duration::from_secs(20);
-    while journals() > 1 {
-        assert!(std::time::Instant::now() < patience, "{} journals are left", journals());
-        std::thread::yield_now();
-    }
+    assert!(becomes_true(|| journals() <= 1), "{} journals are left", journals());
 }
 
 /// fjall's worker ends at the damage, and with it every flush; nobody would hear of it but through the watch.
@@ -174,11 +178,7 @@ fn a_worker_that_ends_while_the_engine_stops_is_noticed() {
     space.put(b"last", b"value");
     space.set_applied(2);
     assert!(space.checkpoint(b""));
-    let patience = std::time::Instant::now() + std::time::Duration::from_secs(20);
-    while !data.contains_key(b"last").expect("read") {
-        assert!(std::time::Instant::now() < patience, "the checkpoint is never written");
-        std::thread::yield_now();
-    }
+    assert!(becomes_true(|| data.contains_key(b"last").expect("read")), "the checkpoint is never written");
     let stopping = std::thread::spawn(move || drop(engine));
     let early = heard.recv_timeout(std::time::Duration::from_millis(200));
     assert_eq!(early, Err(RecvTimeoutError::Timeout), "the watchdog still runs, and the base still works");
