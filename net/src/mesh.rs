@@ -99,6 +99,12 @@ pub struct MeshEnd<M> {
     next_peer: usize,
 }
 
+/// The capacity of each queue on a node with `shards` shards, if two shards would have `of_two`. More shards divide the
+/// same room for each receiver, so that memory does not grow with the square of their number.
+pub fn lane_capacity(shards: u16, of_two: usize) -> usize {
+    (2 * of_two / usize::from(shards.max(1))).max(2 * BEHIND).min(of_two)
+}
+
 /// Makes the ends for `shards` shards. Every pair of shards gets a queue of `capacity` messages, allocated at once:
 /// `shards² × capacity × size_of::<M>()` bytes in all.
 ///
@@ -170,6 +176,10 @@ impl<M: Send> MeshEnd<M> {
                 }
                 self.overflow_len -= 1;
                 outgoing.touched = true;
+                if outgoing.overflow.is_empty() {
+                    // Otherwise each pair of shards would keep the memory of its largest burst.
+                    outgoing.overflow.shrink_to(lane.queue.capacity());
+                }
             }
             if std::mem::take(&mut outgoing.touched) && to != self.shard.index() {
                 outgoing.bell.ring();

@@ -46,7 +46,7 @@ use bifro_net::clock::Clock;
 use bifro_net::cores::{self, Executors, ExecutorsConfig, spawn_executors};
 use bifro_net::limiter::Descriptors;
 use bifro_net::links::{Hello, Links};
-use bifro_net::mesh::{Inlet, InletSender, MeshEnd, inlet, mesh};
+use bifro_net::mesh::{Inlet, InletSender, MeshEnd, inlet, lane_capacity, mesh};
 use bifro_net::ring::{Backend, Ring, RingConfig};
 use bifro_store::fatal::Wake;
 use bifro_store::host::random;
@@ -313,7 +313,7 @@ fn seeds(
     links: Vec<(Links, Hello)>,
 ) -> (Vec<ShardSeed>, Vec<InletSender<Command>>) {
     let shards = u16::try_from(metrics.len()).expect("shards are counted in 16 bits");
-    let ends = mesh(shards, loaded.config.limits.mesh_capacity as usize);
+    let ends = mesh(shards, lane_capacity(shards, loaded.config.limits.mesh_capacity as usize));
     let mut by_shard: Vec<Vec<(u16, OwnedFd)>> = metrics.iter().map(|_| Vec::new()).collect();
     for (listener, sockets) in (0..).zip(sockets) {
         for (shard, fd) in by_shard.iter_mut().zip(sockets.fds) {

@@ -74,3 +74,9 @@ fn two_thousand_idle_connections_stay_and_cost_little() {
     assert!(broker.metric("bifro_sessions") >= f64::from(all));
     expect_both_shards(&broker);
 }
+
+#[test]
+fn the_memory_of_an_empty_node_grows_no_faster_than_its_shards() {
+    let [few, many] = [8, 32].map(|shards| bifro_tests::Broker::start(shards, "").resident_bytes());
+    assert!(many < 4 * few, "{} MiB with 8 shards, {} MiB with 32", few >> 20, many >> 20);
+}
