@@ -185,9 +185,7 @@ impl Book {
         self.count(entry, u64::wrapping_add);
         match key {
             Some(Key::User { tenant, name }) => {
-                if let Some(before) = before.and_then(|before| before.value()) {
-                    consequences.note_user(tenant, name, &before, entry.value());
-                }
+                consequences.note_user(tenant, name, before.and_then(|before| before.value()), entry.value());
             }
             Some(Key::Rules { tenant, scope, name }) => {
                 if !entry.is_deleted() {
@@ -234,8 +232,11 @@ impl Book {
 }
 
 impl Consequences {
-    fn note_user(&mut self, tenant: &str, name: &str, before: &StoredUser, now: Option<StoredUser>) {
-        match now.filter(|now| now.keeps_clients_of(before)) {
+    fn note_user(&mut self, tenant: &str, name: &str, before: Option<StoredUser>, now: Option<StoredUser>) {
+        // Another provider may have admitted clients under the name of a new user. They were enabled, without roles.
+        let unmanaged = || now.as_ref().map(|now| StoredUser { hash: now.hash.clone(), ..StoredUser::default() });
+        let Some(before) = before.or_else(unmanaged) else { return };
+        match now.filter(|now| now.keeps_clients_of(&before)) {
             None => _ = self.revoked.entry(tenant.into()).or_default().insert(name.into()),
             Some(now) if now.roles != before.roles => _ = self.reruled.insert(tenant.to_owned()),
             Some(_) => {}

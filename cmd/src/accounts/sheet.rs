@@ -205,10 +205,11 @@ fn read_row(
                 let roles = unescape(text).split(separates_roles).filter(|role| !role.is_empty());
                 user.roles = Some(roles.map(str::to_owned).collect());
             }
+            Some(Column::Disabled) if text.is_empty() => {}
             Some(Column::Disabled) => {
                 user.disabled = Some(match &*text.to_lowercase() {
                     "true" | "yes" | "1" => true,
-                    "false" | "no" | "0" | "" => false,
+                    "false" | "no" | "0" => false,
                     _ => return Err("disabled: write yes or no".to_owned()),
                 });
             }
@@ -278,12 +279,18 @@ mod tests {
         assert_eq!((&clean[0], clean[1].disabled), (&first, Some(true)));
         for saved in [
             "\u{feff}user;password;roles;disabled\r\n007;a,b;meter,admin;FALSE\r\nZoë;pw;;TRUE",
-            "sep=;\nDevices, March;;;\n;;;\nUser Name;Password;Roles;Disabled;\n=\"007\";a,b;meter admin;;\n;;;\n\nZoë;pw;;1;\n",
+            "sep=;\nDevices, March;;;\n;;;\nUser Name;Password;Roles;Disabled;\n=\"007\";a,b;meter admin;0;\n;;;\n\nZoë;pw;;1;\n",
             "\tDisabled\tuser\tnote\tpassword\troles\n\t0\t007\tx\ta,b\tmeter|admin\n\tyes\tZoë \t\tpw\t\n",
             "user ; password ; roles ; disabled\n007 ; a,b ; meter admin ; no\nZoë ; pw ; ; yes\n",
         ] {
             assert_eq!(users(saved).as_ref(), Ok(&clean), "{saved:?}");
         }
+    }
+
+    #[test]
+    fn an_empty_cell_neither_enables_nor_disables() {
+        let rows = users("user,disabled\na,\nb, \nc,\"\"\nd,no\n").expect("a table");
+        assert_eq!(Vec::from_iter(rows.iter().map(|row| row.disabled)), [None, None, None, Some(false)]);
     }
 
     #[test]

@@ -108,6 +108,18 @@ fn clients_are_disconnected_unless_their_password_still_works() {
     assert_eq!(change(None), (true, false));
 }
 
+#[test]
+fn a_new_user_applies_to_clients_that_are_connected_under_its_name() {
+    let (mut book, key) = (Book::default(), Key::User { tenant: "t", name: "u" });
+    let disabled = StoredUser { disabled: Some(crate::auth::users::DisabledBy::Tenant), ..user("a", &[]) };
+    for history in ["never known", "deleted"] {
+        assert!(write(&mut book, key, &disabled).1.revoked["t"].contains("u"), "{history}");
+        write(&mut book, key, &());
+    }
+    let with_role = write(&mut book, key, &user("a", &["guest"])).1;
+    assert!(with_role.revoked.is_empty() && with_role.reruled.contains("t"));
+}
+
 #[tokio::test]
 async fn format_1_is_read_and_written_and_old_usage_is_dropped() {
     const RECORDED: &str = "{\"format\":1}\n[[\"usage/000001/t/n1\",5,{}],[\"user/t/a\",5,{\"h\":\"x\",\"r\":[\"r\"],\"d\":\"platform\"}]]\n";
