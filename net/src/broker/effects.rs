@@ -50,6 +50,7 @@ impl<S: Services> Broker<S> {
             Effect::PublishWill(will) => self.release_will(slot, will),
             Effect::Commit(done) => self.commit(slot, done),
             Effect::TooLarge(ticket) => self.workers.finish(self.now, slot, &mut vec![ticket], Worked::TooLarge),
+            Effect::Declined(seq, code) => self.workers.finish(self.now, slot, &mut vec![seq], Worked::Declined(code)),
             Effect::Reattach(in_hand) => {
                 self.metrics.inboxes_moved.add(1);
                 self.with_inbox(slot, |services, now, owner| services.reattach(now, owner, in_hand));

@@ -23,6 +23,8 @@ pub enum Worked {
     Taken,
     /// It is larger than the client's Maximum Packet Size.
     TooLarge,
+    /// The client has answered with this error code.
+    Declined(Reason),
 }
 
 /// Messages for a worker.

@@ -197,3 +197,26 @@ fn a_purge_also_ends_the_batch_of_the_reader() {
     let purged = std::iter::repeat_with(|| job(&client.recv_publish()).1).take_while(|&number| number < 300);
     assert!(purged.count() < 64);
 }
+
+/// Each node's worker has a turn, so the code also travels between nodes.
+#[test]
+fn a_job_that_a_worker_refuses_is_a_dead_letter_with_the_code() {
+    let nodes = nodes::three(&format!("{JOBS}partitions = 1\n"), &[]);
+    for (node, code) in nodes.iter().zip([0x80, 0x97, 0x99]) {
+        let mut client = worker(node, Version::V5, "picky");
+        publish(node, jobs(0..3));
+        for answer in [0x00, code, 0x10] {
+            let received = client.recv();
+            let Packet::Publish(publish) = received.packet() else { panic!("not a PUBLISH: {received:?}") };
+            let [high, low] = publish.packet_id.unwrap().get().to_be_bytes();
+            client.send_bytes(&[0x40, 3, high, low, answer]);
+        }
+        until_empty(node, "jobs");
+        client.disconnect();
+    }
+    let letters = dead_letters(&nodes[0], "jobs");
+    assert_eq!(letters.len(), 3, "{letters:?}");
+    for (letter, code) in letters.iter().zip(["0x80", "0x97", "0x99"]) {
+        assert!(letter["message"]["payload"] == "1" && letter["reason"].as_str().unwrap().ends_with(code), "{letter}");
+    }
+}

@@ -15,6 +15,7 @@ use bifro_core::ids::{PublisherKey, Slot};
 use bifro_core::message::{Message, MessageView};
 use bifro_core::queue::{Entries, Entry, EntryId};
 use bifro_mqtt::property::{PropertyId, PropertyWriter};
+use bifro_mqtt::reason::Reason;
 use bifro_net::broker::{AdminCommand, Assignment, Worked};
 use futures_util::future::{BoxFuture, join_all};
 use serde::{Deserialize, Serialize};
@@ -136,10 +137,27 @@ struct Work {
 /// What has happened since the last call.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Progress {
-    /// The indexes of entries, each with whether the worker has taken it. Otherwise it is too large.
+    /// The indexes of entries, each with whether the worker has taken it.
     fates: Vec<(usize, bool)>,
+    /// The error codes of the entries that it has declined. Any other that it has not taken is too large.
+    #[serde(default)]
+    codes: BTreeMap<usize, u8>,
     /// The worker has finished, or is gone.
     is_over: bool,
+}
+
+impl Progress {
+    fn note(&mut self, at: usize, fate: Worked) {
+        self.fates.push((at, fate == Worked::Taken));
+        if let Worked::Declined(Reason(code)) = fate {
+            self.codes.insert(at, code);
+        }
+    }
+
+    fn fates(&self) -> impl Iterator<Item = (usize, Worked)> {
+        let refusal = |at| self.codes.get(&at).map_or(Worked::TooLarge, |&code| Worked::Declined(Reason(code)));
+        self.fates.iter().map(move |&(at, is_taken)| (at, if is_taken { Worked::Taken } else { refusal(at) }))
+    }
 }
 
 /// An MQTT 5 worker gets the id, the sender and the time as user properties.
@@ -180,10 +198,10 @@ impl Call for Work {
                 reports
             }
         };
-        let mut fates = Vec::new();
+        let mut progress = Progress::default();
         let collect = async {
             while let Some((at, fate)) = reports.recv().await {
-                fates.push((at, fate == Worked::Taken));
+                progress.note(at, fate);
             }
         };
         let is_over = tokio::time::timeout(WORK_WAIT, collect).await.is_ok();
@@ -193,15 +211,15 @@ impl Call for Work {
                 api.local.shards.tell(shard, AdminCommand::DismissIfSilent(conn, declared.shape.ack_timeout));
             }
         }
-        Ok(Progress { fates, is_over })
+        Ok(Progress { is_over, ..progress })
     }
 }
 
 /// The workers of a queue, as the sink of one partition.
 pub(super) struct WorkerSink {
     link: Arc<Link>,
-    /// Entries that are not committed yet, each with whether a worker has taken it.
-    fates: HashMap<EntryId, bool>,
+    /// Entries that are not committed yet, each with what a worker has made of it.
+    fates: HashMap<EntryId, Worked>,
     /// The keys that have been assigned.
     turn: usize,
 }
@@ -212,13 +230,13 @@ impl WorkerSink {
     }
 
     /// Returns when the worker has finished or is gone.
-    async fn assign(&self, worker: Worker, entries: &[Entry<'_>]) -> Vec<(EntryId, bool)> {
+    async fn assign(&self, worker: Worker, entries: &[Entry<'_>]) -> Vec<(EntryId, Worked)> {
         let (api, queue, mut fates) = (&self.link.api, self.link.partition.queue(), Vec::new());
         let mut work =
             Work { number: super::random(), queue, worker, entries: Some(entries.iter().copied().collect()) };
         if let Some(member) = api.peers.members().0.into_iter().find(|member| member.id.0 == worker.node) {
             while let Ok(progress) = api.call(&member, Work { entries: work.entries.take(), ..work.clone() }).await {
-                fates.extend(progress.fates.iter().filter_map(|&(at, is_taken)| Some((entries.get(at)?.id, is_taken))));
+                fates.extend(progress.fates().filter_map(|(at, fate)| Some((entries.get(at)?.id, fate))));
                 if progress.is_over {
                     break;
                 }
@@ -249,12 +267,14 @@ impl WorkerSink {
             let fates = join_all(Vec::from_iter(assigned.map(|(worker, part)| self.assign(worker, part)))).await;
             self.fates.extend(fates.into_iter().flatten());
         }
-        let taken = entries.iter().take_while(|entry| self.fates.get(&entry.id) == Some(&true)).count();
+        let taken = entries.iter().take_while(|entry| self.fates.get(&entry.id) == Some(&Worked::Taken)).count();
+        let first = self.fates[&entries[0].id];
         entries[..taken.max(1)].iter().for_each(|entry| _ = self.fates.remove(&entry.id));
-        if taken == 0 {
-            return Err(Fault::Bad("the message is larger than the worker's Maximum Packet Size".to_owned()));
-        }
-        Ok(taken)
+        Err(Fault::Bad(match first {
+            Worked::Taken => return Ok(taken),
+            Worked::TooLarge => "the message is larger than the worker's Maximum Packet Size".to_owned(),
+            Worked::Declined(Reason(code)) => format!("a worker has refused it with the reason code {code:#04X}"),
+        }))
     }
 }
 

@@ -183,6 +183,8 @@ pub enum Effect {
     Commit(Vec<InboxSeq>),
     /// The message with this ticket is larger than the worker takes.
     TooLarge(InboxSeq),
+    /// The worker has answered the message with this ticket with an error code.
+    Declined(InboxSeq, Reason),
     /// Report the received messages to the inbox's new leader.
     Reattach(InHand),
     /// PUBREC has arrived for a message of a durable inbox: store that in the inbox, then call

@@ -12,7 +12,7 @@ impl Session {
     /// PUBACK: a QoS 1 message is complete [MQTT-4.3.2-1] [MQTT5-4.3.2-3], whatever its reason [MQTT5-4.4.0-2].
     pub(super) fn handle_puback(&mut self, cx: &Cx<'_>, ack: &Ack<'_>, out: &mut Outbox<'_>) {
         match self.awaited(ack.packet_id) {
-            Some((at, Awaits::Acknowledgement)) => self.finish_delivery(cx, at, out),
+            Some((at, Awaits::Acknowledgement)) => self.finish_delivery(cx, at, ack.reason, out),
             Some(_) => self.handle_wrong_acknowledgement(cx, out),
             None => {}
         }
@@ -43,7 +43,7 @@ impl Session {
     pub(super) fn handle_pubrec(&mut self, cx: &Cx<'_>, ack: &Ack<'_>, out: &mut Outbox<'_>) {
         match self.awaited(ack.packet_id) {
             // [MQTT5-4.4.0-2]
-            Some((at, Awaits::Receipt)) if ack.reason.is_error() => self.finish_delivery(cx, at, out),
+            Some((at, Awaits::Receipt)) if ack.reason.is_error() => self.finish_delivery(cx, at, ack.reason, out),
             Some((at, Awaits::Receipt)) if self.is_held_first(at) => self.hold_delivery(at, out),
             Some((_, Awaits::Nothing)) => {}
             Some((at, Awaits::Receipt | Awaits::Completion)) => self.release_delivery(cx, at, ack.packet_id, out),
@@ -95,7 +95,7 @@ impl Session {
     /// PUBCOMP: a QoS 2 message is complete [MQTT-4.3.3-1] [MQTT5-4.3.3-5].
     pub(super) fn handle_pubcomp(&mut self, cx: &Cx<'_>, ack: &Ack<'_>, out: &mut Outbox<'_>) {
         match self.awaited(ack.packet_id) {
-            Some((at, Awaits::Completion)) => self.finish_delivery(cx, at, out),
+            Some((at, Awaits::Completion)) => self.finish_delivery(cx, at, ack.reason, out),
             Some(_) => self.handle_wrong_acknowledgement(cx, out),
             None => {}
         }
@@ -107,11 +107,15 @@ impl Session {
         outbound.in_flight.get(at).map(|message| (at, message.awaits))
     }
 
-    fn finish_delivery(&mut self, cx: &Cx<'_>, at: usize, out: &mut Outbox<'_>) {
+    fn finish_delivery(&mut self, cx: &Cx<'_>, at: usize, reason: Reason, out: &mut Outbox<'_>) {
         let Some(outbound) = self.outbound.as_deref_mut() else { return };
         let Some(message) = outbound.in_flight.remove(at) else { return };
         outbound.silent_since = Some(cx.now);
-        out.commit(message.seq);
+        match message.seq {
+            // The delivery is over, but the queue must keep the message.
+            Some(seq) if reason.is_error() && seq.is_ticket() => out.effects.push(Effect::Declined(seq, reason)),
+            seq => out.commit(seq),
+        }
         if cx.tenant.settings.debug_mode {
             self.event(EventKind::Confirmed, "", out);
         }
