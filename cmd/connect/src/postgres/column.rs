@@ -1,5 +1,6 @@
 //! The value of one column, in the text form that the server converts to the column's type.
 
+use super::time::unambiguous;
 use crate::ConfigError;
 use crate::template::{Template, Value};
 use bifro_core::queue::Entry;
@@ -19,6 +20,10 @@ pub(super) enum Form {
     Bytes,
     Json,
     Array,
+    /// A date, with or without a time of day.
+    Time,
+    /// An array of these.
+    Times,
 }
 
 /// A column with its template.
@@ -48,7 +53,7 @@ impl Column {
     }
 
     fn encode<'a>(&'a self, form: Form, entry: &Entry<'a>) -> Result<Cell<'a>, String> {
-        let bytes: Cow<'_, [u8]> = if self.builds_json && matches!(form, Form::Json | Form::Array) {
+        let bytes: Cow<'_, [u8]> = if self.builds_json && matches!(form, Form::Json | Form::Array | Form::Times) {
             let mut json = Vec::new();
             self.template.render_json(entry, &mut json)?;
             json.into()
@@ -67,9 +72,13 @@ impl Column {
             return Ok(Some(bytes));
         }
         let text = as_text(&bytes).ok_or("the value has a NUL or is not UTF-8, which only the type bytea can store")?;
-        if form == Form::Array && text.trim_start().starts_with('[') {
-            let literal = array_literal(text, 1).map_err(|error| format!("the value is not a JSON array: {error}"))?;
-            return Ok(Some(literal.into_bytes().into()));
+        if matches!(form, Form::Array | Form::Times) && text.trim_start().starts_with('[') {
+            return Ok(Some(array_literal(text, form, 1)?.into_bytes().into()));
+        }
+        if form == Form::Time
+            && let Cow::Owned(time) = unambiguous(text)?
+        {
+            return Ok(Some(time.into_bytes().into()));
         }
         Ok(Some(bytes))
     }
@@ -90,13 +99,20 @@ fn as_text(bytes: &[u8]) -> Option<&str> {
 }
 
 /// Writes a JSON array as PostgreSQL writes arrays.
-fn array_literal(json: &str, dimension: usize) -> serde_json::Result<String> {
-    let element = |text: &str| format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""));
-    let items = serde_json::from_str::<Vec<&RawValue>>(json)?.into_iter().map(|item| match item.get() {
+fn array_literal(json: &str, form: Form, dimension: usize) -> Result<String, String> {
+    let not_json = |error| format!("the value is not a JSON array: {error}");
+    let element = |text: &str| {
+        let text = if form == Form::Times { unambiguous(text)? } else { text.into() };
+        Ok(format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"")))
+    };
+    let items = serde_json::from_str::<Vec<&RawValue>>(json).map_err(not_json)?;
+    let items = items.into_iter().map(|item| match item.get() {
         "null" => Ok("NULL".to_owned()),
-        inner if inner.starts_with('[') && dimension < ARRAY_DIMENSIONS_MAX => array_literal(inner, dimension + 1),
-        string if string.starts_with('"') => serde_json::from_str::<String>(string).map(|text| element(&text)),
-        other => Ok(element(other)),
+        inner if inner.starts_with('[') && dimension < ARRAY_DIMENSIONS_MAX => {
+            array_literal(inner, form, dimension + 1)
+        }
+        string if string.starts_with('"') => element(&serde_json::from_str::<String>(string).map_err(not_json)?),
+        other => element(other),
     });
     Ok(format!("{{{}}}", items.collect::<Result<Vec<_>, _>>()?.join(",")))
 }

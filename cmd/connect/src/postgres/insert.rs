@@ -32,6 +32,8 @@ const ADVANCE: &str = "
     DO UPDATE SET previous = stored.number, number = greatest(stored.number, $3), written_at = now()
     RETURNING previous";
 
+const TIME_TYPES: [&str; 3] = ["date", "timestamp with time zone", "timestamp without time zone"];
+
 /// A time of receipt with as many digits as real ones have.
 const TRIAL_TIME_US: u64 = 1_800_000_000_000_000;
 
@@ -82,6 +84,8 @@ impl Insert {
             forms.push(match type_name {
                 "bytea" => Form::Bytes,
                 "json" | "jsonb" => Form::Json,
+                _ if TIME_TYPES.contains(&type_name) => Form::Time,
+                _ if TIME_TYPES.contains(&type_name.trim_end_matches("[]")) => Form::Times,
                 _ if row.get("is_array") => Form::Array,
                 _ => Form::Text,
             });

@@ -9,6 +9,7 @@ mod faults;
 mod insert;
 mod server;
 mod session;
+mod time;
 
 use crate::{ConfigError, Context, Fault, Sink, Target};
 use bifro_api_types::connectors::ConnectorConfig;

@@ -124,3 +124,27 @@ fn a_trial_finds_a_value_that_does_not_fit() {
     }
     assert_eq!(server.sql("SELECT count(*) FROM readings"), "0");
 }
+
+#[test]
+fn a_number_in_a_column_for_times_is_a_unix_time_or_a_dead_letter() {
+    let Some(server) = Server::new() else { return };
+    server.sql("CREATE TABLE times (n serial, zoned timestamptz, plain timestamp, day date, list timestamptz[])");
+    let keys = "table = 'times'\n\
+                columns = { zoned = '${json.t}', plain = '${json.t}', day = '${json.t}', list = '[${json.t}]' }";
+    let node = nodes::one(&connector(&server.url("admin"), keys), &[]);
+    let good = [
+        ("1800000102", "08:01:42"),
+        ("\"1800000102\"", "08:01:42"),
+        ("1800000102.25", "08:01:42.25"),
+        ("1.800000102e9", "08:01:42"),
+        ("1800000102003", "08:01:42.003"),
+        ("1800000102000004", "08:01:42.000004"),
+        ("1800000102000005000", "08:01:42.000005"),
+        ("20270115", "00:00:00"),
+    ];
+    let bad = ["0", "120304", "86400101", "-180000010", "202701150801"];
+    publish(&node, good.iter().map(|it| it.0).chain(bad).map(|time| ("t/1", format!("{{\"t\":{time}}}"))));
+    assert_eq!(until_empty(&node, NAME)["dead_letters"], bad.len());
+    let rows = server.sql("SELECT plain, day, zoned = plain AT TIME ZONE 'UTC', list[1] = zoned FROM times ORDER BY n");
+    assert_eq!(rows, good.map(|(_, time)| format!("2027-01-15 {time}|2027-01-15|t|t")).join("\n"));
+}
