@@ -15,6 +15,9 @@ use std::time::{Duration, UNIX_EPOCH};
 const NAMES: &str = "id, time, time_ms, tenant, client_id, user, topic, topic.N, qos, retain, payload, payload_base64, \
                      json, json.FIELD, content_type and property.NAME";
 
+/// These divide the values of a text body, if its template has them.
+const SEPARATORS: &[u8] = b",;|&=<>\t";
+
 /// What a placeholder stands for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Field {
@@ -73,6 +76,8 @@ struct Placeholder {
     is_optional: bool,
     /// In a JSON template, it stands between quotes.
     is_quoted: bool,
+    /// It begins with `raw.`, so a text body takes its value unchecked.
+    is_raw: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -109,6 +114,11 @@ impl Field {
                 _ => return None,
             },
         })
+    }
+
+    /// Whether a publisher can choose the characters of the value.
+    const fn is_free_text(&self) -> bool {
+        !matches!(self, Self::Id | Self::Time | Self::TimeMs | Self::Tenant(_) | Self::PayloadBase64)
     }
 
     /// `None` if the message has no such value.
@@ -196,10 +206,11 @@ impl Template {
             }
             let (name, rest) = after.split_once('}').ok_or_else(|| ConfigError::new(key, "a `${` lacks its `}`"))?;
             let (name, is_optional) = name.strip_suffix('?').map_or((name, false), |name| (name, true));
+            let (name, is_raw) = name.strip_prefix("raw.").map_or((name, false), |name| (name, true));
             let unknown = || ConfigError::new(key, format!("${{{name}}} is unknown: there are {NAMES}"));
             let field = Field::parse(name, tenant).ok_or_else(unknown)?;
             pieces.extend((!before.is_empty()).then(|| Piece::Text(before.to_owned())));
-            pieces.push(Piece::Placeholder(Placeholder { name: name.into(), field, is_optional, is_quoted }));
+            pieces.push(Piece::Placeholder(Placeholder { name: name.into(), field, is_optional, is_quoted, is_raw }));
             text = rest;
         }
         pieces.extend((!text.is_empty()).then(|| Piece::Text(text.to_owned())));
@@ -225,6 +236,34 @@ impl Template {
             }
             Piece::Placeholder(placeholder) => encode(&placeholder.value(entry)?, out),
         })
+    }
+
+    /// For each piece of a text body, the bytes with which a value could leave its place. The format of the body is
+    /// unknown, so they cannot be escaped.
+    fn delimiters(&self) -> Vec<Vec<u8>> {
+        let texts = self.0.iter().filter_map(|piece| match piece {
+            Piece::Text(text) => Some(text.as_bytes()),
+            Piece::Placeholder(_) => None,
+        });
+        let (values, text) = (self.0.len() - texts.clone().count(), Vec::from_iter(texts).concat());
+        let is_one_value = values == 1 && text.trim_ascii().is_empty();
+        let separators = Vec::from_iter(SEPARATORS.iter().copied().filter(|byte| text.contains(byte)));
+        let last = self.0.iter().rposition(|piece| matches!(piece, Piece::Placeholder(_)));
+        let of_piece = |(at, piece): (usize, &Piece)| match piece {
+            Piece::Placeholder(it) if it.field.is_free_text() && !it.is_raw && !is_one_value => {
+                let mut bytes = b"\r\n".to_vec();
+                if it.is_quoted || !separators.is_empty() {
+                    bytes.extend(b"\"\\");
+                }
+                if !it.is_quoted {
+                    bytes.extend(&separators);
+                    bytes.extend((text.contains(&b' ') && (Some(at) != last || text.contains(&b'='))).then_some(b' '));
+                }
+                bytes
+            }
+            _ => Vec::new(),
+        };
+        self.0.iter().enumerate().map(of_piece).collect()
     }
 
     /// An MQTT topic. Only `${topic}` may have levels. Otherwise a publisher could choose where its message goes.
@@ -284,6 +323,8 @@ impl Template {
 pub(crate) struct Body {
     template: Template,
     is_json: bool,
+    /// See [`Template::delimiters`].
+    delimiters: Vec<Vec<u8>>,
 }
 
 impl Body {
@@ -298,7 +339,7 @@ impl Body {
                 ConfigError::new("body", format!("it begins like JSON, but is not JSON around its values: {error}"))
             })?;
         }
-        Ok(Self { template, is_json })
+        Ok(Self { delimiters: template.delimiters(), template, is_json })
     }
 
     pub(crate) const fn is_json(&self) -> bool {
@@ -311,12 +352,28 @@ impl Body {
         match &self.template.0[..] {
             [Piece::Placeholder(Placeholder { field: Field::Payload, .. })] => return Ok(entry.payload.into()),
             _ if self.is_json => self.template.render_json(entry, &mut out)?,
-            _ => self.template.render(entry, &mut out, |value, out| {
-                out.extend_from_slice(value.as_bytes());
-                Ok(())
-            })?,
+            _ => self.render_text(entry, &mut out)?,
         }
         Ok(out.into())
+    }
+
+    fn render_text(&self, entry: &Entry<'_>, out: &mut Vec<u8>) -> Result<(), String> {
+        for (piece, delimiters) in self.template.0.iter().zip(&self.delimiters) {
+            match piece {
+                Piece::Text(text) => out.extend_from_slice(text.as_bytes()),
+                Piece::Placeholder(placeholder) => {
+                    let (name, value) = (&placeholder.name, placeholder.value(entry)?);
+                    if let Some(&byte) = delimiters.iter().find(|byte| value.as_bytes().contains(byte)) {
+                        return Err(format!(
+                            "${{{name}}} contains {:?}, a separator of the body; ${{raw.{name}}} would allow that",
+                            char::from(byte)
+                        ));
+                    }
+                    out.extend_from_slice(value.as_bytes());
+                }
+            }
+        }
+        Ok(())
     }
 }
 
@@ -345,6 +402,30 @@ mod tests {
             "who": "c\"1", "in \"": "<a\",\"x\":\"\n|{\"k\":\"v\"}>", "o": { "k": "v" }, "n": null
         });
         assert_eq!(serde_json::from_str::<serde_json::Value>(&rendered).unwrap(), expected);
+    }
+
+    #[test]
+    fn a_value_cannot_leave_its_place_in_a_text_body() {
+        let cases: [(&str, &[&str], &[&str]); 9] = [
+            ("power,site=x watts=${payload}", &["-1.5", "a;b"], &["1\nb", "1\rb", "1,b", "b=2", "1 17", "\"", "1\\"]),
+            ("log text=\"${payload}\"", &["a, b=c"], &["\" x", "a\\", "a\nb"]),
+            ("7;${payload};8", &["1,5 kW"], &["1;2", "\"1"]),
+            ("a=${payload}&b=2", &["x y"], &["1&c"]),
+            ("<v>${payload}</v>", &["x y"], &["</v>"]),
+            ("${payload} ${qos}", &["a,b"], &["a 0"]),
+            ("Alarm: ${payload}", &["door \"A\", open"], &["a\nb"]),
+            ("${payload}\n", &["a b=1\nc d=2"], &[]),
+            ("power ${raw.payload},c=3", &["a=1,b=2\n"], &[]),
+        ];
+        for (template, taken, refused) in cases {
+            for value in taken {
+                assert!(body(template, "t", value.as_bytes()).is_ok_and(|it| it.contains(value)), "{template} {value}");
+            }
+            for value in refused {
+                assert!(body(template, "t", value.as_bytes()).expect_err(value).contains("${raw.payload}"));
+            }
+        }
+        assert_eq!(body("data=${payload_base64}", "t", b"\n").unwrap(), "data=Cg==");
     }
 
     #[test]
