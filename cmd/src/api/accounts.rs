@@ -137,6 +137,12 @@ impl Default for Writers {
     }
 }
 
+impl Writers {
+    pub(super) async fn turn(&self, tenant: &str) -> tokio::sync::MutexGuard<'_, ()> {
+        self.0[keyed_hash(0, &[tenant.as_bytes()]) as usize % self.0.len()].lock().await
+    }
+}
+
 /// A change of one tenant's entries. It holds the tenant's turn.
 pub(super) struct Writing<'a> {
     api: &'a Arc<Api>,
@@ -152,7 +158,7 @@ impl<'a> Writing<'a> {
         {
             return Err(Problem::unavailable("this node is fetching the changes that it has missed: try again"));
         }
-        let _turn = api.writers.0[keyed_hash(0, &[tenant.as_bytes()]) as usize % api.writers.0.len()].lock().await;
+        let _turn = api.writers.turn(tenant).await;
         Ok(Self { api, tenant, book: api.accounts.book(), _turn })
     }
 

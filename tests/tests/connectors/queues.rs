@@ -314,3 +314,25 @@ fn a_backup_is_restored_into_another_layout() {
     until_queue(&new, "jobs", |queue| queue["messages"] == 0 && queue["dead_letters"] == 1);
     assert_eq!(service.messages().len(), 39);
 }
+
+#[test]
+fn at_a_quota_a_queue_is_declared_whole_or_not_at_all() {
+    let quota = "[tenant_defaults.quota]\ntotal_persistent_subscriptions = 3\n";
+    let divided = format!("[tenant_defaults]\nquota_scope = \"cluster\"\n{quota}");
+    for nodes in [vec![nodes::one(quota, &[])], nodes::three(&divided, &[])] {
+        let api = Api::of(&nodes[0]);
+        let (status, answer) = api.call("PUT /queue", &declaration());
+        assert!(status == 409 && answer.to_string().contains("total_persistent_subscriptions"), "{answer}");
+        assert_eq!(api.refusal("GET /queue", &json!({ "name": "jobs" })).0, 404);
+
+        let with = |filters: &[&str]| json!({ "name": "jobs", "filters": filters, "partitions": 3 });
+        api.ok("PUT /queue", &with(&["old/#"]));
+        api.ok("PUT /queue", &with(&["jobs/#"]));
+        assert_eq!(api.refusal("PUT /queue", &with(&["a/#", "b/#"])).0, 409);
+        publish(&nodes[0], jobs(0..40));
+        assert_eq!(messages(&api, "default"), 40);
+    }
+    let from_file = nodes::one(&format!("{}{JOBS}", quota.replace('3', "1")), &[]);
+    publish(&from_file, jobs(0..40));
+    assert_eq!(messages(&Api::of(&from_file), "default"), 40);
+}

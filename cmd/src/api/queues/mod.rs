@@ -6,6 +6,7 @@
 //! All of it happens in rounds. Each round reads the catalog and the partitions that this node leads, and repairs what
 //! differs. So a change of leader, a restart and a change of the configuration need no code of their own.
 
+mod admission;
 pub(super) mod catalog;
 mod inlet;
 mod partitions;
@@ -15,6 +16,7 @@ pub(super) mod status;
 mod upkeep;
 mod workers;
 
+pub(super) use admission::admit;
 pub(super) use catalog::QueueKey;
 pub(super) use partitions::{PartitionKey, change, operate};
 pub(super) use upkeep::establish;
@@ -61,7 +63,8 @@ pub(super) const NEEDS_DISK: &str =
 pub(super) const OVERTAKEN: &str = "another request has changed the queue in the meantime: check it, and try again";
 
 pub(super) fn calls() -> Vec<Served> {
-    [partitions::calls(), readers::calls(), status::calls(), upkeep::calls(), workers::calls()].concat()
+    [admission::calls(), partitions::calls(), readers::calls(), status::calls(), upkeep::calls(), workers::calls()]
+        .concat()
 }
 
 /// What a node keeps for queues.
@@ -74,6 +77,7 @@ pub(super) struct Queues {
     /// What the shards were told of [`presence::tenants`].
     hooks: tokio::sync::Mutex<Option<BTreeSet<String>>>,
     placement: OnceLock<Placement>,
+    declarers: super::accounts::Writers,
     readers: readers::Readers,
     workers: workers::Workers,
     /// The readers of the partitions that this node leads.

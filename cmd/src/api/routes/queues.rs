@@ -142,6 +142,7 @@ pub(super) async fn declare(api: &Arc<Api>, who: &Principal, definition: Definit
         return Err(Problem::conflict(queues::NEEDS_DISK));
     }
     let records = stamped(api, who, [Record::new(key.record(BY_API), &definition, None)])?;
+    let _turn = queues::admit(api, &key.tenant, &definition).await?;
     // A declaration takes over the backlog that is left under its name.
     let found = match who.tenant {
         Some(_) => survey_whole(api, key.clone().into()).await?.remove(&key),

@@ -326,7 +326,7 @@ impl InboxTable {
         options: SubOptions,
         effects: &mut Vec<InboxEffect>,
     ) {
-        let range = self.range;
+        let (range, is_partition) = (self.range, self.partitions.all.contains_key(&owner.inbox));
         let Some(inbox) = self.owned(owner) else {
             effects.push(InboxEffect::Subscribed { to, result: Err(PortError::NotOwner) });
             return;
@@ -343,7 +343,10 @@ impl InboxTable {
         }
         let route = Arc::new(RouteFilter::parse(full));
         let shared = route.group.is_some();
-        if !inbox.acquire_subscription(shared) {
+        if is_partition && !shared {
+            // A queue is admitted as a whole. A partition without its filter would miss acknowledged messages.
+            inbox.quota.recount(Resource::TotalPersistentSubscriptions, 0, 1);
+        } else if !inbox.acquire_subscription(shared) {
             let detail = "no more persistent subscriptions: the tenant's quota is used up";
             let event = Event::of(EventKind::OutOfTenantResource, Some(&inbox.client), detail).on(full);
             effects.push(InboxEffect::Event(event));
