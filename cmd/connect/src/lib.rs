@@ -7,6 +7,7 @@
 //! A kind implements [`Target`] and [`Sink`], and is listed in [`target()`].
 
 mod backoff;
+mod copy;
 mod credentials;
 mod http;
 mod kafka;
@@ -18,6 +19,7 @@ mod target;
 mod template;
 
 pub use backoff::Backoff;
+pub use copy::CopyMark;
 pub use credentials::{HIDDEN, check_files, hide_in_path};
 pub use http::read_properties;
 pub use reader::{Deposed, Partition, claim, commit, read};

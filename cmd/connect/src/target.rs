@@ -88,6 +88,8 @@ pub struct Context {
     pub inlet: Option<Arc<dyn Inlet>>,
     /// Reports the fault of a sink's own task, or its end. The reader reports the faults of writes.
     pub report: Arc<dyn Fn(Option<Fault>) + Send + Sync>,
+    /// Counts entries that the target has accepted without storing them, because it knew their ids.
+    pub skipped: Arc<dyn Fn(u64) + Send + Sync>,
 }
 
 /// The sender of what a connector brings in has this prefix and the connector's name as its client id.

@@ -12,7 +12,7 @@ pub(super) const STEP_US: u64 = 1_000_000;
 /// How far the cluster's clock is ahead of this machine's, in microseconds. There is one, as there is one wall clock.
 static CORRECTION_US: AtomicI64 = AtomicI64::new(0);
 
-pub(super) fn now() -> Timestamp {
+pub(crate) fn now() -> Timestamp {
     let wall = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as u64);
     Timestamp(wall.saturating_add_signed(CORRECTION_US.load(Ordering::Relaxed)) / 1_000)
 }

@@ -12,7 +12,7 @@ mod access;
 mod accounts;
 mod audit;
 mod authorization;
-mod clock;
+pub(crate) mod clock;
 pub(crate) mod cluster;
 mod connection;
 mod cursors;

@@ -3,6 +3,7 @@
 //! A write updates the indexes of bans and keys in place, so its cost does not grow with the number of records.
 
 pub(crate) mod bans;
+mod copy;
 pub(crate) mod keys;
 mod records;
 

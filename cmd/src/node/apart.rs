@@ -2,7 +2,9 @@
 
 use super::StartError;
 use super::storage::directory;
+use crate::api::clock;
 use crate::config::Loaded;
+use crate::directory::Directory;
 use bifro_cluster::identity::Identity;
 use bifro_genesis::Ledger;
 use std::path::Path;
@@ -21,13 +23,18 @@ pub fn set_apart(loaded: &Loaded, name: &str) -> Result<String, StartError> {
     let Some(apart) = dir.apart(name)? else {
         return Ok(format!("the data directory belongs to no other cluster than {name:?}: nothing is changed"));
     };
+    let path = Path::new(&loaded.config.node.data_dir);
+    let records = Directory::open(Some(path), clock::now())?;
     // Forget the peers first, so that a restart after a crash at this point does not contact them.
-    Identity::forget_peers(Path::new(&loaded.config.node.data_dir))?;
+    Identity::forget_peers(path)?;
     let cluster = apart.cluster;
+    let runtime = tokio::runtime::Builder::new_current_thread().build()?;
+    runtime.block_on(records.mark_as_copy(cluster, dir.node(), clock::now()))?;
     let nodes = apart.founders.len();
     dir.file().keep(&Ledger { decided: Some(apart), ..Ledger::default() })?;
     Ok(format!(
         "the data directory now belongs to the new cluster {name:?} ({cluster}). It is separate from the original cluster, which {nodes} nodes founded. \
-         Start the copies of its other nodes with the same flag, and list only copies in cluster.seeds"
+         Start the copies of its other nodes with the same flag, and list only copies in cluster.seeds. Connectors \
+         are paused until you run `bifroctl connector resume NAME`"
     ))
 }

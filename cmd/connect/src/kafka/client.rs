@@ -56,6 +56,11 @@ fn mechanism(config: &ConnectorConfig) -> Result<Option<Mechanism>, ConfigError>
     }
 }
 
+/// The client id, which also names the consumer group.
+pub(crate) fn client_id(config: &ConnectorConfig) -> String {
+    config.client_id.clone().unwrap_or_else(|| format!("bifro.{}.{}", tenant(config), config.name))
+}
+
 impl Client {
     pub(super) fn new(config: &ConnectorConfig) -> Result<Self, ConfigError> {
         let (is_tls, servers) = match config.url.split_once("://") {
@@ -67,7 +72,7 @@ impl Client {
         if !is_tls && (config.ca_file.is_some() || config.cert_file.is_some()) {
             return Err(ConfigError::new("url", "ca_file and cert_file need TLS: write kafkas://"));
         }
-        let id = config.client_id.clone().unwrap_or_else(|| format!("bifro.{}.{}", tenant(config), config.name));
+        let id = client_id(config);
         if !(1..=ID_BYTES_MAX).contains(&id.len()) || id.contains(char::is_control) {
             return Err(ConfigError::new("client_id", format!("allowed are 1 to {ID_BYTES_MAX} bytes of plain text")));
         }

@@ -5,6 +5,8 @@ mod record;
 mod sink;
 mod source;
 
+pub(crate) use client::client_id;
+
 use crate::{ConfigError, Context, Fault, Sink, Target};
 use bifro_api_types::connectors::ConnectorConfig;
 use bifro_core::queue::Entry;

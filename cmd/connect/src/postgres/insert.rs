@@ -137,16 +137,17 @@ impl Insert {
         Ok(Rows { incarnation: entries.first().map_or(0, |entry| entry.id.incarnation), numbers, columns })
     }
 
-    pub(super) async fn write(&self, client: &Client, rows: &Rows<'_>) -> Result<(), Error> {
+    /// Returns the number of new rows.
+    pub(super) async fn write(&self, client: &Client, rows: &Rows<'_>) -> Result<u64, Error> {
         self.execute(client, &self.statement, rows).await
     }
 
     pub(super) async fn convert(&self, client: &Client, rows: &Rows<'_>) -> Result<(), Error> {
-        self.execute(client, &self.conversion, rows).await
+        self.execute(client, &self.conversion, rows).await.map(drop)
     }
 
     /// The statement is not prepared under a name, so a pooler may give each transaction to another server process.
-    async fn execute(&self, client: &Client, sql: &str, rows: &Rows<'_>) -> Result<(), Error> {
+    async fn execute(&self, client: &Client, sql: &str, rows: &Rows<'_>) -> Result<u64, Error> {
         let (incarnation, last) = (format!("{:016x}", rows.incarnation), rows.numbers.last().unwrap_or(&-1));
         let mut parameters: Vec<(&(dyn ToSql + Sync), Type)> = vec![
             (&self.table_name, Type::TEXT),
@@ -155,6 +156,6 @@ impl Insert {
             (&rows.numbers, Type::INT8_ARRAY),
         ];
         parameters.extend(rows.columns.iter().map(|cells| (cells as _, Type::BYTEA_ARRAY)));
-        client.execute_typed(sql, &parameters).await.map(drop)
+        client.execute_typed(sql, &parameters).await
     }
 }

@@ -86,8 +86,8 @@ impl Postgres {
 }
 
 impl Target for Postgres {
-    fn open(self: Arc<Self>, _: Context) -> Box<dyn Sink> {
-        Box::new(Writer { target: self, session: None, rows_max: ROWS_MAX })
+    fn open(self: Arc<Self>, context: Context) -> Box<dyn Sink> {
+        Box::new(Writer { target: self, context, session: None, rows_max: ROWS_MAX })
     }
 
     fn probe(&self) -> BoxFuture<'_, Result<(), Fault>> {
@@ -106,6 +106,7 @@ impl Target for Postgres {
 
 struct Writer {
     target: Arc<Postgres>,
+    context: Context,
     session: Option<Session>,
     /// Shrinks while writes take too long, so that a slow server or network still makes progress.
     rows_max: usize,
@@ -120,7 +121,7 @@ impl Writer {
         let rows_max = self.rows_max;
         // This stays if the write does not end well.
         self.rows_max = entries.len().div_ceil(2);
-        let written = session.write(&self.target, entries).await;
+        let written = session.write(&self.target, &self.context, entries).await;
         if let Ok(_) | Err(Fault::Bad(_) | Fault::BadAmong(_)) = written {
             (self.session, self.rows_max) = (Some(session), ROWS_MAX.min(2 * rows_max));
         }

@@ -3,7 +3,7 @@
 use super::insert::{Insert, Rows};
 use super::server::Connection;
 use super::{DEFAULT_COLUMNS, DEFAULT_TABLE, Postgres, faults};
-use crate::Fault;
+use crate::{Context, Fault};
 use bifro_core::queue::Entry;
 use futures_util::future::join3;
 use std::time::{Duration, Instant};
@@ -83,7 +83,12 @@ impl Session {
     }
 
     /// Writes entries of one incarnation whose numbers rise, up to the first that cannot be rendered.
-    pub(super) async fn write(&mut self, target: &Postgres, entries: &[Entry<'_>]) -> Result<usize, Fault> {
+    pub(super) async fn write(
+        &mut self,
+        target: &Postgres,
+        context: &Context,
+        entries: &[Entry<'_>],
+    ) -> Result<usize, Fault> {
         if self.fitted_at.elapsed() > FIT_AGE_MAX {
             self.refit(target, None).await?;
         }
@@ -91,7 +96,10 @@ impl Session {
             let (fault, null_column) = match self.insert.rows(target, entries) {
                 Err(reason) => (Fault::Bad(reason), None),
                 Ok(rows) => match self.commit(target, &rows).await {
-                    Ok(()) => return Ok(rows.count()),
+                    Ok(inserted) => {
+                        (context.skipped)((rows.count() as u64).saturating_sub(inserted));
+                        return Ok(rows.count());
+                    }
                     Err(error) => {
                         let column = error.as_db_error().and_then(|answer| answer.column()).map(str::to_owned);
                         (self.classify(error, &rows).await, column)
@@ -116,11 +124,11 @@ impl Session {
 
     /// Sends the whole transaction at once. So the server does not wait for the reader while the position is locked.
     /// After an error, `COMMIT` rolls back.
-    async fn commit(&self, target: &Postgres, rows: &Rows<'_>) -> Result<(), Error> {
+    async fn commit(&self, target: &Postgres, rows: &Rows<'_>) -> Result<u64, Error> {
         let (client, begin) = (&self.connection.client, begin(target));
         let (begun, written, committed) =
             join3(client.batch_execute(&begin), self.insert.write(client, rows), client.batch_execute("COMMIT")).await;
-        begun.and(written).and(committed)
+        begun.and(written).and_then(|inserted| committed.map(|()| inserted))
     }
 
     async fn classify(&self, error: Error, rows: &Rows<'_>) -> Fault {

@@ -139,6 +139,7 @@ pub(super) fn own_definition(api: &Api, key: &QueueKey) -> Option<Definition> {
     let declared = catalog.get(key).filter(|_| api.state().readiness.phase() != Phase::Draining)?;
     match &declared.definition {
         Definition::Connector(config) if config.paused || !api.queues.runs_connectors => None,
+        Definition::Connector(_) if api.directory.missing_consent(&key.tenant, &key.name).is_some() => None,
         Definition::Connector(_) if declared.declared_in == DeclaredIn::File => own_file(api, key),
         definition => Some(definition.clone()),
     }

@@ -22,6 +22,7 @@ use bifro_core::queue::{PartitionOp, PartitionOutcome};
 use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
@@ -35,6 +36,8 @@ const LETTER_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Shards for each thread that runs readers.
 const SHARDS_PER_THREAD: usize = 4;
+
+const PAUSED_IN_COPY: &str = "this cluster is a copy: check the target, and run `bifroctl connector resume NAME`";
 
 calls! { RunReader = "run_reader" }
 
@@ -126,6 +129,8 @@ impl Drop for Reader {
 pub(super) struct Readers {
     running: Mutex<HashMap<PartitionKey, Reader>>,
     runtime: OnceLock<Handle>,
+    /// A metric has only one writer, and readers have several threads.
+    rows_skipped: AtomicU64,
 }
 
 impl Readers {
@@ -148,13 +153,22 @@ impl Readers {
 }
 
 fn open(link: &Arc<Link>, epoch: u64, config: &ConnectorConfig) -> Result<Box<dyn Sink>, Fault> {
-    let target = secrets::check_revealed(config).and_then(|()| bifro_connect::target(config));
+    let (mut config, copy) = (config.clone(), link.api.directory.copy_mark());
+    if let Some(copy) = copy {
+        copy.rename(&mut config);
+    }
+    let target = secrets::check_revealed(&config).and_then(|()| bifro_connect::target(&config));
     let target = target.map_err(|error| Fault::Standing(error.to_string()))?;
     let brings_in = link.partition.id.share.index == 0 && !config.incoming.is_empty();
     let inlet = brings_in.then(|| Arc::new(Publisher::new(link.clone(), epoch)) as Arc<dyn Inlet>);
     let cluster = link.api.queues.placement.get().map_or(0, |placement| keyed_hash(placement.seed, &[b"connectors"]));
-    let link = link.clone();
-    Ok(target.open(Context { cluster, inlet, report: Arc::new(move |fault| link.set_fault(Part::Target, fault)) }))
+    let (link, api) = (link.clone(), link.api.clone());
+    Ok(target.open(Context {
+        cluster: cluster ^ copy.map_or(0, |copy| copy.0),
+        inlet,
+        report: Arc::new(move |fault| link.set_fault(Part::Target, fault)),
+        skipped: Arc::new(move |count| _ = api.queues.readers.rows_skipped.fetch_add(count, Relaxed)),
+    }))
 }
 
 async fn read(link: Arc<Link>, definition: Definition) -> Result<(), Deposed> {
@@ -164,7 +178,12 @@ async fn read(link: Arc<Link>, definition: Definition) -> Result<(), Deposed> {
         None => Ok(Box::new(WorkerSink::new(link.clone())) as _),
     };
     match sink {
-        Ok(mut sink) => bifro_connect::read(&*link, epoch, &mut *sink).await.map(|never| match never {}),
+        Ok(mut sink) => {
+            if let Some(copy) = link.api.directory.copy_mark() {
+                sink = copy.wrap(sink);
+            }
+            bifro_connect::read(&*link, epoch, &mut *sink).await.map(|never| match never {})
+        }
         Err(fault) => {
             link.report(Some(fault));
             std::future::pending().await
@@ -213,6 +232,9 @@ async fn choose(api: &Arc<Api>, catalog: &Catalog, partition: &PartitionKey, mut
     let key = partition.queue();
     match catalog.get(&key).map(|declared| declared.definition.connector()) {
         Some(Some(connector)) if connector.paused => return Condition::idle(QueueState::Paused, None),
+        Some(Some(_)) if api.directory.missing_consent(&key.tenant, &key.name).is_some() => {
+            return Condition::idle(QueueState::Paused, Some(PAUSED_IN_COPY.to_owned()));
+        }
         Some(Some(_)) => {}
         Some(None) if !api.queues.workers.of(&key).is_empty() => members.retain(|member| member.remote.is_none()),
         Some(None) | None => return Condition::idle(QueueState::Waiting, None),
@@ -237,6 +259,7 @@ pub(super) async fn run(api: &Arc<Api>, catalog: &Catalog, led: &Led) {
     let choices: Vec<_> = led.partitions.keys().map(choice).collect();
     let conditions = stream::iter(choices).buffer_unordered(super::upkeep::AT_ONCE).collect().await;
     *lock(&api.queues.conditions) = conditions;
+    api.metrics().rows_skipped.set(api.queues.readers.rows_skipped.load(Relaxed));
     lock(&api.queues.readers.running).retain(|partition, reader| {
         let is_current = super::own_definition(api, &partition.queue()).as_ref() == Some(&reader.definition);
         let is_remote = reader.link.leader.remote.is_some();

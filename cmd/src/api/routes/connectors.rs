@@ -6,7 +6,7 @@ use super::{Answer, Route, serve};
 use crate::api::access::Permissions;
 use crate::api::calls::Call;
 use crate::api::queues::{self, QueueKey, status};
-use crate::api::{Api, clock, message};
+use crate::api::{Api, clock, message, replication};
 use crate::config::queues::Definition;
 use crate::config::secrets;
 use bifro_api_types::connectors::{Connector, ConnectorConfig, ConnectorTrial, TrialResult, route};
@@ -72,8 +72,19 @@ fn complete(api: &Api, who: &Principal, mut config: ConnectorConfig) -> Answer<C
 }
 
 async fn set_connector(api: Arc<Api>, who: Principal, Body(config): Body<ConnectorConfig>) -> Answer<Changed> {
-    check_author(&api, &named(&who, config.tenant.clone(), config.name.clone())?)?;
-    declare(&api, &who, Definition::Connector(complete(&api, &who, config)?.into())).await
+    let key = named(&who, config.tenant.clone(), config.name.clone())?;
+    let consent = api.directory.missing_consent(&key.tenant, &key.name).filter(|_| !config.paused);
+    // In a copy, even the connector of a file must be resumed. That leaves its declaration as it is.
+    let only_resumes = consent.is_some() && declared(&api, &key).is_some_and(|it| secrets::hide(&it) == config);
+    let mut changed = Changed::of(1, Vec::new());
+    if !only_resumes {
+        check_author(&api, &key)?;
+        changed = declare(&api, &who, Definition::Connector(complete(&api, &who, config)?.into())).await?;
+    }
+    match consent {
+        Some(record) => Ok(Changed::of(1, replication::write(&api, vec![record]).await?)),
+        None => Ok(changed),
+    }
 }
 
 async fn delete_connector(api: Arc<Api>, who: Principal, Query(query): Query<QueueDeletion>) -> Answer<Changed> {

@@ -127,6 +127,7 @@ fn a_restored_backup_repeats_and_skips_nothing() {
     reconfigure(&new, "paused = true", "");
     until_empty(&new, NAME);
     assert_eq!(server.sql(COUNT), "90|90");
+    new.wait_for_metric("bifro_api_rows_skipped_total", |skipped| skipped == 100.0);
 }
 
 /// The positions of a deleted connector do not hide the messages of a new one with the same name.
@@ -144,4 +145,28 @@ fn a_recreated_connector_is_not_skipped() {
     }
     assert_eq!(server.sql(COUNT), "40|40");
     server.until_sql("SELECT count(*) FROM pg_stat_activity WHERE application_name = 'bifro-uring db'", "0");
+}
+
+#[test]
+fn a_copied_cluster_starts_paused_and_hides_no_row_of_its_original() {
+    let Some(server) = Server::new() else { return };
+    server.sql("CREATE TABLE readings (value int)");
+    let stopped = nodes::one(&connector(&server.url("admin"), READINGS), &[]).stop();
+    let copy = stopped.copy().begin_with(&["--as-new-cluster", "trial"]).until_ready();
+    let original = stopped.restart();
+    reconfigure(&original, "table =", "paused = true\ntable =");
+    until_state(&original, NAME, "paused", "");
+    publish_numbers(&original, 0..30);
+
+    publish_numbers(&copy, 30..70);
+    let copy = copy.crash().restart();
+    assert_eq!(until_state(&copy, NAME, "paused", "is a copy")["messages"], 40);
+    Api::of(&copy).ctl(&["connector", "resume", NAME], 0);
+    until_empty(&copy, NAME);
+    reconfigure(&original, "paused = true", "");
+    until_empty(&original, NAME);
+    assert_eq!(server.sql(COUNT), "70|70");
+
+    let copy_of_copy = copy.stop().begin_with(&["--as-new-cluster", "second"]).until_ready();
+    until_state(&copy_of_copy, NAME, "paused", "is a copy");
 }
