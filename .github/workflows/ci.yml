@@ -29,13 +29,16 @@ jobs:
           key: ${{ runner.os }}-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml') }}
       - name: Install cargo-deny
         run: cargo install --locked cargo-deny
-      - name: Build the previous release, for the upgrade tests
+      - name: Build earlier releases, for the upgrade tests
         run: |
-          released=~/.cache/bifro-uring/released
-          if [ ! -x "$released/bin/bifro-uring" ]; then
-            git worktree add "$RUNNER_TEMP/released" 4cb2353
-            cargo install --locked --path "$RUNNER_TEMP/released" --root "$released" --bin bifro-uring
-          fi
-          echo "BIFRO_RELEASED=$released/bin/bifro-uring" >>"$GITHUB_ENV"
+          for release in BIFRO_RELEASED=5778573 BIFRO_RELEASED_0_2=4cb2353; do
+            commit=${release#*=}
+            released=~/.cache/bifro-uring/released/$commit
+            if [ ! -x "$released/bin/bifro-uring" ]; then
+              git worktree add "$RUNNER_TEMP/$commit" "$commit"
+              cargo install --locked --path "$RUNNER_TEMP/$commit" --root "$released" --bin bifro-uring
+            fi
+            echo "${release%=*}=$released/bin/bifro-uring" >>"$GITHUB_ENV"
+          done
       # The tests of power loss and of network cuts need root.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run

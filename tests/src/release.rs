@@ -1,7 +1,7 @@
 //! The broker of the previous release, and clusters that run it.
 //!
-//! `BIFRO_RELEASED` names the older broker, as a binary or packed with xz. Without it, the tests use [`RELEASES`] if
-//! they find them. docs/development.md says how to build an older broker.
+//! `BIFRO_RELEASED` names the broker of the previous release, as a binary or packed with xz. `BIFRO_RELEASED_0_2` and
+//! `BIFRO_RELEASED_0_1` name older ones. docs/development.md says how to build them.
 
 use crate::cluster::{LONG_QUEUES, SECRET, free_address, table, wait_for};
 use crate::process::fresh_dir;
@@ -13,36 +13,54 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// The packed brokers of earlier releases, newest first.
-const RELEASES: [&str; 2] = ["4cb2353/bifro-uring.xz", "91fbade-bifro-uring.xz"];
-
-/// The previous release's broker. If there is none, prints a notice and returns `None`.
-///
-/// # Panics
-/// If it cannot be unpacked.
-pub fn released() -> Option<PathBuf> {
-    earlier_releases().next()
+/// An earlier release.
+#[derive(Clone, Copy, Debug)]
+pub struct Release {
+    variable: &'static str,
+    /// Where its broker is looked for without the variable.
+    packed: &'static str,
 }
 
-/// The brokers of all earlier releases that are at hand, the previous one first. If there is none, prints a notice.
-///
-/// # Panics
-/// If one cannot be unpacked.
-pub fn earlier_releases() -> impl Iterator<Item = PathBuf> {
-    let named = std::env::var_os("BIFRO_RELEASED").map(|path| vec![PathBuf::from(path)]);
-    let beside = || {
-        let above = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().map(|dir| dir.join("shared/released"));
-        let named = above.flat_map(|dir| RELEASES.map(|release| dir.join(release)));
-        named.filter(|path| path.exists()).collect()
-    };
-    let mut found: Vec<PathBuf> = named.unwrap_or_else(beside);
-    if crate::seccomp::is_io_uring_refused() {
-        skip("the earlier release needs io_uring");
-        found.clear();
-    } else if found.is_empty() {
-        skip("no broker of an earlier release; BIFRO_RELEASED names one, and docs/development.md says how to build it");
+impl Release {
+    /// The first release.
+    pub const V0_1: Self = Self { variable: "BIFRO_RELEASED_0_1", packed: "91fbade-bifro-uring.xz" };
+    /// The last release without queues.
+    pub const V0_2: Self = Self { variable: "BIFRO_RELEASED_0_2", packed: "4cb2353/bifro-uring.xz" };
+    /// Release 0.3.
+    pub const PREVIOUS: Self = Self { variable: "BIFRO_RELEASED", packed: "5778573/bifro-uring.xz" };
+
+    fn find(self) -> Option<PathBuf> {
+        let above = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
+        let mut beside = above.map(|dir| dir.join("shared/released").join(self.packed));
+        std::env::var_os(self.variable).map(PathBuf::from).or_else(|| beside.find(|path| path.exists()))
     }
-    found.into_iter().map(unpack)
+
+    /// Its broker. If there is none, prints a notice and returns `None`.
+    ///
+    /// # Panics
+    /// If it cannot be unpacked.
+    pub fn broker(self) -> Option<PathBuf> {
+        if crate::seccomp::is_io_uring_refused() {
+            skip("the earlier release needs io_uring");
+            return None;
+        }
+        let found = self.find();
+        if found.is_none() {
+            skip(&format!("no broker of an earlier release: set {}, as docs/development.md says", self.variable));
+        }
+        found.map(unpack)
+    }
+}
+
+/// The previous release's [broker](Release::broker).
+pub fn released() -> Option<PathBuf> {
+    Release::PREVIOUS.broker()
+}
+
+/// The previous release's [broker](Release::broker), and then those of the older releases that are at hand.
+pub fn earlier_releases() -> impl Iterator<Item = PathBuf> {
+    let older = || [Release::V0_2, Release::V0_1].into_iter().filter_map(Release::find).map(unpack);
+    released().into_iter().flat_map(move |previous| std::iter::once(previous).chain(older()))
 }
 
 fn unpack(path: PathBuf) -> PathBuf {

@@ -8,13 +8,14 @@ use bifro_core::client::Version;
 use bifro_tests::api::Api;
 use bifro_tests::foreign::checkout;
 use bifro_tests::process::binaries;
+use bifro_tests::release::Release;
 use bifro_tests::{Broker, PATIENCE, release};
 use serde_json::json;
 use std::process::Command;
 
 #[test]
 fn queues_wait_until_the_last_node_is_upgraded() {
-    let Some(program) = release::released() else { return };
+    let Some(program) = Release::V0_2.broker() else { return };
     let mut nodes = release::three(&program);
     for upgraded in 1..=3 {
         let node = nodes.remove(0).stop().restart_as(&binaries().join("bifro-uring"));
@@ -28,8 +29,8 @@ fn queues_wait_until_the_last_node_is_upgraded() {
 }
 
 #[test]
-fn the_previous_release_refuses_data_with_a_queue_and_opens_it_after_the_deletion() {
-    let Some(program) = release::released() else { return };
+fn release_0_2_refuses_data_with_a_queue_and_opens_it_after_the_deletion() {
+    let Some(program) = Release::V0_2.broker() else { return };
     let node = Broker::start(1, "");
     Api::of(&node).ok("PUT /queue", &declaration());
     publish(&node, jobs(0..20));
@@ -40,6 +41,24 @@ fn the_previous_release_refuses_data_with_a_queue_and_opens_it_after_the_deletio
     let node = stopped.restart();
     Api::of(&node).ok("DELETE /queue", &json!({ "name": "jobs", "force": true }));
     publish(&node.stop().restart_as(&program), jobs(0..1));
+}
+
+#[test]
+fn a_queue_keeps_its_messages_through_an_upgrade_and_the_way_back() {
+    let Some(previous) = release::released() else { return };
+    let (mut nodes, this) = (release::three(&previous), binaries().join("bifro-uring"));
+    Api::of(&nodes[0]).ok("PUT /queue", &declaration());
+    for program in [&this, &this, &this, &previous, &previous, &previous] {
+        publish(&nodes[0], jobs(0..20));
+        let node = nodes.remove(0).stop().restart_as(program);
+        nodes.push(node);
+        release::until_served(&nodes);
+        let mut workers = [worker(&nodes[2], Version::V5, "worker")];
+        work(&mut workers, 20);
+        drop(workers);
+        until_queue(&nodes[2], "jobs", |queue| queue["workers"] == 0);
+        Api::of(&nodes[2]).until("DELETE /queue/messages", &json!({ "name": "jobs" }), |_| true);
+    }
 }
 
 fn tar(arguments: &[&str], node: &std::path::Path) {

@@ -1,7 +1,7 @@
 //! This version opens copies of the data directories of version 0.1, in `tests/fixtures/v0.1`, with all their data.
 //!
 //! ```sh
-//! BIFRO_RECORD=1 cargo test -p bifro-tests --test durable recorded    # records them with the released broker
+//! BIFRO_RECORD=1 cargo test -p bifro-tests --test durable recorded    # records them with the broker of 0.1
 //! ```
 //! To break compatibility on purpose, first change `FORMAT` in store/src/data_dir.rs, so that an older version refuses
 //! the new format with a clear error. Users then need a migration.
@@ -15,7 +15,7 @@ use bifro_mqtt::reason::Reason;
 use bifro_tests::cluster::{SECRET, free_address, table};
 use bifro_tests::foreign::checkout;
 use bifro_tests::process::{Crashed, binaries, fresh_dir};
-use bifro_tests::release::{released, until_served};
+use bifro_tests::release::{Release, until_served};
 use bifro_tests::{Broker, Client, ConnectOptions};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -67,7 +67,7 @@ fn publish(publisher: &mut Client, topic: &str, text: &str, is_retained: bool) {
 
 /// Has the released broker fill the directories, with a restart in between, and end so.
 fn record(data: &[PathBuf], addresses: &[SocketAddr], end: fn(Broker) -> Crashed) {
-    let program = released().expect("the broker that is to leave them");
+    let program = Release::V0_1.broker().expect("the broker that is to leave them");
     let nodes = start(&program, data, addresses);
     let broker = &nodes[0];
     for (version, id) in SESSIONS {
