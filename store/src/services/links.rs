@@ -42,8 +42,10 @@ pub(crate) struct Links {
     outgoing: BTreeMap<NodeIdx, bool>,
     /// When each link that is down lapses. Until then the other end may still use what it got over the link.
     lapses: BTreeMap<NodeIdx, Instant>,
-    /// Counts each peer's links to this shard.
+    /// The number of each peer's latest link to this shard.
     generations: BTreeMap<Peer, u32>,
+    /// Numbers are not used again, because work from an old link may finish after its peer was forgotten and is back.
+    last_generation: u32,
     /// For each synced peer, the shard here where its link arrives. All shards agree on it, a few messages later.
     arrivals: BTreeMap<Peer, ShardId>,
     /// The newest dialect that each node is known to understand.
@@ -60,6 +62,7 @@ impl Links {
             outgoing: BTreeMap::new(),
             lapses: BTreeMap::new(),
             generations: BTreeMap::new(),
+            last_generation: 0,
             arrivals: BTreeMap::new(),
             dialects: BTreeMap::new(),
             has_earlier_release: false,
@@ -173,8 +176,8 @@ impl Links {
 
     /// Counts a new link from a peer.
     pub(crate) fn accept(&mut self, peer: Peer) {
-        let generation = self.generations.entry(peer).or_default();
-        *generation = generation.wrapping_add(1);
+        self.last_generation = self.last_generation.wrapping_add(1);
+        self.generations.insert(peer, self.last_generation);
     }
 
     /// The number of a peer's latest link; 0 if it had none.
@@ -223,5 +226,20 @@ impl Links {
     #[cfg(feature = "simulation")]
     pub(crate) fn describe(&self) -> String {
         format!("links up {:?}, lapses {:?}, arrivals {:?}", self.outgoing, self.lapses, self.arrivals)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_that_was_forgotten_returns_with_a_new_generation() {
+        let (mut links, peer) = (Links::new(1), Peer { node: NodeIdx(1), shard: ShardId(0) });
+        links.accept(peer);
+        let first = links.generation(peer);
+        assert!(links.remove_peer(peer, first));
+        links.accept(peer);
+        assert_ne!(links.generation(peer), first);
     }
 }
