@@ -1,6 +1,6 @@
 //! Watches the shards from a dedicated thread. A shard without a heartbeat for `admin.stall_s` is logged with its
-//! thread's state, and woken. If it keeps sleeping for as long again, the process exits so that its supervisor restarts
-//! it: a node that has lost a shard must not look alive.
+//! thread's state, and woken. If it keeps sleeping for as long again, or spins, the process exits so that its
+//! supervisor restarts it. Nothing else would end the connections of that shard.
 //!
 //! The thread also flushes the log's summaries of repeated events, and returns freed memory to the kernel.
 //!
@@ -19,6 +19,9 @@ use std::time::Duration;
 
 /// Time between checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A shard spins if one turn has used this many times `admin.stall_s` of CPU time.
+const SPIN_FACTOR: u32 = 6;
 
 /// A shard, and the ways to wake it.
 pub(super) struct Watched {
@@ -90,7 +93,7 @@ enum Finding {
     Stalled,
     /// The stall continues.
     StillStalled,
-    /// The shard sleeps and cannot be woken.
+    /// The shard sleeps and cannot be woken, or it spins.
     Lost,
 }
 
@@ -103,6 +106,8 @@ struct Watch {
     quiet: u32,
     /// The thread's last activity, and for how many checks it has been unchanged.
     activity: Option<(Activity, u32)>,
+    /// The CPU time of the thread at the first of these checks.
+    first_ran_ns: Option<u64>,
 }
 
 impl Watch {
@@ -117,10 +122,12 @@ impl Watch {
         let same = self.activity.filter(|(before, _)| activity == Some(*before)).map_or(0, |(_, checks)| checks + 1);
         self.activity = activity.map(|activity| (activity, same));
         let sleeps = activity.is_some_and(|activity| activity.state == 'S');
+        let ran_ns = activity.map_or(0, |now| now.ran_ns.saturating_sub(*self.first_ran_ns.get_or_insert(now.ran_ns)));
         match self.quiet {
             quiet if quiet < threshold => Finding::Healthy,
             quiet if quiet == threshold => Finding::Stalled,
             quiet if quiet >= 2 * threshold && sleeps && same >= threshold => Finding::Lost,
+            _ if Duration::from_nanos(ran_ns) >= CHECK_INTERVAL * threshold * SPIN_FACTOR => Finding::Lost,
             _ => Finding::StillStalled,
         }
     }
@@ -159,7 +166,7 @@ pub(super) fn start(shards: Vec<Watched>, stall_s: u32, logging: Arc<Logging>) -
                     Finding::Lost => {
                         tracing::error!(
                             shard,
-                            "the shard sleeps and cannot be woken; the process exits, so that it can be restarted"
+                            "the shard spins, or sleeps and cannot be woken; the process exits, so that it can be restarted"
                         );
                         logging.flush(super::LOG_TIMEOUT);
                         std::process::exit(SHARD_PANIC_EXIT_CODE);
@@ -200,7 +207,15 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_that_works_waits_for_the_disk_or_was_stopped_is_never_lost() {
+    fn a_shard_that_spins_is_lost_by_its_cpu_time() {
+        for (ns_per_check, lost_at) in [(1_000_000_000, 18), (250_000_000, 72)] {
+            let found = findings((0..100).map(|check| activity('R', 7 + check * ns_per_check)));
+            assert_eq!(found.iter().position(|finding| *finding == Finding::Lost), Some(lost_at));
+        }
+    }
+
+    #[test]
+    fn a_shard_that_gets_no_cpu_waits_for_the_disk_or_was_stopped_is_never_lost() {
         for state in ['R', 'D', 'T', 't'] {
             assert!(!findings((0..100).map(|_| activity(state, 5))).contains(&Finding::Lost), "{state}");
         }
