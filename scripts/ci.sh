@@ -86,6 +86,7 @@ install_packages() {
     [ -e /usr/include/bearssl.h ] || missing+=(libbearssl-dev)
     [ -e /usr/include/mbedtls/ssl.h ] || missing+=(libmbedtls-dev)
     [ -e /usr/include/wolfssl/ssl.h ] || missing+=(libwolfssl-dev)
+    command -v nft >/dev/null || missing+=(nftables)
     command -v strace >/dev/null || missing+=(strace)
     compgen -G '/usr/lib/*/faketime' >/dev/null || missing+=(libfaketime)
     command -v valgrind >/dev/null || missing+=(valgrind)

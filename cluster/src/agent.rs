@@ -1,5 +1,7 @@
 //! The membership thread: drives SWIM, publishes the cluster view, and persists the state needed after a restart.
 
+mod health;
+
 use crate::calls::{CallError, CallHandler};
 use crate::commands::{Commands, Done, Requester};
 use crate::entrance::LocalNode;
@@ -7,6 +9,7 @@ use crate::error::{ClaimError, EXPELLED};
 use crate::hello::Standing;
 use crate::identity::{Identity, Known};
 use crate::links::Links;
+use crate::probing::Arrival;
 use crate::repeats::Repeats;
 use crate::seeds::look_up;
 use crate::view::{UnderlayMetrics, View, ViewCell};
@@ -16,10 +19,10 @@ use bifro_core::rng::Prng;
 use bifro_core::roles::{Duties, Roles};
 use bifro_core::time::{Instant, earlier};
 use bifro_core::timing::ADMIN_QUERY_TIMEOUT;
+use bifro_health::{Monitor, Vitals};
 use bifro_net::clock::Clock;
 use bifro_swim::{
-    AdminCommand, Announcement, Answer, Config, Effect, Event, Health, Incarnation, Key, Load, Member, Message, Status,
-    Swim,
+    AdminCommand, Announcement, Answer, Config, Effect, Event, Health, Incarnation, Key, Load, Member, Status, Swim,
 };
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -34,8 +37,8 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 const REQUESTS: usize = 16;
 /// Most messages handled before timeouts are checked.
 const BATCH: usize = 1_024;
-/// How often the node checks its health.
-const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the view is published without an event.
+const VIEW_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a missing seed is called. If it has lost its disk, it must hear of this cluster before it founds another.
 const SEED_CALL_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest time this node spends announcing that it leaves.
@@ -71,8 +74,10 @@ pub struct Settings {
     pub calls: CallHandler,
     /// Starts a graceful shutdown at an operator's request. Called on the underlay's thread.
     pub end: Box<dyn Fn() + Send>,
-    /// Returns the node's health. Called once a second, on the underlay's thread.
-    pub health: Box<dyn Fn() -> Health + Send>,
+    /// The node expects no others, so it does not wait for them to test its ports.
+    pub is_first: bool,
+    /// Reads the node's counters. Called several times a second, on the underlay's thread.
+    pub vitals: Box<dyn Fn() -> Vitals + Send>,
     /// Called on the underlay's thread when the membership may have changed.
     pub watcher: Box<dyn FnMut(&View) + Send>,
     /// Called when this process must exit, with the reason.
@@ -140,9 +145,7 @@ impl Handle {
     /// Sends a command to all live nodes. A node that does not answer in time maps to `None`.
     pub async fn ask_all(&self, command: AdminCommand) -> BTreeMap<NodeId, Option<Answer>> {
         let view = self.view.get();
-        let present = view.members.iter().filter(|member| member.status.is_present());
-        let nodes = present.map(|member| member.announcement.id).chain([view.me.id]);
-        let asked = nodes.map(|node| {
+        let asked = view.running().map(|node| node.id).map(|node| {
             let handle = self.clone();
             (
                 node,
@@ -208,7 +211,7 @@ impl std::fmt::Debug for Underlay {
 
 /// The thread's input channels.
 pub(crate) struct Inputs {
-    messages: mpsc::Receiver<Message>,
+    messages: mpsc::Receiver<Arrival>,
     asked: mpsc::Receiver<Request>,
     persisted: mpsc::Receiver<(bool, Requester)>,
     answered: mpsc::Receiver<(RangeAnswer, Requester)>,
@@ -218,6 +221,7 @@ pub(crate) struct Inputs {
 /// The thread's state.
 pub(crate) struct Agent {
     swim: Swim,
+    monitor: Monitor,
     clock: Clock,
     links: Links,
     view: ViewCell,
@@ -229,7 +233,7 @@ pub(crate) struct Agent {
     range_answers: mpsc::Sender<(RangeAnswer, Requester)>,
     end: Box<dyn Fn() + Send>,
     is_ending: bool,
-    health: Box<dyn Fn() -> Health + Send>,
+    vitals: Box<dyn Fn() -> Vitals + Send>,
     watcher: Box<dyn FnMut(&View) + Send>,
     fatal: Arc<dyn Fn(&str) + Send + Sync>,
     /// Rate-limits warnings about duplicate identities and addresses, per node.
@@ -242,7 +246,7 @@ impl Agent {
         place: &LocalNode,
         links: Links,
         runtime: tokio::runtime::Handle,
-        messages: mpsc::Receiver<Message>,
+        messages: mpsc::Receiver<Arrival>,
         settings: Settings,
     ) -> (Self, Inputs, Handle, oneshot::Sender<()>) {
         let me = Announcement {
@@ -258,18 +262,14 @@ impl Agent {
         let (requests, asked) = mpsc::channel(REQUESTS);
         let (on_persisted, persisted) = mpsc::channel(REQUESTS);
         let (range_answers, answered) = mpsc::channel(RANGE_ANSWERS);
-        let view = ViewCell::new(View {
-            cluster: settings.cluster,
-            me: me.clone(),
-            members: Vec::new(),
-            unseen: Vec::new(),
-            records: Vec::new(),
-        });
+        let (clock, config) = (Clock::start(), bifro_health::Config::new(&settings.swim, settings.is_first));
+        let monitor = Monitor::new(config, me.clone(), Prng::new(place.nonce).derive(1), clock.now());
+        let verdicts = monitor.verdicts().clone();
+        let view = ViewCell::new(View { verdicts, ..View::new(settings.cluster, me.clone(), Vec::new()) });
         let handle =
             Handle { view: view.clone(), metrics: place.metrics.clone(), requests, links: links.clone(), runtime };
         links.calls().serve_with(settings.calls);
         let (leave, leave_requested) = oneshot::channel();
-        let clock = Clock::start();
         let known = settings.identity.known().clone();
         let mut swim = Swim::new(settings.swim, me, known.peers, Prng::new(place.nonce), clock.now());
         swim.restore_expelled(&known.expelled, clock.now());
@@ -277,6 +277,7 @@ impl Agent {
         swim.put_record(Key::Node(place.id), settings.place);
         let agent = Self {
             swim,
+            monitor,
             clock,
             links,
             view,
@@ -288,7 +289,7 @@ impl Agent {
             range_answers,
             end: settings.end,
             is_ending: false,
-            health: settings.health,
+            vitals: settings.vitals,
             watcher: settings.watcher,
             fatal: settings.fatal,
             repeats: Repeats::default(),
@@ -301,14 +302,14 @@ impl Agent {
         let (resolved, mut addresses) = mpsc::channel(1);
         let metrics = self.metrics.clone();
         tokio::spawn(look_up(seeds, resolved, move || metrics.addresses_lost.read() > 0));
-        let mut health_check = interval(HEALTH_INTERVAL);
-        health_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut tick = interval(VIEW_INTERVAL);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut seeds, mut seed_call) = (Vec::new(), interval(SEED_CALL_INTERVAL));
         seed_call.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut leaving: Option<Instant> = None;
         loop {
             let due = earlier(self.swim.next_timeout(), self.commands.next_timeout());
-            let due = due.map(|due| due.since(self.clock.now()));
+            let due = due.unwrap_or(Instant::NEVER).min(self.monitor.next_timeout());
             let mut is_tick = false;
             tokio::select! {
                 biased;
@@ -325,27 +326,25 @@ impl Agent {
                     self.answer(requester, RangeAnswer::default());
                 }
                 Some((ranges, requester)) = answered.recv() => self.answer(requester, ranges),
-                Some(message) = messages.recv() => self.swim.handle_message(message, self.clock.now()),
+                Some(message) = messages.recv() => self.handle_arrival(message),
                 Some(found) = addresses.recv() => {
                     seeds = found.into_iter().flatten().collect();
                     self.swim.set_seeds(seeds.clone(), self.clock.now());
                 }
                 _ = seed_call.tick(), if leaving.is_none() => self.call_missing(&seeds),
-                _ = health_check.tick() => {
-                    is_tick = true;
-                    self.swim.set_health((self.health)());
-                }
-                () = sleep(due.unwrap_or(HEALTH_INTERVAL)), if due.is_some() => {}
+                _ = tick.tick() => is_tick = true,
+                () = sleep(due.since(self.clock.now())) => {}
             }
             // Handle received messages before timeouts, to avoid false suspicions.
             for _ in 0..BATCH {
                 let Ok(message) = messages.try_recv() else { break };
-                self.swim.handle_message(message, self.clock.now());
+                self.handle_arrival(message);
             }
             let now = self.clock.now();
             if self.swim.next_timeout().is_some_and(|due| due <= now) {
                 self.swim.handle_timeout(now);
             }
+            self.check_health(now, leaving.is_some());
             for (seq, node, command) in self.commands.due(now) {
                 if !self.swim.command(node, seq, command) {
                     self.commands.cancel(seq);
@@ -357,6 +356,15 @@ impl Agent {
                 self.links.close().await;
                 return;
             }
+        }
+    }
+
+    fn handle_arrival(&mut self, arrival: Arrival) {
+        let now = self.clock.now();
+        match arrival {
+            Arrival::Membership(message) => self.swim.handle_message(message, now),
+            Arrival::Health(message) => self.monitor.handle_message(now, message),
+            Arrival::Answer(echo) => self.monitor.handle_answer(now, echo.nonce, echo.shard, echo.sent_at),
         }
     }
 
@@ -428,11 +436,15 @@ impl Agent {
                 }
             }
         }
+        if happened || is_tick {
+            self.monitor.set_members(self.clock.now(), self.swim.members());
+        }
+        self.execute_health_effects();
         self.metrics.addresses_lost.set(self.swim.lost() as u64);
         self.metrics.local_health.set(self.swim.local_health().into());
         let is_new = happened || self.view.get().me != *self.swim.me();
         self.persister.changed |= is_new;
-        if is_new || is_tick {
+        if is_new || is_tick || self.view.get().verdicts != *self.monitor.verdicts() {
             self.publish_view();
         }
         self.persister.persist(self.swim.me().incarnation.start, || Known {
@@ -451,7 +463,9 @@ impl Agent {
         self.metrics.members_dead.set(count(Status::Dead));
         let (me, records) = (self.swim.me().clone(), self.swim.records());
         let unseen = self.swim.unseen().copied().collect();
-        let view = View { cluster: self.links.cluster(), me, members, unseen, records };
+        let verdicts = self.monitor.verdicts().clone();
+        let view = View { cluster: self.links.cluster(), me, members, unseen, records, verdicts };
+        self.report_verdicts(&view);
         (self.watcher)(&view);
         self.view.set(view);
     }

@@ -7,11 +7,11 @@ use crate::discovery::Discovery;
 use crate::error::{ClaimError, FoundingError, UnderlayError};
 use crate::founding::{Founder, Founding};
 use crate::links::{Links, Ports};
+use crate::probing::Arrival;
 use crate::view::UnderlayMetrics;
 use bifro_core::ids::NodeId;
 use bifro_genesis::ClusterGenesis;
 use bifro_net::links::{Certificates, Secret};
-use bifro_swim::Message;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -68,7 +68,7 @@ pub struct Entrance {
     at: LocalNode,
     links: Links,
     runtime: tokio::runtime::Handle,
-    messages: mpsc::Receiver<Message>,
+    messages: mpsc::Receiver<Arrival>,
     known: Option<oneshot::Receiver<Result<Option<ClusterGenesis>, FoundingError>>>,
     claimed: Option<oneshot::Receiver<Result<(), ClaimError>>>,
     join: oneshot::Sender<(Agent, Inputs)>,

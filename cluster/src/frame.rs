@@ -52,6 +52,8 @@ pub(crate) enum Kind {
     Call = 5,
     /// The answer to it.
     CallAnswer = 6,
+    /// A [`bifro_health::Message`]. It is sent only to nodes that announce a health monitor.
+    Health = 7,
 }
 
 /// The frame around `payload`.

@@ -1,8 +1,8 @@
 //! The underlay: cluster membership over QUIC, without an external registry.
 //!
-//! [`Underlay`] drives [`bifro_swim::Swim`] on its own tokio thread, away from the shards. Membership needs only a
-//! kilobyte per second, and a node must still be able to report a hung shard. The rest of the process reads a [`View`],
-//! which is replaced on every change.
+//! [`Underlay`] drives [`bifro_swim::Swim`] and [`bifro_health::Monitor`] on its own tokio thread, away from the
+//! shards. They need only a few kilobytes per second, and a node must still be able to report a hung shard. The rest of
+//! the process reads a [`View`], which is replaced on every change.
 //!
 //! ```text
 //!   bifro-swim ── effects ──► links ── QUIC datagrams (probes, gossip), one stream per table ──► peers
@@ -28,6 +28,7 @@ mod frame;
 mod hello;
 pub mod identity;
 mod links;
+mod probing;
 #[cfg(test)]
 #[path = "../../tests/fixtures/recorded.rs"]
 mod recorded;

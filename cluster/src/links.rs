@@ -1,26 +1,28 @@
 //! QUIC connections to other nodes, one per address. They are opened on demand, authenticated before use, and closed
 //! when idle.
 
-use crate::calls::{CALL_BYTES_MAX, CALLS_MAX, Calls};
+mod questions;
+
+pub(crate) use questions::Asked;
+
+use crate::calls::Calls;
 use crate::error::UnderlayError;
 use crate::frame::{self, Kind, Version};
 use crate::hello::{Hello, Relation, Standing};
+use crate::probing::{Arrival, SharedSocket};
 use crate::repeats::Repeats;
 use crate::view::UnderlayMetrics;
 use bifro_core::ids::{ClusterId, NodeId};
-use bifro_genesis::{Answer, ClusterGenesis, Question, Reply};
+use bifro_genesis::ClusterGenesis;
 use bifro_net::links::{Certificates, End, Secret, tls};
 use bifro_swim::{Message, wire};
 use bytes::Bytes;
-use quinn::{
-    Connection, ConnectionError, Endpoint, EndpointConfig, IdleTimeout, Incoming, RecvStream, SendStream,
-    TransportConfig, VarInt,
-};
+use quinn::{Connection, ConnectionError, Endpoint, EndpointConfig, IdleTimeout, Incoming, TransportConfig, VarInt};
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
 /// The timeout for connecting and authenticating.
@@ -37,14 +39,8 @@ const QUEUE: usize = 64;
 const STREAMS: u32 = 64;
 /// Bytes of the largest message: a table of [`bifro_swim::limits::MEMBERS`] with records of usual length.
 pub(crate) const BULK_BYTES: usize = bifro_swim::limits::MEMBERS * (2 * bifro_swim::limits::RUMOUR_BYTES + 256);
-/// The connect timeout for a genesis request. A retry opens a new connection.
-const QUESTION_DIAL: Duration = Duration::from_secs(1);
-/// The timeout for its reply. The peer may have to write to a slow disk first.
-const QUESTION: Duration = Duration::from_secs(10);
 /// Most foreign clusters that are logged, once each.
 const FOREIGN_CLUSTERS_LOGGED: usize = 64;
-/// Largest genesis request or reply, in bytes.
-const QUESTION_BYTES: usize = bifro_genesis::limits::MESSAGE_BYTES + frame::HEADER_BYTES;
 /// Bytes of the greeting: a proof, a cluster and an address.
 const HELLO_BYTES: usize = 256;
 /// Most incoming connections that are not yet authenticated.
@@ -56,6 +52,7 @@ const FOREIGN_CLUSTER: u32 = 2;
 
 /// An encoded message to send.
 struct Outgoing {
+    kind: Kind,
     message: Bytes,
     /// Send it on its own stream, not as a datagram.
     bulk: bool,
@@ -90,12 +87,6 @@ enum Accepted {
     Asker(Connection),
 }
 
-/// A genesis request from another node.
-pub(crate) struct Asked {
-    pub(crate) question: Question,
-    pub(crate) answer: oneshot::Sender<Reply>,
-}
-
 /// The connection state for one address.
 #[derive(Default)]
 struct Link {
@@ -117,6 +108,7 @@ impl std::fmt::Debug for Links {
 
 struct Inner {
     endpoint: Endpoint,
+    socket: Arc<SharedSocket>,
     me: NodeId,
     secret: Secret,
     /// Where others reach this node.
@@ -134,8 +126,8 @@ struct Inner {
 
 /// The channels for received messages.
 pub(crate) struct Ports {
-    /// Membership messages.
-    pub(crate) messages: mpsc::Sender<Message>,
+    /// Messages about membership and health.
+    pub(crate) messages: mpsc::Sender<Arrival>,
     /// Genesis requests. Closed if this node has no storage.
     pub(crate) questions: mpsc::Sender<Asked>,
     /// The clusters of members that call this node. Closed unless it is founding one.
@@ -161,10 +153,13 @@ impl Links {
         let mut client = quinn::ClientConfig::new(Arc::new(tls::client(&spoken, certificates)?));
         client.transport_config(transport);
         let runtime = Arc::new(quinn::TokioRuntime);
-        let mut endpoint = Endpoint::new(EndpointConfig::default(), Some(server), socket, runtime)?;
+        let socket = SharedSocket::new(socket, ports.messages.clone())?;
+        let mut endpoint =
+            Endpoint::new_with_abstract_socket(EndpointConfig::default(), Some(server), socket.clone(), runtime)?;
         endpoint.set_default_client_config(client);
         let links = Self(Arc::new(Inner {
             endpoint,
+            socket,
             me,
             secret,
             advertised,
@@ -186,6 +181,10 @@ impl Links {
         *self.0.standing.lock().unwrap_or_else(PoisonError::into_inner) = standing;
     }
 
+    pub(crate) fn socket(&self) -> &SharedSocket {
+        &self.0.socket
+    }
+
     pub(crate) fn calls(&self) -> &Calls {
         &self.0.calls
     }
@@ -202,77 +201,17 @@ impl Links {
         }
     }
 
-    /// Sends a genesis request over a new connection, because an existing one might lead to a dead process.
-    ///
-    /// # Errors
-    /// Why there is no reply.
-    pub(crate) async fn ask(&self, address: SocketAddr, question: &Question) -> Result<Reply, String> {
-        let made = timeout(QUESTION_DIAL, self.connect(address, self.greeting(Standing::Asks))).await;
-        let connection = match made {
-            Ok(Ok((connection, _))) => connection,
-            Ok(Err(problem)) => {
-                self.0.metrics.connects_failed.add(1);
-                return Err(problem.into_text());
-            }
-            Err(_) => {
-                self.0.metrics.connects_failed.add(1);
-                return Err("no answer".to_owned());
-            }
-        };
-        let version = Version::of(&connection);
-        let frame = frame::wrap(version, Kind::Question, &bifro_genesis::wire::encode_question(question));
-        let exchange = timeout(QUESTION, async {
-            let (mut send, mut receive) = connection.open_bi().await.map_err(|error| error.to_string())?;
-            send.write_all(&frame).await.map_err(|error| error.to_string())?;
-            send.finish().map_err(|error| error.to_string())?;
-            receive.read_to_end(QUESTION_BYTES).await.map_err(|error| error.to_string())
-        });
-        let reply = exchange.await.unwrap_or_else(|_| Err("no answer".to_owned()));
-        connection.close(VarInt::from_u32(0), b"answered");
-        let payload = reply?;
-        let payload = frame::unwrap(version, Kind::Reply, &payload)
-            .ok_or("its answer cannot be read: check that the versions of the nodes are compatible")?;
-        bifro_genesis::wire::decode_reply(payload).map_err(|error| error.to_string())
-    }
-
-    async fn ask_caller(self, address: SocketAddr) {
-        if let Ok(Reply { answer: Answer::Decided(genesis), .. }) = self.ask(address, &Question::Ask).await {
-            // The first is enough.
-            let _ = self.0.ports.callers.try_send(genesis);
-        }
-    }
-
-    /// Serves the genesis requests and calls on a connection.
-    async fn answer(&self, connection: Connection) {
-        connection.set_max_concurrent_bi_streams(VarInt::from_u32(CALLS_MAX));
-        while let Ok((send, receive)) = connection.accept_bi().await {
-            tokio::spawn(self.clone().answer_one(Version::of(&connection), send, receive));
-        }
-    }
-
-    async fn answer_one(self, version: Version, mut send: SendStream, mut receive: RecvStream) {
-        let mut header = [0; frame::HEADER_BYTES];
-        let Ok(()) = receive.read_exact(&mut header).await else { return };
-        let bytes_max = if frame::is_of(Kind::Call, &header) { CALL_BYTES_MAX } else { QUESTION_BYTES };
-        let Ok(payload) = receive.read_to_end(bytes_max).await else { return };
-        let frame = [header.as_slice(), &payload].concat();
-        if let Some(call) = frame::unwrap(version, Kind::Call, &frame) {
-            return self.0.calls.serve(self.0.me, version, call, send).await;
-        }
-        let question = frame::unwrap(version, Kind::Question, &frame);
-        let Some(question) = question.and_then(|payload| bifro_genesis::wire::decode_question(payload).ok()) else {
-            return self.0.metrics.messages_malformed.add(1);
-        };
-        let (answer, answered) = oneshot::channel();
-        let _ = self.0.ports.questions.send(Asked { question, answer }).await;
-        let reply = answered.await.unwrap_or(Reply { from: self.0.me, answer: Answer::NoVote });
-        // The asker may have given up.
-        let _ = send.write_all(&frame::wrap(version, Kind::Reply, &bifro_genesis::wire::encode_reply(&reply))).await;
-    }
-
     /// Sends a message, or drops it. The membership protocol tolerates loss.
     pub(crate) fn send(&self, address: SocketAddr, message: &Message) {
-        let outgoing = Outgoing { message: Bytes::from_owner(wire::encode(message)), bulk: message.is_bulk() };
+        let (bulk, message) = (message.is_bulk(), Bytes::from_owner(wire::encode(message)));
+        self.post(address, Outgoing { kind: Kind::Membership, message, bulk });
+    }
+
+    pub(crate) fn send_health(&self, address: SocketAddr, message: &bifro_health::Message) {
+        self.post(address, Outgoing { kind: Kind::Health, message: message.encode().into(), bulk: false });
+    }
+
+    fn post(&self, address: SocketAddr, outgoing: Outgoing) {
         let mut links = self.links();
         let link = links.entry(address).or_default();
         if let Some(connection) = link.open.as_ref().filter(|open| open.close_reason().is_none()) {
@@ -315,7 +254,7 @@ impl Links {
 
     fn transmit(&self, connection: Connection, outgoing: Outgoing) {
         let metrics = self.0.metrics.clone();
-        let frame = Bytes::from(frame::wrap(Version::of(&connection), Kind::Membership, &outgoing.message));
+        let frame = Bytes::from(frame::wrap(Version::of(&connection), outgoing.kind, &outgoing.message));
         metrics.messages_sent.add(1);
         metrics.sent_bytes.add(frame.len() as u64);
         if !outgoing.bulk {
@@ -566,8 +505,9 @@ impl Links {
 
     fn take(&self, version: Version, frame: &[u8]) {
         let metrics = &self.0.metrics;
-        let message = frame::unwrap(version, Kind::Membership, frame).and_then(|payload| wire::decode(payload).ok());
-        let Some(message) = message else {
+        let membership = frame::unwrap(version, Kind::Membership, frame).and_then(|payload| wire::decode(payload).ok());
+        let health = frame::unwrap(version, Kind::Health, frame).and_then(bifro_health::Message::decode);
+        let Some(message) = membership.map(Arrival::Membership).or(health.map(Arrival::Health)) else {
             metrics.messages_malformed.add(1);
             return;
         };

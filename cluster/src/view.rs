@@ -2,6 +2,7 @@
 
 use bifro_core::ids::ClusterId;
 use bifro_core::metric_cells;
+use bifro_health::Verdicts;
 use bifro_swim::{Announcement, Member, Peer, Record};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -18,6 +19,26 @@ pub struct View {
     pub unseen: Vec<Peer>,
     /// The records that nodes and operators have published.
     pub records: Vec<Record>,
+    /// How well the running nodes work.
+    pub verdicts: Verdicts,
+}
+
+impl View {
+    /// The view of a node that knows only these members, none of which is sick.
+    pub fn new(cluster: Option<ClusterId>, me: Announcement, members: Vec<Member>) -> Self {
+        Self { cluster, me, members, unseen: Vec::new(), records: Vec::new(), verdicts: Verdicts::default() }
+    }
+
+    /// This node, and the members that are alive or suspected.
+    pub fn running(&self) -> impl Iterator<Item = &Announcement> {
+        let present = self.members.iter().filter(|member| member.status.is_present());
+        present.map(|member| &member.announcement).chain([&self.me])
+    }
+
+    /// The members as the services see them: see [`Verdicts::apply`].
+    pub fn judged_members(&self) -> impl Iterator<Item = Member> {
+        self.members.iter().filter_map(|member| self.verdicts.apply(member))
+    }
 }
 
 /// The newest [`View`], replaced by the underlay and read by any thread.
@@ -58,6 +79,7 @@ metric_cells! {
         messages_malformed: Counter, "Frames received that are not valid membership messages.";
         messages_dropped: Counter, "Membership messages dropped because a queue was full or a connection was missing.";
         suspicions: Counter, "Members suspected.";
+        shutouts: Counter, "Times that a node was shut out, this one included.";
         deaths: Counter, "Members declared dead.";
     }
 }

@@ -46,6 +46,9 @@ const STATES = {
   suspect: ["suspect", "warn"],
   dead: ["down", "bad"],
   evicted: ["down, replaced", "bad"],
+  joining: ["joining", "warn"],
+  slow: ["slow", "warn"],
+  shut_out: ["shut out", "bad"],
   unseen: ["not seen", "bad"],
   left: ["stopped", "plain"],
 };
@@ -68,11 +71,14 @@ function* ofNodes(status, changes) {
     if (state === "unseen")
       yield { level: "bad", text: `${name} has not been seen since node ${short(status.node)} started`, ...way };
     if (state === "left") yield { level: "info", text: `${name} is stopped${since}`, ...way };
-    if (state === "impaired") yield { level: "warn", text: `${name} reports that it is impaired${since}`, ...way };
+    if (node.cause && node.detail)
+      yield { level: node.state === "slow" ? "warn" : "bad", text: `Node ${short(node.detail)}`, ...way };
+    else if (state === "impaired")
+      yield { level: "warn", text: `${name} reports that it is impaired${since}`, ...way };
     if (state === "draining") yield { level: "info", text: `${name} is draining${since}`, ...way };
   }
   for (const { node, reason } of status.unanswered) {
-    if (status.cluster?.nodes.some((one) => one.id === node && !isUp(one))) continue;
+    if (status.cluster?.nodes.some((one) => one.id === node && (!isUp(one) || one.cause))) continue;
     yield {
       level: "warn",
       text: short(`The statistics of node ${node} are missing: ${reason}`),

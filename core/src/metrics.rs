@@ -186,6 +186,7 @@ metric_cells! {
         ranges_held: Gauge, "Ranges of persistent sessions of which this node has a replica.";
         ranges_moving: Gauge, "Ranges led by this node whose replicas are incomplete, or on the wrong nodes.";
         ranges_degraded: Gauge, "Ranges led by this node that have a dead voter. If another voter fails, they may become unavailable.";
+        ranges_critical: Gauge, "Ranges led by this node that would have no majority if one more node failed.";
         ranges_fragile: Gauge, "Ranges led by this node that would have no majority if one more node failed, or one zone.";
         ranges_unled: Gauge, "Ranges without a known leader: publishes for their sessions wait.";
         routes_unknown: Gauge, "Shards that may lack routes of persistent sessions, because the node is starting or cut off: their publishers of QoS 1 and 2 wait.";

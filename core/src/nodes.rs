@@ -8,6 +8,37 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::net::SocketAddr;
 
+/// How well a running node works, as the cluster has decided.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum State {
+    /// Its ports have not all worked yet. Nobody waits for it.
+    Joining,
+    /// Nothing is wrong.
+    #[default]
+    Well,
+    /// It serves clients and votes. But it leads no range, and nobody waits for its disk.
+    Slow,
+    /// It is treated as dead, and closes its clients.
+    ShutOut,
+}
+
+impl State {
+    /// Whether the node counts as alive.
+    pub const fn works(self) -> bool {
+        matches!(self, Self::Well | Self::Slow)
+    }
+
+    /// Its name in metrics and in the API.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Joining => "joining",
+            Self::Well => "well",
+            Self::Slow => "slow",
+            Self::ShutOut => "shut_out",
+        }
+    }
+}
+
 /// A live peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Node {
@@ -23,7 +54,7 @@ pub struct Node {
     pub shards: u16,
     /// Its roles and drain state.
     pub duties: Duties,
-    /// The node reports itself healthy: its disk has space and is not stalled, and its shards make progress.
+    /// It is not [slow](State::Slow).
     pub is_well: bool,
 }
 
@@ -60,7 +91,9 @@ pub struct Away {
 pub struct Nodes {
     /// This node.
     pub me: NodeId,
-    /// The live peers, sorted by index.
+    /// The state of this node.
+    pub state: State,
+    /// The peers that [work](State::works), sorted by index. Empty while this node does not work.
     pub others: Vec<Node>,
     /// All members, sorted by id: this node, live peers, and recently dead nodes that are expected back.
     pub members: Vec<Member>,
@@ -85,6 +118,7 @@ impl Nodes {
         let members = alloc::vec![Member { id: me, duties: Duties::default() }];
         Self {
             me,
+            state: State::Well,
             others: Vec::new(),
             members,
             away: Away::default(),

@@ -29,6 +29,9 @@ impl Roles {
     /// A mark of the same kind: the node has no disk, so its id ends with its process.
     pub const VOLATILE: Self = Self(1 << 6);
 
+    /// A mark of the same kind: see [`Duties::has_health_monitor`].
+    const HEALTH_MONITOR: Self = Self(1 << 5);
+
     /// Each role with its name in the configuration.
     pub const NAMED: [(&'static str, Self); 5] = [
         ("mqtt", Self::MQTT),
@@ -86,13 +89,18 @@ impl Default for Duties {
 impl Duties {
     /// The duties of a node of this release.
     pub const fn new(roles: Roles, is_draining: bool) -> Self {
-        Self { roles: roles.with(Roles::RANGE_ROUTES), is_draining }
+        Self { roles: roles.with(Roles::RANGE_ROUTES).with(Roles::HEALTH_MONITOR), is_draining }
     }
 
     /// Whether the node keeps the routes of persistent sessions by their range. The version of a link cannot tell,
     /// because a relayed link always has the oldest.
     pub const fn has_range_routes(self) -> bool {
         self.roles.has(Roles::RANGE_ROUTES)
+    }
+
+    /// Whether the node answers probes of its shards, and follows the verdicts on sick nodes.
+    pub const fn has_health_monitor(self) -> bool {
+        self.roles.has(Roles::HEALTH_MONITOR)
     }
 
     /// Whether the node accepts new work for `role`.

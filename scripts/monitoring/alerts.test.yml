@@ -71,6 +71,16 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'bifro_cluster_node_sick{job="bifro", instance="a", node="good"}', values: _x20 1 stale}
+      - {series: 'bifro_cluster_node_sick{job="bifro", instance="a", node="bad"}', values: 1x30}
+      - {series: 'bifro_cluster_node_sick{job="bifro", instance="b", node="bad"}', values: 1x30}
+    promql_expr_test:
+      - expr: count by (alertname, node) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroNodeSick", node="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'bifro_ranges_degraded{job="bifro", instance="good"}', values: 0x17 9x3 0x9}
       - {series: 'bifro_ranges_degraded{job="bifro", instance="bad"}', values: 9x30}
     promql_expr_test:

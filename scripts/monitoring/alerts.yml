@@ -53,6 +53,14 @@ groups:
           summary: "{{ $labels.instance }} sees a dead node"
           description: "Start the node, or take it out with `bifroctl node remove`."
 
+      - alert: BifroNodeSick
+        expr: max by (job, node, state, cause, remedy) (bifro_cluster_node_sick) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.node }} is {{ $labels.state }} ({{ $labels.cause }}): {{ $labels.remedy }}"
+          description: "`bifroctl cluster` says more. After the repair, the node returns by itself."
+
       - alert: BifroRangesDegraded
         expr: bifro_ranges_degraded > 0
         for: 5m

@@ -34,7 +34,8 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("net", &["bifro-core", "bifro-mqtt"]),
     ("cluster/swim", &["bifro-core"]),
     ("cluster/genesis", &["bifro-core"]),
-    ("cluster", &["bifro-core", "bifro-genesis", "bifro-net", "bifro-swim"]),
+    ("cluster/health", &["bifro-core", "bifro-swim"]),
+    ("cluster", &["bifro-core", "bifro-genesis", "bifro-health", "bifro-net", "bifro-swim"]),
     ("store/raft", &["bifro-core"]),
     ("store/range", &["bifro-core", "bifro-mqtt"]),
     ("store", &["bifro-core", "bifro-genesis", "bifro-mqtt", "bifro-raft", "bifro-range", "bifro-net"]),
@@ -50,6 +51,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "bifro-net",
             "bifro-store",
             "bifro-swim",
+            "bifro-health",
             "bifro-cluster",
             "bifro-api-types",
             "bifro-connect",
@@ -68,7 +70,16 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("tests/torture", &["bifro-core", "bifro-raft", "bifro-range", "bifro-store"]),
     (
         "tests/sim",
-        &["bifro-core", "bifro-genesis", "bifro-mqtt", "bifro-net", "bifro-raft", "bifro-store", "bifro-swim"],
+        &[
+            "bifro-core",
+            "bifro-genesis",
+            "bifro-mqtt",
+            "bifro-net",
+            "bifro-raft",
+            "bifro-store",
+            "bifro-swim",
+            "bifro-health",
+        ],
     ),
 ];
 
@@ -96,7 +107,8 @@ const NODE_MODULES: [&str; 16] = [
 const TESTS_MAY_DEPEND_ON: &[(&str, &[&str])] = &[("net", &["bifro-store"])];
 
 /// Crates below the sans-IO line.
-const PURE: [&str; 6] = ["core", "core/mqtt", "cluster/swim", "cluster/genesis", "store/raft", "store/range"];
+const PURE: [&str; 7] =
+    ["core", "core/mqtt", "cluster/swim", "cluster/health", "cluster/genesis", "store/raft", "store/range"];
 
 /// Reports every finding at once.
 #[track_caller]

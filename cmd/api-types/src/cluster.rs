@@ -51,8 +51,18 @@ pub struct NodePage {
     /// `alive`, `suspect`, `dead`, `evicted`, `left`, `removed`, `lost` (removed permanently) or `unseen` (known from
     /// before this node started, with no contact since).
     pub status: String,
-    /// `well` or `impaired`, as the node reports it. `unknown` for an unseen node, whose later fields are unknown too.
+    /// `well`, or `impaired` if it has a fault. `unknown` for an unseen node, whose later fields are unknown too.
     pub health: String,
+    /// `joining`, `well`, `slow` or `shut_out`. Only a node that runs has a state.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state: Option<String>,
+    /// Its fault: `closed_port`, `cannot_reach`, `stuck_shard`, `packet_loss`, `flapping`, `slow_shards`, `slow_disk`,
+    /// `stalled_disk` or `full_disk`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
+    /// Why it is not well, and the remedy, for people.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub detail: Option<String>,
     /// How many times it has started.
     pub starts: u32,
     /// Its shards.

@@ -92,6 +92,7 @@ fn table(page: &ClusterPage) -> String {
     for (zone, nodes) in zones {
         text += &format!("zone {zone}: {}\n", nodes.join(" "));
     }
+    text.extend(page.nodes.iter().filter_map(|node| Some(format!("{}\n", node.detail.as_ref()?))));
     text
 }
 

@@ -121,7 +121,7 @@ export function Cluster() {
     load: isUp(node) ? loads?.find(({ id }) => id === node.id)?.load : null,
   }));
   const state = (node) => {
-    const [word, tone] = describeState(stateOf(node));
+    const [word, tone] = describeState(node.state && node.state !== "well" ? node.state : stateOf(node));
     return html`<${Badge} tone=${tone}>${word}<//>`;
   };
   const rate = (node) => byNode.get(node.id)?.messages_received_per_s;

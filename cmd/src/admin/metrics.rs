@@ -6,7 +6,7 @@ use super::AdminState;
 use super::process::Reading;
 use super::queue_metrics::QueueCollector;
 use crate::api::{Api, ApiMetrics};
-use bifro_cluster::UnderlayMetrics;
+use bifro_cluster::{UnderlayMetrics, View};
 use bifro_core::metrics::{BUCKETS_US, Histogram, Kind, ShardMetrics, TenantTraffic};
 use bifro_core::settings::{Quota, Resource};
 use bifro_core::tenant::TenantName;
@@ -54,8 +54,8 @@ pub(super) fn encode(
         let help = "Persistent sessions in ranges without a leader, estimated from the last counts of leaders";
         node.register("sessions_unled", help, ConstGauge::new(i64::try_from(sessions).unwrap_or(i64::MAX)));
     }
-    if let Some(metrics) = state.cluster.metrics() {
-        node.sub_registry_with_prefix("cluster").register_collector(Box::new(ClusterCollector(metrics.clone())));
+    if let Some((metrics, view)) = state.cluster.metrics().zip(state.cluster.view()) {
+        node.sub_registry_with_prefix("cluster").register_collector(Box::new(ClusterCollector(metrics.clone(), view)));
     }
     node.sub_registry_with_prefix("api").register_collector(Box::new(ApiCollector(api.current_metrics())));
     node.sub_registry_with_prefix("queue").register_collector(Box::new(QueueCollector(api.partitions())));
@@ -159,13 +159,23 @@ impl Collector for TrafficCollector {
     }
 }
 
-/// The underlay's cells.
+/// The underlay's cells, and the sick nodes.
 #[derive(Debug)]
-struct ClusterCollector(Arc<UnderlayMetrics>);
+struct ClusterCollector(Arc<UnderlayMetrics>, Arc<View>);
 
 impl Collector for ClusterCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        encode_cells(&mut encoder, |visit| self.0.each(visit))
+        let Self(cells, view) = self;
+        encode_cells(&mut encoder, |visit| cells.each(visit))?;
+        let help = "1 for each node that cannot join, is slow or is shut out. 0 for this node while it has no fault";
+        let mut metric = describe(&mut encoder, "node_sick", Kind::Gauge, help)?;
+        for node in view.running().filter(|node| node.id == view.me.id || view.verdicts.of(node.id).cause.is_some()) {
+            let (id, verdict) = (node.id.to_string(), view.verdicts.of(node.id));
+            let (cause, remedy) = verdict.cause.map(|cause| (cause.name(), cause.remedy(node))).unwrap_or_default();
+            let labels = [("node", &*id), ("state", verdict.state.name()), ("cause", cause), ("remedy", &remedy)];
+            encode_value(Kind::Gauge, verdict.cause.is_some().into(), metric.encode_family(&labels)?)?;
+        }
+        Ok(())
     }
 }
 

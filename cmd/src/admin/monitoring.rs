@@ -81,12 +81,16 @@ async fn foundedz(State(context): State<Arc<Context>>) -> (StatusCode, String) {
     }
 }
 
+fn why_unready(context: &Context) -> Option<String> {
+    context.state.cluster.why_unfit().or_else(|| stalled_shards(context)).or_else(|| context.state.why_out_of_reach())
+}
+
 async fn readyz(State(context): State<Arc<Context>>) -> (StatusCode, String) {
     let why_not = match context.state.readiness.phase() {
         Phase::Founding => "waits for its cluster: /foundedz says more".to_owned(),
         Phase::Starting => "starting".to_owned(),
         Phase::Ready if context.state.cluster.is_draining() => "draining: clients are sent to other nodes".to_owned(),
-        Phase::Ready => match stalled_shards(&context).or_else(|| context.state.why_out_of_reach()) {
+        Phase::Ready => match why_unready(&context) {
             None => return (StatusCode::OK, "ready\n".to_owned()),
             Some(why) => why,
         },

@@ -106,9 +106,13 @@ impl Peers {
     pub(super) fn members(&self) -> (Vec<Member>, Vec<Unanswered>) {
         let (mut live, mut dead) = (vec![self.me()], Vec::new());
         let view = self.local.state.cluster.view();
-        for member in view.iter().flat_map(|view| &view.members) {
+        // The others choose their coordinators without a node that does not work, so it must not act as one.
+        let works = view.as_ref().is_none_or(|view| view.verdicts.of(view.me.id).state.works());
+        for member in view.iter().flat_map(|view| view.judged_members()) {
             let Announcement { id, nonce, duties, .. } = member.announcement;
-            if member.status.is_present() {
+            if member.status.is_present() && !works {
+                dead.push(Unanswered::of(id, format!("{id} is not asked while this node is joining or shut out")));
+            } else if member.status.is_present() {
                 let (keeps_retained, remote) = (duties.roles.has(Roles::RETAIN), Some(member.announcement.clone()));
                 live.push(Member { id, nonce, keeps_retained, remote });
             } else if member.status == Status::Dead && !member.evicted {

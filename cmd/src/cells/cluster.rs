@@ -41,6 +41,13 @@ impl ClusterCell {
         self.0.get().is_some()
     }
 
+    /// The verdict on this node, if it says that the node can serve no clients.
+    pub(crate) fn why_unfit(&self) -> Option<String> {
+        let view = self.view()?;
+        let verdict = view.verdicts.of(view.me.id);
+        verdict.explain(&view.me).filter(|_| !verdict.state.works() || verdict.is_total())
+    }
+
     /// Whether this node is being drained.
     pub(crate) fn is_draining(&self) -> bool {
         self.0.get().is_some_and(|handle| handle.view.get().me.duties.is_draining)

@@ -41,7 +41,7 @@ struct Holders {
 impl Holders {
     /// Eviction alone takes no node out of the count, because a minority evicts the majority too.
     fn count(view: &View, replaced: Option<&BTreeSet<NodeId>>) -> Self {
-        let is_missing = |member: &&Member| {
+        let is_missing = |member: &Member| {
             let is_replaced = member.evicted && replaced.is_some_and(|nodes| nodes.contains(&member.announcement.id));
             match member.status {
                 Status::Alive | Status::Suspect | Status::Removed => false,
@@ -49,7 +49,7 @@ impl Holders {
                 Status::Left => !is_replaced && !member.announcement.duties.is_draining,
             }
         };
-        let others = || view.members.iter().filter(|member| member.announcement.duties.roles.has(Roles::INBOX));
+        let others = || view.judged_members().filter(|member| member.announcement.duties.roles.has(Roles::INBOX));
         let me = usize::from(view.me.duties.roles.has(Roles::INBOX));
         Self {
             present: me + others().filter(|member| member.status.is_present()).count(),
@@ -97,7 +97,7 @@ impl AdminState {
     pub(crate) fn note_replaced_nodes(&self) {
         let Some(view) = self.cluster.view() else { return };
         if self.unled().is_empty() {
-            let evicted = view.members.iter().filter(|member| member.evicted);
+            let evicted = view.judged_members().filter(|member| member.evicted);
             *self.readiness.reach.replaced() = Some(evicted.map(|member| member.announcement.id).collect());
         }
     }
@@ -137,7 +137,7 @@ mod tests {
 
     fn view(members: Vec<Member>) -> View {
         let me = member(1, Status::Alive).announcement;
-        View { cluster: None, me, members, unseen: Vec::new(), records: Vec::new() }
+        View::new(None, me, members)
     }
 
     fn outage(present: usize, missing: usize) -> Outage {

@@ -15,6 +15,7 @@ use bifro_core::ids::{ClusterId, NodeId, ShardId};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::timing::LINK_IDLE;
 use bifro_genesis::{ClusterGenesis, Draft};
+use bifro_health::Vitals;
 use bifro_net::broker::Command;
 use bifro_net::clock::Clock;
 use bifro_net::files::read_bytes;
@@ -22,7 +23,7 @@ use bifro_net::links::{Hello, LinkLimits, LinkVersion, Links, LinksConfig};
 use bifro_net::mesh::InletSender;
 use bifro_store::fatal::exit_process;
 use bifro_store::host::{NodeDir, random};
-use bifro_swim::{Config, Health, Load};
+use bifro_swim::{Config, Load};
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
@@ -160,9 +161,7 @@ impl Member {
         calls: CallHandler,
     ) -> Underlay {
         let config = &self.config;
-        let (beats, stall) = (process.beats.to_vec(), Duration::from_secs(loaded.config.admin.stall_s.into()));
-        let (cells, metrics) = (process.storage.cells(), process.metrics.to_vec());
-        let stalls = process.metrics.to_vec();
+        let metrics = process.metrics.to_vec();
         let address = self.entrance.address().to_string();
         let is_first = self.identity.known().peers.is_empty() && config.seeds.iter().all(|seed| *seed == address);
         let (joined, has_joined) = mpsc::channel();
@@ -181,12 +180,8 @@ impl Member {
             ranges: Box::new(move |command, done| ranges.ask(command, done)),
             calls,
             end: Box::new(end_process),
-            health: Box::new(move || {
-                let turns = beats.iter().all(|beat| beat.silence() < stall);
-                let has_space = !cells.is_space_short();
-                let is_stalled = stalls.iter().any(|metrics| metrics.store_stalled.read() > 0);
-                if turns && has_space && !is_stalled { Health::Well } else { Health::Impaired }
-            }),
+            is_first,
+            vitals: Box::new(vitals(process)),
             watcher: Box::new(move |view| {
                 if watcher.update(view) {
                     // The receiver is gone after startup.
@@ -196,7 +191,8 @@ impl Member {
             fatal: exit_process(),
         });
         cell.show(underlay.handle().clone());
-        if !is_first && has_joined.recv_timeout(JOIN_TIMEOUT).is_err() {
+        let is_alone = || underlay.handle().view.get().running().count() == 1;
+        if !is_first && has_joined.recv_timeout(JOIN_TIMEOUT).is_err() && is_alone() {
             let seeds = &config.seeds;
             tracing::warn!(?seeds, "no other node has answered yet; this node continues alone, and keeps asking them");
         }
@@ -258,6 +254,24 @@ fn bind(
             Ok(links) => return Ok((socket, links)),
             Err(error) if attempts == 0 => return Err(error),
             Err(_) => {}
+        }
+    }
+}
+
+/// A function that reads what the health monitor needs to know of this node.
+fn vitals(process: &Process<'_>) -> impl Fn() -> Vitals + Send + use<> {
+    let (beats, metrics, storage) = (process.beats.to_vec(), process.metrics.to_vec(), process.storage.cells());
+    move || {
+        let any = |read: fn(&ShardMetrics) -> u64| metrics.iter().any(|shard| read(shard) > 0);
+        let (syncs, sync_time) = storage.syncs();
+        Vitals {
+            turns: beats.iter().map(|beat| beat.last().as_micros() as u64).collect(),
+            syncs,
+            sync_time,
+            is_disk_stalled: any(|shard| shard.store_stalled.read()),
+            is_disk_full: storage.is_space_short(),
+            has_fragile_ranges: any(|shard| shard.ranges_critical.read()),
+            has_unled_ranges: any(|shard| shard.ranges_unled.read()),
         }
     }
 }

@@ -85,7 +85,9 @@ impl Watcher {
 
     /// Sends `view` to the shards. Returns whether all of them now know of another node.
     pub(super) fn update(&mut self, view: &View) -> bool {
-        let present = view.members.iter().filter(|member| member.status.is_present());
+        let view = &View { members: view.judged_members().collect(), ..view.clone() };
+        let state = view.verdicts.of(view.me.id).state;
+        let present = view.members.iter().filter(|member| member.status.is_present() && state.works());
         let mut others: Vec<_> = present.filter_map(|member| self.node(&member.announcement)).collect();
         others.sort_by_key(|node| node.idx);
         let members = view.members.iter().filter(|member| belongs(member)).map(|member| &member.announcement);
@@ -96,7 +98,7 @@ impl Watcher {
         let away = away(view, Instant::now() < self.met_at);
         let traffic = Arc::new(traffic(&view.records));
         let spread = self.zones.spread(Instant::now(), view, &traffic.places);
-        let nodes = Nodes { me: view.me.id, others, members, away, traffic, spread };
+        let nodes = Nodes { me: view.me.id, state, others, members, away, traffic, spread };
         if self.newest.as_deref() != Some(&nodes) {
             self.newest = Some(Arc::new(nodes));
         }
@@ -165,7 +167,7 @@ mod tests {
 
     /// What node 1 tells its shards.
     fn seen(members: Vec<Peer>, grace: Duration) -> Nodes {
-        let view = View { cluster: None, me: announcement(1), members, unseen: Vec::new(), records: Vec::new() };
+        let view = View::new(None, announcement(1), members);
         let mut watcher = Watcher::new(Vec::new(), grace);
         watcher.update(&view);
         watcher.newest.as_deref().expect("it has seen somebody").clone()

@@ -84,10 +84,7 @@ mod tests {
             |id| Member { announcement: node(id), status: Status::Alive, since: Default::default(), evicted: false };
         let members = (1..count).map(member).collect();
         let place = |id| (NodeId(id), format!("zone=z{}", id % zones).parse().expect("a place"));
-        (
-            View { cluster: None, me: node(0), members, unseen: Vec::new(), records: Vec::new() },
-            (0..count).map(place).collect(),
-        )
+        (View::new(None, node(0), members), (0..count).map(place).collect())
     }
 
     /// Evicts exactly these nodes.

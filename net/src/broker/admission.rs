@@ -28,7 +28,8 @@ impl<S: Services> Broker<S> {
         let is_stopped = match stage {
             Stage::Unauthenticated(request) => {
                 let address = request.peer.map(|peer| peer.ip());
-                self.refuse_if_draining(slot)
+                self.refuse_unless_working(slot)
+                    || self.refuse_if_draining(slot)
                     || self.refuse_if_banned(slot, |bans| bans.before_authentication(&request.client_id, address))
             }
             Stage::Authenticated(client) => {
@@ -37,6 +38,27 @@ impl<S: Services> Broker<S> {
             Stage::Accepted => self.redirect(slot),
         };
         !is_stopped
+    }
+
+    /// A node that is joining or shut out can serve nobody, and its clients should find another node at once.
+    fn refuse_unless_working(&mut self, slot: Slot) -> bool {
+        let is_refused = !self.nodes.state.works();
+        if is_refused {
+            self.clients.close(slot, Reason::SERVER_BUSY);
+        }
+        is_refused
+    }
+
+    /// Call it when the services know that this node is alone, so that wills are left to the leaders of their ranges.
+    pub(super) fn close_all_unless_working(&mut self) {
+        if self.nodes.state.works() {
+            return;
+        }
+        for index in 0..self.clients.conns.bound() {
+            if let Some(slot) = self.clients.conns.at(index) {
+                self.clients.close(slot, Reason::SERVER_BUSY);
+            }
+        }
     }
 
     /// A client that authenticates again is connected already, and leaves at the pace of the drain.

@@ -44,6 +44,7 @@ impl<S: Services> Broker<S> {
         self.place_clients(nodes);
         self.services.ask().set_nodes(self.now, nodes);
         self.route(Event::Nodes(nodes));
+        self.close_all_unless_working();
         self.run_effects();
     }
 

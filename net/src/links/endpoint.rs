@@ -4,6 +4,7 @@
 //! - a link's index in `links` is its QUIC connection handle, so QUIC maps datagrams to links;
 //! - a touched link is polled before `read` returns, and a dirty one by the next `transmit` that is not blocked.
 
+use super::echo::Echo;
 use super::lane::{Blocks, Lane, PREFIX_BYTES};
 use super::limits::{
     BLOCKED, DATAGRAM_BYTES, INITIAL_RTT, SEND_BATCHES_PER_TURN, SEND_WINDOW_BYTES, STREAM_WINDOW_BYTES,
@@ -275,6 +276,9 @@ impl Links {
     fn handle_datagram(&mut self, now: std::time::Instant, arrival: &mut Arrival) {
         let datagram = arrival.bytes.split_to(arrival.stride.min(arrival.bytes.len()));
         self.counters.datagrams_received += 1;
+        if let Some(echo) = Echo::decode(Echo::PROBE, &datagram).filter(|echo| echo.nonce == self.config.me.nonce) {
+            return self.socket.reply(arrival, &echo.encode(Echo::ANSWER));
+        }
         self.buffer.clear();
         let (remote, local_ip, ecn) = (arrival.remote, arrival.local_ip, arrival.ecn);
         match self.endpoint.handle(now, remote, local_ip, ecn, datagram, &mut self.buffer) {

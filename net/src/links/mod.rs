@@ -29,6 +29,7 @@
 //! Those are left to the owner, which must consume each turn's events.
 
 mod certificates;
+mod echo;
 mod endpoint;
 mod hello;
 mod lane;
@@ -44,6 +45,7 @@ mod version;
 mod tests;
 
 pub use certificates::{CertificateFault, Certificates, ClusterPem};
+pub use echo::Echo;
 pub use endpoint::Links;
 pub use hello::Hello;
 pub use lane::{Blocks, Lane, PREFIX_BYTES, next_message};

@@ -108,6 +108,12 @@ impl Socket {
         self.try_send(transmit, bytes);
     }
 
+    /// As [`Self::answer`], with a datagram that is not QUIC.
+    pub(super) fn reply(&self, to: &Arrival, bytes: &[u8]) {
+        let (destination, src_ip) = (to.remote, to.local_ip);
+        self.answer(&Transmit { destination, ecn: None, size: bytes.len(), segment_size: None, src_ip }, bytes);
+    }
+
     /// Returns false if the send buffer is full. Other errors count as packet loss; quinn-udp logs them once a minute.
     fn try_send(&self, transmit: &Transmit, bytes: &[u8]) -> bool {
         let transmit = quinn_udp::Transmit {

@@ -132,6 +132,25 @@ fn both_ends_come_up_and_know_each_other() {
 }
 
 #[test]
+fn only_a_probe_with_the_nonce_of_the_process_is_answered() {
+    let mut end = End::new(config(1, "secret"));
+    let prober = std::net::UdpSocket::bind("127.0.0.1:0").expect("bind");
+    prober.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+    let echo = Echo { nonce: end.me.nonce, sent_at: end.now(), shard: 3 };
+    let (stranger, answer) = (Echo { nonce: !echo.nonce, ..echo }, Echo { shard: 4, ..echo });
+    for datagram in [stranger.encode(Echo::PROBE), answer.encode(Echo::ANSWER), echo.encode(Echo::PROBE)] {
+        prober.send_to(&datagram, end.links.local_addr()).expect("send");
+    }
+    let start = Instant::now();
+    while end.links.counters().datagrams_received < 3 && start.elapsed() < PATIENCE {
+        end.turn();
+    }
+    let mut first = [0; 64];
+    let length = prober.recv(&mut first).expect("an answer");
+    assert_eq!(Echo::decode(Echo::ANSWER, &first[..length]), Some(echo));
+}
+
+#[test]
 fn an_empty_secret_is_a_secret_too() {
     Pair::linked(config(1, ""), config(2, ""));
 }

@@ -35,6 +35,12 @@ impl StorageCells {
         self.wal.as_ref().is_some_and(|wal| wal.wal_space_short.read() > 0)
     }
 
+    /// The number of writes to the log so far, and the time that they have taken.
+    pub fn syncs(&self) -> (u64, Duration) {
+        let read = |wal: &WalMetrics| (wal.wal_writes.read(), Duration::from_micros(wal.wal_write_micros.read()));
+        self.wal.as_deref().map(read).unwrap_or_default()
+    }
+
     /// Sets the bytes per second that the node sends to new replicas.
     pub fn set_move_limit(&self, bytes_per_s: u64) {
         self.move_limit.store(bytes_per_s, Ordering::Relaxed);

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
-/// The minimum interval between warnings that the log refuses entries, across all ranges.
+/// The minimum interval between warnings that the log stalls or refuses entries, across all ranges.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A batch that was submitted to the log.
@@ -39,6 +39,7 @@ pub(super) struct Log {
     submitted: VecDeque<Submitted>,
     /// The oldest submitted batch is overdue.
     is_stalled: bool,
+    stall_warned_at: Option<Instant>,
     /// The disk space state last reported by the log. Timers use this copy, so that they change only during a call.
     reported_space: Space,
     events: Vec<WalEvent>,
@@ -58,6 +59,7 @@ impl Log {
             writes: Vec::new(),
             submitted: VecDeque::new(),
             is_stalled: false,
+            stall_warned_at: None,
             events: Vec::new(),
             fetches: HashMap::new(),
             refused: BTreeSet::new(),
@@ -155,7 +157,12 @@ impl Log {
     }
 
     pub(super) fn detect_stall(&mut self, now: Instant) {
-        self.is_stalled = self.stalls_at().is_some_and(|at| at <= now);
+        let is_stalled = self.stalls_at().is_some_and(|at| at <= now);
+        if is_stalled && self.stall_warned_at.is_none_or(|at| now.since(at) >= WARNING_INTERVAL) {
+            self.stall_warned_at = Some(now);
+            tracing::warn!("the disk has not confirmed a write for {} s: check the disk", LOG_STALLED_AFTER.as_secs());
+        }
+        self.is_stalled = is_stalled;
     }
 
     /// When a refused append is retried, or the disk counts as stalled.

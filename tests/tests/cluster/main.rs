@@ -22,6 +22,7 @@ mod recovery;
 mod replication;
 mod roles;
 mod routes;
+mod sick;
 mod standstill;
 mod storm;
 mod tenants;

@@ -71,10 +71,15 @@ impl Network {
         String::from_utf8(output.stdout).expect("it prints text")
     }
 
-    /// How many members node `number` sees with this status.
+    /// How many members node `number` sees with this status. One that is on probation after many cuts is not back yet.
     fn count(&self, number: u32, status: &str) -> usize {
         let page: Value = serde_json::from_str(&self.ctl(number, &["cluster", "--json"])).expect("it prints JSON");
-        page["nodes"].as_array().expect("a list").iter().filter(|node| node["status"] == status).count()
+        page["nodes"]
+            .as_array()
+            .expect("a list")
+            .iter()
+            .filter(|node| node["status"] == status && node["state"] != "shut_out")
+            .count()
     }
 
     /// Waits until every node sees so many alive and so many dead.

@@ -3,7 +3,7 @@
 //! The live node with the lowest id decides on all drains, one after the other. So of simultaneous drains, those that
 //! would leave no node for a duty are refused before they have any effect.
 
-use super::nodes::find;
+use super::nodes::{find, refuse_unless_working};
 use crate::api::Api;
 use crate::api::calls::Call;
 use crate::cells::{ClusterCell, traffic};
@@ -24,6 +24,7 @@ pub(crate) async fn start(api: &Arc<Api>, node: &str) -> Result<String, Problem>
     let (handle, id) = find_running(&api.state().cluster, node, |id| {
         format!("`bifroctl node remove {id}` lets others take its place")
     })?;
+    refuse_unless_working(&handle, id)?;
     let answering = handle.loads().await;
     let decider = api.peers.members().0.into_iter().find(|member| answering.contains_key(&member.id));
     let drain = Drain { node: id.to_string() };
@@ -99,13 +100,14 @@ impl Call for Drain {
     }
 }
 
-/// The number of nodes other than `id` that have `role`, answer, and are not draining. `None` if `id` lacks the role.
+/// The number of nodes other than `id` that have `role`, work, and are not draining. `None` if `id` lacks the role.
 fn others_with(view: &View, id: NodeId, role: Roles, loads: &BTreeMap<NodeId, Load>) -> Option<usize> {
     let members = view.members.iter().map(|member| &member.announcement).chain([&view.me]);
     let (own, others): (Vec<_>, Vec<_>) =
         members.filter(|node| node.duties.roles.has(role)).partition(|node| node.id == id);
     let stays = |node: &&&Announcement| loads.get(&node.id).is_some_and(|load| !load.is_draining);
-    (!own.is_empty()).then(|| others.iter().filter(stays).count())
+    let works = |node: &&&Announcement| view.verdicts.of(node.id).state.works();
+    (!own.is_empty()).then(|| others.iter().filter(works).filter(stays).count())
 }
 
 /// Refuses to drain the last node that stores sessions, accepts clients, or keeps retained messages.

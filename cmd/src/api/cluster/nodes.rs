@@ -9,6 +9,7 @@ use bifro_api_types::cluster::{ClusterPage, LoadPage, NodePage};
 use bifro_cluster::Handle;
 use bifro_core::ids::NodeId;
 use bifro_core::ranges::ReplicaReport;
+use bifro_health::Verdict;
 use bifro_swim::{AdminCommand, Announcement, Answer, Health, Load, Member, Peer, Status};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -39,9 +40,10 @@ fn page_of(cell: &ClusterCell, loads: &BTreeMap<NodeId, Load>) -> ClusterPage {
         zone: zone(node.id),
         ..row(node, status)
     };
+    let running = |node: &Announcement, status| judged(known(node, status), node, view.verdicts.of(node.id));
     let member = |member: &Member| match (member.status, &member.announcement) {
-        (Status::Alive, node) => known(node, "alive"),
-        (Status::Suspect, node) => known(node, "suspect"),
+        (Status::Alive, node) => running(node, "alive"),
+        (Status::Suspect, node) => running(node, "suspect"),
         (Status::Dead, node) => known(node, if member.evicted { "evicted" } else { "dead" }),
         (Status::Left, node) => known(node, "left"),
         // Its announcement only bars it, and tells nothing of the node.
@@ -51,7 +53,7 @@ fn page_of(cell: &ClusterCell, loads: &BTreeMap<NodeId, Load>) -> ClusterPage {
         (Status::Removed, node) => row(node, "removed"),
     };
     let unseen = view.unseen.iter().map(|peer| NodePage { zone: zone(peer.id), ..unknown(peer, "unseen") });
-    let mut nodes: Vec<_> = view.members.iter().map(member).chain(unseen).chain([known(&view.me, "alive")]).collect();
+    let mut nodes: Vec<_> = view.members.iter().map(member).chain(unseen).chain([running(&view.me, "alive")]).collect();
     nodes.sort_by(|one, other| one.id.cmp(&other.id));
     ClusterPage { cluster: view.cluster.map(|cluster| cluster.to_string()), local: Some(view.me.id.to_string()), nodes }
 }
@@ -70,6 +72,9 @@ fn row(announcement: &Announcement, status: &str) -> NodePage {
         address: announcement.address.to_string(),
         status: status.to_owned(),
         health: health.to_owned(),
+        state: None,
+        cause: None,
+        detail: None,
         starts: announcement.incarnation.start,
         shards: announcement.shards,
         roles: announcement.duties.roles.names().map(str::to_owned).collect(),
@@ -79,12 +84,31 @@ fn row(announcement: &Announcement, status: &str) -> NodePage {
     }
 }
 
+fn judged(page: NodePage, node: &Announcement, verdict: Verdict) -> NodePage {
+    NodePage {
+        health: if verdict.cause.is_some() { "impaired".to_owned() } else { page.health },
+        state: Some(verdict.state.name().to_owned()),
+        cause: verdict.cause.map(|cause| cause.name().to_owned()),
+        detail: verdict.explain(node),
+        ..page
+    }
+}
+
+/// A node that does not work cannot hand anything over, so its drain would never end.
+pub(super) fn refuse_unless_working(handle: &Handle, id: NodeId) -> Result<(), Problem> {
+    let advice = format!("{id} is joining or shut out: repair it, or stop it and run `bifroctl node remove {id}`");
+    handle.view.get().verdicts.of(id).state.works().then_some(()).ok_or_else(|| Problem::conflict(advice))
+}
+
 fn unknown(peer: &Peer, status: &str) -> NodePage {
     NodePage {
         id: peer.id.to_string(),
         address: peer.address.to_string(),
         status: status.to_owned(),
         health: "unknown".to_owned(),
+        state: None,
+        cause: None,
+        detail: None,
         starts: 0,
         shards: 0,
         roles: Vec::new(),
@@ -165,6 +189,7 @@ async fn is_remembered(state: &AdminState, handle: &Handle, id: NodeId) -> bool 
 
 /// Stops a live node, provided that it is fully drained.
 async fn stop_drained(handle: &Handle, id: NodeId) -> Result<(), Problem> {
+    refuse_unless_working(handle, id)?;
     let advice = format!("`bifroctl node drain {id}` first");
     let Some(Answer { load, .. }) = handle.command(id, AdminCommand::ReportLoad).await else {
         return Err(Problem::conflict(format!("{id} does not answer, and is not known to be dead: try again")));

@@ -46,7 +46,8 @@ pub(super) async fn gather(state: &AdminState) -> Reports {
     match state.cluster.handle() {
         Some(handle) => {
             for (node, answer) in handle.ask_all(AdminCommand::Ranges(RangeCommand::Show)).await {
-                match answer {
+                // The replicas of a node that does not work have no links, so they are part of no majority.
+                match answer.filter(|_| handle.view.get().verdicts.of(node).state.works()) {
                     Some(answer) if answer.ranges.refusal.is_none() => reports.replicas.extend(answer.ranges.replicas),
                     _ => reports.silent.push(node),
                 }

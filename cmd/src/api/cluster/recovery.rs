@@ -212,6 +212,7 @@ mod tests {
         let lost = lost.iter().map(|&id| member(id, Incarnation::LAST, Status::Removed));
         let members = dead.chain(lost).collect();
         View {
+            verdicts: Default::default(),
             cluster: None,
             me: announcement(1, Incarnation::default()),
             members,

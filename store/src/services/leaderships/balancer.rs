@@ -14,8 +14,9 @@ use crate::services::inbox::InboxService;
 use crate::services::ranges::inbox_id;
 use crate::services::wire::Remote;
 use bifro_core::ids::{NodeId, RangeId, RangeIdx};
-use bifro_core::nodes::{Node, Nodes};
+use bifro_core::nodes::{Node, Nodes, State};
 use bifro_core::ports::Via;
+use bifro_core::spread::Spread;
 use bifro_core::time::Instant;
 use bifro_core::timing::{
     FANOUT_REPORT_INTERVAL, FANOUT_REPORT_LASTS, JOINS_GATHERED_FOR, LEADERS_BALANCED_AFTER, PLACEMENT_INTERVAL,
@@ -50,7 +51,11 @@ impl Balancer {
 
     pub(super) fn set_nodes(&mut self, now: Instant, before: &Nodes, nodes: &Nodes) {
         self.run_at = now;
-        if before.others != nodes.others || before.members != nodes.members || before.spread != nodes.spread {
+        if before.state != nodes.state
+            || before.others != nodes.others
+            || before.members != nodes.members
+            || before.spread != nodes.spread
+        {
             self.nodes_changed_at = now;
             self.pinned.clear();
         }
@@ -108,8 +113,8 @@ impl Balancer {
         }
         self.run_at = now + PLACEMENT_INTERVAL;
         warmth::report(cx, dist);
-        if cx.host.as_ref().is_some_and(Host::is_impaired) {
-            // The ranges are stuck or refuse messages, so all may move at once. A draining node would pass them on.
+        if is_slow(cx) {
+            // Clients already wait for these ranges, so all may move at once. A draining node would pass them on.
             self.hand_over(cx, now, |node| node.is_well && !node.duties.is_draining);
         }
         let led: Vec<_> = led.map(|range| (range, inbox.table(cx, range).totals().inboxes)).collect();
@@ -120,17 +125,8 @@ impl Balancer {
         // A transfer would prolong the wait for another leader.
         let is_stable = unled == 0 && now.since(self.nodes_changed_at) >= LEADERS_BALANCED_AFTER;
         let filling = led.iter().filter(|&&(range, _)| is_filling(host, nodes, inbox_id(range))).count();
-        let mut allowance = Allowance::new(led.len(), filling);
-        if self.waits_for_fanouts(now, nodes) {
-            allowance.forbid_transfers();
-        }
-        if now.since(self.joined_at) < JOINS_GATHERED_FOR {
-            allowance.forbid_filling();
-        }
-        if now.since(self.nodes_changed_at) < VOTERS_KEPT_FOR {
-            allowance.forbid_weakening();
-        }
-        let (mut moving, mut degraded, mut fragile) = (0, 0, 0);
+        let mut allowance = self.allowance(now, nodes, led.len(), filling);
+        let (mut moving, mut degraded, mut fragile, mut critical) = (0, 0, 0, 0);
         for (range, sessions) in led {
             let id = inbox_id(range);
             let Some(members) = host.membership(id) else { continue };
@@ -139,6 +135,7 @@ impl Balancer {
             moving += u64::from(!is_placed(members, &wanted));
             degraded += u64::from(!members.voters.iter().all(|voter| lives(*voter)));
             fragile += u64::from(!nodes.spread.survives_another(&members.voters, lives));
+            critical += u64::from(!Spread::default().survives_another(&members.voters, lives));
             // A zone that is not known yet would send replicas the wrong way.
             let is_early = now.since(self.nodes_changed_at) < ZONE_KNOWN_WITHIN;
             if nodes.spread.is_partial(&hosts) && (is_early || hosts.iter().any(|&host| nodes.may_come(host))) {
@@ -158,8 +155,23 @@ impl Balancer {
         cx.metrics.ranges_moving.set(moving);
         cx.metrics.ranges_degraded.set(degraded);
         cx.metrics.ranges_fragile.set(fragile);
+        cx.metrics.ranges_critical.set(critical);
         let held = cx.layout.local_ranges().filter(|&range| host.has_replica(inbox_id(range)));
         cx.metrics.ranges_held.set(held.count() as u64);
+    }
+
+    fn allowance(&self, now: Instant, nodes: &Nodes, led: usize, filling: usize) -> Allowance {
+        let mut allowance = Allowance::new(led, filling);
+        if self.waits_for_fanouts(now, nodes) {
+            allowance.forbid_transfers();
+        }
+        if now.since(self.joined_at) < JOINS_GATHERED_FOR {
+            allowance.forbid_filling();
+        }
+        if now.since(self.nodes_changed_at) < VOTERS_KEPT_FOR {
+            allowance.forbid_weakening();
+        }
+        allowance
     }
 
     /// Transfers every leadership of this shard to a voter that `may_lead`. It prefers healthy nodes, then those that
@@ -182,6 +194,11 @@ impl Balancer {
             }
         }
     }
+}
+
+/// Whether this node should lead nothing. The shard knows of a full or stalled disk before the verdict arrives.
+fn is_slow(cx: &Context) -> bool {
+    cx.links.nodes().state == State::Slow || cx.host.as_ref().is_some_and(Host::is_impaired)
 }
 
 /// Whether a range has a healthy learner that is still far behind.

@@ -1,8 +1,8 @@
 //! Copies each change of a retained message to all retain nodes. [`bifro_range::retain`] decides which version wins.
 //!
 //! The publisher is answered when all retain nodes have stored the change. It does not wait for a node whose link has
-//! lapsed, which catches up over its next link. Nor does it wait for an impaired node (a full or stalled disk, a stuck
-//! shard), which stores the change when it can.
+//! lapsed, which catches up over its next link. Nor does it wait for an impaired node (one that the cluster
+//! has found slow), which stores the change when it can.
 
 use super::RetainMessage;
 use crate::services::context::Context;

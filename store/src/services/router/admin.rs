@@ -3,6 +3,7 @@
 use crate::services::RangeServices;
 use crate::services::ranges::inbox_id;
 use bifro_core::ids::{NodeId, RangeId, RangeIdx, RangeKind};
+use bifro_core::nodes::State;
 use bifro_core::ranges::{Held, RangeAnswer, RangeCommand, ReplicaReport};
 use bifro_core::time::Instant;
 use bifro_raft::{Membership, Poll, Term, TransferError};
@@ -68,11 +69,9 @@ impl RangeServices {
         if !is_here && !nodes.lives(to) {
             return Err(format!("{to} does not live"));
         }
-        let is_well = if is_here { !host.is_impaired() } else { nodes.is_well(to) };
+        let is_well = if is_here { nodes.state == State::Well && !host.is_impaired() } else { nodes.is_well(to) };
         if !is_well {
-            return Err(format!(
-                "{to} is impaired, and would give {id} away at once: check whether its disk is full or stalled"
-            ));
+            return Err(format!("{to} is impaired, and would give {id} away at once: `bifroctl cluster` says why"));
         }
         leaderships.balancer_mut().set_pinned(range, is_here);
         if is_here {

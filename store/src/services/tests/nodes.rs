@@ -169,6 +169,7 @@ impl Cluster {
             let member = |node: usize| Member { id: NodeId(node as u64 + 100), duties: self.duties[node] };
             let members = (0..self.nodes.len()).map(member).collect();
             let nodes = Arc::new(Nodes {
+                state: Default::default(),
                 me: NodeId(me as u64 + 100),
                 others: others.collect(),
                 members,

@@ -1,0 +1,100 @@
+//! Tells sickness from overload: a node is sick only if it is much worse than the other nodes.
+//!
+//! This also keeps a sick witness quiet, because all nodes look equally bad to it.
+
+use crate::limits::{
+    DELAY_CALM, DELAY_LATE, DELAY_SLOW, FRESH_ROUNDS, GAPS, LOST, OUTLIER_FACTOR, PATIENCE_FACTORS, SILENT_ROUNDS,
+    SYNC_SLOW,
+};
+use crate::message::Pulse;
+use crate::probes::Evidence;
+use crate::verdict::Cause;
+use crate::vitals::History;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+/// How the other nodes are doing.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Baseline {
+    round: Duration,
+    delay: Duration,
+    peak: Duration,
+    lost: u32,
+}
+
+impl Baseline {
+    /// `None` if there is no other node to compare with.
+    pub(crate) fn of(others: impl Iterator<Item = Evidence> + Clone, round: Duration) -> Option<Self> {
+        Some(Self {
+            round,
+            delay: median(others.clone().map(|other| other.delay))?,
+            peak: median(others.clone().map(|other| other.peak))?,
+            lost: median(others.map(|other| other.lost))?,
+        })
+    }
+
+    /// Whether the other nodes have answered promptly for the whole window.
+    pub(crate) fn is_calm(self) -> bool {
+        self.delay < DELAY_CALM && self.peak < self.round * FRESH_ROUNDS
+    }
+
+    fn is_too_silent(self, rounds: u32) -> bool {
+        let (peaks, delays) = PATIENCE_FACTORS;
+        let extra_rounds = (self.peak * peaks + self.delay * delays).as_micros() / self.round.as_micros();
+        u128::from(rounds) >= u128::from(SILENT_ROUNDS) + extra_rounds
+    }
+}
+
+/// What is wrong with another node that has joined. A node that SWIM suspects may be dead, which is no sickness.
+pub(crate) fn of_member(node: Evidence, pulse: Pulse, is_suspected: bool, others: Baseline) -> Option<Cause> {
+    let is_delayed = node.delay >= DELAY_SLOW.max(others.delay * OUTLIER_FACTOR);
+    // A shard that is far behind loses datagrams too.
+    let may_be_overloaded = node.delay >= DELAY_SLOW && !others.is_calm();
+    if node.lost >= LOST.max(others.lost * OUTLIER_FACTOR) && node.gaps >= GAPS && !may_be_overloaded {
+        Some(Cause::Loss)
+    } else if others.is_too_silent(node.silent_rounds) && !is_suspected {
+        Some(of_silence(node, pulse))
+    } else if node.delay >= DELAY_LATE && others.is_calm() {
+        Some(Cause::LateShards(millis(node.delay)))
+    } else {
+        is_delayed.then(|| Cause::SlowShards(millis(node.delay)))
+    }
+}
+
+/// Why a newcomer does not get to join. It needs no comparison, because nobody depends on the newcomer yet.
+pub(crate) fn of_newcomer(node: Evidence, pulse: Pulse) -> Option<Cause> {
+    (node.silent_rounds >= SILENT_ROUNDS).then(|| of_silence(node, pulse))
+}
+
+fn of_silence(node: Evidence, pulse: Pulse) -> Cause {
+    pulse.still_shard.map_or(Cause::ClosedPort(node.silent_shard), Cause::StuckShard)
+}
+
+/// What is wrong with the shards of this node.
+pub(crate) fn of_own_shards(history: &History, others: Baseline) -> Option<Cause> {
+    let (shard, rounds) = history.stillest();
+    others.is_too_silent(rounds).then_some(Cause::StuckShard(shard))
+}
+
+/// What is wrong with the disk of this node.
+pub(crate) fn of_own_disk(history: &History, others: impl Iterator<Item = Pulse>) -> Option<Cause> {
+    if history.last.is_disk_full {
+        return Some(Cause::FullDisk);
+    }
+    if history.last.is_disk_stalled {
+        return Some(Cause::StalledDisk);
+    }
+    let (own, usual) = (history.pulse().sync_ms?, median(others.filter_map(|pulse| pulse.sync_ms))?);
+    (own >= millis(SYNC_SLOW) && u32::from(own) >= u32::from(usual) * OUTLIER_FACTOR).then_some(Cause::SlowDisk(own))
+}
+
+/// The middle value, or the greater of the two in the middle.
+pub(crate) fn median<T: Copy + Ord>(values: impl Iterator<Item = T>) -> Option<T> {
+    let mut values: Vec<T> = values.collect();
+    values.sort_unstable();
+    values.get(values.len() / 2).copied()
+}
+
+pub(crate) fn millis(time: Duration) -> u16 {
+    u16::try_from(time.as_millis()).unwrap_or(u16::MAX)
+}

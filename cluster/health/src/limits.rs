@@ -1,0 +1,61 @@
+//! Thresholds. Times are given for rounds of [`ROUND_MIN`].
+
+use bifro_core::timing::{ROUTE_LEASE, ROUTE_LEASE_RENEWAL};
+use core::time::Duration;
+
+/// The shortest round.
+pub const ROUND_MIN: Duration = Duration::from_millis(200);
+/// Rounds of evidence that are kept: about 6 s.
+pub const WINDOW: usize = u32::BITS as usize;
+/// Witnesses of one node. The work of a node does not grow with the cluster.
+pub const WITNESSES: usize = 4;
+/// Opinions in one report, which must fit a datagram. Further newcomers wait until some have joined.
+pub const OPINIONS: usize = 32;
+
+/// Evidence from a shard or a node is current for this many rounds.
+pub const FRESH_ROUNDS: u32 = 3;
+/// A shard that has not turned for this many rounds stands still. An idle one turns every second.
+pub const STILL_ROUNDS: u32 = 6;
+/// A shard that is silent for this many rounds is sick, if the other nodes answer at once: 1.6 s.
+pub const SILENT_ROUNDS: u32 = 8;
+/// That time grows by these multiples of the longest and of the usual delay of the other nodes.
+pub const PATIENCE_FACTORS: (u32, u32) = (4, 20);
+
+/// Lost probes of one shard in the window from which it is lossy.
+pub const LOST: u32 = u32::BITS / 3;
+/// Lost probes count only if they are in this many separate gaps. A single outage is not loss.
+pub const GAPS: u32 = 4;
+
+/// A partial fault counts after this many rounds. If all nodes slow down at once, one of them shows it first.
+pub const OUTLIER_ROUNDS: u32 = 5;
+/// An outlier is this many times worse than the other nodes.
+pub const OUTLIER_FACTOR: u32 = 5;
+/// A usual delay below this means that a node has time to spare.
+pub const DELAY_CALM: Duration = Duration::from_millis(20);
+/// An outlier with this usual delay is slow.
+pub const DELAY_SLOW: Duration = Duration::from_millis(40);
+/// A node with this usual delay lets leases run out, which stops publishers on all nodes.
+pub const DELAY_LATE: Duration = Duration::from_millis(500);
+/// An outlier whose usual sync takes this long is slow.
+pub const SYNC_SLOW: Duration = Duration::from_millis(100);
+
+/// The first probation. It doubles with each relapse.
+pub const PROBATION_MIN: Duration = Duration::from_secs(4);
+/// The longest probation.
+pub const PROBATION_MAX: Duration = Duration::from_secs(256);
+/// A fault is a relapse if the previous one ended less than this long ago.
+pub const RELAPSE_WITHIN: Duration = Duration::from_secs(600);
+
+/// Rounds without a leader after which a range is taken to need a node that is shut out: 5 s.
+pub const UNLED_ROUNDS: u32 = 25;
+/// A node that has met no other for this long works alone.
+pub const ALONE_AFTER: Duration = Duration::from_millis(1_500);
+
+const _: () = {
+    assert!(STILL_ROUNDS + 2 <= SILENT_ROUNDS, "a witness knows by then whether the shard or its port is at fault");
+    assert!(
+        DELAY_LATE.as_millis() + ROUTE_LEASE_RENEWAL.as_millis() < ROUTE_LEASE.as_millis(),
+        "a node is late before most of its leases run out"
+    );
+    assert!(PROBATION_MAX.as_secs() < RELAPSE_WITHIN.as_secs(), "a fault after the longest probation is a relapse");
+};

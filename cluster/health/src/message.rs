@@ -1,0 +1,84 @@
+//! What monitors tell each other. A message is one datagram, and may be lost.
+
+use crate::verdict::Cause;
+use alloc::vec::Vec;
+use rkyv::{Archive, Deserialize, Serialize, rancor};
+
+/// The nonce of a node's process. Evidence is about a process, so a node that restarts begins without a history.
+pub(crate) type Process = u64;
+
+/// What a node holds against another, or against itself. A greater complaint supports all lesser ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
+pub(crate) struct Complaint {
+    /// Otherwise it only asks that the node counts as slow.
+    pub(crate) shuts_out: bool,
+    /// Otherwise the node is on probation.
+    pub(crate) is_current: bool,
+    pub(crate) cause: Cause,
+}
+
+/// What a node has found by probing another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub(crate) struct Opinion {
+    pub(crate) of: Process,
+    /// All its shards have answered recently.
+    pub(crate) answers: bool,
+    pub(crate) complaint: Option<Complaint>,
+}
+
+/// All that one node contributes to the verdicts. It changes only if something is wrong, or if nodes come or go.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub(crate) struct Report {
+    pub(crate) author: Process,
+    /// The highest version of an author wins.
+    pub(crate) version: u64,
+    pub(crate) has_joined: bool,
+    /// It leads a range that would not survive the loss of a node.
+    pub(crate) has_fragile_ranges: bool,
+    /// It has long known no leader of some range.
+    pub(crate) lacks_leaders: bool,
+    /// Its complaint about itself.
+    pub(crate) own: Option<Complaint>,
+    pub(crate) opinions: Vec<Opinion>,
+}
+
+impl Report {
+    pub(crate) fn opinion(&self, of: Process) -> Option<&Opinion> {
+        self.opinions.iter().find(|opinion| opinion.of == of)
+    }
+}
+
+/// What a node measures of itself in each round.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub(crate) struct Pulse {
+    /// A shard that stands still.
+    pub(crate) still_shard: Option<u16>,
+    /// The usual time of a sync. `None` if the node writes too little to tell.
+    pub(crate) sync_ms: Option<u16>,
+}
+
+/// A message between two monitors.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Message {
+    pub(crate) from: Process,
+    pub(crate) pulse: Pulse,
+    /// The sender's own report, or one that it passes on.
+    pub(crate) report: Report,
+    /// The sender lacks the receiver's report.
+    pub(crate) wants_report: bool,
+}
+
+impl Message {
+    /// Its bytes.
+    ///
+    /// # Panics
+    /// Never: a message has no parts whose archiving can fail.
+    pub fn encode(&self) -> Vec<u8> {
+        rkyv::to_bytes::<rancor::Error>(self).expect("plain values can be archived").into_vec()
+    }
+
+    /// Returns `None` if the bytes are not a valid message.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        rkyv::from_bytes::<Self, rancor::Error>(bytes).ok()
+    }
+}

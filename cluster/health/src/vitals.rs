@@ -1,0 +1,63 @@
+//! What a node measures of itself.
+
+use crate::diagnosis::{median, millis};
+use crate::limits::{STILL_ROUNDS, WINDOW};
+use crate::message::Pulse;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+/// A reading of this node's counters.
+#[derive(Clone, Debug, Default)]
+pub struct Vitals {
+    /// For each shard, a number that changes with every turn.
+    pub turns: Vec<u64>,
+    /// Writes to the log so far.
+    pub syncs: u64,
+    /// The time that they have taken.
+    pub sync_time: Duration,
+    /// A write to the log is overdue.
+    pub is_disk_stalled: bool,
+    /// The log refuses new entries.
+    pub is_disk_full: bool,
+    /// The node leads a range that would not survive the loss of a node.
+    pub has_fragile_ranges: bool,
+    /// The node knows no leader of some range.
+    pub has_unled_ranges: bool,
+}
+
+/// The readings of the recent rounds.
+#[derive(Debug, Default)]
+pub(crate) struct History {
+    pub(crate) last: Vitals,
+    /// For each shard, the rounds since its last turn.
+    still_rounds: Vec<u32>,
+    /// The mean time of the syncs that ended in each round, newest first.
+    syncs: VecDeque<Option<Duration>>,
+}
+
+impl History {
+    pub(crate) fn add(&mut self, vitals: Vitals) {
+        self.still_rounds.resize(vitals.turns.len(), 0);
+        for (rounds, (before, now)) in self.still_rounds.iter_mut().zip(self.last.turns.iter().zip(&vitals.turns)) {
+            *rounds = if before == now { rounds.saturating_add(1) } else { 0 };
+        }
+        let syncs = u32::try_from(vitals.syncs.saturating_sub(self.last.syncs)).unwrap_or(u32::MAX);
+        self.syncs.truncate(WINDOW - 1);
+        self.syncs.push_front(vitals.sync_time.saturating_sub(self.last.sync_time).checked_div(syncs));
+        self.last = vitals;
+    }
+
+    /// The shard that has not turned for the longest time, and for how many rounds.
+    pub(crate) fn stillest(&self) -> (u16, u32) {
+        (0..).zip(self.still_rounds.iter().copied()).max_by_key(|&(_, rounds)| rounds).unwrap_or_default()
+    }
+
+    pub(crate) fn pulse(&self) -> Pulse {
+        let (shard, rounds) = self.stillest();
+        let syncs = self.syncs.iter().flatten().copied();
+        // Any disk has a slow sync now and then.
+        let sync = median(syncs.clone()).filter(|_| syncs.count() >= 3);
+        Pulse { still_shard: (rounds >= STILL_ROUNDS).then_some(shard), sync_ms: sync.map(millis) }
+    }
+}
