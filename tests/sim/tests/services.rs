@@ -88,6 +88,11 @@ fn every_range_of_a_dead_leader_gets_what_it_has_missed() {
 }
 
 #[test]
+fn healthy_nodes_go_on_while_one_is_sick() {
+    assert!(run(0..10, &Options { script: Some(Script::SickNode), ..Options::new(3, 1) }).acknowledged > 0);
+}
+
+#[test]
 fn packets_take_effect_in_order_while_nothing_fails() {
     assert!(run(0..8, &Options { script: Some(Script::InOrder), ..Options::new(3, 1) }).acknowledged > 0);
 }

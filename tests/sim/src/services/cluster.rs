@@ -2,6 +2,7 @@
 
 use super::connections::Conn;
 use super::endpoint::{LinkOutput, Note, Parcel};
+use super::health::Datagram;
 use super::invariants::Checks;
 use super::invariants::liveness::Seen;
 use super::links::{Link, Place};
@@ -44,6 +45,7 @@ pub(crate) enum Event {
     Written {
         node: usize,
         boot: u64,
+        took: Duration,
     },
     /// A job of a node's engine is done.
     Job {
@@ -59,6 +61,17 @@ pub(crate) enum Event {
     Gossip {
         to: usize,
         message: Box<Membership>,
+    },
+    /// A datagram of a health monitor arrives. If its receiver is paused, `HealthRead` follows.
+    Health {
+        from: usize,
+        to: usize,
+        datagram: Datagram,
+    },
+    HealthRead {
+        from: usize,
+        to: usize,
+        datagram: Datagram,
     },
     /// See [`super::links`].
     Call {
@@ -282,10 +295,12 @@ impl Simulation {
         self.world.report.events += 1;
         match event {
             Event::Turn(place) => self.turn(place),
-            Event::Written { node, boot } => self.written(node, boot),
+            Event::Written { node, boot, took } => self.written(node, boot, took),
             Event::Job { node, boot } => self.do_job(node, boot),
             Event::Membership { node, boot } => self.handle_swim_timeout(node, boot),
             Event::Gossip { to, message } => self.handle_gossip(to, message),
+            Event::Health { from, to, datagram } => self.handle_health(from, to, datagram),
+            Event::HealthRead { from, to, datagram } => self.read_health(from, to, datagram),
             Event::Call { link, from, to, shard } => self.call_arrives(link, from, to, shard),
             Event::Parcel { link, way } => self.parcel_arrives(link, way),
             Event::Note { link, way, note } => self.note_arrives(link, way, note),
@@ -356,6 +371,7 @@ impl Simulation {
         if paused_until > now {
             return self.turn_at(node, shard, paused_until);
         }
+        process.counters.turns[index] += 1;
         let turning = &mut process.shards[index];
         let inquired = turning.metrics.publishes_inquired.read();
         let spared = turning.metrics.inbox_writes_spared.read();
@@ -419,7 +435,7 @@ impl Simulation {
         if !process.is_writing && process.storage.begin_write() {
             process.is_writing = true;
             let took = within(&mut self.world.rng, self.world.weather.sync + slow);
-            self.world.queue.after(took, Event::Written { node, boot });
+            self.world.queue.after(took, Event::Written { node, boot, took });
         }
         if !process.does_jobs && process.storage.has_jobs() {
             process.does_jobs = true;
@@ -428,10 +444,12 @@ impl Simulation {
         }
     }
 
-    fn written(&mut self, node: usize, boot: u64) {
+    fn written(&mut self, node: usize, boot: u64, took: Duration) {
         let Some(process) = self.nodes[node].process.as_mut().filter(|process| process.boot == boot) else { return };
         process.storage.finish_write();
         process.is_writing = false;
+        process.counters.syncs += 1;
+        process.counters.sync_time += took;
         self.stored(node);
     }
 

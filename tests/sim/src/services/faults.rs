@@ -33,6 +33,7 @@ impl Simulation {
             Kind::Disks,
             Kind::Drains,
             Kind::Zones,
+            Kind::Ports,
         ];
         let possible: Vec<Kind> = faults.into_iter().filter(|kind| self.world.weather.has(*kind)).collect();
         if possible.is_empty() {
@@ -46,6 +47,7 @@ impl Simulation {
             Kind::Stalls => self.stall(),
             Kind::Drains => self.drain(),
             Kind::Zones => self.lose_zone(),
+            Kind::Ports => self.break_ports(),
             _ => self.slow_disk(),
         }
     }
@@ -197,6 +199,19 @@ impl Simulation {
             process.swim.set_draining(is_draining);
         }
         self.follow_membership(node);
+    }
+
+    fn break_ports(&mut self) {
+        self.world.report.port_faults += 1;
+        let (until, node) = (self.fault_end(&[1_000, 4_000, 15_000]), self.victim());
+        let shard = self.world.rng.below(u64::from(self.nodes[node].shards) + 1) as usize;
+        if let Some(closed_until) = self.nodes[node].closed_until.get_mut(shard) {
+            self.world.narrate(|| format!("the port of shard {shard} of n{node} is closed until {until}"));
+            *closed_until = until;
+        } else {
+            self.world.narrate(|| format!("n{node} loses datagrams until {until}"));
+            self.nodes[node].lossy_until = until;
+        }
     }
 
     fn slow_disk(&mut self) {

@@ -76,6 +76,11 @@ impl Simulation {
         self.world.network.is_open(self.world.queue.now(), from, to)
     }
 
+    /// Whether the next datagram between two shards arrives.
+    fn carries(&mut self, from: Place, to: Place) -> bool {
+        self.is_open(from.node, to.node) && [from, to].into_iter().all(|end| self.passes(end.node, Some(end.shard)))
+    }
+
     fn send_parcel(&mut self, from: Place, link: LinkId, parcel: Parcel) {
         let arrival = self.arrival();
         let Some((way, found)) = self.end_of(from, link) else { return };
@@ -92,7 +97,7 @@ impl Simulation {
     fn send_note(&mut self, from: Place, link: LinkId, note: Note) {
         let Some((way, found)) = self.end_of(from, link) else { return };
         let Some(to) = found.ends[1 - way] else { return };
-        if self.is_open(from.node, to.node) {
+        if self.carries(from, to) {
             let at = self.arrival();
             self.world.queue.at(at, Event::Note { link, way, note });
         }
@@ -106,9 +111,8 @@ impl Simulation {
         }
         let paused_until = self.nodes[from.node].paused_until(Some(from.shard));
         let boot = self.nodes[to].process.as_ref().map(|process| process.boot);
-        match boot {
-            Some(boot) if self.is_open(from.node, to) => {
-                let place = Place { node: to, boot, shard };
+        match boot.map(|boot| Place { node: to, boot, shard }) {
+            Some(place) if self.carries(from, place) => {
                 if let Some(found) = self.links.get_mut(&link) {
                     found.ends[1] = Some(place);
                 }
@@ -128,7 +132,7 @@ impl Simulation {
         else {
             return;
         };
-        if !self.is_open(from.node, to.node) {
+        if !self.carries(from, to) {
             let paused_until = self.nodes[from.node].paused_until(Some(from.shard));
             let at = (self.world.queue.now() + RETRANSMIT).max(paused_until);
             return self.world.queue.at(at, Event::Parcel { link, way });

@@ -2,6 +2,7 @@
 
 use super::cluster::{Event, Simulation};
 use super::node;
+use bifro_core::time::earlier;
 use bifro_net::broker::Command;
 use bifro_swim::{Effect, Message as Membership};
 use std::time::Duration;
@@ -22,6 +23,9 @@ impl Simulation {
             return self.world.queue.at(at, Event::Membership { node, boot });
         }
         process.swim.handle_timeout(clock);
+        if process.monitor.next_timeout() <= clock {
+            process.monitor.handle_timeout(clock, process.vitals());
+        }
         self.follow_membership(node);
     }
 
@@ -50,6 +54,7 @@ impl Simulation {
                 Effect::Send { address, message } => sent.push((node::at(address), message)),
                 Effect::Event(event) => {
                     self.world.narrate(|| format!("n{node} hears {event:?}"));
+                    process.monitor.set_members(clock, process.swim.members());
                     assert_ne!(event, bifro_swim::Event::Superseded, "no node has two processes at a time");
                 }
                 other => panic!("nobody sends admin commands: {other:?}"),
@@ -57,9 +62,13 @@ impl Simulation {
         }
         let (nodes, peers, boot) =
             (process.nodes(clock, self.world.options.has_zones()), process.swim.peers(), process.boot);
-        let next = process.swim.next_timeout();
+        if nodes.is_some() {
+            self.world.narrate(|| format!("n{node} has {:?}", process.monitor.verdicts()));
+        }
+        let next = earlier(process.swim.next_timeout(), Some(process.monitor.next_timeout()));
         let next = next.map(|at| self.nodes[node].clock.when(at).max(now + Duration::from_micros(100)));
         self.nodes[node].peers = peers;
+        self.execute_health_effects(node);
         for (to, message) in sent {
             self.send_membership(node, to, message);
         }
@@ -80,6 +89,9 @@ impl Simulation {
         let now = self.world.queue.now();
         self.world.report.gossip += 1;
         // Bulk messages use a stream, which retransmits, so only a cut loses them.
+        if !(message.is_bulk() || self.passes(from, None) && self.passes(to, None)) {
+            return;
+        }
         let weather = &self.world.weather.network;
         let weather = if message.is_bulk() {
             crate::options::Weather { loss: 0, duplicates: 0, ..weather.clone() }

@@ -4,7 +4,7 @@
 //! ```text
 //!   Queue ── event ─► Simulation ─┬─► Shard ─┬─► Broker ─► RangeServices ─► Host ─► storage, in steps
 //!                        ▲        │          └─► Uplinks ─► Endpoint ─► links
-//!                        │        ├─► Swim ─► Nodes ─► Shard
+//!                        │        ├─► Swim ─► Monitor ─► Nodes ─► Shard
 //!                        │        ├─► the readers of a queue ─► Shard, invariants
 //!                        │        └─► Subscriber, Publisher, Listener ─► invariants
 //!                        └─ after healing ─► invariants::liveness
@@ -19,6 +19,7 @@ mod connections;
 pub mod costs;
 mod endpoint;
 mod faults;
+mod health;
 mod invariants;
 mod links;
 mod listener;
@@ -33,6 +34,7 @@ mod queues;
 mod report;
 mod scripts;
 mod shard;
+mod sick;
 mod subscriber;
 
 pub use options::{Kind, Options};

@@ -14,6 +14,7 @@ use bifro_core::roles::Duties;
 use bifro_core::spread::Spread;
 use bifro_core::time::Instant;
 use bifro_genesis::ClusterGenesis;
+use bifro_health::{Monitor, Vitals};
 use bifro_net::broker::{BrokerParts, TenantRegistry};
 use bifro_net::links::Hello;
 use bifro_store::fatal::{Fatal, Wake};
@@ -28,6 +29,9 @@ use std::sync::Arc;
 
 /// The port of every underlay. Those of the shards follow it.
 pub(crate) const PORT: u16 = 7_000;
+
+/// The datagrams that a lossy node loses, in each direction.
+pub(crate) const LOSS_PERCENT: u64 = 40;
 
 /// One node.
 pub(crate) struct Node {
@@ -45,6 +49,9 @@ pub(crate) struct Node {
     /// When the stall of each shard ends.
     pub(crate) stalled_until: Vec<Moment>,
     pub(crate) slow_until: Moment,
+    /// When the port of each shard opens again.
+    pub(crate) closed_until: Vec<Moment>,
+    pub(crate) lossy_until: Moment,
 }
 
 /// A node's process. Dropping it simulates a kill.
@@ -56,6 +63,9 @@ pub(crate) struct Process {
     /// Set once it is asked to stop.
     pub(crate) stop_by: Option<Moment>,
     pub(crate) swim: Swim,
+    pub(crate) monitor: Monitor,
+    /// The turns and syncs so far.
+    pub(crate) counters: Vitals,
     /// The time by which the process has discovered all live nodes.
     met_at: Instant,
     /// When each shard's next turn is scheduled.
@@ -97,6 +107,8 @@ impl Node {
             frozen_until: Moment(0),
             stalled_until: vec![Moment(0); shards.into()],
             slow_until: Moment(0),
+            closed_until: vec![Moment(0); shards.into()],
+            lossy_until: Moment(0),
         }
     }
 
@@ -142,6 +154,8 @@ impl Node {
             health: Health::Well,
             duties: Duties { is_draining: self.is_draining, ..Duties::default() },
         };
+        let health = bifro_health::Config::new(&Config::default(), cluster.founders == [id]);
+        let monitor = Monitor::new(health, me.clone(), world.rng.derive(boot).derive(1), now);
         let mut swim = Swim::new(Config::default(), me, self.peers.clone(), world.rng.derive(boot), now);
         swim.set_seeds((0..cluster.founders.len()).map(address).collect(), now);
         self.process = Some(Process {
@@ -150,6 +164,8 @@ impl Node {
             tenants,
             stop_by: None,
             swim,
+            monitor,
+            counters: Vitals { turns: vec![0; self.shards.into()], ..Vitals::default() },
             met_at: now + Config::default().eviction_grace,
             turns: vec![None; self.shards.into()],
             swim_at: None,
@@ -175,8 +191,10 @@ impl Node {
 impl Process {
     /// The membership view for the shards, if it has changed. Mirrors `cmd/src/node/watcher.rs`.
     pub(crate) fn nodes(&mut self, now: Instant, has_zones: bool) -> Option<Arc<Nodes>> {
-        let members: Vec<Member> = self.swim.members().cloned().collect();
-        let present = members.iter().filter(|member| member.status.is_present());
+        let members: Vec<Member> =
+            self.swim.members().filter_map(|member| self.monitor.verdicts().apply(member)).collect();
+        let state = self.monitor.verdicts().of(self.swim.me().id).state;
+        let present = members.iter().filter(|member| member.status.is_present() && state.works());
         let mut others: Vec<Other> = present.map(|member| self.other(&member.announcement)).collect();
         others.sort_by_key(|node| node.idx);
         let (me, mine) = (self.swim.me().id, self.swim.me());
@@ -193,7 +211,7 @@ impl Process {
         let away = Away { gone, ..Away::default() };
         let zone = |member: &Belonging| (member.id, ((member.id.0 - 100) as usize % ZONES).to_string().into());
         let spread = Spread { zones: belonging.iter().filter(|_| has_zones).map(zone).collect(), ..Spread::default() };
-        let nodes = Nodes { others, members: belonging, away, spread, ..Nodes::alone(me) };
+        let nodes = Nodes { state, others, members: belonging, away, spread, ..Nodes::alone(me) };
         if self.sent.as_deref() == Some(&nodes) {
             return None;
         }

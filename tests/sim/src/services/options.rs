@@ -129,11 +129,13 @@ pub enum Kind {
     Load,
     /// All nodes of a zone are killed, or cut off from the others.
     Zones,
+    /// The port of one shard is closed, or all ports of one node lose many datagrams.
+    Ports,
 }
 
 impl Kind {
     /// Every kind, with its name on the command line.
-    pub const ALL: [(Self, &'static str); 11] = [
+    pub const ALL: [(Self, &'static str); 12] = [
         (Self::Crashes, "crashes"),
         (Self::Cuts, "cuts"),
         (Self::Flaps, "flaps"),
@@ -145,6 +147,7 @@ impl Kind {
         (Self::Drains, "drains"),
         (Self::Load, "load"),
         (Self::Zones, "zones"),
+        (Self::Ports, "ports"),
     ];
 
     /// Its name on the command line.
@@ -250,6 +253,7 @@ impl Weather {
             let is_drawn = match kind {
                 Kind::Drains => drains,
                 Kind::Load => !work.is_zero(),
+                Kind::Ports => rng.derive(3).below(100) < 55,
                 Kind::Zones => options.has_zones(),
                 _ => rng.below(100) < 55,
             };

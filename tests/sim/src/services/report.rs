@@ -43,6 +43,8 @@ counters! {
     stalls: "stalls",
     /// Disks that were slow.
     disk_faults: "slow disks",
+    /// Ports that were closed or lossy.
+    port_faults: "closed or lossy ports",
     /// Drains started.
     drains: "drains",
     /// Zones that were killed or cut off.

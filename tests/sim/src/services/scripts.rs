@@ -39,17 +39,20 @@ pub enum Script {
     InOrder,
     /// All nodes are killed while messages go ahead of the disk. None is lost, and no older one comes last.
     AheadOfTheDisk,
+    /// One node has a closed port, a stuck shard, packet loss or a slow disk. The others go on while that lasts.
+    SickNode,
 }
 
 impl Script {
     /// Every script, with its name on the command line.
-    pub const ALL: [(Self, &'static str); 6] = [
+    pub const ALL: [(Self, &'static str); 7] = [
         (Self::OneOfThree, "one-of-three"),
         (Self::TwoOfFive, "two-of-five"),
         (Self::BeyondACut, "beyond-a-cut"),
         (Self::BeyondAHiccup, "beyond-a-hiccup"),
         (Self::InOrder, "in-order"),
         (Self::AheadOfTheDisk, "ahead-of-the-disk"),
+        (Self::SickNode, "sick-node"),
     ];
 
     /// Its name on the command line.
@@ -67,6 +70,7 @@ impl Script {
             Self::BeyondACut => (5, 10),
             Self::BeyondAHiccup => (3, 1),
             Self::InOrder => (3, 6),
+            Self::SickNode => (if seed.is_multiple_of(2) { 3 } else { 5 }, 10),
             Self::AheadOfTheDisk => (if seed % 4 == 3 { 1 } else { 3 }, 1),
         };
         Simulation::with_settings(seed, Options { nodes, ..options.clone() }, Settings::without_clients(seed, ranges))
@@ -79,6 +83,7 @@ impl Script {
             Self::TwoOfFive => two_of_five_nodes_die(simulation),
             Self::BeyondACut => subscribe_beyond_a_cut(simulation, persistent(seed), 2 * STABILISATION),
             Self::BeyondAHiccup => subscribe_beyond_a_cut(simulation, Login::transient(ConnId(0)), HICCUP),
+            Self::SickNode => super::sick::healthy_nodes_go_on(simulation, seed),
             Self::InOrder => super::order::packets_take_effect_in_order(simulation),
             Self::AheadOfTheDisk => super::ahead::acknowledged_messages_outlive_a_kill(simulation),
         }
@@ -87,23 +92,23 @@ impl Script {
 
 /// A topic, with the filter that matches it alone.
 #[derive(Clone, Copy)]
-struct Channel {
+pub(super) struct Channel {
     topic: u32,
     filter: usize,
 }
 
 impl Channel {
-    fn of(name: &str) -> Self {
+    pub(super) fn of(name: &str) -> Self {
         let position = |names: &[&str]| names.iter().position(|other| *other == name).expect("both lists have it");
         Self { topic: position(&TOPICS) as u32, filter: position(&FILTERS) }
     }
 }
 
 /// A client that publishes with QoS 1, and notes when.
-struct Sender {
-    conn: ConnId,
+pub(super) struct Sender {
+    pub(super) conn: ConnId,
     topic: u32,
-    sent: Vec<(Mark, Moment)>,
+    pub(super) sent: Vec<(Mark, Moment)>,
 }
 
 fn two_of_five_nodes_die(simulation: &mut Simulation) {
@@ -197,7 +202,7 @@ fn subscribe_beyond_a_cut(simulation: &mut Simulation, login: Login, lasts: Dura
     }
 }
 
-fn persistent(number: u64) -> Login {
+pub(super) fn persistent(number: u64) -> Login {
     Login::persistent(format!("session {number}"), Version::V5)
 }
 
@@ -221,7 +226,7 @@ impl Simulation {
         self.heard_at(conn, |packet| matches!(packet, ToClient::Published(of, true) if *of == mark))
     }
 
-    fn has_received(&self, conn: ConnId, mark: Mark) -> bool {
+    pub(super) fn has_received(&self, conn: ConnId, mark: Mark) -> bool {
         self.heard_at(conn, |packet| matches!(packet, ToClient::Message { mark: of, .. } if *of == mark)).is_some()
     }
 
@@ -231,18 +236,18 @@ impl Simulation {
         conn
     }
 
-    fn subscribe(&mut self, node: usize, login: Login, channel: Channel) -> ConnId {
+    pub(super) fn subscribe(&mut self, node: usize, login: Login, channel: Channel) -> ConnId {
         let conn = self.log_in(node, login);
         self.send_to_server(conn, ToServer::Subscribe(channel.filter));
         conn
     }
 
-    fn sender(&mut self, node: usize, channel: Channel) -> Sender {
+    pub(super) fn sender(&mut self, node: usize, channel: Channel) -> Sender {
         let login = Login { client_id: format!("sender {}", self.conns.len()), ..Login::transient(ConnId(0)) };
         Sender { conn: self.log_in(node, login), topic: channel.topic, sent: Vec::new() }
     }
 
-    fn publish_for(&mut self, senders: &mut [Sender], time: Duration) {
+    pub(super) fn publish_for(&mut self, senders: &mut [Sender], time: Duration) {
         for _ in 0..time.as_millis() / PACE.as_millis() {
             for Sender { conn, topic, sent } in senders.iter_mut() {
                 let mark = Mark { publisher: conn.0 as u32, topic: *topic, seq: sent.len() as u32, once: false };

@@ -8,7 +8,9 @@ use super::super::options::{DRAINED_WITHIN, LED_WITHIN, MEMBERS_WITHIN, PUBLISH_
 use super::super::publisher::Publisher;
 use super::super::shard::Shard;
 use crate::queue::Moment;
+use bifro_core::nodes::State;
 use bifro_core::ports::Services;
+use bifro_health::limits::PROBATION_MAX;
 use bifro_swim::Status;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,6 +19,8 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Seen {
     members: bool,
+    /// When a check last found a node on probation. Its return is the end of the fault.
+    probation_at: Moment,
     led: bool,
     /// When a check first found that all ranges have leaders.
     pub(crate) led_since: Option<Moment>,
@@ -28,7 +32,14 @@ pub(crate) struct Seen {
 impl Simulation {
     /// Checks the remaining conditions. Panics if one has missed its deadline.
     pub(crate) fn check_liveness(&mut self, healed: Moment) {
-        let since = self.world.queue.now().since(healed);
+        let is_shut_out =
+            |(at, process): (usize, &Process)| process.monitor.verdicts().of(self.nodes[at].id).state == State::ShutOut;
+        if self.processes().any(is_shut_out) {
+            assert!(self.now().since(healed) < MEMBERS_WITHIN + PROBATION_MAX, "a healthy node stays shut out");
+            self.seen = Seen { probation_at: self.now(), ..Seen::default() };
+            return;
+        }
+        let since = self.now().since(healed.max(self.seen.probation_at));
         let mut seen = self.seen;
         if !seen.members {
             let lacking = self.lacking_members();
