@@ -3,7 +3,7 @@
 # namespace. Run `cargo build --release -p bifro-uring -p bifro-bench` first, or name their directory in BIFRO_BINARIES.
 #
 #   scripts/fleet.sh [--devices 10000] [--nodes 3] [--shards 1] [--zones COUNT] [--delay MS] [--front-first]
-#                    [--cpu PERCENT] [--minutes 60] [--out target/fleet] [EVENT...] [-- OPTION...]
+#                    [--cpu PERCENT] [--fault 120] [--minutes 60] [--out target/fleet] [EVENT...] [-- OPTION...]
 #
 #   kill:I    stop:I    start:I   SIGKILL; SIGTERM, until it has ended; start it again, until it is ready
 #   freeze:I  thaw:I              SIGSTOP; SIGCONT, until it is ready
@@ -13,6 +13,24 @@
 #   balance   wait:SECONDS        wait until replicas and leaders have stopped moving; just wait
 #
 # I is a node other than 1, or several: kill:4,5. Without events all kinds but `front` are run, which takes about ten minutes.
+#
+# The next events last for --fault seconds, and are then cured. I is one node, and no client stays connected to it.
+#
+#   sick:FAULT:I    the node has the fault all the time
+#   flap:FAULT:I    the fault is on for 5 s and off for 5 s; only for the faults from `sleep` to `cpu`
+#   overload        all nodes get a quarter of a core, and as many further messages as they accept
+#
+#   sleep  spin     its last shard stands still, without or with using the CPU (needs cc)
+#   sync=MS         each sync takes so much longer (needs cc)
+#   port            the port of its last shard is closed (needs nft, as do link, loss and newcomer)
+#   link            it and node 1 cannot reach each other
+#   loss=PERCENT    datagrams from and to it are lost
+#   cpu=PERCENT     it gets so much of one core
+#   newcomer        it is a new node, and joins with the ports of its shards closed
+#   dead            it is killed, for comparison
+#   delete=FILE  shorten=FILE  flip=FILE
+#                   it is killed, and starts with a damaged file: the largest that matches, as in 'flip=kv/*/tables/*'
+#
 # --zones 3 puts nodes 1, 4, 7 into one zone, 2, 5, 8 into the next, and so on.
 # --delay 5 delays packets between zones by 5 ms each way, but not those of clients. It needs vde2 and vde-wirefilter.
 # --front-first makes node 1 a front end, so that every node that stores something can be harmed.
@@ -24,13 +42,17 @@ set -euo pipefail
 SELF=$(realpath "$0")
 ROOT=$(dirname "$(dirname "$SELF")")
 BINARIES=$(realpath -m "${BIFRO_BINARIES:-$ROOT/target/release}")
-readonly SELF ROOT BINARIES NETWORK=10.79.0
+BENCH=${BIFRO_BENCH:-$BINARIES/bifro-bench}
+readonly SELF ROOT BINARIES BENCH NETWORK=10.79.0 CLUSTER_PORT=7946
 # The longest wait for a node, a drain or the balancer.
 readonly WAIT_MAX_S=600
 # Leaders move when no node has come or gone for 30 s. They have stopped when no node's share has changed for STILL_S.
 readonly BALANCED_AFTER_S=35 STILL_S=5
 # A confined node gets its share of each such period, and stands still for the rest of it.
 readonly CPU_PERIOD_US=100000
+
+# shellcheck source=scripts/fleet/faults.sh
+source "$ROOT/scripts/fleet/faults.sh"
 
 fail() { echo "fleet.sh: $*" >&2; exit 2; }
 usage() { sed -n '2,/^set/s/^# \{0,1\}//p' "$SELF"; exit 2; }
@@ -98,35 +120,40 @@ find_cgroups() {
     if [[ -z $root ]] || ! grep -qsw cpu "$root/cgroup.subtree_control"; then
         root=$(findmnt -fnt cgroup -O cpu -o TARGET || true)
     fi
-    [[ -n $root && -w $root ]] || fail "--cpu needs a writable cgroup file system with the controller cpu, and there is none"
+    [[ -n $root && -w $root ]] || fail "a limit on CPU time needs a writable cgroup file system with the controller cpu, and there is none"
     echo "$root"
 }
 
 cgroup() { echo "$FLEET_CGROUPS/$(space "$1")"; }
 
 make_cgroup() {
-    local dir quota=$((FLEET_CPU * CPU_PERIOD_US / 100))
+    mkdir "$(cgroup "$1")" || fail "no cgroup can be made in $FLEET_CGROUPS"
+    limit_cpu "$1" "$FLEET_CPU"
+}
+
+# limit_cpu I PERCENT. An empty percentage lifts the limit.
+limit_cpu() {
+    local dir quota=${2:+$(($2 * CPU_PERIOD_US / 100))}
     dir=$(cgroup "$1")
-    mkdir "$dir" || fail "--cpu: no cgroup can be made in $FLEET_CGROUPS"
     if [ -e "$dir/cpu.max" ]; then
-        echo "$quota $CPU_PERIOD_US" > "$dir/cpu.max"
+        echo "${quota:-max} $CPU_PERIOD_US" > "$dir/cpu.max"
     else
-        echo "$CPU_PERIOD_US" > "$dir/cpu.cfs_period_us" && echo "$quota" > "$dir/cpu.cfs_quota_us"
-    fi || fail "--cpu: the limit of $dir cannot be set"
+        echo "$CPU_PERIOD_US" > "$dir/cpu.cfs_period_us" && echo "${quota:--1}" > "$dir/cpu.cfs_quota_us"
+    fi || fail "the limit of $dir cannot be set"
 }
 
 remove_cgroup() { [ ! -d "$(cgroup "$1")" ] || rmdir "$(cgroup "$1")" 2> /dev/null; }
 
 # Moves the calling shell into the cgroup of node I, if nodes are confined.
 confine() {
-    if [ -n "$FLEET_CPU" ]; then echo "$BASHPID" > "$(cgroup "$1")/cgroup.procs"; fi
+    if [ -n "$FLEET_CGROUPS" ]; then echo "$BASHPID" > "$(cgroup "$1")/cgroup.procs"; fi
 }
 
 # make_node I SEEDS
 make_node() {
     local i=$1
     mkdir "$FLEET_STATE/n$i"
-    if [ -n "$FLEET_CPU" ]; then make_cgroup "$i"; fi
+    if [ -n "$FLEET_CGROUPS" ]; then make_cgroup "$i"; fi
     ip netns add "$(space "$i")"
     ip -n "$(space 0)" link add "node$i" type veth peer name eth0 netns "$(space "$i")"
     ip -n "$(space 0)" link set "node$i" master "$(bridge_of "$i")" up
@@ -144,7 +171,7 @@ pin = false
 [admin]
 bind = "$(admin "$i")"
 [cluster]
-bind = "$NETWORK.$i:7946"
+bind = "$NETWORK.$i:$CLUSTER_PORT"
 seeds = [$2]
 secret_file = "$FLEET_STATE/secret"
 ${FLEET_ZONES:+zone = \"z$(zone "$i")\"}
@@ -160,10 +187,11 @@ END
 make_front_end() { printf '[roles]\n%s = false\n%s = false\n%s = false\n' inbox retain session_dict >> "$FLEET_STATE/n$1/node.toml"; }
 
 launch() {
-    local dir=$FLEET_STATE/n$1
+    local dir=$FLEET_STATE/n$1 preload=()
     [[ -d $dir && ! -e $dir/pid ]] || fail "node $1 runs already, or has not joined"
+    if [ -e "$dir/hinder" ]; then preload=("LD_PRELOAD=$FLEET_STATE/hinder.so"); fi
     # Each of these programs becomes the next one: the process id is the broker's.
-    (cd "$dir" && confine "$1" && exec ip netns exec "$(space "$1")" setsid env -u BIFRO_BINARIES -u BIFRO_BENCH \
+    (cd "$dir" && confine "$1" && exec ip netns exec "$(space "$1")" setsid env -u BIFRO_BINARIES -u BIFRO_BENCH "${preload[@]}" \
         "$BINARIES/bifro-uring" --cores "$FLEET_SHARDS" --config node.toml >> "../../node-$1.log" 2>&1 < /dev/null) &
     echo $! > "$dir/pid"
     disown
@@ -259,6 +287,9 @@ drive() {
     case $event in
         balance) await "the balancer" is_balanced; report_moves; return ;;
         elections) count_elections; return ;;
+        sick) begin_fault "$@"; return ;;
+        flap | overload) start_job fault "$event" "$@"; return ;;
+        cure) cure "$@"; return ;;
         cut) blackholes 'replace blackhole' "$@" ;;
         heal) blackholes 'flush type blackhole exact' "$@" ;;
     esac
@@ -285,11 +316,14 @@ drive() {
     touch "$FLEET_STATE/changed"
 }
 
+note_event() { echo "$(date +%s) $*" >> "$FLEET_STATE/events"; }
+
 clean_up() {
     local i
     trap '' INT TERM
     # `timeout` passes the signal on to the generator and its driver.
     if [ -n "$GENERATOR" ] && kill "$GENERATOR" 2> /dev/null; then wait "$GENERATOR" || true; fi
+    for i in fault states; do end_job "$i" || true; done
     for i in $(nodes); do
         if [ -e "$FLEET_STATE/n$i/pid" ] && ! has_ended "$i"; then drive kill "$i"; fi
     done
@@ -297,7 +331,7 @@ clean_up() {
         while read -r i; do kill -- "-$i" 2> /dev/null || true; done < "$FLEET_STATE/wires"
     fi
     for i in $(nodes) 0; do ip netns del "$(space "$i")" 2> /dev/null || true; done
-    if [ -n "$FLEET_CPU" ]; then
+    if [ -n "$FLEET_CGROUPS" ]; then
         for i in $(nodes); do await "the last thread of node $i" remove_cgroup "$i"; done
     fi
     rm -rf "$FLEET_STATE"
@@ -309,17 +343,19 @@ found() {
     shift
     head -c 32 /dev/urandom | base64 > "$FLEET_STATE/secret"
     make_hub
-    for i in $(seq "$count"); do seeds+="${seeds:+, }\"$NETWORK.$i:7946\""; done
-    joining=$(printf '%s\n' "$@" | sed -En 's/^(join|front):([0-9,]*)$/\2/p' | tr , ' ')
+    for i in $(seq "$count"); do seeds+="${seeds:+, }\"$NETWORK.$i:$CLUSTER_PORT\""; done
+    joining=$(printf '%s\n' "$@" | sed -En 's/^(join|front|sick:newcomer):([0-9,]*)$/\2/p' | tr , ' ')
     for i in $(seq "$count") $joining; do make_node "$i" "$seeds"; done
     if [ -n "$FLEET_FRONT_FIRST" ]; then make_front_end 1; fi
+    prepare_faults "$@"
     # shellcheck disable=SC2046 # One word for each node.
     drive start $(seq "$count")
+    note_event founding
+    start_job states watch_states
 }
 
 main() {
-    local devices=10000 count=3 minutes=60 out=$ROOT/target/fleet events=() targets=() status=0 i
-    local bench=${BIFRO_BENCH:-$BINARIES/bifro-bench}
+    local devices=10000 count=3 fault=120 minutes=60 out=$ROOT/target/fleet events=() targets=() status=0 i
     export FLEET_SHARDS=1 FLEET_ZONES='' FLEET_DELAY='' FLEET_FRONT_FIRST='' FLEET_CPU='' FLEET_CGROUPS=''
     while (($#)); do
         case $1 in
@@ -330,10 +366,13 @@ main() {
             --delay) FLEET_DELAY=${2:?}; shift ;;
             --front-first) FLEET_FRONT_FIRST=yes ;;
             --cpu) FLEET_CPU=${2:?}; shift ;;
+            --fault) fault=${2:?}; shift ;;
             --minutes) minutes=${2:?}; shift ;;
             --out) out=${2:?}; shift ;;
             --) shift; break ;;
             -*) usage ;;
+            sick:* | flap:*) check_fault "$1"; events+=("$1" "cure:${1#*:}") ;;
+            overload) events+=("$1" "cure:$1") ;;
             *) events+=("$1") ;;
         esac
         shift
@@ -344,21 +383,21 @@ main() {
         events=(balance kill:3 start:3 balance freeze:2 thaw:2 balance cut:3 heal:3 balance stop:2 start:2 balance
             "join:$((count + 1))" balance drain:3)
     fi
-    [[ -x $BINARIES/bifro-uring && -x $BINARIES/bifroctl && -x $bench ]] || fail "build first: cargo build --release -p bifro-uring -p bifro-bench"
+    [[ -x $BINARIES/bifro-uring && -x $BINARIES/bifroctl && -x $BENCH ]] || fail "build first: cargo build --release -p bifro-uring -p bifro-bench"
     [ "$(id -u)" -eq 0 ] || fail "network namespaces need root"
-    hash ip curl || fail "install iproute2 and curl"
+    hash ip curl jq || fail "install iproute2, curl and jq"
     if [ -n "$FLEET_DELAY" ]; then
         [ -n "$FLEET_ZONES" ] || fail "--delay needs --zones"
         hash dpipe vde_plug wirefilter || fail "--delay: install vde2 and vde-wirefilter"
     fi
-    if [ -n "$FLEET_CPU" ]; then
-        [[ $FLEET_CPU =~ ^[1-9][0-9]*$ ]] || fail "--cpu takes a percentage of one core, such as 25"
+    if [[ -n $FLEET_CPU || ${events[*]} =~ :cpu=|overload ]]; then
+        [[ $FLEET_CPU =~ ^([1-9][0-9]*)?$ ]] || fail "--cpu takes a percentage of one core, such as 25"
         # The driver runs under `ip netns exec`, which mounts another /sys. It finds the cgroups through this process.
         FLEET_CGROUPS=/proc/$$/root$(find_cgroups)
     fi
     mkdir -p "$out"
     out=$(realpath "$out")
-    rm -f "$out"/node-*.log "$out"/fleet.{json,html}
+    rm -f "$out"/node-*.log "$out"/{states,overload}.log "$out"/fleet.{json,html}
     FLEET_STATE=$(mktemp -d "$out/fleet-XXXXXX")
     export FLEET_STATE
     GENERATOR=
@@ -367,8 +406,8 @@ main() {
     found "$count" "${events[@]}"
     for i in $(seq "$count"); do targets+=(--target "$NETWORK.$i:1883" --target-pid "$(pid "$i")"); done
     # In the background, because the shell takes no signal while it waits for a command.
-    BIFRO_BINARIES=$BINARIES timeout "${minutes}m" ip netns exec "$(space 0)" "$bench" fleet --devices "$devices" "${targets[@]}" \
-        --driver "$SELF" --elections --json "$out/fleet.json" --html "$out/fleet.html" "$@" "${events[@]}" &
+    BIFRO_BINARIES=$BINARIES timeout "${minutes}m" ip netns exec "$(space 0)" "$BENCH" fleet --devices "$devices" "${targets[@]}" \
+        --driver "$SELF" --elections --fault "$fault" --json "$out/fleet.json" --html "$out/fleet.html" "$@" "${events[@]}" &
     GENERATOR=$!
     wait "$GENERATOR" || status=$?
     GENERATOR=
@@ -377,4 +416,9 @@ main() {
     return "$status"
 }
 
-if [ -n "${FLEET_STATE:-}" ]; then drive "$@"; else main "$@"; fi
+if [ -n "${FLEET_STATE:-}" ]; then
+    if [ "$1" != elections ]; then note_event "$@"; fi
+    drive "$@"
+else
+    main "$@"
+fi

@@ -53,3 +53,12 @@ fn an_event_that_does_not_happen_ends_the_run_as_a_failure() {
     assert_eq!(result["failure"], "kill:2: the driver failed: exit status: 1");
     assert_eq!(result["events"].as_array().map(Vec::len), Some(2));
 }
+
+#[test]
+fn a_fault_is_measured_for_each_group_and_no_device_uses_its_node() {
+    let (code, result, _) = fleet("--driver true --fault 2 --settle 1 sick:spin:2 cure:spin:2 freeze:2");
+    assert_eq!(code, Some(0), "{result}");
+    let (sick, freeze) = (&result["events"][1], &result["events"][3]);
+    assert!((0..4).all(|group| sick["waits"][group]["p99_ms"].is_f64()), "{sick}");
+    assert!(freeze["stranded_commands_s"].is_null(), "{freeze}");
+}

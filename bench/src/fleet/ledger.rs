@@ -143,6 +143,32 @@ impl Ledger {
         self.of(group).filter(|message| chosen(message.flow)).filter_map(inside).max()
     }
 
+    /// The length of each stretch of `window` in which messages of `group` waited for longer than `least`. Waits that
+    /// overlap are one stretch.
+    pub(super) fn silences(&self, group: Group, window: &Range<Duration>, least: Duration) -> Vec<Duration> {
+        let mut stretches: Vec<Range<Duration>> = Vec::new();
+        for wait in self.waits(group, window).filter(|wait| wait.end - wait.start > least) {
+            match stretches.last_mut() {
+                Some(last) if wait.start <= last.end => last.end = last.end.max(wait.end),
+                _ => stretches.push(wait),
+            }
+        }
+        stretches.iter().map(|stretch| stretch.end - stretch.start).collect()
+    }
+
+    /// The wait that 99 % of the messages of `group` did not exceed, among those that were due in `window`.
+    pub(super) fn p99(&self, group: Group, window: &Range<Duration>) -> Option<Duration> {
+        let mut waits: Vec<_> = self.waits(group, window).map(|wait| wait.end - wait.start).collect();
+        let rank = (waits.len() * 99).div_ceil(100).checked_sub(1)?;
+        Some(*waits.select_nth_unstable(rank).1)
+    }
+
+    /// The waits that began in `window`, in order. Those that still last count until its end.
+    fn waits(&self, group: Group, window: &Range<Duration>) -> impl Iterator<Item = Range<Duration>> {
+        let due = self.of(group).filter(|message| window.contains(&message.due));
+        due.map(|message| message.due..message.waited_until.unwrap_or(window.end))
+    }
+
     /// For each `step` until `end`: the messages of `group` that arrived in it, and the longest wait so far of those
     /// that waited in it.
     pub(super) fn series(&self, group: Group, step: Duration, end: Duration) -> Vec<(u32, Duration)> {
@@ -241,6 +267,26 @@ mod tests {
         assert_eq!(silence(&[(0, 1), (2, 21)], s(0)..s(30)), Some(s(11)), "a later message ends the wait");
         assert_eq!(silence(&[(0, 1)], s(15)..s(19)), Some(s(4)), "only the part in the window counts");
         assert_eq!(silence(&[(0, 1)], s(2)..s(9)), None);
+    }
+
+    #[test]
+    fn long_waits_that_overlap_are_one_silence() {
+        let silences =
+            |arrivals| ledger(Group::Commands, &[], arrivals).silences(Group::Commands, &(s(0)..s(30)), s(1));
+        assert_eq!(silences(&[(0, 2), (1, 11), (2, 23)]), [s(2), s(3)]);
+        assert_eq!(silences(&[(0, 12), (1, 14)]), [s(14), s(10)]);
+    }
+
+    #[test]
+    fn the_p99_leaves_out_the_slowest_hundredth_and_what_was_due_earlier() {
+        let mut ledger = Ledger::default();
+        for number in 0..300 {
+            let flow = ledger.add_flow(Group::Commands);
+            ledger.add_message(flow, s(number as u64));
+            ledger.arrive(number, s(300));
+        }
+        assert_eq!(ledger.p99(Group::Commands, &(s(100)..s(300))), Some(s(198)));
+        assert_eq!(ledger.p99(Group::Commands, &(s(315)..s(300))), None);
     }
 
     #[test]

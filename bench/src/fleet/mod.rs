@@ -18,7 +18,7 @@ use crate::connect::ConnectError;
 use crate::proc::{self, Usage};
 use crate::report::Report;
 use ledger::Group;
-use report::{Course, HEADING, Row};
+use report::{Course, HEADING, LONG_SILENCE, Row, Waits};
 use std::io;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::rc::Rc;
@@ -160,6 +160,7 @@ impl Run {
         let (begin, stranded) = (traffic.now(), traffic.stranded());
         let (outcome, seconds) = match event.effect {
             Effect::Wait(seconds) => (Ok(()), seconds),
+            Effect::Fault(_) => (self.drive(&event.name, Stdio::inherit()).await.map(drop), self.options.fault),
             Effect::Down(_) | Effect::Up(_) => {
                 (self.drive(&event.name, Stdio::inherit()).await.map(drop), self.options.watch)
             }
@@ -168,13 +169,22 @@ impl Run {
         if let Effect::Up(nodes) = &event.effect {
             traffic.down.borrow_mut().retain(|node| !nodes.contains(node));
         }
-        self.until(seconds, || false).await;
+        self.until(seconds, || outcome.is_err()).await;
         let is_served = |group| traffic.ledger.borrow().longest_wait(group, traffic.now()) < OVERDUE;
-        let has_recovered = self.until(self.options.patience, || Group::ALL.into_iter().all(is_served)).await;
+        // A fault lasts until the next event, so patience would make it longer.
+        let is_fault = matches!(event.effect, Effect::Fault(_));
+        let patience = if is_fault { 0 } else { self.options.patience };
+        let has_recovered = self.until(patience, || Group::ALL.into_iter().all(is_served)).await;
         let elections = self.count_elections().await;
         let (ledger, window) = (traffic.ledger.borrow(), begin..traffic.now());
         let silence = |group, is_stranded| {
             ledger.silence(group, &window, |flow| stranded[flow] == is_stranded).map(|time| time.as_secs_f64())
+        };
+        let settled = begin + Duration::from_secs(self.options.settle.into())..window.end;
+        let waits = |group| Waits {
+            group,
+            silences_s: ledger.silences(group, &window, LONG_SILENCE).iter().map(Duration::as_secs_f64).collect(),
+            p99_ms: ledger.p99(group, &settled).map(|wait| wait.as_secs_f64() * 1e3),
         };
         let row = Row {
             event: event.name.clone(),
@@ -190,6 +200,7 @@ impl Run {
             elections,
             generator_lag_s: traffic.lag.get().as_secs_f64(),
             has_recovered,
+            waits: if is_fault { Group::ALL.map(waits).into() } else { Vec::new() },
         };
         (row, outcome)
     }

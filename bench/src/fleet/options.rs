@@ -26,6 +26,12 @@ pub struct FleetOptions {
     /// Seconds to watch before the first event, and after each.
     #[arg(long, default_value_t = 10)]
     pub watch: u32,
+    /// Seconds that a fault lasts: the time to watch after `sick`, `flap` and `overload`.
+    #[arg(long, default_value_t = 120)]
+    pub fault: u32,
+    /// Seconds from the start of a fault until messages count for its p99.
+    #[arg(long, default_value_t = 15)]
+    pub settle: u32,
     /// Further seconds to wait while messages are overdue, and for a session or connection at the start.
     #[arg(long, default_value_t = 120)]
     pub patience: u32,
@@ -43,7 +49,8 @@ pub struct FleetOptions {
     #[arg(long)]
     pub html: Option<PathBuf>,
     /// kill, freeze, cut, stop, drain, start, thaw, heal, join or front, with nodes (`kill:2,3`); `balance`;
-    /// `wait:SECONDS`.
+    /// `wait:SECONDS`; sick, flap or cure, with a fault that the driver knows and a node (`sick:loss=40:3`); `overload`
+    /// and `cure:overload`.
     pub events: Vec<Event>,
 }
 
@@ -54,6 +61,8 @@ pub enum Effect {
     Down(Vec<usize>),
     /// These nodes go into service.
     Up(Vec<usize>),
+    /// A fault begins on these nodes. Devices avoid them during the whole run.
+    Fault(Vec<usize>),
     /// Nothing happens for so many seconds.
     Wait(u32),
 }
@@ -71,7 +80,7 @@ pub struct Event {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EventError {
     /// No such event, or wrong numbers.
-    #[error("events look like kill:3, start:2,3, balance or wait:30")]
+    #[error("events look like kill:3, start:2,3, sick:spin:3, balance or wait:30")]
     Malformed,
     /// It harms node 1.
     #[error("node 1 has the bystanders, and must stay in service")]
@@ -83,6 +92,8 @@ impl FromStr for Event {
 
     fn from_str(name: &str) -> Result<Self, EventError> {
         let (verb, numbers) = name.split_once(':').unwrap_or((name, ""));
+        let names_fault = matches!(verb, "sick" | "flap" | "cure");
+        let numbers = if names_fault { numbers.split_once(':').map_or("", |(_, nodes)| nodes) } else { numbers };
         let nodes = || -> Result<Vec<usize>, EventError> {
             let node = |text: &str| text.parse().ok().filter(|node| *node > 0).ok_or(EventError::Malformed);
             numbers.split(',').map(node).collect()
@@ -91,10 +102,14 @@ impl FromStr for Event {
             "kill" | "freeze" | "cut" | "stop" | "drain" => Effect::Down(nodes()?),
             "start" | "thaw" | "heal" | "join" | "front" => Effect::Up(nodes()?),
             "balance" if verb == name => Effect::Up(Vec::new()),
+            "sick" | "flap" => Effect::Fault(nodes()?),
+            "overload" if verb == name => Effect::Fault(Vec::new()),
+            "cure" if name == "cure:overload" => Effect::Up(Vec::new()),
+            "cure" => Effect::Up(nodes()?),
             "wait" => Effect::Wait(numbers.parse().map_err(|_| EventError::Malformed)?),
             _ => return Err(EventError::Malformed),
         };
-        if matches!(&effect, Effect::Down(nodes) if nodes.contains(&1)) {
+        if matches!(&effect, Effect::Down(nodes) | Effect::Fault(nodes) if nodes.contains(&1)) {
             return Err(EventError::FirstNode);
         }
         Ok(Self { name: name.to_owned(), effect })
@@ -112,7 +127,9 @@ mod tests {
         assert_eq!(effect("thaw:2"), Ok(Effect::Up(vec![2])));
         assert_eq!(effect("wait:1"), Ok(Effect::Wait(1)));
         assert_eq!(effect("cut:2,1"), Err(EventError::FirstNode));
-        for name in ["kill", "kill:0", "kill:2,", "balance:2", "wait", "melt:2"] {
+        assert_eq!(effect("flap:loss=40:3"), Ok(Effect::Fault(vec![3])));
+        assert_eq!(effect("sick:spin:1"), Err(EventError::FirstNode));
+        for name in ["sick:3", "cure:spin", "kill", "kill:0", "kill:2,", "balance:2", "wait", "melt:2"] {
             assert_eq!(effect(name), Err(EventError::Malformed), "{name}");
         }
     }

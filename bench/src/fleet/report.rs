@@ -5,6 +5,13 @@ use crate::page;
 use crate::report::{Report, grouped};
 use serde::Serialize;
 use std::fmt::{self, Display, Formatter};
+use std::time::Duration;
+
+/// Silences longer than this are counted during a fault.
+pub(super) const LONG_SILENCE: Duration = Duration::from_millis(500);
+
+/// Characters in the column of the events' names.
+const EVENT_WIDTH: usize = 12;
 
 /// What it cost to make the sessions. CPU time and memory are for one subscription, with its share of the session.
 #[derive(Debug, Default, Serialize)]
@@ -65,12 +72,36 @@ pub(super) struct Row {
     pub(super) generator_lag_s: f64,
     /// Whether the silences had ended when the next event came.
     pub(super) has_recovered: bool,
+    /// Empty unless the event is a fault.
+    pub(super) waits: Vec<Waits>,
+}
+
+/// How long the messages of one group waited during a fault.
+#[derive(Debug, Serialize)]
+pub(super) struct Waits {
+    pub(super) group: Group,
+    /// Each silence above [`LONG_SILENCE`].
+    pub(super) silences_s: Vec<f64>,
+    /// Of the messages that were due after `--settle`.
+    pub(super) p99_ms: Option<f64>,
+}
+
+impl Display for Waits {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let p99 = self.p99_ms.map_or("-".to_owned(), |p99_ms| format!("{p99_ms:.1}"));
+        let (name, least_s, silences) = (self.group.name(), LONG_SILENCE.as_secs_f64(), &self.silences_s);
+        writeln!(f, "    {name:<18} p99 {p99:>8} ms, silences above {least_s} s: {} {silences:.2?}", silences.len())
+    }
 }
 
 impl Display for Row {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let shown = |silence: Option<f64>| silence.map_or("-".to_owned(), |seconds| format!("{seconds:.2}"));
-        write!(f, "{:<12}{:>7.1}", self.event, self.took_s)?;
+        let mut event = self.event.as_str();
+        if event.len() > EVENT_WIDTH {
+            writeln!(f, "{}", std::mem::take(&mut event))?;
+        }
+        write!(f, "{event:<EVENT_WIDTH$}{:>7.1}", self.took_s)?;
         for silence in [self.bystanders_qos0_s, self.bystanders_qos1_s] {
             write!(f, "{:>9}", shown(silence))?;
         }
@@ -79,7 +110,8 @@ impl Display for Row {
         }
         let remark = if self.has_recovered { "" } else { "  still silent" };
         let elections = self.elections.map_or("-".to_owned(), |count| count.to_string());
-        writeln!(f, "{:>13}{elections:>11}{:>9.2}{remark}", self.disconnects, self.generator_lag_s)
+        writeln!(f, "{:>13}{elections:>11}{:>9.2}{remark}", self.disconnects, self.generator_lag_s)?;
+        self.waits.iter().try_for_each(|waits| waits.fmt(f))
     }
 }
 

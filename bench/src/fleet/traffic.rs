@@ -1,7 +1,7 @@
 //! Who sends what to whom, and when.
 
 use super::ledger::{Group, Ledger};
-use super::options::FleetOptions;
+use super::options::{Effect, FleetOptions};
 use super::peer::{Peer, Role, VERSION};
 use super::sessions::{RETRY_AFTER, device_id};
 use crate::frames::{PublishImage, Stamp};
@@ -236,7 +236,11 @@ impl Traffic {
     /// The node whose turn it is, as a load balancer would choose it. Node 1 is always in service.
     pub(super) fn node_in_service(&self, turn: usize) -> usize {
         let down = self.down.borrow();
-        let nodes: Vec<usize> = (1..=self.options.targets.len()).filter(|node| !down.contains(node)).collect();
+        let falls_sick = |node: &usize| {
+            self.options.events.iter().any(|event| matches!(&event.effect, Effect::Fault(sick) if sick.contains(node)))
+        };
+        let nodes: Vec<usize> =
+            (1..=self.options.targets.len()).filter(|node| !down.contains(node) && !falls_sick(node)).collect();
         nodes[turn % nodes.len()]
     }
 
