@@ -172,8 +172,11 @@ metric_cells! {
         wills_published: Counter, "Wills published.";
         takeovers: Counter, "Sessions kicked by another connection with their client id.";
         links: Gauge, "Links of this shard to other nodes.";
-        links_older: Gauge, "Links that use an older protocol version, because the peer is not upgraded yet or a third node relays \
-             the link.";
+        links_older: Gauge, "Links that use an older protocol version, because the peer or a relay is not upgraded yet.";
+        links_relayed: Gauge, "Shards of other nodes that this shard reaches only through a third node.";
+        link_forwarded_bytes: Counter, "Bytes that this node has relayed between two other nodes.";
+        subscribers_bypassed: Counter, "Subscribers without a persistent session that were disconnected, because other nodes may \
+             have acknowledged messages without this node.";
         clock_steps: Counter, "Times the wall clock was set while this node ran, by a second or more.";
         clock_difference_ms: Gauge, "Milliseconds between this node's clock and that of the node whose clock differs most.";
         delivered_dropped: Counter, "Records of delivered QoS 2 publishes that a shard has discarded, because it had too many.";

@@ -557,7 +557,7 @@ pub trait Services: SessionDict + Dist + Inbox + Retain {
 /// Which messages of the services a link may carry. Each dialect includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Dialect {
-    /// What every node understands. A relayed link has no more, whatever its ends could do.
+    /// What every node understands. A link that is relayed as in 0.3 has no more, whatever its ends could do.
     First,
     /// Client ids name their users.
     Users,

@@ -93,7 +93,7 @@ impl Duties {
     }
 
     /// Whether the node keeps the routes of persistent sessions by their range. The version of a link cannot tell,
-    /// because a relayed link always has the oldest.
+    /// because a link that is relayed as in 0.3 always has the oldest.
     pub const fn has_range_routes(self) -> bool {
         self.roles.has(Roles::RANGE_ROUTES)
     }

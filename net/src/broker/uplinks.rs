@@ -1,7 +1,8 @@
 //! Keeps one link up from this shard to each other live node, and accepts the links of their shards. Shard i dials
 //! shard i of the other node, modulo the number of shards there.
 //!
-//! The broker sees *paths* ([`Via`]). A path runs over a direct link, or through a third node ([`relaying`]).
+//! The broker sees *paths* ([`Via`]). A path runs over a link, which finds a relay by itself if it needs one. Nodes of
+//! 0.3 cannot do that, so with them a path may run over two links ([`relaying`]).
 //!
 //! What arrives waits in one queue for its share of a turn. Only [`Lane::Urgent`] is handled at once, so that
 //! heartbeats, votes and leases are on time however long that queue is.
@@ -152,6 +153,7 @@ impl<T: Transport> Uplinks<T> {
         }
         let nodes = broker.nodes.clone();
         self.nodes = nodes.clone();
+        self.links.set_nodes(&nodes.others);
         let gone = self.carriers.keys().copied().filter(|via| nodes.get(node_of(*via)).is_none());
         for via in gone.collect::<Vec<_>>() {
             self.close_path(via, "this node considers the other node dead", broker);
@@ -212,6 +214,8 @@ impl<T: Transport> Uplinks<T> {
         let counters = self.links.counters();
         broker.metrics.link_sent_bytes.set(counters.bytes_sent);
         broker.metrics.link_received_bytes.set(counters.bytes_received);
+        broker.metrics.link_forwarded_bytes.set(counters.bytes_forwarded);
+        broker.metrics.links_relayed.set(counters.shards_relayed);
     }
 
     /// Queues an event, or handles it if it is urgent. Nothing overtakes the beginning of its own link.

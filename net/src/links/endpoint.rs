@@ -4,6 +4,9 @@
 //! - a link's index in `links` is its QUIC connection handle, so QUIC maps datagrams to links;
 //! - a touched link is polled before `read` returns, and a dirty one by the next `transmit` that is not blocked.
 
+mod relaying;
+
+use super::congestion::CubicForEachWay;
 use super::echo::Echo;
 use super::lane::{Blocks, Lane, PREFIX_BYTES};
 use super::limits::{
@@ -11,11 +14,14 @@ use super::limits::{
     UNPROVEN_WINDOW_BYTES, UNVALIDATED_LINKS,
 };
 use super::link::{CloseCause, Context, Link};
-use super::socket::{Arrival, Socket, datagrams};
+use super::relay::{HEADER_BYTES, Header, Place, Ways};
+use super::socket::{Arrival, Socket, Source, datagrams};
 use super::{LinkCounters, LinkEvent, LinkId, LinksConfig, SendError, Transport, tls};
 use bifro_core::ids::ClusterId;
+use bifro_core::nodes::Node;
+use bifro_core::rng::Prng;
 use bifro_core::time::Instant;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use quinn_proto::{
     ClientConfig, ConnectError, Connection, ConnectionHandle, DatagramEvent, Endpoint, EndpointConfig, IdleTimeout,
     Incoming, MtuDiscoveryConfig, ServerConfig, Transmit, TransportConfig, VarInt,
@@ -56,6 +62,9 @@ pub struct Links {
     arrivals: Vec<Arrival>,
     /// Buffer for outgoing datagrams.
     buffer: Vec<u8>,
+    /// Takes turns with `buffer` when datagrams get the header for a relay.
+    spare_buffer: Vec<u8>,
+    ways: Ways,
     /// Reading has stopped at its bound.
     more_to_read: bool,
     /// See [`Links::hold`].
@@ -91,6 +100,10 @@ impl Links {
         client.transport_config(transport);
         let mut quic = EndpointConfig::default();
         quic.max_udp_payload_size(DATAGRAM_BYTES).expect("at least the 1200 bytes QUIC asks for");
+        // Peers must always set QUIC's fixed bit, so that the first byte tells other datagrams apart.
+        quic.grease_quic_bit(false);
+        let me = Place { nonce: config.me.nonce, shard: config.me.shard.0 };
+        let ways = Ways::new(me, Prng::new(me.nonce).derive(me.shard.into()));
         let socket = Socket::bind(config.bind)?;
         Ok(Self {
             address: socket.udp().local_addr()?,
@@ -108,6 +121,8 @@ impl Links {
             events: Vec::new(),
             arrivals: Vec::new(),
             buffer: Vec::new(),
+            spare_buffer: Vec::new(),
+            ways,
             more_to_read: false,
             is_held: false,
             blocked: None,
@@ -160,6 +175,9 @@ impl Links {
         for index in 0..self.timeouts.len() {
             if self.timeouts[index].is_some_and(|due| due <= now) {
                 self.with(index, now, Link::expire);
+                if let Some(peer) = self.links[index].as_mut().and_then(|link| link.take_overdue(now)) {
+                    self.ways.handle_overdue(now, peer);
+                }
                 self.touch(index);
             }
         }
@@ -193,7 +211,8 @@ impl Links {
             self.timeouts.resize(index + 1, None);
         }
         debug_assert!(self.links[index].is_none(), "QUIC gives a number again once its link is forgotten");
-        let link = Link::new(id, connection, now, now + self.config.limits.handshake);
+        let mut link = Link::new(id, connection, now, now + self.config.limits.handshake);
+        link.peer = self.ways.place_at(link.connection.remote_address());
         self.unproven += usize::from(link.is_unproven_incoming());
         self.links[index] = Some(link);
         self.mark_dirty(index);
@@ -279,32 +298,42 @@ impl Links {
         if let Some(echo) = Echo::decode(Echo::PROBE, &datagram).filter(|echo| echo.nonce == self.config.me.nonce) {
             return self.socket.reply(arrival, &echo.encode(Echo::ANSWER));
         }
+        let Some((hop, header)) = Header::decode(&datagram) else {
+            let source = Source { remote: arrival.remote, local_ip: arrival.local_ip, ecn: arrival.ecn };
+            return self.handle_quic(now, source, None, datagram);
+        };
+        if self.handle_wrapped(now, hop, header, datagram).is_none() {
+            self.counters.datagrams_ignored += 1;
+        }
+    }
+
+    /// Passes a datagram to QUIC. If it came through a relay, `back` is the header for a response.
+    fn handle_quic(&mut self, now: std::time::Instant, source: Source, back: Option<Header>, datagram: BytesMut) {
         self.buffer.clear();
-        let (remote, local_ip, ecn) = (arrival.remote, arrival.local_ip, arrival.ecn);
-        match self.endpoint.handle(now, remote, local_ip, ecn, datagram, &mut self.buffer) {
+        match self.endpoint.handle(now, source.remote, source.local_ip, source.ecn, datagram, &mut self.buffer) {
             Some(DatagramEvent::ConnectionEvent(handle, event)) => {
                 if let Some(link) = self.links.get_mut(handle.0).and_then(Option::as_mut) {
                     link.connection.handle_event(event);
                     self.touch(handle.0);
                 }
             }
-            Some(DatagramEvent::NewConnection(incoming)) => self.accept(now, incoming),
-            Some(DatagramEvent::Response(transmit)) => self.answer(&transmit),
+            Some(DatagramEvent::NewConnection(incoming)) => self.accept(now, incoming, back),
+            Some(DatagramEvent::Response(transmit)) => self.answer(transmit, back),
             None => self.counters.datagrams_ignored += 1,
         }
     }
 
     /// Accepts an incoming connection, unless too many are unproven.
-    fn accept(&mut self, now: std::time::Instant, incoming: Incoming) {
+    fn accept(&mut self, now: std::time::Instant, incoming: Incoming, back: Option<Header>) {
         self.buffer.clear();
         if self.unproven >= self.config.limits.unproven_links {
             self.counters.callers_refused += 1;
             let refusal = self.endpoint.refuse(incoming, &mut self.buffer);
-            return self.answer(&refusal);
+            return self.answer(refusal, back);
         }
         if self.unproven >= UNVALIDATED_LINKS && !incoming.remote_address_validated() && incoming.may_retry() {
             if let Ok(retry) = self.endpoint.retry(incoming, &mut self.buffer) {
-                self.answer(&retry);
+                self.answer(retry, back);
             }
             return;
         }
@@ -316,26 +345,30 @@ impl Links {
             Err(error) => {
                 self.counters.handshakes_failed += 1;
                 if let Some(response) = error.response {
-                    self.answer(&response);
+                    self.answer(response, back);
                 }
             }
         }
     }
 
     /// Sends what QUIC's endpoint has written to the buffer.
-    fn answer(&mut self, transmit: &Transmit) {
-        self.counters.datagrams_sent += datagrams(transmit);
-        self.socket.answer(transmit, &self.buffer);
+    fn answer(&mut self, transmit: Transmit, back: Option<Header>) {
+        let transmit = self.wrap(transmit, back);
+        self.counters.datagrams_sent += datagrams(&transmit);
+        self.socket.answer(&transmit, &self.buffer);
     }
 
     /// Transmits for one link, up to a bound. The link stays dirty if it has more or the socket is blocked.
     fn transmit_link(&mut self, index: usize, now: std::time::Instant) {
         self.with(index, now, Link::flush);
+        let header = self.header_for(index);
         for _ in 0..SEND_BATCHES_PER_TURN {
             let Some(link) = self.links[index].as_mut() else { return };
-            let batch = self.socket.batch(link.connection.current_mtu());
+            let batch = self.socket.batch(link.connection.current_mtu() + header.map_or(0, |_| HEADER_BYTES as u16));
             self.buffer.clear();
             let Some(transmit) = link.connection.poll_transmit(now, batch, &mut self.buffer) else { return };
+            link.record_sending(now);
+            let transmit = self.wrap(transmit, header);
             self.counters.datagrams_sent += datagrams(&transmit);
             if !self.socket.send(transmit, &self.buffer) {
                 self.blocked = Some(now + BLOCKED);
@@ -362,6 +395,7 @@ fn transport(config: &LinksConfig) -> io::Result<TransportConfig> {
     transport
         .max_idle_timeout(Some(idle))
         .keep_alive_interval(Some(config.limits.keep_alive))
+        .congestion_controller_factory(Arc::new(CubicForEachWay))
         .initial_rtt(INITIAL_RTT)
         .max_concurrent_uni_streams(VarInt::from_u32(Lane::ALL.len() as u32))
         .max_concurrent_bidi_streams(VarInt::from_u32(0))
@@ -374,6 +408,10 @@ fn transport(config: &LinksConfig) -> io::Result<TransportConfig> {
 }
 
 impl Transport for Links {
+    fn set_nodes(&mut self, nodes: &[Node]) {
+        self.ways.set_nodes(nodes);
+    }
+
     fn dial(&mut self, now: Instant, address: SocketAddr) -> LinkId {
         let now = self.config.clock.monotonic(now);
         let connected = match self.in_own_family(address) {
@@ -432,6 +470,7 @@ impl Transport for Links {
         }
         self.receive(now);
         self.expire(now);
+        self.follow_ways(now);
         let mut touched = std::mem::take(&mut self.touched);
         for index in touched.drain(..) {
             self.with(index, now, |link, context| {
@@ -472,7 +511,7 @@ impl Transport for Links {
     }
 
     fn next_timeout(&self) -> Option<Instant> {
-        let soonest = self.timeouts.iter().copied().chain([self.blocked]).flatten().min();
+        let soonest = self.timeouts.iter().copied().chain([self.blocked, self.ways.next_timeout()]).flatten().min();
         soonest.map(|at| self.config.clock.moment(at))
     }
 
@@ -484,6 +523,6 @@ impl Transport for Links {
     }
 
     fn counters(&self) -> LinkCounters {
-        self.counters
+        LinkCounters { shards_relayed: self.ways.relayed() as u64, ..self.counters }
     }
 }

@@ -17,7 +17,7 @@ const BLOCK_BYTES: usize = 64 << 10;
 pub enum Lane {
     /// The greeting, and everything for the other end that keeps its order.
     Control,
-    /// Uses what Control leaves: relayed traffic.
+    /// Uses what Control leaves: traffic that is relayed for, to or by a node of 0.3.
     Bulk,
     /// Goes first, and is never held: small messages that a timer waits for. Needs
     /// [`LinkVersion::LOAD`](super::LinkVersion::LOAD).

@@ -1,5 +1,6 @@
 //! The limits of links. Those that can be set at run time are also fields of [`LinkLimits`].
 
+use bifro_core::timing::{ROUTE_LEASE, ROUTE_LEASE_RENEWAL};
 use std::time::Duration;
 
 /// Maximum queued bytes of a link, over all lanes. Further messages are refused; urgent ones only if their own lane has
@@ -50,6 +51,22 @@ pub const INITIAL_RTT: Duration = Duration::from_millis(50);
 /// Delay before sending again after the socket's send buffer was full.
 pub const BLOCKED: Duration = Duration::from_millis(1);
 
+/// A link that has had no acknowledgement for this long looks for a relay. A false alarm costs only a few probes.
+pub const OVERDUE: Duration = Duration::from_millis(80);
+/// Time between the probes of a search for a relay. The direct way may be this much slower than a relay, and still win.
+pub const SEARCH_ROUND: Duration = Duration::from_millis(40);
+/// Nodes that one round of a search tries as relays.
+pub const RELAYS_PER_ROUND: usize = 3;
+/// Time between two probes of the direct way while a relay is in use.
+pub const DIRECT_PROBE_INTERVAL: Duration = Duration::from_millis(250);
+/// A relay is given up when so many of these probes in a row were answered. A way with heavy loss seldom achieves that.
+pub const DIRECT_ANSWERS: u32 = 8;
+
+const _: () = assert!(
+    3 * (OVERDUE.as_millis() + SEARCH_ROUND.as_millis()) + 2 * ROUTE_LEASE_RENEWAL.as_millis()
+        < ROUTE_LEASE.as_millis(),
+    "a relay takes over before a lease ends, although QUIC doubles the time between its retransmissions"
+);
 const _: () =
     assert!(SEND_BATCH_BYTES < 1 << 16 && DATAGRAM_BYTES as usize <= SEND_BATCH_BYTES, "UDP's length has 16 bits");
 const _: () = assert!(MESSAGE_BYTES < QUEUED_BYTES, "a message fits the queue");

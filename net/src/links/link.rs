@@ -15,7 +15,8 @@
 
 use super::hello;
 use super::lane::{Blocks, Incoming, Lane};
-use super::limits::LINK_WINDOW_BYTES;
+use super::limits::{LINK_WINDOW_BYTES, OVERDUE};
+use super::relay::Place;
 use super::secret::End;
 use super::{LinkCounters, LinkEvent, LinkId, LinkVersion, LinksConfig, tls};
 use bifro_core::ids::ClusterId;
@@ -92,6 +93,8 @@ pub(super) struct Link {
     pub(super) dirty: bool,
     /// The connection may have events to poll.
     pub(super) touched: bool,
+    /// The other end, if it is known and may understand relays.
+    pub(super) peer: Option<Place>,
     address: SocketAddr,
     end: End,
     stage: Stage,
@@ -101,6 +104,11 @@ pub(super) struct Link {
     deadline: Instant,
     /// The number of frames received, and when it was last seen to increase.
     received: (u64, Instant),
+    /// The number of frames sent that need an acknowledgement, and of acknowledgements received.
+    asked: u64,
+    acknowledgements: u64,
+    /// When the next acknowledgement is overdue, if one is expected.
+    overdue_at: Option<Instant>,
     /// The part of the peer's greeting received so far.
     greeting: Vec<u8>,
     outgoing: [Blocks; LANES],
@@ -122,6 +130,10 @@ impl Link {
             proven: false,
             deadline,
             received: (0, now),
+            peer: None,
+            asked: 0,
+            acknowledgements: 0,
+            overdue_at: None,
             greeting: Vec::new(),
             outgoing: Default::default(),
             incoming: Default::default(),
@@ -161,7 +173,7 @@ impl Link {
             Stage::Up => Some(self.received.1 + idle),
             Stage::Down => None,
         };
-        quic.into_iter().chain(own).min()
+        quic.into_iter().chain(own).chain(self.overdue_at).min()
     }
 
     /// Records whether new frames have arrived. Every packet from an idle peer has one of these kinds.
@@ -171,6 +183,23 @@ impl Link {
         if received != self.received.0 {
             self.received = (received, now);
         }
+        if std::mem::replace(&mut self.acknowledgements, frames.acks) != frames.acks {
+            self.overdue_at = None;
+        }
+    }
+
+    /// Records whether frames were sent that the peer must acknowledge.
+    pub(super) fn record_sending(&mut self, now: Instant) {
+        let frames = self.connection.stats().frame_tx;
+        let asked = frames.crypto + frames.ping + frames.stream;
+        if std::mem::replace(&mut self.asked, asked) != asked {
+            self.overdue_at.get_or_insert(now + OVERDUE);
+        }
+    }
+
+    /// Returns the peer if its acknowledgement is overdue. The next retransmission begins a new wait.
+    pub(super) fn take_overdue(&mut self, now: Instant) -> Option<Place> {
+        self.overdue_at.take_if(|at| *at <= now).and(self.peer).filter(|_| self.stage != Stage::Down)
     }
 
     /// Handles the timers that are due.
@@ -342,6 +371,7 @@ impl Link {
         }
         self.stage = Stage::Up;
         self.proven = true;
+        self.peer = (version >= LinkVersion::RELAYS).then_some(Place { nonce: peer.nonce, shard: peer.shard.0 });
         self.greeting = Vec::new();
         self.readable = [true; LANES];
         self.connection.set_receive_window(VarInt::from_u32(LINK_WINDOW_BYTES));

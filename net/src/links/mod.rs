@@ -18,6 +18,8 @@
 //! else is accepted from it. With [`Certificates`], each end also needs a certificate from the cluster's CA. Without
 //! them, certificates are not verified.
 //!
+//! If the two ends cannot reach each other, a third node forwards their datagrams (`relay`). The link does not notice.
+//!
 //! Invariants:
 //! - a link that came up goes down exactly once, and so does a failed dial; incoming connections that never prove the
 //!   secret are counted but produce no events;
@@ -29,12 +31,14 @@
 //! Those are left to the owner, which must consume each turn's events.
 
 mod certificates;
+mod congestion;
 mod echo;
 mod endpoint;
 mod hello;
 mod lane;
 pub mod limits;
 mod link;
+mod relay;
 mod secret;
 mod socket;
 pub mod tls;
@@ -169,4 +173,8 @@ pub struct LinkCounters {
     pub proofs_refused: u64,
     /// Incoming connections refused because too many were unproven.
     pub callers_refused: u64,
+    /// Bytes of the datagrams that this endpoint has forwarded as a relay.
+    pub bytes_forwarded: u64,
+    /// Shards of other nodes that are reached through a relay at present.
+    pub shards_relayed: u64,
 }

@@ -9,6 +9,14 @@ use quinn_udp::{RecvMeta, UdpSockRef, UdpSocketState};
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 
+/// What QUIC is told of the origin of a datagram.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Source {
+    pub(super) remote: SocketAddr,
+    pub(super) local_ip: Option<IpAddr>,
+    pub(super) ecn: Option<EcnCodepoint>,
+}
+
 /// Consecutive datagrams from one sender, each of `stride` bytes. The last may be shorter.
 #[derive(Debug)]
 pub(super) struct Arrival {

@@ -5,6 +5,7 @@ mod endings;
 mod messages;
 mod parked;
 mod raw;
+mod relays;
 mod strangers;
 mod versions;
 

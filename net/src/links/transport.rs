@@ -1,12 +1,17 @@
 //! The interface between links and their owner.
 
 use super::{Lane, LinkCounters, LinkEvent, LinkId, SendError};
+use bifro_core::nodes::Node;
 use bifro_core::time::Instant;
 use bytes::Bytes;
 use std::net::SocketAddr;
 
 /// One shard's end of its links: [`Links`](super::Links) over QUIC, or the simulator's network.
 pub trait Transport {
+    /// Names the live peers: the nodes that may relay for this end, and for which it relays. A transport without relays
+    /// ignores them.
+    fn set_nodes(&mut self, _nodes: &[Node]) {}
+
     /// Dials an endpoint. [`LinkEvent::Up`] or [`LinkEvent::Down`] follows within [`super::LinkLimits::handshake`].
     fn dial(&mut self, now: Instant, address: SocketAddr) -> LinkId;
 

@@ -30,12 +30,14 @@ impl LinkVersion {
     pub const ORDER: Self = Self(13);
     /// Adds the sender of a message, for queues.
     pub const QUEUES: Self = Self(14);
+    /// Adds relays that forward datagrams, and reports of messages that were routed without a node.
+    pub const RELAYS: Self = Self(15);
 
     /// The version between two nodes of this release.
-    pub const NEWEST: Self = Self::QUEUES;
+    pub const NEWEST: Self = Self::RELAYS;
     /// All versions that this release supports, newest first.
     pub const SPOKEN: &[Self] =
-        &[Self::QUEUES, Self::ORDER, Self::LOAD, Self::DIGESTS, Self::PACE, Self::CLOCKS, Self::FIRST];
+        &[Self::RELAYS, Self::QUEUES, Self::ORDER, Self::LOAD, Self::DIGESTS, Self::PACE, Self::CLOCKS, Self::FIRST];
 
     /// What the services may send over a link of this version.
     pub(crate) fn dialect(self) -> Dialect {

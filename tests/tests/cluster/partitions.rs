@@ -4,6 +4,7 @@ use super::replication::kept;
 use super::storm::{Addresses, Clients, under};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
+use bifro_core::timing::LINK_IDLE;
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
 use bifro_tests::PATIENCE;
@@ -111,7 +112,7 @@ pub(crate) fn is_root(what: &str) -> bool {
 
 /// Clients of the nodes.
 impl Network {
-    fn client(&self, number: u32, id: &str) -> Client {
+    pub(crate) fn client(&self, number: u32, id: &str) -> Client {
         let address = format!("10.78.0.{number}:1883").parse().expect("an address");
         Client::connect(address, Version::V5, &format!("{id}-{number}"))
     }
@@ -123,14 +124,16 @@ impl Network {
         assert!(matches!(received.packet(), Packet::PubAck(ack) if !ack.reason.is_error()), "{received:?}");
     }
 
+    /// The sum of a metric over all nodes.
+    fn sum(&self, name: &str) -> f64 {
+        let address = |number| format!("10.78.0.{number}:9091").parse().expect("an address");
+        (1..=self.0).flat_map(|number| metric_values(address(number), "/metrics", name)).sum()
+    }
+
     /// Waits until every range has a leader and all its replicas.
     pub(crate) fn wait_for_replicas(&self) {
-        let metric = |number: u32, name: &str| -> f64 {
-            let address = format!("10.78.0.{number}:9091").parse().expect("an address");
-            metric_values(address, "/metrics", name).into_iter().sum()
-        };
         let start = Instant::now();
-        let sum = |name: &str| (1..=self.0).map(|number| metric(number, name)).sum::<f64>();
+        let sum = |name: &str| self.sum(name);
         std::thread::sleep(Duration::from_millis(300));
         while (sum("bifro_ranges_unled"), sum("bifro_ranges_moving"), sum("bifro_ranges_led"))
             != (0.0, 0.0, bifro_tests::cluster::ranges())
@@ -236,6 +239,29 @@ fn cut_networks_make_halves_and_healed_ones_one_cluster() {
     }
     eprintln!("one cluster {:?} after cuts that came and went", whole());
     network.publish_to_all(4);
+}
+
+/// A link that ended would make a publish wait for all of [`LINK_IDLE`], and fail it.
+#[test]
+fn a_broken_link_goes_on_through_the_third_node_and_comes_back() {
+    let Some(network) = Network::up(3) else { return };
+    network.wait_for_replicas();
+    let (mut publisher, mut subscriber) = (network.client(1, "publisher"), network.client(2, "subscriber"));
+    subscriber.subscribe("across", QoS::AtLeastOnce);
+    for change in [&["cut", "1", "2"][..], &["heal"], &["mute", "2", "1"], &["heal"]] {
+        network.script(change);
+        let (start, relayed) = (Instant::now(), if change == ["heal"] { 0.0 } else { 2.0 });
+        while start.elapsed() < LINK_IDLE || network.sum("bifro_links_relayed") != relayed {
+            let sent = Instant::now();
+            assert_eq!(publisher.publish_acked("across", b"x"), Reason::SUCCESS);
+            subscriber.recv_publish();
+            assert!(sent.elapsed() < LINK_IDLE / 2, "{:?} after {change:?}", sent.elapsed());
+            assert!(start.elapsed() < PATIENCE, "the way does not change after {change:?}");
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        assert_eq!(["bifro_links_older", "bifro_forwards_failed_total"].map(|name| network.sum(name)), [0.0; 2]);
+    }
+    assert!(network.sum("bifro_link_forwarded_bytes_total") > 0.0);
 }
 
 /// Two of three have a majority of every range; the third has of none, and can neither lose a message nor take one.

@@ -1,4 +1,5 @@
-//! Relays traffic through a third node when two live nodes cannot reach each other.
+//! The relay of release 0.3, for two live nodes that cannot reach each other. It is used only if one of the three nodes
+//! is older than [`LinkVersion::RELAYS`]. Otherwise the third node forwards the datagrams of a full link.
 //!
 //! A shard that lacks a link asks its connected nodes in turn to act as a relay. A relay forwards envelopes while it
 //! has both links, and sends `Close` otherwise. The broker treats a relayed path like any other: it begins with a full
@@ -124,9 +125,18 @@ impl<T: Transport> Uplinks<T> {
         };
         let batch = bytes.slice(header..);
         match envelope.hop {
+            // Without an answer, the requester tries the next node later. Its own dial succeeds meanwhile.
+            Hop::First if envelope.kind == Kind::Open && self.are_ends_current(via, envelope, broker) => {}
             Hop::First => self.forward(link, via, envelope, &batch),
             Hop::Second => self.take(link, via, envelope, batch, broker, work_max),
         }
+    }
+
+    /// Whether both ends of a requested path can have a full link through this node.
+    fn are_ends_current<S: Services>(&self, via: Via, envelope: Envelope, broker: &Broker<S>) -> bool {
+        let is_current = |via| broker.remotes.link_version(via) >= LinkVersion::RELAYS;
+        is_current(via)
+            && self.nodes.find(envelope.peer.0, envelope.peer.1).is_some_and(|node| is_current(Via::To(node.idx)))
     }
 
     /// Forwards an envelope. If there is no link to its destination or the queue is full, the path ends: what follows

@@ -138,6 +138,7 @@ pub(crate) enum Event {
 
 /// Everything but nodes, links and clients.
 pub(crate) struct World {
+    pub(crate) link_version: bifro_net::links::LinkVersion,
     pub(crate) options: Options,
     pub(crate) settings: Settings,
     pub(crate) weather: Weather,
@@ -207,6 +208,7 @@ impl Simulation {
         });
         let nodes = nodes.collect();
         let mut world = World {
+            link_version: super::links::version_for(seed, &options),
             network: Network::new(options.nodes, rng.derive(3)),
             rng: rng.derive(4),
             weather: Weather::fair(),

@@ -59,6 +59,7 @@ struct End {
 #[derive(Debug)]
 pub(crate) struct Endpoint {
     me: Hello,
+    version: LinkVersion,
     now: Instant,
     dials: u32,
     ends: BTreeMap<LinkId, End>,
@@ -72,9 +73,10 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
-    pub(crate) const fn new(me: Hello, now: Instant) -> Self {
+    pub(crate) const fn new(me: Hello, version: LinkVersion, now: Instant) -> Self {
         Self {
             me,
+            version,
             now,
             dials: 0,
             ends: BTreeMap::new(),
@@ -114,7 +116,7 @@ impl Endpoint {
                     self.outputs.push(LinkOutput::Parcel(link, Parcel::Greet(self.me)));
                 }
                 end.is_up = true;
-                self.events.push(LinkEvent::Up { link, peer, dialled: end.dialled, version: LinkVersion::NEWEST });
+                self.events.push(LinkEvent::Up { link, peer, dialled: end.dialled, version: self.version });
             }
             Some(Parcel::Run(lane, run)) => self.events.push(LinkEvent::Messages { link, lane, run }),
         }

@@ -3,14 +3,20 @@
 
 use super::cluster::{Event, Simulation};
 use super::endpoint::{LinkInput, LinkOutput, Note, Parcel};
+use super::options::Options;
 use crate::options::within;
 use crate::queue::Moment;
-use bifro_net::links::{Lane, LinkId};
+use bifro_net::links::{Lane, LinkId, LinkVersion};
 use std::collections::VecDeque;
 use std::time::Duration;
 
 /// The retransmission interval.
 const RETRANSMIT: Duration = Duration::from_millis(120);
+
+/// A quarter of the random runs have the links of 0.3, whose relay is still needed during an upgrade.
+pub(super) const fn version_for(seed: u64, options: &Options) -> LinkVersion {
+    if seed % 4 == 2 && options.script.is_none() { LinkVersion::QUEUES } else { LinkVersion::NEWEST }
+}
 
 /// A shard of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,8 +78,15 @@ impl Simulation {
         self.world.queue.now() + weather.delay + within(&mut self.world.rng, weather.jitter)
     }
 
+    /// Whether datagrams arrive, directly or through a third node. The search for that node takes no time here.
     fn is_open(&self, from: usize, to: usize) -> bool {
-        self.world.network.is_open(self.world.queue.now(), from, to)
+        let now = self.world.queue.now();
+        let is_direct = |from, to| self.world.network.is_open(now, from, to);
+        let can_relay = |via: usize| {
+            let runs = self.nodes[via].process.is_some() && self.nodes[via].paused_until(None) <= now;
+            runs && [from, to].into_iter().all(|end| is_direct(end, via) && is_direct(via, end))
+        };
+        is_direct(from, to) || self.world.link_version >= LinkVersion::RELAYS && (0..self.nodes.len()).any(can_relay)
     }
 
     /// Whether the next datagram between two shards arrives.

@@ -75,7 +75,7 @@ pub(crate) struct Process {
     pub(crate) does_jobs: bool,
     /// The index assigned to each peer process seen so far.
     known: BTreeMap<(NodeId, u64), NodeIdx>,
-    sent: Option<Arc<Nodes>>,
+    pub(super) sent: Option<Arc<Nodes>>,
     /// Dropped after the shards.
     pub(crate) storage: Storage,
 }
@@ -141,7 +141,7 @@ impl Node {
                 tenants: tenants.clone(),
             };
             let me = Hello { cluster: None, node: id, starts: self.starts, nonce: boot, shard, shards: self.shards };
-            Shard::new(parts, me, now)
+            Shard::new(parts, me, world.link_version, now)
         });
         let shards = shards.collect();
         self.starts += 1;

@@ -10,7 +10,7 @@ use bifro_core::time::{Calendar, Instant, earlier};
 use bifro_mqtt::session::Session;
 use bifro_mqtt::wire::Wire;
 use bifro_net::broker::{Broker, BrokerParts, BrokerSettings, Command, HEARTBEAT, RingOp, ShardMessage, Uplinks};
-use bifro_net::links::Hello;
+use bifro_net::links::{Hello, LinkVersion};
 use bifro_store::services::{Message, RangeServices};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -68,12 +68,12 @@ pub(crate) struct Shard {
 }
 
 impl Shard {
-    pub(crate) fn new(parts: BrokerParts<RangeServices>, me: Hello, now: Instant) -> Self {
+    pub(crate) fn new(parts: BrokerParts<RangeServices>, me: Hello, version: LinkVersion, now: Instant) -> Self {
         Self {
             metrics: parts.metrics.clone(),
             settings: parts.settings.clone(),
             broker: Broker::new(parts, now),
-            uplinks: Uplinks::new(Endpoint::new(me, now), me),
+            uplinks: Uplinks::new(Endpoint::new(me, version, now), me),
             inputs: Inputs::default(),
             has_stopped: false,
             is_listening: true,
