@@ -46,6 +46,8 @@ const DELIVER_TO_RANGES: u8 = 19;
 const MISSED: u8 = 20;
 /// Since [`LinkVersion::ORDER`](crate::links::LinkVersion::ORDER).
 const BARRIER: u8 = 21;
+/// Since [`LinkVersion::RELAYS`](crate::links::LinkVersion::RELAYS).
+const GAP: u8 = 22;
 
 /// Maximum bytes of a service message per frame. Longer ones are split, because link messages are bounded.
 const SERVICE_PART_BYTES: usize = if cfg!(test) { 4 } else { 1 << 20 };
@@ -143,6 +145,8 @@ pub(super) enum Frame<'a> {
     Found { publish: u64, groups: &'a [[u8; 8]] },
     /// Reply when the earlier messages of this publisher have reached their receivers.
     Barrier { publish: u64, publisher: PublisherKey },
+    /// The sender has routed messages without the receiver, the last one `at`. Both times are by its own clock.
+    Gap { at: Instant, sent_at: Instant },
     /// Requests the wall-clock time. Answered by [`Frame::Date`].
     AskDate { asked_at: Instant },
     /// The sender's wall-clock time, with the timestamp of the request.
@@ -411,6 +415,14 @@ pub(super) fn put_date(asked_at: Instant, date: Instant, batch: &mut Blocks) {
     frame(DATE, 2 * size_of::<u64>(), batch, |block| {
         block.put_u64_le(asked_at.as_micros());
         block.put_u64_le(date.as_micros());
+    });
+}
+
+/// Appends a [`Frame::Gap`]. Needs [`LinkVersion::RELAYS`](crate::links::LinkVersion::RELAYS).
+pub(super) fn put_gap(at: Instant, sent_at: Instant, batch: &mut Blocks) {
+    frame(GAP, 2 * size_of::<u64>(), batch, |block| {
+        block.put_u64_le(at.as_micros());
+        block.put_u64_le(sent_at.as_micros());
     });
 }
 

@@ -28,6 +28,7 @@ mod effects;
 mod ending;
 mod evacuation;
 mod frames;
+mod gaps;
 mod greeting;
 mod input;
 mod lifecycle;
@@ -133,6 +134,7 @@ pub struct Broker<S: Services> {
     /// The nodes of the cluster, and which tenants each one serves.
     nodes: Arc<Nodes>,
     clocks: clocks::Clocks,
+    gaps: gaps::Gaps,
     wills: wills::KeptWills,
     endings: ending::Endings,
     /// Messages that fell due before all shards had recovered; `None` afterwards.
@@ -177,6 +179,7 @@ impl<S: Services> Broker<S> {
             to_peers: Vec::new(),
             nodes: Arc::new(Nodes::alone(NodeId(0))),
             clocks: clocks::Clocks::default(),
+            gaps: gaps::Gaps::default(),
             wills: wills::KeptWills::default(),
             endings: ending::Endings::default(),
             early: Some(Vec::new()),
@@ -201,6 +204,7 @@ impl<S: Services> Broker<S> {
 
     /// Begins a turn.
     pub fn begin_turn(&mut self, now: Instant) {
+        self.gaps.begin_turn(now, self.now, &self.nodes);
         self.set_now(now);
         self.clients.work = 0;
         self.router.begin_turn();
@@ -237,6 +241,7 @@ impl<S: Services> Broker<S> {
     pub fn end_turn(&mut self, mesh_bytes: u64) {
         self.handle_timers();
         self.continue_evacuation();
+        self.continue_gaps();
         self.continue_reload();
         self.continue_leaving();
         self.resume_sessions();
@@ -275,6 +280,7 @@ impl<S: Services> Broker<S> {
     /// Whether work is left that no event will wake the shard for.
     pub fn has_more(&self) -> bool {
         self.reload_at.is_some()
+            || self.gaps.is_closing()
             || self.endings.has_news()
             || !self.leaving.is_empty()
             || !self.clients.resumable.is_empty()

@@ -59,6 +59,8 @@ mutations! {
     AcknowledgeLostForwards,
     /// Forwarding: what was sent to a node that has died counts as taken over.
     AcknowledgeForDeadNodes,
+    /// Forwarding: a node that returns is not told that messages were routed without it.
+    HideGaps,
     /// Drain: a node that is being drained accepts new clients.
     AdmitWhileDraining,
     /// Drain: a shard stops before its connections are closed.

@@ -5,6 +5,7 @@ use super::publish::{Event, PeerMessage};
 use bifro_core::ids::ShardId;
 use bifro_core::ports::Services;
 use bifro_core::tenant::TenantCtx;
+use bifro_core::time::Instant;
 use std::sync::Arc;
 
 /// Heap bytes assumed for a message of the services. Inserted payloads are counted by their inboxes.
@@ -21,6 +22,8 @@ pub enum ShardMessage<M> {
     Tenant(Arc<TenantCtx>),
     /// The sender is stopping and has no connections left.
     Drained,
+    /// Other nodes have routed messages without this node, until this time.
+    Gap(Instant),
 }
 
 impl<M> ShardMessage<M> {
@@ -29,7 +32,7 @@ impl<M> ShardMessage<M> {
         let heap_bytes = match self {
             Self::Service(_) => SERVICE_MESSAGE_BYTES,
             Self::Publish(message) => message.heap_bytes(),
-            Self::Tenant(_) | Self::Drained => 0,
+            Self::Tenant(_) | Self::Drained | Self::Gap(_) => 0,
         };
         size_of::<Self>() + heap_bytes
     }
@@ -48,6 +51,7 @@ impl<S: Services> Broker<S> {
                 }
             }
             ShardMessage::Drained => self.peers_drained += 1,
+            ShardMessage::Gap(ended_at) => self.gaps.begin_closing(ended_at),
         }
         self.run_effects();
     }

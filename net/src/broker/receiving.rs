@@ -38,6 +38,7 @@ fn ranges_of(encoded: &[[u8; 2]]) -> SmallVec<[RangeIdx; 4]> {
 impl<S: Services> Broker<S> {
     /// Nodes have come or gone.
     pub(super) fn set_nodes(&mut self, nodes: &Arc<Nodes>) {
+        self.gaps.set_nodes(self.now, &self.nodes, nodes, self.router.routed());
         for via in self.remotes.set_nodes(nodes) {
             self.route(Event::LinkDown(via));
         }
@@ -53,7 +54,10 @@ impl<S: Services> Broker<S> {
             return;
         }
         match via {
-            Via::To(_) => self.clocks.compare_now(),
+            Via::To(node) => {
+                self.report_gap(node, version);
+                self.clocks.compare_now();
+            }
             // It replaces any earlier link from that shard.
             Via::From(..) => self.route(Event::LinkDown(via)),
         }
@@ -137,6 +141,7 @@ impl<S: Services> Broker<S> {
             Frame::Barrier { publish, publisher } => {
                 self.route(Event::Request(caller(publish), NodeRequest::Barrier(*publisher)));
             }
+            Frame::Gap { at, sent_at } => self.receive_gap(node, shard, *at, *sent_at),
             Frame::AskDate { asked_at } => self.send_date(Via::From(node, shard), *asked_at),
             _ => return false,
         }

@@ -7,6 +7,8 @@
 pub enum Mutation {
     /// Publishes are routed without a lease on the routes of each range.
     RouteWithoutLease,
+    /// A node that has lost its quorum routes publishes until its leases end.
+    RouteWhileCutOff,
     /// One node that vouches for the routes of a range is taken as enough.
     VouchWithoutQuorum,
     /// A leader grants leases without asking whether its term is current.
@@ -40,8 +42,9 @@ pub enum Mutation {
 #[cfg(feature = "mutations")]
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::RouteWithoutLease,
+        Self::RouteWhileCutOff,
         Self::VouchWithoutQuorum,
         Self::GrantWithoutVoters,
         Self::ConfirmWithoutQuorum,

@@ -16,10 +16,16 @@ fn run(seeds: std::ops::Range<u64>, options: &Options) -> Report {
 
 #[test]
 fn three_nodes_keep_their_promises_and_everything_that_can_happen_does() {
-    let report = run(10..16, &Options::new(3, 1));
+    let mut report = run(10..16, &Options::new(3, 1));
+    assert_eq!(report.episodes, 6);
+    // About one seed in seven has an outage that outlasts the deadline of a publish.
+    for seed in 16..60 {
+        if report.refused == 0 {
+            report.add(&run(seed..seed + 1, &Options::new(3, 1)));
+        }
+    }
     let never: Vec<_> = report.counts().into_iter().filter(|(_, count)| *count == 0).collect();
     assert_eq!(never, [("lost zones", 0)], "all faults and work were meant to happen, but three nodes have no zones");
-    assert_eq!(report.episodes, 6);
 }
 
 #[test]
@@ -90,6 +96,11 @@ fn every_range_of_a_dead_leader_gets_what_it_has_missed() {
 #[test]
 fn healthy_nodes_go_on_while_one_is_sick() {
     assert!(run(0..10, &Options { script: Some(Script::SickNode), ..Options::new(3, 1) }).acknowledged > 0);
+}
+
+#[test]
+fn only_the_side_that_has_missed_messages_disconnects_its_subscribers() {
+    assert!(run(0..4, &Options { script: Some(Script::TakenForDead), ..Options::new(3, 1) }).acknowledged > 0);
 }
 
 #[test]

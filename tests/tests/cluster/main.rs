@@ -9,6 +9,7 @@ mod exactly_once;
 mod faults;
 mod fleet;
 mod foreign;
+mod gaps;
 mod genesis;
 mod groups;
 mod health;

@@ -144,6 +144,7 @@ pub(in crate::broker) fn next<'a>(batch: &mut &'a [u8], now: Instant, last: &mut
         }
         PACED => Some(Frame::Paced { publish: reader.number()?, is_behind: reader.byte()? != 0 }),
         BARRIER => Some(Frame::Barrier { publish: reader.number()?, publisher: PublisherKey(reader.number()?) }),
+        GAP => Some(Frame::Gap { at: reader.instant()?, sent_at: reader.instant()? }),
         PROGRESS => Some(Frame::Progress { publish: reader.number()? }),
         REFUSED => Some(Frame::Refused { publish: reader.number()?, refusal: ForwardError::of(reader.byte()?) }),
         _ => None,

@@ -143,6 +143,7 @@ fn reread(mut bytes: &[u8]) -> Option<(String, Vec<u8>)> {
             put_for_ranges(&forward, &ranges, NOW, &mut again);
         }
         Frame::Barrier { publish, publisher } => put_barrier(publish, publisher, &mut again),
+        Frame::Gap { at, sent_at } => put_gap(at, sent_at, &mut again),
         Frame::Progress { publish } => put_progress(publish, &mut again),
         Frame::Paced { publish, is_behind } => put_paced(publish, is_behind, &mut again),
     }

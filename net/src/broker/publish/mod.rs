@@ -53,6 +53,7 @@ pub(super) use pending::WillOf;
 pub(super) use redelivery::HandedBack;
 
 use super::BrokerSettings;
+use super::gaps::Routed;
 use bifro_core::delivered::Delivered;
 use bifro_core::ids::{NodeIdx, ShardId};
 use bifro_core::metrics::ShardMetrics;
@@ -91,6 +92,7 @@ pub(super) struct Router {
     requests: ByRequest<event::Awaited>,
     /// Open requests to each other live node.
     nodes: BTreeMap<NodeIdx, nodes::Node>,
+    routed: Routed,
     /// Answers for each shard, gathered during the turn.
     answers: Vec<shards::Answers>,
 }
@@ -115,11 +117,16 @@ impl Router {
             delivered: Delivered::default(),
             requests: ByRequest::default(),
             nodes: BTreeMap::new(),
+            routed: Routed::default(),
         }
     }
 
     pub(super) fn begin_turn(&mut self) {
         self.departures.begin_turn();
+    }
+
+    pub(super) const fn routed(&self) -> Routed {
+        self.routed
     }
 
     /// When [`Event::Timeout`] is due.

@@ -287,6 +287,10 @@ impl Router {
         }
         let sessions_go_on = driver.cluster().is_replicated && !Mutation::AcknowledgeForDeadNodes.is_planted();
         for (node, state) in dead {
+            // These messages are acknowledged now, without being routed again.
+            if !sessions_go_on && state.open.values().any(|open| matches!(open, Open::Forward(..) | Open::Offer(_))) {
+                self.routed.note(driver.now());
+            }
             self.abandon(node, state, if sessions_go_on { UNAVAILABLE } else { ForwardError::NoMember }, driver);
         }
     }

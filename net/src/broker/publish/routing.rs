@@ -261,6 +261,9 @@ impl Router {
         if is_qos2 && !self.prepare_exchange(publish, matches, local, driver) {
             return;
         }
+        if publish.view.qos != QoS::AtMostOnce {
+            self.routed.note(driver.now());
+        }
         if local == LocalConns::Include {
             self.deliver_to_shards(publish, matches, driver);
         }

@@ -5,6 +5,7 @@ mod bursts;
 mod clocks;
 mod closing;
 mod conversations;
+mod gaps;
 mod groups;
 mod limits;
 mod nodes;

@@ -12,7 +12,7 @@ pub(super) struct Cluster {
     pub(super) nodes: Vec<Node>,
     /// What the nodes speak.
     pub(super) version: LinkVersion,
-    lives: Vec<bool>,
+    pub(super) lives: Vec<bool>,
     /// Nothing travels at present.
     is_held: bool,
     under_way: VecDeque<(usize, ShardId, Via, Vec<u8>)>,
@@ -44,7 +44,7 @@ impl Cluster {
         cluster
     }
 
-    fn tell_nodes(&mut self) {
+    pub(super) fn tell_nodes(&mut self) {
         let member = |node: usize| Member {
             idx: idx(node),
             id: NodeId(node as u64),
@@ -96,6 +96,17 @@ impl Cluster {
             self.links(other, node, false);
         }
         self.tell_nodes();
+    }
+
+    /// A node that was taken for dead returns as the same process.
+    pub(super) fn revive(&mut self, node: usize) {
+        self.lives[node] = true;
+        self.tell_nodes();
+        for other in (0..self.nodes.len()).filter(|&other| other != node) {
+            self.links(node, other, true);
+            self.links(other, node, true);
+        }
+        self.settle();
     }
 
     /// Puts what the drivers have for each other under way.
@@ -155,7 +166,7 @@ impl Cluster {
         assert_eq!(self.nodes[node].hear(who), ["SUBACK 100 [1]"]);
     }
 
-    fn publish(&mut self, node: usize, who: Who, topic: &str, payload: &str, packet_id: Option<u16>) {
+    pub(super) fn publish(&mut self, node: usize, who: Who, topic: &str, payload: &str, packet_id: Option<u16>) {
         self.nodes[node].publish(who, topic, payload.as_bytes(), packet_id);
         self.settle();
     }

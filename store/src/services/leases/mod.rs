@@ -33,7 +33,7 @@ use super::wire::Remote;
 use bifro_core::ids::{NodeIdx, ShardId};
 use bifro_core::nodes::Node;
 use bifro_core::time::{Instant, earlier};
-use bifro_core::timing::{ROUTE_LEASE, ROUTE_LEASE_RENEWAL};
+use bifro_core::timing::{EARLIER_LEASES_OVER, ROUTE_LEASE, ROUTE_LEASE_RENEWAL};
 use cells::CellView;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -80,6 +80,8 @@ pub(crate) struct Leases {
     reports: BTreeMap<(Peer, ShardId), SyncState>,
     cells: CellView,
     unsynced: Vec<NodeIdx>,
+    /// See [`Self::is_cut_off`].
+    cut_off_until: Option<Instant>,
 }
 
 impl Leases {
@@ -92,6 +94,7 @@ impl Leases {
             reports: BTreeMap::new(),
             cells: CellView::new(shard, cells),
             unsynced: Vec::new(),
+            cut_off_until: None,
         }
     }
 
@@ -104,6 +107,21 @@ impl Leases {
     #[inline]
     pub(crate) fn unsynced(&self) -> &[NodeIdx] {
         &self.unsynced
+    }
+
+    /// Whether this node has just lost its quorum. Its leases on ranges may still run, but it must not use them: it
+    /// would acknowledge messages without the healthy nodes, which would then have to disconnect their subscribers.
+    #[inline]
+    pub(crate) const fn is_cut_off(&self) -> bool {
+        self.cut_off_until.is_some()
+    }
+
+    pub(crate) fn lose_quorum(&mut self, now: Instant) {
+        self.cut_off_until = Some(now + EARLIER_LEASES_OVER);
+    }
+
+    pub(crate) const fn regain_quorum(&mut self) {
+        self.cut_off_until = None;
     }
 
     /// Computes [`Self::unsynced`] again. A node is also unsynced while this shard has no link to it: a shard that was
@@ -129,6 +147,7 @@ impl Leases {
     /// Checks the leases. Returns true if some have expired, in which case reports were sent.
     pub(crate) fn begin_turn(&mut self, cx: &mut Context, now: Instant) -> bool {
         self.now = self.now.max(now);
+        self.cut_off_until.take_if(|until| *until <= now);
         if self.until <= now {
             self.expire(cx);
             return true;
@@ -176,7 +195,7 @@ impl Leases {
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Instant> {
-        earlier(self.renew_at, Some(self.until).filter(|until| *until < Instant::NEVER))
+        earlier(earlier(self.renew_at, self.cut_off_until), Some(self.until).filter(|until| *until < Instant::NEVER))
     }
 
     /// Asks all peers for a renewal, if that is due.

@@ -2,6 +2,7 @@
 
 use crate::services::leases::LeaseMessage;
 use crate::services::links::Peer;
+use crate::services::mutation::Mutation;
 use crate::services::wire::{Recipient, Remote};
 use crate::services::{RangeServices, dict, dist, inbox, leaderships};
 use bifro_core::ids::{NodeIdx, TenantIdx};
@@ -20,6 +21,13 @@ impl RangeServices {
             leaderships.set_nodes(now, &before, nodes);
             if self.cx.links.has_earlier_release() != had_earlier_release {
                 leaderships.switch_exports(&self.cx, now, &self.inbox, &mut self.dist);
+            }
+        }
+        if let Some(mut ranges) = self.dist.ranges(&mut self.cx) {
+            if ranges.is_quorum(nodes) {
+                self.leases.regain_quorum();
+            } else if ranges.is_quorum(&before) && !self.cx.is_planted(Mutation::RouteWhileCutOff) {
+                self.leases.lose_quorum(now);
             }
         }
         for gone in before.others.iter().filter(|node| nodes.get(node.idx).is_none()) {

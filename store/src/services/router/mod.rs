@@ -300,7 +300,7 @@ impl RangeServices {
 
     #[inline]
     fn are_ranges_known(&self) -> bool {
-        self.leaderships.as_ref().is_none_or(|leaderships| leaderships.are_ranges_known())
+        self.leaderships.as_ref().is_none_or(|leaderships| leaderships.are_ranges_known() && !self.leases.is_cut_off())
     }
 
     fn dispatch(&mut self, now: Instant, from: ShardId, message: Message) {

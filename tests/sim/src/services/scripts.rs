@@ -7,6 +7,9 @@ use super::options::{Options, Settings};
 use crate::options::within;
 use crate::queue::Moment;
 use bifro_core::client::Version;
+use bifro_core::nodes::Nodes;
+use bifro_net::broker::Command;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Long enough for a healthy cluster to elect its leaders and to sync.
@@ -35,6 +38,8 @@ pub enum Script {
     BeyondACut,
     /// As [`Self::BeyondACut`], but the client has no session, and the cut is too short for any node to seem dead.
     BeyondAHiccup,
+    /// A node is cut off, and takes its peers for dead at once. Only its own subscriber is disconnected.
+    TakenForDead,
     /// Nothing fails. Packets take effect in order, and retained and live messages are one sequence.
     InOrder,
     /// All nodes are killed while messages go ahead of the disk. None is lost, and no older one comes last.
@@ -45,11 +50,12 @@ pub enum Script {
 
 impl Script {
     /// Every script, with its name on the command line.
-    pub const ALL: [(Self, &'static str); 7] = [
+    pub const ALL: [(Self, &'static str); 8] = [
         (Self::OneOfThree, "one-of-three"),
         (Self::TwoOfFive, "two-of-five"),
         (Self::BeyondACut, "beyond-a-cut"),
         (Self::BeyondAHiccup, "beyond-a-hiccup"),
+        (Self::TakenForDead, "taken-for-dead"),
         (Self::InOrder, "in-order"),
         (Self::AheadOfTheDisk, "ahead-of-the-disk"),
         (Self::SickNode, "sick-node"),
@@ -69,8 +75,8 @@ impl Script {
             Self::BeyondACut if seed.is_multiple_of(2) => (3, 1),
             Self::BeyondACut => (5, 10),
             Self::BeyondAHiccup => (3, 1),
-            Self::InOrder => (3, 6),
             Self::SickNode => (if seed.is_multiple_of(2) { 3 } else { 5 }, 10),
+            Self::TakenForDead | Self::InOrder => (3, 6),
             Self::AheadOfTheDisk => (if seed % 4 == 3 { 1 } else { 3 }, 1),
         };
         Simulation::with_settings(seed, Options { nodes, ..options.clone() }, Settings::without_clients(seed, ranges))
@@ -84,6 +90,7 @@ impl Script {
             Self::BeyondACut => subscribe_beyond_a_cut(simulation, persistent(seed), 2 * STABILISATION),
             Self::BeyondAHiccup => subscribe_beyond_a_cut(simulation, Login::transient(ConnId(0)), HICCUP),
             Self::SickNode => super::sick::healthy_nodes_go_on(simulation, seed),
+            Self::TakenForDead => nodes_take_each_other_for_dead(simulation),
             Self::InOrder => super::order::packets_take_effect_in_order(simulation),
             Self::AheadOfTheDisk => super::ahead::acknowledged_messages_outlive_a_kill(simulation),
         }
@@ -198,6 +205,34 @@ fn subscribe_beyond_a_cut(simulation: &mut Simulation, login: Login, lasts: Dura
             let has_it = simulation.has_received(subscriber, mark) || simulation.has_received(again, mark);
             assert!(has_it, "{mark:?} was published after the SUBACK and acknowledged, and never came");
             simulation.world.report.acknowledged += 1;
+        }
+    }
+}
+
+fn nodes_take_each_other_for_dead(simulation: &mut Simulation) {
+    let channel = Channel::of("c");
+    let login = |node| Login { client_id: format!("listener {node}"), ..Login::transient(ConnId(0)) };
+    let [healthy, cut_off] = [1, 2].map(|node| simulation.subscribe(node, login(node), channel));
+    let mut senders = [0, 2].map(|node| simulation.sender(node, channel));
+    simulation.run_for(Duration::from_secs(1));
+    let until = simulation.now() + STABILISATION / 2;
+    for (from, to) in [(0, 2), (1, 2), (2, 0), (2, 1)] {
+        simulation.world.network.cut(from, to, until);
+    }
+    // Its leases are still valid then.
+    let process = simulation.nodes[2].process.as_mut().expect("the node runs");
+    let alone = Arc::new(Nodes { others: Vec::new(), ..process.sent.as_deref().expect("it has peers").clone() });
+    process.shards.iter_mut().for_each(|shard| shard.inputs.commands.push_back(Command::Nodes(alone.clone())));
+    simulation.publish_for(&mut senders, STABILISATION);
+    simulation.run_for(super::options::LED_WITHIN);
+    let is_closed = |conn| simulation.heard_at(conn, |packet| matches!(packet, ToClient::Closed)).is_some();
+    assert_eq!([healthy, cut_off].map(is_closed), [false, true], "only the subscriber with a gap is disconnected");
+    for Sender { conn, sent, .. } in senders {
+        for (mark, _) in sent {
+            if simulation.acknowledged_at(conn, mark).is_some() {
+                assert!(simulation.has_received(healthy, mark), "{mark:?} was acknowledged, and never came");
+                simulation.world.report.acknowledged += 1;
+            }
         }
     }
 }

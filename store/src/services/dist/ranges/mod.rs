@@ -43,6 +43,7 @@ use crate::services::context::{Context, Layout};
 use crate::services::inbox::Leader;
 use crate::services::leases::RangeCells;
 use bifro_core::ids::{NodeIdx, RangeIdx};
+use bifro_core::nodes::Nodes;
 use bifro_core::ports::{self, PortError};
 use bifro_core::time::Instant;
 use bifro_core::timing::{ROUTE_LEASE, ROUTE_LEASE_RENEWAL, ROUTE_LEASE_STALE};
@@ -213,6 +214,12 @@ impl Ranges<'_> {
     /// Whether this shard has routes to fetch.
     pub(crate) fn is_fetching(&self) -> bool {
         !self.env.common.fetches.is_empty()
+    }
+
+    /// Whether this node and its live peers are a [`quorum`].
+    pub(crate) fn is_quorum(&mut self, nodes: &Nodes) -> bool {
+        let live: Vec<_> = nodes.others.iter().map(|node| node.id).chain([nodes.me]).collect();
+        self.env.common.quorum.is_reached_by(&live)
     }
 
     /// Renews the leases, if that is due.

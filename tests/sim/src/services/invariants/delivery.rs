@@ -6,8 +6,8 @@
 //! A QoS 2 message may be redelivered to a session only under its original packet identifier. Order is guaranteed among
 //! messages of the same QoS [MQTT5-4.6.0-6].
 //!
-//! A connection without a session gets a QoS 2 message at most once. While the cluster is healthy, it gets every
-//! message published after its SUBACK.
+//! A connection without a session gets a QoS 2 message at most once. It gets every acknowledged message that was
+//! published after its SUBACK, or is closed. With the links of 0.3, that holds only while the cluster is healthy.
 
 use super::super::messages::{ConnId, FILTERS, Mark, TOPICS, is_for};
 use super::groups::Groups;

@@ -161,7 +161,9 @@ impl Simulation {
 
     /// Finds a message that a client without a session missed.
     fn missed_by_listener(&self) -> Option<(ConnId, Mark)> {
-        self.seen.led_since.and_then(|since| self.checks.delivery.missed_by_listener(since))
+        let are_gaps_reported = self.world.link_version >= bifro_net::links::LinkVersion::RELAYS;
+        let since = if are_gaps_reported { Moment::default() } else { self.seen.led_since? };
+        self.checks.delivery.missed_by_listener(since)
     }
 
     fn what_is_left(&self) -> String {

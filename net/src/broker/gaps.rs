@@ -1,0 +1,185 @@
+//! A subscriber without a persistent session never misses QoS 1 or 2 messages and stays connected.
+//!
+//! Publishers do not wait for a node that is declared dead. If that node is alive after all, its subscribers have a
+//! *gap*. Nobody has kept the messages, so the node disconnects these subscribers. It learns of a gap in two ways:
+//!
+//! - A shard that has routed such a message without the node *reports* that, first thing on its next link. A node that
+//!   is cut off routes none, so it reports nothing, and the clients of the other nodes stay.
+//! - A report may never come, because its sender dies or stays out of reach. So a shard that was *absent* (frozen, or
+//!   with a minority) assumes a gap unless all its peers are back within [`REPORTS_AWAITED_FOR`].
+
+use super::clients::fanout::Route;
+use super::{Broker, Mutation, ShardMessage, frames};
+use crate::links::LinkVersion;
+use bifro_core::ids::{NodeIdx, ShardId, Slot};
+use bifro_core::message::QoS;
+use bifro_core::nodes::Nodes;
+use bifro_core::ports::{ClusterView, Services, Via};
+use bifro_core::time::Instant;
+use bifro_core::timing::{INBOX_ORPHANED_MAX, ROUTE_LEASE};
+use bifro_mqtt::reason::Reason;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Persistent sessions stay connected for as long without their leader.
+const REPORTS_AWAITED_FOR: Duration = INBOX_ORPHANED_MAX;
+
+/// Slots of the connection table that are checked in one turn.
+const PLACES_PER_TURN: u32 = if cfg!(test) { 2 } else { 1_024 };
+
+/// The messages with QoS 1 or 2 that a shard has routed for the whole cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Routed {
+    count: u64,
+    last_at: Instant,
+}
+
+impl Routed {
+    pub(super) const fn note(&mut self, now: Instant) {
+        (self.count, self.last_at) = (self.count + 1, now);
+    }
+}
+
+/// What a shard knows of another process.
+#[derive(Debug, Default)]
+struct Peer {
+    /// What had been routed when the peer was last declared dead.
+    routed: Routed,
+    /// When the last message was routed without the peer. Every new link repeats it, because a link may lose it.
+    bypassed_at: Option<Instant>,
+}
+
+/// A peer that may owe this shard a report.
+#[derive(Debug)]
+struct Awaited {
+    until: Instant,
+    /// When this shard was last absent during the wait. If it never was, the peer has simply failed.
+    absent_at: Option<Instant>,
+}
+
+/// The gaps that one shard has caused and suffered.
+#[derive(Debug, Default)]
+pub(super) struct Gaps {
+    peers: BTreeMap<NodeIdx, Peer>,
+    awaited: BTreeMap<NodeIdx, Awaited>,
+    /// The last report of each shard, by its own clock. A repetition is ignored, because clocks drift apart.
+    reported: BTreeMap<(NodeIdx, ShardId), Instant>,
+    /// Connections that are not younger than this have a gap.
+    ended_at: Instant,
+    /// The next connection to check.
+    place: Option<u32>,
+}
+
+impl Gaps {
+    /// Call it before the router learns of the change.
+    pub(super) fn set_nodes(&mut self, now: Instant, before: &Nodes, nodes: &Nodes, routed: Routed) {
+        for gone in before.others.iter().filter(|node| nodes.get(node.idx).is_none()) {
+            self.peers.entry(gone.idx).or_default().routed = routed;
+            self.await_report(now, gone.idx);
+        }
+        for new in nodes.others.iter().filter(|node| before.get(node.idx).is_none()) {
+            let peer = self.peers.entry(new.idx).or_default();
+            if peer.routed != routed {
+                peer.bypassed_at = Some(routed.last_at);
+            }
+        }
+    }
+
+    fn await_report(&mut self, now: Instant, node: NodeIdx) -> &mut Awaited {
+        self.awaited.entry(node).or_insert(Awaited { until: now + REPORTS_AWAITED_FOR, absent_at: None })
+    }
+
+    /// Notes a freeze: no turn since `turned_at`, for so long that all leases have expired.
+    pub(super) fn begin_turn(&mut self, now: Instant, turned_at: Instant, nodes: &Nodes) {
+        if now.since(turned_at) > ROUTE_LEASE {
+            nodes.others.iter().for_each(|node| self.await_report(now, node.idx).absent_at = Some(now));
+        }
+    }
+
+    /// Returns the end of a gap that must be assumed now.
+    fn check_awaited(&mut self, now: Instant, nodes: &Nodes, cluster: &ClusterView<'_>) -> Option<Instant> {
+        let is_minority = !cluster.are_ranges_known && 2 * (nodes.others.len() + 1) < nodes.members.len();
+        let mut assumed = None;
+        self.awaited.retain(|node, awaited| {
+            if is_minority {
+                awaited.absent_at = Some(now);
+            }
+            // A report comes before the routes, so a peer that is synced owes none.
+            if nodes.get(*node).is_some() {
+                return cluster.unsynced.contains(node);
+            }
+            if awaited.until <= now {
+                assumed = assumed.max(awaited.absent_at);
+            }
+            awaited.until > now
+        });
+        assumed
+    }
+
+    /// Begins to disconnect the subscribers of a gap.
+    pub(super) fn begin_closing(&mut self, ended_at: Instant) {
+        (self.ended_at, self.place) = (self.ended_at.max(ended_at), Some(0));
+    }
+
+    /// Whether connections are left to check.
+    pub(super) const fn is_closing(&self) -> bool {
+        self.place.is_some()
+    }
+}
+
+impl<S: Services> Broker<S> {
+    /// Tells a node over a new link that messages were routed without it.
+    pub(super) fn report_gap(&mut self, node: NodeIdx, version: LinkVersion) {
+        if version >= LinkVersion::RELAYS
+            && !Mutation::HideGaps.is_planted()
+            && let Some(at) = self.gaps.peers.get(&node).and_then(|peer| peer.bypassed_at)
+            && let Some(batch) = self.remotes.batch(Via::To(node))
+        {
+            frames::put_gap(at, self.now, batch);
+        }
+    }
+
+    /// Takes a [report](frames::Frame::Gap). Its time on the way makes the gap seem to end later, which is safe.
+    pub(super) fn receive_gap(&mut self, node: NodeIdx, shard: ShardId, at: Instant, sent_at: Instant) {
+        if self.gaps.reported.insert((node, shard), at) != Some(at) {
+            self.announce_gap(self.now - sent_at.since(at));
+        }
+    }
+
+    fn announce_gap(&mut self, ended_at: Instant) {
+        self.gaps.begin_closing(ended_at);
+        self.broadcast(|| ShardMessage::Gap(ended_at));
+    }
+
+    /// Disconnects the next few subscribers that have a gap.
+    pub(super) fn continue_gaps(&mut self) {
+        if !self.gaps.awaited.is_empty()
+            && let Some(ended_at) = self.gaps.check_awaited(self.now, &self.nodes, &self.services.peek().cluster())
+        {
+            self.announce_gap(ended_at);
+        }
+        let Some(first) = self.gaps.place else { return };
+        let end = self.clients.conns.bound().min(first + PLACES_PER_TURN);
+        for place in first..end {
+            if let Some(slot) = self.clients.conns.at(place).filter(|slot| self.has_gap(*slot)) {
+                self.metrics.subscribers_bypassed.add(1);
+                self.clients.close(slot, Reason::SERVER_BUSY);
+            }
+        }
+        self.gaps.place = (end < self.clients.conns.bound()).then_some(end);
+        self.run_effects();
+    }
+
+    /// Persistent sessions have no entries in the fan-out table, and nothing is promised before SUBACK.
+    fn has_gap(&self, slot: Slot) -> bool {
+        let Some(conn) = self.clients.conns.get(slot) else { return false };
+        let fanout = self.clients.fanout();
+        let mut granted = conn.subs.iter().filter_map(|sub| {
+            let entry = fanout.entry(fanout.place(sub.entry)?).filter(|entry| matches!(entry.route, Route::Added))?;
+            entry.subscribers.get(sub.position as usize)
+        });
+        conn.session.is_connected()
+            && conn.traffic.since <= self.gaps.ended_at
+            && granted.any(|subscriber| subscriber.options.qos != QoS::AtMostOnce)
+    }
+}
