@@ -38,12 +38,14 @@ pub enum Mutation {
     ForgetPromise,
     /// A new term is not made durable unless it comes with a vote.
     ForgetTerm,
+    /// A replica that has lost entries judges candidates by the entries that it still has.
+    VoteAfterLoss,
 }
 
 #[cfg(feature = "mutations")]
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::CountUnsyncedLeader,
         Self::VoteWithoutSync,
         Self::AcceptWithoutSync,
@@ -59,6 +61,7 @@ impl Mutation {
         Self::VoteDespiteLeader,
         Self::ForgetPromise,
         Self::ForgetTerm,
+        Self::VoteAfterLoss,
     ];
 }
 

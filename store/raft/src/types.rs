@@ -123,7 +123,24 @@ pub struct HardState {
     ///
     /// The replica refuses candidates whose log ends before this, as it would have with its deleted log, which may have
     /// counted towards quorums. It also does not campaign until its own log reaches this entry.
+    /// [`HardState::after_loss`] uses the same two rules.
     pub removed: LogId,
+}
+
+impl HardState {
+    /// The state of a replica whose disk has lost entries or votes. `highest` is at least the highest term it has used.
+    ///
+    /// Any entry of a later term is more up to date than all that was lost. So the replica supports no candidate that
+    /// its whole log would have refused, and it is complete once it has such an entry. The later term also ends the
+    /// leadership that still counts on the lost entries, and rules out a second vote.
+    pub const fn after_loss(highest: Term) -> Self {
+        Self { term: highest.next(), vote: None, removed: LogId { term: highest.next(), index: Index::ZERO } }
+    }
+
+    /// Whether a replica whose log ends with `last` still lacks what it lost.
+    pub fn is_refilling(&self, last: LogId) -> bool {
+        self.removed.index == Index::ZERO && last < self.removed
+    }
 }
 
 /// The metadata of a snapshot: its last entry and the membership at that point.

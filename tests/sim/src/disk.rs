@@ -29,6 +29,12 @@ pub(crate) struct Stored {
     pub(crate) is_removed: bool,
 }
 
+impl Stored {
+    pub(crate) fn is_refilling(&self) -> bool {
+        self.hard_state.is_refilling(self.log.last())
+    }
+}
+
 /// One record.
 #[derive(Clone, Debug)]
 pub(crate) struct Write {
@@ -53,6 +59,10 @@ pub(crate) enum What {
 #[derive(Debug, Default)]
 pub(crate) struct Disk {
     groups: BTreeMap<RangeId, Stored>,
+    /// The initial states, which a host derives again at each start.
+    founded: BTreeMap<RangeId, Checkpoint>,
+    /// For the checks: what each damage has destroyed. Its confirmations may still be on their way.
+    pub(crate) destroyed: Vec<(RangeId, Stored)>,
     /// Written, not synced.
     cached: VecDeque<Write>,
     /// Number of cached writes that the sync in progress covers; zero if there is no sync.
@@ -64,6 +74,7 @@ pub(crate) struct Disk {
 impl Disk {
     /// Stores the initial state of a founding member.
     pub(crate) fn found(&mut self, range: RangeId, checkpoint: Checkpoint) {
+        self.founded.insert(range, checkpoint.clone());
         self.groups.insert(range, Stored { checkpoint, ..Stored::default() });
     }
 
@@ -112,6 +123,21 @@ impl Disk {
         let kept: Vec<Write> = self.cached.drain(..).take(kept).collect();
         kept.iter().for_each(|write| self.keep(write));
         self.syncing = 0;
+    }
+
+    /// Loses the vote of a replica, and either the end of its log or all its data.
+    pub(crate) fn damage(&mut self, range: RangeId, rng: &mut Prng) {
+        let Some(stored) = self.groups.get_mut(&range) else { return };
+        self.destroyed.push((range, stored.clone()));
+        stored.hard_state = HardState::after_loss(stored.hard_state.term);
+        if rng.below(2) == 0 {
+            (stored.log, stored.checkpoint) =
+                (LogCopy::default(), self.founded.get(&range).cloned().unwrap_or_default());
+        } else {
+            let kept = rng.below(stored.log.entries().len() as u64 + 1) as usize;
+            let entries = stored.log.entries().take(kept).cloned().collect();
+            stored.log.write(&LogWrite::Restart { start: stored.log.start(), entries });
+        }
     }
 
     fn keep(&mut self, write: &Write) {

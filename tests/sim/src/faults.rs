@@ -75,6 +75,7 @@ impl Simulation {
         let node = self.victim();
         match self.world.rng.below(15) {
             0 => (0..self.nodes.len()).for_each(|node| self.crash(node)),
+            1..=3 if self.world.weather.has(Kind::Damage) => self.damage(node),
             1..=7 => self.crash(node),
             _ => self.nodes[node].crash_at = Some(pick(&mut self.world.rng, &CrashPoint::ALL)),
         }

@@ -17,6 +17,7 @@
 mod checkpoints;
 mod client;
 mod clock;
+mod damage;
 mod disk;
 mod effects;
 mod failure;

@@ -17,7 +17,8 @@ impl Simulation {
         self.world.queue.after(delay, Event::Operate);
         let range = RangeId(self.world.rng.below(self.world.settings.groups));
         let kind = pick(&mut self.world.rng, &[Kind::Changes, Kind::Transfers, Kind::Compaction]);
-        if !self.world.weather.has(kind) {
+        // A random change could make a damaged replica necessary for a majority.
+        if !self.world.weather.has(kind) || kind == Kind::Changes && self.is_refilling(range) {
             return;
         }
         match kind {

@@ -71,11 +71,13 @@ pub enum Kind {
     Transfers,
     /// Checkpoints are taken and logs compacted.
     Compaction,
+    /// Some crashes also destroy synced data.
+    Damage,
 }
 
 impl Kind {
     /// Every kind, with its name on the command line.
-    pub const ALL: [(Self, &'static str); 10] = [
+    pub const ALL: [(Self, &'static str); 11] = [
         (Self::Loss, "loss"),
         (Self::Cuts, "cuts"),
         (Self::Clogs, "clogs"),
@@ -86,6 +88,7 @@ impl Kind {
         (Self::Changes, "changes"),
         (Self::Transfers, "transfers"),
         (Self::Compaction, "compaction"),
+        (Self::Damage, "damage"),
     ];
 
     /// Its name on the command line.

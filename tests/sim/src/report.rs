@@ -56,6 +56,8 @@ counters! {
     clogs: "links clogged",
     /// Disks slow or full.
     disk_faults: "disks slow or full",
+    /// Replicas that lost synced data.
+    damaged: "replicas damaged",
     /// Clocks that changed their rate or jumped.
     clock_faults: "clocks changed",
     /// Nodes that were paused.

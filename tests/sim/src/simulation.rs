@@ -336,7 +336,7 @@ impl Simulation {
                 EntryKind::Membership(members) => Some(members),
                 _ => None,
             });
-            decides(&stored.checkpoint.meta.membership) && changes.take(3).all(decides)
+            !stored.is_refilling() && decides(&stored.checkpoint.meta.membership) && changes.take(3).all(decides)
         });
         let running = self.nodes.iter().filter_map(|node| node.shard.as_ref());
         let spared = running.flat_map(|shard| shard.multi.groups()).all(|group| decides(group.membership()));

@@ -18,7 +18,7 @@ fn options(mutation: Mutation, seed: u64) -> Options {
 const fn seeds(mutation: Mutation) -> u64 {
     match mutation {
         // Rare: a node that lacks a committed entry must campaign first, and win.
-        Mutation::VoteForStaleLog => 400,
+        Mutation::VoteForStaleLog | Mutation::VoteAfterLoss => 400,
         _ => 10,
     }
 }

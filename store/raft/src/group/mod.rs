@@ -276,6 +276,11 @@ impl Group {
         gone && self.members.since() == self.log.last().index && self.log.committed() == self.log.last().index
     }
 
+    /// Whether the replica has lost data, and no leader has refilled it yet: see [`HardState::after_loss`].
+    pub fn is_refilling(&self) -> bool {
+        self.hard_state.is_refilling(self.log.last())
+    }
+
     /// When the last message from a leader arrived, or else when the replica started.
     pub const fn last_contact(&self) -> Option<Instant> {
         self.last_contact

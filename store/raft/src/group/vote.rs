@@ -57,6 +57,9 @@ impl Group {
 
     /// The minimum last entry that a candidate needs to get this vote (Raft section 5.4.1).
     fn min_candidate_log(&self) -> LogId {
+        if self.is_planted(Mutation::VoteAfterLoss) && self.is_refilling() {
+            return self.log.last();
+        }
         self.log.last().max(self.hard_state.removed)
     }
 

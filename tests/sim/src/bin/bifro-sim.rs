@@ -44,7 +44,8 @@ struct Raft {
     /// Nodes of the cluster, 1 to 64
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=64))]
     nodes: u64,
-    /// Kinds of fault to leave out: loss, cuts, clogs, crashes, disks, clocks, freezes, changes, transfers, compaction
+    /// Kinds of fault to leave out: loss, cuts, clogs, crashes, disks, clocks, freezes, changes, transfers, compaction,
+    /// damage
     #[arg(long, value_delimiter = ',', value_parser = raft_kind)]
     without: Vec<Kind>,
 }

@@ -62,8 +62,10 @@ impl Commitment {
 
 fn is_durable_on_quorum(nodes: &[Node], range: RangeId, id: LogId, members: &Membership) -> bool {
     let has = |node: NodeId| {
-        let Some(stored) = nodes[node.0 as usize].disk.stored(range) else { return false };
-        stored.checkpoint.meta.last.index >= id.index || stored.log.term_at(id.index) == Some(id.term)
+        let disk = &nodes[node.0 as usize].disk;
+        let destroyed = disk.destroyed.iter().filter(|(of, _)| *of == range).map(|(_, stored)| stored);
+        let mut all = disk.stored(range).into_iter().chain(destroyed);
+        all.any(|stored| stored.checkpoint.meta.last.index >= id.index || stored.log.term_at(id.index) == Some(id.term))
     };
     members.reached_by_quorum(has)
 }

@@ -32,7 +32,8 @@ fn check_group(nodes: &[Node], range: RangeId, checks: &Checks) {
             // The node is kept down on purpose. The others have a quorum without it.
             continue;
         }
-        let Some((_, replica)) = node.replica(range) else { panic!("liveness: {member} has no replica of {range}") };
+        let Some((its, replica)) = node.replica(range) else { panic!("liveness: {member} has no replica of {range}") };
+        assert!(!its.is_refilling(), "liveness: {member} of {range} is not refilled");
         let applied = replica.machine.applied;
         assert!(applied == last, "liveness: {} of {range}, the leader has {last}", state(node, range));
         assert!(replica.machine.checksum() == checksum, "liveness: {member} of {range} has another state");
