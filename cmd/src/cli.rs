@@ -27,6 +27,10 @@ pub struct Arguments {
     /// nodes were copied, see `bifroctl range recover`.
     #[arg(long, value_name = "NAME")]
     pub as_new_cluster: Option<String>,
+    /// Save what is readable in the damaged data directory of a stopped node, then exit. The damaged files are kept. A
+    /// node of a cluster does not need this: it repairs itself from the other nodes.
+    #[arg(long, conflicts_with_all = ["volatile", "as_new_cluster", "check_config", "print_config"])]
+    pub salvage: bool,
     /// Check the configuration and everything it names, then exit.
     #[arg(long)]
     pub check_config: bool,

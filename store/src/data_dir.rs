@@ -4,6 +4,7 @@
 //! data/LOCK      held by flock while the process lives; contains its process id
 //! data/FORMAT    "bifro-uring data format N"
 //! data/wal/      the write-ahead log          data/kv/      the key-value base
+//! data/WITNESS   what the log must contain    data/damaged/ the files that repairs have replaced
 //! ```
 
 use std::fs::{File, OpenOptions, TryLockError};
@@ -119,7 +120,7 @@ impl DataDir {
 }
 
 /// Creates the directory and its missing parents, and syncs their entries so that they survive a power cut.
-fn make(path: &Path) -> io::Result<()> {
+pub(crate) fn make(path: &Path) -> io::Result<()> {
     let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.exists();
     let missing: Vec<_> = path.ancestors().take_while(is_missing).collect();
     std::fs::create_dir_all(path)?;

@@ -26,3 +26,7 @@ pub(crate) fn panic_message(payload: &(dyn Any + Send)) -> &str {
     let text = payload.downcast_ref::<&str>().copied();
     text.or_else(|| payload.downcast_ref::<String>().map(String::as_str)).unwrap_or("panic without a message")
 }
+
+/// What an operator can do about damage that no other node repairs.
+pub(crate) const SALVAGE_ADVICE: &str = "check the disk, and restore a backup or save the rest: stop the node, and run \
+    `bifro-uring --salvage` with the node's usual options";

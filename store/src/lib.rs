@@ -6,13 +6,19 @@
 //! - [`services`] implements the ports. It places bifro-range's state machines on shards, carries effects between them,
 //!   and holds back effects that depend on changes which are not durable yet.
 
+mod aside;
 pub mod data_dir;
 pub mod fatal;
+#[cfg(test)]
+#[path = "../../tests/fixtures/harm.rs"]
+mod harm;
 pub mod host;
 pub mod kv;
 mod parker;
+mod reading;
 #[cfg(test)]
 #[path = "../../tests/fixtures/recorded.rs"]
 mod recorded;
+mod sealed;
 pub mod services;
 pub mod wal;

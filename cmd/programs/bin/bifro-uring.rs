@@ -36,6 +36,10 @@ fn run(arguments: Arguments) -> Result<(), Box<dyn Error>> {
         writeln!(std::io::stdout(), "{}: the configuration is good", loaded.source)?;
         return Ok(());
     }
+    if arguments.salvage {
+        writeln!(std::io::stdout(), "{}", node::salvage(&loaded)?)?;
+        return Ok(());
+    }
     if let Some(name) = arguments.as_new_cluster {
         writeln!(std::io::stderr(), "{}", node::set_apart(&loaded, &name)?)?;
     }

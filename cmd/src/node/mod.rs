@@ -11,6 +11,8 @@ mod error;
 mod listeners;
 mod notify;
 mod reload;
+mod restart;
+mod salvage;
 mod stalls;
 mod storage;
 mod watcher;
@@ -21,6 +23,7 @@ pub use listeners::bind_remedy;
 
 pub use apart::set_apart;
 pub use error::StartError;
+pub use salvage::salvage;
 
 use crate::acl::AclAuthorizer;
 use crate::admin::{self, AdminHandle};

@@ -1,11 +1,11 @@
 //! The node's storage, and how each shard gets its services over it.
 
-use super::StartError;
+use super::{StartError, restart};
 use crate::config::{Loaded, memory};
 use crate::selfcheck;
 use bifro_cluster::identity;
 use bifro_core::config::StoreDurability;
-use bifro_core::ids::{NodeId, ShardId};
+use bifro_core::ids::{NodeId, RangeId, RangeIdx, RangeKind, ShardId};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::roles::Roles;
 use bifro_core::tenant::TenantName;
@@ -13,7 +13,7 @@ use bifro_core::time::Instant;
 use bifro_genesis::ClusterGenesis;
 use bifro_net::broker::{Gate, TenantRegistry};
 use bifro_store::fatal::{Wake, exit_process};
-use bifro_store::host::{HostError, Node, NodeDir, Replication, StorageCells, StoreConfig, random};
+use bifro_store::host::{HostError, Node, NodeDir, Repair, Replication, StorageCells, StoreConfig, random};
 use bifro_store::kv::{FjallConfig, SpaceLimits, files_cached};
 use bifro_store::services::{FindTenant, LeaseCells, Placement, RangeServices};
 use bifro_store::wal::{Durability, WalConfig, disk_bytes};
@@ -108,8 +108,7 @@ impl Storage {
         let node = match dir.zip(cluster.clone()) {
             None => None,
             Some((dir, cluster)) => {
-                let config = store_config(loaded, cluster.ranges);
-                let node = Node::open(dir, cluster, config, exit_process())?;
+                let node = open_node(loaded, dir, cluster)?;
                 node.cells().set_move_limit(loaded.config.store.move_bytes_per_s());
                 Some(Arc::new(node))
             }
@@ -225,6 +224,32 @@ impl Storage {
     }
 }
 
+/// Only a node with peers repairs damage by itself. A single node would lose data, which its operator must decide.
+fn open_node(loaded: &Loaded, dir: NodeDir, cluster: ClusterGenesis) -> Result<Node, StartError> {
+    let (config, repair) = (store_config(loaded, cluster.ranges), repair_of(loaded, &dir, &cluster));
+    let mut node = if repair.has_peers && loaded.config.cluster.is_some() {
+        Node::open_repairing(dir, cluster, config, exit_process(), &repair)?
+    } else {
+        Node::open(dir, cluster, config, exit_process())?
+    };
+    let restart = loaded.config.cluster.as_ref().map(|_| restart::on_damage()).transpose()?;
+    let data_dir = loaded.config.node.data_dir.clone();
+    // The first node of a cluster gets its peers later.
+    node.watch_for_damage(move || restart.clone().filter(|_| repair.has_peers || knows_peers(&data_dir)))?;
+    Ok(node)
+}
+
+pub(super) fn repair_of(loaded: &Loaded, dir: &NodeDir, cluster: &ClusterGenesis) -> Repair {
+    let ranges = (0..cluster.ranges).flat_map(|nth| RangeKind::ALL.map(|kind| RangeId::of(kind, RangeIdx(nth))));
+    let has_joined = loaded.config.cluster.is_some() && !cluster.is_of_one(dir.node());
+    let has_peers = has_joined || knows_peers(&loaded.config.node.data_dir);
+    Repair { ranges: ranges.collect(), has_peers, discarded: Vec::new() }
+}
+
+fn knows_peers(data_dir: &str) -> bool {
+    identity::Identity::open(Path::new(data_dir)).is_ok_and(|identity| !identity.known().peers.is_empty())
+}
+
 /// Opens and locks the data directory, unless the node is volatile.
 pub(super) fn directory(loaded: &Loaded) -> Result<Option<NodeDir>, StartError> {
     match loaded.config.store.durability {
@@ -248,7 +273,7 @@ pub(super) fn ready_to_join(loaded: &Loaded, dir: NodeDir) -> Result<NodeDir, St
     Ok(dir.forget_unused_cluster(|ranges| store_config(loaded, ranges), exit_process())?)
 }
 
-fn store_config(loaded: &Loaded, ranges: u16) -> StoreConfig {
+pub(super) fn store_config(loaded: &Loaded, ranges: u16) -> StoreConfig {
     let store = &loaded.config.store;
     let durability = match store.durability {
         StoreDurability::Fsync => Durability::Fsync,

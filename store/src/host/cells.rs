@@ -1,5 +1,6 @@
 //! Storage metrics, readable from any thread, and the one setting that a reload changes.
 
+use super::scan::ScanMetrics;
 use crate::kv::KvMetrics;
 use crate::wal::WalMetrics;
 use bifro_core::ids::RangeId;
@@ -15,6 +16,7 @@ use std::time::{Duration, Instant};
 #[derive(Debug, Default)]
 pub struct StorageCells {
     wal: Option<Arc<WalMetrics>>,
+    pub(super) scan: ScanMetrics,
     kv: Mutex<Vec<Arc<KvMetrics>>>,
     /// Inbox ranges without a leader, as seen by one shard, and when they lost it.
     unled: Mutex<BTreeMap<RangeId, Instant>>,
@@ -103,7 +105,10 @@ impl StorageCells {
 
     /// Visits every metric with its name, kind, help text and value. Metrics of spaces are summed over the shards.
     pub fn each(&self, mut visit: impl FnMut(&'static str, Kind, &'static str, u64)) {
-        self.wal.iter().for_each(|wal| wal.each(&mut visit));
+        if let Some(wal) = &self.wal {
+            wal.each(&mut visit);
+            self.scan.each(&mut visit);
+        }
         // Every shard visits its cells in the same order, so each column is one metric.
         let mut columns: Vec<(&'static str, Kind, &'static str, u64)> = Vec::new();
         for shard in self.kv.lock().unwrap_or_else(PoisonError::into_inner).iter() {

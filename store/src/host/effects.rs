@@ -78,6 +78,9 @@ impl Host {
         let Some(range) = self.ranges.get_mut(&id) else { return };
         range.hard_state = hard_state.unwrap_or(range.hard_state);
         self.log.persist(id, write, &range.hard_state, hard_state.is_some(), log);
+        if self.is_refilling(id) {
+            self.follow_refill(id);
+        }
     }
 
     /// Applies committed entries, on leaders and followers. They may include proposals of a deposed leader that its

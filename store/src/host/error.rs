@@ -1,6 +1,7 @@
 //! Why a node's storage cannot be used.
 
 use crate::data_dir::DataDirError;
+use crate::fatal::SALVAGE_ADVICE;
 use crate::kv::KvError;
 use crate::wal::{OpenError, WalError};
 use bifro_core::ids::RangeId;
@@ -50,13 +51,22 @@ pub enum HostError {
         /// The underlying error.
         source: io::Error,
     },
+    /// Stored data is lost or changed. [`super::NodeDir::repair`] helps.
+    #[error("{0}; {SALVAGE_ADVICE}")]
+    Damage(String),
+    /// A repair has failed.
+    #[error("the damage in {path} cannot be repaired: {source}; check the disk and its free space, and try again")]
+    Repair {
+        /// The data directory.
+        path: PathBuf,
+        /// The underlying error.
+        source: io::Error,
+    },
     /// The log cannot be opened.
     #[error(transparent)]
-    Wal(#[from] OpenError),
+    Wal(OpenError),
     /// Log entries cannot be read.
-    #[error(
-        "the log of {range} cannot be read: {source}; restore the data directory, or let the node's peers repair it"
-    )]
+    #[error("the log of {range} cannot be read: {source}; {SALVAGE_ADVICE}")]
     Entries {
         /// The range.
         range: RangeId,
@@ -65,9 +75,9 @@ pub enum HostError {
     },
     /// The key-value base has failed.
     #[error("{0}; {advice}", advice = .0.advice())]
-    Kv(#[from] KvError),
+    Kv(#[source] KvError),
     /// A log record, a log entry or the metadata of a checkpoint is damaged.
-    #[error("{what} of {range} is damaged; restore the data directory, or let the node's peers repair it")]
+    #[error("{what} of {range} is damaged; {SALVAGE_ADVICE}")]
     Damaged {
         /// The range.
         range: RangeId,
@@ -75,9 +85,7 @@ pub enum HostError {
         what: &'static str,
     },
     /// The log and the checkpoint are inconsistent.
-    #[error(
-        "{range} cannot start: {source}; log and checkpoints do not belong together, restore the data directory as a whole"
-    )]
+    #[error("{range} cannot start: {source}; {SALVAGE_ADVICE}")]
     Restore {
         /// The range.
         range: RangeId,
@@ -86,7 +94,8 @@ pub enum HostError {
     },
     /// A record of a service cannot be decoded.
     #[error(
-        "a record of {range} cannot be read (key {key:02x?}): {source}; restore the data directory, or start the version that wrote it"
+        "a record of {range} cannot be read (key {key:02x?}): {source}; if a newer version wrote it, start that \
+         version. Otherwise, {SALVAGE_ADVICE}"
     )]
     Record {
         /// The range.
@@ -99,4 +108,19 @@ pub enum HostError {
     /// The storage threads cannot be started.
     #[error("cannot start the storage threads: {0}")]
     Threads(io::Error),
+}
+
+impl From<OpenError> for HostError {
+    fn from(error: OpenError) -> Self {
+        match error {
+            OpenError::Missing { .. } | OpenError::Damaged { .. } => Self::Damage(error.to_string()),
+            OpenError::Engine { .. } | OpenError::Io { .. } => Self::Wal(error),
+        }
+    }
+}
+
+impl From<KvError> for HostError {
+    fn from(error: KvError) -> Self {
+        if error.is_damage() { Self::Damage(error.to_string()) } else { Self::Kv(error) }
+    }
 }

@@ -75,7 +75,10 @@ impl NodeDir {
             }
         };
         let dir = Self { data, node };
-        if path.join(UNUSED).exists() {
+        // Release 0.3 leaves the witness behind when it deletes a cluster.
+        let is_left = path.join(crate::wal::WITNESS).exists()
+            && ![CLUSTER, "wal", "kv"].iter().any(|name| path.join(name).exists());
+        if path.join(UNUSED).exists() || is_left {
             dir.forget_cluster()?;
         }
         Ok(dir)
@@ -91,6 +94,7 @@ impl NodeDir {
         };
         replace(path, UNUSED, "")?;
         remove("wal", std::fs::remove_dir_all)?;
+        remove(crate::wal::WITNESS, std::fs::remove_file)?;
         remove("kv", std::fs::remove_dir_all)?;
         remove(CLUSTER, std::fs::remove_file)?;
         remove(UNUSED, std::fs::remove_file)

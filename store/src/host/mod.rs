@@ -15,7 +15,7 @@
 //! - a range's batches are proposed in the order in which they were recorded, and gates open in that order;
 //! - a [`crate::kv::KvSpace`] is never ahead of what its group has committed, and the log is compacted only up to a
 //!   durable checkpoint;
-//! - a replica that cannot be restored from what the disk holds does not start.
+//! - a replica that cannot be restored from what the disk holds does not start until it is repaired (`repair.rs`).
 //!
 //! # Leadership
 //! A range's machine exists only on the leader. [`Change::Leads`] reports that this node leads and that the space holds
@@ -46,9 +46,12 @@ mod packed;
 mod peers;
 mod range;
 mod reads;
+mod refills;
 mod removal;
+mod repair;
 mod report;
 mod restore;
+mod scan;
 mod shard;
 #[cfg(feature = "simulation")]
 mod simulated;
@@ -64,11 +67,14 @@ pub use frame::split as split_frame;
 pub use genesis::{Genesis, LedgerFile, NodeDir, random};
 pub use range::Gate;
 pub use reads::ReadDone;
+pub use repair::{Repair, Repaired};
+pub use scan::ScanMetrics;
 pub use shard::Host;
 #[cfg(feature = "simulation")]
 pub use simulated::Disk;
 pub use standby::StandbyKeys;
 
+use crate::aside::Aside;
 use crate::fatal::Fatal;
 use crate::kv::{FjallBase, FjallConfig, KvEngine, SpaceLimits};
 use crate::wal::{GroupId, RecoveredGroup, Wal, WalConfig, WalEntry};
@@ -125,6 +131,9 @@ impl Default for Replication {
 
 /// A node's storage: opened once, before its shards start; dropped after they have ended.
 pub struct Node {
+    scan: Option<scan::Scan>,
+    /// `None` in the simulator.
+    base: Option<FjallBase>,
     genesis: Genesis,
     space: SpaceLimits,
     replication: Replication,
@@ -143,20 +152,68 @@ impl Node {
     /// # Errors
     /// [`HostError`] names the cause and the remedy.
     pub fn open(dir: NodeDir, cluster: ClusterGenesis, config: StoreConfig, fatal: Fatal) -> Result<Self, HostError> {
-        let genesis = Genesis::new(dir.node(), cluster);
+        let node = Self::open_in(&dir, cluster, config, fatal)?;
+        Ok(Self { dir: Some(dir), ..node })
+    }
+
+    /// As [`Self::open`], but damage is repaired first.
+    ///
+    /// # Errors
+    /// As [`Self::open`] and [`NodeDir::repair`].
+    pub fn open_repairing(
+        dir: NodeDir,
+        cluster: ClusterGenesis,
+        config: StoreConfig,
+        fatal: Fatal,
+        repair: &Repair,
+    ) -> Result<Self, HostError> {
+        match Self::open_in(&dir, cluster.clone(), config.clone(), fatal.clone()) {
+            Err(HostError::Damage(what)) => {
+                tracing::error!("{what}; this node checks all its data, and repairs it from the other nodes")
+            }
+            opened => return opened.map(|node| Self { dir: Some(dir), ..node }),
+        }
+        match dir.repair(repair, &config, &fatal)? {
+            Some(Repaired { report, kept_in }) => {
+                report.iter().for_each(|line| tracing::warn!("repair: {line}"));
+                tracing::warn!(
+                    "repair: the damaged files are kept in {}. Check the disk, and delete them when all ranges are well",
+                    kept_in.display()
+                );
+            }
+            None => tracing::warn!("repair: all data is intact now; check the disk and the memory of this machine"),
+        }
+        Self::open(dir, cluster, config, fatal)
+    }
+
+    fn open_in(dir: &NodeDir, cluster: ClusterGenesis, config: StoreConfig, fatal: Fatal) -> Result<Self, HostError> {
+        let (genesis, data) = (Genesis::new(dir.node(), cluster), dir.data.path());
+        if Aside::of(data).path.exists() {
+            return Err(HostError::Damage(format!("{} is damaged, and its repair has not finished", data.display())));
+        }
+        // Nothing is changed before both the base and the log are known to be intact.
+        let inspected = FjallBase::inspect(&dir.data)?;
         let (wal, groups) = Wal::open(&dir.data, config.wal, fatal.clone())?;
+        if inspected.is_none() && !groups.is_empty() {
+            return Err(HostError::Damage(format!("{} is damaged: it is missing", data.join("kv").display())));
+        }
         let (base, mut replayed) = std::thread::scope(|scope| {
             let replay = scope.spawn(|| wal.replay(&dir.data, &groups));
-            (FjallBase::open(&dir.data, config.kv), replay.join().unwrap_or_default())
+            (FjallBase::open_inspected(&dir.data, config.kv, inspected, false), replay.join().unwrap_or_default())
         });
-        let kv = KvEngine::new(Arc::new(base?), fatal).map_err(HostError::Threads)?;
+        let base = base?;
+        if let Some(range) = repair::detached(&groups, &base)?.first() {
+            let what = format!("{} is damaged: the log of {range} does not continue its checkpoint", data.display());
+            return Err(HostError::Damage(what));
+        }
+        let kv = KvEngine::new(Arc::new(base.clone()), fatal).map_err(HostError::Threads)?;
         let recovered = groups.into_iter().map(|group| {
             let entries = replayed.remove(&group.group).unwrap_or_default();
             (group.group, (group, entries))
         });
         let (cells, recovered) = (Arc::new(StorageCells::new(wal.metrics())), Mutex::new(recovered.collect()));
         let (space, replication) = (config.space, config.replication);
-        Ok(Self { genesis, space, replication, recovered, cells, kv, wal, dir: Some(dir) })
+        Ok(Self { scan: None, base: Some(base), genesis, space, replication, recovered, cells, kv, wal, dir: None })
     }
 
     /// The identity of the node and its cluster.

@@ -195,6 +195,7 @@ impl Host {
         tracing::info!(range = %id, removed = %tombstone.removed, "this node is no longer a member of the range; its replica is deleted");
         self.unproposed.remove(&id);
         self.checkpoints.forget(id);
+        self.follow_refill(id);
         self.changes.push(Change::Follows { range: id, leader: None, term: tombstone.term });
         self.log.delete(id, &tombstone);
         let absent = Absent { hard_state: tombstone, leaderships_left: range.leaderships_left() };
@@ -242,13 +243,16 @@ impl Host {
         };
         let identity = restore::identity(&self.genesis, id);
         let rng = restore::rng(&self.genesis, id, now);
-        let restored = Restored { hard_state, ..Restored::default() };
+        let membership = self.refills.founders.get(&id).cloned().unwrap_or_default();
+        let checkpoint = SnapshotMeta { last: LogId::ZERO, membership };
+        let restored = Restored { hard_state, checkpoint: checkpoint.clone(), ..Restored::default() };
         let group = Group::new(self.replication.raft.clone(), identity, restored, [], rng, now);
         let group = group.expect("a replica without a log has nothing that could contradict it");
         self.removals.absent.remove(&id);
         self.multi.insert(group);
-        self.ranges.insert(id, HostedRange::new(space, SnapshotMeta::default(), hard_state, leaderships_left));
+        self.ranges.insert(id, HostedRange::new(space, checkpoint, hard_state, leaderships_left));
         self.restart_standby(id);
+        self.follow_refill(id);
         true
     }
 
@@ -274,6 +278,10 @@ impl Host {
     pub(super) fn answer_non_member(&mut self, id: RangeId, from: NodeId) {
         let (Some(range), Some(group)) = (self.ranges.get(&id), self.multi.group(id)) else { return };
         let (since, members) = range.members();
+        // Its membership may be long out of date.
+        if group.is_refilling() {
+            return;
+        }
         // A node whose addition is not committed here yet must not get this reply.
         if !members.is_empty() && !members.contains(from) && !group.membership().contains(from) {
             let part = Part::NotMember { since: *since, as_of: range.applied_id() };

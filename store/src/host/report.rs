@@ -31,7 +31,8 @@ fn report_of(now: Instant, group: &Group, range: &HostedRange) -> ReplicaReport 
         committed: group.committed().0,
         applied: group.applied().0,
         log_entries: last.index.0 - group.log_start().index.0,
-        voters: members.voters.clone(),
+        // A replica without voters is incomplete, like a new one. Earlier releases would reject a new field.
+        voters: if group.is_refilling() { Vec::new() } else { members.voters.clone() },
         outgoing: members.outgoing.clone(),
         learners: members.learners.clone(),
         lags: if leads { members.members().into_iter().filter_map(lag).collect() } else { Vec::new() },

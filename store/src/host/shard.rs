@@ -10,6 +10,7 @@ use super::moves::Moves;
 use super::offers::Offering;
 use super::range::{Gate, HostedRange, LEADERSHIPS_MAX};
 use super::reads::Reads;
+use super::refills::Refills;
 use super::removal::{Absent, Removals};
 use super::restore::{Found, Replica, restore};
 use super::standby::Standbys;
@@ -19,7 +20,7 @@ use crate::kv::{KvDone, KvShard, Scan, SpaceId};
 use crate::wal::{Space, WalPort};
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::time::{Instant, earlier};
-use bifro_raft::{Config, Effect, Membership, Multi, ProposeError, Role};
+use bifro_raft::{Config, Effect, LogId, Membership, Multi, ProposeError, Role};
 use bifro_range::record::RecordError;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,6 +40,7 @@ pub struct Host {
     pub(super) ranges: BTreeMap<RangeId, HostedRange>,
     pub(super) checkpoints: Checkpoints,
     pub(super) removals: Removals,
+    pub(super) refills: Refills,
     pub(super) standbys: Standbys,
     pub(super) offering: Offering,
     pub(super) reads: Reads,
@@ -83,7 +85,7 @@ impl Host {
         node.cells.add(host.kv.metrics());
         for (range, founders) in ranges {
             let space = host.kv.open(SpaceId(range.0))?;
-            match restore(node, host.replication.raft.clone(), range, founders, space, now)? {
+            match restore(node, host.replication.raft.clone(), range, founders.clone(), space, now)? {
                 Found::Replica(found) => {
                     let Replica { group, hosted, obsolete_before } = *found;
                     if let Some(first_kept) = obsolete_before {
@@ -94,8 +96,12 @@ impl Host {
                     }
                     host.multi.insert(group);
                     host.ranges.insert(range, hosted);
+                    host.follow_refill(range);
                 }
                 Found::Nothing(hard_state, space) => {
+                    if hard_state.is_refilling(LogId::ZERO) && founders.contains(host.genesis.node) {
+                        host.refills.founders.insert(range, founders);
+                    }
                     let absent = Absent { hard_state, leaderships_left: LEADERSHIPS_MAX };
                     host.removals.restore(&mut host.kv, range, absent, space.map(|space| *space));
                 }
@@ -116,6 +122,7 @@ impl Host {
             ranges: BTreeMap::new(),
             checkpoints: Checkpoints::new(now),
             removals: Removals::default(),
+            refills: Refills::default(),
             standbys: Standbys::default(),
             offering: Offering::new(Moves::new(node.cells())),
             reads: Reads::default(),
@@ -140,7 +147,8 @@ impl Host {
             let now = started_at + storage.waited(clock);
             self.poll(now);
             self.end_turn(now);
-            let mut alone = self.multi.groups().filter(|group| group.membership().is_sole_voter(node));
+            let mut alone =
+                self.multi.groups().filter(|group| group.membership().is_sole_voter(node) && !group.is_refilling());
             if alone.all(|group| group.applied() == group.last().index && group.leader().is_some()) {
                 return;
             }

@@ -33,7 +33,18 @@ impl Node {
         let (wal, groups) = Wal::stepped(&disk.log, wal, fatal);
         let recovered = Mutex::new(groups.into_iter().map(|group| (group.group, (group, Vec::new()))).collect());
         let (kv, cells) = (KvEngine::stepped(Arc::new(disk.base.clone())), Arc::new(StorageCells::new(wal.metrics())));
-        Ok(Self { genesis: Genesis::new(node, cluster), space, replication, recovered, cells, kv, wal, dir: None })
+        Ok(Self {
+            scan: None,
+            base: None,
+            genesis: Genesis::new(node, cluster),
+            space,
+            replication,
+            recovered,
+            cells,
+            kv,
+            wal,
+            dir: None,
+        })
     }
 
     pub(super) fn is_simulated(&self) -> bool {

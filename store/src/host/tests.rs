@@ -7,6 +7,7 @@ mod leading;
 mod members;
 mod random;
 mod reborn;
+mod repairs;
 mod snapshots;
 mod standby;
 

@@ -147,6 +147,9 @@ pub trait KvBase: Send + Sync {
         Ok(())
     }
 
+    /// Is told of each error before a shard is, so that damage starts a repair wherever it shows.
+    fn report(&self, _error: &KvError) {}
+
     /// Whether the last idle commit had to leave deleted data in place, so that another is needed.
     fn is_reclaim_postponed(&self, _space: SpaceId) -> bool {
         false

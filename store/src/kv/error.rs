@@ -19,15 +19,20 @@ pub enum KvError {
         what: &'static str,
     },
     /// A synced part of a journal is corrupt.
-    #[error(
-        "the journal {path} is damaged at byte {offset}, in data that was already synced: the disk or a copy of it is \
-         faulty"
-    )]
+    #[error("the journal {path} is damaged at byte {offset}, in data that was already synced")]
     Journal {
         /// The file.
         path: PathBuf,
         /// Where the first bad batch begins.
         offset: u64,
+    },
+    /// A file is lost, or is not as it was written.
+    #[error("{path} is damaged: {what}")]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// The check that failed.
+        what: &'static str,
     },
     /// The space is not there (any more).
     #[error("{0} does not exist")]
@@ -65,17 +70,32 @@ pub enum KvError {
 }
 
 impl KvError {
+    /// Whether stored data is lost or changed, so that only a repair helps.
+    pub fn is_damage(&self) -> bool {
+        // fjall's worker reports its errors only as text.
+        const SIGNS: [&str; 8] = [
+            "ChecksumMismatch",
+            "Decompress",
+            "InvalidHeader",
+            "InvalidTag",
+            "InvalidTrailer",
+            "NotFound",
+            "UnexpectedEof",
+            "Unrecoverable",
+        ];
+        match self {
+            Self::Corrupt { .. } | Self::Journal { .. } | Self::File { .. } => true,
+            Self::Base { reason, .. } => SIGNS.iter().any(|sign| reason.contains(sign)),
+            _ => false,
+        }
+    }
+
     /// The remedy, for the operator.
-    pub const fn advice(&self) -> &'static str {
+    pub fn advice(&self) -> &'static str {
         match self {
             Self::Full { .. } | Self::NoSpace { .. } => "free disk space or raise the quota, and start the node again",
-            Self::Base { .. } | Self::Io(_) | Self::Panicked(_) => {
-                "start the node again; if it exits again, its disk or its data are damaged: restore the data \
-                 directory, or let the node's peers repair it"
-            }
-            Self::Corrupt { .. } | Self::Journal { .. } | Self::NoSuchSpace(_) => {
-                "restore the data directory, or let the node's peers repair it"
-            }
+            _ if self.is_damage() => crate::fatal::SALVAGE_ADVICE,
+            _ => "check the disk, and start the node again",
         }
     }
 }

@@ -12,8 +12,11 @@
 use super::base::{Commit, KvBase, KvInstall, KvView, Page, Pair, Scan, SpaceId, SpaceState};
 use super::error::KvError;
 use super::flushing::CHANGE_BYTES;
-use super::{complaint, journal, keyspaces, record, room};
+use super::journal::Journals;
+use super::unflushed::Unflushed;
+use super::{complaint, inspect, keyspaces, record, room};
 use crate::data_dir::DataDir;
+use crate::fatal::Fatal;
 use fjall::compaction::Leveled;
 use fjall::config::BlockSizePolicy;
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, LsmError, PersistMode, Readable, Snapshot};
@@ -23,7 +26,7 @@ use std::io;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 
 /// Settings of the base.
 #[derive(Clone, Debug)]
@@ -84,12 +87,16 @@ pub(super) struct Place {
     pub(super) scanned_len: Arc<AtomicUsize>,
     /// An open view or a lack of room has prevented a compaction.
     pub(super) is_reclaim_postponed: Arc<AtomicBool>,
+    unflushed: Arc<Unflushed>,
 }
 
 pub(super) struct Inner {
     pub(super) database: Database,
     pub(super) catalog: Keyspace,
-    path: PathBuf,
+    catalog_unflushed: Unflushed,
+    /// Is told of the damage that a call meets.
+    alarm: OnceLock<Fatal>,
+    pub(super) path: PathBuf,
     pub(super) config: FjallConfig,
     /// Bytes written since all spaces were flushed.
     pub(super) journaled: AtomicU64,
@@ -147,14 +154,36 @@ impl FjallBase {
     /// Opens or creates the base in `data/kv`. Blocks while fjall replays its journal.
     ///
     /// # Errors
-    /// [`KvError::Corrupt`] if a catalog record is damaged, or what fjall says.
+    /// Damage ([`KvError::is_damage`]), or what fjall says.
     pub fn open(data: &DataDir, config: FjallConfig) -> Result<Self, KvError> {
+        Self::open_inspected(data, config, Self::inspect(data)?, false)
+    }
+
+    /// Looks for damage, and changes nothing. `None` if there is no base yet.
+    pub(crate) fn inspect(data: &DataDir) -> Result<Option<Journals>, KvError> {
+        let path = data.path().join("kv");
+        path.try_exists()?.then(|| inspect::inspect(&path)).transpose()
+    }
+
+    pub(crate) fn set_alarm(&self, alarm: Fatal) {
+        self.inner.alarm.get_or_init(|| alarm);
+    }
+
+    /// A repair `forgets_lost` spaces, whose keyspaces no longer exist.
+    pub(crate) fn open_inspected(
+        data: &DataDir,
+        config: FjallConfig,
+        inspected: Option<Journals>,
+        forgets_lost: bool,
+    ) -> Result<Self, KvError> {
         complaint::listen();
         let path = data.path().join("kv");
-        if !path.exists() {
-            make_empty(data, &path)?;
+        match inspected {
+            Some(journals) => journals.trim()?,
+            None => make_empty(data, &path)?,
         }
-        journal::repair(&path)?;
+        // The file is empty, but fjall does not open without it.
+        std::fs::File::options().append(true).create(true).open(path.join("lock"))?;
         let next_number = keyspaces::next_number(&path)?;
         keyspaces::limit_jobs(&path)?;
         let builder = Database::builder(&path).cache_size(config.cache_bytes).worker_threads(WORKERS);
@@ -162,12 +191,16 @@ impl FjallBase {
         let builder = builder.max_journaling_size(u64::MAX).manual_journal_persist(true);
         let builder = builder.max_cached_files(Some(config.files_max));
         let database = builder.open().map_err(complaint::failed)?;
+        // A killed process may have left batches that are not synced.
+        database.persist(PersistMode::SyncAll).map_err(complaint::failed)?;
         database.supervisor.seqno.fetch_max(next_number);
         let catalog = database.keyspace("catalog", KeyspaceCreateOptions::default).map_err(complaint::failed)?;
         let journaled = AtomicU64::new(database.journal_disk_space().map_err(complaint::failed)?);
         let inner = Inner {
             database,
             catalog,
+            catalog_unflushed: Unflushed::default(),
+            alarm: OnceLock::new(),
             path,
             config,
             journaled,
@@ -176,20 +209,28 @@ impl FjallBase {
             views: Arc::default(),
             next_generation: AtomicU64::new(1),
         };
-        inner.recover()?;
+        inner.recover(forgets_lost)?;
         Ok(Self { inner: Arc::new(inner) })
     }
 }
 
 impl Place {
     fn new(generation: u64, data: Keyspace, state: SpaceState) -> Self {
-        Self { generation, data, state, rests: true, scanned_len: Arc::default(), is_reclaim_postponed: Arc::default() }
+        Self {
+            generation,
+            data,
+            state,
+            rests: true,
+            scanned_len: Arc::default(),
+            is_reclaim_postponed: Arc::default(),
+            unflushed: Arc::default(),
+        }
     }
 }
 
 impl Inner {
     /// Reads the catalog and drops keyspaces it does not name.
-    fn recover(&self) -> Result<(), KvError> {
+    fn recover(&self, forgets_lost: bool) -> Result<(), KvError> {
         let (mut places, mut named) = (HashMap::new(), HashSet::new());
         for guard in self.catalog.iter() {
             let (key, sealed) = guard.into_inner().map_err(|error| classify(SpaceId(0), b"catalog", error))?;
@@ -202,6 +243,10 @@ impl Inner {
             let (generation, state) = record::open_state(space, &sealed)?;
             let name = keyspace_name(space, generation);
             if !self.database.keyspace_exists(&name) {
+                if forgets_lost {
+                    self.forget(space)?;
+                    continue;
+                }
                 return Err(KvError::Corrupt { space, key: Vec::new(), what: "its keyspace is missing" });
             }
             named.insert(name.clone());
@@ -218,6 +263,13 @@ impl Inner {
         self.next_generation.store(highest + 1, Ordering::Relaxed);
         *self.places.write().unwrap_or_else(PoisonError::into_inner) = places;
         Ok(())
+    }
+
+    /// Removes a space from the catalog, durably.
+    fn forget(&self, space: SpaceId) -> Result<(), KvError> {
+        let mut batch = self.database.batch().durability(Some(PersistMode::SyncAll));
+        batch.remove(&self.catalog, space.0.to_be_bytes());
+        batch.commit().map_err(complaint::failed)
     }
 
     fn keyspace(&self, name: &str) -> Result<Keyspace, KvError> {
@@ -259,6 +311,8 @@ impl Inner {
         let sealed = record::seal_state(space, place.generation, &place.state);
         batch.insert(&self.catalog, space.0.to_be_bytes(), sealed);
         batch.durability(Some(PersistMode::SyncAll)).commit().map_err(complaint::failed)?;
+        place.unflushed.note(&place.data);
+        self.catalog_unflushed.note(&self.catalog);
         let mut places = self.places.write().unwrap_or_else(PoisonError::into_inner);
         let old = places.insert(space, place.clone());
         drop(places);
@@ -369,7 +423,25 @@ impl KvBase for FjallBase {
 
     fn check(&self) -> Result<(), KvError> {
         self.inner.close_deleted();
-        self.inner.database.persist(PersistMode::Buffer).map_err(complaint::failed)
+        self.inner.database.persist(PersistMode::Buffer).map_err(complaint::failed)?;
+        // Flushes and compactions make the notes invalid.
+        let places = Vec::from_iter(
+            self.inner
+                .places
+                .read()
+                .unwrap_or_else(PoisonError::into_inner)
+                .values()
+                .map(|place| (place.unflushed.clone(), place.data.clone())),
+        );
+        places.iter().for_each(|(unflushed, data)| unflushed.note(data));
+        self.inner.catalog_unflushed.note(&self.inner.catalog);
+        Ok(())
+    }
+
+    fn report(&self, error: &KvError) {
+        if let Some(alarm) = self.inner.alarm.get().filter(|_| error.is_damage()) {
+            alarm(&error.to_string());
+        }
     }
 
     fn view(&self, space: SpaceId) -> Result<Box<dyn KvView>, KvError> {
@@ -390,9 +462,7 @@ impl KvBase for FjallBase {
 
     fn drop_space(&self, space: SpaceId) -> Result<(), KvError> {
         let Some(place) = self.inner.place(space) else { return Ok(()) };
-        let mut batch = self.inner.database.batch().durability(Some(PersistMode::SyncAll));
-        batch.remove(&self.inner.catalog, space.0.to_be_bytes());
-        batch.commit().map_err(complaint::failed)?;
+        self.inner.forget(space)?;
         self.inner.places.write().unwrap_or_else(PoisonError::into_inner).remove(&space);
         self.inner.delete(place.data)
     }

@@ -87,27 +87,29 @@ impl Job {
         // Loaded before the read, so the result is at least this new.
         let mut seen = commits.load(Ordering::Acquire);
         let answer = match work {
-            Work::Get { request, key } => Answer::Got { request, result: guarded(|| base.get(space, &key)) },
-            Work::Scan { request, scan } => Answer::Scanned { request, result: guarded(|| base.scan(space, &scan)) },
+            Work::Get { request, key } => Answer::Got { request, result: guarded(base, || base.get(space, &key)) },
+            Work::Scan { request, scan } => {
+                Answer::Scanned { request, result: guarded(base, || base.scan(space, &scan)) }
+            }
             Work::Commit { buffer, applied, meta, rests, view } => {
                 let started = Instant::now();
                 let changes = Box::new(buffer.range(b"", None));
                 let commit = Commit { changes, bytes: buffer.bytes(), applied, meta: &meta, rests };
-                let result = guarded(|| base.commit(space, commit));
+                let result = guarded(base, || base.commit(space, commit));
                 if result.is_ok() {
                     seen = commits.fetch_add(1, Ordering::AcqRel) + 1;
                 }
-                let view = |()| guarded(|| view.map(|request| Ok((request, base.view(space)?))).transpose());
+                let view = |()| guarded(base, || view.map(|request| Ok((request, base.view(space)?))).transpose());
                 let is_rested = rests && !base.is_reclaim_postponed(space);
                 Answer::Committed { result: result.and_then(view), took: started.elapsed(), is_rested }
             }
-            Work::Drop => Answer::Dropped { result: guarded(|| base.drop_space(space)) },
+            Work::Drop => Answer::Dropped { result: guarded(base, || base.drop_space(space)) },
             Work::ReadSnapshot { request, mut snapshot, from, bytes_max } => {
-                let result = guarded(|| read_piece(&mut snapshot, from, bytes_max));
+                let result = guarded(base, || read_piece(&mut snapshot, from, bytes_max));
                 Answer::Transfer(Transfer::Read { request, snapshot, result })
             }
             Work::Install { request, step } => {
-                let result = guarded(|| install_piece(base, space, step));
+                let result = guarded(base, || install_piece(base, space, step));
                 Answer::Transfer(Transfer::Installed { request, result })
             }
             Work::Abandon { install } => return drop(install),
@@ -118,9 +120,10 @@ impl Job {
 }
 
 /// Turns a panic of the base into an error for the waiting shard.
-fn guarded<T>(run: impl FnOnce() -> Result<T, KvError>) -> Result<T, KvError> {
+fn guarded<T>(base: &dyn KvBase, run: impl FnOnce() -> Result<T, KvError>) -> Result<T, KvError> {
     catch_unwind(AssertUnwindSafe(run))
         .unwrap_or_else(|panic| Err(KvError::Panicked(panic_message(&*panic).to_owned())))
+        .inspect_err(|error| base.report(error))
 }
 
 /// How often the base is asked whether it still works.
@@ -132,7 +135,7 @@ const LONG: Duration = Duration::from_secs(30);
 fn watch(queues: &Queues, base: &dyn KvBase, fatal: &Fatal) {
     let (mut job, mut since, mut patience) = (0, Instant::now(), LONG);
     while !queues.stopped.load(Ordering::Acquire) {
-        if let Err(error) = base.check() {
+        if let Err(error) = guarded(base, || base.check()) {
             return fatal(&format!("{error}; {}", error.advice()));
         }
         let current = queues.committing.load(Ordering::Relaxed);

@@ -2,15 +2,14 @@
 //!
 //! fjall (3.1) truncates a batch without an end, refuses to open if a batch has its end but not its middle, and drops
 //! everything after an unknown mark, synced or not. This module truncates only what cannot have been synced, which the
-//! Raft log still has. Any other damage refuses the start and changes nothing.
+//! Raft log still has. Any other damage is reported, and changes nothing.
 //!
 //! Known to be synced:
 //! - every journal but the newest, because a journal is synced before the next is created;
 //! - the newest up to the end of any checkpoint that is followed by more data. Every change of the catalog is synced
 //!   before the next write. Chunks of an incoming snapshot are not.
 //!
-//! A bit flip in the last checkpoint, or in the end mark of the one before, looks like a torn write. If the log was
-//! compacted past the truncated data, the range refuses to start with an error.
+//! A damaged or missing end looks like a torn write. `unflushed.rs` tells the two apart.
 //!
 //! The format, from fjall 3.1.13 (`journal/entry.rs`), integers little-endian:
 //! ```text
@@ -21,8 +20,11 @@
 //! ```
 
 use super::error::KvError;
+use super::unflushed::Needed;
+use crate::reading::Pace;
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read};
+use std::ops::RangeInclusive;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::Xxh3;
@@ -56,41 +58,113 @@ const _: () = assert!(
         && OVERLAP_BYTES < WINDOW_BYTES
 );
 
-/// Checks the journals in `dir` and cuts what was never synced off the newest.
-///
-/// # Errors
-/// [`KvError::Journal`] with nothing changed, or an I/O error.
-pub(super) fn repair(dir: &Path) -> Result<(), KvError> {
-    let journals = journals(dir)?;
-    let mut torn = None;
-    for (at, path) in journals.iter().enumerate() {
-        match examine(path)? {
-            Found::Whole => {}
-            Found::Broken { whole, is_synced: false } if at + 1 == journals.len() => torn = Some((path, whole)),
-            Found::Broken { whole, .. } => return Err(KvError::Journal { path: path.clone(), offset: whole }),
+/// The intact beginning of a journal.
+struct Journal {
+    number: u64,
+    path: PathBuf,
+    whole: u64,
+    /// The sequence numbers of its batches.
+    batches: Option<RangeInclusive<u64>>,
+}
+
+impl Journal {
+    fn end(&self) -> io::Result<Found> {
+        remains(&File::open(&self.path)?, self.whole, self.batches.as_ref().map_or(0, |batches| *batches.end()))
+    }
+
+    fn cut(&self) -> io::Result<()> {
+        let file = OpenOptions::new().write(true).open(&self.path)?;
+        file.set_len(self.whole)?;
+        file.sync_all()
+    }
+}
+
+/// The journals of a base, oldest first.
+pub(crate) struct Journals {
+    dir: PathBuf,
+    all: Vec<Journal>,
+}
+
+impl Journals {
+    pub(super) fn read(dir: &Path, pace: &Pace) -> io::Result<Self> {
+        let read = |(number, path): (u64, PathBuf)| {
+            let (whole, batches) = whole_batches(pace.open(&path)?)?;
+            Ok(Journal { number, path, whole, batches })
+        };
+        Ok(Self { dir: dir.to_owned(), all: journals(dir)?.into_iter().map(read).collect::<io::Result<_>>()? })
+    }
+
+    /// The last sequence number.
+    pub(super) fn last(&self) -> Option<u64> {
+        self.all.iter().filter_map(|journal| Some(*journal.batches.as_ref()?.end())).max()
+    }
+
+    /// Checks that nothing but a torn write follows the intact batches.
+    pub(super) fn check_ends(&self) -> Result<(), KvError> {
+        if self.all.is_empty() {
+            return Err(KvError::File { path: self.dir.clone(), what: "its journal is missing" });
         }
+        for (at, journal) in self.all.iter().enumerate() {
+            if let Found::Broken { whole, is_synced } = journal.end()?
+                && (is_synced || at + 1 < self.all.len())
+            {
+                return Err(KvError::Journal { path: journal.path.clone(), offset: whole });
+            }
+        }
+        Ok(())
     }
-    if let Some((path, whole)) = torn {
-        let file = OpenOptions::new().write(true).open(path)?;
-        file.set_len(whole)?;
-        file.sync_all()?;
-        tracing::warn!(
-            journal = %path.display(), offset = whole,
-            "the previous process ended while it wrote a checkpoint: the incomplete part is discarded, and rebuilt \
-             from the log"
-        );
+
+    /// Checks that the journals have what a keyspace needs.
+    pub(super) fn check(&self, Needed { first, last, .. }: Needed) -> Result<(), KvError> {
+        let has = |run: &[Journal], batch| run.iter().flat_map(|one| &one.batches).any(|all| all.contains(&batch));
+        let mut runs = self.all.chunk_by(|one, next| one.number + 1 == next.number && one.batches.is_some());
+        if runs.any(|run| has(run, first) && has(run, last)) {
+            return Ok(());
+        }
+        Err(KvError::File { path: self.dir.join("*.jnl"), what: "synced checkpoints are missing or unreadable" })
     }
-    Ok(())
+
+    /// Cuts what was never synced off the newest journal.
+    pub(super) fn trim(self) -> io::Result<()> {
+        if let Some(newest) = self.all.last()
+            && newest.end()? != Found::Whole
+        {
+            newest.cut()?;
+            tracing::warn!(
+                journal = %newest.path.display(), offset = newest.whole,
+                "the previous process ended while it wrote a checkpoint: the incomplete part is discarded, and \
+                 rebuilt from the log"
+            );
+        }
+        Ok(())
+    }
+
+    /// Removes everything from the first bad batch on.
+    pub(super) fn cut_at_damage(mut self) -> io::Result<Self> {
+        let ends = self.all.iter().map(Journal::end).collect::<io::Result<Vec<_>>>()?;
+        if let Some(at) = ends.iter().position(|end| *end != Found::Whole) {
+            self.all.drain(at + 1..).rev().try_for_each(|later| crate::aside::remove(&later.path))?;
+            self.all[at].cut()?;
+        }
+        // Without any journal, fjall would not continue the sequence numbers of its tables.
+        if self.all.is_empty() {
+            File::create(self.dir.join("0.jnl"))?.sync_all()?;
+            crate::aside::sync(&self.dir)?;
+        }
+        Ok(self)
+    }
 }
 
 /// Concatenates the repaired journals. A crash midway duplicates some batches, which is harmless.
 pub(super) fn join(dir: &Path) -> io::Result<()> {
     let journals = journals(dir)?;
-    let Some((newest, older)) = journals.split_last().filter(|(_, older)| !older.is_empty()) else { return Ok(()) };
+    let Some(((_, newest), older)) = journals.split_last().filter(|(_, older)| !older.is_empty()) else {
+        return Ok(());
+    };
     let unfinished = dir.join("journal.new");
     let mut joined = File::create(&unfinished)?;
-    let copied = journals.iter().try_for_each(|path| {
-        let (whole, _) = whole_batches(&File::open(path)?)?;
+    let copied = journals.iter().try_for_each(|(_, path)| {
+        let (whole, _) = whole_batches(File::open(path)?)?;
         io::copy(&mut File::open(path)?.take(whole), &mut joined).map(drop)
     });
     // Half a copy would keep the disk full.
@@ -98,12 +172,12 @@ pub(super) fn join(dir: &Path) -> io::Result<()> {
     joined.sync_all()?;
     std::fs::rename(unfinished, newest)?;
     File::open(dir)?.sync_all()?;
-    older.iter().try_for_each(std::fs::remove_file)?;
+    older.iter().try_for_each(|(_, path)| std::fs::remove_file(path))?;
     File::open(dir)?.sync_all()
 }
 
 /// The journals, oldest first.
-fn journals(dir: &Path) -> io::Result<Vec<PathBuf>> {
+fn journals(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
@@ -114,7 +188,7 @@ fn journals(dir: &Path) -> io::Result<Vec<PathBuf>> {
         }
     }
     found.sort();
-    Ok(found.into_iter().map(|(_, path)| path).collect())
+    Ok(found)
 }
 
 /// The condition of a journal.
@@ -131,20 +205,14 @@ enum Found {
     },
 }
 
-fn examine(path: &Path) -> io::Result<Found> {
-    let file = File::open(path)?;
-    let (whole, last) = whole_batches(&file)?;
-    remains(&file, whole, last)
-}
-
-/// Bytes of the whole batches that a journal begins with, and the number of the last.
-fn whole_batches(file: &File) -> io::Result<(u64, u64)> {
+/// Bytes of the whole batches that a journal begins with, and their sequence numbers.
+fn whole_batches(file: impl Read) -> io::Result<(u64, Option<RangeInclusive<u64>>)> {
     let mut batches = Batches { source: BufReader::with_capacity(WINDOW_BYTES, file), at: 0 };
-    let (mut whole, mut last) = (0, 0);
+    let (mut whole, mut first, mut last) = (0, u64::MAX, 0);
     while let Some(number) = batches.next()? {
-        (whole, last) = (batches.at, number);
+        (whole, first, last) = (batches.at, first.min(number), last.max(number));
     }
-    Ok((whole, last))
+    Ok((whole, (whole > 0).then_some(first..=last)))
 }
 
 /// Walks from batch to batch.

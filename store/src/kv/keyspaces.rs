@@ -10,13 +10,12 @@
 //! On opening, fjall queues a job for each keyspace with changes in an older journal or tables in level 0, before it
 //! starts a worker. It blocks forever if these jobs overflow the queue.
 
-use super::base::SpaceId;
 use super::error::KvError;
 use super::{complaint, journal};
 use fjall::AbstractTree;
-use lsm_tree::{AnyTree, SequenceNumberCounter};
+use lsm_tree::{AnyTree, Guard, SequenceNumberCounter};
 use std::fs::File;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The base's subdirectory that holds all keyspaces.
 const ALL: &str = "keyspaces";
@@ -24,14 +23,28 @@ const ALL: &str = "keyspaces";
 const NAMES: &str = "0";
 /// The file by which fjall recognises a keyspace. If the name tree lacks it, fjall starts an empty one and deletes all
 /// other keyspaces.
-const CURRENT: &str = "current";
+pub(super) const CURRENT: &str = "current";
 
 /// Jobs that fjall may find when it opens; its queue has 1,000 places.
 const JOBS_MAX: usize = 960;
 /// fjall's target size of a table.
 const TABLE_BYTES: u64 = 64 << 20;
 
-fn open_tree(path: &Path) -> Result<AnyTree, KvError> {
+pub(super) fn folder(path: &Path, id: u64) -> PathBuf {
+    path.join(ALL).join(id.to_string())
+}
+
+/// The ids of the keyspaces that have a name. Other folders are left over from deleted keyspaces.
+pub(super) fn named(path: &Path) -> Result<Vec<u64>, KvError> {
+    let mut ids = Vec::new();
+    for guard in open_tree(&path.join(ALL).join(NAMES))?.prefix(b"n", u64::MAX, None) {
+        let key = guard.key().map_err(|error| complaint::failed(error.into()))?;
+        ids.extend(key.last_chunk().copied().map(u64::from_be_bytes));
+    }
+    Ok(ids)
+}
+
+pub(super) fn open_tree(path: &Path) -> Result<AnyTree, KvError> {
     let counter = SequenceNumberCounter::default;
     lsm_tree::Config::new(path, counter(), counter()).open().map_err(|error| complaint::failed(error.into()))
 }
@@ -62,13 +75,9 @@ pub(super) fn limit_jobs(path: &Path) -> Result<(), KvError> {
 /// The sequence number after all those in the name tree. Call it before fjall opens `path`.
 ///
 /// # Errors
-/// [`KvError::Corrupt`] if the names are gone, or an error of the tree.
+/// An error of the tree.
 pub(super) fn next_number(path: &Path) -> Result<u64, KvError> {
     let names = path.join(ALL).join(NAMES);
-    if !names.join(CURRENT).try_exists()? {
-        let what = "the names of its keyspaces are missing";
-        return Err(KvError::Corrupt { space: SpaceId(0), key: Vec::new(), what });
-    }
     Ok(open_tree(&names)?.get_highest_seqno().map_or(0, |highest| highest + 1))
 }
 

@@ -22,10 +22,12 @@ pub mod conformance;
 mod error;
 mod fjall_base;
 mod flushing;
+mod inspect;
 mod jobs;
 mod journal;
 mod keyspaces;
 mod memory;
+mod mend;
 mod merge;
 mod metrics;
 mod reclaim;
@@ -34,6 +36,8 @@ mod room;
 mod snapshot;
 mod space;
 mod transfer;
+mod trees;
+mod unflushed;
 mod write_buffer;
 
 pub use base::{Change, Commit, KvBase, KvInstall, KvView, Page, Pair, Scan, SpaceId, SpaceState};
@@ -41,6 +45,7 @@ pub use error::KvError;
 pub use fjall_base::{FjallBase, FjallConfig, files_cached};
 pub use jobs::{JobRunner, KvDone};
 pub use memory::MemoryBase;
+pub(crate) use mend::Mending;
 pub use metrics::KvMetrics;
 pub use snapshot::KvSnapshot;
 pub use space::{Hot, KvSpace, Outcome, SpaceLimits};
@@ -128,7 +133,8 @@ impl KvShard {
     /// # Errors
     /// An error of the base.
     pub fn scan_now(&self, space: &KvSpace, scan: &Scan) -> Result<Page, KvError> {
-        Ok(merge::merge(space.layers(), self.base.scan(space.id(), scan)?, scan))
+        let page = self.base.scan(space.id(), scan).inspect_err(|error| self.base.report(error))?;
+        Ok(merge::merge(space.layers(), page, scan))
     }
 
     /// Removes a space from the base, after its queued jobs. Discard their results. Do not reopen the id before

@@ -14,6 +14,11 @@ pub struct Record(pub u8);
 impl Record {
     /// Term, vote and commit index: Raft's hard state.
     pub const HARD_STATE: Self = Self(0);
+
+    /// The term that a hard state begins with. Zero for other records.
+    pub(super) fn term_in(self, value: &[u8]) -> u64 {
+        value.first_chunk().filter(|_| self == Self::HARD_STATE).map_or(0, |term| u64::from_le_bytes(*term))
+    }
 }
 
 /// Bytes of the index before the payload.
@@ -127,6 +132,13 @@ impl WalBatch {
     pub fn delete_group(&mut self, group: GroupId) {
         self.bytes += STEP_BYTES;
         self.steps.push(Operation::Delete { group });
+    }
+
+    /// The highest term in its hard states.
+    pub(super) fn term(&self) -> u64 {
+        let term =
+            |step: &Operation| if let Operation::Put { record, value, .. } = step { record.term_in(value) } else { 0 };
+        self.steps.iter().map(term).max().unwrap_or(0)
     }
 
     /// Whether there is nothing to write.

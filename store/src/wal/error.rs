@@ -73,11 +73,14 @@ pub(super) fn is_no_space(error: &raft_engine::Error) -> bool {
 /// Why the log of a data directory cannot be opened. Nothing acknowledged was dropped.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// A record in the middle of the log does not match its checksum.
-    #[error(
-        "the log file {path} is damaged at byte {offset}, in data that was already synced: restore the file, or \
-         remove this node's data and let its peers repair it"
-    )]
+    /// A file that is still needed is lost.
+    #[error("the log is damaged: {path} is missing or unreadable")]
+    Missing {
+        /// The file.
+        path: PathBuf,
+    },
+    /// A synced record is cut off, or does not match its checksum.
+    #[error("the log file {path} is damaged at byte {offset}, in data that was already synced")]
     Damaged {
         /// The file.
         path: PathBuf,

@@ -1,17 +1,19 @@
-//! The engine's file system: the operating system's, with three additions.
+//! The engine's file system: the operating system's, with four additions.
+//! - The witness learns of each sync, and of each file that is given up.
 //! - Tests can inject a failure before each fsync.
 //! - An exhausted quota is reported as a full disk, the only case the engine handles.
-//! - A write to a rewrite file (`note.rs`) waits for space on a full disk, and any other failure ends the process. The
+//! - A write to a rewrite file waits for space on a full disk, and any other failure ends the process. The
 //!   engine would drop the tombstones in a failed write, and deleted groups would be back after the next start. Only
 //!   the purger writes these files.
 
 use super::error::is_full;
-use super::note::{Note, Rewritten, number_of};
 use super::shared::Shared;
+use super::witness::{FileId, Queue, Witness, number_of};
 use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission, WriteExt};
 use std::io::{self, Seek, SeekFrom, Write};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 type SystemHandle = <DefaultFileSystem as FileSystem>::Handle;
@@ -24,16 +26,26 @@ const RETRY: Duration = Duration::from_millis(100);
 pub(super) struct LogFiles {
     system: DefaultFileSystem,
     shared: Arc<Shared>,
-    note: Arc<Note>,
+    witness: Arc<Witness>,
 }
 
 impl LogFiles {
-    pub(super) fn new(shared: &Arc<Shared>, note: Note) -> Self {
-        Self { system: DefaultFileSystem, shared: shared.clone(), note: Arc::new(note) }
+    pub(super) fn new(shared: &Arc<Shared>, witness: Arc<Witness>) -> Self {
+        Self { system: DefaultFileSystem, shared: shared.clone(), witness }
     }
 
     fn file(&self, system: SystemHandle, path: &Path) -> LogFile {
-        LogFile { system: system.into(), shared: self.shared.clone(), rewritten: Rewritten::new(&self.note, path) }
+        LogFile {
+            system: system.into(),
+            shared: self.shared.clone(),
+            witness: self.witness.clone(),
+            id: FileId::of(path),
+            written: AtomicU64::new(0),
+        }
+    }
+
+    fn give_up(&self, path: &Path) -> io::Result<()> {
+        FileId::of(path).map_or(Ok(()), |file| self.witness.set_purged(file))
     }
 }
 
@@ -41,7 +53,11 @@ impl LogFiles {
 pub(super) struct LogFile {
     system: Arc<SystemHandle>,
     shared: Arc<Shared>,
-    rewritten: Option<Rewritten>,
+    witness: Arc<Witness>,
+    /// `None` for a file that waits to be reused.
+    id: Option<FileId>,
+    /// The writer's offset.
+    written: AtomicU64,
 }
 
 impl LogFile {
@@ -50,8 +66,8 @@ impl LogFile {
             probe()?;
         }
         self.system.sync()?;
-        if let Some(rewritten) = &self.rewritten {
-            rewritten.set_synced();
+        if let Some(id) = self.id {
+            self.witness.set_synced(id, self.written.load(Ordering::Relaxed));
         }
         Ok(())
     }
@@ -92,9 +108,7 @@ pub(super) struct LogWriter {
 impl LogWriter {
     /// Records the writer's offset.
     fn at(&self, offset: u64) -> u64 {
-        if let Some(rewritten) = &self.file.rewritten {
-            rewritten.set_written(offset);
-        }
+        self.file.written.store(offset, Ordering::Relaxed);
         offset
     }
 }
@@ -102,7 +116,8 @@ impl LogWriter {
 impl Write for LogWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let Self { system, file } = self;
-        let written = write_or_wait(&file.shared, file.rewritten.is_some(), || system.write(bytes))?;
+        let written =
+            write_or_wait(&file.shared, file.id.is_some_and(|id| id.queue == Queue::Rewrite), || system.write(bytes))?;
         let offset = self.system.stream_position()?;
         self.at(offset);
         Ok(written)
@@ -173,13 +188,12 @@ impl FileSystem for LogFiles {
     }
 
     fn delete<P: AsRef<Path>>(&self, path: P) -> io::Result<()> {
-        if let Some(number) = number_of(path.as_ref(), ".raftlog") {
-            self.note.set_deleted(number);
-        }
+        self.give_up(path.as_ref())?;
         self.system.delete(path)
     }
 
     fn rename<P: AsRef<Path>>(&self, from: P, to: P) -> io::Result<()> {
+        self.give_up(from.as_ref())?;
         self.system.rename(from, to)
     }
 

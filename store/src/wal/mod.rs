@@ -17,7 +17,7 @@
 //!   engine itself would, on ENOSPC, cut the half-written record off, begin a new file and try once more, so a failed
 //!   write leaves nothing behind;
 //! - what is read was verified: the engine checks the CRC-32 of the block an entry is in at every read, this module the
-//!   index, and `tail.rs` checks the newest file at start before the engine may cut it.
+//!   index, and `tail.rs` checks all files against the witness before the engine may cut one.
 //!
 //! `cargo run --release -p bifro-store --example storage` measures it.
 
@@ -26,12 +26,13 @@ mod config;
 mod error;
 mod files;
 mod metrics;
-mod note;
 mod port;
 mod purger;
 mod reader;
 mod records;
+mod remains;
 mod replay;
+mod scan;
 mod shared;
 mod space;
 mod spans;
@@ -39,6 +40,7 @@ mod spans;
 mod stepped;
 mod sums;
 mod tail;
+mod witness;
 mod writer;
 
 pub use batch::{GroupId, Record, WalBatch, WalEntry};
@@ -46,10 +48,13 @@ pub use config::{Durability, SpaceProbe, SyncProbe, WalConfig};
 pub use error::{OpenError, WalError, is_full};
 pub use metrics::WalMetrics;
 pub use port::{Token, WalEvent, WalPort};
+pub(crate) use remains::Remains;
 pub use space::{Space, disk_bytes, free_bytes};
 #[cfg(feature = "simulation")]
 pub use stepped::MemoryLog;
+pub(crate) use witness::WITNESS;
 
+use crate::aside;
 use crate::data_dir::DataDir;
 use crate::fatal::{Fatal, Wake};
 use files::LogFiles;
@@ -60,6 +65,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use witness::{FileId, Queue, Witness};
 
 /// What the log holds of a group after a start.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,6 +91,7 @@ pub struct Wal {
     threads: Vec<JoinHandle<()>>,
     /// The engine, held here so that it is dropped after the threads exit.
     log: Option<Arc<Log>>,
+    witness: Option<Arc<Witness>>,
     /// The simulator's replacement for the threads.
     #[cfg(feature = "simulation")]
     steps: Option<stepped::Steps>,
@@ -99,12 +106,12 @@ impl Wal {
     pub fn open(data: &DataDir, config: WalConfig, fatal: Fatal) -> Result<(Self, Vec<RecoveredGroup>), OpenError> {
         let dir = data.path().join("wal");
         let failed = |source| OpenError::Io { path: dir.clone(), source };
+        let inspected = tail::inspect(data.path(), config.durability)?;
         std::fs::create_dir_all(&dir).map_err(failed)?;
-        let note = note::Note::open(&dir).map_err(failed)?;
-        tail::repair(&dir, config.durability == Durability::Fsync, &note)?;
+        let witness = Arc::new(Witness::new(data.path(), inspected.trim(data.path()).map_err(failed)?));
         let gauge = space::SpaceGauge::new(&dir, &config).map_err(failed)?;
         let shared = Arc::new(Shared::new(config, fatal));
-        let log = Arc::new(open_engine(&dir, &shared, note)?);
+        let log = Arc::new(open_engine(&dir, &shared, witness.clone())?);
         if shared.is_dead() {
             return Err(failed(std::io::Error::other("a file cannot be synced")));
         }
@@ -114,18 +121,60 @@ impl Wal {
         }
         shared.set_open();
         let groups = recovered(&log);
+        let terms = groups.iter().flat_map(|found| &found.records).map(|(record, value)| record.term_in(value));
+        witness.begin(terms.max().unwrap_or(0)).map_err(failed)?;
         let mut spans = Spans::default();
         for found in &groups {
             spans.recovered(found.group, found.entries.start, found.entries.end);
         }
-        let writer = writer::Writer::new(shared.clone(), log.clone(), gauge, spans);
+        let writer = writer::Writer::new(shared.clone(), log.clone(), witness.clone(), gauge, spans);
         let (reader, purger) = ((shared.clone(), log.clone()), (shared.clone(), log.clone()));
-        let mut wal = Self::without_threads(shared);
-        wal.log = Some(log);
+        let mut wal = Self::without_threads(shared.clone());
+        (wal.log, wal.witness) = (Some(log), Some(witness.clone()));
+        wal.start("wal-witness", move || witness.run(&shared)).map_err(failed)?;
         wal.start("wal-writer", move || writer.run()).map_err(failed)?;
         wal.start("wal-reader", move || reader::run(&reader.0, &reader.1)).map_err(failed)?;
         wal.start("wal-purger", move || purger::run(&purger.0, &purger.1)).map_err(failed)?;
         Ok((wal, groups))
+    }
+
+    /// The checks of [`Self::open`] alone. Changes nothing.
+    pub(crate) fn inspect(data: &DataDir, config: &WalConfig) -> Result<(), OpenError> {
+        tail::inspect(data.path(), config.durability).map(drop)
+    }
+
+    /// Puts an empty log in the place of one that was moved aside.
+    pub(crate) fn replace(data: &DataDir) -> std::io::Result<()> {
+        ["wal", WITNESS].into_iter().try_for_each(|name| aside::remove(&data.path().join(name)))?;
+        std::fs::create_dir(data.path().join("wal"))?;
+        std::fs::write(FileId { queue: Queue::Append, number: 1 }.path(data.path()), records::Header::fresh())
+    }
+
+    /// `None` in the simulator.
+    pub(crate) fn scan(&self) -> Option<scan::LogScan> {
+        self.witness.clone().map(scan::LogScan)
+    }
+
+    /// Writes batches in any order, and waits until they are durable.
+    pub(crate) fn write_now(&self, batches: Vec<WalBatch>) -> Result<(), WalError> {
+        let caller = std::thread::current();
+        let mut port = self.port(Arc::new(move || caller.unpark()));
+        let (mut waiting, mut events) = (batches, Vec::new());
+        while !self.shared.is_dead() {
+            waiting = waiting.into_iter().filter_map(|batch| port.submit(batch).err()).collect();
+            let is_done = waiting.is_empty() && port.durable() >= port.submitted();
+            port.poll(&mut events);
+            for event in events.drain(..) {
+                if let WalEvent::Refused { error, .. } = event {
+                    return Err(error);
+                }
+            }
+            if is_done {
+                return Ok(());
+            }
+            std::thread::park_timeout(std::time::Duration::from_millis(10));
+        }
+        Err(WalError::Io("a write has failed".to_owned()))
     }
 
     fn without_threads(shared: Arc<Shared>) -> Self {
@@ -133,6 +182,7 @@ impl Wal {
             shared,
             threads: Vec::new(),
             log: None,
+            witness: None,
             #[cfg(feature = "simulation")]
             steps: None,
         }
@@ -199,8 +249,8 @@ impl Drop for Wal {
     }
 }
 
-fn open_engine(dir: &Path, shared: &Arc<Shared>, note: note::Note) -> Result<Log, OpenError> {
-    let files = Arc::new(LogFiles::new(shared, note));
+fn open_engine(dir: &Path, shared: &Arc<Shared>, witness: Arc<Witness>) -> Result<Log, OpenError> {
+    let files = Arc::new(LogFiles::new(shared, witness));
     let settings = shared.config.engine(dir.to_string_lossy().into_owned());
     Log::open_with_file_system(settings, files)
         .map_err(|source| OpenError::Engine { path: dir.to_owned(), source: Box::new(source) })

@@ -24,6 +24,9 @@ pub(super) struct Header {
 }
 
 impl Header {
+    /// The length in the current format.
+    pub(super) const BYTES: usize = MAGIC.len() + 16;
+
     /// Parses the header of file `number`, if it is complete.
     pub(super) fn read(file: &[u8], number: u64) -> Option<Self> {
         let (version, rest) = file.strip_prefix(MAGIC)?.split_first_chunk::<8>()?;
@@ -66,15 +69,20 @@ pub(super) fn intact(bytes: &[u8], signature: u32) -> Option<usize> {
     Some(length)
 }
 
-/// Whether an intact record begins at or after `from`. Takes linear time, even though client payloads often look like
+/// The entries and the footer of the record that begins here.
+pub(super) fn parts(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    lengths(bytes).map(|(length, footer)| (&bytes[RECORD_HEADER_BYTES..footer], &bytes[footer..length]))
+}
+
+/// The first intact record at or after `from`. Takes linear time, even though client payloads often look like
 /// the headers of long records.
-pub(super) fn any_intact(sums: &Sums<'_>, bytes: &[u8], from: usize, signature: u32) -> bool {
+pub(super) fn next_intact(sums: &Sums<'_>, bytes: &[u8], from: usize, signature: u32) -> Option<usize> {
     let passes = |begin: usize, end: usize, signature| {
         let content = end - CHECKSUM_BYTES;
         let checksum = bytes[content..end].first_chunk().map(|checksum| u32::from_le_bytes(*checksum));
         checksum == Some(sums.of(begin..content) ^ signature)
     };
-    (from..bytes.len()).any(|offset| {
+    (from..bytes.len()).find(|&offset| {
         lengths(&bytes[offset..]).is_some_and(|(length, footer)| {
             let (entries, footer, end) = (offset + RECORD_HEADER_BYTES, offset + footer, offset + length);
             passes(footer, end, signature)
@@ -120,13 +128,13 @@ pub(super) mod tests {
     fn a_record_is_found_behind_anything_and_looking_for_it_costs_a_few_times_the_bytes() {
         for (what, mut bytes) in contents(1 << 18) {
             let sums = Sums::new(&bytes);
-            assert!(!any_intact(&sums, &bytes, 1, 7), "{what}");
+            assert!(next_intact(&sums, &bytes, 1, 7).is_none(), "{what}");
             assert!(sums.hashed() < 8 * bytes.len() as u64, "{what}: {} bytes hashed", sums.hashed());
             for record in [record(b"entries", b"footer", 7), record(b"", b"footer", 7)] {
                 assert_eq!(intact(&record, 7), Some(record.len()));
                 let end = bytes.len() - record.len();
                 bytes[end..].copy_from_slice(&record);
-                assert!(any_intact(&Sums::new(&bytes), &bytes, 1, 7), "{what}, and a record");
+                assert_eq!(next_intact(&Sums::new(&bytes), &bytes, 1, 7), Some(end), "{what}, and a record");
                 bytes[end..].fill(0);
             }
         }

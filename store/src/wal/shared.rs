@@ -38,6 +38,7 @@ pub(super) struct Shared {
     pub(super) writer: Parker,
     pub(super) reader: Parker,
     pub(super) purger: Parker,
+    pub(super) witness: Parker,
     /// Bounded by the ports' own limits.
     pub(super) reads: SegQueue<ReadRequest>,
     /// Locked when a port is added, and by the writer once per turn; never on a shard's data path.
@@ -60,6 +61,7 @@ impl Shared {
             writer: Parker::default(),
             reader: Parker::default(),
             purger: Parker::default(),
+            witness: Parker::default(),
             reads: SegQueue::new(),
             lanes: Mutex::default(),
             spare_bytes: AtomicU64::new(u64::MAX),
@@ -124,7 +126,7 @@ impl Shared {
     pub(super) fn stop(&self) {
         self.stopping.store(true, Ordering::Release);
         // A thread that is about to sleep checks the flag first, so none misses it.
-        [&self.writer, &self.reader, &self.purger].into_iter().for_each(Parker::ring);
+        [&self.writer, &self.reader, &self.purger, &self.witness].into_iter().for_each(Parker::ring);
     }
 
     /// The threads have ended, and the engine is about to close its files.

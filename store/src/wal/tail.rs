@@ -1,130 +1,117 @@
-//! Checks the tail of the log before the engine opens it, to distinguish a torn write from damage.
+//! Checks the log's files before the engine opens them, to distinguish a torn write from damage.
 //!
-//! The engine truncates the newest file at the first unreadable record, and verifies entries only when they are read.
-//! After a bit flip it would silently drop acknowledged entries, and after a power cut it would serve a partial write.
-//! This module truncates torn writes, and refuses the start if a synced record is bad.
+//! The engine truncates the newest file at the first unreadable record, ignores the files before a missing one, and
+//! verifies entries only when they are read. So it would silently drop acknowledged entries, and after a power cut it
+//! would serve a partial write.
 //!
-//! What may be torn:
+//! Nothing that the witness knows to be synced may be missing. What may be torn:
 //! - In append files, the last record, since each write is synced before the next. A bad record followed by an intact
-//!   one is damage. A flip in the last record looks like a torn write; peers hold a copy.
-//! - In rewrite files, everything after the last sync (`note.rs`).
+//!   one is damage.
+//! - In rewrite files, everything after the last sync. The files that it was copied from still exist.
 //! - In a new file, the header. It is completed here, since the engine would write an older format.
 
+use super::config::Durability;
 use super::error::OpenError;
-use super::note::{Known, Note, number_of};
-use super::records::{Header, any_intact, intact};
+use super::records::{Header, intact, next_intact};
 use super::sums::Sums;
-use std::collections::BTreeMap;
+use super::witness::{FileId, Known, Queue};
+use crate::reading::is_unreadable;
 use std::fs::OpenOptions;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-/// The part of a file that is known to have been synced.
-#[derive(Clone, Copy)]
-enum Synced {
-    /// Each record before the next was begun.
-    EachRecord,
-    /// At least this many bytes.
-    Bytes(u64),
+/// A log without damage.
+pub(super) struct Inspected {
+    known: Known,
+    /// The files that were being written, and where their intact records end.
+    tails: Vec<(FileId, u64)>,
 }
 
-/// Checks the newest file of both queues and cuts off what was torn. `each_record` says that each record of an append
-/// file was synced before the next was begun; without, several may be torn and nothing is called damage.
-///
-/// # Errors
-/// [`OpenError::Damaged`] with nothing changed, or an I/O error.
-pub(super) fn repair(dir: &Path, each_record: bool, note: &Note) -> Result<(), OpenError> {
-    let failed = |source| OpenError::Io { path: dir.to_owned(), source };
-    let appended = files(dir, ".raftlog").map_err(failed)?;
-    if let Some((number, path)) = appended.last_key_value() {
-        let synced = if each_record { Synced::EachRecord } else { Synced::Bytes(0) };
-        repair_file(path, *number, synced).map_err(failed)??;
+/// Checks all files, and changes nothing.
+pub(super) fn inspect(data: &Path, durability: Durability) -> Result<Inspected, OpenError> {
+    let failed = |source| OpenError::Io { path: data.join("wal"), source };
+    let (mut known, mut tails) = (Known::read(data).map_err(failed)?, Vec::new());
+    for queue in Queue::ALL {
+        let files = expected(data, queue, &known).map_err(failed)?;
+        // The base is created after the log.
+        if files.is_empty() && queue == Queue::Append && data.join("kv").exists() {
+            return Err(OpenError::Missing { path: FileId { queue, number: 1 }.path(data) });
+        }
+        // A file is synced before the next one gets records.
+        let mut is_closed = false;
+        for file in files.into_iter().rev() {
+            let path = file.path(data);
+            let Some(bytes) = read(&path).map_err(failed)? else { return Err(OpenError::Missing { path }) };
+            let (end, signature) = intact_end(&bytes, file.number);
+            let is_each_synced = queue == Queue::Append && durability == Durability::Fsync;
+            if (end as u64) < known.synced.get(&file).copied().unwrap_or(0)
+                || is_closed && (end == 0 || bytes[end..].iter().any(|byte| *byte != 0))
+                || is_each_synced && another_follows(&bytes[end..], signature)
+            {
+                return Err(OpenError::Damaged { path, offset: end as u64 });
+            }
+            known.set_synced(file, end as u64);
+            tails.extend((!is_closed).then_some((file, end as u64)));
+            is_closed |= end > Header::BYTES;
+        }
     }
-    let rewritten = files(dir, ".rewrite").map_err(failed)?;
-    if let Some(gap) = last_gap(&rewritten) {
-        report_missing(".rewrite", gap);
-    }
-    if let Some((number, path)) = rewritten.last_key_value() {
-        let synced = Synced::Bytes(note.known().synced_of(*number));
-        let length = repair_file(path, *number, synced).map_err(failed)??;
-        // A process that was killed may have written more than it has synced, and the engine relies on all of it from
-        // here on.
-        std::fs::File::open(path).and_then(|file| file.sync_all()).map_err(failed)?;
-        note.set_synced(*number, length);
-    }
-    handle_gap(&appended, &note.known()).map_err(failed)
+    Ok(Inspected { known, tails })
 }
 
-/// The log's files with this ending, by number.
-fn files(dir: &Path, ending: &str) -> io::Result<BTreeMap<u64, PathBuf>> {
-    let paths = std::fs::read_dir(dir)?.map(|entry| entry.map(|entry| entry.path()));
-    paths.filter_map(|path| path.map(|path| Some((number_of(&path, ending)?, path))).transpose()).collect()
+impl Inspected {
+    /// Cuts off what was torn, and removes purged files. Returns what is durable then.
+    pub(super) fn trim(self, data: &Path) -> io::Result<Known> {
+        for (file, mut end) in self.tails {
+            let file = OpenOptions::new().write(true).open(file.path(data))?;
+            if end == 0 {
+                file.write_all_at(&Header::fresh(), 0)?;
+                end = Header::BYTES as u64;
+            }
+            if file.metadata()?.len() != end {
+                file.set_len(end)?;
+            }
+            // A process that was killed may have written more than it has synced, and replicas now rely on all of it.
+            file.sync_all()?;
+        }
+        for queue in Queue::ALL {
+            let mut purged =
+                queue.numbers(data)?.into_iter().filter(|number| *number <= self.known.purged[queue as usize]);
+            purged.try_for_each(|number| std::fs::remove_file(FileId { queue, number }.path(data)))?;
+        }
+        Ok(self.known)
+    }
 }
 
-/// The engine ignores all files before a gap. A crash can leave a harmless gap, because the engine keeps older files
-/// for reuse while it deletes newer ones. Those older files are removed here. Any other gap is logged.
-fn handle_gap(appended: &BTreeMap<u64, PathBuf>, known: &Known) -> io::Result<()> {
-    let Some((before, after)) = last_gap(appended) else { return Ok(()) };
-    if known.is_deleted(after - 1) {
-        return appended.range(..=before).try_for_each(|(_, path)| std::fs::remove_file(path));
-    }
-    report_missing(".raftlog", (before, after));
-    Ok(())
+/// The files that a queue must have, oldest first.
+pub(super) fn expected(data: &Path, queue: Queue, known: &Known) -> io::Result<Vec<FileId>> {
+    let purged = known.purged[queue as usize];
+    let synced = known.synced.keys().filter(|file| file.queue == queue).map(|file| file.number);
+    // The newest file is never purged.
+    let last = queue.numbers(data)?.into_iter().chain(synced).chain((purged > 0).then_some(purged + 1)).max();
+    Ok((purged + 1..=last.unwrap_or(0)).map(|number| FileId { queue, number }).collect())
 }
 
-/// The numbers of the files on either side of the last gap.
-fn last_gap(files: &BTreeMap<u64, PathBuf>) -> Option<(u64, u64)> {
-    let numbers = || files.keys().copied();
-    numbers().zip(numbers().skip(1)).rfind(|(one, next)| one + 1 < *next)
+/// `None` if the file is lost.
+pub(super) fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    match std::fs::read(path) {
+        Err(error) if is_unreadable(&error) => Ok(None),
+        read => read.map(Some),
+    }
 }
 
-fn report_missing(extension: &str, (before, after): (u64, u64)) {
-    tracing::error!(
-        extension,
-        from = before + 1,
-        to = after - 1,
-        "log files are missing, so the older files are ignored: if this node now lacks data, restore the files, or \
-         remove its data and let its peers repair it"
-    );
-}
-
-/// Repairs a file and returns its new length. The outer error is an I/O error.
-fn repair_file(path: &Path, number: u64, synced: Synced) -> io::Result<Result<u64, OpenError>> {
-    let bytes = std::fs::read(path)?;
-    let header = Header::read(&bytes, number);
-    let signature = header.as_ref().map_or(number as u32, |header| header.signature);
-    let mut offset = header.as_ref().map_or(0, |header| header.bytes);
-    while header.is_some()
-        && let Some(length) = intact(&bytes[offset..], signature)
-    {
-        offset += length;
+/// Where the intact records of a file end, and their signature. Zero if even the header is bad.
+pub(super) fn intact_end(bytes: &[u8], number: u64) -> (usize, u32) {
+    let Some(Header { bytes: mut end, signature }) = Header::read(bytes, number) else { return (0, number as u32) };
+    while let Some(length) = intact(&bytes[end..], signature) {
+        end += length;
     }
-    let is_damaged = match synced {
-        Synced::EachRecord => another_follows(&bytes[offset..], signature),
-        // A file without records has lost none.
-        Synced::Bytes(synced) => (offset.max(Header::fresh().len()) as u64) < synced,
-    };
-    if is_damaged {
-        return Ok(Err(OpenError::Damaged { path: path.to_owned(), offset: offset as u64 }));
-    }
-    if header.is_some() && offset == bytes.len() {
-        return Ok(Ok(offset as u64));
-    }
-    let file = OpenOptions::new().write(true).open(path)?;
-    if header.is_none() {
-        let fresh = Header::fresh();
-        file.write_all_at(&fresh, 0)?;
-        offset = fresh.len();
-    }
-    file.set_len(offset as u64)?;
-    file.sync_all()?;
-    Ok(Ok(offset as u64))
+    (end, signature)
 }
 
 /// Whether an intact record begins anywhere after the bad one at the beginning.
 fn another_follows(bytes: &[u8], signature: u32) -> bool {
     // Skip the bad record if its length is plausible, so that a payload in it is not mistaken for a record.
     let from = super::records::lengths(bytes).map_or(1, |(length, _)| length);
-    from < bytes.len() && any_intact(&Sums::new(bytes), bytes, from, signature)
+    from < bytes.len() && next_intact(&Sums::new(bytes), bytes, from, signature).is_some()
 }

@@ -1,96 +1,83 @@
-//! `wal/NOTE`: facts about the log's files that recovery cannot learn from the files themselves.
+//! `data/WITNESS`: a second record of what the log has promised. A log that is cut short looks complete, so only a
+//! record outside of it can show the loss.
 //! ```text
-//! newest rewrite file u64 | its synced bytes u64 | last deleted append file u64 | crc32 u32     little-endian
+//! highest term | last purged append file | last purged rewrite file | (queue, file, synced bytes)...     `sealed.rs`
 //! ```
-//! A purge copies live data from old files to a rewrite file (`.rewrite`), many records per sync, and deletes the old
-//! files afterwards. After a power cut, any record past the last sync may be torn and followed by intact ones.
-//! Truncating them all loses nothing, because their source files still exist. A bad record before the last sync is
-//! damage.
+//! The witness never claims more than is durable, so no crash makes a sound log look damaged:
+//! - A length is written after its file is synced, and before the sync is reported. It is itself synced within
+//!   [`SYNC_INTERVAL`], so only a power cut can leave it behind.
+//! - A purge is synced before the file disappears, and a term before any replica can use it.
 //!
-//! The note also shows whether an absent append file (`.raftlog`) was purged or is missing.
-//!
-//! The note may be absent, or stale because another version ran meanwhile. Recovery then treats more as torn, and may
-//! warn without cause.
+//! Releases 0.2 and 0.3 ignore the witness and create `wal/NOTE`, which this release removes. So a note shows that the
+//! witness is out of date.
 
+use super::records::Header;
+use super::shared::Shared;
+use crate::{aside, sealed};
+use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-const NAME: &str = "NOTE";
+/// The file's name in the data directory.
+pub(crate) const WITNESS: &str = "WITNESS";
+/// `newest rewrite file u64 | its synced bytes u64 | last deleted append file u64 | crc32`
+const NOTE: &str = "wal/NOTE";
 
-/// The content.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Known {
-    rewritten: u64,
-    synced: u64,
-    deleted: u64,
+const SYNC_INTERVAL: Duration = Duration::from_secs(1);
+/// Terms are recorded this far ahead, so that an election seldom waits for a second sync.
+const TERMS_AHEAD: u64 = 1_000;
+
+/// The two series of files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Queue {
+    /// What a purge has copied from old files, many records for each sync.
+    Rewrite,
+    /// New records.
+    Append,
 }
 
-impl Known {
-    /// Bytes of a rewrite file that are known to be on the disk.
-    pub(super) fn synced_of(&self, rewritten: u64) -> u64 {
-        if self.rewritten == rewritten { self.synced } else { 0 }
-    }
-
-    /// Whether an append file was deleted on purpose, if it is not there.
-    pub(super) fn is_deleted(&self, appended: u64) -> bool {
-        appended <= self.deleted
-    }
-
-    fn read(bytes: &[u8]) -> Option<Self> {
-        let (content, checksum) = bytes.split_last_chunk::<4>()?;
-        let ([rewritten, synced, deleted], []) = content.as_chunks::<8>() else { return None };
-        let [rewritten, synced, deleted] = [rewritten, synced, deleted].map(|number| u64::from_le_bytes(*number));
-        (crc32fast::hash(content).to_le_bytes() == *checksum).then_some(Self { rewritten, synced, deleted })
-    }
-
-    fn bytes(self) -> Vec<u8> {
-        let mut bytes = [self.rewritten, self.synced, self.deleted].map(u64::to_le_bytes).concat();
-        bytes.extend_from_slice(&crc32fast::hash(&bytes).to_le_bytes());
-        bytes
-    }
+/// A file of the log. Files are ordered as the engine replays them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct FileId {
+    pub(super) queue: Queue,
+    pub(super) number: u64,
 }
 
-/// The file.
-pub(super) struct Note {
-    file: File,
-    known: Mutex<Known>,
-}
+impl Queue {
+    pub(super) const ALL: [Self; 2] = [Self::Rewrite, Self::Append];
 
-impl Note {
-    /// Creates it if necessary.
-    pub(super) fn open(dir: &Path) -> io::Result<Self> {
-        let path = dir.join(NAME);
-        let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path)?;
-        let known = Known::read(&std::fs::read(&path)?).unwrap_or_default();
-        Ok(Self { file, known: Mutex::new(known) })
-    }
-
-    pub(super) fn known(&self) -> Known {
-        *self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Notes how far a rewrite file is on the disk, before anything is done that relies on it.
-    pub(super) fn set_synced(&self, rewritten: u64, synced: u64) {
-        self.change(|known| (known.rewritten, known.synced) = (rewritten, synced));
-    }
-
-    /// Call this before an append file is deleted.
-    pub(super) fn set_deleted(&self, appended: u64) {
-        self.change(|known| known.deleted = known.deleted.max(appended));
-    }
-
-    fn change(&self, change: impl FnOnce(&mut Known)) {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let before = *known;
-        change(&mut known);
-        if *known != before {
-            // A stale note is harmless.
-            let _noted = self.file.write_all_at(&known.bytes(), 0).and_then(|()| self.file.sync_data());
+    const fn ending(self) -> &'static str {
+        match self {
+            Self::Rewrite => ".rewrite",
+            Self::Append => ".raftlog",
         }
+    }
+
+    /// The numbers of its files in a data directory, in order.
+    pub(super) fn numbers(self, data: &Path) -> io::Result<Vec<u64>> {
+        let mut numbers = Vec::new();
+        if data.join("wal").try_exists()? {
+            for entry in std::fs::read_dir(data.join("wal"))? {
+                numbers.extend(number_of(&entry?.path(), self.ending()));
+            }
+        }
+        numbers.sort_unstable();
+        Ok(numbers)
+    }
+}
+
+impl FileId {
+    pub(super) fn of(path: &Path) -> Option<Self> {
+        Queue::ALL.into_iter().find_map(|queue| Some(Self { queue, number: number_of(path, queue.ending())? }))
+    }
+
+    pub(super) fn path(self, data: &Path) -> PathBuf {
+        data.join(format!("wal/{:016}{}", self.number, self.queue.ending()))
     }
 }
 
@@ -99,26 +86,169 @@ pub(super) fn number_of(path: &Path, ending: &str) -> Option<u64> {
     path.file_name()?.to_str()?.strip_suffix(ending)?.parse().ok()
 }
 
-/// A rewrite file in use.
-pub(super) struct Rewritten {
-    note: Arc<Note>,
-    number: u64,
-    /// The writer's offset.
-    written: AtomicU64,
+/// What the log must contain.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Known {
+    /// No replica has used a higher term.
+    pub(super) term: u64,
+    /// By queue, the last file that is no longer needed.
+    pub(super) purged: [u64; 2],
+    pub(super) synced: BTreeMap<FileId, u64>,
+    /// The witness is missing, torn or out of date. The rest is then what the files suggest.
+    pub(super) is_guessed: bool,
 }
 
-impl Rewritten {
-    /// `None` unless `path` is a rewrite file.
-    pub(super) fn new(note: &Arc<Note>, path: &Path) -> Option<Self> {
-        number_of(path, ".rewrite").map(|number| Self { note: note.clone(), number, written: 0.into() })
+impl Known {
+    /// Changes nothing.
+    pub(super) fn read(data: &Path) -> io::Result<Self> {
+        let witnessed = std::fs::read(data.join(WITNESS)).ok().and_then(|bytes| Self::decode(&bytes));
+        let note = std::fs::read(data.join(NOTE)).ok();
+        if let (Some(known), None) = (&witnessed, &note) {
+            return Ok(known.clone());
+        }
+        let earlier = witnessed.unwrap_or_default();
+        let mut known = Self { term: earlier.term, is_guessed: true, ..Self::default() };
+        // Release 0.1 has no record of what it deleted.
+        let mut deleted = [u64::MAX; 2];
+        if let Some(&[number, bytes, appended]) = note.and_then(|note| sealed::checked(&note, 3)).as_deref() {
+            known.set_synced(FileId { queue: Queue::Rewrite, number }, bytes);
+            deleted = [0, appended];
+        }
+        for queue in Queue::ALL {
+            let (numbers, at) = (queue.numbers(data)?, queue as usize);
+            // A crash can leave a harmless gap: the engine keeps old files for reuse, and deletes newer ones.
+            let is_harmless = |gap: u64| gap <= deleted[at].max(earlier.purged[at]);
+            let gap = numbers.windows(2).rfind(|pair| pair[0] + 1 < pair[1] && is_harmless(pair[1] - 1));
+            if let Some(pair) = gap.filter(|_| deleted[at] == u64::MAX) {
+                let path = FileId { queue, number: pair[1] - 1 }.path(data);
+                tracing::warn!("{} is absent, and no {WITNESS} says why; older log files are ignored", path.display());
+            }
+            let first = gap.map(|pair| pair[1]).or(numbers.first().copied());
+            known.set_purged(FileId { queue, number: first.unwrap_or(1).saturating_sub(1) });
+        }
+        Ok(known)
     }
 
-    pub(super) fn set_written(&self, written: u64) {
-        self.written.store(written, Ordering::Relaxed);
+    pub(super) fn set_synced(&mut self, file: FileId, bytes: u64) {
+        // The name of a file without records may not be durable yet.
+        if bytes > Header::BYTES as u64 {
+            self.synced.insert(file, bytes);
+        }
     }
 
-    /// Everything written is on the disk.
-    pub(super) fn set_synced(&self) {
-        self.note.set_synced(self.number, self.written.load(Ordering::Relaxed));
+    fn set_purged(&mut self, FileId { queue, number }: FileId) {
+        self.purged[queue as usize] = self.purged[queue as usize].max(number);
+        self.synced.retain(|file, _| file.queue != queue || file.number > number);
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let numbers = sealed::unseal(bytes)?;
+        let (&[term, appended, rewritten], files) = numbers.split_first_chunk()?;
+        let file = |&[queue, number, bytes]: &[u64; 3]| {
+            Some((FileId { queue: *Queue::ALL.get(queue as usize)?, number }, bytes))
+        };
+        let synced = files.as_chunks().0.iter().map(file).collect::<Option<_>>()?;
+        Some(Self { term, purged: [rewritten, appended], synced, is_guessed: false })
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let [rewritten, appended] = self.purged;
+        let files = self.synced.iter().flat_map(|(file, bytes)| [file.queue as u64, file.number, *bytes]);
+        sealed::seal(&Vec::from_iter([self.term, appended, rewritten].into_iter().chain(files)))
+    }
+}
+
+/// The open file. Only the log's threads use it.
+pub(super) struct Witness {
+    data: PathBuf,
+    state: Mutex<State>,
+    is_unsynced: AtomicBool,
+}
+
+struct State {
+    known: Known,
+    /// `None` before [`Witness::begin`], and while the file cannot be written.
+    file: Option<Arc<File>>,
+}
+
+impl Witness {
+    pub(super) fn new(data: &Path, known: Known) -> Self {
+        Self { data: data.to_owned(), state: Mutex::new(State { known, file: None }), is_unsynced: false.into() }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn known(&self) -> Known {
+        self.state().known.clone()
+    }
+
+    /// Writes the file at the start. `term` is the highest in the log.
+    pub(super) fn begin(&self, term: u64) -> io::Result<()> {
+        self.save(|known| known.term = known.term.max(term.saturating_add(TERMS_AHEAD)))?;
+        aside::remove(&self.data.join(NOTE))
+    }
+
+    /// Call this before a term is written to the log.
+    pub(super) fn cover_term(&self, term: u64) -> io::Result<()> {
+        if term <= self.state().known.term {
+            return Ok(());
+        }
+        self.save(|known| known.term = term.saturating_add(TERMS_AHEAD))
+    }
+
+    /// Call this before a file is deleted or reused.
+    pub(super) fn set_purged(&self, file: FileId) -> io::Result<()> {
+        self.save(|known| known.set_purged(file))
+    }
+
+    /// Call this after a file is synced.
+    pub(super) fn set_synced(&self, file: FileId, bytes: u64) {
+        let state = &mut *self.state();
+        state.known.set_synced(file, bytes);
+        // An older length is still true.
+        let _written = state.file.as_ref().map(|open| open.write_all_at(&state.known.encode(), 0));
+        self.is_unsynced.store(true, Ordering::Release);
+    }
+
+    /// Makes a change durable. If that fails, as on a full disk, the file is removed, because it would be wrong.
+    fn save(&self, change: impl FnOnce(&mut Known)) -> io::Result<()> {
+        change(&mut self.state().known);
+        self.write().or_else(|error| {
+            let mut state = self.state();
+            if state.file.take().is_some() {
+                tracing::warn!(%error, "{WITNESS} cannot be written; until it can, a loss of log files may go unnoticed");
+            }
+            self.is_unsynced.store(true, Ordering::Release);
+            aside::remove(&self.data.join(WITNESS))
+        })
+    }
+
+    fn write(&self) -> io::Result<()> {
+        let mut state = self.state();
+        let (file, is_new) = match state.file.clone() {
+            Some(file) => (file, false),
+            None => (
+                OpenOptions::new().write(true).create(true).truncate(false).open(self.data.join(WITNESS))?.into(),
+                true,
+            ),
+        };
+        file.write_all_at(&state.known.encode(), 0)?;
+        state.file = Some(file.clone());
+        // The writer of the log must not wait for the syncs of other threads.
+        drop(state);
+        file.sync_data()?;
+        if is_new { aside::sync(&self.data) } else { Ok(()) }
+    }
+
+    /// The thread that syncs the lengths.
+    pub(super) fn run(&self, shared: &Shared) {
+        while !shared.is_stopping() && !shared.is_dead() {
+            shared.witness.sleep(SYNC_INTERVAL, || shared.is_stopping());
+            if self.is_unsynced.swap(false, Ordering::AcqRel) && self.write().is_err() {
+                self.is_unsynced.store(true, Ordering::Release);
+            }
+        }
     }
 }

@@ -11,6 +11,7 @@ use super::port::{Lane, Token, WalEvent};
 use super::shared::{Framing, Log, Shared};
 use super::space::{Space, SpaceGauge};
 use super::spans::{Spans, Verdict};
+use super::witness::Witness;
 use raft_engine::{Command, LogBatch};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -30,6 +31,7 @@ struct Taken {
 pub(super) struct Writer {
     shared: Arc<Shared>,
     log: Arc<Log>,
+    witness: Arc<Witness>,
     gauge: SpaceGauge,
     refreshed_at: Instant,
     spans: Spans,
@@ -54,11 +56,18 @@ enum Written {
 }
 
 impl Writer {
-    pub(super) fn new(shared: Arc<Shared>, log: Arc<Log>, gauge: SpaceGauge, spans: Spans) -> Self {
+    pub(super) fn new(
+        shared: Arc<Shared>,
+        log: Arc<Log>,
+        witness: Arc<Witness>,
+        gauge: SpaceGauge,
+        spans: Spans,
+    ) -> Self {
         let (lanes, taken, refused) = Default::default();
         Self {
             shared,
             log,
+            witness,
             gauge,
             refreshed_at: Instant::now(),
             spans,
@@ -133,6 +142,9 @@ impl Writer {
     /// Writes what was taken, syncs, reports.
     fn turn(&mut self) {
         self.refresh_if_due();
+        if let Err(error) = self.witness.cover_term(self.taken.iter().map(|one| one.batch.term()).max().unwrap_or(0)) {
+            return self.shared.die(&format!("write-ahead log: recording a term failed: {error}"));
+        }
         let counted = self.merge(true);
         let started = Instant::now();
         let mut written = self.write();

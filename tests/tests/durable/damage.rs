@@ -123,10 +123,31 @@ fn a_flipped_bit_in_a_checkpoint_is_told_and_the_node_does_not_start_on_half_its
         .expect("a checkpoint");
     flip(&victim, middle);
     let said = refusal(&crashed);
-    assert!(said.contains("restore the data directory"), "{said}");
+    assert!(said.contains("--salvage"), "{said}");
     flip(&victim, middle);
     let broker = crashed.restart();
     assert_eq!(broker.metric("bifro_inbox_messages"), 20_000.0);
+}
+
+#[test]
+fn a_single_node_with_a_short_log_changes_nothing_until_it_is_salvaged() {
+    let crashed = killed_with(2_000);
+    let data = crashed.dir.join("data");
+    let log = std::fs::File::options().write(true).open(&files(&data, ".raftlog")[0]);
+    log.and_then(|log| log.set_len(1 << 20)).expect("cut");
+    let stored =
+        || ["wal", "kv"].map(|name| Vec::from_iter(files(&data.join(name), "").iter().flat_map(std::fs::read)));
+    let (before, said) = (stored(), refusal(&crashed));
+    assert!(said.contains("raftlog is damaged") && said.contains("--salvage"), "{said}");
+    assert!(stored() == before && !data.join("damaged").exists());
+    for expected in ["may have lost their latest changes: inbox:0", "nothing is damaged"] {
+        let mut command = Command::new(binaries().join("bifro-uring"));
+        let output =
+            command.args(["--salvage", "--config"]).arg(crashed.dir.join("node.toml")).output().expect("it runs");
+        assert!(output.status.success() && String::from_utf8_lossy(&output.stdout).contains(expected), "{output:?}");
+    }
+    let saved = crashed.restart().metric("bifro_inbox_messages");
+    assert!((700.0..1_024.0).contains(&saved), "{saved} messages of 1 KiB in 1 MiB");
 }
 
 #[test]

@@ -13,6 +13,8 @@
 //! thread scheduling, so runs of one seed differ slightly.
 
 pub mod disk;
+#[path = "../../fixtures/harm.rs"]
+mod harm;
 pub mod ledger;
 pub mod life;
 pub mod links;

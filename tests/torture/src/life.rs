@@ -1,8 +1,10 @@
 //! The life of a directory, seen from outside: one process after the other, each judged by how it ends.
 
 use crate::disk::{self, Fault, Faults, Target};
-use crate::plan::{Life, Options};
+use crate::harm::{Harm, stored_files};
+use crate::plan::{Life, Options, pick};
 use crate::step::{REFUSED, WRONG};
+use bifro_core::rng::Prng;
 use bifro_store::fatal;
 use std::fmt;
 use std::fs::File;
@@ -30,15 +32,17 @@ pub struct Tally {
     pub power_cuts: u64,
     /// Those with a full or broken disk.
     pub troubles: u64,
+    /// Files that were damaged between two processes.
+    pub damaged: u64,
 }
 
 impl fmt::Display for Tally {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { lives, starts, orderly, kills, power_cuts, troubles } = self;
+        let Self { lives, starts, orderly, kills, power_cuts, troubles, damaged } = self;
         write!(
             f,
             "{lives} directories, {starts} starts; ends: {orderly} orderly, {kills} killed, \
-             {power_cuts} power cuts, {troubles} with a full or broken disk"
+             {power_cuts} power cuts, {troubles} with a full or broken disk; {damaged} files damaged"
         )
     }
 }
@@ -106,6 +110,13 @@ fn is_right(Faults { fault, target, .. }: Faults, status: ExitStatus, output: &s
     }
 }
 
+/// Harms one file. Each kind of file is as likely as the others, however many there are of it.
+fn damage(data: &Path, rng: &mut Prng) {
+    let (files, kind) = (stored_files(data), pick(rng, &[".raftlog", ".rewrite", ".jnl", "/tables/", ""]));
+    let files = Vec::from_iter(files.iter().map(PathBuf::as_path).filter(|file| file.to_string_lossy().contains(kind)));
+    pick(rng, &[Harm::Delete, Harm::Cut, Harm::Flip]).apply(pick(rng, &files), rng.below(1_001) as usize);
+}
+
 /// Runs all processes of a seed in the empty `dir`, or as many as start before `until`. `program` is this executable.
 ///
 /// # Errors
@@ -158,6 +169,11 @@ pub fn live(
             return Err(Box::new(Violation { seed, options, step: number, before, planned: fault, output, dir }));
         }
         before = Some(fault);
+        // One damage at a time, and not in the moment for which the witness of the log may be behind.
+        if life.damage && output.contains("started in") && matches!(fault, Fault::None | Fault::Kill) {
+            damage(&dir.join("data/0"), &mut Prng::new(seed).derive(4).derive(number));
+            tally.damaged += 1;
+        }
     }
     Ok(())
 }

@@ -23,8 +23,14 @@ pub struct Options {
     /// Every fault meets one of the first syncs of these files, and processes are short: rare moments come often
     #[arg(long)]
     pub aim: Option<Target>,
+    /// Between starts, a file of the first node is deleted, cut short or gets a flipped bit. Needs --nodes 3
+    #[arg(long, requires = "nodes")]
+    pub damage: bool,
+    /// Each directory has this many power cuts in a row, and no other fault
+    #[arg(long, value_name = "N", conflicts_with = "damage")]
+    pub power_cuts: Option<u64>,
     /// Run only this scenario
-    #[arg(long, conflicts_with_all = ["aim", "nodes"])]
+    #[arg(long, conflicts_with_all = ["aim", "nodes", "power_cuts"])]
     pub scenario: Option<Scenario>,
 }
 
@@ -37,7 +43,9 @@ impl Options {
             Some(scenario) => format!("--scenario={}", scenario.get_name()),
             None => format!("--nodes={}", self.nodes),
         };
-        [Some(workload), strict, aim].into_iter().flatten().collect()
+        let damage = self.damage.then(|| "--damage".to_owned());
+        let power_cuts = self.power_cuts.map(|cuts| format!("--power-cuts={cuts}"));
+        [Some(workload), strict, aim, damage, power_cuts].into_iter().flatten().collect()
     }
 }
 
@@ -50,6 +58,10 @@ pub struct Life {
     pub nodes: usize,
     /// See [`Options::aim`].
     pub aim: Option<Target>,
+    /// See [`Options::damage`].
+    pub damage: bool,
+    /// See [`Options::power_cuts`].
+    pub power_cuts: Option<u64>,
     /// Replaces the random work and its faults.
     pub scenario: Option<Scenario>,
     /// Ranges that are stored.
@@ -104,8 +116,11 @@ impl Life {
             scenario: options.scenario,
             nodes: options.nodes,
             aim: options.aim,
+            damage: options.damage,
+            power_cuts: options.power_cuts,
             ranges: 2 + rng.below(9) as usize,
-            steps: 10 + rng.below(30),
+            // One more start checks the last cut.
+            steps: options.power_cuts.map_or(10 + rng.below(30), |cuts| cuts + 1),
             kind: pick(&mut rng, &[None, None, None, Some(Kind::Counters), Some(Kind::Noise)]),
             directories: pick(&mut rng, &[Directories::Journal, second]),
             log_file_bytes,
@@ -174,6 +189,7 @@ impl Life {
             17 => Fault::Full(libc::EDQUOT, time),
             _ => Fault::Full(libc::ENOSPC, time),
         };
+        let fault = self.power_cuts.map_or(fault, |cuts| if number < cuts { Fault::PowerCut } else { Fault::None });
         let at_sync = rng.below(3) > 0;
         let calls_max = match target {
             Target::Any | Target::Append => batches,
@@ -190,6 +206,6 @@ impl Life {
             let faults = Faults { target, at_sync: true, after: 1 + rng.below(syncs), fault };
             return Step { shards, rounds: 1, batches: batches.min(200), faults, seed };
         }
-        Step { shards, rounds: 1 + rng.below(3), batches, faults, seed }
+        Step { shards, rounds: if self.power_cuts.is_some() { 1 } else { 1 + rng.below(3) }, batches, faults, seed }
     }
 }

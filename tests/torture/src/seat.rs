@@ -26,6 +26,8 @@ pub struct Shared {
     pub ledger: Ledger,
     /// Ranges or clients that have been compared, a bit each.
     pub compared: AtomicU64,
+    /// Threads that have a complete replica of each of their ranges.
+    pub complete: AtomicU64,
     /// Work is over.
     pub is_over: AtomicBool,
 }
@@ -101,7 +103,12 @@ impl<'a> Seat<'a> {
     /// What a range holds is not what it must hold.
     pub fn run(&mut self, node: &Node) -> Result<(), String> {
         self.host.recover(node, time(self.began));
+        let mut is_complete = false;
         while !self.shared.is_over.load(Ordering::Relaxed) {
+            if !is_complete && self.ranges.keys().all(|id| self.host.has_replica(*id) && !self.host.is_refilling(*id)) {
+                is_complete = true;
+                self.shared.complete.fetch_add(1, Ordering::Relaxed);
+            }
             if !self.turn(true)? && self.host.is_quiet() {
                 std::thread::park_timeout(Duration::from_millis(2));
             }
@@ -182,8 +189,8 @@ impl<'a> Seat<'a> {
         let Some(&range) = led.get(self.rng.below(led.len() as u64) as usize) else { return };
         let mut nodes = links.nodes();
         let other = nodes.remove(self.rng.below(nodes.len() as u64) as usize);
-        // Another change may be in progress, or a replica may lag too far.
-        if self.rng.below(2) == 0 {
+        // Another change may be in progress, or a replica may lag too far. Damage needs three voters.
+        if self.rng.below(2) == 0 || self.shared.life.damage {
             let _may_be_refused = self.host.transfer_leadership(now, range, other);
         } else {
             let target = Membership::new(nodes, (self.rng.below(2) == 0).then_some(other));

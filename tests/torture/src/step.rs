@@ -10,7 +10,7 @@ use bifro_core::ids::NodeId;
 use bifro_core::rng::Prng;
 use bifro_raft::Membership;
 use bifro_store::fatal::{self, Fatal, Wake};
-use bifro_store::host::{Host, HostError, Node, NodeDir, StoreConfig};
+use bifro_store::host::{Host, HostError, Node, NodeDir, Repair, StoreConfig};
 use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
@@ -55,8 +55,14 @@ pub(crate) fn exit_on_failure() -> Fatal {
 }
 
 pub(crate) fn open(dir: &Path, life: &Life, config: StoreConfig, fatal: Fatal) -> Result<Node, HostError> {
+    // Any other node that finds damage is mistaken, and must not hide that by a repair.
+    let is_victim = life.damage && dir.ends_with("0");
     let dir = NodeDir::open(dir)?;
     let cluster = dir.alone(life.ranges as u16)?;
+    if is_victim {
+        let repair = Repair { ranges: (0..life.ranges).map(id_of).collect(), has_peers: true, discarded: Vec::new() };
+        return Node::open_repairing(dir, cluster, config, fatal, &repair);
+    }
     Node::open(dir, cluster, config, fatal)
 }
 
@@ -75,12 +81,19 @@ pub fn run(dir: &Path, life: Life, number: u64, is_quiet: bool) {
     let (directories, seed) = (life.directories, step.seed);
     let faults = if life.scenario.is_some() { Faults::NONE } else { step.faults };
     disk::insert(Setting { root: root.clone(), aside, directories, faults, seed });
-    let shared = Shared { life, ledger, compared: AtomicU64::new(0), is_over: AtomicBool::new(false) };
+    let shared = Shared {
+        life,
+        ledger,
+        compared: AtomicU64::new(0),
+        complete: AtomicU64::new(0),
+        is_over: AtomicBool::new(false),
+    };
     if let Some(scenario) = shared.life.scenario {
         return scenario.run(dir, &shared, &step).unwrap_or_else(|violation| end(WRONG, &chain(&*violation)));
     }
     for round in 1..=step.rounds {
         shared.compared.store(0, Ordering::Relaxed);
+        shared.complete.store(0, Ordering::Relaxed);
         shared.is_over.store(false, Ordering::Relaxed);
         open_and_work(&root, &shared, &step, round);
     }
@@ -179,7 +192,8 @@ fn watch(shared: &Shared, step: &Step, round: u64, began: Instant, is_started: &
     let is_fatal = matches!(step.faults.fault, Fault::PowerCut | Fault::Kill);
     loop {
         std::thread::sleep(Duration::from_millis(2));
-        if shared.is_compared() && !is_started.swap(true, Ordering::Relaxed) {
+        let is_healed = !shared.life.damage || shared.complete.load(Ordering::Relaxed) == shared.life.nodes as u64;
+        if shared.is_compared() && is_healed && !is_started.swap(true, Ordering::Relaxed) {
             eprintln!("started in {} ms", began.elapsed().as_millis());
         }
         let acknowledged = shared.ledger.acknowledged();

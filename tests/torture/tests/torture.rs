@@ -27,3 +27,9 @@ fn every_scenario_passes() {
         assert_clean(&["--seed", "1", "--scenario", scenario.get_name()]);
     }
 }
+
+#[test]
+fn three_nodes_outlast_one_bad_disk_and_power_cuts_of_all() {
+    assert_clean(&["--seed", "1", "--nodes", "3", "--aim", "any", "--damage"]);
+    assert_clean(&["--seed", "1", "--nodes", "3", "--power-cuts", "100"]);
+}

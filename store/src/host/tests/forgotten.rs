@@ -6,7 +6,7 @@ use super::*;
 use crate::data_dir::DataDir;
 use crate::wal::{Record, Wal, WalBatch, WalEvent};
 use bifro_core::ids::NodeId;
-use bifro_raft::{HardState, LogId, RestoreError, Term};
+use bifro_raft::{HardState, LogId, Term};
 use std::path::Path;
 
 const GROUP: GroupId = GroupId(A.0);
@@ -73,13 +73,8 @@ fn a_replica_without_term_and_entries_does_not_start_since_there_may_have_been_s
     forget_all_but(dir.path(), &[LOG_START]);
     let dir = NodeDir::open(dir.path()).expect("a usable directory");
     let cluster = dir.alone(2).expect("a cluster of its own");
-    let node = Node::open(dir, cluster, config(), fatal()).expect("a usable directory");
-    let alone = [(A, Membership::single(node.genesis().node))];
-    let refused = Host::open(&node, alone, wake(), fatal(), Instant::from_micros(1_000_000)).err();
-    assert!(
-        matches!(refused, Some(HostError::Restore { range: A, source: RestoreError::TermForgotten { .. } })),
-        "{refused:?}"
-    );
+    let refused = Node::open(dir, cluster, config(), fatal()).err();
+    assert!(matches!(&refused, Some(HostError::Damage(what)) if what.contains("the log of r1")), "{refused:?}");
 }
 
 #[test]

@@ -30,6 +30,10 @@ fn written(dir: &Path) -> Vec<u8> {
     journal
 }
 
+fn trim(dir: &Path) -> Result<(), KvError> {
+    Ok(super::super::inspect::journals(dir, &[])?.trim()?)
+}
+
 fn checkpoint(base: &FjallBase, applied: u64) {
     let value = format!("{applied}").repeat(900);
     let keys: Vec<String> = (0..24).map(|key| format!("key-{key:03}")).collect();
@@ -51,8 +55,9 @@ impl Cut {
             let pairs: Vec<Pair> = (0..8_u8).map(|key| ([piece, key][..].into(), vec![piece; 1500].into())).collect();
             install.add(&pairs).expect("added");
         }
-        checkpoint(&base, 3);
+        // Nothing but the journal changes before a checkpoint is synced.
         copy_dir(source.path(), dir.path());
+        checkpoint(&base, 3);
         Self { journal: written(source.path()), dir, synced }
     }
 
@@ -77,7 +82,7 @@ impl Cut {
         let dir = tempfile::tempdir().expect("a directory");
         let journal = dir.path().join("0.jnl");
         fs::write(&journal, bytes).expect("written");
-        let mended = super::super::journal::repair(dir.path());
+        let mended = trim(dir.path());
         let left = fs::read(&journal).expect("it is there");
         assert!(bytes.starts_with(&left), "it is only ever cut");
         assert!(mended.is_ok() || left.len() == bytes.len(), "what is refused is left alone");
@@ -150,7 +155,13 @@ fn every_journal_but_the_newest_was_synced() {
     let torn = &cut.journal[..cut.journal.len() - 100];
     fs::write(dir.path().join("9.jnl"), torn).expect("written");
     fs::write(dir.path().join("10.jnl"), b"").expect("written");
-    assert!(matches!(super::super::journal::repair(dir.path()), Err(KvError::Journal { .. })));
+    assert!(matches!(trim(dir.path()), Err(KvError::Journal { .. })));
     fs::remove_file(dir.path().join("10.jnl")).expect("removed");
-    super::super::journal::repair(dir.path()).expect("the newest may be torn");
+    trim(dir.path()).expect("the newest may be torn");
+}
+
+#[test]
+fn a_journal_that_ends_cleanly_before_a_synced_checkpoint_is_damaged() {
+    let cut = Cut::new();
+    assert!(cut.applied(&cut.journal[..cut.synced[0]]).expect_err("the second was synced").is_damage());
 }

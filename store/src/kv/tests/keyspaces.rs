@@ -65,7 +65,7 @@ fn without_the_names_of_its_keyspaces_the_base_refuses_and_keeps_them() {
     std::fs::rename(&names, &aside).expect("moved");
     let open = || FjallBase::open(&DataDir::open(dir.path()).expect("free"), FjallConfig::default());
     let refused = open().err().expect("refused").to_string();
-    assert!(refused.contains("the names of its keyspaces are missing"), "{refused}");
+    assert!(refused.contains("keyspaces/0/current is damaged: it is missing"), "{refused}");
     std::fs::rename(&aside, &names).expect("moved");
     let value = open().expect("opened").get(OLD, b"key").expect("read");
     assert_eq!(value.as_deref(), Some(&b"old"[..]));

@@ -203,7 +203,7 @@ fn watched(base: &FjallBase) -> (KvEngine, Receiver<String>) {
 
 fn assert_failure_is_heard(heard: &Receiver<String>) {
     let reason = heard.recv_timeout(std::time::Duration::from_secs(20)).expect("it is told");
-    assert!(reason.contains("key-value base failed") && reason.contains("start the node again"), "{reason}");
+    assert!(reason.contains("key-value base failed") && reason.contains("--salvage"), "{reason}");
 }
 
 fn damage_tables(keyspace: &Path) {

@@ -84,20 +84,20 @@ impl RangeServices {
         }
     }
 
-    /// Makes this node the only voter. The sender has checked that a majority of the voters is declared lost. This
-    /// node refuses if it sees a live majority.
+    /// Makes this node the only voter. The sender has checked that a majority of the voters is declared lost or is
+    /// damaged. This node refuses if it sees a leader with a live majority.
     fn recover(&mut self, now: Instant, range: RangeIdx, newest_term: u64) -> Result<(), String> {
         let (Some(leaderships), Some(host)) = (&self.leaderships, &mut self.cx.host) else {
             return Err("this node is alone: its ranges have no other replicas".to_owned());
         };
         let (id, nodes, none) = (inbox_id(range), self.cx.links.nodes(), Membership::default());
         let (me, members) = (nodes.me, host.membership(id).unwrap_or(&none));
-        if members.is_sole_voter(me) {
+        if members.is_sole_voter(me) && !host.is_refilling(id) {
             // The command is a duplicate.
             return Ok(());
         }
-        if members.poll(|node| Some(node == me || nodes.lives(node))) == Poll::Won {
-            return Err(format!("{id} has a majority of its voters, as {me} sees it: they will elect a leader"));
+        if host.leader(id).is_some() && members.poll(|node| Some(node == me || nodes.lives(node))) == Poll::Won {
+            return Err(format!("{id} has a leader and a majority of its voters, as {me} sees it"));
         }
         // A new replica knows no terms, and the other nodes would ignore an announcement of a past one.
         host.force(now, id, Term(newest_term.max(leaderships.table().newest_term(range))))

@@ -72,7 +72,7 @@ impl RangeServices {
         let layout = services.cx.layout;
         let mut host = open_host(&layout, node, wake, fatal, now)?;
         let is_own = |range| host.membership(inbox_id(range)).is_some_and(|of| of.is_sole_voter(genesis.node));
-        if let Some(range) = layout.local_ranges().find(|&range| !is_own(range)) {
+        if let Some(range) = layout.local_ranges().find(|&range| !is_own(range) || host.is_refilling(inbox_id(range))) {
             return Err(HostError::Member { range: inbox_id(range) });
         }
         host.recover(node, now);

@@ -6,13 +6,16 @@ use std::os::unix::fs::FileExt;
 
 const A: GroupId = GroupId(1);
 
-/// Three synced batches of one entry each, with payloads that are easy to find.
+/// Three batches of one entry each, with payloads that are easy to find. The sync of the last has not ended.
 fn written(dir: &Path) -> PathBuf {
     let mut bench = open(dir, small());
+    let mut witness = Vec::new();
     for index in 1..=3 {
+        witness = std::fs::read(dir.join(WITNESS)).expect("there");
         bench.write(append(A, index..index + 1, format!("payload number {index}").as_bytes()));
     }
     drop(bench);
+    std::fs::write(dir.join(WITNESS), witness).expect("written");
     dir.join("wal").join(format!("{:016}.raftlog", 1))
 }
 
@@ -40,7 +43,7 @@ fn a_flipped_bit_before_intact_records_is_damage_and_nothing_is_changed() {
     overwrite(&path, place_of(&path, "payload number 2"), b"Q");
     let before = std::fs::read(&path).expect("there");
     let said = refusal(dir.path());
-    assert!(said.contains("is damaged at byte") && said.contains("repair"), "{said}");
+    assert!(said.contains("is damaged at byte"), "{said}");
     assert_eq!(std::fs::read(&path).expect("there"), before);
 }
 
@@ -83,17 +86,30 @@ fn a_log_cut_at_any_byte_of_its_last_record_opens_without_it() {
 fn damage_in_an_older_file_is_reported_to_the_reader() {
     let dir = tempfile::tempdir().expect("a directory");
     let quiet = WalConfig { purge_interval: Duration::from_secs(600), ..small() };
-    let mut bench = open(dir.path(), quiet.clone());
+    let mut bench = open(dir.path(), quiet);
     bench.write(append(A, 1..2, b"to be damaged"));
     for index in 2..40 {
         bench.write(append(A, index..index + 1, &[1; 4000]));
     }
-    drop(bench);
     let path = dir.path().join("wal").join(format!("{:016}.raftlog", 1));
     overwrite(&path, place_of(&path, "to be damaged"), b"T");
-    let mut bench = open(dir.path(), quiet);
     let read = bench.read(A, 1..2);
     assert!(matches!(read, Err(WalError::Corrupt(_))), "{read:?}");
     assert_eq!(bench.wal().metrics().wal_read_failures.read(), 1);
     assert_eq!(bench.read(A, 2..3), Ok(entries(2..3, &[1; 4000])));
+}
+
+#[test]
+fn a_reported_record_that_is_cut_off_is_damage_and_its_term_is_remembered() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = written(dir.path());
+    let before = std::fs::read(&path).expect("there");
+    let mut batch = WalBatch::default();
+    batch.put_record(A, Record::HARD_STATE, 5_000_u64.to_le_bytes().into());
+    open(dir.path(), small()).write(batch);
+    std::fs::write(&path, &before).expect("written");
+    assert!(refusal(dir.path()).contains(&format!("is damaged at byte {}", before.len())));
+    let remains = Remains::read(dir.path(), &|_| 1).expect("readable");
+    assert!(remains.term >= 5_000 && !remains.is_term_guessed);
+    assert_eq!(Vec::from_iter(remains.entries[&A].keys().copied()), [2, 3]);
 }

@@ -41,6 +41,10 @@ pub(super) fn small() -> WalConfig {
     }
 }
 
+fn witness_of(dir: &Path) -> Arc<Witness> {
+    Arc::new(Witness::new(dir, witness::Known::read(dir).expect("readable")))
+}
+
 pub(super) fn try_open(dir: &Path, config: WalConfig, fatal: Fatal) -> Result<Bench, OpenError> {
     let data = DataDir::open(dir).expect("a data directory");
     let (wal, groups) = Wal::open(&data, config, fatal)?;

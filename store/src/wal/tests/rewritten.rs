@@ -25,7 +25,9 @@ fn engine_with(dir: &Path, config: WalConfig) -> Log {
     std::fs::create_dir_all(&wal).expect("a directory");
     let fatal: Fatal = Arc::new(|reason| panic!("fatal: {reason}"));
     let shared = Arc::new(Shared::new(config, fatal));
-    open_engine(&wal, &shared, note::Note::open(&wal).expect("a note")).expect("the engine opens")
+    let witness = witness_of(dir);
+    witness.begin(0).expect("written");
+    open_engine(&wal, &shared, witness).expect("the engine opens")
 }
 
 fn add(log: &Log, group: GroupId, range: Range<u64>, payload: &[u8]) {
@@ -60,7 +62,7 @@ fn moved(log: &Log) {
 
 fn files(dir: &Path, ending: &str) -> BTreeMap<u64, PathBuf> {
     let paths = std::fs::read_dir(dir.join("wal")).expect("a log").map(|entry| entry.expect("a file").path());
-    paths.filter_map(|path| Some((note::number_of(&path, ending)?, path))).collect()
+    paths.filter_map(|path| Some((witness::number_of(&path, ending)?, path))).collect()
 }
 
 fn rewritten(dir: &Path) -> PathBuf {
@@ -120,7 +122,7 @@ fn what_was_being_moved_when_the_power_went_is_cut_off_and_nothing_is_lost() {
     add(&log, IDLE, 17..18, b"to be moved after it");
     let kept: Vec<(PathBuf, Vec<u8>)> = files(dir.path(), ".raftlog")
         .into_values()
-        .chain([dir.path().join("wal/NOTE")])
+        .chain([dir.path().join(WITNESS)])
         .map(|path| (path.clone(), std::fs::read(path).expect("there")))
         .collect();
     log.purge_expired_files().expect("purged");
@@ -143,8 +145,8 @@ fn damage_in_what_was_moved_and_synced_is_called_damage() {
     let fatal: Fatal = Arc::new(|reason| panic!("fatal: {reason}"));
     let said = try_open(dir.path(), quiet(), fatal).err().expect("refused").to_string();
     assert!(said.contains(".rewrite is damaged at byte"), "{said}");
-    // Another version has left no note: it may be a power cut's.
-    std::fs::remove_file(dir.path().join("wal/NOTE")).expect("removed");
+    // Another version has left no witness: it may be a power cut's.
+    std::fs::remove_file(dir.path().join(WITNESS)).expect("removed");
     assert_eq!(idle(dir.path()).map(|read| read.len()), Ok(5));
 }
 
@@ -156,8 +158,14 @@ fn an_old_entry_that_is_damaged_is_given_up_and_clearing_goes_on() {
     add(&log, IDLE, 2..3, b"needed");
     traffic(&log, 1);
     drop(log);
+    let config = WalConfig { purge_interval: Duration::from_millis(5), purge_bytes: 128 << 10, ..quiet() };
+    let mut bench = open(dir.path(), config);
     flip(&files(dir.path(), ".raftlog")[&1], "to be damaged");
-    let mut bench = open(dir.path(), WalConfig { purge_interval: Duration::from_millis(5), ..quiet() });
+    for index in 41..101 {
+        let mut batch = append(BUSY, index..index + 1, &[2; 2_000]);
+        batch.compact_to(BUSY, index);
+        bench.write(batch);
+    }
     bench.events_until(|event| *event == WalEvent::Pinned { group: IDLE });
     assert!(bench.wal().metrics().wal_purge_failures.read() > 0);
     let mut batch = WalBatch::default();
@@ -201,15 +209,28 @@ fn files_before_a_gap_go_if_the_gap_is_meant() {
         let log = engine(dir.path());
         traffic(&log, 1);
         drop(log);
-        let note = note::Note::open(&dir.path().join("wal")).expect("a note");
+        let witness = witness_of(dir.path());
         for number in [3, 4] {
             std::fs::remove_file(&files(dir.path(), ".raftlog")[&number]).expect("removed");
             if is_meant {
-                note.set_deleted(number);
+                witness.set_purged(FileId { queue: Queue::Append, number }).expect("written");
             }
         }
-        drop(open(dir.path(), quiet()));
+        let refusal = try_open(dir.path(), quiet(), noting(&Reasons::default())).err();
+        assert_eq!(matches!(refusal, Some(OpenError::Missing { .. })), !is_meant);
         let first = *files(dir.path(), ".raftlog").keys().next().expect("a file");
         assert_eq!(first, if is_meant { 5 } else { 1 });
     }
+}
+
+#[test]
+fn files_that_the_previous_release_has_purged_are_not_missed() {
+    let dir = tempfile::tempdir().expect("a directory");
+    traffic(&engine(dir.path()), 1);
+    std::fs::remove_file(&files(dir.path(), ".raftlog")[&1]).expect("removed");
+    assert!(matches!(tail::inspect(dir.path(), Durability::Fsync), Err(OpenError::Missing { .. })));
+    std::fs::write(dir.path().join("wal/NOTE"), []).expect("written");
+    drop(open(dir.path(), quiet()));
+    std::fs::remove_file(&files(dir.path(), ".raftlog")[&2]).expect("removed");
+    assert!(tail::inspect(dir.path(), Durability::Fsync).is_err(), "the witness counts again");
 }

@@ -40,7 +40,7 @@ impl Target {
             Self::Append => suffix == "raftlog",
             Self::Rewrite => suffix == "rewrite",
             Self::Journal => suffix == "jnl",
-            Self::Tables => !["raftlog", "rewrite", "jnl"].contains(&suffix),
+            Self::Tables => !["raftlog", "rewrite", "jnl"].contains(&suffix) && !path.ends_with("WITNESS"),
             Self::Worker => std::thread::current().name() == Some("fjall:worker"),
         }
     }

@@ -91,12 +91,11 @@ pub(super) fn remove_file(site: &Site<'_>, rng: &mut Prng) -> Checked {
         if middle.is_empty() {
             continue;
         }
-        let (number, path) = pick(rng, &middle);
-        let (bytes, logged) = (fs::read(path)?, fs::read(&site.errors)?.len());
+        let (_, path) = pick(rng, &middle);
+        let bytes = fs::read(path)?;
         fs::remove_file(path)?;
-        // The start may succeed or be refused.
-        drop(open(&site.data, life, unpurged.clone(), exit_on_failure()));
-        if !fs::read_to_string(&site.errors)?[logged..].contains(&format!("from={number} to={number}")) {
+        let refusal = open(&site.data, life, unpurged.clone(), exit_on_failure()).err();
+        if !refusal.is_some_and(|refusal| refusal.to_string().contains(&*path.to_string_lossy())) {
             return Err(format!("{} is missing, and the start does not say so", path.display()).into());
         }
         fs::write(path, bytes)?;

@@ -76,7 +76,11 @@ fn main() -> ExitCode {
 /// The lives to run. Unless the command asks for particular ones, a scenario precedes the random work of each seed.
 fn lives(arguments: &Arguments, first: u64) -> impl Iterator<Item = (u64, Options)> {
     let Arguments { options, lives, .. } = *arguments;
-    let is_mixed = lives.is_none() && options.scenario.is_none() && options.aim.is_none() && options.nodes == 1;
+    let is_mixed = lives.is_none()
+        && options.scenario.is_none()
+        && options.aim.is_none()
+        && options.nodes == 1
+        && options.power_cuts.is_none();
     (first..first.saturating_add(lives.unwrap_or(u64::MAX))).flat_map(move |seed| {
         let scenario = is_mixed.then(|| Options { scenario: Some(Scenario::of_seed(seed)), ..options });
         scenario.into_iter().chain([options]).map(move |options| (seed, options))

@@ -1,0 +1,35 @@
+//! Follows the replicas that a repair has left incomplete (`repair.rs`), until their leaders have refilled them.
+
+use super::shard::Host;
+use bifro_core::ids::RangeId;
+use bifro_raft::{Group, Membership};
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Default)]
+pub(super) struct Refills {
+    /// For ranges of which nothing is left here. No entry names the founders, so a log alone would never tell a founder
+    /// that it is a member.
+    pub(super) founders: BTreeMap<RangeId, Membership>,
+    waiting: BTreeSet<RangeId>,
+}
+
+impl Host {
+    /// Call it when a replica is created or deleted, or writes its log.
+    pub(super) fn follow_refill(&mut self, id: RangeId) {
+        let is_refilling = self.multi.group(id).map(Group::is_refilling);
+        let waiting = &mut self.refills.waiting;
+        let has_changed = if is_refilling == Some(true) { waiting.insert(id) } else { waiting.remove(&id) };
+        if has_changed {
+            self.kv.metrics().replicas_refilling.set(waiting.len() as u64);
+            if is_refilling == Some(false) {
+                self.refills.founders.remove(&id);
+                tracing::info!(range = %id, "a damaged replica is refilled, and votes again");
+            }
+        }
+    }
+
+    /// Whether this node's replica of the range has lost data, and is not complete yet.
+    pub fn is_refilling(&self, id: RangeId) -> bool {
+        self.refills.waiting.contains(&id)
+    }
+}

@@ -1,0 +1,125 @@
+//! Each file of a directory is deleted, cut short and flipped in turn. A replica is then complete, or does not vote.
+
+use super::*;
+use crate::harm::{Harm, stored_files};
+use crate::reading::Pace;
+use std::fs;
+use std::path::Path;
+
+const HARMS: [Harm; 3] = [Harm::Delete, Harm::Cut, Harm::Flip];
+const RANGES: [RangeId; 2] = [RangeId(1), RangeId(2)];
+
+fn fatal() -> Fatal {
+    Arc::new(|reason| panic!("fatal: {reason}"))
+}
+
+fn small() -> StoreConfig {
+    let wal = WalConfig {
+        file_bytes: 8 << 10,
+        purge_bytes: 24 << 10,
+        purge_interval: Duration::from_millis(5),
+        ..WalConfig::default()
+    };
+    let kv = FjallConfig { journal_bytes: 40 << 10, ..FjallConfig::default() };
+    StoreConfig { wal, kv, space: SpaceLimits { buffer_bytes: 6_000, ..SpaceLimits::default() }, ..config() }
+}
+
+/// Records in tables, in the journal, and in the log alone.
+fn filled(dir: &tempfile::TempDir) -> Rig {
+    let mut rig = Rig::open(dir, small());
+    for key in 0..75 {
+        let range = RANGES[key as usize % 2];
+        let gate = rig.record(range, &number(key), Some(&[key as u8 + 1; 1_000]));
+        rig.wait(range, gate);
+    }
+    rig.turn_until(|_| dir.path().join("kv/keyspaces/1/v1").exists());
+    rig
+}
+
+fn copy(of: &Path) -> tempfile::TempDir {
+    let copy = tempfile::tempdir().expect("a directory");
+    let status = std::process::Command::new("cp").arg("-r").arg(of.join(".")).arg(copy.path()).status();
+    assert!(status.expect("cp runs").success());
+    copy
+}
+
+fn repair(has_peers: bool) -> Repair {
+    Repair { ranges: RANGES.into(), has_peers, discarded: Vec::new() }
+}
+
+/// Starts as a node of a cluster. Returns the term of each range, and its records if it votes.
+fn start(data: &Path) -> [(u64, Option<Records>); 2] {
+    let dir = NodeDir::open(data).expect("a usable directory");
+    let (cluster, now) = (dir.alone(2).expect("a cluster"), Instant::from_micros(1_000_000));
+    let node = Node::open_repairing(dir, cluster, config(), fatal(), &repair(true)).expect("repaired");
+    let alone = RANGES.map(|range| (range, Membership::single(node.genesis().node)));
+    let mut host = Host::open(&node, alone, wake(), fatal(), now).expect("restored");
+    host.recover(&node, now);
+    let mut rig = Rig { host, node, fatal: Arc::default(), now };
+    RANGES.map(|range| (rig.host.term(range).unwrap_or(u64::MAX), rig.host.leads(range).then(|| rig.records(range))))
+}
+
+#[test]
+fn whatever_happens_to_one_file_a_replica_that_votes_has_everything() {
+    let dir = tempfile::tempdir().expect("a directory");
+    drop(filled(&dir));
+    let (whole, mut voting) = (start(dir.path()), [0; 3]);
+    assert_eq!(whole.iter().flat_map(|(_, records)| records).flatten().count(), 75);
+    for file in stored_files(dir.path()) {
+        let name = file.strip_prefix(dir.path()).expect("inside");
+        for (harm, place) in HARMS.map(|harm| (harm, 500)).into_iter().chain([(Harm::Cut, 0), (Harm::Flip, 999)]) {
+            eprintln!("{harm:?} {} at {place}", name.display());
+            let copy = copy(dir.path());
+            harm.apply(&copy.path().join(name), place);
+            let found = start(copy.path());
+            for ((term, records), (term_before, all)) in found.iter().zip(&whole) {
+                assert!(term > term_before && (records.is_none() || records == all));
+                assert!(records.is_some() || copy.path().join("damaged/1/REPORT").exists());
+            }
+            voting[found.iter().filter(|(_, records)| records.is_some()).count()] += 1;
+        }
+    }
+    assert!(voting.iter().all(|cases| *cases > 0), "damage costs both ranges, one or none: {voting:?}");
+}
+
+#[test]
+fn a_salvage_keeps_the_entries_behind_a_bad_record_of_another_range() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut rig = Rig::open(&dir, config());
+    for (range, key, bytes) in [(0, 1, 10), (1, 2, 10), (0, 3, 50_000), (1, 4, 10), (0, 5, 10)] {
+        let gate = rig.record(RANGES[range], &number(key), Some(&vec![1; bytes]));
+        rig.wait(RANGES[range], gate);
+    }
+    drop(rig);
+    let log = "wal/0000000000000001.raftlog";
+    Harm::Flip.apply(&dir.path().join(log), 500);
+    let damaged = fs::read(dir.path().join(log)).expect("readable");
+    let salvage =
+        || NodeDir::open(dir.path()).expect("usable").repair(&repair(false), &config(), &fatal()).expect("done");
+    let kept_in = salvage().expect("there is damage").kept_in;
+    assert!(fs::read(kept_in.join(log)).expect("kept") == damaged);
+    assert!(salvage().is_none());
+    let mut rig = Rig::open(&dir, config());
+    let keys = RANGES.map(|range| Vec::from_iter(rig.records(range).into_keys()));
+    assert_eq!(keys, [vec![number(1)], vec![number(2), number(4)]]);
+}
+
+#[test]
+fn the_scan_finds_damage_in_each_kind_of_file_of_a_running_node() {
+    for kind in [".raftlog", ".jnl", "keyspaces/2/tables/", "keyspaces/2/current"] {
+        for harm in HARMS {
+            let dir = tempfile::tempdir().expect("a directory");
+            drop(filled(&dir));
+            let mut rig = Rig::open(&dir, StoreConfig { space: small().space, ..config() });
+            rig.record(A, b"last", Some(&[1; 7_000]));
+            rig.turn_until(|rig| figure(rig, "kv_checkpoints") > 0);
+            let (log, base) = (rig.node.wal.scan().expect("real"), rig.node.base.clone().expect("real"));
+            let finds =
+                || log.run(dir.path(), &Pace::default()).is_some() || base.scan_files(&Pace::default()).is_some();
+            assert!(!finds());
+            let file = stored_files(dir.path()).into_iter().rfind(|file| file.to_string_lossy().contains(kind));
+            harm.apply(&file.expect("there is one"), 500);
+            assert!(finds(), "{harm:?} {kind}");
+        }
+    }
+}

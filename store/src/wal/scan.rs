@@ -1,0 +1,30 @@
+//! Checks the synced records of a log that is in use.
+
+use super::OpenError;
+use super::tail::intact_end;
+use super::witness::Witness;
+use crate::reading::{Pace, is_unreadable};
+use std::io::Read;
+use std::path::Path;
+use std::sync::Arc;
+
+/// What the background scan needs of a log.
+pub(crate) struct LogScan(pub(super) Arc<Witness>);
+
+impl LogScan {
+    /// The first damage, if there is any.
+    pub(crate) fn run(&self, data: &Path, pace: &Pace) -> Option<OpenError> {
+        self.0.known().synced.into_iter().find_map(|(file, synced)| {
+            let (path, mut bytes) = (file.path(data), Vec::with_capacity(synced as usize));
+            let damage = match pace.open(&path).and_then(|open| open.take(synced).read_to_end(&mut bytes)) {
+                Err(error) => is_unreadable(&error).then_some(OpenError::Missing { path }),
+                Ok(_) => {
+                    let offset = intact_end(&bytes, file.number).0 as u64;
+                    (offset < synced).then_some(OpenError::Damaged { path, offset })
+                }
+            };
+            // The file may have been purged meanwhile.
+            damage.filter(|_| self.0.known().synced.contains_key(&file))
+        })
+    }
+}
