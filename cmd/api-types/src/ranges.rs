@@ -94,8 +94,9 @@ pub struct RangePage {
 impl RangePage {
     /// Whether a majority of its voters answers and is up to date, without the nodes that `fail` and `more` others.
     pub fn has_majority(&self, fail: &[&str], more: usize) -> bool {
-        let is_able =
-            |replica: &&ReplicaPage| !fail.contains(&&*replica.node) && replica.behind.is_none_or(|lag| lag <= BEHIND);
+        let is_able = |replica: &&ReplicaPage| {
+            !replica.refilling && !fail.contains(&&*replica.node) && replica.behind.is_none_or(|lag| lag <= BEHIND)
+        };
         let is_majority = |voters: &[String]| {
             let able = self.replicas.iter().filter(is_able).filter(|replica| voters.contains(&replica.node));
             2 * able.count().saturating_sub(more) > voters.len()
@@ -134,6 +135,9 @@ pub struct ReplicaPage {
     pub log_entries: u64,
     /// Its lag in entries according to the leader, if known.
     pub behind: Option<u64>,
+    /// It has lost data or is new, and does not count until the leader has filled it.
+    #[serde(default)]
+    pub refilling: bool,
 }
 
 /// What the cluster would survive now.

@@ -225,7 +225,7 @@ fn details(page: &RangesPage) -> String {
                 &one.committed.to_string(),
                 &one.applied.to_string(),
                 &one.log_entries.to_string(),
-                &count(one.behind),
+                &if one.refilling { "refill".to_owned() } else { count(one.behind) },
             ]);
         }
     }

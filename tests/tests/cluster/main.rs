@@ -4,6 +4,7 @@ mod api;
 mod backup;
 mod certificates;
 mod clocks;
+mod damage;
 mod departures;
 mod exactly_once;
 mod faults;
@@ -12,6 +13,8 @@ mod foreign;
 mod gaps;
 mod genesis;
 mod groups;
+#[path = "../../fixtures/harm.rs"]
+mod harm;
 mod health;
 mod identities;
 mod overlay;

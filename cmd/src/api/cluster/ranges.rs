@@ -76,9 +76,16 @@ fn pages(reports: Vec<ReplicaReport>) -> Vec<RangePage> {
     ranges.into_iter().filter_map(|((range, _), replicas)| range_page(range, &replicas)).collect()
 }
 
-/// The most up-to-date replica: the leader of the newest term, else the one with the newest log.
+/// Whether a replica has lost data, or has none yet.
+pub(super) const fn is_refilling(replica: &ReplicaReport) -> bool {
+    replica.voters.is_empty()
+}
+
+/// The most up-to-date replica: the leader of the newest term, else the complete one with the newest log.
 pub(super) fn best(replicas: &[ReplicaReport]) -> Option<&ReplicaReport> {
-    replicas.iter().max_by_key(|one| (one.leads(), one.leads().then_some(one.term), one.last_term, one.last_index))
+    replicas.iter().max_by_key(|one| {
+        (one.leads(), one.leads().then_some(one.term), !is_refilling(one), one.last_term, one.last_index)
+    })
 }
 
 fn range_page(range: RangeId, replicas: &[ReplicaReport]) -> Option<RangePage> {
@@ -122,18 +129,22 @@ fn replica_page(one: &ReplicaReport, best: &ReplicaReport) -> ReplicaPage {
         applied: one.applied,
         log_entries: one.log_entries,
         behind: best.lags.iter().find(|(node, _)| *node == one.node).map(|(_, lag)| *lag),
+        refilling: is_refilling(one),
     }
 }
 
 /// Describes the health of a range. `best` is its most up-to-date replica.
 fn health(best: &ReplicaReport, replicas: &[ReplicaReport]) -> String {
     let here: BTreeSet<NodeId> = replicas.iter().map(|one| one.node).collect();
+    let is_voter = |one: &&ReplicaReport| best.voters.contains(&one.node) || is_refilling(best);
+    let refilling = replicas.iter().filter(is_voter).filter(|one| is_refilling(one));
+    let mut wrong: Vec<_> = refilling.map(|one| format!("{} lacks data and waits to be refilled", one.node)).collect();
     if !best.leads() {
         let voters = best.voters.iter().filter(|voter| here.contains(voter)).count();
         let since = replicas.iter().map(|one| one.leaderless_ms).min().unwrap_or_default();
-        return format!("no leader for {} s: {voters} of {} voters answer", since / 1_000, best.voters.len());
+        wrong.insert(0, format!("no leader for {} s: {voters} of {} voters answer", since / 1_000, best.voters.len()));
+        return wrong.join(", ");
     }
-    let mut wrong = Vec::new();
     if !best.outgoing.is_empty() || !best.learners.is_empty() {
         wrong.push("members change".to_owned());
     }
@@ -249,6 +260,14 @@ mod tests {
         assert_eq!((pages[0].leader.clone(), pages[0].sessions), (None, None));
         let copies: Vec<_> = pages[1..].iter().map(|page| (page.range.as_str(), page.leader.as_deref())).collect();
         assert_eq!(copies, [("retain:0", Some("n1")), ("retain:0", Some("n2"))], "each node has its own");
+    }
+
+    #[test]
+    fn a_replica_that_has_lost_data_is_named_and_does_not_count() {
+        let damaged = ReplicaReport { voters: Vec::new(), ..replica(INBOX, 3, Some(1)) };
+        let page = &pages(vec![replica(INBOX, 1, Some(1)), replica(INBOX, 2, Some(1)), damaged])[0];
+        assert_eq!(page.health, "n3 lacks data and waits to be refilled");
+        assert!(page.has_majority(&["n3"], 0) && !page.has_majority(&["n2"], 0));
     }
 
     #[test]

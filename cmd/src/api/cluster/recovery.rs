@@ -3,8 +3,10 @@
 //!
 //! So the missing nodes must first be declared lost (`bifroctl node remove --lost`), which bars them from rejoining,
 //! and every live node must report its replicas. The range continues from the surviving replica with the newest log.
+//!
+//! Damaged replicas cannot elect a leader either, but their nodes stay in the cluster.
 
-use super::ranges::{Reports, best, gather, named, send_command};
+use super::ranges::{Reports, best, gather, is_refilling, named, send_command};
 use crate::cells::AdminState;
 use bifro_api_types::Problem;
 use bifro_cluster::{Handle, View};
@@ -133,7 +135,8 @@ fn recovery(range: RangeId, replicas: &[ReplicaReport], view: &View) -> Result<R
     };
     let Some(best) = best(replicas) else { return restart_empty(range, view) };
     let here = |node: &NodeId| replicas.iter().any(|one| one.node == *node);
-    let has_majority = |voters: &[NodeId]| 2 * voters.iter().filter(|node| here(node)).count() > voters.len();
+    let votes = |node: &NodeId| replicas.iter().any(|one| one.node == *node && !is_refilling(one));
+    let has_majority = |voters: &[NodeId]| 2 * voters.iter().filter(|node| votes(node)).count() > voters.len();
     let decides = has_majority(&best.voters) && (best.outgoing.is_empty() || has_majority(&best.outgoing));
     if best.leads() || decides {
         return Err(Obstacle::HasQuorum);
@@ -146,6 +149,12 @@ fn recovery(range: RangeId, replicas: &[ReplicaReport], view: &View) -> Result<R
         return Err(Obstacle::Expected(missing));
     }
     let newest = replicas.iter().map(|one| one.term).max().unwrap_or_default();
+    if is_refilling(best) {
+        // No replica knows the members, so any absent node may have a complete one.
+        restart_empty(range, view)?;
+    }
+    // What is left of a damaged replica may be more than a complete one has.
+    let best = replicas.iter().max_by_key(|one| (one.last_term, one.last_index, !is_refilling(one))).unwrap_or(best);
     Ok(Recovery { range, on: best.node, newest, from: Some((best.last_term, best.last_index)) })
 }
 
@@ -249,6 +258,14 @@ mod tests {
         assert_eq!(recovery(RANGE, &left, &view(&[2], &[3])), Err(Obstacle::Expected(nodes(&[2]))));
         let expected = Recovery { range: RANGE, on: NodeId(4), newest: 6, from: Some((4, 7)) };
         assert_eq!(recovery(RANGE, &left, &view(&[], &[2, 3])), Ok(expected));
+    }
+
+    #[test]
+    fn damaged_replicas_are_no_majority_and_absent_nodes_are_awaited() {
+        let damaged = |node, last| ReplicaReport { voters: Vec::new(), ..replica(node, last) };
+        let all = [replica(1, (3, 20)), damaged(2, (3, 21)), damaged(3, (0, 0))];
+        assert_eq!(recovery(RANGE, &all, &view(&[], &[4])).map(|plan| plan.on), Ok(NodeId(2)));
+        assert_eq!(recovery(RANGE, &all[1..], &view(&[5], &[4])), Err(Obstacle::Expected([NodeId(5)].into())));
     }
 
     #[test]
