@@ -148,6 +148,33 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'bifro_store_damaged{job="bifro", instance="good"}', values: 0x30}
+      - {series: 'bifro_store_damaged{job="bifro", instance="bad"}', values: 1x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroDataDamaged", instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'bifro_store_repairs_kept{job="bifro", instance="good"}', values: 0x30}
+      - {series: 'bifro_store_repairs_kept{job="bifro", instance="bad"}', values: 1x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroDataRepaired", instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'bifro_replicas_refilling{job="bifro", instance="good"}', values: 0x15 1x14}
+      - {series: 'bifro_replicas_refilling{job="bifro", instance="bad"}', values: 1x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroReplicasRefilling", instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'bifro_memory_used_bytes{job="bifro", instance="good"}', values: 74x30}
       - {series: 'bifro_memory_used_bytes{job="bifro", instance="bad"}', values: 76x30}
       - {series: 'bifro_memory_budget_bytes{job="bifro", instance="good"}', values: 100x30}

@@ -109,11 +109,28 @@ groups:
           description: "Check the latency of the disk and its I/O quota."
 
       - alert: BifroDataDamaged
-        expr: increase(bifro_kv_corruptions_total[1h]) + increase(bifro_wal_read_failures_total[1h]) > 0
+        expr: >-
+          increase(bifro_kv_corruptions_total[1h]) + increase(bifro_wal_read_failures_total[1h]) > 0
+          or bifro_store_damaged > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has read damaged records"
-          description: "Replace the disk. Rejoin the cluster with an empty directory, or restore a backup."
+          description: "Check the disk. On a single node, restore a backup or run bifro-uring --salvage."
+
+      - alert: BifroDataRepaired
+        expr: bifro_store_repairs_kept > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has repaired damaged data"
+          description: "Check the disk. When all ranges are well, delete the folder damaged in the data directory."
+
+      - alert: BifroReplicasRefilling
+        expr: bifro_replicas_refilling > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value }} damaged replicas that are not refilled yet"
+          description: "Stop no other node. bifroctl range list shows what the ranges wait for."
 
       - alert: BifroMemoryHigh
         expr: bifro_memory_used_bytes / bifro_memory_budget_bytes > 0.75
