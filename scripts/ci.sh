@@ -190,9 +190,10 @@ simulate() {
     wait "$three" && [ $others -eq 0 ]
 }
 
-# A minute with the real storage and fresh seeds. A violation is printed with the command that repeats it.
+# The real storage, with fresh seeds. A violation is printed with the command that repeats it.
 torture() {
-    build && "$CARGO_TARGET_DIR/debug/bifro-torture" --minutes 1
+    build && "$CARGO_TARGET_DIR/debug/bifro-torture" --minutes 1 &&
+        "$CARGO_TARGET_DIR/debug/bifro-torture" --minutes 0.5 --nodes 3 --damage --aim any
 }
 
 # run_tests [ARGUMENT...]: README's test command. Tests of running brokers depend on time, and a CI machine may stall
