@@ -21,6 +21,7 @@ impl Host {
             match part {
                 Part::Raft(message) => {
                     if matches!(message.body, Body::PreVote { .. } | Body::Vote { .. }) {
+                        self.refills.note_asked(now, range);
                         self.answer_non_member(range, from);
                     }
                     batch.push(range, message);

@@ -2,6 +2,7 @@
 
 use super::shard::Host;
 use bifro_core::ids::RangeId;
+use bifro_core::time::Instant;
 use bifro_raft::{Group, Membership};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,6 +12,21 @@ pub(super) struct Refills {
     /// that it is a member.
     pub(super) founders: BTreeMap<RangeId, Membership>,
     waiting: BTreeSet<RangeId>,
+    /// When a candidate last asked each waiting replica for its vote.
+    asked_at: BTreeMap<RangeId, Instant>,
+}
+
+impl Refills {
+    /// A range may have no leader because of its damaged replicas. They must stay, so that operators see the cause.
+    pub(super) fn note_asked(&mut self, now: Instant, id: RangeId) {
+        if self.waiting.contains(&id) {
+            self.asked_at.insert(id, now);
+        }
+    }
+
+    pub(super) fn asked_at(&self, id: RangeId) -> Option<Instant> {
+        self.asked_at.get(&id).copied()
+    }
 }
 
 impl Host {

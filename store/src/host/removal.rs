@@ -149,7 +149,7 @@ impl Host {
         let (group, range) = (self.multi.group(id)?, self.ranges.get(&id)?);
         // Memberships up to its removal are outdated.
         let is_proven = group.last() > range.hard_state.removed && group.membership().contains(self.genesis.node);
-        (!is_proven).then(|| group.last_contact().unwrap_or_default() + REMOVAL_SILENCE)
+        (!is_proven).then(|| group.last_contact().max(self.refills.asked_at(id)).unwrap_or_default() + REMOVAL_SILENCE)
     }
 
     /// When a replica next asks about its removal, or is deleted for lack of a leader.

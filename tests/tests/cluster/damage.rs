@@ -127,7 +127,11 @@ fn a_replica_without_its_log_neither_counts_nor_elects_one_that_lags() {
             "{health}"
         );
     }
-    assert_eq!(nodes[1].metric("bifro_replicas_refilling"), 8.0);
+    let since = Instant::now();
+    until("they outlast the time after which a replica without a leader is deleted", || {
+        assert_eq!(nodes[1].metric("bifro_replicas_refilling"), 8.0);
+        since.elapsed() > bifro_core::timing::REMOVAL_SILENCE
+    });
     let intact = intact.restart();
     until_healed(&nodes[1]);
     let (is_safe, told) =
