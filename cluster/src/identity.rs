@@ -2,15 +2,20 @@
 //!
 //! It is one TOML file, replaced atomically by write, sync and rename. The start count is durable before the node
 //! announces itself, so a process's incarnations are always newer than its predecessor's.
+//!
+//! The first line is a comment with the CRC-32 of the rest. Each write also makes a spare copy, from which the node
+//! repairs the file.
 
 use crate::error::UnderlayError;
 use bifro_core::ids::NodeId;
 use bifro_swim::{Key, Peer, Record, Version};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::{ErrorKind, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Name of the file in the data directory.
 pub const FILE: &str = "membership.toml";
@@ -18,7 +23,32 @@ pub const FILE: &str = "membership.toml";
 const FORMAT: u32 = 4;
 /// The records of the peers, such as their zones. They have their own file, so that release 0.2 can still read
 /// [`FILE`].
-const PEERS_FILE: &str = "peer-records.toml";
+pub const PEERS_FILE: &str = "peer-records.toml";
+/// A spare copy has the name of its file, and this further extension.
+pub const SPARE: &str = "spare";
+
+/// Keeps a repair from overwriting a newer state.
+static WRITING: Mutex<()> = Mutex::new(());
+
+/// No [`Identity`] writes its files while the result is held.
+pub fn pause_writes() -> MutexGuard<'static, ()> {
+    WRITING.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Whether the text of [`FILE`] or [`PEERS_FILE`] has its checksum, or is TOML that an earlier release has written.
+pub fn is_intact(text: &str) -> bool {
+    if text.starts_with("format = ") {
+        return toml::from_str::<Contents>(text).is_ok();
+    }
+    if text.starts_with("records = ") || text.starts_with("[[records]]") {
+        return toml::from_str::<PeerRecords>(text).is_ok();
+    }
+    text.split_once('\n').is_some_and(|(_, rest)| checked(rest) == text)
+}
+
+fn checked(text: &str) -> String {
+    format!("# check {}\n{text}", crc32fast::hash(text.as_bytes()))
+}
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct PeerRecords {
@@ -217,17 +247,25 @@ impl Identity {
             expelled: peers(&self.known.expelled),
             records: shared,
         };
+        let _writing = pause_writes();
         write_toml(&path.with_file_name(PEERS_FILE), &of_peers)?;
+        // The spare comes first, so that its start count is never too low.
+        write_toml(&path.with_file_name(format!("{FILE}.{SPARE}")), &contents)?;
         write_toml(path, &contents)
     }
 }
 
 fn write_toml(path: &Path, contents: &impl Serialize) -> Result<(), UnderlayError> {
     let text = toml::to_string(contents).expect("numbers and strings are TOML");
-    replace(path, text.as_bytes()).map_err(|error| UnderlayError::Identity {
+    replace(path, checked(&text).as_bytes()).map_err(|error| UnderlayError::Identity {
         path: path.to_owned(),
         problem: format!("cannot be written: {error}"),
     })
+}
+
+fn read_toml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
+    let contents = toml::from_str(text).map_err(|error| format!("is damaged: {error}"))?;
+    is_intact(text).then_some(contents).ok_or_else(|| "is damaged: its checksum is wrong".to_owned())
 }
 
 fn read_peer_records(path: &Path) -> Result<Vec<Record>, String> {
@@ -235,12 +273,12 @@ fn read_peer_records(path: &Path) -> Result<Vec<Record>, String> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         text => text.map_err(|error| format!("cannot be read: {error}"))?,
     };
-    let PeerRecords { records } = toml::from_str(&text).map_err(|error| format!("is damaged: {error}"))?;
+    let PeerRecords { records } = read_toml(&text)?;
     records.into_iter().map(KnownRecord::read_of_peer).collect()
 }
 
 fn parse(text: &str) -> Result<Identity, String> {
-    let contents: Contents = toml::from_str(text).map_err(|error| format!("is damaged: {error}"))?;
+    let contents: Contents = read_toml(text)?;
     if contents.format > FORMAT {
         return Err(format!("has format {}, this version knows {FORMAT}: start a newer version", contents.format));
     }

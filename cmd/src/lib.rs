@@ -12,7 +12,9 @@
 //! | [`logging`], [`selfcheck`], [`signals`], [`cli`] | the process and its machine |
 //! | [`config`] | loads, merges and checks the configuration |
 //! | [`acl`] | access rules |
-//! | `journal` | a file of records that survives a power cut |
+//! | `spares` | second copies of the files with the node's identity |
+//! | `journal` | a file of records that survives a power cut, and notices damage |
+//! | `disk` | replaces, rereads and sets aside files of the data directory |
 //! | [`auth`] | authentication |
 //! | `turns` | a semaphore that is fair to tenants |
 
@@ -25,10 +27,12 @@ mod cells;
 pub mod cli;
 pub mod config;
 mod directory;
+mod disk;
 mod journal;
 pub mod logging;
 pub mod node;
 pub mod selfcheck;
 pub mod signals;
+mod spares;
 mod tenants;
 mod turns;

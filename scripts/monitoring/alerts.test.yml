@@ -157,6 +157,17 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'bifro_api_files_damaged{job="bifro", instance="good"}', values: 0x30}
+      - {series: 'bifro_api_files_repaired_total{job="bifro", instance="good"}', values: 0x30}
+      - {series: 'bifro_api_files_damaged{job="bifro", instance="bad"}', values: 0x30}
+      - {series: 'bifro_api_files_repaired_total{job="bifro", instance="bad"}', values: 1x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroFilesDamaged", instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'bifro_store_repairs_kept{job="bifro", instance="good"}', values: 0x30}
       - {series: 'bifro_store_repairs_kept{job="bifro", instance="bad"}', values: 1x30}
     promql_expr_test:

@@ -124,6 +124,13 @@ groups:
           summary: "{{ $labels.instance }} has repaired damaged data"
           description: "Check the disk. When all ranges are well, delete the folder damaged in the data directory."
 
+      - alert: BifroFilesDamaged
+        expr: bifro_api_files_damaged + bifro_api_files_repaired_total > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has found damage in its keys, users or identity"
+          description: "Check the disk. The log names the file, and says whether it is repaired."
+
       - alert: BifroReplicasRefilling
         expr: bifro_replicas_refilling > 0
         for: 10m

@@ -84,10 +84,12 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
 ];
 
 /// The modules of `bifro-node`, the lowest first. Each may use only those before it, so there is no import circle.
-const NODE_MODULES: [&str; 16] = [
+const NODE_MODULES: [&str; 18] = [
     "turns",
     "auth",
+    "disk",
     "journal",
+    "spares",
     "acl",
     "config",
     "cli",

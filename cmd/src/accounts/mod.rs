@@ -23,7 +23,7 @@ pub(crate) use entry::{Entry, Key};
 
 use crate::auth::LoadError;
 use crate::auth::users::{StoredUser, UserSource};
-use crate::journal::Journal;
+use crate::journal::{Draft, Journal, Journaled};
 use arc_swap::ArcSwap;
 use bifro_api_types::Timestamp;
 use futures_util::future::BoxFuture;
@@ -36,16 +36,15 @@ use tokio::sync::watch;
 
 /// The name of the journal in the data directory.
 const FILE: &str = "accounts.jsonl";
-const IF_REMOVED: &str = "takes users, rules and usage from the other nodes; if it is alone, they are lost";
 /// How long a login waits while the node fetches what it has missed.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(8);
 
 #[derive(Debug)]
 pub(crate) struct Accounts {
     book: ArcSwap<Book>,
-    /// Held by the writer. None on a node without a disk.
-    journal: Arc<tokio::sync::Mutex<Option<Journal>>>,
-    has_disk: bool,
+    /// None on a node without a disk.
+    journal: Option<Journal>,
+    writer: Arc<tokio::sync::Mutex<()>>,
     opened_at: Instant,
     /// Until this many milliseconds after `opened_at`, the node cannot have missed a change.
     current_for_ms: AtomicU64,
@@ -58,11 +57,11 @@ impl Accounts {
     pub(crate) fn open(data_dir: Option<&Path>, now: Timestamp) -> Result<Self, LoadError> {
         let mut book = Book::default();
         let take = |entry: Entry| _ = book.merge(&entry, now, &mut Consequences::default());
-        let journal = data_dir.map(|dir| Journal::open(dir.join(FILE), IF_REMOVED, take)).transpose()?;
+        let journal = data_dir.map(|dir| Journal::open(dir.join(FILE), take)).transpose()?;
         Ok(Self {
             book: ArcSwap::from_pointee(book),
-            has_disk: journal.is_some(),
-            journal: Arc::new(journal.into()),
+            journal,
+            writer: Arc::default(),
             opened_at: Instant::now(),
             current_for_ms: AtomicU64::new(u64::MAX),
             caught_up: watch::Sender::new(()),
@@ -75,7 +74,7 @@ impl Accounts {
     }
 
     pub(crate) const fn has_disk(&self) -> bool {
-        self.has_disk
+        self.journal.is_some()
     }
 
     /// Whether a listener of this node has the provider `users`.
@@ -101,20 +100,27 @@ impl Accounts {
         mut entries: Vec<Entry>,
         now: Timestamp,
     ) -> (Consequences, io::Result<bool>) {
-        let (accounts, mut journal) = (self.clone(), self.journal.clone().lock_owned().await);
+        let (accounts, turn) = (self.clone(), self.writer.clone().lock_owned().await);
         let merging = tokio::task::spawn_blocking(move || {
             let (mut book, mut consequences) = (Book::clone(&accounts.book()), Consequences::default());
             book.outdated(now).iter().for_each(|entry| book.remove(entry));
             entries.retain(|entry| book.merge(entry, now, &mut consequences));
             accounts.book.store(Arc::new(book.clone()));
-            let saved = match &mut *journal {
-                None => Ok(false),
-                Some(journal) if journal.needs_all(book.len()) => journal.replace(book.starting_at("")).map(|()| true),
-                Some(journal) => journal.append(&entries).map(|()| true),
-            };
+            let saved = accounts.journal().map_or(Ok(false), |journal| journal.save(&*accounts, &entries, book.len()));
+            drop(turn);
             (consequences, saved)
         });
         merging.await.unwrap_or_else(|panic| (Consequences::default(), Err(panic.into())))
+    }
+}
+
+impl Journaled for Accounts {
+    fn journal(&self) -> Option<&Journal> {
+        self.journal.as_ref()
+    }
+
+    fn write_all(&self, draft: &mut Draft<'_>) -> io::Result<()> {
+        self.book().starting_at("").try_for_each(|entry| draft.add(entry))
     }
 }
 

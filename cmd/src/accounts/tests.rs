@@ -134,7 +134,10 @@ async fn format_1_is_read_and_written_and_old_usage_is_dropped() {
     let deletion = accounts.book().stamp(Key::User { tenant: "t", name: "a" }, &(), NOW);
     assert!(accounts.merge(vec![deletion], NOW).await.1.expect("it is saved"));
     let written = std::fs::read_to_string(dir.path().join(FILE)).expect("it is there");
-    assert_eq!(written, format!("{RECORDED}[[\"user/t/a\",{},null]]\n", NOW.0));
+    assert_eq!(
+        Vec::from_iter(written.lines().skip(1).map(str::trim_end)),
+        [format!("[[\"user/t/a\",{},null]]", NOW.0)]
+    );
     assert_eq!(accounts.book().len(), 1);
 }
 

@@ -7,6 +7,7 @@
 //! off, it admits the users that it knows.
 
 use super::calls::{Call, Member};
+use super::files::refill::check_source;
 use super::replication::{self, FROZEN_AFTER};
 use super::{Api, clock, deletion};
 use crate::accounts::{Book, Differences, Entry, Key, Runs, Summary};
@@ -77,7 +78,7 @@ impl Call for Digest {
     type Answer = u64;
 
     async fn run(self, api: &Arc<Api>) -> Result<u64, Problem> {
-        Ok(api.accounts.book().digest())
+        check_source(&*api.accounts).map(|()| api.accounts.book().digest())
     }
 }
 
@@ -231,23 +232,23 @@ pub(super) async fn write(api: &Arc<Api>, entries: Vec<Entry>) -> Result<Vec<Una
     }
 }
 
-/// Fetches what another node has. Returns false if it has not answered.
+/// As [`fetch`]. Returns false if the node has not answered.
 async fn compare(api: &Arc<Api>, member: &Member) -> bool {
-    let mut from = match api.call(member, Digest {}).await {
-        Ok(digest) => (digest != api.accounts.book().digest()).then(String::new),
-        Err(problem) => return problem.older_release,
-    };
+    fetch(api, member).await.err().is_none_or(|problem| problem.older_release)
+}
+
+/// Fetches what another node has.
+pub(super) async fn fetch(api: &Arc<Api>, member: &Member) -> Result<(), Problem> {
+    let mut from = (api.call(member, Digest {}).await? != api.accounts.book().digest()).then(String::new);
     while let Some(key) = from {
-        let Ok(Differences { entries, next }) = api.call(member, Compare(api.accounts.book().runs(&key))).await else {
-            return false;
-        };
+        let Differences { entries, next } = api.call(member, Compare(api.accounts.book().runs(&key))).await?;
         if !entries.is_empty() {
             // A failure to save is logged, and the next write saves all.
             let _ = Merge(entries).run(api).await;
         }
         from = next;
     }
-    true
+    Ok(())
 }
 
 /// Fetches what the other nodes have, however long that takes. Then it starts the regular comparisons.

@@ -7,20 +7,21 @@ use super::enforcement::Enforcer;
 use super::webhooks::Webhooks;
 use crate::auth::LoadError;
 use crate::auth::http_client::body as read_body;
-use crate::journal::Journal;
+use crate::journal::{Draft, Journal, Journaled};
 use crate::tenants::{Overrides, flatten};
+use arc_swap::ArcSwap;
 use reqwest::{Method, Url};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
+use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// The name of the file in the data directory.
 const FILE: &str = "tenants.jsonl";
-const IF_REMOVED: &str = "has the settings of admin.tenants_url as soon as that answers";
 /// Bytes of the settings of all tenants.
 const SETTINGS_BYTES_MAX: usize = 16 << 20;
 
@@ -33,25 +34,43 @@ struct Answer {
 pub(super) struct Fetched {
     webhooks: Arc<Webhooks>,
     url: Url,
-    current: BTreeMap<String, Overrides>,
+    pub(super) saved: Arc<Saved>,
+}
+
+/// The settings in force, and their file.
+#[derive(Debug)]
+pub(super) struct Saved {
+    current: ArcSwap<BTreeMap<String, Overrides>>,
     /// None on a node without a disk.
-    journal: Option<Arc<Mutex<Journal>>>,
+    journal: Option<Journal>,
+}
+
+impl Saved {
+    pub(super) fn open(data_dir: Option<&Path>) -> Result<Self, LoadError> {
+        let mut current = BTreeMap::new();
+        let take = |(tenant, overrides)| drop(current.insert(tenant, overrides));
+        let journal = data_dir.map(|dir| Journal::open(dir.join(FILE), take)).transpose()?;
+        Ok(Self { current: ArcSwap::from_pointee(current), journal })
+    }
+}
+
+impl Journaled for Saved {
+    fn journal(&self) -> Option<&Journal> {
+        self.journal.as_ref()
+    }
+
+    fn write_all(&self, draft: &mut Draft<'_>) -> io::Result<()> {
+        self.current.load_full().iter().try_for_each(|tenant| draft.add(tenant))
+    }
 }
 
 impl Fetched {
     /// Puts the saved settings in force. `None` if there is no URL.
     pub(super) fn open(webhooks: &Arc<Webhooks>, data_dir: Option<&Path>) -> Result<Option<Self>, LoadError> {
         let Some(url) = webhooks.service.tenants_url.clone() else { return Ok(None) };
-        let mut current = BTreeMap::new();
-        let take = |(tenant, overrides)| drop(current.insert(tenant, overrides));
-        let journal = data_dir.map(|dir| Journal::open(dir.join(FILE), IF_REMOVED, take)).transpose()?;
-        webhooks.local.policies.set_fetched(current.clone(), &webhooks.local.registry);
-        Ok(Some(Self {
-            webhooks: webhooks.clone(),
-            url,
-            current,
-            journal: journal.map(|journal| Arc::new(journal.into())),
-        }))
+        let saved = Arc::new(Saved::open(data_dir)?);
+        webhooks.local.policies.set_fetched(BTreeMap::clone(&saved.current.load()), &webhooks.local.registry);
+        Ok(Some(Self { webhooks: webhooks.clone(), url, saved }))
     }
 
     /// Waits a moment for the first answer.
@@ -61,7 +80,7 @@ impl Fetched {
         let _ = tokio::time::timeout(super::PATIENCE, first).await;
     }
 
-    async fn follow(mut self, enforcer: Arc<Enforcer>, fetched: oneshot::Sender<()>) {
+    async fn follow(self, enforcer: Arc<Enforcer>, fetched: oneshot::Sender<()>) {
         let (webhooks, mut fetched, mut last) = (self.webhooks.clone(), Some(fetched), Vec::new());
         loop {
             let body = match webhooks.service.send(Method::GET, &self.url, &webhooks.next_id(), "").await {
@@ -69,7 +88,7 @@ impl Fetched {
                 Err(error) => Err(error),
             };
             let applied = match body {
-                Ok(body) if body == last => Ok(()),
+                Ok(body) if body == last && self.saved.damage().is_none() => Ok(()),
                 Ok(body) => self.apply(&enforcer, &body).await.map(|()| last = body),
                 Err(error) => Err(error.to_string()),
             };
@@ -86,7 +105,7 @@ impl Fetched {
     }
 
     /// Puts all that is right in force. Fails with the first thing that is not.
-    async fn apply(&mut self, enforcer: &Enforcer, body: &[u8]) -> Result<(), String> {
+    async fn apply(&self, enforcer: &Enforcer, body: &[u8]) -> Result<(), String> {
         let Answer { tenants } = serde_json::from_slice(body).map_err(|error| error.to_string())?;
         let (mut checked, mut problems) = (BTreeMap::new(), Vec::new());
         for (name, table) in tenants {
@@ -98,12 +117,12 @@ impl Fetched {
             // There may be many thousands.
             tokio::task::yield_now().await;
         }
-        if checked != self.current {
+        if checked != *self.saved.current.load_full() || self.saved.damage().is_some() {
             let local = &self.webhooks.local;
             enforcer
                 .announce_tenants(local.policies.set_fetched(checked.clone(), &local.registry).into_iter().collect())
                 .await;
-            self.current = checked;
+            self.saved.current.store(Arc::new(checked));
             self.save().await;
         }
         problems.into_iter().next().map_or(Ok(()), Err)
@@ -111,7 +130,7 @@ impl Fetched {
 
     /// Replaces each wrong value with the current one, or else leaves it out.
     fn usable(&self, tenant: &str, mut new: Overrides, mut note: impl FnMut(&str, String)) -> Overrides {
-        let current = self.current.get(tenant).cloned().unwrap_or_default();
+        let current = self.saved.current.load().get(tenant).cloned().unwrap_or_default();
         new.retain(|_, value| !value.is_null());
         while let Err((key, problem)) = self.webhooks.local.policies.check_fetched(tenant, &new) {
             note(&key, problem);
@@ -122,8 +141,9 @@ impl Fetched {
     }
 
     async fn save(&self) {
-        let (Some(journal), all) = (self.journal.clone(), self.current.clone()) else { return };
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || super::lock(&journal).replace(all)).await {
+        let saved = self.saved.clone();
+        let write = move || saved.journal().map(|journal| journal.restore(&*saved));
+        if let Ok(Some(Err(error))) = tokio::task::spawn_blocking(write).await {
             tracing::error!(%error, "the settings of admin.tenants_url cannot be saved in node.data_dir");
         }
     }

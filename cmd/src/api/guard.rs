@@ -3,6 +3,7 @@
 use super::access::{Permissions, is_local};
 use super::connection::CONNECTION_DEADLINE;
 use super::{Api, Connection, lock, problem, replication};
+use crate::journal::Journaled;
 use crate::turns::Turn;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{Request, State};
@@ -21,12 +22,17 @@ const BODY_BYTES_MAX: usize = 24 << 20;
 const RESTORED_BYTES_MAX: usize = 512 << 20;
 
 const STARTING: &str = "the node is starting: try again";
+const KEYS_DAMAGED: &str = "this node's copy of the keys is damaged, and is being fetched again: use another node";
 
 /// Authenticates a request, waits for its turn, and audits it if it writes.
 pub(crate) async fn guard(State(api): State<Arc<Api>>, mut request: Request, next: Next) -> Response {
     let (metrics, is_api) = (api.metrics(), request.uri().path().starts_with(PREFIX));
     metrics.requests.add(is_api.into());
     let connection = request.extensions().get::<Arc<Connection>>().cloned().expect("the server adds it");
+    // Only requests that never need a key pass, so that an operator can still remove lost nodes.
+    if api.directory.damage().is_some() && (is_api || !is_local(&connection, request.headers())) {
+        return problem::response(Problem::unavailable(KEYS_DAMAGED));
+    }
     replication::until_current(&api).await;
     let who = match api.access.authenticate(&connection, request.headers(), is_api) {
         Ok(who) => who,

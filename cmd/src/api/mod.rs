@@ -21,6 +21,7 @@ mod deletion;
 mod enforcement;
 mod fetched;
 mod figures;
+pub(crate) mod files;
 mod guard;
 mod local;
 mod locate;
@@ -79,6 +80,7 @@ pub(crate) struct Api {
     /// The records that all nodes share.
     directory: Arc<Directory>,
     accounts: Arc<Accounts>,
+    files: files::Files,
     writers: accounts::Writers,
     /// Puts those records in force.
     enforcer: Arc<enforcement::Enforcer>,
@@ -107,7 +109,7 @@ impl std::fmt::Debug for Api {
 }
 
 impl Api {
-    /// Reads what operators have set, and the files of `[admin]`. Nothing is written before [`Self::start`].
+    /// Reads what operators have set, and the files of `[admin]`. Before [`Self::start`], only repairs are written.
     pub(crate) fn new(
         loaded: &Loaded,
         state: AdminState,
@@ -123,10 +125,16 @@ impl Api {
         let directory = Arc::new(Directory::open(data_dir, clock::now())?);
         let webhooks = webhooks::Service::load(config)?
             .map(|service| Arc::new(webhooks::Webhooks::new(local.clone(), service, config)));
+        let accounts = Arc::new(Accounts::open(data_dir, clock::now())?);
+        let fetched =
+            webhooks.as_ref().map(|webhooks| fetched::Fetched::open(webhooks, data_dir)).transpose()?.flatten();
+        let (is_in_cluster, saved) =
+            (loaded.config.cluster.is_some(), fetched.as_ref().map(|it| it.saved.clone() as _));
         Ok(Arc::new(Self {
+            files: files::Files::open(data_dir, is_in_cluster, [directory.clone(), accounts.clone()], saved)?,
             peers: calls::Peers::new(local.clone(), Duration::from_secs(eviction_grace_s.into())),
             enforcer: Arc::new(enforcement::Enforcer::new(local.clone(), directory.clone())),
-            accounts: Arc::new(Accounts::open(data_dir, clock::now())?),
+            accounts,
             writers: accounts::Writers::default(),
             freshness: replication::Freshness::default(),
             meter: usage::Meter::default(),
@@ -140,12 +148,7 @@ impl Api {
             history: dashboard::History::default(),
             streams: Arc::new(streams::Streams::new(local.clone())),
             sys: Arc::new(sys::Sys::new(local.clone(), config)),
-            fetched: webhooks
-                .as_ref()
-                .map(|webhooks| fetched::Fetched::open(webhooks, data_dir))
-                .transpose()?
-                .flatten()
-                .into(),
+            fetched: fetched.into(),
             webhooks,
             directory,
             local,
@@ -174,6 +177,7 @@ impl Api {
         sys::start(&self);
         self.streams.start().await;
         self.enforcer.start().await;
+        files::start(&self).await;
         replication::start(&self).await;
         accounts::start(&self).await;
         quotas::start(&self).await;
@@ -186,6 +190,8 @@ impl Api {
     /// Saves the usage, and gives streams and the webhook a moment to take the last events.
     pub(crate) async fn stop(self: Arc<Self>) {
         let _ = tokio::time::timeout(PATIENCE, usage::save_all(&self)).await;
+        // Memory can still repair a file, and the next start cannot.
+        let _ = tokio::time::timeout(PATIENCE, files::check(self.clone())).await;
         self.streams.stop().await;
         if let Some(webhooks) = &self.webhooks {
             let _ = tokio::time::timeout(PATIENCE, webhooks.flush()).await;
@@ -228,6 +234,9 @@ impl Api {
     /// The metrics, with those that are measured only on demand.
     pub(crate) fn current_metrics(&self) -> Arc<ApiMetrics> {
         self.local.measure_logins();
+        let (damaged, repaired) = self.files.counts();
+        self.local.metrics.files_damaged.set(damaged);
+        self.local.metrics.files_repaired.set(repaired);
         self.local.metrics.clone()
     }
 

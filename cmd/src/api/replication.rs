@@ -5,6 +5,7 @@
 //! after it was frozen, and every few seconds.
 
 use super::calls::{Call, Member};
+use super::files::refill::check_source;
 use super::{Api, clock, lock, queues};
 use crate::cells::Phase;
 use crate::directory::Record;
@@ -99,6 +100,7 @@ impl Call for Fetch {
     type Answer = (Vec<Record>, Option<String>);
 
     async fn run(self, api: &Arc<Api>) -> Result<Self::Answer, Problem> {
+        check_source(&*api.directory)?;
         Ok(if api.directory.digest() == self.digest { (Vec::new(), None) } else { api.directory.page(&self.from) })
     }
 }
@@ -175,17 +177,20 @@ async fn compare_with_all(api: Arc<Api>) {
 }
 
 pub(super) async fn compare(api: &Arc<Api>, member: &Member) {
+    // Release 0.1 has no records.
+    if fetch(api, member).await.err().is_none_or(|problem| problem.older_release) {
+        api.freshness.has_compared.store(true, Relaxed);
+    }
+}
+
+/// Fetches what another node has.
+pub(super) async fn fetch(api: &Arc<Api>, member: &Member) -> Result<(), Problem> {
     let mut from = Some(String::new());
     while let Some(key) = from {
-        let (records, next) = match api.call(member, Fetch { digest: api.directory.digest(), from: key }).await {
-            Ok(page) => page,
-            // Release 0.1 has no records.
-            Err(problem) if problem.older_release => break,
-            Err(_) => return,
-        };
+        let (records, next) = api.call(member, Fetch { digest: api.directory.digest(), from: key }).await?;
         // A failure to save is logged, and the next write saves all.
         let _ = Merge { records }.run(api).await;
         from = next;
     }
-    api.freshness.has_compared.store(true, Relaxed);
+    Ok(())
 }

@@ -15,9 +15,9 @@ const COPY: &str = "copy";
 
 impl Directory {
     /// Returns when the mark is durable.
-    pub(crate) async fn mark_as_copy(&self, cluster: ClusterId, node: NodeId, now: Timestamp) -> io::Result<()> {
+    pub(crate) fn mark_as_copy(&self, cluster: ClusterId, node: NodeId, now: Timestamp) -> io::Result<()> {
         let version = (now.0.max(self.version_of(COPY) + 1), node.0);
-        self.save(self.merge(vec![Record { version, ..Record::new(COPY.to_owned(), &cluster.0, None) }], now)).await
+        self.save_blocking(&self.merge(vec![Record { version, ..Record::new(COPY.to_owned(), &cluster.0, None) }], now))
     }
 
     /// `None` unless the cluster is a copy.

@@ -10,7 +10,7 @@ mod records;
 pub(crate) use records::{REMEMBERED_FOR, Record, page};
 
 use crate::auth::LoadError;
-use crate::journal::Journal;
+use crate::journal::{Draft, Journal, Journaled};
 use bans::{BanIndex, BanTable};
 use bifro_api_types::Timestamp;
 use bifro_core::fair;
@@ -24,7 +24,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The name of the journal in the data directory.
 const FILE: &str = "admin.jsonl";
-const IF_REMOVED: &str = "takes keys, bans and settings of tenants from the other nodes; if it is alone, they are lost";
 /// Records at most, deleted ones included. At the limit operators cannot add any; other nodes still can.
 const RECORDS_MAX: usize = 500_000;
 /// Of these, the keys of one tenant can write this many, and those of small tenants a quarter more.
@@ -77,15 +76,17 @@ impl Tables {
 pub(crate) struct Directory {
     tables: Mutex<Tables>,
     /// None on a node without a disk.
-    journal: Option<Arc<tokio::sync::Mutex<Journal>>>,
+    journal: Option<Journal>,
+    /// A stalled disk blocks only one thread.
+    writer: tokio::sync::Mutex<()>,
 }
 
 impl Directory {
     pub(crate) fn open(data_dir: Option<&Path>, now: Timestamp) -> Result<Self, LoadError> {
         let mut tables = Tables::default();
         let take = |record: Record| _ = tables.merge(&record, now);
-        let journal = data_dir.map(|dir| Journal::open(dir.join(FILE), IF_REMOVED, take)).transpose()?;
-        Ok(Self { tables: tables.into(), journal: journal.map(|journal| Arc::new(journal.into())) })
+        let journal = data_dir.map(|dir| Journal::open(dir.join(FILE), take)).transpose()?;
+        Ok(Self { tables: tables.into(), journal, writer: tokio::sync::Mutex::default() })
     }
 
     fn tables(&self) -> MutexGuard<'_, Tables> {
@@ -195,16 +196,34 @@ impl Directory {
     }
 
     /// Returns when the records are durable. After a failure, the next call saves them too.
-    pub(crate) async fn save(&self, new: Vec<Record>) -> io::Result<()> {
-        let Some(journal) = self.journal.clone() else { return Ok(()) };
-        let mut journal = journal.lock_owned().await;
-        let all = || Vec::from_iter(self.tables().records.starting_at("").cloned());
-        let all = journal.needs_all(self.len()).then(all);
-        let write = move || match all {
-            Some(all) => journal.replace(all),
-            None => journal.append(&new),
-        };
-        tokio::task::spawn_blocking(write).await?
+    pub(crate) async fn save(self: &Arc<Self>, new: Vec<Record>) -> io::Result<()> {
+        let (directory, _turn) = (self.clone(), self.writer.lock().await);
+        tokio::task::spawn_blocking(move || directory.save_blocking(&new)).await?
+    }
+
+    fn save_blocking(&self, new: &[Record]) -> io::Result<()> {
+        self.journal().map_or(Ok(()), |journal| journal.save(self, new, self.len()).map(drop))
+    }
+
+    /// Lost records may have been keys. From now on, the endpoint is as closed as after the last key was revoked.
+    pub(crate) fn assume_lost_keys(&self, now: Timestamp) {
+        self.merge(vec![Record::new(keys::StoredKey::record("lost"), &(), None)], now);
+    }
+}
+
+impl Journaled for Directory {
+    fn journal(&self) -> Option<&Journal> {
+        self.journal.as_ref()
+    }
+
+    fn write_all(&self, draft: &mut Draft<'_>) -> io::Result<()> {
+        // Page by page, so that requests need not wait for the disk.
+        let mut from = Some(String::new());
+        while let Some((records, next)) = from.map(|key| self.page(&key)) {
+            records.iter().try_for_each(|record| draft.add(record))?;
+            from = next;
+        }
+        Ok(())
     }
 }
 

@@ -5,6 +5,8 @@ use super::storage::directory;
 use crate::api::clock;
 use crate::config::Loaded;
 use crate::directory::Directory;
+use crate::disk::SALVAGE;
+use crate::journal::Journaled;
 use bifro_cluster::identity::Identity;
 use bifro_genesis::Ledger;
 use std::path::Path;
@@ -25,11 +27,13 @@ pub fn set_apart(loaded: &Loaded, name: &str) -> Result<String, StartError> {
     };
     let path = Path::new(&loaded.config.node.data_dir);
     let records = Directory::open(Some(path), clock::now())?;
+    if let Some(damage) = records.damage() {
+        return Err(StartError::DataDir(format!("{damage}: copy it again, or run {SALVAGE}")));
+    }
     // Forget the peers first, so that a restart after a crash at this point does not contact them.
     Identity::forget_peers(path)?;
     let cluster = apart.cluster;
-    let runtime = tokio::runtime::Builder::new_current_thread().build()?;
-    runtime.block_on(records.mark_as_copy(cluster, dir.node(), clock::now()))?;
+    records.mark_as_copy(cluster, dir.node(), clock::now())?;
     let nodes = apart.founders.len();
     dir.file().keep(&Ledger { decided: Some(apart), ..Ledger::default() })?;
     Ok(format!(

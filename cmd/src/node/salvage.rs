@@ -2,6 +2,7 @@
 
 use super::StartError;
 use super::storage::{directory, repair_of, store_config};
+use crate::api::files;
 use crate::config::Loaded;
 use crate::tenants::Policies;
 use bifro_core::ids::{RangeId, ShardId};
@@ -24,7 +25,14 @@ pub fn salvage(loaded: &Loaded) -> Result<String, StartError> {
     if !Path::new(data_dir).exists() {
         return Err(StartError::DataDir(format!("{data_dir} does not exist: pass the node's --config with --salvage")));
     }
-    let report = salvage_ranges(loaded).map_err(|error| error.explained(data_dir))?;
+    let mut report = files::salvage::run(Path::new(data_dir), loaded.config.cluster.is_some())
+        .map_err(|error| StartError::DataDir(format!("{data_dir} cannot be salvaged: {error}")))?;
+    match salvage_ranges(loaded).map_err(|error| error.explained(data_dir)) {
+        Ok(lines) => report.extend(lines),
+        Err(error) if report.is_empty() => return Err(error),
+        // A second run would not say which records are lost.
+        Err(error) => return Err(StartError::DataDir(format!("{}\n{error}", report.join("\n")))),
+    }
     if report.is_empty() {
         return Ok(format!("{data_dir}: nothing is damaged"));
     }

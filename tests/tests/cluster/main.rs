@@ -8,6 +8,7 @@ mod damage;
 mod departures;
 mod exactly_once;
 mod faults;
+mod files;
 mod fleet;
 mod foreign;
 mod gaps;

@@ -1,0 +1,104 @@
+//! Fetches the records that a node has lost. Any of them may have been a ban, a key or a rule. So until then, the node
+//! admits no client, refuses requests, and is no source for other nodes.
+
+use crate::api::calls::Member;
+use crate::api::{Api, PATIENCE, accounts, replication};
+use crate::cells::Phase;
+use crate::disk::SALVAGE;
+use crate::journal::Journaled;
+use axum::http::StatusCode;
+use bifro_api_types::Problem;
+use bifro_core::roles::Roles;
+use futures_util::future::join_all;
+use std::sync::Arc;
+use std::time::Duration;
+
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const ATTEMPTS_PER_WARNING: u32 = 60;
+
+/// The answer of a node whose own journal is damaged.
+const ALSO_DAMAGED: StatusCode = StatusCode::INSUFFICIENT_STORAGE;
+
+/// Fails unless other nodes may rely on these records.
+pub(in crate::api) fn check_source(owner: &dyn Journaled) -> Result<(), Problem> {
+    owner.damage().map_or(Ok(()), |damage| Err(Problem::new(ALSO_DAMAGED, damage)))
+}
+
+/// What the other nodes with a disk have answered.
+#[derive(Debug)]
+struct Sources {
+    intact: usize,
+    damaged: usize,
+    silent: usize,
+}
+
+impl Sources {
+    /// One intact node is too few while another is silent: it may be new, or have been away.
+    const fn are_enough(&self) -> bool {
+        self.intact > 0 && self.silent == 0 || self.intact > self.damaged + self.silent + 1
+    }
+}
+
+async fn refill<F>(api: &Api, owner: Arc<dyn Journaled>, fetch: impl Fn(Member) -> F)
+where
+    F: Future<Output = Result<(), Problem>>,
+{
+    if owner.damage().is_none() {
+        return;
+    }
+    let (mut live, dead) = api.peers.members();
+    live.retain(|member| member.remote.as_ref().is_some_and(|it| !it.duties.roles.has(Roles::VOLATILE)));
+    let mut sources = Sources { intact: 0, damaged: 0, silent: dead.len() };
+    for answer in join_all(live.into_iter().map(fetch)).await {
+        match answer {
+            Ok(()) => sources.intact += 1,
+            Err(problem) if problem.older_release => {}
+            Err(problem) if problem.status == ALSO_DAMAGED => sources.damaged += 1,
+            Err(_) => sources.silent += 1,
+        }
+    }
+    let restore = move || owner.journal().map(|journal| journal.restore(&*owner));
+    if sources.are_enough()
+        && let Ok(Some(Err(error))) = tokio::task::spawn_blocking(restore).await
+    {
+        tracing::error!(%error, "the fetched records cannot be saved in node.data_dir");
+    }
+}
+
+/// Returns when no journal lacks records, however long that takes.
+pub(super) async fn run(api: &Arc<Api>) {
+    for attempt in (0..ATTEMPTS_PER_WARNING).cycle() {
+        for damage in api.files.damage().filter(|_| attempt == 0) {
+            let is_shared = [api.directory.damage(), api.accounts.damage()].contains(&Some(damage));
+            let source = if is_shared { "the other nodes" } else { "admin.tenants_url" };
+            tracing::warn!(
+                "{damage}. This node serves no clients until it has the records from {source} again. If no intact \
+                 copy is left, stop the node and run {SALVAGE}"
+            );
+        }
+        refill(api, api.directory.clone(), |member| async move { replication::fetch(api, &member).await }).await;
+        refill(api, api.accounts.clone(), |member| async move { accounts::fetch(api, &member).await }).await;
+        if api.state().readiness.phase() == Phase::Draining && api.files.damage().next().is_some() {
+            tracing::info!("told to end before the node was ready");
+            // The shards hand over their ranges meanwhile. To return would admit clients.
+            tokio::time::sleep(PATIENCE).await;
+            std::process::exit(0);
+        }
+        if api.files.damage().next().is_none() {
+            return;
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_nodes_must_answer_unless_most_are_intact() {
+        let enough = |(intact, damaged, silent)| Sources { intact, damaged, silent }.are_enough();
+        assert_eq!([(1, 0, 0), (1, 1, 0), (3, 0, 1)].map(enough), [true; 3]);
+        assert_eq!([(0, 0, 0), (0, 2, 0), (1, 0, 1), (2, 1, 1)].map(enough), [false; 4]);
+    }
+}
