@@ -137,6 +137,7 @@ fn make_empty(data: &DataDir, path: &Path) -> Result<(), KvError> {
     database.keyspace("catalog", KeyspaceCreateOptions::default).map_err(complaint::failed)?;
     database.persist(PersistMode::SyncAll).map_err(complaint::failed)?;
     drop(database);
+    keyspaces::sync(&unfinished)?;
     std::fs::rename(&unfinished, path).map_err(failed)?;
     std::fs::File::open(data.path()).and_then(|dir| dir.sync_all()).map_err(failed)
 }

@@ -33,3 +33,9 @@ fn three_nodes_outlast_one_bad_disk_and_power_cuts_of_all() {
     assert_clean(&["--seed", "1", "--nodes", "3", "--aim", "any", "--damage"]);
     assert_clean(&["--seed", "1", "--nodes", "3", "--power-cuts", "100"]);
 }
+
+/// The seed cuts the power before the first checkpoint, on a file system that forgets unsynced names.
+#[test]
+fn a_new_base_outlasts_a_power_cut() {
+    assert_clean(&["--seed", "101", "--scenario", "torn-purge", "--strict"]);
+}
