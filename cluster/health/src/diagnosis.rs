@@ -3,8 +3,8 @@
 //! This also keeps a sick witness quiet, because all nodes look equally bad to it.
 
 use crate::limits::{
-    DELAY_CALM, DELAY_LATE, DELAY_SLOW, FRESH_ROUNDS, GAPS, LOST, OUTLIER_FACTOR, PATIENCE_FACTORS, SILENT_ROUNDS,
-    SYNC_SLOW,
+    DELAY_CALM, DELAY_LATE, DELAY_SLOW, FRESH_ROUNDS, GAPS, LOST, OUTLIER_FACTOR, PATIENCE_FACTORS, PAUSED_ROUNDS,
+    SILENT_ROUNDS, SYNC_SLOW,
 };
 use crate::message::Pulse;
 use crate::probes::Evidence;
@@ -86,6 +86,13 @@ pub(crate) fn of_own_disk(history: &History, others: impl Iterator<Item = Pulse>
     }
     let (own, usual) = (history.pulse().sync_ms?, median(others.filter_map(|pulse| pulse.sync_ms))?);
     (own >= millis(SYNC_SLOW) && u32::from(own) >= u32::from(usual) * OUTLIER_FACTOR).then_some(Cause::SlowDisk(own))
+}
+
+/// Whether this node is short of CPU time. Probes miss pauses that are frequent but short.
+pub(crate) fn of_own_quota(history: &History, others: impl Iterator<Item = Pulse>) -> Option<Cause> {
+    let usual = median(others.map(|pulse| pulse.paused_rounds))?;
+    (history.pulse().paused_rounds >= PAUSED_ROUNDS.max(usual.saturating_mul(OUTLIER_FACTOR)))
+        .then_some(Cause::CpuLimit)
 }
 
 /// The middle value, or the greater of the two in the middle.

@@ -38,6 +38,8 @@ pub const DELAY_SLOW: Duration = Duration::from_millis(40);
 pub const DELAY_LATE: Duration = Duration::from_millis(500);
 /// An outlier whose usual sync takes this long is slow.
 pub const SYNC_SLOW: Duration = Duration::from_millis(100);
+/// An outlier that its CPU quota has paused in this many rounds of the window is slow.
+pub const PAUSED_ROUNDS: u32 = u32::BITS / 2;
 
 /// The first probation. It doubles with each relapse.
 pub const PROBATION_MIN: Duration = Duration::from_secs(4);

@@ -224,10 +224,12 @@ impl Monitor {
             let compare = |others| diagnosis::of_member(evidence[&node], neighbour.pulse, is_suspected, others);
             (node, self.baseline(&evidence, node).and_then(compare))
         };
+        let pulses = || self.neighbours.values().map(|other| other.pulse);
         let own = (self.baseline(&evidence, self.process()))
             .and_then(|others| diagnosis::of_own_shards(&self.history, others))
             .or_else(|| self.unreachable_port(&evidence).map(Cause::CannotReach))
-            .or_else(|| diagnosis::of_own_disk(&self.history, self.neighbours.values().map(|other| other.pulse)));
+            .or_else(|| diagnosis::of_own_disk(&self.history, pulses()))
+            .or_else(|| diagnosis::of_own_quota(&self.history, pulses()));
         let findings: Vec<_> = self.neighbours.iter().map(of_neighbour).chain([(self.process(), own)]).collect();
         for (node, finding) in findings {
             let state = self.state(node);

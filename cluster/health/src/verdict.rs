@@ -13,6 +13,8 @@ use rkyv::{Archive, Deserialize, Serialize};
 pub enum Cause {
     /// Its shards answer this many milliseconds late.
     SlowShards(u16),
+    /// Its CPU quota pauses it again and again.
+    CpuLimit,
     /// A sync takes this many milliseconds.
     SlowDisk(u16),
     /// Its disk confirms no writes.
@@ -37,7 +39,9 @@ impl Cause {
     /// The state that it calls for.
     pub(crate) const fn state(self) -> State {
         match self {
-            Self::SlowShards(_) | Self::SlowDisk(_) | Self::StalledDisk | Self::FullDisk => State::Slow,
+            Self::SlowShards(_) | Self::CpuLimit | Self::SlowDisk(_) | Self::StalledDisk | Self::FullDisk => {
+                State::Slow
+            }
             _ => State::ShutOut,
         }
     }
@@ -56,6 +60,7 @@ impl Cause {
     pub const fn name(self) -> &'static str {
         match self {
             Self::SlowShards(_) | Self::LateShards(_) => "slow_shards",
+            Self::CpuLimit => "cpu_limit",
             Self::SlowDisk(_) => "slow_disk",
             Self::StalledDisk => "stalled_disk",
             Self::FullDisk => "full_disk",
@@ -70,6 +75,7 @@ impl Cause {
     fn symptom(self, node: &Announcement) -> String {
         match self {
             Self::SlowShards(ms) | Self::LateShards(ms) => format!("it answers {ms} ms later than usual"),
+            Self::CpuLimit => "it keeps reaching its CPU limit".into(),
             Self::SlowDisk(ms) => format!("its disk needs {ms} ms for a sync"),
             Self::StalledDisk => "its disk confirms no writes".into(),
             Self::FullDisk => "its disk is full".into(),
@@ -85,6 +91,7 @@ impl Cause {
     pub fn remedy(self, node: &Announcement) -> String {
         match self {
             Self::SlowShards(_) | Self::LateShards(_) => "give it more CPU time, or check its network".into(),
+            Self::CpuLimit => "give it more CPU time".into(),
             Self::SlowDisk(_) | Self::StalledDisk => "check or replace its disk".into(),
             Self::FullDisk => "free some space on its disk".into(),
             Self::Flapping => "check its machine and its network".into(),

@@ -16,6 +16,8 @@ pub struct Vitals {
     pub syncs: u64,
     /// The time that they have taken.
     pub sync_time: Duration,
+    /// A number that grows whenever a CPU quota pauses the process.
+    pub pauses: u64,
     /// A write to the log is overdue.
     pub is_disk_stalled: bool,
     /// The log refuses new entries.
@@ -34,6 +36,8 @@ pub(crate) struct History {
     still_rounds: Vec<u32>,
     /// The mean time of the syncs that ended in each round, newest first.
     syncs: VecDeque<Option<Duration>>,
+    /// Bit `n` is set if the process was paused `n` rounds ago.
+    paused: u32,
 }
 
 impl History {
@@ -45,6 +49,7 @@ impl History {
         let syncs = u32::try_from(vitals.syncs.saturating_sub(self.last.syncs)).unwrap_or(u32::MAX);
         self.syncs.truncate(WINDOW - 1);
         self.syncs.push_front(vitals.sync_time.saturating_sub(self.last.sync_time).checked_div(syncs));
+        self.paused = self.paused << 1 | u32::from(vitals.pauses > self.last.pauses);
         self.last = vitals;
     }
 
@@ -58,6 +63,10 @@ impl History {
         let syncs = self.syncs.iter().flatten().copied();
         // Any disk has a slow sync now and then.
         let sync = median(syncs.clone()).filter(|_| syncs.count() >= 3);
-        Pulse { still_shard: (rounds >= STILL_ROUNDS).then_some(shard), sync_ms: sync.map(millis) }
+        Pulse {
+            still_shard: (rounds >= STILL_ROUNDS).then_some(shard),
+            sync_ms: sync.map(millis),
+            paused_rounds: self.paused.count_ones(),
+        }
     }
 }

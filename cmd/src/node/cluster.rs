@@ -18,6 +18,7 @@ use bifro_genesis::{ClusterGenesis, Draft};
 use bifro_health::Vitals;
 use bifro_net::broker::Command;
 use bifro_net::clock::Clock;
+use bifro_net::cores::Throttling;
 use bifro_net::files::read_bytes;
 use bifro_net::links::{Hello, LinkLimits, LinkVersion, Links, LinksConfig};
 use bifro_net::mesh::InletSender;
@@ -261,6 +262,7 @@ fn bind(
 /// A function that reads what the health monitor needs to know of this node.
 fn vitals(process: &Process<'_>) -> impl Fn() -> Vitals + Send + use<> {
     let (beats, metrics, storage) = (process.beats.to_vec(), process.metrics.to_vec(), process.storage.cells());
+    let throttling = Throttling::find(Path::new("/"));
     move || {
         let any = |read: fn(&ShardMetrics) -> u64| metrics.iter().any(|shard| read(shard) > 0);
         let (syncs, sync_time) = storage.syncs();
@@ -268,6 +270,7 @@ fn vitals(process: &Process<'_>) -> impl Fn() -> Vitals + Send + use<> {
             turns: beats.iter().map(|beat| beat.last().as_micros() as u64).collect(),
             syncs,
             sync_time,
+            pauses: throttling.pauses(),
             is_disk_stalled: any(|shard| shard.store_stalled.read()),
             is_disk_full: storage.is_space_short(),
             has_fragile_ranges: any(|shard| shard.ranges_critical.read()),

@@ -1,34 +1,52 @@
 //! The CPU quota of this process under cgroup v1 or v2: the lowest quota of its group and that group's ancestors.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 /// Thousandths of a CPU this process may use per period, if anything limits it. `root` is `/` outside of tests.
 pub(super) fn quota_millicpus(root: &Path) -> Option<u64> {
-    let membership = std::fs::read_to_string(root.join("proc/self/cgroup")).ok()?;
-    let mount = root.join("sys/fs/cgroup");
-    let quotas = membership.lines().filter_map(|line| {
-        // `hierarchy:controllers:path`; version 2 is hierarchy 0 without controllers.
-        let mut fields = line.splitn(3, ':');
-        let (hierarchy, controllers, path) = (fields.next()?, fields.next()?, fields.next()?);
-        let path = path.trim_start_matches('/');
-        if hierarchy == "0" && controllers.is_empty() {
-            tightest(&mount, path, quota_v2)
-        } else if controllers.split(',').any(|controller| controller == "cpu") {
-            [PathBuf::from(controllers), PathBuf::from("cpu")]
-                .iter()
-                .find_map(|controller| tightest(&mount.join(controller), path, quota_v1))
-        } else {
-            None
-        }
-    });
-    quotas.min()
+    groups(root).iter().filter_map(|group| quota_v2(group).or_else(|| quota_v1(group))).min()
 }
 
-/// The lowest quota from the group at `path` up to the mount point. Inside a container the path is often the host's and
-/// does not exist; then the mount point is the container's own group.
-fn tightest(mount: &Path, path: &str, quota: fn(&Path) -> Option<u64>) -> Option<u64> {
-    let group = mount.join(path);
-    group.ancestors().take_while(|group| group.starts_with(mount)).filter_map(quota).min()
+/// The files that count how often a CPU quota has paused this process.
+#[derive(Debug)]
+pub struct Throttling(Vec<PathBuf>);
+
+impl Throttling {
+    /// Finds the files. `root` is `/` outside of tests.
+    pub fn find(root: &Path) -> Self {
+        Self(groups(root).iter().map(|group| group.join("cpu.stat")).filter(|file| pauses(file).is_some()).collect())
+    }
+
+    /// A number that grows with each pause.
+    pub fn pauses(&self) -> u64 {
+        self.0.iter().filter_map(|file| pauses(file)).sum()
+    }
+}
+
+fn pauses(file: &Path) -> Option<u64> {
+    std::fs::read_to_string(file).ok()?.lines().find_map(|line| line.strip_prefix("nr_throttled ")?.parse().ok())
+}
+
+/// The groups of this process, up to their mount points. Inside a container the path is often the host's and does not
+/// exist; then the mount point is the container's own group.
+fn groups(root: &Path) -> BTreeSet<PathBuf> {
+    let mut groups = BTreeSet::new();
+    for line in std::fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default().lines() {
+        // Version 2 is hierarchy 0 without controllers.
+        let (mounts, path) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+            ["0", "", path] => (vec![""], path),
+            [_, controllers, path] if controllers.split(',').any(|one| one == "cpu") => {
+                (vec![controllers, "cpu"], path)
+            }
+            _ => continue,
+        };
+        for mount in mounts.into_iter().map(|name| root.join("sys/fs/cgroup").join(name)) {
+            let group = mount.join(path.trim_start_matches('/'));
+            groups.extend(group.ancestors().take_while(|group| group.starts_with(&mount)).map(Path::to_owned));
+        }
+    }
+    groups
 }
 
 fn quota_v2(group: &Path) -> Option<u64> {
@@ -72,6 +90,20 @@ mod tests {
         fn drop(&mut self) {
             let _ = fs::remove_dir_all(&self.0);
         }
+    }
+
+    #[test]
+    fn pauses_are_counted_in_the_own_group_and_above() {
+        let root = Root::new(
+            "pauses",
+            &[
+                ("proc/self/cgroup", "0::/pod/broker\n"),
+                ("sys/fs/cgroup/cpu.stat", "usage_usec 9\n"),
+                ("sys/fs/cgroup/pod/cpu.stat", "nr_periods 90\nnr_throttled 30\n"),
+                ("sys/fs/cgroup/pod/broker/cpu.stat", "nr_periods 90\nnr_throttled 4\nthrottled_usec 7\n"),
+            ],
+        );
+        assert_eq!(Throttling::find(&root.0).pauses(), 34);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 mod cgroup;
 mod executors;
 
+pub use cgroup::Throttling;
 pub use executors::{Executors, ExecutorsConfig, SHARD_PANIC_EXIT_CODE, ShardThread, SpawnError, spawn_executors};
 
 use std::collections::BTreeSet;

@@ -37,6 +37,7 @@ fn each_fault_gets_one_verdict_in_time_and_the_node_returns_after_it() {
         (faults(|it| it.delay_ms = 900), ShutOut, "slow_shards", 7.0),
         (faults(|it| it.delay_ms = 90), Slow, "slow_shards", 5.0),
         (faults(|it| it.sync_ms = 300), Slow, "slow_disk", 5.0),
+        (faults(|it| it.is_throttled = true), Slow, "cpu_limit", 5.0),
     ];
     for (nodes, (fault, state, cause, seconds)) in [3, 5, 12].into_iter().flat_map(|n| cases.map(|case| (n, case))) {
         std::eprintln!("{nodes} nodes, {cause}");
@@ -91,7 +92,11 @@ fn a_sick_first_node_keeps_nobody_from_joining() {
 
 #[test]
 fn nobody_is_sick_if_all_are_equally_bad() {
-    for fault in [faults(|it| it.delay_ms = 3_000), faults(|it| it.loss_percent = 40), faults(|it| it.sync_ms = 900)] {
+    for fault in [
+        faults(|it| it.delay_ms = 3_000),
+        faults(|it| it.loss_percent = 40),
+        faults(|it| (it.sync_ms, it.is_throttled) = (900, true)),
+    ] {
         let mut world = World::new(3);
         world.nodes.iter_mut().for_each(|node| node.faults = fault);
         assert_lasting(&mut world, &[]);
@@ -222,13 +227,17 @@ fn the_largest_message_fits_a_datagram_and_keeps_its_format() {
     let complaint = Some(Complaint { shuts_out: true, is_current: false, cause: Cause::StuckShard(7) });
     let opinions = vec![Opinion { of: 3, answers: true, complaint }; OPINIONS];
     let report = Report { author: 1, version: 2, has_joined: true, own: complaint, opinions, ..Report::default() };
-    let message =
-        Message { from: 4, pulse: Pulse { still_shard: Some(5), sync_ms: Some(6) }, report, wants_report: true };
+    let message = Message {
+        from: 4,
+        pulse: Pulse { still_shard: Some(5), sync_ms: Some(6), paused_rounds: 8 },
+        report,
+        wants_report: true,
+    };
     let bytes = message.encode();
     assert!(bytes.len() <= bifro_swim::limits::DATAGRAM_BYTES);
     assert_eq!(
         bifro_core::ids::keyed_hash(0, &[&bytes]),
-        8_671_340_569_511_604_201,
+        7_979_631_770_796_971_265,
         "another format needs a new kind of frame"
     );
     assert_eq!(Message::decode(&bytes[1..]), None);

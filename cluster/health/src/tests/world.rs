@@ -27,6 +27,7 @@ pub(super) struct Faults {
     pub(super) distance_ms: u64,
     pub(super) delay_ms: u64,
     pub(super) sync_ms: u64,
+    pub(super) is_throttled: bool,
 }
 
 pub(super) struct Node {
@@ -139,6 +140,7 @@ impl World {
                 for (shard, turns) in (0..).zip(&mut vitals.turns) {
                     *turns += u64::from(faults.stuck_shard != Some(shard));
                 }
+                vitals.pauses += u64::from(faults.is_throttled);
                 vitals.syncs += 1;
                 vitals.sync_time += Duration::from_millis(faults.sync_ms);
                 monitor.handle_timeout(self.now, vitals.clone());
